@@ -60,7 +60,7 @@
     F(gossip_way,             4) \
     F(gossip_join,            2) \
     F(gossip_leave,           1) \
-    F(gossip_addresses,       3) \
+    F(gossip_addresses,       4) \
     F(gossip_forget,          3) \
     F(gossip_views,           2) \
     F(gossip_tree,            2) \

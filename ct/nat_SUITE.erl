@@ -7,7 +7,11 @@
 %%%               a (public)
 %%%               |
 %%%  b ── home ── router ── office ── c
+%%%               |
+%%%               d (public)
 %%% '''
+%%%
+%%% b and c have the same private address.
 -module(nat_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -17,23 +21,34 @@
 -export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    a_node_is_reached_where_it_advertises/1
+    a_node_is_reached_where_it_advertises/1,
+    a_node_behind_a_nat_dials_back/1,
+    a_node_behind_a_nat_that_changes_ports_dials_back/1,
+    a_node_behind_a_firewall_dials_back/1,
+    nodes_behind_two_nats_connect/1,
+    nodes_behind_two_nats_that_reject_packets_connect/1,
+    the_outside_address_of_another_port_is_not_announced/1
 ]).
 
-%% Run on the nodes
--export([is_member/1]).
-
--define(WAIT_MS, 15000).
 -define(A, 'a@10.91.1.2').
 -define(B, 'b@b.home').
 -define(C, 'c@c.office').
+-define(D, 'd@10.91.4.2').
+-define(HOME, {10, 91, 2, 2}).
+-define(OFFICE, {10, 91, 3, 2}).
 
 suite() ->
     [{timetrap, {minutes, 2}}].
 
 all() ->
     [
-        a_node_is_reached_where_it_advertises
+        a_node_is_reached_where_it_advertises,
+        a_node_behind_a_nat_dials_back,
+        a_node_behind_a_nat_that_changes_ports_dials_back,
+        a_node_behind_a_firewall_dials_back,
+        nodes_behind_two_nats_connect,
+        nodes_behind_two_nats_that_reject_packets_connect,
+        the_outside_address_of_another_port_is_not_announced
     ].
 
 %% Without root each case is skipped, not the suite: skipped cases are counted.
@@ -44,18 +59,20 @@ end_per_suite(_Config) ->
     ok.
 
 init_per_testcase(_Case, Config) ->
-    case netns:has_rules() andalso netns:create([a, b, c, home, office, router]) of
+    case netns:has_rules() andalso netns:create([a, b, c, d, home, office, router]) of
         {ok, Machines} ->
             Cables = [
                 {{a, "10.91.1.2/24"}, {router, "10.91.1.1/24"}},
+                {{d, "10.91.4.2/24"}, {router, "10.91.4.1/24"}},
                 {{home, "10.91.2.2/24"}, {router, "10.91.2.1/24"}},
                 {{office, "10.91.3.2/24"}, {router, "10.91.3.1/24"}},
                 {{b, "192.168.1.2/24"}, {home, "192.168.1.1/24"}},
-                {{c, "192.168.7.2/24"}, {office, "192.168.7.1/24"}}
+                {{c, "192.168.1.2/24"}, {office, "192.168.1.1/24"}}
             ],
             [ok = netns:connect(Machines, One, Other) || {One, Other} <- Cables],
             Gateways = [
-                {a, "10.91.1.1"}, {home, "10.91.2.1"}, {office, "10.91.3.1"}, {b, "192.168.1.1"}, {c, "192.168.7.1"}
+                {a, "10.91.1.1"}, {d, "10.91.4.1"},
+                {home, "10.91.2.1"}, {office, "10.91.3.1"}, {b, "192.168.1.1"}, {c, "192.168.1.1"}
             ],
             ok = netns:route(Machines, Gateways),
             [ok = netns:sysctl(Machines, Router, "ip_forward", "1") || Router <- [home, office]],
@@ -83,48 +100,117 @@ a_node_is_reached_where_it_advertises(Config) ->
         "add chain ip filter passing { type filter hook forward priority 0; }",
         "add rule ip filter passing iifname to_b ct state new drop"
     ]),
-    masquerade(Config, office),
-    with_nodes(Config, #{b => ["-barrel_p2p", "advertise", "{\"10.91.2.2\",9200}"]}, fun(A, _B, C) ->
-        join(A, {?B, {{10, 91, 2, 2}, 9200}}),
-        join(C, ?A),
-        knows(C, ?B),
-        ?assertEqual(pong, elsewhere:call(C, net_adm, ping, [?B]))
-    end).
+    masquerade(Config, office, "", "drop"),
+    A = start(Config, a, ?A, []),
+    B = start(Config, b, ?B, [{advertise, {"10.91.2.2", 9200}}]),
+    C = start(Config, c, ?C, []),
+    netns:join(A, {?B, {?HOME, 9200}}),
+    netns:join(C, ?A),
+    netns:await_members([A, B, C]),
+    ping(C, ?B).
+
+a_node_behind_a_nat_dials_back(Config) ->
+    dials_back(Config, "").
+
+a_node_behind_a_nat_that_changes_ports_dials_back(Config) ->
+    dials_back(Config, "fully-random").
+
+dials_back(Config, Ports) ->
+    masquerade(Config, home, Ports, "accept"),
+    {B, D} = join_apart(Config, {b, ?B}, {d, ?D}),
+    await_outside(D, ?B, ?HOME),
+    open_router(Config),
+    ping(D, ?B),
+    Findings = elsewhere:call(B, barrel_p2p_doctor, findings, [elsewhere:call(B, barrel_p2p_doctor, facts, [])]),
+    ?assertMatch([#{id := behind_nat, level := notice}], [F || #{id := Id} = F <- Findings, Id =:= behind_nat orelse Id =:= unreachable]).
+
+%% No address is translated, so the record of d does not show that it cannot be dialled.
+a_node_behind_a_firewall_dials_back(Config) ->
+    filter_input(Config, d, "drop"),
+    {Home, _D} = join_apart(Config, {home, 'h@10.91.2.2'}, {d, ?D}),
+    open_router(Config),
+    ping(Home, ?D).
+
+nodes_behind_two_nats_connect(Config) ->
+    two_nats(Config, "drop").
+
+nodes_behind_two_nats_that_reject_packets_connect(Config) ->
+    two_nats(Config, "reject").
+
+two_nats(Config, Verdict) ->
+    [masquerade(Config, Router, "", Verdict) || Router <- [home, office]],
+    {B, C} = join_apart(Config, {b, ?B}, {c, ?C}),
+    await_outside(C, ?B, ?HOME),
+    await_outside(B, ?C, ?OFFICE),
+    open_router(Config),
+    ping(C, ?B),
+    %% neither has dialled itself at the private address of the other
+    [?assertMatch(#{handshakes := [{accepted, _}]}, elsewhere:call(Vm, barrel_p2p_node, info, [])) || Vm <- [B, C]].
+
+%% The router drops what b sends from its main port, so that its third dial, from another port, makes the link.
+the_outside_address_of_another_port_is_not_announced(Config) ->
+    masquerade(Config, home, "", "drop"),
+    filter_forward(Config, "ip saddr 10.91.2.2 ip daddr 10.91.1.2 udp sport 9100 drop"),
+    A = start(Config, a, ?A, []),
+    B = start(Config, b, ?B, [{auth_handshake_timeout, 2500}, {contact_nodes, [?A]}, {contact_retry_ms, 100}]),
+    netns:await_members([A, B]),
+    ?assertEqual([], elsewhere:call(B, barrel_p2p_addresses, outside, [])),
+    _D = start(Config, d, ?D, []),
+    netns:join(B, ?D),
+    ?assertEqual([{?HOME, 9100}], elsewhere:call(B, barrel_p2p_addresses, outside, [])).
 
 %%%===================================================================
 %%% Steps
 %%%===================================================================
 
-masquerade(Config, Router) ->
+%% `Verdict' is for packets from outside that belong to no connection.
+masquerade(Config, Router, Ports, Verdict) ->
+    filter_input(Config, Router, Verdict),
     rules(Config, Router, [
         "add table ip nat",
         "add chain ip nat leaving { type nat hook postrouting priority 100; }",
-        "add rule ip nat leaving oifname to_router masquerade"
+        "add rule ip nat leaving oifname to_router masquerade " ++ Ports
+    ]).
+
+filter_input(Config, Machine, Verdict) ->
+    filter(Config, Machine, "input", "iifname to_router ct state new " ++ Verdict).
+
+filter_forward(Config, Rule) ->
+    filter(Config, router, "forward", Rule).
+
+filter(Config, Machine, Hook, Rule) ->
+    rules(Config, Machine, [
+        "add table ip filter",
+        "add chain ip filter chosen { type filter hook " ++ Hook ++ " priority 0; }",
+        "add rule ip filter chosen " ++ Rule
     ]).
 
 rules(Config, Machine, Commands) ->
     [ok = netns:rules(?config(machines, Config), Machine, Command) || Command <- Commands].
 
-with_nodes(Config, Args, Fun) ->
-    start([{a, ?A}, {b, ?B}, {c, ?C}], Config, Args, [], Fun).
+%% Two members without a link between them: until open_router/1 they reach a alone, and their gossip seldom dials.
+join_apart(Config, One, Other) ->
+    netns:sysctl(?config(machines, Config), router, "icmp_ratelimit", "0"),
+    filter_forward(Config, "iifname != to_a oifname != to_a reject"),
+    Seldom = [{shuffle_period, 3600000}, {probe_period_ms, 3600000}],
+    [_A, First, Second] = Vms = [start(Config, Machine, Name, Seldom) || {Machine, Name} <- [{a, ?A}, One, Other]],
+    [netns:join(Vm, ?A) || Vm <- [First, Second]],
+    netns:await_members(Vms),
+    {First, Second}.
 
-start([], _Config, _Args, Nodes, Fun) ->
-    [A, B, C] = lists:reverse(Nodes),
-    [{ok, _} = elsewhere:call(Node, application, ensure_all_started, [barrel_p2p]) || Node <- [A, B, C]],
-    Fun(A, B, C);
-start([{Machine, Name} | Rest], Config, Args, Nodes, Fun) ->
-    Node = netns:start_node(Config, ?config(machines, Config), Machine, atom_to_list(Name), maps:get(Machine, Args, [])),
-    try
-        start(Rest, Config, Args, [Node | Nodes], Fun)
-    after
-        elsewhere:stop(Node)
-    end.
+open_router(Config) ->
+    rules(Config, router, ["delete table ip filter"]).
 
-join(Node, Contact) ->
-    ?assertEqual(ok, elsewhere:call(Node, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}])).
+start(Config, Machine, Name, Env) ->
+    netns:start_member(Config, ?config(machines, Config), Machine, Name, Env).
 
-knows(Node, Other) ->
-    ok = elsewhere:call(Node, barrel_p2p_test_node, await, [{?MODULE, is_member, [Other]}, ?WAIT_MS]).
+await_outside(Vm, Node, Ip) ->
+    netns:await(Vm, fun() ->
+        {ok, #{addresses := Addresses}} = barrel_p2p:member_info(Node),
+        lists:keymember(Ip, 1, Addresses)
+    end).
 
-is_member(Node) ->
-    lists:member(Node, barrel_p2p:members()).
+ping(Vm, Node) ->
+    {Us, Answer} = elsewhere:call(Vm, timer, tc, [net_adm, ping, [Node]]),
+    ct:log("~p after ~b ms", [Answer, Us div 1000]),
+    ?assertEqual(pong, Answer).

@@ -17,8 +17,11 @@
 -include_lib("common_test/include/ct.hrl").
 
 -export([create/1, delete/1, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
+-export([start_member/5, join/2, await/2, await_members/1]).
 
 -export_type([machines/0]).
+
+-define(WAIT_MS, 30000).
 
 %% The namespace of each machine.
 -type machines() :: #{Machine :: atom() => string()}.
@@ -113,11 +116,12 @@ rules(Machines, Name, Command) ->
     "" = elsewhere:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", Command]),
     ok.
 
-%% @doc A node on a machine, with default ports and nothing configured but its name. One that is started again under its name, on whatever
+%% @doc A node on a machine, with default ports and nothing configured but its name. One that is started again by the same case, on whatever
 %% machine, finds its files.
 -spec start_node(Config :: list(), machines(), atom(), Name :: string(), Args :: [string()]) -> {pid(), node()}.
 start_node(Config, Machines, Machine, Name, Args) ->
-    Dir = filename:join([?config(priv_dir, Config), Name]),
+    Case = integer_to_list(erlang:phash2(self())),
+    Dir = filename:join([?config(priv_dir, Config), Case, Name]),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
     ok = file:change_mode(Dir, 8#700),
     %% directories are relative to the current one, so each node has its own
@@ -129,3 +133,26 @@ start_node(Config, Machines, Machine, Name, Args) ->
         pa => filename:dirname(code:which(barrel_p2p)),
         args => ["-pa", filename:dirname(code:which(?MODULE)) | Args]
     }).
+
+%% @doc A node with the application started, and these keys configured. It ends with the calling process.
+-spec start_member(Config :: list(), machines(), atom(), node(), Env :: [{atom(), term()}]) -> {pid(), node()}.
+start_member(Config, Machines, Machine, Name, Env) ->
+    Args = [["-barrel_p2p", atom_to_list(Key), lists:flatten(io_lib:format("~0p", [Value]))] || {Key, Value} <- Env],
+    Vm = start_node(Config, Machines, Machine, atom_to_list(Name), lists:append(Args)),
+    {ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]),
+    Vm.
+
+%% @doc Joins, and waits until that is done.
+-spec join({pid(), node()}, Contact :: term()) -> ok.
+join(Vm, Contact) ->
+    ok = elsewhere:call(Vm, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]).
+
+%% @doc Waits until a condition holds on a node.
+-spec await({pid(), node()}, barrel_p2p_test_node:condition()) -> ok.
+await(Vm, Condition) ->
+    ok = elsewhere:call(Vm, barrel_p2p_test_node, await, [Condition, ?WAIT_MS]).
+
+%% @doc Waits until each of these nodes has exactly these as members.
+-spec await_members([{pid(), node()}]) -> ok.
+await_members(Vms) ->
+    lists:foreach(fun(Vm) -> await(Vm, {barrel_p2p_test_node, knows, [[Node || {_, Node} <- Vms]]}) end, Vms).

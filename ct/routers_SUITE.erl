@@ -229,7 +229,7 @@ parse(Text) ->
     Ip.
 
 await(Vm, Function, Args) ->
-    elsewhere:call(Vm, barrel_p2p_test_node, await, [{?MODULE, Function, Args}, ?WAIT_MS]).
+    netns:await(Vm, {?MODULE, Function, Args}).
 
 announces(Ips) ->
     Ips =:= [Ip || {Ip, _} <- barrel_p2p_addresses:announced()].

@@ -6,11 +6,13 @@
 %%% A record has room for four. Those of the key `advertise' come first, then those that links and contacts use. The process compares what is
 %%% announced with the interfaces and links of now: when the native library reports that they have changed, and
 %%% from time to time where the system reports nothing.
+%%%
+%%% A node behind a NAT also announces its outside address, which peers report over the links that it has dialled.
 -module(barrel_p2p_addresses).
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, look/0, announced/0, left_out/0, initial/0]).
+-export([start_link/0, look/0, announced/0, left_out/0, outside/0, initial/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 %% Internal, exported for tests
@@ -19,7 +21,8 @@
 -export_type([choice/0, facts/0]).
 
 -type address() :: barrel_p2p_discovery:address().
--type choice() :: #{announced := [address()], left_out := [address()]}.
+%% `outside' has one address at most.
+-type choice() :: #{announced := [address()], outside := [address()], left_out := [address()]}.
 -type facts() :: #{
     %% what the operator says, with names looked up
     advertised := [address()],
@@ -31,12 +34,18 @@
     named := [inet:ip_address()],
     %% addresses of this machine that links to other machines use, and contacts would
     used := [inet:ip_address()],
+    %% where peers see this node
+    seen := [address()],
+    hidden := boolean(),
     %% in the record now
-    announced := [address()]
+    announced := [address()],
+    outside := [address()]
 }.
 
+-define(NOTHING, #{announced => [], outside => [], left_out => []}).
+
 -record(state, {
-    choice = #{announced => [], left_out => []} :: choice(),
+    choice = ?NOTHING :: choice(),
     %% the next look, and whether it is a soon one
     timer :: reference() | undefined,
     soon = false :: boolean()
@@ -74,10 +83,15 @@ announced() ->
 left_out() ->
     maps:get(left_out, current()).
 
+%% @doc The address at which peers see this node, if it is behind a NAT.
+-spec outside() -> [address()].
+outside() ->
+    maps:get(outside, current()).
+
 %% @doc What a record begins with, before there are links. Asks no other process.
 -spec initial() -> [address()].
 initial() ->
-    case find([], fun ip/1) of
+    case find(?NOTHING, fun ip/1) of
         {ok, #{announced := Announced}} -> Announced;
         {error, _} -> []
     end.
@@ -119,27 +133,28 @@ current() ->
         gen_server:call(?MODULE, current, infinity)
     catch
         %% the application does not run
-        exit:{noproc, _} -> #{announced => initial(), left_out => []}
+        exit:{noproc, _} -> #{announced => initial(), outside => [], left_out => []}
     end.
 
 %% The gossip renews the record only when the addresses differ from those in it.
-compare(#state{choice = #{announced := Before}, timer = Timer} = State) ->
+compare(#state{choice = Before, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
     Next = State#state{timer = erlang:start_timer(?PERIOD_MS, self(), look), soon = false},
     case find(Before, fun look_up/1) of
-        {ok, #{announced := Announced} = Choice} ->
-            ok = barrel_p2p_store:announce(Announced),
+        {ok, Choice} ->
+            ok = barrel_p2p_store:announce(Choice),
             Next#state{choice = Choice};
         %% no file descriptor is left
         {error, _} ->
             Next
     end.
 
-find(Announced, LookUp) ->
+find(#{announced := Announced, outside := Outside}, LookUp) ->
     case {barrel_p2p_node:port(), inet:getifaddrs()} of
         {undefined, _} ->
-            {ok, #{announced => [], left_out => []}};
+            {ok, ?NOTHING};
         {{ok, Port}, {ok, Interfaces}} ->
+            {Used, Seen} = sources(),
             {ok,
                 choose(#{
                     advertised => [{Ip, At} || {Host, At} <- barrel_p2p_config:get(advertise), Ip <- given(Host, LookUp)],
@@ -152,8 +167,11 @@ find(Announced, LookUp) ->
                         {addr, Ip} <- Options
                     ],
                     named => ip(barrel_p2p_discovery:host_of(barrel_p2p_node:name(node()))),
-                    used => used(),
-                    announced => Announced
+                    used => Used,
+                    seen => Seen,
+                    hidden => barrel_p2p_flags:is_hidden(),
+                    announced => Announced,
+                    outside => Outside
                 })};
         {_, {error, _} = Error} ->
             Error
@@ -168,10 +186,10 @@ ip(Host) ->
         {error, einval} -> []
     end.
 
-used() ->
+sources() ->
     case barrel_p2p_node:handle() of
         {ok, Handle} -> barrel_p2p_nif:node_sources(Handle, contacts());
-        {error, closed} -> []
+        {error, closed} -> {[], []}
     end.
 
 %% Names are not looked up: that may take long, and each contact that answers has a link.
@@ -187,7 +205,7 @@ given(Host, LookUp) -> LookUp(barrel_p2p_discovery:text(Host)).
 %% @private Those that are announced now keep their order, so that the record seldom changes.
 -spec choose(facts()) -> choice().
 choose(#{advertised := Advertised, port := Port, bound := Bound, announced := Announced} = Facts) ->
-    #{interfaces := Interfaces, named := Named, used := Used} = Facts,
+    #{interfaces := Interfaces, named := Named, used := Used, hidden := Hidden} = Facts,
     Ips =
         case Bound of
             _ when Bound =:= any; Bound =:= {0, 0, 0, 0}; Bound =:= {0, 0, 0, 0, 0, 0, 0, 0} ->
@@ -197,8 +215,21 @@ choose(#{advertised := Advertised, port := Port, bound := Bound, announced := An
                 [Bound]
         end,
     Addresses = unique(Advertised ++ [{Ip, Port} || Ip <- Ips]),
-    {Told, Rest} = lists:split(min(?MAX_ANNOUNCED, length(Addresses)), Addresses),
-    #{announced => Told, left_out => Rest}.
+    Outside = choose_outside(Addresses, Facts),
+    Room = ?MAX_ANNOUNCED - length(Outside) - length([mark || Hidden]),
+    {Chosen, Rest} = lists:split(min(Room, length(Addresses)), Addresses),
+    #{announced => Chosen, outside => Outside, left_out => Rest}.
+
+%% Some NATs show each peer another port, so the announced address stays while any peer sees it. It also stays while
+%% no link leaves through the NAT, unless the node has lost its first address.
+choose_outside(Addresses, #{seen := Seen, outside := Before, announced := Announced} = Facts) ->
+    #{interfaces := Interfaces, advertised := Advertised} = Facts,
+    case [Address || {Ip, _} = Address <- Seen, not lists:member(Ip, Interfaces)] of
+        [] ->
+            [Address || lists:sublist(Announced, 1) -- Addresses =:= [], Address <- Before];
+        Translated ->
+            [hd([Address || Address <- Before, lists:member(Address, Translated)] ++ Translated)]
+    end -- Advertised.
 
 %% To other machines a loopback address means themselves. It is announced while there are none: to nodes of this machine
 %% it is the address that always works.

@@ -25,7 +25,9 @@
     node :: node(),
     open :: open(term()),
     time :: fun(() -> pos_integer()),
-    secret :: binary()
+    secret :: binary(),
+    %% addresses that have failed; none is dialled twice
+    tried = [] :: [barrel_p2p_discovery:address()]
 }).
 
 %% @doc Opens a stream. `Time' is called before each step and says how many milliseconds it may take.
@@ -54,11 +56,13 @@ try_ways([], _Target, Failed) ->
     {error, Failed};
 try_ways([Way | Ways], #target{node = Node, open = Open, time = Time, secret = Secret} = Target, Failed) ->
     case way(Way, Target) of
-        {ok, Addresses} ->
+        {ok, Found} ->
+            Tried = Target#target.tried,
+            Addresses = Found -- Tried,
             Dial = #{addresses => Addresses, key => expected_key(Node), secret => Secret, timeout_ms => Time()},
             case call(Open, Dial) of
                 {error, Reason} -> {error, {no_endpoint, Reason}};
-                Stream -> await_up(Stream, Addresses, Ways, Target, Failed)
+                Stream -> await_up(Stream, Addresses, Ways, Target#target{tried = Addresses ++ Tried}, Failed)
             end;
         {error, Reason} ->
             try_ways(Ways, Target, first_failure(Failed, Reason))

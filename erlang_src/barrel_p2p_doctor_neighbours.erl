@@ -21,6 +21,8 @@
     reach := [{node(), [barrel_p2p_reach:answer()]}],
     %% addresses of this machine that its record has no room for
     left_out := [barrel_p2p_discovery:address()],
+    %% where peers see this node, if it is behind a NAT
+    outside := [barrel_p2p_discovery:address()],
     %% milliseconds by which clocks of neighbours are ahead at least, negative when behind
     clocks := [{node(), integer()}],
     max_clock_drift_ms := pos_integer(),
@@ -46,6 +48,7 @@ facts() ->
                 _ -> []
             end,
         left_out => barrel_p2p_addresses:left_out(),
+        outside => barrel_p2p_addresses:outside(),
         clocks => [{Node, Ahead} || {Node, {Ahead, _}} <- Answers],
         max_clock_drift_ms => barrel_p2p_config:get(max_clock_drift_ms),
         versions => [{node(), Version} | [{Node, Theirs} || {Node, {_, Theirs}} <- Answers]],
@@ -78,12 +81,22 @@ left_out(#{left_out := Addresses}) ->
         barrel_p2p_finding:new(
             addresses_left_out,
             notice,
-            ["others are not told that this node is at ", lists:join(", ", Texts), ": there is room for four addresses"],
+            ["this node does not announce ", lists:join(", ", Texts), ": there is room for four addresses"],
             "nothing, if others reach this node; else name the address that they need in advertise",
             #{addresses => [unicode:characters_to_binary(Text) || Text <- Texts]}
         )
     ].
 
+seen_by_neighbours(#{outside := [Outside]}) ->
+    [
+        barrel_p2p_finding:new(
+            behind_nat,
+            notice,
+            ["this node is behind a NAT and is seen at ", text(Outside), "; members that cannot dial it ask it to dial back"],
+            "nothing, if all members reach it; else forward a UDP port to it and name that port in advertise",
+            #{address => text(Outside)}
+        )
+    ];
 %% One address is enough for a neighbour.
 seen_by_neighbours(#{node := Node, reach := Reach}) ->
     [

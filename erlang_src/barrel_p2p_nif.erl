@@ -96,7 +96,7 @@
     gossip_way/4,
     gossip_join/2,
     gossip_leave/1,
-    gossip_addresses/3,
+    gossip_addresses/4,
     gossip_forget/3,
     gossip_views/2,
     gossip_tree/2,
@@ -507,9 +507,10 @@ node_info(_Node) -> not_loaded().
 -spec node_links(node_handle()) -> [map()].
 node_links(_Node) -> not_loaded().
 
-%% @doc The addresses of this machine that links to other machines use, that of most links first, then those by which these
-%% addresses would be reached. Sends nothing.
--spec node_sources(node_handle(), [{inet:ip_address(), inet:port_number()}]) -> [inet:ip_address()].
+%% @doc `Used': the addresses of this machine that links to other machines use, that of most links first, then those by which
+%% `Others' would be reached. `Seen': where peers see this endpoint, the latest link first. Sends nothing.
+-spec node_sources(node_handle(), Others :: [Address]) -> {Used :: [inet:ip_address()], Seen :: [Address]} when
+    Address :: {inet:ip_address(), inet:port_number()}.
 node_sources(_Node, _Others) -> not_loaded().
 
 %% @doc Moves this end of the links to a member to another socket, at this address, or at that of the endpoint and
@@ -564,10 +565,11 @@ gossip_join(_Node, _Name) -> not_loaded().
 -spec gossip_leave(node_handle()) -> ok | {error, busy | closed}.
 gossip_leave(_Node) -> not_loaded().
 
-%% @doc From now on this node is reached there, the most useful first; four at most.
--spec gossip_addresses(node_handle(), [{inet:ip_address(), inet:port_number()}], IsHidden :: boolean()) ->
-    ok | {error, busy | closed}.
-gossip_addresses(_Node, _Addresses, _IsHidden) -> not_loaded().
+%% @doc Announces where this node is reached, the most useful address first, and its outside address if it has one.
+%% A record has four places for all of them, of which a hidden node needs one.
+-spec gossip_addresses(node_handle(), [Address], Outside :: [Address], IsHidden :: boolean()) -> ok | {error, busy | closed} when
+    Address :: {inet:ip_address(), inet:port_number()}.
+gossip_addresses(_Node, _Addresses, _Outside, _IsHidden) -> not_loaded().
 
 %% @doc Lets all members forget one that is unreachable. `{written, Id, Result}' follows among the events.
 -spec gossip_forget(node_handle(), Id :: non_neg_integer(), Name :: binary()) -> ok | {error, busy | closed}.

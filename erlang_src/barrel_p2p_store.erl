@@ -196,10 +196,10 @@ retry_services() ->
 forget_service(Change) ->
     gen_server:cast(?MODULE, {forget_service, Change}).
 
-%% @doc From now on others reach this node there, the most useful address first.
--spec announce([barrel_p2p_discovery:address()]) -> ok.
-announce(Addresses) ->
-    gen_server:cast(?MODULE, {announce, Addresses}).
+%% @doc Puts these addresses into the record of this node.
+-spec announce(barrel_p2p_addresses:choice()) -> ok.
+announce(Choice) ->
+    gen_server:cast(?MODULE, {announce, Choice}).
 
 %% @doc From now on the process of this map is told its changes.
 -spec follow(Map :: non_neg_integer()) -> ok.
@@ -274,10 +274,10 @@ handle_cast({forget_service, Change}, State) ->
 handle_cast({do, Fun}, State) ->
     _ = with(State, Fun),
     {noreply, State};
-handle_cast({announce, _Addresses}, #state{alone = true} = State) ->
+handle_cast({announce, _Choice}, #state{alone = true} = State) ->
     {noreply, State};
-handle_cast({announce, Addresses}, State) ->
-    _ = with(State, fun(Handle) -> barrel_p2p_nif:gossip_addresses(Handle, Addresses, barrel_p2p_flags:is_hidden()) end),
+handle_cast({announce, #{announced := Addresses, outside := Outside}}, State) ->
+    _ = with(State, fun(Handle) -> barrel_p2p_nif:gossip_addresses(Handle, Addresses, Outside, barrel_p2p_flags:is_hidden()) end),
     {noreply, State};
 handle_cast({follow, Map}, #state{behind = Behind} = State) ->
     {noreply, State#state{behind = maps:remove(Map, Behind)}};

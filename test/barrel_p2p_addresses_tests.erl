@@ -55,6 +55,26 @@ what_the_endpoint_is_not_bound_to_is_not_announced_test() ->
     ?assertEqual([?V6], announced(#{interfaces => Ips, bound => {0, 0, 0, 0, 0, 0, 0, 0}})),
     ?assertEqual([{10, 9, 9, 9}], announced(#{interfaces => Ips, bound => {10, 9, 9, 9}})).
 
+an_outside_address_is_one_that_neither_the_machine_nor_the_operator_names_test() ->
+    {Own, Nat} = {{{192, 168, 1, 2}, 9100}, {{203, 0, 113, 7}, 9100}},
+    Facts = #{interfaces => [element(1, Own)]},
+    ?assertMatch(#{outside := []}, choose(Facts#{seen => [Own]})),
+    ?assertMatch(#{announced := [Own], outside := [Nat]}, choose(Facts#{seen => [Own, Nat]})),
+    ?assertMatch(#{announced := [Nat, Own], outside := []}, choose(Facts#{seen => [Nat], advertised => [Nat]})).
+
+an_outside_address_stays_until_peers_see_another_or_the_node_moves_test() ->
+    [Old, New] = [{{203, 0, 113, 7}, Port} || Port <- [1001, 1002]],
+    Facts = #{interfaces => [{192, 168, 1, 2}], announced => [{{192, 168, 1, 2}, 9100}], outside => [Old]},
+    ?assertMatch(#{outside := [Old]}, choose(Facts)),
+    ?assertMatch(#{outside := [Old]}, choose(Facts#{seen => [New, Old]})),
+    ?assertMatch(#{outside := [New]}, choose(Facts#{seen => [New]})),
+    ?assertMatch(#{outside := []}, choose(Facts#{interfaces => [{10, 0, 0, 5}]})).
+
+marks_take_the_places_of_addresses_test() ->
+    Facts = #{interfaces => bridges(), seen => [{{203, 0, 113, 7}, 9100}]},
+    ?assertMatch(#{announced := [_, _, _], left_out := [_, _]}, choose(Facts)),
+    ?assertMatch(#{announced := [_, _], left_out := [_, _, _]}, choose(Facts#{hidden => true})).
+
 announced(Facts) ->
     #{announced := Announced} = choose(Facts),
     [
@@ -67,4 +87,5 @@ announced(Facts) ->
 
 choose(Facts) ->
     Known = #{advertised => [], port => 9100, bound => any, interfaces => [], named => [], used => [], announced => []},
-    barrel_p2p_addresses:choose(maps:merge(Known, Facts)).
+    NoMarks = #{seen => [], outside => [], hidden => false},
+    barrel_p2p_addresses:choose(maps:merge(maps:merge(Known, NoMarks), Facts)).

@@ -44,6 +44,7 @@ faults_between_neighbours_are_found_test_() ->
             {unreachable, #{reach => [{b, [{?HERE, {error, timeout}}, {?THERE, {error, timeout}}]}]}},
             {clock_skew, #{clocks => [{b, -501}]}},
             {addresses_left_out, #{left_out => [?THERE]}},
+            {behind_nat, #{outside => [?THERE]}},
             {version_differs, #{versions => [{a, "0.1.0"}, {b, "0.2.0"}]}}
         ]
     ].
@@ -145,6 +146,7 @@ well_neighbours() ->
         silent => [],
         reach => [{a, [{?HERE, {ok, 1}}]}, {b, [{?HERE, {ok, 1}}]}],
         left_out => [],
+        outside => [],
         clocks => [{b, 500}],
         max_clock_drift_ms => 500,
         versions => [{a, "0.1.0"}, {b, "0.1.0"}]

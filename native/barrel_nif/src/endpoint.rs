@@ -175,6 +175,10 @@ impl Shared {
         self.claim.lock().take();
     }
 
+    fn running_gossip(&self) -> Option<barrel_quic::gossip::Gossip> {
+        Some(self.gossip.lock().as_ref()?.gossip.clone())
+    }
+
     pub(crate) fn tell(&self, to: &LocalPid, signal: impl Encoder) {
         let handle = self.handle.lock().clone();
         if let Some(handle) = handle {
@@ -202,8 +206,7 @@ impl Upper for Shared {
 
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>> {
         if tag == barrel_quic::gossip::TAG {
-            let gossip = self.gossip.lock().as_ref()?.gossip.clone();
-            return gossip.incoming(peer, stream);
+            return self.running_gossip()?.incoming(peer, stream);
         }
         if tag != DIST_TAG {
             return self.pipes.incoming(self, peer, tag, stream);
@@ -224,6 +227,16 @@ impl Upper for Shared {
             None => acceptor.waiting.push_back((handle, peer.clone())),
         }
         Some(channel)
+    }
+
+    fn outside_address(&self, name: &NodeName) -> Option<std::net::SocketAddr> {
+        self.running_gossip()?.outside_address(name)
+    }
+
+    fn request_dial_back(&self, name: &NodeName, tag: &[u8]) {
+        if let Some(gossip) = self.running_gossip() {
+            gossip.request_dial_back(name, tag);
+        }
     }
 
     fn up(&self, _link: LinkId, _peer: &Peer) {}
@@ -741,20 +754,6 @@ fn node_cut<'a>(
 
 fn micros(time: Duration) -> u64 {
     time.as_micros() as u64
-}
-
-/// Asks the system for the routes to some peers.
-#[rustler::nif(schedule = "DirtyIo")]
-fn node_sources<'a>(
-    env: Env<'a>,
-    node: ResourceArc<NodeHandle>,
-    others: crate::gossip::Addresses,
-) -> Vec<Term<'a>> {
-    let sources = node.endpoint().map(|endpoint| endpoint.sources(&others.0));
-    let sources = sources.unwrap_or_default().into_iter();
-    sources
-        .map(|ip| signal::ip(env, ip.to_canonical()))
-        .collect()
 }
 
 #[rustler::nif]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use barrel_node::{Contact, Topic, WriteError};
-use barrel_quic::gossip::{Above, Gossip, Settings, Way, WayAnswer, WayRequest};
+use barrel_quic::gossip::{Above, Announcement, Gossip, Settings, Way, WayAnswer, WayRequest};
 use barrel_quic::persist::StoreFile;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -233,10 +233,16 @@ fn gossip_addresses<'a>(
     env: Env<'a>,
     node: ResourceArc<NodeHandle>,
     addresses: Addresses,
+    outside: Addresses,
     hidden: bool,
 ) -> Term<'a> {
+    let announcement = Announcement {
+        addresses: addresses.0,
+        outside: outside.0.first().copied(),
+        hidden,
+    };
     with(env, &node, |running| {
-        running.gossip.set_addresses(&addresses.0, hidden)?;
+        running.gossip.announce(&announcement)?;
         Ok(atoms::ok().encode(env))
     })
 }

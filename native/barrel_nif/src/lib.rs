@@ -10,6 +10,7 @@
 //! * A handle has owner processes; they die, the stream or the endpoint closes.
 //! * `unsafe` lives in `raw`, and nowhere else.
 
+mod addresses;
 mod endpoint;
 mod gossip;
 mod hlc;

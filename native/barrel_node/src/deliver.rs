@@ -40,6 +40,7 @@ impl Node {
                 self.tell(Event::Broadcast { id, body });
                 Verdict::New
             }
+            Topic::DIAL_BACK => self.deliver_dial_back(now, id, body),
             topic if self.stores.is_kept(topic) => self.deliver_piece(now, from, &id, body),
             topic if topic.is_map() => self.relay_piece(now, from, id, body),
             // of a newer version: passed on, not looked into

@@ -17,6 +17,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::book::{Book, Newcomers};
 use crate::config::Config;
 use crate::contacts::Contacts;
+use crate::dial_back::DialBacks;
 use crate::event::{Contact, Event, Output, Write};
 use crate::exchange::Exchanges;
 use crate::keys::{Keys, PublicKey};
@@ -62,6 +63,7 @@ pub struct Node {
     pub(crate) contacts: Contacts,
     /// With contacts that were joined.
     pub(crate) exchanges: Exchanges,
+    pub(crate) dial_backs: DialBacks,
     pub(crate) rounds: Rounds,
     pub(crate) rng: ChaCha8Rng,
     /// When stores are compared with somebody next.
@@ -152,6 +154,7 @@ impl Node {
             compare_at: now.mono,
             contacts: Contacts::new(config.contact_retry, config.lasting_contacts.clone()),
             exchanges: Exchanges::default(),
+            dial_backs: DialBacks::default(),
             newcomers: Newcomers::default(),
             mend_at: None,
             mends: 0,
@@ -283,9 +286,14 @@ impl Node {
         if full || self.links.queued() > self.config.busy_above {
             return Err(NotSent::Busy);
         }
+        Ok(self.start_broadcast(now, Topic::BROADCAST, body))
+    }
+
+    /// Sends a message that belongs to no store.
+    pub(crate) fn start_broadcast(&mut self, now: Now, topic: Topic, body: Bytes) -> MessageId {
         self.said += 1;
         let id = MessageId {
-            topic: Topic::BROADCAST,
+            topic,
             origin: self.id(),
             incarnation: self.members.incarnation(),
             seq: self.said,
@@ -294,7 +302,7 @@ impl Node {
         self.stores.cache.insert(now.mono, id, body.clone());
         self.tree.broadcast(now.mono, id, body);
         self.pump(now);
-        Ok(id)
+        id
     }
 
     /// Knows all members that `other` knows, in the same memory. For simulations that

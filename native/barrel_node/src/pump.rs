@@ -282,7 +282,7 @@ impl Node {
         }
     }
 
-    fn probe(&mut self, now: Now, peer: NodeId) {
+    pub(crate) fn probe(&mut self, now: Now, peer: NodeId) {
         if self.links.is_up(peer) {
             self.members.handle_link_up(now.mono, peer);
         } else if self.links.is_dialled(peer) {

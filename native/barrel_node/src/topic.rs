@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::NodeId;
 
-/// A store, or one of the two streams of messages that belong to none.
+/// A store, or one of the streams of messages that belong to none.
 ///
 /// The first [`Topic::RESERVED`] numbers are this crate's; a replicated map takes one
 /// from its name, so that nodes agree without asking each other.
@@ -22,6 +22,8 @@ impl Topic {
     pub const REGISTRY: Self = Self(2);
     /// Broadcasts of applications: delivered, not stored.
     pub const BROADCAST: Self = Self(3);
+    /// Requests to a member to dial the origin.
+    pub const DIAL_BACK: Self = Self(4);
     /// Maps begin here.
     pub const RESERVED: u64 = 16;
 
@@ -54,6 +56,7 @@ impl fmt::Display for Topic {
             Self::CLAIMS => f.write_str("claims"),
             Self::REGISTRY => f.write_str("registry"),
             Self::BROADCAST => f.write_str("broadcast"),
+            Self::DIAL_BACK => f.write_str("dial back"),
             Self(map) => write!(f, "map {map:016x}"),
         }
     }

@@ -335,6 +335,12 @@ impl Endpoint {
         hub.map(|hub| hub.sources(others)).unwrap_or_default()
     }
 
+    /// The addresses at which peers on other machines see this endpoint, that of the latest link first.
+    pub fn seen(&self) -> Vec<SocketAddr> {
+        let hub = self.hub.lock().clone();
+        hub.map(|hub| hub.seen()).unwrap_or_default()
+    }
+
     /// How many handshakes ended how: `accepted`, or the name of the [code](crate::seam::Code).
     pub fn handshakes(&self) -> BTreeMap<&'static str, u64> {
         let hub = self.hub.lock().clone();

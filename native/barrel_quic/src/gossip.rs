@@ -19,6 +19,7 @@
 //! An application that takes no events is as good as dead, and must not look alive to
 //! others: see [`Settings::drain_timeout`].
 
+mod announcement;
 mod core;
 mod dials;
 mod inbox;
@@ -27,12 +28,13 @@ mod maps;
 mod pinned;
 mod wires;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    Event, Link, MapConfig, Node, NodeId, NotForgotten, Now, Saved, Topic, WriteError,
+    DialPurpose, Event, Link, MapConfig, Node, NodeId, NotForgotten, Now, Saved, Topic, WriteError,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -47,6 +49,7 @@ use crate::seam::{OpenError, Peer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
 use crate::trust::TrustStore;
 
+pub use self::announcement::Announcement;
 use self::core::{Input, Question};
 use self::inbox::Inbox;
 use self::maps::MapAsk;
@@ -126,7 +129,7 @@ pub trait Above: Send + Sync + 'static {
     /// Events wait: call [`Gossip::take`] until it gives none.
     fn bell(&self);
     /// The interfaces of this machine have changed, or another link is up: others may reach this node elsewhere. See
-    /// [`Gossip::set_addresses`].
+    /// [`Gossip::announce`].
     fn addresses_changed(&self) {}
 }
 
@@ -214,6 +217,8 @@ pub struct Card {
     pub key: PublicKey,
     /// Where it says that it can be dialled, the most useful first.
     pub addresses: Vec<SocketAddr>,
+    /// The one of them that belongs to a NAT.
+    pub outside: Option<SocketAddr>,
     /// The Erlang node is hidden.
     pub hidden: bool,
     /// Grows with every start.
@@ -237,6 +242,8 @@ struct Shared {
     inbox: Inbox,
     /// Guards which stream serves whom; nothing is computed under it.
     wires: Mutex<Wires>,
+    /// Guards the outside addresses of the members that are up and behind a NAT, by name.
+    outside: Mutex<BTreeMap<Arc<str>, SocketAddr>>,
 }
 
 /// The gossip stream of one peer.
@@ -288,6 +295,7 @@ impl Gossip {
             asked: Arc::new(tokio::sync::Semaphore::new(MAX_ASKED)),
             inbox: Inbox::new(),
             wires: Mutex::new(Wires::new(settings.identity.public())),
+            outside: Mutex::default(),
         });
         if let Some(endpoint) = endpoint.upgrade() {
             let gossip = Arc::downgrade(&shared);
@@ -310,13 +318,31 @@ impl Gossip {
         self.submit(Box::new(question))
     }
 
-    /// From now on this node is reached there, most useful first, four at most; and is `hidden` or not.
+    /// Renews the record of this node if it says something else.
     ///
     /// # Errors
     /// Nothing has changed.
-    pub fn set_addresses(&self, addresses: &[SocketAddr], hidden: bool) -> Result<(), Busy> {
-        let texts = dials::texts(addresses, hidden);
+    pub fn announce(&self, announcement: &Announcement) -> Result<(), Busy> {
+        let texts = announcement.encode();
         self.ask(move |node, now| node.set_addresses(now, texts))
+    }
+
+    /// For [`Upper::outside_address`](crate::seam::Upper::outside_address).
+    pub fn outside_address(&self, name: &NodeName) -> Option<SocketAddr> {
+        self.0.outside.lock().get(name.as_str()).copied()
+    }
+
+    /// For [`Upper::request_dial_back`](crate::seam::Upper::request_dial_back).
+    pub fn request_dial_back(&self, name: &NodeName, tag: &[u8]) {
+        let purpose = match tag {
+            // Most likely the member has died, and many nodes are finding that out.
+            TAG if self.outside_address(name).is_none() => return,
+            TAG => DialPurpose::Gossip,
+            _ => DialPurpose::Application,
+        };
+        let name = name.clone();
+        // If the gossip node is busy, the dial goes on without this help.
+        let _ = self.ask(move |node, now| node.request_dial_back(now, name.as_str(), purpose));
     }
 
     /// Lets the node write something. [`Told::Written`] with this id follows, behind the
@@ -476,6 +502,15 @@ fn wire(inputs: &mpsc::UnboundedSender<Input>) -> Arc<Wire> {
 }
 
 impl Shared {
+    /// Keeps `outside` in line with what is known of a member.
+    fn update_outside(&self, name: &Arc<str>, card: Option<&Card>) {
+        let mut outside = self.outside.lock();
+        match card.and_then(|card| card.outside.filter(|_| card.reachable)) {
+            Some(address) => outside.insert(Arc::clone(name), address),
+            None => outside.remove(name),
+        };
+    }
+
     /// From now on this stream is the link to that peer. The node hears of it before it
     /// hears of anything that the stream brings.
     fn serve(&self, wire: &Arc<Wire>, link: Link, peer: &Peer, name: &NodeName, stream: Stream) {

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use self::dial::Dial;
 use crate::congestion;
+use crate::control::SEES;
 use crate::gate::{Gate, Pressure};
 use crate::handshake::{self, Failure, Own};
 use crate::hello::{Proven, Role, Secret};
@@ -36,7 +37,7 @@ use crate::watch::{guarded, watched};
 
 /// Feature bits this version has. Bit 0: the two ends of a dist channel agree before one
 /// closes it as idle. Bit 1, [`MOVES`], depends on the configuration.
-const FEATURES: u64 = 1 | HOLDS;
+const FEATURES: u64 = 1 | HOLDS | SEES;
 
 /// This node does not write the key of a new peer at once: see [`TrustStore::meet`].
 const HOLDS: u64 = 4;
@@ -149,6 +150,13 @@ impl Hub {
 
     fn count_handshake(&self, outcome: &'static str) {
         *self.handshakes.lock().entry(outcome).or_default() += 1;
+    }
+
+    /// The addresses at which peers see this endpoint, that of the latest link first.
+    pub(crate) fn seen(&self) -> Vec<SocketAddr> {
+        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let seen = links.iter().rev().filter_map(|link| link.seen());
+        seen.take(MAX_SOURCES).collect()
     }
 
     /// The addresses of this machine that links to other machines use, that of most links first, then those

@@ -17,6 +17,7 @@
 //!   hub       dialling, admission, opening
 //!     handshake  the exchange of hellos       links  which link serves whom
 //!   link      one connection and its streams
+//!     control   messages of its control stream
 //!     stream    one stream, byte by byte
 //!       turns     whose turn it is to write
 //!     doubt    is it still there, when its port is said to be closed
@@ -43,6 +44,7 @@ pub mod certs;
 mod challenge;
 pub mod channel;
 mod congestion;
+mod control;
 mod cut;
 mod doubt;
 pub mod endpoint;

@@ -1,22 +1,4 @@
 //! One link: a QUIC connection to an authenticated peer, and its streams.
-//!
-//! The stream that carried the hellos stays open as the control stream. It has
-//! two messages:
-//!
-//! ```text
-//! | 1: u8 | streams opened: u64, BE |      DRAIN
-//! | 2: u8 | 0: u64                  |      PING
-//! ```
-//!
-//! *DRAIN* says: I open no more streams on this link; I opened so many. A link
-//! is drained when it lost a tie, or when nothing used it for a while. Its
-//! dialler closes it once both sides said DRAIN, every announced stream has
-//! arrived, and the last one has ended. So no stream is ever cut off by a peer
-//! that thought the link idle: the count says what is still on its way.
-//!
-//! *PING* says nothing. QUIC acknowledges it, and that is what a peer in
-//! [doubt](crate::doubt) is asked for; and it comes from where the link is now, which
-//! tells a peer that it has [moved](crate::migration).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -31,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::congestion;
+use crate::control::{Control, SEES};
 use crate::doubt::{Doubt, Verdict};
 use crate::identity::PublicKey;
 use crate::interfaces;
@@ -64,8 +47,8 @@ pub(crate) const MOVES: u64 = 2;
 /// The longest wait for a peer that follows when the time for it is over.
 const LAST_MOMENT: Duration = Duration::from_secs(1);
 
-const DRAIN: u8 = 1;
-const PING: u8 = 2;
+/// How often an acceptor checks whether its peer has another address, as after a restart of its router.
+const ADDRESS_CHECK: Duration = Duration::from_secs(5);
 
 /// One live link.
 pub(crate) struct Link {
@@ -84,6 +67,10 @@ pub(crate) struct Link {
     turns: Turns,
     /// A PING is to be sent; heard by `watch_counts` alone.
     ping: Notify,
+    /// The peer's address is to be reported to it; awaited by `watch_counts` alone.
+    report_address: Notify,
+    /// Guards the address of this end as the peer has reported it.
+    seen: Mutex<Option<SocketAddr>>,
     paths: Arc<Paths>,
     /// Bytes that the peer may have on its way.
     window: AtomicU32,
@@ -197,6 +184,8 @@ impl Link {
             doubt: Doubt::default(),
             turns: Turns::default(),
             ping: Notify::new(),
+            report_address: Notify::new(),
+            seen: Mutex::default(),
             paths,
             window: AtomicU32::new(0),
             session,
@@ -379,6 +368,27 @@ impl Link {
         Some(dialled.map_or(source, |ip| ip.to_canonical()))
     }
 
+    /// The address at which the peer sees the endpoint's port. `None` for a link that uses another
+    /// port: that one closes with the link.
+    pub(crate) fn seen(&self) -> Option<SocketAddr> {
+        let seen = *self.seen.lock();
+        seen.filter(|_| self.path().wire == MAIN)
+    }
+
+    /// Has each address of an initiator on another machine reported to it. Never ends.
+    async fn watch_address(&self) {
+        if self.peer.dialled || self.peer.features & SEES == 0 || self.remote().ip().is_loopback() {
+            return std::future::pending().await;
+        }
+        loop {
+            let reported = self.remote();
+            self.report_address.notify_one();
+            while self.remote() == reported {
+                sleep(ADDRESS_CHECK).await;
+            }
+        }
+    }
+
     /// The address by which quinn knows the peer now.
     pub(crate) fn known(&self) -> SocketAddr {
         self.conn.remote_address()
@@ -503,6 +513,7 @@ impl Link {
                 () = self.read_control(recv) => end_of(&self.conn.closed().await),
                 () = self.watch_counts(send) => end_of(&self.conn.closed().await),
                 () = watch_path => end_of(&self.conn.closed().await),
+                () = self.watch_address() => end_of(&self.conn.closed().await),
                 () = self.announce_moves() => end_of(&self.conn.closed().await),
             }
         })
@@ -547,23 +558,24 @@ impl Link {
     /// Ends with the control stream, or when the peer breaks its grammar.
     async fn read_control(&self, mut recv: RecvStream) {
         loop {
-            let mut message = [0; 9];
-            match stream::read_exact(&mut recv, &mut message).await {
-                Ok(()) if message[0] == DRAIN => {
-                    let [_, count @ ..] = message;
+            match Control::read(&mut recv).await {
+                Ok(Control::Drain(opened)) => {
                     {
                         let mut counts = self.counts.lock();
-                        counts.peer_opened = Some(u64::from_be_bytes(count));
+                        counts.peer_opened = Some(opened);
                         counts.draining = true;
                     }
                     self.changed.notify_one();
                 }
-                Ok(()) if message[0] == PING => {
+                Ok(Control::Ping) => {
                     if let Some(session) = &self.session {
                         session.look();
                     }
                 }
-                Ok(()) => return self.close(Code::Protocol),
+                Ok(Control::Seen(address)) if self.peer.dialled => {
+                    *self.seen.lock() = Some(address)
+                }
+                Ok(Control::Seen(_)) => return self.close(Code::Protocol),
                 Err(StreamEnd::Link(_)) => return,
                 Err(_) => return self.close(Code::Protocol),
             }
@@ -590,7 +602,11 @@ impl Link {
                 )
             };
             if let Some(opened) = say {
-                if send.write_all(&control(DRAIN, opened)).await.is_err() {
+                if send
+                    .write_all(&Control::Drain(opened).encode())
+                    .await
+                    .is_err()
+                {
                     // The peer stopped its control stream; or the link has
                     // ended, and this changes nothing.
                     return self.close(Code::Protocol);
@@ -601,29 +617,23 @@ impl Link {
             if done && self.peer.dialled {
                 return self.close(Code::Drained);
             }
-            tokio::select! {
-                () = self.changed.notified() => {}
-                () = self.ping.notified() => {
-                    if send.write_all(&control(PING, 0)).await.is_err() {
-                        return self.close(Code::Protocol);
-                    }
-                }
+            let message = tokio::select! {
+                () = self.changed.notified() => continue,
+                () = self.ping.notified() => Control::Ping,
+                () = self.report_address.notified() => Control::Seen(self.remote()),
                 () = sleep(LINGER), if idle => {
                     let mut counts = self.counts.lock();
                     if counts.active.is_empty() && counts.opening == 0 {
                         counts.draining = true;
                     }
+                    continue;
                 }
+            };
+            if send.write_all(&message.encode()).await.is_err() {
+                return self.close(Code::Protocol);
             }
         }
     }
-}
-
-/// A message of the control stream.
-fn control(kind: u8, value: u64) -> [u8; 9] {
-    let mut message = [kind; 9];
-    message[1..].copy_from_slice(&value.to_be_bytes());
-    message
 }
 
 /// Keeps DRAIN from being said while an open may still become a stream.

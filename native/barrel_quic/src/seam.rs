@@ -424,6 +424,13 @@ pub trait Upper: Send + Sync + 'static {
     fn down(&self, link: LinkId, peer: &Peer, end: &LinkEnd);
     /// The endpoint itself failed; nothing more will come.
     fn failed(&self, reason: &str);
+    /// The outside address of a member that is up and behind a NAT.
+    fn outside_address(&self, _name: &NodeName) -> Option<SocketAddr> {
+        None
+    }
+    /// A stream with this tag waits for a member that does not answer the dial. A link that the
+    /// member dials would serve as well.
+    fn request_dial_back(&self, _name: &NodeName, _tag: &[u8]) {}
 }
 
 /// Figures of one link, from the transport's own accounting.

@@ -15,7 +15,7 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 use super::dials::Dials;
 use super::keys::OwnKeys;
 use super::maps::{Keeper, MapAsk, Opening};
-use super::{Above, Card, Settings, Shared, Told, Wire};
+use super::{Above, Announcement, Card, Settings, Shared, Told, Wire};
 use crate::channel::Sent;
 use crate::endpoint::Endpoint;
 use crate::identity::PublicKey;
@@ -199,6 +199,7 @@ async fn live(
         saved.clock_floor_ms = saved.clock_floor_ms.max(reached);
         if let Some(shared) = shared.upgrade() {
             shared.inbox.clear();
+            shared.outside.lock().clear();
             // it may have been suspended
             shared.wires.lock().set_closed(false);
         }
@@ -216,10 +217,15 @@ impl Core {
         above: &Arc<dyn Above>,
     ) -> Self {
         let began = Instant::now();
+        let announcement = Announcement {
+            addresses: settings.addresses.clone(),
+            outside: None,
+            hidden: settings.hidden,
+        };
         let identity = NodeIdentity {
             key: settings.identity.public().0,
             name: settings.name.as_str().into(),
-            addresses: super::dials::texts(&settings.addresses, settings.hidden),
+            addresses: announcement.encode(),
             incarnation,
         };
         let keys = Arc::new(OwnKeys::of(settings));
@@ -576,10 +582,13 @@ impl Core {
             _ => None,
         };
         let told = match event {
-            Event::Member { node, name } => Told::Member {
-                name,
-                card: self.node.member(node).map(card),
-            },
+            Event::Member { node, name } => {
+                let card = self.node.member(node).map(card);
+                if let Some(shared) = self.shared.upgrade() {
+                    shared.update_outside(&name, card.as_ref());
+                }
+                Told::Member { name, card }
+            }
             event => Told::Event {
                 name: match &event {
                     Event::PeerDown { name, .. } => name.clone(),
@@ -744,10 +753,12 @@ impl Core {
 
 /// What is told of a member.
 fn card((claims, status): (Claims, Status)) -> Card {
+    let announcement = Announcement::decode(&claims.addresses);
     Card {
         key: PublicKey(claims.key),
-        addresses: super::dials::addresses(&claims),
-        hidden: super::dials::is_hidden(&claims),
+        addresses: announcement.to_dial(),
+        outside: announcement.outside,
+        hidden: announcement.hidden,
         incarnation: claims.incarnation,
         reachable: status < Status::Unreachable,
     }

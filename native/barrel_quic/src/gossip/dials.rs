@@ -9,12 +9,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use barrel_node::{Claims, Contact, MAX_ADDRESSES};
-use bytes::Bytes;
+use barrel_node::{Claims, Contact};
 use tokio::sync::oneshot;
 
 use super::core::Input;
-use super::{Above, Shared, TAG, Way, WayRequest, wire};
+use super::{Above, Announcement, Shared, TAG, Way, WayRequest, wire};
 use crate::endpoint::Endpoint;
 use crate::identity::PublicKey;
 use crate::name::NodeName;
@@ -74,7 +73,9 @@ impl Dials {
         shared.wires.lock().ask(&name);
         let dial = Arc::new(Dial {
             name,
-            addresses: record.map(addresses).unwrap_or_default(),
+            addresses: record
+                .map(|claims| Announcement::decode(&claims.addresses).to_dial())
+                .unwrap_or_default(),
             key: record.map(|claims| PublicKey(claims.key)),
             shared: Arc::downgrade(shared),
             endpoint: Weak::clone(endpoint),
@@ -131,31 +132,6 @@ impl Dials {
     pub(super) fn give_up_at(&self) -> Option<Instant> {
         self.asked.values().filter_map(|asked| asked.expected).min()
     }
-}
-
-/// Stands among the addresses in the record of a hidden node. Texts that are no addresses are skipped by those who
-/// dial, of every version.
-const HIDDEN: &[u8] = b"hidden";
-
-/// The addresses as a record has them.
-pub(super) fn texts(addresses: &[SocketAddr], hidden: bool) -> Vec<Bytes> {
-    let texts = addresses.iter().map(SocketAddr::to_string);
-    let texts = texts.take(MAX_ADDRESSES - usize::from(hidden));
-    let mark = hidden.then_some(Bytes::from_static(HIDDEN));
-    texts.map(Bytes::from).chain(mark).collect()
-}
-
-/// Whether the record is that of a hidden node.
-pub(super) fn is_hidden(claims: &Claims) -> bool {
-    claims.addresses.iter().any(|text| text == HIDDEN)
-}
-
-/// The addresses of a record, as far as they are of this kind.
-pub(super) fn addresses(claims: &Claims) -> Vec<SocketAddr> {
-    let texts = claims.addresses.iter();
-    texts
-        .filter_map(|text| std::str::from_utf8(text).ok()?.parse().ok())
-        .collect()
 }
 
 /// One request.

@@ -1,5 +1,6 @@
 //! The initiator's side of the hub: opens streams, and dials the links that they need.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,6 +29,10 @@ use crate::watch::watched;
 /// Delay before the next address of a peer is tried beside the ones under way
 /// (the Connection Attempt Delay of RFC 8305).
 const NEXT_ADDRESS: Duration = Duration::from_millis(250);
+
+/// Silence after which a member without a known NAT is asked to dial back: its firewall may admit
+/// answers only. Half of the time of one attempt by default, and more than a slow handshake takes.
+const LONG_SILENCE: Duration = Duration::from_secs(2);
 
 /// A dial under way.
 pub(super) struct Dial {
@@ -164,7 +169,11 @@ impl Hub {
             }
             (waiting, untried, otherwise)
         };
-        match waiting.await {
+        let outcome = tokio::select! {
+            outcome = waiting => outcome,
+            never = self.request_dial_back_later(request) => match never {},
+        };
+        match outcome {
             Ok(Ok(link)) => Ok(Some((link, false))),
             // Somebody else's dial, to where the peer was before: the addresses
             // of this request are still to be tried.
@@ -174,6 +183,19 @@ impl Hub {
             Ok(Err(error)) => Err(error),
             Err(_) => Err(OpenError::Closed),
         }
+    }
+
+    /// Asks the member to dial back when its first address has had time to answer. Never ends.
+    ///
+    /// # Cancel safety
+    /// Holds no state.
+    async fn request_dial_back_later(&self, request: &OpenRequest) -> Infallible {
+        sleep(NEXT_ADDRESS).await;
+        if self.upper.outside_address(&request.name).is_none() {
+            sleep(LONG_SILENCE - NEXT_ADDRESS).await;
+        }
+        self.upper.request_dial_back(&request.name, &request.tag);
+        std::future::pending().await
     }
 
     // Dialling
@@ -211,12 +233,13 @@ impl Hub {
         target: &Target,
         addresses: &[SocketAddr],
     ) -> Result<Arc<Link>, OpenError> {
+        let outside = self.upper.outside_address(&target.name);
         let mut attempts = JoinSet::new();
         let mut left = addresses.iter();
         let mut worst = OpenError::Unreachable(addresses.to_vec());
         loop {
             if let Some(address) = left.next() {
-                let connecting = Arc::clone(self).connect(*address);
+                let connecting = Arc::clone(self).connect(*address, outside == Some(*address));
                 attempts.spawn(watched("connect", connecting));
             }
             let ended = tokio::select! {
@@ -242,15 +265,29 @@ impl Hub {
 
     /// Connects, up to the end of the TLS handshake. Answers the socket too, if it is not the main
     /// one, to be held until the connection is a link.
+    ///
+    /// `is_outside`: the address is that of a NAT. It drops or rejects packets until the member behind
+    /// it dials the port of this endpoint, so the attempt uses that port and ignores rejections.
     async fn connect(
         self: Arc<Self>,
         address: SocketAddr,
+        is_outside: bool,
     ) -> Result<(Connection, Option<Tried>), OpenError> {
         if self.is_own(address) {
             return Err(OpenError::OwnAddress(address));
         }
+        if is_outside {
+            return self.connect_from(false, address).await;
+        }
         let own_port = self.tries.lock().needs_port(address);
-        let connected = self.connect_from(own_port, address).await;
+        let connected = tokio::select! {
+            biased;
+            connected = self.connect_from(own_port, address) => connected,
+            refusal = probe::refused(self.paths.main().address().ip(), address) => Err(match refusal {
+                Refusal::ClosedPort => OpenError::ClosedPort(address),
+                Refusal::NoRoute => OpenError::NoRoute(address),
+            }),
+        };
         match &connected {
             Ok(_) => self.tries.lock().note_answer(address),
             Err(OpenError::Unreachable(_)) => self.tries.lock().note_silence(address),
@@ -271,7 +308,7 @@ impl Hub {
             }
     }
 
-    /// The same from the port of the endpoint, or from one of its own.
+    /// Connects from the port of the endpoint, or from one of its own.
     async fn connect_from(
         &self,
         own_port: bool,
@@ -287,12 +324,6 @@ impl Hub {
             .map_err(|error| OpenError::Handshake(error.to_string()))?;
         let connected = tokio::select! {
             connected = connecting => connected,
-            refusal = probe::refused(self.paths.main().address().ip(), address) => {
-                return Err(match refusal {
-                    Refusal::ClosedPort => OpenError::ClosedPort(address),
-                    Refusal::NoRoute => OpenError::NoRoute(address),
-                });
-            }
             // However long a link may be silent: whoever dials (`net_setuptime`, 7 s) has other
             // addresses to try. 4 s by default.
             () = sleep(self.handshake_timeout * 2 / 5) => {
@@ -314,7 +345,7 @@ impl Hub {
     /// next secret, if there is one.
     async fn meet(
         self: &Arc<Self>,
-        (mut conn, mut _socket): (Connection, Option<Tried>),
+        (mut conn, mut socket): (Connection, Option<Tried>),
         target: &Target,
     ) -> Result<Arc<Link>, OpenError> {
         let mut secrets = target.secrets.iter().peekable();
@@ -331,7 +362,7 @@ impl Hub {
             let refused = matches!(failure, Failure::Ended(LinkEnd::PeerClosed(Code::Refused)));
             if refused && secrets.peek().is_some() {
                 let address = plain(conn.remote_address());
-                (conn, _socket) = Arc::clone(self).connect(address).await?;
+                (conn, socket) = self.connect_from(socket.is_some(), address).await?;
                 continue;
             }
             self.refuse(&conn, &failure, Some(&target.name));
