@@ -50,6 +50,7 @@
     F(node_info,              1) \
     F(node_links,             1) \
     F(node_sources,           2) \
+    F(node_identify,          4) \
     F(node_migrate,           5) \
     F(node_cut,               2) \
     F(node_distrust,          2) \

@@ -16,7 +16,7 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([create/1, delete/1, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
+-export([create/1, create_lan/1, delete/1, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
 -export([start_member/5, join/2, await/2, await_members/1]).
 
 -export_type([machines/0]).
@@ -43,9 +43,26 @@ create([Name | Names], Machines) ->
             Error
     end.
 
-%% @doc Removes the machines with their cables.
+%% @doc Machines at one switch, which is a machine too. The Nth has the addresses 10.91.0.N and fd91::N.
+-spec create_lan([atom()]) -> {ok, machines()} | {error, string()}.
+create_lan(Names) ->
+    case create([switch | Names]) of
+        {ok, Machines} ->
+            ip(Machines, switch, ["link", "add", "lan", "up", "type", "bridge"]),
+            [plug(Machines, Name, integer_to_list(N)) || {N, Name} <- lists:enumerate(Names)],
+            {ok, Machines};
+        {error, _} = Error ->
+            Error
+    end.
+
+plug(Machines, Name, N) ->
+    ok = connect(Machines, {Name, ["10.91.0." ++ N ++ "/24", "fd91::" ++ N ++ "/64"]}, {switch, []}),
+    ip(Machines, switch, ["link", "set", interface(Name), "master", "lan"]).
+
+%% @doc Removes the machines with their cables, and stops the members that this process has started.
 -spec delete(machines()) -> ok.
 delete(Machines) ->
+    [elsewhere:stop(Vm) || {{?MODULE, Vm}, member} <- get()],
     lists:foreach(fun elsewhere:leave/1, maps:values(Machines)).
 
 %% @doc Like {@link connect/4}, with packets of up to 1500 bytes.
@@ -131,14 +148,15 @@ start_node(Config, Machines, Machine, Name, Args) ->
         exec => {os:find_executable("ip"), ["netns", "exec", maps:get(Machine, Machines), "sh", "-c", Erl, "sh"]},
         env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", elsewhere:library()}],
         pa => filename:dirname(code:which(barrel_p2p)),
-        args => ["-pa", filename:dirname(code:which(?MODULE)) | Args]
+        args => ["-pa", filename:dirname(code:which(?MODULE)), filename:dirname(code:which(test_dns)) | Args]
     }).
 
-%% @doc A node with the application started, and these keys configured. It ends with the calling process.
+%% @doc A node with the application started, and these keys configured. {@link delete/1} stops it.
 -spec start_member(Config :: list(), machines(), atom(), node(), Env :: [{atom(), term()}]) -> {pid(), node()}.
 start_member(Config, Machines, Machine, Name, Env) ->
     Args = [["-barrel_p2p", atom_to_list(Key), lists:flatten(io_lib:format("~0p", [Value]))] || {Key, Value} <- Env],
     Vm = start_node(Config, Machines, Machine, atom_to_list(Name), lists:append(Args)),
+    put({?MODULE, Vm}, member),
     {ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]),
     Vm.
 

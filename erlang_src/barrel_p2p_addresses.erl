@@ -194,7 +194,7 @@ sources() ->
 
 %% Names are not looked up: that may take long, and each contact that answers has a link.
 contacts() ->
-    [{Ip, Port} || Contact <- barrel_p2p_config:get(contact_nodes), {Host, Port} <- [endpoint(Contact)], Ip <- given(Host, fun ip/1)].
+    [{Ip, Port} || Contact <- barrel_p2p_contacts:named(), {Host, Port} <- [endpoint(Contact)], Ip <- given(Host, fun ip/1)].
 
 endpoint({_Node, Endpoint}) -> Endpoint;
 endpoint(Node) -> {barrel_p2p_discovery:host_of(Node), 9}.

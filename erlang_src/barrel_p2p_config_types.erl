@@ -87,7 +87,8 @@ check(secrets, Value) ->
             {error, accepted_secrets()}
     end;
 check(contacts, Value) ->
-    check_list(fun is_contact/1, contacts(Value), "node names and {Node, {Host, Port}}, one or a list");
+    Allowed = "node names, {Node, {Host, Port}}, {dns, Host} and {dns, {Host, Port}}, one or a list",
+    check_list(fun(Contact) -> is_contact(Contact) orelse is_dns_contact(Contact) end, contacts(Value), Allowed);
 check(endpoints, {_, Port} = Endpoint) when is_integer(Port) ->
     check(endpoints, [Endpoint]);
 check(endpoints, Value) ->
@@ -130,15 +131,32 @@ contact({Node, Address} = Contact) ->
     end;
 contact(Value) when is_binary(Value); is_list(Value) ->
     case text(Value) of
-        {ok, Text} -> [node_name(Name) || Name <- string:lexemes(unicode:characters_to_list(Text), ", \t\r\n")];
+        {ok, Text} -> [contact_word(Name) || Name <- string:lexemes(unicode:characters_to_list(Text), ", \t\r\n")];
         error -> [Value]
     end;
 contact(Value) ->
     [Value].
 
+contact_word("dns:" ++ Host) -> {dns, Host};
 %% A node has no longer name, and an atom no more than 255 characters.
-node_name(Text) when length(Text) =< 255 -> list_to_atom(Text);
-node_name(Text) -> Text.
+contact_word(Text) when length(Text) =< 255 -> list_to_atom(Text);
+contact_word(Text) -> Text.
+
+is_dns_contact({dns, {Host, Port}}) -> is_dns_name(Host) andalso is_port_number(Port);
+is_dns_contact({dns, Host}) -> is_dns_name(Host);
+is_dns_contact(_) -> false.
+
+%% Labels of at most 63 characters, 253 in all (RFC 1035), or an address.
+is_dns_name(Host) when is_atom(Host) ->
+    is_dns_name(atom_to_binary(Host));
+is_dns_name(Host) ->
+    parse_ip(Host) =/= error orelse
+        case text(Host) of
+            {ok, Text} when byte_size(Text) =< 253 ->
+                re:run(Text, "\\A([A-Za-z0-9_-]{1,63}(\\.|\\z))+\\z", [{capture, none}]) =:= match;
+            _ ->
+                false
+        end.
 
 %% @doc Whether this can be joined, as far as can be seen from here.
 -spec is_contact(term()) -> boolean().

@@ -22,7 +22,7 @@
 -module(barrel_p2p_discovery).
 
 %% API
--export([resolve/2, configured/2, register/4, unregister/1, names/1, is_local_host/1]).
+-export([resolve/2, resolve_dns/3, configured/2, register/4, unregister/1, names/1, is_local_host/1]).
 %% The published 0.1 functions
 -export([init/1, lookup/2, register/3, list_nodes/1]).
 %% For backends, barrel_p2p_epmd and barrel_p2p_store
@@ -91,6 +91,16 @@ resolve([{Module, Opts} | Backends], Node, Host, Local, Deadline, Tried) ->
             end;
         {error, Reason} ->
             resolve(Backends, Node, Host, Local, Deadline, [{Module, Reason} | Tried])
+    end.
+
+%% @doc The addresses of all nodes that a DNS name stands for. With a port, SRV records are not asked for.
+-spec resolve_dns(Host :: string(), inet:port_number() | undefined, TimeoutMs :: pos_integer()) -> [address()].
+resolve_dns(Host, Port, TimeoutMs) ->
+    Dns = barrel_p2p_discovery_dns,
+    Opts = proplists:get_value(Dns, backends(), #{}),
+    case guarded(Dns, fun() -> Dns:lookup_all(Host, Port, Opts, TimeoutMs) end, now_ms() + TimeoutMs + ?FAMILY_PATIENCE) of
+        {ok, Addresses} -> unique(Addresses);
+        {error, _} -> []
     end.
 
 %% @doc The addresses that an operator wrote down for a node, without asking anybody but for the

@@ -16,12 +16,27 @@
 -module(barrel_p2p_discovery_dns).
 -behaviour(barrel_p2p_discovery).
 
+%% API
+-export([lookup_all/4]).
 %% barrel_p2p_discovery
 -export([lookup/2, lookup/3]).
 
 -define(SRV_PATIENCE, 500).
 %% Targets of SRV records that are looked at; each costs two questions.
 -define(MAX_TARGETS, 4).
+%% The same for a name of many nodes. All nodes take the same ones, so one that runs is enough.
+-define(MAX_CONTACT_TARGETS, 16).
+
+%% @doc The addresses of all nodes that a name stands for. With a port, SRV records are not asked for.
+-spec lookup_all(Host :: string(), inet:port_number() | undefined, Opts :: term(), TimeoutMs :: pos_integer()) ->
+    {ok, [barrel_p2p_discovery:address()]} | {error, not_found}.
+lookup_all(Host, Port, Opts, TimeoutMs) ->
+    case {barrel_p2p_discovery:parse_ip(Host), Port} of
+        {{ok, Ip}, undefined} -> {ok, [{Ip, barrel_p2p_discovery:default_port()}]};
+        {{ok, Ip}, _} -> {ok, [{Ip, Port}]};
+        {error, undefined} -> by_name(Host, ?MAX_CONTACT_TARGETS, servers(Opts), TimeoutMs);
+        {error, _} -> {ok, [{Ip, Port} || Ip <- barrel_p2p_discovery:addresses(Host, TimeoutMs, servers(Opts))]}
+    end.
 
 -spec lookup(node(), Host :: string()) -> barrel_p2p_discovery:answer().
 lookup(Node, Host) ->
@@ -35,11 +50,11 @@ lookup(_Node, Host, #{opts := Opts, timeout_ms := TimeoutMs}) ->
         {ok, Ip} ->
             {ok, {Ip, barrel_p2p_discovery:default_port()}};
         error ->
-            Deadline = erlang:monotonic_time(millisecond) + TimeoutMs,
-            by_name(Host, servers(Opts), Deadline)
+            by_name(Host, ?MAX_TARGETS, servers(Opts), TimeoutMs)
     end.
 
-by_name(Host, Servers, Deadline) ->
+by_name(Host, MaxTargets, Servers, TimeoutMs) ->
+    Deadline = erlang:monotonic_time(millisecond) + TimeoutMs,
     Self = self(),
     Tag = make_ref(),
     _ = spawn_link(fun() -> Self ! {Tag, services(Host, Servers, remaining(Deadline))} end),
@@ -51,7 +66,7 @@ by_name(Host, Servers, Deadline) ->
         end,
     Targets =
         receive
-            {Tag, Found} -> Found
+            {Tag, Found} -> lists:sublist(Found, MaxTargets)
         after Patience -> []
         end,
     answer(Targets, Host, Ips, Servers, Deadline).
@@ -80,8 +95,10 @@ target_addresses(Target, _Host, _Ips, Servers, Deadline) ->
 %% By priority, the smallest number first.
 services(Host, Servers, TimeoutMs) ->
     Options = [{nameservers, Servers} || Servers =/= []] ++ [{retry, 1}, {timeout, TimeoutMs}],
-    Name = "_barrel-p2p._udp." ++ Host,
-    lists:sublist(lists:sort(inet_res:lookup(Name, in, srv, Options, TimeoutMs)), ?MAX_TARGETS).
+    lists:sort(inet_res:lookup(service_name(Host), in, srv, Options, TimeoutMs)).
+
+service_name("_" ++ _ = Name) -> Name;
+service_name(Host) -> "_barrel-p2p._udp." ++ Host.
 
 servers(#{nameservers := Servers}) -> Servers;
 servers(_) -> [].

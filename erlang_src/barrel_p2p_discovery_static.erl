@@ -48,7 +48,7 @@ entries(Opts) ->
         end,
     [
         Entry
-     || Raw <- Given ++ barrel_p2p_config:get(contact_nodes) ++ quic_nodes(),
+     || Raw <- Given ++ barrel_p2p_contacts:named() ++ quic_nodes(),
         {ok, Entry} <- [entry(Raw)]
     ].
 

@@ -23,6 +23,7 @@
     others := non_neg_integer(),
     %% contacts of the configuration that are no members, with what is known of them
     missing := [{node(), contact_state()}],
+    dns := barrel_p2p_dns_contacts:status(),
     configured := boolean()
 }.
 -type contact_state() ::
@@ -40,7 +41,7 @@
 %% @doc Asks contacts that are no members. Takes some seconds when one of them does not answer.
 -spec facts() -> facts().
 facts() ->
-    Contacts = lists:usort([barrel_p2p_join:contact_node(C) || C <- barrel_p2p_config:get(contact_nodes)]),
+    Contacts = barrel_p2p_contacts:names(),
     #{left := Left, failed := Failed} = barrel_p2p_store:joining(),
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
     Asked = [{Node, erpc:send_request(node(), ?MODULE, ask, [Node, maps:find(Node, Failed)])} || Node <- Missing],
@@ -53,6 +54,7 @@ facts() ->
         left => Left,
         others => length(barrel_p2p_directory:members()),
         missing => [{Node, erpc:receive_response(Request)} || {Node, Request} <- Asked],
+        dns => barrel_p2p_dns_contacts:status(),
         configured => Contacts -- [node()] =/= []
     }.
 
@@ -96,7 +98,7 @@ findings(#{left := left}) ->
         )
     ];
 findings(#{others := Others, missing := Missing} = Facts) ->
-    alone(Facts) ++ lists:append([contact(Node, State, Others) || {Node, State} <- Missing]).
+    alone(Facts) ++ lists:append([contact(Node, State, Others) || {Node, State} <- Missing]) ++ dns(Facts).
 
 alone(#{others := 0, configured := false}) ->
     [
@@ -104,7 +106,7 @@ alone(#{others := 0, configured := false}) ->
             alone,
             notice,
             "this node is the only member of its cluster",
-            "if others should be in it, configure contact_nodes, or run barrel_p2p join NODE",
+            "if others should be in it, name them in contact_nodes or in its DNS records, or run barrel_p2p join NODE",
             #{}
         )
     ];
@@ -121,18 +123,37 @@ alone(#{others := 0, missing := Missing}) ->
 alone(_) ->
     [].
 
-%% A refusal needs an operator. A contact that does not answer may just be restarted, which is no matter while this
-%% node has other members.
-contact(Node, {failed, Reason}, Others) ->
-    {Cause, Remedy} = barrel_p2p_join:explain(Node, Reason),
+dns(#{dns := #{empty := Empty, failed := Failed}, others := Others}) ->
+    [empty_name(Host, Others) || Host <- Empty] ++
+        [
+            not_joined(barrel_p2p_admin_text:address(Address), Reason, barrel_p2p_dns_contacts:explain(Reason), Others)
+         || {Address, Reason} <- Failed
+        ].
+
+empty_name(Host, Others) ->
+    barrel_p2p_finding:new(
+        dns_empty,
+        level(Others),
+        ["DNS has no address for ", Host, " of contact_nodes"],
+        "correct the name, or add A, AAAA or SRV records for the nodes; this node goes on asking",
+        #{name => unicode:characters_to_binary(Host)}
+    ).
+
+not_joined(Contact, Reason, {Cause, Remedy}, Others) ->
     {Id, Level} =
-        case {Reason, Others} of
-            {{auth, _}, _} -> {contact_refused, warning};
-            {_, 0} -> {contact_unreachable, warning};
-            {_, _} -> {contact_unreachable, notice}
+        case Reason of
+            {auth, _} -> {contact_refused, warning};
+            _ -> {contact_unreachable, level(Others)}
         end,
-    What = ["the contact ", atom_to_list(Node), " is not joined: ", Cause],
-    [barrel_p2p_finding:new(Id, Level, What, Remedy, #{contact => Node})];
+    What = io_lib:format("the contact ~ts is not joined: ~ts", [Contact, Cause]),
+    barrel_p2p_finding:new(Id, Level, What, Remedy, #{contact => Contact}).
+
+%% A contact that does not answer may just be restarted, which needs no action while this node has other members.
+level(0) -> warning;
+level(_Others) -> notice.
+
+contact(Node, {failed, Reason}, Others) ->
+    [not_joined(Node, Reason, barrel_p2p_join:explain(Node, Reason), Others)];
 contact(_Node, joined, _Others) ->
     [];
 contact(Node, {apart, Members}, _Others) ->
@@ -150,10 +171,7 @@ contact(Node, silent, Others) ->
     [
         barrel_p2p_finding:new(
             contact_unreachable,
-            case Others of
-                0 -> warning;
-                _ -> notice
-            end,
+            level(Others),
             ["the contact ", atom_to_list(Node), " is no member and does not answer"],
             "start it, or correct contact_nodes; this node asks it once a minute",
             #{contact => Node}

@@ -11,13 +11,14 @@
 -module(barrel_p2p_join).
 
 %% API
--export([contact_node/1, join/1, await/2, connect_node/1, disconnect_node/1, leave/0, forget/1, report/2, explain/2]).
+-export([contact_node/1, join/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
+-export([report/2, explain/2]).
 
 -type contact() :: barrel_p2p_store:contact().
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
 -export_type([refusal/0]).
 
-%% Libcluster calls from its one process, for one node after the other.
+%% Bound of a join that no user waits for. Libcluster joins one node after the other.
 -define(CONNECT_MS, 15000).
 %% Longer than the slowest good-bye: the gossip takes it in its next turn.
 -define(LEAVE_MS, 5000).
@@ -47,7 +48,12 @@ await([], _Timeout) ->
     {error, no_contact};
 await(Contacts, Timeout) ->
     _ = lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Contacts, Timeout]),
-    aside(fun() -> join_and_wait(Contacts, Timeout) end).
+    aside(fun() -> join_and_wait(Contacts, fun barrel_p2p_store:join_and_notify/1, Timeout) end).
+
+%% @doc The same for a node that the library has found by itself. A node that has left its cluster does not join.
+-spec await_found(node()) -> ok | {error, timeout | left | refusal() | term()}.
+await_found(Node) ->
+    aside(fun() -> join_and_wait([Node], fun barrel_p2p_store:join_found/1, ?CONNECT_MS) end).
 
 %% @doc Joins a node unless it is a member, and answers as libcluster wants it.
 -spec connect_node(node()) -> true | false | ignored.
@@ -210,10 +216,10 @@ aside(Fun) ->
             {error, Reason}
     end.
 
-join_and_wait(Contacts, Timeout) ->
+join_and_wait(Contacts, Join, Timeout) ->
     ok = barrel_p2p:subscribe(),
     Store = erlang:monitor(process, barrel_p2p_store),
-    Began = [{contact_node(Contact), join(Contact, fun barrel_p2p_store:join_and_notify/1)} || Contact <- Contacts],
+    Began = [{contact_node(Contact), join(Contact, Join)} || Contact <- Contacts],
     case [Node || {Node, ok} <- Began] of
         [] -> element(2, hd(Began));
         Asked -> await_joined(Asked, Store, deadline(Timeout))

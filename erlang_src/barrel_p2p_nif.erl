@@ -25,6 +25,7 @@
 %%% node     {tree, Tag, Stats}         caller        the answer to gossip_tree/2
 %%% node     {sync_lags, Tag, Lags}     caller        the answer to gossip_sync_lags/2
 %%% node     {map_stats, Tag, Maps}     caller        the answer to map_stats/2
+%%% node     {identified, Tag, Result}  caller        the end of node_identify/4
 %%% node     {migrated, Tag, Result}    caller        the end of node_migrate/5
 %%% stream   {up, Peer}                 opener        dist_open/3 succeeded
 %%% stream   {failed, Reason}           opener        dist_open/3 failed
@@ -84,6 +85,7 @@
     node_info/1,
     node_links/1,
     node_sources/2,
+    node_identify/4,
     node_migrate/5,
     node_cut/2,
     node_distrust/2,
@@ -512,6 +514,12 @@ node_links(_Node) -> not_loaded().
 -spec node_sources(node_handle(), Others :: [Address]) -> {Used :: [inet:ip_address()], Seen :: [Address]} when
     Address :: {inet:ip_address(), inet:port_number()}.
 node_sources(_Node, _Others) -> not_loaded().
+
+%% @doc Makes a link to whichever member is at an address. The caller gets
+%% `{barrel_p2p, Node, {identified, Tag, {ok, Name} | {error, Reason}}}', with the reasons of {@link dist_open/3}.
+-spec node_identify(node_handle(), Tag :: non_neg_integer(), {inet:ip_address(), inet:port_number()}, Secret :: binary()) ->
+    ok | {error, closed}.
+node_identify(_Node, _Tag, _Address, _Secret) -> not_loaded().
 
 %% @doc Moves this end of the links to a member to another socket, at this address, or at that of the endpoint and
 %% any port. The caller hears `{barrel_p2p, Node, {migrated, Tag, ok | {error, Reason}}}'; after an error one

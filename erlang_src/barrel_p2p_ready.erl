@@ -30,6 +30,8 @@
     | {joining, [node()]}
     %% contacts that were reached, and none was joined
     | {refused, [node()]}
+    %% the same for contacts from DNS
+    | {dns, joining | refused}
     | draining.
 
 -type state() :: joined | #{Contact :: node() => waiting | unreachable | refused}.
@@ -52,6 +54,8 @@ format_reason(not_distributed) -> <<"the node has no name">>;
 format_reason(endpoint_closed) -> <<"no UDP port is open">>;
 format_reason({joining, Nodes}) -> names("the node is joining ", Nodes);
 format_reason({refused, Nodes}) -> names("the node was not joined with ", Nodes);
+format_reason({dns, joining}) -> <<"the node is joining its contacts from DNS">>;
+format_reason({dns, refused}) -> <<"the node was not joined with its contacts from DNS">>;
 format_reason(draining) -> <<"the node is draining">>.
 
 names(Text, Nodes) ->
@@ -92,10 +96,9 @@ start_link() ->
 -spec init([]) -> {ok, state()}.
 init([]) ->
     ok = barrel_p2p_events:subscribe(self()),
-    Contacts = lists:usort([barrel_p2p_join:contact_node(Contact) || Contact <- barrel_p2p_config:get(contact_nodes)]),
-    case {Contacts -- [node()], barrel_p2p:members()} of
+    case barrel_p2p:members() of
         %% another one may have been joined before this process was there
-        {[_ | _] = Others, [_]} -> {ok, maps:from_keys(Others, waiting)};
+        [_] -> {ok, maps:from_keys(barrel_p2p_contacts:names() -- [node()], waiting)};
         _ -> {ok, joined}
     end.
 
@@ -110,7 +113,7 @@ handle_call(contacts, _From, Contacts) ->
             {[], Refused} -> [{refused, Refused}];
             {Waiting, _} -> [{joining, Waiting}]
         end,
-    {reply, Reasons, Contacts};
+    {reply, Reasons ++ dns(barrel_p2p_dns_contacts:status()), Contacts};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -128,6 +131,9 @@ handle_info(_Message, State) ->
 apply_event({node_up, _}, _State) -> joined;
 apply_event({join_failed, Node, Reason}, Contacts) when is_map_key(Node, Contacts) -> Contacts#{Node := outcome(Reason)};
 apply_event(_Event, State) -> State.
+
+dns(#{pending := true}) -> [{dns, joining}];
+dns(#{failed := Failed}) -> [{dns, refused} || lists:member(refused, [outcome(Reason) || {_, Reason} <- Failed])].
 
 outcome({auth, _}) -> refused;
 outcome(_) -> unreachable.

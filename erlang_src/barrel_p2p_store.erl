@@ -24,7 +24,8 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, opened/0, failed/0, closed/0, join/1, join_and_notify/1, join_connected/1, leave/0, forget/1, joining/0]).
+-export([start_link/0, opened/0, failed/0, closed/0, join/1, join_and_notify/1, join_found/1, join_connected/1]).
+-export([leave/0, forget/1, joining/0]).
 -export([members/0, views/0, find_views/0, sync_lags/0]).
 -export([write/1, request_write/3, do/1, announce/1, retry_services/0, forget_service/1, follow/1]).
 %% gen_server
@@ -114,6 +115,11 @@ join(Contact) ->
 -spec join_and_notify(contact()) -> ok | {error, not_listening | busy}.
 join_and_notify(Contact) ->
     gen_server:call(?MODULE, {join, Contact, [self()]}).
+
+%% @doc Like {@link join_and_notify/1}, unless this node has left its cluster.
+-spec join_found(node()) -> ok | {error, left | not_listening | busy}.
+join_found(Node) ->
+    gen_server:call(?MODULE, {join_found, Node}).
 
 %% @doc Joins a node because it is connected. `left': this node was told to leave, so only {@link join/1} brings it back.
 %% The other node may run without gossip or have left its cluster, which is no failure.
@@ -233,8 +239,10 @@ handle_call({join, Contact, Joiners}, _From, State) ->
     {Name, #state{left = Left} = Known} = contact(Contact, State),
     Answer = with(State, fun(Handle) -> barrel_p2p_nif:gossip_join(Handle, Name) end),
     {reply, Answer, add_joiners(Name, Joiners, Known#state{left = Left andalso Answer =/= ok, name_lost = false})};
-handle_call({join_connected, _Node}, _From, #state{left = true} = State) ->
+handle_call({Join, _Node}, _From, #state{left = true} = State) when Join =:= join_found; Join =:= join_connected ->
     {reply, {error, left}, State};
+handle_call({join_found, Node}, {Caller, _} = From, State) ->
+    handle_call({join, Node, [Caller]}, From, State);
 handle_call({join_connected, Node}, From, #state{connected = Connected} = State) ->
     handle_call({join, Node, []}, From, State#state{connected = Connected#{atom_to_binary(Node, utf8) => []}});
 handle_call(leave, _From, #state{alone = Alone, left = Left} = State) ->
@@ -380,7 +388,7 @@ rejoin(State) ->
     Known = barrel_p2p_directory:ways(?REJOINED),
     ok = barrel_p2p_directory:clear(),
     Awaited = [node_of(Name) || Name <- maps:keys(State#state.joiners)],
-    lists:foldl(fun join_contact/2, State, barrel_p2p_config:get(contact_nodes) ++ Awaited ++ Known).
+    lists:foldl(fun join_contact/2, State, barrel_p2p_contacts:named() ++ Awaited ++ Known).
 
 join_contact(Contact, #state{handle = Handle} = State) ->
     {Name, Known} = contact(Contact, State),
@@ -418,7 +426,7 @@ options(Kind) ->
         departed_ttl_ms => Get(departed_ttl_ms),
         max_clock_drift_ms => Get(max_clock_drift_ms),
         contact_retry_ms => Get(contact_retry_ms),
-        contacts => [element(1, contact(Contact, #state{})) || Contact <- Get(contact_nodes)],
+        contacts => [atom_to_binary(Node, utf8) || Node <- barrel_p2p_contacts:names()],
         handshake_timeout_ms => Get(auth_handshake_timeout),
         drain_timeout_ms => Get(drain_timeout_ms)
     }.
@@ -621,7 +629,7 @@ report_once(Name, Reason, #state{failed = Failed} = State) ->
 
 %% A contact that starts again without its data does not know this cluster: it has to be asked.
 report_contact(Node, unreachable) ->
-    case lists:member(Node, [barrel_p2p_join:contact_node(Contact) || Contact <- barrel_p2p_config:get(contact_nodes)]) of
+    case lists:member(Node, barrel_p2p_contacts:names()) of
         true ->
             barrel_p2p_log:report(notice, "a configured contact is no member any more", #{
                 contact => Node,

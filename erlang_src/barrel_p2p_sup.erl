@@ -13,6 +13,7 @@
 %%%   barrel_p2p_dist_gc    closes channels that nobody uses
 %%%   barrel_p2p_streams    who accepts streams of applications
 %%%   barrel_p2p_mesh       connects all members of a full mesh
+%%%   barrel_p2p_dns_contacts   joins the nodes that DNS names stand for
 %%%   barrel_p2p_ready      whether this node has joined a contact
 %%%   barrel_p2p_admin      answers the operator's tool
 %%%   barrel_p2p_metrics_http   the pages for metrics and readiness
@@ -53,6 +54,7 @@ init([]) ->
         worker(barrel_p2p_dist_gc),
         worker(barrel_p2p_streams),
         worker(barrel_p2p_mesh),
+        worker(barrel_p2p_dns_contacts),
         worker(barrel_p2p_ready),
         worker(barrel_p2p_admin),
         (worker(barrel_p2p_metrics_http))#{type => supervisor}

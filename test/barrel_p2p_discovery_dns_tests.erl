@@ -53,6 +53,21 @@ a_service_without_reachable_target_is_not_found_test() ->
     },
     with_server(Zone, fun(Opts) -> ?assertEqual({error, not_found}, lookup("host.test", Opts)) end).
 
+a_name_of_contacts_has_its_port_from_the_configuration_or_from_service_records_test() ->
+    Ip = {203, 0, 113, 1},
+    Zone = #{
+        {"app.test", a} => [Ip],
+        {"_barrel-p2p._udp.app.test", srv} => [{0, 0, Port, "app.test"} || Port <- lists:seq(1, 6)],
+        {"_own._udp.app.test", srv} => [{0, 0, 7, "app.test"}]
+    },
+    with_server(Zone, fun(Opts) ->
+        All = fun(Host, Port) -> barrel_p2p_discovery_dns:lookup_all(Host, Port, Opts, 5000) end,
+        ?assertEqual({ok, [{Ip, Port} || Port <- lists:seq(1, 6)]}, All("app.test", undefined)),
+        ?assertEqual({ok, [{Ip, 7}]}, All("_own._udp.app.test", undefined)),
+        ?assertEqual({ok, [{Ip, 8}]}, All("app.test", 8)),
+        ?assertEqual({ok, [{Ip, 9100}]}, All("203.0.113.1", undefined))
+    end).
+
 an_unknown_name_is_not_found_test() ->
     with_server(#{}, fun(Opts) -> ?assertEqual({error, not_found}, lookup("nobody.test", Opts)) end).
 
@@ -89,42 +104,9 @@ lookup(Host, Opts) ->
     }).
 
 with_server(Zone, Fun) ->
-    Test = self(),
-    Server = spawn_link(fun() ->
-        {ok, Socket} = gen_udp:open(0, [binary, {ip, {127, 0, 0, 1}}, {active, true}]),
-        {ok, Port} = inet:port(Socket),
-        Test ! {self(), Port},
-        serve(Socket, Zone)
-    end),
-    Port =
-        receive
-            {Server, P} -> P
-        end,
+    {Server, Address} = test_dns:start({127, 0, 0, 1}, Zone),
     try
-        Fun(#{nameservers => [{{127, 0, 0, 1}, Port}]})
+        Fun(#{nameservers => [Address]})
     after
-        unlink(Server),
         exit(Server, kill)
-    end.
-
-serve(Socket, Zone) ->
-    receive
-        {udp, Socket, Ip, Port, Packet} ->
-            {ok, Query} = inet_dns:decode(Packet),
-            [Question] = inet_dns:msg(Query, qdlist),
-            Domain = inet_dns:dns_query(Question, domain),
-            Type = inet_dns:dns_query(Question, type),
-            case maps:get({string:lowercase(Domain), Type}, Zone, []) of
-                silence ->
-                    ok;
-                Data ->
-                    Header = inet_dns:make_header(inet_dns:msg(Query, header), [{qr, true}, {ra, true}]),
-                    Answers = [
-                        inet_dns:make_rr([{domain, Domain}, {type, Type}, {class, in}, {ttl, 1}, {data, D}])
-                     || D <- Data
-                    ],
-                    Reply = inet_dns:make_msg(Query, [{header, Header}, {anlist, Answers}, {arlist, []}]),
-                    ok = gen_udp:send(Socket, Ip, Port, inet_dns:encode(Reply))
-            end,
-            serve(Socket, Zone)
     end.

@@ -5,7 +5,8 @@
 -include_lib("eunit/include/eunit.hrl").
 
 ids(Facts) ->
-    Whole = #{member => true, left => false, others => 2, missing => [], configured => true},
+    Dns = #{pending => false, empty => [], failed => []},
+    Whole = #{member => true, left => false, others => 2, missing => [], dns => Dns, configured => true},
     Findings = barrel_p2p_doctor_members:findings(maps:merge(Whole, Facts)),
     [?assertNotEqual(<<>>, Remedy) || #{remedy := Remedy} <- Findings],
     [{Id, Level} || #{id := Id, level := Level} <- Findings].

@@ -1,10 +1,10 @@
 //! Questions about addresses: those of this node, and which member is at one.
 
-use rustler::{Env, ResourceArc, Term};
+use rustler::{Binary, Encoder, Env, NifResult, ResourceArc, Term};
 
 use crate::endpoint::NodeHandle;
 use crate::gossip::Addresses;
-use crate::signal;
+use crate::signal::{self, atoms, build, text};
 
 /// Answers `{Used, Seen}`. Dirty, because it asks the system for routes.
 #[rustler::nif(schedule = "DirtyIo")]
@@ -22,4 +22,27 @@ fn node_sources<'a>(
         used.map(|ip| signal::ip(env, ip.to_canonical())).collect(),
         seen.map(|one| signal::socket_address(env, one)).collect(),
     )
+}
+
+/// Answers the caller with `{barrel_p2p, Node, {identified, Tag, Result}}`.
+#[rustler::nif]
+fn node_identify<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    tag: u64,
+    address: Term<'a>,
+    secret: Binary<'a>,
+) -> NifResult<Term<'a>> {
+    let (address, caller) = (signal::parse_socket_address(address)?, env.pid());
+    let Some(endpoint) = node.endpoint() else {
+        return Ok((atoms::error(), atoms::closed()).encode(env));
+    };
+    endpoint.identify(address, &secret, move |found| {
+        let result = build(|env| match &found {
+            Ok(name) => (atoms::ok(), text(env, name.as_str())).encode(env),
+            Err(error) => (atoms::error(), signal::open_error(env, error)).encode(env),
+        });
+        signal::send(&caller, node, (atoms::identified(), tag, result));
+    });
+    Ok(atoms::ok().encode(env))
 }

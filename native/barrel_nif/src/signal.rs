@@ -12,7 +12,7 @@ pub(crate) mod atoms {
     rustler::atoms! {
         ok, error, undefined, any, barrel_p2p, log,
         // signals
-        migrated, ready, readable, writable, closed, failed, down, up, incoming, secret,
+        identified, migrated, ready, readable, writable, closed, failed, down, up, incoming, secret,
         // answers
         busy, not_found, no_secret, stale, duplicate_name, intact, restored, released, no_address, no_acceptor, timeout, connect, auth,
         refused, link, handshake, unreachable_ = "unreachable", endpoint,

@@ -59,7 +59,8 @@ impl Contacts {
             return !std::mem::replace(&mut seed.dialling, true);
         }
         if self.known.len() >= MAX_CONTACTS {
-            self.known.remove(0);
+            let oldest = self.known.iter().position(|seed| !seed.configured);
+            self.known.remove(oldest.unwrap_or(0));
         }
         self.known.push(Seed {
             configured: self.configured.contains(&address),
@@ -223,6 +224,18 @@ mod tests {
         contacts.on_failed(now, &other);
         assert!(contacts.due_at(false).is_none(), "it was given once");
         assert!(contacts.due_at(true).is_some());
+    }
+
+    #[test]
+    fn many_joins_do_not_displace_a_configured_contact() {
+        let seed = Bytes::from_static(b"a@host");
+        let mut contacts = Contacts::new(WAIT, vec![seed.clone()]);
+        contacts.add(at(0), seed.clone());
+        for number in 0..2 * MAX_CONTACTS {
+            contacts.add(at(0), format!("n{number}@host").into());
+        }
+        assert_eq!(contacts.known.len(), MAX_CONTACTS);
+        assert!(contacts.find(&seed).is_some());
     }
 
     #[test]

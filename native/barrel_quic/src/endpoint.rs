@@ -29,6 +29,7 @@ use crate::congestion;
 pub use crate::congestion::Congestion;
 use crate::cut::Cut;
 use crate::gate::{Gate, Pressure, Verdict};
+use crate::hello::Secret;
 use crate::hub::{Hub, REPEATED};
 use crate::identity::Identity;
 use crate::keydir::KeyDirError;
@@ -250,6 +251,25 @@ impl Endpoint {
                 Err(_) => failed.call(OpenError::Link(LinkEnd::Panicked)),
             }
         });
+    }
+
+    /// Makes a link to whichever member is at an address. `done` is called with its name, on a thread
+    /// of this endpoint.
+    pub fn identify(
+        &self,
+        address: SocketAddr,
+        secret: &[u8],
+        done: impl FnOnce(Result<PeerName, OpenError>) + Send + 'static,
+    ) {
+        let (hub, secrets) = (self.hub.lock().clone(), Secret::spellings(secret));
+        let mut done = Callback::new(done, || Err(OpenError::Closed));
+        self.runtime.spawn(watched("identify", async move {
+            done.run();
+            if let Some(hub) = hub {
+                let result = hub.identify(address, secrets).await;
+                done.call(result);
+            }
+        }));
     }
 
     /// Runs a task on a thread of this endpoint, if it is open.

@@ -13,11 +13,11 @@ use tokio::time::{sleep, timeout};
 
 use super::{Hub, predecessors};
 use crate::handshake::{self, Failure};
-use crate::hello::{Role, Secret};
+use crate::hello::{Reject, Role, Secret};
 use crate::identity::PublicKey;
 use crate::interfaces;
 use crate::link::{Link, end_of};
-use crate::name::NodeName;
+use crate::name::{NodeName, PeerName};
 use crate::paths::Tried;
 use crate::probe::{self, Refusal};
 use crate::routes::plain;
@@ -47,7 +47,8 @@ type Waiting = oneshot::Sender<Result<Arc<Link>, OpenError>>;
 /// What the dialler of one link needs.
 #[derive(Clone)]
 struct Target {
-    name: NodeName,
+    /// `None`: whichever member is at the address.
+    name: Option<NodeName>,
     key: Option<PublicKey>,
     /// One at least; the next one is proven where the peer refuses.
     secrets: Vec<Secret>,
@@ -155,7 +156,7 @@ impl Hub {
                     return Err(OpenError::NoSecret);
                 }
                 let target = Target {
-                    name: request.name.clone(),
+                    name: Some(request.name.clone()),
                     key: request.key,
                     secrets,
                 };
@@ -165,7 +166,11 @@ impl Hub {
                     waiting: vec![tell],
                 };
                 table.dials.insert(request.name.clone(), dial);
-                tokio::spawn(Arc::clone(self).dial(target, request.addresses.clone()));
+                tokio::spawn(Arc::clone(self).dial(
+                    request.name.clone(),
+                    target,
+                    request.addresses.clone(),
+                ));
             }
             (waiting, untried, otherwise)
         };
@@ -200,20 +205,44 @@ impl Hub {
 
     // Dialling
 
-    /// Dials a member and tells everybody who waits for it.
-    async fn dial(self: Arc<Self>, target: Target, addresses: Vec<SocketAddr>) {
-        let dialling = timeout(self.handshake_timeout, self.race(&target, &addresses));
-        let result = match watched("dial", dialling).await {
+    /// Dials whichever member is at an address, and answers the name that it has proven. The link
+    /// stays for a while, like any unused one.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the handshake.
+    pub(crate) async fn identify(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        secrets: Vec<Secret>,
+    ) -> Result<PeerName, OpenError> {
+        let target = Target {
+            name: None,
+            key: None,
+            secrets,
+        };
+        let link = self.race_in_time(&target, vec![address]).await?;
+        Ok(link.peer.name.clone())
+    }
+
+    async fn race_in_time(
+        self: &Arc<Self>,
+        target: &Target,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<Arc<Link>, OpenError> {
+        let dialling = timeout(self.handshake_timeout, self.race(target, &addresses));
+        match watched("dial", dialling).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(OpenError::Unreachable(addresses)),
             Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
-        };
+        }
+    }
+
+    /// Dials a member and notifies the requests that wait for it.
+    async fn dial(self: Arc<Self>, name: NodeName, target: Target, addresses: Vec<SocketAddr>) {
+        let result = self.race_in_time(&target, addresses).await;
         let (dial, link) = {
             let mut table = self.table.lock();
-            (
-                table.dials.remove(&target.name),
-                table.preferred(&target.name),
-            )
+            (table.dials.remove(&name), table.preferred(&name))
         };
         // A link that the peer dialled meanwhile serves as well.
         let is_meant = |link: &Arc<Link>| target.key.is_none_or(|key| link.answers_for(&key));
@@ -233,7 +262,8 @@ impl Hub {
         target: &Target,
         addresses: &[SocketAddr],
     ) -> Result<Arc<Link>, OpenError> {
-        let outside = self.upper.outside_address(&target.name);
+        let name = target.name.as_ref();
+        let outside = name.and_then(|name| self.upper.outside_address(name));
         let mut attempts = JoinSet::new();
         let mut left = addresses.iter();
         let mut worst = OpenError::Unreachable(addresses.to_vec());
@@ -365,7 +395,7 @@ impl Hub {
                 (conn, socket) = self.connect_from(socket.is_some(), address).await?;
                 continue;
             }
-            self.refuse(&conn, &failure, Some(&target.name));
+            self.refuse(&conn, &failure, target.name.as_ref());
             return Err(match failure {
                 Failure::Ended(LinkEnd::PeerClosed(code)) => OpenError::RefusedByPeer(code),
                 Failure::Ended(end) => OpenError::Link(end),
@@ -389,12 +419,17 @@ impl Hub {
             .await
             .map_err(|error| Failure::Ended(end_of(&error)))?;
         let own = self.own();
-        let hello = own.seal(Role::Dialler, exporter, Some(&target.name), secret);
+        let hello = own.seal(Role::Dialler, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;
         let answer = handshake::read_hello(&mut recv).await?;
         let verified = own.verify(&answer, Role::Acceptor, &exporter)?;
         let (hello, _) = handshake::prove(verified, std::slice::from_ref(secret))?;
-        hello.check_dialled(&target.name).map_err(|reject| {
+        let is_dialled = match &target.name {
+            Some(name) => hello.check_dialled(name),
+            None if hello.name().is_client() => Err(Reject::NotDialled),
+            None => Ok(()),
+        };
+        is_dialled.map_err(|reject| {
             Failure::Rejected(reject, Some((hello.name().clone(), *hello.key())))
         })?;
         let before = predecessors(&hello);

@@ -1,0 +1,130 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Contacts from DNS, as a headless service of Kubernetes gives them. Node names hold no address. Needs root.
+-module(dns_contacts_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% common_test
+-export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+%% Cases
+-export([
+    nodes_form_a_cluster_as_their_records_appear/1,
+    service_records_name_the_ports/1,
+    a_node_that_is_refused_is_not_ready_until_its_secret_is_right/1,
+    a_node_that_left_stops_looking_for_contacts/1
+]).
+
+-define(NAME, "app.test").
+
+suite() ->
+    [{timetrap, {minutes, 3}}].
+
+all() ->
+    [
+        nodes_form_a_cluster_as_their_records_appear,
+        service_records_name_the_ports,
+        a_node_that_is_refused_is_not_ready_until_its_secret_is_right,
+        a_node_that_left_stops_looking_for_contacts
+    ].
+
+init_per_testcase(_Case, Config) ->
+    case netns:create_lan([a, b, c, dns]) of
+        {ok, Machines} -> [{machines, Machines} | Config];
+        {error, Why} -> {skip, Why}
+    end.
+
+end_per_testcase(_Case, Config) ->
+    netns:delete(?config(machines, Config)).
+
+%%%===================================================================
+%%% Cases
+%%%===================================================================
+
+%% b is listed by IPv4 among addresses at which no node runs, c by IPv6.
+nodes_form_a_cluster_as_their_records_appear(Config) ->
+    Dns = start_dns(Config, #{}),
+    [A, B] = [start(Config, Dns, Machine, []) || Machine <- [a, b]],
+    await_ready(A, ok),
+    await_findings(A, [{alone, notice}, {dns_empty, warning}]),
+    set_zone(Dns, #{{?NAME, a} => [ip(2), ip(3), ip(4)]}),
+    netns:await_members([A, B]),
+    await_findings(A, [{contact_unreachable, notice}, {contact_unreachable, notice}]),
+    C = start(Config, Dns, c, [{contact_nodes, []}, {listen_ip, "fd91::3"}]),
+    set_zone(Dns, #{{?NAME, a} => [ip(2)], {?NAME, aaaa} => [{16#fd91, 0, 0, 0, 0, 0, 0, 3}]}),
+    netns:await_members([A, B, C]),
+    await_findings(A, []),
+    ?assertEqual(pong, elsewhere:call(C, net_adm, ping, [element(2, A)])).
+
+service_records_name_the_ports(Config) ->
+    Dns = start_dns(Config, #{
+        {"_barrel-p2p._udp." ?NAME, srv} => [{0, 0, 5001, "one.test"}],
+        {"one.test", a} => [ip(1)]
+    }),
+    A = start(Config, Dns, a, [{listen_port, 5001}]),
+    await_ready(A, ok),
+    await_findings(A, [{alone, notice}]),
+    B = start(Config, Dns, b, []),
+    await_ready(B, ok),
+    ?assertEqual([Node || {_, Node} <- [A, B]], elsewhere:call(B, barrel_p2p, members, [])).
+
+a_node_that_is_refused_is_not_ready_until_its_secret_is_right(Config) ->
+    Dns = start_dns(Config, #{{?NAME, a} => [ip(1)]}),
+    A = start(Config, Dns, a, [{cluster_secret, "the secret of this cluster"}]),
+    B = start(Config, Dns, b, [{cluster_secret, "the secret of another one"}]),
+    await_ready(B, {error, [{dns, refused}]}),
+    await_findings(B, [{alone, notice}, {contact_refused, warning}]),
+    ok = elsewhere:call(B, application, set_env, [barrel_p2p, cluster_secret, "the secret of this cluster"]),
+    netns:await_members([A, B]),
+    await_ready(B, ok).
+
+a_node_that_left_stops_looking_for_contacts(Config) ->
+    Dns = start_dns(Config, #{{?NAME, a} => [ip(1), ip(2), ip(3)]}),
+    [A, B] = [start(Config, Dns, Machine, []) || Machine <- [a, b]],
+    netns:await_members([A, B]),
+    await_failed(B, fun(Failed) -> lists:keymember({ip(3), 9100}, 1, Failed) end),
+    ok = elsewhere:call(B, barrel_p2p, leave, []),
+    await_failed(B, fun(Failed) -> Failed =:= [] end),
+    await_failed(A, fun(Failed) -> lists:member({{ip(2), 9100}, left}, Failed) end),
+    [?assertEqual([Node], elsewhere:call(Vm, barrel_p2p, members, [])) || {_, Node} = Vm <- [A, B]].
+
+%%%===================================================================
+%%% Steps
+%%%===================================================================
+
+ip(N) ->
+    {10, 91, 0, N}.
+
+start_dns(Config, Zone) ->
+    Vm = netns:start_node(Config, ?config(machines, Config), dns, "dns@dns.test", ["-barrel_p2p", "listen_port", "0"]),
+    {Server, Address} = elsewhere:call(Vm, test_dns, start, [ip(4), Zone]),
+    {Vm, Server, Address}.
+
+set_zone({Vm, Server, _Address}, Zone) ->
+    ok = elsewhere:call(Vm, test_dns, set_zone, [Server, Zone]).
+
+start(Config, {_Vm, _Server, Address}, Machine, Env) ->
+    Defaults = [
+        {contact_nodes, {dns, ?NAME}},
+        {contact_retry_ms, 200},
+        {discovery_backends, [{barrel_p2p_discovery_dns, #{nameservers => [Address]}}]}
+    ],
+    Name = list_to_atom(lists:concat(["app@pod-", Machine, ".test"])),
+    netns:start_member(Config, ?config(machines, Config), Machine, Name, lists:ukeysort(1, Env ++ Defaults)).
+
+await_ready(Vm, Answer) ->
+    netns:await(Vm, fun() -> barrel_p2p:ready() =:= Answer end).
+
+await_findings(Vm, Expected) ->
+    netns:await(Vm, fun() ->
+        Findings = barrel_p2p_doctor_members:findings(barrel_p2p_doctor_members:facts()),
+        [{Id, Level} || #{id := Id, level := Level} <- Findings] =:= Expected orelse Findings
+    end).
+
+await_failed(Vm, Holds) ->
+    netns:await(Vm, fun() ->
+        #{failed := Failed} = barrel_p2p_dns_contacts:status(),
+        Holds(Failed) orelse Failed
+    end).

@@ -1,0 +1,192 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Joins the nodes that the `{dns, Host}' entries of `contact_nodes' stand for.
+%%%
+%%% DNS has addresses and no node names. So each round looks the names up, dials a few addresses that belong to no
+%%% member, and joins the nodes under the names that they prove. Rounds run in a process of their own, `contact_retry_ms'
+%%% apart; the server keeps the result of the last one.
+-module(barrel_p2p_dns_contacts).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/0, status/0, explain/1]).
+%% Callbacks
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+-export_type([status/0]).
+
+-type address() :: barrel_p2p_discovery:address().
+-type status() :: #{
+    %% the first round has not ended, or an address is still to be dialled
+    pending := boolean(),
+    %% names without any address
+    empty := [Host :: string()],
+    %% addresses of no member, and why the last attempt failed
+    failed := [{address(), Reason :: term()}]
+}.
+-type outcome() :: {ok, node()} | {error, Reason :: term()}.
+
+-record(state, {
+    round = 0 :: non_neg_integer(),
+    %% the last attempt at each address that DNS still has
+    attempts = #{} :: #{address() => {Round :: pos_integer(), outcome()}},
+    status = #{pending => false, empty => [], failed => []} :: status()
+}).
+
+%% Dials in one round. One that succeeds brings all members of that cluster, so nodes that start together need not
+%% dial each other.
+-define(MAX_DIALS, 3).
+-define(LOOKUP_MS, 5000).
+%% A dial ends by itself after `auth_handshake_timeout'; this is for its answer.
+-define(ANSWER_MS, 5000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%% @doc The result of the last round.
+-spec status() -> status().
+status() ->
+    try
+        gen_server:call(?MODULE, status)
+    catch
+        %% the application does not run
+        exit:{noproc, _} -> (#state{})#state.status
+    end.
+
+%% @doc Cause and remedy of a failed attempt. The name of the node is not known then.
+-spec explain(Reason :: term()) -> {Cause :: unicode:chardata(), Remedy :: unicode:chardata()}.
+explain(Reason) ->
+    barrel_p2p_join:explain('NAME@HOST', Reason).
+
+%%%===================================================================
+%%% Callbacks
+%%%===================================================================
+
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    self() ! start_round,
+    {ok, #state{status = #{pending => true, empty => [], failed => []}}}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, status() | {error, unknown_call}, #state{}}.
+handle_call(status, _From, #state{status = Status} = State) ->
+    {reply, Status, State};
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast({round_ended, State}, _Before) ->
+    {noreply, schedule_round(State)};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info(start_round, State) ->
+    case barrel_p2p_contacts:dns() of
+        [] ->
+            {noreply, schedule_round(#state{})};
+        Names ->
+            _ = proc_lib:spawn_link(fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end),
+            {noreply, State}
+    end;
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+schedule_round(State) ->
+    _ = erlang:send_after(barrel_p2p_config:get(contact_retry_ms), self(), start_round),
+    State.
+
+%%%===================================================================
+%%% A round
+%%%===================================================================
+
+try_round(Names, State) ->
+    try {barrel_p2p_node:info(), barrel_p2p_store:joining()} of
+        {#{mode := member}, #{left := false}} -> run_round(Names, State);
+        _ -> #state{}
+    catch
+        %% the store process is busy
+        exit:{timeout, _} -> State
+    end.
+
+run_round(Names, #state{round = Last, attempts = Before, status = Logged}) ->
+    Found = parallel(fun({Host, Port}) -> {Host, barrel_p2p_discovery:resolve_dns(Host, Port, ?LOOKUP_MS)} end, Names),
+    Addresses = lists:usort([Address || {_, OfHost} <- Found, Address <- OfHost]),
+    Due = lists:sublist(least_recent_first(not_members(Addresses, Before), Before), ?MAX_DIALS),
+    New = parallel(fun(Address) -> {Address, {Last + 1, join_address(Address)}} end, Due),
+    Attempts = maps:merge(maps:with(Addresses, Before), maps:from_list(New)),
+    Open = not_members(Addresses, Attempts),
+    Status = #{
+        pending => Open -- maps:keys(Attempts) =/= [],
+        empty => [Host || {Host, []} <- Found],
+        failed => [{Address, Reason} || Address <- Open, #{Address := {_, {error, Reason}}} <- [Attempts]]
+    },
+    ok = log_changes(Logged, Status),
+    #state{round = Last + 1, attempts = Attempts, status = Status}.
+
+%% A member may be listed under an address that it does not announce.
+not_members(Addresses, Attempts) ->
+    Announced = [Address || {_, #{status := up, addresses := Own}} <- barrel_p2p_directory:rows(), Address <- Own],
+    Proven = [
+        Address
+     || {Address, {_, {ok, Node}}} <- maps:to_list(Attempts), Node =:= node() orelse barrel_p2p_directory:is_member(Node)
+    ],
+    Addresses -- (barrel_p2p_addresses:announced() ++ Announced ++ Proven).
+
+%% Equals are in random order, which spreads the joins of nodes that start together.
+least_recent_first(Addresses, Attempts) ->
+    Ranked = [{element(1, maps:get(Address, Attempts, {0, none})), rand:uniform(), Address} || Address <- Addresses],
+    [Address || {_, _, Address} <- lists:sort(Ranked)].
+
+join_address(Address) ->
+    case identify(Address) of
+        %% the peer has proven the secret, so its name may become an atom
+        {ok, Name} -> join_node(binary_to_atom(Name, utf8));
+        {error, {connect, {own_address, _}}} -> {ok, node()};
+        {error, _} = Error -> Error
+    end.
+
+join_node(Node) ->
+    case barrel_p2p_directory:is_member(Node) orelse barrel_p2p_join:await_found(Node) of
+        {error, _} = Error -> Error;
+        _ -> {ok, Node}
+    end.
+
+identify(Address) ->
+    Dial = fun(Handle, Tag) ->
+        case barrel_p2p_secret:find_secret(node()) of
+            {ok, Secret} -> barrel_p2p_secret:hand_over(fun() -> barrel_p2p_nif:node_identify(Handle, Tag, Address, Secret) end);
+            {error, no_secret} -> {error, {auth, no_secret}}
+        end
+    end,
+    case barrel_p2p_node:ask(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?ANSWER_MS) of
+        {ok, {identified, _, Result}} -> Result;
+        {error, _} = Error -> Error
+    end.
+
+parallel(Fun, Items) ->
+    Requests = [erpc:send_request(node(), erlang, apply, [Fun, [Item]]) || Item <- Items],
+    [erpc:receive_response(Request) || Request <- Requests].
+
+log_changes(#{empty := WasEmpty, failed := HadFailed}, #{empty := Empty, failed := Failed}) ->
+    lists:foreach(fun log_empty/1, Empty -- WasEmpty),
+    lists:foreach(fun log_failure/1, Failed -- HadFailed).
+
+log_empty(Host) ->
+    barrel_p2p_log:report(notice, "DNS has no address for a name in contact_nodes", #{
+        name => unicode:characters_to_binary(Host),
+        remedy => <<"none for the first node of a cluster; else correct the name or the name server">>
+    }).
+
+log_failure({Address, Reason}) ->
+    {Cause, Remedy} = explain(Reason),
+    barrel_p2p_log:report(warning, "a contact from DNS was not joined", #{
+        address => barrel_p2p_admin_text:address(Address),
+        cause => unicode:characters_to_binary(Cause),
+        remedy => unicode:characters_to_binary(Remedy)
+    }).
