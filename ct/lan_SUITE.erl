@@ -1,0 +1,97 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Clusters on the machines of one network: what joining costs, and what holds them together. Needs root.
+-module(lan_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% common_test
+-export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+%% Cases
+-export([
+    a_joining_node_receives_a_map_once/1,
+    a_node_that_was_killed_at_once_returns_from_another_machine/1,
+    the_smallest_active_view_holds_machines_together/1
+]).
+
+suite() ->
+    [{timetrap, {minutes, 3}}].
+
+all() ->
+    [
+        a_joining_node_receives_a_map_once,
+        a_node_that_was_killed_at_once_returns_from_another_machine,
+        the_smallest_active_view_holds_machines_together
+    ].
+
+init_per_testcase(_Case, Config) ->
+    case netns:create_lan([a, b, c]) of
+        {ok, Machines} -> [{machines, Machines} | Config];
+        {error, Why} -> {skip, Why}
+    end.
+
+end_per_testcase(_Case, Config) ->
+    netns:delete(?config(machines, Config)).
+
+%%%===================================================================
+%%% Cases
+%%%===================================================================
+
+%% Seven keepers on one machine, the newcomer on the second, a member without the map on the third.
+a_joining_node_receives_a_map_once(Config) ->
+    Keeps = [{replicated_maps, [{m, #{}}]}],
+    [{_, Contact} = First | _] = Keepers = [start(Config, a, N, Keeps) || N <- lists:seq(1, 7)],
+    Other = start(Config, c, 8, []),
+    [netns:join(Vm, contact(Contact)) || Vm <- tl(Keepers) ++ [Other]],
+    Fill = fun() -> [ok = barrel_p2p:map_put(m, Key, rand:bytes(1000)) || Key <- lists:seq(1, 2300)] end,
+    elsewhere:call(First, erlang, apply, [Fill, []]),
+    HasAll = fun() -> length(barrel_p2p:map_keys(m)) =:= 2300 end,
+    [netns:await(Vm, HasAll) || Vm <- Keepers],
+    {OtherIn, OtherOut} = traffic(Other),
+    New = start(Config, b, 9, Keeps),
+    netns:join(New, contact(Contact)),
+    netns:await(New, HasAll),
+    netns:await(New, fun() -> is_map_key(maps, barrel_p2p_store:sync_lags()) end),
+    ct:log("received and sent: ~p", [traffic(New)]),
+    ?assertMatch({In, Out} when In =< 3000000 andalso Out < 500000, traffic(New)),
+    ?assertMatch({In, Out} when In - OtherIn < 500000 andalso Out - OtherOut < 500000, traffic(Other)).
+
+%% The other node cannot know the new address, and the killed one has no contact.
+a_node_that_was_killed_at_once_returns_from_another_machine(Config) ->
+    [{Peer, Name} = Killed, Other] = [start(Config, a, 1, []), start(Config, b, 2, [])],
+    netns:join(Other, contact(Name)),
+    netns:await_members([Killed, Other]),
+    %% the disk takes writes in order, so the neighbour is on it after this one
+    {ok, _} = elsewhere:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
+    ok = elsewhere:call(Killed, barrel_p2p, map_put, [m, key, value]),
+    Monitor = erlang:monitor(process, Peer),
+    elsewhere:command(["kill", "-9", elsewhere:call(Killed, os, getpid, [])]),
+    receive
+        {'DOWN', Monitor, process, Peer, _} -> ok
+    end,
+    netns:await_members([start(Config, c, 1, []), Other]),
+    ?assertEqual(pong, elsewhere:call(Other, net_adm, ping, [Name])).
+
+the_smallest_active_view_holds_machines_together(Config) ->
+    [{_, Contact} | Others] = Vms = [start(Config, Machine, N, [{active_size, 1}]) || {N, Machine} <- lists:enumerate([a, b, c])],
+    [netns:join(Vm, contact(Contact)) || Vm <- Others],
+    netns:await_members(Vms),
+    [netns:await(Vm, fun() -> length(barrel_p2p:active_view()) =:= 2 end) || Vm <- Vms].
+
+%%%===================================================================
+%%% Steps
+%%%===================================================================
+
+start(Config, Machine, N, Env) ->
+    Name = list_to_atom(lists:concat([n, N, "@lan.test"])),
+    netns:start_member(Config, ?config(machines, Config), Machine, Name, Env).
+
+%% The first node of machine a has the default port.
+contact(Node) ->
+    {Node, {{10, 91, 0, 1}, 9100}}.
+
+traffic(Vm) ->
+    #{received_bytes := In, sent_bytes := Out} = elsewhere:call(Vm, barrel_p2p_node, info, []),
+    {In, Out}.
