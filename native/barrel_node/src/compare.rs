@@ -299,6 +299,13 @@ impl Node {
             self.compare_later(peer, topic);
             return;
         }
+        if topic.is_map() {
+            self.rounds.drop_repeated(now.mono, peer, topic, &mut wants);
+            if wants.is_empty() {
+                // what the peer has gained since is asked for after its answer
+                return self.compare_later(peer, topic);
+            }
+        }
         self.rounds.wants(now.mono, peer, topic);
         if let Some(up) = self.links.up_mut(peer) {
             up.asked = true;
@@ -323,7 +330,12 @@ impl Node {
                 // what a map takes from the first that it asks, the others have
                 let is_first = self.stores.lone.contains(&topic);
                 if let Some(id) = id.filter(|_| news && self.settled && !is_first) {
-                    self.tree.announce(now.mono, id, peer);
+                    // A neighbour without the map cannot know that a chunk is old: it would fetch
+                    // each one and send it to all keepers again.
+                    let others = self.overlay.active().filter(|other| *other != peer);
+                    let keepers: Vec<_> = others.filter(|id| self.is_kept_by(topic, *id)).collect();
+                    self.tree
+                        .announce_to(now.mono, id, |id| keepers.contains(&id));
                 }
             }
             Err(Refused::Forged) => self.accuse(now, peer, Misdeed::Forged),

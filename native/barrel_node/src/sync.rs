@@ -25,7 +25,7 @@
 //! each chunk stands for itself: a link that breaks costs the rest of the answer and
 //! nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use barrel_members::Claim;
@@ -144,6 +144,10 @@ pub(crate) struct Rounds {
 /// or for what is live. That is answered first: operations may be refused without it.
 type Question = (Topic, bool, NodeId, u64);
 
+fn question(topic: Topic, want: &Want) -> Question {
+    (topic, want.base < MAX_SEQ, want.origin, want.inc)
+}
+
 /// What a peer has told of a map in this round.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
@@ -153,10 +157,12 @@ pub(crate) struct Told {
 }
 
 /// One comparison under way, seen from either side.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Round {
     /// Wants are out.
     wanting: bool,
+    /// What these wants are about, of a map; at most [`MAX_SERVED`].
+    questions: BTreeSet<Question>,
     /// A chunk has changed something here.
     fruitful: bool,
     until: Duration,
@@ -174,10 +180,8 @@ impl Rounds {
             return false;
         }
         let round = Round {
-            wanting: false,
-            fruitful: false,
             until: now + PATIENCE,
-            told: None,
+            ..Round::default()
         };
         self.asked.insert((peer, topic), round);
         true
@@ -222,14 +226,29 @@ impl Rounds {
 
     /// Wants go out to this peer.
     pub(crate) fn wants(&mut self, now: Duration, peer: NodeId, topic: Topic) {
-        let round = self.asked.entry((peer, topic)).or_insert(Round {
-            wanting: false,
-            fruitful: false,
-            until: now,
-            told: None,
-        });
+        let round = self.asked.entry((peer, topic)).or_default();
         round.wanting = true;
         round.until = now + PATIENCE;
+    }
+
+    /// Removes the wants that the peer is answering already, and notes the others. Two nodes that
+    /// begin a sync at the same time each receive the other's summaries twice.
+    pub(crate) fn drop_repeated(
+        &mut self,
+        now: Duration,
+        peer: NodeId,
+        topic: Topic,
+        wants: &mut Vec<Want>,
+    ) {
+        let round = self.asked.entry((peer, topic)).or_default();
+        if round.until <= now {
+            round.questions.clear();
+        }
+        wants.retain(|want| !round.questions.contains(&question(topic, want)));
+        let room = MAX_SERVED - round.questions.len();
+        round
+            .questions
+            .extend(wants.iter().take(room).map(|want| question(topic, want)));
     }
 
     /// Whether chunks are expected from this peer.
@@ -294,8 +313,7 @@ impl Rounds {
         let open = self.served.entry(peer).or_default();
         let mut ranges = ranges_of(open);
         for want in wants {
-            let of_operations = want.base < MAX_SEQ;
-            let key = (topic, of_operations, want.origin, want.inc);
+            let key = question(topic, &want);
             let (known, replaced) = open.get(&key).map_or((0, 0), |old| (1, old.have.len()));
             let after = ranges - replaced + want.have.len();
             if open.len() - known < MAX_SERVED && after <= MAX_SERVED_RANGES {

@@ -120,9 +120,14 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     /// too: it is announced to all neighbours but the one it came from. Who lacks it asks
     /// for it, and passes it on as any other.
     pub fn announce(&mut self, now: Duration, id: I, from: P) {
+        self.announce_to(now, id, |peer| peer != from);
+    }
+
+    /// Like [`Self::announce`], to the neighbours that `is_receiver` selects.
+    pub fn announce_to(&mut self, now: Duration, id: I, is_receiver: impl Fn(P) -> bool) {
         self.missing.fill(&id);
         for (&peer, neighbor) in &mut self.neighbors {
-            if peer != from {
+            if is_receiver(peer) {
                 neighbor.queue.push((id.clone(), 0));
             }
         }
