@@ -11,7 +11,7 @@
 %%%               d (public)
 %%% '''
 %%%
-%%% b and c have the same private address.
+%%% b and c have the same private address. No name server answers for their host names.
 -module(nat_SUITE).
 
 -include_lib("common_test/include/ct.hrl").

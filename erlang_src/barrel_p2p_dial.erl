@@ -12,7 +12,7 @@
 -module(barrel_p2p_dial).
 
 %% API
--export([open/3]).
+-export([open/3, answer_gossip/4]).
 
 %% How long a name server may hold up a dial that does not need it.
 -define(NAME_MS, 1000).
@@ -39,9 +39,44 @@ open(Node, Open, Time) ->
         {error, no_secret} -> {error, no_secret}
     end.
 
+%% @doc Gives the gossip node the secret for a node, and addresses to dial beside those of its record. `Contact' is the
+%% address that was given to `join'. May wait for name servers.
+-spec answer_gossip(barrel_p2p_nif:node_handle(), Id :: non_neg_integer(), Name :: binary(), Contact) -> ok when
+    Contact :: {ok, {inet:hostname() | inet:ip_address(), inet:port_number()}} | error.
+answer_gossip(Handle, Id, Name, Contact) ->
+    {Addresses, Secret} =
+        case barrel_p2p_secret:find_secret(Name) of
+            {ok, Found} -> {gossip_addresses(Name, Contact), Found};
+            {error, no_secret} -> {[], <<>>}
+        end,
+    _ = barrel_p2p_secret:hand_over(fun() -> barrel_p2p_nif:gossip_way(Handle, Id, Addresses, Secret) end),
+    ok.
+
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% A name that is no atom here was never configured: its record says where it is.
+gossip_addresses(Name, Contact) ->
+    try binary_to_existing_atom(Name, utf8) of
+        Node ->
+            IsMember = barrel_p2p_directory:is_member(Node),
+            Given = given(Contact, lookup_ms(IsMember)),
+            case barrel_p2p_discovery:resolve(Node, lookup_ms(IsMember orelse Given =/= [])) of
+                {ok, Found} -> Given ++ (Found -- Given);
+                {error, _} -> Given
+            end
+    catch
+        error:badarg -> []
+    end.
+
+given({ok, {Host, Port}}, Ms) ->
+    [{Ip, Port} || Ip <- barrel_p2p_discovery:addresses(barrel_p2p_discovery:text(Host), Ms, [])];
+given(error, _Ms) ->
+    [].
+
+lookup_ms(_HasAddress = true) -> ?NAME_MS;
+lookup_ms(_HasAddress = false) -> barrel_p2p_config:get(auth_handshake_timeout).
 
 %% The link that is there needs no address. Else a member says itself where it is, in the
 %% directory; what it said may be out of date, most likely so when it cannot be reached.

@@ -301,7 +301,7 @@ handle_info(drain, State) ->
     {noreply, drain(State)};
 handle_info({barrel_p2p, Handle, {way, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
     %% discovery may ask name servers
-    _ = spawn(fun() -> tell_way(Handle, Id, Name, maps:find(Name, Contacts)) end),
+    _ = spawn(fun() -> barrel_p2p_dial:answer_gossip(Handle, Id, Name, maps:find(Name, Contacts)) end),
     {noreply, State};
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:look(),
@@ -451,34 +451,6 @@ add_joiners(Name, Joiners, #state{joiners = Old} = State) ->
     Waiting = maps:map(fun(_, Pids) -> lists:filter(fun is_process_alive/1, Pids) end, Old),
     All = Waiting#{Name => Joiners ++ maps:get(Name, Waiting, [])},
     State#state{joiners = maps:filter(fun(_, Pids) -> Pids =/= [] end, All)}.
-
-tell_way(Handle, Id, Name, Contact) ->
-    Given =
-        case Contact of
-            {ok, {Host, Port}} -> given(Host, Port);
-            error -> []
-        end,
-    Addresses = Given ++ [A || A <- discovered(Name), not lists:member(A, Given)],
-    case barrel_p2p_secret:find_secret(Name) of
-        {ok, Secret} -> barrel_p2p_secret:hand_over(fun() -> barrel_p2p_nif:gossip_way(Handle, Id, Addresses, Secret) end);
-        {error, no_secret} -> barrel_p2p_nif:gossip_way(Handle, Id, [], <<>>)
-    end.
-
-given(Host, Port) ->
-    Ips = barrel_p2p_discovery:addresses(barrel_p2p_discovery:text(Host), barrel_p2p_config:get(auth_handshake_timeout), []),
-    [{Ip, Port} || Ip <- Ips].
-
-%% A name that is no atom here was never configured: its record says where it is.
-discovered(Name) ->
-    try binary_to_existing_atom(Name, utf8) of
-        Node ->
-            case barrel_p2p_discovery:resolve(Node, barrel_p2p_config:get(auth_handshake_timeout)) of
-                {ok, Found} -> Found;
-                {error, _} -> []
-            end
-    catch
-        error:badarg -> []
-    end.
 
 own_name() ->
     atom_to_binary(node(), utf8).

@@ -167,12 +167,7 @@ fn the_own_key_is_refused() {
         "b@127.0.0.1",
         OpenError::RefusedByPeer(Code::Refused),
     );
-    refused(
-        &a,
-        &a,
-        "a@127.0.0.1",
-        OpenError::RefusedByPeer(Code::Refused),
-    );
+    refused(&a, &a, "a@127.0.0.1", OpenError::OwnAddress(a.address()));
 }
 
 #[test]

@@ -266,7 +266,8 @@ impl Hub {
         let outside = name.and_then(|name| self.upper.outside_address(name));
         let mut attempts = JoinSet::new();
         let mut left = addresses.iter();
-        let mut worst = OpenError::Unreachable(addresses.to_vec());
+        let silence = || OpenError::Unreachable(addresses.to_vec());
+        let mut errors = Vec::new();
         loop {
             if let Some(address) = left.next() {
                 let connecting = Arc::clone(self).connect(*address, outside == Some(*address));
@@ -275,7 +276,7 @@ impl Hub {
             let ended = tokio::select! {
                 Some(ended) = attempts.join_next() => ended,
                 () = sleep(NEXT_ADDRESS), if left.len() > 0 => continue,
-                else => return Err(worst),
+                else => break,
             };
             let met = match ended {
                 Ok(Ok(Ok(connected))) => self.meet(connected, target).await,
@@ -284,13 +285,14 @@ impl Hub {
             };
             match met {
                 Ok(link) => return Ok(link),
-                // An answer says more than silence, and a peer more than a router.
-                Err(OpenError::Unreachable(_)) => {}
-                Err(OpenError::NoRoute(_) | OpenError::OwnAddress(_))
-                    if !matches!(worst, OpenError::Unreachable(_)) => {}
-                Err(error) => worst = error,
+                Err(OpenError::Unreachable(_)) => errors.push(silence()),
+                Err(error) => errors.push(error),
             }
         }
+        Err(errors
+            .into_iter()
+            .max_by_key(relevance)
+            .unwrap_or_else(silence))
     }
 
     /// Connects, up to the end of the TLS handshake. Answers the socket too, if it is not the main
@@ -446,6 +448,17 @@ impl Hub {
         self.keep_key_for(&hello).await;
         let admitted = self.admit(conn, hello, true).await?;
         Ok(self.begin(admitted, (send, recv)))
+    }
+}
+
+/// Which of the errors of several addresses is reported: that of the attempt that came closest to the peer.
+fn relevance(error: &OpenError) -> u8 {
+    match error {
+        OpenError::OwnAddress(_) => 0,
+        OpenError::NoRoute(_) => 1,
+        OpenError::Unreachable(_) => 2,
+        OpenError::ClosedPort(_) => 3,
+        _ => 4,
     }
 }
 
