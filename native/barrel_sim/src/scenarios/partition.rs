@@ -31,7 +31,7 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
     for profile in [Profile::Large, Profile::Shipped] {
         let settled = worlds.settled(plan, profile);
         for percent in SMALLER {
-            for cycles in APART {
+            let mut mixed = APART.map(|cycles| {
                 part(
                     settled.clone(),
                     plan,
@@ -39,6 +39,20 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
                     percent,
                     cycles,
                     &mut findings,
+                )
+            });
+            if is_tiny(plan, percent) {
+                // a run that never mixed sorts last
+                mixed.sort_by(f64::total_cmp);
+                findings.note(
+                    "H12",
+                    format!(
+                        "{}/{percent}, median, {}: cycles until 90 % of random links across",
+                        100 - percent,
+                        profile.name()
+                    ),
+                    mixed[APART.len() / 2],
+                    Limit::AtMost(f64::from(MIXED_IN)),
                 );
             }
         }
@@ -46,6 +60,13 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
     findings
 }
 
+/// A part of ten nodes misses [`MIXED`] with five links inside it, and a random overlay has two or three. One
+/// run in some hundred stays there for [`MIXED_IN`] cycles by chance, so the median of the runs is judged.
+fn is_tiny(plan: Plan, percent: u32) -> bool {
+    plan.nodes * percent / 100 <= 10
+}
+
+/// Answers the cycles until the parts were mixed, NaN if they never were.
 fn part<S: Subject>(
     mut world: World<S>,
     plan: Plan,
@@ -53,7 +74,7 @@ fn part<S: Subject>(
     percent: u32,
     cycles: u32,
     findings: &mut Findings,
-) {
+) -> f64 {
     // who joined early and who late are in both parts
     let is_small = |node: NodeNo| node * 7 % 100 < percent;
     let small: Vec<NodeNo> = world
@@ -102,7 +123,11 @@ fn part<S: Subject>(
         "H12",
         format!("{name}: cycles until 90 % of random links across"),
         mixed,
-        Limit::AtMost(f64::from(MIXED_IN)),
+        if is_tiny(plan, percent) {
+            Limit::Shown
+        } else {
+            Limit::AtMost(f64::from(MIXED_IN))
+        },
     );
     let last = points.last().map_or(0.0, |point| point.1);
     findings.note(
@@ -125,4 +150,5 @@ fn part<S: Subject>(
         }],
     });
     findings.seal(world.hash().value(), world.steps());
+    mixed
 }
