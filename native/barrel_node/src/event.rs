@@ -97,7 +97,7 @@ pub enum Event {
     /// The members and the services that a contact knew when it was joined are applied here. The
     /// name under which it was joined.
     ContactJoined(Bytes),
-    /// A contact did not answer, or its link was lost before it had told what it knew.
+    /// A contact did not answer, or its link was lost during the first exchange.
     JoinFailed(Contact),
     /// A contact answered that it has left the cluster: it takes nobody in.
     ContactLeft(NodeId),

@@ -2,9 +2,12 @@
 
 //! The first exchange with a contact.
 //!
-//! A node that joins is told when it knows the members and the services that its contact knew. A contact that
+//! A node that joins reports when it knows the members and the services that its contact knew. A contact that
 //! becomes a neighbour compares its stores with this node anyway. With one that does not, because it has too many
-//! neighbours or is one already, this node begins the comparison.
+//! neighbours or is one already, this node begins the comparison. A timer keeps the link to a slow contact open, and
+//! restarts a comparison that has ended without a result.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -16,6 +19,12 @@ use crate::{NodeId, Now};
 /// Comparisons of one store in an exchange. In a busy cluster two nodes are never equal: each comparison brings
 /// what was written since the one before.
 const MAX_ROUNDS: u8 = 4;
+
+/// Time between two checks of an exchange; less than an unused link is kept.
+const CHECK: Duration = Duration::from_secs(1);
+
+/// Comparisons in a row without a result before the join fails. Each waits 10 s for an answer.
+const MAX_RESTARTS: u8 = 3;
 
 /// Exchanges at the same time: as many as there can be contacts.
 const MAX_OPEN: usize = 64;
@@ -37,6 +46,9 @@ struct Exchange {
     rounds: u8,
     /// Its link was lost before, and the contact was dialled again.
     was_lost: bool,
+    /// Comparisons that the timer has started since the last result.
+    restarts: u8,
+    check_at: Duration,
 }
 
 impl Exchanges {
@@ -44,12 +56,18 @@ impl Exchanges {
         self.0.iter_mut().find(|exchange| exchange.peer == peer)
     }
 
-    /// Ends those of a contact. Whether one of them had lost its link.
-    pub(crate) fn remove(&mut self, contact: &Bytes) -> bool {
-        let ended = self
-            .0
-            .extract_if(.., |exchange| exchange.contact == *contact);
-        ended.fold(false, |lost, exchange| lost | exchange.was_lost)
+    fn take(&mut self, contact: &Bytes) -> Option<Exchange> {
+        let at = self.0.iter().position(|one| one.contact == *contact)?;
+        Some(self.0.remove(at))
+    }
+
+    pub(crate) fn remove(&mut self, contact: &Bytes) {
+        self.take(contact);
+    }
+
+    /// When [`Node::check_exchanges`] is to be called next.
+    pub(crate) fn check_at(&self) -> Option<Duration> {
+        self.0.iter().map(|exchange| exchange.check_at).min()
     }
 
     pub(crate) fn remove_peer(&mut self, peer: NodeId) {
@@ -64,7 +82,8 @@ impl Exchanges {
 impl Node {
     /// A contact has answered, and was asked to become a neighbour.
     pub(crate) fn begin_exchange(&mut self, now: Now, contact: Bytes, peer: NodeId) {
-        let was_lost = self.exchanges.remove(&contact);
+        let before = self.exchanges.take(&contact);
+        let (was_lost, restarts) = before.map_or((false, 0), |old| (old.was_lost, old.restarts));
         if self.exchanges.0.len() >= MAX_OPEN {
             self.exchanges.0.remove(0);
         }
@@ -75,10 +94,47 @@ impl Node {
             has_services: false,
             rounds: 0,
             was_lost,
+            restarts,
+            check_at: now.mono + CHECK,
         });
         if self.overlay.is_active(peer) {
             self.compare_all(now, peer);
         }
+    }
+
+    /// Continues the exchanges whose timer has expired.
+    pub(crate) fn check_exchanges(&mut self, now: Now) {
+        while let Some(exchange) = self
+            .exchanges
+            .0
+            .iter_mut()
+            .find(|one| one.check_at <= now.mono)
+        {
+            exchange.check_at = now.mono + CHECK;
+            let peer = exchange.peer;
+            let topic = if exchange.has_members {
+                Topic::REGISTRY
+            } else {
+                Topic::DIRECTORY
+            };
+            self.links.used(now.mono, peer);
+            // without a link the contact is being dialled again
+            if !self.links.is_up(peer) || self.rounds.runs_until(peer, topic) > Some(now.mono) {
+                continue;
+            }
+            if exchange.restarts < MAX_RESTARTS {
+                exchange.restarts += 1;
+                self.compare(now, peer, topic);
+            } else {
+                let contact = exchange.contact.clone();
+                self.fail_exchange(contact);
+            }
+        }
+    }
+
+    fn fail_exchange(&mut self, contact: Bytes) {
+        self.exchanges.remove(&contact);
+        self.tell(Event::JoinFailed(Contact::Seed(contact)));
     }
 
     /// The contact has refused to become a neighbour.
@@ -101,6 +157,7 @@ impl Node {
         if !is_current {
             return;
         }
+        exchange.restarts = 0;
         if is_new && exchange.rounds + 1 < MAX_ROUNDS {
             exchange.rounds += 1;
             return;
@@ -128,8 +185,7 @@ impl Node {
         };
         let contact = exchange.contact.clone();
         if std::mem::replace(&mut exchange.was_lost, true) {
-            self.exchanges.remove(&contact);
-            self.tell(Event::JoinFailed(Contact::Seed(contact)));
+            self.fail_exchange(contact);
         } else if self.contacts.add(now.mono, contact.clone()) {
             self.outputs.push_back(Output::Dial {
                 contact: Contact::Seed(contact),

@@ -176,6 +176,7 @@ impl Node {
         self.open_late_maps(now);
         self.stores.handle_timeout(now, &mut self.clock);
         self.compare_when_due(now);
+        self.check_exchanges(now);
         for link in self.links.stalled(now.mono) {
             self.close(now, link, CloseReason::TooSlow);
         }
@@ -212,6 +213,7 @@ impl Node {
             Some(self.compare_at),
             self.mend_at,
             self.catch_up_at(),
+            self.exchanges.check_at(),
             self.contacts.due_at(self.is_alone()),
         ]
         .into_iter()

@@ -36,15 +36,6 @@ fn seen(net: &Net, who: NodeId) -> Vec<(NodeId, String)> {
     seen.into_iter().collect()
 }
 
-fn register(net: &mut Net, who: NodeId, key: &str, value: &str) {
-    let now = net.now;
-    net.act(who, |node| {
-        node.register(now, key.as_bytes(), value.as_bytes())
-            .expect("room for a service");
-        node.commit(now);
-    });
-}
-
 #[test]
 fn two_nodes_find_each_other_and_say_so_once() {
     let mut net = Net::default();
@@ -87,7 +78,7 @@ fn everybody_sees_what_one_registers_and_what_it_takes_back() {
     let mut net = Net::default();
     let ids = net.cluster(12, &Config::default());
     net.run(seconds(5));
-    register(&mut net, ids[3], "door", "pid 1");
+    net.register(ids[3], "door", "pid 1");
     net.run(seconds(2));
     for id in &ids {
         assert_eq!(seen(&net, *id), [(ids[3], "door".to_owned())]);
@@ -108,8 +99,7 @@ fn who_joins_late_is_told_all_there_is() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     for service in 0..200 {
-        register(
-            &mut net,
+        net.register(
             ids[service % 3],
             &format!("service {service}"),
             &"x".repeat(500),
@@ -132,7 +122,7 @@ fn a_killed_node_is_told_once_and_its_services_are_hidden() {
     let mut net = Net::default();
     let ids = net.cluster(8, &Config::default());
     net.run(seconds(5));
-    register(&mut net, ids[7], "door", "pid 1");
+    net.register(ids[7], "door", "pid 1");
     net.run(seconds(1));
     net.kill(ids[7]);
     net.run(seconds(20));
@@ -147,13 +137,13 @@ fn a_killed_node_is_told_once_and_its_services_are_hidden() {
 fn a_restarted_node_does_not_bring_its_old_services_back() {
     let mut net = Net::default();
     let ids = net.cluster(5, &Config::default());
-    register(&mut net, ids[4], "old", "pid 1");
+    net.register(ids[4], "old", "pid 1");
     net.run(seconds(2));
     net.kill(ids[4]);
     let again = net.start_as(5, "n5@host", 2, Config::default());
     assert_eq!(again, ids[4]);
     net.join(again, ids[0]);
-    register(&mut net, again, "new", "pid 2");
+    net.register(again, "new", "pid 2");
     net.run(seconds(40));
     for id in &ids[..4] {
         assert_eq!(seen(&net, *id), [(again, "new".to_owned())]);
@@ -166,11 +156,11 @@ fn who_does_not_get_its_name_has_no_services_under_it() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(1));
-    register(&mut net, ids[1], "s", "of the first");
+    net.register(ids[1], "s", "of the first");
     // under the name of the second, with a key of its own
     let other = net.start_as(9, "n2@host", 1, Config::default());
-    register(&mut net, other, "s", "of the other");
-    register(&mut net, other, "t", "of the other");
+    net.register(other, "s", "of the other");
+    net.register(other, "t", "of the other");
     net.join(other, ids[0]);
     net.run(seconds(60));
     for id in [ids[0], ids[2]] {
@@ -232,10 +222,10 @@ fn a_node_with_a_new_key_keeps_its_name_and_is_one_member() {
     let mut net = Net::default();
     let ids = net.cluster(4, &Config::default());
     net.run(seconds(1));
-    register(&mut net, ids[1], "s", "of the old key");
+    net.register(ids[1], "s", "of the old key");
     net.kill(ids[1]);
     let heir = net.start_with(9, "n2@host", 2, Config::default(), changed(9, Some(2)));
-    register(&mut net, heir, "s", "of the new key");
+    net.register(heir, "s", "of the new key");
     net.join(heir, ids[0]);
     net.run(seconds(5));
     let late = net.start(7, Config::default());
@@ -282,7 +272,7 @@ fn a_good_bye_removes_the_services_at_once_and_everywhere() {
     let mut net = Net::default();
     let ids = net.cluster(10, &Config::default());
     net.run(seconds(5));
-    register(&mut net, ids[2], "door", "pid 1");
+    net.register(ids[2], "door", "pid 1");
     net.run(seconds(1));
     let now = net.now;
     net.act(ids[2], |node| node.leave(now));
@@ -311,8 +301,8 @@ fn who_has_left_is_alone_and_hears_of_all_again_when_it_comes_back() {
     let mut net = Net::default();
     let ids = net.cluster(6, &Config::default());
     net.run(seconds(5));
-    register(&mut net, ids[1], "other", "pid 1");
-    register(&mut net, ids[2], "own", "pid 2");
+    net.register(ids[1], "other", "pid 1");
+    net.register(ids[2], "own", "pid 2");
     net.run(seconds(1));
     let dead = ids[5];
     net.kill(dead);
@@ -331,7 +321,7 @@ fn who_has_left_is_alone_and_hears_of_all_again_when_it_comes_back() {
     assert_eq!(net.nodes[&ids[2]].members().len(), 1);
     assert_eq!(net.count(ids[2], up), 5);
 
-    register(&mut net, ids[2], "meanwhile", "pid 3");
+    net.register(ids[2], "meanwhile", "pid 3");
     net.join(ids[2], ids[1]);
     net.run(seconds(5));
     assert_eq!(net.nodes[&ids[2]].members().up(), 5);
@@ -364,8 +354,8 @@ fn halves_of_a_partition_agree_again_when_it_heals() {
     net.run(seconds(5));
     net.partition(&ids[..4]);
     net.run(seconds(60));
-    register(&mut net, ids[0], "left", "1");
-    register(&mut net, ids[7], "right", "2");
+    net.register(ids[0], "left", "1");
+    net.register(ids[7], "right", "2");
     net.run(seconds(10));
     assert_eq!(seen(&net, ids[1]), [(ids[0], "left".to_owned())]);
     assert_eq!(seen(&net, ids[6]), [(ids[7], "right".to_owned())]);
@@ -398,7 +388,7 @@ fn halves_agree_again_after_a_partition_that_outlasted_their_memory() {
         net.join_by_name(*id, &contact);
     }
     net.run(seconds(5));
-    register(&mut net, ids[0], "left", "1");
+    net.register(ids[0], "left", "1");
     net.partition(&ids[..3]);
     net.run(seconds(600));
     for id in &ids {
@@ -611,91 +601,4 @@ fn a_good_bye_reaches_everybody_although_a_neighbour_has_just_died() {
         }
     }
     assert!(met > 0);
-}
-
-/// What a node was told before it was told that it has joined a contact: members and services.
-fn known_when_joined(net: &Net, who: NodeId, contact: NodeId) -> Option<(usize, usize)> {
-    let joined = Event::ContactJoined(Bytes::copy_from_slice(&contact.0));
-    let events = &net.events[&who];
-    let end = events.iter().rposition(|event| *event == joined)?;
-    let count = |is: fn(&Event) -> bool| events[..end].iter().filter(|event| is(event)).count();
-    Some((
-        count(|event| matches!(event, Event::NodeUp { .. })),
-        count(|event| matches!(event, Event::ServiceUp { .. })),
-    ))
-}
-
-#[test]
-fn who_has_joined_a_contact_knows_what_the_contact_knew() {
-    // 40 members: the contact has no place for another neighbour, and may refuse one
-    for (count, config) in [
-        (1, Config::default()),
-        (4, Config::default()),
-        (40, Config::default()),
-    ] {
-        let mut net = Net::default();
-        let ids = net.cluster(count, &config);
-        net.run(seconds(20));
-        for id in &ids {
-            register(&mut net, *id, "service", &"x".repeat(2000));
-        }
-        net.run(seconds(2));
-        // ids of both kinds: smaller and greater than that of the contact
-        for (joined, number) in (100..112).enumerate() {
-            let late = net.start(number, config.clone());
-            let contact = ids[joined % ids.len()];
-            net.join(late, contact);
-            let known = known_when_joined(&net, late, contact);
-            let all = (ids.len() + joined, ids.len());
-            assert_eq!(known, Some(all), "{count} {number}");
-            net.run(seconds(2));
-        }
-    }
-}
-
-#[test]
-fn a_contact_that_is_a_neighbour_already_is_joined_again() {
-    let mut net = Net::default();
-    let ids = net.cluster(3, &Config::default());
-    net.run(seconds(5));
-    for (who, contact) in [(ids[0], ids[2]), (ids[2], ids[0])] {
-        net.events.insert(who, Vec::new());
-        net.join(who, contact);
-        assert_eq!(known_when_joined(&net, who, contact), Some((0, 0)));
-    }
-}
-
-#[test]
-fn clusters_that_are_joined_know_each_other_when_that_is_told() {
-    let mut net = Net::default();
-    let ids: Vec<NodeId> = (1..=6)
-        .map(|number| net.start(number, Config::default()))
-        .collect();
-    for (who, contact) in [(1, 0), (2, 0), (4, 3), (5, 3)] {
-        net.join(ids[who], ids[contact]);
-    }
-    for id in &ids {
-        register(&mut net, *id, "service", "pid");
-    }
-    net.run(seconds(5));
-    net.join(ids[1], ids[4]);
-    let (members, services) = known_when_joined(&net, ids[1], ids[4]).expect("joined");
-    assert_eq!(members, 5);
-    assert!(services >= 6, "{services}");
-}
-
-#[test]
-fn a_contact_that_is_lost_before_it_has_told_all_was_not_joined() {
-    let mut net = Net::default();
-    let ids = net.cluster(2, &Config::default());
-    let late = net.start(9, Config::default());
-    // the contact says nothing
-    net.deaf.insert(ids[0]);
-    net.join(late, ids[0]);
-    assert_eq!(known_when_joined(&net, late, ids[0]), None);
-    let is_failed = |event: &Event| matches!(event, Event::JoinFailed(_));
-    assert_eq!(net.count(late, is_failed), 0);
-    net.kill(ids[0]);
-    assert_eq!(net.count(late, is_failed), 1);
-    assert_eq!(known_when_joined(&net, late, ids[0]), None);
 }

@@ -191,6 +191,16 @@ impl Net {
         self.act(who, |node| node.join(now, Contact::Seed(name.clone())));
     }
 
+    /// Registers a service and sends it.
+    pub fn register(&mut self, who: NodeId, key: &str, value: &str) {
+        let now = self.now;
+        self.act(who, |node| {
+            node.register(now, key.as_bytes(), value.as_bytes())
+                .expect("room for a service");
+            node.commit(now);
+        });
+    }
+
     /// Lets a node do something, and the network carry all that follows.
     pub fn act<T>(&mut self, who: NodeId, what: impl FnOnce(&mut Node) -> T) -> T {
         let result = what(self.nodes.get_mut(&who).expect("a node of this net"));
