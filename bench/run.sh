@@ -7,6 +7,7 @@
 #
 #   bash bench/run.sh                 about 12 minutes
 #   bash bench/run.sh --quick         about 4 minutes: does everything work?
+#   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #
 # Options, or the variable that stands behind them:
 #   --quick            QUICK=1        fewer and shorter measurements
@@ -47,9 +48,11 @@ usage() {
 
 quick=${QUICK:-} rounds=${ROUNDS:-} erl=${ERL:-erl} only=${ONLY:-} out=${OUT:-$here/out} name=${NAME:-}
 carriers=${CARRIERS:-barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,barrel_p2p_cubic,barrel_p2p_bbr} otp=""
+main=barrel_p2p_bench
 while [ $# -gt 0 ]; do
     case "$1" in
         --quick) quick=1 ;;
+        --join) main=barrel_p2p_bench_join BARREL_P2P_BARE=none ;;
         --rounds | --otp | --otp-erl | --carriers | --only | --out | --name)
             [ $# -ge 2 ] || usage
             case "$1" in
@@ -67,6 +70,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
+[ "$main" = barrel_p2p_bench ] || [ -z "$otp" ] || usage
 mkdir -p "$out"
 out=$(CDPATH='' cd -- "$out" && pwd -P)
 
@@ -129,4 +133,4 @@ environment=(
     "BARREL_P2P_IMPAIR=$impair"
 )
 compile_erl "$here"/*.erl "$root/ct/impaired.erl"
-run_erl -s barrel_p2p_bench main
+run_erl -s "$main" main

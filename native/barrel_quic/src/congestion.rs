@@ -22,6 +22,7 @@ use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetr
 use quinn::{Connection, VarInt};
 use quinn_proto::RttEstimator;
 
+use crate::backlog::Backlog;
 use crate::patience::Judge;
 use crate::trips::Trips;
 
@@ -33,7 +34,7 @@ const INITIAL_WINDOW: u64 = 4 * 8900;
 /// How the sending rate of a link is found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// Cubic, but only a loss that comes with a queue makes it slower.
+    /// Cubic, but only a loss that comes with a queue makes it slower, and so does a long queue.
     #[default]
     Patient,
     /// RFC 9438, as in most TCP stacks: each loss makes it slower.
@@ -97,6 +98,7 @@ impl ControllerFactory for Factory {
         Box::new(Gate {
             inner,
             judge: self.patient.then(|| Judge::new(current_mtu)),
+            backlog: self.patient.then(|| Backlog::new(current_mtu)),
             trips: Trips::default(),
             open: Arc::default(),
             one: Arc::default(),
@@ -109,11 +111,21 @@ struct Gate {
     inner: Box<dyn Controller>,
     /// Decides which losses the controller hears of; without it, of all.
     judge: Option<Judge>,
+    backlog: Option<Backlog>,
     trips: Trips,
     /// Shared by the controller in use and its copies.
     open: Arc<AtomicBool>,
     /// Open for one transmit; shared likewise.
     one: Arc<AtomicBool>,
+}
+
+impl Gate {
+    fn usable_window(&self) -> u64 {
+        let window = self.inner.window();
+        self.backlog
+            .as_ref()
+            .map_or(window, |backlog| backlog.apply(window))
+    }
 }
 
 impl Controller for Gate {
@@ -136,7 +148,12 @@ impl Controller for Gate {
         if let Some(judge) = &mut self.judge {
             judge.acked(now, sent, bytes, self.inner.window());
         }
-        self.inner.on_ack(now, sent, bytes, app_limited, rtt);
+        if let Some(backlog) = &mut self.backlog {
+            backlog.handle_ack(now, sent, bytes, self.inner.window());
+        }
+        // A window that is not used must not grow.
+        let is_unused = app_limited || self.usable_window() < self.inner.window();
+        self.inner.on_ack(now, sent, bytes, is_unused, rtt);
     }
 
     fn on_end_acks(
@@ -174,6 +191,9 @@ impl Controller for Gate {
         if let Some(judge) = &mut self.judge {
             judge.set_mtu(new_mtu);
         }
+        if let Some(backlog) = &mut self.backlog {
+            backlog.set_mtu(new_mtu);
+        }
         self.inner.on_mtu_update(new_mtu);
     }
 
@@ -182,7 +202,7 @@ impl Controller for Gate {
             // So wide that quinn does not pace either.
             return u64::MAX;
         }
-        self.inner.window()
+        self.usable_window()
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -193,6 +213,7 @@ impl Controller for Gate {
         Box::new(Self {
             inner: self.inner.clone_box(),
             judge: self.judge.clone(),
+            backlog: self.backlog.clone(),
             trips: self.trips,
             open: Arc::clone(&self.open),
             one: Arc::clone(&self.one),

@@ -24,6 +24,7 @@
 //!     migration  this end moves to another path, or the other one has
 //!   socket    UDP under quinn      congestion    when it may send
 //!     patience   what a loss means      trips     how long it takes
+//!     backlog    how long packets may wait on a slow line
 //!     burst     more datagrams with one call
 //!     paths     all sockets, and which link is on which
 //!       routes    what quinn is told of that
@@ -39,6 +40,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod backlog;
 mod burst;
 pub mod certs;
 mod challenge;

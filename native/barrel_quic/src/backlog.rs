@@ -1,0 +1,127 @@
+//! Limits the time that the packets of a link wait in the queue of a slow line.
+//!
+//! Cubic sends more until the queue overflows. On a slow line that queue holds seconds, and every
+//! call beside a large transfer waits in it, once more for each of its packets that is lost. So when
+//! round trips exceed a target, the window shrinks in proportion, as in LEDBAT (RFC 6817). If even
+//! the smallest window does not shorten them, other traffic or a longer route is the cause, and the
+//! target rises.
+
+use std::time::{Duration, Instant};
+
+/// Waiting time that is accepted, beyond one round trip of the empty path. Far above the queues of
+/// fast lines and the delays of a busy machine, so that nothing changes for those.
+const ACCEPTED: Duration = Duration::from_millis(100);
+
+/// The smallest window, in datagrams: enough to detect a loss without a timer.
+const MIN_DATAGRAMS: u64 = 4;
+
+/// The limit of one path.
+#[derive(Clone)]
+pub(crate) struct Backlog {
+    floor: u64,
+    /// The round trip without a queue of this link.
+    base: Duration,
+    /// The largest window in bytes, while round trips are near the target.
+    limit: Option<u64>,
+    /// Since when the limit is at the floor.
+    floor_since: Option<Instant>,
+}
+
+impl Backlog {
+    pub(crate) fn new(mtu: u16) -> Self {
+        Self {
+            floor: MIN_DATAGRAMS * u64::from(mtu),
+            base: Duration::MAX,
+            limit: None,
+            floor_since: None,
+        }
+    }
+
+    pub(crate) fn set_mtu(&mut self, mtu: u16) {
+        self.floor = MIN_DATAGRAMS * u64::from(mtu);
+    }
+
+    /// The part of the controller's `window` that may be used.
+    pub(crate) fn apply(&self, window: u64) -> u64 {
+        self.limit
+            .map_or(window, |limit| window.min(limit.max(self.floor)))
+    }
+
+    /// A packet was acknowledged. Over one round trip the limit moves by the factor between the target
+    /// and that round trip.
+    pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64, window: u64) {
+        let took = now.saturating_duration_since(sent);
+        if took < self.base
+            || self.floor_since.is_some_and(|since| sent > since) && took > self.target()
+        {
+            self.base = took;
+        }
+        let target = self.target();
+        if took < target / 2 || self.limit.is_none() && took <= target {
+            (self.limit, self.floor_since) = (None, None);
+            return;
+        }
+        let scaled = (bytes as f64 * target.div_duration_f64(took)) as u64;
+        let limit = (self.apply(window) + scaled).saturating_sub(bytes);
+        self.limit = Some(limit);
+        self.floor_since = (limit <= self.floor).then(|| self.floor_since.unwrap_or(now));
+    }
+
+    fn target(&self) -> Duration {
+        self.base.saturating_mul(2).saturating_add(ACCEPTED)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MTU: u64 = 1200;
+    const WINDOW: u64 = 256 << 10;
+    const MS: Duration = Duration::from_millis(1);
+
+    /// A line of 20 ms in virtual time, with a sender that always fills its window.
+    struct Line {
+        backlog: Backlog,
+        now: Instant,
+    }
+
+    impl Line {
+        fn new() -> Self {
+            let (mut backlog, now) = (Backlog::new(MTU as u16), Instant::now());
+            backlog.handle_ack(now + 20 * MS, now, MTU, WINDOW);
+            Self { backlog, now }
+        }
+
+        /// Runs round trips, and answers the window after them.
+        fn run(&mut self, rounds: u32, delay: Duration, bytes_per_ms: u64) -> u64 {
+            for _ in 0..rounds {
+                let (sent, window) = (self.now + MS, self.backlog.apply(WINDOW));
+                self.now = sent + delay.max(Duration::from_millis(window / bytes_per_ms));
+                for _ in 0..window / MTU {
+                    self.backlog.handle_ack(self.now, sent, MTU, WINDOW);
+                }
+            }
+            self.backlog.apply(WINDOW)
+        }
+    }
+
+    #[test]
+    fn a_line_of_one_megabit_gets_the_window_that_it_carries_in_the_target_time() {
+        let window = Line::new().run(20, 20 * MS, 125);
+        assert!((130..=150).contains(&(window / 125)), "{window}");
+    }
+
+    #[test]
+    fn a_fast_line_is_not_limited_and_recovers_from_a_pause_of_the_peer_at_once() {
+        let mut line = Line::new();
+        assert_eq!(line.run(20, 20 * MS, 6250), WINDOW);
+        assert!(line.run(1, 3000 * MS, 6250) < WINDOW);
+        assert_eq!(line.run(1, 20 * MS, 6250), WINDOW);
+    }
+
+    #[test]
+    fn a_delay_that_the_link_does_not_cause_does_not_keep_it_slow() {
+        assert_eq!(Line::new().run(10, 600 * MS, 6250), WINDOW);
+    }
+}
