@@ -113,6 +113,12 @@ packaged_library() {
     [ -f "$library" ] && [ -f "/lib/ld-musl-$machine.so.1" ] && echo "$library"
 }
 
+# checksums_match LIBRARY: the sums cover the libraries and the sources that they were built from. `sha256sum -c' alone
+# would accept a library whose line is missing or malformed.
+checksums_match() (
+    cd "$root" && sum=$(sha256sum "$1") && grep -qxF "$sum" prebuilt/SHA256SUMS && sha256sum -c prebuilt/SHA256SUMS
+)
+
 case "${1:-}" in
     --rust-version) echo "$needed"; exit 0 ;;
     --find-cargo) find_cargo || no_cargo; echo "$cargo"; exit 0 ;;
@@ -139,9 +145,8 @@ if [ -n "$features" ] && [ -z "${BARREL_P2P_NIF_OUT:-}" ]; then
     exit 1
 fi
 
-# The sums are those of the libraries and of the sources that they were built from.
 if [ -z "${BARREL_P2P_FROM_SOURCE:-}$features" ] && library=$(packaged_library); then
-    if (cd "$root" && sha256sum -c prebuilt/SHA256SUMS) >/dev/null 2>&1; then
+    if checksums_match "${library#"$root/"}" >/dev/null 2>&1; then
         install_library "$library" "$output"
         exit 0
     fi
