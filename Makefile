@@ -62,7 +62,8 @@ docker-test: ## five nodes in containers: formation, authentication, partition
 	@bash docker/scripts/all.sh
 
 package: ## a Hex package in _build/package; LIBRARIES=yes adds the native library for users without Rust
-ifdef LIBRARIES
+ifeq ($(LIBRARIES),yes)
+	@rm -rf _build/prebuilt
 	@sh tools/prebuilt.sh _build/prebuilt
 	@sh tools/package.sh _build/package _build/prebuilt
 else

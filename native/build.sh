@@ -180,7 +180,7 @@ linker_variable() {
 }
 
 # musl_linker TRIPLE: on a system with glibc, a directory with a linker for musl. The library takes the unwinder of Rust, because
-# libgcc_s of this system needs glibc.
+# libgcc_s of this system needs glibc, and the static libgcc for the arithmetic helpers that C code calls.
 musl_linker() {
     name=${1%%-*}-linux-musl-gcc
     gcc=$(command -v "$name" || { [ "${1%%-*}" = "$(uname -m)" ] && command -v musl-gcc; }) || {
@@ -188,7 +188,7 @@ musl_linker() {
         exit 1
     }
     mkdir -p "$target/musl/$1"
-    echo "INPUT($("$rustc" --print sysroot)/lib/rustlib/$1/lib/self-contained/libunwind.a)" >"$target/musl/$1/libgcc_s.so"
+    echo "INPUT($("$rustc" --print sysroot)/lib/rustlib/$1/lib/self-contained/libunwind.a -lgcc)" >"$target/musl/$1/libgcc_s.so"
     printf '#!/bin/sh\nexec "%s" -L"%s" "$@"\n' "$gcc" "$target/musl/$1" >"$target/musl/$1/musl-gcc"
     chmod +x "$target/musl/$1/musl-gcc"
     export "$(linker_variable "$1")=$target/musl/$1/musl-gcc"

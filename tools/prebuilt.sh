@@ -58,6 +58,8 @@ for target; do
     case "$target" in
         # build.sh has its own
         *-musl) set_linker="" ;;
+        # cc is the default. Naming it would make cargo rebuild the build scripts that all targets share.
+        "$(uname -m)"-*) set_linker="" ;;
         *) set_linker=CARGO_TARGET_$(echo "$target" | tr 'a-z-' 'A-Z_')_LINKER=$linker ;;
     esac
     env $set_linker CARGO_BUILD_TARGET="$target" CARGO_PROFILE_RELEASE_STRIP=symbols \
