@@ -9,6 +9,10 @@
 # A build never fails because of it: without the application edoc there is no documentation.
 set -u
 
+# The flags of `rebar3 shell' are for its node. Their relative paths do not exist in this directory.
+unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS
+export ERL_CRASH_DUMP_SECONDS=0
+
 for out in "${REBAR_BARE_COMPILER_OUTPUT_DIR:-}" "${REBAR_DEPS_DIR:-}/barrel_p2p" "${REBAR_CHECKOUTS_OUT_DIR:-}/barrel_p2p"; do
     [ -f "$out/ebin/barrel_p2p.beam" ] || continue
     if [ -d "$out/erlang_src" ] && [ ! -e "$out/src" ]; then
