@@ -38,7 +38,8 @@ text(iex, Paths) ->
 text(mix, Paths) ->
     ["elixir ", elixir(Paths), " -S mix run --no-halt"];
 text(release, _Paths) ->
-    "put the flags -proto_dist barrel_p2p -epmd_module barrel_p2p_epmd -start_epmd false into the vm.args of the release";
+    %% The start script of relx does not use erl_call when a line begins with -proto_dist.
+    "put the flags -epmd_module barrel_p2p_epmd -proto_dist barrel_p2p -start_epmd false into the vm.args of the release";
 text(erl, #{flag := Flag, name := Name, ebin := Ebin, args_file := File}) ->
     ["erl -pa ", Ebin, " -args_file ", File, " -", Flag, " ", Name].
 
