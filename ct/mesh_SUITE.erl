@@ -16,6 +16,9 @@
     a_global_name_is_registered_once/1,
     a_global_lock_is_held_by_one_node/1,
     pg_shows_the_members_of_all_nodes/1,
+    calls_to_all_nodes_reach_every_member/1,
+    servers_discover_each_other_on_nodeup/1,
+    a_lost_node_ends_monitors_groups_and_calls/1,
     mnesia_replicates_a_table/1,
     a_channel_that_ends_is_opened_again/1,
     a_hidden_member_is_not_connected/1,
@@ -43,6 +46,9 @@ groups() ->
     All = Names ++
         [
             pg_shows_the_members_of_all_nodes,
+            calls_to_all_nodes_reach_every_member,
+            servers_discover_each_other_on_nodeup,
+            a_lost_node_ends_monitors_groups_and_calls,
             mnesia_replicates_a_table,
             a_channel_that_ends_is_opened_again,
             a_hidden_member_is_not_connected,
@@ -130,6 +136,53 @@ pg_shows_the_members_of_all_nodes(Config) ->
         true = cluster:await(Node, fun() -> lists:sort(pg:get_members(scope, group)) =:= lists:sort(Pids) end, ?WAIT_MS)
      || Node <- Nodes
     ].
+
+%% Phoenix.PubSub sends to the members of a `pg' group, or to a name on a node. Horde asks with `erpc' whether a process lives.
+calls_to_all_nodes_reach_every_member(Config) ->
+    [A | _] = Nodes = ?config(nodes, Config),
+    Servers = start_servers(calls, Nodes),
+    await_servers(calls, Servers),
+    ok = cluster:run(A, fun() ->
+        ?assertEqual(Nodes, lists:sort(nodes([visible, this]))),
+        {Results, []} = rpc:multicall(erlang, node, []),
+        ?assertEqual(Nodes, lists:sort(Results)),
+        {Replies, []} = gen_server:multi_call(calls, servers),
+        ?assertEqual([{Node, Servers} || Node <- Nodes], lists:sort(Replies)),
+        [?assert(erpc:call(node(Pid), erlang, is_process_alive, [Pid])) || Pid <- Servers],
+        [ok = erlang:send(To, {ping, self()}, [noconnect]) || To <- mesh_server:group(calls) ++ [{calls, Node} || Node <- Nodes]],
+        [
+            receive
+                {pong, Pid} -> ok
+            after ?WAIT_MS -> error({no_pong, Pid})
+            end
+         || Pid <- Servers ++ Servers
+        ],
+        ok
+    end).
+
+%% syn sends one message on `nodeup' and never repeats it.
+servers_discover_each_other_on_nodeup(Config) ->
+    {New, Servers} = add_node_with_server(nodeup, Config),
+    %% The channel is opened again, and each end must see `DOWN' before the next `nodeup'.
+    [A | _] = Nodes = ?config(nodes, Config),
+    ok = cluster:forget_events(New),
+    true = cluster:call(A, erlang, disconnect_node, [New]),
+    ok = cluster:await_nodeup(New, A, ?WAIT_MS),
+    await_mesh([New | Nodes]),
+    await_servers(nodeup, Servers),
+    cluster:stop(New, init_stop).
+
+a_lost_node_ends_monitors_groups_and_calls(Config) ->
+    [A | _] = ?config(nodes, Config),
+    {Lost, Servers} = add_node_with_server(lost, Config),
+    ok = cluster:kill(Lost),
+    await_servers(lost, [Pid || Pid <- Servers, node(Pid) =/= Lost]),
+    ok = cluster:run(A, fun() ->
+        ?assertError({erpc, noconnection}, erpc:call(Lost, erlang, node, [])),
+        ?assertMatch({[{A, _}], [Lost]}, gen_server:multi_call([A, Lost], lost, servers)),
+        %% as libcluster calls them by default
+        ?assertEqual([false, false], [net_kernel:connect_node(Lost), erlang:disconnect_node(Lost)])
+    end).
 
 mnesia_replicates_a_table(Config) ->
     [A, B, _] = ?config(nodes, Config),
@@ -244,6 +297,23 @@ await_mesh(Nodes) ->
         end
      || Node <- Nodes
     ],
+    ok.
+
+start_servers(Name, Nodes) ->
+    lists:sort([cluster:call(Node, mesh_server, start, [Name]) || Node <- Nodes]).
+
+%% The new node and all servers have this name. The servers run before the node joins.
+add_node_with_server(Name, Config) ->
+    [A | _] = Nodes = ?config(nodes, Config),
+    New = cluster:start(?config(cluster, Config), Name, ?config(opts, Config)),
+    Servers = start_servers(Name, [New | Nodes]),
+    ok = cluster:call(New, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    await_servers(Name, Servers),
+    {New, Servers}.
+
+await_servers(Name, Servers) ->
+    IsComplete = fun() -> gen_server:call(Name, servers) =:= Servers andalso mesh_server:group(Name) =:= Servers end,
+    [true = cluster:await(node(Pid), IsComplete, ?WAIT_MS) || Pid <- Servers],
     ok.
 
 whereis_everywhere(Name, Nodes) ->
