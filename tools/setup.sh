@@ -9,7 +9,7 @@ floor=25
 packages="erlang-base erlang-dev erlang-eunit erlang-common-test erlang-dialyzer
 erlang-tools erlang-ssl erlang-crypto erlang-parsetools erlang-syntax-tools
 erlang-runtime-tools erlang-xmerl erlang-inets erlang-edoc rebar3 gcc libc6-dev
-make git curl ca-certificates iproute2 nftables elixir"
+make git curl ca-certificates iproute2 nftables procps"
 
 installed() {
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null)" = installed ]
@@ -19,9 +19,10 @@ installed() {
 # erlang-base and its like stay: half an OTP passes no test.
 provided() {
     case "$1" in
-        rebar3 | gcc | make | git | curl | elixir) command -v "$1" >/dev/null 2>&1 ;;
+        rebar3 | gcc | make | git | curl) command -v "$1" >/dev/null 2>&1 ;;
         iproute2) command -v ip >/dev/null 2>&1 || [ -x /sbin/ip ] ;;
         nftables) command -v nft >/dev/null 2>&1 || [ -x /usr/sbin/nft ] ;;
+        procps) command -v ps >/dev/null 2>&1 ;;
         erlang-base) command -v erl >/dev/null 2>&1 ;;
         erlang-*) has_application "${1#erlang-}" ;;
         *) return 1 ;;
