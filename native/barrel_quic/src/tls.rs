@@ -103,7 +103,13 @@ pub(crate) fn export<const N: usize>(
     reason = "ring has no post-quantum key exchange; ARCHITECTURE.md says why it is used"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    use rustls::crypto::ring::{default_provider, kx_group};
+    Arc::new(CryptoProvider {
+        // rustls prefers P-384, which costs more than all other cryptography of a handshake together.
+        // X25519 is as strong as the Ed25519 keys of nodes.
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+        ..default_provider()
+    })
 }
 
 /// Takes any certificate, and checks that its key signed the handshake.
@@ -414,6 +420,11 @@ mod tests {
             server_crypto(&material()).unwrap(),
             client_crypto(&material()).unwrap(),
         )
+    }
+
+    #[test]
+    fn the_key_exchange_is_x25519_whatever_rustls_prefers() {
+        assert_eq!(provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
     }
 
     #[test]
