@@ -185,6 +185,8 @@ pub struct TrustStore {
     /// among the threads of this process. Other processes are kept out of a
     /// write by the directory lock.
     shelf: Mutex<Shelf>,
+    /// The directory of the pins, unless they are in memory.
+    trusted: Option<PathBuf>,
     held: Arc<Held>,
     /// Guards the list alone.
     refused: Mutex<Refused>,
@@ -199,13 +201,15 @@ impl TrustStore {
     /// Opens the store of a key directory, or one in memory. The directory
     /// need not exist; it is made with the first pin of an operator, or with the key of this node.
     pub fn open(dir: Option<&Path>, mode: Mode, max_pins: usize) -> Result<Self, FileFault> {
-        let shelf = match dir {
+        let dir = dir.map(absolute).transpose()?;
+        let shelf = match &dir {
             None => Shelf::in_memory(),
-            Some(dir) => Shelf::on_disk(&absolute(dir)?)?,
+            Some(dir) => Shelf::on_disk(dir)?,
         };
         Ok(Self {
             mode: RwLock::new(mode),
             shelf: Mutex::new(shelf),
+            trusted: dir.map(|dir| dir.join(TRUSTED)),
             held: Arc::default(),
             refused: Mutex::default(),
             max_pins: AtomicUsize::new(max_pins),
@@ -368,11 +372,14 @@ impl TrustStore {
         let (Some(node), Mode::Tofu | Mode::StrictVouched) = (name.member(), self.mode()) else {
             return Ok(());
         };
+        let mut way = vouchers.predecessors(key, SystemTime::now());
+        if way.is_empty() {
+            return Ok(());
+        }
         let mut shelf = self.shelf.lock();
         let Some(pin) = self.find(&shelf, node)?.filter(|pin| pin.key != *key) else {
             return Ok(());
         };
-        let mut way = vouchers.predecessors(key, SystemTime::now());
         let Some(known) = way.iter().position(|before| *before == pin.key) else {
             return Ok(());
         };
@@ -469,7 +476,14 @@ impl TrustStore {
 
     /// The key of a name.
     pub fn lookup(&self, node: &NodeName) -> Result<Option<PublicKey>, FileFault> {
-        Ok(self.find(&self.shelf.lock(), node)?.map(|pin| pin.key))
+        // The shelf is locked while a pin is synced to the disk, and the gossip node must not wait for
+        // that. A held key is written before it is released, so this order misses none.
+        let held = self.held.find(node).map(|(key, _)| key);
+        let pin = match &self.trusted {
+            Some(trusted) => shelf::find_file(trusted, node)?,
+            None => self.shelf.lock().find(node)?,
+        };
+        Ok(pin.map(|pin| pin.key).or(held))
     }
 
     /// Forgets the key of a name; one that has none is forgotten already.

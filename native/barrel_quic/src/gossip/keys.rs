@@ -10,7 +10,7 @@ use super::Settings;
 use super::pinned::Pinned;
 use crate::identity::{self, Identity, PublicKey};
 use crate::name::{NodeName, PeerName};
-use crate::trust::{Distrust, Mode, TrustStore, Verdict};
+use crate::trust::{Mode, TrustStore};
 use crate::voucher::Vouchers;
 
 /// Signs with the key of this node, and asks its trust store about others.
@@ -80,22 +80,21 @@ impl Keys for OwnKeys {
             return Standing::Refused;
         };
         let key = PublicKey(*key);
-        if self.trust.mode() == Mode::Tofu && matches!(self.trust.lookup(&name), Ok(None)) {
-            // as the trust store judges it, without a look at all pins for each record
-            return match self.pinned.contains(&self.trust, &key) {
-                true => Standing::Refused,
-                false => Standing::Unknown,
-            };
+        let mode = self.trust.mode();
+        if mode == Mode::Off {
+            return Standing::Unknown;
         }
-        let name = PeerName::Member(name);
-        match self.trust.judge(&name, &key) {
-            Ok(Verdict::Known) => {
-                self.trust.confirm(&name, &key);
+        // As the trust store judges, but without its lock and without reading all pins for each record.
+        match self.trust.lookup(&name) {
+            Ok(Some(known)) if known == key => {
+                self.trust.confirm(&PeerName::Member(name), &key);
                 Standing::Placed
             }
-            Ok(Verdict::FirstSeen | Verdict::Unchecked) => Standing::Unknown,
-            Err(Distrust::TooManyPins { .. } | Distrust::Storage(_)) => Standing::Unknown,
-            Err(_) => Standing::Refused,
+            Ok(None) if mode == Mode::Tofu && !self.pinned.contains(&self.trust, &key) => {
+                Standing::Unknown
+            }
+            Ok(_) => Standing::Refused,
+            Err(_) => Standing::Unknown,
         }
     }
 }

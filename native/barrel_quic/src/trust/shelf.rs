@@ -98,10 +98,7 @@ impl Shelf {
     pub(super) fn find(&self, node: &NodeName) -> Result<Option<Pin>, FileFault> {
         match &self.place {
             Place::Memory(pins, _) => Ok(pins.get(node).copied()),
-            Place::Disk(trusted) => {
-                fsutil::check_dir(trusted)?;
-                read_pin(&trusted.join(file_name(node)))
-            }
+            Place::Disk(trusted) => find_file(trusted, node),
         }
     }
 
@@ -352,6 +349,12 @@ impl Shelf {
             Place::Disk(trusted) => scan(&trusted.join(CLIENTS), |stem| Ok(stem.to_owned())),
         }
     }
+}
+
+/// The pin of a name in a directory. Needs no lock, because pin files are replaced atomically.
+pub(super) fn find_file(trusted: &Path, node: &NodeName) -> Result<Option<Pin>, FileFault> {
+    fsutil::check_dir(trusted)?;
+    read_pin(&trusted.join(file_name(node)))
 }
 
 /// Reads every `*.pub` of a directory. What is hidden is ours, and so is the

@@ -774,3 +774,23 @@ fn a_key_that_the_disk_does_not_take_is_held_and_written_at_the_next_link() {
     );
     assert_eq!(files(&dir), ["a@h.pub"]);
 }
+
+#[test]
+fn a_record_is_checked_while_another_pin_is_being_written() {
+    let (_dir, store) = on_disk(Mode::Tofu);
+    store.pin(&node("a@h"), &key(1)).unwrap();
+    let (done, answer) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        let _writing = store.shelf.lock();
+        scope.spawn(|| {
+            store
+                .follow(&member("a@h"), &key(1), &Vouchers::default())
+                .unwrap();
+            done.send(store.lookup(&node("a@h")).unwrap()).unwrap();
+        });
+        assert_eq!(
+            answer.recv_timeout(Duration::from_secs(30)),
+            Ok(Some(key(1)))
+        );
+    });
+}
