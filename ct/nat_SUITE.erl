@@ -90,7 +90,7 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-%% The router at home passes one port on, and lets b dial nobody.
+%% The router at home passes one port on, and drops the dials of b.
 a_node_is_reached_where_it_advertises(Config) ->
     rules(Config, home, [
         "add table ip nat",

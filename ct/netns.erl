@@ -96,7 +96,7 @@ interface(Name) ->
 addresses([First | _] = Address) when is_integer(First) -> [Address];
 addresses(Addresses) -> Addresses.
 
-%% An address of IPv6 is usable at once only if nobody looks for a second machine with it.
+%% An address of IPv6 is usable at once only without duplicate address detection.
 nodad(Address) ->
     case lists:member($:, Address) of
         true -> ["nodad"];

@@ -13,6 +13,8 @@
 -export([
     a_router_that_rejects_packets_ends_no_link/1,
     a_host_that_rejects_packets_for_a_second_ends_no_link/1,
+    a_filter_of_the_own_host_ends_no_link/1,
+    a_node_that_moves_to_another_network_keeps_its_channel/1,
     a_killed_node_is_noticed_by_the_answers_of_its_host/1,
     a_machine_behind_a_translated_address_can_be_replaced/1,
     the_record_of_a_node_follows_its_network/1
@@ -29,6 +31,8 @@ all() ->
     [
         a_router_that_rejects_packets_ends_no_link,
         a_host_that_rejects_packets_for_a_second_ends_no_link,
+        a_filter_of_the_own_host_ends_no_link,
+        a_node_that_moves_to_another_network_keeps_its_channel,
         a_killed_node_is_noticed_by_the_answers_of_its_host,
         a_machine_behind_a_translated_address_can_be_replaced,
         the_record_of_a_node_follows_its_network
@@ -69,6 +73,10 @@ a_router_that_rejects_packets_ends_no_link(Config) ->
 %% Its rules are loaded anew.
 a_host_that_rejects_packets_for_a_second_ends_no_link(Config) ->
     rejected(Config, b, "input", 1).
+
+%% The kernel answers each send with EPERM.
+a_filter_of_the_own_host_ends_no_link(Config) ->
+    rejected(Config, a, "output", 3).
 
 %% A call that is under way when packets begin to be rejected is answered.
 rejected(Config, Machine, Hook, Seconds) ->
@@ -153,9 +161,9 @@ replace(Config, Machines) ->
         ?assertEqual(pong, elsewhere:call(A, net_adm, ping, [Node])),
         elsewhere:watch(A, Node),
         netns:ip(Machines, b, ["link", "set", netns:interface(router), "down"]),
-        %% whoever is asked who has the address says that it is there
-        Nobody = ["lladdr", "02:00:00:00:00:99", "dev", netns:interface(b), "nud", "permanent"],
-        netns:ip(Machines, router, ["neigh", "replace", "10.91.2.2" | Nobody]),
+        %% a fixed ARP entry keeps the router from reporting the host as unreachable
+        Unused = ["lladdr", "02:00:00:00:00:99", "dev", netns:interface(b), "nud", "permanent"],
+        netns:ip(Machines, router, ["neigh", "replace", "10.91.2.2" | Unused]),
         ?assertEqual(connection_closed, elsewhere:nodedown_reason(A, ?WAIT_MS)),
         elsewhere:stop(B),
         ok = translate(Machines, "10.91.3.2"),
@@ -183,6 +191,20 @@ translate(Machines, To) ->
 %%%===================================================================
 %%% Interfaces
 %%%===================================================================
+
+a_node_that_moves_to_another_network_keeps_its_channel(Config) ->
+    Machines = ?config(machines, Config),
+    with_nodes(Config, fun(A, {_, NodeB}) ->
+        Channel = fun() ->
+            NodeB = elsewhere:call(A, erpc, call, [NodeB, erlang, node, [], ?WAIT_MS]),
+            elsewhere:call(A, erlang, system_info, [dist_ctrl])
+        end,
+        Before = Channel(),
+        netns:ip(Machines, a, ["link", "delete", netns:interface(router)]),
+        ok = netns:connect(Machines, {a, "10.91.5.2/24"}, {router, "10.91.5.1/24"}),
+        ok = netns:route(Machines, [{a, "10.91.5.1"}]),
+        ?assertEqual(Before, Channel())
+    end).
 
 %% It starts before there is any network. Then come bridges of containers, and after them the cable to the others.
 the_record_of_a_node_follows_its_network(Config) ->

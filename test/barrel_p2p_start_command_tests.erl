@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The commands themselves run in ct/packaging_SUITE.
+%%% @doc The commands themselves run in make foreign.
 -module(barrel_p2p_start_command_tests).
 
 -include_lib("eunit/include/eunit.hrl").

@@ -37,7 +37,7 @@ fi
 packages="erlang-base erlang-dev erlang-eunit erlang-common-test erlang-tools erlang-ssl
 erlang-crypto erlang-parsetools erlang-syntax-tools erlang-runtime-tools erlang-xmerl
 erlang-inets erlang-public-key erlang-asn1 erlang-os-mon rebar3 gcc libc6-dev git iproute2
-ca-certificates xz-utils"
+ca-certificates xz-utils nftables procps"
 
 # Two runs in one root would unmount what the other needs, and replace its checkout.
 lock() {

@@ -144,18 +144,19 @@ eunit() {
     row eunit $((all - bad - ignored)) $((bad + cancelled)) "$ignored" $code $((SECONDS - from))
 }
 
-# Common Test waits most of the time, so it runs in three parts side by side, two of them in build
+# Common Test waits most of the time, so it runs in four parts side by side, three of them in build
 # directories of their own. Their suites are named here; all others are the first part.
 beside_ct=(
     " carrier clusters deaths disks frozen map_files maps newcomers races replica services "
     " boot cli identity lifecycle membership metrics on_demand packaging relay replacement rotate streams "
+    " dns_contacts epmd lan mesh nat native_build netns path routers "
 )
 
 ct() {
-    local from=$SECONDS code=0 name file part log=$work/ct suites=("" "") first="" running=()
+    local from=$SECONDS code=0 name file part log=$work/ct suites=() first="" running=()
     for file in ct/*_SUITE.erl; do
         name=$(basename "$file" _SUITE.erl)
-        for part in 0 1; do
+        for part in "${!beside_ct[@]}"; do
             case ${beside_ct[$part]} in
                 *" $name "*)
                     suites[part]+=,${file%.erl}
@@ -165,12 +166,12 @@ ct() {
         done
         first+=,${file%.erl}
     done
-    for part in 0 1; do
+    for part in "${!beside_ct[@]}"; do
         REBAR_BASE_DIR=$root/_build/ct$part rebar3 ct --suite "${suites[$part]#,}" >"$work/ct.$part" 2>&1 &
         running+=($!)
     done
     run "$log" rebar3 ct --suite "${first#,}" || code=$?
-    for part in 0 1; do
+    for part in "${!beside_ct[@]}"; do
         wait "${running[$part]}" || code=$?
         sed 's/\x1b\[[0-9;]*m//g' "$work/ct.$part" | tee -a "$log"
     done
