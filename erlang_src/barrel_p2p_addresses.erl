@@ -68,7 +68,7 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Interfaces or links have changed, or there is another endpoint. Waits for nobody.
+%% @doc Interfaces or links have changed, or there is another endpoint. Returns at once.
 -spec look() -> ok.
 look() ->
     gen_server:cast(?MODULE, look).

@@ -7,13 +7,13 @@
 %%% heard of from a node that is connected already. The node with the smaller name connects at once, the other one
 %%% after {@link delay/2} if there is no channel yet. A channel that ends while both are members is opened again, after
 %%% a wait that grows with each attempt. Hidden nodes are left out. A node that left or cannot be reached is no member,
-%%% so nobody connects to it.
+%%% and is not connected.
 %%%
-%%% With `join_connected' a node that was connected by somebody else, as by `net_adm:ping/1', is joined: an ordinary join
+%%% With `join_connected' a node that was connected in another way, as by `net_adm:ping/1', is joined: an ordinary join
 %%% over the link that exists. The one that fails because the other node has no gossip is not repeated: the other node
 %%% joins this one when its application starts.
 %%%
-%%% One process, which waits for nobody: each attempt has a process of its own.
+%%% One process, which never blocks: each attempt has a process of its own.
 -module(barrel_p2p_mesh).
 -behaviour(gen_server).
 

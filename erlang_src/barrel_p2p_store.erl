@@ -121,7 +121,7 @@ join_and_notify(Contact) ->
 join_found(Node) ->
     gen_server:call(?MODULE, {join_found, Node}).
 
-%% @doc Joins a node because it is connected. `left': this node was told to leave, so only {@link join/1} brings it back.
+%% @doc Joins a node because it is connected. `left': this node has left its cluster, so only {@link join/1} brings it back.
 %% The other node may run without gossip or have left its cluster, which is no failure.
 -spec join_connected(node()) -> ok | {error, left | not_listening | busy}.
 join_connected(Node) ->

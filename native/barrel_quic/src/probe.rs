@@ -27,7 +27,7 @@ const ROUTE_REFUSES: [i32; 2] = [13, 22];
 /// What was reported about an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// Its host has nobody on that port.
+    /// No socket is bound to that port.
     ClosedPort,
     /// This system has no route to it, or a router on the way has none, or one of them prohibits it.
     NoRoute,

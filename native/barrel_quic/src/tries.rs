@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// So many dials, the last of them from a port of its own.
+/// Dials in a round. The last one leaves from a port of its own.
 const ROUND: u32 = 3;
 
 /// Most addresses remembered; beyond it the one that was dialled longest ago is forgotten.

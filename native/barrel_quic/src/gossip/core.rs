@@ -562,7 +562,7 @@ impl Core {
             // whoever waits for it is told that his write is done
             Event::Durable(_) => return,
             Event::Left => self.keeper.keep_peers(&self.node.saved(clock(self.began))),
-            // A node that nobody told of a contact finds the cluster again through its neighbours alone.
+            // A node without contacts finds the cluster again through its neighbours alone.
             Event::PeerUp(_) if self.node.overlay().active().nth(1).is_none() => {
                 self.keeper.keep_peers(&self.node.saved(clock(self.began)));
             }
