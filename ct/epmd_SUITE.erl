@@ -85,7 +85,7 @@ without_a_daemon_the_node_runs(Config) ->
     IsWarning = cluster:says(["this node is not registered with epmd"]),
     _ = cluster:await_log(A, IsWarning, ?WAIT_MS),
     ?assertEqual([epmd_not_registered], epmd_findings(A)),
-    %% where nobody asked for it there is a finding, and no warning
+    %% without the key `epmd' there is a finding, and no warning
     B = start(Config, b, #{epmd_module => erl_epmd, start_app => true}),
     ?assertEqual([epmd_module], epmd_findings(B)),
     ?assertEqual([], lists:filter(IsWarning, cluster:logs(B))),

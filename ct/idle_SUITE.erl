@@ -118,7 +118,7 @@ a_monitor_by_name_keeps_the_channel(Config) ->
     [A, B] = ?config(nodes, Config),
     [kept_while(Config, From, To, monitor_by_name) || {From, To} <- [{A, B}, {B, A}]].
 
-%% The processes of a scope monitor each other, so members do not leave a group because nobody has sent to them.
+%% The processes of a scope monitor each other, so an idle channel stays open and its members stay in the group.
 a_scope_of_pg_keeps_the_channel(Config) ->
     Nodes = [A, B] = ?config(nodes, Config),
     Scopes = [element(2, {ok, _} = cluster:call(Node, pg, start, [pg_of_two])) || Node <- Nodes],

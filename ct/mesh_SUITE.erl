@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% A full mesh, and the calls that libraries for clusters make: `global', `pg', `net_kernel', Mnesia and epmd. The nodes
-%%% join each other; nobody connects them.
+%%% join each other; the test does not connect them.
 -module(mesh_SUITE).
 
 -include_lib("common_test/include/ct.hrl").

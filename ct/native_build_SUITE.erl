@@ -72,7 +72,7 @@ an_old_rust_is_named(Config) ->
     Environment = [{"PATH", Bin}, {"HOME", ?config(dir, Config)}, {"CARGO_HOME", Home}],
     ?assertEqual({0, Good ++ "\n"}, native_build(Config, Environment, "--find-cargo")).
 
-%% What cargo is told. `make package LIBRARIES=yes' builds and loads such a library.
+%% The arguments of cargo. `make package LIBRARIES=yes' builds and loads such a library.
 a_library_for_musl_is_shared(Config) ->
     Bin = bare_path(Config),
     link_tools(Bin, ["tr", "printenv"]),

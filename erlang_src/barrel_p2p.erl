@@ -88,7 +88,7 @@
 join(Contact) ->
     barrel_p2p_join:join(Contact).
 
-%% @doc Joins and waits until the contact has told what it knows: after `ok' {@link members/0} has its members, and
+%% @doc Joins and waits for the first exchange with the contact: after `ok' {@link members/0} has its members, and
 %% {@link whereis_service/1} finds its services. With several contacts one is enough.
 -spec join(contact() | [contact()], #{await => Milliseconds :: timeout()}) ->
     ok | {error, timeout | cannot_join_self | not_distributed | not_listening | term()}.

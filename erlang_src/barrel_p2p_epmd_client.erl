@@ -200,7 +200,7 @@ daemon_port() ->
         _ -> ?DEFAULT_PORT
     end.
 
-%% Where nobody asked for a daemon there need not be one.
+%% A missing daemon is a fault only where the configuration asks for one.
 report(Name, Reason) ->
     Level =
         case {barrel_p2p_config:get(epmd), Reason} of

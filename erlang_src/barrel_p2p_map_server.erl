@@ -545,7 +545,7 @@ show_entry(Key, Value, #state{epoch = Epoch, hidden = Hidden} = State) ->
 encoding(Key, Key) -> canonical;
 encoding(Key, _Canonical) -> Key.
 
-%% What readers see of a key, if the gossip has told of it. It is of no importance for a canonical entry.
+%% What readers see of a key, if the gossip node has reported it. It is of no importance for a canonical entry.
 current({_Key, canonical}, _State) ->
     none;
 current({Key, _}, #state{map = #map{table = Table}} = State) ->
@@ -598,7 +598,7 @@ hide(Key, #state{map = #map{table = Table}, seen = Seen} = State) ->
         _ -> State#state{seen = maps:remove(Key, Seen)}
     end.
 
-%% The gossip has told of this key.
+%% The gossip node has reported this key.
 see(_Key, #state{seen = none} = State) -> State;
 see(Key, #state{seen = Seen} = State) -> State#state{seen = Seen#{Key => []}}.
 

@@ -254,7 +254,7 @@
     | left
     %% after `left': another node keeps the name of this one
     | name_lost
-    %% the members and services that a contact knew when it was joined were told before
+    %% the members and services that a contact knew when it was joined precede this event
     | {contact_joined, Name :: binary()}
     | {join_failed, Name :: binary(), Reason :: term()}
     | {peer_up, Name :: binary()}
@@ -676,7 +676,7 @@ map_reject(_Node, _Map, _Key, _Value) -> not_loaded().
 map_show(_Node, _Id, _Map, _After) -> not_loaded().
 
 %% @doc Sorts keys by the time when their values were written, the newest first. `{written, Id, {sorted, Keys}}' follows among
-%% the events, without those that have no value. It says how the entries were that the events before it have told.
+%% the events, without those that have no value. It describes the entries as of the preceding events.
 -spec map_sort(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Keys :: [binary()]) ->
     ok | {error, busy | closed}.
 map_sort(_Node, _Id, _Map, _Keys) -> not_loaded().

@@ -227,7 +227,7 @@ init([]) ->
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
     {ok, #state{present = Present}, {continue, start_gossip}}.
 
-%% Before any request: a map that is being opened must not be told that there is no gossip.
+%% Before any request: a map that is being opened needs the gossip node.
 -spec handle_continue(start_gossip, #state{}) -> {noreply, #state{}}.
 handle_continue(start_gossip, State) ->
     {noreply, start_gossip(barrel_p2p_node:handle(), State)}.

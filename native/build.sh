@@ -174,7 +174,7 @@ esac
 locked=--locked
 [ -d "$root/native/barrel_bench" ] || locked=""
 
-# linker_variable TRIPLE: how cargo is told the linker.
+# linker_variable TRIPLE: the variable that names the linker for cargo.
 linker_variable() {
     echo "CARGO_TARGET_$(echo "$1" | tr 'a-z-' 'A-Z_')_LINKER"
 }

@@ -363,7 +363,7 @@ store_dies(Vm) ->
     {ok, _} = call(Vm, new_map, [durable, #{persist => true}]),
     ?assertEqual([{k, v}, {l, w}], lists:sort(call(Vm, map_to_list, [durable]))).
 
-%% More entries than a map is told in one piece.
+%% More entries than a map receives in one piece.
 file_at_start(Vm) ->
     {ok, _} = call(Vm, new_map, [configured, #{persist => true}]),
     All = [{K, K} || K <- lists:seq(1, 6000)],
@@ -431,7 +431,7 @@ call(Vm, Function, Arguments) ->
 fun_put(Map, Value) ->
     fun(Key) -> ok = barrel_p2p:map_put(Map, Key, Value) end.
 
-%% Has so many processes write, each with its number. Answers the different results.
+%% Has a number of processes write, each with its number. Answers the different results.
 write_at_once(Vm, Writers, Write) ->
     Run = fun() ->
         Monitors = [spawn_monitor(fun() -> exit({done, Write(N)}) end) || N <- lists:seq(1, Writers)],

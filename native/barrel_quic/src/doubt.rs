@@ -12,7 +12,7 @@ use std::time::Duration;
 /// PINGs in a row that must stay unanswered.
 const SILENT: u32 = 12;
 
-/// A refusal counts for so many PINGs. Linux sends one a second to a host that has had some: with a PING each 100 ms
+/// A refusal counts for this number of PINGs. Linux sends one a second to a host that has had some: with a PING each 100 ms
 /// the row may have to wait for the next one.
 const FRESH: u32 = 6;
 

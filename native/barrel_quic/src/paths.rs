@@ -244,7 +244,7 @@ impl Paths {
         self.has_more();
     }
 
-    /// The address to have quinn dial. For a dial from a port of its own, and when a link to somebody who was
+    /// The address to have quinn dial. For a dial from a port of its own, and when a link to a peer that was
     /// there has moved, that is one of another socket, to be held until the new link uses it.
     ///
     /// # Errors

@@ -41,7 +41,7 @@ pub(super) struct Dial {
     pub(super) waiting: Vec<Waiting>,
 }
 
-/// Somebody who waits for a dial.
+/// A request that waits for a dial.
 type Waiting = oneshot::Sender<Result<Arc<Link>, OpenError>>;
 
 /// What the dialler of one link needs.
@@ -58,11 +58,11 @@ impl Hub {
     // Opening
 
     /// Opens a stream over the link to that member, dialling it when there is
-    /// none. `started` is told the stream before any of its events.
+    /// none. `started` receives the stream before any of its events.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the stream; a dial under way goes on for
-    /// others who wait for it, and its link drains if nobody does.
+    /// other requests, and its link drains if there are none.
     pub(crate) async fn open(
         self: &Arc<Self>,
         request: &OpenRequest,
@@ -180,10 +180,10 @@ impl Hub {
         };
         match outcome {
             Ok(Ok(link)) => Ok(Some((link, false))),
-            // Somebody else's dial, to where the peer was before: the addresses
+            // Another request's dial, to where the peer was before: the addresses
             // of this request are still to be tried.
             Ok(Err(error)) if untried && error.is_of_the_way() => Ok(None),
-            // Somebody else's dial, to a node with another key.
+            // Another request's dial, to a node with another key.
             Ok(Err(OpenError::RefusedHere(Code::ChangedKey))) if otherwise => Ok(None),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(OpenError::Closed),
@@ -248,7 +248,7 @@ impl Hub {
         let is_meant = |link: &Arc<Link>| target.key.is_none_or(|key| link.answers_for(&key));
         let result = link.filter(is_meant).map_or(result, Ok);
         for tell in dial.into_iter().flat_map(|dial| dial.waiting) {
-            // Whoever gave up waiting does not want to know.
+            // The request may have timed out.
             let _ = tell.send(result.clone());
         }
     }
@@ -356,7 +356,7 @@ impl Hub {
             .map_err(|error| OpenError::Handshake(error.to_string()))?;
         let connected = tokio::select! {
             connected = connecting => connected,
-            // However long a link may be silent: whoever dials (`net_setuptime`, 7 s) has other
+            // However long a link may be silent: the caller (`net_setuptime`, 7 s) has other
             // addresses to try. 4 s by default.
             () = sleep(self.handshake_timeout * 2 / 5) => {
                 return Err(OpenError::Unreachable(vec![address]));
