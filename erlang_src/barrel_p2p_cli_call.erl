@@ -82,7 +82,8 @@ parse(_, _) ->
 
 split(Text) ->
     case [string:trim(Part) || Part <- re:split(string:trim(Text), "\\s+", [{parts, 3}, {return, list}, unicode])] of
-        [""] ->
+        %% OTP 29 splits an empty text into no part
+        Empty when Empty =:= []; Empty =:= [""] ->
             {error, ?USAGE};
         [Module] ->
             {ok, {Module, "start", []}};
