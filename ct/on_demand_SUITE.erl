@@ -17,6 +17,7 @@
 -export([
     every_member_is_called_by_name_from_every_other/1,
     a_message_to_a_pid_opens_the_channel/1,
+    a_large_message_opens_the_channel/1,
     links_and_monitors_reach_who_was_never_configured/1,
     a_member_says_where_it_is_and_what_its_key_is/1,
     a_name_that_nobody_knows_fails_at_once/1,
@@ -47,6 +48,7 @@ groups() ->
         {six, [], [
             every_member_is_called_by_name_from_every_other,
             a_message_to_a_pid_opens_the_channel,
+            a_large_message_opens_the_channel,
             links_and_monitors_reach_who_was_never_configured,
             a_member_says_where_it_is_and_what_its_key_is,
             a_name_that_nobody_knows_fails_at_once,
@@ -98,6 +100,16 @@ every_member_is_called_by_name_from_every_other(Config) ->
     ?assertMatch([_ | _], Far),
     Answers = [{Pair, cluster:call(From, gen_server, call, [{echo, To}, {hello, From}, ?SOON])} || {From, To} = Pair <- Pairs],
     ?assertEqual([], [Wrong || {{From, To}, Answer} = Wrong <- Answers, Answer =/= {To, {hello, From}}]).
+
+%% ERTS does not fragment a message that it encodes before the handshake.
+a_large_message_opens_the_channel(Config) ->
+    [A, B | _] = ?config(nodes, Config),
+    ?assertEqual([], cluster:call(A, erlang, nodes, [connected])),
+    {Sent, Received} = cluster:run(A, fun() ->
+        Large = binary:copy(rand:bytes(1000), 80000),
+        {erlang:crc32(Large), erpc:call(B, erlang, crc32, [Large], ?SOON)}
+    end),
+    ?assertEqual(Sent, Received).
 
 a_message_to_a_pid_opens_the_channel(Config) ->
     [A | Others] = ?config(nodes, Config),

@@ -17,10 +17,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// Bytes of the length field.
 pub const HEADER: usize = 4;
 
-/// Largest packet taken from a peer. With DFLAG_FRAGMENTS, which the carrier
-/// requires, ERTS cuts messages into packets of 64 KiB; only a control message
-/// with an uncommonly large trace token comes near this.
-pub const MAX_PACKET: usize = 64 << 20;
+/// Largest packet taken from a peer, the same as over TCP. ERTS cuts messages into fragments of
+/// 64 KiB, except those that are sent while the channel is being set up: each of them is one packet.
+/// Memory is used only as the bytes arrive, as it is for the fragments of a message of any size.
+pub const MAX_PACKET: usize = i32::MAX as usize;
 
 /// Parts up to this size are copied next to their neighbours; larger ones are
 /// kept by reference. Copying 4 KiB costs about as much as one allocation.
