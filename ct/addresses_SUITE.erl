@@ -53,11 +53,11 @@ end_per_testcase(_Case, Config) ->
 
 %% An address of documentation, which no machine has.
 an_address_that_is_not_there_stops_the_boot(Config) ->
-    {Status, Said} = cluster:boot_fails(?config(cluster, Config), a, #{env => [{listen_ip, "192.0.2.1"}]}),
+    {Status, Said} = cluster:boot_fails(?config(cluster, Config), a, #{env => [{listen_ip, "203.0.113.1"}]}),
     ?assertNotEqual({0, Said}, {Status, Said}),
     [
         ?assert(string:find(Said, Part) =/= nomatch, {Said, lacks, Part})
-     || Part <- ["cannot bind UDP", "192.0.2.1", "assign requested address", "listen_ip"]
+     || Part <- ["cannot bind UDP", "203.0.113.1", "assign requested address", "listen_ip"]
     ].
 
 %% One node is bound to the address that goes, the other to all; both are reached there, by a

@@ -53,13 +53,19 @@ groups() ->
             a_channel_that_ends_is_opened_again,
             a_hidden_member_is_not_connected,
             connected_nodes_become_members,
-            a_node_that_left_stays_apart_until_it_joins,
             nodes_that_disagree_on_connect_all_are_named,
+            names_are_free_again_when_a_node_dies
+        ],
+    Allowing = Names ++
+        [
+            a_channel_that_ends_is_opened_again,
+            %% in the other group `global' would close channels at the same time as the case
+            a_node_that_left_stays_apart_until_it_joins,
             names_are_free_again_when_a_node_dies
         ],
     [
         {prevent_overlapping_partitions, [], All},
-        {allow_overlapping_partitions, [], Names ++ [a_channel_that_ends_is_opened_again, names_are_free_again_when_a_node_dies]}
+        {allow_overlapping_partitions, [], Allowing}
     ].
 
 init_per_group(Group, Config) ->

@@ -103,7 +103,7 @@ what_cannot_move_says_why_and_stays(Config) ->
     ?assertEqual({error, peer_migration_disabled}, Migrate(A, C, #{})),
     ?assertEqual({error, migration_disabled}, Migrate(C, A, #{})),
     %% of no network here (RFC 5737)
-    ?assertMatch({error, {bind, <<_/binary>>}}, Migrate(A, B, #{local => {{192, 0, 2, 1}, 0}})),
+    ?assertMatch({error, {bind, <<_/binary>>}}, Migrate(A, B, #{local => {{203, 0, 113, 1}, 0}})),
     %% from an address of the other IP version nobody is reached
     ?assertMatch({error, _}, Migrate(A, B, #{local => {{0, 0, 0, 0, 0, 0, 0, 1}, 0}, timeout => 200})),
     [
