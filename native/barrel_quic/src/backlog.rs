@@ -8,9 +8,13 @@
 
 use std::time::{Duration, Instant};
 
-/// Waiting time that is accepted, beyond one round trip of the empty path. Far above the queues of
-/// fast lines and the delays of a busy machine, so that nothing changes for those.
+/// Waiting time that is accepted; up to twice as much on a long path. Far above the queues of fast
+/// lines and the delays of a busy machine, so that nothing changes for those.
 const ACCEPTED: Duration = Duration::from_millis(100);
+
+/// Time at the smallest window before the target rises. Longer than a burst of other links, such as
+/// the handshakes of a join, because a target that has risen stays while the link fills the queue.
+const RISE_AFTER: Duration = Duration::from_secs(2);
 
 /// The smallest window, in datagrams: enough to detect a loss without a timer.
 const MIN_DATAGRAMS: u64 = 4;
@@ -21,7 +25,7 @@ pub(crate) struct Backlog {
     floor: u64,
     /// The round trip without a queue of this link.
     base: Duration,
-    /// The largest window in bytes, while round trips are near the target.
+    /// The largest window in bytes, while it is below that of the controller.
     limit: Option<u64>,
     /// Since when the limit is at the floor.
     floor_since: Option<Instant>,
@@ -51,24 +55,28 @@ impl Backlog {
     /// and that round trip.
     pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64, window: u64) {
         let took = now.saturating_duration_since(sent);
-        if took < self.base
-            || self.floor_since.is_some_and(|since| sent > since) && took > self.target()
-        {
+        let is_foreign = self
+            .floor_since
+            .is_some_and(|since| sent > since + RISE_AFTER);
+        if took < self.base || is_foreign && took > self.target() {
             self.base = took;
         }
         let target = self.target();
-        if took < target / 2 || self.limit.is_none() && took <= target {
+        if took <= target && self.apply(window) == window {
             (self.limit, self.floor_since) = (None, None);
             return;
         }
         let scaled = (bytes as f64 * target.div_duration_f64(took)) as u64;
-        let limit = (self.apply(window) + scaled).saturating_sub(bytes);
+        let limit = self
+            .apply(window)
+            .saturating_add(scaled)
+            .saturating_sub(bytes);
         self.limit = Some(limit);
         self.floor_since = (limit <= self.floor).then(|| self.floor_since.unwrap_or(now));
     }
 
     fn target(&self) -> Duration {
-        self.base.saturating_mul(2).saturating_add(ACCEPTED)
+        self.base.saturating_add(ACCEPTED + self.base.min(ACCEPTED))
     }
 }
 
@@ -113,15 +121,32 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_line_is_not_limited_and_recovers_from_a_pause_of_the_peer_at_once() {
+    fn a_fast_line_is_not_limited_and_recovers_from_a_pause_of_the_peer() {
         let mut line = Line::new();
         assert_eq!(line.run(20, 20 * MS, 6250), WINDOW);
         assert!(line.run(1, 3000 * MS, 6250) < WINDOW);
-        assert_eq!(line.run(1, 20 * MS, 6250), WINDOW);
+        assert_eq!(line.run(2, 20 * MS, 6250), WINDOW);
+    }
+
+    #[test]
+    fn a_burst_of_other_traffic_does_not_raise_the_target() {
+        let mut line = Line::new();
+        line.run(20, 20 * MS, 125);
+        line.run(4, 400 * MS, 125);
+        let window = line.run(20, 20 * MS, 125);
+        assert!(window / 125 <= 150, "{window}");
+    }
+
+    #[test]
+    fn a_queue_that_has_drained_is_not_filled_with_the_whole_window_again() {
+        let mut line = Line::new();
+        line.run(1, 9000 * MS, 125);
+        let window = line.run(1, 20 * MS, 125);
+        assert!(window / 125 <= 150, "{window}");
     }
 
     #[test]
     fn a_delay_that_the_link_does_not_cause_does_not_keep_it_slow() {
-        assert_eq!(Line::new().run(10, 600 * MS, 6250), WINDOW);
+        assert_eq!(Line::new().run(30, 600 * MS, 6250), WINDOW);
     }
 }
