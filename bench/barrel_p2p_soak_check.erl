@@ -71,14 +71,14 @@ clear(Soak, Nodes, Maps) ->
 %% @doc Measures, and compares with the first time.
 -spec memory(barrel_p2p_soak:soak(), [node()], Added :: non_neg_integer(), none | baseline()) -> {[verdict()], baseline()}.
 memory(Soak, Nodes, Added, none) ->
-    Look = fun(Node) -> on(Soak, Node, {growth, resources}, []) end,
+    Look = fun(Node) -> on(Soak, Node, {barrel_p2p_soak_node, resources}, []) end,
     %% the first look loads code
     _ = [Look(Node) || Node <- Nodes],
     Baseline = {Added, maps:from_list([{Node, Look(Node)} || Node <- Nodes])},
     ok = tell_memory(Baseline),
     {[], Baseline};
 memory(Soak, Nodes, Added, {AddedThen, Then} = Baseline) ->
-    Look = fun() -> maps:from_list([{Node, on(Soak, Node, {growth, resources}, [])} || Node <- Nodes]) end,
+    Look = fun() -> maps:from_list([{Node, on(Soak, Node, {barrel_p2p_soak_node, resources}, [])} || Node <- Nodes]) end,
     Compare = fun() ->
         Now = Look(),
         [{Node, Grown} || Node <- Nodes, Grown <- grown(maps:get(Node, Then), maps:get(Node, Now), Added - AddedThen)]

@@ -15,7 +15,7 @@
 %% Called by the driver
 -export([start/2, register/2, update/2, unregister/1, die/2, remove/2, ask/1, call/1, bulk/2, watch/3]).
 %% What a node shows
--export([services/0, values/1, rest/0, lasting/0]).
+-export([services/0, values/1, rest/0, lasting/0, resources/0]).
 
 -export_type([outcome/0]).
 
@@ -306,3 +306,12 @@ rest() ->
 -spec lasting() -> [{atom(), pid()}].
 lasting() ->
     [{Name, whereis(Name)} || Name <- lists:sort(registered()), lists:prefix("barrel_p2p_", atom_to_list(Name))].
+
+%% @doc The resources of this VM, without the sockets of live links that were dialled from a port of their own, as every
+%% third unanswered dial is. A socket that outlives its link counts.
+-spec resources() -> growth:resources().
+resources() ->
+    {ok, Main} = barrel_p2p_node:port(),
+    InUse = length(lists:usort([Port || #{local := {_, Port}} <- barrel_p2p_node:links(), Port =/= Main])),
+    #{fds := Fds, sockets := Sockets} = All = growth:resources(),
+    All#{fds := Fds - InUse, sockets := Sockets - InUse}.
