@@ -35,6 +35,10 @@ const OFFER: usize = 256 << 10;
 /// The same for an application: how much it writes before it is the turn of others.
 const TURN: usize = 64 << 10;
 
+/// Bytes that the gossip writes before the distribution may use the room in a full link: 65 ms on a
+/// line of 1 Mbit/s.
+const GOSSIP_SLICE: usize = 8 << 10;
+
 /// How long a peer may take nothing of a stream that nobody here uses any more. Its reader may be
 /// busy with what it took before, but not for ever.
 const ABANDONED: Duration = Duration::from_mins(15);
@@ -65,6 +69,7 @@ pub struct Stream(Arc<Shared>);
 struct Shared {
     /// Ours; it never waits for a turn.
     own: bool,
+    is_gossip: bool,
     /// Of an application.
     priority: AtomicU8,
     poke: Notify,
@@ -82,6 +87,7 @@ impl Stream {
     pub(crate) fn new(tag: &[u8]) -> Self {
         Self(Arc::new(Shared {
             own: tag.starts_with(OWN_TAGS),
+            is_gossip: tag == crate::gossip::TAG,
             priority: AtomicU8::new(0),
             poke: Notify::new(),
             resume: Notify::new(),
@@ -328,7 +334,9 @@ async fn write_loop(
             if !offer.is_empty() {
                 #[cfg(feature = "faults")]
                 crate::faults::strike(crate::faults::Fault::Write);
-                let written = if stream.0.own {
+                let written = if stream.0.is_gossip {
+                    write_in_slices(send, &mut offer, turns).await
+                } else if stream.0.own {
                     write_at_once(send, &mut offer, turns).await
                 } else {
                     write_in_turn(stream, send, &mut offer, turns, events, &mut kept).await
@@ -433,8 +441,33 @@ async fn write_at_once(
     offer: &mut Offer,
     turns: &Turns,
 ) -> Result<(), WriteError> {
+    hold_turns(turns, send.write_all_chunks(offer.chunks_mut())).await
+}
+
+/// The same in slices. In a full link the stream that is woken first takes all new room, so a call would
+/// wait until a whole chunk of a map is written.
+async fn write_in_slices(
+    send: &mut SendStream,
+    offer: &mut Offer,
+    turns: &Turns,
+) -> Result<(), WriteError> {
+    let writing = async {
+        for chunk in offer.chunks_mut() {
+            while chunk.len() > GOSSIP_SLICE {
+                send.write_chunk(chunk.split_to(GOSSIP_SLICE)).await?;
+                tokio::task::yield_now().await;
+            }
+            send.write_chunk(std::mem::take(chunk)).await?;
+        }
+        Ok(())
+    };
+    hold_turns(turns, writing).await
+}
+
+/// Lets no turn of an application begin during a write, for [`HURRY`] at most.
+async fn hold_turns<T>(turns: &Turns, writing: impl Future<Output = T>) -> T {
     let turn = turns.own();
-    let mut writing = pin!(send.write_all_chunks(offer.chunks_mut()));
+    let mut writing = pin!(writing);
     tokio::select! {
         biased;
         written = &mut writing => return written,
