@@ -95,6 +95,8 @@ what_does_not_end_is_named(Config) ->
     ?assertMatch(#{tag := ?TAG, node := B}, Stream),
     %% the second one waits until it is cancelled
     Drainer = start_drain(A, infinity),
+    Waits = fun(Pid) -> process_info(Pid, current_function) =:= {current_function, {barrel_p2p_drain, wait, 2}} end,
+    true = cluster:await(A, fun() -> lists:any(Waits, processes()) end, ?SOON),
     ok = cluster:call(A, barrel_p2p, undrain, []),
     ?assertEqual({error, cancelled}, result(Drainer)),
     %% a call that asks for it does not wait for itself
