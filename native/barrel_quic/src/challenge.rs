@@ -19,9 +19,9 @@
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
-use quinn::Connection;
 use ring::hmac;
 
+use crate::engine::Connection;
 use crate::tls::{self, NoExporter};
 
 /// Bytes of each of these datagrams.

@@ -15,17 +15,24 @@
 //! *Ring once, drain until empty*: each bell rings once and is armed again by
 //! the call that found nothing ([`Channel::recv`]) or was told `busy`.
 
+mod direct;
+mod fairness;
+mod polling;
+
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub use self::fairness::Fairness;
+pub use self::polling::Polling;
 use crate::frame::{Chunks, MAX_PACKET, Outbox, Reader, Scanner};
 use crate::seam::{Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
 
-/// Who hears the bells. Called on the I/O thread only.
+/// Who hears the bells. Called on the threads that call the [`StreamEvents`].
 pub trait Bell: Send + Sync + 'static {
     /// Packets wait: call [`Channel::recv`] until it is empty.
     fn readable(&self);
@@ -111,8 +118,10 @@ struct Out {
     outbox: Outbox,
     /// Bytes of the latest offer, still with the transport.
     offered: usize,
-    /// The sender was told `busy`.
-    blocked: bool,
+    /// The sender got `busy`, and waits until no more than this is queued.
+    blocked: Option<usize>,
+    /// When [`Channel::enqueue`] last answered `busy`.
+    saturated_at: Option<Instant>,
     closed: bool,
 }
 
@@ -180,7 +189,7 @@ impl<B: Bell> Channel<B> {
             let packets = fill(&mut out.outbox);
             self.sent.fetch_add(packets, Ordering::Relaxed);
             if out.outbox.queued() + out.offered >= self.limits.high {
-                out.blocked = true;
+                out.blocked = Some(self.limits.low);
                 Sent::Busy
             } else {
                 Sent::Ok
@@ -242,6 +251,8 @@ impl<B: Bell> Channel<B> {
         let ended = std::mem::take(&mut incoming.ended);
         if ended > 0 {
             reader.extend(&mut incoming.chunks, ended);
+            // The reader may come unasked, before the bell rings. It is busy all the same.
+            incoming.armed = false;
             return Ok(true);
         }
         if !arm {
@@ -373,13 +384,15 @@ impl<B: Bell> StreamEvents for Channel<B> {
             let mut out = self.out.lock();
             let mut offered = 0;
             while offer.room() > 0 {
-                let Some(chunk) = out.outbox.pop() else { break };
+                let Some(chunk) = out.outbox.pop_at_most(offer.room()) else {
+                    break;
+                };
                 offered += chunk.len();
                 offer.put(chunk);
             }
             out.offered = offered;
-            let low = out.outbox.queued() + offered <= self.limits.low;
-            low && std::mem::take(&mut out.blocked)
+            let queued = out.outbox.queued() + offered;
+            out.blocked.take_if(|low| queued <= *low).is_some()
         };
         if ring {
             self.bell.writable();
@@ -658,7 +671,7 @@ mod tests {
         channel.close();
         assert_eq!(send(&channel, b"x"), Sent::Closed);
         channel.attach(stream.clone());
-        assert!(stream.was_decided());
+        assert!(stream.is_decided());
     }
 
     #[test]
@@ -671,7 +684,7 @@ mod tests {
             };
             channel.attach(stream.clone());
             closing.join().unwrap();
-            assert!(stream.was_decided());
+            assert!(stream.is_decided());
         }
     }
 
@@ -679,7 +692,7 @@ mod tests {
     fn a_packet_over_the_limit_ends_the_channel() {
         let (channel, stream) = attached();
         deliver(&channel, &(MAX_PACKET as u32 + 1).to_be_bytes());
-        assert!(stream.was_decided());
+        assert!(stream.is_decided());
         deliver(&channel, &framed(b"ignored"));
         // What the transport answers to a reset.
         channel.closed(StreamEnd::Local);

@@ -7,7 +7,7 @@
 //! of quinn, mended there after that release.) RFC 9002 section 7 limits
 //! packets in flight only, and a packet with nothing but a close is not.
 //!
-//! So [`close`] first opens the window of that one connection: what follows is
+//! So [`Meter::open_window`] first opens the window of that one connection: what follows is
 //! the close alone, since a closed connection sends nothing else.
 //!
 //! The first window is wider than the 12 000 bytes of quinn: a probe of the
@@ -15,14 +15,14 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
-use quinn::{Connection, VarInt};
 use quinn_proto::RttEstimator;
 
 use crate::backlog::Backlog;
+use crate::flight::{self, Flight};
 use crate::patience::Judge;
 use crate::trips::Trips;
 
@@ -44,35 +44,74 @@ pub enum Congestion {
     Bbr,
 }
 
-/// Closes a connection whatever its window holds back.
-pub(crate) fn close(conn: &Connection, code: VarInt, reason: &[u8]) {
-    if let Ok(gate) = conn.congestion_state().into_any().downcast::<Gate>() {
-        gate.open.store(true, Ordering::Relaxed);
-    }
-    conn.close(code, reason);
+/// What the engine and the controllers of one connection share. All access is under the lock of the
+/// connection; the fields are atomic because quinn owns the controllers.
+#[derive(Debug, Default)]
+pub(crate) struct Meter {
+    /// The window is open for good.
+    open: AtomicBool,
+    /// The window is open for one transmit.
+    one: AtomicBool,
+    consulted: AtomicBool,
+    lost: AtomicU64,
+    in_flight: AtomicU64,
+    flight_limit: AtomicU64,
 }
 
-/// Lets a few packets leave, those of one transmit, whatever the window holds back.
-pub(crate) fn let_one_pass(conn: &Connection) {
-    if let Ok(gate) = conn.congestion_state().into_any().downcast::<Gate>() {
-        gate.one.store(true, Ordering::Relaxed);
+impl Meter {
+    pub(crate) fn open_window(&self) {
+        self.open.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the packets of one transmit leave, whatever the window holds back.
+    pub(crate) fn let_one_pass(&self) {
+        self.one.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the window was read since the last call. quinn reads it only if it has frames to
+    /// send, and shows that in no other way.
+    pub(crate) fn take_consulted(&self) -> bool {
+        self.consulted.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_lost(&self) -> bool {
+        self.lost.load(Ordering::Relaxed) > 0
+    }
+
+    /// Bytes that were declared lost since the last call.
+    pub(crate) fn take_lost(&self) -> u64 {
+        self.lost.swap(0, Ordering::Relaxed)
+    }
+
+    /// Bytes in flight: exact after each acknowledgement, an estimate in between.
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.in_flight.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_in_flight(&self, bytes: u64) {
+        self.in_flight.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn flight_limit(&self) -> u64 {
+        self.flight_limit.load(Ordering::Relaxed).max(flight::FLOOR)
     }
 }
 
-/// The round trips of the path in use.
-pub(crate) fn trips(conn: &Connection) -> Trips {
-    let gate = conn.congestion_state().into_any().downcast::<Gate>();
+/// The round trips of the path of a controller.
+pub(crate) fn trips(controller: &dyn Controller) -> Trips {
+    let gate = controller.clone_box().into_any().downcast::<Gate>();
     gate.map(|gate| gate.trips).unwrap_or_default()
 }
 
-/// Makes the controller of each path.
+/// Makes the controller of each path of one connection.
 pub(crate) struct Factory {
     controllers: Arc<dyn ControllerFactory + Send + Sync>,
     patient: bool,
+    meter: Arc<Meter>,
 }
 
 impl Factory {
-    pub(crate) fn new(congestion: Congestion) -> Self {
+    pub(crate) fn new(congestion: Congestion, meter: Arc<Meter>) -> Self {
         let controllers: Arc<dyn ControllerFactory + Send + Sync> = match congestion {
             Congestion::Patient | Congestion::Cubic => {
                 let mut cubic = CubicConfig::default();
@@ -88,6 +127,7 @@ impl Factory {
         Self {
             controllers,
             patient: congestion == Congestion::Patient,
+            meter,
         }
     }
 }
@@ -100,8 +140,8 @@ impl ControllerFactory for Factory {
             judge: self.patient.then(|| Judge::new(current_mtu)),
             backlog: self.patient.then(|| Backlog::new(current_mtu)),
             trips: Trips::default(),
-            open: Arc::default(),
-            one: Arc::default(),
+            flight: Flight::new(now),
+            meter: Arc::clone(&self.meter),
         })
     }
 }
@@ -113,10 +153,8 @@ struct Gate {
     judge: Option<Judge>,
     backlog: Option<Backlog>,
     trips: Trips,
-    /// Shared by the controller in use and its copies.
-    open: Arc<AtomicBool>,
-    /// Open for one transmit; shared likewise.
-    one: Arc<AtomicBool>,
+    flight: Flight,
+    meter: Arc<Meter>,
 }
 
 impl Gate {
@@ -130,9 +168,9 @@ impl Gate {
 
 impl Controller for Gate {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
-        if self.one.load(Ordering::Relaxed) {
-            self.one.store(false, Ordering::Relaxed);
-        }
+        #[cfg(feature = "faults")]
+        crate::faults::strike(crate::faults::Fault::Quic);
+        self.meter.one.store(false, Ordering::Relaxed);
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -145,6 +183,7 @@ impl Controller for Gate {
         rtt: &RttEstimator,
     ) {
         self.trips.acked(now, sent, rtt.get());
+        self.flight.handle_ack(now, sent, bytes);
         if let Some(judge) = &mut self.judge {
             judge.acked(now, sent, bytes, self.inner.window());
         }
@@ -164,6 +203,9 @@ impl Controller for Gate {
         largest_packet_num_acked: Option<u64>,
     ) {
         self.trips.in_flight = in_flight;
+        self.meter.in_flight.store(in_flight, Ordering::Relaxed);
+        let limit = self.flight.limit();
+        self.meter.flight_limit.store(limit, Ordering::Relaxed);
         self.inner
             .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
     }
@@ -175,6 +217,9 @@ impl Controller for Gate {
         is_persistent_congestion: bool,
         lost_bytes: u64,
     ) {
+        self.meter.lost.fetch_add(lost_bytes, Ordering::Relaxed);
+        let in_flight = self.meter.in_flight().saturating_sub(lost_bytes);
+        self.meter.in_flight.store(in_flight, Ordering::Relaxed);
         let full = match &mut self.judge {
             Some(judge) => judge.lost(lost_bytes, self.inner.window()),
             None => true,
@@ -198,7 +243,8 @@ impl Controller for Gate {
     }
 
     fn window(&self) -> u64 {
-        if self.open.load(Ordering::Relaxed) || self.one.load(Ordering::Relaxed) {
+        self.meter.consulted.store(true, Ordering::Relaxed);
+        if self.meter.open.load(Ordering::Relaxed) || self.meter.one.load(Ordering::Relaxed) {
             // So wide that quinn does not pace either.
             return u64::MAX;
         }
@@ -215,8 +261,8 @@ impl Controller for Gate {
             judge: self.judge.clone(),
             backlog: self.backlog.clone(),
             trips: self.trips,
-            open: Arc::clone(&self.open),
-            one: Arc::clone(&self.one),
+            flight: self.flight.clone(),
+            meter: Arc::clone(&self.meter),
         })
     }
 
@@ -233,30 +279,26 @@ impl Controller for Gate {
 mod tests {
     use super::*;
 
+    fn controller(congestion: Congestion, meter: &Arc<Meter>) -> Box<dyn Controller> {
+        Arc::new(Factory::new(congestion, Arc::clone(meter))).build(Instant::now(), 1200)
+    }
+
     #[test]
     fn a_window_that_is_opened_is_open_in_every_copy() {
         for congestion in [Congestion::Patient, Congestion::Cubic, Congestion::Bbr] {
-            opened_in_every_copy(congestion);
+            let meter = Arc::default();
+            let copy = controller(congestion, &meter).clone_box();
+            assert_eq!(copy.window(), INITIAL_WINDOW);
+            meter.open_window();
+            assert_eq!(copy.window(), u64::MAX);
         }
-    }
-
-    fn opened_in_every_copy(congestion: Congestion) {
-        let factory = Arc::new(Factory::new(congestion));
-        let used = Arc::clone(&factory).build(Instant::now(), 1200);
-        let other = factory.build(Instant::now(), 1200);
-        assert_eq!(used.window(), INITIAL_WINDOW);
-        let copy = used.clone_box().into_any().downcast::<Gate>().unwrap();
-        copy.open.store(true, Ordering::Relaxed);
-        assert_eq!(used.window(), u64::MAX);
-        assert_eq!(other.window(), INITIAL_WINDOW);
     }
 
     #[test]
     fn one_transmit_passes_and_the_next_one_waits() {
-        let now = Instant::now();
-        let mut used = Arc::new(Factory::new(Congestion::Patient)).build(now, 1200);
-        let copy = used.clone_box().into_any().downcast::<Gate>().unwrap();
-        copy.one.store(true, Ordering::Relaxed);
+        let (now, meter) = (Instant::now(), Arc::default());
+        let mut used = controller(Congestion::Patient, &meter);
+        meter.let_one_pass();
         assert_eq!(used.window(), u64::MAX);
         used.on_sent(now, 1200, 1);
         assert_eq!(used.window(), INITIAL_WINDOW);
@@ -266,7 +308,7 @@ mod tests {
     fn patient_is_made_slower_by_congestion_only() {
         const LATER: std::time::Duration = std::time::Duration::from_millis(20);
         let now = Instant::now();
-        let mut patient = Arc::new(Factory::new(Congestion::Patient)).build(now, 1200);
+        let mut patient = controller(Congestion::Patient, &Arc::default());
         let first = patient.window();
         patient.on_congestion_event(now, now, false, 1200);
         assert_eq!(patient.window(), first);
@@ -275,7 +317,7 @@ mod tests {
         assert!(second < first, "a mark of the network");
         patient.on_congestion_event(now + LATER, now + LATER, true, 1200);
         assert!(patient.window() < second, "persistent congestion");
-        let mut cubic = Arc::new(Factory::new(Congestion::Cubic)).build(now, 1200);
+        let mut cubic = controller(Congestion::Cubic, &Arc::default());
         cubic.on_congestion_event(now, now, false, 1200);
         assert!(cubic.window() < first, "each loss");
     }

@@ -1,33 +1,26 @@
 //! The endpoint of one node: its socket, its I/O thread, its life.
 //!
 //! One thread named `barrel io` runs everything of this crate that touches the
-//! network, on a tokio runtime of its own. Others talk to it through
+//! network, on a tokio runtime of its own; only small messages of direct streams bypass it. Others talk to it through
 //! [`Endpoint`], whose calls hand a task to that runtime and return.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::sync::mpsc as std_mpsc;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
-use quinn::{
-    AsyncTimer, AsyncUdpSocket, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, Runtime,
-    TransportConfig, VarInt,
-};
-use quinn_proto::HashedConnectionIdGenerator;
-use ring::hmac;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::certs::{self, TlsMaterial};
-use crate::congestion;
 pub use crate::congestion::Congestion;
 use crate::cut::Cut;
+use crate::engine::Engine;
 use crate::gate::{Gate, Pressure, Verdict};
 use crate::hello::Secret;
 use crate::hub::{Hub, REPEATED};
@@ -43,21 +36,6 @@ use crate::tls;
 use crate::trust::TrustStore;
 use crate::watch::{guarded, watched};
 use crate::wire::Icmp;
-
-/// Bytes that a peer may send on all streams before it is admitted: a hello with
-/// room to spare. The windows of the configuration hold from then on.
-const STRANGER_WINDOW: u32 = 16 << 10;
-
-/// Streams that a peer may open before it is admitted: the one of its hello, and
-/// one that a dialler opens while the answer is on its way.
-const STRANGER_STREAMS: u32 = 2;
-
-/// The version of QUIC that nodes speak.
-const QUIC_VERSION: u32 = 1;
-
-/// First guess of a round trip; three of them pass before the first packet is
-/// repeated. RFC 9002 says 333 ms, for the whole Internet with its slow edges.
-const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Pause between looks at closed ports: a flood of forged reports keeps nobody busy.
 const HINTS: Duration = Duration::from_millis(5);
@@ -109,9 +87,9 @@ pub struct Config {
     pub path_watchdog: Option<Duration>,
     /// How long the [end](Endpoint::shut_down) waits for a peer that takes nothing.
     pub patience: Duration,
-    /// Bytes sent and not acknowledged, per link.
+    /// Most bytes sent and not acknowledged, per link.
     pub send_window: u64,
-    /// Bytes received and not taken, per stream; four times as much per link.
+    /// Most bytes received and not taken, per stream; four times as much per link.
     pub receive_window: u32,
     /// Largest datagram tried, bytes of UDP payload.
     pub max_datagram: u16,
@@ -342,7 +320,25 @@ impl Endpoint {
         hub.map(|hub| hub.migrations()).unwrap_or_default()
     }
 
-    /// Figures of every link.
+    /// How many links are up.
+    pub fn link_count(&self) -> usize {
+        let hub = self.hub.lock().clone();
+        hub.map_or(0, |hub| hub.link_count())
+    }
+
+    /// Says goodbye on every link from the calling thread, for a process that crashes and whose other
+    /// threads may be suspended. Waits for no lock beyond `deadline`.
+    pub fn abort(&self, deadline: Instant) {
+        if let Some(hub) = self
+            .hub
+            .try_lock_until(deadline)
+            .and_then(|hub| hub.clone())
+        {
+            hub.engine.abort(deadline);
+        }
+    }
+
+    /// Figures of every link. Waits for the lock of each.
     pub fn links(&self) -> Vec<LinkStats> {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.stats()).unwrap_or_default()
@@ -516,31 +512,13 @@ fn begin(
 ) -> Result<(Started, impl Future<Output = String> + use<>), StartError> {
     let bound = socket::bind(config.ip, &config.ports).map_err(StartError::Bind)?;
     let (address, small_buffer) = (bound.address, bound.small_buffer);
-    let socket = EndpointSocket::new(bound, config.max_datagram, config.icmp_hints)
-        .map_err(StartError::System)?;
+    let socket = EndpointSocket::new(bound, config.icmp_hints).map_err(StartError::System)?;
     let socket = Arc::new(socket);
-    let transport = Arc::new(transport(config));
-    let tls_error = |error: tls::TlsSetupError| StartError::Tls(error.to_string());
-    let server = if config.listen {
-        Some(server_config(&config.tls, &transport, config.migration).map_err(tls_error)?)
-    } else {
-        None
-    };
-    let client = client_config(&config.tls, &transport).map_err(tls_error)?;
-    let quinn = quinn::Endpoint::new_with_abstract_socket(
-        endpoint_config(config),
-        server,
-        Arc::clone(&socket) as _,
-        Arc::new(WatchedRuntime),
-    )
-    .map_err(StartError::System)?;
+    let engine = Engine::start(config, Arc::clone(&socket))?;
     let paths = Arc::clone(socket.paths());
-    let hub = Hub::new(config, quinn, Arc::clone(&paths), client, upper);
+    let hub = Hub::new(config, engine, Arc::clone(&paths), upper);
     let certificate = Arc::new(Certificate {
         hub: Arc::downgrade(&hub),
-        listen: config.listen,
-        migration: config.migration,
-        transport,
         chain: Mutex::new(config.tls.chain.clone()),
     });
     if let Some((dir, period)) = &config.cert_dir {
@@ -549,13 +527,8 @@ fn begin(
         tokio::spawn(watched("renewal", renewal));
     }
     let shared = (socket.cut(), Arc::clone(socket.counters()), certificate);
-    let holder = Arc::clone(&socket);
-    // A panic is logged; what is held back goes with the next transmit then.
-    tokio::spawn(watched("send", async move { holder.send_held().await }));
     if let Some(icmp) = paths.icmp() {
         // A panic is logged; a dead peer is noticed by the idle timeout then.
-        let main = Arc::clone(paths.main());
-        tokio::spawn(watched("hints", async move { main.hear().await }));
         tokio::spawn(watched("hints", hear(icmp, Arc::downgrade(&hub))));
     }
     // A panic is logged; sockets that links have left stay open then.
@@ -575,80 +548,6 @@ fn begin(
     ))
 }
 
-fn endpoint_config(config: &Config) -> EndpointConfig {
-    // Both keys survive a restart: packets for a connection of the process
-    // before get a stateless reset that its peer believes (RFC 9000 section
-    // 10.3), so the peer learns of the restart from its own next packet.
-    let reset = hmac::Key::new(
-        hmac::HMAC_SHA256,
-        &config.identity.derive(b"stateless reset"),
-    );
-    let ids = config.identity.derive(b"connection ids");
-    let id_key = u64::from_le_bytes(std::array::from_fn(|n| ids[n]));
-    let mut endpoint = EndpointConfig::new(Arc::new(reset));
-    endpoint.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
-    // RFC 9000 alone: quinn would also offer the drafts before it.
-    endpoint.supported_versions(vec![QUIC_VERSION]);
-    // A datagram without the fixed bit is none of QUIC, see `challenge`.
-    endpoint.grease_quic_bit(false);
-    // Refuses only sizes under 1200, which the configuration excludes.
-    let _ = endpoint.max_udp_payload_size(config.max_datagram.max(1472));
-    endpoint
-}
-
-/// QUIC starts the idle timeout anew with the first packet that it sends into
-/// the silence, which is a keep-alive. So that the silence as a whole is no longer
-/// than configured, the keep-alive interval is taken off, as far as half is left.
-fn quic_idle_timeout(config: &Config) -> Duration {
-    let rest = config.idle_timeout.saturating_sub(config.keep_alive);
-    rest.max(config.idle_timeout / 2)
-}
-
-fn transport(config: &Config) -> TransportConfig {
-    let mut transport = TransportConfig::default();
-    let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(config.max_datagram);
-    transport
-        .max_idle_timeout(Some(
-            IdleTimeout::try_from(quic_idle_timeout(config)).unwrap_or(VarInt::MAX.into()),
-        ))
-        .keep_alive_interval(Some(config.keep_alive))
-        .initial_rtt(INITIAL_RTT)
-        .congestion_controller_factory(Arc::new(congestion::Factory::new(config.congestion)))
-        .mtu_discovery_config(Some(mtu))
-        .send_window(config.send_window)
-        .stream_receive_window(VarInt::from_u32(config.receive_window))
-        .receive_window(VarInt::from_u32(STRANGER_WINDOW))
-        .max_concurrent_bidi_streams(VarInt::from_u32(STRANGER_STREAMS))
-        .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .datagram_receive_buffer_size(None);
-    transport
-}
-
-fn server_config(
-    material: &TlsMaterial,
-    transport: &Arc<TransportConfig>,
-    migration: bool,
-) -> Result<quinn::ServerConfig, tls::TlsSetupError> {
-    let mut server = quinn::ServerConfig::with_crypto(tls::server_crypto(material)?);
-    server
-        .transport_config(Arc::clone(transport))
-        .migration(migration)
-        .max_incoming(crate::gate::MAX_HANDSHAKES)
-        .incoming_buffer_size(16 << 10)
-        .incoming_buffer_size_total(4 << 20);
-    Ok(server)
-}
-
-fn client_config(
-    material: &TlsMaterial,
-    transport: &Arc<TransportConfig>,
-) -> Result<quinn::ClientConfig, tls::TlsSetupError> {
-    let mut client = quinn::ClientConfig::new(tls::client_crypto(material)?);
-    client.transport_config(Arc::clone(transport));
-    Ok(client)
-}
-
 /// Accepts connections until the socket fails.
 async fn accept(hub: Arc<Hub>) {
     let mut gate = Gate::default();
@@ -659,31 +558,25 @@ async fn accept(hub: Arc<Hub>) {
                 gate.ended(ticket);
                 continue;
             }
-            incoming = hub.quinn.accept() => incoming,
+            incoming = hub.engine.next_attempt() => incoming,
         };
         let Some(incoming) = incoming else {
-            if hub.is_closing() {
-                // Closed on purpose. The goodbyes are still to be sent, so this
-                // is not yet the end of the I/O thread.
-                std::future::pending::<()>().await;
-            }
             return;
         };
         match gate.judge(hub.now(), incoming.remote_address_validated()) {
             Verdict::Admit => {}
             Verdict::Retry => {
                 hub.pressed(Pressure::Retry, &gate);
-                // Fails for a validated address only, which is not sent here.
-                let _ = incoming.retry();
+                hub.engine.retry(incoming);
                 continue;
             }
             Verdict::Ignore => {
                 hub.pressed(Pressure::Ignore, &gate);
-                incoming.ignore();
+                hub.engine.ignore(incoming);
                 continue;
             }
         }
-        let Ok(connecting) = incoming.accept() else {
+        let Some(connecting) = hub.engine.accept(incoming) else {
             continue; // a first packet that was no QUIC after all
         };
         let ticket = gate.ticket();
@@ -747,24 +640,16 @@ impl Drop for Ticket {
 /// What it takes to replace the certificate of an endpoint, for all later connections.
 struct Certificate {
     hub: Weak<Hub>,
-    listen: bool,
-    migration: bool,
-    transport: Arc<TransportConfig>,
     /// Guards the one in use.
     chain: Mutex<Vec<CertificateDer<'static>>>,
 }
 
 impl Certificate {
     fn set(&self, material: &TlsMaterial) -> Result<(), tls::TlsSetupError> {
-        let server = server_config(material, &self.transport, self.migration)?;
-        let client = client_config(material, &self.transport)?;
         let Some(hub) = self.hub.upgrade() else {
             return Ok(());
         };
-        if self.listen && !hub.is_closing() {
-            hub.quinn.set_server_config(Some(server));
-        }
-        *hub.client.lock() = client;
+        hub.engine.set_certificate(material)?;
         self.chain.lock().clone_from(&material.chain);
         tracing::info!("the certificate was renewed");
         Ok(())
@@ -797,31 +682,5 @@ async fn renew(certificate: Arc<Certificate>, dir: PathBuf, period: Duration) {
             Ok(Err(error)) => tracing::warn!(cause = %error, "the certificate was not renewed"),
             Err(_) => tracing::error!("the renewal of the certificate panicked"),
         }
-    }
-}
-
-/// tokio under quinn, with quinn's own tasks watched: a panic in one of them
-/// poisons its connection, which then ends for everybody who uses it.
-#[derive(Debug)]
-struct WatchedRuntime;
-
-impl Runtime for WatchedRuntime {
-    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        quinn::TokioRuntime.new_timer(at)
-    }
-
-    fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        tokio::spawn(watched("quinn", future));
-    }
-
-    fn wrap_udp_socket(
-        &self,
-        socket: std::net::UdpSocket,
-    ) -> std::io::Result<Arc<dyn AsyncUdpSocket>> {
-        quinn::TokioRuntime.wrap_udp_socket(socket)
-    }
-
-    fn now(&self) -> Instant {
-        quinn::TokioRuntime.now()
     }
 }

@@ -6,9 +6,11 @@
 //! reads:
 //!
 //! ```text
-//! panic_read:N    the task of a stream panics at the N-th burst of data read
-//! panic_write:N   the task of a stream panics at the N-th offer it would send
+//! panic_read:N    serving a stream panics at the N-th chunk of data read
+//! panic_write:N   serving a stream panics at the N-th offer it would send
 //! panic_link:N    the task of a link panics at the N-th stream that a peer opens
+//! panic_quic:N    quinn panics under the lock of a link, at the N-th transmit
+//! panic_port:N    a driver port panics at the N-th packet from the VM
 //! panic_gossip:N  the gossip node panics at its N-th frame
 //! ```
 //!
@@ -96,18 +98,22 @@ impl Pose {
 /// What can be made to panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The task of a stream, with data that was just read.
+    /// Serving a stream, with data that was just read.
     Read,
-    /// The task of a stream, with data that it took to send.
+    /// Serving a stream, with data that it took to send.
     Write,
     /// The task of a link, as a peer opens a stream.
     Link,
     /// The gossip node, with a frame that came.
     Gossip,
+    /// The congestion controller, within quinn.
+    Quic,
+    /// A callback of the driver port.
+    Port,
 }
 
 /// How many more times each place is passed until it panics; 0 is never.
-static LEFT: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
+static LEFT: [AtomicU64; 6] = [const { AtomicU64::new(0) }; 6];
 
 /// Lets the `nth` pass panic, counted from now; 0 disarms.
 pub fn arm(fault: Fault, nth: u64) {
@@ -134,6 +140,8 @@ fn parse(value: &str) -> Option<(Fault, u64)> {
         "panic_read" => Fault::Read,
         "panic_write" => Fault::Write,
         "panic_link" => Fault::Link,
+        "panic_quic" => Fault::Quic,
+        "panic_port" => Fault::Port,
         "panic_gossip" => Fault::Gossip,
         _ => return None,
     };
@@ -141,7 +149,7 @@ fn parse(value: &str) -> Option<(Fault, u64)> {
 }
 
 /// A place where `fault` can strike.
-pub(crate) fn strike(fault: Fault) {
+pub fn strike(fault: Fault) {
     let passed = LEFT[fault as usize].fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
         left.checked_sub(1)
     });

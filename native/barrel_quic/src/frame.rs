@@ -208,15 +208,21 @@ impl Chunks {
 
     /// Takes the next `target.len()` bytes out.
     pub fn copy_to(&mut self, mut target: &mut [u8]) {
-        while !target.is_empty() {
+        self.for_each_part(target.len(), |part| target.put_slice(part));
+    }
+
+    /// Takes the next `len` bytes out, piece by piece.
+    fn for_each_part(&mut self, mut len: usize, mut visit: impl FnMut(&[u8])) {
+        while len > 0 {
             let Some(chunk) = self.chunks.front_mut() else {
                 debug_assert!(false, "the caller knows how much there is");
                 return;
             };
-            let take = chunk.len().min(target.len());
-            chunk.copy_to_slice(&mut target[..take]);
+            let take = chunk.len().min(len);
+            visit(&chunk[..take]);
+            chunk.advance(take);
             self.len -= take;
-            target = &mut target[take..];
+            len -= take;
             if chunk.is_empty() {
                 self.chunks.pop_front();
             }
@@ -259,6 +265,32 @@ impl Reader {
         let mut header = [0; HEADER];
         self.copy_to(&mut header);
         Some(u32::from_be_bytes(header) as usize)
+    }
+
+    /// Bytes that are not taken yet.
+    pub(crate) fn buffered(&self) -> usize {
+        self.chunks.len()
+    }
+
+    /// Takes the next `len` bytes, piece by piece.
+    pub fn for_each_part(&mut self, len: usize, visit: impl FnMut(&[u8])) {
+        self.chunks.for_each_part(len, visit);
+    }
+
+    /// Takes the next `len` bytes in one piece, which is a copy only if they arrived in several.
+    pub fn with_bytes(&mut self, len: usize, mut visit: impl FnMut(&[u8])) {
+        if len > 0
+            && self
+                .chunks
+                .iter()
+                .next()
+                .is_some_and(|first| first.len() >= len)
+        {
+            return self.chunks.for_each_part(len, visit);
+        }
+        let mut joined = vec![0; len];
+        self.copy_to(&mut joined);
+        visit(&joined);
     }
 
     /// Copies the next `target.len()` bytes.

@@ -13,13 +13,11 @@
 
 use std::fmt;
 
-use quinn::{Connection, SendStream};
-
+use crate::engine::{Connection, SendStream};
 use crate::hello::{
     Context, EXPORTER_SIZE, Hello, MAX_HELLO, Proven, Reject, Role, Secret, SignedHello, Verified,
 };
 use crate::identity::PublicKey;
-use crate::link::end_of;
 use crate::links::Refusal;
 use crate::name::{NodeName, PeerName};
 use crate::seam::{Code, LinkEnd, StreamEnd};
@@ -228,8 +226,8 @@ pub(crate) async fn write_hello(send: &mut SendStream, hello: &[u8]) -> Result<(
     let mut message = Vec::with_capacity(2 + hello.len());
     message.extend_from_slice(&(hello.len() as u16).to_be_bytes());
     message.extend_from_slice(hello);
-    send.write_all(&message).await.map_err(|error| match error {
-        quinn::WriteError::ConnectionLost(error) => Failure::Ended(end_of(&error)),
+    send.write_all(message).await.map_err(|error| match error {
+        StreamEnd::Link(end) => Failure::Ended(end),
         _ => Failure::Grammar("the peer stopped the hello stream"),
     })
 }

@@ -9,21 +9,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
-use quinn::{ClientConfig, Connection, RecvStream, SendStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::dial::Dial;
-use crate::congestion;
 use crate::control::SEES;
+use crate::engine::{Connection, Engine, LONGEST_GOODBYE, RecvStream, SendStream};
 use crate::gate::{Gate, Pressure};
 use crate::handshake::{self, Failure, Own};
 use crate::hello::{Proven, Role, Secret};
 use crate::identity::{Identity, PublicKey};
 use crate::interfaces;
 use crate::keydir::KeyDirError;
-use crate::link::{Link, MOVES, end_of};
+use crate::link::{Link, MOVES};
 use crate::links::LinkTable;
 use crate::name::{NodeName, PeerName};
 use crate::newkey::NewKey;
@@ -65,16 +64,13 @@ pub(crate) struct Hub {
     pub(crate) incarnation: u64,
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) handshake_timeout: Duration,
-    receive_window: u32,
-    pub(crate) quinn: quinn::Endpoint,
+    pub(crate) engine: Arc<Engine>,
     paths: Arc<Paths>,
     /// Links may move to other paths.
     migration: bool,
     path_watchdog: Option<Duration>,
     patience: Duration,
     pub(crate) upper: Arc<dyn Upper>,
-    /// Guards the configuration of new dials, replaced when the certificate is.
-    pub(crate) client: Mutex<ClientConfig>,
     /// Guards the links and the dials under way.
     table: Mutex<Table>,
     /// Guards the memory of what was reported lately.
@@ -99,9 +95,8 @@ struct Table {
 impl Hub {
     pub(crate) fn new(
         config: &crate::endpoint::Config,
-        quinn: quinn::Endpoint,
+        engine: Arc<Engine>,
         paths: Arc<Paths>,
-        client: ClientConfig,
         upper: Arc<dyn Upper>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -111,14 +106,12 @@ impl Hub {
             incarnation: config.incarnation,
             trust: Arc::clone(&config.trust),
             handshake_timeout: config.handshake_timeout,
-            receive_window: config.receive_window,
-            quinn,
+            engine,
             paths,
             migration: config.migration,
             path_watchdog: config.path_watchdog,
             patience: config.patience,
             upper,
-            client: Mutex::new(client),
             table: Mutex::new(Table {
                 links: LinkTable::new(config.identity.public()),
                 live: BTreeMap::new(),
@@ -141,6 +134,10 @@ impl Hub {
     pub(crate) fn stats(&self) -> Vec<LinkStats> {
         let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
         links.iter().map(|link| link.stats()).collect()
+    }
+
+    pub(crate) fn link_count(&self) -> usize {
+        self.table.lock().live.len()
     }
 
     /// How many handshakes ended how: `accepted`, or the name of a code.
@@ -188,8 +185,8 @@ impl Hub {
     // Accepting
 
     /// Serves an incoming connection up to a link.
-    pub(crate) async fn welcome(self: Arc<Self>, connecting: quinn::Connecting) {
-        let Ok(Ok(conn)) = timeout(self.handshake_timeout, connecting).await else {
+    pub(crate) async fn welcome(self: Arc<Self>, conn: Connection) {
+        let Ok(Ok(())) = timeout(self.handshake_timeout, conn.established()).await else {
             return; // A scanner, or a peer that gave up: nothing to tell anybody.
         };
         match timeout(self.handshake_timeout, self.receive(&conn)).await {
@@ -208,10 +205,7 @@ impl Hub {
     /// The acceptor's part of the exchange of hellos.
     async fn receive(self: &Arc<Self>, conn: &Connection) -> Result<(), Failure> {
         let exporter = handshake::exporter(conn)?;
-        let (mut send, mut recv) = conn
-            .accept_bi()
-            .await
-            .map_err(|error| Failure::Ended(end_of(&error)))?;
+        let (mut send, mut recv) = conn.accept_bi().await.map_err(Failure::Ended)?;
         let bytes = handshake::read_hello(&mut recv).await?;
         let own = self.own();
         let verified = own.verify(&bytes, Role::Dialler, &exporter)?;
@@ -396,7 +390,7 @@ impl Hub {
         );
         // A panic above is logged; the link itself is sound.
         let _ = guarded("link up", || self.upper.up(link.id, &link.peer));
-        link.begin(self.receive_window);
+        link.begin();
         for tell in waiting {
             // Whoever gave up waiting does not want to know.
             let _ = tell.send(Ok(Arc::clone(&link)));
@@ -555,7 +549,7 @@ impl Hub {
         }
         self.count_handshake(who_refused(failure).0.as_str());
         self.report_refusal(plain(conn.remote_address()), failure, dialled);
-        congestion::close(conn, crate::link::wire(code), code.as_str().as_bytes());
+        conn.close(code);
     }
 
     fn report_refusal(&self, address: SocketAddr, failure: &Failure, dialled: Option<&NodeName>) {
@@ -619,18 +613,21 @@ impl Hub {
             self.closing.store(true, Ordering::Release);
             table.live.values().cloned().collect()
         };
-        self.quinn.set_server_config(None);
+        self.engine.stop_listening();
+        let start = Instant::now();
         for link in &links {
             link.finish_streams();
         }
         send_the_rest(&links, limit, self.patience).await;
-        for link in &links {
-            link.close(Code::Shutdown);
-        }
-        // Handshakes under way, and whatever else is left.
-        self.quinn
-            .close(crate::link::wire(Code::Shutdown), b"shutdown");
-        let _ = timeout(limit.clamp(GOODBYE, REPEATED), self.quinn.wait_idle()).await;
+        let least = limit.clamp(GOODBYE, REPEATED);
+        let left = limit.saturating_sub(start.elapsed());
+        let closing = async {
+            self.engine.close().await;
+            for link in &links {
+                link.wait_gone().await;
+            }
+        };
+        let _ = timeout(left.clamp(least, LONGEST_GOODBYE), closing).await;
     }
 
     /// The endpoint is being shut down.

@@ -18,14 +18,14 @@
 //!     handshake  the exchange of hellos       links  which link serves whom
 //!   link      one connection and its streams
 //!     control   messages of its control stream
-//!     stream    one stream, byte by byte
-//!       turns     whose turn it is to write
+//!     stream    one stream: its handle, preamble and end
 //!     doubt    is it still there, when its port is said to be closed
 //!     migration  this end moves to another path, or the other one has
-//!   socket    UDP under quinn      congestion    when it may send
+//!   engine    drives the QUIC state machines, on the I/O thread or a scheduler
+//!   socket    UDP under the engine      congestion    when it may send
 //!     patience   what a loss means      trips     how long it takes
 //!     backlog    how long packets may wait on a slow line
-//!     burst     more datagrams with one call
+//!     flight     how much a fast path holds
 //!     paths     all sockets, and which link is on which
 //!       routes    what quinn is told of that
 //!       challenge   datagrams that ask whether a path works
@@ -41,7 +41,6 @@
 #![forbid(unsafe_code)]
 
 mod backlog;
-mod burst;
 pub mod certs;
 mod challenge;
 pub mod channel;
@@ -50,9 +49,11 @@ mod control;
 mod cut;
 mod doubt;
 pub mod endpoint;
+mod engine;
 mod errqueue;
 #[cfg(feature = "faults")]
 pub mod faults;
+mod flight;
 pub mod frame;
 pub mod fsutil;
 #[cfg(feature = "fuzzing")]
@@ -87,7 +88,6 @@ pub mod tls;
 mod tries;
 mod trips;
 pub mod trust;
-mod turns;
 pub mod voucher;
 pub mod watch;
 mod wire;

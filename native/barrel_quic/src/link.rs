@@ -4,17 +4,15 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::congestion;
 use crate::control::{Control, SEES};
 use crate::doubt::{Doubt, Verdict};
+use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::interfaces;
 use crate::migration::Session;
@@ -24,7 +22,6 @@ use crate::seam::{
     Code, LinkEnd, LinkId, LinkStats, MigrateError, OpenError, Peer, StreamEnd, StreamEvents, Upper,
 };
 use crate::stream::{self, Answer, Stream};
-use crate::turns::Turns;
 use crate::watch::{guarded, watched};
 
 /// A link without a stream is kept this long: long enough for a reconnect to
@@ -36,7 +33,7 @@ const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Streams that a peer may open on a new link. QUIC keeps a table entry for each that
 /// it allows, so more are allowed only when half of them are in use.
-const FIRST_STREAMS: u32 = 128;
+const FIRST_STREAMS: u32 = 24;
 
 /// Streams of a peer at once on one link, at most: as many as members.
 const MAX_STREAMS: u32 = 16_384;
@@ -64,7 +61,6 @@ pub(crate) struct Link {
     /// The link has begun or ended, or its last stream has ended.
     turned: Notify,
     doubt: Doubt,
-    turns: Turns,
     /// A PING is to be sent; heard by `watch_counts` alone.
     ping: Notify,
     /// The peer's address is to be reported to it; awaited by `watch_counts` alone.
@@ -72,8 +68,6 @@ pub(crate) struct Link {
     /// Guards the address of this end as the peer has reported it.
     seen: Mutex<Option<SocketAddr>>,
     paths: Arc<Paths>,
-    /// Bytes that the peer may have on its way.
-    window: AtomicU32,
     /// `None` when one of the two ends does not let links move.
     session: Option<Arc<Session>>,
 }
@@ -99,15 +93,13 @@ struct Counts {
     /// The peer's DRAIN.
     peer_opened: Option<u64>,
     ended: bool,
-    /// The code of our own close.
-    closed_with: Option<Code>,
 }
 
 impl Counts {
     /// How many streams the peer may have from now on, if that changes.
     fn more_streams(&self) -> Option<u32> {
         let crowded = self.active.len() > self.allowed as usize / 2;
-        (crowded && self.allowed < MAX_STREAMS).then(|| self.allowed * 2)
+        (crowded && self.allowed < MAX_STREAMS).then(|| MAX_STREAMS.min(self.allowed * 2))
     }
 }
 
@@ -182,12 +174,10 @@ impl Link {
             changed: Notify::new(),
             turned: Notify::new(),
             doubt: Doubt::default(),
-            turns: Turns::default(),
             ping: Notify::new(),
             report_address: Notify::new(),
             seen: Mutex::default(),
             paths,
-            window: AtomicU32::new(0),
             session,
         })
     }
@@ -212,13 +202,9 @@ impl Link {
     ) -> Result<(), OpenError> {
         self.wait_for(|counts| counts.begun || counts.ended).await;
         let opening = Opening::begin(self)?;
-        let (mut send, mut recv) = self
-            .conn
-            .open_bi()
-            .await
-            .map_err(|error| OpenError::Link(end_of(&error)))?;
+        let (mut send, mut recv) = self.conn.open_bi().await.map_err(OpenError::Link)?;
         let active = opening.opened();
-        match stream::open(&mut send, &mut recv, &self.turns, tag).await {
+        match stream::open(&mut send, &mut recv, tag).await {
             Ok(Answer::Accepted) => {}
             Ok(Answer::NoAcceptor) => return Err(OpenError::NoAcceptor),
             Err(StreamEnd::Link(end)) => return Err(OpenError::Link(end)),
@@ -245,10 +231,8 @@ impl Link {
 
     /// From now on streams may be opened. The peer is no stranger any more, so
     /// its streams and windows are those of the configuration.
-    pub(crate) fn begin(&self, receive_window: u32) {
-        let window = receive_window.saturating_mul(4);
-        self.window.store(window, Ordering::Relaxed);
-        self.conn.set_receive_window(VarInt::from_u32(window));
+    pub(crate) fn begin(&self) {
+        self.conn.admit();
         self.allow_streams(FIRST_STREAMS);
         self.counts.lock().begun = true;
         self.turned.notify_waiters();
@@ -256,8 +240,7 @@ impl Link {
 
     fn allow_streams(&self, allowed: u32) {
         self.counts.lock().allowed = allowed;
-        self.conn
-            .set_max_concurrent_bi_streams(VarInt::from_u32(allowed));
+        self.conn.allow_streams(allowed);
     }
 
     /// The link is no more: nothing is opened on it, and nobody waits for it.
@@ -272,8 +255,7 @@ impl Link {
 
     /// Closes the link at once.
     pub(crate) fn close(&self, code: Code) {
-        self.counts.lock().closed_with.get_or_insert(code);
-        congestion::close(&self.conn, wire(code), code.as_str().as_bytes());
+        self.conn.close(code);
     }
 
     /// Ends every stream once what it took is sent, and lets no other begin.
@@ -450,7 +432,7 @@ impl Link {
     }
 
     pub(crate) fn stats(&self) -> LinkStats {
-        let stats = self.conn.stats();
+        let (stats, trips) = (self.conn.stats(), self.conn.trips());
         let counts = self.counts.lock();
         LinkStats {
             peer: self.peer.clone(),
@@ -459,7 +441,7 @@ impl Link {
             streams: counts.active.len(),
             draining: counts.draining,
             rtt: stats.path.rtt,
-            trips: congestion::trips(&self.conn),
+            trips,
             mtu: stats.path.current_mtu,
             cwnd: stats.path.cwnd,
             sent_bytes: stats.udp_tx.bytes,
@@ -484,12 +466,7 @@ impl Link {
     /// Sends something that the peer acknowledges at once, also while what was lost before fills the windows.
     fn elicit_answer(&self) {
         self.ping.notify_one();
-        congestion::let_one_pass(&self.conn);
-        let window = self.window.load(Ordering::Relaxed);
-        for window in [window.saturating_sub(1), window] {
-            // A wider one is announced, without regard to the windows of the peer.
-            self.conn.set_receive_window(VarInt::from_u32(window));
-        }
+        self.conn.ping();
     }
 
     /// Serves the link until it ends.
@@ -508,32 +485,23 @@ impl Link {
         let (send, recv) = control;
         let served = watched("link", async {
             tokio::select! {
-                error = self.conn.closed() => end_of(&error),
-                error = self.accept_streams(upper) => end_of(&error),
-                () = self.read_control(recv) => end_of(&self.conn.closed().await),
-                () = self.watch_counts(send) => end_of(&self.conn.closed().await),
-                () = watch_path => end_of(&self.conn.closed().await),
-                () = self.watch_address() => end_of(&self.conn.closed().await),
-                () = self.announce_moves() => end_of(&self.conn.closed().await),
+                end = self.conn.closed() => end,
+                end = self.accept_streams(upper) => end,
+                () = self.read_control(recv) => self.conn.closed().await,
+                () = self.watch_counts(send) => self.conn.closed().await,
+                () = watch_path => self.conn.closed().await,
+                () = self.watch_address() => self.conn.closed().await,
+                () = self.announce_moves() => self.conn.closed().await,
             }
         })
         .await;
-        let end = served.unwrap_or_else(|_| {
+        served.unwrap_or_else(|_| {
             self.close(Code::Internal);
             LinkEnd::Panicked
-        });
-        self.closed_here(end)
+        })
     }
 
-    /// An end with the code of our own close, which quinn does not remember.
-    fn closed_here(&self, end: LinkEnd) -> LinkEnd {
-        match (&end, self.counts.lock().closed_with) {
-            (LinkEnd::Local(_), Some(code)) => LinkEnd::Local(code),
-            _ => end,
-        }
-    }
-
-    async fn accept_streams(self: &Arc<Self>, upper: &Arc<dyn Upper>) -> ConnectionError {
+    async fn accept_streams(self: &Arc<Self>, upper: &Arc<dyn Upper>) -> LinkEnd {
         loop {
             match self.conn.accept_bi().await {
                 Ok((send, recv)) => {
@@ -550,7 +518,7 @@ impl Link {
                     }
                     tokio::spawn(accept_stream(active, Arc::clone(upper), send, recv));
                 }
-                Err(error) => return error,
+                Err(end) => return end,
             }
         }
     }
@@ -584,8 +552,6 @@ impl Link {
 
     /// Drains an idle link, says DRAIN, and closes the link when all is done.
     async fn watch_counts(&self, mut send: SendStream) {
-        // Fails with the link, which the first write finds out.
-        let _ = send.set_priority(stream::AT_ONCE);
         let mut said = false;
         loop {
             let (idle, say, done) = {
@@ -603,7 +569,7 @@ impl Link {
             };
             if let Some(opened) = say {
                 if send
-                    .write_all(&Control::Drain(opened).encode())
+                    .write_all(Control::Drain(opened).encode())
                     .await
                     .is_err()
                 {
@@ -629,7 +595,7 @@ impl Link {
                     continue;
                 }
             };
-            if send.write_all(&message.encode()).await.is_err() {
+            if send.write_all(message.encode()).await.is_err() {
                 return self.close(Code::Protocol);
             }
         }
@@ -681,11 +647,7 @@ async fn accept_stream(
     mut recv: RecvStream,
 ) {
     let Ok(Ok(tag)) = timeout(PREAMBLE_TIMEOUT, stream::read_tag(&mut recv)).await else {
-        let code = wire(Code::Protocol);
-        // Closed streams need no reset.
-        let _ = send.reset(code);
-        let _ = recv.stop(code);
-        return;
+        return send.reset(Code::Protocol.to_wire());
     };
     let stream = Stream::new(&tag);
     let closing = active.link.counts.lock().closing;
@@ -700,12 +662,11 @@ async fn accept_stream(
             let ending = Ending::new(events);
             active.begin(&stream);
             // A failure here shows again in the stream's own task.
-            let _ = stream::answer(&mut send, &active.link.turns, Answer::Accepted).await;
+            let _ = stream::answer(&mut send, Answer::Accepted).await;
             serve_stream(active, stream, send, recv, ending).await;
         }
         Ok(None) => {
-            let _ = stream::answer(&mut send, &active.link.turns, Answer::NoAcceptor).await;
-            let _ = send.finish();
+            let _ = stream::answer(&mut send, Answer::NoAcceptor).await;
         }
         Err(_) => active.link.close(Code::Internal),
     }
@@ -719,19 +680,11 @@ async fn serve_stream(
     mut ending: Ending,
 ) {
     let events = Arc::clone(&ending.events);
-    let served = watched(
-        "stream",
-        stream::serve(&stream, send, recv, &active.link.turns, events.as_ref()),
-    )
-    .await;
-    ending.end = match served {
-        Ok(StreamEnd::Link(end)) => StreamEnd::Link(active.link.closed_here(end)),
-        Ok(end) => end,
-        Err(_) => {
-            active.link.close(Code::Internal);
-            StreamEnd::Panicked
-        }
-    };
+    let served = watched("stream", stream::serve(&stream, send, recv, events)).await;
+    ending.end = served.unwrap_or(StreamEnd::Panicked);
+    if ending.end == StreamEnd::Panicked {
+        active.link.close(Code::Internal);
+    }
     drop(ending);
     // Only now: who waits for the link to be quiet has heard of every end.
     drop(active);
@@ -758,26 +711,5 @@ impl Drop for Ending {
         let end = self.end.clone();
         // A panic in `closed` is logged; there is nothing left to close.
         let _ = guarded("stream end", || self.events.closed(end));
-    }
-}
-
-/// The number of a code, for quinn.
-pub(crate) fn wire(code: Code) -> VarInt {
-    VarInt::from_u64(code.to_wire()).unwrap_or(VarInt::MAX)
-}
-
-/// What ended a connection.
-pub(crate) fn end_of(error: &ConnectionError) -> LinkEnd {
-    match error {
-        ConnectionError::ApplicationClosed(close) => {
-            match Code::from_wire(close.error_code.into_inner()) {
-                Code::Shutdown => LinkEnd::PeerShutdown,
-                code => LinkEnd::PeerClosed(code),
-            }
-        }
-        ConnectionError::TimedOut => LinkEnd::Timeout,
-        ConnectionError::Reset => LinkEnd::Reset,
-        ConnectionError::LocallyClosed => LinkEnd::Local(Code::Shutdown),
-        other => LinkEnd::Transport(other.to_string()),
     }
 }

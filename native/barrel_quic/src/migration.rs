@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quinn::Connection;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::{Mutex as Turn, Notify};
 use tokio::time::sleep;
 
 use crate::challenge::{Message, Seal, Token};
+use crate::engine::Connection;
 use crate::paths::{Paths, Tried};
 use crate::routes::Path;
 use crate::tls::NoExporter;

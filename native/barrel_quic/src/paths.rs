@@ -20,9 +20,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
@@ -33,8 +32,10 @@ use crate::challenge::{self, Token};
 use crate::migration::Session;
 use crate::routes::{MAIN, Path, Routes, fit, marked, outlives, plain};
 use crate::socket;
-use crate::watch::watched;
 use crate::wire::{Icmp, Wire};
+
+/// Starts the task that reads a new socket.
+type Reader = Box<dyn Fn(u32, Arc<Wire>) -> Option<AbortHandle> + Send + Sync>;
 
 /// All sockets of an endpoint.
 pub(crate) struct Paths {
@@ -46,10 +47,7 @@ pub(crate) struct Paths {
     table: Mutex<Table>,
     /// Some have come.
     more: Notify,
-    /// Guards who is woken when something comes: of a new socket it does not know yet.
-    receiver: Mutex<Option<Waker>>,
-    /// Which socket is read first.
-    turn: AtomicUsize,
+    reader: OnceLock<Reader>,
     /// Guards the links that challenges may be about.
     sessions: Mutex<BTreeMap<Token, Weak<Session>>>,
     /// Guards the sockets that are tried by links whose path is silent.
@@ -67,23 +65,14 @@ struct Migrations {
 #[derive(Default)]
 struct Table {
     others: BTreeMap<u32, Other>,
-    /// The same, for who receives.
-    listed: Arc<[(u32, Arc<Wire>)]>,
     latest: u32,
     routes: Routes,
-}
-
-impl Table {
-    fn list(&mut self) {
-        let others = self.others.iter();
-        self.listed = others.map(|(n, o)| (*n, Arc::clone(&o.wire))).collect();
-    }
 }
 
 /// A socket beside the main one.
 struct Other {
     wire: Arc<Wire>,
-    hearing: Option<AbortHandle>,
+    reading: Option<AbortHandle>,
     /// Somebody tries it.
     held: bool,
     /// The latest sweep found it unused.
@@ -127,12 +116,19 @@ impl Paths {
             moved: AtomicBool::new(false),
             table: Mutex::default(),
             more: Notify::new(),
-            receiver: Mutex::default(),
-            turn: AtomicUsize::new(0),
+            reader: OnceLock::new(),
             sessions: Mutex::default(),
             refuges: Mutex::default(),
             migrations: Migrations::default(),
         }
+    }
+
+    /// Sets how sockets beside the main one are read, once.
+    pub(crate) fn set_reader(
+        &self,
+        reader: impl Fn(u32, Arc<Wire>) -> Option<AbortHandle> + Send + Sync + 'static,
+    ) {
+        self.reader.get_or_init(|| Box::new(reader));
     }
 
     /// The socket that all links begin with.
@@ -183,23 +179,19 @@ impl Paths {
         let bound = socket::bind_at(local)?;
         let address = bound.address;
         let wire = Arc::new(Wire::new(bound, self.icmp.clone())?);
-        let hearing = self.icmp.is_some().then(|| {
-            let wire = Arc::clone(&wire);
-            // A panic is logged; a dead peer is noticed by the idle timeout then.
-            tokio::spawn(watched("hints", async move { wire.hear().await })).abort_handle()
-        });
         let number = {
             let mut table = self.table.lock();
             table.latest = table.latest.wrapping_add(1).max(MAIN + 1);
             let number = table.latest;
+            let reader = self.reader.get();
+            let reading = reader.and_then(|start| start(number, Arc::clone(&wire)));
             let other = Other {
                 wire,
-                hearing,
+                reading,
                 held: true,
                 idle: false,
             };
             table.others.insert(number, other);
-            table.list();
             number
         };
         self.has_more();
@@ -233,9 +225,6 @@ impl Paths {
     fn has_more(&self) {
         self.moved.store(true, Ordering::SeqCst);
         self.more.notify_one();
-        if let Some(receiver) = &*self.receiver.lock() {
-            receiver.wake_by_ref();
-        }
     }
 
     /// From now on the path behind that address is this one.
@@ -287,15 +276,14 @@ impl Paths {
         let wires: BTreeSet<u32> = current.collect();
         others.retain(|number, other| {
             let stays = outlives(&mut other.idle, other.held || wires.contains(number));
-            if let Some(hearing) = other.hearing.as_ref().filter(|_| !stays) {
-                hearing.abort();
+            if let Some(reading) = other.reading.as_ref().filter(|_| !stays) {
+                reading.abort();
             }
             stays
         });
         if others.is_empty() && routes.is_empty() {
             self.moved.store(false, Ordering::SeqCst);
         }
-        table.list();
     }
 
     /// Counts how a move of this end ended.
@@ -316,17 +304,8 @@ impl Paths {
 
     // Datagrams
 
-    /// Sends what quinn wants to send over the path behind its address.
+    /// Sends over a path. A path whose socket is closed loses everything.
     pub(crate) fn send(&self, path: Path, transmit: &Transmit<'_>) -> io::Result<()> {
-        if self.main.address().is_ipv6() && !self.has_moved() {
-            self.main.send(transmit)
-        } else {
-            self.send_over(path, transmit)
-        }
-    }
-
-    /// A path whose socket is closed loses everything.
-    fn send_over(&self, path: Path, transmit: &Transmit<'_>) -> io::Result<()> {
         let other = match path.wire {
             MAIN => None,
             number => match self.other(number) {
@@ -357,64 +336,25 @@ impl Paths {
             segment_size: None,
             src_ip: from,
         };
-        if let Err(cause) = self.send_over(path, &transmit) {
+        if let Err(cause) = self.send(path, &transmit) {
             tracing::debug!(%cause, remote = %path.remote, "a challenge was not sent");
         }
     }
 
     /// Waits until the sockets that were full take a datagram again.
-    pub(crate) async fn writable(&self) -> io::Result<()> {
-        self.main.writable().await?;
-        if self.has_moved() {
-            let full: Vec<Arc<Wire>> = {
-                let table = self.table.lock();
-                let wires = table.others.values().map(|other| &other.wire);
-                wires.filter(|wire| wire.is_full()).cloned().collect()
-            };
-            for wire in full {
-                wire.writable().await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Receives from whichever socket has something; answers its number as well.
-    pub(crate) fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        bufs: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<(u32, usize)>> {
-        {
-            // Before the sockets are looked at: one that comes later wakes it.
-            let mut receiver = self.receiver.lock();
-            if !receiver.as_ref().is_some_and(|w| w.will_wake(cx.waker())) {
-                *receiver = Some(cx.waker().clone());
-            }
-        }
-        let main = |cx: &mut Context<'_>, bufs: &mut [_], meta: &mut [_]| {
-            let received = self.main.poll_recv(cx, bufs, meta);
-            received.map_ok(|count| (MAIN, count))
+    pub(crate) async fn writable(&self) {
+        let full: Vec<Arc<Wire>> = {
+            let table = self.table.lock();
+            let wires = table
+                .others
+                .values()
+                .map(|other| &other.wire)
+                .chain([&self.main]);
+            wires.filter(|wire| wire.is_full()).cloned().collect()
         };
-        if !self.has_moved() {
-            return main(cx, bufs, meta);
+        for wire in full {
+            wire.writable().await;
         }
-        let others = Arc::clone(&self.table.lock().listed);
-        let first = self.turn.fetch_add(1, Ordering::Relaxed);
-        for turn in 0..=others.len() {
-            let received = match others.get((first + turn) % (others.len() + 1)) {
-                None => main(cx, bufs, meta),
-                Some((number, wire)) => match wire.poll_recv(cx, bufs, meta) {
-                    Poll::Ready(Ok(count)) => Poll::Ready(Ok((*number, count))),
-                    // Its link ends with it, or moves; the others go on.
-                    Poll::Ready(Err(_)) | Poll::Pending => Poll::Pending,
-                },
-            };
-            if received.is_ready() {
-                return received;
-            }
-        }
-        Poll::Pending
     }
 
     /// Takes challenges out of what a socket received, and gives the rest the addresses that

@@ -698,7 +698,7 @@ mod tests {
         assert_eq!(one.send(true, |out| out.copy(b"question")), Put::Taken);
         assert_eq!(put(&one, b"more"), Put::Closed);
         settle(&one, &other);
-        assert!(!one.stream().unwrap().was_decided());
+        assert!(!one.stream().unwrap().is_decided());
         // What is left when more was wanted can still be taken.
         assert!(matches!(
             other.take(9, 9),
@@ -713,7 +713,7 @@ mod tests {
         settle(&one, &other);
         assert_eq!(taken(&one, 1, 100), Some(b"answer".to_vec()));
         assert!(is_over(&one));
-        assert!(one.stream().unwrap().was_decided() && other.stream().unwrap().was_decided());
+        assert!(one.stream().unwrap().is_decided() && other.stream().unwrap().is_decided());
     }
 
     #[test]
@@ -723,13 +723,13 @@ mod tests {
         one.close();
         settle(&one, &other);
         // The window of the reader is not reached: the end has to wait.
-        assert!(!one.stream().unwrap().was_decided());
+        assert!(!one.stream().unwrap().is_decided());
         assert_eq!(
             taken(&other, 1, usize::MAX).map(|bytes| bytes.len()),
             Some(FIRST_WINDOW)
         );
         settle(&one, &other);
-        assert!(one.stream().unwrap().was_decided());
+        assert!(one.stream().unwrap().is_decided());
         // A writer that does not know yet is not stuck.
         for _ in 0..20 {
             assert_eq!(put(&other, &[2; 50_000]), Put::Taken);
@@ -754,7 +754,7 @@ mod tests {
             let pipe = pipe();
             frames.into_iter().for_each(|frame| pipe.data(frame));
             assert!(matches!(pipe.end(), Some(StreamEnd::Protocol(_))));
-            assert!(pipe.stream().unwrap().was_decided());
+            assert!(pipe.stream().unwrap().is_decided());
         }
     }
 

@@ -3,8 +3,10 @@
 //! A *path* is a socket of this node and an address of the peer. quinn knows
 //! addresses alone, so each path has one that stands for it:
 //!
-//! * It is the address that a datagram came from, as one of IPv6, with the number of the
-//!   socket that it came to where IPv6 has its flow label. UDP does not look at that. So to
+//! * On the main socket it is the address that a datagram came from. An IPv4 address stays one,
+//!   because only then quinn keeps what it knows of a path when a router changes the port.
+//! * On another socket it is that address as one of IPv6, with the number of the
+//!   socket where IPv6 has its flow label. UDP does not look at that. So to
 //!   quinn a peer that turns to another socket has another address.
 //! * An end that dialled takes packets from one address alone (RFC 9000 section 9
 //!   lets nobody else move). That address stays, and a *route* says which path it
@@ -128,6 +130,9 @@ pub(crate) fn fit(address: SocketAddr, ipv6: bool) -> Option<SocketAddr> {
 
 /// The address of quinn for a path without a route.
 pub(crate) fn marked(path: Path) -> SocketAddr {
+    if path.wire == MAIN {
+        return plain(path.remote);
+    }
     match fit(path.remote, true) {
         Some(SocketAddr::V6(v6)) => {
             SocketAddrV6::new(*v6.ip(), v6.port(), path.wire, v6.scope_id()).into()
@@ -158,7 +163,7 @@ mod tests {
         for remote in ["10.0.0.1:7", "10.0.0.1:8", "[fd00::1]:7"] {
             for wire in [MAIN, 1, 2, 0xf_ffff] {
                 let known = routes.known(path(wire, remote));
-                assert!(known.is_ipv6() && seen.insert(known));
+                assert!(seen.insert(known));
                 assert_eq!(routes.path(known, true), path(wire, remote));
                 assert_eq!(routes.path(known, false), path(wire, remote));
             }

@@ -1,14 +1,14 @@
 //! The seam between the transport and everything above it. No QUIC type crosses it.
 //!
 //! ```text
-//!            above (barrel_nif, later the gossip driver)
+//!            above (barrel_nif, the gossip driver)
 //!   ─────────────────────────────────────────────────────────────
 //!   down     Endpoint:  start  open(peer, tag)  links  shutdown
 //!            Stream:    poke  resume  finish  reset
 //!   up       Upper:     secret  incoming  up  down  failed
 //!            StreamEvents: want  data  flush  write  closed
 //!   ─────────────────────────────────────────────────────────────
-//!            below (endpoint, link, stream: quinn)
+//!            below (endpoint, link, stream, engine)
 //! ```
 //!
 //! Data is pulled in both directions. Downwards the layer above *pokes* a
@@ -351,6 +351,15 @@ impl Offer {
         self.room
     }
 
+    pub(crate) fn set_room(&mut self, room: usize) {
+        self.room = room;
+    }
+
+    /// Removes the first `count` chunks.
+    pub(crate) fn discard(&mut self, count: usize) {
+        self.chunks.drain(..count);
+    }
+
     /// Adds the next bytes of the stream.
     pub fn put(&mut self, chunk: Bytes) {
         self.room = self.room.saturating_sub(chunk.len());
@@ -370,8 +379,9 @@ impl Offer {
     }
 }
 
-/// What the layer above does for one stream. Called on the I/O thread: no call
-/// may block or take longer than some microseconds.
+/// What the layer above does for one stream. Called under the lock of the link, on the I/O thread
+/// or, for a [direct](Stream::set_direct) stream, on a scheduler. No call may block or take longer
+/// than some microseconds.
 pub trait StreamEvents: Send + Sync + 'static {
     /// How many bytes may be delivered now; 0 stops reading until
     /// [`Stream::resume`]. Some chunks more may still come.
@@ -380,8 +390,8 @@ pub trait StreamEvents: Send + Sync + 'static {
     fn data(&self, bytes: Bytes);
     /// The end of a burst of [`data`](Self::data): time to tell somebody.
     fn flush(&self);
-    /// Fill the offer with the few bytes that the other direction waits for. They are sent before
-    /// what an offer of [`write`](Self::write) took and the transport has not accepted.
+    /// Fill the offer with the few bytes that the other direction waits for. They do not wait
+    /// for the streams that write before this one.
     fn write_urgent(&self, _offer: &mut Offer) {}
     /// Fill the offer with the next bytes to send; leave it empty for none.
     /// What an earlier offer took has been accepted by the transport.

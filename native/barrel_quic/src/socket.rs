@@ -1,48 +1,21 @@
-//! The UDP socket under quinn: one per endpoint, for both IP versions. When a link
-//! moves (`paths`) there are more below it.
-//!
-//! It is our own [`AsyncUdpSocket`] for five reasons.
-//!
-//! * **The segment clamp.** quinn fills up to ten datagrams into one
-//!   segmentation-offload send. Ten datagrams of 8900 bytes exceed what one
-//!   UDP send can carry (65507 bytes of payload); the kernel refuses the call
-//!   and every datagram in it is lost. The socket therefore answers
-//!   `max_transmit_segments` with what fits at the datagram size in use, and
-//!   splits a transmit that is too large all the same.
-//! * **Receive buffers.** quinn sizes them as largest datagram x segments x
-//!   batch. The kernel never coalesces more than 64 KiB, so the socket claims
-//!   only as many segments as 64 KiB hold at the largest datagram size: 2 MiB
-//!   of buffer instead of 18 MiB.
-//! * **Bursts.** It joins transmits of small datagrams (`burst`):
-//!   a tenth to a sixth less processor time for bulk at 1452 bytes, where a call
-//!   carries ten datagrams else.
-//! * **Closed ports.** It collects what ICMP says of datagrams that were sent
-//!   (`wire`, `errqueue`), and keeps what is said of one peer from failing the
-//!   send to another.
-//! * It is the place for accounting.
+//! The UDP socket under the engine: one per endpoint, for both IP versions. When a link moves
+//! (`paths`) there are more below it. All traffic is counted here.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
-use tokio::sync::Notify;
 
-use crate::burst::{Burst, Joined};
 use crate::cut::Cut;
 use crate::paths::Paths;
-use crate::routes::fit;
 use crate::wire::{Icmp, Wire};
 
 /// Largest UDP payload of one send call: 65535 less the IPv4 and UDP headers.
-pub(crate) const MAX_SEND: usize = 65_507;
+const MAX_SEND: usize = 65_507;
 
 /// Socket buffers asked for, bytes. The default of Linux (208 KiB) costs a
 /// fifth of the bulk throughput on loopback.
@@ -190,18 +163,10 @@ fn too_small(reported: usize) -> Option<usize> {
     (granted < BUFFER).then_some(granted)
 }
 
-/// The registered socket.
-pub struct EndpointSocket {
+/// The sockets of an endpoint, as the engine uses them.
+pub(crate) struct EndpointSocket {
     paths: Arc<Paths>,
-    /// Largest datagram this endpoint sends or receives.
-    max_datagram: usize,
-    /// Size of the segments of the latest multi-datagram send.
-    segment: AtomicUsize,
     counters: Arc<Counters>,
-    /// Guards the datagrams held back, and their order.
-    burst: Mutex<Burst>,
-    /// There are some.
-    holding: Notify,
     /// Whom a test has put out of reach.
     cut: Arc<Cut>,
 }
@@ -219,20 +184,14 @@ pub struct Counters {
 }
 
 impl EndpointSocket {
-    /// Registers the socket with the current tokio runtime.
-    ///
     /// # Errors
     /// What the system says when the socket options are refused.
-    pub fn new(bound: Bound, max_datagram: u16, hints: bool) -> io::Result<Self> {
+    pub(crate) fn new(bound: Bound, hints: bool) -> io::Result<Self> {
         let icmp = hints.then(|| Arc::new(Icmp::new()));
         let main = Arc::new(Wire::new(bound, icmp.clone())?);
         Ok(Self {
             paths: Arc::new(Paths::new(main, icmp)),
-            max_datagram: usize::from(max_datagram),
-            segment: AtomicUsize::new(usize::from(max_datagram)),
             counters: Arc::default(),
-            burst: Mutex::default(),
-            holding: Notify::new(),
             cut: Arc::default(),
         })
     }
@@ -248,190 +207,77 @@ impl EndpointSocket {
     }
 
     /// The traffic counters.
-    pub fn counters(&self) -> &Arc<Counters> {
+    pub(crate) fn counters(&self) -> &Arc<Counters> {
         &self.counters
     }
 
-    /// Segmentation offload in use: datagrams per send call.
-    pub fn gso_segments(&self) -> usize {
-        self.paths.main().segments()
+    /// The system may fragment datagrams, so their size cannot be probed.
+    pub(crate) fn may_fragment(&self) -> bool {
+        self.paths.main().state().may_fragment()
     }
 
-    /// Sends a transmit of any size.
-    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let Some(segment) = transmit.segment_size else {
-            return self.send_one(transmit);
-        };
-        self.segment.store(segment, Ordering::Relaxed);
-        if transmit.contents.len() <= MAX_SEND {
-            return self.send_one(transmit);
-        }
-        // The datagram size has just grown. When the socket fills up half way
-        // quinn sends the whole again; the receiver drops the duplicates.
-        for contents in transmit
-            .contents
-            .chunks(segments_that_fit(segment) * segment)
-        {
-            let segment_size = (contents.len() > segment).then_some(segment);
-            self.send_one(&Transmit {
-                destination: transmit.destination,
-                ecn: transmit.ecn,
-                contents,
-                segment_size,
-                src_ip: transmit.src_ip,
-            })?;
-        }
-        Ok(())
+    /// How many datagrams of this size one system call carries.
+    pub(crate) fn segments(&self, size: u16) -> usize {
+        self.paths
+            .main()
+            .segments()
+            .min(segments_that_fit(size.into()))
     }
 
-    /// Sends what is held back, if anything is.
-    fn send_burst(&self, burst: &mut Burst) -> io::Result<()> {
-        if let Some(transmit) = burst.transmit() {
-            self.send(&transmit)?;
-            burst.clear();
-        }
-        Ok(())
-    }
-
-    /// Sends what was held back and not joined by more. Never ends.
-    pub(crate) async fn send_held(&self) {
-        loop {
-            self.holding.notified().await;
-            // The connection that began the burst may go on with it first.
-            tokio::task::yield_now().await;
-            while self.send_burst(&mut self.burst.lock()).is_err() {
-                if self.paths.writable().await.is_err() {
-                    return; // the runtime ends
-                }
-            }
-        }
-    }
-
-    fn send_one(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+    /// Sends the datagrams that quinn has written to `buffer`.
+    ///
+    /// # Errors
+    /// The socket is full. Any other failure counts as loss.
+    pub(crate) fn send(&self, transmit: &quinn_proto::Transmit, buffer: &[u8]) -> io::Result<()> {
         // quinn names the address of this end for connections that it has accepted.
         let dialled = transmit.src_ip.is_none();
         let path = self.paths.path(transmit.destination, dialled);
         if self.cut.is_off(path.remote) {
             return Ok(());
         }
-        self.paths.send(path, transmit)?;
-        self.counters.sends.fetch_add(1, Ordering::Relaxed);
-        self.counters
-            .sent_bytes
-            .fetch_add(transmit.contents.len() as u64, Ordering::Relaxed);
+        let datagrams = Transmit {
+            destination: transmit.destination,
+            ecn: transmit
+                .ecn
+                .and_then(|ecn| EcnCodepoint::from_bits(ecn as u8)),
+            contents: &buffer[..transmit.size],
+            segment_size: transmit.segment_size,
+            src_ip: transmit.src_ip,
+        };
+        self.paths.send(path, &datagrams)?;
+        let Counters {
+            sends, sent_bytes, ..
+        } = &*self.counters;
+        sends.fetch_add(1, Ordering::Relaxed);
+        sent_bytes.fetch_add(transmit.size as u64, Ordering::Relaxed);
         Ok(())
     }
 
-    fn note_received(&self, meta: &[RecvMeta]) {
-        let bytes: usize = meta.iter().map(|m| m.len).sum();
+    /// The same for a datagram that is repeated if it gets lost.
+    pub(crate) fn send_or_drop(&self, transmit: &quinn_proto::Transmit, buffer: &[u8]) {
+        let _ = self.send(transmit, buffer);
+    }
+
+    /// Counts what socket `number` has received, and gives it the addresses that quinn knows.
+    pub(crate) fn handle_received(
+        &self,
+        number: u32,
+        bufs: &[IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) {
+        let bytes: u64 = meta.iter().map(|one| one.len as u64).sum();
         self.counters
             .received_bytes
-            .fetch_add(bytes as u64, Ordering::Relaxed);
+            .fetch_add(bytes, Ordering::Relaxed);
+        self.cut.empty(meta);
+        self.paths.sort(number, bufs, meta);
     }
 }
 
-impl fmt::Debug for EndpointSocket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EndpointSocket")
-            .field("counters", &self.counters)
-            .finish_non_exhaustive()
-    }
-}
-
-/// How many segments of this size one send call can carry.
+/// How many segments of this size one send call can carry. The kernel refuses a larger call, and
+/// every datagram in it is lost.
 fn segments_that_fit(segment: usize) -> usize {
     (MAX_SEND / segment.max(1)).max(1)
-}
-
-impl AsyncUdpSocket for EndpointSocket {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable {
-            socket: self,
-            waiting: None,
-        })
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let mut burst = self.burst.lock();
-        match burst.join(transmit) {
-            Joined::Held => {
-                self.holding.notify_one();
-                Ok(())
-            }
-            Joined::Complete => {
-                if self.send_burst(&mut burst).is_err() {
-                    // It was taken all the same.
-                    self.holding.notify_one();
-                }
-                Ok(())
-            }
-            Joined::Apart => {
-                self.send_burst(&mut burst)?;
-                drop(burst);
-                self.send(transmit)
-            }
-        }
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        bufs: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        let (wire, count) = ready!(self.paths.poll_recv(cx, bufs, meta))?;
-        let meta = &mut meta[..count];
-        self.note_received(meta);
-        self.cut.empty(meta);
-        self.paths.sort(wire, bufs, meta);
-        Poll::Ready(Ok(count))
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        // quinn speaks of addresses of IPv6 alone, see `routes`.
-        fit(self.paths.main().address(), true).ok_or(io::ErrorKind::Unsupported.into())
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.paths.main().state().may_fragment()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        let fit = segments_that_fit(self.segment.load(Ordering::Relaxed));
-        self.gso_segments().min(fit)
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        let state = self.paths.main().state();
-        state
-            .gro_segments()
-            .min(segments_that_fit(self.max_datagram) + 1)
-    }
-}
-
-/// Waits until the socket takes a datagram again. Every connection has its own:
-/// `poll_send_ready` of tokio would keep only the waker of the last one asking.
-struct Writable {
-    socket: Arc<EndpointSocket>,
-    waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
-}
-
-impl UdpPoller for Writable {
-    fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let paths = Arc::clone(self.socket.paths());
-        let waiting = self
-            .waiting
-            .get_or_insert_with(|| Box::pin(async move { paths.writable().await }));
-        let result = ready!(waiting.as_mut().poll(cx));
-        self.waiting = None;
-        Poll::Ready(result)
-    }
-}
-
-impl fmt::Debug for Writable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Writable").finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]
@@ -488,7 +334,7 @@ mod tests {
     #[tokio::test]
     async fn a_datagram_that_nobody_can_answer_is_not_told() {
         let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
-        let socket = EndpointSocket::new(bound, 8900, true).unwrap();
+        let socket = EndpointSocket::new(bound, true).unwrap();
         let mut received = [7; 1200];
         let mut lengths = |port| {
             let mut meta = [RecvMeta::default()];
@@ -502,74 +348,31 @@ mod tests {
         assert_eq!([lengths(1), lengths(0)], [1200, 0]);
     }
 
-    #[tokio::test]
-    async fn datagrams_held_back_arrive_in_order_whatever_follows() {
-        let receiver = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    #[test]
+    fn the_largest_transmit_arrives_whole() {
+        let localhost = || bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
+        let receiver = localhost().socket;
+        receiver.set_nonblocking(false).unwrap();
         receiver
             .set_read_timeout(Some(Duration::from_secs(5)))
             .unwrap();
-        let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
-        let socket = Arc::new(EndpointSocket::new(bound, 8900, true).unwrap());
-        if socket.gso_segments() < 2 {
-            return; // no offload here: quinn never joins datagrams
-        }
-        let holder = Arc::clone(&socket);
-        let held = tokio::spawn(async move { holder.send_held().await });
-        socket.paths.writable().await.unwrap();
-        let contents: Vec<u8> = (0..10 * 1200).map(|n| (n / 1200) as u8).collect();
-        // Full ones alone; full ones and a short one; many full ones.
-        for lengths in [&[12_000][..], &[12_000, 12_000, 3_700], &[12_000; 7]] {
-            for len in lengths {
-                let transmit = Transmit {
-                    destination: receiver.local_addr().unwrap(),
-                    ecn: None,
-                    contents: &contents[..*len],
-                    segment_size: Some(1200),
-                    src_ip: None,
-                };
-                socket.try_send(&transmit).unwrap();
-            }
-            // Their turn to be sent.
-            for _ in 0..3 {
-                tokio::task::yield_now().await;
-            }
-            let mut datagram = [0; 2000];
-            for len in lengths {
-                for (n, part) in contents[..*len].chunks(1200).enumerate() {
-                    let got = receiver.recv(&mut datagram).unwrap();
-                    assert_eq!((got, usize::from(datagram[0])), (part.len(), n));
-                }
+        let socket = EndpointSocket::new(localhost(), true).unwrap();
+        for size in [1200u16, 1452, 8900] {
+            let (count, size) = (socket.segments(size), usize::from(size));
+            let contents: Vec<u8> = (0..count * size).map(|n| (n / size) as u8).collect();
+            let transmit = quinn_proto::Transmit {
+                destination: receiver.local_addr().unwrap(),
+                ecn: None,
+                size: contents.len(),
+                segment_size: Some(size),
+                src_ip: None,
+            };
+            socket.send(&transmit, &contents).unwrap();
+            let mut datagram = [0; 9000];
+            for sent in contents.chunks(size) {
+                let len = receiver.recv(&mut datagram).unwrap();
+                assert_eq!(&datagram[..len], sent);
             }
         }
-        held.abort();
-    }
-
-    #[tokio::test]
-    async fn a_transmit_over_the_limit_of_one_send_is_split_and_nothing_is_lost() {
-        let receiver = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        receiver
-            .set_read_timeout(Some(std::time::Duration::from_secs(5)))
-            .unwrap();
-        let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
-        let socket = EndpointSocket::new(bound, 8900, true).unwrap();
-        if socket.gso_segments() < 2 {
-            return; // no offload here: quinn never joins datagrams
-        }
-        let contents: Vec<u8> = (0..10 * 8900).map(|n| (n / 8900) as u8).collect();
-        let transmit = Transmit {
-            destination: receiver.local_addr().unwrap(),
-            ecn: None,
-            contents: &contents,
-            segment_size: Some(8900),
-            src_ip: None,
-        };
-        socket.paths.writable().await.unwrap();
-        socket.try_send(&transmit).unwrap();
-        let mut datagram = [0; 65536];
-        for n in 0..10u8 {
-            let len = receiver.recv(&mut datagram).unwrap();
-            assert_eq!((len, datagram[0]), (8900, n));
-        }
-        assert_eq!(socket.max_transmit_segments(), 7.min(socket.gso_segments()));
     }
 }

@@ -80,21 +80,32 @@ pub fn client_crypto(material: &TlsMaterial) -> Result<Arc<QuicClientConfig>, Tl
     Ok(Arc::new(quic))
 }
 
+/// A connection whose TLS session exports keys (RFC 5705).
+pub trait KeyingMaterial {
+    /// Fills `output` with the key for `label`.
+    fn export(&self, output: &mut [u8], label: &[u8]) -> Result<(), NoExporter>;
+}
+
+impl KeyingMaterial for quinn::Connection {
+    fn export(&self, output: &mut [u8], label: &[u8]) -> Result<(), NoExporter> {
+        let exported = self.export_keying_material(output, label, b"");
+        exported.map_err(|_| NoExporter)
+    }
+}
+
 /// The value that names one TLS session: equal at both ends of it, and known
 /// to nobody else.
-pub fn exporter(connection: &quinn::Connection) -> Result<[u8; EXPORTER_SIZE], NoExporter> {
+pub fn exporter(connection: &impl KeyingMaterial) -> Result<[u8; EXPORTER_SIZE], NoExporter> {
     export(connection, EXPORTER_LABEL)
 }
 
 /// Such a value for another use.
 pub(crate) fn export<const N: usize>(
-    connection: &quinn::Connection,
+    connection: &impl KeyingMaterial,
     label: &[u8],
 ) -> Result<[u8; N], NoExporter> {
     let mut value = [0; N];
-    connection
-        .export_keying_material(&mut value, label, b"")
-        .map_err(|_| NoExporter)?;
+    connection.export(&mut value, label)?;
     Ok(value)
 }
 
@@ -105,9 +116,9 @@ pub(crate) fn export<const N: usize>(
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     use rustls::crypto::ring::{default_provider, kx_group};
     Arc::new(CryptoProvider {
-        // rustls prefers P-384, which costs more than all other cryptography of a handshake together.
-        // X25519 is as strong as the Ed25519 keys of nodes.
-        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
+        // Without P-384: rustls chooses it in any position, and it costs more than all other cryptography
+        // of a handshake together. X25519 is as strong as the Ed25519 keys of nodes.
+        kx_groups: vec![kx_group::X25519, kx_group::SECP256R1],
         ..default_provider()
     })
 }
@@ -420,6 +431,33 @@ mod tests {
             server_crypto(&material()).unwrap(),
             client_crypto(&material()).unwrap(),
         )
+    }
+
+    #[test]
+    fn two_nodes_agree_on_x25519_in_the_first_flight() {
+        let material = crate::certs::ephemeral(std::time::SystemTime::now()).unwrap();
+        let server = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(material.chain, material.key)
+            .unwrap();
+        let client = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let name = SERVER_NAME.try_into().unwrap();
+        let mut client = rustls::ClientConnection::new(client.into(), name).unwrap();
+        let mut server = rustls::ServerConnection::new(server.into()).unwrap();
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        server.read_tls(&mut hello.as_slice()).unwrap();
+        server.process_new_packets().unwrap();
+        let group = server
+            .negotiated_key_exchange_group()
+            .map(|group| group.name());
+        assert_eq!(group, Some(rustls::NamedGroup::X25519));
     }
 
     #[test]

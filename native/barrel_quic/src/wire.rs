@@ -1,18 +1,19 @@
-//! One UDP socket of an endpoint, registered with the runtime.
+//! One UDP socket of an endpoint.
 //!
 //! All links share one; a link whose end here has [moved](crate::paths) has its own.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -33,9 +34,6 @@ const MAX_TRIES: usize = 4;
 
 /// Reports taken at once.
 const REPORTS: usize = 256;
-
-/// Pause between looks at the reports of a socket.
-const HINTS: Duration = Duration::from_millis(5);
 
 /// See [`Wire::segments`].
 const SINGLY: Duration = Duration::from_secs(60);
@@ -77,9 +75,9 @@ impl Icmp {
     }
 }
 
-/// A registered socket.
+/// A non-blocking socket that any thread may use.
 pub(crate) struct Wire {
-    io: tokio::net::UdpSocket,
+    io: UdpSocket,
     /// Guards what the system can do for this kind of socket.
     state: RwLock<UdpSocketState>,
     /// Guards when that was found out.
@@ -92,8 +90,6 @@ pub(crate) struct Wire {
 }
 
 impl Wire {
-    /// Registers the socket with the current runtime.
-    ///
     /// # Errors
     /// What the system says when the socket options are refused.
     pub(crate) fn new(bound: Bound, icmp: Option<Arc<Icmp>>) -> io::Result<Self> {
@@ -106,7 +102,7 @@ impl Wire {
             state: RwLock::new(UdpSocketState::new((&bound.socket).into())?),
             looked: Mutex::new(Instant::now()),
             address: bound.address,
-            io: tokio::net::UdpSocket::from_std(bound.socket)?,
+            io: bound.socket,
             full: AtomicBool::new(false),
             icmp,
         })
@@ -141,18 +137,18 @@ impl Wire {
         self.state().max_gso_segments()
     }
 
-    /// Takes what ICMP says of datagrams from this socket, until the runtime ends.
-    pub(crate) async fn hear(&self) {
-        let taken = || self.take_report();
-        while self.io.async_io(Interest::ERROR, taken).await.is_ok() {
-            self.take_reports();
-            // A flood of forged reports keeps nobody busy.
-            sleep(HINTS).await;
-        }
+    /// Has the current runtime wait for datagrams and reports, until the result is dropped.
+    pub(crate) fn register(&self) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
+        register(self.io.as_fd(), Interest::READABLE | Interest::ERROR)
+    }
+
+    /// Another descriptor of the socket.
+    pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
+        self.io.as_fd().try_clone_to_owned()
     }
 
     /// Takes one report from the system.
-    fn take_report(&self) -> io::Result<()> {
+    pub(crate) fn take_report(&self) -> io::Result<()> {
         if let Report::PortClosed(address, quote) = errqueue::next(&self.io)?
             && let Some(icmp) = &self.icmp
             && icmp.quotes.knows(&quote)
@@ -161,19 +157,17 @@ impl Wire {
             // Once each: whoever is reported again and again keeps no room from others.
             if closed.len() < MAX_REPORTS && !closed.contains(&address) {
                 closed.push_back(address);
+                icmp.told.notify_one();
             }
         }
         Ok(())
     }
 
     /// Takes all of them, so that no later call fails for one. Whether there were any.
-    fn take_reports(&self) -> bool {
+    pub(crate) fn take_reports(&self) -> bool {
         let taken = (0..REPORTS)
             .take_while(|_| self.take_report().is_ok())
             .count();
-        if let Some(icmp) = &self.icmp {
-            icmp.told.notify_one();
-        }
         taken > 0
     }
 
@@ -207,9 +201,7 @@ impl Wire {
             // First: the answer may be there within the call.
             icmp.quotes.sent(transmit.contents, transmit.segment_size);
         }
-        let sent = self
-            .io
-            .try_io(Interest::WRITABLE, || self.send_again(transmit));
+        let sent = self.send_again(transmit);
         let full = matches!(&sent, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
         self.full.store(full, Ordering::Relaxed);
         sent
@@ -236,47 +228,55 @@ impl Wire {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Waits until the socket takes a datagram again.
+    /// Waits until the socket takes a datagram again, or for [`FULL`] if that cannot be observed.
     ///
-    /// A socket that ever had an error is *closed for writing* to tokio, and writable
-    /// at any time. Then a full one is tried again after [`FULL`].
-    pub(crate) async fn writable(&self) -> io::Result<()> {
-        let ready = self.io.ready(Interest::WRITABLE).await?;
-        if ready.is_write_closed() && self.full.swap(false, Ordering::Relaxed) {
-            sleep(FULL).await;
+    /// It is registered for this wait only: else each send would wake the I/O thread.
+    pub(crate) async fn writable(&self) {
+        if let Ok(descriptor) = self.duplicate()
+            && let Ok(registered) = register(descriptor.as_fd(), Interest::WRITABLE)
+            && let Ok(ready) = registered.writable().await
+            && !ready.ready().is_write_closed()
+        {
+            return;
         }
-        Ok(())
+        sleep(FULL).await;
     }
 
-    pub(crate) fn poll_recv(
+    /// Returns how many buffers were filled; 0 if nothing has arrived.
+    ///
+    /// # Errors
+    /// The socket has failed; without `take_reports` also if a report waits.
+    pub(crate) fn receive(
         &self,
-        cx: &mut Context<'_>,
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
+        take_reports: bool,
+    ) -> io::Result<usize> {
         let mut failures = 0;
         loop {
-            ready!(self.io.poll_recv_ready(cx))?;
-            let received = self.io.try_io(Interest::READABLE, || {
-                self.state().recv((&self.io).into(), bufs, meta)
-            });
-            match received {
-                Ok(count) => return Poll::Ready(Ok(count)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => {
-                    failures += 1;
-                    // Of a datagram that was sent: told, and over.
-                    let told = self.take_reports();
-                    if failures >= MAX_FAILURES && told {
-                        cx.waker().wake_by_ref();
-                        return Poll::Pending;
-                    } else if failures >= MAX_FAILURES {
-                        return Poll::Ready(Err(error));
-                    }
-                }
+            let error = match self.state().recv((&self.io).into(), bufs, meta) {
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => error,
+                received => return Ok(received.unwrap_or(0)),
+            };
+            if !take_reports {
+                return Err(error);
+            }
+            failures += 1;
+            // A call fails once for each report about a datagram that was sent.
+            let was_reported = self.take_reports();
+            if failures >= MAX_FAILURES {
+                return if was_reported { Ok(0) } else { Err(error) };
             }
         }
     }
+}
+
+#[allow(
+    deprecated,
+    reason = "its successor is unsafe because a descriptor could be closed too early; a borrowed one cannot"
+)]
+fn register(descriptor: BorrowedFd<'_>, interest: Interest) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
+    AsyncFd::with_interest(descriptor, interest)
 }
 
 #[cfg(test)]
@@ -284,7 +284,7 @@ impl Wire {
 mod tests {
     use super::*;
     use crate::socket::bind;
-    use std::net::{Ipv4Addr, UdpSocket};
+    use std::net::Ipv4Addr;
 
     #[tokio::test]
     async fn a_send_that_is_refused_stops_joined_datagrams_for_a_minute_and_not_for_good() {
@@ -306,7 +306,7 @@ mod tests {
             };
             wire.send(&transmit)
         };
-        wire.writable().await.unwrap();
+        wire.writable().await;
         // nobody has this port
         send_to(0).unwrap();
         assert_eq!(wire.segments(), 1);

@@ -6,24 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quinn::{Connection, ConnectionError};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{Hub, predecessors};
+use crate::engine::Connection;
 use crate::handshake::{self, Failure};
 use crate::hello::{Reject, Role, Secret};
 use crate::identity::PublicKey;
 use crate::interfaces;
-use crate::link::{Link, end_of};
+use crate::link::Link;
 use crate::name::{NodeName, PeerName};
 use crate::paths::Tried;
 use crate::probe::{self, Refusal};
 use crate::routes::plain;
 use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
 use crate::stream::Stream;
-use crate::tls;
 use crate::watch::watched;
 
 /// Delay before the next address of a peer is tried beside the ones under way
@@ -349,28 +348,27 @@ impl Hub {
         let dialled = self.paths.dial(address, own_port);
         let (known, socket) =
             dialled.map_err(|error| OpenError::Handshake(format!("{address}: {error}")))?;
-        let config = self.client.lock().clone();
-        let connecting = self
-            .quinn
-            .connect_with(config, known, tls::SERVER_NAME)
+        let conn = self
+            .engine
+            .connect(known)
             .map_err(|error| OpenError::Handshake(error.to_string()))?;
         let connected = tokio::select! {
-            connected = connecting => connected,
+            connected = conn.established() => connected,
             // However long a link may be silent: the caller (`net_setuptime`, 7 s) has other
             // addresses to try. 4 s by default.
             () = sleep(self.handshake_timeout * 2 / 5) => {
                 return Err(OpenError::Unreachable(vec![address]));
             }
         };
-        let connected = connected.map(|conn| (conn, socket));
-        connected.map_err(|error| match error {
-            ConnectionError::TimedOut => OpenError::Unreachable(vec![address]),
-            ConnectionError::ApplicationClosed(_) => match end_of(&error) {
-                LinkEnd::PeerClosed(code) => OpenError::RefusedByPeer(code),
-                _ => OpenError::Unreachable(vec![address]),
-            },
-            other => OpenError::Handshake(other.to_string()),
-        })
+        match connected {
+            Ok(()) => Ok((conn, socket)),
+            Err(LinkEnd::Timeout | LinkEnd::PeerShutdown) => {
+                Err(OpenError::Unreachable(vec![address]))
+            }
+            Err(LinkEnd::PeerClosed(code)) => Err(OpenError::RefusedByPeer(code)),
+            Err(LinkEnd::Transport(cause)) => Err(OpenError::Handshake(cause)),
+            Err(other) => Err(OpenError::Handshake(other.to_string())),
+        }
     }
 
     /// Makes a link of a fresh connection, or closes it. A peer that refuses is asked again with the
@@ -416,10 +414,7 @@ impl Hub {
         secret: &Secret,
     ) -> Result<Arc<Link>, Failure> {
         let exporter = handshake::exporter(conn)?;
-        let (mut send, mut recv) = conn
-            .open_bi()
-            .await
-            .map_err(|error| Failure::Ended(end_of(&error)))?;
+        let (mut send, mut recv) = conn.open_bi().await.map_err(Failure::Ended)?;
         let own = self.own();
         let hello = own.seal(Role::Dialler, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;

@@ -1,0 +1,264 @@
+//! Drives quinn's protocol state machines: one lock for each connection, and no future between a
+//! datagram and the layer above.
+//!
+//! ```text
+//! socket ─► router ─► mailbox of a connection ─► turn ─► pump ◄─► StreamEvents
+//!                                                  └───► socket
+//! ```
+//!
+//! A *turn* does what a connection can do at the moment. Each connection has a task that takes its
+//! turns and owns its timer. A scheduler of the VM may take a turn too, under three rules:
+//!
+//! 1. It only tries the lock. If that fails it wakes the task, which waits for the lock.
+//! 2. Its turn is limited in bytes. It wakes the task for the rest.
+//! 3. It serves only streams that are [direct](crate::stream::Stream::set_direct).
+//!
+//! The lock of the router and that of a connection are never held together.
+
+mod connection;
+mod goodbye;
+mod halves;
+mod ids;
+mod pump;
+mod receive_window;
+mod router;
+mod sender;
+mod settings;
+mod sizes;
+mod state;
+mod task;
+mod turn;
+mod watcher;
+mod workers;
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use quinn_proto::{ConnectError, ConnectionHandle, Incoming};
+use tokio::sync::Notify;
+
+pub(crate) use self::connection::Connection;
+pub(crate) use self::goodbye::LONGEST_GOODBYE;
+pub(crate) use self::halves::{RecvStream, SendStream};
+use self::router::Router;
+use self::settings::Settings;
+use self::sizes::{Search, Sizes};
+use self::state::State;
+pub(crate) use self::turn::{BULK, Core};
+use self::watcher::Watcher;
+pub use self::watcher::{Demand, Watch};
+use self::workers::Workers;
+use crate::certs::TlsMaterial;
+use crate::congestion::Meter;
+use crate::endpoint::{Config, StartError};
+use crate::seam::Code;
+use crate::socket::EndpointSocket;
+use crate::tls::{self, TlsSetupError};
+use crate::watch::watched;
+
+/// All connections of an endpoint.
+pub(crate) struct Engine {
+    socket: Arc<EndpointSocket>,
+    settings: Settings,
+    /// Guards the routing of datagrams, and with it their order.
+    router: Mutex<Router>,
+    /// Guards the datagram sizes of known paths.
+    sizes: Mutex<Sizes>,
+    watcher: Watcher,
+    workers: Workers,
+    /// A connection attempt has arrived, or the endpoint has failed.
+    attempted: Notify,
+    /// A closed connection has nothing more to send.
+    settled: Notify,
+}
+
+impl Engine {
+    /// Starts to read the socket, on the current runtime.
+    ///
+    /// # Errors
+    /// The certificate cannot be used.
+    pub(crate) fn start(
+        config: &Config,
+        socket: Arc<EndpointSocket>,
+    ) -> Result<Arc<Self>, StartError> {
+        let settings = Settings::new(config).map_err(|error| StartError::Tls(error.to_string()))?;
+        let endpoint = quinn_proto::Endpoint::new(
+            Arc::new(settings::endpoint_config(config)),
+            config.listen.then(|| Arc::new(settings.server())),
+            !socket.may_fragment(),
+            None,
+        );
+        let engine = Arc::new(Self {
+            socket,
+            settings,
+            router: Mutex::new(Router::new(endpoint, config.listen)),
+            sizes: Mutex::new(Sizes::new(config.max_datagram)),
+            watcher: Watcher::new(),
+            workers: Workers::new().map_err(StartError::System)?,
+            attempted: Notify::new(),
+            settled: Notify::new(),
+        });
+        let weak = Arc::downgrade(&engine);
+        engine.socket.paths().set_reader(move |number, wire| {
+            let engine = Weak::upgrade(&weak)?;
+            // If this socket fails, its links time out or move.
+            let reading = async move { engine.read_until_failure(number, &wire).await };
+            Some(tokio::spawn(watched("socket", reading)).abort_handle())
+        });
+        let reader = Arc::clone(&engine);
+        tokio::spawn(async move {
+            let _ = watched("socket", reader.watch_main_socket()).await;
+            reader.fail();
+        });
+        Ok(engine)
+    }
+
+    /// Ends [`next_attempt`](Self::next_attempt), and with it the endpoint.
+    fn fail(&self) {
+        self.router.lock().failed = true;
+        self.attempted.notify_one();
+    }
+
+    /// Uses this certificate for all later connections.
+    ///
+    /// # Errors
+    /// It cannot be used, and the former one stays.
+    pub(crate) fn set_certificate(&self, material: &TlsMaterial) -> Result<(), TlsSetupError> {
+        self.settings.set_certificate(material)
+    }
+
+    /// Starts the handshake of an initiator.
+    ///
+    /// # Errors
+    /// The address cannot be dialled, or the endpoint is closing.
+    pub(crate) fn connect(
+        self: &Arc<Self>,
+        remote: SocketAddr,
+    ) -> Result<Connection, ConnectError> {
+        let (now, meter) = (Instant::now(), Arc::default());
+        let search = self.sizes.lock().plan_search(now, remote);
+        let mut config = self.settings.client();
+        config.transport_config(self.settings.transport(&meter, search.known()));
+        let mut router = self.router.lock();
+        if router.closed {
+            return Err(ConnectError::EndpointStopping);
+        }
+        let created = (router.endpoint).connect(now, config, remote, tls::SERVER_NAME)?;
+        Ok(self.register(&mut router, created, meter, search))
+    }
+
+    /// Waits for a connection attempt, which the caller must accept, retry or ignore. `None`: the
+    /// endpoint has failed.
+    ///
+    /// # Cancel safety
+    /// No attempt is lost.
+    pub(crate) async fn next_attempt(&self) -> Option<Incoming> {
+        loop {
+            {
+                let mut router = self.router.lock();
+                if router.failed {
+                    return None;
+                }
+                if let Some(attempt) = router.attempts.pop_front() {
+                    return Some(*attempt);
+                }
+            }
+            self.attempted.notified().await;
+        }
+    }
+
+    /// Starts the handshake of an acceptor. `None`: the first packet is invalid.
+    pub(crate) fn accept(self: &Arc<Self>, attempt: Incoming) -> Option<Connection> {
+        let (now, meter) = (Instant::now(), Arc::default());
+        let search = self.sizes.lock().plan_search(now, attempt.remote_address());
+        let mut config = self.settings.server();
+        config.transport_config(self.settings.transport(&meter, search.known()));
+        let (mut router, mut buffer) = (self.router.lock(), Vec::new());
+        if !router.listening {
+            router.endpoint.ignore(attempt);
+            return None;
+        }
+        match (router.endpoint).accept(attempt, now, &mut buffer, Some(Arc::new(config))) {
+            Ok(created) => Some(self.register(&mut router, created, meter, search)),
+            Err(error) => {
+                self.socket.send_or_drop(&error.response?, &buffer);
+                None
+            }
+        }
+    }
+
+    /// Asks the sender to prove its address first.
+    pub(crate) fn retry(&self, attempt: Incoming) {
+        let (mut router, mut buffer) = (self.router.lock(), Vec::new());
+        match router.endpoint.retry(attempt, &mut buffer) {
+            Ok(transmit) => self.socket.send_or_drop(&transmit, &buffer),
+            Err(error) => router.endpoint.ignore(error.into_incoming()),
+        }
+    }
+
+    /// Drops an attempt without an answer.
+    pub(crate) fn ignore(&self, attempt: Incoming) {
+        self.router.lock().endpoint.ignore(attempt);
+    }
+
+    fn register(
+        self: &Arc<Self>,
+        router: &mut Router,
+        (handle, quic): (ConnectionHandle, quinn_proto::Connection),
+        meter: Arc<Meter>,
+        search: Search,
+    ) -> Connection {
+        let core = Core::new(self, State::new(quic, meter, search));
+        router.connections.insert(handle, Arc::clone(&core));
+        let task = task::run(Arc::clone(self), handle, Arc::clone(&core));
+        let engine = Arc::clone(self);
+        tokio::spawn(async move {
+            // Turns catch their own panics, so this one is of the router.
+            if watched("connection", task).await.is_err() {
+                engine.fail();
+            }
+        });
+        Connection::new(core)
+    }
+
+    /// Accepts no more connections.
+    pub(crate) fn stop_listening(&self) {
+        let mut router = self.router.lock();
+        router.listening = false;
+        router.endpoint.set_server_config(None);
+    }
+
+    /// Closes every connection, and waits until the peers have answered and the VM has released the
+    /// socket.
+    ///
+    /// # Cancel safety
+    /// The connections stay closed.
+    pub(crate) async fn close(&self) {
+        self.watcher.close();
+        let cores = self.router.lock().close();
+        for core in &cores {
+            core.close(Code::Shutdown);
+        }
+        loop {
+            let mut settled = pin!(self.settled.notified());
+            settled.as_mut().enable();
+            if cores.iter().all(|core| core.is_settled()) && self.watcher.is_released() {
+                return;
+            }
+            settled.await;
+        }
+    }
+
+    /// Sends the goodbye of every connection from the calling thread, for a VM that crashes. Its
+    /// other threads may be suspended while they hold a lock, so no wait goes beyond `deadline`.
+    pub(crate) fn abort(&self, deadline: Instant) {
+        self.watcher.close();
+        let router = self.router.try_lock_until(deadline);
+        for core in router.map(|mut router| router.close()).unwrap_or_default() {
+            core.abort(self, deadline);
+        }
+    }
+}

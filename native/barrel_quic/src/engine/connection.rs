@@ -1,0 +1,148 @@
+//! The handle of a connection, for the tasks that set up and supervise a link.
+//!
+//! Its functions wait for the lock of the connection, except those that return an address.
+
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use quinn_proto::{ConnectionStats, Dir, VarInt};
+
+use super::halves::{self, RecvStream, SendStream};
+use super::receive_window::ReceiveWindow;
+use super::state::State;
+use super::turn::Core;
+use crate::congestion;
+use crate::seam::{Code, LinkEnd, Trips};
+use crate::tls::{KeyingMaterial, NoExporter};
+
+/// The connection closes when its last handle is dropped.
+#[derive(Clone)]
+pub(crate) struct Connection(Arc<Owner>);
+
+struct Owner(Arc<Core>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.0.is_dropped.store(true, Ordering::SeqCst);
+        self.0.wake_task();
+    }
+}
+
+impl Connection {
+    pub(super) fn new(core: Arc<Core>) -> Self {
+        Self(Arc::new(Owner(core)))
+    }
+
+    pub(super) fn core(&self) -> &Arc<Core> {
+        &self.0.0
+    }
+
+    /// Changes the state and has the result sent. Does nothing after a panic.
+    pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
+        let _ = self.core().with_state(change);
+        self.core().wake_task();
+    }
+
+    fn inspect<T: Default>(&self, read: impl FnOnce(&mut State) -> T) -> T {
+        self.core().with_state(read).unwrap_or_default()
+    }
+
+    /// Waits until `check` has a result, or the connection has ended.
+    ///
+    /// # Cancel safety
+    /// A result is returned in the poll that finds it. This holds for all callers below.
+    async fn wait_for<T>(&self, check: impl Fn(&mut State) -> Option<T>) -> Result<T, LinkEnd> {
+        loop {
+            let mut news = pin!(self.core().news.notified());
+            news.as_mut().enable();
+            let found =
+                |state: &mut State| check(state).map(Ok).or_else(|| state.end.clone().map(Err));
+            if let Some(result) = self.core().with_state(found)? {
+                return result;
+            }
+            news.await;
+        }
+    }
+
+    /// Waits for the end of the TLS handshake.
+    pub(crate) async fn established(&self) -> Result<(), LinkEnd> {
+        self.wait_for(|state| state.is_connected.then_some(()))
+            .await
+    }
+
+    pub(crate) async fn closed(&self) -> LinkEnd {
+        let (Ok(end) | Err(end)) = self.wait_for(|state| state.end.clone()).await;
+        end
+    }
+
+    pub(crate) async fn open_bi(&self) -> Result<(SendStream, RecvStream), LinkEnd> {
+        let id = self.wait_for(|state| state.quic.streams().open(Dir::Bi));
+        Ok(halves::pair(self, id.await?))
+    }
+
+    pub(crate) async fn accept_bi(&self) -> Result<(SendStream, RecvStream), LinkEnd> {
+        let id = self.wait_for(|state| state.quic.streams().accept(Dir::Bi));
+        Ok(halves::pair(self, id.await?))
+    }
+
+    pub(crate) fn close(&self, code: Code) {
+        self.core().close(code);
+    }
+
+    /// The peer is authenticated: it gets the windows of the configuration.
+    pub(crate) fn admit(&self) {
+        if let Some(engine) = self.core().engine() {
+            let window = ReceiveWindow::new(Instant::now(), engine.settings.receive_window);
+            self.update(|state| state.window = Some(window));
+        }
+    }
+
+    /// Sets how many streams the peer may have open.
+    pub(crate) fn allow_streams(&self, count: u32) {
+        let count = VarInt::from_u32(count);
+        self.update(|state| state.quic.set_max_concurrent_streams(Dir::Bi, count));
+    }
+
+    /// Sends a packet that the peer must acknowledge, even if the windows are full.
+    pub(crate) fn ping(&self) {
+        self.update(|state| {
+            state.quic.ping();
+            state.sender.meter.let_one_pass();
+        });
+    }
+
+    /// The address by which quinn knows the peer now.
+    pub(crate) fn remote_address(&self) -> SocketAddr {
+        *self.core().remote.lock()
+    }
+
+    /// The address of this machine that the peer has dialled.
+    pub(crate) fn local_ip(&self) -> Option<IpAddr> {
+        self.core().local_ip
+    }
+
+    pub(crate) fn rtt(&self) -> Duration {
+        self.inspect(|state| state.quic.rtt())
+    }
+
+    pub(crate) fn stats(&self) -> ConnectionStats {
+        self.inspect(|state| state.quic.stats())
+    }
+
+    pub(crate) fn trips(&self) -> Trips {
+        self.inspect(|state| congestion::trips(state.quic.congestion_state()))
+    }
+}
+
+impl KeyingMaterial for Connection {
+    fn export(&self, output: &mut [u8], label: &[u8]) -> Result<(), NoExporter> {
+        let exported = self.inspect(|state| {
+            let session = state.quic.crypto_session();
+            session.export_keying_material(output, label, b"").ok()
+        });
+        exported.ok_or(NoExporter)
+    }
+}

@@ -1,0 +1,196 @@
+//! Reads sockets, and puts each datagram into the mailbox of its connection.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, IoSliceMut};
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::BytesMut;
+use parking_lot::MutexGuard;
+use quinn::udp::RecvMeta;
+use quinn_proto::{ConnectionHandle, DatagramEvent, EcnCodepoint, Incoming};
+use smallvec::SmallVec;
+use tokio::io::Interest;
+
+use super::Engine;
+use super::turn::{BULK, Core, Runner};
+use crate::wire::Wire;
+
+/// Buffers that one system call fills. Their datagrams are acknowledged together, so all of them
+/// must be a small part of the peer's window.
+const BUFFERS: usize = 4;
+
+/// The kernel joins datagrams up to this size.
+const BUFFER: usize = 64 << 10;
+
+/// What a datagram counts at least, for the work that does not depend on its size.
+const MIN_COST: usize = 1200;
+
+/// Reads in a row before other tasks run, or before a scheduler returns to the VM.
+const READS: usize = 4;
+
+pub(super) struct Router {
+    pub(super) endpoint: quinn_proto::Endpoint,
+    pub(super) connections: BTreeMap<ConnectionHandle, Arc<Core>>,
+    /// Limited by quinn, to `max_incoming`.
+    pub(super) attempts: VecDeque<Box<Incoming>>,
+    pub(super) listening: bool,
+    pub(super) closed: bool,
+    pub(super) failed: bool,
+    buffers: [Vec<u8>; BUFFERS],
+}
+
+/// The result of reading a socket.
+#[derive(Default)]
+pub(super) struct Batch {
+    /// The connections that have new datagrams.
+    cores: SmallVec<[Arc<Core>; BUFFERS]>,
+    /// Bytes, with [`MIN_COST`] for each small datagram.
+    pub(super) cost: usize,
+    /// The socket may have more.
+    is_full: bool,
+}
+
+impl Router {
+    pub(super) fn new(endpoint: quinn_proto::Endpoint, listening: bool) -> Self {
+        Self {
+            endpoint,
+            connections: BTreeMap::new(),
+            attempts: VecDeque::new(),
+            listening,
+            closed: false,
+            failed: false,
+            buffers: std::array::from_fn(|_| vec![0; BUFFER]),
+        }
+    }
+
+    /// Allows no more connections, and returns those that exist.
+    pub(super) fn close(&mut self) -> Vec<Arc<Core>> {
+        (self.closed, self.listening) = (true, false);
+        self.connections.values().cloned().collect()
+    }
+
+    fn read(
+        &mut self,
+        engine: &Engine,
+        number: u32,
+        wire: &Wire,
+        runner: Runner,
+        batch: &mut Batch,
+    ) -> io::Result<()> {
+        let mut metas = [RecvMeta::default(); BUFFERS];
+        let mut slices = self.buffers.each_mut().map(|one| IoSliceMut::new(one));
+        let count = wire.receive(&mut slices, &mut metas, runner != Runner::Scheduler)?;
+        engine
+            .socket
+            .handle_received(number, &slices, &mut metas[..count]);
+        batch.is_full = count == BUFFERS;
+        let now = Instant::now();
+        for (index, meta) in metas[..count].iter().enumerate() {
+            let mut joined = BytesMut::from(&self.buffers[index][..meta.len]);
+            while joined.len() > meta.stride && meta.stride > 0 {
+                self.route(engine, now, meta, joined.split_to(meta.stride), batch);
+            }
+            self.route(engine, now, meta, joined, batch);
+        }
+        Ok(())
+    }
+
+    fn route(
+        &mut self,
+        engine: &Engine,
+        now: Instant,
+        meta: &RecvMeta,
+        datagram: BytesMut,
+        batch: &mut Batch,
+    ) {
+        let cost = datagram.len().max(MIN_COST);
+        batch.cost += cost;
+        let ecn = meta.ecn.and_then(|ecn| EcnCodepoint::from_bits(ecn as u8));
+        let mut response = Vec::new();
+        match (self.endpoint).handle(now, meta.addr, meta.dst_ip, ecn, datagram, &mut response) {
+            Some(DatagramEvent::ConnectionEvent(handle, event)) => {
+                if let Some(core) = self.connections.get(&handle) {
+                    core.post(event, cost);
+                    if !batch.cores.iter().any(|other| Arc::ptr_eq(other, core)) {
+                        batch.cores.push(Arc::clone(core));
+                    }
+                }
+            }
+            Some(DatagramEvent::NewConnection(attempt)) => {
+                self.attempts.push_back(Box::new(attempt));
+                engine.attempted.notify_one();
+            }
+            Some(DatagramEvent::Response(transmit)) => {
+                engine.socket.send_or_drop(&transmit, &response);
+            }
+            None => {}
+        }
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        // quinn logs a warning for an attempt that is dropped undecided.
+        for attempt in self.attempts.drain(..).filter(|_| !self.failed) {
+            self.endpoint.ignore(*attempt);
+        }
+    }
+}
+
+impl Engine {
+    /// Reads a batch, releases the router, and gives each connection of the batch a turn.
+    ///
+    /// # Errors
+    /// The socket has failed.
+    pub(super) fn read_batch(
+        &self,
+        mut router: MutexGuard<'_, Router>,
+        (number, wire): (u32, &Wire),
+        runner: Runner,
+    ) -> io::Result<Batch> {
+        let mut batch = Batch::default();
+        let mut result = Ok(());
+        for _ in 0..READS {
+            result = router.read(self, number, wire, runner, &mut batch);
+            if result.is_err() || !batch.is_full || batch.cost >= BULK {
+                break;
+            }
+        }
+        drop(router);
+        let is_bulk = batch.cost >= BULK || batch.is_full;
+        if is_bulk {
+            self.watcher.note_bulk();
+        }
+        for core in &batch.cores {
+            if is_bulk && runner == Runner::Scheduler {
+                core.wake_task();
+            } else {
+                core.try_turn(self, runner, None);
+            }
+        }
+        result.map(|()| batch)
+    }
+
+    /// Reads a socket on the I/O thread.
+    ///
+    /// # Cancel safety
+    /// No datagram is lost. The socket leaves the runtime's poll set with the future.
+    pub(super) async fn read_until_failure(&self, number: u32, wire: &Wire) -> io::Result<()> {
+        let registered = wire.register()?;
+        loop {
+            let mut ready = registered
+                .ready(Interest::READABLE | Interest::ERROR)
+                .await?;
+            if ready.ready().is_error() {
+                wire.take_reports();
+            }
+            let batch = self.read_batch(self.router.lock(), (number, wire), Runner::Reader)?;
+            if batch.is_full {
+                tokio::task::yield_now().await;
+            } else {
+                ready.clear_ready();
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! The sending half of a turn: takes slices from the streams, and sends the datagrams that quinn makes.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quinn_proto::{Connection, Transmit};
+
+use super::goodbye::Goodbye;
+use super::pump::Pump;
+use super::turn::{BULK, Runner};
+use crate::congestion::Meter;
+use crate::socket::EndpointSocket;
+
+/// Bytes that the I/O thread sends for one link before it serves the socket and other links.
+const IO_BUDGET: usize = 256 << 10;
+
+/// A slice is a quarter of the congestion window within these limits. The upper one fills a system call.
+const MIN_SLICE: u64 = 4 << 10;
+const MAX_SLICE: u64 = 64 << 10;
+
+/// More than the headers of a datagram, so that the estimate of unsent bytes is never too low.
+const OVERHEAD: usize = 64;
+
+/// The layer above should queue what the link sends in this time.
+const QUEUE_TIME: Duration = Duration::from_micros(400);
+
+thread_local! {
+    /// Datagrams are assembled here, so that an idle link has no buffer.
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
+
+pub(super) struct Sender {
+    pub(super) meter: Arc<Meter>,
+    /// Estimate of the bytes that quinn has accepted and must still send.
+    unsent: u64,
+    /// Bytes of all datagrams.
+    pub(super) sent: u64,
+    /// What a full socket has refused.
+    refused: Option<(Transmit, Vec<u8>)>,
+    /// quinn has something to send that the congestion window or the pacer holds back.
+    is_held_back: bool,
+    pub(super) goodbye: Option<Box<Goodbye>>,
+}
+
+/// Why sending stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// Nothing more can be sent before the next event.
+    Done,
+    /// The budget of the turn is used.
+    Budget,
+    /// The next stream is not for this runner.
+    NotDirect,
+    SocketFull,
+}
+
+impl Sender {
+    pub(super) fn new(meter: Arc<Meter>) -> Self {
+        Self {
+            meter,
+            unsent: 0,
+            sent: 0,
+            refused: None,
+            is_held_back: false,
+            goodbye: None,
+        }
+    }
+
+    /// Nothing waits for an acknowledgement to be sent, and nothing was lost.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_held_back && self.unsent == 0 && !self.meter.has_lost()
+    }
+
+    pub(super) fn send(
+        &mut self,
+        quic: &mut Connection,
+        pump: &mut Pump,
+        socket: &EndpointSocket,
+        now: Instant,
+        runner: Runner,
+    ) -> Stop {
+        if let Some((transmit, contents)) = &self.refused {
+            if socket.send(transmit, contents).is_err() {
+                return Stop::SocketFull;
+            }
+            self.refused = None;
+        }
+        self.unsent += self.meter.take_lost();
+        let mut budget = if runner == Runner::Scheduler {
+            BULK
+        } else {
+            IO_BUDGET
+        };
+        let segments = socket.segments(quic.current_mtu());
+        BUFFER.with_borrow_mut(|buffer| {
+            while budget > 0 {
+                let stop = self.fill(quic, pump, runner);
+                buffer.clear();
+                self.meter.take_consulted();
+                let Some(transmit) = quic.poll_transmit(now, segments, buffer) else {
+                    self.is_held_back = self.meter.take_consulted();
+                    // If the estimate was too high, there is room for another slice.
+                    if !self.is_held_back
+                        && std::mem::take(&mut self.unsent) > 0
+                        && pump.has_writes()
+                    {
+                        continue;
+                    }
+                    return stop;
+                };
+                self.count_sent(&transmit);
+                budget = budget.saturating_sub(transmit.size);
+                if socket.send(&transmit, buffer).is_err() {
+                    self.refused = Some((transmit, buffer.clone()));
+                    return Stop::SocketFull;
+                }
+                if let Some(goodbye) = &mut self.goodbye {
+                    goodbye.remember(transmit, buffer);
+                }
+            }
+            Stop::Budget
+        })
+    }
+
+    fn count_sent(&mut self, transmit: &Transmit) {
+        let datagrams = transmit
+            .segment_size
+            .map_or(1, |size| transmit.size.div_ceil(size));
+        let payload = transmit.size.saturating_sub(datagrams * OVERHEAD) as u64;
+        let payload = payload.min(self.unsent);
+        self.sent += transmit.size as u64;
+        self.unsent -= payload;
+        self.meter.add_in_flight(payload);
+    }
+
+    /// Keeps one slice ready in quinn, within the limit of bytes in flight.
+    ///
+    /// That limit is not a congestion window, because quinn holds acknowledgements back behind data
+    /// that waits for the window.
+    fn fill(&mut self, quic: &mut Connection, pump: &mut Pump, runner: Runner) -> Stop {
+        while let Some(stream) = pump.next_writer() {
+            let limit = self.meter.flight_limit();
+            let window = quic.congestion_state().window().min(limit);
+            let slice = (window / 4).clamp(MIN_SLICE, MAX_SLICE);
+            // Applications leave room for distribution and gossip.
+            let reserve = if stream.is_own() { slice } else { 0 };
+            if self.unsent >= slice || self.meter.in_flight() + self.unsent >= limit + reserve {
+                let per_queue_time = QUEUE_TIME.div_duration_f64(quic.rtt().max(QUEUE_TIME));
+                stream.set_queue_target((window as f64 * per_queue_time) as usize);
+                break;
+            }
+            if !runner.may_serve(stream) {
+                return Stop::NotDirect;
+            }
+            self.unsent += pump.write(quic, slice as usize) as u64;
+        }
+        Stop::Done
+    }
+}

@@ -1,0 +1,131 @@
+//! The configuration of an endpoint in quinn's terms.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quinn::{
+    ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig,
+    VarInt,
+};
+use ring::hmac;
+
+use super::ids::ConnectionIds;
+use crate::certs::TlsMaterial;
+use crate::congestion::{self, Congestion, Meter};
+use crate::endpoint::Config;
+use crate::tls::{self, TlsSetupError};
+
+/// Bytes that a peer may send on all streams before it is admitted: a hello with room to spare.
+const STRANGER_WINDOW: u32 = 16 << 10;
+
+/// Streams that a peer may open before it is admitted: that of its hello, and one that an
+/// initiator opens while the answer is on its way.
+const STRANGER_STREAMS: u32 = 2;
+
+const QUIC_VERSION: u32 = 1;
+
+/// First guess of a round trip; three of them pass before the first packet is repeated. RFC 9002
+/// says 333 ms, for the whole Internet with its slow edges.
+const INITIAL_RTT: Duration = Duration::from_millis(100);
+
+/// What new connections are made from.
+pub(super) struct Settings {
+    pub(super) receive_window: u32,
+    send_window: u64,
+    keep_alive: Duration,
+    idle_timeout: Duration,
+    max_datagram: u16,
+    congestion: Congestion,
+    /// Guards the configurations that hold the certificate.
+    tls: Mutex<(ServerConfig, ClientConfig)>,
+}
+
+impl Settings {
+    pub(super) fn new(config: &Config) -> Result<Self, TlsSetupError> {
+        let mut server = ServerConfig::with_crypto(tls::server_crypto(&config.tls)?);
+        server
+            .migration(config.migration)
+            .max_incoming(crate::gate::MAX_HANDSHAKES)
+            .incoming_buffer_size(16 << 10)
+            .incoming_buffer_size_total(4 << 20);
+        let client = ClientConfig::new(tls::client_crypto(&config.tls)?);
+        Ok(Self {
+            receive_window: config.receive_window,
+            send_window: config.send_window,
+            keep_alive: config.keep_alive,
+            idle_timeout: quic_idle_timeout(config),
+            max_datagram: config.max_datagram,
+            congestion: config.congestion,
+            tls: Mutex::new((server, client)),
+        })
+    }
+
+    pub(super) fn set_certificate(&self, material: &TlsMaterial) -> Result<(), TlsSetupError> {
+        let crypto = (tls::server_crypto(material)?, tls::client_crypto(material)?);
+        let (server, client) = &mut *self.tls.lock();
+        server.crypto = crypto.0;
+        *client = ClientConfig::new(crypto.1);
+        Ok(())
+    }
+
+    pub(super) fn server(&self) -> ServerConfig {
+        self.tls.lock().0.clone()
+    }
+
+    pub(super) fn client(&self) -> ClientConfig {
+        self.tls.lock().1.clone()
+    }
+
+    /// The transport of one connection. With a `known` datagram size it searches only after
+    /// datagrams of that size were lost.
+    pub(super) fn transport(&self, meter: &Arc<Meter>, known: Option<u16>) -> Arc<TransportConfig> {
+        let mut transport = TransportConfig::default();
+        let mut search = MtuDiscoveryConfig::default();
+        search.upper_bound(known.unwrap_or(self.max_datagram));
+        if let Some(size) = known {
+            transport.initial_mtu(size);
+        }
+        let idle_timeout = IdleTimeout::try_from(self.idle_timeout).unwrap_or(VarInt::MAX.into());
+        let controllers = congestion::Factory::new(self.congestion, Arc::clone(meter));
+        transport
+            .max_idle_timeout(Some(idle_timeout))
+            .keep_alive_interval(Some(self.keep_alive))
+            .initial_rtt(INITIAL_RTT)
+            .congestion_controller_factory(Arc::new(controllers))
+            .mtu_discovery_config(Some(search))
+            .send_window(self.send_window)
+            .stream_receive_window(VarInt::from_u32(self.receive_window))
+            .receive_window(VarInt::from_u32(STRANGER_WINDOW))
+            .max_concurrent_bidi_streams(VarInt::from_u32(STRANGER_STREAMS))
+            .max_concurrent_uni_streams(VarInt::from_u32(0))
+            .datagram_receive_buffer_size(None);
+        Arc::new(transport)
+    }
+}
+
+pub(super) fn endpoint_config(config: &Config) -> EndpointConfig {
+    // Both keys survive a restart. A packet for a connection of the former process gets a stateless
+    // reset that the peer accepts (RFC 9000 section 10.3).
+    let key = |purpose: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, &config.identity.derive(purpose));
+    let ids = key(b"connection ids");
+    let mut endpoint = EndpointConfig::new(Arc::new(key(b"stateless reset")));
+    endpoint.cid_generator(move || Box::new(ConnectionIds::new(ids.clone())));
+    // All peers of a restarted node need a reset at once. A reset amplifies nothing: it is shorter
+    // than the packet that it answers, which must have a connection id of this node.
+    endpoint.min_reset_interval(Duration::ZERO);
+    // RFC 9000 alone: quinn would also offer the drafts before it.
+    endpoint.supported_versions(vec![QUIC_VERSION]);
+    // A datagram without the fixed bit is not QUIC, see `challenge`.
+    endpoint.grease_quic_bit(false);
+    // Refuses only sizes under 1200, which the configuration excludes.
+    let _ = endpoint.max_udp_payload_size(config.max_datagram.max(1472));
+    endpoint
+}
+
+/// QUIC restarts the idle timeout with the first keep-alive that it sends into a silence. The
+/// keep-alive interval is subtracted, down to half, so that the whole is as long as configured.
+fn quic_idle_timeout(config: &Config) -> Duration {
+    let rest = config.idle_timeout.saturating_sub(config.keep_alive);
+    rest.max(config.idle_timeout / 2)
+}

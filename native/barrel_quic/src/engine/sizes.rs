@@ -1,0 +1,152 @@
+//! Remembers the datagram size of paths, so that a new link need not search for it.
+//!
+//! A search costs about ten padded probes in each direction, far more than a gossip visit carries.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use quinn_proto::PathStats;
+
+use crate::routes::plain;
+
+/// After this time a new link searches again, and finds a path that has become wider.
+const LIFETIME: Duration = Duration::from_hours(1);
+
+/// Paths that are remembered: one for each member of the largest cluster.
+const MAX_PATHS: usize = 16_384;
+
+/// A search that ends this close to `max_datagram` has met no limit.
+const PRECISION: u16 = 64;
+
+/// A search is over when it has sent no probe for this time, while the peer acknowledged packets.
+const SEARCH_PAUSE: Duration = Duration::from_secs(3);
+
+pub(super) struct Sizes {
+    /// A size from here on holds for every port of a host. A smaller one may be the limit of one
+    /// node or relay.
+    full: u16,
+    /// Size and expiry by address; port 0 stands for the host.
+    known: BTreeMap<SocketAddr, (u16, Instant)>,
+}
+
+/// The search of one connection.
+pub(super) struct Search {
+    remote: SocketAddr,
+    known: Option<u16>,
+    /// Probes sent, and the time and the number of acknowledgements at the latest.
+    progress: (u64, Instant, u64),
+    black_holes: u64,
+}
+
+impl Search {
+    /// The size that the connection starts with, if it need not search.
+    pub(super) fn known(&self) -> Option<u16> {
+        self.known
+    }
+
+    pub(super) fn is_for(&self, remote: SocketAddr) -> bool {
+        self.remote == plain(remote)
+    }
+}
+
+fn host(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip(), 0)
+}
+
+impl Sizes {
+    pub(super) fn new(max_datagram: u16) -> Self {
+        Self {
+            full: max_datagram.saturating_sub(PRECISION),
+            known: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn plan_search(&self, now: Instant, remote: SocketAddr) -> Search {
+        let remote = plain(remote);
+        let lookup = |key| self.known.get(&key).filter(|(_, expiry)| now < *expiry);
+        let found = lookup(remote).or_else(|| lookup(host(remote)));
+        Search {
+            remote,
+            known: found.map(|(size, _)| *size),
+            progress: (0, now, 0),
+            black_holes: 0,
+        }
+    }
+
+    /// Stores the result of a search that is over, and forgets a size that has failed.
+    pub(super) fn observe(
+        &mut self,
+        now: Instant,
+        search: &mut Search,
+        path: &PathStats,
+        acks: u64,
+    ) {
+        if path.black_holes_detected > search.black_holes {
+            search.black_holes = path.black_holes_detected;
+            self.known.remove(&search.remote);
+            self.known.remove(&host(search.remote));
+        }
+        if search.known.is_some() || search.black_holes > 0 {
+            return;
+        }
+        if path.sent_plpmtud_probes != search.progress.0 {
+            search.progress = (path.sent_plpmtud_probes, now, acks);
+        }
+        let (_, probed_at, acks_then) = search.progress;
+        let is_over = now > probed_at + SEARCH_PAUSE && acks > acks_then;
+        let is_full = path.current_mtu >= self.full;
+        if is_full || is_over {
+            if self.known.len() >= MAX_PATHS {
+                self.known.pop_first();
+            }
+            let key = if is_full {
+                host(search.remote)
+            } else {
+                search.remote
+            };
+            self.known.insert(key, (path.current_mtu, now + LIFETIME));
+            search.known = is_over.then_some(path.current_mtu);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(port: u16) -> SocketAddr {
+        ([192, 0, 2, 1], port).into()
+    }
+
+    fn path(size: u16, black_holes: u64) -> PathStats {
+        let mut path = PathStats::default();
+        (path.current_mtu, path.black_holes_detected) = (size, black_holes);
+        path.sent_plpmtud_probes = 9;
+        path
+    }
+
+    #[test]
+    fn the_full_size_holds_for_the_host_until_it_expires_or_fails() {
+        let (now, mut sizes) = (Instant::now(), Sizes::new(8900));
+        let mut first = sizes.plan_search(now, address(1));
+        sizes.observe(now, &mut first, &path(8900, 0), 9);
+        let mut second = sizes.plan_search(now, address(2));
+        assert_eq!(second.known(), Some(8900));
+        assert_eq!(sizes.plan_search(now + LIFETIME, address(1)).known(), None);
+        sizes.observe(now, &mut second, &path(1200, 1), 9);
+        assert_eq!(sizes.plan_search(now, address(1)).known(), None);
+    }
+
+    #[test]
+    fn a_smaller_size_holds_for_one_port_once_the_search_is_over() {
+        let (now, mut sizes) = (Instant::now(), Sizes::new(8900));
+        let later = now + 2 * SEARCH_PAUSE;
+        let mut search = sizes.plan_search(now, address(1));
+        for (at, acks, known) in [(now, 9, None), (later, 9, None), (later, 10, Some(1452))] {
+            sizes.observe(at, &mut search, &path(1452, 0), acks);
+            assert_eq!(sizes.plan_search(at, address(1)).known(), known);
+        }
+        assert_eq!(sizes.plan_search(later, address(2)).known(), None);
+    }
+}

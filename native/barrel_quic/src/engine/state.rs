@@ -1,0 +1,193 @@
+//! What the lock of a connection guards, and the steps of a turn.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quinn_proto::{ConnectionError, EndpointEvent, Event, StreamEvent, VarInt};
+
+use super::Engine;
+use super::goodbye::Goodbye;
+use super::halves::Waiters;
+use super::pump::Pump;
+use super::receive_window::ReceiveWindow;
+use super::sender::{Sender, Stop};
+use super::sizes::Search;
+use super::turn::{Mail, Runner};
+use crate::congestion::Meter;
+use crate::seam::{Code, LinkEnd};
+
+/// How long an acknowledgement may wait for a reply to travel with: QUIC's `max_ack_delay`.
+const ACK_DELAY: Duration = Duration::from_millis(25);
+
+pub(super) struct State {
+    pub(super) quic: quinn_proto::Connection,
+    pub(super) pump: Pump,
+    pub(super) sender: Sender,
+    pub(super) waiters: Waiters,
+    pub(super) search: Search,
+    /// Until when turns run on a worker thread.
+    pub(super) on_worker_until: Option<Instant>,
+    /// `None` until the peer is admitted.
+    pub(super) window: Option<ReceiveWindow>,
+    pub(super) is_connected: bool,
+    pub(super) end: Option<LinkEnd>,
+    /// The connection was established or has ended, or streams can be opened or accepted.
+    pub(super) has_news: bool,
+    /// Events that the task passes to the router.
+    pub(super) for_router: Vec<EndpointEvent>,
+    /// When the task takes its next turn at the latest.
+    pub(super) timer: Option<Instant>,
+    /// The mail of the current turn. Kept for its allocations.
+    pub(super) mail: Mail,
+    /// Until when sending was put off.
+    deferred: Option<Instant>,
+}
+
+impl State {
+    pub(super) fn new(quic: quinn_proto::Connection, meter: Arc<Meter>, search: Search) -> Self {
+        Self {
+            quic,
+            pump: Pump::default(),
+            sender: Sender::new(meter),
+            waiters: Waiters::default(),
+            search,
+            on_worker_until: None,
+            window: None,
+            is_connected: false,
+            end: None,
+            has_news: false,
+            for_router: Vec::new(),
+            timer: None,
+            mail: Mail::default(),
+            deferred: None,
+        }
+    }
+
+    pub(super) fn turn(&mut self, engine: &Engine, now: Instant, runner: Runner) -> Stop {
+        let datagrams = self.mail.events.len();
+        for event in self.mail.events.drain(..) {
+            self.quic.handle_event(event);
+        }
+        for id in self.mail.marked.drain(..) {
+            self.pump.mark(id);
+        }
+        if runner == Runner::Task {
+            self.handle_timeout(engine, now);
+        }
+        let has_written = self.dispatch_events();
+        let delivery = (self.pump).read(&mut self.quic, now, runner, self.end.as_ref());
+        let has_resized = self.resize_window(now, delivery.bytes);
+        let is_pending = has_written
+            || has_resized
+            || delivery.must_transmit
+            || self.pump.has_writes()
+            || self.end.is_some();
+        // A single small message is usually answered, and its acknowledgement goes with the answer.
+        let is_request = runner != Runner::Task && datagrams == 1 && delivery.bytes > 0;
+        let stop = if is_request && !is_pending && self.deferred.is_none() && self.sender.is_idle()
+        {
+            self.deferred = Some(now + ACK_DELAY);
+            Stop::Done
+        } else {
+            self.deferred = None;
+            (self.sender).send(&mut self.quic, &mut self.pump, &engine.socket, now, runner)
+        };
+        while let Some(event) = self.quic.poll_endpoint_events() {
+            self.for_router.push(event);
+        }
+        stop
+    }
+
+    fn handle_timeout(&mut self, engine: &Engine, now: Instant) {
+        // quinn's timer stands still during a goodbye: a drained connection would miss the answer.
+        if let Some(goodbye) = &mut self.sender.goodbye {
+            let is_answered =
+                self.quic.is_drained() || self.quic.stats().frame_rx.connection_close > 0;
+            if !is_answered && goodbye.repeat(now, &engine.socket) {
+                return;
+            }
+            self.sender.goodbye = None;
+        }
+        self.quic.handle_timeout(now);
+    }
+
+    /// Returns whether a waiting write has continued.
+    fn dispatch_events(&mut self) -> bool {
+        let mut has_written = false;
+        while let Some(event) = self.quic.poll() {
+            match event {
+                Event::Connected => (self.is_connected, self.has_news) = (true, true),
+                Event::ConnectionLost { reason } => self.set_end(end_of(&reason)),
+                Event::Stream(StreamEvent::Opened { .. } | StreamEvent::Available { .. }) => {
+                    self.has_news = true;
+                }
+                Event::Stream(event) => {
+                    has_written |= self.waiters.handle_event(&mut self.quic, &event);
+                    self.pump.handle_event(&event);
+                }
+                _ => {}
+            }
+        }
+        has_written
+    }
+
+    pub(super) fn resize_window(&mut self, now: Instant, read: u64) -> bool {
+        let stalled = self.pump.stall_times().filter(|at| *at <= now).count() as u64;
+        let rtt = self.quic.min_rtt();
+        let size = (self.window.as_mut()).and_then(|window| window.update(now, rtt, read, stalled));
+        if let Some(size) = size {
+            self.quic.set_receive_window(varint(size));
+        }
+        size.is_some()
+    }
+
+    /// When the connection needs its next turn.
+    pub(super) fn deadline(&mut self, now: Instant) -> Option<Instant> {
+        if let Some(goodbye) = &self.sender.goodbye {
+            return Some(goodbye.deadline());
+        }
+        let stalls = self.pump.stall_times().filter(|at| *at > now);
+        stalls
+            .chain(self.quic.poll_timeout())
+            .chain(self.deferred)
+            .min()
+    }
+
+    pub(super) fn close(&mut self, code: Code) {
+        if self.end.is_some() {
+            return;
+        }
+        let (now, reason) = (Instant::now(), Bytes::from_static(code.as_str().as_bytes()));
+        self.quic.close(now, varint(code.to_wire()), reason);
+        // A peer that was not admitted gets one datagram.
+        self.sender.goodbye = self.window.is_some().then(|| Box::new(Goodbye::new(now)));
+        self.set_end(LinkEnd::Local(code));
+    }
+
+    fn set_end(&mut self, end: LinkEnd) {
+        self.end.get_or_insert(end);
+        self.has_news = true;
+        self.sender.meter.open_window();
+        self.waiters.wake_all();
+        self.pump.handle_link_end();
+    }
+}
+
+pub(super) fn varint(value: u64) -> VarInt {
+    VarInt::from_u64(value).unwrap_or(VarInt::MAX)
+}
+
+fn end_of(error: &ConnectionError) -> LinkEnd {
+    match error {
+        ConnectionError::ApplicationClosed(close) => {
+            match Code::from_wire(close.error_code.into_inner()) {
+                Code::Shutdown => LinkEnd::PeerShutdown,
+                code => LinkEnd::PeerClosed(code),
+            }
+        }
+        ConnectionError::TimedOut => LinkEnd::Timeout,
+        ConnectionError::Reset => LinkEnd::Reset,
+        other => LinkEnd::Transport(other.to_string()),
+    }
+}

@@ -1,0 +1,134 @@
+//! The task of a connection: it owns the timer, talks to the router, and takes every turn that no
+//! other thread has taken.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use quinn_proto::{ConnectionHandle, EndpointEvent};
+use tokio::time::sleep;
+
+use super::Engine;
+use super::sender::Stop;
+use super::state::State;
+use super::turn::{Core, Runner};
+use crate::seam::Code;
+
+/// A connection with no deadline within this time has nothing in flight.
+const IDLE: Duration = Duration::from_millis(200);
+
+/// What a turn leaves for the task to do outside the lock.
+struct Outcome {
+    stop: Stop,
+    timer: Option<Instant>,
+    for_router: Vec<EndpointEvent>,
+    is_settled: bool,
+    /// The last handle was dropped before the turn.
+    is_dropped: bool,
+    wants_worker: bool,
+}
+
+/// Serves a connection until it is drained and unused. Streams may still be read after its end.
+pub(super) async fn run(engine: Arc<Engine>, handle: ConnectionHandle, core: Arc<Core>) {
+    let mut timer = pin!(sleep(Duration::ZERO));
+    let (mut is_routed, mut wants_worker) = (true, false);
+    loop {
+        let mut outcome = None;
+        if wants_worker {
+            let shared = (Arc::clone(&engine), Arc::clone(&core));
+            outcome = engine
+                .workers
+                .run(move || lock_and_turn(&shared.0, &shared.1))
+                .await;
+        }
+        let outcome = outcome.unwrap_or_else(|| lock_and_turn(&engine, &core));
+        wants_worker = outcome.wants_worker;
+        for event in outcome.for_router {
+            // After the last event the handle may belong to another connection.
+            is_routed = is_routed && notify_router(&engine, handle, &core, event);
+        }
+        if outcome.is_settled && !core.settled.swap(true, Ordering::SeqCst) {
+            engine.settled.notify_waiters();
+        }
+        if outcome.is_dropped && !is_routed {
+            return;
+        }
+        if outcome.stop == Stop::Budget {
+            tokio::task::yield_now().await;
+            continue;
+        }
+        if let Some(at) = outcome.timer.filter(|at| timer.deadline() != (*at).into()) {
+            timer.as_mut().reset(at.into());
+        }
+        tokio::select! {
+            biased;
+            () = core.work.notified() => tokio::task::coop::consume_budget().await,
+            () = &mut timer, if outcome.timer.is_some() => {}
+            () = async { Box::pin(engine.socket.paths().writable()).await }, if outcome.stop == Stop::SocketFull => {}
+        }
+    }
+}
+
+fn lock_and_turn(engine: &Engine, core: &Core) -> Outcome {
+    let outcome = core.with_state(|state| take_turn(engine, core, state));
+    outcome.unwrap_or_else(|_| Outcome {
+        stop: Stop::Done,
+        timer: None,
+        for_router: vec![EndpointEvent::drained()],
+        is_settled: true,
+        is_dropped: true,
+        wants_worker: false,
+    })
+}
+
+fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
+    let is_dropped = core.is_dropped.load(Ordering::SeqCst);
+    if is_dropped {
+        state.close(Code::Shutdown);
+    }
+    let now = Instant::now();
+    let stop = core.turn(state, engine, now, Runner::Task);
+    if state.pump.has_reads() {
+        core.wake_task();
+    }
+    let deadline = state.deadline(now);
+    // A timer that is early costs one empty turn, which is less than moving it in every turn.
+    let pending = state.timer.filter(|at| *at > now);
+    state.timer = deadline.into_iter().chain(pending).min();
+    let search = &mut state.search;
+    let is_observed = pending.is_none() || search.known().is_none() || state.end.is_some();
+    if is_observed && state.window.is_some() && search.is_for(state.quic.remote_address()) {
+        let stats = state.quic.stats();
+        (engine.sizes.lock()).observe(now, search, &stats.path, stats.frame_rx.acks);
+    }
+    if pending.is_none() && deadline.is_none_or(|at| at > now + IDLE) {
+        core.shrink_mail(state);
+    }
+    Outcome {
+        stop,
+        is_dropped,
+        wants_worker: state.on_worker_until.is_some(),
+        timer: state.timer,
+        for_router: std::mem::take(&mut state.for_router),
+        is_settled: state.end.is_some() && state.sender.goodbye.is_none() && stop == Stop::Done,
+    }
+}
+
+/// Returns whether the router still knows the connection.
+fn notify_router(
+    engine: &Engine,
+    handle: ConnectionHandle,
+    core: &Core,
+    event: EndpointEvent,
+) -> bool {
+    let (mut router, is_last) = (engine.router.lock(), event.is_drained());
+    if is_last {
+        router.connections.remove(&handle);
+    }
+    if let Some(answer) = router.endpoint.handle_event(handle, event) {
+        core.post(answer, 0);
+        core.wake_task();
+    }
+    !is_last
+}

@@ -1,0 +1,252 @@
+//! The lock of a connection, its mailbox, and who may take a turn.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
+use quinn_proto::{ConnectionEvent, StreamId};
+use tokio::sync::Notify;
+
+use super::Engine;
+use super::sender::Stop;
+use super::state::State;
+use crate::seam::{Code, LinkEnd};
+use crate::stream::Stream;
+use crate::watch::guarded;
+
+/// This many bytes at once are bulk, and work for the I/O thread. It is a little less than one
+/// full system call carries, and takes about 0.1 ms.
+pub(crate) const BULK: usize = 56 << 10;
+
+/// Bytes of datagrams in a mailbox; more are dropped, as by a full socket.
+const MAX_MAIL: usize = 4 << 20;
+
+/// The kind of thread that takes a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Runner {
+    /// The task of the connection. It alone handles timers.
+    Task,
+    /// The I/O thread, after it has read a socket.
+    Reader,
+    Scheduler,
+}
+
+impl Runner {
+    pub(super) fn may_serve(self, stream: &Stream) -> bool {
+        self != Self::Scheduler || stream.is_direct()
+    }
+}
+
+/// Work for the next turn.
+#[derive(Default)]
+pub(super) struct Mail {
+    pub(super) events: Vec<ConnectionEvent>,
+    /// Streams that the layer above has marked, each once.
+    pub(super) marked: Vec<StreamId>,
+    bytes: usize,
+}
+
+/// One connection.
+pub(crate) struct Core {
+    engine: Weak<Engine>,
+    /// Guards the protocol state. `None` after a panic under this lock.
+    state: Mutex<Option<State>>,
+    /// Guards the mailbox. Held for a push or a swap only.
+    mail: Mutex<Mail>,
+    /// Guards a copy of the peer's address, for callers that must not wait for a turn.
+    pub(super) remote: Mutex<SocketAddr>,
+    pub(super) local_ip: Option<IpAddr>,
+    /// The task must take a turn. The permit is the mark of a thread that did not get the lock.
+    pub(super) work: Notify,
+    /// See [`State::has_news`].
+    pub(super) news: Notify,
+    /// The last handle was dropped.
+    pub(super) is_dropped: AtomicBool,
+    /// The connection has ended and has nothing more to send.
+    pub(super) settled: AtomicBool,
+    /// A stream of it is or was direct, so schedulers take turns.
+    has_direct: AtomicBool,
+}
+
+impl Core {
+    pub(super) fn new(engine: &Arc<Engine>, state: State) -> Arc<Self> {
+        Arc::new(Self {
+            engine: Arc::downgrade(engine),
+            remote: Mutex::new(state.quic.remote_address()),
+            local_ip: state.quic.local_ip(),
+            state: Mutex::new(Some(state)),
+            mail: Mutex::default(),
+            work: Notify::new(),
+            news: Notify::new(),
+            is_dropped: AtomicBool::new(false),
+            settled: AtomicBool::new(false),
+            has_direct: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn engine(&self) -> Option<Arc<Engine>> {
+        self.engine.upgrade()
+    }
+
+    pub(super) fn wake_task(&self) {
+        self.work.notify_one();
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.settled.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn allow_schedulers(&self) {
+        self.has_direct.store(true, Ordering::Relaxed);
+    }
+
+    /// Queues an event. The caller must see to a turn.
+    pub(super) fn post(&self, event: ConnectionEvent, bytes: usize) {
+        let mut mail = self.mail.lock();
+        if mail.bytes + bytes <= MAX_MAIL {
+            mail.bytes += bytes;
+            mail.events.push(event);
+        }
+    }
+
+    /// Has the task serve a stream.
+    pub(crate) fn mark(&self, id: StreamId) {
+        self.mail.lock().marked.push(id);
+        self.wake_task();
+    }
+
+    /// Waits for the lock and calls `action`.
+    ///
+    /// # Errors
+    /// This action or an earlier one has panicked.
+    pub(super) fn with_state<T>(&self, action: impl FnOnce(&mut State) -> T) -> Result<T, LinkEnd> {
+        self.run_locked(self.state.lock(), action)
+    }
+
+    fn run_locked<T>(
+        &self,
+        mut slot: MutexGuard<'_, Option<State>>,
+        action: impl FnOnce(&mut State) -> T,
+    ) -> Result<T, LinkEnd> {
+        let state = slot.as_mut().ok_or(LinkEnd::Panicked)?;
+        let result = guarded("link", || action(state));
+        let has_news = std::mem::take(&mut state.has_news);
+        if result.is_err() {
+            // The state may be inconsistent. The peer's next packet gets a stateless reset.
+            state.waiters.wake_all();
+            *slot = None;
+            self.wake_task();
+        }
+        drop(slot);
+        if has_news || result.is_err() {
+            self.news.notify_waiters();
+        }
+        result.map_err(|_| LinkEnd::Panicked)
+    }
+
+    /// Takes a turn, under the lock.
+    pub(super) fn turn(
+        &self,
+        state: &mut State,
+        engine: &Engine,
+        now: Instant,
+        runner: Runner,
+    ) -> Stop {
+        {
+            let mut mail = self.mail.lock();
+            let is_for_worker = runner != Runner::Task && state.on_worker_until.is_some();
+            if is_for_worker || runner == Runner::Scheduler && mail.bytes >= BULK {
+                return Stop::Budget;
+            }
+            std::mem::swap(&mut *mail, &mut state.mail);
+        }
+        let (remote, sent) = (state.quic.remote_address(), state.sender.sent);
+        let stop = state.turn(engine, now, runner);
+        if state.quic.remote_address() != remote {
+            *self.remote.lock() = state.quic.remote_address();
+        }
+        let moved = std::mem::take(&mut state.mail.bytes) as u64 + state.sender.sent - sent;
+        if moved >= BULK as u64 {
+            engine.watcher.note_bulk();
+            state.on_worker_until = engine
+                .workers
+                .note_bulk(std::ptr::from_ref(self).addr(), now);
+        } else {
+            state.on_worker_until.take_if(|until| now > *until);
+        }
+        stop
+    }
+
+    /// Frees what a burst has left in the mailbox.
+    pub(super) fn shrink_mail(&self, state: &mut State) {
+        state.mail = Mail::default();
+        self.mail.lock().events.shrink_to_fit();
+    }
+
+    /// Takes a turn if the lock is free, and wakes the task for what is left. Returns whether the
+    /// turn was taken.
+    pub(super) fn try_turn(
+        &self,
+        engine: &Engine,
+        runner: Runner,
+        writer: Option<StreamId>,
+    ) -> bool {
+        let is_allowed = runner != Runner::Scheduler || self.has_direct.load(Ordering::Relaxed);
+        let Some(slot) = is_allowed.then(|| self.state.try_lock()).flatten() else {
+            self.wake_task();
+            return false;
+        };
+        let needs_task = self.run_locked(slot, |state| {
+            if let Some(id) = writer {
+                state.pump.mark_writable(id);
+            }
+            let now = Instant::now();
+            let stop = self.turn(state, engine, now, runner);
+            let deadline = state.deadline(now);
+            let is_sooner = deadline.is_some_and(|at| state.timer.is_none_or(|timer| at < timer));
+            is_sooner
+                || stop != Stop::Done
+                || state.pump.has_reads()
+                || state.end.is_some()
+                || !state.for_router.is_empty()
+        });
+        if needs_task != Ok(false) {
+            self.wake_task();
+        }
+        true
+    }
+
+    /// Sends what a stream has queued, on a scheduler. Returns false if the lock was taken.
+    pub(crate) fn try_send(&self, id: StreamId) -> bool {
+        let engine = self.engine();
+        engine.is_some_and(|engine| self.try_turn(&engine, Runner::Scheduler, Some(id)))
+    }
+
+    pub(super) fn close(&self, code: Code) {
+        // A connection that has panicked is closed already.
+        let _ = self.with_state(|state| state.close(code));
+        self.wake_task();
+    }
+
+    /// See [`Engine::abort`]. It calls nothing of the layer above.
+    pub(super) fn abort(&self, engine: &Engine, deadline: Instant) {
+        if let Some(slot) = self.state.try_lock_until(deadline) {
+            let _ = self.run_locked(slot, |state| {
+                state.close(Code::Shutdown);
+                let State {
+                    sender, quic, pump, ..
+                } = state;
+                sender.send(
+                    quic,
+                    pump,
+                    &engine.socket,
+                    Instant::now(),
+                    Runner::Scheduler,
+                );
+            });
+            self.wake_task();
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! What the engine adds to QUIC: goodbyes, resets, known paths, and turns on other threads.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::time::Duration;
+
+use barrel_quic::seam::{LinkEnd, StreamEnd};
+use barrel_quic::stream::{Demand, Watch};
+use common::{DEADLINE, Node, Plan, Tube, Watched, settled};
+use parking_lot::Mutex;
+
+/// A node that repeats nothing unasked while a test runs.
+fn quiet(name: &str) -> Plan {
+    Plan {
+        keep_alive: 2 * DEADLINE,
+        idle_timeout: 4 * DEADLINE,
+        icmp_hints: false,
+        ..Plan::member(name)
+    }
+}
+
+/// A NAT with two outside ports, in front of one initiator.
+#[derive(Default)]
+struct Router {
+    port: AtomicUsize,
+    /// Datagrams of the initiator that are still to be dropped.
+    to_drop: AtomicUsize,
+    /// Datagrams above this size are dropped, unless it is 0.
+    limit: AtomicUsize,
+    initiator: Mutex<Option<SocketAddr>>,
+}
+
+impl Router {
+    fn connect(a: &Node, b: &Node) -> (Arc<Self>, Tube, Tube) {
+        let router = Arc::new(Self::default());
+        let sockets = Arc::new([(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap()));
+        for index in 0..3 {
+            let (router, sockets, target) =
+                (Arc::clone(&router), Arc::clone(&sockets), b.address());
+            std::thread::spawn(move || router.forward(&sockets, index, target));
+        }
+        let (request, tube) = a.request(&b.name(), &[sockets[2].local_addr().unwrap()]);
+        (
+            router,
+            a.opening(request, tube).wait().unwrap().0,
+            b.accepted(),
+        )
+    }
+
+    fn forward(&self, sockets: &[UdpSocket; 3], index: usize, target: SocketAddr) {
+        let mut buffer = [0; 9000];
+        while let Ok((len, from)) = sockets[index].recv_from(&mut buffer) {
+            let datagram = &buffer[..len];
+            // One byte is the probe of a dial.
+            if len == 1 || (1..len).contains(&self.limit.load(SeqCst)) {
+                continue;
+            }
+            if index < 2 {
+                sockets[2]
+                    .send_to(datagram, self.initiator.lock().unwrap())
+                    .unwrap();
+            } else if self
+                .to_drop
+                .fetch_update(SeqCst, SeqCst, |n| n.checked_sub(1))
+                .is_err()
+            {
+                *self.initiator.lock() = Some(from);
+                sockets[self.port.load(SeqCst)]
+                    .send_to(datagram, target)
+                    .unwrap();
+            }
+        }
+    }
+}
+
+fn await_full_size(node: &Node) {
+    settled("the search has ended", || {
+        (node.endpoint.links()[0].mtu > 8800).then_some(())
+    });
+}
+
+#[test]
+fn a_goodbye_is_repeated_until_it_arrives() {
+    let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
+    let (router, near, far) = Router::connect(&a, &b);
+    [&a, &b].into_iter().for_each(await_full_size);
+    near.close();
+    let _ = (near.ended(), far.ended());
+    router.to_drop.store(4, SeqCst);
+    a.endpoint.shut_down(DEADLINE);
+    assert_eq!(b.down(), LinkEnd::PeerShutdown);
+}
+
+#[test]
+fn a_restarted_node_resets_every_packet_of_its_former_links() {
+    let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
+    let (near, _far) = a.pair(&b);
+    let address = b.address();
+    let plan = Plan {
+        port: address.port(),
+        incarnation: 2,
+        ..b.plan.clone()
+    };
+    drop(b.endpoint);
+    // Its port receives one packet of the link.
+    let socket = settled("the port is free", || UdpSocket::bind(address).ok());
+    near.send(b"to the former process");
+    let mut packet = [0; 200];
+    let len = socket.recv(&mut packet).unwrap();
+    drop(socket);
+    let _restarted = plan.start();
+    let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+    sender.set_read_timeout(Some(DEADLINE)).unwrap();
+    for _ in 0..300 {
+        sender.send_to(&packet[..len], address).unwrap();
+        assert!(sender.recv(&mut [0; 200]).unwrap() < len);
+    }
+    assert_eq!(near.ended(), StreamEnd::Link(LinkEnd::Reset));
+}
+
+#[test]
+fn a_new_port_of_a_router_keeps_the_datagram_size() {
+    let b = Plan {
+        ip: None,
+        ..quiet("b@127.0.0.1")
+    };
+    let (a, b) = (quiet("a@127.0.0.1").start(), b.start());
+    let (router, near, far) = Router::connect(&a, &b);
+    await_full_size(&b);
+    let before = b.endpoint.links()[0].remote;
+    // A new search could not succeed.
+    router.limit.store(1300, SeqCst);
+    router.port.store(1, SeqCst);
+    near.send(b"from another port");
+    far.recv().unwrap();
+    let link = &b.endpoint.links()[0];
+    assert_ne!(link.remote, before);
+    assert!(link.mtu > 8800, "{}", link.mtu);
+}
+
+/// A node that has found the datagram size of loopback.
+fn experienced() -> Node {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("first@127.0.0.1"));
+    let _pair = a.pair(&b);
+    await_full_size(&a);
+    b.endpoint.shut_down(DEADLINE);
+    a.wait_links(0);
+    a
+}
+
+#[test]
+fn a_link_over_a_known_path_sends_no_probes() {
+    let (a, b) = (experienced(), Node::start("b@127.0.0.1"));
+    let _pair = a.pair(&b);
+    await_full_size(&b);
+    let link = &a.endpoint.links()[0];
+    assert!(link.mtu > 8800 && link.sent_bytes < 20_000, "{link:?}");
+}
+
+#[test]
+fn a_known_path_that_has_become_narrow_still_carries_everything() {
+    let (a, b) = (experienced(), Node::start("b@127.0.0.1"));
+    let (router, near, far) = Router::connect(&a, &b);
+    router.limit.store(1400, SeqCst);
+    for size in [5000, 500_000] {
+        let packet = common::noise(1, size);
+        near.send(&packet);
+        assert!(far.recv().unwrap() == packet);
+    }
+}
+
+fn watch(tube: &Tube, revoked: &Arc<Watched<bool>>) -> Watch {
+    let (stream, mut demand) = (tube.channel().stream().unwrap(), Demand::default());
+    stream.set_direct();
+    let (watch, _descriptor) = settled("a watch", || {
+        let revoked = Arc::clone(revoked);
+        stream.request_watch(&mut demand, move || revoked.update(|flag| *flag = true))
+    });
+    watch
+}
+
+#[test]
+fn the_io_thread_takes_the_socket_from_a_holder_that_does_not_read() {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (near, far) = a.pair(&b);
+    let revoked = Arc::new(Watched::new(false));
+    let watch = watch(&far, &revoked);
+    settled("the watch has ended, though it is renewed", || {
+        near.send(b"unread");
+        assert_eq!(far.recv().unwrap(), b"unread");
+        (!watch.renew(true)).then_some(())
+    });
+    revoked.until("the holder is notified", |flag| flag.then_some(()));
+}
+
+/// No keep-alive would send a packet that is forgotten.
+#[test]
+fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {
+    let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
+    let (near, far) = a.pair(&b);
+    let _echo = far.echo();
+    near.channel().stream().unwrap().set_direct();
+    let (a, done) = (Arc::new(a), Arc::new(AtomicBool::new(false)));
+    let (locker, stop) = (Arc::clone(&a), Arc::clone(&done));
+    std::thread::spawn(move || {
+        while !stop.load(SeqCst) {
+            locker.endpoint.links();
+        }
+    });
+    for number in 0..2000u32 {
+        near.channel().enqueue(|outbox| {
+            outbox.start(4);
+            outbox.copy(&number.to_be_bytes());
+        });
+        near.channel().send_now();
+        assert_eq!(near.recv().unwrap(), number.to_be_bytes());
+    }
+    done.store(true, SeqCst);
+    a.endpoint.shut_down(Duration::ZERO);
+}
