@@ -88,6 +88,8 @@
     F(dist_open,              3) \
     F(dist_owner,             3) \
     F(dist_peer,              1) \
+    F(dist_port_token,        1) \
+    F(dist_port_timing,       1) \
     F(dist_send,              2) \
     F(dist_recv,              2) \
     F(dist_tick,              1) \

@@ -64,7 +64,8 @@
     dir := file:filename(),
     discovery := file:filename(),
     data := file:filename(),
-    cookie := string()
+    cookie := string(),
+    controller := port | process
 }.
 -type node_ref() :: node() | pid().
 -type carrier() :: barrel_p2p | inet_tcp | inet_tls.
@@ -131,8 +132,17 @@ new(Config, Prefix) ->
         dir => Dir,
         discovery => Discovery,
         data => Data,
+        controller => controller(Config),
         cookie => binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(16)))
     }.
+
+%% The nodes of the cases in a group `process_controller' have that controller.
+controller(Config) ->
+    Groups = [proplists:get_value(Key, Config, []) || Key <- [tc_group_properties, tc_group_path]],
+    case lists:member({name, process_controller}, lists:flatten(Groups)) of
+        true -> process;
+        false -> port
+    end.
 
 %% @doc Stops every node of the cluster and checks that nothing of them is left.
 -spec stop(cluster()) -> ok.
@@ -330,16 +340,20 @@ run(Ref, Fun) ->
 run(Ref, Fun, Args) ->
     call(Ref, erlang, apply, [Fun, Args]).
 
-%% @doc Nobody reads the channels of this node until the holder ends. Answers who did.
--spec stop_reading(node_ref()) -> {Holder :: pid(), Readers :: [pid()]}.
+%% @doc The channels of this node are not read until the holder ends. Answers the processes or ports that read them.
+-spec stop_reading(node_ref()) -> {Holder :: pid(), Readers :: [pid() | port()]}.
 stop_reading(Ref) ->
     run(Ref, fun() ->
         Caller = self(),
-        Holder = spawn(fun() ->
-            Starts = {initial_call, {barrel_p2p_dist_ctrl, input_init, 1}},
-            Readers = [Pid || Pid <- processes(), process_info(Pid, initial_call) =:= Starts, erlang:suspend_process(Pid)],
-            Caller ! {self(), Readers},
-            receive after infinity -> ok end
+        Holder = spawn(timer, sleep, [infinity]),
+        _ = spawn(fun() ->
+            Starts = {initial_call, {barrel_p2p_dist_proc, input_init, 1}},
+            Inputs = [Pid || Pid <- processes(), process_info(Pid, initial_call) =:= Starts, erlang:suspend_process(Pid)],
+            Ports = [Port || {_, Port} <- erlang:system_info(dist_ctrl), is_port(Port)],
+            _ = [barrel_p2p_dist_port:set_reading(Port, false) || Port <- Ports],
+            Monitor = erlang:monitor(process, Holder),
+            Caller ! {Holder, Inputs ++ Ports},
+            receive {'DOWN', Monitor, _, _, _} -> [barrel_p2p_dist_port:set_reading(Port, true) || Port <- Ports] end
         end),
         receive {Holder, Readers} -> {Holder, Readers} end
     end).
@@ -537,6 +551,8 @@ plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
     ]).
 
 %% Ports are given by the system: several runs on one machine must not want the same one.
+environment(#{controller := process} = Cluster) ->
+    lists:sort([{dist_controller, process} | environment(Cluster#{controller := port})]);
 environment(#{discovery := Discovery}) ->
     [{admin_socket, false}, {discovery_dir, Discovery}, {listen_port, 0}].
 

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% What `make conformance' rests on: the one difference of a build for OTP's
-%%% distribution_SUITE (raw packets pass), and the verdict on its outcome.
+%%% What `make conformance' rests on: OTP's distribution_SUITE sends raw packets through
+%%% the port of a channel, and a verdict is made of its outcome.
 -module(conformance_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -11,9 +11,8 @@
 
 -export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
 -export([
-    a_conformance_build_sends_raw_packets/1,
-    a_conformance_build_feels_back_pressure/1,
-    a_usual_build_ends_the_channel_instead/1,
+    the_port_sends_raw_packets/1,
+    raw_packets_feel_back_pressure/1,
     a_verdict_counts_what_the_carrier_alone_fails/1,
     a_run_that_dies_is_a_failure/1,
     what_ran_is_recorded_by_case/1
@@ -23,9 +22,8 @@
 
 all() ->
     [
-        a_conformance_build_sends_raw_packets,
-        a_conformance_build_feels_back_pressure,
-        a_usual_build_ends_the_channel_instead,
+        the_port_sends_raw_packets,
+        raw_packets_feel_back_pressure,
         a_verdict_counts_what_the_carrier_alone_fails,
         a_run_that_dies_is_a_failure,
         what_ran_is_recorded_by_case
@@ -40,21 +38,19 @@ init_per_testcase(_Case, Config) ->
 end_per_testcase(_Case, Config) ->
     cluster:stop(?config(cluster, Config)).
 
-a_conformance_build_sends_raw_packets(Config) ->
+the_port_sends_raw_packets(Config) ->
     [A, B] = pair(Config),
-    load_conformance_build(A),
     ok = cluster:connect(A, B),
     %% an empty packet is a tick; the channel bears it
-    ?assertEqual(sent, send_raw(A, B, <<>>)),
+    ?assert(send_raw(A, B, <<>>)),
     ?assertEqual(pong, cluster:call(A, net_adm, ping, [B])),
     %% one that is no packet ends it at the receiver
-    ?assertEqual(sent, send_raw(A, B, <<131, 255>>)),
+    ?assert(send_raw(A, B, <<131, 255>>)),
     _ = cluster:await_nodedown(A, B, ?WAIT_MS).
 
-%% A frozen receiver: the controller stops answering before it has taken 64 MiB.
-a_conformance_build_feels_back_pressure(Config) ->
+%% A frozen receiver: the controller is busy before it has taken 64 MiB.
+raw_packets_feel_back_pressure(Config) ->
     [A, B] = pair(Config),
-    load_conformance_build(A),
     ok = cluster:connect(A, B),
     cluster:signal(B, "STOP"),
     try
@@ -63,12 +59,6 @@ a_conformance_build_feels_back_pressure(Config) ->
         cluster:signal(B, "CONT")
     end,
     ?assertEqual(pong, cluster:call(A, net_adm, ping, [B])).
-
-a_usual_build_ends_the_channel_instead(Config) ->
-    [A, B] = pair(Config),
-    ok = cluster:connect(A, B),
-    ?assertMatch({died, {unexpected_message, {send, _, _, <<>>}}}, send_raw(A, B, <<>>)),
-    _ = cluster:await_nodedown(B, A, ?WAIT_MS).
 
 a_verdict_counts_what_the_carrier_alone_fails(_Config) ->
     Report = compiled(conformance_report),
@@ -123,56 +113,18 @@ compiled(Module) ->
     {module, Module} = code:load_binary(Module, Source, Code),
     Module.
 
-load_conformance_build(Node) ->
-    Module = barrel_p2p_dist_ctrl,
-    Source = proplists:get_value(source, Module:module_info(compile)),
-    {ok, Module, Code} = compile:file(Source, [binary, {d, 'BARREL_P2P_CONFORMANCE'}]),
-    {module, Module} = cluster:call(Node, code, load_binary, [Module, Source, Code]).
-
 pair(Config) ->
     [cluster:start(?config(cluster, Config), Name, #{}) || Name <- [a, b]].
 
-%% As the suite does it, from a process of the sending node.
 send_raw(A, B, Packet) ->
-    cluster:run(
-        A,
-        fun(Node, Data) ->
-            {Node, Controller} = lists:keyfind(Node, 1, erlang:system_info(dist_ctrl)),
-            Monitor = erlang:monitor(process, Controller),
-            Ref = make_ref(),
-            Controller ! {send, self(), Ref, Data},
-            receive
-                {Ref, ok} -> sent;
-                {'DOWN', Monitor, process, Controller, Reason} -> {died, Reason}
-            end
-        end,
-        [B, Packet]
-    ).
+    cluster:run(A, fun() -> port_command(port_to(B), Packet) end).
 
-%% How many packets of 1 MiB, each a message to a name that nobody has, the controller takes
-%% before it blocks. Asking what it does is a signal to it, so this loop does not outrun it.
+port_to(Node) ->
+    proplists:get_value(Node, erlang:system_info(dist_ctrl)).
+
+%% How many packets of 1 MiB, each a message to an unregistered name, the port takes before it is busy.
 send_until_blocked(Node) ->
-    {Node, Controller} = lists:keyfind(Node, 1, erlang:system_info(dist_ctrl)),
     <<131, RegSend/binary>> = term_to_binary({6, self(), '', nobody}),
     <<131, Message/binary>> = term_to_binary(binary:copy(<<0>>, 1 bsl 20)),
-    send_until_blocked(Controller, [131, $D, 0, RegSend, Message], 1).
-
-send_until_blocked(_Controller, _Packet, 64) ->
-    64;
-send_until_blocked(Controller, Packet, Count) ->
-    Ref = make_ref(),
-    Controller ! {send, self(), Ref, Packet},
-    case taken(Controller, Ref) of
-        true -> send_until_blocked(Controller, Packet, Count + 1);
-        false -> Count
-    end.
-
-taken(Controller, Ref) ->
-    receive
-        {Ref, ok} -> true
-    after 0 ->
-        case erlang:process_info(Controller, current_function) of
-            {current_function, {barrel_p2p_dist_ctrl, output_blocked, 1}} -> false;
-            {current_function, _} -> taken(Controller, Ref)
-        end
-    end.
+    Send = fun(_) -> port_command(port_to(Node), [131, $D, 0, RegSend, Message], [nosuspend]) end,
+    length(lists:takewhile(Send, lists:seq(1, 64))).

@@ -14,6 +14,8 @@
 -export([
     a_panic_while_reading_closes_the_channel_and_is_reported/1,
     a_panic_while_writing_closes_the_channel_and_is_reported/1,
+    a_panic_under_the_lock_of_a_link_ends_that_link_only/1,
+    a_panic_in_the_port_ends_its_channel_only/1,
     a_panic_of_a_link_harms_no_other_link/1,
     a_panic_of_the_gossip_is_a_new_life_with_all_that_was_in_the_old/1,
     a_forged_record_is_refused_and_named/1
@@ -23,7 +25,7 @@
 
 -define(WAIT_MS, 20000).
 %% Bursts that pass before the panic: more than the handshake of the distribution has.
--define(PASSES, "40").
+-define(PASSES, "200").
 %% Frames of the gossip that pass: more than joining needs.
 -define(FRAMES, "300").
 
@@ -31,6 +33,8 @@ all() ->
     [
         a_panic_while_reading_closes_the_channel_and_is_reported,
         a_panic_while_writing_closes_the_channel_and_is_reported,
+        a_panic_under_the_lock_of_a_link_ends_that_link_only,
+        a_panic_in_the_port_ends_its_channel_only,
         a_panic_of_a_link_harms_no_other_link,
         a_panic_of_the_gossip_is_a_new_life_with_all_that_was_in_the_old,
         a_forged_record_is_refused_and_named
@@ -56,6 +60,12 @@ a_panic_while_reading_closes_the_channel_and_is_reported(Config) ->
 
 a_panic_while_writing_closes_the_channel_and_is_reported(Config) ->
     panics("panic_write", Config).
+
+a_panic_under_the_lock_of_a_link_ends_that_link_only(Config) ->
+    panics("panic_quic", Config).
+
+a_panic_in_the_port_ends_its_channel_only(Config) ->
+    panics("panic_port", Config).
 
 %% The second stream that a peer opens to the node is the first of its link.
 a_panic_of_a_link_harms_no_other_link(Config) ->

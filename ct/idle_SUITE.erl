@@ -43,7 +43,7 @@ suite() ->
     [prove:timetrap(5, 30)].
 
 all() ->
-    [{group, two}, {group, more}].
+    [{group, two}, {group, process_controller}, {group, more}].
 
 groups() ->
     [
@@ -57,6 +57,12 @@ groups() ->
             both_ends_may_ask_at_once,
             closes_race_with_messages_from_both_sides
         ]},
+        {process_controller, [], [
+            an_idle_channel_is_closed_by_agreement,
+            a_link_keeps_the_channel,
+            both_ends_may_ask_at_once,
+            closes_race_with_messages_from_both_sides
+        ]},
         {more, [], [
             nodes_are_bounded_by_who_is_addressed,
             with_connect_all_nothing_is_closed_and_global_and_pg_work,
@@ -64,14 +70,14 @@ groups() ->
         ]}
     ].
 
-init_per_group(two, Config) ->
+init_per_group(Group, Config) when Group =/= more ->
     Cluster = cluster:new(Config),
     [A, B] = start(Cluster, [a, b], [{dist_gc_min_age_ms, ?OLD} | ?BY_HAND], []),
     [{cluster, Cluster}, {nodes, [A, B]} | Config];
 init_per_group(more, Config) ->
     Config.
 
-end_per_group(two, Config) ->
+end_per_group(Group, Config) when Group =/= more ->
     cluster:stop(?config(cluster, Config));
 end_per_group(more, _Config) ->
     ok.

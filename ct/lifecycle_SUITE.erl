@@ -11,7 +11,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, groups/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
     a_node_that_returns_and_dials_displaces_its_dead_connection/1,
@@ -60,8 +60,12 @@ all() ->
         restarts_of_distribution_leak_nothing,
         six_nodes_that_start_at_once_all_connect,
         a_full_mesh_carries_global_names,
-        mnesia_stays_whole_while_a_node_stands_still
+        mnesia_stays_whole_while_a_node_stands_still,
+        {group, process_controller}
     ].
+
+groups() ->
+    [{process_controller, [], [the_end_of_distribution_is_said, what_was_sent_before_a_stop_arrives]}].
 
 init_per_testcase(_Case, Config) ->
     [{cluster, cluster:new(Config)} | Config].
@@ -322,32 +326,29 @@ what_was_sent_before_a_stop_arrives(Config) ->
         begin
             B = cluster:start(Cluster, b, #{env => ?NEVER_IDLE}),
             ok = cluster:connect(A, B),
+            ok = cluster:introduced(A, B),
             Count = 2000,
             Collector = cluster:run(A, fun() -> spawn(fun() -> collect(Count, Count) end) end),
             %% the order to stop comes from the process that has just sent
             peer:cast(cluster:peer(B), erlang, apply, [
                 fun() ->
+                    {ok, Before} = net_kernel:node_info(A, out),
                     [Collector ! {number, N, <<N:8192>>} || N <- lists:seq(1, Count)],
-                    Stop(A)
+                    Stop(A, Before + Count)
                 end,
                 []
             ]),
             connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
             ?assertEqual({Name, all_in_order}, {Name, cluster:run(A, fun() -> outcome(Collector) end)})
         end
-     || {Name, Stop} <- [{halt, fun halt_when_taken/1}, {init_stop, fun(_) -> init:stop() end}]
+     || {Name, Stop} <- [{halt, fun halt_when_taken/2}, {init_stop, fun(_, _) -> init:stop() end}]
     ].
 
 %% `halt' stops the schedulers, so what the VM itself still holds is lost, over TCP too.
 %% What the carrier has taken must arrive.
-halt_when_taken(Node) ->
-    {Node, Controller} = lists:keyfind(Node, 1, erlang:system_info(dist_ctrl)),
-    true = cluster:poll(fun() -> is_idle(Controller) end, ?WAIT_MS, 1),
+halt_when_taken(Node, Packets) ->
+    true = cluster:poll(fun() -> net_kernel:node_info(Node, out) >= {ok, Packets} end, ?WAIT_MS, 1),
     erlang:halt().
-
-is_idle(Controller) ->
-    [{status, waiting}, {message_queue_len, 0}, {current_function, {barrel_p2p_dist_ctrl, output_idle, 1}}] =:=
-        erlang:process_info(Controller, [status, message_queue_len, current_function]).
 
 collect(0, _Count) ->
     await_question(all_in_order);

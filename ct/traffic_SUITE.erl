@@ -64,10 +64,16 @@ suite() ->
     [{timetrap, {minutes, 3}}].
 
 all() ->
-    [{group, messages}, {group, signals}, {group, calls}, {group, pressure}, {group, connections}].
+    [{group, messages}, {group, signals}, {group, calls}, {group, pressure}, {group, connections}, {group, process_controller}].
 
 groups() ->
     [
+        {process_controller, [], [
+            binaries_of_every_size_arrive_whole,
+            a_receiver_that_does_not_read_suspends_senders,
+            small_messages_get_through_beside_bulk,
+            last_messages_arrive_before_the_end
+        ]},
         {messages, [], [
             binaries_of_every_size_arrive_whole,
             terms_of_every_kind_arrive_equal,
@@ -777,33 +783,19 @@ ordered_loop(Last, Monitors, Count, Wrong) ->
             ordered_loop(Last, Left, Count, Wrong2)
     end.
 
-%% A receiver that is suspended stops nothing: its mailbox grows. What stops the channel is an
-%% input process that does not run.
+%% A receiver that is suspended stops nothing: its mailbox grows. What stops the channel is a
+%% controller that does not read.
 a_receiver_that_does_not_read_suspends_senders(Config) ->
     {A, B} = pair(Config),
-    Input = cluster:run(B, fun input/0),
+    {Holder, [_]} = cluster:stop_reading(B),
     pressure(A, B, fun
-        (hold) -> cluster:run(B, fun() -> suspend(Input) end);
-        (release) -> cluster:run(B, fun() -> ask(kept(), release) end)
+        (hold) -> ok;
+        (release) -> resume_reading(B, Holder)
     end).
 
-%% A suspension lasts as long as the process that asked for it.
-suspend(Pid) ->
-    Holder = spawn(fun() ->
-        true = erlang:suspend_process(Pid),
-        receive
-            {ask, Asking, holds} -> answer(Asking, true)
-        end,
-        receive
-            {ask, From, release} -> answer(From, ok)
-        end
-    end),
-    true = ask(Holder, holds),
-    keep(Holder).
-
-input() ->
-    [Pid] = [P || P <- processes(), {_, {barrel_p2p_dist_ctrl, input_init, 1}} <- [erlang:process_info(P, initial_call)]],
-    Pid.
+resume_reading(Node, Holder) ->
+    true = cluster:call(Node, erlang, exit, [Holder, kill]),
+    ok.
 
 a_stopped_peer_suspends_senders_and_loses_nothing(Config) ->
     %% longer than the case, so that silence is not taken for death
@@ -879,7 +871,7 @@ resident(Node) ->
 
 busy_loop(Seen, Waiting) ->
     receive
-        {monitor, Pid, busy_dist_port, Controller} when is_pid(Controller) ->
+        {monitor, Pid, busy_dist_port, _Controller} ->
             busy_check(sets:add_element(Pid, Seen), Waiting);
         {ask, From, {await, Pids}} ->
             busy_check(Seen, [{From, Pids} | Waiting])
@@ -999,7 +991,7 @@ last_messages_arrive_before_the_end(Config) ->
     [
         begin
             Receiver = cluster:run(A, fun() -> spawn(fun() -> last_loop(0) end) end),
-            ok = cluster:run(A, fun() -> Slow =:= fast orelse suspend(input()), ok end),
+            Held = [cluster:stop_reading(A) || Slow =:= slow],
             ok = cluster:run(B, fun() ->
                 {ok, Before} = net_kernel:node_info(A, out),
                 Bytes = crypto:strong_rand_bytes(100000),
@@ -1009,7 +1001,7 @@ last_messages_arrive_before_the_end(Config) ->
                 ok
             end),
             ok = cluster:stop(B, How),
-            ok = cluster:run(A, fun() -> Slow =:= fast orelse ask(kept(), release), ok end),
+            _ = [resume_reading(A, Holder) || {Holder, _} <- Held],
             ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?SOON)),
             ?assertEqual({How, Slow, Count}, {How, Slow, cluster:run(A, fun() -> ask(Receiver, count) end)}),
             B = cluster:restart(C, B),

@@ -68,10 +68,11 @@ schema() ->
         {keep_alive_ms, ms(), 1000, "period of QUIC keep-alives"},
         {idle_timeout_ms, ms(), 5000, "silence after which a link is dead"},
         {icmp_hints, boolean, true, "ask a peer at once when ICMP says that its port is closed"},
-        %% 0.5 to 1 MiB out and 1 to 2 MiB in keep the queueing delay low at full speed on
-        %% loopback (measured on a prototype); long fat paths want more.
-        {send_window, bytes(), 1048576, "bytes sent and not acknowledged, per link"},
-        {receive_window, bytes(), 2097152, "bytes received and not read, per stream; four times as much per link"},
+        {dist_controller, {one_of, [port, process]}, port, "what moves the packets of a new distribution channel"},
+        {busy_poll_us, {integer, 0, 1000}, 100, "how long a scheduler may poll for a quick answer before it sleeps"},
+        %% Limits of memory; a link uses what its path needs. Linux lets TCP use 4 to 6 MiB.
+        {send_window, bytes(), 8388608, "most bytes sent and not acknowledged, per link"},
+        {receive_window, bytes(), 8388608, "most bytes received and not read, per stream; four times as much per link"},
         {pull_budget, bytes(), 4194304, "bytes a dist channel takes from the VM before it waits"},
         %% 8900 are the jumbo frames of data-centre networks, less the headers. QUIC promises
         %% its peers 1200.

@@ -7,11 +7,10 @@
 %%% is `dist_util's. The parties, for one connection:
 %%%
 %%% <pre>
-%%% net_kernel ── owner ──┬── output   {@link barrel_p2p_dist_ctrl}: ERTS queue to Rust; the "distribution controller"
-%%%                       └── input    {@link barrel_p2p_dist_ctrl}: Rust to ERTS
+%%% net_kernel ── owner ── output ── port, or input process
 %%% </pre>
 %%%
-%%% The *owner* is the process that {@link setup/5} or {@link accept_connection/5}
+%%% {@link barrel_p2p_dist_ctrl} starts what is right of the owner. The *owner* is the process that {@link setup/5} or {@link accept_connection/5}
 %%% starts. It finds the peer: over the link that is there, at the addresses that a member
 %%% has in {@link barrel_p2p_directory}, or by discovery. It has Rust open an authenticated stream,
 %%% runs the handshake over it, and ends up in the tick loop of `dist_util'. It
@@ -270,8 +269,7 @@ do_accept(Kernel, AcceptPid, {Stream, Peer}, MyNode, Allowed, SetupTime) ->
         {AcceptPid, controller} -> ok
     end,
     Timer = dist_util:start_timer(SetupTime),
-    Output = barrel_p2p_dist_ctrl:start(Stream),
-    HSData = handshake_data(Kernel, MyNode, Stream, Peer, Output, Timer),
+    HSData = handshake_data(Kernel, MyNode, Stream, Peer, Timer),
     dist_util:handshake_other_started(HSData#hs_data{
         allowed = allowed(Peer, Allowed),
         f_recv = recv_name_fun(Peer)
@@ -370,8 +368,7 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
             {error, Reason} -> ?shutdown2(Node, Reason)
         end,
     dist_util:reset_timer(Timer),
-    Output = barrel_p2p_dist_ctrl:start(Stream),
-    HSData = handshake_data(Kernel, MyNode, Stream, Peer, Output, Timer),
+    HSData = handshake_data(Kernel, MyNode, Stream, Peer, Timer),
     dist_util:handshake_we_started(HSData#hs_data{
         other_node = Node,
         other_version = 6,
@@ -408,7 +405,8 @@ endpoint(Node, MyNode) ->
 %%% The handshake, for both sides
 %%%===================================================================
 
-handshake_data(Kernel, MyNode, Stream, Peer, Output, Timer) ->
+handshake_data(Kernel, MyNode, Stream, Peer, Timer) ->
+    {Output, Controller} = barrel_p2p_dist_ctrl:start(Stream),
     #hs_data{
         kernel_pid = Kernel,
         this_node = MyNode,
@@ -418,7 +416,7 @@ handshake_data(Kernel, MyNode, Stream, Peer, Output, Timer) ->
         f_send = fun send/2,
         f_setopts_pre_nodeup = fun(_) -> ok end,
         f_setopts_post_nodeup = fun(_) -> ok end,
-        f_getll = fun(_) -> {ok, Output} end,
+        f_getll = fun(_) -> {ok, Controller} end,
         f_address = address_fun(Peer),
         f_handshake_complete = fun(_, Node, DHandle) ->
             barrel_p2p_dist_ctrl:handshake_complete(Output, Node, DHandle)

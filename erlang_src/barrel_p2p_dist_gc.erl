@@ -7,7 +7,7 @@
 %%% a channel to each other one. A channel is a candidate when no message has passed
 %%% either way for `dist_gc_min_age_ms'; ticks are no messages. Then both ends look whether
 %%% something holds on to the other node ({@link barrel_p2p_dist_look}), and agree
-%%% ({@link barrel_p2p_dist_ctrl}); one hit on either side keeps the channel. Whoever
+%%% ({@link barrel_p2p_dist_idle}); one hit on either side keeps the channel. Whoever
 %%% addresses the node later opens another one.
 %%%
 %%% Nothing is closed where that would change more than the number of channels: with
@@ -17,8 +17,6 @@
 %%%
 %%% Looking is the work of a process of low priority, one at a time. What peers ask
 %%% meanwhile is looked for in the next round, all at once.
-%%%
-%%% Who may call: anybody {@link sweep_now/0}; `barrel_p2p_dist_ctrl' {@link asked/3}.
 -module(barrel_p2p_dist_gc).
 -behaviour(gen_server).
 

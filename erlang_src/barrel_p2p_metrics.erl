@@ -60,7 +60,7 @@ catalogue() ->
         {erlang_vm_dist_recv_cnt, gauge, [peer], "packets received on a distribution channel"},
         {erlang_vm_dist_send_cnt, gauge, [peer], "packets sent on a distribution channel"},
         {erlang_vm_dist_send_pend_bytes, gauge, [peer], "bytes that wait to be sent on a distribution channel"},
-        {erlang_vm_dist_proc_memory_bytes, gauge, [peer], "memory of the process that sends for a channel"},
+        {erlang_vm_dist_proc_memory_bytes, gauge, [peer], "memory of the output process of a channel"},
         {erlang_vm_dist_proc_message_queue_len, gauge, [peer], "messages that wait for that process"},
         {erlang_vm_dist_proc_reductions, gauge, [peer], "reductions of that process"}
     ].
@@ -182,7 +182,9 @@ streams() ->
 
 %% `node_info' asks net_kernel, which a node without distribution does not have.
 channels() ->
-    Controllers = [{Node, Pid} || {Node, Pid} <- erlang:system_info(dist_ctrl), is_pid(Pid)],
+    Controllers = lists:usort(
+        barrel_p2p_dist_ctrl:outputs() ++ [{Node, Pid} || {Node, Pid} <- erlang:system_info(dist_ctrl), is_pid(Pid)]
+    ),
     Infos = [{Node, Info} || {Node, _} <- Controllers, {ok, Info} <- [net_kernel:node_info(Node)]],
     Of = fun(Key) -> [{[Node], Value} || {Node, Info} <- Infos, {K, Value} <- Info, K =:= Key, is_integer(Value)] end,
     Process = fun(Key) -> [{[Node], Value} || {Node, Pid} <- Controllers, {_, Value} <- [process_info(Pid, Key)]] end,

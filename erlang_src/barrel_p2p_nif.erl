@@ -42,13 +42,6 @@
 %%%
 %%% What a stream of an application brings goes to its owner as
 %%% `{barrel_p2p_stream, Pipe, Event}': see {@link barrel_p2p_streams}.
-%%%
-%%% Who may call: `barrel_p2p_native' (loading, log), `barrel_p2p_node' (life of
-%%% the endpoint), `barrel_p2p_secret', `barrel_p2p_dist' and
-%%% `barrel_p2p_dist_ctrl' (one channel), `barrel_p2p_dist_keys',
-%%% `barrel_p2p_dist_auth', `barrel_p2p_rotate', `barrel_p2p_discovery_file', `barrel_p2p_log',
-%%% `barrel_p2p_store' (the gossip), `barrel_p2p_map_sup' and `barrel_p2p_map_server' (maps),
-%%% `barrel_p2p_streams' (streams of applications), `barrel_p2p_migration'.
 -module(barrel_p2p_nif).
 
 %% Library
@@ -118,6 +111,8 @@
     dist_open/3,
     dist_owner/3,
     dist_peer/1,
+    dist_port_token/1,
+    dist_port_timing/1,
     dist_send/2,
     dist_recv/2,
     dist_tick/1,
@@ -701,6 +696,15 @@ dist_owner(_Stream, _Direction, _Pid) -> not_loaded().
 
 -spec dist_peer(stream()) -> peer() | {error, closed}.
 dist_peer(_Stream) -> not_loaded().
+
+%% @doc A number with which one driver port can be opened for this stream.
+-spec dist_port_token(stream()) -> pos_integer().
+dist_port_token(_Stream) -> not_loaded().
+
+%% @doc Starts or stops to measure the processor time of the driver's callbacks. Answers the figures since the last call.
+-spec dist_port_timing(boolean()) ->
+    {Calls :: non_neg_integer(), Over1Ms :: non_neg_integer(), LongestUs :: non_neg_integer()}.
+dist_port_timing(_On) -> not_loaded().
 
 %% @doc Queues whole packets, each as `erlang:dist_ctrl_get_data/1' gives it with `get_size'.
 %% All of them are taken, also when the answer is `busy': wait for `writable' then.

@@ -555,6 +555,7 @@ opened(#{mode := Mode} = Spec, #{handle := Handle, port := Port} = Open) ->
             {true, Pid} -> barrel_p2p_nif:node_acceptor(Handle, Pid)
         end,
     _ = erase(reported),
+    ok = barrel_p2p_dist_port:open_crash_port(),
     report_open(info),
     %% foreign programs may ask as soon as the distribution runs
     _ = barrel_p2p_epmd_client:renew(),

@@ -83,8 +83,8 @@ else
     exit 1
 fi
 
-(cd "$root" && rebar3 as conformance compile)
-ours=$build/conformance/lib/barrel_p2p/ebin
+(cd "$root" && rebar3 compile)
+ours=$build/default/lib/barrel_p2p/ebin
 
 rm -rf "$work"
 mkdir -p "$work/suite" "$work/tools"

@@ -149,7 +149,7 @@ eunit() {
 beside_ct=(
     " carrier clusters deaths disks frozen map_files maps newcomers races replica services "
     " boot cli identity lifecycle membership metrics on_demand packaging relay replacement rotate streams "
-    " dns_contacts epmd lan mesh nat native_build netns path routers "
+    " controller dns_contacts epmd lan mesh nat native_build netns path routers "
 )
 
 ct() {

@@ -15,7 +15,6 @@
 -define(ACCEPTABLE, #{
     epmd_module => "answers TCP ports for another carrier",
     no_epmd => "wants a node without epmd not to boot; this carrier needs none",
-    bad_dist_fragments => "closes the controller as a port; this one is a process",
     %% from OTP 27 on
     async_dist_proc_dctrlr => "starts its nodes with the carrier gen_tcp",
     creation_selection => "wants the creations that epmd gives out, one after the other"

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use barrel_quic::certs::{self, TlsMaterial};
@@ -90,22 +90,9 @@ struct Acceptor {
     waiting: VecDeque<(ResourceArc<StreamHandle>, Peer)>,
 }
 
-/// Guards the endpoints of this process, to say goodbye when it halts.
-static OPEN: Mutex<Vec<Weak<Endpoint>>> = Mutex::new(Vec::new());
-
-/// How long peers may take what a VM has sent before it halted.
-const HALT: Duration = Duration::from_secs(3);
-
-/// The same when the owner died: its successor opens the endpoint again, at the same port.
+/// How long peers may take to receive the rest when the owner has died. Its successor opens the
+/// endpoint again, at the same port.
 const AGAIN: Duration = Duration::from_millis(700);
-
-/// Says goodbye on every link of the process. Runs while the emulator halts.
-pub(crate) fn goodbye() {
-    let open = std::mem::take(&mut *OPEN.lock());
-    for endpoint in open.iter().filter_map(Weak::upgrade) {
-        endpoint.shut_down(HALT);
-    }
-}
 
 #[rustler::resource_impl]
 impl Resource for NodeHandle {
@@ -460,11 +447,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
             "the system gives small socket buffers; bulk transfers are slower"
         );
     }
-    {
-        let mut open = OPEN.lock();
-        open.retain(|endpoint| endpoint.strong_count() > 0);
-        open.push(Arc::downgrade(&endpoint));
-    }
+    crate::halt::register(&endpoint);
     shared.pipes.begin(&endpoint);
     *shared.endpoint.lock() = Some(endpoint);
     if handle.monitor(Some(env), &shared.owner).is_none() {
@@ -630,7 +613,7 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
                 atoms::address(),
                 signal::socket_address(env, endpoint.address()),
             ),
-            (atoms::links(), endpoint.links().len().encode(env)),
+            (atoms::links(), endpoint.link_count().encode(env)),
             (atoms::small_buffer(), small_buffer),
             (atoms::handshakes(), handshakes.encode(env)),
             (atoms::migrations(), migrations.encode(env)),
@@ -756,7 +739,8 @@ fn micros(time: Duration) -> u64 {
     time.as_micros() as u64
 }
 
-#[rustler::nif]
+/// Dirty, because it waits for the lock of each link.
+#[rustler::nif(schedule = "DirtyIo")]
 fn node_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> {
     let Some(endpoint) = node.endpoint() else {
         return Vec::new();

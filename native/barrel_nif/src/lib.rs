@@ -13,6 +13,7 @@
 mod addresses;
 mod endpoint;
 mod gossip;
+mod halt;
 mod hlc;
 mod identity;
 mod lease;
@@ -20,9 +21,11 @@ mod library;
 mod log;
 mod maps;
 mod pipe;
+mod port;
 mod raw;
 mod signal;
 mod stream;
+mod timing;
 mod told;
 mod trust;
 

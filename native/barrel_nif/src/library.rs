@@ -3,11 +3,12 @@
 use rustler::{Atom, Encoder, Env, Term};
 
 use crate::signal::{self, atoms, text};
-use crate::{endpoint, log, raw};
+use crate::{halt, log, raw};
 
 /// Called once when the emulator loads the library.
 pub(crate) fn on_load(env: Env<'_>, _info: Term<'_>) -> bool {
-    raw::at_halt(env, endpoint::goodbye);
+    raw::at_halt(env, halt::shut_down_endpoints);
+    raw::driver::install();
     log::install();
     true
 }

@@ -1,5 +1,7 @@
 //! All `unsafe` of the project.
 
+pub(crate) mod driver;
+
 use std::ffi::{c_char, c_int, c_void};
 
 use bytes::Bytes;

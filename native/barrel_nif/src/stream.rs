@@ -1,7 +1,7 @@
 //! One distribution channel: the functions `dist_*`.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use barrel_quic::channel::{Bell, Channel, Limits, Sent};
@@ -17,11 +17,15 @@ use rustler::{
 
 use crate::endpoint::{DIST_TAG, NodeHandle, field, millis};
 use crate::gossip::Addresses;
-use crate::raw;
+use crate::port;
+use crate::raw::{self, driver::Process};
 use crate::signal::{self, atoms, build};
 
 /// Packets handed up by one call: keeps it well under a millisecond.
 const PACKETS_PER_CALL: usize = 1024;
+
+/// Bytes that wait for the VM before the link stops reading: less than a millisecond of its work.
+const INBOX: usize = 512 << 10;
 
 /// Handle of a dist stream.
 pub(crate) struct StreamHandle {
@@ -32,6 +36,8 @@ pub(crate) struct StreamHandle {
 pub(crate) struct DistBell {
     /// Guards who is told, and the handle that the messages carry.
     owners: Mutex<Owners>,
+    /// Set if a port is the controller. Only then a scheduler may ring.
+    port_owner: OnceLock<Process>,
 }
 
 struct Owners {
@@ -83,7 +89,15 @@ impl Owners {
 }
 
 impl DistBell {
+    /// `None` if the stream has a port already.
+    pub(crate) fn set_port_owner(&self, owner: Process) -> Option<()> {
+        self.port_owner.set(owner).ok()
+    }
+
     fn tell(&self, who: impl Fn(&Owners) -> LocalPid, what: impl Encoder) {
+        if let Some(owner) = self.port_owner.get().filter(|_| !signal::on_own_thread()) {
+            return port::wake_later(*owner);
+        }
         let (to, handle) = {
             let owners = self.owners.lock();
             (who(&owners), owners.handle.clone())
@@ -133,8 +147,12 @@ impl StreamHandle {
         let channel = Arc::new(Channel::new(
             DistBell {
                 owners: Mutex::new(owners),
+                port_owner: OnceLock::new(),
             },
-            limits,
+            Limits {
+                inbox: limits.inbox.min(INBOX),
+                ..limits
+            },
         ));
         let handle = ResourceArc::new(Self {
             channel: Arc::clone(&channel),
@@ -288,6 +306,11 @@ fn dist_peer<'a>(env: Env<'a>, stream: ResourceArc<StreamHandle>) -> Term<'a> {
         Some(peer) => signal::peer(env, peer),
         None => (atoms::error(), atoms::closed()).encode(env),
     }
+}
+
+#[rustler::nif]
+fn dist_port_token(stream: ResourceArc<StreamHandle>) -> u64 {
+    port::issue_token(&stream.channel)
 }
 
 #[rustler::nif]

@@ -1,0 +1,245 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% The two distribution controllers, and the hand-over of the socket between the I/O thread and the schedulers.
+-module(controller_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([
+    the_controller_is_the_configured_one_and_has_metrics/1,
+    a_crash_dump_that_never_ends_is_noticed/1,
+    a_killed_controller_ends_its_channel_only/1,
+    a_message_just_before_a_halt_arrives/1,
+    the_schedulers_poll_the_socket_while_small_messages_flow/1,
+    a_stuck_vm_loses_the_socket_and_keeps_its_link/1,
+    channels_that_end_while_they_poll_leave_no_descriptor/1,
+    calls_and_bulk_on_several_links_keep_their_order/1,
+    bulk_on_several_links_uses_several_threads/1,
+    many_bulk_senders_do_not_starve_a_caller/1,
+    the_driver_refuses_wrong_arguments/1
+]).
+
+-define(WAIT_MS, 20000).
+
+suite() ->
+    [{timetrap, {minutes, 5}}].
+
+all() ->
+    [{group, port_controller}, {group, process_controller}].
+
+groups() ->
+    Both = [
+        the_controller_is_the_configured_one_and_has_metrics,
+        a_crash_dump_that_never_ends_is_noticed,
+        a_killed_controller_ends_its_channel_only
+    ],
+    [
+        {process_controller, [], Both},
+        {port_controller, [], Both ++ [
+            a_message_just_before_a_halt_arrives,
+            the_schedulers_poll_the_socket_while_small_messages_flow,
+            a_stuck_vm_loses_the_socket_and_keeps_its_link,
+            channels_that_end_while_they_poll_leave_no_descriptor,
+            calls_and_bulk_on_several_links_keep_their_order,
+            bulk_on_several_links_uses_several_threads,
+            many_bulk_senders_do_not_starve_a_caller,
+            the_driver_refuses_wrong_arguments
+        ]}
+    ].
+
+init_per_testcase(_Case, Config) ->
+    [{cluster, cluster:new(Config)} | Config].
+
+end_per_testcase(_Case, Config) ->
+    cluster:stop(?config(cluster, Config)).
+
+the_controller_is_the_configured_one_and_has_metrics(Config) ->
+    [A, B] = start(Config, [a, b], #{start_app => true}),
+    #{controller := Kind} = ?config(cluster, Config),
+    ?assertEqual(Kind =:= port, cluster:run(A, fun() -> is_port(controller(B)) end)),
+    ?assertMatch(
+        #{
+            erlang_vm_dist_proc_memory_bytes := [{[B], Memory}],
+            erlang_vm_dist_proc_message_queue_len := [{[B], _}],
+            erlang_vm_dist_proc_reductions := [{[B], Reductions}],
+            erlang_vm_dist_send_pend_bytes := [{[B], _}]
+        } when Memory > 0 andalso Reductions > 0,
+        cluster:call(A, barrel_p2p_metrics, samples, [])
+    ),
+    Counts = fun() -> [C || #{counts := C} <- cluster:call(A, barrel_p2p_dist_ctrl, channels, [])] end,
+    [{Received, Sent}] = Counts(),
+    ok = cluster:run(A, fun() -> calls(B, 50) end),
+    ?assertMatch([{R, S}] when R >= Received + 50 andalso S >= Sent + 50, Counts()).
+
+%% The dump goes to a FIFO without a reader. No timeout is short enough to pass this case.
+a_crash_dump_that_never_ends_is_noticed(Config) ->
+    Fifo = filename:join(cluster:dir(?config(cluster, Config)), "dump"),
+    {0, _} = elsewhere:command(["mkfifo", Fifo], []),
+    Options = #{start_app => true, env => [{idle_timeout_ms, 120000}], os_env => [{"ERL_CRASH_DUMP", Fifo}]},
+    [A, B] = start(Config, [a, b], Options),
+    ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    ok = cluster:run(B, fun() -> barrel_p2p:register_service(doomed, whereis(init), #{}) end),
+    true = cluster:await(A, fun() -> barrel_p2p:list_services() =/= [] end, ?WAIT_MS),
+    ok = peer:cast(cluster:peer(B), erlang, halt, ["on purpose"]),
+    try
+        ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?WAIT_MS)),
+        true = cluster:await(A, fun() -> barrel_p2p:list_services() =:= [] end, ?WAIT_MS)
+    after
+        cluster:kill(B)
+    end.
+
+a_killed_controller_ends_its_channel_only(Config) ->
+    [A, B, C] = start(Config, [a, b, c], #{}),
+    Other = cluster:run(A, fun() -> controller(C) end),
+    true = cluster:run(A, fun() -> exit(controller(B), kill) end),
+    ?assertEqual(killed, cluster:await_nodedown(A, B, ?WAIT_MS)),
+    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?WAIT_MS)),
+    ?assertEqual(Other, cluster:run(A, fun() -> controller(C) end)),
+    ?assertEqual(pong, cluster:ping(A, B)).
+
+%% ERTS may halt before it hands a message to any port, also to that of TCP. A request to the port waits for that.
+a_message_just_before_a_halt_arrives(Config) ->
+    [A] = start(Config, [a], #{}),
+    Receiver = cluster:run(A, fun() -> spawn(timer, sleep, [infinity]) end),
+    Names = [b, c, d, e, f],
+    [
+        begin
+            Node = cluster:start(?config(cluster, Config), Name, #{}),
+            ok = cluster:connect(A, Node),
+            ok = cluster:introduced(A, Node),
+            Halt = fun() -> Receiver ! Name, erlang:port_info(controller(A), output), halt() end,
+            ok = cluster:stop(Node, {mfa, erlang, apply, [Halt, []]}),
+            connection_closed = cluster:await_nodedown(A, Node, ?WAIT_MS)
+        end
+     || Name <- Names
+    ],
+    ?assertEqual({messages, Names}, cluster:call(A, erlang, process_info, [Receiver, messages])).
+
+the_schedulers_poll_the_socket_while_small_messages_flow(Config) ->
+    [A, B] = start(Config, [a, b], #{}),
+    ok = cluster:run(A, fun() -> call_until_polling(B) end),
+    true = cluster:await(A, fun() -> not is_polling() end, ?WAIT_MS),
+    ?assertEqual(pong, cluster:ping(B, A)).
+
+a_stuck_vm_loses_the_socket_and_keeps_its_link(Config) ->
+    [A, B] = start(Config, [a, b], #{env => [{idle_timeout_ms, 3000}, {keep_alive_ms, 200}]}),
+    Before = cluster:run(B, fun() -> controller(A) end),
+    _ = cluster:run(A, fun() ->
+        _ = erts_debug:set_internal_state(available_internal_state, true),
+        ok = call_until_polling(B),
+        erts_debug:set_internal_state(block, 5000)
+    end),
+    ?assertEqual(pong, cluster:ping(B, A)),
+    ?assertEqual(Before, cluster:run(B, fun() -> controller(A) end)).
+
+channels_that_end_while_they_poll_leave_no_descriptor(Config) ->
+    [A, B] = start(Config, [a, b], #{}),
+    Count = fun() -> {length(sockets()), length(erlang:ports())} end,
+    true = cluster:await(A, fun() -> not is_polling() end, ?WAIT_MS),
+    Before = cluster:run(A, Count),
+    Ends = [
+        fun() -> erlang:disconnect_node(B) end,
+        fun() -> exit(controller(B), kill) end,
+        fun() -> port_close(controller(B)) end,
+        fun() -> erpc:cast(B, erlang, disconnect_node, [A]) end
+    ],
+    [
+        begin
+            _ = cluster:run(A, fun() -> ok = call_until_polling(B), End() end),
+            _ = [cluster:await_nodedown(X, Y, ?WAIT_MS) || {X, Y} <- [{A, B}, {B, A}]],
+            true = cluster:call(A, net_kernel, connect_node, [B])
+        end
+     || _ <- lists:seq(1, 250), End <- Ends
+    ],
+    true = cluster:await(A, fun() -> Count() =:= Before end, ?WAIT_MS),
+    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(A)]).
+
+%% The socket changes its watcher again and again, while statistics compete for the locks of the links.
+calls_and_bulk_on_several_links_keep_their_order(Config) ->
+    [A | Peers] = start(Config, [a, b, c, d], #{env => [{native_threads, 2}]}),
+    Statistics = cluster:run(A, fun() -> spawn(fun Ask() -> _ = barrel_p2p_node:links(), Ask() end) end),
+    Talk = fun(Peer) ->
+        Echo = spawn_link(Peer, fun Loop() -> receive {From, Term} -> From ! Term, Loop() end end),
+        Exchange = fun(Sizes) ->
+            Terms = [rand:bytes(Size) || Size <- Sizes],
+            _ = [Echo ! {self(), Term} || Term <- Terms],
+            Terms = [receive Term when is_binary(Term) -> Term after ?WAIT_MS -> timeout end || _ <- Terms]
+        end,
+        Round = lists:duplicate(300, [16]) ++ [[16, 4000, 4096, 70000, 16, 1000000, 16]],
+        lists:foreach(Exchange, lists:append(lists:duplicate(10, Round)))
+    end,
+    ?assertEqual([ok, ok, ok], cluster:at_once([fun() -> cluster:run(A, Talk, [Peer]) end || Peer <- Peers])),
+    ?assert(cluster:call(A, erlang, is_process_alive, [Statistics])).
+
+bulk_on_several_links_uses_several_threads(Config) ->
+    [A | Peers] = start(Config, [a, b, c], #{}),
+    Workers = fun() ->
+        length([F || F <- filelib:wildcard("/proc/self/task/*/comm"), file:read_file(F) =:= {ok, <<"barrel link\n">>}])
+    end,
+    Piece = rand:bytes(3000000),
+    Echo = fun(Peer) -> Piece = erpc:call(Peer, erlang, hd, [[Piece]]) end,
+    ok = cluster:run(A, fun() -> lists:foreach(Echo, lists:duplicate(10, hd(Peers))) end),
+    ?assertEqual(0, cluster:run(A, Workers)),
+    Senders = cluster:run(A, fun() -> [spawn(fun Loop() -> Echo(Peer), Loop() end) || Peer <- Peers] end),
+    true = cluster:await(A, fun() -> Workers() >= min(2, erlang:system_info(schedulers_online)) end, ?WAIT_MS),
+    ?assert(cluster:run(A, fun() -> lists:all(fun(Pid) -> is_process_alive(Pid) andalso exit(Pid, kill) end, Senders) end)).
+
+many_bulk_senders_do_not_starve_a_caller(Config) ->
+    [A, B] = start(Config, [a, b], #{args => ["+S", "1"]}),
+    {Senders, Calls} = {32, 30},
+    Overtaken = cluster:run(A, fun() ->
+        {Piece, Sent} = {rand:bytes(1048576), counters:new(1, [])},
+        Send = fun Loop() -> {nobody, B} ! Piece, counters:add(Sent, 1, 1), Loop() end,
+        Pids = [spawn(Send) || _ <- lists:seq(1, Senders)],
+        Echo = spawn(B, fun Loop() -> receive Pid -> Pid ! answer, Loop() end end),
+        _ = [begin Echo ! self(), receive answer -> ok end end || _ <- lists:seq(1, Calls)],
+        _ = [exit(Pid, kill) || Pid <- Pids],
+        counters:get(Sent, 1)
+    end),
+    ct:log("~b messages of bulk passed", [Overtaken]),
+    ?assert(Overtaken =< 2 * Senders * Calls, Overtaken).
+
+the_driver_refuses_wrong_arguments(Config) ->
+    [A, B] = start(Config, [a, b], #{}),
+    ok = cluster:run(A, fun() ->
+        [
+            ?assertError(badarg, open_port({spawn_driver, "barrel_p2p " ++ Arguments}, []))
+         || Arguments <- ["x", "1", "1 0", "99 0", "-1 0", "1 x", [255]]
+        ],
+        ?assertError(badarg, port_control(controller(B), 99, [])),
+        Plain = open_port({spawn_driver, "barrel_p2p"}, []),
+        true = port_command(Plain, <<"ignored">>),
+        ?assertError(badarg, port_control(Plain, 0, []))
+    end),
+    ?assertEqual(pong, cluster:ping(A, B)).
+
+%% The first node is connected to the others.
+start(Config, Names, Options) ->
+    Cluster = ?config(cluster, Config),
+    [First | Others] = Nodes = cluster:at_once([fun() -> cluster:start(Cluster, Name, Options) end || Name <- Names]),
+    _ = [{ok, ok} = {cluster:connect(First, Other), cluster:introduced(First, Other)} || Other <- Others],
+    Nodes.
+
+%% On the nodes
+
+controller(Node) ->
+    proplists:get_value(Node, erlang:system_info(dist_ctrl)).
+
+calls(Node, Count) ->
+    lists:foreach(fun(_) -> Node = erpc:call(Node, erlang, node, []) end, lists:seq(1, Count)).
+
+call_until_polling(Node) ->
+    true = cluster:poll(fun() -> ok = calls(Node, 30), is_polling() end, ?WAIT_MS, 1),
+    ok.
+
+%% A port polls a descriptor of its own for the same socket.
+is_polling() ->
+    Sockets = sockets(),
+    Sockets -- lists:usort(Sockets) =/= [].
+
+sockets() ->
+    {ok, Numbers} = prim_file:list_dir("/proc/self/fd"),
+    [Inode || N <- Numbers -- ["0", "1", "2"], {ok, "socket:" ++ Inode} <- [prim_file:read_link("/proc/self/fd/" ++ N)]].

@@ -1,0 +1,167 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc A driver port as distribution controller, and the output process that owns it.
+%%%
+%%% Packets pass between ERTS and the link in `barrel_nif/src/port.rs', without a process. The output process wakes the
+%%% port when another thread has work for it, runs {@link barrel_p2p_dist_idle}, and gives the port its exit reason.
+-module(barrel_p2p_dist_port).
+
+%% API
+-export([start/1, open_crash_port/0, figures/1, set_reading/2]).
+%% Process entry point
+-export([init/2]).
+
+-define(DRIVER, "barrel_p2p").
+
+%% Commands of the port.
+%% Deliver what has arrived, and take from ERTS if there is room.
+-define(WAKE, 0).
+%% Start and stop to deliver packets.
+-define(READ, 1).
+-define(PAUSE, 2).
+%% Stop and start to take packets from ERTS.
+-define(HOLD, 3).
+-define(RELEASE, 4).
+%% Answers packets received and sent, milliseconds since the last, and whether the port is busy.
+-define(FIGURES, 5).
+%% Take up to `pull_budget' from ERTS, however slow the link is.
+-define(TAKE_ALL, 6).
+
+%% How often an ending channel yields while its port takes the rest from ERTS. Senders may never stop.
+-define(LAST_ROUNDS, 100000).
+
+-record(state, {
+    port :: port(),
+    stream :: barrel_p2p_nif:stream(),
+    handle :: erlang:dist_handle(),
+    idle :: barrel_p2p_dist_idle:state(),
+    phase = open :: open | committed
+}).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc See {@link barrel_p2p_dist_ctrl:start/1}.
+-spec start(barrel_p2p_nif:stream()) -> {pid(), port()}.
+start(Stream) ->
+    Output = spawn_opt(?MODULE, init, [self(), Stream], [link, {priority, high}]),
+    receive
+        {Output, Port} when is_port(Port) -> {Output, Port}
+    end.
+
+%% @doc Opens a port without a channel, for as long as the calling process lives. ERTS notifies the drivers of open
+%% ports before it writes a crash dump, and this driver then closes all links.
+-spec open_crash_port() -> ok.
+open_crash_port() ->
+    try
+        _ = get(?MODULE) =:= undefined andalso put(?MODULE, open_port({spawn_driver, ?DRIVER}, [])),
+        ok
+    catch
+        error:Reason -> report_no_port(Reason)
+    end.
+
+-spec figures(port()) -> barrel_p2p_dist_ctrl:figures() | closed.
+figures(Port) ->
+    case control(Port, ?FIGURES) of
+        <<Received:64, Sent:64, Silent:64, _Busy:64>> -> #{counts => {Received, Sent}, silent_ms => Silent};
+        closed -> closed
+    end.
+
+%% @doc Starts or stops the delivery of packets to ERTS.
+-spec set_reading(port(), boolean()) -> ok.
+set_reading(Port, true) -> command(Port, ?READ);
+set_reading(Port, false) -> command(Port, ?PAUSE).
+
+%%%===================================================================
+%%% The output process
+%%%===================================================================
+
+%% @private
+%% The end of the stream waits until the handshake is over: the owner must read a last `nok' itself.
+-spec init(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
+init(Owner, Stream) ->
+    Port = open(Stream),
+    _ = erlang:monitor(port, Port),
+    Owner ! {self(), Port},
+    receive
+        {handshake_complete, Owner, Node, DHandle} ->
+            ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Port}),
+            %% a closed stream is still read to its end
+            _ = barrel_p2p_nif:dist_owner(Stream, input, self()),
+            ok = set_reading(Port, true),
+            Owner ! {self(), started},
+            Idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle),
+            loop(#state{port = Port, stream = Stream, handle = DHandle, idle = Idle})
+    end.
+
+open(Stream) ->
+    Token = barrel_p2p_nif:dist_port_token(Stream),
+    try
+        open_port({spawn_driver, lists:concat([?DRIVER, " ", Token, " ", barrel_p2p_config:get(busy_poll_us)])}, [binary])
+    catch
+        error:Reason ->
+            ok = report_no_port(Reason),
+            exit({no_port, Reason})
+    end.
+
+report_no_port(Reason) ->
+    barrel_p2p_log:report(error, "a driver port cannot be opened", #{
+        cause => Reason, remedy => "raise the limit of ports with +Q, or set dist_controller to process"
+    }).
+
+loop(#state{port = Port, stream = Stream, phase = Phase} = State) ->
+    receive
+        wake ->
+            ok = command(Port, ?WAKE),
+            loop(State);
+        {barrel_p2p, Stream, _Signal} ->
+            ok = command(Port, ?WAKE),
+            loop(State);
+        finished when Phase =:= committed ->
+            exit(idle);
+        End when End =:= finished; End =:= failed ->
+            exit(connection_closed);
+        {'DOWN', _, port, Port, _Reason} ->
+            exit(connection_closed);
+        net_kernel_terminated ->
+            ok = command(Port, ?TAKE_ALL),
+            ok = await_taken(State, ?LAST_ROUNDS),
+            exit(net_kernel_terminated);
+        Event ->
+            loop(handle_idle_event(Event, State))
+    end.
+
+handle_idle_event(Event, #state{port = Port, idle = Idle} = State) ->
+    ok = command(Port, ?HOLD),
+    case figures(Port) of
+        #{counts := Counts} ->
+            {Phase, Next} = barrel_p2p_dist_idle:handle_event(Event, Counts, Idle),
+            _ = Phase =:= open andalso command(Port, ?RELEASE),
+            State#state{idle = Next, phase = Phase};
+        closed ->
+            State
+    end.
+
+%% ERTS sends no message when its queue is empty.
+await_taken(#state{port = Port, handle = DHandle} = State, Rounds) ->
+    case Rounds > 0 andalso barrel_p2p_dist_ctrl:has_pending(DHandle) andalso control(Port, ?FIGURES) of
+        <<_:24/binary, 0:64>> ->
+            true = erlang:yield(),
+            await_taken(State, Rounds - 1);
+        _TakenOrBusy ->
+            ok
+    end.
+
+command(Port, Command) ->
+    _ = control(Port, Command),
+    ok.
+
+%% The exit signal of a closed port is on its way.
+control(Port, Command) ->
+    try
+        iolist_to_binary(erlang:port_control(Port, Command, []))
+    catch
+        error:badarg -> closed
+    end.

@@ -1,0 +1,357 @@
+//! A driver port as the distribution controller of one channel. All of it runs on schedulers.
+//!
+//! ```text
+//! ERTS ─► handle_output ─► channel ─► handle_task ─► turn of the link ─► socket
+//! socket ─► handle_input ─► turn of the link ─► channel ─► ERTS
+//! ```
+//!
+//! One port of a node at a time polls the socket. Only ERTS may run a port, so a thread that has
+//! packets or room for another port sends a message to its owner (`barrel_p2p_dist_port`), which
+//! answers with [`WAKE`].
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use barrel_quic::channel::{Bell, Channel, Fairness, Polling, Sent};
+use barrel_quic::frame::{COPY_BELOW, Reader};
+use barrel_quic::seam::StreamEnd;
+use barrel_quic::stream::{Demand, Watch};
+use parking_lot::Mutex;
+
+use crate::raw::driver::{NewBinary, Packet, Port, Process, Selected};
+use crate::stream::DistBell;
+
+/// Commands of `port_control/3`; `barrel_p2p_dist_port` describes them.
+const WAKE: u32 = 0;
+const READ: u32 = 1;
+const PAUSE: u32 = 2;
+const HOLD: u32 = 3;
+const RELEASE: u32 = 4;
+const FIGURES: u32 = 5;
+const TAKE_ALL: u32 = 6;
+
+/// What one task hands to ERTS: each takes about 0.1 ms.
+const TASK_BYTES: usize = 256 << 10;
+const TASK_PACKETS: usize = 256;
+
+type DistChannel = Channel<DistBell>;
+
+/// Guards the latest token, and the channels whose port is being opened.
+static TOKENS: Mutex<(u64, BTreeMap<u64, Weak<DistChannel>>)> = Mutex::new((0, BTreeMap::new()));
+
+thread_local! {
+    /// Owners of the ports for which the running callback has produced work.
+    static TO_WAKE: RefCell<Vec<Process>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Returns the number by which one port can be opened for a channel.
+pub(crate) fn issue_token(channel: &Arc<DistChannel>) -> u64 {
+    let (latest, channels) = &mut *TOKENS.lock();
+    channels.retain(|_, channel| channel.strong_count() > 0);
+    *latest += 1;
+    channels.insert(*latest, Arc::downgrade(channel));
+    *latest
+}
+
+/// Has a port woken at the end of the callback that runs on this scheduler.
+pub(crate) fn wake_later(owner: Process) {
+    TO_WAKE.with_borrow_mut(|owners| owners.push(owner));
+}
+
+pub(crate) struct Controller {
+    channel: Arc<DistChannel>,
+    owner: Process,
+    /// The descriptor is closed before the watch is dropped.
+    watch: Option<(Selected, Watch)>,
+    demand: Demand,
+    polling: Polling,
+    fairness: Fairness,
+    /// The port has stopped being busy, and its next task shows whether ERTS had packets.
+    is_reopened: bool,
+    /// The latest packet came from the peer, so the next one from ERTS is probably a single answer.
+    expects_answer: bool,
+    input: Input,
+    /// The handshake is over, and the end of the stream is not reported yet.
+    is_reading: bool,
+    /// ERTS must keep its packets, while the peer decides whether the channel ends.
+    is_held: bool,
+    is_busy: bool,
+    is_scheduled: bool,
+    has_output: bool,
+    /// Packets from ERTS, without ticks.
+    sent: u64,
+    used_at: Instant,
+}
+
+#[derive(Default)]
+struct Input {
+    /// Packets for ERTS, without ticks.
+    received: u64,
+    /// A packet that takes several tasks to copy.
+    partial: Option<NewBinary>,
+}
+
+impl Controller {
+    /// The arguments are a token and `busy_poll_us`. `None` for a token that was not issued, or was used.
+    pub(crate) fn start(port: &Port, arguments: &str) -> Option<Self> {
+        let (token, poll_us) = arguments.split_once(' ')?;
+        let channel = TOKENS.lock().1.remove(&token.parse().ok()?)?.upgrade()?;
+        channel.bell().set_port_owner(port.owner())?;
+        Some(Self {
+            channel,
+            owner: port.owner(),
+            watch: None,
+            demand: Demand::default(),
+            polling: Polling::new(Duration::from_micros(
+                poll_us.parse().ok().filter(|us| *us <= 1000)?,
+            )),
+            fairness: Fairness::default(),
+            is_reopened: false,
+            expects_answer: false,
+            input: Input::default(),
+            is_reading: false,
+            is_held: false,
+            is_busy: false,
+            is_scheduled: false,
+            has_output: false,
+            sent: 0,
+            used_at: Instant::now(),
+        })
+    }
+
+    /// What was taken from ERTS is still sent.
+    pub(crate) fn stop(mut self, port: &Port) {
+        self.release_watch(port);
+        self.channel.close();
+    }
+
+    /// An answer is sent at once. Other packets wait for a task that runs after ERTS has handed over
+    /// all it has, so that a burst shares datagrams.
+    pub(crate) fn handle_output(&mut self, port: &Port, packet: &Packet) {
+        #[cfg(feature = "faults")]
+        barrel_quic::faults::strike(barrel_quic::faults::Fault::Port);
+        let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
+        self.sent += u64::from(packet.len() > 0);
+        if sent == Sent::Busy {
+            self.set_busy(port, true);
+            port.consume_timeslice();
+        } else if std::mem::take(&mut self.expects_answer) {
+            self.send();
+            // The turn may have left work, which must not be done within this callback.
+            if !self.wake_others(port) && !self.polling.is_active() {
+                return;
+            }
+            return self.schedule(port);
+        }
+        self.has_output = true;
+        self.schedule(port);
+    }
+
+    fn send(&mut self) {
+        self.channel.send_now();
+        self.used_at = Instant::now();
+        if self.watch.is_some() {
+            self.polling.handle_send(self.used_at);
+        }
+    }
+
+    pub(crate) fn handle_task(&mut self, port: &Port) {
+        self.is_scheduled = false;
+        let was_reopened = std::mem::take(&mut self.is_reopened);
+        if std::mem::take(&mut self.has_output) {
+            self.send();
+            if !self.is_busy {
+                self.fairness.handle_room();
+            } else if !self.is_held && self.fairness.take_extra(self.channel.has_budget()) {
+                self.set_busy(port, false);
+            }
+        } else if was_reopened && self.channel.is_blocked() {
+            self.fairness.handle_empty();
+        } else if was_reopened {
+            self.fairness.handle_room();
+        } else if let Some((_, watch)) = self.watch.as_ref().filter(|_| self.polling.is_active()) {
+            watch.read(false);
+        }
+        self.serve(port);
+    }
+
+    pub(crate) fn handle_input(&mut self, port: &Port) {
+        if let Some((_, watch)) = &self.watch {
+            watch.read(true);
+        }
+        self.serve(port);
+    }
+
+    /// Returns the reply, or `None` for an unknown command.
+    pub(crate) fn handle_command(&mut self, port: &Port, command: u32) -> Option<Vec<u8>> {
+        match command {
+            WAKE => {}
+            READ => {
+                self.is_reading = true;
+                self.channel.stream()?.set_direct();
+            }
+            PAUSE => self.is_reading = false,
+            HOLD => {
+                self.is_held = true;
+                self.set_busy(port, true);
+            }
+            RELEASE => self.is_held = false,
+            FIGURES => {
+                let silent_ms = self.used_at.elapsed().as_millis() as u64;
+                let figures = [
+                    self.input.received,
+                    self.sent,
+                    silent_ms,
+                    self.is_busy.into(),
+                ];
+                return Some(figures.map(u64::to_be_bytes).concat());
+            }
+            TAKE_ALL => {
+                self.channel.restore_budget();
+                self.set_busy(port, self.is_held || self.channel.is_blocked());
+            }
+            _ => return None,
+        }
+        // Not at once: the owner has a high priority, and receivers must get their share of time.
+        self.schedule(port);
+        Some(Vec::new())
+    }
+
+    fn schedule(&mut self, port: &Port) {
+        if !std::mem::replace(&mut self.is_scheduled, true) {
+            port.schedule_task();
+        }
+    }
+
+    fn set_busy(&mut self, port: &Port, busy: bool) {
+        if std::mem::replace(&mut self.is_busy, busy) != busy {
+            port.set_busy(busy);
+            self.is_reopened = !busy;
+            self.schedule(port);
+        }
+    }
+
+    /// Wakes the other ports for which this thread has produced work. Returns whether it has produced any.
+    fn wake_others(&self, port: &Port) -> bool {
+        TO_WAKE.with_borrow_mut(|owners| {
+            let has_work = !owners.is_empty();
+            for owner in owners.drain(..).filter(|owner| *owner != self.owner) {
+                port.send(owner, c"wake", None);
+            }
+            has_work
+        })
+    }
+
+    /// Acts on everything that a turn of the link may have changed.
+    fn serve(&mut self, port: &Port) {
+        self.wake_others(port);
+        let before = self.input.received;
+        if self.is_reading {
+            self.deliver(port);
+        }
+        let delivered = self.input.received > before;
+        if delivered {
+            self.used_at = Instant::now();
+            self.expects_answer = self.input.received == before + 1;
+        }
+        if self.polling.is_active() {
+            self.polling.handle_read(Instant::now(), delivered);
+            if self.polling.is_active() {
+                port.consume_timeslice();
+                self.schedule(port);
+            }
+        }
+        if self.is_busy {
+            self.set_busy(port, self.is_held || self.channel.is_blocked());
+        }
+        match &self.watch {
+            Some((_, watch)) if !watch.renew(delivered) => self.release_watch(port),
+            None if delivered => self.watch = self.request_watch(port),
+            _ => {}
+        }
+    }
+
+    fn deliver(&mut self, port: &Port) {
+        let result = self
+            .channel
+            .drain(|reader| self.input.deliver(port, self.owner, reader));
+        match result {
+            Ok(true) => {}
+            Ok(false) => {
+                port.consume_timeslice();
+                self.schedule(port);
+            }
+            Err(end) => {
+                self.is_reading = false;
+                let tag = if end == StreamEnd::Finished {
+                    c"finished"
+                } else {
+                    c"failed"
+                };
+                port.send(self.owner, tag, None);
+            }
+        }
+    }
+
+    fn request_watch(&mut self, port: &Port) -> Option<(Selected, Watch)> {
+        let channel = Arc::downgrade(&self.channel);
+        let wake = move || {
+            if let Some(channel) = channel.upgrade() {
+                channel.bell().readable();
+            }
+        };
+        let (watch, descriptor) = self
+            .channel
+            .stream()?
+            .request_watch(&mut self.demand, wake)?;
+        Some((port.select(descriptor)?, watch))
+    }
+
+    fn release_watch(&mut self, port: &Port) {
+        if let Some((selected, _watch)) = self.watch.take() {
+            port.deselect(selected);
+        }
+    }
+}
+
+impl Input {
+    /// Hands whole packets to ERTS. Returns false if the limits of a task ended that.
+    fn deliver(&mut self, port: &Port, owner: Process, reader: &mut Reader) -> bool {
+        let mut room = TASK_BYTES;
+        for _ in 0..TASK_PACKETS {
+            let mut binary = match self.partial.take() {
+                Some(binary) => binary,
+                None => match reader.next_len() {
+                    None => return true,
+                    Some(len @ ..COPY_BELOW) => {
+                        reader.with_bytes(len, |packet| self.deliver_small(port, owner, packet));
+                        continue;
+                    }
+                    Some(len) => NewBinary::allocate(len).expect("the VM has memory for a packet"),
+                },
+            };
+            let len = binary.missing().min(room);
+            reader.for_each_part(len, |part| binary.append(part));
+            room -= len;
+            if binary.missing() > 0 {
+                self.partial = Some(binary);
+                break;
+            }
+            self.received += 1;
+            port.deliver_binary(binary);
+        }
+        false
+    }
+
+    fn deliver_small(&mut self, port: &Port, owner: Process, packet: &[u8]) {
+        // A word of `barrel_p2p_dist_idle`. No packet of ERTS begins with a zero.
+        if let [0, word, a, b, c, d] = *packet {
+            let number = u32::from_be_bytes([a, b, c, d]);
+            return port.send(owner, c"word", Some((word.into(), number)));
+        }
+        self.received += u64::from(!packet.is_empty());
+        port.deliver(packet);
+    }
+}

@@ -1,0 +1,441 @@
+//! The driver interface of ERTS (`erl_driver.h`, version 3.3), as safe types for [`crate::port`].
+//!
+//! The library adds its driver itself, so its file may have any name, and the driver is there
+//! before the file server is.
+
+use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
+use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
+use std::ptr::NonNull;
+use std::sync::{Arc, OnceLock};
+
+use barrel_quic::frame::{COPY_BELOW, Outbox};
+use barrel_quic::watch::guarded;
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{EVERYWHERE, dlsym};
+use crate::port::Controller;
+use crate::timing;
+
+const NAME: &CStr = c"barrel_p2p";
+
+/// `ERL_DRV_READ | ERL_DRV_USE`.
+const READ_AND_USE: c_int = 1 | 4;
+
+/// `ERL_DRV_FLAG_USE_PORT_LOCKING | ERL_DRV_FLAG_SOFT_BUSY`.
+const FLAGS: c_int = 1 | 2;
+
+/// `ERL_DRV_ERROR_BADARG`.
+const BADARG: isize = -3;
+
+/// Tags of the driver term format.
+const ATOM: usize = 2;
+const TUPLE: usize = 7;
+const UINT: usize = 13;
+
+type Pointer = *mut c_void;
+
+macro_rules! erts_functions {
+    ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {
+        struct Functions {
+            $($name: unsafe extern "C" fn($($argument),*) $(-> $result)?,)*
+        }
+
+        impl Functions {
+            fn find() -> Option<Self> {
+                // SAFETY: each name ends with a zero byte, and has this signature in erl_driver.h.
+                // A missing symbol is a null pointer, which is `None`.
+                unsafe {
+                    Some(Self {
+                        $($name: std::mem::transmute::<Pointer, Option<unsafe extern "C" fn($($argument),*) $(-> $result)?>>(
+                            dlsym(EVERYWHERE, concat!(stringify!($name), "\0").as_ptr().cast()),
+                        )?,)*
+                    })
+                }
+            }
+        }
+    };
+}
+
+erts_functions! {
+    add_driver_entry(*mut Entry);
+    driver_alloc_binary(usize) -> *mut RawBinary;
+    driver_binary_inc_refc(*mut RawBinary) -> isize;
+    driver_connected(Pointer) -> usize;
+    driver_failure_atom(Pointer, *const c_char) -> c_int;
+    driver_free_binary(*mut RawBinary);
+    driver_mk_atom(*const c_char) -> usize;
+    driver_mk_port(Pointer) -> usize;
+    driver_output(Pointer, *const u8, usize) -> c_int;
+    driver_output_binary(Pointer, *const u8, usize, *mut RawBinary, usize, usize) -> c_int;
+    driver_select(Pointer, isize, c_int, c_int) -> c_int;
+    driver_set_timer(Pointer, c_ulong) -> c_int;
+    erl_drv_consume_timeslice(Pointer, c_int) -> c_int;
+    erl_drv_send_term(usize, usize, *const usize, c_int) -> c_int;
+    set_busy_port(Pointer, c_int);
+}
+
+static FUNCTIONS: OnceLock<Functions> = OnceLock::new();
+
+fn erts() -> &'static Functions {
+    FUNCTIONS.get().expect("set before the driver is added")
+}
+
+/// `ErlDrvEntry`. The numbers stand for callbacks and fields that are not used.
+#[repr(C)]
+struct Entry {
+    init: usize,
+    start: unsafe extern "C" fn(Pointer, *const c_char) -> Pointer,
+    stop: unsafe extern "C" fn(*const Instance),
+    output: usize,
+    ready_input: unsafe extern "C" fn(*const Instance, isize),
+    ready_output: usize,
+    name: *const c_char,
+    finish_and_handle: [usize; 2],
+    control:
+        unsafe extern "C" fn(*const Instance, c_uint, Pointer, usize, *mut *mut u8, usize) -> isize,
+    timeout: unsafe extern "C" fn(*const Instance),
+    outputv: unsafe extern "C" fn(*const Instance, *const Packet),
+    async_flush_call_event: [usize; 4],
+    extended_marker: c_uint,
+    version: [c_int; 2],
+    flags: c_int,
+    handle2_and_process_exit: [usize; 2],
+    stop_select: unsafe extern "C" fn(isize, Pointer),
+    emergency_close: extern "C" fn(*const Instance),
+}
+
+/// Adds the driver to the VM, once. Does nothing in a VM that lacks one of the functions.
+pub(crate) fn install() {
+    if Functions::find().is_none_or(|found| FUNCTIONS.set(found).is_err()) {
+        return;
+    }
+    let entry = Box::new(Entry {
+        init: 0,
+        start,
+        stop,
+        output: 0,
+        ready_input,
+        ready_output: 0,
+        name: NAME.as_ptr(),
+        finish_and_handle: [0; 2],
+        control,
+        timeout,
+        outputv,
+        async_flush_call_event: [0; 4],
+        extended_marker: 0xfeee_eeed,
+        version: [3, 3],
+        flags: FLAGS,
+        handle2_and_process_exit: [0; 2],
+        stop_select,
+        emergency_close,
+    });
+    // SAFETY: the entry is never freed, and the library is never unmapped.
+    unsafe { (erts().add_driver_entry)(Box::into_raw(entry)) }
+}
+
+/// The data of one port.
+struct Instance {
+    port: usize,
+    /// `None` for a port without a channel. ERTS runs one callback at a time, so the lock is taken
+    /// only if a call into ERTS stops the port.
+    controller: Mutex<Option<Controller>>,
+}
+
+/// Runs a callback. A panic in it ends the port.
+///
+/// # Safety
+/// `instance` is the data that ERTS has passed to the running callback.
+unsafe fn dispatch<T>(
+    instance: *const Instance,
+    callback: impl FnOnce(&mut Controller, &Port) -> T,
+) -> Option<T> {
+    // SAFETY: `start` made it from an `Arc` that lives until `stop`, which may run within this call.
+    let instance = unsafe {
+        Arc::increment_strong_count(instance);
+        Arc::from_raw(instance)
+    };
+    let port = Port(instance.port as Pointer);
+    let mut slot = instance.controller.try_lock()?;
+    let controller = slot.as_mut()?;
+    let result = timing::measure(|| guarded("port", || callback(controller, &port)));
+    drop(slot);
+    if result.is_err() {
+        // SAFETY: the port is locked during its callback.
+        unsafe { (erts().driver_failure_atom)(port.0, c"connection_closed".as_ptr()) };
+    }
+    result.ok()
+}
+
+unsafe extern "C" fn start(port: Pointer, command: *const c_char) -> Pointer {
+    // SAFETY: ERTS passes the command of `open_port/2` as a C string.
+    let command = unsafe { CStr::from_ptr(command) }.to_string_lossy();
+    let controller = match command.split_once(' ') {
+        None => None,
+        Some((_, arguments)) => match guarded("port", || Controller::start(&Port(port), arguments))
+        {
+            Ok(Some(controller)) => Some(controller),
+            _ => return BADARG as Pointer,
+        },
+    };
+    let instance = Instance {
+        port: port as usize,
+        controller: Mutex::new(controller),
+    };
+    Arc::into_raw(Arc::new(instance)) as Pointer
+}
+
+unsafe extern "C" fn stop(instance: *const Instance) {
+    // SAFETY: this is the last callback, so it releases the reference of `start`.
+    let instance = unsafe { Arc::from_raw(instance) };
+    if let Some(controller) = instance
+        .controller
+        .try_lock()
+        .and_then(|mut slot| slot.take())
+    {
+        let _ = guarded("port", || controller.stop(&Port(instance.port as Pointer)));
+    }
+}
+
+unsafe extern "C" fn ready_input(instance: *const Instance, _descriptor: isize) {
+    // SAFETY: called by ERTS.
+    unsafe { dispatch(instance, Controller::handle_input) };
+}
+
+unsafe extern "C" fn timeout(instance: *const Instance) {
+    // SAFETY: called by ERTS.
+    unsafe { dispatch(instance, Controller::handle_task) };
+}
+
+unsafe extern "C" fn outputv(instance: *const Instance, packet: *const Packet) {
+    // SAFETY: called by ERTS, with a vector that is valid during the call.
+    unsafe {
+        dispatch(instance, |controller, port| {
+            controller.handle_output(port, &*packet)
+        })
+    };
+}
+
+unsafe extern "C" fn control(
+    instance: *const Instance,
+    command: c_uint,
+    _data: Pointer,
+    _len: usize,
+    reply: *mut *mut u8,
+    room: usize,
+) -> isize {
+    // SAFETY: called by ERTS.
+    let answer = unsafe {
+        dispatch(instance, |controller, port| {
+            controller.handle_command(port, command)
+        })
+    };
+    match answer.flatten() {
+        Some(answer) if answer.len() <= room => {
+            // SAFETY: ERTS provides `room` bytes at `*reply`.
+            unsafe { (*reply).copy_from_nonoverlapping(answer.as_ptr(), answer.len()) };
+            answer.len() as isize
+        }
+        _ => -1,
+    }
+}
+
+unsafe extern "C" fn stop_select(descriptor: isize, _reserved: Pointer) {
+    // SAFETY: `Port::select` gave up this descriptor, and ERTS returns it once.
+    drop(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) });
+}
+
+extern "C" fn emergency_close(_instance: *const Instance) {
+    // A panic must not cross into C.
+    let _ = std::panic::catch_unwind(crate::halt::abort_endpoints);
+}
+
+/// A port, during one of its callbacks. ERTS holds its lock then, which all calls below require.
+pub(crate) struct Port(Pointer);
+
+/// A local process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Process(usize);
+
+/// A descriptor that ERTS polls for a port.
+pub(crate) struct Selected(RawFd);
+
+impl Port {
+    pub(crate) fn owner(&self) -> Process {
+        // SAFETY: see the type.
+        Process(unsafe { (erts().driver_connected)(self.0) })
+    }
+
+    /// Has [`Controller::handle_task`] called after the tasks that the port has now.
+    pub(crate) fn schedule_task(&self) {
+        // SAFETY: see the type.
+        unsafe { (erts().driver_set_timer)(self.0, 0) };
+    }
+
+    /// Lets processes run before the next task of this port.
+    pub(crate) fn consume_timeslice(&self) {
+        // SAFETY: see the type.
+        unsafe { (erts().erl_drv_consume_timeslice)(self.0, 100) };
+    }
+
+    /// ERTS keeps the packets for a busy port in its own queue.
+    pub(crate) fn set_busy(&self, busy: bool) {
+        // SAFETY: see the type.
+        unsafe { (erts().set_busy_port)(self.0, busy.into()) };
+    }
+
+    /// Has [`Controller::handle_input`] called while the descriptor is readable.
+    pub(crate) fn select(&self, descriptor: OwnedFd) -> Option<Selected> {
+        let raw = descriptor.into_raw_fd();
+        // SAFETY: see the type. The descriptor stays open until `stop_select`.
+        unsafe {
+            if (erts().driver_select)(self.0, raw as isize, READ_AND_USE, 1) == 0 {
+                return Some(Selected(raw));
+            }
+            stop_select(raw as isize, std::ptr::null_mut());
+        }
+        None
+    }
+
+    /// Stops polling, and has the descriptor closed.
+    pub(crate) fn deselect(&self, Selected(raw): Selected) {
+        // SAFETY: see the type.
+        unsafe { (erts().driver_select)(self.0, raw as isize, READ_AND_USE, 0) };
+    }
+
+    /// Hands a distribution packet to ERTS, which copies it.
+    pub(crate) fn deliver(&self, packet: &[u8]) {
+        // SAFETY: see the type. ERTS only reads the bytes, during the call.
+        unsafe { (erts().driver_output)(self.0, packet.as_ptr(), packet.len()) };
+    }
+
+    /// Hands a distribution packet to ERTS by reference.
+    pub(crate) fn deliver_binary(&self, packet: NewBinary) {
+        let (binary, len) = (packet.binary.0.as_ptr(), packet.filled);
+        // SAFETY: see the type. These bytes are initialised, and ERTS takes its own reference.
+        unsafe { (erts().driver_output_binary)(self.0, std::ptr::null(), 0, binary, 0, len) };
+    }
+
+    /// Sends `{Tag, A, B}`, or without numbers the atom alone.
+    pub(crate) fn send(&self, to: Process, tag: &'static CStr, numbers: Option<(u32, u32)>) {
+        let (a, b) = numbers.unwrap_or_default();
+        // SAFETY: see the type. Both the first two words and all eight describe one term.
+        unsafe {
+            let tag = (erts().driver_mk_atom)(tag.as_ptr());
+            let term = [ATOM, tag, UINT, a as usize, UINT, b as usize, TUPLE, 3];
+            let len = if numbers.is_some() { 8 } else { 2 };
+            (erts().erl_drv_send_term)((erts().driver_mk_port)(self.0), to.0, term.as_ptr(), len);
+        }
+    }
+}
+
+/// `ErlIOVec`: one packet from ERTS.
+#[repr(C)]
+pub(crate) struct Packet {
+    count: c_int,
+    size: usize,
+    parts: *const Part,
+    binaries: *const *mut RawBinary,
+}
+
+/// `SysIOVec`.
+#[repr(C)]
+#[derive(Clone, Copy)]
+struct Part {
+    data: *const u8,
+    len: usize,
+}
+
+impl Packet {
+    pub(crate) fn len(&self) -> usize {
+        self.size
+    }
+
+    /// Small parts are copied, and large ones kept by reference.
+    pub(crate) fn append_to(&self, outbox: &mut Outbox) {
+        outbox.start(self.size);
+        for index in 0..self.count as usize {
+            // SAFETY: both arrays have `count` entries. A part lies within its binary, if it has one.
+            unsafe {
+                let part = *self.parts.add(index);
+                match NonNull::new(*self.binaries.add(index)) {
+                    _ if part.len == 0 => {}
+                    Some(binary) if part.len >= COPY_BELOW => {
+                        (erts().driver_binary_inc_refc)(binary.as_ptr());
+                        let _binary = Reference(binary);
+                        outbox.refer(Bytes::from_owner(SharedPart { part, _binary }));
+                    }
+                    _ => outbox.copy(std::slice::from_raw_parts(part.data, part.len)),
+                }
+            }
+        }
+    }
+}
+
+/// `ErlDrvBinary`; the bytes follow it.
+#[repr(C)]
+struct RawBinary {
+    size: isize,
+}
+
+/// One counted reference to a binary.
+struct Reference(NonNull<RawBinary>);
+
+// SAFETY: the count is atomic, and any thread may free a driver binary.
+unsafe impl Send for Reference {}
+
+impl Drop for Reference {
+    fn drop(&mut self) {
+        // SAFETY: this value owns one reference.
+        unsafe { (erts().driver_free_binary)(self.0.as_ptr()) }
+    }
+}
+
+struct SharedPart {
+    part: Part,
+    _binary: Reference,
+}
+
+// SAFETY: the bytes do not change, and live as long as the reference.
+unsafe impl Send for SharedPart {}
+
+impl AsRef<[u8]> for SharedPart {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: as above.
+        unsafe { std::slice::from_raw_parts(self.part.data, self.part.len) }
+    }
+}
+
+/// A binary that is being filled.
+pub(crate) struct NewBinary {
+    binary: Reference,
+    size: usize,
+    filled: usize,
+}
+
+impl NewBinary {
+    /// `None` if the VM has no memory for it.
+    pub(crate) fn allocate(size: usize) -> Option<Self> {
+        // SAFETY: the function has no preconditions.
+        let binary = Reference(NonNull::new(unsafe { (erts().driver_alloc_binary)(size) })?);
+        Some(Self {
+            binary,
+            size,
+            filled: 0,
+        })
+    }
+
+    pub(crate) fn missing(&self) -> usize {
+        self.size - self.filled
+    }
+
+    pub(crate) fn append(&mut self, bytes: &[u8]) {
+        assert!(bytes.len() <= self.missing());
+        // SAFETY: the range is within the binary, which is not shared yet.
+        unsafe {
+            let end = self.binary.0.as_ptr().add(1).cast::<u8>().add(self.filled);
+            end.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
+        }
+        self.filled += bytes.len();
+    }
+}
