@@ -33,6 +33,8 @@
 -define(MIB, 1048576).
 %% Processes that send bulk while round trips are measured.
 -define(BULK_SENDERS, 4).
+%% Links of one node for the round trips on several.
+-define(LINKS, 8).
 %% Nodes that boot at the same time.
 -define(BOOTS, 4).
 %% From the last connection until memory is looked at.
@@ -196,7 +198,7 @@ scenes(Samples) ->
     ].
 
 carrier_order() ->
-    [barrel_p2p, barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr, inet_tcp, inet_tcp_bbr, inet_tls, bare].
+    [barrel_p2p, barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr, inet_tcp, inet_tcp_bbr, inet_tls, bare].
 
 %%%===================================================================
 %%% On loopback
@@ -204,7 +206,7 @@ carrier_order() ->
 
 loopback(Plan) ->
     Pairs = [start_pair(Carrier, loopback_places()) || Carrier <- Plan#plan.carriers],
-    Whole = [Pair || #pair{carrier = C} = Pair <- Pairs, kinds(C) =:= kinds()],
+    Whole = [Pair || #pair{carrier = C} = Pair <- Pairs, kinds() -- kinds(C) =:= []],
     Alone = idle(idle_cpu_alone, Whole, Plan),
     lists:foreach(fun connect/1, Pairs),
     Connected = idle(idle_cpu, Whole, Plan),
@@ -222,7 +224,7 @@ round_of(Number, Pairs, Plan) ->
     say("round ~b of ~b: ", [Number, Plan#plan.rounds]),
     Samples = lists:append([
         measure(Kind, Number, Pair, Plan)
-     || Kind <- kinds(),
+     || Kind <- kinds(barrel_p2p),
         wanted(Kind, Plan),
         Pair <- rotate(Number, Pairs),
         lists:member(Kind, kinds(carrier(Pair)))
@@ -241,6 +243,8 @@ rotate(Number, Pairs) ->
 kinds() ->
     [
         rtt,
+        rtt_links,
+        rtt_computing,
         {messages, 16, 1},
         {messages, 16, 8},
         {messages, 1024, 1},
@@ -252,6 +256,9 @@ kinds() ->
         first_contact
     ].
 
+kinds(barrel_p2p) -> kinds() ++ [turns];
+kinds(barrel_p2p_nopoll) -> [rtt];
+kinds(barrel_p2p_process) -> [rtt, {messages, 16, 1}, {bulk, ?MIB, 1}, rtt_under_bulk];
 kinds(barrel_p2p_1452) -> bulk_kinds();
 kinds(barrel_p2p_bbr) -> bulk_kinds();
 %% Without loss it is what the default is.
@@ -282,15 +289,39 @@ sample({bulk, Size, Senders}, _Number, #bare{} = Bare, Plan) ->
         bare(["bulk", "--size", integer_to_list(Size), "--streams", integer_to_list(Senders)], Bare, Plan),
     bulk_samples(Size, Senders, Bytes, Micros, Cpu);
 sample(rtt_under_bulk, _Number, #bare{} = Bare, Plan) ->
-    %% One stream of bulk: quinn-proto 0.11.19 wakes the streams that wait for room in an order in which
-    %% some of three or more never get any.
     #{max_ns := Max, count := Count} = Times = bare(["rtt_under_bulk", "--streams", "1"], Bare, Plan),
     quantiles(Times, rtt_bulk_p50, rtt_bulk_p99) ++
         [{rtt_bulk_max, Max / 1000}, {rtt_bulk_count, Count * 1000 / Plan#plan.run_ms}];
 sample(rtt, _Number, Pair, Plan) ->
     Echo = at_b(Pair, start_echo, []),
-    Times = at_a(Pair, round_trips, [Echo, Plan#plan.warm_ms, Plan#plan.run_ms]),
-    [{rtt_p50, quantile(0.5, Times)}, {rtt_p99, quantile(0.99, Times)}];
+    _ = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.warm_ms]),
+    Before = used(Pair),
+    Times = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.run_ms]),
+    [{rtt_p50, quantile(0.5, Times)}, {rtt_p99, quantile(0.99, Times)}] ++
+        [{cpu_per_rtt, (used(Pair) - Before) / 1000 / length(Times)} || Before =/= unknown];
+sample(rtt_links, Number, #pair{carrier = Carrier, b = B} = Pair, #plan{warm_ms = Warm, run_ms = Run}) ->
+    {Place, _} = loopback_places(),
+    Others = boot_batches(Place, Carrier, [], [100 * Number + N || N <- lists:seq(2, ?LINKS)], []),
+    Echoes = [call(Vm, start_echo, [], ?PATIENCE_MS) || Vm <- [B | Others]],
+    Median = fun(Some, WarmMs, RunMs) -> quantile(0.5, at_a(Pair, round_trips, [Some, WarmMs, RunMs])) end,
+    Rotating = Median(Echoes, Warm, Run div 2),
+    Each = [Median([Echo], Warm div 8, Run div 5) || Echo <- Echoes],
+    lists:foreach(fun barrel_p2p_bench_place:stop/1, Others),
+    [{rtt_links_worst, lists:max(Each)}, {rtt_links_rotating, Rotating}];
+sample(rtt_computing, Number, Pair, Plan) ->
+    Compute = fun(On) -> [ok, ok] = [at_a(Pair, compute, [On]), at_b(Pair, compute, [On])] end,
+    _ = Compute(true),
+    [{rtt_p50, Median} | _] = sample(rtt, Number, Pair, Plan),
+    _ = Compute(false),
+    [{rtt_computing, Median}];
+sample(turns, Number, #pair{a = A, b = B} = Pair, Plan) ->
+    Timing = fun(On) ->
+        [barrel_p2p_bench_place:call(Vm, barrel_p2p_nif, dist_port_timing, [On], ?PATIENCE_MS) || Vm <- [A, B]]
+    end,
+    _ = Timing(true),
+    _ = [sample(Kind, Number, Pair, Plan) || Kind <- [rtt, {messages, 16, 8}, {messages, 1024, 8}, rtt_under_bulk]],
+    {Calls, Long, Longest} = lists:unzip3(Timing(false)),
+    [{turn_max, lists:max(Longest)}, {turns_long, barrel_p2p_bench_figures:per(1.0e6 * lists:sum(Long), lists:sum(Calls))}];
 sample({messages, Size, Senders}, _Number, Pair, Plan) ->
     #{messages := Messages, micros := Micros, cpu_micros := Cpu} = flow(Size, Senders, Pair, Plan),
     [
@@ -310,7 +341,7 @@ sample({rtt_under_bulk, Size}, _Number, Pair, Plan) ->
     Echo = at_b(Pair, start_echo, []),
     ok = at_a(Pair, start_senders, [Sinks, Size]),
     #{bytes := _} = at_b(Pair, window, [Plan#plan.warm_ms, 1, []]),
-    Times = at_a(Pair, round_trips, [Echo, 0, Plan#plan.run_ms]),
+    Times = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.run_ms]),
     ok = at_a(Pair, stop_senders, [Pair#pair.patience_ms]),
     [
         {rtt_bulk_p50, quantile(0.5, Times)},
@@ -399,7 +430,7 @@ idle_rate(Before, After, Ms) -> (After - Before) / 1.0e6 * 60000 / Ms.
 %% Links of one node to many others. The first ones are not counted: with them comes what all share.
 links(Plan) ->
     say("memory of ~b links: ", [Plan#plan.links]),
-    Carriers = Plan#plan.carriers -- [barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr],
+    Carriers = Plan#plan.carriers -- [barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr],
     Samples = lists:append([links(Carrier, Plan) || Carrier <- Carriers]) ++ bare_links(Plan),
     say("~n"),
     [{loopback, Carrier, Metric, Value} || {Carrier, Metric, Value} <- Samples ++ native(Samples)].
@@ -518,7 +549,7 @@ on_path(Loss, Plan) ->
     [{{path, Loss}, Carrier, Metric, Value} || {Carrier, Metric, Value} <- Samples].
 
 path_carriers(#plan{carriers = Carriers}) ->
-    (Carriers -- [barrel_p2p_1452]) ++
+    (Carriers -- [barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452]) ++
         [inet_tcp_bbr || lists:member(inet_tcp, Carriers), barrel_p2p_bench_place:tcp_has("bbr")].
 
 path_samples(Carrier, Places, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->

@@ -42,7 +42,10 @@
 rows() ->
     [
         time(rtt_p50, "round trip, p50", "us", 1, 0),
-        time(rtt_p99, "round trip, p99", "us", 1, 0)
+        time(rtt_p99, "round trip, p99", "us", 1, 0),
+        time(rtt_links_worst, "round trip, slowest of 8 links, p50", "us", 1, 0),
+        time(rtt_links_rotating, "round trip, 8 links in rotation, p50", "us", 1, 0),
+        time(rtt_computing, "round trip, schedulers computing, p50", "us", 1, 0)
     ] ++
         [
             rate({messages, Size, Senders}, ["messages of ", bytes(Size), ", ", senders(Senders)], "k/s", 1000, "1/s")
@@ -57,6 +60,7 @@ rows() ->
             time(rtt_bulk_p99, "round trip under bulk, p99", "ms", 1000, 2),
             (time(rtt_bulk_max, "round trip under bulk, worst of all", "ms", 1000, 2))#{figure := max},
             rate(rtt_bulk_count, "round trips under bulk", "/s", 1, "1/s"),
+            cost(cpu_per_rtt, "processor time, round trip", "us", "us"),
             cost({cpu_per_message, 16, 1}, "processor time, 16 B, 1 sender", "us/message", "us")
         ] ++
         [
@@ -64,6 +68,8 @@ rows() ->
          || {Size, Senders} <- [{?MIB, 1}, {?MIB, 4}]
         ] ++
         [
+            (time(turn_max, "longest turn on a scheduler", "ms", 1000, 2))#{figure := max},
+            cost(turns_long, "turns over 1 ms", "per million", "1/1000000"),
             time(first_contact, "first contact", "ms", 1000, 1),
             cost(idle_cpu, "idle pair, connected", "ms/min", "ms/min"),
             cost(idle_cpu_alone, "idle pair, not connected", "ms/min", "ms/min"),

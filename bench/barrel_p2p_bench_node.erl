@@ -12,6 +12,8 @@
 
 %% Node B
 -export([start_echo/0, start_sinks/1, window/3, memory/0]).
+%% Both
+-export([compute/1]).
 %% Node A
 -export([first_contact/1, round_trips/3, start_senders/2, stop_senders/1]).
 
@@ -102,6 +104,23 @@ minus(unknown, _) -> unknown;
 minus(_, unknown) -> unknown;
 minus(A, B) -> A - B.
 
+%% @doc Starts or stops one process for each scheduler that computes without a pause. Meanwhile each of the two nodes
+%% uses half of the processors: else the time slices of the operating system would be measured.
+-spec compute(boolean()) -> ok.
+compute(On) ->
+    All = persistent_term:get({?MODULE, schedulers}, erlang:system_info(schedulers_online)),
+    ok = persistent_term:put({?MODULE, schedulers}, All),
+    _ = erlang:system_flag(schedulers_online, if On -> max(1, All div 2); true -> All end),
+    _ = restart(bench_compute, fun() ->
+        _ = [spawn_link(fun() -> spin(0) end) || On, _ <- lists:seq(1, erlang:system_info(schedulers_online))],
+        pause(infinity)
+    end),
+    ok.
+
+-spec spin(integer()) -> no_return().
+spin(N) ->
+    spin(erlang:phash2(N)).
+
 %% @doc Collects all garbage, and answers what this VM then says that it uses.
 -spec memory() -> non_neg_integer().
 memory() ->
@@ -117,22 +136,22 @@ memory() ->
 first_contact(Node) ->
     timer:tc(net_adm, ping, [Node]).
 
-%% @doc Sorted times of round trips, in nanoseconds. The last one counts in full, even when
+%% @doc Sorted times of round trips to these processes in rotation, in nanoseconds. The last one counts in full, even when
 %% it ends after the time is over.
--spec round_trips(Echo :: pid(), WarmMs :: non_neg_integer(), RunMs :: pos_integer()) ->
+-spec round_trips(Echoes :: [pid(), ...], WarmMs :: non_neg_integer(), RunMs :: pos_integer()) ->
     [non_neg_integer(), ...].
-round_trips(Echo, WarmMs, RunMs) ->
-    _ = WarmMs > 0 andalso round_trips_until(Echo, now_ns() + WarmMs * 1000000, []),
-    lists:sort(round_trips_until(Echo, now_ns() + RunMs * 1000000, [])).
+round_trips(Echoes, WarmMs, RunMs) ->
+    _ = WarmMs > 0 andalso round_trips_until(Echoes, now_ns() + WarmMs * 1000000, []),
+    lists:sort(round_trips_until(Echoes, now_ns() + RunMs * 1000000, [])).
 
-round_trips_until(Echo, End, Times) ->
+round_trips_until([Echo | Others], End, Times) ->
     Begin = now_ns(),
     Echo ! {self(), Begin},
     receive
         Begin ->
             Now = now_ns(),
             case Now < End of
-                true -> round_trips_until(Echo, End, [Now - Begin | Times]);
+                true -> round_trips_until(Others ++ [Echo], End, [Now - Begin | Times]);
                 false -> [Now - Begin | Times]
             end
     after ?STALL_MS -> exit({no_round_trip_within_ms, ?STALL_MS})

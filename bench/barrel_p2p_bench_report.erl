@@ -40,6 +40,7 @@ write(#{otp := Otp, started := Started} = Run, Samples, Dir, Name) ->
     ok = file:write_file(Base ++ ".md", unicode:characters_to_binary(Table)),
     ok = file:write_file(Base ++ ".json", [json(document(Run, Samples)), $\n]),
     ok = file:write_file(Base ++ ".svg", unicode:characters_to_binary(picture(Run, Samples))),
+    ok = file:write_file(Base ++ "-summary.svg", unicode:characters_to_binary(picture(Run, headline(Samples)))),
     io:put_chars(["\n", Table, "\n"]),
     io:format("written to ~ts.md, .json and .svg~n", [Base]).
 
@@ -142,6 +143,7 @@ target_row(Target) ->
 compared(Carrier, none) -> ": " ++ atom_to_list(Carrier);
 compared(Carrier, Other) -> ": " ++ atom_to_list(Carrier) ++ " / " ++ atom_to_list(Other).
 
+short_scene(fair) -> "50 Mbit/s";
 short_scene(loopback) -> "loopback";
 short_scene({path, Loss}) -> lists:flatten(io_lib:format("20 ms, ~b %", [Loss])).
 
@@ -189,6 +191,13 @@ dashes(Width, right) -> lists:duplicate(Width + 1, $-) ++ ":".
 %%%===================================================================
 %%% The picture
 %%%===================================================================
+
+%% The samples for the small picture.
+headline(Samples) ->
+    Rows =
+        [{loopback, Metric} || Metric <- [rtt_p50, {messages, 16, 1}, {bulk, 65536, 1}, rtt_bulk_p50]] ++
+            [{{path, Loss}, Metric} || Loss <- [0, 1], Metric <- [{bulk, 65536, 1}, rtt_bulk_p50]],
+    maps:with([{Scene, Carrier, Metric} || {Scene, Metric} <- Rows, Carrier <- [barrel_p2p, inet_tcp, inet_tls]], Samples).
 
 picture(#{otp := Otp, processor := Processor, commit := Commit, scenes := Scenes} = Run, Samples) ->
     Heading = io_lib:format("OTP ~s, commit ~s, ~s, ~ts, kernel ~s", [

@@ -177,7 +177,7 @@ legend(Carriers) ->
 
 %% Told apart also by those who do not see all colours (the palette of Okabe and Ito).
 color(Carrier, Carriers) ->
-    Palette = ["#0072b2", "#d55e00", "#56b4e9", "#009e73", "#cc79a7", "#e69f00"],
+    Palette = ["#0072b2", "#d55e00", "#56b4e9", "#009e73", "#cc79a7", "#e69f00", "#f0e442", "#000000", "#999999"],
     Index = length(lists:takewhile(fun(C) -> C =/= Carrier end, Carriers)),
     lists:nth(Index rem length(Palette) + 1, Palette).
 

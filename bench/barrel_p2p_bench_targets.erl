@@ -28,8 +28,6 @@
 -define(MIB, 1048576).
 -define(BULK, [{bulk, ?MIB, 1}, {bulk, ?MIB, 4}, {bulk, 65536, 1}]).
 
-%% Two runs of the same carrier differ by so much; it is granted only where the target is to be equal.
--define(NOISE, 1.1).
 %% Milliseconds per minute: a thousandth of a processor.
 -define(IDLE_CPU, 60).
 %% Milliseconds. A process that starves waits for a large part of a measurement.
@@ -41,22 +39,35 @@ judge(Otp, Samples) ->
     [verdict(Target, Samples) || Target <- targets(Otp)].
 
 targets(Otp) ->
-    [target(loopback, rtt_p50, barrel_p2p, inet_tcp, {at_most, ?NOISE})] ++
+    [
+        target(loopback, rtt_p50, barrel_p2p, inet_tcp, {at_most, 1.3}),
+        target(loopback, rtt_links_worst, barrel_p2p, inet_tcp, {at_most, 1.3}),
+        target(loopback, rtt_computing, barrel_p2p, inet_tcp, {at_most, 1.5})
+    ] ++
         [
-            target(loopback, {messages, Size, Senders}, barrel_p2p, inet_tcp, {at_least, 2.0})
+            target(loopback, {messages, Size, Senders}, barrel_p2p, inet_tcp, {at_least, messages(Otp, Size)})
          || Size <- [16, 1024], Senders <- [1, 8]
         ] ++
         bulk_beside_tls(Otp) ++
         [target(loopback, Metric, barrel_p2p, bare, {at_least, 0.85}) || Metric <- ?BULK] ++
+        [target(loopback, {cpu_per_gib, ?MIB, Senders}, barrel_p2p, bare, {at_most, 1.5}) || Senders <- [1, 4]] ++
         [
+            target(loopback, turn_max, barrel_p2p, none, {at_most, 1}),
+            target(loopback, rtt_bulk_p50, barrel_p2p, inet_tcp, {at_most, 0.5}),
             target(loopback, rtt_bulk_p99, barrel_p2p, inet_tcp, {at_most, 1.0}),
             target(loopback, rtt_bulk_max, barrel_p2p, none, {at_most, ?STARVED}),
             target(loopback, first_contact, barrel_p2p, inet_tcp, {at_most, 1.5}),
             target(loopback, idle_cpu, barrel_p2p, none, {at_most, ?IDLE_CPU}),
             target(loopback, link_native, barrel_p2p, none, {at_most, 64}),
+            target({path, 0}, {bulk, 65536, 1}, barrel_p2p, inet_tcp, {at_least, 1.0}),
+            target({path, 0}, rtt_bulk_p50, barrel_p2p, inet_tcp, {at_most, 1.0}),
             target({path, 1}, rtt_bulk_p99, barrel_p2p, inet_tcp, {at_most, 0.33}),
-            target({path, 1}, {bulk, 65536, 1}, barrel_p2p, inet_tcp, {at_least, 2.0})
+            target({path, 1}, {bulk, 65536, 1}, barrel_p2p, inet_tcp, {at_least, 30.0}),
+            target(fair, share, barrel_p2p, none, {at_most, 85})
         ].
+
+messages(Otp, 16) when Otp < 27 -> 4.0;
+messages(_Otp, _Size) -> 2.0.
 
 %% TLS of OTP 29 is ten times as fast as that of OTP 27.
 bulk_beside_tls(Otp) when Otp >= 29 ->

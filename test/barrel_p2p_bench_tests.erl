@@ -71,8 +71,8 @@ a_target_is_met_at_its_limit_and_not_beyond_test_() ->
             verdict(25, Metric, Other, #{{loopback, barrel_p2p, Metric} => [Ours], {loopback, Other, Metric} => [Theirs]})
         )
      || {Metric, Other, Ours, Theirs, Verdict} <- [
-            {{messages, 16, 1}, inet_tcp, 200, 100, met},
-            {{messages, 16, 1}, inet_tcp, 199, 100, not_met},
+            {{messages, 16, 1}, inet_tcp, 400, 100, met},
+            {{messages, 16, 1}, inet_tcp, 399, 100, not_met},
             {{bulk, ?MIB, 1}, inet_tls, 800, 100, met},
             {{bulk, ?MIB, 1}, inet_tls, 799, 100, not_met},
             {{bulk, ?MIB, 1}, bare, 85, 100, met},
