@@ -132,6 +132,15 @@ build() {
     fi
 }
 
+# build_ahead PACKAGE...: programs that later parts need. Those parts report a failure.
+build_ahead() {
+    local cargo package
+    cargo=$(sh native/build.sh --find-cargo) || return 0
+    for package in "$@"; do
+        PATH=$(dirname -- "$cargo"):$PATH nice "$cargo" build --quiet --release --locked --package "$package"
+    done
+}
+
 eunit() {
     local from=$SECONDS code log=$work/eunit all bad cancelled ignored
     run "$log" rebar3 eunit
@@ -195,11 +204,16 @@ simulator() {
     row simulator $(($(sum "$log" '^([0-9]+) figures, .*') - bad)) "$bad" 0 $code $((SECONDS - from))
 }
 
-build "native library" rebar3 compile
-# Dialyzer has one thread to spare for, and rustc is not always at two.
-lint erlang >"$work/beside" 2>&1 &
+# Linking the library and dialyzer use one processor each, and many tests wait.
+lint rust >"$work/beside" 2>&1 &
 beside=$!
-lint rust
+build "native library" rebar3 compile
+wait $beside
+{
+    lint erlang
+    build_ahead barrel_sim barrel_impair
+} >>"$work/beside" 2>&1 &
+beside=$!
 cargo_tests
 simulator
 wait $beside
