@@ -19,8 +19,9 @@ pub(crate) struct Flight {
     /// The shortest round trip of all.
     base: Duration,
     round_start: Instant,
-    /// The shortest round trip in this round, and the bytes acknowledged in it.
-    shortest: Duration,
+    /// The packets acknowledged in this round: the sum of their round trips, their number and bytes.
+    total: Duration,
+    packets: u32,
     acked: u64,
 }
 
@@ -30,7 +31,8 @@ impl Flight {
             limit: FLOOR,
             base: Duration::MAX,
             round_start: now,
-            shortest: Duration::MAX,
+            total: Duration::ZERO,
+            packets: 0,
             acked: 0,
         }
     }
@@ -43,18 +45,20 @@ impl Flight {
     pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64) {
         let took = now.saturating_duration_since(sent);
         self.base = self.base.min(took);
-        self.shortest = self.shortest.min(took);
+        self.total += took;
+        self.packets += 1;
         self.acked += bytes;
         if sent < self.round_start {
             return;
         }
         let target = self.base + self.base / QUEUE_SHARE;
-        let factor = target.div_duration_f64(self.shortest.max(Duration::from_micros(1)));
+        let factor =
+            target.div_duration_f64((self.total / self.packets).max(Duration::from_micros(1)));
         // A limit that is not used must not grow.
         if factor < 1.0 || self.acked > self.limit / 4 * 3 {
             self.limit = FLOOR.max((self.limit as f64 * factor.max(0.875)) as u64);
         }
-        (self.round_start, self.shortest, self.acked) = (now, Duration::MAX, 0);
+        (self.round_start, self.total, self.packets, self.acked) = (now, Duration::ZERO, 0, 0);
     }
 }
 
