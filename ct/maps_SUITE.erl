@@ -20,6 +20,7 @@
     a_late_node_gets_everything/1,
     more_than_a_link_can_hold_arrives_when_there_is_room/1,
     values_outlive_their_writer_and_can_be_hidden_with_it/1,
+    writes_of_a_node_in_a_crash_loop_keep_arriving/1,
     kill_9_in_a_write_loop_loses_nothing_acknowledged/1,
     a_restart_of_the_whole_cluster_keeps_all_values/1,
     removed_keys_stay_away_and_take_no_room_of_others/1,
@@ -47,6 +48,7 @@ all() ->
         a_late_node_gets_everything,
         more_than_a_link_can_hold_arrives_when_there_is_room,
         values_outlive_their_writer_and_can_be_hidden_with_it,
+        writes_of_a_node_in_a_crash_loop_keep_arriving,
         kill_9_in_a_write_loop_loses_nothing_acknowledged,
         a_restart_of_the_whole_cluster_keeps_all_values,
         removed_keys_stay_away_and_take_no_room_of_others,
@@ -213,6 +215,25 @@ values_outlive_their_writer_and_can_be_hidden_with_it(Config) ->
     %% it begins empty, and gets back what it wrote
     [{ok, _} = call(A, new_map, [Map]) || Map <- [kept, pruned]],
     [await_value(A, Map, k, {ok, v}) || Map <- [kept, pruned]].
+
+%% The removal keeps the log of each incarnation open.
+writes_of_a_node_in_a_crash_loop_keep_arriving(Config) ->
+    [A, B] = joined(Config, [a, b], #{}),
+    {ok, _} = call(A, new_map, [m]),
+    lists:foreach(
+        fun(Start) ->
+            {ok, _} = call(B, new_map, [m]),
+            ok = call(B, map_put, [m, lock, held]),
+            ok = call(B, map_remove, [m, lock]),
+            ok = call(B, map_put, [m, Start, v]),
+            await_value(A, m, Start, {ok, v}),
+            ok = cluster:kill(B),
+            B = cluster:restart(?config(cluster, Config), B),
+            ok = call(B, join, [A])
+        end,
+        lists:seq(1, 20)
+    ),
+    ?assertEqual(lists:seq(1, 20), lists:sort(call(A, map_keys, [m]))).
 
 %%%===================================================================
 %%% On the disk

@@ -61,6 +61,7 @@ mod place;
 mod record;
 mod rejoin;
 mod reset;
+mod restarts;
 mod room;
 mod sync;
 mod time;

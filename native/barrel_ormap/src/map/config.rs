@@ -50,8 +50,8 @@ pub struct Config {
     pub max_parked_per_log: usize,
     /// Logs at most: a cluster of 16,384 members, most of which have one.
     pub max_logs: usize,
-    /// Logs of one writer at most. It moves the values of its old logs to the new one
-    /// from half of this on.
+    /// Logs of one writer above which its empty logs are closed. From half of this number on,
+    /// the writer moves its old values to its current log. The hard limit is 16 times as high.
     pub max_logs_per_origin: usize,
     /// The key of the audit hash.
     pub audit_key: AuditKey,

@@ -53,18 +53,12 @@ impl LwwMap {
         if self.logs.contains_key(&name) {
             return true;
         }
-        // One more than the writer uses, so that it can always move its values over.
-        let own = usize::from(name.origin == self.me.origin);
-        if self.logs_of(name.origin).count() >= self.config.max_logs_per_origin + own {
-            self.close_one_of(name.origin);
-        }
+        let writer_fits = self.make_room_for_incarnation(name);
         if self.logs.len() >= self.config.max_logs {
             self.close_departed();
         }
         // The own log always finds room: without it not even a removal could be written.
-        let fits = self.logs.len() < self.config.max_logs
-            && self.logs_of(name.origin).count() < self.config.max_logs_per_origin + own;
-        fits || name == self.me
+        writer_fits && self.logs.len() < self.config.max_logs || name == self.me
     }
 
     /// The log, a new one if there is none. An older life of the same writer is sealed by
@@ -93,12 +87,6 @@ impl LwwMap {
     pub(super) fn is_closed(&self, name: LogName) -> bool {
         let floor = self.floors.get(&name.origin);
         floor.is_some_and(|floor| name.inc <= *floor) && !self.logs.contains_key(&name)
-    }
-
-    /// Forgets the oldest log of the writer that has nothing live, if it has a younger one.
-    fn close_one_of(&mut self, origin: OriginKey) {
-        let logs: Vec<_> = self.logs_of(origin).collect();
-        let _ = logs.into_iter().any(|name| self.close_if_empty(name));
     }
 
     /// Forgets the logs of departed writers that have nothing live.

@@ -118,6 +118,18 @@ impl LwwMap {
             return Vec::new();
         }
         self.has_caught_up(from);
+        let repairs = self.audit(buckets, summaries, open);
+        self.close_surplus_logs(buckets);
+        repairs
+    }
+
+    /// Asks for the logs whose live entries differ although the peer has applied the same.
+    fn audit(
+        &mut self,
+        buckets: &[u64; 256],
+        summaries: &[Summary],
+        open: Vec<(LogName, &Summary)>,
+    ) -> Vec<Want> {
         let key = self.config.audit_key;
         let mut different = Vec::new();
         for (name, theirs) in open {

@@ -6,94 +6,10 @@ use std::time::Duration;
 
 use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::map::{Change, Config, Corrupt, Mode, PutError, RecordId, Refused};
-use barrel_ormap::{Clock, LwwMap, MapDelta, Now, Pair};
+use barrel_ormap::{LwwMap, Pair};
 
 use crate::cluster::{START, difference, key_of, shown, values};
-
-/// A replica with its clocks.
-#[derive(Clone)]
-struct Node {
-    map: LwwMap,
-    clock: Clock,
-    now: Now,
-}
-
-fn config() -> Config {
-    Config {
-        horizon: Duration::from_secs(60),
-        departed_after: Duration::from_secs(60),
-        persist: true,
-        ..Config::default()
-    }
-}
-
-fn node(number: usize, inc: u64, config: Config) -> Node {
-    Node {
-        map: LwwMap::new(key_of(number), inc, config),
-        clock: Clock::default(),
-        now: Now {
-            mono: Duration::ZERO,
-            wall_ms: START,
-        },
-    }
-}
-
-fn three() -> [Node; 3] {
-    [1, 2, 3].map(|number| node(number, number as u64, config()))
-}
-
-impl Node {
-    fn put(&mut self, key: &str, value: &str) {
-        let written = self
-            .map
-            .put(self.now, &mut self.clock, key.as_bytes(), value.as_bytes());
-        assert_eq!(written, Ok(()));
-    }
-
-    fn remove(&mut self, key: &str) -> bool {
-        self.map.remove(self.now, &mut self.clock, key.as_bytes())
-    }
-
-    fn get(&self, key: &str) -> Option<&str> {
-        self.map
-            .get(key.as_bytes())
-            .and_then(|value| str::from_utf8(value).ok())
-    }
-
-    fn take(&mut self, from: &Self, delta: MapDelta) -> Result<bool, Refused> {
-        let applied = self
-            .map
-            .apply(self.now, &mut self.clock, from.map.me().origin, delta);
-        applied.map(|applied| applied.new)
-    }
-
-    /// Pulls all that the other has, as in one round after the other.
-    fn pull(&mut self, from: &Self) {
-        for _ in 0..5 {
-            let summaries = difference(&from.map, &self.map);
-            let mut wants = self.map.wants(from.map.me().origin, &summaries);
-            wants.extend(
-                self.map
-                    .repairs(from.map.me().origin, from.map.buckets(), &summaries),
-            );
-            for want in wants {
-                for delta in from.map.answer(&want, usize::MAX) {
-                    let _ = self.take(from, delta);
-                }
-            }
-        }
-    }
-
-    fn pass(&mut self, seconds: u64) {
-        self.now.mono += Duration::from_secs(seconds);
-        self.now.wall_ms += 1_000 * seconds;
-        self.map.handle_timeout(self.now, &mut self.clock);
-    }
-
-    fn changes(&mut self) -> Vec<Change> {
-        std::iter::from_fn(|| self.map.poll_change()).collect()
-    }
-}
+use crate::replica::{Node, config, node, three};
 
 fn put(key: &str, value: &str) -> Change {
     Change::Put(Pair::new(key.as_bytes(), value.as_bytes()))
@@ -423,26 +339,6 @@ fn a_life_that_was_lived_before_is_noticed_and_nothing_is_lost() {
         (Some("value"), Some("value"))
     );
     assert_eq!(shown(&a.map), shown(&b.map));
-}
-
-#[test]
-fn a_writer_that_restarts_often_keeps_few_logs() {
-    let [_, mut b, mut c] = three();
-    for life in 10..60 {
-        let mut a = node(1, life, config());
-        a.pull(&b);
-        a.put(&format!("{life}"), "value");
-        a.pass(1);
-        b.pull(&a);
-        assert!(
-            b.map.stats().logs <= config().max_logs_per_origin,
-            "{:?}",
-            b.map.stats()
-        );
-    }
-    assert_eq!(shown(&b.map).len(), 50);
-    c.pull(&b);
-    assert_eq!((shown(&c.map), c.map.root()), (shown(&b.map), b.map.root()));
 }
 
 #[test]

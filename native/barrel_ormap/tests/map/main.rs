@@ -9,4 +9,6 @@ mod examples;
 mod hostile;
 mod laws;
 mod removals;
+mod replica;
+mod restarts;
 mod schedules;

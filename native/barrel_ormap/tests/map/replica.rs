@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! One replica that a test drives step by step.
+
+use std::time::Duration;
+
+use barrel_ormap::map::{Change, Config, Refused};
+use barrel_ormap::{Clock, LwwMap, MapDelta, Now};
+
+use crate::cluster::{START, difference, key_of};
+
+/// A replica with its clocks.
+#[derive(Clone)]
+pub(crate) struct Node {
+    pub(crate) map: LwwMap,
+    pub(crate) clock: Clock,
+    pub(crate) now: Now,
+}
+
+pub(crate) fn config() -> Config {
+    Config {
+        horizon: Duration::from_secs(60),
+        departed_after: Duration::from_secs(60),
+        persist: true,
+        ..Config::default()
+    }
+}
+
+pub(crate) fn node(number: usize, inc: u64, config: Config) -> Node {
+    Node {
+        map: LwwMap::new(key_of(number), inc, config),
+        clock: Clock::default(),
+        now: Now {
+            mono: Duration::ZERO,
+            wall_ms: START,
+        },
+    }
+}
+
+pub(crate) fn three() -> [Node; 3] {
+    [1, 2, 3].map(|number| node(number, number as u64, config()))
+}
+
+impl Node {
+    pub(crate) fn put(&mut self, key: &str, value: &str) {
+        let written = self
+            .map
+            .put(self.now, &mut self.clock, key.as_bytes(), value.as_bytes());
+        assert_eq!(written, Ok(()));
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) -> bool {
+        self.map.remove(self.now, &mut self.clock, key.as_bytes())
+    }
+
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.map
+            .get(key.as_bytes())
+            .and_then(|value| str::from_utf8(value).ok())
+    }
+
+    pub(crate) fn take(&mut self, from: &Self, delta: MapDelta) -> Result<bool, Refused> {
+        let applied = self
+            .map
+            .apply(self.now, &mut self.clock, from.map.me().origin, delta);
+        applied.map(|applied| applied.new)
+    }
+
+    /// Pulls all that the other has, as in one round after the other.
+    pub(crate) fn pull(&mut self, from: &Self) {
+        for _ in 0..5 {
+            let summaries = difference(&from.map, &self.map);
+            let mut wants = self.map.wants(from.map.me().origin, &summaries);
+            wants.extend(
+                self.map
+                    .repairs(from.map.me().origin, from.map.buckets(), &summaries),
+            );
+            for want in wants {
+                for delta in from.map.answer(&want, usize::MAX) {
+                    let _ = self.take(from, delta);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn pass(&mut self, seconds: u64) {
+        self.now.mono += Duration::from_secs(seconds);
+        self.now.wall_ms += 1_000 * seconds;
+        self.map.handle_timeout(self.now, &mut self.clock);
+    }
+
+    pub(crate) fn changes(&mut self) -> Vec<Change> {
+        std::iter::from_fn(|| self.map.poll_change()).collect()
+    }
+}
