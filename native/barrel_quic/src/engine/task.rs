@@ -16,7 +16,7 @@ use super::turn::{Core, Runner};
 use crate::seam::Code;
 
 /// A connection with no deadline within this time has nothing in flight.
-const IDLE: Duration = Duration::from_millis(200);
+pub(super) const IDLE: Duration = Duration::from_millis(200);
 
 /// What a turn leaves for the task to do outside the lock.
 struct Outcome {
@@ -93,16 +93,18 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
         core.wake_task();
     }
     let deadline = state.deadline(now);
-    // A timer that is early costs one empty turn, which is less than moving it in every turn.
-    let pending = state.timer.filter(|at| *at > now);
+    // On a busy link an early timer costs one empty turn, which is less than moving it in every turn.
+    let is_idle = deadline.is_none_or(|at| at > now + IDLE);
+    let has_expired = state.timer.is_none_or(|at| at <= now);
+    let pending = state.timer.filter(|_| !has_expired && !is_idle);
     state.timer = deadline.into_iter().chain(pending).min();
     let search = &mut state.search;
-    let is_observed = pending.is_none() || search.known().is_none() || state.end.is_some();
+    let is_observed = has_expired || search.known().is_none() || state.end.is_some();
     if is_observed && state.window.is_some() && search.is_for(state.quic.remote_address()) {
         let stats = state.quic.stats();
         (engine.sizes.lock()).observe(now, search, &stats.path, stats.frame_rx.acks);
     }
-    if pending.is_none() && deadline.is_none_or(|at| at > now + IDLE) {
+    if has_expired && is_idle {
         core.shrink_mail(state);
     }
     Outcome {
