@@ -5,7 +5,7 @@
 # BEAM, in one run, on one Erlang/OTP and one machine, and says which targets are
 # met. docs/performance.md says what each figure means.
 #
-#   bash bench/run.sh                 about 12 minutes
+#   bash bench/run.sh                 about 15 minutes
 #   bash bench/run.sh --quick         about 4 minutes: does everything work?
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #
