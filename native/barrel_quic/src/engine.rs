@@ -27,6 +27,7 @@ mod settings;
 mod sizes;
 mod state;
 mod task;
+mod timer;
 mod turn;
 mod watcher;
 mod workers;

@@ -13,6 +13,7 @@ use super::pump::Pump;
 use super::receive_window::ReceiveWindow;
 use super::sender::{Sender, Stop};
 use super::sizes::Search;
+use super::timer::Timer;
 use super::turn::{Mail, Runner};
 use crate::congestion::Meter;
 use crate::seam::{Code, LinkEnd};
@@ -36,8 +37,7 @@ pub(super) struct State {
     pub(super) has_news: bool,
     /// Events that the task passes to the router.
     pub(super) for_router: Vec<EndpointEvent>,
-    /// When the task takes its next turn at the latest.
-    pub(super) timer: Option<Instant>,
+    pub(super) timer: Timer,
     /// The mail of the current turn. Kept for its allocations.
     pub(super) mail: Mail,
     /// Until when sending was put off.
@@ -58,7 +58,7 @@ impl State {
             end: None,
             has_news: false,
             for_router: Vec::new(),
-            timer: None,
+            timer: Timer::default(),
             mail: Mail::default(),
             deferred: None,
         }

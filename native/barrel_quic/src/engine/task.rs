@@ -15,9 +15,6 @@ use super::state::State;
 use super::turn::{Core, Runner};
 use crate::seam::Code;
 
-/// A connection with no deadline within this time has nothing in flight.
-pub(super) const IDLE: Duration = Duration::from_millis(200);
-
 /// What a turn leaves for the task to do outside the lock.
 struct Outcome {
     stop: Stop,
@@ -93,25 +90,22 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
         core.wake_task();
     }
     let deadline = state.deadline(now);
-    // On a busy link an early timer costs one empty turn, which is less than moving it in every turn.
-    let is_idle = deadline.is_none_or(|at| at > now + IDLE);
-    let has_expired = state.timer.is_none_or(|at| at <= now);
-    let pending = state.timer.filter(|_| !has_expired && !is_idle);
-    state.timer = deadline.into_iter().chain(pending).min();
+    let has_expired = state.timer.has_expired(now);
+    state.timer.update(now, deadline);
     let search = &mut state.search;
     let is_observed = has_expired || search.known().is_none() || state.end.is_some();
     if is_observed && state.window.is_some() && search.is_for(state.quic.remote_address()) {
         let stats = state.quic.stats();
         (engine.sizes.lock()).observe(now, search, &stats.path, stats.frame_rx.acks);
     }
-    if has_expired && is_idle {
+    if has_expired && state.timer.is_idle() {
         core.shrink_mail(state);
     }
     Outcome {
         stop,
         is_dropped,
         wants_worker: state.on_worker_until.is_some(),
-        timer: state.timer,
+        timer: state.timer.at(),
         for_router: std::mem::take(&mut state.for_router),
         is_settled: state.end.is_some() && state.sender.goodbye.is_none() && stop == Stop::Done,
     }

@@ -12,7 +12,6 @@ use tokio::sync::Notify;
 use super::Engine;
 use super::sender::Stop;
 use super::state::State;
-use super::task::IDLE;
 use crate::seam::{Code, LinkEnd};
 use crate::stream::Stream;
 use crate::watch::guarded;
@@ -206,15 +205,7 @@ impl Core {
             let now = Instant::now();
             let stop = self.turn(state, engine, now, runner);
             let deadline = state.deadline(now);
-            let is_sooner = deadline.is_some_and(|at| state.timer.is_none_or(|timer| at < timer));
-            // The I/O thread is awake now. An early timer would wake it once more for each keep-alive.
-            let is_needless = runner == Runner::Reader
-                && state
-                    .timer
-                    .zip(deadline)
-                    .is_some_and(|(timer, at)| at > timer + IDLE);
-            is_sooner
-                || is_needless
+            state.timer.must_move(now, deadline)
                 || stop != Stop::Done
                 || state.pump.has_reads()
                 || state.end.is_some()
