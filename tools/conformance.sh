@@ -91,6 +91,9 @@ mkdir -p "$work/suite" "$work/tools"
 cp -R "$source"/erts/emulator/test/distribution_SUITE* "$work/suite"
 cp "$source/erts/emulator/test/erts_test_utils.erl" "$source/lib/common_test/test_server/ts_install_cth.erl" \
     "$source/lib/kernel/examples/gen_tcp_dist/src/gen_tcp_dist.erl" "$work/suite"
+# Beside the suite, because the nodes that it starts have only that directory in their code path.
+cp "$root/tools/conformance/conformance_port.erl" "$work/suite"
+sed -i 's/prim_inet:send(/conformance_port:send(/' "$work/suite/distribution_SUITE.erl"
 erlc -W0 -o "$work/suite" "$work"/suite/*.erl
 erlc -W0 -o "$work/suite/distribution_SUITE_data" "$work"/suite/distribution_SUITE_data/*.erl
 erlc -o "$work/tools" "$root"/tools/conformance/*.erl

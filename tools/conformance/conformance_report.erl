@@ -4,7 +4,7 @@
 %%% Two runs of OTP's suite side by side, and the verdict. The rows are those of
 %%% {@link conformance_events}.
 %%%
-%%% A failure of the carrier counts, unless no carrier made of processes and without
+%%% A failure of the carrier counts, unless no carrier without
 %%% epmd could pass the case, or inet_tcp failed it as well in the same run. A case that ran
 %%% over inet_tcp only counts as failed: a run that dies must not look well.
 -module(conformance_report).
