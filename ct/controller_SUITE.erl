@@ -13,6 +13,7 @@
     a_crash_dump_that_never_ends_is_noticed/1,
     a_killed_controller_ends_its_channel_only/1,
     a_message_just_before_a_halt_arrives/1,
+    a_node_restarts_as_soon_as_a_peer_sees_it_down/1,
     the_schedulers_poll_the_socket_while_small_messages_flow/1,
     a_stuck_vm_loses_the_socket_and_keeps_its_link/1,
     channels_that_end_while_they_poll_leave_no_descriptor/1,
@@ -34,7 +35,8 @@ groups() ->
     Both = [
         the_controller_is_the_configured_one_and_has_metrics,
         a_crash_dump_that_never_ends_is_noticed,
-        a_killed_controller_ends_its_channel_only
+        a_killed_controller_ends_its_channel_only,
+        a_node_restarts_as_soon_as_a_peer_sees_it_down
     ],
     [
         {process_controller, [], Both},
@@ -117,6 +119,20 @@ a_message_just_before_a_halt_arrives(Config) ->
      || Name <- Names
     ],
     ?assertEqual({messages, Names}, cluster:call(A, erlang, process_info, [Receiver, messages])).
+
+%% The old VM still waits for the frozen peer while the new one boots.
+a_node_restarts_as_soon_as_a_peer_sees_it_down(Config) ->
+    [A, B, Frozen] = start(Config, [a, b, frozen], #{}),
+    ok = cluster:run(A, fun() -> calls(B, 50) end),
+    ok = cluster:signal(Frozen, "STOP"),
+    try
+        ok = peer:cast(cluster:peer(A), erlang, halt, []),
+        ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?WAIT_MS)),
+        ?assertEqual(A, cluster:start(?config(cluster, Config), a, #{})),
+        ?assertEqual(pong, cluster:ping(B, A))
+    after
+        cluster:kill(Frozen)
+    end.
 
 the_schedulers_poll_the_socket_while_small_messages_flow(Config) ->
     [A, B] = start(Config, [a, b], #{}),

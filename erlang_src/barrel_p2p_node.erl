@@ -120,6 +120,10 @@
 %% Attempts on the old port alone: the socket of an owner that crashed is closed soon, but
 %% not at once, and peers know the port.
 -define(SAME_PORT_ATTEMPTS, 6).
+%% Peers see a stopping VM go down before it releases its name, keys and port. With a silent peer
+%% it holds them for about one more second.
+-define(PREDECESSOR_MS, 2000).
+-define(PREDECESSOR_POLL_MS, 100).
 %% More names are not remembered, and are in the log again.
 -define(MAX_REFUSED, 100).
 
@@ -347,7 +351,7 @@ handle_continue(reopen, State) ->
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call({open, Spec}, _From, State) ->
     Closed = forget_wanted(do_close(State)),
-    case do_open(Spec, #{}) of
+    case open_when_free(Spec, erlang:monotonic_time(millisecond) + ?PREDECESSOR_MS) of
         {ok, Handle, Opened} ->
             {reply, {ok, Opened}, Closed#state{handle = Handle, attempts = 0}};
         {error, Reason} ->
@@ -443,6 +447,22 @@ terminate(_Reason, State) ->
 %%%===================================================================
 %%% Opening
 %%%===================================================================
+
+open_when_free(Spec, Deadline) ->
+    Result = do_open(Spec, #{}),
+    case is_taken(Result) andalso erlang:monotonic_time(millisecond) < Deadline of
+        true ->
+            receive
+            after ?PREDECESSOR_POLL_MS -> open_when_free(Spec, Deadline)
+            end;
+        false ->
+            Result
+    end.
+
+is_taken({error, duplicate_name}) -> true;
+is_taken({error, {identity_in_use, _}}) -> true;
+is_taken({error, {bind, _}}) -> true;
+is_taken(_) -> false.
 
 %% `Instead' are settings that do not come from the configuration.
 do_open(Spec, Instead) ->

@@ -25,7 +25,7 @@ pub(crate) fn register(endpoint: &Arc<Endpoint>) {
 pub(crate) fn shut_down_endpoints() {
     let open = std::mem::take(&mut *OPEN.lock());
     for endpoint in open.iter().filter_map(Weak::upgrade) {
-        endpoint.shut_down(HALT);
+        endpoint.halt(HALT);
     }
 }
 
@@ -38,6 +38,6 @@ pub(crate) fn abort_endpoints() {
     for endpoint in open.iter().flatten().filter_map(Weak::upgrade) {
         endpoint.abort(deadline);
         // Members that check on this node must find its port closed. The dump does not wait for that.
-        let _ = std::thread::Builder::new().spawn(move || endpoint.shut_down(CRASH));
+        let _ = std::thread::Builder::new().spawn(move || endpoint.halt(CRASH));
     }
 }

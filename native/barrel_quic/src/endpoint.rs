@@ -338,6 +338,15 @@ impl Endpoint {
         }
     }
 
+    /// [`shut_down`](Self::shut_down) for a VM that halts. Its schedulers neither read nor release
+    /// the socket any more.
+    pub fn halt(&self, limit: Duration) {
+        if let Some(hub) = &*self.hub.lock() {
+            hub.engine.abandon_watches();
+        }
+        self.shut_down(limit);
+    }
+
     /// Figures of every link. Waits for the lock of each.
     pub fn links(&self) -> Vec<LinkStats> {
         let hub = self.hub.lock().clone();

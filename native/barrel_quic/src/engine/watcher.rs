@@ -46,6 +46,8 @@ pub(super) struct Watcher {
     /// Watches that are not dropped yet. Each keeps the UDP port bound.
     open: AtomicUsize,
     closed: AtomicBool,
+    /// The holders will not run again, so their watches stay open.
+    abandoned: AtomicBool,
     /// Guards the conditions and the record of grants.
     grants: Mutex<Grants>,
     /// `holder` has changed.
@@ -81,6 +83,7 @@ impl Watcher {
             deliveries: AtomicU64::new(0),
             open: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
+            abandoned: AtomicBool::new(false),
             grants: Mutex::new(Grants {
                 not_before: Instant::now(),
                 latest: IO_THREAD,
@@ -113,7 +116,7 @@ impl Watcher {
     }
 
     pub(super) fn is_released(&self) -> bool {
-        self.open.load(Ordering::SeqCst) == 0
+        self.open.load(Ordering::SeqCst) == 0 || self.abandoned.load(Ordering::SeqCst)
     }
 
     fn notify_revoked(&self) {
@@ -159,6 +162,12 @@ impl Engine {
         watcher.changed.notify_one();
         let engine = Arc::downgrade(self);
         Some((Watch { engine, number }, descriptor))
+    }
+
+    /// Takes the socket back for good. [`Engine::close`] then waits for no watch.
+    pub(crate) fn abandon_watches(&self) {
+        self.watcher.abandoned.store(true, Ordering::SeqCst);
+        self.watcher.close();
     }
 
     /// Reads the main socket whenever no channel does. Ends when the socket fails.
