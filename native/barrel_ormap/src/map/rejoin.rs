@@ -113,6 +113,8 @@ impl LwwMap {
     fn overtaken(&self, kept: &Self) -> Vec<Pair> {
         let own = self.logs.get(&self.me);
         let own = own.into_iter().flat_map(|log| log.live.values());
+        // A moved value keeps its old stamp: it is not a new write.
+        let own = own.filter(|entry| entry.moved_from().is_none());
         let own = own.filter(|entry| {
             let Some(old) = kept.current.get(entry.key()).map(|old| &old.0) else {
                 return false;

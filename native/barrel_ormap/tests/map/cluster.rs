@@ -75,8 +75,9 @@ pub(crate) struct Write {
     pub(crate) lost: bool,
     /// It is certain that somebody has it, or something later.
     pub(crate) counts: bool,
-    /// Of a removal: the stamp that it removed.
-    pub(crate) removed: Option<Stamp>,
+    /// Of a removal: the stamp and the value that it removed. A stamp alone can repeat after a
+    /// restart without the disk.
+    pub(crate) removed: Option<(Stamp, Vec<u8>)>,
 }
 
 #[derive(Clone)]
@@ -257,7 +258,7 @@ impl Cluster {
             .filter(|(k, ..)| *k == [key]);
         let shown = map.get(&[key]).map(<[u8]>::to_vec);
         let before = before.filter(|(.., value)| Some(value) == shown.as_ref());
-        let before = before.map(|(_, stamp, _)| stamp).max();
+        let before = before.map(|(_, stamp, value)| (stamp, value)).max();
         if map.remove(now, clock, &[key]) {
             assert_eq!(map.get(&[key]), None, "a removal is seen at once");
             self.wrote(node, key, Vec::new(), before);
@@ -283,7 +284,7 @@ impl Cluster {
         }
     }
 
-    fn wrote(&mut self, node: usize, key: u8, value: Vec<u8>, removed: Option<Stamp>) {
+    fn wrote(&mut self, node: usize, key: u8, value: Vec<u8>, removed: Option<(Stamp, Vec<u8>)>) {
         self.writes.push(Write {
             node,
             key: vec![key],
@@ -440,7 +441,8 @@ impl Cluster {
         state.disk = state.map.snapshot().collect();
         // What was written under the stamp of an earlier life may have a later one.
         let held = stamps(state.map.snapshot());
-        for write in self.writes.iter_mut().filter(|write| write.node == node) {
+        let new = |write: &&mut Write| write.node == node && !write.durable;
+        for write in self.writes.iter_mut().filter(new) {
             let own = held.iter().filter(|(key, (_, writer), value)| {
                 (key, value) == (&write.key, &write.value) && *writer == key_of(node)
             });

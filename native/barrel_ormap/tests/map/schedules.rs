@@ -188,7 +188,8 @@ pub(crate) fn beyond(
         let own = cluster.writes.iter().filter(|other| other.key == write.key);
         let shown = map.get(&write.key);
         if shown.is_some() && shown == Some(&write.value) {
-            let removed = own.clone().find(|other| other.removed == Some(write.stamp));
+            let this = Some((write.stamp, write.value.clone()));
+            let removed = own.clone().find(|other| other.removed == this);
             if let Some(removed) = removed {
                 return Err(format!("{write:?} is back after {removed:?}"));
             }
@@ -321,4 +322,25 @@ fn what_was_dead_and_then_came_can_be_restored() {
         Restart(2),
     ];
     assert_eq!(beyond(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
+}
+
+/// Node 0 fetches its old value from node 2 and moves it, while its disk has the later write.
+#[test]
+fn a_moved_value_does_not_override_a_later_write_on_the_disk() {
+    use Step::{Depart, Pass, Put, Remove, Sync, Unplug};
+    for later in [Put(0, 2), Remove(0, 2)] {
+        let steps = [
+            Depart(2, 0),
+            Put(0, 2),
+            Sync(2, 0),
+            later,
+            Unplug(0),
+            Pass(60_000),
+            Depart(0, 2),
+            Pass(60_000),
+            Sync(0, 2),
+            Pass(60_000),
+        ];
+        assert_eq!(beyond(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
+    }
 }
