@@ -139,6 +139,14 @@ fn stamps(records: impl Iterator<Item = (RecordId, Record)>) -> Vec<(Vec<u8>, St
     entries.collect()
 }
 
+/// The value that a key shows, and its stamp.
+pub(crate) fn shown_write(map: &LwwMap, key: &[u8]) -> Option<(Stamp, Vec<u8>)> {
+    let shown = map.get(key)?;
+    let entries = stamps(map.snapshot()).into_iter();
+    let entries = entries.filter(|(other, _, value)| other == key && value == shown);
+    entries.map(|(_, stamp, value)| (stamp, value)).max()
+}
+
 pub(crate) fn shown(map: &LwwMap) -> BTreeMap<Vec<u8>, Vec<u8>> {
     map.iter()
         .map(|p| (p.key().to_vec(), p.value().to_vec()))
@@ -253,12 +261,7 @@ impl Cluster {
     fn remove(&mut self, node: usize, key: u8) {
         let now = self.now(node);
         let Node { map, clock, .. } = &mut self.nodes[node];
-        let before = stamps(map.snapshot())
-            .into_iter()
-            .filter(|(k, ..)| *k == [key]);
-        let shown = map.get(&[key]).map(<[u8]>::to_vec);
-        let before = before.filter(|(.., value)| Some(value) == shown.as_ref());
-        let before = before.map(|(_, stamp, value)| (stamp, value)).max();
+        let before = shown_write(map, &[key]);
         if map.remove(now, clock, &[key]) {
             assert_eq!(map.get(&[key]), None, "a removal is seen at once");
             self.wrote(node, key, Vec::new(), before);

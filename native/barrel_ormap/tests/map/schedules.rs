@@ -9,7 +9,7 @@ use barrel_ormap::LwwMap;
 use barrel_ormap::map::{Config, Mode};
 use proptest::prelude::*;
 
-use crate::cluster::{Cluster, NODES, Step, schedules, values};
+use crate::cluster::{Cluster, NODES, Step, schedules, shown_write, values};
 
 const HORIZON: Duration = Duration::from_secs(60);
 
@@ -190,7 +190,9 @@ pub(crate) fn beyond(
         if shown.is_some() && shown == Some(&write.value) {
             let this = Some((write.stamp, write.value.clone()));
             let removed = own.clone().find(|other| other.removed == this);
-            if let Some(removed) = removed {
+            // A write that `rejoin` has repeated also exists under its first stamp. That copy was
+            // replaced and not removed, so the horizon does not cover it.
+            if let Some(removed) = removed.filter(|_| shown_write(map, &write.key) >= this) {
                 return Err(format!("{write:?} is back after {removed:?}"));
             }
         }
