@@ -61,6 +61,10 @@ pub struct Config {
     /// Waits between candidates that refuse, so that a crowd of newcomers does not cost each of them a
     /// handshake with most of the others.
     pub repair_pause: Option<RepairPause>,
+    /// A newcomer that its contact has refused fills its view when no member has appeared for this time,
+    /// and after one shuffle period at the latest. Two seconds: twice the time for which the broadcast
+    /// tree waits for an announced record.
+    pub crowd_quiet: Option<Duration>,
     /// Bounds how many links others can make us drop.
     pub eviction_cap: Option<EvictionCap>,
     /// Keeps a contact that everybody joins through out of everybody's address book.
@@ -94,6 +98,7 @@ impl Config {
             sampler: None,
             seekers: None,
             repair_pause: None,
+            crowd_quiet: None,
             eviction_cap: None,
             anti_hub: None,
             rate_limit: None,
@@ -113,6 +118,7 @@ impl Default for Config {
             sampler: Some(16),
             seekers: Some(8),
             repair_pause: Some(RepairPause::default()),
+            crowd_quiet: Some(Duration::from_secs(2)),
             eviction_cap: Some(EvictionCap::default()),
             anti_hub: Some(AntiHub::default()),
             rate_limit: Some(RateLimit::default()),

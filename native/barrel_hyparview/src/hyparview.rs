@@ -11,6 +11,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::Peer;
 use crate::active::Active;
 use crate::config::{ACTIVE_SIZE, Config, MAX_VIEW};
+use crate::crowd::Crowd;
 use crate::fingerprint::Fingerprint;
 use crate::links::Ended;
 use crate::lost::Lost;
@@ -53,6 +54,8 @@ pub struct HyParView<P> {
     pub(crate) under_filled_since: Option<Duration>,
     /// No candidate is asked until it is over.
     pub(crate) pause: Pause,
+    /// This node is joining among many others.
+    pub(crate) crowd: Option<Crowd>,
     /// Peers that look for a neighbour as well, named by the last one that refused this node.
     pub(crate) hints: Vec<P>,
     /// Whom we refused a place.
@@ -127,6 +130,7 @@ impl<P: Peer> HyParView<P> {
             exhausted: false,
             under_filled_since: None,
             pause: Pause::default(),
+            crowd: None,
             hints: Vec::new(),
             seekers: Seekers::new(seekers.min(MAX_PEERS)),
             ended: Ended::new(),
@@ -226,6 +230,7 @@ impl<P: Peer> HyParView<P> {
         self.sampler.clear();
         self.refused.clear();
         self.pause.end();
+        self.crowd = None;
         self.hints.clear();
         self.seekers.clear();
         self.shuffled = None;
@@ -285,6 +290,9 @@ impl<P: Peer> HyParView<P> {
     /// How many members the cluster has, with us.
     pub fn handle_cluster_size(&mut self, now: Duration, members: usize) {
         self.wake(now);
+        if let Some(crowd) = self.crowd.as_mut().filter(|_| members > self.members) {
+            crowd.extend(now);
+        }
         self.members = members;
         self.fill(now);
         self.after(now);
@@ -325,6 +333,7 @@ impl<P: Peer> HyParView<P> {
         self.wake(now);
         self.expire(now);
         self.pause.expire(now);
+        self.crowd = self.crowd.filter(|crowd| crowd.until() > now);
         if self.shuffle_at.is_some_and(|at| at <= now) {
             self.schedule_shuffle(now);
             if !self.left {
@@ -346,6 +355,7 @@ impl<P: Peer> HyParView<P> {
             probing,
             role,
             self.pause.until(),
+            self.crowd.map(Crowd::until),
             Some(shuffle),
         ]
         .into_iter()

@@ -64,6 +64,8 @@
 //!   other in many periods, and so they do in one.
 //! - *repair pause*: a node that has a neighbour waits after a refusal before it asks the next random peer.
 //!   When a hundred nodes join at once most views are full, and each request is a handshake.
+//! - *crowd*: a newcomer that its contact has refused takes two neighbours, and the others when the cluster
+//!   has stopped growing.
 //! - *anti-hub*: a contact through which everybody joins sends them on.
 //! - A small cluster is fully meshed.
 
@@ -72,6 +74,7 @@
 mod active;
 mod check;
 mod config;
+mod crowd;
 mod fingerprint;
 mod hyparview;
 mod join;

@@ -90,8 +90,10 @@ impl<P: Peer> HyParView<P> {
         self.stats.refused_requests += 1;
         // "without deleting it from the passive view", but not again in this pass
         self.refuse_in_this_pass(from);
-        if request.purpose == Purpose::Repair {
-            self.pause_repair(now, peers);
+        match request.purpose {
+            Purpose::Join => self.enter_crowd(now),
+            Purpose::Repair => self.pause_repair(now, peers),
+            _ => {}
         }
         self.end_exchange(request);
         self.integrate(now, from, peers, Vec::new());
@@ -188,6 +190,7 @@ impl<P: Peer> HyParView<P> {
         }
         if reason == DownReason::LinkFailed {
             self.pause.end();
+            self.crowd = None;
             self.shuffle_again(peer);
         }
         if self.active.is_empty() {

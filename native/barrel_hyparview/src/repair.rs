@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::active::pick;
 use crate::config::MAX_VIEW;
+use crate::crowd::Crowd;
 use crate::message::{Message, Parting, Priority};
 use crate::output::{DownReason, Event};
 use crate::request::{Purpose, Request};
@@ -22,7 +23,10 @@ impl<P: Peer> HyParView<P> {
         }
         let occupied = self.active.len() + self.kept_places();
         let free = self.target().saturating_sub(occupied);
-        let at_once = free.min(self.config.dials_at_once.max(1));
+        let at_once = free.min(match self.crowd {
+            Some(_) => Crowd::max_requests(self.active.len()),
+            None => self.config.dials_at_once.max(1),
+        });
         while self.repairs() < at_once {
             let mut candidate = self.next_hint();
             if candidate.is_none() {
@@ -51,6 +55,12 @@ impl<P: Peer> HyParView<P> {
             self.pause.on_refused(now, config);
             self.hints = seekers.to_vec();
         }
+    }
+
+    /// The contact has refused this node.
+    pub(crate) fn enter_crowd(&mut self, now: Duration) {
+        let (quiet, longest) = (self.config.crowd_quiet, self.config.shuffle_period);
+        self.crowd = quiet.map(|quiet| Crowd::new(now, quiet, longest));
     }
 
     fn repairs(&self) -> usize {
@@ -173,6 +183,8 @@ impl<P: Peer> HyParView<P> {
             return;
         };
         self.stats.failed_requests += 1;
+        // With dead candidates, one request at a time would leave this node alone for long.
+        self.crowd = None;
         let in_exchange = matches!(request.purpose, Purpose::Ask | Purpose::Link);
         if !in_exchange {
             self.passive.remove(peer);

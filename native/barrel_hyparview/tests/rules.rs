@@ -653,3 +653,77 @@ proptest! {
         }
     }
 }
+
+/// The peers that these outputs ask for a place.
+fn asked(outputs: &[Output<u8>]) -> Vec<u8> {
+    let request = |output: &Output<u8>| match output {
+        Output::Send {
+            to,
+            msg: Message::Neighbor { .. },
+        } => Some(*to),
+        _ => None,
+    };
+    outputs.iter().filter_map(request).collect()
+}
+
+/// A node whose contact has refused it and named seven others, and the peers that it asks then.
+fn refused_newcomer() -> (Desk, Vec<u8>) {
+    let mut desk = Desk::new(Config::default());
+    desk.node.join(desk.now, 1);
+    desk.outputs();
+    let refusal = Message::NeighborReply {
+        accepted: false,
+        peers: (2..=8).collect(),
+        component: None,
+    };
+    let first = asked(&desk.hear(1, refusal));
+    (desk, first)
+}
+
+/// The same node after two peers have accepted it, one after the other.
+fn newcomer_with_two_neighbours() -> Desk {
+    let (mut desk, mut candidates) = refused_newcomer();
+    for _ in 0..2 {
+        assert_eq!(candidates.len(), 1);
+        candidates = asked(&desk.hear(candidates[0], reply(true)));
+    }
+    assert_eq!((candidates.len(), desk.node.active().count()), (0, 2));
+    desk
+}
+
+/// Lets the cluster grow each second up to `growing`, and returns the second in which the node asks for a place.
+fn second_of_next_request(desk: &mut Desk, growing: usize) -> Option<usize> {
+    (1..=60).find(|second| {
+        desk.now += Duration::from_secs(1);
+        let members = 10 + growing.min(*second);
+        desk.node.handle_cluster_size(desk.now, members);
+        if desk.node.poll_timeout().is_some_and(|due| due <= desk.now) {
+            desk.node.handle_timeout(desk.now);
+        }
+        !asked(&desk.outputs()).is_empty()
+    })
+}
+
+#[test]
+fn a_refused_newcomer_fills_its_view_when_the_cluster_has_stopped_growing() {
+    let mut desk = newcomer_with_two_neighbours();
+    assert_eq!(second_of_next_request(&mut desk, 4), Some(6));
+}
+
+#[test]
+fn a_cluster_that_keeps_growing_delays_a_newcomer_by_one_shuffle_period() {
+    let mut desk = newcomer_with_two_neighbours();
+    assert_eq!(second_of_next_request(&mut desk, 60), Some(10));
+}
+
+#[test]
+fn a_refused_newcomer_asks_several_peers_at_once_after_a_failure() {
+    let (mut desk, first) = refused_newcomer();
+    desk.node.handle_dial_failed(desk.now, first[0]);
+    assert_eq!(asked(&desk.outputs()).len(), 4);
+
+    let mut desk = newcomer_with_two_neighbours();
+    let lost = desk.node.active().next().unwrap();
+    (desk.node).handle_link_down(desk.now, lost, LINK, LinkDown::Failed);
+    assert_eq!(asked(&desk.outputs()).len(), 4);
+}

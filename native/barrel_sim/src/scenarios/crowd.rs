@@ -13,7 +13,14 @@ const WATCHED: Duration = Duration::from_secs(30);
 
 /// Dials of a node in that time, whatever the size of the cluster. Five neighbours take two and a half of them,
 /// shuffles and probes another four. The rest is the search for free places.
-const MOST_DIALS: f64 = 20.0;
+const MOST_DIALS: f64 = 16.0;
+
+/// Seconds until every node knows all members, whatever the size of the cluster. Unlike those of `make cluster`,
+/// these nodes do not share processors.
+const MOST_SECONDS: f64 = 8.0;
+
+/// The precision of that time.
+const STEP: Duration = Duration::from_millis(100);
 
 pub(super) fn run(plan: Plan) -> Findings {
     let mut findings = Findings::default();
@@ -30,25 +37,38 @@ pub(super) fn run(plan: Plan) -> Findings {
         for node in 1..nodes {
             world.act(node, |machine, now| machine.join(now, 0));
         }
-        cluster::run(&mut world, WATCHED);
+        let mut elapsed = Duration::ZERO;
+        while elapsed < WATCHED && fewest_members(&world) < nodes as usize {
+            cluster::run(&mut world, STEP);
+            elapsed += STEP;
+        }
+        findings.note(
+            "H14",
+            format!("crowd of {nodes}: seconds until each knows all"),
+            elapsed.as_secs_f64(),
+            Limit::AtMost(MOST_SECONDS),
+        );
+        cluster::run(&mut world, WATCHED - elapsed);
         note(&world, nodes, &mut findings);
         findings.seal(world.hash().value(), world.steps());
     }
     findings
 }
 
+fn fewest_members(world: &World<SimNode>) -> usize {
+    let running = world.running();
+    let machines = running.iter().filter_map(|node| world.machine(*node));
+    let known = machines.map(|one| one.node().members().up());
+    known.min().unwrap_or(0)
+}
+
 /// A dial is a handshake at both ends: most of what a node does that has just started.
 fn note(world: &World<SimNode>, nodes: u32, findings: &mut Findings) {
     let running = world.running();
-    let known = running
-        .iter()
-        .filter_map(|node| world.machine(*node))
-        .map(|one| one.node().members().up())
-        .min();
     findings.note(
         "H14",
         format!("crowd of {nodes}: members that everybody knows"),
-        known.unwrap_or(0) as f64,
+        fewest_members(world) as f64,
         Limit::AtLeast(f64::from(nodes)),
     );
     let dials: u32 = running.iter().map(|node| world.counts(*node).dials).sum();
