@@ -12,7 +12,7 @@ use crate::keys::Standing;
 use crate::node::Node;
 use crate::pump::claim_id;
 use crate::queue::Class;
-use crate::record::{BadRecord, Record};
+use crate::record::BadRecord;
 use crate::stores::{Piece, Refused, Way};
 use crate::topic::{MessageId, Topic};
 use crate::wire::{self, Frame};
@@ -209,7 +209,7 @@ impl Node {
         if self.stores.has_record(delta.origin, &bytes) {
             return Ok(());
         }
-        match Record::verify(bytes, &*self.keys) {
+        match self.check_record(delta.origin, bytes) {
             Ok(_) => Ok(()),
             // by our operator: others need not know that
             Err(BadRecord::Untrusted) => Err(Refused::NotNow),

@@ -91,7 +91,7 @@ impl Node {
             self.close(now, link, CloseReason::Version);
             return;
         }
-        match Record::verify(greeting.record.clone(), &*self.keys) {
+        match self.check_record(peer, greeting.record.clone()) {
             Ok(record) if record.id() == peer => self.file(now, record),
             Err(BadRecord::Untrusted) => {
                 // our operator's decision, and no fault of the peer
@@ -175,17 +175,26 @@ impl Node {
         let id = self
             .keys
             .id(&wire::record_key(&bytes).ok_or(BadRecord::Malformed)?);
-        let known = id == self.id()
-            || self
-                .book
-                .find(id)
-                .is_some_and(|known| known.bytes() == &bytes)
-            || self.stores.has_record(id, &bytes);
-        if known {
+        if id == self.id() || self.holds_record(id, &bytes) {
             Ok(None)
         } else {
             Record::verify(bytes, &*self.keys).map(Some)
         }
+    }
+
+    /// Checks what is said to be a record of node `id`. The same record arrives with a walk, with each
+    /// link and with the directory; its signature is checked the first time only.
+    pub(crate) fn check_record(&self, id: NodeId, bytes: Bytes) -> Result<Record, BadRecord> {
+        if self.holds_record(id, &bytes) {
+            Record::reread(bytes, &*self.keys)
+        } else {
+            Record::verify(bytes, &*self.keys)
+        }
+    }
+
+    fn holds_record(&self, id: NodeId, bytes: &Bytes) -> bool {
+        let filed = self.book.find(id);
+        filed.is_some_and(|known| known.bytes() == bytes) || self.stores.has_record(id, bytes)
     }
 
     /// Takes out of a list of ids those that nobody could dial.

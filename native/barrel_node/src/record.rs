@@ -47,7 +47,7 @@ pub struct Claims {
 
 /// A signed record: the bytes as they were signed, and what they say.
 ///
-/// There is no way to one but [`Record::sign`] and [`Record::verify`].
+/// Its bytes have passed [`Record::sign`] or [`Record::verify`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
     id: NodeId,
@@ -102,6 +102,17 @@ impl Record {
         if !keys.verify(&claims.key, &signed, &signature) {
             return Err(BadRecord::Forged);
         }
+        Self::check_trust(claims, bytes, keys)
+    }
+
+    /// Like [`Record::verify`], for bytes whose signature this node has checked before. Trust may have
+    /// changed since.
+    pub(crate) fn reread(bytes: Bytes, keys: &dyn Keys) -> Result<Self, BadRecord> {
+        let (claims, _) = wire::decode_record(&bytes).ok_or(BadRecord::Malformed)?;
+        Self::check_trust(claims, bytes, keys)
+    }
+
+    fn check_trust(claims: Claims, bytes: Bytes, keys: &dyn Keys) -> Result<Self, BadRecord> {
         if !claims.vouchers.is_empty() {
             keys.follow(&claims);
         }

@@ -353,7 +353,7 @@ impl Stores {
     }
 
     pub(crate) fn find_record(&self, id: NodeId, keys: &dyn Keys) -> Option<Record> {
-        Record::verify(self.record_bytes(id)?, keys).ok()
+        Record::reread(self.record_bytes(id)?, keys).ok()
     }
 
     pub(crate) fn record_bytes(&self, id: NodeId) -> Option<Bytes> {
