@@ -28,6 +28,11 @@ use crate::watch::{guarded, watched};
 /// find it, short enough not to keep a socket busy. A guess.
 const LINGER: Duration = Duration::from_secs(10);
 
+/// The same for a link that has carried gossip only. The gossip node has kept its stream open for a
+/// while already, it visits other members next, and the keep-alives of unused links would be half of
+/// what an idle node does.
+const GOSSIP_LINGER: Duration = Duration::from_millis(500);
+
 /// Time a peer has to send the preamble of a stream it opened.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -86,6 +91,8 @@ struct Counts {
     next: u64,
     /// Streams that the peer may have open.
     allowed: u32,
+    /// `None` before the first stream.
+    is_gossip_only: Option<bool>,
     /// No more opens.
     draining: bool,
     /// The endpoint closes: no more streams, of either side.
@@ -96,6 +103,14 @@ struct Counts {
 }
 
 impl Counts {
+    /// How long the link is kept without a stream.
+    fn linger(&self) -> Duration {
+        match self.is_gossip_only {
+            Some(true) => GOSSIP_LINGER,
+            _ => LINGER,
+        }
+    }
+
     /// How many streams the peer may have from now on, if that changes.
     fn more_streams(&self) -> Option<u32> {
         let crowded = self.active.len() > self.allowed as usize / 2;
@@ -121,8 +136,9 @@ impl Active {
     }
 
     /// From now on [`Link::finish_streams`] reaches it.
-    fn begin(&self, stream: &Stream) {
+    fn begin(&self, stream: &Stream, tag: &[u8]) {
         let mut counts = self.link.counts.lock();
+        *counts.is_gossip_only.get_or_insert(true) &= tag == crate::gossip::TAG;
         counts.active.insert(self.number, Some(stream.clone()));
         if counts.closing {
             stream.finish();
@@ -211,7 +227,7 @@ impl Link {
             Err(_) => return Err(OpenError::NoAcceptor),
         }
         let stream = Stream::new(tag);
-        active.begin(&stream);
+        active.begin(&stream, tag);
         started(stream.clone());
         let ending = Ending::new(events);
         tokio::spawn(serve_stream(active, stream, send, recv, ending));
@@ -583,11 +599,12 @@ impl Link {
             if done && self.peer.dialled {
                 return self.close(Code::Drained);
             }
+            let linger = self.counts.lock().linger();
             let message = tokio::select! {
                 () = self.changed.notified() => continue,
                 () = self.ping.notified() => Control::Ping,
                 () = self.report_address.notified() => Control::Seen(self.remote()),
-                () = sleep(LINGER), if idle => {
+                () = sleep(linger), if idle => {
                     let mut counts = self.counts.lock();
                     if counts.active.is_empty() && counts.opening == 0 {
                         counts.draining = true;
@@ -660,7 +677,7 @@ async fn accept_stream(
     match offered {
         Ok(Some(events)) => {
             let ending = Ending::new(events);
-            active.begin(&stream);
+            active.begin(&stream, &tag);
             // A failure here shows again in the stream's own task.
             let _ = stream::answer(&mut send, Answer::Accepted).await;
             serve_stream(active, stream, send, recv, ending).await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use barrel_quic::seam::{LinkEnd, StreamEnd};
 use barrel_quic::stream::{Demand, Watch};
-use common::{DEADLINE, Node, Plan, Tube, Watched, settled};
+use common::{DEADLINE, Event, Node, Plan, Tube, Watched, settled};
 use parking_lot::Mutex;
 
 /// A node that repeats nothing unasked while a test runs.
@@ -221,4 +221,25 @@ fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {
     }
     done.store(true, SeqCst);
     a.endpoint.shut_down(Duration::ZERO);
+}
+
+#[test]
+fn an_unused_link_is_closed_sooner_when_it_has_carried_gossip_only() {
+    const GOSSIP: &[u8] = barrel_quic::gossip::TAG;
+    let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&format!("{name}@127.0.0.1")));
+    for (peer, tag) in [(&b, &b"other"[..]), (&b, GOSSIP), (&c, GOSSIP)] {
+        let (mut request, tube) = a.request(&peer.name(), &[peer.address()]);
+        request.tag = tag.to_vec();
+        let (near, _) = a.opening(request, tube).wait().unwrap();
+        let far = peer.accepted();
+        near.close();
+        far.ended();
+        far.close();
+        near.ended();
+    }
+    let first = a.heard("a link goes down", |event| match event {
+        Event::Down(_, peer, _) => Some(peer.key),
+        _ => None,
+    });
+    assert_eq!(first, c.key());
 }
