@@ -52,7 +52,11 @@ lookup(Node) ->
 %% @doc The members that can be reached, other than this node.
 -spec members() -> [node()].
 members() ->
-    [Node || {Node, #{status := up}} <- rows()].
+    try
+        ets:select(?TABLE, [{{'$1', #{status => up}}, [], ['$1']}])
+    catch
+        error:badarg -> []
+    end.
 
 %% @doc Whether a node is a member that can be reached, other than this node.
 -spec is_member(node()) -> boolean().
