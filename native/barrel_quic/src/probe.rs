@@ -2,8 +2,8 @@
 //!
 //! TCP answers a connection to a closed port with a reset, and fails one without a route with the error of the
 //! system or of a router. UDP has ICMP messages for both, which the kernel reports to a *connected* socket only, and the
-//! socket of the endpoint is connected to no peer. So each dial sends one byte
-//! from a socket of its own and waits for a report. QUIC drops the byte: it
+//! socket of the endpoint is connected to no peer. So each dial sends single bytes
+//! from a socket of its own and waits for a report. QUIC drops such a byte: it
 //! is too short for a packet.
 //!
 //! ICMP is not authenticated. A forged report, which must guess the port of the
@@ -14,12 +14,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use tokio::net::UdpSocket;
-use tokio::time::sleep;
+use tokio::time::{Instant, timeout_at};
 
 use crate::errqueue;
 
-/// The second probe, for a network that lost the first.
-const AGAIN: Duration = Duration::from_millis(300);
+/// When the probe is repeated, in milliseconds. A network may lose one, and a node that is stopping
+/// ignores dials for a while before its port closes.
+///
+/// No repetition follows closely on a repeated QUIC packet (at 300, 900 and 2100 ms): a simple relay sends
+/// the answer to the port that it heard from last.
+const REPEATS_MS: [u64; 4] = [250, 800, 1500, 3000];
 
 /// `EACCES` and `EINVAL` of every Unix: the answers of a route that prohibits, and of one that drops everything.
 const ROUTE_REFUSES: [i32; 2] = [13, 22];
@@ -84,18 +88,22 @@ async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
     let _ = errqueue::ask(&socket, SocketAddr::new(from, 0));
     socket.connect(address).await?;
     socket.send(&[0]).await?;
-    let mut answer = [0; 1];
-    loop {
-        tokio::select! {
-            received = socket.recv(&mut answer) => { received?; }
-            () = sleep(AGAIN) => {
-                socket.send(&[0]).await?;
-                break;
-            }
+    let start = Instant::now();
+    for ms in REPEATS_MS {
+        let due = start + Duration::from_millis(ms);
+        if let Ok(error) = timeout_at(due, next_error(&socket)).await {
+            return Err(error);
         }
+        socket.send(&[0]).await?;
     }
+    Err(next_error(&socket).await)
+}
+
+async fn next_error(socket: &UdpSocket) -> io::Error {
     loop {
-        socket.recv(&mut answer).await?;
+        if let Err(error) = socket.recv(&mut [0; 1]).await {
+            return error;
+        }
     }
 }
 
@@ -112,6 +120,21 @@ mod tests {
         let address = socket.local_addr().unwrap();
         socket.connect(address).unwrap();
         let refusal = tokio::time::timeout(Duration::from_secs(5), refused(ANY, address));
+        assert_eq!(refusal.await, Ok(Refusal::ClosedPort));
+    }
+
+    #[tokio::test]
+    async fn a_port_that_closes_during_the_dial_is_noticed() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        let stopping = async {
+            for _ in 0..3 {
+                socket.recv(&mut [0; 8]).await.unwrap();
+            }
+            socket.connect(address).await.unwrap();
+        };
+        let both = async { tokio::join!(refused(ANY, address), stopping).0 };
+        let refusal = tokio::time::timeout(Duration::from_secs(20), both);
         assert_eq!(refusal.await, Ok(Refusal::ClosedPort));
     }
 
