@@ -17,7 +17,7 @@ const MOST_DIALS: f64 = 16.0;
 
 /// Seconds until every node knows all members, whatever the size of the cluster. Unlike those of `make cluster`,
 /// these nodes do not share processors.
-const MOST_SECONDS: f64 = 8.0;
+const MOST_SECONDS: f64 = 3.0;
 
 /// The precision of that time.
 const STEP: Duration = Duration::from_millis(100);
