@@ -8,7 +8,7 @@ set -eu
 floor=25
 packages="erlang-base erlang-dev erlang-eunit erlang-common-test erlang-dialyzer
 erlang-tools erlang-ssl erlang-crypto erlang-parsetools erlang-syntax-tools
-erlang-runtime-tools erlang-xmerl erlang-inets erlang-edoc rebar3 gcc libc6-dev
+erlang-runtime-tools erlang-xmerl erlang-inets erlang-edoc erlang-os-mon rebar3 gcc libc6-dev
 make git curl ca-certificates iproute2 nftables procps"
 
 installed() {
