@@ -197,6 +197,22 @@ fn the_io_thread_takes_the_socket_from_a_holder_that_does_not_read() {
     revoked.until("the holder is notified", |flag| flag.then_some(()));
 }
 
+/// With a single packet both ends would send the same number: a keep-alive and its late answer.
+#[test]
+fn a_keep_alive_has_two_packets_and_one_answer() {
+    let a = Plan {
+        keep_alive: Duration::from_millis(250),
+        ..quiet("a@127.0.0.1")
+    };
+    let (a, b) = (a.start(), quiet("b@127.0.0.1").start());
+    let _tubes = a.pair(&b);
+    let sent = |node: &Node| i128::from(node.endpoint.links()[0].sent_packets);
+    let before = sent(&a) - sent(&b);
+    settled("the sender of keep-alives is ten packets ahead", || {
+        (sent(&a) - sent(&b) >= before + 10).then_some(())
+    });
+}
+
 /// No keep-alive would send a packet that is forgotten.
 #[test]
 fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quinn_proto::{ConnectionHandle, EndpointEvent};
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::Engine;
 use super::sender::Stop;
@@ -56,7 +56,8 @@ pub(super) async fn run(engine: Arc<Engine>, handle: ConnectionHandle, core: Arc
             continue;
         }
         if let Some(at) = outcome.timer.filter(|at| timer.deadline() != (*at).into()) {
-            timer.as_mut().reset(at.into());
+            // After `reset` to a later time, tokio would still wake the thread at the earlier one.
+            timer.set(sleep_until(at.into()));
         }
         tokio::select! {
             biased;
@@ -85,12 +86,19 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
         state.close(Code::Shutdown);
     }
     let now = Instant::now();
-    let stop = core.turn(state, engine, now, Runner::Task);
+    let (has_expired, sent) = (state.timer.has_expired(now), state.sender.sent);
+    let mut stop = core.turn(state, engine, now, Runner::Task);
+    let is_keep_alive = has_expired && state.timer.is_idle() && state.sender.sent > sent;
+    if is_keep_alive && stop == Stop::Done && state.window.is_some() && state.end.is_none() {
+        // QUIC acknowledges two packets at once, and a single one after 25 ms. That delay would
+        // wake both nodes a second time, which costs more than the packet.
+        state.quic.ping();
+        stop = core.turn(state, engine, now, Runner::Task);
+    }
     if state.pump.has_reads() {
         core.wake_task();
     }
     let deadline = state.deadline(now);
-    let has_expired = state.timer.has_expired(now);
     state.timer.update(now, deadline);
     let search = &mut state.search;
     let is_observed = has_expired || search.known().is_none() || state.end.is_some();
