@@ -20,6 +20,7 @@
     calls_and_bulk_on_several_links_keep_their_order/1,
     bulk_on_several_links_uses_several_threads/1,
     many_bulk_senders_do_not_starve_a_caller/1,
+    the_memory_of_a_full_queue_returns_to_the_system/1,
     the_driver_refuses_wrong_arguments/1
 ]).
 
@@ -48,6 +49,7 @@ groups() ->
             calls_and_bulk_on_several_links_keep_their_order,
             bulk_on_several_links_uses_several_threads,
             many_bulk_senders_do_not_starve_a_caller,
+            the_memory_of_a_full_queue_returns_to_the_system,
             the_driver_refuses_wrong_arguments
         ]}
     ].
@@ -217,6 +219,18 @@ many_bulk_senders_do_not_starve_a_caller(Config) ->
     end),
     ct:log("~b messages of bulk passed", [Overtaken]),
     ?assert(Overtaken =< 2 * Senders * Calls, Overtaken).
+
+the_memory_of_a_full_queue_returns_to_the_system(Config) ->
+    Window = 64 bsl 20,
+    [A, B] = start(Config, [a, b], #{env => [{receive_window, Window}]}),
+    Resident = fun() -> maps:get(resident, growth:resources()) end,
+    Before = cluster:run(B, Resident),
+    {Holder, [_]} = cluster:stop_reading(B),
+    Sender = cluster:run(A, fun() -> spawn(fun Loop() -> {absent, B} ! <<0:65536/unit:8>>, Loop() end) end),
+    true = cluster:await(B, fun() -> Resident() > Before + Window end, ?WAIT_MS),
+    true = cluster:call(A, erlang, exit, [Sender, kill]),
+    true = cluster:call(B, erlang, exit, [Holder, kill]),
+    true = cluster:await(B, fun() -> Resident() < Before + Window div 2 end, ?WAIT_MS).
 
 the_driver_refuses_wrong_arguments(Config) ->
     [A, B] = start(Config, [a, b], #{}),

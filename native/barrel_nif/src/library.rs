@@ -7,6 +7,7 @@ use crate::{halt, log, raw};
 
 /// Called once when the emulator loads the library.
 pub(crate) fn on_load(env: Env<'_>, _info: Term<'_>) -> bool {
+    raw::allocator::start_purging();
     raw::at_halt(env, halt::shut_down_endpoints);
     raw::driver::install();
     log::install();

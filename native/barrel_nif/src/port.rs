@@ -32,9 +32,10 @@ const RELEASE: u32 = 4;
 const FIGURES: u32 = 5;
 const TAKE_ALL: u32 = 6;
 
-/// What one task hands to ERTS: each takes about 0.1 ms.
+/// What one task hands to ERTS. The bytes take about 0.1 ms, and a packet up to 5 us if ERTS wakes
+/// another scheduler for it.
 const TASK_BYTES: usize = 256 << 10;
-const TASK_PACKETS: usize = 256;
+const TASK_PACKETS: usize = 64;
 
 type DistChannel = Channel<DistBell>;
 

@@ -1,5 +1,6 @@
 //! All `unsafe` of the project.
 
+pub(crate) mod allocator;
 pub(crate) mod driver;
 
 use std::ffi::{c_char, c_int, c_void};
