@@ -122,6 +122,7 @@ run() ->
         took_s => erlang:monotonic_time(second) - Begin,
         commit => os:getenv("BARREL_P2P_BENCH_COMMIT"),
         otp => erlang:system_info(otp_release),
+        flags => os:getenv("BARREL_P2P_BENCH_FLAGS"),
         kernel => barrel_p2p_bench_usage:kernel(),
         processor => barrel_p2p_bench_usage:processor(),
         processors => erlang:system_info(logical_processors_available),

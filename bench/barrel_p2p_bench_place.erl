@@ -61,6 +61,7 @@ boot(#{host := Host, tag := Tag} = Place, Carrier, Role, Flags) ->
         wait_boot => ?BOOT_MS,
         args =>
             carrier_flags(Carrier) ++ tcp_flags(Tag, Carrier) ++ Flags ++
+            string:lexemes(os:getenv("BARREL_P2P_BENCH_FLAGS", ""), " ") ++
             [
                 "-epmd_module", "barrel_p2p_epmd",
                 "-start_epmd", "false",

@@ -17,6 +17,8 @@
     took_s := non_neg_integer(),
     commit := string(),
     otp := string(),
+    %% of erl, beyond those of the benchmark
+    flags := string(),
     kernel := string(),
     processor := string(),
     processors := pos_integer() | unknown,
@@ -79,7 +81,9 @@ heading(Run) ->
                 {"rounds", io_lib:format("~b, measurements of ~.1f s", [Rounds, RunMs / 1000])},
                 {"took", io_lib:format("~b s", [Took])},
                 {"datagrams of barrel_p2p on loopback", io_lib:format("~b bytes", [Datagram])}
-            ] ++ [{"not measured", Why} || Why <- maps:get(skipped, Run)]
+            ] ++
+                [{"further flags of erl", Flags} || #{flags := [_ | _] = Flags} <- [Run]] ++
+                [{"not measured", Why} || Why <- maps:get(skipped, Run)]
         ]], left).
 
 time_text({{Y, Mo, D}, {H, Mi, S}}) ->
@@ -220,6 +224,7 @@ document(Run, Samples) ->
         {"took_s", maps:get(took_s, Run)},
         {"commit", text(maps:get(commit, Run))},
         {"otp", text(Otp)},
+        {"flags", text(maps:get(flags, Run))},
         {"kernel", text(maps:get(kernel, Run))},
         {"processor", text(maps:get(processor, Run))},
         {"processors", Processors},

@@ -18,6 +18,7 @@
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll
 #   --only A,B         ONLY=A,B       some of rtt,messages,bulk,rtt_under_bulk,first_contact,
 #                                     rtt_links,rtt_computing,turns,idle,links,path,fairness
+#   --flags FLAGS      VM_FLAGS=FLAGS further flags of erl for all nodes, such as "+sbwt none"
 #   --out DIR          OUT=DIR        where the results go, else bench/out
 #   --name NAME        NAME=NAME      of the results, after the release of OTP; else the time
 #
@@ -46,14 +47,14 @@ usage() {
     exit 2
 }
 
-quick=${QUICK:-} rounds=${ROUNDS:-} erl=${ERL:-erl} only=${ONLY:-} out=${OUT:-$here/out} name=${NAME:-}
+quick=${QUICK:-} rounds=${ROUNDS:-} erl=${ERL:-erl} only=${ONLY:-} out=${OUT:-$here/out} name=${NAME:-} flags=${VM_FLAGS:-}
 carriers=${CARRIERS:-barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll} otp=""
 main=barrel_p2p_bench
 while [ $# -gt 0 ]; do
     case "$1" in
         --quick) quick=1 ;;
         --join) main=barrel_p2p_bench_join BARREL_P2P_BARE=none ;;
-        --rounds | --otp | --otp-erl | --carriers | --only | --out | --name)
+        --rounds | --otp | --otp-erl | --carriers | --only | --flags | --out | --name)
             [ $# -ge 2 ] || usage
             case "$1" in
                 --rounds) rounds=$2 ;;
@@ -61,6 +62,7 @@ while [ $# -gt 0 ]; do
                 --otp-erl) erl=$2 ;;
                 --carriers) carriers=$2 ;;
                 --only) only=$2 ;;
+                --flags) flags=$2 ;;
                 --out) out=$2 ;;
                 --name) name=$2 ;;
             esac
@@ -109,7 +111,7 @@ if [ -n "$otp" ]; then
     done
     there() { if [ -n "$1" ]; then echo "/tmp/barrel_p2p_bench/$(basename -- "$1")"; else echo none; fi; }
     status=0
-    bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" \
+    bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" VM_FLAGS="$flags" \
         CARRIERS="$carriers" NAME="$name" OUT=/tmp/barrel_p2p_bench/out BARREL_P2P_COMMIT="$commit" \
         BARREL_P2P_BARE="$(there "$bare")" BARREL_P2P_IMPAIR="$(there "$impair")" \
         sh -c 'rebar3 compile && bash bench/run.sh' || status=$?
@@ -127,6 +129,7 @@ environment=(
     "BARREL_P2P_BENCH_ROUNDS=$rounds"
     "BARREL_P2P_BENCH_CARRIERS=$carriers"
     "BARREL_P2P_BENCH_ONLY=$only"
+    "BARREL_P2P_BENCH_FLAGS=$flags"
     "BARREL_P2P_BENCH_COMMIT=$commit"
     "BARREL_P2P_BENCH_COOKIE=$(od -An -N16 -tx1 /dev/urandom | tr -d ' \n')"
     "BARREL_P2P_BENCH_BARE=$bare"

@@ -232,7 +232,7 @@ a_run() ->
     #{
         started => {{2026, 1, 2}, {3, 4, 5}}, took_s => 6, commit => "abc", otp => "25", kernel => "Linux",
         processor => "one", processors => 2, load => "0.1", rounds => 3, run_ms => 1500, datagram => 8900,
-        skipped => ["something: why"],
+        flags => "+sbwt none", skipped => ["something: why"],
         scenes => [{loopback, [barrel_p2p, inet_tcp]}, {{path, 1}, [barrel_p2p, inet_tcp]}]
     }.
 
