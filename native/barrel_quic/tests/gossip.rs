@@ -9,7 +9,7 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use barrel_node::{Contact, Event, Node, Now};
+use barrel_node::{Contact, Event, Node, NodeId, Now};
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::gossip::{self, Above, Gossip, Settings, Told, Way, WayRequest};
 use barrel_quic::name::NodeName;
@@ -131,6 +131,11 @@ impl Member {
         answer.recv_timeout(DEADLINE).unwrap()
     }
 
+    /// Its id and its neighbours.
+    fn view(&self) -> (NodeId, Vec<NodeId>) {
+        self.ask(|node, _| (node.overlay().me(), node.overlay().active().collect()))
+    }
+
     fn join(&self, contact: &Self) {
         let seed = Bytes::from(contact.name.to_string());
         self.ask(move |node, now| node.join(now, Contact::Seed(seed)));
@@ -204,6 +209,18 @@ fn cluster(count: usize, book: &Book) -> Vec<Member> {
     members
 }
 
+/// Whether each node reaches all others, over pairs that have each other as neighbours.
+fn is_connected(views: &BTreeMap<NodeId, Vec<NodeId>>) -> bool {
+    let mut open: Vec<_> = views.keys().take(1).collect();
+    let mut reached = BTreeSet::new();
+    while let Some(id) = open.pop() {
+        if reached.insert(id) {
+            open.extend(views[id].iter().filter(|other| views[other].contains(id)));
+        }
+    }
+    reached.len() == views.len()
+}
+
 #[test]
 fn twelve_nodes_with_three_neighbours_each_know_all_and_hear_all() {
     let book = Book::default();
@@ -211,10 +228,12 @@ fn twelve_nodes_with_three_neighbours_each_know_all_and_hear_all() {
     for member in &mut members {
         member.until_knows(11);
     }
-    for member in &members {
-        let neighbours = member.ask(|node, _| node.overlay().active().count());
-        assert!((1..=3).contains(&neighbours), "{neighbours} neighbours");
-    }
+    // Views still change when all members are known, and an evicted node may be alone for a moment.
+    settled("the views connect all nodes", || {
+        let views: BTreeMap<_, _> = members.iter().map(Member::view).collect();
+        assert!(views.values().all(|view| view.len() <= 3), "{views:?}");
+        is_connected(&views).then_some(())
+    });
     members[5].ask(|node, now| node.broadcast(now, Bytes::from_static(b"to all")).unwrap());
     members[7].ask(|node, now| {
         node.register(now, b"service", b"seven").unwrap();
