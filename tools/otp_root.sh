@@ -130,7 +130,8 @@ cp "$library" "$chroot/tmp/barrel_p2p_nif.so"
 cp /etc/hosts "$chroot/etc/hosts"
 mount_all
 
-# What some suites build for themselves: there is no Rust in the root.
+# What some suites build for themselves: there is no Rust in the root. A command gets the impairment
+# tool alone, which the long runs need; the rest takes minutes to build.
 extras=""
 build_extras() {
     local cargo target
@@ -147,11 +148,14 @@ build_extras() {
         unset BARREL_P2P_PREBUILT
         PATH=$(dirname -- "$cargo"):$PATH
         cargo build --quiet --release --locked --package barrel_impair
-        cargo build --quiet --locked --workspace --all-features --lib --example attack
+        [ "$1" != all ] || cargo build --quiet --locked --workspace --all-features --lib --example attack
     )
-    cp "$target/release/barrel_impair" "$target/debug/examples/attack" "$chroot/tmp"
+    cp "$target/release/barrel_impair" "$chroot/tmp"
+    extras=BARREL_P2P_IMPAIR=/tmp/barrel_impair
+    [ "$1" = all ] || return 0
+    cp "$target/debug/examples/attack" "$chroot/tmp"
     cp "$target/debug/libbarrel_p2p_nif.so" "$chroot/tmp/barrel_p2p_nif_faults.so"
-    extras="BARREL_P2P_IMPAIR=/tmp/barrel_impair BARREL_P2P_ATTACKER=/tmp/attack
+    extras="$extras BARREL_P2P_ATTACKER=/tmp/attack
 BARREL_P2P_NIF_FAULTS=/tmp/barrel_p2p_nif_faults.so"
 }
 
@@ -163,9 +167,10 @@ run() {
 }
 
 if [ $# -gt 0 ]; then
+    build_extras impair
     run "$@"
 else
-    build_extras
+    build_extras all
     status=0
     run rebar3 eunit || status=1
     run rebar3 ct || status=1
