@@ -8,7 +8,7 @@
 %%% So does the first look.
 -module(growth).
 
--export([resources/0, since/2]).
+-export([load_all_code/0, resources/0, since/2]).
 
 -export_type([resources/0, grown/0]).
 
@@ -20,6 +20,13 @@
 -define(PERIOD_MS, 100).
 -define(KIB, 1024).
 -define(MIB, 1024 * 1024).
+
+%% @doc Call it before the first look: a module that a timer loads later would count as atoms and rows.
+-spec load_all_code() -> ok.
+load_all_code() ->
+    _ = application:load(barrel_p2p),
+    Modules = [application:get_key(Application, modules) || {Application, _, _} <- application:loaded_applications()],
+    ok = code:ensure_modules_loaded(lists:append([Some || {ok, Some} <- Modules])).
 
 -spec resources() -> resources().
 resources() ->

@@ -346,7 +346,8 @@ two(Config) ->
     [cluster:start(Cluster, Name, #{env => ?NEVER_IDLE, kernel => ?ONLY_WHEN_ASKED}) || Name <- [a, b]].
 
 leak_nothing(Kind, Nodes, Cycles, WarmUp, Count) ->
-    %% looking for the first time loads code
+    _ = [ok = cluster:call(Node, growth, load_all_code, []) || Node <- Nodes],
+    %% looking for the first time loads the code of the tests
     _ = [resources(Node) || Node <- Nodes],
     ?assertEqual([], Cycles(WarmUp)),
     Before = [resources(Node) || Node <- Nodes],
