@@ -37,8 +37,7 @@
 %% @doc Begins. All code is loaded first: a module that something rare needs late would look like growth.
 -spec start([barrel_p2p_map:name()], Tag :: term()) -> ok.
 start(Maps, Tag) ->
-    Modules = [application:get_key(Application, modules) || {Application, _, _} <- application:loaded_applications()],
-    ok = code:ensure_modules_loaded(lists:append([Some || {ok, Some} <- Modules])),
+    ok = growth:load_all_code(),
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
         true = erlang:register(?MODULE, self()),

@@ -324,7 +324,7 @@ fn two_that_dial_each_other_at_once_have_one_link() {
         other.join(&one);
         one.until_knows(1);
         other.until_knows(1);
-        let neighbours = |member: &Member| member.ask(|node, _| node.overlay().active().count());
+        let neighbours = |member: &Member| member.view().1.len();
         settled("each has the other", || {
             ((neighbours(&one), neighbours(&other)) == (1, 1)).then_some(())
         });
