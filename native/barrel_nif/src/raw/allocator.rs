@@ -11,6 +11,7 @@ use std::time::Duration;
 
 unsafe extern "C" {
     fn mi_collect(force: bool);
+    fn mi_option_get(option: c_int) -> c_long;
     fn mi_option_set(option: c_int, value: c_long);
 }
 
@@ -33,10 +34,16 @@ const PERIOD: Duration = Duration::from_secs(5);
 pub(crate) fn start_purging() {
     static STARTED: Once = Once::new();
     STARTED.call_once(|| {
+        // SAFETY: options are not synchronised, and the library has no other thread yet.
+        let former = unsafe {
+            let former = mi_option_get(PURGE_DELAY);
+            mi_option_set(PURGE_DELAY, ONE_DAY_MS);
+            former
+        };
         let builder = thread::Builder::new().name("barrel memory".to_owned());
-        if builder.spawn(purge_periodically).is_ok() {
-            // SAFETY: it stores one word, and no other thread of the library allocates yet.
-            unsafe { mi_option_set(PURGE_DELAY, ONE_DAY_MS) };
+        if builder.spawn(purge_periodically).is_err() {
+            // SAFETY: as above, because the thread has not started.
+            unsafe { mi_option_set(PURGE_DELAY, former) };
         }
     });
 }
