@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% What only tests need of Rust: the library with the feature `faults', which fails on purpose
-%%% or speaks as another version would (`native/barrel_quic/src/faults.rs'), and the attacker. No
+%%% or speaks as another version would (`native/barrel_quic/src/util/faults.rs'), and the attacker. No
 %%% shipped library has that feature. Both are built by one command, as the Rust tests are,
 %%% which have built most of it already: with an example among what is built, cargo chooses
 %%% the features of all dependencies as for tests.

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::{env, fs, io};
 
 use barrel_node::fuzzing::{self, Fire};
-use barrel_quic::frame::Outbox;
-use barrel_quic::hello::{Hello, Role, Secret};
+use barrel_quic::stream::frame::Outbox;
+use barrel_quic::identity::hello::{Hello, Role, Secret};
 use barrel_quic::identity::Identity;
-use barrel_quic::name::{HostName, NodeName, PeerName};
-use barrel_quic::voucher::Vouchers;
+use barrel_quic::identity::name::{HostName, NodeName, PeerName};
+use barrel_quic::identity::voucher::Vouchers;
 use bytes::Bytes;
 // The library is built for fuzzing, so whatever uses it needs what counts.
 use libfuzzer_sys as _;

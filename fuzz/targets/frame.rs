@@ -3,7 +3,7 @@
 
 mod cuts;
 
-use barrel_quic::frame::{Chunks, HEADER, MAX_PACKET, Outbox, Reader, Scanner};
+use barrel_quic::stream::frame::{Chunks, HEADER, MAX_PACKET, Outbox, Reader, Scanner};
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 

@@ -1,12 +1,12 @@
 //! The hello: any bytes, and any body under a right signature and proof.
 #![no_main]
 
-use barrel_quic::fuzzing;
-use barrel_quic::hello::{
+use barrel_quic::util::fuzzing;
+use barrel_quic::identity::hello::{
     Context, EXPORTER_SIZE, MAX_HELLO, Proven, Reject, Role, Secret, SignedHello,
 };
 use barrel_quic::identity::Identity;
-use barrel_quic::name::{NodeName, PeerName};
+use barrel_quic::identity::name::{NodeName, PeerName};
 use libfuzzer_sys::fuzz_target;
 
 /// Where docs/wire.md puts the exporter and the key.

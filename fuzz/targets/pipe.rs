@@ -4,8 +4,8 @@
 
 mod cuts;
 
-use barrel_quic::channel::Bell;
-use barrel_quic::pipe::{FIRST_WINDOW, Found, Limits, Pipe};
+use barrel_quic::stream::channel::Bell;
+use barrel_quic::stream::pipe::{FIRST_WINDOW, Found, Limits, Pipe};
 use barrel_quic::seam::{StreamEnd, StreamEvents};
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;

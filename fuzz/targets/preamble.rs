@@ -1,7 +1,7 @@
 //! The preamble of a stream: a length and a tag, and nothing of what follows.
 #![no_main]
 
-use barrel_quic::fuzzing;
+use barrel_quic::util::fuzzing;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|stream: &[u8]| {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_quic::hello::Secret;
+use barrel_quic::identity::hello::Secret;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
 

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
-use barrel_quic::certs;
 use barrel_quic::endpoint::{Config, Endpoint};
 use barrel_quic::identity::Identity;
-use barrel_quic::name::{NodeName, PeerName};
+use barrel_quic::identity::certs;
+use barrel_quic::identity::name::{NodeName, PeerName};
+use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{LinkStats, OpenRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
-use barrel_quic::trust::{Mode, TrustStore};
 
 use crate::Failure;
 use crate::args::Options;

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use barrel_quic::certs::{self, TlsMaterial};
-use barrel_quic::channel::Limits;
 use barrel_quic::endpoint::{Config, Congestion, Endpoint, StartError};
-use barrel_quic::hello::Secret;
 use barrel_quic::identity::Identity;
-use barrel_quic::keydir::{self, Claim};
-use barrel_quic::name::{HostName, NodeName, PeerName};
-use barrel_quic::newkey::NewKey;
+use barrel_quic::identity::certs::{self, TlsMaterial};
+use barrel_quic::identity::hello::Secret;
+use barrel_quic::identity::keydir::{self, Claim};
+use barrel_quic::identity::name::{HostName, NodeName, PeerName};
+use barrel_quic::identity::newkey::NewKey;
+use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{
     LinkEnd, LinkId, MigrateError, Peer, SecretAnswer, SecretRequest, StreamEvents, Upper,
 };
 use barrel_quic::stream::Stream;
-use barrel_quic::trust::{Mode, TrustStore};
+use barrel_quic::stream::channel::Limits;
 use parking_lot::Mutex;
 use rustler::{
     Atom, Binary, Decoder, Encoder, Env, Error, LocalPid, Monitor, NifResult, Resource,

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use barrel_quic::identity::Identity;
-use barrel_quic::keydir::{self, KeyDirError};
+use barrel_quic::identity::keydir::{self, KeyDirError};
 use rustler::{Binary, Encoder, Env, Error, NifResult, Term};
 
 use crate::endpoint::path;

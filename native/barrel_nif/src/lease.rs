@@ -1,7 +1,7 @@
 //! Endpoint files: the functions `lease_*`.
 
+use barrel_quic::identity::name::NodeName;
 use barrel_quic::lease::{self, Lease, LeaseError, Renewal};
-use barrel_quic::name::NodeName;
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Resource, ResourceArc, Term};
 

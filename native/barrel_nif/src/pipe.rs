@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use barrel_quic::channel::Bell;
 use barrel_quic::endpoint::Endpoint;
-use barrel_quic::frame::Chunks;
-use barrel_quic::pipe::{Found, Limits, Pipe, Put};
 use barrel_quic::seam::{Peer, StreamEnd, StreamEvents};
+use barrel_quic::stream::channel::Bell;
+use barrel_quic::stream::frame::Chunks;
+use barrel_quic::stream::pipe::{Found, Limits, Pipe, Put};
 use barrel_quic::stream::{OWN_TAGS, Stream};
 use parking_lot::Mutex;
 use rustler::env::SavedTerm;

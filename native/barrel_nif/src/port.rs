@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use barrel_quic::channel::{Bell, Channel, Fairness, Polling, Sent};
-use barrel_quic::frame::{COPY_BELOW, Reader};
 use barrel_quic::seam::StreamEnd;
+use barrel_quic::stream::channel::{Bell, Channel, Fairness, Polling, Sent};
+use barrel_quic::stream::frame::{COPY_BELOW, Reader};
 use barrel_quic::stream::{Demand, Watch};
 use parking_lot::Mutex;
 
@@ -132,7 +132,7 @@ impl Controller {
     /// all it has, so that a burst shares datagrams.
     pub(crate) fn handle_output(&mut self, port: &Port, packet: &Packet) {
         #[cfg(feature = "faults")]
-        barrel_quic::faults::strike(barrel_quic::faults::Fault::Port);
+        barrel_quic::util::faults::strike(barrel_quic::util::faults::Fault::Port);
         let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
         self.sent += u64::from(packet.len() > 0);
         if sent == Sent::Busy {

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
 
-use barrel_quic::name::PeerName;
+use barrel_quic::identity::name::PeerName;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, Peer, StreamEnd};
 use rustler::types::tuple::make_tuple;
 use rustler::{Atom, Encoder, Env, Error, LocalPid, NewBinary, NifResult, OwnedEnv, Term};

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use barrel_quic::channel::{Bell, Channel, Limits, Sent};
-use barrel_quic::frame::{COPY_BELOW, Outbox};
 use barrel_quic::identity::PublicKey;
-use barrel_quic::name::NodeName;
+use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{OpenRequest, Peer, StreamEnd, StreamEvents};
+use barrel_quic::stream::channel::{Bell, Channel, Limits, Sent};
+use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
 use parking_lot::Mutex;
 use rustler::{
     Atom, Binary, Encoder, Env, Error, ListIterator, LocalPid, Monitor, NewBinary, NifResult,

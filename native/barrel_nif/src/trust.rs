@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use barrel_quic::identity::PublicKey;
-use barrel_quic::name::{NodeName, PeerName};
-use barrel_quic::trust::{Mode, Origin, PinError, TrustStore};
+use barrel_quic::identity::name::{NodeName, PeerName};
+use barrel_quic::identity::trust::{Mode, Origin, PinError, TrustStore};
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Resource, ResourceArc, Term};
 
 use crate::endpoint::directory;
@@ -202,7 +202,7 @@ fn optional<'a>(env: Env<'a>, seconds: Option<u64>) -> Term<'a> {
 #[rustler::nif]
 fn trust_refused<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Vec<Term<'a>> {
     let refused = trust.0.refused().into_iter();
-    let entry = |refused: barrel_quic::trust::RefusedKey| {
+    let entry = |refused: barrel_quic::identity::trust::RefusedKey| {
         signal::map(
             env,
             &[

@@ -19,8 +19,8 @@ mod common;
 
 use std::net::SocketAddr;
 
-use barrel_quic::gate::MAX_HANDSHAKES;
 use barrel_quic::identity::Identity;
+use barrel_quic::link::gate::MAX_HANDSHAKES;
 use common::attack::{Forged, close_code, framed, from, read_framed};
 use common::{Raw, noise};
 use tokio::sync::mpsc;

@@ -13,6 +13,11 @@
 //! The first window is wider than the 12 000 bytes of quinn: a probe of the
 //! datagram size would fill it, and hold back the hello beside it.
 
+pub(crate) mod backlog;
+pub(crate) mod flight;
+pub(crate) mod patience;
+pub(crate) mod rtt;
+
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,10 +26,10 @@ use std::time::Instant;
 use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use crate::backlog::Backlog;
-use crate::flight::{self, Flight};
-use crate::patience::Judge;
-use crate::trips::Trips;
+use crate::congestion::backlog::Backlog;
+use crate::congestion::flight::Flight;
+use crate::congestion::patience::Judge;
+use crate::congestion::rtt::Trips;
 
 /// First window: a probe and three datagrams of 8900 bytes. On a path of 1452
 /// bytes these are 24 packets; RFC 9002 section 7.2 recommends 10, servers of
@@ -169,7 +174,7 @@ impl Gate {
 impl Controller for Gate {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         #[cfg(feature = "faults")]
-        crate::faults::strike(crate::faults::Fault::Quic);
+        crate::util::faults::strike(crate::util::faults::Fault::Quic);
         self.meter.one.store(false, Ordering::Relaxed);
         self.inner.on_sent(now, bytes, last_packet_number);
     }

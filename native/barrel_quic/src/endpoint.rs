@@ -17,25 +17,25 @@ use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::certs::{self, TlsMaterial};
 pub use crate::congestion::Congestion;
-use crate::cut::Cut;
 use crate::engine::Engine;
-use crate::gate::{Gate, Pressure, Verdict};
-use crate::hello::Secret;
-use crate::hub::{Hub, REPEATED};
 use crate::identity::Identity;
-use crate::keydir::KeyDirError;
-use crate::name::{NodeName, PeerName};
-use crate::newkey::NewKey;
-use crate::paths::Paths;
+use crate::identity::certs::{self, TlsMaterial};
+use crate::identity::hello::Secret;
+use crate::identity::keydir::KeyDirError;
+use crate::identity::name::{NodeName, PeerName};
+use crate::identity::newkey::NewKey;
+use crate::identity::tls;
+use crate::identity::trust::TrustStore;
+use crate::link::gate::{Gate, Pressure, Verdict};
+use crate::link::hub::{Hub, REPEATED};
 use crate::seam::{LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer, Upper};
+use crate::socket::cut::Cut;
+use crate::socket::paths::Paths;
+use crate::socket::udp::Icmp;
 use crate::socket::{self, EndpointSocket};
 use crate::stream::Stream;
-use crate::tls;
-use crate::trust::TrustStore;
-use crate::watch::{guarded, watched};
-use crate::wire::Icmp;
+use crate::util::panics::{guarded, watched};
 
 /// Pause between looks at closed ports: a flood of forged reports keeps nobody busy.
 const HINTS: Duration = Duration::from_millis(5);
@@ -160,7 +160,7 @@ impl Endpoint {
     /// Nothing is left running.
     pub fn start(config: Config, upper: Arc<dyn Upper>) -> Result<Self, StartError> {
         #[cfg(feature = "faults")]
-        crate::faults::arm_from_environment();
+        crate::util::faults::arm_from_environment();
         let (tell, started) = std_mpsc::sync_channel(1);
         let (stop, stopping) = mpsc::channel(1);
         let (ending, ended) = std_mpsc::sync_channel(0);

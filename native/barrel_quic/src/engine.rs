@@ -52,13 +52,13 @@ pub(crate) use self::turn::{BULK, Core};
 use self::watcher::Watcher;
 pub use self::watcher::{Demand, Watch};
 use self::workers::Workers;
-use crate::certs::TlsMaterial;
 use crate::congestion::Meter;
 use crate::endpoint::{Config, StartError};
+use crate::identity::certs::TlsMaterial;
+use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;
 use crate::socket::EndpointSocket;
-use crate::tls::{self, TlsSetupError};
-use crate::watch::watched;
+use crate::util::panics::watched;
 
 /// All connections of an endpoint.
 pub(crate) struct Engine {

@@ -25,8 +25,8 @@ mod dials;
 mod inbox;
 mod keys;
 mod maps;
+mod peers;
 mod pinned;
-mod wires;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -39,21 +39,21 @@ use barrel_node::{
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use crate::channel::{Bell, Channel, Limits};
 use crate::endpoint::Endpoint;
+use crate::identity::name::{NodeName, PeerName};
+use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
-use crate::interfaces::Changes;
-use crate::name::{NodeName, PeerName};
 use crate::persist::{DiskError, StoreFile};
 use crate::seam::{OpenError, Peer, StreamEnd, StreamEvents};
+use crate::socket::interfaces::Changes;
 use crate::stream::Stream;
-use crate::trust::TrustStore;
+use crate::stream::channel::{Bell, Channel, Limits};
 
 pub use self::announcement::Announcement;
 use self::core::{Input, Question};
 use self::inbox::Inbox;
 use self::maps::MapAsk;
-use self::wires::Wires;
+use self::peers::Wires;
 
 /// The tag of gossip streams.
 pub const TAG: &[u8] = b"barrel_p2p:gossip";

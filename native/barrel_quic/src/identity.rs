@@ -2,6 +2,15 @@
 //!
 //! Not here: the files (`keydir`), and which keys are believed (`trust`).
 
+pub mod certs;
+pub mod hello;
+pub mod keydir;
+pub mod name;
+pub mod newkey;
+pub mod tls;
+pub mod trust;
+pub mod voucher;
+
 use std::fmt;
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
@@ -9,7 +18,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use ring::{digest, hkdf};
 use zeroize::Zeroizing;
 
-use crate::voucher::Vouchers;
+use crate::identity::voucher::Vouchers;
 
 /// Length of a public key and of a secret seed in bytes.
 pub const KEY_SIZE: usize = 32;

@@ -32,8 +32,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::fsutil::{self, DirLock, FileFault, LOCK_PATIENCE, Temporary};
-use crate::name::{HostName, NodeName};
+use crate::identity::name::{HostName, NodeName};
+use crate::util::fsutil::{self, DirLock, FileFault, LOCK_PATIENCE, Temporary};
 
 const SUFFIX: &str = ".endpoint";
 

@@ -1,5 +1,13 @@
 //! One link: a QUIC connection to an authenticated peer, and its streams.
 
+pub(crate) mod control;
+pub mod gate;
+pub(crate) mod handshake;
+pub(crate) mod hub;
+pub(crate) mod liveness;
+pub(crate) mod migration;
+pub mod table;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -10,19 +18,19 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::control::{Control, SEES};
-use crate::doubt::{Doubt, Verdict};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
-use crate::interfaces;
-use crate::migration::Session;
-use crate::paths::{Kind, Paths, Tried};
-use crate::routes::{MAIN, Path};
+use crate::link::control::{Control, SEES};
+use crate::link::liveness::{Doubt, Verdict};
+use crate::link::migration::Session;
 use crate::seam::{
     Code, LinkEnd, LinkId, LinkStats, MigrateError, OpenError, Peer, StreamEnd, StreamEvents, Upper,
 };
+use crate::socket::interfaces;
+use crate::socket::paths::{Kind, Paths, Tried};
+use crate::socket::routes::{MAIN, Path};
 use crate::stream::{self, Answer, Stream};
-use crate::watch::{guarded, watched};
+use crate::util::panics::{guarded, watched};
 
 /// A link without a stream is kept this long: long enough for a reconnect to
 /// find it, short enough not to keep a socket busy. A guess.
@@ -522,7 +530,7 @@ impl Link {
             match self.conn.accept_bi().await {
                 Ok((send, recv)) => {
                     #[cfg(feature = "faults")]
-                    crate::faults::strike(crate::faults::Fault::Link);
+                    crate::util::faults::strike(crate::util::faults::Fault::Link);
                     let (active, allowed) = {
                         let mut counts = self.counts.lock();
                         counts.accepted += 1;

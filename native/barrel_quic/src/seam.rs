@@ -27,11 +27,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::hello::Secret;
+pub use crate::congestion::rtt::Trips;
 use crate::identity::PublicKey;
-use crate::name::{NodeName, PeerName};
+use crate::identity::hello::Secret;
+use crate::identity::name::{NodeName, PeerName};
 use crate::stream::Stream;
-pub use crate::trips::Trips;
 
 /// Names one link for as long as the process lives: a slot that is used again
 /// has another generation.

@@ -1,6 +1,17 @@
 //! The UDP socket under the engine: one per endpoint, for both IP versions. When a link moves
 //! (`paths`) there are more below it. All traffic is counted here.
 
+pub(crate) mod challenge;
+pub(crate) mod cut;
+pub(crate) mod errqueue;
+pub(crate) mod interfaces;
+pub(crate) mod paths;
+pub(crate) mod probe;
+pub(crate) mod quotes;
+pub(crate) mod routes;
+pub(crate) mod udp;
+pub(crate) mod unanswered;
+
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,9 +21,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
-use crate::cut::Cut;
-use crate::paths::Paths;
-use crate::wire::{Icmp, Wire};
+use crate::socket::cut::Cut;
+use crate::socket::paths::Paths;
+use crate::socket::udp::{Icmp, Wire};
 
 /// Largest UDP payload of one send call: 65535 less the IPv4 and UDP headers.
 const MAX_SEND: usize = 65_507;

@@ -10,6 +10,10 @@
 //!
 //! Tags that begin with [`OWN_TAGS`] are ours, all others those of applications.
 
+pub mod channel;
+pub mod frame;
+pub mod pipe;
+
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, Weak};

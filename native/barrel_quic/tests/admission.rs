@@ -6,13 +6,13 @@ mod common;
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_quic::channel::{Limits, Sent};
 use barrel_quic::identity::Identity;
-use barrel_quic::keydir;
-use barrel_quic::name::PeerName;
-use barrel_quic::newkey::NewKey;
+use barrel_quic::identity::keydir;
+use barrel_quic::identity::name::PeerName;
+use barrel_quic::identity::newkey::NewKey;
+use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{Code, LinkEnd, OpenError, OpenRequest, StreamEnd};
-use barrel_quic::trust::{Mode, TrustStore};
+use barrel_quic::stream::channel::{Limits, Sent};
 use common::{Event, Node, Plan, Raw, SECRET, node, settled, trust};
 
 /// Opens from `a` to `b` under the name `dialled`, and checks that both refuse

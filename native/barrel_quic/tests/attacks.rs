@@ -13,10 +13,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_quic::frame::MAX_PACKET;
 use barrel_quic::identity::Identity;
+use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{Code, OpenError, StreamEnd};
-use barrel_quic::trust::{Mode, TrustStore};
+use barrel_quic::stream::frame::MAX_PACKET;
 use common::attack::{Forged, Tap, Warnings, close_code, framed, in_time, read_framed};
 use common::{Event, Node, Plan, Raw, SECRET, TAG, node, noise, settled, trust};
 use quinn::VarInt;
@@ -107,7 +107,7 @@ fn a_relay_that_adapts_the_hello_breaks_its_signature() {
         (near, hello)
     });
     let far = raw.connect(b.address()).unwrap();
-    hello[26..58].copy_from_slice(&barrel_quic::tls::exporter(&far).unwrap());
+    hello[26..58].copy_from_slice(&barrel_quic::identity::tls::exporter(&far).unwrap());
     assert_eq!(raw.say(&far, &hello).err(), refused());
     near.close(VarInt::from_u32(3), b"");
     assert!(opening.wait().is_err());

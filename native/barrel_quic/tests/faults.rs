@@ -7,8 +7,8 @@ mod common;
 use std::fmt::Write as _;
 use std::sync::OnceLock;
 
-use barrel_quic::faults::{Fault, VARIABLE, arm};
 use barrel_quic::seam::{Code, LinkEnd, StreamEnd};
+use barrel_quic::util::faults::{Fault, VARIABLE, arm};
 use common::{Node, Watched};
 use parking_lot::{Mutex, MutexGuard};
 use tracing::field::{Field, Visit};

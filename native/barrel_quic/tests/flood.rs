@@ -10,11 +10,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use barrel_quic::gate::MAX_HANDSHAKES;
 use barrel_quic::identity::Identity;
-use barrel_quic::repeats::BUDGET;
+use barrel_quic::identity::trust::{Mode, TrustStore};
+use barrel_quic::link::gate::MAX_HANDSHAKES;
 use barrel_quic::seam::{Code, OpenError};
-use barrel_quic::trust::{Mode, TrustStore};
+use barrel_quic::util::log_limit::BUDGET;
 use common::attack::{Forged, Warnings, close_code, framed, from};
 use common::{Node, Plan, Raw, Watched, settled};
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use barrel_node::{Contact, Event, Node, NodeId, Now};
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::gossip::{self, Above, Gossip, Settings, Told, Way, WayRequest};
-use barrel_quic::name::NodeName;
+use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
 use bytes::Bytes;

@@ -53,7 +53,8 @@ fn a_peer_that_dies_under_full_load_is_noticed_too() {
     let (near, far) = a.pair(&b);
     let echo = far.echo();
     let block = common::noise(1, 100_000);
-    let queued = (0..100).take_while(|_| near.offer(&block) == barrel_quic::channel::Sent::Ok);
+    let queued =
+        (0..100).take_while(|_| near.offer(&block) == barrel_quic::stream::channel::Sent::Ok);
     assert!(queued.count() > 0);
     kill(b);
     unanswered(&near);

@@ -6,9 +6,9 @@ mod common;
 use std::net::UdpSocket;
 use std::time::Duration;
 
-use barrel_quic::frame::MAX_PACKET;
 use barrel_quic::identity::Identity;
 use barrel_quic::seam::{Code, LinkEnd, StreamEnd};
+use barrel_quic::stream::frame::MAX_PACKET;
 use common::{Node, Plan, Raw, noise};
 use quinn::{ConnectionError, ReadError, VarInt};
 
@@ -64,7 +64,10 @@ fn a_stream_without_a_tag_is_reset_and_the_link_stays() {
         assert_eq!(error, ReadError::Reset(protocol));
     });
     let (_send, _recv) = raw.stream(&conn);
-    assert_eq!(b.accepted().offer(b"x"), barrel_quic::channel::Sent::Ok);
+    assert_eq!(
+        b.accepted().offer(b"x"),
+        barrel_quic::stream::channel::Sent::Ok
+    );
     assert_eq!(b.endpoint.links().len(), 1);
 }
 
@@ -226,12 +229,12 @@ fn a_peer_may_have_only_so_many_links() {
             (link, stream)
         })
         .collect();
-    b.wait_links(barrel_quic::links::MAX_PER_PEER);
+    b.wait_links(barrel_quic::link::table::MAX_PER_PEER);
     let alive = held
         .iter()
         .filter(|(link, _)| link.0.close_reason().is_none())
         .count();
-    assert!(alive >= barrel_quic::links::MAX_PER_PEER);
+    assert!(alive >= barrel_quic::link::table::MAX_PER_PEER);
     // The newest is among them.
     assert!(held.last().unwrap().0.0.close_reason().is_none());
 }
@@ -248,7 +251,7 @@ fn three_hundred_silent_handshakes_do_not_keep_an_honest_peer_out() {
     let silent: Vec<_> = (0..300).map(|_| raw.connect(b.address())).collect();
     let connected = silent.iter().filter(|conn| conn.is_ok()).count();
     assert!(
-        connected >= barrel_quic::gate::MAX_HANDSHAKES,
+        connected >= barrel_quic::link::gate::MAX_HANDSHAKES,
         "{connected} connected"
     );
     let (near, far) = a.pair(&b);
@@ -259,7 +262,7 @@ fn three_hundred_silent_handshakes_do_not_keep_an_honest_peer_out() {
     common::settled("the oldest know it", || {
         let ended = |conn: &&quinn::Connection| conn.close_reason().is_some();
         let closed = silent.iter().flatten().filter(ended).count();
-        (closed >= 300 - barrel_quic::gate::MAX_HANDSHAKES).then_some(())
+        (closed >= 300 - barrel_quic::link::gate::MAX_HANDSHAKES).then_some(())
     });
 }
 
@@ -285,8 +288,8 @@ fn a_dialler_gives_up_an_acceptor_that_says_nothing() {
         .build()
         .unwrap();
     let _inside = runtime.enter();
-    let material = barrel_quic::certs::ephemeral(std::time::SystemTime::now()).unwrap();
-    let crypto = barrel_quic::tls::server_crypto(&material).unwrap();
+    let material = barrel_quic::identity::certs::ephemeral(std::time::SystemTime::now()).unwrap();
+    let crypto = barrel_quic::identity::tls::server_crypto(&material).unwrap();
     let mute = quinn::Endpoint::server(
         quinn::ServerConfig::with_crypto(crypto),
         (std::net::Ipv4Addr::LOCALHOST, 0).into(),

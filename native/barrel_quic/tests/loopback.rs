@@ -7,9 +7,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_quic::channel::{Limits, Sent};
-use barrel_quic::pipe::FIRST_WINDOW;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
+use barrel_quic::stream::channel::{Limits, Sent};
+use barrel_quic::stream::pipe::FIRST_WINDOW;
 use common::{NOBODY, Node, Plan, checksum, node, noise, settled};
 
 #[test]

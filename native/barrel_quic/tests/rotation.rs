@@ -7,11 +7,11 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use barrel_quic::certs;
 use barrel_quic::identity::Identity;
-use barrel_quic::keydir;
+use barrel_quic::identity::certs;
+use barrel_quic::identity::keydir;
+use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError};
-use barrel_quic::trust::Mode;
 use common::{Event, Node, Plan, Raw, settled, trust};
 use rustls::pki_types::CertificateDer;
 

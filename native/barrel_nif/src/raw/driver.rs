@@ -8,8 +8,8 @@ use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
 
-use barrel_quic::frame::{COPY_BELOW, Outbox};
-use barrel_quic::watch::guarded;
+use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
+use barrel_quic::util::panics::guarded;
 use bytes::Bytes;
 use parking_lot::Mutex;
 

@@ -15,8 +15,8 @@ use super::receive_window::ReceiveWindow;
 use super::state::State;
 use super::turn::Core;
 use crate::congestion;
+use crate::identity::tls::{KeyingMaterial, NoExporter};
 use crate::seam::{Code, LinkEnd, Trips};
-use crate::tls::{KeyingMaterial, NoExporter};
 
 /// The connection closes when its last handle is dropped.
 #[derive(Clone)]

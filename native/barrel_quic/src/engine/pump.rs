@@ -15,7 +15,7 @@ use super::receive_window::STALL;
 use super::turn::Runner;
 use crate::seam::{LinkEnd, Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
-use crate::watch::guarded;
+use crate::util::panics::guarded;
 
 /// The streams of one connection that the layer above serves.
 #[derive(Default)]
@@ -278,7 +278,7 @@ impl Served {
             match chunks.next(usize::MAX) {
                 Ok(Some(chunk)) => {
                     #[cfg(feature = "faults")]
-                    crate::faults::strike(crate::faults::Fault::Read);
+                    crate::util::faults::strike(crate::util::faults::Fault::Read);
                     wanted = wanted.saturating_sub(chunk.bytes.len());
                     delivery.bytes += chunk.bytes.len() as u64;
                     self.events.data(chunk.bytes);
@@ -316,7 +316,7 @@ impl Served {
             self.events.write(&mut self.offer);
             if !self.offer.is_empty() {
                 #[cfg(feature = "faults")]
-                crate::faults::strike(crate::faults::Fault::Write);
+                crate::util::faults::strike(crate::util::faults::Fault::Write);
                 continue;
             }
             if is_decided && !self.events.is_held_back() && !self.stream.is_reset() {

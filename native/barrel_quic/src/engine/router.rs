@@ -14,7 +14,7 @@ use tokio::io::Interest;
 
 use super::Engine;
 use super::turn::{BULK, Core, Runner};
-use crate::wire::Wire;
+use crate::socket::udp::Wire;
 
 /// Buffers that one system call fills. Their datagrams are acknowledged together, so all of them
 /// must be a small part of the peer's window.

@@ -11,10 +11,10 @@ use quinn::{
 use ring::hmac;
 
 use super::ids::ConnectionIds;
-use crate::certs::TlsMaterial;
 use crate::congestion::{self, Congestion, Meter};
 use crate::endpoint::Config;
-use crate::tls::{self, TlsSetupError};
+use crate::identity::certs::TlsMaterial;
+use crate::identity::tls::{self, TlsSetupError};
 
 /// Bytes that a peer may send on all streams before it is admitted: a hello with room to spare.
 const STRANGER_WINDOW: u32 = 16 << 10;
@@ -46,7 +46,7 @@ impl Settings {
         let mut server = ServerConfig::with_crypto(tls::server_crypto(&config.tls)?);
         server
             .migration(config.migration)
-            .max_incoming(crate::gate::MAX_HANDSHAKES)
+            .max_incoming(crate::link::gate::MAX_HANDSHAKES)
             .incoming_buffer_size(16 << 10)
             .incoming_buffer_size_total(4 << 20);
         let client = ClientConfig::new(tls::client_crypto(&config.tls)?);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quinn_proto::PathStats;
 
-use crate::routes::plain;
+use crate::socket::routes::plain;
 
 /// After this time a new link searches again, and finds a path that has become wider.
 const LIFETIME: Duration = Duration::from_hours(1);

@@ -14,7 +14,7 @@ use super::sender::Stop;
 use super::state::State;
 use crate::seam::{Code, LinkEnd};
 use crate::stream::Stream;
-use crate::watch::guarded;
+use crate::util::panics::guarded;
 
 /// This many bytes at once are bulk, and work for the I/O thread. It is a little less than one
 /// full system call carries, and takes about 0.1 ms.

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use super::Engine;
 use super::turn::Runner;
-use crate::routes::MAIN;
-use crate::watch::guarded;
+use crate::socket::routes::MAIN;
+use crate::util::panics::guarded;
 
 /// The holder that stands for the I/O thread.
 const IO_THREAD: u64 = 0;

@@ -16,13 +16,13 @@ use super::dials::Dials;
 use super::keys::OwnKeys;
 use super::maps::{Keeper, MapAsk, Opening};
 use super::{Above, Announcement, Card, Settings, Shared, Told, Wire};
-use crate::channel::Sent;
 use crate::endpoint::Endpoint;
 use crate::identity::PublicKey;
-use crate::name::NodeName;
+use crate::identity::name::NodeName;
 use crate::persist::{Disk, DiskError, Report, Rows};
 use crate::seam::{Code, LinkEnd, OpenError, StreamEnd};
-use crate::watch::guarded;
+use crate::stream::channel::Sent;
+use crate::util::panics::guarded;
 
 /// Inputs in one turn, at most: then what the node wants is done.
 const TURN: usize = 64;
@@ -189,7 +189,7 @@ async fn live(
         if let Ok(disk) = disk {
             core.events.push(Told::Disk(disk.state()));
         }
-        let lived = crate::watch::watched("gossip node", core.run(&mut inputs)).await;
+        let lived = crate::util::panics::watched("gossip node", core.run(&mut inputs)).await;
         if lived.is_ok() {
             return core.close_all();
         }
@@ -233,7 +233,7 @@ impl Core {
         let mut config = settings.node.clone();
         #[cfg(feature = "faults")]
         {
-            config.dialect = crate::faults::AS.dialect(config.dialect);
+            config.dialect = crate::util::faults::AS.dialect(config.dialect);
         }
         let node = Node::new(
             config,
@@ -478,7 +478,7 @@ impl Core {
         let now = self.now();
         for frame in frames.into_iter().filter(|frame| !frame.is_empty()) {
             #[cfg(feature = "faults")]
-            crate::faults::strike(crate::faults::Fault::Gossip);
+            crate::util::faults::strike(crate::util::faults::Fault::Gossip);
             self.node.handle_message(now, link, frame);
         }
         more
@@ -769,7 +769,7 @@ fn clock(began: Instant) -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
     #[cfg(feature = "faults")]
-    let wall_ms = wall_ms.saturating_add_signed(crate::faults::AS.clock_ms);
+    let wall_ms = wall_ms.saturating_add_signed(crate::util::faults::AS.clock_ms);
     Now {
         mono: began.elapsed(),
         wall_ms,

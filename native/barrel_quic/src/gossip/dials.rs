@@ -16,7 +16,7 @@ use super::core::Input;
 use super::{Above, Announcement, Shared, TAG, Way, WayRequest, wire};
 use crate::endpoint::Endpoint;
 use crate::identity::PublicKey;
-use crate::name::NodeName;
+use crate::identity::name::NodeName;
 use crate::seam::{Code, OpenError, OpenRequest, Peer};
 use crate::stream::Stream;
 

@@ -8,10 +8,10 @@ use bytes::Bytes;
 
 use super::Settings;
 use super::pinned::Pinned;
+use crate::identity::name::{NodeName, PeerName};
+use crate::identity::trust::{Mode, TrustStore};
+use crate::identity::voucher::Vouchers;
 use crate::identity::{self, Identity, PublicKey};
-use crate::name::{NodeName, PeerName};
-use crate::trust::{Mode, TrustStore};
-use crate::voucher::Vouchers;
 
 /// Signs with the key of this node, and asks its trust store about others.
 pub(super) struct OwnKeys {
@@ -40,7 +40,7 @@ pub(super) fn id(key: &PublicKey) -> NodeId {
 impl Keys for OwnKeys {
     fn sign(&self, bytes: &[u8]) -> Signature {
         #[cfg(feature = "faults")]
-        if crate::faults::AS.forges {
+        if crate::util::faults::AS.forges {
             return [1; 64];
         }
         self.identity.sign(bytes)

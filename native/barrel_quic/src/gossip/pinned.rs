@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::identity::PublicKey;
-use crate::trust::TrustStore;
+use crate::identity::trust::TrustStore;
 
 /// How old the answer may be. Links are judged by the trust store itself, and so is a key whose own name has a pin.
 const VALID: Duration = Duration::from_secs(1);
@@ -48,8 +48,8 @@ fn members(trust: &TrustStore) -> BTreeSet<PublicKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::name::NodeName;
-    use crate::trust::Mode;
+    use crate::identity::name::NodeName;
+    use crate::identity::trust::Mode;
 
     #[test]
     fn the_pins_are_read_once_for_many_questions() {

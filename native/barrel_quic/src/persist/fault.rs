@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 
-use crate::fsutil::FileFault;
+use crate::util::fsutil::FileFault;
 
 /// The version of redb's file format that this library reads and writes.
 pub(super) const FORMAT: u8 = 3;

@@ -12,8 +12,8 @@ use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, 
 use super::fault::{DiskError, FORMAT};
 use super::storage::{Fate, Mark, Witness, foreign_format, is_volume, mark};
 use super::{Backlog, Rows, peers};
-use crate::fsutil;
-use crate::watch::guarded;
+use crate::util::fsutil;
+use crate::util::panics::guarded;
 
 /// The name of the file.
 pub const FILE: &str = "stores.redb";

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::fault::DiskError;
 use super::file::{Content, StoreFile};
 use super::{Desk, Job, Report, Reporter, Rows, size};
-use crate::watch::guarded;
+use crate::util::panics::guarded;
 
 /// The file is looked for this often while nothing is written. Acknowledged writes that
 /// were in a removed file are in a new one after that.

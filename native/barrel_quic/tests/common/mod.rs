@@ -11,20 +11,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use barrel_quic::certs;
-use barrel_quic::channel::{Bell, Channel, Limits, Sent};
 use barrel_quic::endpoint::{Config, Congestion, Endpoint, StartError};
-use barrel_quic::hello::{Hello, Role, Secret};
+use barrel_quic::identity::certs;
+use barrel_quic::identity::hello::{Hello, Role, Secret};
+use barrel_quic::identity::name::{HostName, NodeName, PeerName};
+use barrel_quic::identity::newkey::NewKey;
+use barrel_quic::identity::tls;
+use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::identity::{Identity, PublicKey};
-use barrel_quic::name::{HostName, NodeName, PeerName};
-use barrel_quic::newkey::NewKey;
-use barrel_quic::pipe::{self, Found, Pipe};
 use barrel_quic::seam::{
     LinkEnd, LinkId, OpenError, OpenRequest, Peer, SecretRequest, StreamEnd, StreamEvents, Upper,
 };
 use barrel_quic::stream::Stream;
-use barrel_quic::tls;
-use barrel_quic::trust::{Mode, TrustStore};
+use barrel_quic::stream::channel::{Bell, Channel, Limits, Sent};
+use barrel_quic::stream::pipe::{self, Found, Pipe};
 use parking_lot::{Condvar, Mutex};
 
 /// Longest wait for an event that must come.

@@ -1,0 +1,435 @@
+//! The pins themselves: files of a key directory, or entries in memory.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::records::{Origin, Pins, Record, Records};
+use super::{PinError, Skipped};
+use crate::identity::name::NodeName;
+use crate::identity::{KEY_SIZE, PublicKey};
+use crate::util::fsutil::{self, DirLock, FileFault, Links};
+
+/// How long another process may hold the pins: handshakes and lookups wait meanwhile.
+const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+
+pub(super) const TRUSTED: &str = "trusted";
+pub(super) const CLIENTS: &str = "clients";
+pub(super) const SUFFIX: &str = ".pub";
+const REPLACED: &str = ".replaced";
+
+/// Replaced keys that are remembered; the oldest go. Vouchers for them end with their overlap.
+const MAX_REPLACED: usize = 1024;
+
+/// Longest file name that file systems take.
+const MAX_FILE_NAME: usize = 255;
+
+/// A node that was not seen for so long gives its place in a full store to a new one.
+const FORGOTTEN: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The key of one name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Pin {
+    pub(super) key: PublicKey,
+    pub(super) added_at_secs: u64,
+}
+
+/// Whether a key may be pinned under a new name.
+pub(super) enum Room {
+    Free,
+    /// In place of the pin of this node, which was not seen for so long.
+    InPlaceOf(NodeName, Duration),
+    Full,
+    Elsewhere(NodeName),
+}
+
+/// How many pins there may be, and what to do when there are as many.
+#[derive(Clone, Copy)]
+pub(super) struct Bound {
+    pub(super) max_pins: usize,
+    /// Keys that are held in memory and count like pins.
+    pub(super) held: usize,
+    /// Pins of nodes that were not seen for long may be replaced.
+    pub(super) replaces: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Shelf {
+    place: Place,
+    records: Records,
+}
+
+#[derive(Debug)]
+enum Place {
+    Disk(PathBuf),
+    Memory(Pins, Vec<PublicKey>),
+}
+
+impl Shelf {
+    /// That of a key directory, which need not exist.
+    pub(super) fn on_disk(key_dir: &Path) -> Result<Self, FileFault> {
+        let trusted = key_dir.join(TRUSTED);
+        fsutil::check_dir(&trusted)?;
+        fsutil::check_dir(&trusted.join(CLIENTS))?;
+        Ok(Self {
+            records: Records::open(Some(&trusted), now_secs()),
+            place: Place::Disk(trusted),
+        })
+    }
+
+    pub(super) fn in_memory() -> Self {
+        Self {
+            records: Records::open(None, now_secs()),
+            place: Place::Memory(Pins::new(), Vec::new()),
+        }
+    }
+
+    /// Whether pins can be written without making a key directory. A node that has none may end
+    /// soon, and leaves nothing then.
+    pub(super) fn has_home(&self) -> bool {
+        match &self.place {
+            Place::Memory(..) => true,
+            Place::Disk(trusted) => trusted.parent().is_some_and(Path::is_dir),
+        }
+    }
+
+    pub(super) fn find(&self, node: &NodeName) -> Result<Option<Pin>, FileFault> {
+        match &self.place {
+            Place::Memory(pins, _) => Ok(pins.get(node).copied()),
+            Place::Disk(trusted) => find_file(trusted, node),
+        }
+    }
+
+    /// Whether a pin of this name could have a file.
+    pub(super) fn check_name(&self, node: &NodeName) -> Result<(), FileFault> {
+        match &self.place {
+            Place::Disk(trusted) if file_name(node).len() > MAX_FILE_NAME => {
+                let error = io::Error::from(io::ErrorKind::InvalidFilename);
+                Err(FileFault::io("create", &trusted.join(file_name(node)))(
+                    error,
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn room_for(&self, key: &PublicKey, bound: Bound) -> Result<Room, FileFault> {
+        let (pins, _) = self.pins()?;
+        if let Some((other, _)) = pins.iter().find(|(_, pin)| pin.key == *key) {
+            return Ok(Room::Elsewhere(other.clone()));
+        }
+        if pins.len() + bound.held < bound.max_pins {
+            return Ok(Room::Free);
+        }
+        let mut forgotten = if bound.replaces {
+            self.forgotten(&pins)
+        } else {
+            Vec::new()
+        };
+        // Each key that is held takes the place of one of them when it is written.
+        let places = bound.max_pins.max(pins.len()) + forgotten.len();
+        if pins.len() + bound.held >= places {
+            return Ok(Room::Full);
+        }
+        let (node, unseen) = forgotten.remove(0);
+        Ok(Room::InPlaceOf(node, unseen))
+    }
+
+    /// The pins that new ones may replace: of those from first contacts, those of nodes that were
+    /// not seen for long, the longest first.
+    fn forgotten(&self, pins: &Pins) -> Vec<(NodeName, Duration)> {
+        let now = now_secs();
+        let records = self.records.of(pins).into_iter();
+        let mut forgotten: Vec<_> = records
+            .filter(|(_, record)| record.origin == Origin::Tofu)
+            .map(|(node, record)| (node, self.records.unseen(&record, now)))
+            .filter(|(_, unseen)| *unseen >= FORGOTTEN)
+            .collect();
+        forgotten.sort_by_key(|(_, unseen)| std::cmp::Reverse(*unseen));
+        forgotten
+    }
+
+    pub(super) fn pin(
+        &mut self,
+        node: &NodeName,
+        key: &PublicKey,
+        bound: Bound,
+        origin: Origin,
+    ) -> Result<(), PinError> {
+        key.check().map_err(PinError::BadKey)?;
+        let _lock = self.lock_for_write()?;
+        match self.find(node)? {
+            Some(pin) if pin.key == *key => return Ok(()),
+            Some(pin) => return Err(PinError::KeyMismatch { pinned: pin.key }),
+            None => {}
+        }
+        match self.room_for(key, bound)? {
+            Room::Free => {}
+            Room::InPlaceOf(old, unseen) => {
+                self.check_name(node)?;
+                self.remove(&old)?;
+                tracing::warn!(
+                    peer = %old,
+                    days = unseen.as_secs() / 86_400,
+                    max_pins = bound.max_pins,
+                    replaced_by = %node,
+                    "the trust store is full: the pin of a node that was not seen for long made room for a new one"
+                );
+            }
+            Room::Full => {
+                let limit = bound.max_pins;
+                return Err(PinError::TooManyPins { limit });
+            }
+            Room::Elsewhere(other) => return Err(PinError::PinnedElsewhere(other)),
+        }
+        Ok(self.write(node, key, origin)?)
+    }
+
+    pub(super) fn lock_for_write(&self) -> Result<Option<DirLock>, FileFault> {
+        match &self.place {
+            Place::Memory(..) => Ok(None),
+            Place::Disk(trusted) => {
+                fsutil::ensure_dir(trusted)?;
+                DirLock::take_within(trusted, LOCK_PATIENCE).map(Some)
+            }
+        }
+    }
+
+    /// Writes a pin, whatever was there.
+    pub(super) fn write(
+        &mut self,
+        node: &NodeName,
+        key: &PublicKey,
+        origin: Origin,
+    ) -> Result<(), FileFault> {
+        let now = now_secs();
+        let mut pin = Pin {
+            key: *key,
+            added_at_secs: now,
+        };
+        match &mut self.place {
+            Place::Memory(pins, _) => {
+                pins.insert(node.clone(), pin);
+            }
+            Place::Disk(trusted) => {
+                let name = file_name(node);
+                fsutil::write_atomic(trusted, &name, &key.0, 0o600)?;
+                // the clock of the file system
+                if let Some(written) = read_pin(&trusted.join(name))? {
+                    pin = written;
+                }
+            }
+        }
+        let last_seen = match origin {
+            Origin::Tofu => now,
+            Origin::Placed => 0,
+        };
+        // The key is stored; without a record it counts as placed.
+        if let Err(fault) = self.records.note(node, &pin, origin, last_seen) {
+            tracing::warn!(peer = %node, cause = %fault, "the origin of a key was not written down");
+        }
+        Ok(())
+    }
+
+    /// Where the key of a name comes from.
+    pub(super) fn origin(&self, node: &NodeName, pin: Pin) -> Origin {
+        let records = self.records.of(&Pins::from([(node.clone(), pin)]));
+        records
+            .get(node)
+            .map_or(Origin::Placed, |record| record.origin)
+    }
+
+    /// Forgets the key of a name; one that has none is forgotten already.
+    pub(super) fn remove(&mut self, node: &NodeName) -> Result<(), FileFault> {
+        match &mut self.place {
+            Place::Memory(pins, _) => {
+                pins.remove(node);
+                Ok(())
+            }
+            Place::Disk(trusted) if fsutil::check_dir(trusted)? => {
+                fsutil::remove(trusted, &file_name(node))
+            }
+            Place::Disk(_) => Ok(()),
+        }
+    }
+
+    /// The node of this name is here now.
+    pub(super) fn saw(&mut self, node: &NodeName) {
+        self.records.saw(node, now_secs());
+    }
+
+    /// Writes down who was seen.
+    pub(super) fn save_records(&mut self) -> Result<(), FileFault> {
+        let (pins, _) = self.pins()?;
+        if pins.is_empty() {
+            self.records.forget_seen();
+            return Ok(());
+        }
+        let _lock = self.lock_for_write()?;
+        self.records.save(&pins, now_secs())
+    }
+
+    pub(super) fn records(&self, pins: &Pins) -> BTreeMap<NodeName, Record> {
+        self.records.of(pins)
+    }
+
+    /// Keys that an operator has replaced, the oldest first.
+    pub(super) fn replaced(&self) -> Result<Vec<PublicKey>, FileFault> {
+        let trusted = match &self.place {
+            Place::Memory(_, replaced) => return Ok(replaced.clone()),
+            Place::Disk(trusted) => trusted,
+        };
+        let path = trusted.join(REPLACED);
+        let content = fsutil::read(&path, MAX_REPLACED * KEY_SIZE, Links::Refuse)?;
+        let bytes = content.map(|content| content.bytes).unwrap_or_default();
+        let (keys, _) = bytes.as_chunks();
+        Ok(keys.iter().copied().map(PublicKey).collect())
+    }
+
+    /// `before` was replaced by `now`, which is wanted again if it was replaced earlier.
+    pub(super) fn note_replaced(
+        &mut self,
+        before: Option<PublicKey>,
+        now: &PublicKey,
+    ) -> Result<(), FileFault> {
+        let known = self.replaced()?;
+        let mut keys = known.clone();
+        keys.retain(|key| key != now && Some(*key) != before);
+        keys.extend(before);
+        keys.drain(..keys.len().saturating_sub(MAX_REPLACED));
+        if keys == known {
+            return Ok(());
+        }
+        match &mut self.place {
+            Place::Memory(_, replaced) => {
+                *replaced = keys;
+                Ok(())
+            }
+            Place::Disk(trusted) => {
+                let bytes: Vec<u8> = keys.iter().flat_map(|key| key.0).collect();
+                fsutil::write_atomic(trusted, REPLACED, &bytes, 0o600)
+            }
+        }
+    }
+
+    /// All members, and what is no member's key.
+    pub(super) fn pins(&self) -> Result<(Pins, Vec<Skipped>), FileFault> {
+        match &self.place {
+            Place::Memory(pins, _) => Ok((pins.clone(), Vec::new())),
+            Place::Disk(trusted) => scan(trusted, |stem| {
+                NodeName::parse(stem).map_err(|e| format!("{e}; rename or remove it"))
+            }),
+        }
+    }
+
+    /// How many pin files there are, without a look into them.
+    pub(super) fn count(&self) -> Result<usize, FileFault> {
+        let trusted = match &self.place {
+            Place::Memory(pins, _) => return Ok(pins.len()),
+            Place::Disk(trusted) => trusted,
+        };
+        if !fsutil::check_dir(trusted)? {
+            return Ok(0);
+        }
+        let files = fs::read_dir(trusted).map_err(FileFault::io("read", trusted))?;
+        let names = files.filter_map(Result::ok).map(|file| file.file_name());
+        Ok(names
+            .filter(|name| {
+                let name = name.to_string_lossy();
+                !name.starts_with('.') && name.ends_with(SUFFIX)
+            })
+            .count())
+    }
+
+    pub(super) fn clients(&self) -> Result<(BTreeMap<String, Pin>, Vec<Skipped>), FileFault> {
+        match &self.place {
+            Place::Memory(..) => Ok((BTreeMap::new(), Vec::new())),
+            Place::Disk(trusted) => scan(&trusted.join(CLIENTS), |stem| Ok(stem.to_owned())),
+        }
+    }
+}
+
+/// The pin of a name in a directory. Needs no lock, because pin files are replaced atomically.
+pub(super) fn find_file(trusted: &Path, node: &NodeName) -> Result<Option<Pin>, FileFault> {
+    fsutil::check_dir(trusted)?;
+    read_pin(&trusted.join(file_name(node)))
+}
+
+/// Reads every `*.pub` of a directory. What is hidden is ours, and so is the
+/// directory of the clients; everything else that is no key is reported.
+fn scan<N: Ord>(
+    dir: &Path,
+    parse: impl Fn(&str) -> Result<N, String>,
+) -> Result<(BTreeMap<N, Pin>, Vec<Skipped>), FileFault> {
+    let (mut pins, mut skipped) = (BTreeMap::new(), Vec::new());
+    if !fsutil::check_dir(dir)? {
+        return Ok((pins, skipped));
+    }
+    for entry in fs::read_dir(dir).map_err(FileFault::io("read", dir))? {
+        let entry = entry.map_err(FileFault::io("read", dir))?;
+        let (path, name) = (entry.path(), entry.file_name());
+        let name = name.to_string_lossy();
+        if name.starts_with('.') || name == CLIENTS {
+            continue;
+        }
+        let stem = name
+            .strip_suffix(SUFFIX)
+            .ok_or_else(|| format!("its name does not end in {SUFFIX}; remove it"));
+        match stem.and_then(&parse).map(|stem| (stem, read_pin(&path))) {
+            Ok((stem, Ok(Some(pin)))) => {
+                pins.insert(stem, pin);
+            }
+            // Removed between the listing and the look.
+            Ok((_, Ok(None))) => {}
+            Ok((_, Err(fault))) => skipped.push(Skipped {
+                path,
+                why: fault.to_string(),
+            }),
+            Err(why) => skipped.push(Skipped { path, why }),
+        }
+    }
+    Ok((pins, skipped))
+}
+
+/// Links are followed: public keys are often mounted that way.
+fn read_pin(path: &Path) -> Result<Option<Pin>, FileFault> {
+    let content = match fsutil::read(path, KEY_SIZE, Links::Follow) {
+        // A name for which no file can exist has no pin.
+        Err(FileFault::Io { source, .. }) if source.kind() == io::ErrorKind::InvalidFilename => {
+            return Ok(None);
+        }
+        content => content?,
+    };
+    let Some(content) = content else {
+        return Ok(None);
+    };
+    if content.mode & 0o002 != 0 {
+        return Err(FileFault::WritableByOthers {
+            path: path.into(),
+            mode: content.mode,
+        });
+    }
+    let Ok(key) = <[u8; KEY_SIZE]>::try_from(content.bytes.as_slice()) else {
+        let (found, expected) = (content.bytes.len() as u64, KEY_SIZE as u64);
+        return Err(FileFault::WrongSize {
+            path: path.into(),
+            found,
+            expected,
+        });
+    };
+    Ok(Some(Pin {
+        key: PublicKey(key),
+        added_at_secs: content.modified_secs,
+    }))
+}
+
+fn file_name(node: &NodeName) -> String {
+    format!("{node}{SUFFIX}")
+}
+
+pub(super) fn now_secs() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.unwrap_or_default().as_secs()
+}

@@ -1,0 +1,111 @@
+//! The messages of a link's control stream, which is the stream that carried the hellos.
+//!
+//! ```text
+//! | 1: u8 | streams opened: u64, BE             |      DRAIN
+//! | 2: u8 | 0: u64                              |      PING
+//! | 3: u8 | port: u64, BE | address: 16 bytes   |      SEEN
+//! ```
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::seam::StreamEnd;
+use crate::stream::Source;
+
+/// Bit of the features: the node understands [`Control::Seen`].
+pub(crate) const SEES: u64 = 16;
+
+const DRAIN: u8 = 1;
+const PING: u8 = 2;
+const SEEN: u8 = 3;
+
+/// One message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Control {
+    /// The sender opens no more streams on this link, and has opened this number of them.
+    ///
+    /// A link is drained when it lost a tie or was unused for a while. The initiator closes it when
+    /// both ends have sent this, and every counted stream has arrived and ended. So a peer that
+    /// considers the link idle never cuts off a stream that is still on its way.
+    Drain(u64),
+    /// Has no content. Its acknowledgement shows that a peer in [doubt](crate::link::liveness) is alive, and
+    /// its source address shows that the sender has [moved](crate::link::migration).
+    Ping,
+    /// The address from which the acceptor receives the packets of the initiator.
+    Seen(SocketAddr),
+}
+
+impl Control {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let head = |kind: u8, value: u64| [&[kind][..], &value.to_be_bytes()].concat();
+        match self {
+            Self::Drain(opened) => head(DRAIN, opened),
+            Self::Ping => head(PING, 0),
+            Self::Seen(address) => {
+                let ip = match address.ip() {
+                    IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+                    IpAddr::V6(ip) => ip,
+                };
+                [&head(SEEN, address.port().into())[..], &ip.octets()].concat()
+            }
+        }
+    }
+
+    /// Reads the next message.
+    ///
+    /// # Errors
+    /// The stream has ended, or the peer has sent something that is no message.
+    ///
+    /// # Cancel safety
+    /// A part of a message may be lost.
+    pub(crate) async fn read(from: &mut impl Source) -> Result<Self, StreamEnd> {
+        let mut head = [0; 9];
+        from.fill(&mut head).await?;
+        let [kind, value @ ..] = head;
+        let value = u64::from_be_bytes(value);
+        match (kind, u16::try_from(value)) {
+            (DRAIN, _) => Ok(Self::Drain(value)),
+            (PING, _) => Ok(Self::Ping),
+            (SEEN, Ok(port @ 1..)) => {
+                let mut ip = [0; 16];
+                from.fill(&mut ip).await?;
+                Ok(Self::Seen((IpAddr::from(ip).to_canonical(), port).into()))
+            }
+            _ => Err(StreamEnd::Protocol("no control message")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Input<'a>(&'a [u8]);
+
+    impl Source for Input<'_> {
+        async fn fill(&mut self, target: &mut [u8]) -> Result<(), StreamEnd> {
+            std::io::Read::read_exact(&mut self.0, target).map_err(|_| StreamEnd::Finished)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_message_is_read_only_when_it_is_complete() {
+        let seen = |address: &str| Control::Seen(address.parse().unwrap());
+        let (four, six) = (seen("192.0.2.1:9100"), seen("[2001:db8::1]:65535"));
+        for message in [Control::Drain(u64::MAX), Control::Ping, four, six] {
+            let bytes = message.encode();
+            assert_eq!(Control::read(&mut Input(&bytes)).await, Ok(message));
+            for end in 0..bytes.len() {
+                assert!(Control::read(&mut Input(&bytes[..end])).await.is_err());
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn unknown_kinds_and_impossible_ports_are_refused() {
+        for (kind, value) in [(0, 1_u64), (4, 1), (SEEN, 0), (SEEN, 65_536)] {
+            let bytes = [&[kind][..], &value.to_be_bytes(), &[1; 16]].concat();
+            let read = Control::read(&mut Input(&bytes)).await;
+            assert!(matches!(read, Err(StreamEnd::Protocol(_))), "{read:?}");
+        }
+    }
+}

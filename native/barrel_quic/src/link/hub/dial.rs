@@ -1,0 +1,468 @@
+//! The initiator's side of the hub: opens streams, and dials the links that they need.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{Hub, predecessors};
+use crate::engine::Connection;
+use crate::identity::PublicKey;
+use crate::identity::hello::{Reject, Role, Secret};
+use crate::identity::name::{NodeName, PeerName};
+use crate::link::Link;
+use crate::link::handshake::{self, Failure};
+use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
+use crate::socket::interfaces;
+use crate::socket::paths::Tried;
+use crate::socket::probe::{self, Refusal};
+use crate::socket::routes::plain;
+use crate::stream::Stream;
+use crate::util::panics::watched;
+
+/// Delay before the next address of a peer is tried beside the ones under way
+/// (the Connection Attempt Delay of RFC 8305).
+const NEXT_ADDRESS: Duration = Duration::from_millis(250);
+
+/// Silence after which a member without a known NAT is asked to dial back: its firewall may admit
+/// answers only. Half of the time of one attempt by default, and more than a slow handshake takes.
+const LONG_SILENCE: Duration = Duration::from_secs(2);
+
+/// A dial under way.
+pub(super) struct Dial {
+    addresses: Vec<SocketAddr>,
+    key: Option<PublicKey>,
+    pub(super) waiting: Vec<Waiting>,
+}
+
+/// A request that waits for a dial.
+type Waiting = oneshot::Sender<Result<Arc<Link>, OpenError>>;
+
+/// What the dialler of one link needs.
+#[derive(Clone)]
+struct Target {
+    /// `None`: whichever member is at the address.
+    name: Option<NodeName>,
+    key: Option<PublicKey>,
+    /// One at least; the next one is proven where the peer refuses.
+    secrets: Vec<Secret>,
+}
+
+impl Hub {
+    // Opening
+
+    /// Opens a stream over the link to that member, dialling it when there is
+    /// none. `started` receives the stream before any of its events.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the stream; a dial under way goes on for
+    /// other requests, and its link drains if there are none.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        request: &OpenRequest,
+        started: impl Fn(Stream, &Peer),
+    ) -> Result<(), OpenError> {
+        match timeout(request.timeout, self.open_in_time(request, started)).await {
+            Ok(result) => result,
+            Err(_) => Err(OpenError::Timeout),
+        }
+    }
+
+    async fn open_in_time(
+        self: &Arc<Self>,
+        request: &OpenRequest,
+        started: impl Fn(Stream, &Peer),
+    ) -> Result<(), OpenError> {
+        loop {
+            let Some((link, known)) = self.link_to(request).await? else {
+                continue;
+            };
+            if let Some(key) = request.key.filter(|key| !link.answers_for(key)) {
+                return Err(self.another(&link.peer, key));
+            }
+            let opening = link.open(&request.tag, Arc::clone(&request.events), |stream| {
+                started(stream, &link.peer)
+            });
+            match opening.await {
+                // The link was known before and has died: the peer may have
+                // been restarted. Or another took its place, or it was given
+                // up as idle just now. Only another link can tell.
+                Err(OpenError::Link(end)) if known || was_given_up(&end) => {
+                    self.table.lock().links.drain(link.id);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Nothing is opened to a peer that holds the name and is not the one that is meant.
+    fn another(&self, peer: &Peer, known: PublicKey) -> OpenError {
+        self.trust.note_refused(&peer.name, &peer.key);
+        let failure = Failure::Another {
+            known,
+            name: peer.name.clone(),
+            key: peer.key,
+        };
+        let what = format!("another {} {}", peer.name, peer.key.fingerprint());
+        if let Some(suppressed) = self.reports.lock().admit(self.now(), &what) {
+            tracing::warn!(
+                peer = %peer.name,
+                fingerprint = %peer.key.fingerprint(),
+                address = %peer.address,
+                cause = %failure,
+                suppressed,
+                "nothing is opened to a peer"
+            );
+        }
+        OpenError::RefusedHere(failure.code())
+    }
+
+    /// The link to use, and whether it existed before. `None`: ask again.
+    async fn link_to(
+        self: &Arc<Self>,
+        request: &OpenRequest,
+    ) -> Result<Option<(Arc<Link>, bool)>, OpenError> {
+        let (waiting, untried, otherwise) = {
+            let mut table = self.table.lock();
+            if self.closing.load(Ordering::Acquire) {
+                return Err(OpenError::Closed);
+            }
+            // Another node of that name has a link: whether the one that is meant lives, only a dial tells.
+            let is_meant = |link: &Arc<Link>| request.key.is_none_or(|key| link.answers_for(&key));
+            let known = table.preferred(&request.name);
+            if let Some(link) = known.filter(|link| request.addresses.is_empty() || is_meant(link))
+            {
+                return Ok(Some((link, true)));
+            }
+            if request.addresses.is_empty() && !table.dials.contains_key(&request.name) {
+                return Err(OpenError::NoAddress);
+            }
+            let (tell, waiting) = oneshot::channel();
+            let (mut untried, mut otherwise) = (false, false);
+            if let Some(dial) = table.dials.get_mut(&request.name) {
+                let mut wanted = request.addresses.iter();
+                untried = wanted.any(|one| !dial.addresses.contains(one));
+                otherwise = dial.key != request.key;
+                dial.waiting.push(tell);
+            } else {
+                let secrets = Secret::spellings(&request.secret);
+                if secrets.is_empty() {
+                    return Err(OpenError::NoSecret);
+                }
+                let target = Target {
+                    name: Some(request.name.clone()),
+                    key: request.key,
+                    secrets,
+                };
+                let dial = Dial {
+                    addresses: request.addresses.clone(),
+                    key: request.key,
+                    waiting: vec![tell],
+                };
+                table.dials.insert(request.name.clone(), dial);
+                tokio::spawn(Arc::clone(self).dial(
+                    request.name.clone(),
+                    target,
+                    request.addresses.clone(),
+                ));
+            }
+            (waiting, untried, otherwise)
+        };
+        let outcome = tokio::select! {
+            outcome = waiting => outcome,
+            never = self.request_dial_back_later(request) => match never {},
+        };
+        match outcome {
+            Ok(Ok(link)) => Ok(Some((link, false))),
+            // Another request's dial, to where the peer was before: the addresses
+            // of this request are still to be tried.
+            Ok(Err(error)) if untried && error.is_of_the_way() => Ok(None),
+            // Another request's dial, to a node with another key.
+            Ok(Err(OpenError::RefusedHere(Code::ChangedKey))) if otherwise => Ok(None),
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(OpenError::Closed),
+        }
+    }
+
+    /// Asks the member to dial back when its first address has had time to answer. Never ends.
+    ///
+    /// # Cancel safety
+    /// Holds no state.
+    async fn request_dial_back_later(&self, request: &OpenRequest) -> Infallible {
+        sleep(NEXT_ADDRESS).await;
+        if self.upper.outside_address(&request.name).is_none() {
+            sleep(LONG_SILENCE - NEXT_ADDRESS).await;
+        }
+        self.upper.request_dial_back(&request.name, &request.tag);
+        std::future::pending().await
+    }
+
+    // Dialling
+
+    /// Dials whichever member is at an address, and answers the name that it has proven. The link
+    /// stays for a while, like any unused one.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the handshake.
+    pub(crate) async fn identify(
+        self: &Arc<Self>,
+        address: SocketAddr,
+        secrets: Vec<Secret>,
+    ) -> Result<PeerName, OpenError> {
+        let target = Target {
+            name: None,
+            key: None,
+            secrets,
+        };
+        let link = self.race_in_time(&target, vec![address]).await?;
+        Ok(link.peer.name.clone())
+    }
+
+    async fn race_in_time(
+        self: &Arc<Self>,
+        target: &Target,
+        addresses: Vec<SocketAddr>,
+    ) -> Result<Arc<Link>, OpenError> {
+        let dialling = timeout(self.handshake_timeout, self.race(target, &addresses));
+        match watched("dial", dialling).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Err(OpenError::Unreachable(addresses)),
+            Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
+        }
+    }
+
+    /// Dials a member and notifies the requests that wait for it.
+    async fn dial(self: Arc<Self>, name: NodeName, target: Target, addresses: Vec<SocketAddr>) {
+        let result = self.race_in_time(&target, addresses).await;
+        let (dial, link) = {
+            let mut table = self.table.lock();
+            (table.dials.remove(&name), table.preferred(&name))
+        };
+        // A link that the peer dialled meanwhile serves as well.
+        let is_meant = |link: &Arc<Link>| target.key.is_none_or(|key| link.answers_for(&key));
+        let result = link.filter(is_meant).map_or(result, Ok);
+        for tell in dial.into_iter().flat_map(|dial| dial.waiting) {
+            // The request may have timed out.
+            let _ = tell.send(result.clone());
+        }
+    }
+
+    /// Tries the addresses side by side, each a little later than the one before.
+    ///
+    /// Only the connecting is a race. Hellos are exchanged with one at a time, or
+    /// a peer with two addresses would get two links of this one dial.
+    async fn race(
+        self: &Arc<Self>,
+        target: &Target,
+        addresses: &[SocketAddr],
+    ) -> Result<Arc<Link>, OpenError> {
+        let name = target.name.as_ref();
+        let outside = name.and_then(|name| self.upper.outside_address(name));
+        let mut attempts = JoinSet::new();
+        let mut left = addresses.iter();
+        let silence = || OpenError::Unreachable(addresses.to_vec());
+        let mut errors = Vec::new();
+        loop {
+            if let Some(address) = left.next() {
+                let connecting = Arc::clone(self).connect(*address, outside == Some(*address));
+                attempts.spawn(watched("connect", connecting));
+            }
+            let ended = tokio::select! {
+                Some(ended) = attempts.join_next() => ended,
+                () = sleep(NEXT_ADDRESS), if left.len() > 0 => continue,
+                else => break,
+            };
+            let met = match ended {
+                Ok(Ok(Ok(connected))) => self.meet(connected, target).await,
+                Ok(Ok(Err(error))) => Err(error),
+                Ok(Err(_)) | Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
+            };
+            match met {
+                Ok(link) => return Ok(link),
+                Err(OpenError::Unreachable(_)) => errors.push(silence()),
+                Err(error) => errors.push(error),
+            }
+        }
+        Err(errors
+            .into_iter()
+            .max_by_key(relevance)
+            .unwrap_or_else(silence))
+    }
+
+    /// Connects, up to the end of the TLS handshake. Answers the socket too, if it is not the main
+    /// one, to be held until the connection is a link.
+    ///
+    /// `is_outside`: the address is that of a NAT. It drops or rejects packets until the member behind
+    /// it dials the port of this endpoint, so the attempt uses that port and ignores rejections.
+    async fn connect(
+        self: Arc<Self>,
+        address: SocketAddr,
+        is_outside: bool,
+    ) -> Result<(Connection, Option<Tried>), OpenError> {
+        if self.is_own(address) {
+            return Err(OpenError::OwnAddress(address));
+        }
+        if is_outside {
+            return self.connect_from(false, address).await;
+        }
+        let own_port = self.tries.lock().needs_port(address);
+        let connected = tokio::select! {
+            biased;
+            connected = self.connect_from(own_port, address) => connected,
+            refusal = probe::refused(self.paths.main().address().ip(), address) => Err(match refusal {
+                Refusal::ClosedPort => OpenError::ClosedPort(address),
+                Refusal::NoRoute => OpenError::NoRoute(address),
+            }),
+        };
+        match &connected {
+            Ok(_) => self.tries.lock().note_answer(address),
+            Err(OpenError::Unreachable(_)) => self.tries.lock().note_silence(address),
+            Err(_) => {}
+        }
+        connected
+    }
+
+    /// Whether datagrams to that address come back to this endpoint. Other machines may use the same private addresses as this
+    /// one, and announce them.
+    fn is_own(&self, address: SocketAddr) -> bool {
+        let own = self.paths.main().address();
+        address.port() == own.port()
+            && if own.ip().is_unspecified() {
+                interfaces::is_here(address.ip())
+            } else {
+                own.ip().to_canonical() == address.ip().to_canonical()
+            }
+    }
+
+    /// Connects from the port of the endpoint, or from one of its own.
+    async fn connect_from(
+        &self,
+        own_port: bool,
+        address: SocketAddr,
+    ) -> Result<(Connection, Option<Tried>), OpenError> {
+        let dialled = self.paths.dial(address, own_port);
+        let (known, socket) =
+            dialled.map_err(|error| OpenError::Handshake(format!("{address}: {error}")))?;
+        let conn = self
+            .engine
+            .connect(known)
+            .map_err(|error| OpenError::Handshake(error.to_string()))?;
+        let connected = tokio::select! {
+            connected = conn.established() => connected,
+            // However long a link may be silent: the caller (`net_setuptime`, 7 s) has other
+            // addresses to try. 4 s by default.
+            () = sleep(self.handshake_timeout * 2 / 5) => {
+                return Err(OpenError::Unreachable(vec![address]));
+            }
+        };
+        match connected {
+            Ok(()) => Ok((conn, socket)),
+            Err(LinkEnd::Timeout | LinkEnd::PeerShutdown) => {
+                Err(OpenError::Unreachable(vec![address]))
+            }
+            Err(LinkEnd::PeerClosed(code)) => Err(OpenError::RefusedByPeer(code)),
+            Err(LinkEnd::Transport(cause)) => Err(OpenError::Handshake(cause)),
+            Err(other) => Err(OpenError::Handshake(other.to_string())),
+        }
+    }
+
+    /// Makes a link of a fresh connection, or closes it. A peer that refuses is asked again with the
+    /// next secret, if there is one.
+    async fn meet(
+        self: &Arc<Self>,
+        (mut conn, mut socket): (Connection, Option<Tried>),
+        target: &Target,
+    ) -> Result<Arc<Link>, OpenError> {
+        let mut secrets = target.secrets.iter().peekable();
+        while let Some(secret) = secrets.next() {
+            let failure = match self.greet(&conn, target, secret).await {
+                Ok(link) => {
+                    return match target.key.filter(|key| !link.answers_for(key)) {
+                        Some(known) => Err(self.another(&link.peer, known)),
+                        None => Ok(link),
+                    };
+                }
+                Err(failure) => failure,
+            };
+            let refused = matches!(failure, Failure::Ended(LinkEnd::PeerClosed(Code::Refused)));
+            if refused && secrets.peek().is_some() {
+                let address = plain(conn.remote_address());
+                (conn, socket) = self.connect_from(socket.is_some(), address).await?;
+                continue;
+            }
+            self.refuse(&conn, &failure, target.name.as_ref());
+            return Err(match failure {
+                Failure::Ended(LinkEnd::PeerClosed(code)) => OpenError::RefusedByPeer(code),
+                Failure::Ended(end) => OpenError::Link(end),
+                _ => OpenError::RefusedHere(failure.code()),
+            });
+        }
+        Err(OpenError::NoSecret)
+    }
+
+    /// The dialler's part of the exchange of hellos. The link may be that of another key than the one that is
+    /// meant, if that peer had a link before.
+    async fn greet(
+        self: &Arc<Self>,
+        conn: &Connection,
+        target: &Target,
+        secret: &Secret,
+    ) -> Result<Arc<Link>, Failure> {
+        let exporter = handshake::exporter(conn)?;
+        let (mut send, mut recv) = conn.open_bi().await.map_err(Failure::Ended)?;
+        let own = self.own();
+        let hello = own.seal(Role::Dialler, exporter, target.name.as_ref(), secret);
+        handshake::write_hello(&mut send, &hello).await?;
+        let answer = handshake::read_hello(&mut recv).await?;
+        let verified = own.verify(&answer, Role::Acceptor, &exporter)?;
+        let (hello, _) = handshake::prove(verified, std::slice::from_ref(secret))?;
+        let is_dialled = match &target.name {
+            Some(name) => hello.check_dialled(name),
+            None if hello.name().is_client() => Err(Reject::NotDialled),
+            None => Ok(()),
+        };
+        is_dialled.map_err(|reject| {
+            Failure::Rejected(reject, Some((hello.name().clone(), *hello.key())))
+        })?;
+        let before = predecessors(&hello);
+        let is_meant = |key: &PublicKey| key == hello.key() || before.contains(key);
+        // A peer that has a link already may have put this connection in its place: closing it would leave none.
+        let is_linked = !self.table.lock().links.links_of(hello.key()).is_empty();
+        if let Some(known) = target.key.filter(|key| !is_meant(key) && !is_linked) {
+            return Err(Failure::Another {
+                known,
+                name: hello.name().clone(),
+                key: *hello.key(),
+            });
+        }
+        self.keep_key_for(&hello).await;
+        let admitted = self.admit(conn, hello, true).await?;
+        Ok(self.begin(admitted, (send, recv)))
+    }
+}
+
+/// Which of the errors of several addresses is reported: that of the attempt that came closest to the peer.
+fn relevance(error: &OpenError) -> u8 {
+    match error {
+        OpenError::OwnAddress(_) => 0,
+        OpenError::NoRoute(_) => 1,
+        OpenError::Unreachable(_) => 2,
+        OpenError::ClosedPort(_) => 3,
+        _ => 4,
+    }
+}
+
+/// The link ended because another took its place, or nothing needed it: no
+/// reason not to ask for a stream once more.
+fn was_given_up(end: &LinkEnd) -> bool {
+    matches!(
+        end,
+        LinkEnd::Local(Code::Drained | Code::Superseded)
+            | LinkEnd::PeerClosed(Code::Drained | Code::Superseded)
+    )
+}

@@ -1,0 +1,174 @@
+//! Datagrams that ask whether a path works, before a link moves to it.
+//!
+//! They are no QUIC packets: the first byte lacks the *fixed bit* that each of those
+//! has (RFC 9000 section 17). Both ends of a link derive their key from its TLS
+//! session, so nobody else can make one. All have the least size that a path for
+//! QUIC must carry (section 8.2.1).
+//!
+//! ```text
+//!  offset  bytes  field
+//!       0      1  0
+//!       1      1  1 challenge, 2 response, 3 invitation
+//!       2      8  the link
+//!      10      8  number: random in a challenge, repeated in its response; invitations count
+//!      18     16  of an invitation: address of the sender, :: = that of the link
+//!      34      2  and its port
+//!      36     32  HMAC-SHA-256 over all before it
+//!      68   1132  zeros
+//! ```
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use ring::hmac;
+
+use crate::engine::Connection;
+use crate::identity::tls::{self, NoExporter};
+
+/// Bytes of each of these datagrams.
+pub(crate) const SIZE: usize = 1200;
+
+const SIGNED: usize = 36;
+const PROOF: usize = 32;
+
+const LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p path";
+
+/// Names a link in these datagrams.
+pub(crate) type Token = [u8; 8];
+
+/// What a datagram says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Message {
+    /// Does this path work?
+    Challenge(u64),
+    /// It does: I have heard that challenge.
+    Response(u64),
+    /// Try this address of mine. An unspecified IP is that of the link.
+    Invitation(u64, SocketAddr),
+}
+
+/// The key of one link.
+pub(crate) struct Seal {
+    token: Token,
+    key: hmac::Key,
+}
+
+/// The link that a datagram is about, if it is one of these.
+pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
+    if datagram.len() != SIZE || datagram[0] != 0 {
+        return None;
+    }
+    datagram[2..].first_chunk().copied()
+}
+
+impl Seal {
+    /// The key of a connection; equal at both ends.
+    pub(crate) fn of(conn: &Connection) -> Result<Self, NoExporter> {
+        let secret: [u8; 40] = tls::export(conn, LABEL)?;
+        Ok(Self::new(&secret))
+    }
+
+    fn new(secret: &[u8; 40]) -> Self {
+        let (key, token) = secret.split_at(32);
+        Self {
+            token: token.try_into().expect("8 of 40 bytes"),
+            key: hmac::Key::new(hmac::HMAC_SHA256, key),
+        }
+    }
+
+    pub(crate) fn token(&self) -> Token {
+        self.token
+    }
+
+    /// The datagram.
+    pub(crate) fn seal(&self, message: Message) -> [u8; SIZE] {
+        let (kind, number, address) = match message {
+            Message::Challenge(number) => (1, number, None),
+            Message::Response(number) => (2, number, None),
+            Message::Invitation(number, address) => (3, number, Some(address)),
+        };
+        let mut datagram = [0; SIZE];
+        datagram[1] = kind;
+        datagram[2..10].copy_from_slice(&self.token);
+        datagram[10..18].copy_from_slice(&number.to_be_bytes());
+        if let Some(address) = address {
+            let ip = match address.ip() {
+                ip if ip.is_unspecified() => Ipv6Addr::UNSPECIFIED,
+                IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+                IpAddr::V6(ip) => ip,
+            };
+            datagram[18..34].copy_from_slice(&ip.octets());
+            datagram[34..36].copy_from_slice(&address.port().to_be_bytes());
+        }
+        let proof = hmac::sign(&self.key, &datagram[..SIGNED]);
+        datagram[SIGNED..SIGNED + PROOF].copy_from_slice(proof.as_ref());
+        datagram
+    }
+
+    /// What a datagram about this link says; `None` when the other end did not say it.
+    pub(crate) fn open(&self, datagram: &[u8]) -> Option<Message> {
+        let (signed, rest) = datagram.split_first_chunk::<SIGNED>()?;
+        hmac::verify(&self.key, signed, rest.get(..PROOF)?).ok()?;
+        let [_, kind, body @ ..] = signed;
+        let (number, address) = body[self.token.len()..].split_first_chunk()?;
+        let number = u64::from_be_bytes(*number);
+        let (ip, port) = address.split_first_chunk::<16>()?;
+        match kind {
+            1 => Some(Message::Challenge(number)),
+            2 => Some(Message::Response(number)),
+            3 => {
+                let ip = IpAddr::from(*ip).to_canonical();
+                let port = u16::from_be_bytes(port.try_into().ok()?);
+                Some(Message::Invitation(number, (ip, port).into()))
+            }
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn messages() -> impl Strategy<Value = Message> {
+        let addresses = (any::<bool>(), any::<[u8; 16]>(), any::<u16>());
+        let addresses = addresses.prop_map(|(v4, ip, port)| {
+            let ip = match v4 {
+                true => IpAddr::from([ip[0], ip[1], ip[2], ip[3] | 1]),
+                false => IpAddr::from(ip).to_canonical(),
+            };
+            SocketAddr::new(ip, port)
+        });
+        prop_oneof![
+            any::<u64>().prop_map(Message::Challenge),
+            any::<u64>().prop_map(Message::Response),
+            (any::<u64>(), addresses).prop_map(|(n, address)| Message::Invitation(n, address)),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn a_message_comes_out_as_it_went_in_and_by_its_own_key_alone(message in messages(), other: u8) {
+            let seal = Seal::new(&[7; 40]);
+            let datagram = seal.seal(message);
+            prop_assert_eq!(token(&datagram), Some([7; 8]));
+            prop_assert_eq!(seal.open(&datagram), Some(message));
+            prop_assume!(other != 7);
+            prop_assert_eq!(Seal::new(&[other; 40]).open(&datagram), None);
+        }
+
+        #[test]
+        fn a_changed_message_is_none(message in messages(), at in 0..SIGNED + PROOF, flip in 1..=255u8) {
+            let seal = Seal::new(&[7; 40]);
+            let mut datagram = seal.seal(message);
+            datagram[at] ^= flip;
+            prop_assert_eq!(seal.open(&datagram), None);
+        }
+
+        #[test]
+        fn whatever_comes_is_no_panic(datagram in prop::collection::vec(any::<u8>(), 0..1300)) {
+            let _ = token(&datagram);
+            prop_assert_eq!(Seal::new(&[7; 40]).open(&datagram), None);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Whether an address refuses a dial: a dial to a node that is not running, or to where no route leads, ends at once.
+//!
+//! TCP answers a connection to a closed port with a reset, and fails one without a route with the error of the
+//! system or of a router. UDP has ICMP messages for both, which the kernel reports to a *connected* socket only, and the
+//! socket of the endpoint is connected to no peer. So each dial sends single bytes
+//! from a socket of its own and waits for a report. QUIC drops such a byte: it
+//! is too short for a packet.
+//!
+//! ICMP is not authenticated. A forged report, which must guess the port of the
+//! probe, fails one dial to one address; it cannot touch a link.
+
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::UdpSocket;
+use tokio::time::{Instant, timeout_at};
+
+use crate::socket::errqueue;
+
+/// When the probe is repeated, in milliseconds. A network may lose one, and a node that is stopping
+/// ignores dials for a while before its port closes.
+///
+/// No repetition follows closely on a repeated QUIC packet (at 300, 900 and 2100 ms): a simple relay sends
+/// the answer to the port that it heard from last.
+const REPEATS_MS: [u64; 4] = [250, 800, 1500, 3000];
+
+/// `EACCES` and `EINVAL` of every Unix: the answers of a route that prohibits, and of one that drops everything.
+const ROUTE_REFUSES: [i32; 2] = [13, 22];
+
+/// What was reported about an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// No socket is bound to that port.
+    ClosedPort,
+    /// This system has no route to it, or a router on the way has none, or one of them prohibits it.
+    NoRoute,
+}
+
+impl Refusal {
+    /// The refusal that an error of a connected socket means. `None` for an error of another kind, such as a full queue or a
+    /// packet filter of this system, which may pass the next datagram.
+    fn of(error: &io::Error) -> Option<Self> {
+        match error.kind() {
+            ErrorKind::ConnectionRefused => Some(Self::ClosedPort),
+            ErrorKind::NetworkUnreachable
+            | ErrorKind::HostUnreachable
+            | ErrorKind::NetworkDown
+            | ErrorKind::AddrNotAvailable => Some(Self::NoRoute),
+            _ => {
+                let code = error.raw_os_error()?;
+                ROUTE_REFUSES.contains(&code).then_some(Self::NoRoute)
+            }
+        }
+    }
+}
+
+/// Ends when `address` is reported to refuse datagrams from `local`, the address of the endpoint; never ends
+/// otherwise.
+pub(crate) async fn refused(local: IpAddr, address: SocketAddr) -> Refusal {
+    let refusal = match probe(local, address).await {
+        Err(error) => Refusal::of(&error),
+        Ok(()) => None,
+    };
+    match refusal {
+        Some(refusal) => refusal,
+        // No socket, or a filter that drops: the dial itself will show it.
+        None => std::future::pending().await,
+    }
+}
+
+async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
+    let any: IpAddr = match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let local = local.to_canonical();
+    let from = if local.is_ipv4() == any.is_ipv4() {
+        local
+    } else {
+        any
+    };
+    // What fails here says nothing about the address.
+    let Ok(socket) = UdpSocket::bind((from, 0)).await else {
+        return Ok(());
+    };
+    // Without it Linux reports closed ports only.
+    let _ = errqueue::ask(&socket, SocketAddr::new(from, 0));
+    socket.connect(address).await?;
+    socket.send(&[0]).await?;
+    let start = Instant::now();
+    for ms in REPEATS_MS {
+        let due = start + Duration::from_millis(ms);
+        if let Ok(error) = timeout_at(due, next_error(&socket)).await {
+            return Err(error);
+        }
+        socket.send(&[0]).await?;
+    }
+    Err(next_error(&socket).await)
+}
+
+async fn next_error(socket: &UdpSocket) -> io::Error {
+    loop {
+        if let Err(error) = socket.recv(&mut [0; 1]).await {
+            return error;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+
+    #[tokio::test]
+    async fn a_closed_port_is_noticed() {
+        // It hears itself only, and keeps the port from others.
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        socket.connect(address).unwrap();
+        let refusal = tokio::time::timeout(Duration::from_secs(5), refused(ANY, address));
+        assert_eq!(refusal.await, Ok(Refusal::ClosedPort));
+    }
+
+    #[tokio::test]
+    async fn a_port_that_closes_during_the_dial_is_noticed() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        let stopping = async {
+            for _ in 0..3 {
+                socket.recv(&mut [0; 8]).await.unwrap();
+            }
+            socket.connect(address).await.unwrap();
+        };
+        let both = async { tokio::join!(refused(ANY, address), stopping).0 };
+        let refusal = tokio::time::timeout(Duration::from_secs(20), both);
+        assert_eq!(refusal.await, Ok(Refusal::ClosedPort));
+    }
+
+    /// Linux refuses a datagram to the broadcast address of loopback as it does one to a route that prohibits.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn an_address_that_the_system_refuses_is_noticed() {
+        let address = "127.255.255.255:9".parse().unwrap();
+        let refusal = tokio::time::timeout(Duration::from_secs(5), refused(ANY, address));
+        assert_eq!(refusal.await, Ok(Refusal::NoRoute));
+    }
+
+    #[test]
+    fn a_packet_filter_or_a_lack_of_memory_is_no_refusal() {
+        // EPERM, EAGAIN, ENOMEM
+        for code in [1, 11, 12] {
+            assert_eq!(Refusal::of(&io::Error::from_raw_os_error(code)), None);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_open_port_is_not() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        let mut heard = [0; 8];
+        tokio::select! {
+            refusal = refused(ANY, address) => panic!("an open port was refused: {refusal:?}"),
+            len = socket.recv(&mut heard) => assert_eq!(len.unwrap(), 1),
+        }
+    }
+}

@@ -1,0 +1,832 @@
+//! A pipe: bytes both ways over one stream, as applications use it.
+//!
+//! All streams of a link share the window of QUIC. A reader that stands still
+//! would fill it, and the distribution channel would stand still with it. So a
+//! pipe has a window of its own, above QUIC's, and the transport always reads.
+//! Behind the preamble of the [stream](crate::stream) each direction is a
+//! sequence of frames:
+//!
+//! ```text
+//! | kind: 2 bits | value: 30 bits |     u32, BE
+//!
+//! 0 DATA      value bytes follow, at least one
+//! 1 WINDOW    the other side may send so many bytes more
+//! 2 BLOCKED   more waits to be sent than the window lets through; value 0
+//! 3 END       no more data; value 0
+//! ```
+//!
+//! Each side may send [`FIRST_WINDOW`] bytes unasked. What the reader takes is given
+//! back, half a window at a time. A window doubles when it is what holds both up: the
+//! sender is blocked, and the reader has taken everything.
+//!
+//! A pipe ends in good order when both sides said END, or when one closes it behind
+//! its END. A stream that ends without END was cut off.
+
+use std::sync::OnceLock;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
+
+use crate::seam::{Code, Offer, StreamEnd, StreamEvents};
+use crate::stream::Stream;
+use crate::stream::channel::Bell;
+use crate::stream::frame::{COPY_BELOW, Chunks, Outbox};
+
+/// What each side may send before it hears of a window: thousands of pipes that
+/// nobody reads hold little.
+pub const FIRST_WINDOW: usize = 64 << 10;
+
+const HEADER: usize = 4;
+const MAX_VALUE: usize = (1 << 30) - 1;
+
+const DATA: u32 = 0;
+const WINDOW: u32 = 1;
+const BLOCKED: u32 = 2;
+const END: u32 = 3;
+
+/// Sizes of the queues of one pipe, bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Nothing is taken for sending while so much waits.
+    pub high: usize,
+    /// The largest window.
+    pub window: usize,
+}
+
+/// The answer to [`Pipe::send`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Put {
+    /// All of it was taken.
+    Taken,
+    /// Nothing was: wait for the writable bell.
+    Full,
+    /// Nothing was: the pipe has ended, or this side of it.
+    Closed,
+}
+
+/// The answer to [`Pipe::take`].
+#[derive(Debug)]
+pub enum Found {
+    /// The next bytes.
+    Bytes(Chunks),
+    /// Not yet: wait for the readable bell.
+    Nothing,
+    /// So many bytes will never come.
+    Over {
+        /// The other side said END.
+        fin: bool,
+        /// The stream has ended.
+        end: Option<StreamEnd>,
+    },
+}
+
+/// What went through a pipe, and what waits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Figures {
+    /// Bytes given to the transport.
+    pub sent: u64,
+    /// Bytes that arrived.
+    pub received: u64,
+    /// Bytes that wait to be sent.
+    pub queued: usize,
+    /// Bytes that wait to be taken.
+    pub waiting: usize,
+}
+
+/// One pipe. Its bells: `readable` when something arrived, `writable` when there is
+/// room again after [`Put::Full`], `closed` at the end.
+pub struct Pipe<B> {
+    bell: B,
+    limits: Limits,
+    /// Guards both directions.
+    state: Mutex<State>,
+    stream: OnceLock<Stream>,
+}
+
+struct State {
+    out: Outbox,
+    /// Bytes that the other side lets through.
+    credit: usize,
+    /// Bytes that the other side is to be told it may send.
+    grant: usize,
+    /// BLOCKED was said, and no WINDOW has come since.
+    said_blocked: bool,
+    own_end: OwnEnd,
+    /// A sender found no room.
+    full: bool,
+
+    header: [u8; HEADER],
+    /// Bytes of the header that are there.
+    have: usize,
+    /// Bytes of the current DATA still to come.
+    missing: usize,
+    /// What arrived. Small parts are copied together: by reference each would hold its
+    /// datagram.
+    inbox: Outbox,
+    window: usize,
+    /// Bytes that the other side may still send.
+    allowed: usize,
+    /// Bytes taken and not given back yet.
+    taken: usize,
+    peer_blocked: bool,
+    /// The reader has taken something since the window has grown.
+    moves: bool,
+    peer_end: bool,
+    /// Something arrived since the last bell.
+    news: bool,
+
+    /// This side closed the pipe: what arrives is for nobody.
+    closed: bool,
+    /// Nothing more is taken.
+    ending: bool,
+    end: Option<StreamEnd>,
+    sent: u64,
+    received: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OwnEnd {
+    Open,
+    /// END follows what is queued.
+    Wanted,
+    Said,
+}
+
+impl<B: Bell> Pipe<B> {
+    /// A pipe without a stream: what is sent is queued, nothing arrives.
+    pub fn new(bell: B, limits: Limits) -> Self {
+        Self {
+            bell,
+            limits,
+            state: Mutex::new(State {
+                out: Outbox::default(),
+                credit: FIRST_WINDOW,
+                grant: 0,
+                said_blocked: false,
+                own_end: OwnEnd::Open,
+                full: false,
+                header: [0; HEADER],
+                have: 0,
+                missing: 0,
+                inbox: Outbox::default(),
+                window: FIRST_WINDOW,
+                allowed: FIRST_WINDOW,
+                taken: 0,
+                peer_blocked: false,
+                moves: false,
+                peer_end: false,
+                news: false,
+                closed: false,
+                ending: false,
+                end: None,
+                sent: 0,
+                received: 0,
+            }),
+            stream: OnceLock::new(),
+        }
+    }
+
+    /// Gives the pipe its stream, once.
+    pub fn attach(&self, stream: Stream) {
+        // A second stream would be a bug of the caller; the first one stays.
+        let _ = self.stream.set(stream);
+        self.poke();
+    }
+
+    /// The bell it was made with.
+    pub fn bell(&self) -> &B {
+        &self.bell
+    }
+
+    /// The stream below, once there is one.
+    pub fn stream(&self) -> Option<&Stream> {
+        self.stream.get()
+    }
+
+    /// Queues what `fill` copies or refers to, and with `end` the end of this direction.
+    pub fn send(&self, end: bool, fill: impl FnOnce(&mut Outbox)) -> Put {
+        {
+            let mut state = self.state.lock();
+            if state.end.is_some() || state.ending || state.own_end != OwnEnd::Open {
+                return Put::Closed;
+            }
+            if state.out.queued() >= self.limits.high {
+                state.full = true;
+                return Put::Full;
+            }
+            fill(&mut state.out);
+            if end {
+                state.own_end = OwnEnd::Wanted;
+            }
+        }
+        self.poke();
+        Put::Taken
+    }
+
+    /// Takes at most `most` bytes, as soon as there are `least` (one or more).
+    pub fn take(&self, least: usize, most: usize) -> Found {
+        let (found, granted) = {
+            let mut state = self.state.lock();
+            let found = state.take(least.max(1), most, self.limits.window);
+            (found, state.grant > 0)
+        };
+        if granted {
+            self.poke();
+        }
+        found
+    }
+
+    /// Sends what is queued, then ends the pipe. What arrives is dropped from now on.
+    pub fn close(&self) {
+        {
+            let mut state = self.state.lock();
+            state.closed = true;
+            if state.own_end == OwnEnd::Open {
+                state.own_end = OwnEnd::Wanted;
+            }
+            let dropped = std::mem::take(&mut state.inbox).queued();
+            state.grant(dropped);
+        }
+        self.poke();
+    }
+
+    /// Drops what is queued and resets the stream with `code`.
+    pub fn reset(&self, code: u64) {
+        {
+            let mut state = self.state.lock();
+            state.closed = true;
+            state.end.get_or_insert(StreamEnd::Local);
+            state.inbox.clear();
+            state.out.clear();
+        }
+        if let Some(stream) = self.stream.get() {
+            stream.reset(code);
+        }
+    }
+
+    /// This side has closed it, or it has ended.
+    pub fn is_closed(&self) -> bool {
+        let state = self.state.lock();
+        state.closed || state.end.is_some()
+    }
+
+    /// How the pipe ended, if it has.
+    pub fn end(&self) -> Option<StreamEnd> {
+        self.state.lock().end.clone()
+    }
+
+    /// What went through, and what waits.
+    pub fn figures(&self) -> Figures {
+        let state = self.state.lock();
+        Figures {
+            sent: state.sent,
+            received: state.received,
+            queued: state.out.queued(),
+            waiting: state.inbox.queued(),
+        }
+    }
+
+    fn poke(&self) {
+        if let Some(stream) = self.stream.get() {
+            stream.poke();
+        }
+    }
+
+    /// Both directions are done, or nobody here cares for the other one.
+    fn finish_if_over(&self, state: &State) {
+        if state.own_end == OwnEnd::Said
+            && (state.peer_end || state.closed)
+            && let Some(stream) = self.stream.get()
+        {
+            stream.finish();
+        }
+    }
+}
+
+impl State {
+    // Inwards
+
+    /// Takes the next bytes of the stream apart.
+    fn hear(&mut self, mut bytes: Bytes) -> Result<(), &'static str> {
+        while !bytes.is_empty() {
+            if self.missing > 0 {
+                let part = bytes.split_to(bytes.len().min(self.missing));
+                self.missing -= part.len();
+                self.on_data(part);
+                continue;
+            }
+            let part = bytes.split_to(bytes.len().min(HEADER - self.have));
+            self.header[self.have..self.have + part.len()].copy_from_slice(&part);
+            self.have += part.len();
+            if self.have == HEADER {
+                self.have = 0;
+                self.on_frame(u32::from_be_bytes(self.header))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn on_frame(&mut self, frame: u32) -> Result<(), &'static str> {
+        let value = frame as usize & MAX_VALUE;
+        match (frame >> 30, value) {
+            (DATA, 1..) if !self.peer_end => {
+                let rest = self.allowed.checked_sub(value);
+                self.allowed = rest.ok_or("more data than the window has room for")?;
+                self.missing = value;
+            }
+            (WINDOW, 1..) => {
+                self.credit = self.credit.saturating_add(value);
+                self.said_blocked = false;
+            }
+            (BLOCKED, 0) => self.peer_blocked = true,
+            (END, 0) if !self.peer_end => {
+                self.peer_end = true;
+                self.news = true;
+            }
+            _ => return Err("a frame that must not be there"),
+        }
+        Ok(())
+    }
+
+    fn on_data(&mut self, part: Bytes) {
+        self.received += part.len() as u64;
+        if self.closed {
+            self.grant(part.len());
+            return;
+        }
+        if part.len() < COPY_BELOW {
+            self.inbox.copy(&part);
+        } else {
+            self.inbox.refer(part);
+        }
+        self.news = true;
+    }
+
+    fn take(&mut self, least: usize, most: usize, largest: usize) -> Found {
+        if self.closed {
+            return Found::Over {
+                fin: false,
+                end: Some(StreamEnd::Local),
+            };
+        }
+        if self.inbox.queued() >= least {
+            let mut bytes = Chunks::default();
+            while let Some(chunk) = self.inbox.pop_at_most(most - bytes.len()) {
+                bytes.push(chunk);
+            }
+            self.taken += bytes.len();
+            self.moves = true;
+            if self.taken >= self.window / 2 {
+                self.give_back();
+            }
+            self.widen(largest);
+            return Found::Bytes(bytes);
+        }
+        if self.peer_end || self.end.is_some() {
+            return Found::Over {
+                fin: self.peer_end,
+                end: self.end.clone(),
+            };
+        }
+        self.make_room(least);
+        Found::Nothing
+    }
+
+    fn give_back(&mut self) {
+        let taken = std::mem::take(&mut self.taken);
+        self.grant(taken);
+    }
+
+    /// The window doubles if it is what holds both sides up.
+    fn widen(&mut self, largest: usize) {
+        if self.peer_blocked && self.moves && self.inbox.queued() == 0 {
+            self.peer_blocked = false;
+            self.moves = false;
+            self.give_back();
+            let more = self.window.min(largest.saturating_sub(self.window));
+            self.window += more;
+            self.grant(more);
+        }
+    }
+
+    /// A reader that waits for more than the window has room for gets the room.
+    fn make_room(&mut self, least: usize) {
+        let coming = |state: &Self| state.inbox.queued() + state.missing + state.allowed;
+        if coming(self) < least {
+            self.give_back();
+            let short = least.saturating_sub(coming(self));
+            self.window += short;
+            self.grant(short);
+        }
+    }
+
+    fn grant(&mut self, bytes: usize) {
+        self.allowed += bytes;
+        self.grant += bytes;
+    }
+
+    // Outwards
+
+    fn write_windows(&mut self, offer: &mut Offer) {
+        while self.grant > 0 {
+            let part = self.grant.min(MAX_VALUE);
+            offer.put(header(WINDOW, part));
+            self.grant -= part;
+        }
+    }
+
+    fn write(&mut self, offer: &mut Offer) {
+        loop {
+            let len = self
+                .out
+                .queued()
+                .min(self.credit)
+                .min(offer.room())
+                .min(MAX_VALUE);
+            if len == 0 {
+                break;
+            }
+            offer.put(header(DATA, len));
+            self.credit -= len;
+            self.sent += len as u64;
+            let mut rest = len;
+            while rest > 0 {
+                let Some(chunk) = self.out.pop_at_most(rest) else {
+                    debug_assert!(false, "so much was queued");
+                    break;
+                };
+                rest -= chunk.len();
+                offer.put(chunk);
+            }
+        }
+        if self.out.queued() == 0 {
+            if self.own_end == OwnEnd::Wanted {
+                self.own_end = OwnEnd::Said;
+                offer.put(header(END, 0));
+            }
+        } else if self.credit == 0 && !self.said_blocked {
+            self.said_blocked = true;
+            offer.put(header(BLOCKED, 0));
+        }
+    }
+
+    fn has_to_write(&self) -> bool {
+        self.grant > 0 || (self.credit > 0 && self.out.queued() > 0)
+    }
+}
+
+fn header(kind: u32, value: usize) -> Bytes {
+    let mut header = BytesMut::with_capacity(HEADER);
+    header.put_u32(kind << 30 | value as u32);
+    header.freeze()
+}
+
+impl<B: Bell> StreamEvents for Pipe<B> {
+    /// Always: the window of the pipe says how much may come.
+    fn want(&self) -> usize {
+        usize::MAX
+    }
+
+    fn data(&self, bytes: Bytes) {
+        let fault = {
+            let mut state = self.state.lock();
+            if state.end.is_some() {
+                return;
+            }
+            let heard = state.hear(bytes);
+            if let Err(fault) = heard {
+                state.end = Some(StreamEnd::Protocol(fault));
+            }
+            heard.is_err()
+        };
+        if fault && let Some(stream) = self.stream.get() {
+            stream.reset(Code::Protocol.to_wire());
+        }
+    }
+
+    fn flush(&self) {
+        let (news, write) = {
+            let mut state = self.state.lock();
+            state.widen(self.limits.window);
+            self.finish_if_over(&state);
+            (std::mem::take(&mut state.news), state.has_to_write())
+        };
+        if write {
+            self.poke();
+        }
+        if news {
+            self.bell.readable();
+        }
+    }
+
+    fn write_urgent(&self, offer: &mut Offer) {
+        self.state.lock().write_windows(offer);
+    }
+
+    fn write(&self, offer: &mut Offer) {
+        let room = {
+            let mut state = self.state.lock();
+            state.write(offer);
+            self.finish_if_over(&state);
+            state.out.queued() <= self.limits.high / 4 && std::mem::take(&mut state.full)
+        };
+        if room {
+            self.bell.writable();
+        }
+    }
+
+    fn is_held_back(&self) -> bool {
+        self.state.lock().out.queued() > 0
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.state.lock().closed
+    }
+
+    fn ending(&self) {
+        self.state.lock().ending = true;
+    }
+
+    fn closed(&self, end: StreamEnd) {
+        let end = {
+            let mut state = self.state.lock();
+            // The other side was through before it had all of it.
+            let cut = end == StreamEnd::Finished && !state.closed && state.out.queued() > 0;
+            state.out.clear();
+            let end = if cut { StreamEnd::Unread } else { end };
+            state.end.get_or_insert(end).clone()
+        };
+        self.bell.closed(&end);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    /// Counts the bells.
+    #[derive(Default)]
+    struct Counter {
+        readable: AtomicUsize,
+        writable: AtomicUsize,
+    }
+
+    impl Bell for Counter {
+        fn readable(&self) {
+            self.readable.fetch_add(1, Ordering::Relaxed);
+        }
+        fn writable(&self) {
+            self.writable.fetch_add(1, Ordering::Relaxed);
+        }
+        fn closed(&self, _end: &StreamEnd) {}
+    }
+
+    const LIMITS: Limits = Limits {
+        high: 100_000,
+        window: 400_000,
+    };
+
+    fn pipe() -> Pipe<Counter> {
+        let pipe = Pipe::new(Counter::default(), LIMITS);
+        pipe.attach(Stream::new(b"test"));
+        pipe
+    }
+
+    fn put(pipe: &Pipe<Counter>, bytes: &[u8]) -> Put {
+        pipe.send(false, |out| out.refer(Bytes::copy_from_slice(bytes)))
+    }
+
+    /// What a transport does: brings everything that one side writes to the other one.
+    fn carry(from: &Pipe<Counter>, to: &Pipe<Counter>, piece: usize) -> bool {
+        let mut offer = Offer::new(50_000);
+        from.write_urgent(&mut offer);
+        from.write(&mut offer);
+        for chunk in offer.chunks_mut() {
+            while !chunk.is_empty() {
+                to.data(chunk.split_to(chunk.len().min(piece)));
+            }
+        }
+        to.flush();
+        !offer.is_empty()
+    }
+
+    fn settle(one: &Pipe<Counter>, other: &Pipe<Counter>) {
+        while carry(one, other, usize::MAX) | carry(other, one, usize::MAX) {}
+    }
+
+    fn taken(pipe: &Pipe<Counter>, least: usize, most: usize) -> Option<Vec<u8>> {
+        match pipe.take(least, most) {
+            Found::Bytes(chunks) => Some(
+                chunks
+                    .iter()
+                    .flat_map(|chunk| chunk.iter().copied())
+                    .collect(),
+            ),
+            _ => None,
+        }
+    }
+
+    fn is_over(pipe: &Pipe<Counter>) -> bool {
+        matches!(pipe.take(1, 1), Found::Over { fin: true, .. })
+    }
+
+    #[test]
+    fn a_reader_that_takes_nothing_stops_the_writer_at_the_first_window() {
+        let (writer, reader) = (pipe(), pipe());
+        while put(&writer, &[7; 10_000]) == Put::Taken {
+            settle(&writer, &reader);
+        }
+        assert_eq!(reader.figures().waiting, FIRST_WINDOW);
+        assert!(writer.figures().queued < LIMITS.high + 10_000);
+        assert_eq!(writer.bell().writable.load(Ordering::Relaxed), 0);
+        // Once it reads, everything comes.
+        while taken(&reader, 1, 5_000).is_some() {
+            settle(&writer, &reader);
+        }
+        assert_eq!(writer.figures().queued, 0);
+        assert_eq!(writer.bell().writable.load(Ordering::Relaxed), 1);
+        assert_eq!(reader.figures().received, writer.figures().sent);
+    }
+
+    #[test]
+    fn a_window_that_holds_both_up_doubles_up_to_its_limit() {
+        let (writer, reader) = (pipe(), pipe());
+        assert_eq!(put(&writer, &[7; 2_000_000]), Put::Taken);
+        let mut windows = vec![FIRST_WINDOW];
+        loop {
+            settle(&writer, &reader);
+            if taken(&reader, 1, usize::MAX).is_none() {
+                break;
+            }
+            let window = reader.state.lock().window;
+            if windows.last() != Some(&window) {
+                windows.push(window);
+            }
+        }
+        assert_eq!(windows, [65_536, 131_072, 262_144, 400_000]);
+    }
+
+    #[test]
+    fn a_writer_that_complains_gets_no_more_room_from_a_reader_who_stands_still() {
+        let reader = pipe();
+        for _ in 0..5 {
+            reader.data(header(BLOCKED, 0));
+            reader.flush();
+        }
+        assert_eq!(reader.state.lock().window, FIRST_WINDOW);
+    }
+
+    #[test]
+    fn a_reader_that_waits_for_more_than_the_window_gets_it_at_once() {
+        let (writer, reader) = (pipe(), pipe());
+        let sent = vec![7; 1_000_000];
+        assert_eq!(put(&writer, &sent), Put::Taken);
+        settle(&writer, &reader);
+        assert!(matches!(
+            reader.take(sent.len(), sent.len()),
+            Found::Nothing
+        ));
+        settle(&writer, &reader);
+        assert_eq!(taken(&reader, sent.len(), sent.len()), Some(sent));
+    }
+
+    #[test]
+    fn each_direction_ends_by_itself_and_the_stream_with_both() {
+        let (one, other) = (pipe(), pipe());
+        assert_eq!(one.send(true, |out| out.copy(b"question")), Put::Taken);
+        assert_eq!(put(&one, b"more"), Put::Closed);
+        settle(&one, &other);
+        assert!(!one.stream().unwrap().is_decided());
+        // What is left when more was wanted can still be taken.
+        assert!(matches!(
+            other.take(9, 9),
+            Found::Over {
+                fin: true,
+                end: None
+            }
+        ));
+        assert_eq!(taken(&other, 1, 100), Some(b"question".to_vec()));
+        assert!(is_over(&other));
+        assert_eq!(other.send(true, |out| out.copy(b"answer")), Put::Taken);
+        settle(&one, &other);
+        assert_eq!(taken(&one, 1, 100), Some(b"answer".to_vec()));
+        assert!(is_over(&one));
+        assert!(one.stream().unwrap().is_decided() && other.stream().unwrap().is_decided());
+    }
+
+    #[test]
+    fn who_closes_sends_what_it_took_and_takes_nothing_more() {
+        let (one, other) = (pipe(), pipe());
+        assert_eq!(put(&one, &[1; 90_000]), Put::Taken);
+        one.close();
+        settle(&one, &other);
+        // The window of the reader is not reached: the end has to wait.
+        assert!(!one.stream().unwrap().is_decided());
+        assert_eq!(
+            taken(&other, 1, usize::MAX).map(|bytes| bytes.len()),
+            Some(FIRST_WINDOW)
+        );
+        settle(&one, &other);
+        assert!(one.stream().unwrap().is_decided());
+        // A writer that does not know yet is not stuck.
+        for _ in 0..20 {
+            assert_eq!(put(&other, &[2; 50_000]), Put::Taken);
+            settle(&one, &other);
+        }
+        assert!(matches!(one.take(1, 1), Found::Over { fin: false, .. }));
+    }
+
+    #[test]
+    fn what_breaks_the_grammar_ends_the_pipe() {
+        let data = |len: u32| Bytes::copy_from_slice(&(DATA << 30 | len).to_be_bytes());
+        let end = header(END, 0);
+        let cases = [
+            vec![data(0)],
+            vec![data(FIRST_WINDOW as u32 + 1)],
+            vec![end.clone(), data(1)],
+            vec![end.clone(), end],
+            vec![header(WINDOW, 0)],
+            vec![header(BLOCKED, 1)],
+        ];
+        for frames in cases {
+            let pipe = pipe();
+            frames.into_iter().for_each(|frame| pipe.data(frame));
+            assert!(matches!(pipe.end(), Some(StreamEnd::Protocol(_))));
+            assert!(pipe.stream().unwrap().is_decided());
+        }
+    }
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Send(usize),
+        Take(usize, usize),
+        Carry(usize),
+        CarryBack(usize),
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        prop_oneof![
+            (1usize..120_000).prop_map(Step::Send),
+            (1usize..200_000, 1usize..200_000).prop_map(|(least, more)| Step::Take(least, more)),
+            (1usize..9_000).prop_map(Step::Carry),
+            (1usize..9).prop_map(Step::CarryBack),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn whatever_is_taken_is_what_was_sent(steps in prop::collection::vec(step(), 1..80)) {
+            let (writer, reader) = (pipe(), pipe());
+            let (mut next, mut expected) = (0u8, 0u8);
+            let check = |bytes: Vec<u8>, expected: &mut u8| {
+                bytes.into_iter().all(|byte| {
+                    *expected = expected.wrapping_add(1);
+                    byte == expected.wrapping_sub(1)
+                })
+            };
+            for step in steps {
+                match step {
+                    Step::Send(len) => {
+                        let bytes: Vec<u8> = (0..len).map(|n| next.wrapping_add(n as u8)).collect();
+                        if put(&writer, &bytes) == Put::Taken {
+                            next = next.wrapping_add(len as u8);
+                        }
+                    }
+                    Step::Take(least, more) => {
+                        if let Some(bytes) = taken(&reader, least, least + more) {
+                            prop_assert!(bytes.len() >= least);
+                            prop_assert!(check(bytes, &mut expected));
+                        }
+                    }
+                    Step::Carry(piece) => { carry(&writer, &reader, piece); }
+                    Step::CarryBack(piece) => { carry(&reader, &writer, piece); }
+                }
+                let state = reader.state.lock();
+                prop_assert_eq!(
+                    state.window,
+                    state.inbox.queued() + state.missing + state.allowed + state.taken
+                );
+            }
+            writer.close();
+            settle(&writer, &reader);
+            while let Some(bytes) = taken(&reader, 1, usize::MAX) {
+                prop_assert!(check(bytes, &mut expected));
+                settle(&writer, &reader);
+            }
+            prop_assert_eq!(expected, next);
+            prop_assert!(is_over(&reader));
+        }
+
+        #[test]
+        fn garbage_never_panics(pieces in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..50)) {
+            let pipe = pipe();
+            for piece in pieces {
+                pipe.data(Bytes::from(piece));
+                pipe.flush();
+            }
+            prop_assert!(pipe.figures().waiting <= FIRST_WINDOW);
+        }
+    }
+}
