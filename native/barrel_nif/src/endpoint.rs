@@ -25,10 +25,10 @@ use rustler::{
     ResourceArc, Term,
 };
 
+use crate::dist::StreamHandle;
 use crate::gossip;
-use crate::pipe::Pipes;
 use crate::signal::{self, atoms, build, failure, text};
-use crate::stream::StreamHandle;
+use crate::stream::Pipes;
 use crate::trust::TrustHandle;
 
 /// Tag of the stream of a distribution channel.

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use rustler::{Atom, Binary, Decoder, Encoder, Env, LocalPid, NifResult, ResourceArc, Term};
 
 use crate::endpoint::{NodeHandle, Shared, directory, field, millis};
+use crate::events;
 use crate::signal::{self, atoms, build, failure, text};
-use crate::told;
 
 /// Questions for the way to a node that Erlang has not answered yet.
 type Ways = (u64, BTreeMap<u64, WayAnswer>);
@@ -399,7 +399,7 @@ fn texts<'a>(env: Env<'a>, texts: &[Arc<str>]) -> Vec<Term<'a>> {
 fn gossip_take<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, most: usize) -> Term<'a> {
     with(env, &node, |running| {
         let taken = running.gossip.take(most);
-        let terms: Vec<Term<'a>> = taken.iter().map(|one| told::told(env, one)).collect();
+        let terms: Vec<Term<'a>> = taken.iter().map(|one| events::told(env, one)).collect();
         Ok(terms.encode(env))
     })
 }

@@ -11,7 +11,9 @@
 //! * `unsafe` lives in `raw`, and nowhere else.
 
 mod addresses;
+mod dist;
 mod endpoint;
+mod events;
 mod gossip;
 mod halt;
 mod hlc;
@@ -20,13 +22,11 @@ mod lease;
 mod library;
 mod log;
 mod maps;
-mod pipe;
 mod port;
 mod raw;
 mod signal;
 mod stream;
 mod timing;
-mod told;
 mod trust;
 
 rustler::init!("barrel_p2p_nif", load = library::on_load);

@@ -20,8 +20,8 @@ use barrel_quic::stream::frame::{COPY_BELOW, Reader};
 use barrel_quic::stream::{Demand, Watch};
 use parking_lot::Mutex;
 
+use crate::dist::DistBell;
 use crate::raw::driver::{NewBinary, Packet, Port, Process, Selected};
-use crate::stream::DistBell;
 
 /// Commands of `port_control/3`; `barrel_p2p_dist_port` describes them.
 const WAKE: u32 = 0;
