@@ -393,7 +393,7 @@ datagram(Pairs) ->
         | [
             Mtu
          || #pair{carrier = barrel_p2p, a = A} <- Pairs,
-            #{mtu := Mtu} <- barrel_p2p_bench_place:call(A, barrel_p2p_node, links, [], ?PATIENCE_MS)
+            #{mtu := Mtu} <- barrel_p2p_bench_place:call(A, barrel_p2p_endpoint, links, [], ?PATIENCE_MS)
         ]
     ]).
 

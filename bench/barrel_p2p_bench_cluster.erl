@@ -165,14 +165,14 @@ seen(Watcher, Name) ->
 %% @doc How many handshakes this node has accepted, and the processor time that it has used, in ms.
 -spec work() -> {non_neg_integer(), non_neg_integer()}.
 work() ->
-    #{handshakes := Handshakes} = barrel_p2p_node:info(),
+    #{handshakes := Handshakes} = barrel_p2p_endpoint:info(),
     {Busy, _} = erlang:statistics(runtime),
     {proplists:get_value(accepted, Handshakes, 0), Busy}.
 
 %% @doc What has gone through the socket: when (ms), bytes sent, bytes received.
 -spec bytes() -> {integer(), non_neg_integer(), non_neg_integer()}.
 bytes() ->
-    #{sent_bytes := Sent, received_bytes := Received} = barrel_p2p_node:info(),
+    #{sent_bytes := Sent, received_bytes := Received} = barrel_p2p_endpoint:info(),
     {erlang:monotonic_time(millisecond), Sent, Received}.
 
 %%%===================================================================

@@ -45,7 +45,7 @@ measure(barrel_p2p, Run, {Near, Far}) ->
     _ = [ok = run(Vm, fun() -> barrel_p2p_test_node:await(HasAll, ?WAIT_MS) end) || Vm <- Keepers],
     New = start_keeper(Far, "new" ++ Run),
     Times = run(New, fun() -> time_calls(Contact, Join, HasAll) end),
-    #{received_bytes := Bytes} = run(New, fun barrel_p2p_node:info/0),
+    #{received_bytes := Bytes} = run(New, fun barrel_p2p_endpoint:info/0),
     lists:foreach(fun ?PLACE:kill/1, [New | Keepers]),
     {Times, io_lib:format("~.2f", [Bytes / 1.0e6])};
 measure(Carrier, Run, {Near, Far}) ->

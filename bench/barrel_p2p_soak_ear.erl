@@ -88,7 +88,7 @@ begin_to_listen(Maps, Tag) ->
     [ok = barrel_p2p:subscribe_map(Map) || Map <- Maps],
     ok = barrel_p2p_plumtree:subscribe(self(), Tag),
     Before = picture(Maps),
-    _ = gen_server:call(barrel_p2p_store, barrier),
+    _ = gen_server:call(barrel_p2p_gossip, barrier),
     ok = barrel_p2p:subscribe(),
     ok = barrel_p2p:unregister_service({?MODULE, barrier}),
     [ok = barrel_p2p:subscribe_map(Map) || Map <- Maps],

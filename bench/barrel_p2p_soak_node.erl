@@ -310,7 +310,7 @@ lasting() ->
 %% third unanswered dial is. A socket that outlives its link counts.
 -spec resources() -> growth:resources().
 resources() ->
-    {ok, Main} = barrel_p2p_node:port(),
-    InUse = length(lists:usort([Port || #{local := {_, Port}} <- barrel_p2p_node:links(), Port =/= Main])),
+    {ok, Main} = barrel_p2p_endpoint:port(),
+    InUse = length(lists:usort([Port || #{local := {_, Port}} <- barrel_p2p_endpoint:links(), Port =/= Main])),
     #{fds := Fds, sockets := Sockets} = All = growth:resources(),
     All#{fds := Fds - InUse, sockets := Sockets - InUse}.

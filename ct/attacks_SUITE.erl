@@ -263,7 +263,7 @@ figures() ->
         processes => erlang:system_info(process_count),
         ports => erlang:system_info(port_count),
         tables => length(ets:all()),
-        links => length(barrel_p2p_node:links())
+        links => length(barrel_p2p_endpoint:links())
     }.
 
 settled(Processes, Links) ->

@@ -153,8 +153,8 @@ two_nodes_with_the_three_flags_connect(Config) ->
     ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []])),
     ?assertEqual(A, cluster:call(B, erpc, call, [A, erlang, node, []])),
     %% over our carrier, and nothing else of the distribution listens
-    [#{dialled := true, client := false}] = cluster:call(A, barrel_p2p_node, links, []),
-    [#{dialled := false, client := false}] = cluster:call(B, barrel_p2p_node, links, []),
+    [#{dialled := true, client := false}] = cluster:call(A, barrel_p2p_endpoint, links, []),
+    [#{dialled := false, client := false}] = cluster:call(B, barrel_p2p_endpoint, links, []),
     ?assertEqual([], cluster:run(A, fun tcp_listeners/0)).
 
 tcp_listeners() ->
@@ -674,7 +674,7 @@ the_interface_of_the_kernel_parameter_is_used(Config) ->
     Opts = #{kernel => [{inet_dist_use_interface, {127, 0, 0, 1}}]},
     [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
     Port = port_of(A),
-    ?assertMatch(#{address := {{127, 0, 0, 1}, Port}}, cluster:call(A, barrel_p2p_node, info, [])),
+    ?assertMatch(#{address := {{127, 0, 0, 1}, Port}}, cluster:call(A, barrel_p2p_endpoint, info, [])),
     %% another address of this machine is free
     {ok, Socket} = gen_udp:open(Port, [{ip, {127, 0, 0, 2}}]),
     ok = gen_udp:close(Socket),
@@ -693,7 +693,7 @@ nodes_on_ipv6_alone_connect(Config) ->
             [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
             Port = port_of(B),
             ok = cluster:connect(A, B),
-            ?assertMatch([#{address := {{0, 0, 0, 0, 0, 0, 0, 1}, Port}}], cluster:call(A, barrel_p2p_node, links, [])),
+            ?assertMatch([#{address := {{0, 0, 0, 0, 0, 0, 0, 1}, Port}}], cluster:call(A, barrel_p2p_endpoint, links, [])),
             %% a name that is an address, with a contact that needs no file
             D = cluster:start(C, d, #{
                 longnames => true,
@@ -816,7 +816,7 @@ what_a_node_said_before_it_was_up_here_arrives(Config) ->
     ok = cluster:run(B, fun() -> {sink, A} ! last_words, ok end),
     cluster:await(B, {erlang, '=:=', [[A], {erlang, nodes, []}]}, ?SOON),
     ok = cluster:stop(B, init_stop),
-    cluster:await(A, {erlang, '=:=', [[], {barrel_p2p_node, links, []}]}, ?SOON),
+    cluster:await(A, {erlang, '=:=', [[], {barrel_p2p_endpoint, links, []}]}, ?SOON),
     go_on = cluster:call(A, erlang, send, [Holder, go_on]),
     cluster:await(A, {erlang, '=:=', [{messages, [last_words]}, {erlang, process_info, [Sink, messages]}]}, ?SOON).
 

@@ -245,19 +245,19 @@ a_node_that_lost_its_port_says_so(Config) ->
     Port = cluster:free_port(),
     A = start(Config, a, #{env => [{admin_socket, true}, {listen_port, Port}]}),
     cluster:run(A, fun() ->
-        {ok, Endpoint} = barrel_p2p_node:handle(),
-        ok = sys:suspend(barrel_p2p_node),
+        {ok, Endpoint} = barrel_p2p_endpoint:handle(),
+        ok = sys:suspend(barrel_p2p_endpoint),
         ok = barrel_p2p_nif:node_close(Endpoint, 5000),
-        barrel_p2p_node ! {barrel_p2p, Endpoint, {down, test}}
+        barrel_p2p_endpoint ! {barrel_p2p, Endpoint, {down, test}}
     end),
     {ok, Taken} = gen_udp:open(Port),
-    ok = cluster:call(A, sys, resume, [barrel_p2p_node]),
-    cluster:await(A, {erlang, '=:=', [{error, closed}, {barrel_p2p_node, info, []}]}, ?WAIT_MS),
+    ok = cluster:call(A, sys, resume, [barrel_p2p_endpoint]),
+    cluster:await(A, {erlang, '=:=', [{error, closed}, {barrel_p2p_endpoint, info, []}]}, ?WAIT_MS),
     answers(Config, ["doctor"], ?NO, "no UDP port open.*listen_port"),
     answers(Config, ["reachability"], ?NO, "no UDP port open"),
     answers(Config, ["status"], ?DONE, "listens_at +-"),
     ok = gen_udp:close(Taken),
-    cluster:await(A, fun() -> barrel_p2p_node:port() end, ?WAIT_MS),
+    cluster:await(A, fun() -> barrel_p2p_endpoint:port() end, ?WAIT_MS),
     answers(Config, ["doctor"], ?DONE, ?WELL_ALONE).
 
 a_node_that_lost_its_endpoint_file_writes_it_again(Config) ->

@@ -404,11 +404,11 @@ flood(N) ->
 suspend_store() ->
     Self = self(),
     Pid = spawn(fun() ->
-        true = erlang:suspend_process(whereis(barrel_p2p_store)),
+        true = erlang:suspend_process(whereis(barrel_p2p_gossip)),
         Self ! {self(), suspended},
         receive
             {resume, From} ->
-                true = erlang:resume_process(whereis(barrel_p2p_store)),
+                true = erlang:resume_process(whereis(barrel_p2p_gossip)),
                 From ! {self(), resumed}
         end
     end),

@@ -232,6 +232,7 @@ both_versions_see_a_key_that_they_encode_differently(Config) ->
     ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
     _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- [Old, New]],
     Key = #{a => 1, b => 2},
+    %% Runs on the released version, which has this internal module.
     PutReordered = fun(Value) ->
         Bytes = <<131, 116, 2:32, 119, 1, "b", 97, 2, 119, 1, "a", 97, 1>>,
         Map = barrel_p2p_nif:map_id(<<"shared">>),

@@ -178,7 +178,7 @@ channels_that_end_while_they_poll_leave_no_descriptor(Config) ->
 %% The socket changes its watcher again and again, while statistics compete for the locks of the links.
 calls_and_bulk_on_several_links_keep_their_order(Config) ->
     [A | Peers] = start(Config, [a, b, c, d], #{env => [{native_threads, 2}]}),
-    Statistics = cluster:run(A, fun() -> spawn(fun Ask() -> _ = barrel_p2p_node:links(), Ask() end) end),
+    Statistics = cluster:run(A, fun() -> spawn(fun Ask() -> _ = barrel_p2p_endpoint:links(), Ask() end) end),
     Talk = fun(Peer) ->
         Echo = spawn_link(Peer, fun Loop() -> receive {From, Term} -> From ! Term, Loop() end end),
         Exchange = fun(Sizes) ->

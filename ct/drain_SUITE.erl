@@ -134,7 +134,7 @@ a_node_drains_after_its_gossip_began_anew(Config) ->
     finds(B, server, true),
     {ok, _} = cluster:call(A, barrel_p2p, drain, []),
     finds(B, server, false),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(B, {erlang, '=:=', [[A, B], {barrel_p2p, members, []}]}, ?SOON),
     cluster:await(A, {erlang, '=:=', [[A, B], {barrel_p2p, members, []}]}, ?SOON),
     %% what A writes from now on comes after all that it has written again

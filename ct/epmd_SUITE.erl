@@ -74,7 +74,7 @@ a_node_is_registered_again_with_another_daemon(Config) ->
     Second = start_daemon(Config),
     ?assertEqual(registered, cluster:call(A, barrel_p2p_epmd_client, renew, [])),
     %% the endpoint may have another port when it is opened again
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     {ok, Port} = cluster:call(A, barrel_p2p_dist, listen_port, []),
     ?assertEqual({ok, [{"a", Port}]}, cluster:call(A, erl_epmd, names, ["127.0.0.1"])),
     stop_daemon(Second).

@@ -607,9 +607,9 @@ secret_keys_appear_nowhere(Config) ->
     ?assert(byte_size(Processes) > 1000),
     ?assertEqual([], Holds(Processes)),
     %% a crash, its report, and what its handlers wrote
-    Owner = cluster:call(A, erlang, whereis, [barrel_p2p_node]),
+    Owner = cluster:call(A, erlang, whereis, [barrel_p2p_endpoint]),
     ok = cluster:call(A, sys, terminate, [Owner, on_purpose]),
-    cluster:await(A, fun() -> is_pid(whereis(barrel_p2p_node)) andalso whereis(barrel_p2p_node) =/= Owner end, ?WAIT_MS),
+    cluster:await(A, fun() -> is_pid(whereis(barrel_p2p_endpoint)) andalso whereis(barrel_p2p_endpoint) =/= Owner end, ?WAIT_MS),
     Logged = term_to_binary(cluster:logs(A)),
     ?assertEqual([], Holds(Logged)),
     ?assertEqual([], Holds(read(filename:join(cluster:dir(Cluster), "a.log")))),
@@ -623,7 +623,7 @@ secret_keys_appear_nowhere(Config) ->
     ?assertEqual([], Holds(Dumped)).
 
 process_states() ->
-    Names = [barrel_p2p_node, barrel_p2p_secret, barrel_p2p_log, barrel_p2p_sup, barrel_p2p_dist_sup],
+    Names = [barrel_p2p_endpoint, barrel_p2p_secret, barrel_p2p_log, barrel_p2p_sup, barrel_p2p_dist_sup],
     term_to_binary([
         [{Name, sys:get_state(Name), sys:get_status(Name)} || Name <- Names, whereis(Name) =/= undefined],
         persistent_term:get(),

@@ -126,7 +126,7 @@ entries_that_wait_for_atoms_appear_when_the_bound_is_raised(Config) ->
 %% Writes an entry as another encoder would.
 put_bytes(Key, Value) ->
     Map = barrel_p2p_nif:map_id(<<"nested">>),
-    barrel_p2p_store:write(fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Key, barrel_p2p_term:encode(Value)) end).
+    barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Key, barrel_p2p_term:encode(Value)) end).
 
 %%%===================================================================
 %%% Internal

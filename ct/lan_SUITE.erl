@@ -53,7 +53,7 @@ a_joining_node_receives_a_map_once(Config) ->
     New = start(Config, b, 9, Keeps),
     netns:join(New, contact(Contact)),
     netns:await(New, HasAll),
-    netns:await(New, fun() -> is_map_key(maps, barrel_p2p_store:sync_lags()) end),
+    netns:await(New, fun() -> is_map_key(maps, barrel_p2p_gossip:sync_lags()) end),
     ct:log("received and sent: ~p", [traffic(New)]),
     ?assertMatch({In, Out} when In =< 3000000 andalso Out < 500000, traffic(New)),
     ?assertMatch({In, Out} when In - OtherIn < 500000 andalso Out - OtherOut < 500000, traffic(Other)).
@@ -93,5 +93,5 @@ contact(Node) ->
     {Node, {{10, 91, 0, 1}, 9100}}.
 
 traffic(Vm) ->
-    #{received_bytes := In, sent_bytes := Out} = elsewhere:call(Vm, barrel_p2p_node, info, []),
+    #{received_bytes := In, sent_bytes := Out} = elsewhere:call(Vm, barrel_p2p_endpoint, info, []),
     {In, Out}.

@@ -108,7 +108,7 @@ a_dead_link_to_a_restarted_node_is_replaced_at_once(Config) ->
         fun(Round) ->
             ok = cluster:connect(B, A),
             true = cluster:call(B, erlang, disconnect_node, [A]),
-            ?assertMatch([#{streams := _}], cluster:call(B, barrel_p2p_node, links, [])),
+            ?assertMatch([#{streams := _}], cluster:call(B, barrel_p2p_endpoint, links, [])),
             cluster:kill(A),
             A = cluster:restart(Cluster, A),
             ?assertEqual([], cluster:call(B, erlang, nodes, [connected])),
@@ -130,11 +130,11 @@ a_node_that_restarts_in_place_is_a_member_again(Config) ->
     OnB = fun(Module, Function) -> cluster:call(A, rpc, call, [B, Module, Function, []]) end,
     IsMember = fun() -> rpc:call(B, barrel_p2p, members, []) =:= [A, B] end,
     true = cluster:await(A, IsMember, ?WAIT_MS),
-    Before = {OnB(barrel_p2p_node, key), OnB(os, getpid)},
+    Before = {OnB(barrel_p2p_endpoint, key), OnB(os, getpid)},
     ok = OnB(init, restart),
     connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
     true = cluster:await(A, IsMember, ?WAIT_MS),
-    ?assertEqual(Before, {OnB(barrel_p2p_node, key), OnB(os, getpid)}).
+    ?assertEqual(Before, {OnB(barrel_p2p_endpoint, key), OnB(os, getpid)}).
 
 %%%===================================================================
 %%% A node goes
@@ -160,7 +160,7 @@ unsaid(Config, Env, How, Reason) ->
     ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?WAIT_MS)),
     ct:pal("~p noticed after ~b ms", [How, now_ms() - Begin]),
     ?assertEqual(Reason, link_down(A)),
-    ?assertEqual([], cluster:call(A, barrel_p2p_node, links, [])).
+    ?assertEqual([], cluster:call(A, barrel_p2p_endpoint, links, [])).
 
 an_orderly_stop_is_said(Config) ->
     Cluster = ?config(cluster, Config),
@@ -262,7 +262,7 @@ the_end_of_the_application_is_said_on_another_carrier(Config) ->
     ok = cluster:call(A, application, start, [barrel_p2p]),
     ok = cluster:call(A, barrel_p2p_streams, register_acceptor, [<<"held">>, cluster:call(A, erlang, whereis, [init])]),
     Holder = cluster:run(B, fun() -> hold_a_stream(A) end),
-    ?assertMatch([#{streams := 1}], cluster:call(B, barrel_p2p_node, links, [])),
+    ?assertMatch([#{streams := 1}], cluster:call(B, barrel_p2p_endpoint, links, [])),
     ok = cluster:call(A, application, stop, [barrel_p2p]),
     ?assertEqual(<<"the peer shut down">>, link_down(B, A)),
     cluster:await(B, fun() -> not is_process_alive(Holder) end, ?WAIT_MS),
@@ -389,12 +389,12 @@ a_crash_of_the_owner_reopens_the_endpoint(Config) ->
             ok = cluster:connect(A, B),
             cluster:forget_events(A),
             cluster:forget_events(B),
-            Process = lists:nth(1 + Round div 2 rem 2, [barrel_p2p_node, barrel_p2p_secret]),
+            Process = lists:nth(1 + Round div 2 rem 2, [barrel_p2p_endpoint, barrel_p2p_secret]),
             Old = cluster:call(A, erlang, whereis, [Process]),
             true = cluster:call(A, erlang, exit, [Old, kill]),
             ?assertEqual({Round, connection_closed}, {Round, cluster:await_nodedown(A, B, ?WAIT_MS)}),
             ?assertEqual({Round, connection_closed}, {Round, cluster:await_nodedown(B, A, ?WAIT_MS)}),
-            cluster:await(A, fun() -> barrel_p2p_node:port() end, ?WAIT_MS),
+            cluster:await(A, fun() -> barrel_p2p_endpoint:port() end, ?WAIT_MS),
             ?assertEqual({ok, Port}, port(A)),
             ?assertEqual(Key, cluster:call(A, barrel_p2p_dist_auth, get_public_key, [])),
             %% out, and in

@@ -148,7 +148,7 @@ a_gossip_that_begins_anew_leaves_no_gap(Config) ->
     ok = cluster:call(B, ?MODULE, listen, [m]),
     ok = call(A, map_remove, [m, {key, 1}]),
     await_value(B, m, {key, 1}, not_found),
-    ok = cluster:call(B, barrel_p2p_node, renew, []),
+    ok = cluster:call(B, barrel_p2p_endpoint, renew, []),
     cluster:await(B, fun() -> barrel_p2p:map_put(m, {key, 2}, changed) =:= ok end, ?WAIT_MS),
     ?assertEqual([{remove, {key, 1}}, {put, {key, 2}, changed}], cluster:call(B, ?MODULE, heard, [])),
     await_value(A, m, {key, 2}, {ok, changed}),
@@ -159,7 +159,7 @@ a_map_that_nobody_else_keeps_outlives_its_gossip(Config) ->
     {ok, Map} = call(A, new_map, [m]),
     All = [{{key, N}, N} || N <- lists:seq(1, 100)],
     cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- All], ok end),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, fun() -> barrel_p2p:map_remove(m, {key, 1}) =:= ok end, ?WAIT_MS),
     %% what it does by itself after half a minute
     _ = cluster:run(A, fun() -> Map ! {confirmed, element(3, sys:get_state(Map))} end),

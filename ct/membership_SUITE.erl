@@ -140,17 +140,17 @@ a_gossip_that_begins_anew_tells_what_has_changed(Config) ->
         ok = barrel_p2p:subscribe(Listening),
         Listening
     end),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     %% it has joined again, and finds who was there
     Heard = {erlang, process_info, [Subscriber, messages]},
     cluster:await(A, {erlang, '=:=', [{messages, [{barrel_p2p_event, joined}]}, Heard]}, ?WAIT_MS),
     await_members([A, B]),
     ?assertEqual({messages, [{barrel_p2p_event, joined}]}, cluster:call(A, erlang, process_info, [Subscriber, messages])),
     ok = cluster:signal(B, "STOP"),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, {erlang, '=:=', [[A], {barrel_p2p, members, []}]}, ?WAIT_MS),
     %% what it does by itself after half a minute
-    _ = cluster:run(A, fun() -> barrel_p2p_store ! {timeout, element(8, sys:get_state(barrel_p2p_store)), unconfirmed} end),
+    _ = cluster:run(A, fun() -> barrel_p2p_gossip ! {timeout, element(8, sys:get_state(barrel_p2p_gossip)), unconfirmed} end),
     told(A, {peer_down, B, nodedown}),
     told(A, {node_down, B, unreachable}),
     ok = cluster:signal(B, "CONT").

@@ -257,7 +257,7 @@ a_node_that_left_stays_apart_until_it_joins(Config) ->
     [true = cluster:call(C, erlang, disconnect_node, [Node]) || Node <- [A, B]],
     [cluster:await_nodedown(Node, C, ?WAIT_MS) || Node <- [A, B]],
     pong = cluster:ping(A, C),
-    ?assertEqual({error, left}, cluster:call(C, barrel_p2p_store, join_connected, [A])),
+    ?assertEqual({error, left}, cluster:call(C, barrel_p2p_gossip, join_connected, [A])),
     ?assertEqual([C], cluster:call(C, barrel_p2p, members, [])),
     ok = cluster:call(C, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     await_mesh(Nodes).

@@ -44,7 +44,7 @@ init_per_suite(Config) ->
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     pong = cluster:ping(A, B),
     %% which they compare when they meet
-    true = cluster:await(A, fun() -> maps:is_key(services, barrel_p2p_store:sync_lags()) end, ?SOON),
+    true = cluster:await(A, fun() -> maps:is_key(services, barrel_p2p_gossip:sync_lags()) end, ?SOON),
     [{cluster, Cluster}, {nodes, {A, B}}, {port, Port} | Config].
 
 end_per_suite(Config) ->

@@ -61,7 +61,7 @@ a_hundred_migrations_under_load_are_noticed_by_nobody(Config) ->
     ct:pal("under way meanwhile: ~p", [Load]),
     ?assert(Calls > 100 andalso Messages > 10 andalso Bytes > 10_000_000, Load),
     [?assertEqual([], cluster:events(N)) || N <- [A, B]],
-    [?assertMatch([#{draining := false}], cluster:call(N, barrel_p2p_node, links, [])) || N <- [A, B]],
+    [?assertMatch([#{draining := false}], cluster:call(N, barrel_p2p_endpoint, links, [])) || N <- [A, B]],
     %% where they listen is where it was
     C = cluster:start(?config(cluster, Config), c, #{}),
     [ok = cluster:connect(C, N) || N <- [A, B]].

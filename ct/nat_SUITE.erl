@@ -145,7 +145,7 @@ two_nats(Config, Verdict) ->
     open_router(Config),
     ping(C, ?B),
     %% neither has dialled itself at the private address of the other
-    [?assertMatch(#{handshakes := [{accepted, _}]}, elsewhere:call(Vm, barrel_p2p_node, info, [])) || Vm <- [B, C]].
+    [?assertMatch(#{handshakes := [{accepted, _}]}, elsewhere:call(Vm, barrel_p2p_endpoint, info, [])) || Vm <- [B, C]].
 
 %% The router drops what b sends from its main port, so that its third dial, from another port, makes the link.
 the_outside_address_of_another_port_is_not_announced(Config) ->

@@ -225,7 +225,7 @@ nodedown(Vm, Node, Reason) ->
 
 measured_mtu(Node) ->
     Name = atom_to_binary(Node),
-    [Mtu] = [Mtu || #{name := N, mtu := Mtu, draining := false} <- barrel_p2p_node:links(), N =:= Name],
+    [Mtu] = [Mtu || #{name := N, mtu := Mtu, draining := false} <- barrel_p2p_endpoint:links(), N =:= Name],
     Mtu.
 
 %% Discovery probes one size at a time, each with a round trip: traffic drives it.

@@ -224,7 +224,7 @@ key(Node) ->
     Key.
 
 incarnation(Node) ->
-    #{incarnation := Incarnation} = cluster:call(Node, barrel_p2p_node, info, []),
+    #{incarnation := Incarnation} = cluster:call(Node, barrel_p2p_endpoint, info, []),
     Incarnation.
 
 keys(Cluster, Node) ->

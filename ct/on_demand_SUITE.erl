@@ -164,7 +164,7 @@ a_member_says_where_it_is_and_what_its_key_is(Config) ->
                 InView =:= lists:member(Node, barrel_p2p:active_view()) andalso Found
             end, ?SOON),
             {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
-            {ok, Key} = cluster:call(Node, barrel_p2p_node, key, []),
+            {ok, Key} = cluster:call(Node, barrel_p2p_endpoint, key, []),
             ?assertMatch(#{node := Node, key := Key, status := up, addresses := [{_, Port} | _]}, Info),
             #{active := Active, connected := Connected, rtt_us := Rtt} = Info,
             ?assert(Connected orelse not Active),
@@ -188,7 +188,7 @@ the_table_is_right_after_the_store_was_killed(Config) ->
     Members = lists:sort(Nodes),
     Before = lists:sort(cluster:call(A, barrel_p2p_directory, rows, [])),
     ?assertEqual(lists:sort(Others), [Node || {Node, _} <- Before]),
-    Killed = cluster:call(A, erlang, whereis, [barrel_p2p_store]),
+    Killed = cluster:call(A, erlang, whereis, [barrel_p2p_gossip]),
     Reason = cluster:run(A, fun() ->
         Monitor = erlang:monitor(process, Killed),
         exit(Killed, kill),
@@ -306,7 +306,7 @@ knows(Members) ->
 %% @doc Another process is the store, and has begun.
 -spec serves_anew(pid()) -> boolean().
 serves_anew(Old) ->
-    case whereis(barrel_p2p_store) of
+    case whereis(barrel_p2p_gossip) of
         undefined -> false;
         Old -> false;
         New -> is_tuple(sys:get_state(New))
@@ -371,7 +371,7 @@ without_link(A, C) ->
     ok = cluster:call(A, barrel_p2p, leave, []),
     Name = atom_to_binary(C),
     true = cluster:await(
-        A, fun() -> [L || #{name := N} = L <- barrel_p2p_node:links(), N =:= Name] =:= [] end, ?SOON
+        A, fun() -> [L || #{name := N} = L <- barrel_p2p_endpoint:links(), N =:= Name] =:= [] end, ?SOON
     ),
     ok.
 

@@ -288,7 +288,7 @@ a_dead_path_is_left_before_the_link_dies(Config) ->
             ],
             await_more(Ends, 1000)
         end),
-        Moved = [maps:get(migrations, cluster:call(N, barrel_p2p_node, info, [])) || N <- [A, B]],
+        Moved = [maps:get(migrations, cluster:call(N, barrel_p2p_endpoint, info, [])) || N <- [A, B]],
         ?assert(lists:sum([Count || Counts <- Moved, {moved, Count} <- Counts]) >= 2, Moved)
     end).
 
@@ -447,7 +447,7 @@ accept(Tag, Answer) ->
 
 link_to(Node) ->
     Name = atom_to_binary(Node),
-    [Link] = [L || #{name := N, draining := false} = L <- barrel_p2p_node:links(), N =:= Name],
+    [Link] = [L || #{name := N, draining := false} = L <- barrel_p2p_endpoint:links(), N =:= Name],
     Link.
 
 %%%===================================================================

@@ -212,7 +212,7 @@ prepare(no_link, [A, _] = Nodes) ->
     ok = prepare(apart, Nodes),
     ok = cluster:call(A, races_node, reopen, []),
     Names = [atom_to_binary(Node) || Node <- Nodes],
-    No = fun() -> [Name || #{name := Name} <- barrel_p2p_node:links(), lists:member(Name, Names)] =:= [] end,
+    No = fun() -> [Name || #{name := Name} <- barrel_p2p_endpoint:links(), lists:member(Name, Names)] =:= [] end,
     [true = cluster:await(Node, No, ?SOON) || Node <- Nodes],
     ok.
 

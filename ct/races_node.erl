@@ -84,5 +84,5 @@ cycle_once(Node) ->
 -spec reopen() -> ok.
 reopen() ->
     [_, Host] = string:split(atom_to_list(node()), "@"),
-    {ok, _} = barrel_p2p_node:open(#{mode => member, name => node(), host => Host}),
+    {ok, _} = barrel_p2p_endpoint:open(#{mode => member, name => node(), host => Host}),
     ok.

@@ -69,7 +69,7 @@ nobody_notices_that_it_was_started_again(Config) ->
     {A, B} = ?config(nodes, Config),
     Relay = ?config(relay, Config),
     pong = cluster:ping(A, B),
-    Address = fun() -> [Remote || #{address := Remote} <- cluster:call(B, barrel_p2p_node, links, [])] end,
+    Address = fun() -> [Remote || #{address := Remote} <- cluster:call(B, barrel_p2p_endpoint, links, [])] end,
     Before = Address(),
     ok = cluster:forget_events(A),
     Sink = cluster:run(B, fun() -> spawn(?MODULE, numbers, [0]) end),

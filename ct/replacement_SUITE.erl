@@ -55,7 +55,7 @@ a_contact_with_a_new_key_is_found_when_the_key_is_accepted(Config) ->
     ok = lose_data(Cluster, ?FIRST),
     ok = barrel_p2p_test_cluster:restart_node(Cluster, ?FIRST),
     [await(Cluster, Node, {?MODULE, has_finding, [contact_refused]}) || Node <- Others],
-    {ok, Key} = barrel_p2p_test_cluster:call(Cluster, ?FIRST, barrel_p2p_node, key, []),
+    {ok, Key} = barrel_p2p_test_cluster:call(Cluster, ?FIRST, barrel_p2p_endpoint, key, []),
     [ok = barrel_p2p_test_cluster:call(Cluster, Node, barrel_p2p_dist_keys, store_key, [?FIRST, Key]) || Node <- Others],
     ok = barrel_p2p_test_cluster:await_members(Cluster, ?WAIT_MS),
     ?assertEqual([], barrel_p2p_test_cluster:call(Cluster, hd(Others), ?MODULE, findings, [])),

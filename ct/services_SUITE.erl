@@ -252,13 +252,13 @@ a_name_taken_back_between_two_gossips_is_gone(Config) ->
     cluster:run(A, fun() ->
         ok = barrel_p2p:register_service(mine),
         {ok, [_]} = barrel_p2p:lookup(mine),
-        ok = sys:suspend(barrel_p2p_store),
-        ok = barrel_p2p_node:renew(),
+        ok = sys:suspend(barrel_p2p_gossip),
+        ok = barrel_p2p_endpoint:renew(),
         Unregister = gen_server:send_request(barrel_p2p_registry, {unregister, mine}),
         _ = sys:get_state(barrel_p2p_registry),
-        ok = sys:resume(barrel_p2p_store),
+        ok = sys:resume(barrel_p2p_gossip),
         {reply, ok} = gen_server:receive_response(Unregister, ?WAIT_MS),
-        _ = sys:get_state(barrel_p2p_store),
+        _ = sys:get_state(barrel_p2p_gossip),
         ?assertEqual({error, not_found}, barrel_p2p:lookup(mine))
     end).
 
@@ -269,12 +269,12 @@ a_name_is_not_forgotten_with_its_dead_holder(Config) ->
     true = cluster:call(A, erlang, exit, [Holder, kill]),
     await(A, {service_down, mine, A, killed}),
     cluster:run(A, fun() ->
-        ok = sys:suspend(barrel_p2p_store),
+        ok = sys:suspend(barrel_p2p_gossip),
         Register = gen_server:send_request(barrel_p2p_registry, {register, mine, self(), #{}}),
         %% the number of the obituary: it was the second write
         barrel_p2p_registry ! {forget_dead, mine, 2},
         _ = sys:get_state(barrel_p2p_registry),
-        ok = sys:resume(barrel_p2p_store),
+        ok = sys:resume(barrel_p2p_gossip),
         {reply, ok} = gen_server:receive_response(Register, ?WAIT_MS),
         %% behind whatever was asked of the gossip
         ok = barrel_p2p:register_service(other),

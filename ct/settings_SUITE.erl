@@ -71,18 +71,18 @@ late_settings_are_in_effect_when_the_application_has_started(Config) ->
         {log_level, error}
     ]),
     ok = start_app(A),
-    ?assertMatch(#{port := Port, key_dir := Keys}, in_binaries(cluster:call(A, barrel_p2p_node, info, []))),
-    ?assertMatch({ok, #{settings := #{idle_timeout_ms := 9000}}}, cluster:call(A, barrel_p2p_node, opened_with, [])),
+    ?assertMatch(#{port := Port, key_dir := Keys}, in_binaries(cluster:call(A, barrel_p2p_endpoint, info, []))),
+    ?assertMatch({ok, #{settings := #{idle_timeout_ms := 9000}}}, cluster:call(A, barrel_p2p_endpoint, opened_with, [])),
     ?assertEqual(strict, cluster:call(A, barrel_p2p_dist_keys, get_trust_mode, [])),
     ?assertMatch({ok, #{max_pins := 77}}, cluster:call(A, barrel_p2p_dist_keys, counts, [])),
-    ?assertEqual([{barrel_p2p_node, error}], cluster:call(A, logger, get_module_level, [barrel_p2p_node])),
+    ?assertEqual([{barrel_p2p_endpoint, error}], cluster:call(A, logger, get_module_level, [barrel_p2p_endpoint])),
     ?assertEqual([], findings(A)),
     %% the check looks at the files in use
     [{KeyFile, _}, {_, _}] = maps:get(key_files, cluster:call(A, barrel_p2p_check, facts, [])),
     ?assertEqual(filename:join(Keys, "node.key"), text(KeyFile)),
     %% others find it at its new port, with the key of that directory
     {ok, Key} = file:read_file(filename:join(Keys, "node.pub")),
-    ok = cluster:call(A, barrel_p2p_dist_keys, store_key, [B, element(2, cluster:call(B, barrel_p2p_node, key, []))]),
+    ok = cluster:call(A, barrel_p2p_dist_keys, store_key, [B, element(2, cluster:call(B, barrel_p2p_endpoint, key, []))]),
     ok = cluster:connect(B, A),
     ?assertEqual({ok, Key}, cluster:call(B, barrel_p2p_dist_keys, lookup_key, [A])).
 
@@ -113,7 +113,7 @@ nodes_with_a_late_discovery_directory_find_each_other(Config) ->
 strict_that_comes_late_forgets_first_contacts_and_closes_their_links(Config) ->
     Cluster = ?config(cluster, Config),
     [A, Placed, Stranger] = [cluster:start(Cluster, Name, #{}) || Name <- [a, placed, stranger]],
-    {ok, Key} = cluster:call(Placed, barrel_p2p_node, key, []),
+    {ok, Key} = cluster:call(Placed, barrel_p2p_endpoint, key, []),
     %% by an operator, before the node boots
     ok = cluster:stop(A, init_stop),
     Trusted = filename:join([cluster:dir(Cluster), "data", atom_to_list(A), "keys", "trusted"]),
@@ -139,7 +139,7 @@ a_late_key_directory_is_used_though_a_node_is_connected(Config) ->
     ok = configure(A, [{auth_key_dir, Keys}]),
     ok = start_app(A),
     {ok, Key} = file:read_file(filename:join(Keys, "node.pub")),
-    ?assertEqual({ok, Key}, cluster:call(A, barrel_p2p_node, key, [])),
+    ?assertEqual({ok, Key}, cluster:call(A, barrel_p2p_endpoint, key, [])),
     _ = cluster:await_nodedown(A, B, ?WAIT_MS),
     ?assertEqual([], findings(A)).
 
@@ -174,7 +174,7 @@ while_a_node_is_connected_other_settings_wait(Config) ->
     ok = start_app(A),
     ?assertEqual([B], cluster:call(A, erlang, nodes, [])),
     ?assertEqual({ok, Old}, cluster:call(A, barrel_p2p_dist, listen_port, [])),
-    Warned = cluster:says(["not in effect", "listen_port", "idle_timeout_ms", "barrel_p2p_node:renew()"]),
+    Warned = cluster:says(["not in effect", "listen_port", "idle_timeout_ms", "barrel_p2p_endpoint:renew()"]),
     ?assertMatch(#{level := warning}, cluster:await_log(A, Warned, ?WAIT_MS)),
     ?assertMatch(
         [
@@ -191,7 +191,7 @@ while_a_node_is_connected_other_settings_wait(Config) ->
         findings(A)
     ),
     %% the remedy
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     ?assertEqual({ok, Port}, cluster:call(A, barrel_p2p_dist, listen_port, [])),
     ?assertEqual([], findings(A)),
     _ = cluster:await_nodedown(A, B, ?WAIT_MS),
@@ -209,7 +209,7 @@ a_late_port_that_is_taken_is_a_warning(Config) ->
     ?assertMatch(#{level := warning}, cluster:await_log(A, cluster:says(["not in effect", integer_to_list(Taken)]), ?WAIT_MS)),
     ?assertMatch([#{details := #{settings := [#{key := listen_port, configured := Taken}]}}], findings(A)),
     ok = gen_udp:close(Socket),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     ?assertEqual({ok, Taken}, cluster:call(A, barrel_p2p_dist, listen_port, [])),
     ?assertEqual([], findings(A)).
 
@@ -221,13 +221,13 @@ a_late_key_directory_that_cannot_be_used_stops_the_start(Config) ->
     ok = configure(A, [{auth_key_dir, File}]),
     ?assertMatch({error, {barrel_p2p, {{settings, _}, _}}}, cluster:call(A, application, ensure_all_started, [barrel_p2p])),
     ?assertMatch(#{level := error}, cluster:await_log(A, cluster:says(["does not start", File]), ?WAIT_MS)),
-    ?assertEqual({error, closed}, cluster:call(A, barrel_p2p_node, handle, [])),
+    ?assertEqual({error, closed}, cluster:call(A, barrel_p2p_endpoint, handle, [])),
     Keys = directory(Cluster, "keys"),
     ok = configure(A, [{auth_key_dir, Keys}]),
     %% opening is tried again and again
-    {ok, _} = cluster:await(A, {barrel_p2p_node, key, []}, ?WAIT_MS),
+    {ok, _} = cluster:await(A, {barrel_p2p_endpoint, key, []}, ?WAIT_MS),
     ok = start_app(A),
-    ?assertEqual(file:read_file(filename:join(Keys, "node.pub")), cluster:call(A, barrel_p2p_node, key, [])).
+    ?assertEqual(file:read_file(filename:join(Keys, "node.pub")), cluster:call(A, barrel_p2p_endpoint, key, [])).
 
 a_change_while_the_application_runs_is_a_finding(Config) ->
     A = cluster:start(?config(cluster, Config), a, #{start_app => true}),
@@ -240,11 +240,11 @@ a_change_while_the_application_runs_is_a_finding(Config) ->
         ],
         findings(A)
     ),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     ?assertMatch([#{details := #{settings := [#{key := admin_socket}]}}], findings(A)),
     %% the trust store outlives the endpoint while anything refers to it
     ok = configure(A, [{max_pins, 78}]),
-    ok = cluster:call(A, barrel_p2p_node, renew, []),
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     ?assertMatch({ok, #{max_pins := 78}}, cluster:call(A, barrel_p2p_dist_keys, counts, [])),
     ok = cluster:call(A, application, stop, [barrel_p2p]),
     ok = start_app(A),
@@ -303,7 +303,7 @@ meet(One, OneSecrets, Other, OtherSecrets) ->
     _ = [
         begin
             ok = configure(Node, [{cluster_secret, Secret}, {accepted_secrets, Accepted}]),
-            ok = cluster:call(Node, barrel_p2p_node, renew, [])
+            ok = cluster:call(Node, barrel_p2p_endpoint, renew, [])
         end
      || {Node, {Secret, Accepted}} <- [{One, OneSecrets}, {Other, OtherSecrets}]
     ],

@@ -365,7 +365,7 @@ an_acceptor_outlives_the_process_and_the_endpoint(Config) ->
     end,
     Restart(barrel_p2p_streams),
     Serves(),
-    Restart(barrel_p2p_node),
+    Restart(barrel_p2p_endpoint),
     Serves(),
     ?assertEqual([{?TAG, Pid}], cluster:call(B, barrel_p2p_streams, list_acceptors, [])).
 

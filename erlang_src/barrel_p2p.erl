@@ -58,7 +58,7 @@
 %% Operation
 -export([info/0, ready/0, drain/0, drain/1, undrain/0, set_log_level/1]).
 
--type contact() :: barrel_p2p_store:contact().
+-type contact() :: barrel_p2p_gossip:contact().
 -type member_info() :: #{
     node := node(),
     key := barrel_p2p_nif:public_key(),
@@ -123,7 +123,7 @@ disconnect_node(Node) ->
 %% of all others. Channels of distribution stay. Who is in no cluster has left it.
 -spec leave() -> ok | {error, busy}.
 leave() ->
-    case barrel_p2p_store:leave() of
+    case barrel_p2p_gossip:leave() of
         {error, not_listening} -> ok;
         Answer -> Answer
     end.
@@ -138,22 +138,22 @@ forget(Node) ->
 %% @doc The neighbours that gossip is sent to.
 -spec active_view() -> [node()].
 active_view() ->
-    element(1, barrel_p2p_store:views()).
+    element(1, barrel_p2p_gossip:views()).
 
 %% @doc The spare neighbours.
 -spec passive_view() -> [node()].
 passive_view() ->
-    element(2, barrel_p2p_store:views()).
+    element(2, barrel_p2p_gossip:views()).
 
 %% @doc The live members of the whole cluster, this node among them, sorted.
 -spec members() -> [node()].
 members() ->
-    barrel_p2p_store:members().
+    barrel_p2p_gossip:members().
 
 %% @doc What is known of a member: its signed record, how it fares, and what connects us.
 -spec member_info(node()) -> {ok, member_info()} | {error, not_found}.
 member_info(Node) when Node =:= node() ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{mode := member, key := Key, incarnation := Incarnation} ->
             Card = #{
                 key => Key, addresses => barrel_p2p_addresses:announced(), incarnation => Incarnation, status => up
@@ -371,11 +371,11 @@ migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, Options).
 -spec info() -> #{endpoint := map() | closed, links := [map()]}.
 info() ->
     Endpoint =
-        case barrel_p2p_node:info() of
+        case barrel_p2p_endpoint:info() of
             {error, closed} -> closed;
             Info -> Info
         end,
-    #{endpoint => Endpoint, links => barrel_p2p_node:links()}.
+    #{endpoint => Endpoint, links => barrel_p2p_endpoint:links()}.
 
 %% @doc Whether a load balancer should send work to this node: its start is finished, its endpoint is open, it has joined
 %% one of the `contact_nodes' if any can be reached, and it does not drain. Else all reasons, see {@link
@@ -413,7 +413,7 @@ set_log_level(Level) ->
 
 connection(Node) ->
     Name = atom_to_binary(Node),
-    Rtts = [Rtt || #{name := N, client := false, rtt_us := Rtt} <- barrel_p2p_node:links(), N =:= Name],
+    Rtts = [Rtt || #{name := N, client := false, rtt_us := Rtt} <- barrel_p2p_endpoint:links(), N =:= Name],
     #{
         node => Node,
         connected => Rtts =/= [],

@@ -142,7 +142,7 @@ compare(#state{choice = Before, timer = Timer} = State) ->
     Next = State#state{timer = erlang:start_timer(?PERIOD_MS, self(), look), soon = false},
     case find(Before, fun look_up/1) of
         {ok, Choice} ->
-            ok = barrel_p2p_store:announce(Choice),
+            ok = barrel_p2p_gossip:announce(Choice),
             Next#state{choice = Choice};
         %% no file descriptor is left
         {error, _} ->
@@ -150,7 +150,7 @@ compare(#state{choice = Before, timer = Timer} = State) ->
     end.
 
 find(#{announced := Announced, outside := Outside}, LookUp) ->
-    case {barrel_p2p_node:port(), inet:getifaddrs()} of
+    case {barrel_p2p_endpoint:port(), inet:getifaddrs()} of
         {undefined, _} ->
             {ok, ?NOTHING};
         {{ok, Port}, {ok, Interfaces}} ->
@@ -166,7 +166,7 @@ find(#{announced := Announced, outside := Outside}, LookUp) ->
                         lists:member(up, proplists:get_value(flags, Options, [])),
                         {addr, Ip} <- Options
                     ],
-                    named => ip(barrel_p2p_discovery:host_of(barrel_p2p_node:name(node()))),
+                    named => ip(barrel_p2p_discovery:host_of(barrel_p2p_endpoint:name(node()))),
                     used => Used,
                     seen => Seen,
                     hidden => barrel_p2p_flags:is_hidden(),
@@ -187,7 +187,7 @@ ip(Host) ->
     end.
 
 sources() ->
-    case barrel_p2p_node:handle() of
+    case barrel_p2p_endpoint:handle() of
         {ok, Handle} -> barrel_p2p_nif:node_sources(Handle, contacts());
         {error, closed} -> {[], []}
     end.

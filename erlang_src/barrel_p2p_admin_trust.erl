@@ -194,7 +194,7 @@ known_keys() ->
     [{Name, Key} || #{name := Name, key := Key} <- barrel_p2p_dist_keys:list_refused()] ++
         [{atom_to_binary(Node), Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()] ++
         [{Name, Key} || #{name := Name, key := Key} <- barrel_p2p_dist_keys:list_pins()] ++
-        [{atom_to_binary(node()), Key} || {ok, Key} <- [barrel_p2p_node:key()]].
+        [{atom_to_binary(node()), Key} || {ok, Key} <- [barrel_p2p_endpoint:key()]].
 
 hex(Key) ->
     string:lowercase(binary:encode_hex(Key)).
@@ -219,7 +219,7 @@ why(_Name, Reason) ->
 
 -spec identity_show([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 identity_show([], _) ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{key := Key, key_dir := KeyDir, cert_dir := CertDir} ->
             {ok, #{
                 node => node(),

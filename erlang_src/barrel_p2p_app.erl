@@ -38,7 +38,7 @@ start(_Type, _Args) ->
         {invalid_configuration, Report} ->
             refuse({invalid_configuration, Report}, barrel_p2p_config:format_error(Report));
         {settings, Reason} ->
-            refuse({settings, Reason}, barrel_p2p_node:format_error(Reason));
+            refuse({settings, Reason}, barrel_p2p_endpoint:format_error(Reason));
         {check, Reason} ->
             %% the finding is in the log already
             flush_log(),
@@ -91,7 +91,7 @@ start_processes() ->
             ok = barrel_p2p_settings:note_start(),
             case start_supervisor() of
                 {ok, Pid} ->
-                    barrel_p2p_node:report_open(notice),
+                    barrel_p2p_endpoint:report_open(notice),
                     ok = barrel_p2p_map_sup:await_files(?MAP_FILES_MS),
                     {ok, Pid, State};
                 Error -> undo(State, Error)
@@ -130,7 +130,7 @@ start_dist_sup() ->
 
 %% A node that listens on our carrier is open; a client opens with its first connection.
 open_endpoint() ->
-    case {node(), carrier_is_ours(), barrel_p2p_node:handle()} of
+    case {node(), carrier_is_ours(), barrel_p2p_endpoint:handle()} of
         {'nonode@nohost', _, _} ->
             {ok, false};
         {_, true, _} ->
@@ -139,13 +139,13 @@ open_endpoint() ->
             {ok, false};
         {Node, false, {error, closed}} ->
             Spec = #{name => Node, host => barrel_p2p_discovery:host_of(Node), mode => member, dist => false},
-            case barrel_p2p_node:open(Spec) of
+            case barrel_p2p_endpoint:open(Spec) of
                 {ok, _} -> {ok, true};
                 {error, _} = Error -> Error
             end
     end.
 
-close_endpoint(#{opened := true}) -> barrel_p2p_node:close();
+close_endpoint(#{opened := true}) -> barrel_p2p_endpoint:close();
 close_endpoint(#{opened := false}) -> ok.
 
 %% Distribution may have been started meanwhile and use what the application started.

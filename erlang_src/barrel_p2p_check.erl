@@ -79,7 +79,7 @@ facts() ->
         epmd_module => epmd_module(),
         epmd => barrel_p2p_epmd_client:status(),
         hidden => barrel_p2p_flags:is_hidden(),
-        listens => barrel_p2p_node:name(undefined) =/= undefined,
+        listens => barrel_p2p_endpoint:name(undefined) =/= undefined,
         net_ticktime => net_ticktime(),
         idle_timeout_ms => barrel_p2p_settings:value(idle_timeout_ms),
         keep_alive_ms => barrel_p2p_settings:value(keep_alive_ms),

@@ -435,7 +435,7 @@ to_integer(Text) ->
 
 current_node() ->
     case node() of
-        'nonode@nohost' -> barrel_p2p_node:name('nonode@nohost');
+        'nonode@nohost' -> barrel_p2p_endpoint:name('nonode@nohost');
         Node -> Node
     end.
 

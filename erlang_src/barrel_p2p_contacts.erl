@@ -10,7 +10,7 @@
 -export([named/0, names/0, dns/0]).
 
 %% @doc The entries that name a node.
--spec named() -> [barrel_p2p_store:contact()].
+-spec named() -> [barrel_p2p_gossip:contact()].
 named() ->
     lists:filter(fun barrel_p2p_config_types:is_contact/1, barrel_p2p_config:get(contact_nodes)).
 

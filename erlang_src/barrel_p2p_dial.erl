@@ -127,7 +127,7 @@ way(discovery, #target{node = Node, time = Time}) ->
 %% The directory says which key a member has. A key that is placed or pinned here weighs
 %% more, and the trust store looks at that anyway.
 expected_key(Node) ->
-    case {barrel_p2p_directory:lookup(Node), barrel_p2p_node:trust()} of
+    case {barrel_p2p_directory:lookup(Node), barrel_p2p_endpoint:trust()} of
         {{ok, #{key := Key}}, {ok, Trust}} ->
             case barrel_p2p_nif:trust_mode(Trust) =:= off orelse barrel_p2p_nif:trust_lookup(Trust, atom_to_binary(Node)) of
                 {error, not_found} -> Key;

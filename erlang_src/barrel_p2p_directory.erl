@@ -11,12 +11,12 @@
 %%% A member that cannot be reached stays in the table as `unreachable' until its
 %%% record ends: its addresses may be out of date, its key is not.
 %%%
-%%% Who may call: `barrel_p2p_store' writes; anybody reads.
+%%% Who may call: `barrel_p2p_gossip' writes; anybody reads.
 -module(barrel_p2p_directory).
 
 %% Reading
 -export([lookup/1, members/0, is_member/1, ways/1, rows/0]).
-%% Writing, for barrel_p2p_store
+%% Writing, for barrel_p2p_gossip
 -export([put/2, delete/1, clear/0]).
 %% Internal, for barrel_p2p_sup
 -export([create_table/0]).

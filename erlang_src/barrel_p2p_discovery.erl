@@ -18,14 +18,14 @@
 %%%
 %%% It is not a process and keeps no state. `resolve' is called in the process
 %%% that sets a connection up, never in `net_kernel'; `register' by
-%%% `barrel_p2p_node' and `barrel_p2p_epmd' also in early boot.
+%%% `barrel_p2p_endpoint' and `barrel_p2p_epmd' also in early boot.
 -module(barrel_p2p_discovery).
 
 %% API
 -export([resolve/2, resolve_dns/3, configured/2, register/4, unregister/1, names/1, is_local_host/1]).
 %% The published 0.1 functions
 -export([init/1, lookup/2, register/3, list_nodes/1]).
-%% For backends, barrel_p2p_epmd and barrel_p2p_store
+%% For backends, barrel_p2p_epmd and barrel_p2p_gossip
 -export([default_port/0, parse_ip/1, addresses/3, host_of/1, text/1]).
 
 -export_type([address/0, endpoint/0, context/0, answer/0, details/0]).
@@ -334,7 +334,7 @@ own_names() ->
             [_ | _] = Domain -> [Bare ++ "." ++ string:lowercase(Domain)];
             _ -> []
         end,
-    OfNode = [string:lowercase(host_of(Node)) || Node <- [barrel_p2p_node:name(node())], Node =/= 'nonode@nohost'],
+    OfNode = [string:lowercase(host_of(Node)) || Node <- [barrel_p2p_endpoint:name(node())], Node =/= 'nonode@nohost'],
     ["localhost", "localhost.localdomain", Bare | WithDomain ++ OfNode].
 
 %% A dialable endpoint has an IP address. One of this machine given by name is reached at

@@ -19,7 +19,7 @@
 
 %% barrel_p2p_discovery
 -export([lookup/2, lookup/3, init/1, register/3, unregister/1, list_nodes/1]).
-%% Internal: barrel_p2p_discovery, barrel_p2p_node, barrel_p2p_epmd
+%% Internal: barrel_p2p_discovery, barrel_p2p_endpoint, barrel_p2p_epmd
 -export([publish/3, published/1, place/1]).
 %% Internal: barrel_p2p_publisher
 -export([renew/0]).

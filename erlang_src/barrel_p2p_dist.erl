@@ -76,7 +76,7 @@
 %% @doc The UDP port where this node can be reached; a client has a port and cannot be.
 -spec listen_port() -> {ok, inet:port_number()} | undefined.
 listen_port() ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{mode := member, port := Port} -> {ok, Port};
         #{mode := client} -> undefined;
         {error, closed} -> undefined
@@ -103,7 +103,7 @@ listen(Name) ->
 -spec listen(Name :: atom(), Host :: string()) ->
     {ok, {listen(), #net_address{}, Creation :: pos_integer()}} | {error, term()}.
 listen(Name, Host) ->
-    case barrel_p2p_node:open(#{name => Name, host => Host, mode => member}) of
+    case barrel_p2p_endpoint:open(#{name => Name, host => Host, mode => member}) of
         {ok, #{port := Port, incarnation := Incarnation}} ->
             %% not before: `net_kernel' goes on with another carrier, which the application must see
             mark_active(),
@@ -143,7 +143,7 @@ setup(Node, Type, MyNode, LongOrShortNames, SetupTime) ->
 -spec close(listen()) -> ok.
 close(_Listen) ->
     ok = barrel_p2p_dist_ctrl:net_kernel_terminated(),
-    barrel_p2p_node:close().
+    barrel_p2p_endpoint:close().
 
 %% @doc Whether a node has a name that this carrier can try. Judges its form and
 %% nothing else: it runs inside `net_kernel'.
@@ -207,7 +207,7 @@ is_alphanumeric(C) ->
 %% @private
 -spec accept_loop(Kernel :: pid(), listen()) -> no_return().
 accept_loop(Kernel, Listen) ->
-    case barrel_p2p_node:acceptor(self()) of
+    case barrel_p2p_endpoint:acceptor(self()) of
         ok -> ok;
         %% being opened again, by an owner that remembers this process
         {error, _} -> ok
@@ -321,9 +321,9 @@ claimed_name(Message) ->
     end.
 
 check_client_name(Name, #{key := Key}) ->
-    {ok, Trust} = barrel_p2p_node:trust(),
+    {ok, Trust} = barrel_p2p_endpoint:trust(),
     IsFree = binary:match(Name, <<"@">>) =:= nomatch orelse barrel_p2p_nif:trust_lookup(Trust, Name) =:= {error, not_found},
-    Live = [Link || #{name := N, client := false} = Link <- barrel_p2p_node:links(), N =:= Name],
+    Live = [Link || #{name := N, client := false} = Link <- barrel_p2p_endpoint:links(), N =:= Name],
     case IsFree andalso Live =:= [] andalso not is_known(Name) of
         true -> ok;
         false -> refuse_client(Name, Key)
@@ -396,7 +396,7 @@ check_name_type(Node, LongOrShortNames) ->
     end.
 
 endpoint(Node, MyNode) ->
-    case barrel_p2p_node:ensure_client(MyNode) of
+    case barrel_p2p_endpoint:ensure_client(MyNode) of
         {ok, Endpoint} -> Endpoint;
         {error, Reason} -> ?shutdown2(Node, {no_endpoint, Reason})
     end.
@@ -515,7 +515,7 @@ mark_active() ->
     persistent_term:put({?MODULE, active}, true).
 
 bind_address() ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{address := {Ip, _}} -> Ip;
         _ -> {0, 0, 0, 0}
     end.

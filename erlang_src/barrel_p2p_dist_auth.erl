@@ -17,7 +17,7 @@
 %% @doc The public key of the running endpoint, else the one in the configured directory.
 -spec get_public_key() -> {ok, binary()} | {error, term()}.
 get_public_key() ->
-    case barrel_p2p_node:key() of
+    case barrel_p2p_endpoint:key() of
         {ok, _} = Ok ->
             Ok;
         {error, closed} ->

@@ -113,7 +113,7 @@ list_pins() ->
 %% @doc Keys that were refused lately, the newest first.
 -spec list_refused() -> [barrel_p2p_nif:refused_key()].
 list_refused() ->
-    case barrel_p2p_node:trust() of
+    case barrel_p2p_endpoint:trust() of
         {ok, Store} -> barrel_p2p_nif:trust_refused(Store);
         {error, closed} -> []
     end.
@@ -126,7 +126,7 @@ counts() ->
 %% @doc Other nodes that are here now: they have a link to this one, or are members that can be reached.
 -spec present() -> [Name :: binary()].
 present() ->
-    Linked = [Name || #{name := Name, client := false} <- barrel_p2p_node:links()],
+    Linked = [Name || #{name := Name, client := false} <- barrel_p2p_endpoint:links()],
     lists:usort(Linked ++ [atom_to_binary(Node) || Node <- barrel_p2p_directory:members()]).
 
 %% @doc Changes the mode. Under strict links end whose key is not in the store.
@@ -137,7 +137,7 @@ set_trust_mode(Mode) when Mode =:= tofu; Mode =:= strict ->
             {error, auth_disabled};
         true ->
             ok = application:set_env(barrel_p2p, auth_trust_mode, Mode),
-            case {barrel_p2p_node:trust(), Mode} of
+            case {barrel_p2p_endpoint:trust(), Mode} of
                 {{error, closed}, _} -> ok;
                 {{ok, Store}, tofu} -> barrel_p2p_nif:trust_set_mode(Store, tofu);
                 {{ok, Store}, strict} -> distrust(undefined, barrel_p2p_nif:trust_set_mode(Store, barrel_p2p_settings:trust_mode()))
@@ -147,7 +147,7 @@ set_trust_mode(Mode) when Mode =:= tofu; Mode =:= strict ->
 %% @doc The mode in force; `off' when `auth_enabled' is false.
 -spec get_trust_mode() -> tofu | strict | off.
 get_trust_mode() ->
-    case barrel_p2p_node:trust() of
+    case barrel_p2p_endpoint:trust() of
         {ok, Store} ->
             barrel_p2p_nif:trust_mode(Store);
         {error, closed} ->
@@ -184,7 +184,7 @@ with_store(Fun) ->
     end.
 
 open_store() ->
-    case barrel_p2p_node:trust() of
+    case barrel_p2p_endpoint:trust() of
         {ok, _} = Ok ->
             Ok;
         {error, closed} ->
@@ -201,7 +201,7 @@ open_store() ->
 
 %% What the store does not trust after a change has no links any more.
 distrust(Name, ok) ->
-    case barrel_p2p_node:handle() of
+    case barrel_p2p_endpoint:handle() of
         {ok, Handle} ->
             _ = barrel_p2p_nif:node_distrust(Handle, Name),
             ok;

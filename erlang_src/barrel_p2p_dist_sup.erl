@@ -7,7 +7,7 @@
 %%% net_sup (OTP, one_for_all, no restart allowed)
 %%%   barrel_p2p_dist_sup (this, rest_for_one)
 %%%     barrel_p2p_secret   answers Rust's questions for the cluster secret
-%%%     barrel_p2p_node     owns the endpoint
+%%%     barrel_p2p_endpoint     owns the endpoint
 %%%     barrel_p2p_keeper   writes the key of a new node, and when others were seen
 %%%     barrel_p2p_log      drains the events of Rust
 %%%     barrel_p2p_publisher    keeps the files by which this node is found
@@ -24,14 +24,14 @@
 %%% secrets when it opens, so it opens again when that one is replaced; the log
 %%% needs nobody and nobody needs it.
 %%%
-%%% The table of `barrel_p2p_node' belongs to this process, so that what is open and
+%%% The table of `barrel_p2p_endpoint' belongs to this process, so that what is open and
 %%% what was asked for outlive a crash of the endpoint's owner.
 %%%
 %%% `net_sup' allows no restart at all: the end of this supervisor halts the
 %%% node. So it allows many restarts itself, 20 in 10 seconds. That number is a
 %%% guess between two harms: a node halted by a passing fault, and a node that
 %%% looks alive while its endpoint fails for ever. The endpoint's own failures do
-%%% not count, `barrel_p2p_node' handles them without dying.
+%%% not count, `barrel_p2p_endpoint' handles them without dying.
 -module(barrel_p2p_dist_sup).
 -behaviour(supervisor).
 
@@ -63,9 +63,9 @@ childspec() ->
 
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
-    ok = barrel_p2p_node:create_table(),
+    ok = barrel_p2p_endpoint:create_table(),
     Flags = #{strategy => rest_for_one, intensity => 20, period => 10},
-    Workers = [barrel_p2p_secret, barrel_p2p_node, barrel_p2p_keeper, barrel_p2p_log, barrel_p2p_publisher, barrel_p2p_epmd_client],
+    Workers = [barrel_p2p_secret, barrel_p2p_endpoint, barrel_p2p_keeper, barrel_p2p_log, barrel_p2p_publisher, barrel_p2p_epmd_client],
     {ok, {Flags, [worker(Module) || Module <- Workers]}}.
 
 worker(Module) ->

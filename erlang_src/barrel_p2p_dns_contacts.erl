@@ -106,7 +106,7 @@ schedule_round(State) ->
 %%%===================================================================
 
 try_round(Names, State) ->
-    try {barrel_p2p_node:info(), barrel_p2p_store:joining()} of
+    try {barrel_p2p_endpoint:info(), barrel_p2p_gossip:joining()} of
         {#{mode := member}, #{left := false}} -> run_round(Names, State);
         _ -> #state{}
     catch
@@ -164,7 +164,7 @@ identify(Address) ->
             {error, no_secret} -> {error, {auth, no_secret}}
         end
     end,
-    case barrel_p2p_node:ask(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?ANSWER_MS) of
+    case barrel_p2p_endpoint:ask(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?ANSWER_MS) of
         {ok, {identified, _, Result}} -> Result;
         {error, _} = Error -> Error
     end.

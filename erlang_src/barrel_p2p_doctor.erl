@@ -43,7 +43,7 @@ facts() ->
     #{
         check => barrel_p2p_check:facts(),
         endpoint =>
-            case barrel_p2p_node:info() of
+            case barrel_p2p_endpoint:info() of
                 #{} -> open;
                 {error, closed} -> closed
             end,

@@ -34,7 +34,7 @@ facts() ->
     #{
         directories => directories(),
         small_buffer =>
-            case barrel_p2p_node:info() of
+            case barrel_p2p_endpoint:info() of
                 #{small_buffer := Bytes} -> Bytes;
                 _ -> undefined
             end,

@@ -42,12 +42,12 @@
 -spec facts() -> facts().
 facts() ->
     Contacts = barrel_p2p_contacts:names(),
-    #{left := Left, failed := Failed} = barrel_p2p_store:joining(),
+    #{left := Left, failed := Failed} = barrel_p2p_gossip:joining(),
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
     Asked = [{Node, erpc:send_request(node(), ?MODULE, ask, [Node, maps:find(Node, Failed)])} || Node <- Missing],
     #{
         member =>
-            case barrel_p2p_node:info() of
+            case barrel_p2p_endpoint:info() of
                 #{mode := member} -> true;
                 _ -> false
             end,

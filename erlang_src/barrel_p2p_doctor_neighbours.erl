@@ -43,7 +43,7 @@ facts() ->
     #{
         node => node(),
         reach =>
-            case barrel_p2p_node:info() of
+            case barrel_p2p_endpoint:info() of
                 #{mode := member} -> barrel_p2p_reach:ask_from([node() | Neighbours], barrel_p2p_addresses:announced());
                 _ -> []
             end,

@@ -89,7 +89,7 @@ pending(Needs, Pending) ->
     end.
 
 remedy(endpoint) ->
-    "start the node with them, or call barrel_p2p_node:renew() on it, which ends every connection once";
+    "start the node with them, or call barrel_p2p_endpoint:renew() on it, which ends every connection once";
 remedy(application) ->
     "call application:stop(barrel_p2p), then application:start(barrel_p2p); or start the node again".
 

@@ -29,7 +29,7 @@
     names/0,
     names/1
 ]).
-%% Internal: barrel_p2p_node
+%% Internal: barrel_p2p_endpoint
 -export([carrier_port/1]).
 
 -type name() :: atom() | string().

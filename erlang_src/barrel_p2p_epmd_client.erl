@@ -130,7 +130,7 @@ renew(#state{registered = Registered} = State) ->
     end.
 
 wanted() ->
-    case is_our_carrier() andalso is_used() andalso barrel_p2p_node:info() of
+    case is_our_carrier() andalso is_used() andalso barrel_p2p_endpoint:info() of
         #{mode := member, name := Name, port := Port} ->
             [Short | _] = binary:split(Name, <<"@">>),
             {Short, Port};

@@ -8,7 +8,7 @@
 %%% them, until it unsubscribes or dies. It is told once, however often it
 %%% subscribed.
 %%%
-%%% Who may call: `barrel_p2p' (subscriptions), `barrel_p2p_store' (notify), `barrel_p2p_metrics'.
+%%% Who may call: `barrel_p2p' (subscriptions), `barrel_p2p_gossip' (notify), `barrel_p2p_metrics'.
 -module(barrel_p2p_events).
 -behaviour(gen_server).
 

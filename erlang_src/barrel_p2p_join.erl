@@ -7,14 +7,14 @@
 %%% caller did not ask for do not stay in its mailbox. {@link explain/2} is pure but for
 %%% the keys that it names.
 %%%
-%%% Who may call: `barrel_p2p' (join), `barrel_p2p_store' (report).
+%%% Who may call: `barrel_p2p' (join), `barrel_p2p_gossip' (report).
 -module(barrel_p2p_join).
 
 %% API
 -export([contact_node/1, join/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
 -export([report/2, explain/2]).
 
--type contact() :: barrel_p2p_store:contact().
+-type contact() :: barrel_p2p_gossip:contact().
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
 -export_type([refusal/0]).
 
@@ -32,7 +32,7 @@ contact_node(Node) -> Node.
 -spec join(contact()) -> ok | {error, refusal()}.
 join(Contact) ->
     _ = barrel_p2p_config:is_contact(Contact) orelse error(badarg, [Contact]),
-    join(Contact, fun barrel_p2p_store:join/1).
+    join(Contact, fun barrel_p2p_gossip:join/1).
 
 join(Contact, Join) ->
     case {node(), contact_node(Contact)} of
@@ -48,12 +48,12 @@ await([], _Timeout) ->
     {error, no_contact};
 await(Contacts, Timeout) ->
     _ = lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Contacts, Timeout]),
-    aside(fun() -> join_and_wait(Contacts, fun barrel_p2p_store:join_and_notify/1, Timeout) end).
+    aside(fun() -> join_and_wait(Contacts, fun barrel_p2p_gossip:join_and_notify/1, Timeout) end).
 
 %% @doc The same for a node that the library has found by itself. A node that has left its cluster does not join.
 -spec await_found(node()) -> ok | {error, timeout | left | refusal() | term()}.
 await_found(Node) ->
-    aside(fun() -> join_and_wait([Node], fun barrel_p2p_store:join_found/1, ?CONNECT_MS) end).
+    aside(fun() -> join_and_wait([Node], fun barrel_p2p_gossip:join_found/1, ?CONNECT_MS) end).
 
 %% @doc Joins a node unless it is a member, and answers as libcluster wants it.
 -spec connect_node(node()) -> true | false | ignored.
@@ -83,7 +83,7 @@ disconnect_node(Node) ->
 leave() ->
     aside(fun() ->
         ok = barrel_p2p:subscribe(),
-        case barrel_p2p_store:leave() of
+        case barrel_p2p_gossip:leave() of
             ok -> await_left();
             {error, _} -> ok
         end
@@ -94,7 +94,7 @@ leave() ->
 forget(Node) when Node =:= node() ->
     {error, up};
 forget(Node) when is_atom(Node) ->
-    case barrel_p2p_store:forget(Node) of
+    case barrel_p2p_gossip:forget(Node) of
         ok -> ok;
         {error, Reason} when Reason =:= not_found; Reason =:= up; Reason =:= busy -> {error, Reason};
         {error, _} -> {error, not_listening}
@@ -190,7 +190,7 @@ refused_here(_Node, Code) ->
     {io_lib:format("this node refused it: ~0tp", [Code]), "the log of this node says more"}.
 
 own_fingerprint() ->
-    case barrel_p2p_node:key() of
+    case barrel_p2p_endpoint:key() of
         {ok, Key} -> barrel_p2p_dist_keys:fingerprint_text(Key);
         {error, closed} -> "this one"
     end.
@@ -218,7 +218,7 @@ aside(Fun) ->
 
 join_and_wait(Contacts, Join, Timeout) ->
     ok = barrel_p2p:subscribe(),
-    Store = erlang:monitor(process, barrel_p2p_store),
+    Store = erlang:monitor(process, barrel_p2p_gossip),
     Began = [{contact_node(Contact), join(Contact, Join)} || Contact <- Contacts],
     case [Node || {Node, ok} <- Began] of
         [] -> element(2, hd(Began));

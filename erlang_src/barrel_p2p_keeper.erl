@@ -37,12 +37,12 @@ start_link() ->
 %% write. If another key was placed in the directory since the boot, the endpoint is opened again with that one.
 -spec write_key() -> ok | {error, Reason :: {atom(), Text :: binary()} | term()}.
 write_key() ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{mode := member, cert_dir := CertDir} ->
-            {ok, Endpoint} = barrel_p2p_node:handle(),
+            {ok, Endpoint} = barrel_p2p_endpoint:handle(),
             case barrel_p2p_nif:node_write_key(Endpoint, CertDir) of
                 {error, closed} -> ok;
-                {error, {other_key, _}} -> barrel_p2p_node:renew();
+                {error, {other_key, _}} -> barrel_p2p_endpoint:renew();
                 Written -> Written
             end;
         _ ->
@@ -102,7 +102,7 @@ reason(Reason) -> Reason.
 
 %% Members are seen by others, too; a link is one's own sight. Without a pin nothing is written.
 write_seen() ->
-    case barrel_p2p_node:trust() of
+    case barrel_p2p_endpoint:trust() of
         {ok, Trust} -> barrel_p2p_nif:trust_saw(Trust, barrel_p2p_dist_keys:present());
         {error, closed} -> ok
     end.

@@ -8,13 +8,13 @@
 %%% process. A write answers when ETS shows it here and, for a map with `persist', when the
 %%% disk has it; other nodes follow.
 %%%
-%%% There are three parties: the Rust core has the truth, `barrel_p2p_store' takes its
+%%% There are three parties: the Rust core has the truth, `barrel_p2p_gossip' takes its
 %%% events, and a process for each map ({@link barrel_p2p_map_server}) is the one writer of
 %%% the map's table. The store is not that writer because values of others are put to the
 %%% validator of the application, which may take its time; it holds up its own map then, and
 %%% nothing else. A local value is put to the validator in the process that calls.
 %%%
-%%% Who may call: anybody. `told/1' and `gossip_started/1' are for `barrel_p2p_store'.
+%%% Who may call: anybody. `told/1' and `gossip_started/1' are for `barrel_p2p_gossip'.
 -module(barrel_p2p_map).
 
 %% API
@@ -29,7 +29,7 @@
     subscribe/1, subscribe/2,
     unsubscribe/1, unsubscribe/2
 ]).
-%% Internal, for barrel_p2p_config, barrel_p2p_store and barrel_p2p_map_sup
+%% Internal, for barrel_p2p_config, barrel_p2p_gossip and barrel_p2p_map_sup
 -export([check/2, complete/1, told/1, gossip_started/1, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).

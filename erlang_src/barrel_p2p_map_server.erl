@@ -10,7 +10,7 @@
 %%% the map: then it has the rest from here (`map_recall').
 %%%
 %%% Writes of callers wait until `map_ready': a node that starts again must first hear what it
-%%% wrote before. Then they go down through `barrel_p2p_store', whose answer comes behind
+%%% wrote before. Then they go down through `barrel_p2p_gossip', whose answer comes behind
 %%% the events of what the write has changed; so the caller is answered after the table has
 %%% it.
 %%%
@@ -19,7 +19,7 @@
 %%%
 %%% No monitor on the store: it answers each request, or its death does.
 %%%
-%%% Who may call: `barrel_p2p_map', `barrel_p2p_map_sup'; `barrel_p2p_store' sends
+%%% Who may call: `barrel_p2p_map', `barrel_p2p_map_sup'; `barrel_p2p_gossip' sends
 %%% `{told, Event}' and `{gossip_started, Seen}'.
 -module(barrel_p2p_map_server).
 -behaviour(gen_server).
@@ -221,7 +221,7 @@ open(#state{closing = true} = State) ->
 open(#state{map = #map{id = Map, options = Options}, epoch = Last} = State) ->
     Native = maps:with([persist, prune_on_peer_down, tombstone_ttl_ms], Options),
     Epoch = Last + 1,
-    ok = barrel_p2p_store:follow(Map),
+    ok = barrel_p2p_gossip:follow(Map),
     request(
         fun(Node, Id) -> barrel_p2p_nif:map_open(Node, Id, Map, Native) end,
         {open, Epoch},
@@ -300,7 +300,7 @@ term(Bytes) ->
     Term.
 
 request(Fun, Label, #state{requests = Requests} = State) ->
-    State#state{requests = barrel_p2p_store:request_write(Fun, Label, Requests)}.
+    State#state{requests = barrel_p2p_gossip:request_write(Fun, Label, Requests)}.
 
 answered({open, Epoch}, Result, #state{epoch = Epoch} = State) ->
     opened(Result, State);
@@ -574,7 +574,7 @@ judge(K, V, Key, Value, #state{map = #map{id = Map, table = Table, options = Opt
             {ok, V};
         false ->
             Reject = fun(Node) -> barrel_p2p_nif:map_reject(Node, Map, Key, Value) end,
-            ok = barrel_p2p_store:do(Reject),
+            ok = barrel_p2p_gossip:do(Reject),
             none
     end.
 

@@ -34,7 +34,7 @@ all() ->
     end.
 
 of_maps(Names) ->
-    case barrel_p2p_node:ask(fun barrel_p2p_nif:map_stats/2, ?ANSWER_MS) of
+    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:map_stats/2, ?ANSWER_MS) of
         {ok, {map_stats, _, Figures}} ->
             ById = maps:from_list(Figures),
             Id = fun(Name) -> barrel_p2p_nif:map_id(atom_to_binary(Name, utf8)) end,

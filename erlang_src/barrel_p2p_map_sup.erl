@@ -12,7 +12,7 @@
 %%% again, and the list of maps and of their subscribers. A map that was configured
 %%% starts with it; others are added and stay until they are deleted.
 %%%
-%%% It is older than `barrel_p2p_store': a store that is started again finds the maps and
+%%% It is older than `barrel_p2p_gossip': a store that is started again finds the maps and
 %%% opens them in its new gossip.
 -module(barrel_p2p_map_sup).
 -behaviour(supervisor).
@@ -111,7 +111,7 @@ stop_map(Name) ->
     end.
 
 forget(Map) ->
-    case barrel_p2p_store:write(fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end) of
+    case barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end) of
         {error, closed} -> {error, not_listening};
         Result -> Result
     end.

@@ -174,7 +174,7 @@ has_link(Node) ->
     lists:any(fun(#{node := Other}) -> Other =:= Node end, barrel_p2p_dist_ctrl:channels()).
 
 is_visible_member() ->
-    persistent_term:get({barrel_p2p_dist, active}, false) andalso barrel_p2p_node:name(undefined) =/= undefined andalso
+    persistent_term:get({barrel_p2p_dist, active}, false) andalso barrel_p2p_endpoint:name(undefined) =/= undefined andalso
         not barrel_p2p_flags:is_hidden().
 
 %%%===================================================================
@@ -198,7 +198,7 @@ run(#state{running = Running, queue = Queue} = State) ->
     end.
 
 attempt({connect, Node}) -> net_kernel:connect_node(Node);
-attempt({join, Node}) -> barrel_p2p_store:join_connected(Node).
+attempt({join, Node}) -> barrel_p2p_gossip:join_connected(Node).
 
 count({connect, Node}, #state{attempts = Attempts} = State) ->
     State#state{attempts = maps:update_with(Node, fun(N) -> N + 1 end, 1, Attempts)};

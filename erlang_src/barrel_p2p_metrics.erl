@@ -87,7 +87,7 @@ samples() ->
 %%%===================================================================
 
 endpoint() ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{sent_bytes := Sent, received_bytes := Received, handshakes := Handshakes, migrations := Migrations} ->
             #{
                 barrel_p2p_udp_sent_bytes_total => [{[], Sent}],
@@ -101,7 +101,7 @@ endpoint() ->
 
 %% A peer has two links for a moment when both dialled; the one that stays counts.
 links() ->
-    Links = maps:from_list([{Name, Link} || #{name := Name, client := false, draining := false} = Link <- barrel_p2p_node:links()]),
+    Links = maps:from_list([{Name, Link} || #{name := Name, client := false, draining := false} = Link <- barrel_p2p_endpoint:links()]),
     Of = fun(Key, Unit) -> [{[Name], maps:get(Key, Link) / Unit} || {Name, Link} <- maps:to_list(Links)] end,
     Count = fun(Key) -> [{[Name], maps:get(Key, Link)} || {Name, Link} <- maps:to_list(Links)] end,
     #{
@@ -127,7 +127,7 @@ members() ->
     #{
         barrel_p2p_members => [{[S], length([1 || Status <- Statuses, Status =:= S])} || S <- [up, unreachable]],
         barrel_p2p_view_nodes =>
-            case barrel_p2p_store:find_views() of
+            case barrel_p2p_gossip:find_views() of
                 {ok, {Active, Passive}} -> [{[active], length(Active)}, {[passive], length(Passive)}];
                 {error, _} -> []
             end,
@@ -152,7 +152,7 @@ tree() ->
 stores() ->
     #{new_atoms := Atoms, too_many_atoms := TooMany, native_records := Records, unreadable := Unreadable} = barrel_p2p_term:stats(),
     #{names := Names, hidden := Hidden} = barrel_p2p_services:stats(),
-    Lags = maps:to_list(barrel_p2p_store:sync_lags()),
+    Lags = maps:to_list(barrel_p2p_gossip:sync_lags()),
     Maps = lists:sort(maps:to_list(barrel_p2p_map_stats:all())),
     File = filename:join(barrel_p2p_config:get(barrel_p2p_map_data_dir), "stores.redb"),
     #{

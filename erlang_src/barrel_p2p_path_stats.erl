@@ -35,7 +35,7 @@
 -spec summary(node()) -> {ok, summary()} | {error, not_connected}.
 summary(Node) ->
     Name = atom_to_binary(Node),
-    Links = [Link || #{name := N, client := false} = Link <- barrel_p2p_node:links(), N =:= Name],
+    Links = [Link || #{name := N, client := false} = Link <- barrel_p2p_endpoint:links(), N =:= Name],
     case [Link || #{draining := false} = Link <- Links] ++ Links of
         [Link | _] -> {ok, figures(Link)};
         [] -> {error, not_connected}

@@ -20,7 +20,7 @@
 -export([broadcast/2, subscribe/1, subscribe/2, unsubscribe/1, get_stats/0]).
 
 -export_type([stats/0]).
-%% For barrel_p2p_store, barrel_p2p_metrics and barrel_p2p_sup
+%% For barrel_p2p_gossip, barrel_p2p_metrics and barrel_p2p_sup
 -export([start_link/0, received/1, find_tree/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -81,7 +81,7 @@ send(Body) ->
         true ->
             {error, too_large};
         false ->
-            case barrel_p2p_store:write(fun(Handle, Id) -> barrel_p2p_nif:gossip_broadcast(Handle, Id, Body) end) of
+            case barrel_p2p_gossip:write(fun(Handle, Id) -> barrel_p2p_nif:gossip_broadcast(Handle, Id, Body) end) of
                 ok -> received(Body);
                 {error, full} -> {error, busy};
                 {error, closed} -> {error, not_listening};
@@ -124,7 +124,7 @@ figures() ->
 %% @private What the gossip counts, if it answers.
 -spec find_tree() -> {ok, #{atom() => non_neg_integer()}} | {error, busy | closed | timeout}.
 find_tree() ->
-    case barrel_p2p_node:ask(fun barrel_p2p_nif:gossip_tree/2, ?STATS_MS) of
+    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_tree/2, ?STATS_MS) of
         {ok, {tree, _, Figures}} -> {ok, Figures};
         {error, _} = Error -> Error
     end.

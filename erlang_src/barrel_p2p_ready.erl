@@ -69,7 +69,7 @@ boot({_, started}) -> [];
 boot({_, _}) -> [starting].
 
 endpoint() ->
-    case {node(), barrel_p2p_node:port()} of
+    case {node(), barrel_p2p_endpoint:port()} of
         {'nonode@nohost', _} -> [not_distributed];
         {_, undefined} -> [endpoint_closed];
         {_, {ok, _}} -> []

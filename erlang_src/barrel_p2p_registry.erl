@@ -5,7 +5,7 @@
 %%%
 %%% There are three parties. This process owns what belongs to this node: which names it has
 %%% given to which processes, the monitors of these, and who wants to be told. The process
-%%% `barrel_p2p_store' hands writes to Rust and shows in tables what becomes of them, its own
+%%% `barrel_p2p_gossip' hands writes to Rust and shows in tables what becomes of them, its own
 %%% writes and those of others alike and in one order. Readers look into the tables of {@link
 %%% barrel_p2p_services} and ask nobody.
 %%%
@@ -43,7 +43,7 @@
 ]).
 %% For barrel_p2p_drain
 -export([withdraw/1, announce/0]).
-%% For barrel_p2p_store and barrel_p2p_sup
+%% For barrel_p2p_gossip and barrel_p2p_sup
 -export([start_link/0, changed/1, anew/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -255,7 +255,7 @@ choose(_, [Pid | _]) when node(Pid) =:= node() ->
 choose(local_first, Pids) ->
     choose(random, Pids);
 choose(nearest, Pids) ->
-    Rtts = maps:from_list([{Name, Rtt} || #{name := Name, rtt_us := Rtt} <- barrel_p2p_node:links()]),
+    Rtts = maps:from_list([{Name, Rtt} || #{name := Name, rtt_us := Rtt} <- barrel_p2p_endpoint:links()]),
     %% atoms come after numbers: who has no link is farthest
     Ranked = [{maps:get(atom_to_binary(node(Pid), utf8), Rtts, unknown), Pid} || Pid <- Pids],
     element(2, lists:min(Ranked)).
@@ -395,7 +395,7 @@ happened(_Message, State) ->
 
 look_at_hidden() ->
     #{hidden := Hidden} = barrel_p2p_services:stats(),
-    _ = Hidden > 0 andalso barrel_p2p_store:retry_services(),
+    _ = Hidden > 0 andalso barrel_p2p_gossip:retry_services(),
     ok.
 
 %%%===================================================================
@@ -462,7 +462,7 @@ send(Op, #state{queue = Queue} = State) ->
 send_waiting(#state{requests = Requests, queue = Queue, life = Life} = State) ->
     case gen_server:reqids_size(Requests) < ?MAX_ASKED andalso queue:out(Queue) of
         {{value, Op}, Rest} ->
-            More = barrel_p2p_store:request_write(write(Op, State), Op#op{life = Life}, Requests),
+            More = barrel_p2p_gossip:request_write(write(Op, State), Op#op{life = Life}, Requests),
             send_waiting(State#state{requests = More, queue = Rest});
         _ ->
             State
@@ -540,7 +540,7 @@ done(_Result, #op{act = Act, name = Name}, #state{own = Own} = State) ->
             remove -> {service_unregistered, Name, node()};
             {dead, _} -> {service_down, Name, node(), died}
         end,
-    _ = is_map_key(Name, Own) orelse lookup_local(Name) =:= {error, not_found} orelse barrel_p2p_store:forget_service(Change),
+    _ = is_map_key(Name, Own) orelse lookup_local(Name) =:= {error, not_found} orelse barrel_p2p_gossip:forget_service(Change),
     State.
 
 forget_later(Name, Id) ->

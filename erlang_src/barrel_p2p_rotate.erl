@@ -51,7 +51,7 @@ rotate_identity(Opts) ->
                     backup_dir => Backup,
                     restart_required => false
                 },
-                case Endpoint =:= undefined orelse barrel_p2p_node:renew() of
+                case Endpoint =:= undefined orelse barrel_p2p_endpoint:renew() of
                     {error, _} = Error -> Error;
                     _ -> {ok, Rotated}
                 end;
@@ -113,7 +113,7 @@ in_dir(Option, ConfigKey, Opts, Fun) ->
     end.
 
 in_use(Option) ->
-    case barrel_p2p_node:info() of
+    case barrel_p2p_endpoint:info() of
         #{Option := Dir} -> Dir;
         {error, closed} -> undefined
     end.
@@ -121,7 +121,7 @@ in_use(Option) ->
 endpoint(false) ->
     undefined;
 endpoint(true) ->
-    {ok, Endpoint} = barrel_p2p_node:handle(),
+    {ok, Endpoint} = barrel_p2p_endpoint:handle(),
     Endpoint.
 
 file(Dir, Name) ->

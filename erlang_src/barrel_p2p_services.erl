@@ -19,7 +19,7 @@
 %%% A process that died stays in its log for a while, with a value that says so (an
 %%% <em>obituary</em>): other nodes must be able to tell its end from an unregistration.
 %%%
-%%% Who may call: anybody reads; `barrel_p2p_store' is the one that writes.
+%%% Who may call: anybody reads; `barrel_p2p_gossip' is the one that writes.
 -module(barrel_p2p_services).
 
 %% Readers

@@ -4,7 +4,7 @@
 %%% @doc Settings that are read once: when the endpoint opens, and when the application starts.
 %%%
 %%% On our own carrier the endpoint opens while the VM boots, before `iex -S mix', `config/runtime.exs' or
-%%% `rebar3 shell --config' have set anything. So `barrel_p2p_node' keeps the settings that an endpoint was opened
+%%% `rebar3 shell --config' have set anything. So `barrel_p2p_endpoint' keeps the settings that an endpoint was opened
 %%% with ({@link read/1}), and the application compares them with the configuration when it starts ({@link apply/0}).
 %%% What cannot be applied then, or is changed later, is {@link pending/0}.
 %%%
@@ -13,7 +13,7 @@
 
 %% API
 -export([apply/0, note_start/0, pending/0, value/1]).
-%% For barrel_p2p_node
+%% For barrel_p2p_endpoint
 -export([read/1, in_effect/2, options/1, changed/3, is_stricter/2, ends_links/3, security_keys/0, in_place_keys/0]).
 -export([adapt_trust/3, is_connected/1, note_gossip/0, trust_mode/0, bind_ip/0]).
 %% Internal, exported for tests
@@ -41,12 +41,12 @@
 %%% API
 %%%===================================================================
 
-%% @doc Applies the configuration of now to an endpoint that is open, see {@link barrel_p2p_node:adapt/0}.
+%% @doc Applies the configuration of now to an endpoint that is open, see {@link barrel_p2p_endpoint:adapt/0}.
 %% The error is a setting of security that cannot be applied.
 -spec apply() -> ok | {error, term()}.
 apply() ->
     ok = apply_log_level(),
-    barrel_p2p_node:adapt().
+    barrel_p2p_endpoint:adapt().
 
 %% The process that logs has read it when the VM booted.
 apply_log_level() ->
@@ -70,7 +70,7 @@ note_gossip() ->
 %% @doc The value of a key that an endpoint is opened with: of the open one, else as configured.
 -spec value(barrel_p2p_config:key()) -> term().
 value(Key) ->
-    case barrel_p2p_node:opened_with() of
+    case barrel_p2p_endpoint:opened_with() of
         {ok, #{settings := #{Key := Value}}} -> Value;
         {error, closed} -> barrel_p2p_config:get(Key)
     end.
@@ -78,7 +78,7 @@ value(Key) ->
 %% @doc Settings whose configured value is not in effect.
 -spec pending() -> [pending()].
 pending() ->
-    of_endpoint(barrel_p2p_node:opened_with()) ++ of_start(persistent_term:get(?STARTED, #{})).
+    of_endpoint(barrel_p2p_endpoint:opened_with()) ++ of_start(persistent_term:get(?STARTED, #{})).
 
 of_endpoint({error, closed}) ->
     [];
@@ -147,7 +147,7 @@ configured(Keys) ->
 
 %% @doc The configured settings for an endpoint. Directories of a client are `undefined' when it leaves nothing on the
 %% disk.
--spec read(barrel_p2p_node:spec()) -> settings().
+-spec read(barrel_p2p_endpoint:spec()) -> settings().
 read(Spec) ->
     Get = fun barrel_p2p_config:get/1,
     maps:merge(by_mode(Spec), #{
@@ -179,7 +179,7 @@ by_mode(#{mode := client}) ->
         end,
     #{auth_key_dir => KeyDir, quic_cert_dir => undefined, listen_port => [0]};
 by_mode(#{mode := member} = Spec) ->
-    Node = barrel_p2p_node:node_name(Spec),
+    Node = barrel_p2p_endpoint:node_name(Spec),
     #{
         auth_key_dir => barrel_p2p_config:get(auth_key_dir, Node),
         quic_cert_dir => barrel_p2p_config:get(quic_cert_dir, Node),
@@ -187,7 +187,7 @@ by_mode(#{mode := member} = Spec) ->
     }.
 
 %% @doc The settings of an open endpoint. An operator may have changed the mode of trust since it opened.
--spec in_effect(barrel_p2p_node:open(), Wanted :: settings()) -> settings().
+-spec in_effect(barrel_p2p_endpoint:open(), Wanted :: settings()) -> settings().
 in_effect(#{settings := #{auth_trust_mode := Opened} = Settings, trust := Trust}, #{auth_trust_mode := Wanted}) ->
     %% Rust has one name for both kinds of strict
     Modes = [Mode || Mode <- [Opened, Wanted], name_of_mode(Mode) =:= barrel_p2p_nif:trust_mode(Trust)],
@@ -250,7 +250,7 @@ strictness(strict) -> 3.
 
 %% @doc Changes the mode of trust. Where trust becomes stricter, keys that were pinned since the boot are forgotten, and
 %% links to nodes whose key is not trusted any more are closed.
--spec adapt_trust(barrel_p2p_node:open(), InEffect :: settings(), Wanted :: settings()) -> ok | {error, term()}.
+-spec adapt_trust(barrel_p2p_endpoint:open(), InEffect :: settings(), Wanted :: settings()) -> ok | {error, term()}.
 adapt_trust(#{handle := Handle, trust := Trust}, InEffect, #{auth_trust_mode := Mode} = Wanted) ->
     %% first, so that no pin is added after the others are forgotten
     ok = barrel_p2p_nif:trust_set_mode(Trust, Mode),
@@ -290,7 +290,7 @@ first_error(Answers) ->
     end.
 
 %% @doc Whether other nodes use the endpoint. Those whose links are being closed do not count.
--spec is_connected(barrel_p2p_node:open()) -> boolean().
+-spec is_connected(barrel_p2p_endpoint:open()) -> boolean().
 is_connected(#{handle := Handle, trust := Trust, spec := Spec}) ->
     maps:get(dist, Spec, true) andalso nodes(connected) =/= [] andalso
         lists:any(

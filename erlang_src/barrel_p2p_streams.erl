@@ -50,7 +50,7 @@
     list/0,
     list/1
 ]).
-%% For barrel_p2p_node, barrel_p2p_drain and barrel_p2p_sup
+%% For barrel_p2p_endpoint, barrel_p2p_drain and barrel_p2p_sup
 -export([start_link/0, opened/0, tell_tags/0, create_table/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -130,7 +130,7 @@ open(Tag, Node) ->
 -spec open(tag(), node(), #{priority => 0..255, timeout => pos_integer(), active => active()}) ->
     {ok, stream()} | {error, no_acceptor | timeout | bad_tag | draining | {connect, term()} | {auth, term()} | term()}.
 open(Tag, Node, Options) when is_atom(Node), is_map(Options) ->
-    case {is_tag(Tag), barrel_p2p_node:handle()} of
+    case {is_tag(Tag), barrel_p2p_endpoint:handle()} of
         {false, _} -> {error, bad_tag};
         {true, {error, closed}} -> {error, {connect, no_endpoint}};
         {true, {ok, _}} when Node =:= node() -> {error, {connect, self}};
@@ -265,7 +265,7 @@ info(Stream) ->
 %% @doc The open streams of this node, oldest first.
 -spec list() -> [info()].
 list() ->
-    case barrel_p2p_node:handle() of
+    case barrel_p2p_endpoint:handle() of
         {ok, Endpoint} -> [shown(Info) || #{stream := Stream} = Info <- barrel_p2p_nif:stream_list(Endpoint), Stream =/= undefined];
         {error, closed} -> []
     end.
@@ -379,7 +379,7 @@ tell(Tag, Server) ->
             true -> undefined;
             false -> Server
         end,
-    case barrel_p2p_node:handle() of
+    case barrel_p2p_endpoint:handle() of
         {ok, Endpoint} -> barrel_p2p_nif:stream_tag(Endpoint, Tag, Pid);
         {error, closed} -> ok
     end.

@@ -9,7 +9,7 @@
 %%%   barrel_p2p_events     tells of neighbours and members
 %%%   barrel_p2p_plumtree   tells broadcasts
 %%%   barrel_p2p_registry   names of this node, who is told of services
-%%%   barrel_p2p_store      drains what Rust tells, writes the tables
+%%%   barrel_p2p_gossip      drains what Rust tells, writes the tables
 %%%   barrel_p2p_dist_gc    closes channels that nobody uses
 %%%   barrel_p2p_streams    who accepts streams of applications
 %%%   barrel_p2p_mesh       connects all members of a full mesh
@@ -49,7 +49,7 @@ init([]) ->
         worker(barrel_p2p_events),
         worker(barrel_p2p_plumtree),
         worker(barrel_p2p_registry),
-        worker(barrel_p2p_store),
+        worker(barrel_p2p_gossip),
         worker(barrel_p2p_addresses),
         worker(barrel_p2p_dist_gc),
         worker(barrel_p2p_streams),

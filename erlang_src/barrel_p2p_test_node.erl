@@ -181,7 +181,7 @@ environment(#{discovery_dir := Discovery, env := Env}) ->
 %% @doc Where the others send datagrams to.
 -spec address() -> {ok, {inet:ip_address(), inet:port_number()}} | undefined.
 address() ->
-    case barrel_p2p_node:port() of
+    case barrel_p2p_endpoint:port() of
         {ok, Port} -> {ok, {{127, 0, 0, 1}, Port}};
         undefined -> undefined
     end.
@@ -189,7 +189,7 @@ address() ->
 %% @doc Cuts this node off from these addresses, and from no others.
 -spec cut([{inet:ip_address(), inet:port_number()}]) -> ok | {error, closed}.
 cut(Addresses) ->
-    case barrel_p2p_node:handle() of
+    case barrel_p2p_endpoint:handle() of
         {ok, Handle} -> barrel_p2p_nif:node_cut(Handle, Addresses);
         {error, closed} = Error -> Error
     end.

@@ -9,7 +9,7 @@
 without_a_name_it_starts_and_opens_nothing_test_() ->
     with_vm([], fun(Vm, _) ->
         ?assertMatch({ok, _}, start(Vm)),
-        ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_node, handle, [])),
+        ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_endpoint, handle, [])),
         ?assertMatch(#{endpoint := closed, links := []}, test_vm:call(Vm, barrel_p2p, info, [])),
         ?assertEqual({error, not_distributed}, test_vm:call(Vm, barrel_p2p, join, [a@b])),
         ?assertEqual(['nonode@nohost'], test_vm:call(Vm, barrel_p2p, members, [])),
@@ -25,11 +25,11 @@ on_another_carrier_it_opens_the_endpoint_and_closes_it_test_() ->
         ?assertMatch({ok, _}, start(Vm)),
         Node = test_vm:call(Vm, erlang, node, []),
         ?assertMatch(#{endpoint := #{mode := member, node := Node}}, test_vm:call(Vm, barrel_p2p, info, [])),
-        {ok, Port} = test_vm:call(Vm, barrel_p2p_node, port, []),
+        {ok, Port} = test_vm:call(Vm, barrel_p2p_endpoint, port, []),
         Host = barrel_p2p_discovery:host_of(Node),
         ?assertMatch({ok, {_, Port}}, test_vm:call(Vm, barrel_p2p_discovery_file, lookup, [Node, Host])),
         ?assertEqual(ok, test_vm:call(Vm, application, stop, [barrel_p2p])),
-        ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_node, handle, [])),
+        ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_endpoint, handle, [])),
         ?assertMatch({error, _}, test_vm:call(Vm, barrel_p2p_discovery_file, lookup, [Node, Host]))
     end).
 
@@ -45,7 +45,7 @@ a_carrier_that_is_not_ours_does_not_start_test_() ->
     with_vm(["-proto_dist", "inet_tcp", "-proto_dist", "barrel_p2p" | distributed()], fun(Vm, _) ->
         {error, Reason} = start(Vm),
         ?assertMatch({barrel_p2p, {{{unsafe, #{id := carrier_not_used}}, _}, _}}, wrap(Reason)),
-        ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_node, handle, []))
+        ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_endpoint, handle, []))
     end).
 
 the_stand_in_does_not_start_test_() ->

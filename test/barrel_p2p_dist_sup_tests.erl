@@ -10,7 +10,7 @@ the_specification_is_good_test() ->
     ?assertEqual(ok, supervisor:check_childspecs([barrel_p2p_dist_sup:childspec()])),
     with_sup(fun(Sup) ->
         ?assertEqual(
-            [barrel_p2p_epmd_client, barrel_p2p_keeper, barrel_p2p_log, barrel_p2p_node, barrel_p2p_publisher, barrel_p2p_secret],
+            [barrel_p2p_epmd_client, barrel_p2p_keeper, barrel_p2p_log, barrel_p2p_endpoint, barrel_p2p_publisher, barrel_p2p_secret],
             lists:sort(maps:keys(children(Sup)))
         )
     end).
@@ -21,18 +21,18 @@ a_second_start_is_ignored_test() ->
 who_knows_the_secrets_is_older_than_the_endpoint_test() ->
     with_sup(fun(Sup) ->
         Secret = whereis(barrel_p2p_secret),
-        Node = whereis(barrel_p2p_node),
+        Node = whereis(barrel_p2p_endpoint),
         Log = whereis(barrel_p2p_log),
         %% the log alone
         ended(Log),
-        #{barrel_p2p_secret := Secret, barrel_p2p_node := Node} = children(Sup),
+        #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := Node} = children(Sup),
         %% the endpoint's owner, with the log after it
         ended(Node),
-        #{barrel_p2p_secret := Secret, barrel_p2p_node := NewNode} = children(Sup),
+        #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := NewNode} = children(Sup),
         ?assertNotEqual(Node, NewNode),
         %% all: the endpoint must hear of the new process
         ended(Secret),
-        #{barrel_p2p_secret := NewSecret, barrel_p2p_node := LastNode} = children(Sup),
+        #{barrel_p2p_secret := NewSecret, barrel_p2p_endpoint := LastNode} = children(Sup),
         ?assertNotEqual(Secret, NewSecret),
         ?assertNotEqual(NewNode, LastNode)
     end).

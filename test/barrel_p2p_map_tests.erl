@@ -36,12 +36,12 @@ relay(Map, Events) ->
 %% Writes an entry as another node may have written it.
 put_bytes(Map, Key, Value) ->
     Id = barrel_p2p_nif:map_id(atom_to_binary(Map)),
-    ok = barrel_p2p_store:write(fun(Node, Request) -> barrel_p2p_nif:map_put(Node, Request, Id, Key, Value) end).
+    ok = barrel_p2p_gossip:write(fun(Node, Request) -> barrel_p2p_nif:map_put(Node, Request, Id, Key, Value) end).
 
 %% Writes an entry with a stamp that is older than all others.
 recall_bytes(Map, Key, Value) ->
     Id = barrel_p2p_nif:map_id(atom_to_binary(Map)),
-    ok = barrel_p2p_store:write(fun(Node, Request) -> barrel_p2p_nif:map_recall(Node, Request, Id, Key, Value, false) end).
+    ok = barrel_p2p_gossip:write(fun(Node, Request) -> barrel_p2p_nif:map_recall(Node, Request, Id, Key, Value, false) end).
 
 relay_loop(Events) ->
     receive
@@ -352,7 +352,7 @@ process_dies(Vm) ->
 store_dies(Vm) ->
     {ok, Pid} = call(Vm, new_map, [durable, #{persist => true}]),
     ok = call(Vm, map_put, [durable, k, v]),
-    true = test_vm:call(Vm, erlang, exit, [test_vm:call(Vm, erlang, whereis, [barrel_p2p_store]), kill]),
+    true = test_vm:call(Vm, erlang, exit, [test_vm:call(Vm, erlang, whereis, [barrel_p2p_gossip]), kill]),
     await(fun() ->
         call(Vm, map_put, [durable, l, w]) =:= ok andalso call(Vm, map_get, [durable, k]) =:= {ok, v}
     end),
@@ -406,9 +406,9 @@ others_die(Vm) ->
     ok = call(Vm, map_put, [kept, k, v]),
     Whereis = fun(Name) -> test_vm:call(Vm, erlang, whereis, [Name]) end,
     Die = fun(Name) ->
-        Store = Whereis(barrel_p2p_store),
+        Store = Whereis(barrel_p2p_gossip),
         true = test_vm:call(Vm, erlang, exit, [Whereis(Name), kill]),
-        await(fun() -> not lists:member(Whereis(barrel_p2p_store), [Store, undefined]) end)
+        await(fun() -> not lists:member(Whereis(barrel_p2p_gossip), [Store, undefined]) end)
     end,
     lists:foreach(Die, [barrel_p2p_events, barrel_p2p_plumtree, barrel_p2p_registry]),
     ?assertEqual({ok, Pid}, call(Vm, new_map, [kept])),

@@ -320,7 +320,7 @@ sending_to_nobody_is_an_error() ->
 the_store_may_die() ->
     ok = barrel_p2p:register_service(before, #{v => 1}),
     ok = barrel_p2p:subscribe_services(),
-    exit(whereis(barrel_p2p_store), kill),
+    exit(whereis(barrel_p2p_gossip), kill),
     %% asked of a store that is not there yet
     ok = barrel_p2p:register_service('after'),
     ?assertEqual(['after', before], barrel_p2p:list_services()),
@@ -340,13 +340,13 @@ this_process_may_die() ->
     ?assertEqual({service_down, name, node(), over}, event()).
 
 the_end_of_a_store_may_be_heard_after_its_successor() ->
-    ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_store),
+    ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_gossip),
     Former = process(),
-    true = register(barrel_p2p_store, Former),
+    true = register(barrel_p2p_gossip, Former),
     {_, Monitor} = spawn_monitor(fun() -> exit(barrel_p2p:register_service(name)) end),
     await(fun() -> process_info(Former, message_queue_len) =:= {message_queue_len, 1} end),
-    true = unregister(barrel_p2p_store),
-    {ok, _} = supervisor:restart_child(barrel_p2p_sup, barrel_p2p_store),
+    true = unregister(barrel_p2p_gossip),
+    {ok, _} = supervisor:restart_child(barrel_p2p_sup, barrel_p2p_gossip),
     await(fun() -> handle() =/= undefined end),
     _ = sys:get_state(barrel_p2p_registry),
     true = exit(Former, kill),
@@ -358,7 +358,7 @@ the_end_of_a_store_may_be_heard_after_its_successor() ->
 the_gossip_may_begin_anew() ->
     ok = barrel_p2p:register_service(name, #{v => 1}),
     ok = barrel_p2p:subscribe_services(),
-    barrel_p2p_store ! {barrel_p2p, handle(), restarted},
+    barrel_p2p_gossip ! {barrel_p2p, handle(), restarted},
     ok = barrel_p2p:update_service(name, #{v => 2}),
     ?assertEqual({ok, self()}, barrel_p2p:whereis_service(name)),
     ?assertEqual([{service_updated, name, node()}], events()).
@@ -368,8 +368,8 @@ another_endpoint_is_told_all() ->
     [ok = barrel_p2p:register_service({service, N}) || N <- lists:seq(1, 10)],
     ok = barrel_p2p:subscribe_services(),
     Old = handle(),
-    ok = barrel_p2p_store:closed(),
-    exit(whereis(barrel_p2p_store), kill),
+    ok = barrel_p2p_gossip:closed(),
+    exit(whereis(barrel_p2p_gossip), kill),
     ok = barrel_p2p:register_service({service, 11}),
     ?assertNotEqual(Old, handle()),
     %% what the new gossip did not have could not be removed
@@ -451,7 +451,7 @@ normalized({service_down, Name, Node, noproc}) -> {service_down, Name, Node, kil
 normalized(Event) -> Event.
 
 handle() ->
-    element(2, sys:get_state(barrel_p2p_store)).
+    element(2, sys:get_state(barrel_p2p_gossip)).
 
 is_waiting(Name) ->
     lists:any(

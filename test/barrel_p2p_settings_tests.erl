@@ -57,7 +57,7 @@ settings_that_are_not_in_effect_are_named_with_what_applies_them_test() ->
     [Endpoint, Application] = findings(#{pending => Pending}),
     ?assertMatch(#{id := settings_not_in_effect, level := warning, what := <<"configured, and not in effect: listen_port, active_size">>}, Endpoint),
     ?assertMatch(#{details := #{settings := [#{key := metrics_port, configured := 9400}]}}, Application),
-    ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Endpoint), <<"barrel_p2p_node:renew()">>)),
+    ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Endpoint), <<"barrel_p2p_endpoint:renew()">>)),
     ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Application), <<"application:start(barrel_p2p)">>)).
 
 a_configuration_that_became_invalid_is_an_error_test() ->

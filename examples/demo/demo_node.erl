@@ -19,7 +19,7 @@ fingerprint() ->
 -spec link_to(node()) -> binary().
 link_to(Node) ->
     Name = atom_to_binary(Node),
-    [Key | _] = [Key || #{name := N, key := Key} <- barrel_p2p_node:links(), N =:= Name],
+    [Key | _] = [Key || #{name := N, key := Key} <- barrel_p2p_endpoint:links(), N =:= Name],
     hex(Key).
 
 %% @doc A service that adds.

@@ -721,7 +721,7 @@ impl Core {
     fn suspend(&mut self, shared: &Arc<Shared>) {
         tracing::error!(
             seconds = self.drain_timeout.as_secs(),
-            remedy = "look for what holds up the process barrel_p2p_store",
+            remedy = "look for what holds up the process barrel_p2p_gossip",
             "nobody takes events; this node leaves the overlay until somebody does"
         );
         shared.wires.lock().set_closed(true);

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The owner of the endpoint: opening, closing, failing, opening again.
--module(barrel_p2p_node_tests).
+-module(barrel_p2p_endpoint_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
@@ -11,7 +11,7 @@
 %%%===================================================================
 
 pauses_grow_up_to_five_seconds_test() ->
-    Pauses = [barrel_p2p_node:backoff(N) || N <- lists:seq(0, 50)],
+    Pauses = [barrel_p2p_endpoint:backoff(N) || N <- lists:seq(0, 50)],
     ?assertEqual(Pauses, lists:sort(Pauses)),
     ?assertEqual(50, hd(Pauses)),
     ?assertEqual(5000, lists:last(Pauses)).
@@ -21,18 +21,18 @@ pauses_grow_up_to_five_seconds_test() ->
 %%%===================================================================
 
 without_a_process_every_call_answers_test() ->
-    ?assertEqual(undefined, whereis(barrel_p2p_node)),
-    ?assertEqual({error, not_started}, barrel_p2p_node:open(member("x"))),
-    ?assertEqual({error, not_started}, barrel_p2p_node:ensure_client('undefined@localhost')),
-    ?assertEqual({error, not_started}, barrel_p2p_node:acceptor(self())),
-    ?assertEqual(ok, barrel_p2p_node:close()),
-    ?assertEqual({error, closed}, barrel_p2p_node:handle()),
-    ?assertEqual({error, closed}, barrel_p2p_node:trust()),
-    ?assertEqual({error, closed}, barrel_p2p_node:key()),
-    ?assertEqual({error, closed}, barrel_p2p_node:info()),
-    ?assertEqual(undefined, barrel_p2p_node:port()),
-    ?assertEqual([], barrel_p2p_node:links()),
-    ?assertEqual(some@node, barrel_p2p_node:name(some@node)).
+    ?assertEqual(undefined, whereis(barrel_p2p_endpoint)),
+    ?assertEqual({error, not_started}, barrel_p2p_endpoint:open(member("x"))),
+    ?assertEqual({error, not_started}, barrel_p2p_endpoint:ensure_client('undefined@localhost')),
+    ?assertEqual({error, not_started}, barrel_p2p_endpoint:acceptor(self())),
+    ?assertEqual(ok, barrel_p2p_endpoint:close()),
+    ?assertEqual({error, closed}, barrel_p2p_endpoint:handle()),
+    ?assertEqual({error, closed}, barrel_p2p_endpoint:trust()),
+    ?assertEqual({error, closed}, barrel_p2p_endpoint:key()),
+    ?assertEqual({error, closed}, barrel_p2p_endpoint:info()),
+    ?assertEqual(undefined, barrel_p2p_endpoint:port()),
+    ?assertEqual([], barrel_p2p_endpoint:links()),
+    ?assertEqual(some@node, barrel_p2p_endpoint:name(some@node)).
 
 %%%===================================================================
 %%% Members
@@ -40,44 +40,44 @@ without_a_process_every_call_answers_test() ->
 
 a_member_opens_and_closes_test() ->
     with_processes([{listen_port, 0}], fun(Dir) ->
-        {ok, #{port := Port, key := Key, incarnation := Incarnation}} = barrel_p2p_node:open(member("m")),
+        {ok, #{port := Port, key := Key, incarnation := Incarnation}} = barrel_p2p_endpoint:open(member("m")),
         ?assert(Port > 0),
         ?assertEqual(32, byte_size(Key)),
         ?assert(is_integer(Incarnation)),
-        {ok, Handle} = barrel_p2p_node:handle(),
-        ?assertEqual({ok, Port}, barrel_p2p_node:port()),
-        ?assertEqual({ok, Key}, barrel_p2p_node:key()),
-        ?assertEqual('m@localhost', barrel_p2p_node:name(nonode@nohost)),
-        ?assertMatch(#{mode := member, node := 'm@localhost', port := Port}, barrel_p2p_node:info()),
-        ?assertEqual([], barrel_p2p_node:links()),
+        {ok, Handle} = barrel_p2p_endpoint:handle(),
+        ?assertEqual({ok, Port}, barrel_p2p_endpoint:port()),
+        ?assertEqual({ok, Key}, barrel_p2p_endpoint:key()),
+        ?assertEqual('m@localhost', barrel_p2p_endpoint:name(nonode@nohost)),
+        ?assertMatch(#{mode := member, node := 'm@localhost', port := Port}, barrel_p2p_endpoint:info()),
+        ?assertEqual([], barrel_p2p_endpoint:links()),
         ?assertEqual({ok, {<<"localhost">>, Port}}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost")),
         %% a new key is in memory until it is written
         ?assertEqual(false, filelib:is_file(filename:join(Dir, "keys"))),
         ok = barrel_p2p_keeper:write_key(),
         ?assertEqual({ok, Key}, file:read_file(filename:join([Dir, "keys", "node.pub"]))),
-        ok = barrel_p2p_node:close(),
-        ?assertEqual({error, closed}, barrel_p2p_node:handle()),
+        ok = barrel_p2p_endpoint:close(),
+        ?assertEqual({error, closed}, barrel_p2p_endpoint:handle()),
         ?assertEqual({error, closed}, barrel_p2p_nif:node_info(Handle)),
         ?assertMatch({error, _}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost")),
-        ?assertEqual(ok, barrel_p2p_node:close())
+        ?assertEqual(ok, barrel_p2p_endpoint:close())
     end).
 
 opening_again_is_a_new_incarnation_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, #{key := Key, incarnation := First}} = barrel_p2p_node:open(member("m")),
-        {ok, Old} = barrel_p2p_node:handle(),
-        {ok, #{key := Key, incarnation := Second}} = barrel_p2p_node:open(member("m")),
+        {ok, #{key := Key, incarnation := First}} = barrel_p2p_endpoint:open(member("m")),
+        {ok, Old} = barrel_p2p_endpoint:handle(),
+        {ok, #{key := Key, incarnation := Second}} = barrel_p2p_endpoint:open(member("m")),
         ?assert(Second > First),
         ?assertEqual({error, closed}, barrel_p2p_nif:node_info(Old)),
-        {ok, #{key := Key}} = barrel_p2p_node:open(member("other")),
-        ?assertEqual('other@localhost', barrel_p2p_node:name(nonode@nohost)),
+        {ok, #{key := Key}} = barrel_p2p_endpoint:open(member("other")),
+        ?assertEqual('other@localhost', barrel_p2p_endpoint:name(nonode@nohost)),
         ?assertMatch({error, _}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost"))
     end).
 
 a_whole_node_name_is_taken_too_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, _} = barrel_p2p_node:open(#{name => 'm@localhost', host => "localhost", mode => member}),
-        ?assertEqual('m@localhost', barrel_p2p_node:name(nonode@nohost))
+        {ok, _} = barrel_p2p_endpoint:open(#{name => 'm@localhost', host => "localhost", mode => member}),
+        ?assertEqual('m@localhost', barrel_p2p_endpoint:name(nonode@nohost))
     end).
 
 a_name_that_is_taken_closes_the_endpoint_again_test_() ->
@@ -86,8 +86,8 @@ a_name_that_is_taken_closes_the_endpoint_again_test_() ->
             {ok, Vm, _} = start_vm(Dir),
             try
                 ok = test_vm:call(Vm, barrel_p2p_discovery_file, publish, ['m@localhost', <<"localhost">>, 1]),
-                ?assertEqual({error, duplicate_name}, barrel_p2p_node:open(member("m"))),
-                ?assertEqual({error, closed}, barrel_p2p_node:handle())
+                ?assertEqual({error, duplicate_name}, barrel_p2p_endpoint:open(member("m"))),
+                ?assertEqual({error, closed}, barrel_p2p_endpoint:handle())
             after
                 peer:stop(Vm)
             end,
@@ -95,7 +95,7 @@ a_name_that_is_taken_closes_the_endpoint_again_test_() ->
             await(fun() ->
                 element(1, barrel_p2p_discovery_file:lookup('m@localhost', "localhost")) =:= error
             end),
-            ?assertMatch({ok, _}, barrel_p2p_node:open(member("m")))
+            ?assertMatch({ok, _}, barrel_p2p_endpoint:open(member("m")))
         end)
     end}.
 
@@ -103,38 +103,38 @@ a_port_that_is_taken_is_an_error_test() ->
     {ok, Socket} = gen_udp:open(0, [{ip, {127, 0, 0, 1}}]),
     {ok, Port} = inet:port(Socket),
     with_processes([{listen_port, Port}, {listen_ip, {127, 0, 0, 1}}], fun(_) ->
-        ?assertMatch({error, {bind, <<_/binary>>}}, barrel_p2p_node:open(member("m"))),
-        ?assertEqual({error, closed}, barrel_p2p_node:handle()),
+        ?assertMatch({error, {bind, <<_/binary>>}}, barrel_p2p_endpoint:open(member("m"))),
+        ?assertEqual({error, closed}, barrel_p2p_endpoint:handle()),
         ok = gen_udp:close(Socket),
-        ?assertMatch({ok, #{port := Port}}, barrel_p2p_node:open(member("m")))
+        ?assertMatch({ok, #{port := Port}}, barrel_p2p_endpoint:open(member("m")))
     end).
 
 a_key_that_others_may_read_is_refused_test() ->
     with_processes([{listen_port, 0}], fun(Dir) ->
-        {ok, _} = barrel_p2p_node:open(member("m")),
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
         ok = barrel_p2p_keeper:write_key(),
-        ok = barrel_p2p_node:close(),
+        ok = barrel_p2p_endpoint:close(),
         File = filename:join([Dir, "keys", "node.key"]),
         {ok, Info} = file:read_file_info(File),
         ?assertEqual(8#600, element(8, Info) band 8#777),
         ok = file:change_mode(File, 8#644),
-        ?assertMatch({error, _}, barrel_p2p_node:open(member("m"))),
+        ?assertMatch({error, _}, barrel_p2p_endpoint:open(member("m"))),
         ok = file:change_mode(File, 8#600),
-        ?assertMatch({ok, _}, barrel_p2p_node:open(member("m")))
+        ?assertMatch({ok, _}, barrel_p2p_endpoint:open(member("m")))
     end).
 
 an_invalid_configuration_opens_nothing_test() ->
     with_processes([{listen_prot, 0}], fun(_) ->
         ?assertMatch(
-            {error, {invalid_configuration, [#{key := listen_prot}]}}, barrel_p2p_node:open(member("m"))
+            {error, {invalid_configuration, [#{key := listen_prot}]}}, barrel_p2p_endpoint:open(member("m"))
         )
     end).
 
 the_identity_outlives_the_endpoint_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, #{key := Key}} = barrel_p2p_node:open(member("m")),
-        ok = barrel_p2p_node:close(),
-        ?assertMatch({ok, #{key := Key}}, barrel_p2p_node:open(member("m")))
+        {ok, #{key := Key}} = barrel_p2p_endpoint:open(member("m")),
+        ok = barrel_p2p_endpoint:close(),
+        ?assertMatch({ok, #{key := Key}}, barrel_p2p_endpoint:open(member("m")))
     end).
 
 %%%===================================================================
@@ -143,54 +143,54 @@ the_identity_outlives_the_endpoint_test() ->
 
 a_crash_of_the_owner_opens_the_same_port_again_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, #{port := Port, key := Key}} = barrel_p2p_node:open(member("m")),
-        {ok, Old} = barrel_p2p_node:handle(),
-        exit(whereis(barrel_p2p_node), kill),
-        await(fun() -> barrel_p2p_node:handle() =/= {ok, Old} andalso barrel_p2p_node:port() =:= {ok, Port} end),
-        ?assertEqual({ok, Key}, barrel_p2p_node:key()),
+        {ok, #{port := Port, key := Key}} = barrel_p2p_endpoint:open(member("m")),
+        {ok, Old} = barrel_p2p_endpoint:handle(),
+        exit(whereis(barrel_p2p_endpoint), kill),
+        await(fun() -> barrel_p2p_endpoint:handle() =/= {ok, Old} andalso barrel_p2p_endpoint:port() =:= {ok, Port} end),
+        ?assertEqual({ok, Key}, barrel_p2p_endpoint:key()),
         ?assertEqual({ok, {<<"localhost">>, Port}}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost"))
     end).
 
 a_failure_of_the_endpoint_opens_it_again_without_a_restart_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, #{port := Port}} = barrel_p2p_node:open(member("m")),
-        {ok, Old} = barrel_p2p_node:handle(),
-        Owner = whereis(barrel_p2p_node),
+        {ok, #{port := Port}} = barrel_p2p_endpoint:open(member("m")),
+        {ok, Old} = barrel_p2p_endpoint:handle(),
+        Owner = whereis(barrel_p2p_endpoint),
         ok = barrel_p2p_nif:node_close(Old, 0),
         Owner ! {barrel_p2p, Old, {down, test}},
-        await(fun() -> barrel_p2p_node:handle() =/= {ok, Old} andalso barrel_p2p_node:port() =:= {ok, Port} end),
-        ?assertEqual(Owner, whereis(barrel_p2p_node))
+        await(fun() -> barrel_p2p_endpoint:handle() =/= {ok, Old} andalso barrel_p2p_endpoint:port() =:= {ok, Port} end),
+        ?assertEqual(Owner, whereis(barrel_p2p_endpoint))
     end).
 
 a_signal_of_an_older_endpoint_is_ignored_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, _} = barrel_p2p_node:open(member("m")),
-        {ok, Old} = barrel_p2p_node:handle(),
-        {ok, _} = barrel_p2p_node:open(member("m")),
-        {ok, New} = barrel_p2p_node:handle(),
-        barrel_p2p_node ! {barrel_p2p, Old, {down, test}},
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
+        {ok, Old} = barrel_p2p_endpoint:handle(),
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
+        {ok, New} = barrel_p2p_endpoint:handle(),
+        barrel_p2p_endpoint ! {barrel_p2p, Old, {down, test}},
         %% a call comes back after the message was handled
-        {ok, _} = barrel_p2p_node:ensure_client('undefined@localhost'),
-        {error, unknown_call} = gen_server:call(barrel_p2p_node, sync),
-        ?assertEqual({ok, New}, barrel_p2p_node:handle())
+        {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
+        {error, unknown_call} = gen_server:call(barrel_p2p_endpoint, sync),
+        ?assertEqual({ok, New}, barrel_p2p_endpoint:handle())
     end).
 
 what_was_closed_stays_closed_after_a_crash_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, _} = barrel_p2p_node:open(member("m")),
-        ok = barrel_p2p_node:close(),
-        Owner = whereis(barrel_p2p_node),
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
+        ok = barrel_p2p_endpoint:close(),
+        Owner = whereis(barrel_p2p_endpoint),
         exit(Owner, kill),
-        await(fun() -> not lists:member(whereis(barrel_p2p_node), [undefined, Owner]) end),
-        {error, unknown_call} = gen_server:call(barrel_p2p_node, sync),
-        ?assertEqual({error, closed}, barrel_p2p_node:handle())
+        await(fun() -> not lists:member(whereis(barrel_p2p_endpoint), [undefined, Owner]) end),
+        {error, unknown_call} = gen_server:call(barrel_p2p_endpoint, sync),
+        ?assertEqual({error, closed}, barrel_p2p_endpoint:handle())
     end).
 
 an_orderly_end_closes_and_withdraws_the_name_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, _} = barrel_p2p_node:open(member("m")),
-        {ok, Handle} = barrel_p2p_node:handle(),
-        ok = supervisor:terminate_child(barrel_p2p_dist_sup, barrel_p2p_node),
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
+        {ok, Handle} = barrel_p2p_endpoint:handle(),
+        ok = supervisor:terminate_child(barrel_p2p_dist_sup, barrel_p2p_endpoint),
         ?assertEqual({error, closed}, barrel_p2p_nif:node_info(Handle)),
         ?assertMatch({error, _}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost"))
     end).
@@ -202,12 +202,12 @@ an_orderly_end_closes_and_withdraws_the_name_test() ->
 a_client_opens_once_for_all_who_ask_test() ->
     with_processes([], fun(Dir) ->
         Self = self(),
-        Ask = fun() -> Self ! {handle, barrel_p2p_node:ensure_client('undefined@localhost')} end,
+        Ask = fun() -> Self ! {handle, barrel_p2p_endpoint:ensure_client('undefined@localhost')} end,
         [spawn_link(Ask) || _ <- lists:seq(1, 8)],
         Handles = [receive {handle, H} -> H end || _ <- lists:seq(1, 8)],
         ?assertMatch([{ok, _}], lists:usort(Handles)),
-        ?assertMatch(#{mode := client, node := undefined}, barrel_p2p_node:info()),
-        ?assertEqual(nonode@nohost, barrel_p2p_node:name(nonode@nohost)),
+        ?assertMatch(#{mode := client, node := undefined}, barrel_p2p_endpoint:info()),
+        ?assertEqual(nonode@nohost, barrel_p2p_endpoint:name(nonode@nohost)),
         %% nothing of a client is found by others
         ?assertEqual({ok, []}, barrel_p2p_discovery_file:list_nodes("localhost")),
         ?assert(filelib:is_dir(Dir) =:= false orelse not filelib:is_file(filename:join([Dir, "quic", "node.key"])))
@@ -216,27 +216,27 @@ a_client_opens_once_for_all_who_ask_test() ->
 a_client_has_an_identity_in_memory_test() ->
     with_processes([], fun(_) ->
         application:unset_env(barrel_p2p, auth_key_dir),
-        {ok, _} = barrel_p2p_node:ensure_client('undefined@localhost'),
-        {ok, First} = barrel_p2p_node:key(),
-        ok = barrel_p2p_node:close(),
-        {ok, _} = barrel_p2p_node:ensure_client('undefined@localhost'),
-        {ok, Second} = barrel_p2p_node:key(),
+        {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
+        {ok, First} = barrel_p2p_endpoint:key(),
+        ok = barrel_p2p_endpoint:close(),
+        {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
+        {ok, Second} = barrel_p2p_endpoint:key(),
         ?assertNotEqual(First, Second)
     end).
 
 a_client_with_a_configured_directory_keeps_its_identity_test() ->
     with_processes([], fun(_) ->
-        {ok, _} = barrel_p2p_node:ensure_client('undefined@localhost'),
-        {ok, Key} = barrel_p2p_node:key(),
-        ok = barrel_p2p_node:close(),
-        {ok, _} = barrel_p2p_node:ensure_client('undefined@localhost'),
-        ?assertEqual({ok, Key}, barrel_p2p_node:key())
+        {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
+        {ok, Key} = barrel_p2p_endpoint:key(),
+        ok = barrel_p2p_endpoint:close(),
+        {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
+        ?assertEqual({ok, Key}, barrel_p2p_endpoint:key())
     end).
 
 a_member_is_its_own_client_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
-        {ok, _} = barrel_p2p_node:open(member("m")),
-        ?assertEqual(barrel_p2p_node:handle(), barrel_p2p_node:ensure_client('m@localhost'))
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
+        ?assertEqual(barrel_p2p_endpoint:handle(), barrel_p2p_endpoint:ensure_client('m@localhost'))
     end).
 
 %%%===================================================================
@@ -246,12 +246,12 @@ a_member_is_its_own_client_test() ->
 an_acceptor_is_kept_for_the_next_endpoint_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
         Acceptor = spawn(fun() -> receive stop -> ok end end),
-        ?assertEqual({error, closed}, barrel_p2p_node:acceptor(Acceptor)),
-        {ok, _} = barrel_p2p_node:open(member("m")),
-        ?assertEqual(ok, barrel_p2p_node:acceptor(Acceptor)),
+        ?assertEqual({error, closed}, barrel_p2p_endpoint:acceptor(Acceptor)),
+        {ok, _} = barrel_p2p_endpoint:open(member("m")),
+        ?assertEqual(ok, barrel_p2p_endpoint:acceptor(Acceptor)),
         %% its end is noticed and does no harm
         Acceptor ! stop,
-        ?assertMatch({ok, _}, barrel_p2p_node:open(member("m")))
+        ?assertMatch({ok, _}, barrel_p2p_endpoint:open(member("m")))
     end).
 
 %%%===================================================================

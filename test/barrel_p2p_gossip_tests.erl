@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Membership of one node with an endpoint of its own, and with nobody else there.
--module(barrel_p2p_store_tests).
+-module(barrel_p2p_gossip_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
@@ -27,7 +27,7 @@ who_has_left_joins_nobody_in_the_next_life_of_the_gossip_test_() ->
             ?assertEqual(left, event()),
             begin_anew(),
             ?assertEqual(left, event()),
-            ok = barrel_p2p_store:join(?CONTACT),
+            ok = barrel_p2p_gossip:join(?CONTACT),
             ?assertMatch({join_failed, ?CONTACT, _}, event()),
             begin_anew(),
             ?assertMatch({join_failed, ?CONTACT, _}, event())
@@ -39,7 +39,7 @@ a_node_says_that_it_is_where_it_is_bound_test_() ->
         ok = application:set_env(kernel, inet_dist_use_interface, {127, 0, 0, 1}),
         try
             with_member([], fun() ->
-                {ok, Port} = barrel_p2p_node:port(),
+                {ok, Port} = barrel_p2p_endpoint:port(),
                 ?assertEqual([{{127, 0, 0, 1}, Port}], barrel_p2p_addresses:announced())
             end)
         after
@@ -52,7 +52,7 @@ a_node_that_gets_a_name_has_the_file_that_it_had_without_one_test_() ->
     {timeout, 60, fun() ->
         with_processes([{replicated_maps, [{kept, #{persist => true}}]}], fun() ->
             await(fun() -> barrel_p2p:map_put(kept, key, value) =:= ok end),
-            {ok, _} = barrel_p2p_node:open(member()),
+            {ok, _} = barrel_p2p_endpoint:open(member()),
             await(fun() -> is_member() end),
             ?assertEqual(ok, barrel_p2p:map_put(kept, other, value)),
             ?assertEqual([{key, value}, {other, value}], lists:sort(barrel_p2p:map_to_list(kept)))
@@ -65,13 +65,13 @@ a_write_that_meets_a_new_gossip_is_done_test_() ->
         with_member([{replicated_maps, [{met, #{}}]}], fun() ->
             await(fun() -> barrel_p2p:map_put(met, key, 1) =:= ok end),
             {ok, #{pid := Map}} = barrel_p2p_map_sup:find(met),
-            ok = sys:suspend(barrel_p2p_store),
-            {ok, _} = barrel_p2p_node:open(member()),
+            ok = sys:suspend(barrel_p2p_gossip),
+            {ok, _} = barrel_p2p_endpoint:open(member()),
             Key = barrel_p2p_term:encode(key),
             Put = gen_server:send_request(Map, {put, Key, barrel_p2p_term:encode(2)}),
             Remove = gen_server:send_request(Map, {remove, barrel_p2p_term:encode(other)}),
             _ = sys:get_state(Map),
-            ok = sys:resume(barrel_p2p_store),
+            ok = sys:resume(barrel_p2p_gossip),
             ?assertEqual([{reply, ok}, {reply, ok}], [gen_server:receive_response(Asked, ?WAIT_MS) || Asked <- [Put, Remove]]),
             ?assertEqual({ok, 2}, barrel_p2p:map_get(met, key))
         end)
@@ -86,7 +86,7 @@ what_the_disk_has_of_a_map_is_deleted_without_starting_it_test_() ->
             MapSup = whereis(barrel_p2p_map_sup),
             exit(MapSup, kill),
             await(fun() -> not lists:member(whereis(barrel_p2p_map_sup), [MapSup, undefined]) end),
-            await(fun() -> whereis(barrel_p2p_store) =/= undefined andalso is_member() end),
+            await(fun() -> whereis(barrel_p2p_gossip) =/= undefined andalso is_member() end),
             ?assertEqual(ok, barrel_p2p:delete_map(old)),
             {ok, _} = barrel_p2p:new_map(old, #{persist => true}),
             %% answered behind what the disk had
@@ -110,7 +110,7 @@ a_map_that_is_being_deleted_is_not_opened_again_test_() ->
             _ = sys:get_state(Map),
             Key = barrel_p2p_term:encode(key),
             Put = fun(Handle, Number) -> barrel_p2p_nif:map_put(Handle, Number, Id, Key, Key) end,
-            ?assertEqual({error, no_such_map}, barrel_p2p_store:write(Put))
+            ?assertEqual({error, no_such_map}, barrel_p2p_gossip:write(Put))
         end)
     end}.
 
@@ -145,7 +145,7 @@ is_disk_error(_) -> false.
 
 %% With another endpoint; after a panic of the gossip the same is done.
 begin_anew() ->
-    ok = barrel_p2p_node:renew().
+    ok = barrel_p2p_endpoint:renew().
 
 event() ->
     receive
@@ -155,7 +155,7 @@ event() ->
 
 with_member(Env, Fun) ->
     with_processes(Env, fun() ->
-        {ok, _} = barrel_p2p_node:open(member()),
+        {ok, _} = barrel_p2p_endpoint:open(member()),
         Fun()
     end).
 
@@ -164,8 +164,8 @@ member() ->
 
 %% Its gossip has the endpoint.
 is_member() ->
-    {ok, Handle} = barrel_p2p_node:handle(),
-    lists:member(Handle, tuple_to_list(sys:get_state(barrel_p2p_store, infinity))).
+    {ok, Handle} = barrel_p2p_endpoint:handle(),
+    lists:member(Handle, tuple_to_list(sys:get_state(barrel_p2p_gossip, infinity))).
 
 await(Condition) ->
     true = poll(Condition, erlang:monotonic_time(millisecond) + ?WAIT_MS).

@@ -27,7 +27,7 @@
 %%% `barrel_p2p_app' (open and close on another carrier), `barrel_p2p_rotate' (renew), and
 %%% readers of the handle: `barrel_p2p_dist', `barrel_p2p_dist_keys', `barrel_p2p_dist_auth',
 %%% `barrel_p2p'.
--module(barrel_p2p_node).
+-module(barrel_p2p_endpoint).
 -behaviour(gen_server).
 
 %% API
@@ -392,7 +392,7 @@ handle_call(renew, _From, State) ->
     Reply =
         case {lookup(?WANTED), Renewed} of
             {#{}, #state{handle = undefined}} ->
-                barrel_p2p_store:failed(),
+                barrel_p2p_gossip:failed(),
                 {error, not_opened};
             %% that of a client opens with its next connection
             _ -> ok
@@ -407,7 +407,7 @@ handle_call(adapt, _From, State) ->
         end,
     {reply, Reply, Adapted};
 handle_call(close, _From, State) ->
-    barrel_p2p_store:closed(),
+    barrel_p2p_gossip:closed(),
     {reply, ok, forget_wanted(do_close(State))};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
@@ -419,7 +419,7 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p, Handle, {down, Reason}}, #state{handle = Handle} = State) ->
     barrel_p2p_log:report(error, "the endpoint failed and is opened again", #{reason => Reason}),
-    barrel_p2p_store:failed(),
+    barrel_p2p_gossip:failed(),
     forget_open(),
     {noreply, reopen(State#state{handle = undefined})};
 handle_info(reopen, #state{handle = undefined} = State) ->
@@ -580,7 +580,7 @@ opened(#{mode := Mode} = Spec, #{handle := Handle, port := Port} = Open) ->
     %% foreign programs may ask as soon as the distribution runs
     _ = barrel_p2p_epmd_client:renew(),
     %% nobody hears it before the application starts
-    Mode =:= member andalso barrel_p2p_store:opened(),
+    Mode =:= member andalso barrel_p2p_gossip:opened(),
     Mode =:= member andalso barrel_p2p_settings:note_gossip(),
     Mode =:= member andalso barrel_p2p_streams:opened(),
     {ok, Handle, maps:with([port, key, incarnation], Open)}.
@@ -704,7 +704,7 @@ report_kept(Keys, Reason) ->
         keys => Keys,
         reason => Reason,
         remedy =>
-            <<"start the node with them (-barrel_p2p KEY VALUE in vm.args), or call barrel_p2p_node:renew(), which ends every connection once">>
+            <<"start the node with them (-barrel_p2p KEY VALUE in vm.args), or call barrel_p2p_endpoint:renew(), which ends every connection once">>
     }).
 
 %%%===================================================================

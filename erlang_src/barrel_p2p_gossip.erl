@@ -17,10 +17,10 @@
 %%% A gossip begins anew, without members, when this process is started again and when
 %%% it failed itself; it is made to join those that were there.
 %%%
-%%% Who may call: `barrel_p2p' (membership), `barrel_p2p_node' (an endpoint
+%%% Who may call: `barrel_p2p' (membership), `barrel_p2p_endpoint' (an endpoint
 %%% opened), `barrel_p2p_plumtree' (broadcasts), `barrel_p2p_registry' (services),
 %%% `barrel_p2p_map_server' (maps).
--module(barrel_p2p_store).
+-module(barrel_p2p_gossip).
 -behaviour(gen_server).
 
 %% API
@@ -163,7 +163,7 @@ views() ->
 %% @doc The same, if the gossip answers.
 -spec find_views() -> {ok, {Active :: [node()], Passive :: [node()]}} | {error, busy | closed | timeout}.
 find_views() ->
-    case barrel_p2p_node:ask(fun barrel_p2p_nif:gossip_views/2, ?ANSWER_MS) of
+    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_views/2, ?ANSWER_MS) of
         {ok, {views, _, Active, Passive}} -> {ok, {nodes_of(Active), nodes_of(Passive)}};
         {error, _} = Error -> Error
     end.
@@ -172,7 +172,7 @@ find_views() ->
 %% it is longest. None that never was.
 -spec sync_lags() -> #{members | services | maps => Ms :: non_neg_integer()}.
 sync_lags() ->
-    case barrel_p2p_node:ask(fun barrel_p2p_nif:gossip_sync_lags/2, ?ANSWER_MS) of
+    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_sync_lags/2, ?ANSWER_MS) of
         {ok, {sync_lags, _, Lags}} -> maps:from_list(lists:sort(Lags));
         {error, _} -> #{}
     end.
@@ -230,7 +230,7 @@ init([]) ->
 %% Before any request: a map that is being opened needs the gossip node.
 -spec handle_continue(start_gossip, #state{}) -> {noreply, #state{}}.
 handle_continue(start_gossip, State) ->
-    {noreply, start_gossip(barrel_p2p_node:handle(), State)}.
+    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({join, _Contact, _Joiners}, _From, #state{alone = true} = State) ->
@@ -267,7 +267,7 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast(opened, State) ->
-    {noreply, start_gossip(barrel_p2p_node:handle(), State)};
+    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)};
 handle_cast(closed, State) ->
     %% the name of this VM changes when net_kernel has ended
     {noreply, State#state{handle = undefined, left = false, net_kernel = erlang:monitor(process, net_kernel)}};
@@ -294,7 +294,7 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{net_kernel = Monitor} = State) ->
-    {noreply, start_gossip(barrel_p2p_node:handle(), State#state{net_kernel = undefined})};
+    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State#state{net_kernel = undefined})};
 handle_info({barrel_p2p, Handle, events}, #state{handle = Handle} = State) ->
     {noreply, drain(State)};
 handle_info(drain, State) ->
@@ -318,7 +318,7 @@ handle_info(_Message, State) ->
 start_gossip({ok, Handle}, #state{handle = Handle} = State) ->
     State;
 start_gossip({ok, Handle}, #state{alone = true, handle = Alone} = State) when Alone =/= undefined ->
-    case barrel_p2p_node:name(undefined) of
+    case barrel_p2p_endpoint:name(undefined) of
         %% a client is no member
         undefined ->
             State;
