@@ -32,7 +32,7 @@ bench: setup toolchain build ## 15 minutes of measurements beside inet_tcp, inet
 	@bash bench/run.sh
 
 cluster: setup toolchain build ## N=50 small nodes on this machine: joining, registering, idle cost, memory
-	@bash bench/cluster.sh $(or $(N),50)
+	@bash bench/apps.sh cluster $(or $(N),50)
 
 fuzz: toolchain ## the decoders of what strangers and peers send, and a whole node: 38 minutes (FUZZ_SECONDS=5 for a smoke run)
 	@bash tools/fuzz.sh

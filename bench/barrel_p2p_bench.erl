@@ -3,18 +3,18 @@
 %%%
 %%% @doc Runs the benchmark: two nodes per carrier, rounds of measurements, a report.
 %%%
-%%% This runs in a node without a name. It speaks with the nodes over their
-%%% standard input and output (`peer'), so that the distribution between them
-%%% carries the measured traffic alone, and an answer never waits behind it.
+%%% This module runs in a node without a name. It controls the measured nodes over their
+%%% standard input and output (`peer'), so their distribution carries only the measured
+%%% traffic, and a result never queues behind that traffic.
 %%%
 %%% <pre>
-%%% barrel_p2p_bench            what is measured, in which order
-%%%   _place                    where nodes run, how they are started
-%%%   _node                     what happens inside the nodes
+%%% barrel_p2p_bench            the measurements and their order
+%%%   _place                    starts nodes, on loopback or in a network namespace
+%%%   _node                     code that runs inside the nodes
 %%%   _bare                     QUIC without the BEAM
-%%%   _usage                    what processes use
+%%%   _usage                    processor time and memory of OS processes
 %%%   _figures, _targets        from samples to figures and verdicts
-%%%   _report, _svg             tables, picture, file
+%%%   _report, _svg             tables, picture and JSON
 %%% </pre>
 %%%
 %%% All carriers get the same flags and find their peers in the same way, through
@@ -25,35 +25,35 @@
 %% API
 -export([main/0]).
 
-%% Beyond the length of a measurement: what is under way may have to arrive first, and
-%% inet_tls of OTP 25 stalls for many seconds.
--define(PATIENCE_MS, 120000).
-%% On a path of 20 ms. TCP moves half a megabyte per second when it loses 3 %, and has some on the way.
--define(PATH_PATIENCE_MS, 60000).
+%% Time allowed on top of the length of a measurement. Messages in flight may have to arrive
+%% first, and inet_tls of OTP 25 stalls for many seconds.
+-define(TIMEOUT_MS, 120000).
+%% The same limit on a path of 20 ms. At 3 % loss TCP needs seconds to empty its queues.
+-define(PATH_TIMEOUT_MS, 60000).
 -define(MIB, 1048576).
 %% Processes that send bulk while round trips are measured.
 -define(BULK_SENDERS, 4).
-%% Links of one node for the round trips on several.
+%% Links of one node in the measurement `rtt_links'.
 -define(LINKS, 8).
 %% Nodes that boot at the same time.
 -define(BOOTS, 4).
-%% From the last connection until memory is looked at.
+%% Delay between the last connect and the reading of memory.
 -define(SETTLE_MS, 2000).
-%% Links that are there before memory is looked at for the first time.
+%% Links that are opened before the first reading of memory.
 -define(WARM_LINKS, 4).
 
 -record(plan, {
     carriers :: [atom()],
-    %% names of kinds; none is all
+    %% the kinds of measurement to run; [] runs all
     only :: [string()],
     rounds :: pos_integer(),
-    %% before a measurement, and its length
+    %% warm-up and length of a measurement
     warm_ms :: pos_integer(),
     run_ms :: pos_integer(),
-    %% of bulk on a path of 20 ms
+    %% warm-up and length of a bulk measurement on a path of 20 ms
     path_warm_ms :: pos_integer(),
     path_run_ms :: pos_integer(),
-    %% percentages lost there
+    %% loss rates on that path, in per cent
     losses :: [non_neg_integer()],
     idle_ms :: pos_integer(),
     links :: pos_integer(),
@@ -61,14 +61,14 @@
 }).
 -record(pair, {
     carrier :: atom(),
-    %% sends and asks
+    %% the sending node
     a :: barrel_p2p_bench_place:vm(),
-    %% receives and answers
+    %% the receiving node
     b :: barrel_p2p_bench_place:vm(),
-    %% until a measurement has failed
-    patience_ms :: pos_integer()
+    %% a measurement fails after this time
+    timeout_ms :: pos_integer()
 }).
-%% The same without the BEAM.
+%% A pair of QUIC endpoints without the BEAM.
 -record(bare, {
     command :: barrel_p2p_bench_bare:command(),
     listener :: barrel_p2p_bench_bare:listener()
@@ -89,12 +89,12 @@ main() ->
 
 -spec failed(term()) -> no_return().
 failed(Reason) ->
-    say("~nbench: FAILED: ~ts~n", [explain(Reason)]),
+    print("~nbench: FAILED: ~ts~n", [explain(Reason)]),
     lists:foreach(
         fun(File) ->
             {ok, Text} = file:read_file(File),
             Tail = binary:part(Text, byte_size(Text), -min(byte_size(Text), 4000)),
-            say("~n--- the end of ~ts~n~ts", [File, Tail])
+            print("~n--- the end of ~ts~n~ts", [File, Tail])
         end,
         filelib:wildcard("*.log")
     ),
@@ -187,7 +187,7 @@ wanted(_Kind, #plan{only = []}) -> true;
 wanted({Name, _, _}, #plan{only = Only}) -> lists:member(atom_to_list(Name), Only);
 wanted(Name, #plan{only = Only}) -> lists:member(atom_to_list(Name), Only).
 
-%% Scenes and their carriers as they come, but our own first: it is divided by the others.
+%% The scenes that have samples, each with its carriers. barrel_p2p comes first: ratios divide it by the others.
 scenes(Samples) ->
     Order = [loopback, {path, 0}, {path, 1}, {path, 3}, fair],
     [
@@ -212,7 +212,7 @@ loopback(Plan) ->
     lists:foreach(fun connect/1, Pairs),
     Connected = idle(idle_cpu, Whole, Plan),
     Bare = start_bare(loopback_places(), Plan),
-    Rounds = [round_of(N, Pairs ++ Bare, Plan) || N <- lists:seq(1, Plan#plan.rounds)],
+    Rounds = [run_round(N, Pairs ++ Bare, Plan) || N <- lists:seq(1, Plan#plan.rounds)],
     Datagram = datagram(Pairs),
     lists:foreach(fun stop/1, Pairs ++ Bare),
     {[{loopback, C, M, V} || {C, M, V} <- lists:append([Alone, Connected | Rounds])], Datagram}.
@@ -221,8 +221,8 @@ loopback_places() ->
     Place = barrel_p2p_bench_place:loopback(),
     {Place, Place}.
 
-round_of(Number, Pairs, Plan) ->
-    say("round ~b of ~b: ", [Number, Plan#plan.rounds]),
+run_round(Number, Pairs, Plan) ->
+    print("round ~b of ~b: ", [Number, Plan#plan.rounds]),
     Samples = lists:append([
         measure(Kind, Number, Pair, Plan)
      || Kind <- kinds(barrel_p2p),
@@ -230,10 +230,10 @@ round_of(Number, Pairs, Plan) ->
         Pair <- rotate(Number, Pairs),
         lists:member(Kind, kinds(carrier(Pair)))
     ]),
-    say("~n"),
+    print("~n"),
     Samples.
 
-%% Nobody is always the first, or always after the same neighbour.
+%% Changes the order each round, so that no carrier always runs first or after the same carrier.
 rotate(Number, Pairs) ->
     {Front, Back} = lists:split(Number rem length(Pairs), Pairs),
     case Number rem 2 of
@@ -262,7 +262,7 @@ kinds(barrel_p2p_nopoll) -> [rtt];
 kinds(barrel_p2p_process) -> [rtt, {messages, 16, 1}, {bulk, ?MIB, 1}, rtt_under_bulk];
 kinds(barrel_p2p_1452) -> bulk_kinds();
 kinds(barrel_p2p_bbr) -> bulk_kinds();
-%% Without loss it is what the default is.
+%% Without loss, Cubic behaves like the default controller.
 kinds(barrel_p2p_cubic) -> [];
 kinds(bare) -> [rtt, rtt_under_bulk | bulk_kinds()];
 kinds(_Carrier) -> kinds().
@@ -270,12 +270,12 @@ kinds(_Carrier) -> kinds().
 bulk_kinds() ->
     [{bulk, ?MIB, 1}, {bulk, ?MIB, 4}, {bulk, 65536, 1}].
 
-%% One dot for each measurement.
+%% Prints one dot for each measurement.
 measure(Kind, Number, Pair, Plan) ->
     Carrier = carrier(Pair),
     try
         Samples = sample(Kind, Number, Pair, Plan),
-        say("."),
+        print("."),
         [{Carrier, Metric, Value} || {Metric, Value} <- Samples]
     catch
         Class:Reason:Stack ->
@@ -296,14 +296,14 @@ sample(rtt_under_bulk, _Number, #bare{} = Bare, Plan) ->
 sample(rtt, _Number, Pair, Plan) ->
     Echo = at_b(Pair, start_echo, []),
     _ = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.warm_ms]),
-    Before = used(Pair),
+    Before = cpu_nanos(Pair),
     Times = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.run_ms]),
     [{rtt_p50, quantile(0.5, Times)}, {rtt_p99, quantile(0.99, Times)}] ++
-        [{cpu_per_rtt, (used(Pair) - Before) / 1000 / length(Times)} || Before =/= unknown];
+        [{cpu_per_rtt, (cpu_nanos(Pair) - Before) / 1000 / length(Times)} || Before =/= unknown];
 sample(rtt_links, Number, #pair{carrier = Carrier, b = B} = Pair, #plan{warm_ms = Warm, run_ms = Run}) ->
     {Place, _} = loopback_places(),
     Others = boot_batches(Place, Carrier, [], [100 * Number + N || N <- lists:seq(2, ?LINKS)], []),
-    Echoes = [call(Vm, start_echo, [], ?PATIENCE_MS) || Vm <- [B | Others]],
+    Echoes = [call(Vm, start_echo, [], ?TIMEOUT_MS) || Vm <- [B | Others]],
     Median = fun(Some, WarmMs, RunMs) -> quantile(0.5, at_a(Pair, round_trips, [Some, WarmMs, RunMs])) end,
     Rotating = Median(Echoes, Warm, Run div 2),
     Each = [Median([Echo], Warm div 8, Run div 5) || Echo <- Echoes],
@@ -317,7 +317,7 @@ sample(rtt_computing, Number, Pair, Plan) ->
     [{rtt_computing, Median}];
 sample(turns, Number, #pair{a = A, b = B} = Pair, Plan) ->
     Timing = fun(On) ->
-        [barrel_p2p_bench_place:call(Vm, barrel_p2p_nif, dist_port_timing, [On], ?PATIENCE_MS) || Vm <- [A, B]]
+        [barrel_p2p_bench_place:call(Vm, barrel_p2p_nif, dist_port_timing, [On], ?TIMEOUT_MS) || Vm <- [A, B]]
     end,
     _ = Timing(true),
     _ = [sample(Kind, Number, Pair, Plan) || Kind <- [rtt, {messages, 16, 8}, {messages, 1024, 8}, rtt_under_bulk]],
@@ -343,7 +343,7 @@ sample({rtt_under_bulk, Size}, _Number, Pair, Plan) ->
     ok = at_a(Pair, start_senders, [Sinks, Size]),
     #{bytes := _} = at_b(Pair, window, [Plan#plan.warm_ms, 1, []]),
     Times = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.run_ms]),
-    ok = at_a(Pair, stop_senders, [Pair#pair.patience_ms]),
+    ok = at_a(Pair, stop_senders, [Pair#pair.timeout_ms]),
     [
         {rtt_bulk_p50, quantile(0.5, Times)},
         {rtt_bulk_p99, quantile(0.99, Times)},
@@ -357,13 +357,13 @@ sample(first_contact, Number, #pair{carrier = Carrier} = Pair, _Plan) ->
     ok = barrel_p2p_bench_place:stop(Fresh),
     [{first_contact, Micros}].
 
-%% Senders at A, sinks at B; what B counts while the flow is steady.
+%% Runs senders on A and sinks on B. Returns what B counts while the flow is steady.
 flow(Size, Senders, #pair{a = A, b = B} = Pair, Plan) ->
     Sinks = at_b(Pair, start_sinks, [Senders]),
     ok = at_a(Pair, start_senders, [Sinks, Size]),
     OsPids = [barrel_p2p_bench_place:os_pid(Vm) || Vm <- [A, B]],
     Window = at_b(Pair, window, [Plan#plan.warm_ms, Plan#plan.run_ms, OsPids]),
-    ok = at_a(Pair, stop_senders, [Pair#pair.patience_ms]),
+    ok = at_a(Pair, stop_senders, [Pair#pair.timeout_ms]),
     Window.
 
 bulk_samples(Size, Senders, Bytes, Micros, Cpu) ->
@@ -380,7 +380,7 @@ bulk_samples(Size, Senders, Bytes, Micros, Cpu) ->
         ]
     ].
 
-%% Nanoseconds in, microseconds out.
+%% Takes nanoseconds, returns microseconds.
 quantile(Part, Sorted) ->
     barrel_p2p_bench_figures:quantile(Part, Sorted) / 1000.
 
@@ -393,15 +393,15 @@ datagram(Pairs) ->
         | [
             Mtu
          || #pair{carrier = barrel_p2p, a = A} <- Pairs,
-            #{mtu := Mtu} <- barrel_p2p_bench_place:call(A, barrel_p2p_endpoint, links, [], ?PATIENCE_MS)
+            #{mtu := Mtu} <- barrel_p2p_bench_place:call(A, barrel_p2p_endpoint, links, [], ?TIMEOUT_MS)
         ]
     ]).
 
 %%%===================================================================
-%%% Nothing is said
+%%% Idle nodes
 %%%===================================================================
 
-%% All pairs at the same time: who is idle disturbs nobody. Milliseconds per minute, both nodes.
+%% Processor time of both nodes, in ms per minute. Idle pairs do not disturb each other, so all are measured together.
 idle(Metric, Pairs, Plan) ->
     case wanted(idle, Plan) of
         true -> idle_samples(Metric, Pairs, Plan#plan.idle_ms);
@@ -409,35 +409,35 @@ idle(Metric, Pairs, Plan) ->
     end.
 
 idle_samples(Metric, Pairs, Ms) ->
-    say("~ts: ", [maps:get(title, barrel_p2p_bench_figures:row(Metric))]),
-    %% what was loaded and started for a connection comes to rest
+    print("~ts: ", [maps:get(title, barrel_p2p_bench_figures:row(Metric))]),
+    %% let the work of connecting finish
     pause(?SETTLE_MS),
-    Before = [used(Pair) || Pair <- Pairs],
+    Before = [cpu_nanos(Pair) || Pair <- Pairs],
     pause(Ms),
-    After = [used(Pair) || Pair <- Pairs],
-    say("~b s~n", [Ms div 1000]),
+    After = [cpu_nanos(Pair) || Pair <- Pairs],
+    print("~b s~n", [Ms div 1000]),
     [
         {Pair#pair.carrier, Metric, idle_rate(Used, Using, Ms)}
      || {Pair, Used, Using} <- lists:zip3(Pairs, Before, After)
     ].
 
-used(#pair{a = A, b = B}) ->
+cpu_nanos(#pair{a = A, b = B}) ->
     barrel_p2p_bench_usage:cpu_nanos([barrel_p2p_bench_place:os_pid(Vm) || Vm <- [A, B]]).
 
 idle_rate(unknown, _, _Ms) -> unknown;
 idle_rate(_, unknown, _Ms) -> unknown;
 idle_rate(Before, After, Ms) -> (After - Before) / 1.0e6 * 60000 / Ms.
 
-%% Links of one node to many others. The first ones are not counted: with them comes what all share.
+%% Memory for each link of one node. The first links are not counted, because they allocate what all links share.
 links(Plan) ->
-    say("memory of ~b links: ", [Plan#plan.links]),
+    print("memory of ~b links: ", [Plan#plan.links]),
     Carriers = Plan#plan.carriers -- [barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr],
     Samples = lists:append([links(Carrier, Plan) || Carrier <- Carriers]) ++ bare_links(Plan),
-    say("~n"),
+    print("~n"),
     [{loopback, Carrier, Metric, Value} || {Carrier, Metric, Value} <- Samples ++ native(Samples)].
 
-%% What the VM does not know of. A VM takes memory in larger pieces than it needs, which nobody can tell from
-%% native memory; a link of inet_tcp makes it do the same, and has nothing native.
+%% Native memory is the growth that the VM does not report. That also includes the slack of the VM's allocators,
+%% so the same figure of inet_tcp, which has no native memory, is subtracted.
 native(Samples) ->
     Unknown = fun(Carrier) ->
         [All - Vm || {C, link_memory, All} <- Samples, C =:= Carrier, {D, link_vm, Vm} <- Samples, D =:= Carrier]
@@ -449,13 +449,13 @@ links(Carrier, #plan{links = Count}) ->
     Hub = barrel_p2p_bench_place:boot(Place, Carrier, "hub", []),
     Peers = boot_many(Place, Carrier, ?WARM_LINKS + Count),
     {Warm, Counted} = lists:split(?WARM_LINKS, Peers),
-    lists:foreach(fun(Peer) -> join(Peer, Hub) end, Warm),
+    lists:foreach(fun(Peer) -> connect_to(Peer, Hub) end, Warm),
     {All0, Vm0} = memory(Hub),
-    lists:foreach(fun(Peer) -> join(Peer, Hub) end, Counted),
+    lists:foreach(fun(Peer) -> connect_to(Peer, Hub) end, Counted),
     {All1, Vm1} = memory(Hub),
-    Known = barrel_p2p_bench_place:call(Hub, erlang, nodes, [connected], ?PATIENCE_MS),
+    Known = barrel_p2p_bench_place:call(Hub, erlang, nodes, [connected], ?TIMEOUT_MS),
     lists:foreach(fun barrel_p2p_bench_place:stop/1, [Hub | Peers]),
-    say("."),
+    print("."),
     case length(Known) of
         Enough when Enough >= length(Peers) ->
             [{Carrier, link_memory, (All1 - All0) / Count}, {Carrier, link_vm, (Vm1 - Vm0) / 1024 / Count}];
@@ -463,7 +463,7 @@ links(Carrier, #plan{links = Count}) ->
             exit({cannot_measure, "links", Carrier, {connected, Few, of_these, length(Peers)}})
     end.
 
-%% Twice: what the first collection frees is given back to the system a little later.
+%% Collects twice, because memory that the first collection frees returns to the system with a delay.
 memory(Hub) ->
     pause(?SETTLE_MS),
     _ = vm_memory(Hub),
@@ -472,14 +472,14 @@ memory(Hub) ->
     {barrel_p2p_bench_usage:private_kib(barrel_p2p_bench_place:os_pid(Hub)), Vm}.
 
 vm_memory(Hub) ->
-    barrel_p2p_bench_place:call(Hub, barrel_p2p_bench_node, memory, [], ?PATIENCE_MS).
+    barrel_p2p_bench_place:call(Hub, barrel_p2p_bench_node, memory, [], ?TIMEOUT_MS).
 
-join(Peer, Hub) ->
+connect_to(Peer, Hub) ->
     true = barrel_p2p_bench_place:call(
-        Peer, net_kernel, connect_node, [barrel_p2p_bench_place:name(Hub)], ?PATIENCE_MS
+        Peer, net_kernel, connect_node, [barrel_p2p_bench_place:name(Hub)], ?TIMEOUT_MS
     ).
 
-%% Small ones, some at a time.
+%% Boots small VMs, ?BOOTS at a time.
 boot_many(Place, Carrier, Count) ->
     Light = ["-hidden", "+S", "1:1", "+SDcpu", "1:1", "+SDio", "1", "+A", "1"],
     boot_batches(Place, Carrier, Light, lists:seq(1, Count), []).
@@ -508,7 +508,7 @@ bare_links(#plan{links = Count} = Plan) ->
             #{links := Links, kib_before := Before, kib_after := After} =
                 bare(["links", "--count", integer_to_list(Count)], Bare, Plan),
             stop(Bare),
-            say("."),
+            print("."),
             [{bare, link_memory, (After - Before) / Links}, {bare, link_native, (After - Before) / Links}]
         end
      || Bare <- start_bare(loopback_places(), Plan)
@@ -527,7 +527,7 @@ paths(Plan) ->
                 false ->
                     {lists:append([on_paths(Kind, Plan) || Kind <- Kinds]), []};
                 {true, Why} ->
-                    say("no path of 20 ms: ~ts~n", [Why]),
+                    print("no path of 20 ms: ~ts~n", [Why]),
                     {[], ["on a path of 20 ms: " ++ Why]}
             end
     end.
@@ -535,18 +535,18 @@ paths(Plan) ->
 on_paths(path, Plan) ->
     lists:append([on_path(Loss, Plan) || Loss <- Plan#plan.losses]);
 on_paths(fairness, Plan) ->
-    say("beside one TCP flow: "),
+    print("beside one TCP flow: "),
     Samples = beside_tcp(Plan),
-    say("~n"),
+    print("~n"),
     Samples.
 
 on_path(Loss, Plan) ->
-    say("20 ms, ~b % lost: ", [Loss]),
+    print("20 ms, ~b % lost: ", [Loss]),
     Settings = [{both, delay, 10}, {both, loss, Loss / 100}],
     Samples = barrel_p2p_bench_place:with_path(Settings, fun(Places) ->
         lists:append([path_samples(Carrier, Places, Plan) || Carrier <- path_carriers(Plan)])
     end),
-    say("~n"),
+    print("~n"),
     [{{path, Loss}, Carrier, Metric, Value} || {Carrier, Metric, Value} <- Samples].
 
 path_carriers(#plan{carriers = Carriers}) ->
@@ -559,7 +559,7 @@ path_samples(Carrier, Places, #plan{path_warm_ms = Warm, path_run_ms = Run} = Pl
     Long = [{Kind, Plan#plan{warm_ms = Warm, run_ms = Run}} || Kind <- path_bulk_kinds()],
     measure_each(Short ++ Long, Pair).
 
-%% Another carrier may get stuck on such a path: that is a result. Ours must not.
+%% If another carrier gets stuck on the path, that is a result. If barrel_p2p does, the run fails.
 measure_each([], Pair) ->
     stop(Pair),
     [];
@@ -568,7 +568,7 @@ measure_each([{Kind, Plan} | Kinds], #pair{carrier = Carrier} = Pair) ->
         Samples -> Samples ++ measure_each(Kinds, Pair)
     catch
         exit:{cannot_measure, _, _, _} when Carrier =/= barrel_p2p, Carrier =/= barrel_p2p_cubic, Carrier =/= barrel_p2p_bbr ->
-            say("x"),
+            print("x"),
             kill(Pair),
             [{Carrier, stuck, lists:flatten(io_lib:format("~w on ~w: it got stuck", [Kind, Carrier]))}]
     end.
@@ -576,12 +576,12 @@ measure_each([{Kind, Plan} | Kinds], #pair{carrier = Carrier} = Pair) ->
 path_kinds(inet_tcp_bbr) -> [];
 path_kinds(_Carrier) -> [rtt, {messages, 16, 1}].
 
-%% In messages of 64 KiB: they are counted when they are complete, and 1 MiB may take seconds.
+%% Uses messages of 64 KiB: only complete messages are counted, and 1 MiB may take seconds.
 path_bulk_kinds() ->
     [{bulk, 65536, 1}, {rtt_under_bulk, 65536}].
 
-%% Each in turn and inet_tcp push bulk through the same 50 Mbit/s. Half is fair; how near two inet_tcp
-%% come to it is shown as well.
+%% Each carrier in turn shares 50 Mbit/s with a bulk flow of inet_tcp. A fair share is 50 %. Two flows of
+%% inet_tcp are measured for comparison.
 beside_tcp(#plan{carriers = Carriers, path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
     Long = Plan#plan{warm_ms = Warm, run_ms = Run + Run div 2},
     Settings = [{both, delay, 10}, {both, rate, 50000000}, {both, queue, 262144}],
@@ -614,19 +614,19 @@ share_of(Ours, Theirs) ->
 %%%===================================================================
 
 start_pair(Carrier, Places) ->
-    start_pair(Carrier, Places, "", ?PATIENCE_MS).
+    start_pair(Carrier, Places, "", ?TIMEOUT_MS).
 
-%% The prefix tells two pairs of one carrier apart.
-start_pair(Carrier, {PlaceA, PlaceB}, Prefix, PatienceMs) ->
+%% The prefix distinguishes two pairs of one carrier.
+start_pair(Carrier, {PlaceA, PlaceB}, Prefix, TimeoutMs) ->
     #pair{
         carrier = Carrier,
         a = barrel_p2p_bench_place:boot(PlaceA, Carrier, Prefix ++ "a", []),
         b = barrel_p2p_bench_place:boot(PlaceB, Carrier, Prefix ++ "b", []),
-        patience_ms = PatienceMs
+        timeout_ms = TimeoutMs
     }.
 
 start_connected(Carrier, Places, Prefix) ->
-    Pair = start_pair(Carrier, Places, Prefix, ?PATH_PATIENCE_MS),
+    Pair = start_pair(Carrier, Places, Prefix, ?PATH_TIMEOUT_MS),
     connect(Pair),
     Pair.
 
@@ -636,7 +636,7 @@ connect(#pair{carrier = Carrier, b = B} = Pair) ->
         {_, pang} -> exit({cannot_connect, Carrier})
     end.
 
-%% A list: there is none where the program is not.
+%% Returns [] if the program was not built.
 start_bare(_Places, #plan{bare = none}) ->
     [];
 start_bare({PlaceA, PlaceB}, #plan{bare = Program}) ->
@@ -665,22 +665,22 @@ bare(Arguments, #bare{command = Command, listener = Listener}, Plan) ->
     Times = ["--warm-ms", integer_to_list(Plan#plan.warm_ms), "--run-ms", integer_to_list(Plan#plan.run_ms)],
     barrel_p2p_bench_bare:measure(Command, Arguments ++ Times, Listener).
 
-at_a(#pair{a = A, patience_ms = Ms}, Function, Args) -> call(A, Function, Args, Ms).
+at_a(#pair{a = A, timeout_ms = Ms}, Function, Args) -> call(A, Function, Args, Ms).
 
-at_b(#pair{b = B, patience_ms = Ms}, Function, Args) -> call(B, Function, Args, Ms).
+at_b(#pair{b = B, timeout_ms = Ms}, Function, Args) -> call(B, Function, Args, Ms).
 
-%% Beyond the patience of what is called.
-call(Vm, Function, Args, PatienceMs) ->
-    barrel_p2p_bench_place:call(Vm, barrel_p2p_bench_node, Function, Args, PatienceMs + PatienceMs div 4).
+%% Waits longer than the timeout of the called function, so that its error arrives first.
+call(Vm, Function, Args, TimeoutMs) ->
+    barrel_p2p_bench_place:call(Vm, barrel_p2p_bench_node, Function, Args, TimeoutMs + TimeoutMs div 4).
 
-%% The length of a measurement is what is wanted here, not an event.
+%% Sleeps on purpose: a measurement lasts a fixed time.
 pause(Ms) ->
     receive
     after Ms -> ok
     end.
 
-say(Text) ->
-    say(Text, []).
+print(Text) ->
+    print(Text, []).
 
-say(Format, Args) ->
+print(Format, Args) ->
     io:format(Format, Args).

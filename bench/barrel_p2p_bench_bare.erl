@@ -3,8 +3,8 @@
 %%%
 %%% @doc Runs `barrel_bare': QUIC without the BEAM, as if it were a carrier.
 %%%
-%%% The listener is a process of the operating system that ends when its standard
-%%% input does, so it never outlives the one who started it.
+%%% The listener is an OS process that exits when its standard input closes, so it
+%%% never outlives the benchmark.
 -module(barrel_p2p_bench_bare).
 
 -export([listen/2, stop/1, measure/3]).
@@ -13,11 +13,11 @@
 
 -export_type([listener/0, command/0]).
 
-%% A program, and the words before its own arguments.
+%% A program and its leading arguments.
 -type command() :: {file:filename(), [string()]}.
 -type listener() :: #{port := port(), address := string()}.
 
--define(PATIENCE_MS, 180000).
+-define(TIMEOUT_MS, 180000).
 
 %% @doc Starts a listener at an IP address.
 -spec listen(command(), Ip :: string()) -> listener().
@@ -26,7 +26,7 @@ listen(Command, Ip) ->
     receive
         {Port, {data, {eol, "listening " ++ Address}}} -> #{port => Port, address => Address};
         {Port, Other} -> exit({bare_does_not_listen, Other})
-    after ?PATIENCE_MS -> exit(bare_does_not_listen)
+    after ?TIMEOUT_MS -> exit(bare_does_not_listen)
     end.
 
 -spec stop(listener()) -> ok.
@@ -34,21 +34,21 @@ stop(#{port := Port}) ->
     true = port_close(Port),
     ok.
 
-%% @doc One measurement: a command of the program with its options. Answers what the program prints.
+%% @doc Runs one command of the program against the listener. Returns the figures that it prints.
 -spec measure(command(), Arguments :: [string()], listener()) -> #{atom() => non_neg_integer()}.
 measure(Command, [Verb | Options], #{address := Address}) ->
     Port = start(Command, [Verb, Address | Options]),
-    said(Port, []).
+    collect_output(Port, []).
 
-said(Port, Lines) ->
+collect_output(Port, Lines) ->
     receive
-        {Port, {data, {eol, Line}}} -> said(Port, [Line | Lines]);
+        {Port, {data, {eol, Line}}} -> collect_output(Port, [Line | Lines]);
         {Port, {exit_status, 0}} -> parse(hd(Lines));
         {Port, {exit_status, Status}} -> exit({bare_failed, Status, lists:reverse(Lines)})
-    after ?PATIENCE_MS -> exit({bare_does_not_end, lists:reverse(Lines)})
+    after ?TIMEOUT_MS -> exit({bare_does_not_end, lists:reverse(Lines)})
     end.
 
-%% @private `name key=value ...'
+%% @private Parses a line of the form `name key=value ...'.
 -spec parse(string()) -> #{atom() => non_neg_integer()}.
 parse(Line) ->
     [_Name | Words] = string:lexemes(Line, " "),

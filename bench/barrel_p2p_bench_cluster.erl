@@ -1,12 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc `make cluster': many small nodes on one machine, and what the cluster costs.
+%%% @doc `make cluster': measures a cluster of many small nodes on one machine.
 %%%
-%%% Prints how long it takes until all have joined, until a registration is seen everywhere, what a
-%%% node sends and receives when nothing happens, its memory, and how many nodes it
-%%% is connected to by distribution. All nodes share this machine's processors: the
-%%% times are those of a crowd, not of a network.
+%%% Prints the time until all nodes have joined, the time until all see a registration, and for
+%%% each node its idle traffic, its memory and its number of channels. All nodes share the
+%%% processors of this machine, so the times show processor load and not network delay.
 -module(barrel_p2p_bench_cluster).
 
 %% API
@@ -17,7 +16,7 @@
 -export([percentile/2]).
 
 -define(WAIT_MS, 300000).
-%% Registrations, one after the other, each by another node.
+%% The number of registrations. They are made in sequence, each by another node.
 -define(SERVICES, 40).
 -define(IDLE_MS, 20000).
 
@@ -28,13 +27,13 @@ main() ->
     N = list_to_integer(Text),
     case timer:tc(fun() -> barrel_p2p_test_cluster:start(N, options()) end) of
         {Micros, {ok, Cluster}} ->
-            say("~b nodes on ~b processors, OTP ~s", [N, erlang:system_info(logical_processors), erlang:system_info(otp_release)]),
-            say("started within ~.1f s", [Micros / 1.0e6]),
+            print("~b nodes on ~b processors, OTP ~s", [N, erlang:system_info(logical_processors), erlang:system_info(otp_release)]),
+            print("started within ~.1f s", [Micros / 1.0e6]),
             report(Cluster),
             ok = barrel_p2p_test_cluster:stop(Cluster),
             halt(0);
         {_, {error, Reason}} ->
-            say("the nodes do not start: ~tp", [Reason]),
+            print("the nodes do not start: ~tp", [Reason]),
             halt(1)
     end.
 
@@ -55,44 +54,44 @@ options() ->
 
 report(Cluster) ->
     Nodes = barrel_p2p_test_cluster:nodes(Cluster),
-    joined(Cluster, Nodes),
-    visible(Cluster, Nodes),
+    measure_join(Cluster, Nodes),
+    measure_registration(Cluster, Nodes),
     idle(Cluster, Nodes, "at first"),
     idle(Cluster, Nodes, "later"),
     Memory = [memory(barrel_p2p_test_cluster:os_pid(Cluster, Node)) || Node <- Nodes],
-    say("memory per node                 p50 ~.1f MiB, max ~.1f MiB, of which its own p50 ~.1f MiB", [
+    print("memory per node                 p50 ~.1f MiB, max ~.1f MiB, of which its own p50 ~.1f MiB", [
         percentile(50, [Rss || {Rss, _} <- Memory]) / 1024,
         percentile(100, [Rss || {Rss, _} <- Memory]) / 1024,
         percentile(50, [Anon || {_, Anon} <- Memory]) / 1024
     ]),
     Connected = [length(call(Cluster, Node, erlang, nodes, [])) || Node <- Nodes],
-    say("nodes() per node                p50 ~b, max ~b", [percentile(50, Connected), percentile(100, Connected)]).
+    print("nodes() per node                p50 ~b, max ~b", [percentile(50, Connected), percentile(100, Connected)]).
 
-%% All at once through the first one.
-joined(Cluster, [Seed | Others] = Nodes) ->
+%% All nodes join at the same time through the first node.
+measure_join(Cluster, [Seed | Others] = Nodes) ->
     Before = [call(Cluster, Node, ?MODULE, work, []) || Node <- Nodes],
     Began = erlang:monotonic_time(microsecond),
     [ok = call(Cluster, Node, barrel_p2p, join, [Seed]) || Node <- Others],
-    Times = at_once([fun() -> knows_all(Cluster, Node, Nodes, Began) end || Node <- Nodes]),
-    say("joined, each knows all          p50 ~.2f s, p99 ~.2f s, max ~.2f s", seconds(Times)),
+    Times = at_once([fun() -> await_members(Cluster, Node, Nodes, Began) end || Node <- Nodes]),
+    print("joined, each knows all          p50 ~.2f s, p99 ~.2f s, max ~.2f s", seconds(Times)),
     After = [call(Cluster, Node, ?MODULE, work, []) || Node <- Nodes],
     {Accepted, Busy} = lists:unzip([{B - A, T - S} || {{A, S}, {B, T}} <- lists:zip(Before, After)]),
-    say("until then, of a node           ~.1f handshakes accepted, max ~b; ~b ms of a processor, max ~b", [
+    print("until then, of a node           ~.1f handshakes accepted, max ~b; ~b ms of a processor, max ~b", [
         lists:sum(Accepted) / length(Nodes), lists:max(Accepted), lists:sum(Busy) div length(Nodes), lists:max(Busy)
     ]).
 
-knows_all(Cluster, Node, Nodes, Began) ->
+await_members(Cluster, Node, Nodes, Began) ->
     ok = barrel_p2p_test_cluster:await(Cluster, Node, {barrel_p2p_test_node, knows, [Nodes]}, ?WAIT_MS),
     erlang:monotonic_time(microsecond) - Began.
 
-%% All clocks are one clock here.
-visible(Cluster, Nodes) ->
+%% Timestamps of different nodes are comparable, because all run on one machine.
+measure_registration(Cluster, Nodes) ->
     Watchers = [{Node, call(Cluster, Node, ?MODULE, watch, [])} || Node <- Nodes],
     Names = [{bench, Number} || Number <- lists:seq(1, ?SERVICES)],
-    Times = lists:append([visible(Cluster, Name, nth(Number, Watchers), Watchers) || {bench, Number} = Name <- Names]),
-    say("register_service, seen by all   p50 ~.2f ms, p99 ~.2f ms, max ~.2f ms", milliseconds(Times)).
+    Times = lists:append([measure_registration(Cluster, Name, nth(Number, Watchers), Watchers) || {bench, Number} = Name <- Names]),
+    print("register_service, seen by all   p50 ~.2f ms, p99 ~.2f ms, max ~.2f ms", milliseconds(Times)).
 
-visible(Cluster, Name, {By, Service}, Watchers) ->
+measure_registration(Cluster, Name, {By, Service}, Watchers) ->
     Began = erlang:system_time(microsecond),
     ok = call(Cluster, By, barrel_p2p, register_service, [Name, Service, #{}]),
     at_once([fun() -> call(Cluster, Node, ?MODULE, seen, [Watcher, Name]) - Began end || {Node, Watcher} <- Watchers]).
@@ -100,8 +99,8 @@ visible(Cluster, Name, {By, Service}, Watchers) ->
 nth(Number, List) ->
     lists:nth((Number - 1) rem length(List) + 1, List).
 
-%% Nothing happens but gossip. At first new links find out how large a datagram may be, and neighbours
-%% are still exchanged.
+%% Only gossip flows. In the first period new links still probe the datagram size, and nodes
+%% still replace neighbours.
 idle(Cluster, Nodes, When) ->
     Before = [call(Cluster, Node, ?MODULE, bytes, []) || Node <- Nodes],
     receive
@@ -113,11 +112,11 @@ idle(Cluster, Nodes, When) ->
      || {{AtA, SentA, ReceivedA}, {AtB, SentB, ReceivedB}} <- lists:zip(Before, After)
     ],
     {Sent, Received} = lists:unzip(Rates),
-    say("bytes per second, idle ~-9s   p50 ~b sent and ~b received, max ~b sent and ~b received", [
+    print("bytes per second, idle ~-9s   p50 ~b sent and ~b received, max ~b sent and ~b received", [
         When, percentile(50, Sent), percentile(50, Received), percentile(100, Sent), percentile(100, Received)
     ]).
 
-%% Resident, and the part that is shared with nobody, in KiB.
+%% Resident memory and its private part, in KiB.
 memory(OsPid) ->
     {ok, Text} = file:read_file(filename:join(["/proc", OsPid, "status"])),
     {kib(Text, "VmRSS"), kib(Text, "RssAnon")}.
@@ -130,30 +129,30 @@ kib(Text, Key) ->
 %%% On the nodes
 %%%===================================================================
 
-%% @doc A process that notes when it sees services.
+%% @doc Starts a process that records when each service appears.
 -spec watch() -> pid().
 watch() ->
-    Pid = spawn(fun() -> note(#{}, []) end),
+    Pid = spawn(fun() -> record_arrivals(#{}, []) end),
     ok = barrel_p2p:subscribe_services(Pid),
     Pid.
 
-note(Seen, Waiting) ->
+record_arrivals(Seen, Waiting) ->
     receive
         {barrel_p2p_service_event, {service_registered, Name, _Node}} ->
             At = erlang:system_time(microsecond),
             {Met, Others} = lists:partition(fun({Wanted, _}) -> Wanted =:= Name end, Waiting),
             _ = [From ! {self(), At} || {_, From} <- Met],
-            note(Seen#{Name => At}, Others);
+            record_arrivals(Seen#{Name => At}, Others);
         {barrel_p2p_service_event, _} ->
-            note(Seen, Waiting);
+            record_arrivals(Seen, Waiting);
         {seen, Name, From} when is_map_key(Name, Seen) ->
             From ! {self(), maps:get(Name, Seen)},
-            note(Seen, Waiting);
+            record_arrivals(Seen, Waiting);
         {seen, Name, From} ->
-            note(Seen, [{Name, From} | Waiting])
+            record_arrivals(Seen, [{Name, From} | Waiting])
     end.
 
-%% @doc When a service was seen, microseconds.
+%% @doc Waits for a service, and returns the system time at which it appeared, in microseconds.
 -spec seen(Watcher :: pid(), Name :: term()) -> integer().
 seen(Watcher, Name) ->
     Watcher ! {seen, Name, self()},
@@ -169,7 +168,7 @@ work() ->
     {Busy, _} = erlang:statistics(runtime),
     {proplists:get_value(accepted, Handshakes, 0), Busy}.
 
-%% @doc What has gone through the socket: when (ms), bytes sent, bytes received.
+%% @doc Returns the time in ms, and the bytes that the socket has sent and received.
 -spec bytes() -> {integer(), non_neg_integer(), non_neg_integer()}.
 bytes() ->
     #{sent_bytes := Sent, received_bytes := Received} = barrel_p2p_endpoint:info(),
@@ -179,7 +178,7 @@ bytes() ->
 %%% Internal
 %%%===================================================================
 
-%% @private The smallest value that so many per cent of all do not exceed.
+%% @private The percentile by nearest rank.
 -spec percentile(1..100, [number(), ...]) -> number().
 percentile(Percent, Values) ->
     Sorted = lists:sort(Values),
@@ -202,5 +201,5 @@ at_once(Funs) ->
      || {Pid, Monitor} <- Running
     ].
 
-say(Format, Args) ->
+print(Format, Args) ->
     io:format("    " ++ Format ++ "~n", Args).

@@ -1,18 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What is measured, and how samples become figures. Pure.
+%%% @doc The list of metrics, and pure functions that turn samples into figures.
 %%%
-%%% A *sample* is what one measurement of one round gave. A *figure* is what is
-%%% shown for all rounds: their median, or their worst. A *ratio* compares two
-%%% carriers of the same run.
+%%% A *sample* is the result of one measurement in one round. A *figure* is the median
+%%% or the maximum of the samples of all rounds. A *ratio* compares two carriers of
+%%% the same run.
 -module(barrel_p2p_bench_figures).
 
 -export([rows/0, row/1, samples/1, figure/4, ratio/5, ratio_range/5, quantile/2, median/1, per/2]).
 
 -export_type([scene/0, carrier/0, metric/0, samples/0, row/0, sample/0]).
 
-%% `loopback', the percentage that is lost on a path of 20 ms, or beside one TCP flow.
+%% The network of a measurement: loopback, a path of 20 ms with loss, or a line shared with one TCP flow.
 -type scene() :: loopback | {path, LossPercent :: non_neg_integer()} | fair.
 -type carrier() :: atom().
 -type metric() :: atom() | {atom(), Size :: pos_integer(), Senders :: pos_integer()}.
@@ -21,11 +21,11 @@
 -type row() :: #{
     metric := metric(),
     title := string(),
-    %% of the table, which is a sample divided by `divisor'
+    %% the unit of the table, which shows a sample divided by `divisor'
     unit := string(),
     divisor := pos_integer(),
     decimals := non_neg_integer(),
-    %% of the samples
+    %% the unit of the samples
     raw_unit := string(),
     figure := median | max,
     better := less | more
@@ -115,7 +115,7 @@ row(Metric) ->
 %%% From samples to figures
 %%%===================================================================
 
-%% @doc Samples by what they are of, in the order of the rounds. What could not be known is left out.
+%% @doc Groups samples by scene, carrier and metric, in the order of the rounds. Drops unknown values.
 -spec samples([sample()]) -> samples().
 samples(Samples) ->
     lists:foldr(
@@ -136,12 +136,12 @@ figure(Scene, Carrier, Metric, Samples) ->
         {Values, #{figure := median}} -> median(Values)
     end.
 
-%% @doc A figure of a carrier divided by that of another one.
+%% @doc The figure of one carrier divided by the figure of another.
 -spec ratio(scene(), carrier(), carrier(), metric(), samples()) -> float() | unknown.
 ratio(Scene, Carrier, Other, Metric, Samples) ->
     divided(figure(Scene, Carrier, Metric, Samples), figure(Scene, Other, Metric, Samples)).
 
-%% @doc The least and the largest ratio of one round: what noise did to it.
+%% @doc The smallest and the largest ratio of a single round. The range shows the noise.
 -spec ratio_range(scene(), carrier(), carrier(), metric(), samples()) -> {float(), float()} | unknown.
 ratio_range(Scene, Carrier, Other, Metric, Samples) ->
     Of = fun(C) -> maps:get({Scene, C, Metric}, Samples, []) end,
@@ -158,7 +158,7 @@ ratio_range(Scene, Carrier, Other, Metric, Samples) ->
 divided(A, B) when A =:= unknown; B =:= unknown; B == 0 -> unknown;
 divided(A, B) -> A / B.
 
-%% @doc The value that so large a part of them does not exceed: one of them, by nearest rank.
+%% @doc The quantile of a sorted list, by nearest rank.
 -spec quantile(Part :: float(), Sorted :: [number(), ...]) -> number().
 quantile(Part, Sorted) ->
     lists:nth(max(1, ceil(Part * length(Sorted))), Sorted).
@@ -172,8 +172,7 @@ median(Values) ->
         0 -> (lists:nth(Half, Sorted) + lists:nth(Half + 1, Sorted)) / 2
     end.
 
-%% @doc An amount for each of so many. `unknown' when nothing was counted, or when this system does not
-%% tell the amount.
+%% @doc Divides an amount by a count. Returns `unknown' if the count is 0 or the amount is unknown.
 -spec per(number() | unknown, number()) -> float() | unknown.
 per(unknown, _Count) -> unknown;
 per(_Amount, Count) when Count == 0 -> unknown;

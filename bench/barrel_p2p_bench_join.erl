@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A node joins over a slow line where seven others keep a map: what it receives, and how long its calls take
-%%% meanwhile. For comparison, the same bytes are sent as messages over `inet_tcp' and `inet_tls'.
+%%% @doc A node joins seven members over a slow line and receives their map. Measures the bytes received, and the
+%%% latency of calls meanwhile. For comparison, the same bytes are sent as messages over `inet_tcp' and `inet_tls'.
 -module(barrel_p2p_bench_join).
 
 %% API
@@ -12,7 +12,7 @@
 -define(ENTRIES, 2300).
 -define(VALUE_BYTES, 1000).
 -define(WAIT_MS, 300000).
-%% Between two calls.
+%% The pause between two calls.
 -define(PAUSE_MS, 100).
 
 %% @doc Prints one row for each length of the line's queue and each carrier.
@@ -36,17 +36,17 @@ row(Queue, Carrier) ->
     io:format("| ~b | ~s | ~.1f | ~b | ~b | ~s |~n", [Queue, Carrier, Us / 1.0e6, Median, lists:max(Calls), Received]).
 
 measure(barrel_p2p, Run, {Near, Far}) ->
-    [First | Others] = Keepers = [start_keeper(Near, [$a + N | Run]) || N <- lists:seq(0, 6)],
+    [First | Others] = Members = [start_member(Near, [$a + N | Run]) || N <- lists:seq(0, 6)],
     Contact = ?PLACE:name(First),
     Join = fun() -> ok = barrel_p2p:join(Contact, #{await => ?WAIT_MS}) end,
     HasAll = fun() -> length(barrel_p2p:map_keys(m)) =:= ?ENTRIES end,
     _ = [run(Vm, Join) || Vm <- Others],
     _ = run(First, fun() -> each_value(fun(Key, Value) -> ok = barrel_p2p:map_put(m, Key, Value) end) end),
-    _ = [ok = run(Vm, fun() -> barrel_p2p_test_node:await(HasAll, ?WAIT_MS) end) || Vm <- Keepers],
-    New = start_keeper(Far, "new" ++ Run),
+    _ = [ok = run(Vm, fun() -> barrel_p2p_test_node:await(HasAll, ?WAIT_MS) end) || Vm <- Members],
+    New = start_member(Far, "new" ++ Run),
     Times = run(New, fun() -> time_calls(Contact, Join, HasAll) end),
     #{received_bytes := Bytes} = run(New, fun barrel_p2p_endpoint:info/0),
-    lists:foreach(fun ?PLACE:kill/1, [New | Keepers]),
+    lists:foreach(fun ?PLACE:kill/1, [New | Members]),
     {Times, io_lib:format("~.2f", [Bytes / 1.0e6])};
 measure(Carrier, Run, {Near, Far}) ->
     [Sender, New] = Vms = [?PLACE:boot(Place, Carrier, Role ++ Run, []) || {Place, Role} <- [{Near, "a"}, {Far, "new"}]],
@@ -58,7 +58,7 @@ measure(Carrier, Run, {Near, Far}) ->
     lists:foreach(fun ?PLACE:kill/1, Vms),
     {Times, ""}.
 
-start_keeper(Place, Role) ->
+start_member(Place, Role) ->
     Vm = ?PLACE:boot(Place, barrel_p2p, Role, ["-barrel_p2p", "replicated_maps", "[{m,#{}}]"]),
     {ok, _} = run(Vm, fun() -> application:ensure_all_started(barrel_p2p) end),
     Vm.
@@ -66,7 +66,7 @@ start_keeper(Place, Role) ->
 each_value(Fun) ->
     lists:foreach(fun(Key) -> Fun(Key, rand:bytes(?VALUE_BYTES)) end, lists:seq(1, ?ENTRIES)).
 
-%% The microseconds of the transfer, and the milliseconds of each call during it.
+%% Returns the duration of the transfer in microseconds, and of each call during it in milliseconds.
 time_calls(Node, Start, IsDone) ->
     pong = net_adm:ping(Node),
     _ = spawn_link(Start),

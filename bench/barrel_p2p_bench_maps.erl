@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Replicated maps: reads, writes, and a node that comes late to a large one. See
-%%% bench/services.sh.
+%%% @doc Measures replicated maps: reads, writes, and the sync of a large map to a new replica.
 -module(barrel_p2p_bench_maps).
 
 -export([run/0]).
@@ -12,7 +11,7 @@
 -define(NODES, 3).
 -define(WRITES, 2000).
 -define(READS, 1000000).
-%% Keys and values are small: what is asked is the number.
+%% Keys and values are small, so the cost for each entry is measured.
 -define(ENTRIES, 100000).
 -define(WAIT_MS, 300000).
 
@@ -38,7 +37,7 @@ run() ->
     ok = barrel_p2p_test_cluster:await(Cluster, B, {?MODULE, has_all, []}, ?WAIT_MS),
     ok = Call(B, echo, []),
     Quiet = Call(A, round_trips, [{echo, B, 2000}]),
-    Sampler = spawn_monitor(fun() -> exit({took, Call(A, round_trips, [{echo, B, until_told}])}) end),
+    Sampler = spawn_monitor(fun() -> exit({took, Call(A, round_trips, [{echo, B, until_stopped}])}) end),
     Start = erlang:monotonic_time(millisecond),
     _ = Call(Late, open, [memory]),
     ok = barrel_p2p_test_cluster:await(Cluster, Late, {?MODULE, has_all, []}, ?WAIT_MS),
@@ -63,7 +62,7 @@ open(Map) ->
     {ok, _} = barrel_p2p:new_map(Map, #{persist => Map =:= disk}).
 
 writes(Map, Number) ->
-    Took = lists:sort([took(fun() -> ok = barrel_p2p:map_put(Map, {write, N rem 100}, N) end) || N <- lists:seq(1, Number)]),
+    Took = lists:sort([time_us(fun() -> ok = barrel_p2p:map_put(Map, {write, N rem 100}, N) end) || N <- lists:seq(1, Number)]),
     _ = [ok = barrel_p2p:map_remove(Map, {write, N}) || N <- lists:seq(0, 99)],
     {lists:nth(Number div 2, Took), lists:nth(Number * 99 div 100, Took)}.
 
@@ -73,7 +72,7 @@ reads() ->
     _ = [{true, ok} = {ets:insert(Table, {Key, Key}), barrel_p2p:map_put(memory, Key, Key)} || Key <- Keys],
     Rounds = ?READS div length(Keys),
     Measured = [
-        {What, 1000 * took(fun() -> [lists:foreach(Read, Keys) || _ <- lists:seq(1, Rounds)] end) / ?READS}
+        {What, 1000 * time_us(fun() -> [lists:foreach(Read, Keys) || _ <- lists:seq(1, Rounds)] end) / ?READS}
      || {What, Read} <- [
             {"ets:lookup", fun(Key) -> [{_, Key}] = ets:lookup(Table, Key) end},
             {"map_get", fun(Key) -> {ok, Key} = barrel_p2p:map_get(memory, Key) end}
@@ -82,7 +81,7 @@ reads() ->
     _ = [ok = barrel_p2p:map_remove(memory, Key) || Key <- Keys],
     Measured.
 
-%% A hundred at a time: each waits for its answer.
+%% Uses 100 writers, because each write waits for its result.
 fill() ->
     Write = fun(First) -> [ok = barrel_p2p:map_put(memory, N, {value, N}) || N <- lists:seq(First, ?ENTRIES, 100)] end,
     Writers = [spawn_monitor(fun() -> Write(First) end) || First <- lists:seq(1, 100)],
@@ -102,20 +101,20 @@ echo() ->
     Pid = spawn(fun() ->
         true = register(echo, self()),
         Parent ! {self(), listens},
-        answer()
+        echo_loop()
     end),
     receive
         {Pid, listens} -> ok
     end.
 
-answer() ->
+echo_loop() ->
     receive
         {From, Ref} ->
             From ! Ref,
-            answer()
+            echo_loop()
     end.
 
-%% So many round trips, or until somebody says stop.
+%% Makes `Number' round trips, or with `until_stopped' runs until the message `stop' arrives.
 round_trips({Name, Node, Number}) ->
     true = register(round_trips, self()),
     Took = lists:sort(round_trips({Name, Node}, Number, [])),
@@ -130,11 +129,11 @@ round_trips(To, Number, Took) ->
     after 0 ->
         Left =
             case Number of
-                until_told -> until_told;
+                until_stopped -> until_stopped;
                 _ -> Number - 1
             end,
         Ref = make_ref(),
-        Once = took(fun() ->
+        Once = time_us(fun() ->
             To ! {self(), Ref},
             receive
                 Ref -> ok
@@ -143,7 +142,7 @@ round_trips(To, Number, Took) ->
         round_trips(To, Left, [Once | Took])
     end.
 
-took(Fun) ->
+time_us(Fun) ->
     Start = erlang:monotonic_time(),
     _ = Fun(),
     erlang:convert_time_unit(erlang:monotonic_time() - Start, native, microsecond).

@@ -1,11 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Names beside those of `global' and the groups of `pg', on the same five nodes. See
-%%% bench/services.sh.
+%%% @doc Compares services with the names of `global' and the groups of `pg', on the same five nodes.
 %%%
-%%% `global' and `pg' need a full mesh, so the five have one (`connect_all true'), over the
-%%% carrier of this library. A name has *arrived* when the last of the other four was told of it;
+%%% `global' and `pg' need a full mesh, so the nodes run with `connect_all true' over the
+%%% carrier of this library. A name has *arrived* when all four other nodes know it;
 %%% `global:register_name/2' returns only then.
 -module(barrel_p2p_bench_names).
 
@@ -14,7 +13,7 @@
 -export([listen/1, rate/2, arrivals/3, ready/1]).
 
 -define(NODES, 5).
-%% Names for the rate, one writer after the other, and with so many writers side by side.
+%% The rate is measured with ?RATE names, first with one writer and then with ?WRITERS.
 -define(RATE, 500).
 -define(WRITERS, 20).
 -define(ARRIVALS, 200).
@@ -28,19 +27,19 @@ run() ->
     Call = fun(Node, Function, Arguments) ->
         barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, Function, Arguments)
     end,
-    %% a full mesh, made by whoever asks first
+    %% `global' completes the mesh
     _ = [barrel_p2p_test_cluster:call(Cluster, Node, net_adm, ping, [First]) || Node <- Others],
     [ok = barrel_p2p_test_cluster:await(Cluster, Node, {?MODULE, ready, [?NODES]}, ?WAIT_MS) || Node <- Nodes],
     io:format("~nThe same ~p nodes, fully connected:~n~n", [?NODES]),
     io:format("~-12s ~14s ~14s ~12s ~12s~n", ["", "names/s, 1", "names/s, " ++ integer_to_list(?WRITERS), "arrived p50", "p99, us"]),
     lists:foreach(
         fun(Kind) ->
-            Ears = [{Node, Call(Node, listen, [Kind])} || Node <- Others],
+            Listeners = [{Node, Call(Node, listen, [Kind])} || Node <- Others],
             Warm = Call(First, rate, [Kind, 1]),
             true = Warm > 0,
             One = Call(First, rate, [Kind, 1]),
             Many = Call(First, rate, [Kind, ?WRITERS]),
-            {P50, P99} = Call(First, arrivals, [Kind, Ears, ?ARRIVALS]),
+            {P50, P99} = Call(First, arrivals, [Kind, Listeners, ?ARRIVALS]),
             io:format("~-12s ~14b ~14b ~12b ~12b~n", [Kind, One, Many, P50, P99])
         end,
         [barrel_p2p, global, pg]
@@ -55,13 +54,13 @@ ready(Number) ->
     _ = pg:start(pg),
     length(nodes()) =:= Number - 1 andalso length(barrel_p2p:members()) =:= Number.
 
-%% A process that tells whoever asks when a name has come.
+%% Starts a process that answers `{ask, Name, From}' as soon as that name has arrived.
 listen(Kind) ->
     Parent = self(),
     Pid = spawn(fun() ->
         ok = subscribe(Kind),
         Parent ! {self(), listens},
-        heard(#{}, #{})
+        listener_loop(#{}, #{})
     end),
     receive
         {Pid, listens} -> Pid
@@ -75,25 +74,25 @@ subscribe(pg) ->
 subscribe(global) ->
     ok.
 
-heard(Names, Waiting) ->
+listener_loop(Names, Waiting) ->
     receive
-        {barrel_p2p_service_event, {service_registered, Name, _}} -> came(Name, Names, Waiting);
-        {_Monitor, join, Name, _} -> came(Name, Names, Waiting);
-        {ask, Name, From} when is_map_key(Name, Names) -> From ! {came, Name}, heard(Names, Waiting);
-        {ask, Name, From} -> heard(Names, Waiting#{Name => From});
-        _ -> heard(Names, Waiting)
+        {barrel_p2p_service_event, {service_registered, Name, _}} -> handle_arrival(Name, Names, Waiting);
+        {_Monitor, join, Name, _} -> handle_arrival(Name, Names, Waiting);
+        {ask, Name, From} when is_map_key(Name, Names) -> From ! {arrived, Name}, listener_loop(Names, Waiting);
+        {ask, Name, From} -> listener_loop(Names, Waiting#{Name => From});
+        _ -> listener_loop(Names, Waiting)
     end.
 
-came(Name, Names, Waiting) ->
+handle_arrival(Name, Names, Waiting) ->
     case maps:take(Name, Waiting) of
         {From, Rest} ->
-            From ! {came, Name},
-            heard(Names, Rest);
+            From ! {arrived, Name},
+            listener_loop(Names, Rest);
         error ->
-            heard(Names#{Name => []}, Waiting)
+            listener_loop(Names#{Name => []}, Waiting)
     end.
 
-%% Names per second, each of a process of its own.
+%% Registrations per second. Each name has its own process.
 rate(Kind, Writers) ->
     Names = [{rate, Writers, N} || N <- lists:seq(1, ?RATE)],
     Holders = [{Name, spawn(fun hold/0)} || Name <- Names],
@@ -116,23 +115,23 @@ hold() ->
         never -> ok
     end.
 
-%% Microseconds from the call until the last of the others has it and this node knows.
-arrivals(Kind, Ears, Number) ->
+%% Microseconds from the call until all other nodes have confirmed the name.
+arrivals(Kind, Listeners, Number) ->
     Holder = spawn(fun hold/0),
-    Took = lists:sort([arrival(Kind, {arrival, N}, Holder, Ears) || N <- lists:seq(1, Number)]),
+    Took = lists:sort([arrival(Kind, {arrival, N}, Holder, Listeners) || N <- lists:seq(1, Number)]),
     exit(Holder, kill),
     {lists:nth(Number div 2, Took), lists:nth(Number * 99 div 100, Took)}.
 
-arrival(Kind, Name, Holder, Ears) ->
-    _ = Kind =/= global andalso [Ear ! {ask, Name, self()} || {_, Ear} <- Ears],
+arrival(Kind, Name, Holder, Listeners) ->
+    _ = Kind =/= global andalso [Listener ! {ask, Name, self()} || {_, Listener} <- Listeners],
     Start = erlang:monotonic_time(),
     ok = register(Kind, Name, Holder),
     _ = Kind =/= global andalso
         [
             receive
-                {came, Name} -> ok
+                {arrived, Name} -> ok
             end
-         || _ <- Ears
+         || _ <- Listeners
         ],
     Took = erlang:convert_time_unit(erlang:monotonic_time() - Start, native, microsecond),
     ok = unregister(Kind, Name, Holder),

@@ -1,13 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What the nodes of the benchmark do: send, receive, count.
+%%% @doc The code that runs inside the measured nodes: senders, sinks and round trips.
 %%%
-%%% Node B counts, because only the receiver knows what has arrived. Its *sinks*
-%%% take messages, one for each sender of node A, and count them in a common
-%%% array, which the *counter* process reads at the begin and at the end of a
-%%% window. When a sender stops it asks its sink how much it got, over the same
-%%% ordered way that the messages took: nothing may be missing.
+%%% Node B counts, because only the receiver knows what has arrived. It has one *sink*
+%%% for each sender of node A. The sinks count messages in a shared array, which the
+%%% *counter* process reads at the start and the end of a window. A sender that stops
+%%% asks its sink for the total and checks that no message is missing.
 -module(barrel_p2p_bench_node).
 
 %% Node B
@@ -17,16 +16,16 @@
 %% Node A
 -export([first_contact/1, round_trips/3, start_senders/2, stop_senders/1]).
 
-%% Longest wait for one round trip; longer ones mean that nothing flows any more.
+%% A round trip that takes longer means that the channel is stuck.
 -define(STALL_MS, 120000).
-%% Small messages between two looks at the own queue.
+%% Small messages that a sender sends between two checks for `stop'.
 -define(BURST, 64).
 
 %%%===================================================================
 %%% Node B
 %%%===================================================================
 
-%% @doc A process that sends back what it gets.
+%% @doc Starts a process that echoes messages.
 -spec start_echo() -> pid().
 start_echo() ->
     restart(bench_echo, fun echo/0).
@@ -38,7 +37,7 @@ echo() ->
             echo()
     end.
 
-%% @doc Processes that take binaries and count them, and the one that reads the counts.
+%% @doc Starts the sinks and the counter process. Returns the sinks.
 -spec start_sinks(pos_integer()) -> [pid()].
 start_sinks(Count) ->
     Counts = counters:new(2 * Count, []),
@@ -59,8 +58,8 @@ sink(Counts, Index, Messages, Bytes) ->
             Sender ! {got, self(), Messages, Bytes}
     end.
 
-%% @doc What the sinks get in `RunMs' after `WarmMs', and the processor time that these
-%% operating system processes use meanwhile.
+%% @doc Returns what the sinks receive during `RunMs' after `WarmMs', and the processor time that the
+%% given OS processes use meanwhile.
 -spec window(WarmMs :: non_neg_integer(), RunMs :: pos_integer(), OsPids :: [string()]) ->
     #{
         messages := non_neg_integer(),
@@ -78,20 +77,20 @@ counter(Counts) ->
     receive
         {window, Asker, WarmMs, RunMs, OsPids} ->
             pause(WarmMs),
-            First = look(Counts, OsPids),
+            First = read_counts(Counts, OsPids),
             pause(RunMs),
-            Last = look(Counts, OsPids),
+            Last = read_counts(Counts, OsPids),
             Asker ! {window, maps:map(fun(Key, Value) -> minus(Value, maps:get(Key, First)) end, Last)},
             counter(Counts)
     end.
 
-%% The length of a measurement is what is wanted here, not an event.
+%% Sleeps on purpose: a measurement lasts a fixed time.
 pause(Ms) ->
     receive
     after Ms -> ok
     end.
 
-look(Counts, OsPids) ->
+read_counts(Counts, OsPids) ->
     #{size := Size} = counters:info(Counts),
     #{
         micros => erlang:monotonic_time(microsecond),
@@ -104,8 +103,8 @@ minus(unknown, _) -> unknown;
 minus(_, unknown) -> unknown;
 minus(A, B) -> A - B.
 
-%% @doc Starts or stops one process for each scheduler that computes without a pause. Meanwhile each of the two nodes
-%% uses half of the processors: else the time slices of the operating system would be measured.
+%% @doc Starts or stops one busy process for each scheduler. Meanwhile each of the two nodes uses half
+%% of the processors; otherwise the time slices of the operating system would be measured.
 -spec compute(boolean()) -> ok.
 compute(On) ->
     All = persistent_term:get({?MODULE, schedulers}, erlang:system_info(schedulers_online)),
@@ -121,7 +120,7 @@ compute(On) ->
 spin(N) ->
     spin(erlang:phash2(N)).
 
-%% @doc Collects all garbage, and answers what this VM then says that it uses.
+%% @doc Collects all garbage and returns `erlang:memory(total)'.
 -spec memory() -> non_neg_integer().
 memory() ->
     lists:foreach(fun erlang:garbage_collect/1, processes()),
@@ -136,8 +135,8 @@ memory() ->
 first_contact(Node) ->
     timer:tc(net_adm, ping, [Node]).
 
-%% @doc Sorted times of round trips to these processes in rotation, in nanoseconds. The last one counts in full, even when
-%% it ends after the time is over.
+%% @doc Makes round trips to these processes in rotation, and returns the sorted times in nanoseconds. The last
+%% round trip counts even if it ends after `RunMs'.
 -spec round_trips(Echoes :: [pid(), ...], WarmMs :: non_neg_integer(), RunMs :: pos_integer()) ->
     [non_neg_integer(), ...].
 round_trips(Echoes, WarmMs, RunMs) ->
@@ -160,13 +159,13 @@ round_trips_until([Echo | Others], End, Times) ->
 now_ns() ->
     erlang:monotonic_time(nanosecond).
 
-%% @doc One process for each sink, sending binaries of this size until it is told to stop.
+%% @doc Starts one sender for each sink. It sends binaries of this size until it is stopped.
 -spec start_senders([pid()], Size :: pos_integer()) -> ok.
 start_senders(Sinks, Size) ->
     _ = restart(bench_senders, fun() -> senders(Sinks, Size) end),
     ok.
 
-%% @doc Stops them, and makes sure that all has arrived.
+%% @doc Stops the senders and checks that all their messages have arrived.
 -spec stop_senders(timeout()) -> ok | {error, term()}.
 stop_senders(Timeout) ->
     bench_senders ! {stop, self()},
@@ -220,7 +219,7 @@ send_burst(Sink, Data, Left) ->
 %%% Internal
 %%%===================================================================
 
-%% A registered process instead of the one of the measurement before.
+%% Starts a registered process, and kills the one of the previous measurement first.
 restart(Name, Fun) ->
     case whereis(Name) of
         undefined ->

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Where nodes run, and how they are started there: on loopback, or in one of two
-%%% network namespaces with a path between them.
+%%% @doc Starts the measured nodes at a *place*: on loopback, or in one of two network
+%%% namespaces with an impaired path between them.
 -module(barrel_p2p_bench_place).
 
 -export([loopback/0, host/1, command/2, unavailable/0, with_path/2, tcp_has/1]).
@@ -12,15 +12,15 @@
 
 -opaque place() :: #{
     host := string(),
-    %% words before a command that runs there
+    %% the command prefix that enters the namespace
     enter := [string()],
-    %% distinguishes logs
+    %% a part of the names of log files
     tag := string()
 }.
 -opaque vm() :: #{peer := pid(), name := node(), os_pid := string()}.
 
 -define(BOOT_MS, 120000).
-%% Of Linux.
+%% Linux's values.
 -define(IPPROTO_TCP, 6).
 -define(TCP_CONGESTION, 13).
 
@@ -36,7 +36,7 @@ loopback() ->
 host(#{host := Host}) ->
     Host.
 
-%% @doc A program as it is started there, and the words before its own arguments.
+%% @doc Returns the executable and the leading arguments that run a program at this place.
 -spec command(place(), file:filename()) -> barrel_p2p_bench_bare:command().
 command(#{enter := []}, Program) ->
     {Program, []};
@@ -89,8 +89,7 @@ carrier_flags(barrel_p2p_bbr) -> ["-proto_dist", "barrel_p2p", "-barrel_p2p", "c
 carrier_flags(inet_tcp_bbr) -> ["-proto_dist", "inet_tcp"];
 carrier_flags(Carrier) -> ["-proto_dist", atom_to_list(Carrier)].
 
-%% On a path TCP has the congestion controller that we name, not that of the system, which differs from
-%% one machine to the next.
+%% On a path the congestion controller of TCP is set explicitly, because the default differs between machines.
 tcp_flags("path", inet_tcp_bbr) -> tcp_congestion("bbr");
 tcp_flags("path", Carrier) when Carrier =:= inet_tcp; Carrier =:= inet_tls -> tcp_congestion("cubic");
 tcp_flags(_Tag, _Carrier) -> [].
@@ -103,7 +102,7 @@ tcp_congestion(Name) ->
 stop(#{peer := Peer}) ->
     peer:stop(Peer).
 
-%% @doc Ends one that may not be able to end itself, because it waits for its connections.
+%% @doc Kills a node. A node with a stuck connection may never finish a normal stop.
 -spec kill(vm()) -> ok.
 kill(#{peer := Peer, os_pid := OsPid}) ->
     Monitor = erlang:monitor(process, Peer),
@@ -124,7 +123,7 @@ name(#{name := Name}) ->
 os_pid(#{os_pid := OsPid}) ->
     OsPid.
 
-%% A certificate that signs itself, made once for this run. TLS 1.3 and nothing else.
+%% Options for TLS 1.3 only, with a self-signed certificate that is made once for each run.
 tls_options() ->
     File = filename:absname("tls.config"),
     case filelib:is_regular(File) of
@@ -150,7 +149,7 @@ make_tls_options(File) ->
 %%% A path between two namespaces
 %%%===================================================================
 
-%% @doc Why there can be no path here.
+%% @doc Returns the reason if this machine cannot make a path.
 -spec unavailable() -> false | {true, string()}.
 unavailable() ->
     case os:getenv("BARREL_P2P_IMPAIR") of
@@ -158,7 +157,7 @@ unavailable() ->
         _ -> impaired:unavailable(tun)
     end.
 
-%% @doc Whether TCP of this system has a congestion controller.
+%% @doc Whether the kernel offers this TCP congestion controller.
 -spec tcp_has(string()) -> boolean().
 tcp_has(Name) ->
     case file:read_file("/proc/sys/net/ipv4/tcp_available_congestion_control") of
@@ -166,8 +165,8 @@ tcp_has(Name) ->
         {error, _} -> false
     end.
 
-%% @doc Runs a function with the two ends of a path; the path ends with it. Packets have 1500 bytes, as
-%% in networks where a way takes so long.
+%% @doc Makes a path, runs a function with its two ends, and removes the path. The MTU is 1500 bytes, as
+%% in wide-area networks.
 -spec with_path([impaired:setting()], fun(({place(), place()}) -> Result)) -> Result.
 with_path(Settings, Fun) ->
     Path = impaired:start(tun, #{mtu => 1500, settings => Settings}),

@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Turns samples into tables and a picture for people, and a file for programs.
+%%% @doc Turns samples into Markdown tables, pictures and a JSON file.
 %%%
-%%% docs/performance.md describes the file for programs.
+%%% docs/performance.md describes the JSON file.
 -module(barrel_p2p_bench_report).
 
 -export([write/4, scene_title/1]).
@@ -17,7 +17,7 @@
     took_s := non_neg_integer(),
     commit := string(),
     otp := string(),
-    %% of erl, beyond those of the benchmark
+    %% extra flags of erl
     flags := string(),
     kernel := string(),
     processor := string(),
@@ -25,16 +25,16 @@
     load := string(),
     rounds := pos_integer(),
     run_ms := pos_integer(),
-    %% bytes, of the links of barrel_p2p at the end
+    %% the datagram size of barrel_p2p at the end of the run, in bytes
     datagram := non_neg_integer(),
-    %% what was left out, and why
+    %% measurements that were skipped, each with its reason
     skipped := [string()],
     %% in the order of the table
     scenes := [{barrel_p2p_bench_figures:scene(), [barrel_p2p_bench_figures:carrier()]}]
 }.
 
-%% @doc Prints the tables; writes them, the picture and all samples to files in a directory. `Name' is that
-%% of the files, after the release of OTP; empty is the time.
+%% @doc Prints the tables, and writes tables, pictures and samples to files in `Dir'. A file name is the
+%% OTP release plus `Name', or plus the start time if `Name' is empty.
 -spec write(run(), barrel_p2p_bench_figures:samples(), file:filename(), Name :: string()) -> ok.
 write(#{otp := Otp, started := Started} = Run, Samples, Dir, Name) ->
     Table = markdown(Run, Samples),
@@ -89,7 +89,7 @@ heading(Run) ->
 time_text({{Y, Mo, D}, {H, Mi, S}}) ->
     io_lib:format("~4..0b-~2..0b-~2..0bT~2..0b:~2..0b:~2..0bZ", [Y, Mo, D, H, Mi, S]).
 
-%% @doc What a scene is called.
+%% @doc The title of a scene.
 -spec scene_title(barrel_p2p_bench_figures:scene()) -> string().
 scene_title(loopback) ->
     "Loopback";
@@ -98,7 +98,7 @@ scene_title({path, Loss}) ->
 scene_title(fair) ->
     "Beside one TCP flow: 50 Mbit/s, 20 ms there and back".
 
-%% Others of the same make are shown and not divided by.
+%% Variants of a carrier get a column, but no ratio.
 scene_table(Scene, [First | Others] = Carriers, Samples) ->
     Compared = Others -- [barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr, inet_tcp_bbr],
     Head = ["" | [atom_to_list(C) || C <- Carriers]] ++ ["/ " ++ atom_to_list(C) || C <- Compared],
@@ -167,7 +167,7 @@ verdict(met) -> "met";
 verdict(not_met) -> "**not met**";
 verdict(not_measured) -> "not measured".
 
-%% The first line is the head; the first column goes to the left, the others as told.
+%% The first line is the header. The first column is aligned left, the others to `Side'.
 table([Head | Body], Side) ->
     Widths = lists:foldl(
         fun(Line, Sofar) -> lists:zipwith(fun(Cell, W) -> max(string:length(Cell), W) end, Line, Sofar) end,
@@ -211,7 +211,7 @@ picture(#{otp := Otp, processor := Processor, commit := Commit, scenes := Scenes
     barrel_p2p_bench_svg:draw(lists:flatten(Heading), Drawn, Samples).
 
 %%%===================================================================
-%%% The file for programs
+%%% The JSON file
 %%%===================================================================
 
 %% @private
@@ -279,7 +279,7 @@ name(Metric) -> atom_to_list(Metric).
 
 text(Text) -> unicode:characters_to_binary(Text).
 
-%% @private Objects are lists of pairs, arrays are marked, texts are binaries, `unknown' is null.
+%% @private Encodes JSON. An object is a list of pairs, an array `{array, List}', a string a binary, and null `unknown'.
 -spec json(term()) -> iolist().
 json({array, Values}) -> [$[, lists:join(",", [json(V) || V <- Values]), $]];
 json([{_, _} | _] = Pairs) -> [${, lists:join(",", [[json(text(K)), $:, json(V)] || {K, V} <- Pairs]), $}];

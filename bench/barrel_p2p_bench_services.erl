@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Measures services: registration, lookup, arrival and memory. See bench/services.sh.
+%%% @doc Measures services: registration, lookup, propagation and memory.
 -module(barrel_p2p_bench_services).
 
 -export([main/0]).
@@ -14,7 +14,7 @@
 -define(AT_ONCE, 1000).
 -define(NAMES, 1000).
 -define(LOOKUPS, 1000000).
-%% Of each of two nodes: a node may have 65,536.
+%% Services on each of two nodes. The limit of a node is 65,536.
 -define(SERVICES, 50000).
 -define(WAIT_MS, 300000).
 
@@ -77,13 +77,13 @@ run() ->
 
 latencies(Number) ->
     Names = [{latency, N} || N <- lists:seq(1, Number)],
-    Took = lists:sort([took(fun() -> ok = barrel_p2p:register_service(Name) end) || Name <- Names]),
+    Took = lists:sort([time_us(fun() -> ok = barrel_p2p:register_service(Name) end) || Name <- Names]),
     _ = [ok = barrel_p2p:unregister_service(Name) || Name <- Names],
     {lists:nth(Number div 2, Took), lists:nth(Number * 99 div 100, Took), lists:last(Took)}.
 
 at_once(Number) ->
     Holder = whereis(init),
-    Took = took(fun() ->
+    Took = time_us(fun() ->
         Writers = [spawn_monitor(fun() -> ok = barrel_p2p:register_service({at_once, N}, Holder, #{}) end) || N <- lists:seq(1, Number)],
         [
             receive
@@ -95,11 +95,11 @@ at_once(Number) ->
     _ = [ok = barrel_p2p:unregister_service({at_once, N}) || N <- lists:seq(1, Number)],
     Took.
 
-%% Nanoseconds for one of many, the loop included, with the same names everywhere.
+%% Nanoseconds for each lookup, including the loop. All tables hold the same names.
 lookups(Number) ->
     Names = [{name, N} || N <- lists:seq(1, ?NAMES)],
     Table = ets:new(bare, [{read_concurrency, true}]),
-    %% global gives a process one name
+    %% `global' allows only one name for each process
     Holders = [{Name, spawn(fun hold/0)} || Name <- Names],
     _ = [
         begin
@@ -111,7 +111,7 @@ lookups(Number) ->
     ],
     Rounds = Number div ?NAMES,
     Measured = [
-        {What, 1000 * took(fun() -> repeat(Rounds, Names, Lookup) end) / Number}
+        {What, 1000 * time_us(fun() -> repeat(Rounds, Names, Lookup) end) / Number}
      || {What, Lookup} <- [
             {"ets:lookup", fun(Name) -> [{_, Pid}] = ets:lookup(Table, Name), true = is_pid(Pid) end},
             {"barrel_p2p:whereis_service", fun(Name) -> {ok, Pid} = barrel_p2p:whereis_service(Name), true = is_pid(Pid) end},
@@ -140,7 +140,7 @@ repeat(Rounds, Names, Lookup) ->
     lists:foreach(Lookup, Names),
     repeat(Rounds - 1, Names, Lookup).
 
-%% A hundred at a time: each waits for its answer.
+%% Uses 100 writers, because each registration waits for its result.
 fill(Node, Number) ->
     Holder = whereis(init),
     Writer = fun(First) ->
@@ -167,13 +167,13 @@ memory() ->
         resident => resident()
     }.
 
-%% What the operating system gave this VM, Rust included.
+%% Resident memory of this VM in bytes, native memory included.
 resident() ->
     {ok, Status} = file:read_file("/proc/self/status"),
     {match, [Kib]} = re:run(Status, "VmRSS:\\s+(\\d+) kB", [{capture, [1], list}]),
     list_to_integer(Kib) * 1024.
 
-took(Fun) ->
+time_us(Fun) ->
     Start = erlang:monotonic_time(),
     _ = Fun(),
     erlang:convert_time_unit(erlang:monotonic_time() - Start, native, microsecond).

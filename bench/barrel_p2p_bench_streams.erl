@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Measures streams of applications. See bench/streams.sh.
+%%% @doc Measures application streams.
 -module(barrel_p2p_bench_streams).
 
 -export([main/0]).
@@ -13,7 +13,7 @@
 -define(BYTES, 1073741824).
 -define(MANY, 10000).
 -define(ROUND_TRIPS, 5000).
-%% Registered on the node that is sent to.
+%% Registered names on the receiving node.
 -define(SINK, bench_sink).
 -define(ECHO, bench_echo).
 
@@ -59,7 +59,7 @@ run() ->
 %%% On the nodes
 %%%===================================================================
 
-%% @private Everything that is sent to; answers how TLS is reached.
+%% @private Starts the receiving processes. Returns the port and the client options of the TLS listener.
 serve() ->
     Sink = spawn(fun sink/0),
     true = register(?SINK, Sink),
@@ -72,7 +72,7 @@ serve() ->
     Chain = #{root => Key, intermediates => [], peer => Key},
     #{server_config := Server, client_config := Client} = public_key:pkix_test_data(#{server_chain => Chain, client_chain => Chain}),
     Caller = self(),
-    %% a socket ends with the process that made it
+    %% the listener must outlive this call, so it gets its own process
     Listener = spawn(fun() ->
         {ok, Listen} = ssl:listen(0, [binary, {active, false}, {versions, ['tlsv1.3']} | Server]),
         {ok, {_, Port}} = ssl:sockname(Listen),
@@ -83,7 +83,7 @@ serve() ->
         {Listener, Port} -> {Port, Client}
     end.
 
-%% @private Takes whatever comes over TCP; answers the port.
+%% @private Starts a TCP listener that discards all data. Returns its port.
 serve_tcp() ->
     Caller = self(),
     Listener = spawn(fun() ->
@@ -107,7 +107,7 @@ receive_all(Socket) ->
         {tcp, Socket, _} -> receive_all(Socket)
     end.
 
-%% A message or a stream that ends tells how much came.
+%% Discards data, and confirms the last message or the end of a stream.
 sink() ->
     receive
         {piece, _Piece} ->
@@ -144,7 +144,7 @@ tls_read(Socket) ->
         {error, closed} -> ok
     end.
 
-%% @private MiB per second, until the other side has everything.
+%% @private MiB per second, measured until the receiver confirms the end.
 rate(Node, distribution, 1) ->
     Piece = {piece, binary:copy(<<7>>, ?PIECE)},
     measured(?BYTES, fun() ->
@@ -161,7 +161,7 @@ rate(Node, streams, Number) ->
             {ok, Stream} = barrel_p2p_streams:open(?TAG, Node),
             _ = [ok = barrel_p2p_streams:send(Stream, Piece) || _ <- lists:seq(1, ?BYTES div ?PIECE div Number)],
             ok = barrel_p2p_streams:send(Stream, [], fin),
-            %% the other side answers the end with its own
+            %% the sink closes the stream when it has read everything
             receive
                 {barrel_p2p_stream, Stream, {closed, normal}} -> ok
             end
@@ -175,7 +175,7 @@ rate(Node, streams, Number) ->
         ]
     end).
 
-%% @private The same over TLS.
+%% @private MiB per second over TLS.
 tls({Port, Client}, Bytes) ->
     {ok, _} = application:ensure_all_started(ssl),
     Options = [binary, {active, false}, {versions, ['tlsv1.3']}, {verify, verify_none} | proplists:delete(verify, Client)],
@@ -190,7 +190,7 @@ measured(Bytes, Work) ->
     {Microseconds, _} = timer:tc(Work),
     Bytes / Microseconds * 1000000 / 1048576.
 
-%% @private The median and the 99th percentile, microseconds: of a message, or of a broadcast.
+%% @private The median and the 99th percentile of round trips by message or by broadcast, in microseconds.
 round_trips(Way, Node, Number) ->
     ok = barrel_p2p_plumtree:subscribe(self(), back),
     Took = lists:sort([element(1, timer:tc(fun() -> round_trip(Way, Node, N) end)) || N <- lists:seq(1, Number)]),
@@ -208,7 +208,7 @@ round_trip(gossip, _Node, N) ->
         {plumtree_broadcast, {back, N}} -> ok
     end.
 
-%% @private The same while so many streams, or connections to a port, always have more to send.
+%% @private Measures round trips while `Number' streams or TCP connections send without a pause.
 saturated(Way, Node, To, Number) ->
     Piece = binary:copy(<<7>>, ?PIECE),
     Write = fun() ->
@@ -231,7 +231,7 @@ write(Send) ->
     ok = Send(),
     write(Send).
 
-%% @private Who holds them. Each has carried something.
+%% @private Opens streams and sends a few bytes on each. Returns the process that owns them.
 open_many(Node, Number) ->
     Caller = self(),
     Opener = spawn(fun() ->
@@ -252,7 +252,7 @@ open_many(Node, Number) ->
         {Opener, Number} -> Opener
     end.
 
-%% @private Bytes of memory that the process has.
+%% @private Resident memory of this VM, in bytes.
 resident() ->
     _ = [erlang:garbage_collect(Pid) || Pid <- processes()],
     {ok, Text} = file:read_file("/proc/self/statm"),

@@ -18,11 +18,11 @@
 -define(GAP, 10).
 -define(TOP, 78).
 -define(BOTTOM, 34).
-%% Powers of two at the ends of the axis. What is beyond is cut, and its number tells the truth.
+%% The ends of the axis, as powers of two. A longer bar is cut; its label shows the real value.
 -define(LEAST, -6).
 -define(MOST, 6).
 
-%% @doc The picture of a run: `Heading' says what was measured, `Scenes' are drawn one below the other.
+%% @doc Draws a run. `Heading' describes the run, and `Scenes' are drawn one below the other.
 -spec draw(
     Heading :: string(),
     [{Title :: string(), barrel_p2p_bench_figures:scene(), [barrel_p2p_bench_figures:carrier()]}],
@@ -122,7 +122,7 @@ bar(Ratio, Color, Y) ->
         label(Ratio, From, To, Y + ?BAR - 2)
     ].
 
-%% At the end of the bar that is away from 1.
+%% The label stands at the outer end of the bar.
 label(Ratio, _From, To, Y) when Ratio >= 1 -> text(round(To) + 4, Y, "font-size=\"10\"", number(Ratio));
 label(Ratio, From, _To, Y) -> text(round(From) - 4, Y, "font-size=\"10\" text-anchor=\"end\"", number(Ratio)).
 
@@ -175,7 +175,7 @@ legend(Carriers) ->
     ),
     Drawn.
 
-%% Told apart also by those who do not see all colours (the palette of Okabe and Ito).
+%% The palette of Okabe and Ito, which colour-blind readers can distinguish.
 color(Carrier, Carriers) ->
     Palette = ["#0072b2", "#d55e00", "#56b4e9", "#009e73", "#cc79a7", "#e69f00", "#f0e442", "#000000", "#999999"],
     Index = length(lists:takewhile(fun(C) -> C =/= Carrier end, Carriers)),

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What the carrier is to reach, and whether it did in this run. Pure.
+%%% @doc The performance targets of the carrier, and pure functions that check a run against them.
 %%%
 %%% Targets are ratios within one run. docs/performance.md explains them.
 -module(barrel_p2p_bench_targets).
@@ -11,16 +11,16 @@
 -export_type([target/0]).
 
 -type target() :: #{
-    %% what is compared
+    %% the title of the metric
     name := string(),
     scene := barrel_p2p_bench_figures:scene(),
     metric := barrel_p2p_bench_figures:metric(),
     carrier := barrel_p2p_bench_figures:carrier(),
-    %% `none': the figure itself counts, in the unit of the table
+    %% with `none' the limit applies to the figure itself, in the unit of the table
     other := barrel_p2p_bench_figures:carrier() | none,
     limit := {at_most | at_least, number()},
     figure := float() | unknown,
-    %% of single rounds
+    %% the smallest and the largest ratio of a single round
     range := {float(), float()} | unknown,
     verdict := met | not_met | not_measured
 }.
@@ -30,7 +30,7 @@
 
 %% Milliseconds per minute: a thousandth of a processor.
 -define(IDLE_CPU, 60).
-%% Milliseconds. A process that starves waits for a large part of a measurement.
+%% Milliseconds. A round trip that takes longer means that its process was starved.
 -define(STARVED, 200).
 
 %% @doc The targets for this release of OTP, with figures and verdicts.
@@ -96,7 +96,7 @@ verdict({at_most, Limit}, Figure) when Figure =< Limit -> met;
 verdict({at_least, Limit}, Figure) when Figure >= Limit -> met;
 verdict(_Limit, _Figure) -> not_met.
 
-%% What a connection costs while nothing is said: less what the two VMs need without it.
+%% The idle cost of a connection is that of the connected pair minus that of the unconnected pair.
 measured(#{metric := idle_cpu, other := none} = Target, Samples) ->
     #{scene := Scene, carrier := Carrier} = Target,
     Connected = barrel_p2p_bench_figures:figure(Scene, Carrier, idle_cpu, Samples),

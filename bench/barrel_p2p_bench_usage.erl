@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What operating system processes use, and what machine this is, as Linux tells it.
+%%% @doc Reads the resource usage of OS processes, and facts about the machine, from Linux's /proc.
 -module(barrel_p2p_bench_usage).
 
 -export([cpu_micros/1, cpu_nanos/1, private_kib/1, processor/0, kernel/0, load/0]).
@@ -23,13 +23,13 @@ micros_of(OsPid) ->
 %% @private
 -spec stat_micros(binary()) -> non_neg_integer().
 stat_micros(Stat) ->
-    %% the second field is a name in parentheses, which may hold anything
+    %% the second field is a name in parentheses, which may contain any character
     [_, Rest] = string:split(Stat, ")", trailing),
     [User, System] = lists:sublist(string:lexemes(Rest, " "), 12, 2),
     10000 * (binary_to_integer(User) + binary_to_integer(System)).
 
-%% @doc The same from the scheduler of the kernel, for those who use next to nothing. The time of a
-%% thread that has ended is not in it.
+%% @doc Processor time from the kernel's scheduler, precise enough for idle processes. It excludes
+%% threads that have ended.
 -spec cpu_nanos([OsPid :: string()]) -> non_neg_integer() | unknown.
 cpu_nanos(OsPids) ->
     sum([
@@ -51,7 +51,7 @@ sum(Values) ->
         false -> lists:sum(Values)
     end.
 
-%% @doc Memory of a process that is in RAM and no part of a file: its own.
+%% @doc The resident anonymous memory of a process.
 -spec private_kib(OsPid :: string()) -> pos_integer() | unknown.
 private_kib(OsPid) ->
     case file:read_file(proc(OsPid, "status")) of

@@ -9,7 +9,7 @@
 #   bash bench/run.sh --quick         about 4 minutes: does everything work?
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #
-# Options, or the variable that stands behind them:
+# Options, each with its environment variable:
 #   --quick            QUICK=1        fewer and shorter measurements
 #   --rounds N         ROUNDS=N       measurements of each kind and carrier
 #   --otp 27|29                       in the root that tools/otp_root.sh makes (needs root)
@@ -20,18 +20,17 @@
 #                                     rtt_links,rtt_computing,turns,idle,links,path,fairness
 #   --flags FLAGS      VM_FLAGS=FLAGS further flags of erl for all nodes, such as "+sbwt none"
 #   --out DIR          OUT=DIR        where the results go, else bench/out
-#   --name NAME        NAME=NAME      of the results, after the release of OTP; else the time
+#   --name NAME        NAME=NAME      the name of the result files, else the time
 #
-# Every measurement lasts a fixed time, and counts what the receiver has got. It
-# is done once for each carrier, then again for each in another order, so that
-# noise of the machine hits all alike; the figures are medians over these
-# rounds. Compare ratios of one run, not figures of two runs. When senders stop,
-# the receiver says how much has arrived, and it must be all that was sent.
+# Every measurement lasts a fixed time and counts what the receiver gets. Each round
+# measures all carriers, in another order than the round before, so that noise of the
+# machine affects all alike. The figures are medians over the rounds. Compare ratios of
+# one run, not figures of two runs. When the senders stop, the benchmark checks that
+# the receiver got everything.
 #
 # The tables go to the standard output and to a .md file, the picture to a .svg
 # file, all samples to a .json file. The exit code is 1 only when something could
-# not be measured; a target that is not met is no failure. Nothing is left behind
-# but the results.
+# not be measured; a missed target is no failure. Only the results are left behind.
 #
 # Environment: BARREL_P2P_BARE and BARREL_P2P_IMPAIR name those programs, else
 # cargo builds them; "none" leaves out what needs them.
@@ -76,7 +75,7 @@ done
 mkdir -p "$out"
 out=$(CDPATH='' cd -- "$out" && pwd -P)
 
-# built PROGRAM PACKAGE: where the program is, or nothing when it cannot be built.
+# built PROGRAM PACKAGE: builds the program and prints its path, or nothing if the build fails.
 built() {
     local cargo target=${CARGO_TARGET_DIR:-$root/target}
     cargo=$(sh "$root/native/build.sh" --find-cargo 2>/dev/null) || return 0
@@ -93,14 +92,14 @@ impair=${BARREL_P2P_IMPAIR:-$(built barrel_impair barrel_impair)}
 [ "$bare" != none ] || bare=""
 [ "$impair" != none ] || impair=""
 
-# The commit that was measured, with a `+' when more than it was there.
+# The commit that was measured, with a `+' if there were uncommitted changes.
 commit=${BARREL_P2P_COMMIT:-}
 if [ -z "$commit" ]; then
     commit=$(git -C "$root" rev-parse --short HEAD 2>/dev/null || echo unknown)
     [ -z "$(git -C "$root" status --porcelain -uno 2>/dev/null)" ] || commit=$commit+
 fi
 
-# In another root: this script once more, in the copy of the checkout there, with the
+# For another OTP, run this script again in that root's copy of the checkout, with the
 # programs that were built here.
 if [ -n "$otp" ]; then
     inside=$(bash "$root/tools/otp_root.sh" "$otp" --root | tail -n 1)

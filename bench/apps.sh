@@ -1,0 +1,40 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+#
+# Measures the functions that applications call, on clusters of this machine.
+#
+#   bash bench/apps.sh services       services beside global and pg, then maps; about a minute
+#   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
+#   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
+#
+# The library must be built (rebar3 compile). ERL names another erl. docs/performance.md
+# explains the figures. Nothing is left behind, even after Ctrl-C.
+set -euo pipefail
+
+here=$(CDPATH='' cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd -P)
+root=$(CDPATH='' cd -- "$here/.." && pwd -P)
+# shellcheck source=../tools/run_erlang.sh
+. "$root/tools/run_erlang.sh"
+
+usage() {
+    sed -n '/^#   bash/s/^# //p' "$here/apps.sh" >&2
+    exit 2
+}
+
+part=${1:-}
+nodes=${2:-8}
+case "$part" in
+    services | streams | cluster) ;;
+    *) usage ;;
+esac
+case "$nodes" in
+    *[!0-9]* | 0 | 1)
+        echo "bench: the number of nodes must be 2 or more: make cluster N=50" >&2
+        exit 2
+        ;;
+esac
+
+begin_erlang "$part" "${ERL:-erl}"
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,streams,cluster}.erl
+# The nodes of the cluster inherit the code path of this node.
+run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main -nodes "$nodes"
