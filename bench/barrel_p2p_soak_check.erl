@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What is looked at when the soak stands still.
+%%% @doc The invariants that the soak checks at a checkpoint.
 %%%
-%%% Each invariant is asked again and again until it holds, or until a bound has passed; then the difference is
-%%% told. What the run itself has found wrong comes into the same table.
+%%% Each invariant is polled until it holds or ?SETTLE_MS have passed; then the difference is reported.
+%%% Violations that were found during the run go into the same table.
 -module(barrel_p2p_soak_check).
 
 %% API
@@ -14,27 +14,27 @@
 
 -export_type([verdict/0, baseline/0]).
 
-%% Broken, and why; or what was looked at.
--type verdict() :: {Invariant :: atom(), Looked :: iodata(), [Broken :: term()]}.
+%% An invariant, a text that says how much was checked, and its violations.
+-type verdict() :: {Invariant :: atom(), Checked :: iodata(), [Broken :: term()]}.
 -type baseline() :: {Added :: non_neg_integer(), #{node() => growth:resources()}}.
 
-%% Everything is noticed within seconds here; a machine that does many other things is given time.
+%% The cluster settles within seconds. The rest is a margin for a loaded machine.
 -define(SETTLE_MS, 120000).
--define(LOOK_MS, 200).
+-define(POLL_MS, 200).
 -define(KIB, 1024).
 -define(MIB, 1048576).
-%% Details of a broken invariant; the logs have the others.
+%% Violations that are printed for each invariant.
 -define(SHOWN, 5).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Looks at everything but memory.
+%% @doc Checks all invariants except memory.
 -spec all(#{atom() => term()}) -> [verdict()].
-all(#{soak := Soak, cluster := Cluster, model := Model, lasting := Lasting, counts := Counts, wrong := Wrong} = Of) ->
-    Nodes = lists:sort(maps:keys(Lasting)),
-    Looked = [
+all(#{soak := Soak, cluster := Cluster, model := Model, processes := Processes, counts := Counts, wrong := Wrong} = Of) ->
+    Nodes = lists:sort(maps:keys(Processes)),
+    Checked = [
         until(members, fun() -> members(Soak, Nodes) end, of_nodes(Nodes)),
         until(views, fun() -> views(Soak, Nodes, maps:get(active, Of)) end, of_nodes(Nodes)),
         until(
@@ -43,39 +43,39 @@ all(#{soak := Soak, cluster := Cluster, model := Model, lasting := Lasting, coun
             counted(length(barrel_p2p_soak_model:services(Model)), "services")
         ),
         [until(values, fun() -> values(Soak, Nodes, Map, Model) end, known(Map, Model)) || Map <- maps:get(maps, Of)],
-        until(events, fun() -> told(Soak, Nodes) end, of_nodes(Nodes)),
+        until(events, fun() -> event_differences(Soak, Nodes) end, of_nodes(Nodes)),
         events(maps:get(events, Of)),
         broadcasts(Of, Nodes),
-        until(rest, fun() -> rest(Soak, Nodes) end, of_nodes(Nodes)),
-        {lasting, of_nodes(Nodes), started_again(Soak, Lasting)},
+        until(pending_work, fun() -> pending_work(Soak, Nodes) end, of_nodes(Nodes)),
+        {processes, of_nodes(Nodes), started_again(Soak, Processes)},
         logs(barrel_p2p_test_cluster:dir(Cluster))
     ],
-    lists:flatten(Looked) ++ in_the_run(Counts, Wrong).
+    lists:flatten(Checked) ++ in_the_run(Counts, Wrong).
 
-%% @doc Takes back all services and removes all keys; waits until all nodes show that.
+%% @doc Unregisters all services and removes all keys, and waits until no node shows any.
 -spec clear(barrel_p2p_soak:soak(), [node()], [barrel_p2p_map:name()]) -> verdict().
 clear(Soak, Nodes, Maps) ->
     [
         {done, ok} = on(Soak, Node, {barrel_p2p_soak_node, unregister}, [Name])
      || Node <- Nodes, {Name, At, _} <- on(Soak, Node, {barrel_p2p_soak_node, services}, []), At =:= Node
     ],
-    %% each where it is shown, whatever the others show
+    %% remove each key on every node that shows it
     Keys = fun(Node, Map) -> on(Soak, Node, {barrel_p2p, map_keys}, [Map]) end,
     [ok = on(Soak, Node, {barrel_p2p, map_remove}, [Map, Key]) || Node <- Nodes, Map <- Maps, Key <- Keys(Node, Map)],
     Shown = fun(Node) ->
         [{services, on(Soak, Node, {barrel_p2p, list_services}, [])} | [{Map, Keys(Node, Map)} || Map <- Maps]]
     end,
     Left = fun() -> [{Node, What, Some} || Node <- Nodes, {What, [_ | _] = Some} <- Shown(Node)] end,
-    until(cleared, fun() -> Left() ++ members(Soak, Nodes) ++ rest(Soak, Nodes) end, of_nodes(Nodes)).
+    until(cleared, fun() -> Left() ++ members(Soak, Nodes) ++ pending_work(Soak, Nodes) end, of_nodes(Nodes)).
 
-%% @doc Measures, and compares with the first time.
+%% @doc Records the baseline at the first call, and compares with it at later calls.
 -spec memory(barrel_p2p_soak:soak(), [node()], Added :: non_neg_integer(), none | baseline()) -> {[verdict()], baseline()}.
 memory(Soak, Nodes, Added, none) ->
     Look = fun(Node) -> on(Soak, Node, {barrel_p2p_soak_node, resources}, []) end,
-    %% the first look loads code
+    %% the first call loads code
     _ = [Look(Node) || Node <- Nodes],
     Baseline = {Added, maps:from_list([{Node, Look(Node)} || Node <- Nodes])},
-    ok = tell_memory(Baseline),
+    ok = print_memory(Baseline),
     {[], Baseline};
 memory(Soak, Nodes, Added, {AddedThen, Then} = Baseline) ->
     Look = fun() -> maps:from_list([{Node, on(Soak, Node, {barrel_p2p_soak_node, resources}, [])} || Node <- Nodes]) end,
@@ -84,24 +84,24 @@ memory(Soak, Nodes, Added, {AddedThen, Then} = Baseline) ->
         [{Node, Grown} || Node <- Nodes, Grown <- grown(maps:get(Node, Then), maps:get(Node, Now), Added - AddedThen)]
     end,
     Verdict = until(memory, Compare, of_nodes(Nodes)),
-    ok = tell_memory({Added, Look()}),
+    ok = print_memory({Added, Look()}),
     {[Verdict], Baseline}.
 
-%% @doc Prints the table and what is broken; answers how many are.
+%% @doc Prints the table and the violations. Returns the number of broken invariants.
 -spec report([verdict()]) -> non_neg_integer().
 report(Verdicts) ->
     Table = table(Verdicts),
-    io:format("~n~-92s ~-28s~n", ["invariant", "looked at"]),
+    io:format("~n~-92s ~-28s~n", ["invariant", "checked"]),
     _ = [
         io:format("~-92s ~-28ts ~s~n", [
             name(Invariant),
-            Looked,
+            Checked,
             case Broken of
                 [] -> "holds";
                 _ -> "BROKEN"
             end
         ])
-     || {Invariant, Looked, Broken} <- Table
+     || {Invariant, Checked, Broken} <- Table
     ],
     Bad = [Row || {_, _, [_ | _]} = Row <- Table],
     _ = [
@@ -119,7 +119,7 @@ report(Verdicts) ->
 -spec table([verdict()]) -> [verdict()].
 table(Verdicts) ->
     [
-        {Invariant, lists:last([Looked || {I, Looked, _} <- Verdicts, I =:= Invariant]),
+        {Invariant, lists:last([Checked || {I, Checked, _} <- Verdicts, I =:= Invariant]),
             lists:append([Broken || {I, _, Broken} <- Verdicts, I =:= Invariant])}
      || {Invariant, _} <- names(), lists:keymember(Invariant, 1, Verdicts)
     ].
@@ -141,21 +141,21 @@ resident(OsPid) ->
 
 names() ->
     [
-        {members, "each living node sees the living members, and nobody else"},
-        {views, "active views are full, none is too large, and they hang together"},
+        {members, "each living node sees exactly the living members"},
+        {views, "active views are full, none is too large, and they connect all nodes"},
         {services, "each node finds the services of the living, with their metas, and no others"},
         {values, "each acknowledged value of both maps is on every node, and nothing else"},
-        {events, "subscribers are told each change once, and have the picture of the tables"},
-        {broadcasts, "a broadcast comes at most once; one in quiet comes to every node"},
-        {bulk, "a bulk transfer arrives whole and in order, or its sender is told"},
-        {calls, "a call is answered by whom it was for, or the caller is told"},
-        {watches, "the end of a linked or monitored process is told"},
-        {answers, "what is acknowledged and refused is what is documented, and every call ends"},
+        {events, "subscribers get each change once, and their events add up to the tables"},
+        {broadcasts, "a broadcast arrives at most once; in a quiet cluster it reaches every node"},
+        {bulk, "a bulk transfer arrives whole and in order, or its sender gets an error"},
+        {calls, "a call is answered by the right process, or the caller gets an error"},
+        {watches, "the exit of a linked or monitored process is signalled"},
+        {answers, "every call returns, with a documented result"},
         {lives, "nodes start, stop, leave, join, and are added"},
-        {lasting, "no process of the library was started again"},
+        {processes, "no process of the library was started again"},
         {logs, "no crash, error or supervisor report in a log"},
-        {cleared, "what is taken back and removed is gone everywhere, and all is quiet again"},
-        {rest, "nothing waits: no mailbox, announcement, hidden service, unused channel"},
+        {cleared, "unregistered services and removed keys are gone on every node"},
+        {pending_work, "nothing waits: no mailbox, announcement, hidden service, unused channel"},
         {memory, "memory, processes, atoms, tables, ports, files have not grown"}
     ].
 
@@ -176,8 +176,8 @@ members(Soak, Nodes) ->
 views(Soak, Nodes, Active) ->
     full_views(Nodes, maps:from_list(of_each(Soak, Nodes, {barrel_p2p, active_view}, [])), Active).
 
-%% @private Full as far as nobody has to be put out for it: who lacks a neighbour is one already of all others
-%% that do, because three places of nine nodes do not come in pairs.
+%% @private Checks the active views. A view may lack a neighbour if all other nodes that lack one are in it
+%% already: with an odd number of slots in the cluster, one slot stays empty.
 -spec full_views([node()], #{node() => [node()]}, pos_integer()) -> [term()].
 full_views([First | _] = Nodes, Views, Active) ->
     Room = min(Active, length(Nodes) - 1),
@@ -205,7 +205,7 @@ services(Soak, Nodes, Model) ->
      || {Node, Found} <- of_each(Soak, Nodes, {barrel_p2p_soak_node, services}, []), Found =/= Expected
     ].
 
-%% All nodes show one thing, and that is possible.
+%% All nodes show the same entries, and the model allows them.
 values(Soak, Nodes, Map, Model) ->
     Shown = of_each(Soak, Nodes, {barrel_p2p_soak_node, values}, [Map]),
     Wrong = [
@@ -227,54 +227,54 @@ known(Map, Model) ->
     {Certain, All} = barrel_p2p_soak_model:certain(Map, Model),
     io_lib:format("~b of ~b keys exact", [Certain, All]).
 
-told(Soak, Nodes) ->
+event_differences(Soak, Nodes) ->
     [
-        {Node, {told_not_shown, NotShown}, {shown_not_told, NotTold}}
-     || {Node, {NotShown, NotTold}} <- of_each(Soak, Nodes, {barrel_p2p_soak_ear, compare}, []), NotShown ++ NotTold =/= []
+        {Node, {only_in_events, OnlyInEvents}, {only_in_tables, OnlyInTables}}
+     || {Node, {OnlyInEvents, OnlyInTables}} <- of_each(Soak, Nodes, {barrel_p2p_soak_subscriber, compare}, []), OnlyInEvents ++ OnlyInTables =/= []
     ].
 
 events(Events) ->
-    Wrong = [{Life, What} || {Life, Some} <- lists:sort(maps:to_list(Events)), What <- Some],
-    {events, counted(map_size(Events), "lives"), Wrong}.
+    Wrong = [{NodeEpoch, What} || {NodeEpoch, Some} <- lists:sort(maps:to_list(Events)), What <- Some],
+    {events, counted(map_size(Events), "node starts"), Wrong}.
 
-%% Those of the run came to each subscriber at most once. Then each node sends one more, and all get it.
-broadcasts(#{soak := Soak, heard := Heard, tag := Tag}, Nodes) ->
-    Twice = [{Life, Id, N} || {Life, Counts} <- lists:sort(maps:to_list(Heard)), {Id, N} <- maps:to_list(Counts), N > 1],
-    Deliveries = lists:sum([map_size(Counts) || Counts <- maps:values(Heard)]),
+%% No subscriber got a broadcast twice. Then each node sends one more, which all nodes must get.
+broadcasts(#{soak := Soak, deliveries := Deliveries, tag := Tag}, Nodes) ->
+    Twice = [{NodeEpoch, Id, N} || {NodeEpoch, Counts} <- lists:sort(maps:to_list(Deliveries)), {Id, N} <- maps:to_list(Counts), N > 1],
+    Total = lists:sum([map_size(Counts) || Counts <- maps:values(Deliveries)]),
     Ids = [{quiet, Node, erlang:unique_integer()} || Node <- Nodes],
     Send = fun({quiet, Node, _} = Id) -> on(Soak, Node, {barrel_p2p_plumtree, broadcast}, [Tag, {Id, <<>>}]) end,
     Refused = [{Id, Answer} || Id <- Ids, Answer <- [Send(Id)], Answer =/= ok],
     Missing = await_broadcasts(Soak, Nodes, Ids, #{}, erlang:monotonic_time(millisecond) + ?SETTLE_MS),
-    {broadcasts, counted(Deliveries, "deliveries"), Twice ++ Refused ++ Missing}.
+    {broadcasts, counted(Total, "deliveries"), Twice ++ Refused ++ Missing}.
 
-%% Counts are handed out once; they are added up here.
+%% A subscriber resets its counts when they are read, so they are added up here.
 await_broadcasts(Soak, Nodes, Ids, Sofar, Deadline) ->
     Add = fun({Node, {Counts, _}}, All) ->
         maps:fold(fun(Id, N, Acc) -> maps:update_with({Node, Id}, fun(M) -> M + N end, N, Acc) end, All, Counts)
     end,
-    Now = lists:foldl(Add, Sofar, of_each(Soak, Nodes, {barrel_p2p_soak_ear, heard}, [])),
+    Now = lists:foldl(Add, Sofar, of_each(Soak, Nodes, {barrel_p2p_soak_subscriber, deliveries}, [])),
     Missing = [{Id, at, Node, came, N} || Node <- Nodes, Id <- Ids, N <- [maps:get({Node, Id}, Now, 0)], N =/= 1],
     case Missing =:= [] orelse erlang:monotonic_time(millisecond) >= Deadline of
         true ->
             Missing;
         false ->
             receive
-            after ?LOOK_MS -> await_broadcasts(Soak, Nodes, Ids, Now, Deadline)
+            after ?POLL_MS -> await_broadcasts(Soak, Nodes, Ids, Now, Deadline)
             end
     end.
 
-rest(Soak, Nodes) ->
-    [{Node, Left} || {Node, [_ | _] = Left} <- of_each(Soak, Nodes, {barrel_p2p_soak_node, rest}, [])].
+pending_work(Soak, Nodes) ->
+    [{Node, Left} || {Node, [_ | _] = Left} <- of_each(Soak, Nodes, {barrel_p2p_soak_node, pending_work}, [])].
 
-started_again(Soak, Lasting) ->
-    Lost = fun(Node, Was) -> Was -- on(Soak, Node, {barrel_p2p_soak_node, lasting}, []) end,
-    [{Node, Gone} || {Node, [_ | _] = Gone} <- maps:to_list(maps:map(Lost, Lasting))].
+started_again(Soak, Processes) ->
+    Lost = fun(Node, Was) -> Was -- on(Soak, Node, {barrel_p2p_soak_node, library_processes}, []) end,
+    [{Node, Gone} || {Node, [_ | _] = Gone} <- maps:to_list(maps:map(Lost, Processes))].
 
-%% What was found while things happened.
+%% The violations that were found between checkpoints.
 in_the_run(Counts, Wrong) ->
     Done = fun(Kinds) ->
-        {Answered, Told} = {sum(Kinds, [done], Counts), sum(Kinds, [told], Counts)},
-        [integer_to_list(Answered), [io_lib:format(", ~b told", [Told]) || Told > 0]]
+        {Answered, Reported} = {sum(Kinds, [done], Counts), sum(Kinds, [reported], Counts)},
+        [integer_to_list(Answered), [io_lib:format(", ~b errors", [Reported]) || Reported > 0]]
     end,
     Writes = [register, update, unregister, die, put_memory, put_disk, remove_memory, remove_disk, broadcast],
     Lives = [kill, stop, restart, leave, rejoin, add, retire, cut, heal, freeze, resume],
@@ -296,7 +296,7 @@ logs(Dir) ->
     Found = [{filename:basename(File), Crash} || File <- Files, {ok, Text} <- [file:read_file(File)], Crash <- crashes(Text)],
     {logs, counted(length(Files), "logs"), Found ++ [{crash_dump, Dump} || Dump <- Dumps]}.
 
-%% @private Reports of errors, with the lines that say what it is.
+%% @private The error reports in a log, each with its first lines.
 -spec crashes(binary()) -> [binary()].
 crashes(Text) ->
     Reports = re:split(Text, "^(?==[A-Z]+ REPORT====)", [multiline]),
@@ -310,7 +310,7 @@ brief(Report) ->
 %%% Memory
 %%%===================================================================
 
-%% @private What is more than it was, by more than what is allowed.
+%% @private The resources that have grown by more than their allowance.
 -spec grown(growth:resources(), growth:resources(), Added :: non_neg_integer()) -> [{atom(), Was :: integer(), Is :: integer()}].
 grown(Then, Now, Added) ->
     [
@@ -322,7 +322,7 @@ allowed(Added) ->
     #{
         %% the I/O runtime keeps up to four threads for files, for some seconds
         threads => 4,
-        %% a name is an atom for ever, and each node that is added has one
+        %% each added node leaves the atom of its name
         atoms => 10 + Added,
         %% heaps of a few busy processes move by some hundreds of kilobytes
         memory => ?MIB,
@@ -330,7 +330,7 @@ allowed(Added) ->
         resident => 16 * ?MIB
     }.
 
-tell_memory({_, Of}) ->
+print_memory({_, Of}) ->
     Show = fun(Node, #{resident := Resident, memory := Memory} = Resources) ->
         Counted = [maps:get(Key, Resources) || Key <- [processes, atoms, ets, ets_rows, ports, fds]],
         io:format(
@@ -344,22 +344,22 @@ tell_memory({_, Of}) ->
 %%% Internal
 %%%===================================================================
 
-%% What is not as it must be, until nothing is or the bound has passed.
-until(Invariant, Difference, Looked) ->
-    until(Invariant, Difference, Looked, erlang:monotonic_time(millisecond) + ?SETTLE_MS).
+%% Polls `Difference' until it returns [] or the deadline passes.
+until(Invariant, Difference, Checked) ->
+    until(Invariant, Difference, Checked, erlang:monotonic_time(millisecond) + ?SETTLE_MS).
 
-until(Invariant, Difference, Looked, Deadline) ->
+until(Invariant, Difference, Checked, Deadline) ->
     case Difference() of
         [] ->
-            {Invariant, Looked, []};
+            {Invariant, Checked, []};
         Left ->
             case erlang:monotonic_time(millisecond) >= Deadline of
                 true ->
                     io:format("         BROKEN after ~b s: ~s: ~0tP~n", [?SETTLE_MS div 1000, Invariant, Left, 60]),
-                    {Invariant, Looked, Left};
+                    {Invariant, Checked, Left};
                 false ->
                     receive
-                    after ?LOOK_MS -> until(Invariant, Difference, Looked, Deadline)
+                    after ?POLL_MS -> until(Invariant, Difference, Checked, Deadline)
                     end
             end
     end.

@@ -1,20 +1,19 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The dice of the soak.
+%%% @doc Draws the random operations of the soak.
 %%%
-%%% A *choice* is what is to be done at one tick: an operation, two places in the table of nodes, a number
-%%% and a time for whatever the operation needs. The same seed gives the same choices, always in the same
-%%% order and whatever happens to them: an operation whose node is not there at that moment is
-%%% skipped, and takes as much of the dice as one that is done.
+%%% A *choice* is the operation for one tick, with two node slots, a number and a fraction as its
+%%% parameters. A seed always gives the same sequence of choices, because an operation that is
+%%% skipped consumes as many random numbers as one that runs.
 -module(barrel_p2p_soak_choice).
 
 %% API
 -export([new/1, draw/1, kinds/0, is_fault/1]).
 
--export_type([dice/0, kind/0, choice/0]).
+-export_type([rng/0, kind/0, choice/0]).
 
--opaque dice() :: rand:state().
+-opaque rng() :: rand:state().
 -type kind() ::
     register | update | unregister | die | ask
     | put_memory | put_disk | remove_memory | remove_disk
@@ -22,40 +21,40 @@
     | kill | stop | leave | add | retire | cut | freeze.
 -type choice() :: #{
     kind := kind(),
-    %% where it happens, and a second node
-    place := float(),
+    %% the node that runs it, and a second node, as fractions of the number of slots
+    slot := float(),
     other := float(),
-    %% which name, key, size, side of the cut
+    %% selects the name, the key, or the sides of a partition
     number := non_neg_integer(),
-    %% how long something lasts, as a part of the longest time
+    %% a duration or size, as a fraction of its maximum
     part := float()
 }.
 
--spec new(Seed :: integer()) -> dice().
+-spec new(Seed :: integer()) -> rng().
 new(Seed) ->
     rand:seed_s(exsss, Seed).
 
--spec draw(dice()) -> {choice(), dice()}.
-draw(Dice) ->
-    {Weight, D1} = rand:uniform_s(total(), Dice),
-    {Place, D2} = rand:uniform_s(D1),
+-spec draw(rng()) -> {choice(), rng()}.
+draw(Rng) ->
+    {Weight, D1} = rand:uniform_s(total(), Rng),
+    {Slot, D2} = rand:uniform_s(D1),
     {Other, D3} = rand:uniform_s(D2),
     {Number, D4} = rand:uniform_s(1 bsl 30, D3),
     {Part, D5} = rand:uniform_s(D4),
-    {#{kind => pick(Weight, weights()), place => Place, other => Other, number => Number, part => Part}, D5}.
+    {#{kind => pick(Weight, weights()), slot => Slot, other => Other, number => Number, part => Part}, D5}.
 
 %% @doc All kinds, in the order of the table.
 -spec kinds() -> [kind()].
 kinds() ->
     [Kind || {Kind, _} <- weights()].
 
-%% @doc Whether it is something that goes wrong, rather than something that an application does.
+%% @doc Whether a kind is a fault or a change of membership, and not application work.
 -spec is_fault(kind()) -> boolean().
 is_fault(Kind) ->
     lists:member(Kind, [kill, stop, leave, add, retire, cut, freeze]).
 
-%% Of two thousand choices about eighteen are faults: at forty choices a second, one every three seconds. With more of
-%% them there is never a whole cluster between two.
+%% About 18 of 2,000 choices are faults: one every three seconds. With more, the cluster would never be
+%% complete between two faults.
 weights() ->
     [
         {register, 380},

@@ -1,16 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What must hold in the cluster of the soak, as far as its driver can know. Pure.
+%%% @doc A pure model of the services and map entries that the cluster of the soak must have.
 %%%
-%%% A service is there while its process and its node live. A key of a map has one writer at
-%%% a time, so that what was acknowledged last is its value. Three things make that less exact, and then a key has several values
-%%% that are *possible*, until the next write that is acknowledged:
+%%% A service exists while its process and its node live. A key of a map has one writer at a time, so its
+%%% value is the last acknowledged write. In three cases a key has several *possible* values until the
+%%% next acknowledged write:
 %%%
-%%% - a writer died before it answered;
-%%% - a node was told to remove a key of which it may not have heard: a removal is of what its node shows;
-%%% - a node took with it what nobody else had: a map that is kept in memory is kept by those who
-%%%   live, and what was acknowledged a moment before a `kill -9' may have reached nobody.
+%%% - a writer died before it replied;
+%%% - a node removed a key whose value it may not have received: a removal covers only what its node has;
+%%% - a node was killed before a write that it had acknowledged reached another node, and the map was
+%%%   kept only in memory.
 -module(barrel_p2p_soak_model).
 
 %% API
@@ -35,7 +35,7 @@ new() ->
 %%% Services
 %%%===================================================================
 
-%% @doc Registered, or with another meta.
+%% @doc Records a registration or an update of its metadata.
 -spec registered(node(), Name :: term(), Meta :: map(), model()) -> model().
 registered(Node, Name, Meta, #model{services = Services} = Model) ->
     Model#model{services = Services#{{Node, Name} => Meta}}.
@@ -53,7 +53,7 @@ is_registered(Node, Name, #model{services = Services}) ->
 ended(Node, #model{services = Services} = Model) ->
     Model#model{services = maps:filter(fun({At, _}, _) -> At =/= Node end, Services)}.
 
-%% @doc All that every node must see, sorted.
+%% @doc The services that every node must see, sorted.
 -spec services(model()) -> [{Name :: term(), node(), Meta :: map()}].
 services(#model{services = Services}) ->
     lists:sort([{Name, Node, Meta} || {{Node, Name}, Meta} <- maps:to_list(Services)]).
@@ -73,7 +73,7 @@ perhaps(Map, Key, Value, #model{values = Values} = Model) ->
     Possible = maps:get({Map, Key}, Values, [none]),
     Model#model{values = Values#{{Map, Key} => lists:usort([Value | Possible])}}.
 
-%% @doc Somebody who kept a map is gone, with what it had. These are the maps of those who are left.
+%% @doc Records that a replica was lost. `Views' are the entries of the remaining replicas.
 -spec lost(Map :: atom(), [#{Key :: term() => Value :: term()}], model()) -> model().
 lost(Map, Views, #model{values = Values} = Model) ->
     Weaken = fun
@@ -86,8 +86,8 @@ lost(Map, Views, #model{values = Values} = Model) ->
                         false -> lists:usort([Value | Seen])
                     end;
                 _ ->
-                    %% A removal that one of them knows may not be known to another, and
-                    %% what they show does not tell who knows it.
+                    %% Some replicas may have a removal that others lack, and
+                    %% their entries do not show which of them.
                     lists:usort(Possible ++ Seen)
             end;
         (_, Possible) ->
@@ -95,7 +95,7 @@ lost(Map, Views, #model{values = Values} = Model) ->
     end,
     Model#model{values = maps:map(Weaken, Values)}.
 
-%% @doc What one node shows that cannot be: the key, what it may be, and what it is there.
+%% @doc The entries of one node that the model does not allow: the key, its possible values and its actual value.
 -spec judge(Map :: atom(), #{Key :: term() => Value :: term()}, model()) -> [{Key :: term(), [possible()], possible()}].
 judge(Map, View, #model{values = Values}) ->
     Written = [
@@ -105,7 +105,7 @@ judge(Map, View, #model{values = Values}) ->
     Unknown = [{Key, [none], {value, Value}} || {Key, Value} <- lists:sort(maps:to_list(View)), not is_map_key({Map, Key}, Values)],
     Written ++ Unknown.
 
-%% @doc How many keys of a map have one possible value, of how many.
+%% @doc The number of keys of a map that have one possible value, and the number of all keys.
 -spec certain(Map :: atom(), model()) -> {non_neg_integer(), non_neg_integer()}.
 certain(Map, #model{values = Values}) ->
     Of = [Possible || {{M, _}, Possible} <- maps:to_list(Values), M =:= Map],

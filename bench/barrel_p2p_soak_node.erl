@@ -1,40 +1,39 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What happens inside the nodes of the soak.
+%%% @doc The code that runs inside the nodes of the soak.
 %%%
-%%% There are two lasting processes on each node: the *peer*, this module's registered process, which the other
-%%% nodes talk to, and the subscriber of {@link barrel_p2p_soak_ear}. The other functions are called
-%%% by the driver over the control channel; each runs in a process of its own and answers an
-%%% {@type outcome()}.
+%%% Each node has two permanent processes: the server that is registered under this module's name and
+%%% answers other nodes, and {@link barrel_p2p_soak_subscriber}. The driver calls the other functions over the
+%%% control connection. Each call runs in its own process and returns an {@type outcome()}.
 %%%
-%%% Nothing here waits without a bound. Who is told by the VM that a connection is gone has
-%%% been *told*, which is an answer; who hears nothing within the bound has found a fault.
+%%% Every wait has a timeout. A lost connection that the VM *reports* is a valid outcome; a timeout
+%%% is a violation.
 -module(barrel_p2p_soak_node).
 
 %% Called by the driver
 -export([start/2, register/2, update/2, unregister/1, die/2, remove/2, ask/1, call/1, bulk/2, watch/3]).
-%% What a node shows
--export([services/0, values/1, rest/0, lasting/0, resources/0]).
+%% State of the node
+-export([services/0, values/1, pending_work/0, library_processes/0, resources/0]).
 
 -export_type([outcome/0]).
 
 -type outcome() ::
     {done, term()}
-    %% of the end of a connection or a process, as Erlang tells it
-    | {told, term()}
+    %% the VM reported the loss of a connection or a process
+    | {reported, term()}
     | {wrong, term()}.
 
-%% An answer or the news that there is none takes seconds at most: idle_timeout_ms, or net_setuptime. This much more is
-%% for a machine that does many other things.
+%% A reply or an error takes seconds at most (idle_timeout_ms or net_setuptime). The rest is a margin for
+%% a loaded machine.
 -define(ANSWER_MS, 60000).
 -define(CHUNK, 65536).
 
 %%%===================================================================
-%%% The lasting processes
+%%% The permanent processes
 %%%===================================================================
 
-%% @doc Begins. All code is loaded first: a module that something rare needs late would look like growth.
+%% @doc Starts the permanent processes. Loads all code first, because a late load would look like growth.
 -spec start([barrel_p2p_map:name()], Tag :: term()) -> ok.
 start(Maps, Tag) ->
     ok = growth:load_all_code(),
@@ -48,7 +47,7 @@ start(Maps, Tag) ->
         {Pid, serves} -> true = erlang:demonitor(Monitor, [flush]);
         {'DOWN', Monitor, process, Pid, Reason} -> error(Reason)
     end,
-    barrel_p2p_soak_ear:start(Maps, Tag).
+    barrel_p2p_soak_subscriber:start(Maps, Tag).
 
 serve_peers() ->
     receive
@@ -56,12 +55,12 @@ serve_peers() ->
             gen_server:reply(From, Term);
         {'$gen_call', From, {sink, Sender}} ->
             gen_server:reply(From, spawn(fun() -> sink(erlang:monitor(process, Sender), 0, crypto:hash_init(sha256)) end));
-        {'$gen_call', From, {mortal, Watcher}} ->
-            gen_server:reply(From, spawn(fun() -> mortal(erlang:monitor(process, Watcher)) end))
+        {'$gen_call', From, {watched, Watcher}} ->
+            gen_server:reply(From, spawn(fun() -> watched(erlang:monitor(process, Watcher)) end))
     end,
     serve_peers().
 
-%% It ends with its sender, or when that has all.
+%% Exits after `finish', or when its sender dies.
 sink(Monitor, Number, Hash) ->
     receive
         {chunk, Number, Bytes} ->
@@ -74,7 +73,7 @@ sink(Monitor, Number, Hash) ->
             ok
     end.
 
-mortal(Monitor) ->
+watched(Monitor) ->
     receive
         {die_within, Ms, Reason} ->
             receive
@@ -89,7 +88,7 @@ mortal(Monitor) ->
 %%% Services
 %%%===================================================================
 
-%% @doc Registers a process that answers.
+%% @doc Registers a new process that answers calls.
 -spec register(Name :: term(), Meta :: map()) -> outcome().
 register(Name, Meta) ->
     Pid = spawn(fun() -> serve(Name) end),
@@ -114,7 +113,7 @@ serve(Name) ->
 update(Name, Meta) ->
     {done, barrel_p2p:update_service(Name, Meta)}.
 
-%% @doc Takes the name back; the process goes too.
+%% @doc Unregisters a name and kills its process.
 -spec unregister(Name :: term()) -> outcome().
 unregister(Name) ->
     Held = barrel_p2p:lookup_local(Name),
@@ -122,7 +121,7 @@ unregister(Name) ->
     _ = [exit(Pid, kill) || {ok, Pid} <- [Held]],
     {done, Answer}.
 
-%% @doc The process of a service dies; its name is not taken back by anybody.
+%% @doc Makes the process of a service exit without unregistering its name.
 -spec die(Name :: term(), Reason :: kill | term()) -> outcome().
 die(Name, Reason) ->
     case barrel_p2p:lookup_local(Name) of
@@ -141,7 +140,7 @@ die(Name, Reason) ->
             {done, Error}
     end.
 
-%% @doc Removes a key; and whether this node had a value to remove.
+%% @doc Removes a key, and returns whether this node had a value for it.
 -spec remove(barrel_p2p_map:name(), Key :: term()) -> {removed, shown | unknown} | {error, term()}.
 remove(Map, Key) ->
     Shown =
@@ -154,7 +153,7 @@ remove(Map, Key) ->
         {error, _} = Error -> Error
     end.
 
-%% @doc Asks some process that has the name.
+%% @doc Calls a random process that has the name.
 -spec ask(Name :: term()) -> outcome().
 ask(Name) ->
     case barrel_p2p:whereis_service(Name, #{strategy => random}) of
@@ -164,7 +163,7 @@ ask(Name) ->
     end.
 
 ask(Pid, Node, Name) ->
-    case asked(Pid, ask) of
+    case call_server(Pid, ask) of
         {ok, {Node, Name}} -> {done, ok};
         {ok, Other} -> {wrong, {asked, Node, Name, answered, Other}};
         Otherwise -> Otherwise
@@ -178,16 +177,16 @@ ask(Pid, Node, Name) ->
 -spec call(node()) -> outcome().
 call(To) ->
     Term = {make_ref(), self(), crypto:strong_rand_bytes(100)},
-    case asked({?MODULE, To}, {echo, Term}) of
+    case call_server({?MODULE, To}, {echo, Term}) of
         {ok, Term} -> {done, ok};
         {ok, Other} -> {wrong, {not_what_was_said, To, Other}};
         Otherwise -> Otherwise
     end.
 
-%% @doc So many bytes in messages. All arrive in their order, or the sender is told.
+%% @doc Sends this number of bytes in messages. All must arrive in order, or the sender must get an error.
 -spec bulk(node(), Bytes :: pos_integer()) -> outcome().
 bulk(To, Bytes) ->
-    case asked({?MODULE, To}, {sink, self()}) of
+    case call_server({?MODULE, To}, {sink, self()}) of
         {ok, Sink} -> bulk(erlang:monitor(process, Sink), Sink, (Bytes + ?CHUNK - 1) div ?CHUNK);
         Otherwise -> Otherwise
     end.
@@ -208,16 +207,16 @@ bulk(Monitor, Sink, Chunks) ->
         {Sink, Other, _} ->
             {wrong, {bulk, {sent, Chunks}, {arrived, Other}}};
         {'DOWN', Monitor, process, Sink, noconnection} ->
-            {told, noconnection};
+            {reported, noconnection};
         {'DOWN', Monitor, process, Sink, noproc} ->
-            %% it ended when the connection did, before it was monitored
-            {told, noproc};
+            %% the sink exited with the connection, before it was monitored
+            {reported, noproc};
         {'DOWN', Monitor, process, Sink, Reason} ->
             {wrong, {bulk, Reason}}
     after ?ANSWER_MS -> {wrong, {bulk, silent, Chunks * ?CHUNK, node(Sink)}}
     end.
 
-%% @doc A process of another node dies within so many milliseconds; who watches it is told, and why.
+%% @doc Links to or monitors a remote process that exits after `Ms'. The exit reason must arrive.
 -spec watch(node(), link | monitor, Ms :: non_neg_integer()) -> outcome().
 watch(To, How, Ms) ->
     {Pid, Monitor} = spawn_monitor(fun() ->
@@ -230,41 +229,41 @@ watch(To, How, Ms) ->
     end.
 
 watching(To, How, Ms) ->
-    case asked({?MODULE, To}, {mortal, self()}) of
-        {ok, Mortal} ->
+    case call_server({?MODULE, To}, {watched, self()}) of
+        {ok, Watched} ->
             Why = {end_of, make_ref()},
             _ =
                 case How of
-                    link -> link(Mortal);
-                    monitor -> erlang:monitor(process, Mortal)
+                    link -> link(Watched);
+                    monitor -> erlang:monitor(process, Watched)
                 end,
-            Mortal ! {die_within, Ms, Why},
+            Watched ! {die_within, Ms, Why},
             receive
-                {'EXIT', Mortal, Reason} -> told(Reason, Why, How);
-                {'DOWN', _, process, Mortal, Reason} -> told(Reason, Why, How)
+                {'EXIT', Watched, Reason} -> check_exit(Reason, Why, How);
+                {'DOWN', _, process, Watched, Reason} -> check_exit(Reason, Why, How)
             after Ms + ?ANSWER_MS -> {wrong, {watch, How, silent, To}}
             end;
         Otherwise ->
             Otherwise
     end.
 
-told(Why, Why, _How) -> {done, ok};
-told(Reason, _Why, _How) when Reason =:= noconnection; Reason =:= noproc -> {told, Reason};
-told(Reason, _Why, How) -> {wrong, {watch, How, Reason}}.
+check_exit(Why, Why, _How) -> {done, ok};
+check_exit(Reason, _Why, _How) when Reason =:= noconnection; Reason =:= noproc -> {reported, Reason};
+check_exit(Reason, _Why, How) -> {wrong, {watch, How, Reason}}.
 
-asked(Server, Request) ->
+call_server(Server, Request) ->
     try
         {ok, gen_server:call(Server, Request, ?ANSWER_MS)}
     catch
         exit:{timeout, _} -> {wrong, {no_answer_of, Server, Request, nodes(connected)}};
-        exit:{Reason, {gen_server, call, _}} -> {told, reason(Reason)}
+        exit:{Reason, {gen_server, call, _}} -> {reported, reason(Reason)}
     end.
 
 reason({nodedown, _}) -> nodedown;
 reason(Reason) -> Reason.
 
 %%%===================================================================
-%%% What a node shows
+%%% State of the node
 %%%===================================================================
 
 %% @doc All services, sorted.
@@ -279,9 +278,9 @@ services() ->
 values(Map) ->
     maps:from_list(barrel_p2p:map_to_list(Map)).
 
-%% @doc What is left to do; nothing, when all is quiet.
--spec rest() -> [{atom(), term()}].
-rest() ->
+%% @doc The work that is pending on this node; [] when it is quiet.
+-spec pending_work() -> [{atom(), term()}].
+pending_work() ->
     #{hidden := Hidden, refused := Refused} = barrel_p2p_services:stats(),
     #{pending_ihaves := Pending, undecodable := Undecodable} = barrel_p2p_plumtree:get_stats(),
     Mailboxes = [
@@ -301,13 +300,13 @@ rest() ->
     ],
     [Left || {_, What} = Left <- All, What =/= 0, What =/= []].
 
-%% @doc The processes of the library that have names: one that was started again has another pid.
--spec lasting() -> [{atom(), pid()}].
-lasting() ->
+%% @doc The registered processes of the library. A restarted process shows as another pid.
+-spec library_processes() -> [{atom(), pid()}].
+library_processes() ->
     [{Name, whereis(Name)} || Name <- lists:sort(registered()), lists:prefix("barrel_p2p_", atom_to_list(Name))].
 
-%% @doc The resources of this VM, without the sockets of live links that were dialled from a port of their own, as every
-%% third unanswered dial is. A socket that outlives its link counts.
+%% @doc The resources of this VM. Sockets of open links that were dialled from their own port (every third
+%% unanswered dial is) are not counted. A socket that outlives its link is counted.
 -spec resources() -> growth:resources().
 resources() ->
     {ok, Main} = barrel_p2p_endpoint:port(),

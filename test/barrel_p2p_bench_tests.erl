@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The parts of the benchmark that only compute: figures, verdicts, tables, picture, file.
+%%% @doc Tests the pure parts of the benchmark: figures, verdicts, tables, picture and JSON.
 -module(barrel_p2p_bench_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -48,7 +48,7 @@ the_worst_of_all_is_the_worst_of_all_rounds_test() ->
     ?assertEqual(2, barrel_p2p_bench_figures:figure(loopback, c, rtt_bulk_p99, Samples)),
     ?assertEqual(unknown, barrel_p2p_bench_figures:figure(loopback, d, rtt_bulk_max, Samples)).
 
-a_ratio_is_that_of_figures_and_its_range_that_of_rounds_test() ->
+a_ratio_divides_figures_and_its_range_covers_the_rounds_test() ->
     Samples = #{{loopback, a, rtt_p50} => [2, 8, 5], {loopback, b, rtt_p50} => [4, 4, 5]},
     ?assertEqual(5 / 4, barrel_p2p_bench_figures:ratio(loopback, a, b, rtt_p50, Samples)),
     ?assertEqual({0.5, 2.0}, barrel_p2p_bench_figures:ratio_range(loopback, a, b, rtt_p50, Samples)),
@@ -81,7 +81,7 @@ a_target_is_met_at_its_limit_and_not_beyond_test_() ->
         ]
     ].
 
-what_was_not_measured_is_neither_met_nor_missed_test() ->
+a_target_without_samples_is_not_measured_test() ->
     Verdicts = [Verdict || #{verdict := Verdict} <- barrel_p2p_bench_targets:judge(29, #{})],
     ?assertEqual([not_measured], lists:usort(Verdicts)).
 
@@ -104,7 +104,7 @@ otp_29_has_targets_of_its_own_test() ->
         Of(29)
     ).
 
-an_idle_connection_costs_what_the_nodes_need_beyond_themselves_test() ->
+the_idle_cost_excludes_that_of_unconnected_nodes_test() ->
     Samples = fun(Connected) ->
         #{{loopback, barrel_p2p, idle_cpu} => [Connected], {loopback, barrel_p2p, idle_cpu_alone} => [50]}
     end,
@@ -112,7 +112,7 @@ an_idle_connection_costs_what_the_nodes_need_beyond_themselves_test() ->
     ?assertEqual(not_met, verdict(25, idle_cpu, none, Samples(111))),
     ?assertEqual(met, verdict(25, idle_cpu, none, Samples(40))).
 
-a_figure_that_counts_by_itself_is_in_the_unit_of_the_table_test() ->
+an_absolute_limit_is_in_the_unit_of_the_table_test() ->
     Worst = fun(Micros) -> verdict(25, rtt_bulk_max, none, #{{loopback, barrel_p2p, rtt_bulk_max} => [1, Micros]}) end,
     ?assertEqual(met, Worst(200000)),
     ?assertEqual(not_met, Worst(200001)).
@@ -142,7 +142,7 @@ the_picture_is_well_formed_and_has_a_bar_for_each_ratio_test() ->
     ?assertEqual(svg, Svg#xmlElement.name),
     ?assertEqual(["2.00", "0.25"], [Text || Text <- texts(Svg), lists:member($., Text)]).
 
-what_is_far_beyond_the_axis_stays_in_the_picture_test() ->
+a_bar_beyond_the_axis_is_cut_test() ->
     Svg = draw(#{
         {loopback, barrel_p2p, rtt_p50} => [1],
         {loopback, inet_tcp, rtt_p50} => [100000],
@@ -196,7 +196,7 @@ number(Name, Attributes) ->
 every_line_of_a_table_has_as_many_cells_as_the_one_above_test() ->
     Text = unicode:characters_to_list(barrel_p2p_bench_report:markdown(a_run(), some_samples())),
     Tables = [[length(string:split(Line, "|", all)) || Line <- Table] || Table <- tables(lines(Text))],
-    %% about the run, two scenes, the targets
+    %% the header, two scenes and the targets
     ?assertEqual(4, length(Tables)),
     [?assertEqual([hd(Cells)], lists:usort(Cells)) || Cells <- Tables].
 
@@ -258,21 +258,21 @@ tables([_ | Lines]) ->
     tables(Lines).
 
 %%%===================================================================
-%%% What others print
+%%% Parsers
 %%%===================================================================
 
-processor_time_is_read_behind_any_name_test() ->
+processor_time_is_parsed_with_any_process_name_test() ->
     Stat = <<"17 (a ) b) S 1 17 17 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 3 0">>,
     ?assertEqual(3000000, barrel_p2p_bench_usage:stat_micros(Stat)).
 
-memory_is_that_which_is_no_file_test() ->
+private_memory_is_rss_anon_test() ->
     ?assertEqual(812, barrel_p2p_bench_usage:status_kib(<<"Name:\tx\nVmRSS:\t  900 kB\nRssAnon:\t  812 kB\n">>)),
     ?assertEqual(unknown, barrel_p2p_bench_usage:status_kib(<<"Name:\tx\n">>)).
 
 the_line_of_bare_quic_becomes_a_map_test() ->
     ?assertEqual(#{bytes => 12, micros => 3}, barrel_p2p_bench_bare:parse("bulk bytes=12 micros=3")).
 
-a_percentile_is_the_smallest_value_that_so_many_do_not_exceed_test() ->
+a_percentile_is_chosen_by_nearest_rank_test() ->
     Values = lists:seq(100, 1, -1),
     ?assertEqual([50, 99, 100], [barrel_p2p_bench_cluster:percentile(P, Values) || P <- [50, 99, 100]]),
     ?assertEqual([7, 7, 7], [barrel_p2p_bench_cluster:percentile(P, [7]) || P <- [1, 50, 100]]).

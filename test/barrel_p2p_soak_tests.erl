@@ -1,17 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The parts of the soak that only compute: dice, model, what a subscriber makes of events, verdicts.
+%%% @doc Tests the pure parts of the soak: choices, model, subscriber and verdicts.
 -module(barrel_p2p_soak_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
 -define(MODEL, barrel_p2p_soak_model).
--define(EAR, barrel_p2p_soak_ear).
+-define(SUBSCRIBER, barrel_p2p_soak_subscriber).
 -define(CHECK, barrel_p2p_soak_check).
 
 %%%===================================================================
-%%% Dice
+%%% Choices
 %%%===================================================================
 
 the_same_seed_makes_the_same_choices_test() ->
@@ -26,7 +26,7 @@ every_kind_is_chosen_and_faults_are_few_test() ->
     ?assert(Faults < 150).
 
 drawn(N, Seed) ->
-    Draw = fun(_, Dice) -> barrel_p2p_soak_choice:draw(Dice) end,
+    Draw = fun(_, Rng) -> barrel_p2p_soak_choice:draw(Rng) end,
     {Choices, _} = lists:mapfoldl(Draw, barrel_p2p_soak_choice:new(Seed), lists:seq(1, N)),
     Choices.
 
@@ -34,7 +34,7 @@ drawn(N, Seed) ->
 %%% Model
 %%%===================================================================
 
-a_service_lives_until_it_is_taken_back_or_its_node_ends_test() ->
+a_service_exists_until_it_is_unregistered_or_its_node_stops_test() ->
     Three = lists:foldl(fun({Node, Name}, M) -> ?MODEL:registered(Node, Name, #{}, M) end, ?MODEL:new(), [{a, x}, {a, y}, {b, x}]),
     Again = ?MODEL:registered(b, x, #{n => 2}, Three),
     ?assertEqual([{x, a, #{}}, {x, b, #{n => 2}}, {y, a, #{}}], ?MODEL:services(Again)),
@@ -49,14 +49,14 @@ a_value_that_was_acknowledged_must_be_there_test() ->
     ?assertEqual([{k, [{value, 2}], {value, 1}}], ?MODEL:judge(m, #{k => 1}, Model)),
     ?assertEqual([{k, [{value, 2}], none}], ?MODEL:judge(m, #{}, Model)),
     ?assertEqual([{z, [none], {value, 9}}], ?MODEL:judge(m, #{k => 2, z => 9}, Model)),
-    %% another map is another matter
+    %% other maps are not affected
     ?assertEqual([], ?MODEL:judge(other, #{}, Model)).
 
 a_removal_where_the_value_was_unknown_may_have_removed_nothing_test() ->
     Model = ?MODEL:perhaps(m, k, none, ?MODEL:wrote(m, k, {value, 1}, ?MODEL:new())),
     [?assertEqual([], ?MODEL:judge(m, View, Model)) || View <- [#{}, #{k => 1}]],
     ?assertMatch([{k, _, {value, 2}}], ?MODEL:judge(m, #{k => 2}, Model)),
-    %% of a key that has no value it is as certain as any
+    %% a key without a value stays certain
     Nothing = ?MODEL:perhaps(m, k, none, ?MODEL:wrote(m, k, none, ?MODEL:new())),
     ?assertEqual({1, 1}, ?MODEL:certain(m, Nothing)).
 
@@ -70,12 +70,12 @@ a_writer_that_died_may_have_written_test() ->
     [?assertEqual([], ?MODEL:judge(m, #{k => V}, Model)) || V <- [1, 2]],
     ?assertMatch([{k, _, none}], ?MODEL:judge(m, #{}, Model)),
     ?assertEqual({0, 1}, ?MODEL:certain(m, Model)),
-    %% the next answer makes it certain
+    %% the next acknowledged write makes it certain
     Next = ?MODEL:wrote(m, k, {value, 3}, Model),
     ?assertMatch([{k, [{value, 3}], {value, 2}}], ?MODEL:judge(m, #{k => 2}, Next)),
     ?assertEqual({1, 1}, ?MODEL:certain(m, Next)).
 
-what_one_of_the_living_has_is_not_lost_test() ->
+a_value_on_a_remaining_replica_is_not_lost_test() ->
     Model = ?MODEL:wrote(m, k, {value, 2}, ?MODEL:new()),
     Kept = ?MODEL:lost(m, [#{k => 1}, #{k => 2}], Model),
     ?assertMatch([{k, _, {value, 1}}], ?MODEL:judge(m, #{k => 1}, Kept)),
@@ -83,7 +83,7 @@ what_one_of_the_living_has_is_not_lost_test() ->
     [?assertEqual([], ?MODEL:judge(m, View, Lost)) || View <- [#{k => 1}, #{k => 2}, #{}]],
     ?assertMatch([{k, _, {value, 3}}], ?MODEL:judge(m, #{k => 3}, Lost)).
 
-a_removal_that_all_the_living_show_is_not_lost_test() ->
+a_removal_on_all_remaining_replicas_is_not_lost_test() ->
     Model = ?MODEL:wrote(m, k, none, ?MODEL:new()),
     ?assertMatch([_], ?MODEL:judge(m, #{k => 1}, ?MODEL:lost(m, [#{}, #{}], Model))),
     ?assertEqual([], ?MODEL:judge(m, #{k => 1}, ?MODEL:lost(m, [#{}, #{k => 1}], Model))).
@@ -92,8 +92,8 @@ a_removal_that_all_the_living_show_is_not_lost_test() ->
 %%% Events
 %%%===================================================================
 
-events_draw_a_picture_test() ->
-    Ear = heard(#{{member, a} => []}, [
+events_update_the_snapshot_test() ->
+    State = apply_events(#{{member, a} => []}, [
         {barrel_p2p_event, {node_up, b}},
         {barrel_p2p_event, {node_down, a, unreachable}},
         {barrel_p2p_event, {peer_up, b}},
@@ -105,37 +105,37 @@ events_draw_a_picture_test() ->
         {barrel_p2p_map, m, {put, l, 2}},
         {barrel_p2p_map, m, {remove, l}}
     ]),
-    ?assertEqual([], ?EAR:wrong(Ear)),
+    ?assertEqual([], ?SUBSCRIBER:wrong(State)),
     ?assertEqual(
-        #{{member, b} => [], {peer, b} => [], {service, x, b} => [], {value, m, k} => erlang:phash2(2)}, ?EAR:items(Ear)
+        #{{member, b} => [], {peer, b} => [], {service, x, b} => [], {value, m, k} => erlang:phash2(2)}, ?SUBSCRIBER:items(State)
     ).
 
 an_event_that_changes_nothing_is_wrong_test_() ->
     Items = #{{member, a} => [], {service, x, a} => [], {value, m, k} => erlang:phash2(1)},
     [
-        ?_assertEqual([Wrong], ?EAR:wrong(heard(Items, [Event])))
+        ?_assertEqual([Wrong], ?SUBSCRIBER:wrong(apply_events(Items, [Event])))
      || {Event, Wrong} <- [
-            {{barrel_p2p_event, {node_up, a}}, {came_twice, {member, a}}},
-            {{barrel_p2p_event, {node_down, b, left}}, {went_twice, {member, b}}},
-            {{barrel_p2p_event, {peer_down, a, dropped}}, {went_twice, {peer, a}}},
-            {{barrel_p2p_service_event, {service_registered, x, a}}, {came_twice, {service, x, a}}},
-            {{barrel_p2p_service_event, {service_down, x, b, left}}, {went_twice, {service, x, b}}},
+            {{barrel_p2p_event, {node_up, a}}, {added_twice, {member, a}}},
+            {{barrel_p2p_event, {node_down, b, left}}, {removed_twice, {member, b}}},
+            {{barrel_p2p_event, {peer_down, a, dropped}}, {removed_twice, {peer, a}}},
+            {{barrel_p2p_service_event, {service_registered, x, a}}, {added_twice, {service, x, a}}},
+            {{barrel_p2p_service_event, {service_down, x, b, left}}, {removed_twice, {service, x, b}}},
             {{barrel_p2p_service_event, {service_updated, y, a}}, {was_not_there, {service, y, a}}},
-            {{barrel_p2p_map, m, {put, k, 1}}, {came_twice, {value, m, k}}},
-            {{barrel_p2p_map, m, {remove, l}}, {went_twice, {value, m, l}}},
+            {{barrel_p2p_map, m, {put, k, 1}}, {added_twice, {value, m, k}}},
+            {{barrel_p2p_map, m, {remove, l}}, {removed_twice, {value, m, l}}},
             {something, {unknown, something}}
         ]
     ].
 
-heard(Items, Events) ->
-    lists:foldl(fun ?EAR:event/2, ?EAR:new(Items), Events).
+apply_events(Items, Events) ->
+    lists:foldl(fun ?SUBSCRIBER:event/2, ?SUBSCRIBER:new(Items), Events).
 
 %%%===================================================================
 %%% Verdicts
 %%%===================================================================
 
-three_places_of_five_nodes_do_not_come_in_pairs_test() ->
-    %% one has two neighbours, and nobody else has room
+one_slot_may_stay_empty_when_the_total_is_odd_test() ->
+    %% e has two neighbours, and no other node has room
     Views = #{a => [b, c, d], b => [a, c, e], c => [a, b, d], d => [a, c, e], e => [b, d]},
     ?assertEqual([], ?CHECK:full_views([a, b, c, d, e], Views, 3)).
 
