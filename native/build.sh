@@ -44,7 +44,7 @@ rustc_of() {
     fi
 }
 
-# Sets $cargo to the first one with a new enough rustc; $found tells the others.
+# Sets $cargo to the first cargo whose rustc is new enough; $found lists the others.
 find_cargo() {
     for candidate in \
         "$(command -v cargo || true)" \
@@ -53,17 +53,17 @@ find_cargo() {
     do
         [ -n "$candidate" ] && [ -x "$candidate" ] || continue
         rustc=$(rustc_of "$candidate")
-        if said=$("$rustc" --version 2>&1); then
-            version=$(echo "$said" | sed -n 's/^rustc \([0-9][0-9.]*\).*/\1/p')
+        if banner=$("$rustc" --version 2>&1); then
+            version=$(echo "$banner" | sed -n 's/^rustc \([0-9][0-9.]*\).*/\1/p')
             if [ -n "$version" ] && at_least "$version" "$needed"; then
                 cargo=$candidate
                 return 0
             fi
         fi
-        said=$(echo "$said" | head -n 1)
+        banner=$(echo "$banner" | head -n 1)
         case "$found" in
             *"$candidate ("*) ;;
-            *) found="${found:+$found, }$candidate ($said)" ;;
+            *) found="${found:+$found, }$candidate ($banner)" ;;
         esac
     done
     return 1
@@ -169,8 +169,8 @@ case "$(uname -s)" in
     *) library=libbarrel_p2p_nif.so ;;
 esac
 
-# Exactly the versions of Cargo.lock. That of a package names also what crates need that
-# are not in it; cargo drops this by itself, which --locked would refuse.
+# Build with exactly the versions of Cargo.lock. In a package that file also lists the dependencies
+# of crates that are not packed. cargo drops those, which --locked would refuse.
 locked=--locked
 [ -d "$root/native/barrel_bench" ] || locked=""
 

@@ -3,8 +3,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The operator's tool as one file, of the modules that it needs and no others: those that
-%%% call the native library do not belong in an archive.
+%%% Packs the command-line tool into one escript. It contains only the modules that the tool
+%%% needs, because modules that call the native library do not work from an archive.
 %%%
 %%%   escript tools/cli.escript EBIN FILE
 

@@ -24,10 +24,10 @@ if [ ! -e "$built/complete" ]; then
     rm -rf "$built"
     mkdir -p "$built"
     git archive "$release" | tar -x -C "$built"
-    # It is that version, whatever the caller has set for this one.
+    # Build the released sources, whatever the environment sets for this checkout.
     (cd "$built" && env -u BARREL_P2P_PREBUILT -u BARREL_P2P_NIF -u BARREL_P2P_NIF_OUT -u CARGO_TARGET_DIR -u BARREL_P2P_TARGET_DIR \
         rebar3 compile)
-    # the sources of the crates are no longer needed, and take a gigabyte built
+    # The build directory takes a gigabyte and is no longer needed.
     rm -rf "$built/target"
     touch "$built/complete"
 fi

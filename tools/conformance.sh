@@ -2,9 +2,9 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # OTP's own distribution_SUITE, over inet_tcp and over this carrier, side by side.
-# The suite comes from the source package of the OTP that is installed here; apt
-# checks its signatures as always, with lists of its own. What was fetched stays in
-# a cache. The verdict is conformance_report's.
+# The suite comes from the source package of the installed OTP. apt fetches it with
+# private package lists and checks its signatures. The download is cached.
+# conformance_report decides whether the run has passed.
 #
 #   bash tools/conformance.sh               both carriers, all cases
 #   bash tools/conformance.sh CASE...       only these cases
@@ -19,7 +19,7 @@ build=${REBAR_BASE_DIR:-$root/_build}
 work=$build/conformance_run
 cookie=conformance_0123456789abcdef
 
-# Of all files of OTP, these.
+# The files to unpack from OTP's sources.
 parts=(
     '*/erts/emulator/test/distribution_SUITE*'
     '*/erts/emulator/test/erts_test_utils.erl'

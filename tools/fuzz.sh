@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs the fuzz targets one after the other: the hello, and a node that is told
-# anything, for ten minutes each, all other decoders for two. Coverage guided, on the
-# stable compiler. Exits 1 when a target found something; its input is kept.
+# Runs the fuzz targets in sequence: the hello and a whole node for ten minutes each,
+# all other decoders for two. Coverage guided, on the stable compiler. Exits with 1
+# when a target finds a fault; the input is kept.
 #
-#   FUZZ_SECONDS=10 bash tools/fuzz.sh           a smoke run, so long for each target
+#   FUZZ_SECONDS=10 bash tools/fuzz.sh           a smoke run of 10 s for each target
 #   FUZZ_TARGETS=frame bash tools/fuzz.sh        this target alone
 #   BARREL_P2P_FUZZ_DIR=DIR bash tools/fuzz.sh   builds, corpora and findings go there
 #
-# What a finding says is in DIR/<target>.log, the input that caused it in DIR/findings/.
+# The report of a fault is in DIR/<target>.log, and its input in DIR/findings/.
 # `DIR/build/<triple>/release/<target> FILE` runs that one input again.
 set -u
 
@@ -23,8 +23,8 @@ PATH=$(dirname -- "$cargo"):$PATH
 triple=$(rustc -vV | sed -n 's/^host: //p')
 mkdir -p "$work/seeds" "$work/findings" || exit 1
 
-# What libFuzzer needs to see which branches an input took. With --target the
-# flags do not reach build scripts.
+# The coverage instrumentation for libFuzzer. With --target the flags do not
+# reach build scripts.
 coverage="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing"
@@ -46,10 +46,10 @@ seconds_of() {
     fi
 }
 
-# Longest input worth trying: the longest hello and its length; a packet by
-# reference and its neighbours; the longest preamble and some data. Between nodes: a
-# conversation of some dozen frames; frames and pieces far below their limits, as their
-# long ones are short ones repeated; the longest record; the longest claim and more.
+# The longest useful input of each target: the longest hello with its length prefix; a
+# packet that is kept by reference, with the packets around it; the longest preamble with
+# some data; some dozen frames for a node; the longest record; the longest claim. Frames
+# and pieces stay far below their limits, because long ones only repeat short ones.
 length_of() {
     case $1 in
         hello) echo 1030 ;;

@@ -1,11 +1,11 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Everything that reads the sources and runs none of them. Each step is a row:
+# All static checks. Each step is a row of the result:
 #
 #   sh tools/lint.sh                  all steps; goes on after a failure, exits 1 at the end
 #   sh tools/lint.sh FILE             and appends `passed NAME' or `failed NAME' to FILE
-#   sh tools/lint.sh FILE rust        those of Rust, or of all else with `erlang'
+#   sh tools/lint.sh FILE rust        only the Rust steps; `erlang' runs all others
 set -u
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -40,10 +40,10 @@ shell_scripts() {
 
 # edoc reports a bad comment as text and goes on.
 edoc() {
-    said=$(rebar3 edoc 2>&1)
+    output=$(rebar3 edoc 2>&1)
     code=$?
-    echo "$said"
-    [ $code -eq 0 ] && ! echo "$said" | grep -Eq 'error:|warning:'
+    echo "$output"
+    [ $code -eq 0 ] && ! echo "$output" | grep -Eq 'error:|warning:'
 }
 
 cargo=$(sh native/build.sh --find-cargo) || cargo=""
@@ -51,20 +51,20 @@ rust() {
     [ -n "$cargo" ] && PATH=$(dirname -- "$cargo"):$PATH "$cargo" "$@"
 }
 
-# Advisories on the crates in Cargo.lock. The database comes from the network; without it nothing is known
-# of them, which is no failure, and no row either.
+# Checks the crates in Cargo.lock for security advisories. The database comes from the
+# network; if it is out of reach, the step is skipped.
 advisories() {
     if ! rust audit --version >/dev/null 2>&1; then
         echo "==> lint: advisories are not checked: cargo install cargo-audit"
         return
     fi
-    said=$(rust audit --color never 2>&1)
+    output=$(rust audit --color never 2>&1)
     code=$?
-    case "$said" in
+    case "$output" in
         *"couldn't fetch advisory database"* | *"error loading advisory database"*)
             echo "==> lint: advisories are not checked: the database of cargo-audit is out of reach"
             ;;
-        *) step "advisories" sh -c 'echo "$1"; exit "$2"' sh "$said" $code ;;
+        *) step "advisories" sh -c 'echo "$1"; exit "$2"' sh "$output" $code ;;
     esac
 }
 

@@ -52,8 +52,8 @@ lock() {
 mounted() {
     awk -v d="$chroot${1:+/$1}" '$2 == d { found = 1 } END { exit !found }' /proc/mounts
 }
-# The root is a mount of its own: `ip netns exec' asks for that. None of these mounts may reach
-# the system's own places.
+# `ip netns exec' needs the root to be a mount point. These mounts must not propagate
+# to the host.
 mount_all() {
     if mounted ""; then return; fi
     mount --bind "$chroot" "$chroot"
@@ -82,7 +82,7 @@ end_epmd() {
     done
 }
 
-# Where a finished root is may be asked while something runs in it.
+# --root takes no lock on a finished root, so it works during another run.
 if [ "${1:-}" != --root ] || [ ! -f "$chroot/.complete" ]; then
     lock
     trap umount_all EXIT
@@ -120,7 +120,7 @@ if [ ! -f "$library" ]; then
     exit 1
 fi
 
-# A copy: the build of the other OTP must not meet the one of this checkout.
+# Work in a copy, so that the builds of two OTP releases do not mix.
 work=$chroot/work
 rm -rf "$work"
 mkdir -p "$work"
@@ -130,8 +130,8 @@ cp "$library" "$chroot/tmp/barrel_p2p_nif.so"
 cp /etc/hosts "$chroot/etc/hosts"
 mount_all
 
-# What some suites build for themselves: there is no Rust in the root. A command gets the impairment
-# tool alone, which the long runs need; the rest takes minutes to build.
+# The root has no Rust, so the programs that suites need are built here. A COMMAND gets only
+# the impairment tool, which the long runs need; the rest takes minutes to build.
 extras=""
 build_extras() {
     local cargo target
@@ -140,7 +140,7 @@ build_extras() {
         return
     fi
     target=$(cd "$root" && realpath -m -- "${CARGO_TARGET_DIR:-target}")
-    # Files of root would be in the way of whom the checkout belongs to.
+    # Do not leave files of root in another user's checkout.
     [ "$(stat -c %u "$root")" -eq 0 ] || target=$cache/target
     (
         export CARGO_TARGET_DIR="$target"

@@ -41,7 +41,7 @@ package(Root, Output, Libraries) ->
     ),
     io:format("package: ~ts (~b files, ~b bytes)~n", [File, length(Files), filelib:file_size(File)]).
 
-%% Libraries for users without Rust, and the sums by which native/build.sh knows that they are of these sources.
+%% Prebuilt libraries, and the checksums with which native/build.sh verifies that they match the sources.
 prebuilt(none, _Sources) ->
     [];
 prebuilt(Dir, Sources) ->
@@ -57,7 +57,7 @@ prebuilt(Dir, Sources) ->
 sum(Bytes) ->
     string:lowercase(binary:encode_hex(crypto:hash(sha256, Bytes))).
 
-%% Files and directories of the list, sorted; what is not there is an error.
+%% The files and directories of the list, sorted. A missing one is an error.
 expand(Names) ->
     lists:usort(lists:append([walk(N) || N <- Names])).
 

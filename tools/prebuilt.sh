@@ -17,7 +17,7 @@ out=$(CDPATH='' cd -- "$out" && pwd -P)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
-# Not with a library that is only copied.
+# Build from source, even if the environment names a prebuilt library.
 toolchain() {
     [ -z "${BARREL_P2P_PREBUILT:-}" ] || return 0
     cargo=$(sh "$root/native/build.sh" --find-cargo) || exit 1

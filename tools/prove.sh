@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# The long runs: every suite of ct/ that takes its number of rounds from prove.erl,
-# with all rounds, a thousand forged ICMP messages, the schedules of the gossip core, then `make fuzz'. Goes on after a failure,
-# prints a table, and as its last line
+# The long runs: every suite of ct/ that takes its number of rounds from prove.erl, with
+# all rounds; a thousand forged ICMP messages; the schedules of the gossip core; `make fuzz'.
+# Continues after a failure, prints a table, and as its last line
 #
 #   N kinds proven, N failed
 #
@@ -25,7 +25,7 @@ row() {
     printf '%s|%s|%s|%s\n' "$@" >>"$BARREL_P2P_PROVE_TABLE"
 }
 
-# A suite may fail beside its rounds, or before the first of them.
+# A suite may also fail in a case without rounds, or before its first round.
 suite() {
     local from=$SECONDS before after
     before=$(failures)
@@ -47,7 +47,7 @@ hints() {
     echo "==> a thousand forged refusals, with loss, on a busy machine"
     cargo=$(sh native/build.sh --find-cargo) || failed=1
     [ $failed -eq 1 ] || "$cargo" test --locked -p barrel_quic --test hints || failed=1
-    row "hints, living peers said to be gone" 1000 $failed $((SECONDS - from))
+    row "hints, forged reports about live peers" 1000 $failed $((SECONDS - from))
 }
 
 # A hundred thousand random schedules of each property of the gossip core.

@@ -1,16 +1,15 @@
 # shellcheck shell=bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Sourced by bench/run.sh and examples/demo/run.sh: runs Erlang sources beside
-# the built library, in a temporary directory, and leaves nothing behind: not on
-# success, not on failure, not after Ctrl-C.
+# Sourced by the scripts of bench/ and of the demo. Runs Erlang sources with the built
+# library in a temporary directory, and leaves nothing behind after success, failure or Ctrl-C.
 #
 #   begin_erlang WHO ERL    finds erl and the library; makes the directory $tmp and enters it
 #   compile_erl FILE...     into the code path of run_erl
 #   run_erl ARGUMENT...     a node without a name. Its environment has BARREL_P2P_<WHO>_DIR,
 #                           _EBIN and _ERL, and what stands in the array $environment
 #
-# Wants $root, the checkout. After success $goodbye is printed, when it is set.
+# Needs $root, the checkout. Prints $goodbye after success, if it is set.
 
 environment=()
 goodbye=""
@@ -34,7 +33,7 @@ begin_erlang() {
     trap 'exit 129' HUP
     trap 'exit 130' INT
     trap 'exit 143' TERM
-    # The flags of a user's own nodes have no place here.
+    # Flags for the user's own nodes must not reach these nodes.
     unset ERL_AFLAGS ERL_FLAGS ERL_ZFLAGS ERL_LIBS
     mkdir -m 700 "$tmp/run"
     mkdir "$tmp/ebin"
@@ -62,7 +61,7 @@ none_left() {
     return 1
 }
 
-# Ends what still runs, removes the directory, and looks whether both worked.
+# Kills remaining processes, removes the directory, and checks that both worked.
 cleanup() {
     status=$?
     [ "$status" -lt 128 ] || echo "$who: interrupted" >&2
@@ -74,11 +73,11 @@ cleanup() {
         status=1
     fi
     if [ -n "$controller" ]; then
-        # Together with what bash says of a job that was killed.
+        # Also hides bash's message about a killed job.
         { kill -9 "$controller" && wait "$controller"; } 2>/dev/null || true
     fi
-    # Without the controller the others end by themselves, and remove what they made. Who does not is
-    # ended, twice, because a process may have started another one meanwhile.
+    # Without the controlling node the other processes exit and clean up by themselves. The rest
+    # are killed, in two passes, because a process may have started another one meanwhile.
     if ! none_left; then
         for _ in 1 2; do
             left=$(ours)

@@ -15,8 +15,8 @@ installed() {
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null)" = installed ]
 }
 
-# What Debian calls a package may have come from elsewhere, as a command.
-# erlang-base and its like stay: half an OTP passes no test.
+# A command may be installed without its Debian package. The Erlang packages are
+# always required, because the tests need a complete OTP.
 provided() {
     case "$1" in
         rebar3 | gcc | make | git | curl) command -v "$1" >/dev/null 2>&1 ;;

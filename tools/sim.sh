@@ -7,8 +7,8 @@
 #   bash tools/sim.sh --table --reduced      a thousand nodes and fewer kinds
 #   bash tools/sim.sh --nodes 10000 --scenario failures --seed 1
 #
-# The simulator exits with 1 when a row of the table fails. The reduced table takes less than its own
-# profile takes to build: the one of the library does.
+# The simulator exits with 1 when a row of the table fails. The reduced table uses the library's
+# build profile, because building the profile `sim' takes longer than that run.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)

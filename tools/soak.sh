@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# A cluster of eight nodes on this machine to which everything happens: nodes are killed, stopped, started
-# again, leave, join, are added, stand still; the network is cut and mended; all the while services, maps,
-# broadcasts, calls, links and bulk transfers are in use. Then it is looked at whether everything holds
-# that must, and whether memory has grown.
+# Runs a cluster of eight nodes on this machine under random faults: nodes are killed, stopped,
+# restarted, suspended and added, they leave and join, and the network is partitioned and healed.
+# Meanwhile services, maps, broadcasts, calls, links and bulk transfers are in use. Checkpoints
+# verify the invariants and that memory has not grown.
 #
 #   bash tools/soak.sh [MINUTES [SEED]]      in a built checkout; `make soak' builds it first
 #
@@ -36,7 +36,7 @@ esac
 begin_erlang soak "${ERL:-erl}"
 compile_erl "$root"/bench/barrel_p2p_soak*.erl "$root/ct/growth.erl"
 
-# What happened is in the logs of the nodes: after a failure they are all that is left of it.
+# After a failure the logs of the nodes are kept for debugging.
 keep_logs() {
     status=$?
     set +e
@@ -50,5 +50,5 @@ keep_logs() {
 }
 trap keep_logs EXIT
 
-# the library is in the code path of this node, and so in those of the cluster
+# The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s barrel_p2p_soak main -minutes "$minutes" -seed "$seed"

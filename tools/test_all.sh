@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# The whole test run: lint, cargo, the simulator, the C stand-in, EUnit, Common Test. Goes on
-# after a failure, names what failed once more (a log that was cut at the front still does),
+# The whole test run: lint, cargo, the simulator, the C stand-in, EUnit, Common Test. Continues
+# after a failure, repeats the failures at the end (so that a truncated log still shows them),
 # prints a table, and as its last line
 #
 #   N passed, N failed[, N skipped]
@@ -20,7 +20,7 @@ passed=0
 failed=0
 skipped=0
 rows=()
-complaints=()
+failure_reports=()
 unset BARREL_P2P_NIF
 
 # row NAME PASSED FAILED SKIPPED EXIT_CODE SECONDS
@@ -51,12 +51,12 @@ sum() {
     sed -nE "s/$2/\\1/p" "$1" | awk '{ n += $1 } END { print n + 0 }'
 }
 
-# complain NAME LOG FROM TO: keeps what LOG says of failures for the end. Each begins with a
-# line that matches FROM and goes on until one that matches TO; they share 40 lines, at most 20
-# each. Where none is named, the last lines of the log must do.
-complain() {
-    local said
-    said=$(awk -v from="$3" -v to="$4" '
+# save_failures NAME LOG FROM TO: saves the failure reports in LOG for the end. A report runs from a
+# line that matches FROM to one that matches TO. Reports share 40 lines, at most 20 each. If
+# there is no report, the last lines of the log are saved.
+save_failures() {
+    local output
+    output=$(awk -v from="$3" -v to="$4" '
         $0 ~ from { if ($0 in known) { n = 0; next } known[$0] = 1; lines[n = ++all] = 0 }
         n && $0 ~ to && $0 !~ from { n = 0 }
         n && lines[n] < 20 { text[n, lines[n]++] = substr($0, 1, 200) }
@@ -66,11 +66,11 @@ complain() {
                 for (i = 0; i < lines[n] && i < each; i++) print "    " text[n, i]
             if (all > 40) print "    and " all - 40 " more"
         }' "$2")
-    if [ -z "$said" ]; then said=$(tail -n 20 "$2" | cut -c 1-200 | sed 's/^/    /'); fi
-    complaints+=("$1:"$'\n'"$said")
+    if [ -z "$output" ]; then output=$(tail -n 20 "$2" | cut -c 1-200 | sed 's/^/    /'); fi
+    failure_reports+=("$1:"$'\n'"$output")
 }
 
-# lint PART: that of Rust, or of Erlang.
+# lint PART: `rust' or `erlang'.
 lint() {
     local from=$SECONDS code
     : >"$work/lint.$1.rows"
@@ -79,12 +79,12 @@ lint() {
     echo "$code $((SECONDS - from))" >"$work/lint.$1.end"
 }
 
-# The rows of both parts; one that did not come to its end is a failure.
+# Counts the steps of both parts. A part that did not finish is a failure.
 lint_row() {
     local part code took worst=0 longest=0
     for part in rust erlang; do
         read -r code took <"$work/lint.$part.end" || code=1 took=0
-        [ "$code" -eq 0 ] || complain "lint of $part" "$work/lint.$part" '^==> lint: .* FAILED$' '^==> lint: '
+        [ "$code" -eq 0 ] || save_failures "lint of $part" "$work/lint.$part" '^==> lint: .* FAILED$' '^==> lint: '
         [ "$code" -eq 0 ] || worst=1
         longest=$((took > longest ? took : longest))
     done
@@ -104,7 +104,7 @@ cargo_tests() {
     if cargo nextest --version >/dev/null 2>&1; then
         run "$log" cargo nextest run --workspace --all-features --locked --no-fail-fast
         code=$?
-        [ $code -eq 0 ] || complain "cargo nextest" "$log" "$names" "$rest"
+        [ $code -eq 0 ] || save_failures "cargo nextest" "$log" "$names" "$rest"
         row "cargo nextest" \
             "$(sum "$log" '^ *Summary .* ([0-9]+) passed.*')" \
             "$(($(sum "$log" '^ *Summary .* ([0-9]+) failed.*') + $(sum "$log" '^ *Summary .* ([0-9]+) timed out.*')))" \
@@ -112,7 +112,7 @@ cargo_tests() {
     else
         run "$log" cargo test --workspace --all-features --locked --no-fail-fast
         code=$?
-        [ $code -eq 0 ] || complain "cargo test" "$log" "$names" "$rest"
+        [ $code -eq 0 ] || save_failures "cargo test" "$log" "$names" "$rest"
         row "cargo test" \
             "$(sum "$log" '^test result: .* ([0-9]+) passed;.*')" \
             "$(sum "$log" '^test result: .* ([0-9]+) failed;.*')" \
@@ -127,7 +127,7 @@ build() {
     if run "$work/build" "$@"; then
         row "$name" 1 0 0 0 $((SECONDS - from))
     else
-        complain "$name" "$work/build" '[Ee]rror(\\[E[0-9]+\\])?:|===> Compiling .* failed' '^ *$'
+        save_failures "$name" "$work/build" '[Ee]rror(\\[E[0-9]+\\])?:|===> Compiling .* failed' '^ *$'
         row "$name" 0 1 0 1 $((SECONDS - from))
     fi
 }
@@ -145,7 +145,7 @@ eunit() {
     local from=$SECONDS code log=$work/eunit all bad cancelled ignored
     run "$log" rebar3 eunit
     code=$?
-    [ $code -eq 0 ] || complain eunit "$log" '^  ([0-9]+[)] )?[a-z][^ ]*$|^  [0-9]+[)] ' '^ *$|^(Pending|Failures):|^Finished in|Output:'
+    [ $code -eq 0 ] || save_failures eunit "$log" '^  ([0-9]+[)] )?[a-z][^ ]*$|^  [0-9]+[)] ' '^ *$|^(Pending|Failures):|^Finished in|Output:'
     all=$(sum "$log" '^([0-9]+) tests?, .*')
     bad=$(sum "$log" '^[0-9]+ tests?, ([0-9]+) failures?.*')
     cancelled=$(sum "$log" '^[0-9]+ tests?, .* ([0-9]+) cancelled.*')
@@ -184,23 +184,23 @@ ct() {
         wait "${running[$part]}" || code=$?
         sed 's/\x1b\[[0-9;]*m//g' "$work/ct.$part" | tee -a "$log"
     done
-    # a case that was skipped because what comes before it failed, too
-    sed -E '/: SKIPPED$/ { N; s/(\n.*\{tc_auto_skip)/ AFTER A FAILURE\1/ }' "$log" | grep -v ' ==> *$' >"$log.said"
-    [ $code -eq 0 ] || complain "common test" "$log.said" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
+    # includes cases that were skipped because their setup failed
+    sed -E '/: SKIPPED$/ { N; s/(\n.*\{tc_auto_skip)/ AFTER A FAILURE\1/ }' "$log" | grep -v ' ==> *$' >"$log.failures"
+    [ $code -eq 0 ] || save_failures "common test" "$log.failures" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
     row "common test" \
         "$(($(sum "$log" '^All ([0-9]+) tests? passed.*') + $(sum "$log" '.*Passed ([0-9]+) tests?.*')))" \
         "$(sum "$log" '^Failed ([0-9]+) tests?.*')" \
         "$(sum "$log" '.*Skipped ([0-9]+) \(.*')" $code $((SECONDS - from))
 }
 
-# Each figure of the simulator's table counts one. All families in small worlds, but for C2,
-# which measures time: `make sim' has that, and the large ones.
+# Each figure of the simulator's table counts as one. Runs all families in small clusters,
+# except C2, which measures time. `make sim' runs that and the large clusters.
 simulator() {
     local from=$SECONDS code bad log=$work/sim
     run "$log" bash tools/sim.sh --table --reduced --seeds 1 --rows H1,H7,H12,H13,H14,P1,P6,P7,C3,M1,M2,D1
     code=$?
     bad=$(sum "$log" '^[0-9]+ figures, ([0-9]+) fail.*')
-    [ $code -eq 0 ] || complain simulator "$log" 'FAIL|fails; again: |panicked at' '^'
+    [ $code -eq 0 ] || save_failures simulator "$log" 'FAIL|fails; again: |panicked at' '^'
     row simulator $(($(sum "$log" '^([0-9]+) figures, .*') - bad)) "$bad" 0 $code $((SECONDS - from))
 }
 
@@ -223,8 +223,8 @@ build "C stand-in" rebar3 as stub compile
 eunit
 ct
 
-for complaint in ${complaints[@]+"${complaints[@]}"}; do
-    printf '\n==> failed in %s\n' "$complaint"
+for report in ${failure_reports[@]+"${failure_reports[@]}"}; do
+    printf '\n==> failed in %s\n' "$report"
 done
 echo
 printf '%s\n' "${rows[@]}"

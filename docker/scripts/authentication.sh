@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Who gets in, and who does not.
+# Which nodes are admitted, and which are refused.
 . "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
 
 scenario "Authentication: tofu"

@@ -4,7 +4,7 @@
 # Five nodes become a cluster, talk, lose one of them and get it back.
 . "$(dirname -- "${BASH_SOURCE[0]}")/lib.sh"
 
-# Somebody who is no neighbour of $e calls the service there.
+# A node that is not a neighbour of $e calls the service there.
 call_from_afar() {
     local far
     far=$(ask "$e" members | awk -v self="$e" '$1 != self && $3 == "false" { print $1; exit }')

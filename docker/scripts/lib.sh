@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# What the scenarios beside it begin with: a Docker engine, an image of this checkout, a private
-# network, and words to say what nodes do. At the end, also after Ctrl-C, containers and network are
-# removed, and an engine that was started here is stopped. The images stay, for the next run.
+# Shared by the scenarios: a Docker engine, an image of this checkout, a private network, and
+# functions that control nodes. At the end, even after Ctrl-C, containers and network are
+# removed, and an engine that was started here is stopped. The images stay for the next run.
 #
 # Environment:
 #   BASE                        the image to build on, else that of this machine's release (debian:bookworm)
@@ -13,7 +13,7 @@
 if [ -n "${work:-}" ]; then return; fi
 
 root=$(CDPATH='' cd -- "$(dirname -- "${BASH_SOURCE[0]}")/../.." && pwd -P)
-# of the image, of the network, of the label, and what names of containers begin with
+# the name of the image, the network and the label, and the prefix of container names
 name=barrel_p2p-test
 engine=""
 passed=0
@@ -42,13 +42,13 @@ scenario() {
 
 # check WHAT COMMAND...: tries until the command succeeds, for half a minute at most
 check() {
-    local what=$1 deadline=$((SECONDS + 30)) said container
+    local what=$1 deadline=$((SECONDS + 30)) output container
     shift
-    until said=$("$@" 2>&1); do
+    until output=$("$@" 2>&1); do
         if [ $SECONDS -ge $deadline ]; then
             failed=$((failed + 1))
             echo "  FAIL  $what"
-            echo "$said"
+            echo "$output"
             for container in $(containers); do docker logs --tail 5 "$container" 2>&1; done
             return 0
         fi
@@ -58,14 +58,14 @@ check() {
     echo "  pass  $what"
 }
 
-# says PATTERN COMMAND...: whether it does, whatever its exit code is
+# says PATTERN COMMAND...: whether the output matches, whatever the exit code
 says() {
-    local pattern=$1 said
+    local pattern=$1 output
     shift
-    said=$("$@" 2>&1)
-    echo "$said"
+    output=$("$@" 2>&1)
+    echo "$output"
     # shellcheck disable=SC2053 # a pattern
-    [[ -n $pattern && $said == *$pattern* ]]
+    [[ -n $pattern && $output == *$pattern* ]]
 }
 
 # ---------------------------------------------------------------------------
@@ -94,7 +94,7 @@ ask() {
     docker exec "$(container "$1")" barrel_p2p "${@:2}"
 }
 
-# see COUNT NODE...: whether each of them sees so many members
+# see COUNT NODE...: whether each node sees COUNT members
 see() {
     local count=$1 node members
     shift
@@ -107,7 +107,7 @@ see() {
     done
 }
 
-# serve NODE SERVICE: a process there that answers, and is registered
+# serve NODE SERVICE: registers a process that answers calls
 serve() {
     ask "$1" rpc "$1" gen_event start "[{via, barrel_p2p, $2}]" >/dev/null
 }
@@ -218,7 +218,7 @@ trap finish EXIT
 trap 'exit 130' INT TERM
 start_engine
 build_image
-# what a run that was killed has left
+# remove the leftovers of a killed run
 remove_nodes
 remove_network
 docker network create --internal --subnet 192.0.2.0/24 "$name" >/dev/null || stop_with "there is no network for the nodes"

@@ -1,13 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The story of the demo, told and checked: eight nodes, three neighbours each.
+%%% @doc The steps of the demo, each printed and checked. It runs eight nodes with three neighbours each.
 %%%
-%%% This runs in a node without a name. The nodes of the story are a
-%%% `barrel_p2p_test_cluster'; what happens inside them is in {@link demo_node}.
+%%% This module runs in a node without a name, and controls a `barrel_p2p_test_cluster'.
+%%% The code that runs inside those nodes is in {@link demo_node}.
 %%%
-%%% A step that goes wrong throws; the demo then prints the logs of the nodes and
-%%% ends with exit code 1.
+%%% If a step fails, the demo prints the logs of the nodes and exits with code 1.
 -module(demo).
 
 %% API
@@ -16,34 +15,34 @@
 -define(NODES, 8).
 -define(NEIGHBOURS, 3).
 -define(WAIT_MS, 30000).
-%% Bound of the whole story; it takes about 20 s.
--define(STORY_MS, 180000).
+%% The time limit of the whole demo, which takes about 20 s.
+-define(LIMIT_MS, 180000).
 -define(ROUND_TRIPS, 1000).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Tells the story, then halts this node.
+%% @doc Runs the demo, then halts this node.
 -spec main() -> no_return().
 main() ->
-    {Teller, Monitor} = spawn_monitor(fun story/0),
+    {Runner, Monitor} = spawn_monitor(fun run_steps/0),
     receive
-        {'DOWN', Monitor, process, Teller, normal} -> halt(0);
-        {'DOWN', Monitor, process, Teller, {failed, Why}} -> failed(Why);
-        {'DOWN', Monitor, process, Teller, Reason} -> failed(io_lib:format("~tp", [Reason]))
-    after ?STORY_MS ->
-        failed(io_lib:format("the story did not end within ~b s", [?STORY_MS div 1000]))
+        {'DOWN', Monitor, process, Runner, normal} -> halt(0);
+        {'DOWN', Monitor, process, Runner, {failed, Why}} -> failed(Why);
+        {'DOWN', Monitor, process, Runner, Reason} -> failed(io_lib:format("~tp", [Reason]))
+    after ?LIMIT_MS ->
+        failed(io_lib:format("the demo did not end within ~b s", [?LIMIT_MS div 1000]))
     end.
 
 %%%===================================================================
-%%% The story
+%%% Steps
 %%%===================================================================
 
-story() ->
-    say("~nbarrel_p2p: a cluster of ~b Erlang nodes on this machine, over authenticated QUIC~n", [?NODES]),
-    say("OTP ~s, no epmd, no certificates to hand out, nobody in charge~n", [erlang:system_info(otp_release)]),
-    step(1, "Eight nodes boot, and know nobody"),
+run_steps() ->
+    print("~nbarrel_p2p: a cluster of ~b Erlang nodes on this machine, over authenticated QUIC~n", [?NODES]),
+    print("OTP ~s, no epmd, no certificates to hand out, no leader~n", [erlang:system_info(otp_release)]),
+    step(1, "Eight nodes boot, each alone"),
     Cluster = boot(),
     joining(Cluster),
     trust(Cluster),
@@ -54,13 +53,13 @@ story() ->
     partition(Cluster),
     step(9, "The end"),
     ok = barrel_p2p_test_cluster:stop(Cluster),
-    say("    All nodes have ended.~n").
+    print("    All nodes have ended.~n").
 
 boot() ->
     Options = #{
         dir => filename:absname("nodes"),
         join => false,
-        %% periods that make a short story
+        %% short periods, so that failures are detected quickly
         env => [
             {active_size, ?NEIGHBOURS},
             {shuffle_period, 1000},
@@ -73,7 +72,7 @@ boot() ->
     case barrel_p2p_test_cluster:start(?NODES, Options) of
         {ok, Cluster} ->
             [
-                say("    ~-9s UDP port ~b, key ~s~n", [
+                print("    ~-9s UDP port ~b, key ~s~n", [
                     short(Node), element(2, call(Cluster, Node, barrel_p2p_dist, listen_port, [])), brief(fingerprint(Cluster, Node))
                 ])
              || Node <- nodes_of(Cluster)
@@ -90,12 +89,12 @@ joining(Cluster) ->
         [check(call(Cluster, Node, barrel_p2p, join, [Seed]) =:= ok, "a node cannot join") || Node <- Others],
         await_members(Cluster, Nodes)
     end),
-    say("    After ~.2f s each of them knows all eight. Neighbours, to whom gossip is sent:~n", [Micros / 1.0e6]),
+    print("    After ~.2f s each of them knows all eight. Neighbours, to whom gossip is sent:~n", [Micros / 1.0e6]),
     [
         begin
             View = call(Cluster, Node, barrel_p2p, active_view, []),
             check(length(View) =< ?NEIGHBOURS, "a node has too many neighbours"),
-            say("    ~-9s ~s~n", [short(Node), lists:join(", ", [short(Neighbour) || Neighbour <- View])])
+            print("    ~-9s ~s~n", [short(Node), lists:join(", ", [short(Neighbour) || Neighbour <- View])])
         end
      || Node <- Nodes
     ].
@@ -107,26 +106,26 @@ trust(Cluster) ->
         begin
             Proven = call(Cluster, First, demo_node, link_to, [Neighbour]),
             check(Proven =:= fingerprint(Cluster, Neighbour), "a node proved another key than its own"),
-            say("    ~s knows ~s by its key ~s~n", [short(First), short(Neighbour), brief(Proven)])
+            print("    ~s knows ~s by its key ~s~n", [short(First), short(Neighbour), brief(Proven)])
         end
      || Neighbour <- call(Cluster, First, barrel_p2p, active_view, [])
     ].
 
 service(Cluster) ->
     step(4, "A service, found and called by a node that is no neighbour"),
-    {Near, Far} = strangers(Cluster),
-    check(call(Cluster, Near, erlang, nodes, []) =:= [], "a node is connected to somebody already"),
+    {Near, Far} = distant_pair(Cluster),
+    check(call(Cluster, Near, erlang, nodes, []) =:= [], "a node has a channel already"),
     ok = call(Cluster, Far, demo_node, start_adder, [adder]),
-    say("    ~s: register_service(adder, Pid, \#{}).~n", [short(Far)]),
+    print("    ~s: register_service(adder, Pid, \#{}).~n", [short(Far)]),
     check(barrel_p2p_test_cluster:await(Cluster, Near, {demo_node, finds, [adder]}, ?WAIT_MS) =:= ok, "the service is not found"),
     {ok, Far, Adder} = call(Cluster, Near, barrel_p2p, whereis_service, [adder]),
-    say("    ~s: whereis_service(adder) is {ok, ~s, ~p}, a read of a local table.~n", [short(Near), short(Far), Adder]),
+    print("    ~s: whereis_service(adder) is {ok, ~s, ~p}, a read of a local table.~n", [short(Near), short(Far), Adder]),
     Sums = [call(Cluster, Near, demo_node, add, [Adder, N]) || N <- [20, 20, 2]],
     check(Sums =:= [20, 40, 42], "the process cannot add"),
-    say("    It sends to that pid: add 20, add 20, add 2: ~w.~n", [lists:last(Sums)]),
+    print("    It sends to that pid: add 20, add 20, add 2: ~w.~n", [lists:last(Sums)]),
     check(call(Cluster, Near, erlang, nodes, []) =:= [Far], "there should be one channel"),
-    say("    That opened a channel between these two: nodes() of ~s is [~s].~n", [short(Near), short(Far)]),
-    say("    Half of ~b round trips took less than ~b us.~n", [
+    print("    That opened a channel between these two: nodes() of ~s is [~s].~n", [short(Near), short(Far)]),
+    print("    Half of ~b round trips took less than ~b us.~n", [
         ?ROUND_TRIPS, call(Cluster, Near, demo_node, round_trips, [Adder, ?ROUND_TRIPS])
     ]).
 
@@ -135,12 +134,12 @@ map(Cluster) ->
     [First | _] = Nodes = nodes_of(Cluster),
     Last = lists:last(Nodes),
     [{ok, _} = call(Cluster, Node, barrel_p2p, new_map, [stock]) || Node <- Nodes],
-    say("    All: new_map(stock).~n"),
+    print("    All: new_map(stock).~n"),
     [
         begin
             ok = call(Cluster, Writer, barrel_p2p, map_put, [stock, tea, Cups]),
             await_value(Cluster, Nodes, tea, Cups),
-            say("    ~s: map_put(stock, tea, ~b). All ~b read it in a local table: map_get(stock, tea) is {ok, ~b}.~n", [
+            print("    ~s: map_put(stock, tea, ~b). All ~b read it in a local table: map_get(stock, tea) is {ok, ~b}.~n", [
                 short(Writer), Cups, length(Nodes), Cups
             ])
         end
@@ -152,9 +151,9 @@ broadcast(Cluster) ->
     [First | _] = Nodes = nodes_of(Cluster),
     Listeners = [{Node, call(Cluster, Node, demo_node, listen, [])} || Node <- Nodes],
     ok = call(Cluster, First, barrel_p2p_plumtree, broadcast, [<<"tea">>, <<"ready">>]),
-    Heard = [call(Cluster, Node, demo_node, heard, [Pid]) || {Node, Pid} <- Listeners],
-    check(lists:usort(Heard) =:= [{plumtree_broadcast, {<<"tea">>, <<"ready">>}}], "a node heard something else"),
-    say("    ~s says that tea is ready; all ~b have heard it, along a tree of the links.~n", [short(First), length(Heard)]).
+    Received = [call(Cluster, Node, demo_node, await_broadcast, [Pid]) || {Node, Pid} <- Listeners],
+    check(lists:usort(Received) =:= [{plumtree_broadcast, {<<"tea">>, <<"ready">>}}], "a node received another message"),
+    print("    ~s broadcasts that tea is ready; all ~b receive it, along a tree of the links.~n", [short(First), length(Received)]).
 
 killed(Cluster) ->
     step(7, "A node is killed with -9"),
@@ -163,33 +162,33 @@ killed(Cluster) ->
     Watcher = call(Cluster, Witness, demo_node, watch, []),
     {Micros, _} = timer:tc(fun() ->
         ok = barrel_p2p_test_cluster:kill_node(Cluster, Victim),
-        _ = call(Cluster, Witness, demo_node, told, [Watcher, {node_down, Victim, unreachable}]),
+        _ = call(Cluster, Witness, demo_node, await_event, [Watcher, {node_down, Victim, unreachable}]),
         await_members(Cluster, Nodes -- [Victim])
     end),
-    say("    No goodbye. ~.1f s later everybody knows that ~s is unreachable.~n", [Micros / 1.0e6, short(Victim)]),
+    print("    It sends nothing more. ~.1f s later all nodes know that ~s is unreachable.~n", [Micros / 1.0e6, short(Victim)]),
     check(barrel_p2p_test_cluster:restart_node(Cluster, Victim) =:= ok, "it does not boot again"),
     check(call(Cluster, Victim, barrel_p2p, join, [Witness]) =:= ok, "it cannot join again"),
-    _ = call(Cluster, Witness, demo_node, told, [Watcher, {node_up, Victim}]),
+    _ = call(Cluster, Witness, demo_node, await_event, [Watcher, {node_up, Victim}]),
     await_members(Cluster, Nodes),
-    say("    It boots again, at another port, with its key, and is known again.~n"),
+    print("    It boots again, at another port, with its key, and is known again.~n"),
     {ok, _} = call(Cluster, Victim, barrel_p2p, new_map, [stock]),
     await_value(Cluster, [Victim], tea, 7),
-    say("    It kept nothing of the map, and has what it wrote from the others: {ok, 7}.~n").
+    print("    It kept no copy of the map, and gets its own write back from the others: {ok, 7}.~n").
 
 partition(Cluster) ->
-    step(8, "The network is cut in two, and mended"),
+    step(8, "The network is cut in two, and healed"),
     Nodes = nodes_of(Cluster),
     {Left, Right} = Halves = lists:split(?NODES div 2, Nodes),
     {Cut, _} = timer:tc(fun() ->
         ok = barrel_p2p_test_cluster:partition(Cluster, tuple_to_list(Halves)),
         [await_members(Cluster, Half) || Half <- [Left, Right]]
     end),
-    say("    ~.1f s after the cut each half knows that it is four.~n", [Cut / 1.0e6]),
+    print("    ~.1f s after the cut each half knows that it is four.~n", [Cut / 1.0e6]),
     [
         begin
             ok = call(Cluster, Writer, barrel_p2p, map_put, [stock, Key, Cups]),
             await_value(Cluster, Half, Key, Cups),
-            say("    ~s: map_put(stock, ~s, ~b), seen by its half.~n", [short(Writer), Key, Cups])
+            print("    ~s: map_put(stock, ~s, ~b), seen by its half.~n", [short(Writer), Key, Cups])
         end
      || {[Writer | _] = Half, Key, Cups} <- [{Left, milk, 2}, {Right, sugar, 3}]
     ],
@@ -197,9 +196,9 @@ partition(Cluster) ->
         ok = barrel_p2p_test_cluster:heal(Cluster),
         await_members(Cluster, Nodes)
     end),
-    say("    ~.1f s after it is mended they are eight again. Nobody did anything.~n", [Healed / 1.0e6]),
+    print("    ~.1f s after it is healed they are eight again, without a call to join.~n", [Healed / 1.0e6]),
     [await_value(Cluster, Nodes, Key, Cups) || {Key, Cups} <- [{milk, 2}, {sugar, 3}, {tea, 7}]],
-    say("    On each of them the map holds milk, sugar and tea.~n").
+    print("    On each of them the map holds milk, sugar and tea.~n").
 
 %%%===================================================================
 %%% Nodes
@@ -217,7 +216,7 @@ fingerprint(Cluster, Node) ->
 await_members(Cluster, Nodes) ->
     case barrel_p2p_test_cluster:await_members(Cluster, Nodes, ?WAIT_MS) of
         ok -> ok;
-        {error, Late} -> fail(io_lib:format("not all know all: ~tp", [Late]))
+        {error, Late} -> fail(io_lib:format("some nodes do not know all members: ~tp", [Late]))
     end.
 
 await_value(Cluster, Nodes, Key, Value) ->
@@ -227,8 +226,8 @@ await_value(Cluster, Nodes, Key, Value) ->
      || Node <- Nodes
     ].
 
-%% Two that are no neighbours: with eight nodes and three neighbours each there are some.
-strangers(Cluster) ->
+%% Two nodes that are not neighbours. With eight nodes and three neighbours each, such a pair exists.
+distant_pair(Cluster) ->
     [Near | Others] = nodes_of(Cluster),
     [Far | _] = lists:reverse(Others -- call(Cluster, Near, barrel_p2p, active_view, [])),
     {Near, Far}.
@@ -249,18 +248,18 @@ fail(Why) ->
 
 -spec failed(iodata()) -> no_return().
 failed(Why) ->
-    say("~ndemo: FAILED: ~ts~n", [Why]),
+    print("~ndemo: FAILED: ~ts~n", [Why]),
     lists:foreach(
         fun(File) ->
             {ok, Text} = file:read_file(File),
-            say("~n--- ~ts~n~ts", [File, Text])
+            print("~n--- ~ts~n~ts", [File, Text])
         end,
         filelib:wildcard("nodes/*.log")
     ),
     halt(1).
 
 %%%===================================================================
-%%% Telling
+%%% Output
 %%%===================================================================
 
 step(Number, Title) ->
@@ -269,14 +268,14 @@ step(Number, Title) ->
             "" -> {"", ""};
             _ -> {"\e[1m", "\e[0m"}
         end,
-    say("~n~s~2b. ~s~s~n", [On, Number, Title, Off]).
+    print("~n~s~2b. ~s~s~n", [On, Number, Title, Off]).
 
-say(Format) ->
-    say(Format, []).
+print(Format) ->
+    print(Format, []).
 
-say(Format, Args) ->
+print(Format, Args) ->
     io:format(Format, Args).
 
-%% The first 64 of 256 bits, for reading aloud.
+%% The first 64 of the 256 bits of a fingerprint.
 brief(<<A:4/binary, B:4/binary, C:4/binary, D:4/binary, _/binary>>) ->
     lists:join(" ", [A, B, C, D]).

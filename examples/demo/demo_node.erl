@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What happens inside the nodes of the demo; the story is in {@link demo}.
+%%% @doc The code that runs inside the nodes of {@link demo}.
 -module(demo_node).
 
 %% API
--export([fingerprint/0, link_to/1, start_adder/1, finds/1, add/2, round_trips/2, holds/3, listen/0, heard/1, watch/0, told/2, subscribe/1]).
+-export([fingerprint/0, link_to/1, start_adder/1, finds/1, add/2, round_trips/2, holds/3, listen/0, await_broadcast/1, watch/0, await_event/2, subscribe/1]).
 
 -define(WAIT_MS, 15000).
 
@@ -15,19 +15,19 @@ fingerprint() ->
     {ok, Key} = barrel_p2p_dist_auth:get_public_key(),
     hex(Key).
 
-%% @doc What a peer has proven, over the link to it.
+%% @doc The fingerprint of the key that a peer has proven on its link.
 -spec link_to(node()) -> binary().
 link_to(Node) ->
     Name = atom_to_binary(Node),
     [Key | _] = [Key || #{name := N, key := Key} <- barrel_p2p_endpoint:links(), N =:= Name],
     hex(Key).
 
-%% @doc A service that adds.
+%% @doc Starts and registers a service that adds numbers.
 -spec start_adder(Name :: term()) -> ok.
 start_adder(Name) ->
     barrel_p2p:register_service(Name, spawn(fun() -> adder(0) end), #{}).
 
-%% @doc Whether a service is seen here.
+%% @doc Whether this node finds a service.
 -spec finds(Name :: term()) -> boolean().
 finds(Name) ->
     barrel_p2p:whereis_service(Name) =/= {error, not_found}.
@@ -39,7 +39,7 @@ adder(Sum) ->
             adder(Sum + N)
     end.
 
-%% @doc Has it add.
+%% @doc Sends a number to the adder and returns the new sum.
 -spec add(pid(), integer()) -> integer().
 add(Adder, N) ->
     Adder ! {add, N, self()},
@@ -48,7 +48,7 @@ add(Adder, N) ->
     after ?WAIT_MS -> error({no_answer, Adder})
     end.
 
-%% @doc Median of so many round trips, in microseconds.
+%% @doc The median of `Count' round trips, in microseconds.
 -spec round_trips(pid(), pos_integer()) -> non_neg_integer().
 round_trips(Adder, Count) ->
     Times = [element(1, timer:tc(fun() -> add(Adder, 0) end)) || _ <- lists:seq(1, Count)],
@@ -59,25 +59,25 @@ round_trips(Adder, Count) ->
 holds(Map, Key, Value) ->
     barrel_p2p:map_get(Map, Key) =:= {ok, Value}.
 
-%% @doc A process that keeps the broadcasts it gets.
+%% @doc Starts a process that subscribes to broadcasts.
 -spec listen() -> pid().
 listen() ->
-    Pid = spawn(fun keeper/0),
+    Pid = spawn(fun serve_mailbox/0),
     ok = barrel_p2p_plumtree:subscribe(Pid),
     Pid.
 
-%% @doc The first of them.
--spec heard(pid()) -> term().
-heard(Pid) ->
+%% @doc Waits until that process has a broadcast, and returns it.
+-spec await_broadcast(pid()) -> term().
+await_broadcast(Pid) ->
     ask(Pid, fun
         ({plumtree_broadcast, _}) -> true;
         (_) -> false
     end).
 
-%% @doc A process that keeps the events of membership.
+%% @doc Starts a process that subscribes to membership events.
 -spec watch() -> pid().
 watch() ->
-    subscribe(spawn(fun keeper/0)).
+    subscribe(spawn(fun serve_mailbox/0)).
 
 %% @private
 -spec subscribe(pid()) -> pid().
@@ -85,18 +85,18 @@ subscribe(Pid) ->
     ok = barrel_p2p:subscribe(Pid),
     Pid.
 
-%% @doc Waits for an event.
--spec told(pid(), barrel_p2p_events:event()) -> term().
-told(Pid, Event) ->
+%% @doc Waits until that process has this event.
+-spec await_event(pid(), barrel_p2p_events:event()) -> term().
+await_event(Pid, Event) ->
     ask(Pid, fun(Message) -> Message =:= {barrel_p2p_event, Event} end).
 
-keeper() ->
+serve_mailbox() ->
     receive
         {ask, Matches, From} -> From ! {self(), first(Matches, [])}
     end,
-    keeper().
+    serve_mailbox().
 
-%% What does not match stays.
+%% Messages that do not match go back into the mailbox.
 first(Matches, Others) ->
     receive
         Message ->

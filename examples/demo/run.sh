@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Eight Erlang nodes on this machine become a cluster over authenticated QUIC, and tell
-# what they do: three neighbours each, joining through one seed, keys, messages between
-# nodes that are no neighbours, a map, a broadcast, a node that is killed, a network that is cut and mended.
+# Eight Erlang nodes on this machine form a cluster over authenticated QUIC. The demo
+# shows joining, keys, a service, a map, a broadcast, a killed node and a network partition.
 #
 #   bash examples/demo/run.sh         in a built checkout; `make demo' builds it first
 #
@@ -31,5 +30,5 @@ begin_erlang demo "${ERL:-erl}"
 environment=("BARREL_P2P_DEMO_BOLD=$bold")
 goodbye="    No process is left, and no file."
 compile_erl "$here"/*.erl
-# the library is in the code path of this node, and so in those of the story
+# The nodes of the demo inherit the code path of this node.
 run_erl -pa "$ebin" -s demo main

@@ -2,8 +2,8 @@
 %%! -noinput
 %% SPDX-License-Identifier: Apache-2.0
 %%
-%% A relay for UDP: passes datagrams between whoever sends to its port and one node behind it. It
-%% understands none of them, so it can neither read nor forge what the two ends say.
+%% A UDP relay: forwards datagrams between any sender and one node. It has no keys, so it
+%% can neither read nor forge the traffic.
 %%
 %%   escript examples/relay/relay.escript 9200 10.0.0.7 9100
 %%
@@ -14,11 +14,11 @@
 %%       barrel_p2p_discovery_file,
 %%       barrel_p2p_discovery_dns]}
 
-%% Each sender has a socket of its own towards the node, so that answers find back.
--define(MOST, 1000).
-%% One that was silent for so long is forgotten; links send something each second.
+%% Each sender gets its own socket towards the node, so that replies can be routed back.
+-define(MAX_SENDERS, 1000).
+%% A sender that is silent for this time is dropped. A live link sends at least once a second.
 -define(SILENT_MS, 60000).
-%% The default holds no burst. The buffer of the VM takes one datagram.
+%% The default receive buffer is too small for a burst. `buffer' must hold the largest datagram.
 -define(OPTIONS, [binary, {active, true}, {recbuf, 4194304}, {buffer, 65536}]).
 
 main([Port, Host, NodePort]) ->
@@ -26,37 +26,37 @@ main([Port, Host, NodePort]) ->
     {ok, Listen} = gen_udp:open(list_to_integer(Port), ?OPTIONS),
     {ok, Open} = inet:port(Listen),
     io:format("relay: UDP port ~b to ~s:~s~n", [Open, inet:ntoa(Ip), NodePort]),
-    _ = erlang:send_after(?SILENT_MS, self(), look),
-    pass(Listen, {Ip, list_to_integer(NodePort)}, #{}, #{});
+    _ = erlang:send_after(?SILENT_MS, self(), sweep),
+    forward(Listen, {Ip, list_to_integer(NodePort)}, #{}, #{});
 main(_) ->
     io:put_chars(standard_error, "usage: escript relay.escript PORT HOST NODE_PORT\n"),
     halt(2).
 
-%% Senders: #{Address => {Socket, heard | silent}}. Sockets: #{Socket => Address}.
-pass(Listen, Node, Senders, Sockets) ->
+%% Senders: #{Address => {Socket, active | silent}}. Sockets: #{Socket => Address}.
+forward(Listen, Node, Senders, Sockets) ->
     receive
         {udp, Listen, Ip, Port, Datagram} ->
             From = {Ip, Port},
             case Senders of
                 #{From := {Socket, _}} ->
                     _ = gen_udp:send(Socket, Node, Datagram),
-                    pass(Listen, Node, Senders#{From := {Socket, heard}}, Sockets);
-                _ when map_size(Senders) < ?MOST ->
+                    forward(Listen, Node, Senders#{From := {Socket, active}}, Sockets);
+                _ when map_size(Senders) < ?MAX_SENDERS ->
                     {ok, Socket} = gen_udp:open(0, ?OPTIONS),
                     _ = gen_udp:send(Socket, Node, Datagram),
-                    pass(Listen, Node, Senders#{From => {Socket, heard}}, Sockets#{Socket => From});
+                    forward(Listen, Node, Senders#{From => {Socket, active}}, Sockets#{Socket => From});
                 _ ->
-                    pass(Listen, Node, Senders, Sockets)
+                    forward(Listen, Node, Senders, Sockets)
             end;
         {udp, Socket, _, _, Datagram} ->
             _ = gen_udp:send(Listen, maps:get(Socket, Sockets), Datagram),
-            pass(Listen, Node, Senders, Sockets);
-        look ->
-            _ = erlang:send_after(?SILENT_MS, self(), look),
+            forward(Listen, Node, Senders, Sockets);
+        sweep ->
+            _ = erlang:send_after(?SILENT_MS, self(), sweep),
             Silent = [{From, Socket} || {From, {Socket, silent}} <- maps:to_list(Senders)],
             _ = [gen_udp:close(Socket) || {_, Socket} <- Silent],
             Left = maps:without([From || {From, _} <- Silent], Senders),
-            pass(
+            forward(
                 Listen,
                 Node,
                 maps:map(fun(_, {Socket, _}) -> {Socket, silent} end, Left),

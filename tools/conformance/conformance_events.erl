@@ -1,12 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% An event handler of Common Test that writes one term per finished case to a
-%%% file, at once: what a run that dies has done is there.
+%%% A Common Test event handler that appends one term to a file as each case
+%%% finishes, so a run that dies leaves its results.
 %%%
-%%% A row is `{Case, Outcome, Milliseconds, Reason}'. Functions around the cases
-%%% leave a row when they fail. A case that Common Test itself gave up, because
-%%% something before it failed, has failed; one that chose not to run is skipped.
+%%% A row is `{Case, Outcome, Milliseconds, Reason}'. Setup and teardown functions
+%%% get a row only when they fail. A case that was skipped because its setup failed
+%%% counts as failed; a case that skipped itself counts as skipped.
 -module(conformance_events).
 -behaviour(gen_event).
 

@@ -4,9 +4,9 @@
 %%% Two runs of OTP's suite side by side, and the verdict. The rows are those of
 %%% {@link conformance_events}.
 %%%
-%%% A failure of the carrier counts, unless no carrier without
-%%% epmd could pass the case, or inet_tcp failed it as well in the same run. A case that ran
-%%% over inet_tcp only counts as failed: a run that dies must not look well.
+%%% A failure of the carrier counts, unless no carrier without epmd could pass the case, or
+%%% inet_tcp failed it in the same run. A case that ran only over inet_tcp counts as failed,
+%%% so that a run that dies cannot pass.
 -module(conformance_report).
 
 -export([main/1, compare/2, unacceptable/1]).
@@ -64,7 +64,7 @@ read(File) ->
 unique(Names) ->
     lists:foldr(fun(Name, Later) -> [Name | lists:delete(Name, Later)] end, [], Names).
 
-%% A case may leave two rows: its own, and that of something around it.
+%% A case may have two rows: its own, and one of its setup or teardown.
 find(Name, Rows) ->
     case [{Outcome, Took, Reason} || {N, Outcome, Took, Reason} <- Rows, N =:= Name] of
         [] -> {missing, 0, ""};

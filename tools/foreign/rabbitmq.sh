@@ -7,8 +7,8 @@
 home=$(echo "$debian"/usr/lib/rabbitmq/lib/rabbitmq_server-*)
 epmd_port=14369
 
-# exec_rabbitmq NAME PROGRAM ARGUMENT...: a program of RabbitMQ for this node takes the place of the shell. All nodes and tools
-# have OTP's own epmd module. What `RUNNING_UNDER_SYSTEMD' changes is that the server is the VM, and no script around it.
+# exec_rabbitmq NAME PROGRAM ARGUMENT...: replaces the shell with a program of RabbitMQ for this node. All nodes and tools
+# use OTP's own epmd module. With `RUNNING_UNDER_SYSTEMD' the server runs without a wrapper script.
 exec_rabbitmq() {
     local name=$1 program=$2 port
     shift 2
