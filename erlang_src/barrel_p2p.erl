@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The facade: what applications call.
+%%% @doc The main API: membership, services, replicated maps and node operation.
 -module(barrel_p2p).
 
 %% Membership
@@ -67,7 +67,7 @@
     status := up | unreachable,
     %% an authenticated link to it is up
     connected := boolean(),
-    %% of that link
+    %% the round-trip time of that link, in microseconds
     rtt_us := non_neg_integer() | undefined,
     %% it is in the active view
     active := boolean(),
@@ -80,16 +80,24 @@
 %%% Membership
 %%%===================================================================
 
-%% @doc Joins the cluster of a contact. The outcome is told as events: `joined' when the
-%% first neighbour is up, `{join_failed, Contact, Reason}' for each attempt that came to
-%% nothing; further attempts follow for as long as this node is alone, and of `contact_nodes' for as long as
-%% they are no members. What cannot be a contact raises `badarg'.
+%% @doc Starts joining the cluster of a contact: a node name, or `{Node, {Host, Port}}'.
+%%
+%% Subscribers get `joined' when the first neighbour is up, and `{join_failed, Contact, Reason}' for each failed
+%% attempt. Attempts continue while this node is alone and, for a node in `contact_nodes', until that node is a
+%% member.
+%%
+%% Errors: `not_distributed' if this node has no name, `not_listening' if it has no open member endpoint, `busy'
+%% if the gossip node is overloaded. Raises `badarg' for an invalid contact.
 -spec join(contact()) -> ok | {error, cannot_join_self | not_distributed | not_listening | busy}.
 join(Contact) ->
     barrel_p2p_join:join(Contact).
 
-%% @doc Joins and waits for the first exchange with the contact: after `ok' {@link members/0} has its members, and
-%% {@link whereis_service/1} finds its services. With several contacts one is enough.
+%% @doc Joins through one or more contacts. One success is enough.
+%%
+%% With `await' it waits up to that many milliseconds for the first sync with a contact. After `ok',
+%% {@link members/0} includes the contact's members and {@link whereis_service/1} finds its services. If all
+%% contacts fail, the error is the reason of the last failure. Without `await' it returns at once, like
+%% {@link join/1}. An empty list gives `{error, no_contact}'.
 -spec join(contact() | [contact()], #{await => Milliseconds :: timeout()}) ->
     ok | {error, timeout | cannot_join_self | not_distributed | not_listening | term()}.
 join(Contact, Options) when not is_list(Contact) ->
@@ -105,22 +113,28 @@ join(Contacts, #{}) ->
         false -> hd(Results)
     end.
 
-%% @doc Joins a node, for libcluster: `connect: {:barrel_p2p, :connect_node, []}'. `true': it is a member, now or before;
-%% `false': it was not joined, and the log says why; `ignored': this node has no name, or takes no connections.
+%% @doc Joins a node, for libcluster: `connect: {:barrel_p2p, :connect_node, []}'. Waits up to 15 seconds.
+%%
+%% Returns `true' if the node is a member afterwards, `false' if the join failed (the log has the reason), and
+%% `ignored' if this node has no name or accepts no connections.
 -spec connect_node(node()) -> true | false | ignored.
 connect_node(Node) ->
     barrel_p2p_join:connect_node(Node).
 
-%% @doc Lets the cluster forget a node, for libcluster: `disconnect: {:barrel_p2p, :disconnect_node, []}'. `true': it is no
-%% member, or it can be reached and stays one until it stops or leaves; `false': try again; `ignored': as above.
+%% @doc Makes the cluster forget a node, for libcluster: `disconnect: {:barrel_p2p, :disconnect_node, []}'.
+%%
+%% Returns `true' if the node is not a member afterwards. It also returns `true' for a reachable node, which stays
+%% a member until it stops or leaves. `false' means try again. `ignored' means the gossip node is not running.
 -spec disconnect_node(node()) -> true | false | ignored.
 disconnect_node(Node) ->
     barrel_p2p_join:disconnect_node(Node).
 
-%% @doc Says good-bye to the cluster: neighbours are told, services of this node vanish
-%% everywhere, nobody is joined again. This node is the only member of its own cluster then: it
-%% shows its own services and its maps, and subscribers are told `{node_down, Node, unreachable}'
-%% of all others. Channels of distribution stay. Who is in no cluster has left it.
+%% @doc Leaves the cluster. Neighbours are notified, the services of this node disappear from all other nodes, and
+%% automatic joins stop.
+%%
+%% This node is then the only member of its own cluster and keeps its own services and its maps. Subscribers get
+%% `{node_down, Node, unreachable}' for every other node. Distribution channels stay open. Returns `ok' also if
+%% this node is not in a cluster.
 -spec leave() -> ok | {error, busy}.
 leave() ->
     case barrel_p2p_gossip:leave() of
@@ -128,59 +142,64 @@ leave() ->
         Answer -> Answer
     end.
 
-%% @doc Lets all members forget one that will not come back: its record, its services and its place among the
-%% members. What it wrote into maps stays, and so does its key where it is pinned. A member that can be reached
-%% is refused (`up'). A node that comes back all the same is a new member.
+%% @doc Makes all members forget a member that will not return: its record and its services are removed.
+%%
+%% Its map entries and its pinned key stay. If it returns anyway, it is a new member. Errors: `up' if the member
+%% is reachable, `not_found' if the node is not a member.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
 forget(Node) ->
     barrel_p2p_join:forget(Node).
 
-%% @doc The neighbours that gossip is sent to.
+%% @doc Returns the neighbours, with which this node exchanges gossip.
 -spec active_view() -> [node()].
 active_view() ->
     element(1, barrel_p2p_gossip:views()).
 
-%% @doc The spare neighbours.
+%% @doc Returns the members that are kept as replacements for lost neighbours.
 -spec passive_view() -> [node()].
 passive_view() ->
     element(2, barrel_p2p_gossip:views()).
 
-%% @doc The live members of the whole cluster, this node among them, sorted.
+%% @doc Returns the live members of the cluster including this node, sorted.
 -spec members() -> [node()].
 members() ->
     barrel_p2p_gossip:members().
 
-%% @doc What is known of a member: its signed record, how it fares, and what connects us.
+%% @doc Returns a member's signed record, its status and its connections with this node.
 -spec member_info(node()) -> {ok, member_info()} | {error, not_found}.
 member_info(Node) when Node =:= node() ->
     case barrel_p2p_endpoint:info() of
         #{mode := member, key := Key, incarnation := Incarnation} ->
-            Card = #{
+            Record = #{
                 key => Key, addresses => barrel_p2p_addresses:announced(), incarnation => Incarnation, status => up
             },
-            {ok, Card#{node => Node, connected => false, rtt_us => undefined, active => false, distribution => false}};
+            {ok, Record#{node => Node, connected => false, rtt_us => undefined, active => false, distribution => false}};
         _ ->
             {error, not_found}
     end;
 member_info(Node) ->
     case barrel_p2p_directory:lookup(Node) of
-        {ok, Card} -> {ok, maps:merge(Card, connection(Node))};
+        {ok, Record} -> {ok, maps:merge(Record, connection(Node))};
         {error, not_found} = Error -> Error
     end.
 
-%% @doc The caller gets `{barrel_p2p_event, Event}' from now on, see {@link barrel_p2p_events}.
+%% @doc Subscribes the calling process to membership events, see {@link subscribe/1}.
 -spec subscribe() -> ok.
 subscribe() ->
     subscribe(self()).
 
+%% @doc Sends `Pid' the message `{barrel_p2p_event, Event}' for each membership event, until it unsubscribes or
+%% exits. See {@link barrel_p2p_events}.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) ->
     barrel_p2p_events:subscribe(Pid).
 
+%% @equiv unsubscribe(self())
 -spec unsubscribe() -> ok.
 unsubscribe() ->
     unsubscribe(self()).
 
+%% @doc Stops membership events to `Pid'. Earlier events may still be in its mailbox.
 -spec unsubscribe(pid()) -> ok.
 unsubscribe(Pid) ->
     barrel_p2p_events:unsubscribe(Pid).
@@ -189,88 +208,104 @@ unsubscribe(Pid) ->
 %%% Services
 %%%===================================================================
 
-%% @doc Gives the caller a name that all nodes find.
+%% @doc Registers the calling process with empty metadata, see {@link register_service/3}.
 -spec register_service(Name :: term()) -> ok | {error, already_registered | too_large | full | not_listening}.
 register_service(Name) ->
     register_service(Name, self(), #{}).
 
-%% @doc The same, with something for others to know.
+%% @doc Registers the calling process, see {@link register_service/3}.
 -spec register_service(Name :: term(), Meta :: map()) -> ok | {error, already_registered | too_large | full | not_listening}.
 register_service(Name, Meta) ->
     register_service(Name, self(), Meta).
 
-%% @doc Gives a process of this node a name, until it dies. Each node can give a name once;
-%% several nodes may give the same one. Name and meta take 60 KiB at most, encoded.
+%% @doc Registers a local process under `Name' until it exits or is unregistered. All nodes can read `Meta'.
+%%
+%% The name is visible on this node on return, and on other nodes shortly after. A name is unique per node, but
+%% several nodes may register the same one.
+%%
+%% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
+%% metadata exceed 60 KiB encoded, `full' if this node has 65,536 services or 32 MiB of them, `not_listening' if
+%% the gossip node could not be started.
 -spec register_service(Name :: term(), pid(), Meta :: map()) ->
     ok | {error, already_registered | not_local | too_large | full | not_listening}.
 register_service(Name, Pid, Meta) ->
     barrel_p2p_registry:register_service(Name, Pid, Meta).
 
-%% @doc Changes the meta of a service of this node.
+%% @doc Replaces the metadata of a local service. Returns `not_found' if this node has not registered `Name'. The
+%% other errors are those of {@link register_service/3}.
 -spec update_service(Name :: term(), Meta :: map()) -> ok | {error, not_found | too_large | full | not_listening}.
 update_service(Name, Meta) ->
     barrel_p2p_registry:update_service(Name, Meta).
 
-%% @doc Takes a name that this node gave back.
+%% @doc Removes this node's registration of `Name', if there is one.
 -spec unregister_service(Name :: term()) -> ok.
 unregister_service(Name) ->
     barrel_p2p_registry:unregister_service(Name).
 
-%% @doc All entries with this name, one of each node at most.
+%% @doc Returns all entries with this name: at most one per node, the local one first.
 -spec lookup(Name :: term()) -> {ok, [barrel_p2p_registry:entry()]} | {error, not_found}.
 lookup(Name) ->
     barrel_p2p_registry:lookup(Name).
 
-%% @doc The process to which this node gave the name.
+%% @doc Returns the process that this node has registered under `Name'.
 -spec lookup_local(Name :: term()) -> {ok, pid()} | {error, not_found}.
 lookup_local(Name) ->
     barrel_p2p_registry:lookup_local(Name).
 
-%% @doc All names of the cluster, sorted.
+%% @doc Returns all service names in the cluster, sorted.
 -spec list_services() -> [Name :: term()].
 list_services() ->
     barrel_p2p_registry:list_services().
 
-%% @doc A process with this name, that of this node if there is one. Reads a table: answers
-%% at once.
+%% @doc Returns a process with this name, preferring the local one: `{ok, Pid}' if it is local, `{ok, Node, Pid}'
+%% otherwise. This is an ETS lookup and never blocks.
 -spec whereis_service(Name :: term()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name) ->
     whereis_service(Name, #{}).
 
-%% @doc The same with options. `retries': waits so often, each time half a second at most, for
-%% a registration that is still travelling. `strategy': `local_first' takes the process of
-%% this node, else any; `random' any; `nearest' that of this node, else of the node with the
-%% shortest round trip among those that there is a link to.
+%% @doc Like {@link whereis_service/1}, with options.
+%% <dl>
+%% <dt>`retries'</dt>
+%%   <dd>If the name is unknown, waits up to this many times 500 ms for a registration. The default is 0.</dd>
+%% <dt>`strategy'</dt>
+%%   <dd>`local_first' (the default) picks the local process, else a random one. `random' picks a random one.
+%%   `nearest' picks the local process, else the one on the linked node with the shortest round trip.</dd>
+%% </dl>
 -spec whereis_service(Name :: term(), barrel_p2p_registry:options()) ->
     {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
     barrel_p2p_registry:whereis_service(Name, Options).
 
-%% @doc The caller gets `{barrel_p2p_service_event, Event}' from now on, see {@link
-%% barrel_p2p_registry:event()}.
+%% @doc Subscribes the calling process to all service events, see {@link subscribe_services/2}.
 -spec subscribe_services() -> ok.
 subscribe_services() ->
     subscribe_services(self(), all).
 
+%% @equiv subscribe_services(Pid, all)
 -spec subscribe_services(pid()) -> ok.
 subscribe_services(Pid) ->
     subscribe_services(Pid, all).
 
-%% @doc Only of some services: `{name, Name}', or `{match, Pattern}' for names that match the
-%% pattern of a match specification.
+%% @doc Sends `Pid' the message `{barrel_p2p_service_event, Event}' for each change of a matching service, see
+%% {@link barrel_p2p_registry:event()}.
+%%
+%% `Filter' is `all', `{name, Name}', or `{match, Pattern}' with a match specification pattern for the name. Each
+%% call adds a filter. An event that matches several filters is sent once.
 -spec subscribe_services(pid(), barrel_p2p_registry:filter()) -> ok.
 subscribe_services(Pid, Filter) ->
     barrel_p2p_registry:subscribe(Pid, Filter).
 
+%% @equiv unsubscribe_services(self())
 -spec unsubscribe_services() -> ok.
 unsubscribe_services() ->
     unsubscribe_services(self()).
 
+%% @doc Removes all service filters of `Pid'. Earlier events may still be in its mailbox.
 -spec unsubscribe_services(pid()) -> ok.
 unsubscribe_services(Pid) ->
     barrel_p2p_registry:unsubscribe(Pid).
 
-%% @doc As `global:register_name/2', for `{via, barrel_p2p, Name}'.
+%% @doc Like `global:register_name/2', for `{via, barrel_p2p, Name}'. Returns `no' on any error.
 -spec register_name(Name :: term(), pid()) -> yes | no.
 register_name(Name, Pid) ->
     case register_service(Name, Pid, #{}) of
@@ -278,15 +313,19 @@ register_name(Name, Pid) ->
         {error, _} -> no
     end.
 
+%% @doc Same as {@link unregister_service/1}, for `{via, barrel_p2p, Name}'.
 -spec unregister_name(Name :: term()) -> ok.
 unregister_name(Name) ->
     unregister_service(Name).
 
+%% @doc Like `global:whereis_name/1', for `{via, barrel_p2p, Name}'. Returns the local process if it is alive,
+%% else a random remote one.
 -spec whereis_name(Name :: term()) -> pid() | undefined.
 whereis_name(Name) ->
     barrel_p2p_registry:whereis_name(Name).
 
-%% @doc Sends to the process with this name.
+%% @doc Sends a message to the process that {@link whereis_name/1} returns, and returns its pid. Raises the error
+%% `{badarg, {Name, Message}}' if there is none.
 -spec send(Name :: term(), Message :: term()) -> pid().
 send(Name, Message) ->
     case whereis_name(Name) of
@@ -367,7 +406,7 @@ migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, Options).
 %%% Operation
 %%%===================================================================
 
-%% @doc What runs here: the endpoint and its links.
+%% @doc Returns information about the endpoint of this node and its links.
 -spec info() -> #{endpoint := map() | closed, links := [map()]}.
 info() ->
     Endpoint =
@@ -377,9 +416,9 @@ info() ->
         end,
     #{endpoint => Endpoint, links => barrel_p2p_endpoint:links()}.
 
-%% @doc Whether a load balancer should send work to this node: its start is finished, its endpoint is open, it has joined
-%% one of the `contact_nodes' if any can be reached, and it does not drain. Else all reasons, see {@link
-%% barrel_p2p_ready}.
+%% @doc Whether a load balancer should send work to this node. A node is ready if it has finished booting, its
+%% endpoint is open, it has joined one of its `contact_nodes' (if any is reachable), and it is not draining.
+%% Otherwise all reasons are returned, see {@link barrel_p2p_ready}.
 -spec ready() -> ok | {error, [barrel_p2p_ready:reason(), ...]}.
 ready() ->
     barrel_p2p_ready:ready().
@@ -389,20 +428,24 @@ ready() ->
 drain() ->
     drain(#{}).
 
-%% @doc Prepares this node for its stop. It is not ready from now on, lookups on other nodes do not find its services,
-%% and new streams are refused. Then waits until calls from other nodes are answered and open streams are closed, for
-%% `timeout' milliseconds at most, else 10 seconds. Answers what was still open: `calls' and `streams', two empty lists
-%% when all has ended. The node stays a member until it stops or leaves, and {@link undrain/0} takes it back.
+%% @doc Prepares this node for a stop. It becomes not ready, other nodes no longer find its services, and new streams
+%% are refused.
+%%
+%% The call then waits until calls from other nodes are answered and open streams are closed, for at most `timeout'
+%% milliseconds (default 10000). It returns the `calls' and `streams' that are still open. The node stays a member
+%% until it stops or leaves.
+%%
+%% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile.
 -spec drain(#{timeout => timeout()}) -> {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled}.
 drain(Options) ->
     barrel_p2p_drain:drain(Options).
 
-%% @doc Ends draining: other nodes find the services of this node again, and it is ready.
+%% @doc Ends draining. Other nodes find the services of this node again, and it can become ready.
 -spec undrain() -> ok.
 undrain() ->
     barrel_p2p_drain:cancel().
 
-%% @doc Sets the least severe level that this library logs, in Erlang and in Rust, at once.
+%% @doc Sets the minimum level that this library logs, in Erlang and Rust. It takes effect immediately.
 -spec set_log_level(barrel_p2p_log:level()) -> ok | {error, bad_level | {native, term()}}.
 set_log_level(Level) ->
     barrel_p2p_log:set_level(Level).

@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The two kinds of entries in `contact_nodes': nodes, and DNS names that stand for any number of nodes.
+%%% @doc Reads `contact_nodes'. An entry is either a node or a DNS name that stands for any number of nodes.
 %%%
-%%% Runs in the caller, also during the boot.
+%%% Runs in the calling process and works during boot.
 -module(barrel_p2p_contacts).
 
 %% API

@@ -1,34 +1,31 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Who is in the cluster: name, key, addresses and incarnation of each other member.
+%%% @doc The cluster directory: name, key, addresses and incarnation of every other member.
 %%%
-%%% The truth is in Rust, where the records are that members sign themselves. This is
-%%% the picture of it for readers: a table that any process reads without asking
-%%% anybody, so that a connection being set up finds the way to a member that nobody
-%%% has configured. It is empty on a node that does not gossip.
+%%% The gossip node holds the authoritative records, each signed by its member. This ETS table is a copy that
+%%% any process can read, for example to find a member's address during connection setup. Only
+%%% `barrel_p2p_gossip' writes it. It is empty on a node that does not gossip.
 %%%
-%%% A member that cannot be reached stays in the table as `unreachable' until its
-%%% record ends: its addresses may be out of date, its key is not.
-%%%
-%%% Who may call: `barrel_p2p_gossip' writes; anybody reads.
+%%% An unreachable member stays in the table until its record expires. Its addresses may be out of date,
+%%% but its key is still valid.
 -module(barrel_p2p_directory).
 
 %% Reading
--export([lookup/1, members/0, is_member/1, ways/1, rows/0]).
-%% Writing, for barrel_p2p_gossip
+-export([lookup/1, members/0, is_member/1, contacts/1, rows/0]).
+%% Writing
 -export([put/2, delete/1, clear/0]).
-%% Internal, for barrel_p2p_sup
+%% Internal
 -export([create_table/0]).
 
--export_type([card/0]).
+-export_type([member/0]).
 
--type card() :: #{
+-type member() :: #{
     key := barrel_p2p_nif:public_key(),
-    %% as the member says, the most useful first
+    %% as announced by the member, the preferred one first
     addresses := [barrel_p2p_discovery:address()],
     incarnation := non_neg_integer(),
-    %% others do not connect to it by themselves
+    %% other nodes do not connect to a hidden member automatically
     hidden := boolean(),
     status := up | unreachable
 }.
@@ -39,17 +36,17 @@
 %%% Reading
 %%%===================================================================
 
-%% @doc What is known of a member, other than this node.
--spec lookup(node()) -> {ok, card()} | {error, not_found}.
+%% @doc Returns the record of another member.
+-spec lookup(node()) -> {ok, member()} | {error, not_found}.
 lookup(Node) ->
     try ets:lookup(?TABLE, Node) of
-        [{Node, Card}] -> {ok, Card};
+        [{Node, Member}] -> {ok, Member};
         [] -> {error, not_found}
     catch
         error:badarg -> {error, not_found}
     end.
 
-%% @doc The members that can be reached, other than this node.
+%% @doc Returns the reachable members, without this node.
 -spec members() -> [node()].
 members() ->
     try
@@ -58,7 +55,7 @@ members() ->
         error:badarg -> []
     end.
 
-%% @doc Whether a node is a member that can be reached, other than this node.
+%% @doc Whether a node is a reachable member other than this node.
 -spec is_member(node()) -> boolean().
 is_member(Node) ->
     case lookup(Node) of
@@ -66,14 +63,14 @@ is_member(Node) ->
         _ -> false
     end.
 
-%% @doc So many members and where each is, at most; those that can be reached come first.
--spec ways(pos_integer()) -> [{node(), barrel_p2p_discovery:address()}].
-ways(Most) ->
+%% @doc Returns at most `Max' members, each with its first address. Reachable members come first.
+-spec contacts(pos_integer()) -> [{node(), barrel_p2p_discovery:address()}].
+contacts(Max) ->
     {Up, Unreachable} = lists:partition(fun({_Node, #{status := Status}}) -> Status =:= up end, rows()),
-    lists:sublist([{Node, Address} || {Node, #{addresses := [Address | _]}} <- Up ++ Unreachable], Most).
+    lists:sublist([{Node, Address} || {Node, #{addresses := [Address | _]}} <- Up ++ Unreachable], Max).
 
-%% @doc Everything.
--spec rows() -> [{node(), card()}].
+%% @doc Returns all records.
+-spec rows() -> [{node(), member()}].
 rows() ->
     case ets:whereis(?TABLE) of
         undefined -> [];
@@ -85,9 +82,9 @@ rows() ->
 %%%===================================================================
 
 %% @private
--spec put(node(), card()) -> ok.
-put(Node, Card) ->
-    true = ets:insert(?TABLE, {Node, Card}),
+-spec put(node(), member()) -> ok.
+put(Node, Member) ->
+    true = ets:insert(?TABLE, {Node, Member}),
     ok.
 
 %% @private
@@ -102,8 +99,7 @@ clear() ->
     true = ets:delete_all_objects(?TABLE),
     ok.
 
-%% @private Called by the supervisor, which owns the table: readers find it while its
-%% writer is started again.
+%% @private The supervisor calls this and owns the table, so reads keep working while the writer restarts.
 -spec create_table() -> ok.
 create_table() ->
     case ets:whereis(?TABLE) of

@@ -3,9 +3,9 @@
 %%%
 %%% @doc Joins the nodes that the `{dns, Host}' entries of `contact_nodes' stand for.
 %%%
-%%% DNS has addresses and no node names. So each round looks the names up, dials a few addresses that belong to no
-%%% member, and joins the nodes under the names that they prove. Rounds run in a process of their own, `contact_retry_ms'
-%%% apart; the server keeps the result of the last one.
+%%% DNS returns addresses, not node names. Each round therefore resolves the names, dials a few addresses that
+%%% belong to no member, and joins those nodes under the names that they authenticate with. A round runs in
+%%% its own process, `contact_retry_ms' after the previous one. The server keeps the last result.
 -module(barrel_p2p_dns_contacts).
 -behaviour(gen_server).
 
@@ -18,28 +18,28 @@
 
 -type address() :: barrel_p2p_discovery:address().
 -type status() :: #{
-    %% the first round has not ended, or an address is still to be dialled
+    %% the first round has not ended, or an address has not been dialled yet
     pending := boolean(),
     %% names without any address
     empty := [Host :: string()],
-    %% addresses of no member, and why the last attempt failed
+    %% addresses that belong to no member, and why the last attempt failed
     failed := [{address(), Reason :: term()}]
 }.
 -type outcome() :: {ok, node()} | {error, Reason :: term()}.
 
 -record(state, {
     round = 0 :: non_neg_integer(),
-    %% the last attempt at each address that DNS still has
+    %% the last attempt for each address that is still in DNS
     attempts = #{} :: #{address() => {Round :: pos_integer(), outcome()}},
     status = #{pending => false, empty => [], failed => []} :: status()
 }).
 
-%% Dials in one round. One that succeeds brings all members of that cluster, so nodes that start together need not
-%% dial each other.
+%% Dials per round. One successful join yields all members of that cluster, so nodes that start together
+%% need not all dial each other.
 -define(MAX_DIALS, 3).
 -define(LOOKUP_MS, 5000).
-%% A dial ends by itself after `auth_handshake_timeout'; this is for its answer.
--define(ANSWER_MS, 5000).
+%% Extra time to wait for the result of a dial, which times out after `auth_handshake_timeout'.
+-define(REPLY_MARGIN_MS, 5000).
 
 %%%===================================================================
 %%% API
@@ -55,11 +55,11 @@ status() ->
     try
         gen_server:call(?MODULE, status)
     catch
-        %% the application does not run
+        %% the application is not running
         exit:{noproc, _} -> (#state{})#state.status
     end.
 
-%% @doc Cause and remedy of a failed attempt. The name of the node is not known then.
+%% @doc Returns cause and remedy of a failed attempt, with a placeholder for the unknown node name.
 -spec explain(Reason :: term()) -> {Cause :: unicode:chardata(), Remedy :: unicode:chardata()}.
 explain(Reason) ->
     barrel_p2p_join:explain('NAME@HOST', Reason).
@@ -110,7 +110,7 @@ try_round(Names, State) ->
         {#{mode := member}, #{left := false}} -> run_round(Names, State);
         _ -> #state{}
     catch
-        %% the store process is busy
+        %% barrel_p2p_gossip is busy
         exit:{timeout, _} -> State
     end.
 
@@ -129,7 +129,7 @@ run_round(Names, #state{round = Last, attempts = Before, status = Logged}) ->
     ok = log_changes(Logged, Status),
     #state{round = Last + 1, attempts = Attempts, status = Status}.
 
-%% A member may be listed under an address that it does not announce.
+%% DNS may list a member under an address that it does not announce, so earlier attempts count too.
 not_members(Addresses, Attempts) ->
     Announced = [Address || {_, #{status := up, addresses := Own}} <- barrel_p2p_directory:rows(), Address <- Own],
     Proven = [
@@ -138,7 +138,7 @@ not_members(Addresses, Attempts) ->
     ],
     Addresses -- (barrel_p2p_addresses:announced() ++ Announced ++ Proven).
 
-%% Equals are in random order, which spreads the joins of nodes that start together.
+%% Ties are broken randomly, which spreads the joins of nodes that start together.
 least_recent_first(Addresses, Attempts) ->
     Ranked = [{element(1, maps:get(Address, Attempts, {0, none})), rand:uniform(), Address} || Address <- Addresses],
     [Address || {_, _, Address} <- lists:sort(Ranked)].
@@ -164,7 +164,7 @@ identify(Address) ->
             {error, no_secret} -> {error, {auth, no_secret}}
         end
     end,
-    case barrel_p2p_endpoint:ask(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?ANSWER_MS) of
+    case barrel_p2p_endpoint:ask(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?REPLY_MARGIN_MS) of
         {ok, {identified, _, Result}} -> Result;
         {error, _} = Error -> Error
     end.

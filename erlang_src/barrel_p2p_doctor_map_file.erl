@@ -16,7 +16,7 @@
     disk := barrel_p2p_map_sup:disk(),
     %% maps with `persist'
     persistent := [barrel_p2p_map:name()],
-    %% those of them that may have entries on the disk that cannot be read, and why
+    %% the persistent maps whose file is unreadable, with the cause
     unread := [{barrel_p2p_map:name(), Cause :: binary()}]
 }.
 
@@ -27,10 +27,10 @@ facts() ->
     #{
         disk => barrel_p2p_map_sup:disk(),
         persistent => Persistent,
-        unread => [{Name, Cause} || Name <- Persistent, {ok, Cause} <- [barrel_p2p_map_sup:find_unread(Name)]]
+        unread => [{Name, Cause} || Name <- Persistent, {ok, Cause} <- [barrel_p2p_map_sup:find_unreadable(Name)]]
     }.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{disk := ok, unread := []}) ->
     [];
@@ -47,8 +47,8 @@ findings(#{disk := ok, unread := [{_, Cause} | _] = Unread}) ->
 findings(#{disk := {error, #{text := Text, file := File, remedy := Remedy}}, persistent := Maps}) ->
     {Level, Effect} =
         case Maps of
-            [] -> {warning, "the members that this node asks after a restart are not written down"};
-            _ -> {error, ["writes into these maps are not durable, and answer an error: ", names(Maps)]}
+            [] -> {warning, "the members that this node rejoins after a restart are not saved"};
+            _ -> {error, ["writes into these maps are not durable, and return an error: ", names(Maps)]}
         end,
     [
         barrel_p2p_finding:new(
@@ -64,7 +64,7 @@ findings(#{disk := {error, #{text := Text, file := File, remedy := Remedy}}, per
 %%% Internal
 %%%===================================================================
 
-%% None while the application does not run.
+%% Returns [] if the application is not running.
 names() ->
     try
         barrel_p2p_map_sup:names()

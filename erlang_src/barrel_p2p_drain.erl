@@ -3,38 +3,39 @@
 %%%
 %%% @doc Draining: a node that is about to stop finishes its work and gets no new work.
 %%%
-%%% While a node drains it is not ready ({@link barrel_p2p_ready}), lookups on other nodes do not find its services, it
-%%% opens and accepts no streams, and in a partial mesh it accepts no new distribution channels. On the node itself its services are found as before, because the work that it
-%%% finishes may need them. The node stays a member, and open channels stay open.
+%%% A draining node is not ready ({@link barrel_p2p_ready}), and other nodes do not find its services. It
+%%% neither opens nor accepts streams, and in a partial mesh it accepts no new distribution channels. Its
+%%% services stay visible locally, because the remaining work may need them. The node stays a member, and
+%%% open channels stay open.
 %%%
-%%% Not a process: {@link drain/1} waits in the caller, and the state is a persistent term.
+%%% This module has no process: {@link drain/1} waits in the caller, and the state is a persistent term.
 -module(barrel_p2p_drain).
 
 %% API
 -export([drain/1, cancel/0, is_draining/0]).
-%% Internal, for barrel_p2p_sup
+%% Internal
 -export([reset/0]).
 %% Internal: runs in one process per node
 -export([calls_from/1]).
 
 -export_type([open/0, call/0]).
 
-%% What had not ended in time.
+%% The work that was still open at the timeout.
 -type open() :: #{calls := [call()], streams := [barrel_p2p_streams:info()]}.
-%% A process of another node that waits for an answer of a process of this node.
+%% A remote process that is waiting for a reply from a local process.
 -type call() :: #{caller := pid(), process := pid() | atom()}.
 
 -define(DRAINING, {?MODULE, draining}).
 -define(DEFAULT_MS, 10000).
-%% Pauses between two looks at what is open: the first, and the longest.
+%% The first and the maximum interval between polls.
 -define(FIRST_PAUSE_MS, 20).
 -define(MAX_PAUSE_MS, 1000).
-%% A node that does not say in that time which calls wait there is taken for one without calls.
--define(ANSWER_MS, 5000).
+%% A node that does not report its calls within this time is assumed to have none.
+-define(REPLY_TIMEOUT_MS, 5000).
 
-%% @doc Drains this node: waits until calls from other nodes are answered and streams are closed, `timeout' milliseconds
-%% at most, else 10 seconds. Answers what was still open then. The node goes on draining until it stops or {@link
-%% cancel/0} is called.
+%% @doc Drains this node. Waits until calls from other nodes are answered and streams are closed, for at most
+%% `timeout' milliseconds (default 10000), and returns what is still open. The node keeps draining until it
+%% stops or {@link cancel/0} is called.
 -spec drain(#{timeout => timeout()}) -> {ok, open()} | {error, not_started | cancelled}.
 drain(Options) when is_map(Options) ->
     Deadline = deadline(maps:get(timeout, Options, ?DEFAULT_MS)),
@@ -44,7 +45,7 @@ drain(Options) when is_map(Options) ->
         _ ->
             persistent_term:put(?DRAINING, true),
             ok = barrel_p2p_streams:tell_tags(),
-            ok = barrel_p2p_registry:withdraw(left(Deadline)),
+            ok = barrel_p2p_registry:withdraw(time_left(Deadline)),
             wait(Deadline, ?FIRST_PAUSE_MS)
     end.
 
@@ -60,12 +61,12 @@ cancel() ->
             ok
     end.
 
-%% @doc Whether this node drains.
+%% @doc Whether this node is draining.
 -spec is_draining() -> boolean().
 is_draining() ->
     persistent_term:get(?DRAINING, false).
 
-%% @private The application starts, or draining has ended.
+%% @private Clears the flag, at application start and when draining ends.
 -spec reset() -> ok.
 reset() ->
     _ = persistent_term:erase(?DRAINING),
@@ -77,7 +78,7 @@ reset() ->
 
 wait(Deadline, Pause) ->
     Open = #{calls => calls(), streams => barrel_p2p_streams:list()},
-    case {is_draining(), Open, left(Deadline)} of
+    case {is_draining(), Open, time_left(Deadline)} of
         {false, _, _} ->
             {error, cancelled};
         {true, #{calls := [], streams := []}, _} ->
@@ -93,46 +94,47 @@ wait(Deadline, Pause) ->
 deadline(infinity) -> infinity;
 deadline(Ms) when is_integer(Ms), Ms >= 0 -> erlang:monotonic_time(millisecond) + Ms.
 
-left(infinity) -> infinity;
-left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).
+time_left(infinity) -> infinity;
+time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).
 
 %%%===================================================================
 %%% Calls
 %%%===================================================================
 
-%% The process of a server does not show whether it owes an answer: only the caller does. The call that runs this very
-%% function does not count.
+%% Only a caller shows that a call is pending, so the other nodes are inspected. Calls to the process that
+%% runs this function are excluded.
 calls() ->
     Requests = [erpc:send_request(node(), ?MODULE, calls_from, [Node]) || Node <- nodes(connected)],
     Calls = lists:append([erpc:receive_response(Request) || Request <- Requests]),
     [Call || #{process := Process} = Call <- Calls, Process =/= self(), not (is_atom(Process) andalso whereis(Process) =:= self())].
 
-%% @private The calls from one node. It is asked with functions of OTP, which any version of this library has there.
+%% @private Returns the pending calls from one node. Calls only OTP functions there, so it works with any
+%% version of this library.
 -spec calls_from(node()) -> [call()].
 calls_from(Node) ->
     try
-        Pids = erpc:call(Node, erlang, processes, [], ?ANSWER_MS),
-        Waiting = [Pid || {Pid, {current_function, {Module, _, _}}} <- infos(Node, Pids, current_function), is_call(Module)],
+        Pids = erpc:call(Node, erlang, processes, [], ?REPLY_TIMEOUT_MS),
+        Waiting = [Pid || {Pid, {current_function, {Module, _, _}}} <- infos(Node, Pids, current_function), is_call_module(Module)],
         [
             #{caller => Pid, process => Process}
          || {Pid, {monitors, Monitors}} <- infos(Node, Waiting, monitors),
             {process, Monitored} <- Monitors,
-            Process <- of_this_node(Monitored)
+            Process <- local_process(Monitored)
         ]
     catch
-        %% it has ended, or stands still
+        %% the node is down or frozen
         error:{erpc, _} -> []
     end.
 
 infos(Node, Pids, Item) ->
     Items = lists:duplicate(length(Pids), Item),
-    lists:zip(Pids, erpc:call(Node, lists, zipwith, [fun erlang:process_info/2, Pids, Items], ?ANSWER_MS)).
+    lists:zip(Pids, erpc:call(Node, lists, zipwith, [fun erlang:process_info/2, Pids, Items], ?REPLY_TIMEOUT_MS)).
 
-%% Where a process is that waits in a call of gen_server, gen_statem, rpc or erpc.
-is_call(gen) -> true;
-is_call(erpc) -> true;
-is_call(_) -> false.
+%% The modules in which a process waits during a gen_server, gen_statem, rpc or erpc call.
+is_call_module(gen) -> true;
+is_call_module(erpc) -> true;
+is_call_module(_) -> false.
 
-of_this_node(Pid) when is_pid(Pid), node(Pid) =:= node() -> [Pid];
-of_this_node({Name, Node}) when Node =:= node() -> [Name];
-of_this_node(_) -> [].
+local_process(Pid) when is_pid(Pid), node(Pid) =:= node() -> [Pid];
+local_process({Name, Node}) when Node =:= node() -> [Name];
+local_process(_) -> [].

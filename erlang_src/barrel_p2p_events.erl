@@ -1,20 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tells subscribers what becomes of neighbours and members.
+%%% @doc Sends membership events to subscribers.
 %%%
-%%% A subscriber gets `{barrel_p2p_event, Event}' for each event from the moment
-%%% {@link subscribe/1} has answered, in the order in which this node learnt of
-%%% them, until it unsubscribes or dies. It is told once, however often it
-%%% subscribed.
-%%%
-%%% Who may call: `barrel_p2p' (subscriptions), `barrel_p2p_gossip' (notify), `barrel_p2p_metrics'.
+%%% A subscriber gets `{barrel_p2p_event, Event}' for each event after {@link subscribe/1} has returned,
+%%% in the order in which this node observed them, until it unsubscribes or exits. Subscribing again has
+%%% no effect.
 -module(barrel_p2p_events).
 -behaviour(gen_server).
 
 %% API
 -export([start_link/0, subscribe/1, unsubscribe/1, notify/1, counts/0]).
-%% Internal, for barrel_p2p_sup
+%% Internal
 -export([create_counters/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -44,23 +41,23 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc From now on this process is told.
+%% @doc Subscribes a process.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) when is_pid(Pid) ->
     gen_server:call(?MODULE, {subscribe, Pid}).
 
-%% @doc No message follows the answer, apart from those that are in the mailbox.
+%% @doc Unsubscribes a process. No event is sent after this returns, but earlier ones may be in its mailbox.
 -spec unsubscribe(pid()) -> ok.
 unsubscribe(Pid) ->
     gen_server:call(?MODULE, {unsubscribe, Pid}).
 
-%% @doc How often neighbours and members came and went since the application started first.
+%% @doc Returns the number of up and down events since the application first started in this VM.
 -spec counts() -> [{peer_up | peer_down | node_up | node_down, non_neg_integer()}].
 counts() ->
     Counters = persistent_term:get(?COUNTERS),
     [{Kind, counters:get(Counters, Index)} || {Kind, Index} <- ?COUNTED].
 
-%% @private Called by the supervisor.
+%% @private Creates the counters unless they exist.
 -spec create_counters() -> ok.
 create_counters() ->
     case persistent_term:get(?COUNTERS, undefined) of

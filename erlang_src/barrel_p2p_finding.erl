@@ -1,11 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A finding: a state that a user should know of, with its cause and a remedy.
+%%% @doc A finding: a condition that the user should know about, with its cause and a remedy.
 %%%
-%%% `barrel_p2p_check' makes them at start-up, `barrel_p2p_doctor' when an operator asks. A module that
-%%% examines one subject for the doctor implements this behaviour and is listed in
-%%% `barrel_p2p_doctor:subjects/0'.
+%%% Findings come from the start-up checks and from the `doctor' command. Each subject of `doctor' has a module
+%%% that implements this behaviour and is listed in `barrel_p2p_doctor:subjects/0'.
 -module(barrel_p2p_finding).
 
 %% API
@@ -25,12 +24,12 @@
     details := map()
 }.
 
-%% Collects the data to judge. May take seconds.
+%% Collects the data to evaluate. May take seconds.
 -callback facts() -> Facts :: term().
-%% Judges the data; a pure function.
+%% Evaluates the data. Must be pure.
 -callback findings(Facts :: term()) -> [finding()].
 
-%% @doc Makes a finding. `fatal' is an error that also stops the start of the application.
+%% @doc Creates a finding. `fatal' is an error that also prevents the application from starting.
 -spec new(atom(), fatal | level(), What :: iodata(), Remedy :: iodata(), Details :: map()) -> finding().
 new(Id, fatal, What, Remedy, Details) ->
     (new(Id, error, What, Remedy, Details))#{fatal := true};

@@ -1,13 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Joining: what is asked for, whether it came about, and why it did not.
+%%% @doc Joining and leaving a cluster, and explaining why a join failed.
 %%%
-%%% Not a process. {@link await/2} works in a process of its own, so that events that the
-%%% caller did not ask for do not stay in its mailbox. {@link explain/2} is pure but for
-%%% the keys that it names.
-%%%
-%%% Who may call: `barrel_p2p' (join), `barrel_p2p_gossip' (report).
+%%% This module has no process. Functions that wait do so in a temporary process, so that no membership
+%%% events are left in the caller's mailbox. {@link explain/2} is pure, except that it looks up keys.
 -module(barrel_p2p_join).
 
 %% API
@@ -18,17 +15,17 @@
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
 -export_type([refusal/0]).
 
-%% Bound of a join that no user waits for. Libcluster joins one node after the other.
+%% Timeout of automatic joins. Libcluster joins one node at a time, so a join must not block for long.
 -define(CONNECT_MS, 15000).
-%% Longer than the slowest good-bye: the gossip takes it in its next turn.
+%% Ample time for a leave, which the gossip node handles in its next turn.
 -define(LEAVE_MS, 5000).
 
-%% @doc The name of a contact.
+%% @doc Returns the node name of a contact.
 -spec contact_node(contact()) -> node().
 contact_node({Node, _Address}) -> Node;
 contact_node(Node) -> Node.
 
-%% @doc Begins to join; events tell the outcome. What cannot be a contact raises `badarg'.
+%% @doc Starts a join. The outcome is reported by events. Raises `badarg' for an invalid contact.
 -spec join(contact()) -> ok | {error, refusal()}.
 join(Contact) ->
     _ = barrel_p2p_config:is_contact(Contact) orelse error(badarg, [Contact]),
@@ -41,21 +38,21 @@ join(Contact, Join) ->
         _ -> Join(Contact)
     end.
 
-%% @doc Joins, and waits until the members and the services that the contact knows are known here. With several
-%% contacts one is enough.
+%% @doc Joins and waits until this node has the contact's members and services. With several contacts, the
+%% first success is enough.
 -spec await([contact()], timeout()) -> ok | {error, timeout | no_contact | refusal() | term()}.
 await([], _Timeout) ->
     {error, no_contact};
 await(Contacts, Timeout) ->
     _ = lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Contacts, Timeout]),
-    aside(fun() -> join_and_wait(Contacts, fun barrel_p2p_gossip:join_and_notify/1, Timeout) end).
+    run_isolated(fun() -> join_and_wait(Contacts, fun barrel_p2p_gossip:join_and_notify/1, Timeout) end).
 
-%% @doc The same for a node that the library has found by itself. A node that has left its cluster does not join.
+%% @doc Like {@link await/2}, for a node that the library discovered. Returns `time_left' if this node has left its cluster.
 -spec await_found(node()) -> ok | {error, timeout | left | refusal() | term()}.
 await_found(Node) ->
-    aside(fun() -> join_and_wait([Node], fun barrel_p2p_gossip:join_found/1, ?CONNECT_MS) end).
+    run_isolated(fun() -> join_and_wait([Node], fun barrel_p2p_gossip:join_found/1, ?CONNECT_MS) end).
 
-%% @doc Joins a node unless it is a member, and answers as libcluster wants it.
+%% @doc Joins a node unless it is a member. The result has the form that libcluster expects.
 -spec connect_node(node()) -> true | false | ignored.
 connect_node(Node) when Node =:= node() ->
     true;
@@ -67,7 +64,7 @@ connect_node(Node) ->
         {error, _} -> false
     end.
 
-%% @doc Forgets a node that cannot be reached, and answers as libcluster wants it.
+%% @doc Forgets a node if it is unreachable. The result has the form that libcluster expects.
 -spec disconnect_node(node()) -> true | false | ignored.
 disconnect_node(Node) ->
     case forget(Node) of
@@ -78,10 +75,10 @@ disconnect_node(Node) ->
         {error, not_listening} -> ignored
     end.
 
-%% @doc Leaves, and waits until that is told.
+%% @doc Leaves the cluster and waits for the `time_left' event, for at most 5 seconds.
 -spec leave() -> ok.
 leave() ->
-    aside(fun() ->
+    run_isolated(fun() ->
         ok = barrel_p2p:subscribe(),
         case barrel_p2p_gossip:leave() of
             ok -> await_left();
@@ -89,7 +86,7 @@ leave() ->
         end
     end).
 
-%% @doc Lets all members forget one that is unreachable.
+%% @doc Makes all members forget an unreachable member.
 -spec forget(node()) -> ok | {error, not_found | up | not_listening | busy}.
 forget(Node) when Node =:= node() ->
     {error, up};
@@ -100,7 +97,7 @@ forget(Node) when is_atom(Node) ->
         {error, _} -> {error, not_listening}
     end.
 
-%% @doc Logs that a contact was not joined, why, and what can be done.
+%% @doc Logs a failed join with its cause and remedy.
 -spec report(node(), Reason :: term()) -> ok.
 report(Node, Reason) ->
     {Cause, Remedy} = explain(Node, Reason),
@@ -110,30 +107,30 @@ report(Node, Reason) ->
         remedy => unicode:characters_to_binary(Remedy)
     }).
 
-%% @doc The reason of a `join_failed' for people.
+%% @doc Returns readable texts for the reason of a `join_failed' event.
 -spec explain(node(), Reason :: term()) -> {Cause :: unicode:chardata(), Remedy :: unicode:chardata()}.
 explain(_Node, no_address) ->
     {"no discovery backend knows its address",
         "start it, with the same discovery_dir on this machine; or join({Node, {Host, Port}})"};
 explain(_Node, {connect, {unreachable, []}}) ->
-    {"nobody answered", "start it, and let UDP pass"};
+    {"there was no answer", "start it, and let UDP pass"};
 explain(_Node, {connect, {unreachable, Tried}}) ->
-    {["nobody answered at ", lists:join(", ", [address(A) || A <- Tried])],
+    {["there was no answer at ", lists:join(", ", [address(A) || A <- Tried])],
         "start it, correct its address, and let UDP pass to this port in both directions"};
 explain(_Node, {connect, {econnrefused, Address}}) ->
-    {["nobody listens at UDP ", address(Address)], "start it, or correct its address"};
+    {["nothing listens at UDP ", address(Address)], "start it, or correct its address"};
 explain(_Node, {connect, {no_route, Address}}) ->
     {["no route leads to ", address(Address)], "correct its address, or the routes of this machine and the firewalls between"};
 explain(_Node, {connect, {own_address, Address}}) ->
     {[address(Address), " is an address of this node"], "correct its address"};
 explain(_Node, {connect, {handshake, Text}}) ->
-    {["it does not speak this protocol: ", Text], "correct its address, or let both have versions that go together"};
+    {["it does not speak this protocol: ", Text], "correct its address, or run compatible versions on both nodes"};
 explain(_Node, {auth, no_secret}) ->
     {"this node has no secret for it", "configure cluster_secret, or set a cookie"};
 explain(Node, {auth, {refused, Code}}) ->
-    refused_there(Node, Code);
+    refused_by_peer(Node, Code);
 explain(Node, {auth, Code}) ->
-    refused_here(Node, Code);
+    refused_locally(Node, Code);
 explain(_Node, cannot_join_self) ->
     {"it is this node", "name another one"};
 explain(_Node, not_distributed) ->
@@ -141,9 +138,9 @@ explain(_Node, not_distributed) ->
 explain(_Node, no_acceptor) ->
     {"it runs without the application barrel_p2p", "start the application there"};
 explain(_Node, left) ->
-    {"it has left its cluster, and takes nobody in", "join through another node, or let it join first"};
+    {"it has left its cluster, and accepts no joins", "join through another node, or let it join first"};
 explain(_Node, timeout) ->
-    {"it did not answer in time", "look whether it stands still, or configure a larger auth_handshake_timeout"};
+    {"it did not answer in time", "check whether it is frozen, or configure a larger auth_handshake_timeout"};
 explain(_Node, closed) ->
     {"the endpoint of this node is closing", "start the node again"};
 explain(_Node, Reason) ->
@@ -153,26 +150,26 @@ explain(_Node, Reason) ->
 %%% Refusals
 %%%===================================================================
 
-refused_there(_Node, refused) ->
+refused_by_peer(_Node, refused) ->
     {"it refused this node, most likely for another secret",
         "give both the same cookie or cluster_secret; its log says more"};
-refused_there(Node, changed_key) ->
+refused_by_peer(Node, changed_key) ->
     {[atom_to_list(Node), " has pinned another key for this node than ", own_fingerprint()],
         "if the key changed on purpose, its log has the command that accepts this one"};
-refused_there(_Node, unknown_key) ->
+refused_by_peer(_Node, unknown_key) ->
     {["it admits placed keys only, and not ", own_fingerprint()],
         ["place node.pub of this node there as trusted/", atom_to_list(node()), ".pub"]};
-refused_there(_Node, wrong_name) ->
+refused_by_peer(_Node, wrong_name) ->
     {"another node answers at this address", "correct the address"};
-refused_there(_Node, conflict) ->
+refused_by_peer(_Node, conflict) ->
     {"another node that runs has the name or the key of this one",
         "give each node a name and a key directory of its own, or end the other one"};
-refused_there(_Node, version) ->
+refused_by_peer(_Node, version) ->
     {"it speaks no version of the protocol that this node speaks", "upgrade the older one"};
-refused_there(_Node, Code) ->
+refused_by_peer(_Node, Code) ->
     {["it refused this node: ", atom_to_list(Code)], "its log says more"}.
 
-refused_here(Node, changed_key) ->
+refused_locally(Node, changed_key) ->
     Pinned =
         case barrel_p2p_dist_keys:lookup_pin(Node) of
             {pinned, Key} -> [" than ", barrel_p2p_dist_keys:fingerprint_text(Key), ", which is pinned"];
@@ -180,13 +177,13 @@ refused_here(Node, changed_key) ->
         end,
     {["it has another key", Pinned],
         "if its key changed on purpose, the log of this node has the command that accepts it"};
-refused_here(Node, unknown_key) ->
+refused_locally(Node, unknown_key) ->
     {"this node admits placed keys only, and not its", ["place its node.pub here as trusted/", atom_to_list(Node), ".pub"]};
-refused_here(_Node, wrong_name) ->
+refused_locally(_Node, wrong_name) ->
     {"another node answers at this address", "correct the address"};
-refused_here(_Node, refused) ->
+refused_locally(_Node, refused) ->
     {"it did not prove the secret of this node", "give both the same cookie or cluster_secret"};
-refused_here(_Node, Code) ->
+refused_locally(_Node, Code) ->
     {io_lib:format("this node refused it: ~0tp", [Code]), "the log of this node says more"}.
 
 own_fingerprint() ->
@@ -204,8 +201,8 @@ address({Ip, Port}) ->
 %%% Waiting
 %%%===================================================================
 
-%% In a process of its own; what it was told goes with it.
-aside(Fun) ->
+%% Runs `Fun' in a temporary process, whose subscription and unread events end with it.
+run_isolated(Fun) ->
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() -> Caller ! {self(), Fun()} end),
     receive
@@ -218,28 +215,28 @@ aside(Fun) ->
 
 join_and_wait(Contacts, Join, Timeout) ->
     ok = barrel_p2p:subscribe(),
-    Store = erlang:monitor(process, barrel_p2p_gossip),
-    Began = [{contact_node(Contact), join(Contact, Join)} || Contact <- Contacts],
-    case [Node || {Node, ok} <- Began] of
-        [] -> element(2, hd(Began));
-        Asked -> await_joined(Asked, Store, deadline(Timeout))
+    Monitor = erlang:monitor(process, barrel_p2p_gossip),
+    Results = [{contact_node(Contact), join(Contact, Join)} || Contact <- Contacts],
+    case [Node || {Node, ok} <- Results] of
+        [] -> element(2, hd(Results));
+        Pending -> await_joined(Pending, Monitor, deadline(Timeout))
     end.
 
-%% The reason of the last contact that fails is the answer.
-await_joined(Asked, Store, Deadline) ->
+%% If all contacts fail, returns the reason of the last one.
+await_joined(Pending, Monitor, Deadline) ->
     receive
         {contact_joined, _Contact} ->
             ok;
         {barrel_p2p_event, {join_failed, Contact, Reason}} ->
-            case lists:delete(Contact, Asked) of
+            case lists:delete(Contact, Pending) of
                 [] -> {error, Reason};
-                Rest -> await_joined(Rest, Store, Deadline)
+                Rest -> await_joined(Rest, Monitor, Deadline)
             end;
         {barrel_p2p_event, _} ->
-            await_joined(Asked, Store, Deadline);
-        {'DOWN', Store, process, _, Reason} ->
+            await_joined(Pending, Monitor, Deadline);
+        {'DOWN', Monitor, process, _, Reason} ->
             {error, Reason}
-    after left(Deadline) -> {error, timeout}
+    after time_left(Deadline) -> {error, timeout}
     end.
 
 await_left() ->
@@ -251,5 +248,5 @@ await_left() ->
 deadline(infinity) -> infinity;
 deadline(Timeout) -> erlang:monotonic_time(millisecond) + Timeout.
 
-left(infinity) -> infinity;
-left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).
+time_left(infinity) -> infinity;
+time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

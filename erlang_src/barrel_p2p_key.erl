@@ -1,33 +1,32 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Keys of replicated maps and names of services: one term, one encoding.
+%%% @doc The canonical encoding of map keys and service names.
 %%%
-%%% Nodes agree on a key by its bytes. `term_to_binary' promises equal bytes for equal terms
-%%% within one release only: from OTP 26 on, the order of map keys that are maps themselves
-%%% depends on the atom table of the VM. The encoding here is that of OTP 25 with `[deterministic,
-%%% {minor_version, 2}]', on every release: the keys of a map are in term order at every depth,
-%%% integers before floats.
+%%% Nodes compare keys by their bytes, but `term_to_binary' guarantees equal bytes for equal terms only within
+%%% one OTP release. From OTP 26 on, the order of map keys that are themselves maps also depends on the VM's
+%%% atom table. On every release, this module produces the encoding of OTP 25 with
+%%% `[deterministic, {minor_version, 2}]': map keys are in term order at every depth, integers before floats.
 %%%
-%%% Two terms that are equal on one supported release are one key on all of them. So -0.0 in a
-%%% key is 0.0 (they are equal up to OTP 26), and the process that created a fun does not count.
-%%% The <em>normal form</em> of a key is the term that its encoding decodes to.
+%%% Two terms that are equal on any supported release are the same key on all of them. So -0.0 in a key
+%%% becomes 0.0 (they are equal up to OTP 26), and the process that created a fun is ignored. The
+%%% <em>normal form</em> of a key is the term that its encoding decodes to.
 %%%
-%%% All functions are pure, but for the atoms that {@link decode/1} makes.
+%%% All functions are pure, except that {@link decode/1} may create atoms.
 -module(barrel_p2p_key).
 
 %% API
 -export([encode/1, normalize/1, decode/1, has_map_keys/1]).
 
-%% The process in the encoding of a fun. Its value is of no importance, but every node has to write
-%% the same one: <0.0.0> of `nonode@nohost'.
+%% The creator pid in the encoding of a fun: <0.0.0> of `nonode@nohost'. The value is arbitrary, but must be
+%% the same on every node.
 -define(NO_PID, <<88, 119, 13, "nonode@nohost", 0:96>>).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc The bytes of a key, the same on every node.
+%% @doc Returns the canonical encoding of a key.
 -spec encode(term()) -> binary().
 encode(Term) ->
     case canonical(Term) of
@@ -35,7 +34,7 @@ encode(Term) ->
         Part -> iolist_to_binary([131 | Part])
     end.
 
-%% @doc The normal form of a key.
+%% @doc Returns the normal form of a key.
 -spec normalize(term()) -> term().
 normalize(Term) ->
     case canonical(Term) of
@@ -43,8 +42,8 @@ normalize(Term) ->
         Part -> binary_to_term(iolist_to_binary([131 | Part]))
     end.
 
-%% @doc The key that these bytes stand for, in its normal form, and the bytes that {@link encode/1}
-%% gives for it. They differ from the argument when another encoder wrote it.
+%% @doc Decodes a key. Returns its normal form and its canonical encoding, which differs from `Bytes' if
+%% another encoder wrote them.
 -spec decode(binary()) -> {ok, term(), binary()} | {error, barrel_p2p_term:reason()}.
 decode(Bytes) ->
     case barrel_p2p_term:decode(Bytes) of
@@ -57,8 +56,8 @@ decode(Bytes) ->
             Error
     end.
 
-%% @doc Whether a map in this term has a key with a map in it. Of all other terms `term_to_binary' with `deterministic'
-%% writes the same bytes on every release, but for the sign of zero and funs, and several times as fast.
+%% @doc Whether the term contains a map with a key that contains a map. If not, `term_to_binary' with
+%% `deterministic' gives the same bytes on every release (except for -0.0 and funs) and is several times faster.
 -spec has_map_keys(term()) -> boolean().
 has_map_keys(Map) when is_map(Map) -> has_map_keys_in_pairs(maps:next(maps:iterator(Map)));
 has_map_keys([Element | Rest]) -> has_map_keys(Element) orelse has_map_keys(Rest);
@@ -85,12 +84,12 @@ encode_part(Term) ->
         Part -> Part
     end.
 
-%% Without the version number.
+%% The standard encoding, without the version byte.
 plain(Term) ->
     <<131, Part/binary>> = barrel_p2p_term:encode(Term),
     Part.
 
-%% The encoding of a term, or `plain' if every release of OTP writes the same one.
+%% The encoding of a term, or `plain' if the standard encoding is the same on every OTP release.
 canonical(Float) when is_float(Float), Float == 0 ->
     case <<Float/float>> of
         <<0:64>> -> plain;
@@ -106,7 +105,7 @@ canonical(Tuple) when is_tuple(Tuple) ->
         {Parts, _} when tuple_size(Tuple) < 256 -> [<<104, (tuple_size(Tuple))>> | Parts];
         {Parts, _} -> [<<105, (tuple_size(Tuple)):32>> | Parts]
     end;
-%% One that is not plain is no string either.
+%% A list with a non-plain element is never a string, so it is always encoded as LIST_EXT.
 canonical([_ | _] = List) ->
     case canonical_list(List) of
         plain -> plain;
@@ -124,7 +123,7 @@ canonical(Term) when
 canonical(Record) ->
     canonical_record(plain(Record)).
 
-%% The parts of a list that may be improper, and its tail.
+%% The encoded elements and tail of a list, which may be improper.
 canonical_list(List) ->
     {Parts, Tail} = canonical_elements(List, []),
     case lists:all(fun(Part) -> Part =:= plain end, [Tail | Parts]) of
@@ -140,7 +139,7 @@ fill([_ | Rest], [Part | Parts], Tail, Filled) -> fill(Rest, Parts, Tail, [Part 
 fill(Tail, [], plain, Filled) -> {lists:reverse(Filled), plain(Tail)};
 fill(_, [], Tail, Filled) -> {lists:reverse(Filled), Tail}.
 
-%% From OTP 27 on a map can have both 0.0 and -0.0 as keys. Here they are one, with the smaller value.
+%% From OTP 27 on, a map can have both 0.0 and -0.0 as keys. They are merged, and the smaller encoded value is kept.
 add_pair(Key, Value, Pairs) ->
     Bytes = iolist_to_binary(encode_part(Value)),
     {Part, Normal} =
@@ -156,14 +155,13 @@ add_pair(Key, Value, Pairs) ->
         _ -> Pairs#{Part => {rank(Normal), Bytes}}
     end.
 
-%% Behind its head, the encoding of a fun is a series of terms: module, two numbers, the process and what
-%% the fun holds.
+%% After its header, an encoded fun is a series of terms: module, two numbers, creator pid and free variables.
 canonical_fun(<<112, _Size:32, Head:21/binary, Free:32, Terms/binary>>) ->
-    [Module, Index, Unique, _Process | Held] = decode_series(4 + Free, Terms),
-    Parts = [[encode_part(Term) || Term <- [Module, Index, Unique]], ?NO_PID, [encode_part(Term) || Term <- Held]],
+    [Module, Index, Unique, _Process | FreeVars] = decode_series(4 + Free, Terms),
+    Parts = [[encode_part(Term) || Term <- [Module, Index, Unique]], ?NO_PID, [encode_part(Term) || Term <- FreeVars]],
     [<<112, (iolist_size(Parts) + 29):32, Head/binary, Free:32>> | Parts].
 
-%% The same for a native record of OTP 29: its module and its name, the names of its fields, their values.
+%% A native record (OTP 29) is a similar series: module, name, field names and field values.
 canonical_record(<<67, Size:32, Flags, Terms/binary>>) ->
     [<<67, Size:32, Flags>> | [encode_part(Term) || Term <- decode_series(2 + 2 * Size, Terms)]].
 
@@ -174,9 +172,8 @@ decode_series(Count, Terms) ->
 %%% The order of map keys
 %%%===================================================================
 
-%% A term whose place among other ranks is that of its argument among the keys of a map on OTP 25. Neither
-%% `<' nor map keys themselves have that order: to `<' the numbers 1 and 1.0 are equal, and from OTP 26 on maps are
-%% compared by the numbers of their atoms.
+%% Returns a sort key that gives the map key order of OTP 25. `<' is not usable because it treats 1 and 1.0 as
+%% equal. The VM's own key order is not usable because from OTP 26 on it compares maps by atom index.
 rank(Term) when is_integer(Term) -> [0, Term];
 rank(Term) when is_float(Term) -> [1, Term];
 rank(Term) when is_atom(Term) -> [2, Term];

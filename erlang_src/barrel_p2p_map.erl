@@ -1,20 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Replicated maps: the functions that applications call.
+%%% @doc Replicated maps.
 %%%
-%%% A map is kept by the nodes that opened it ({@link new/2}), all of them may write,
-%%% and the last write wins by a hybrid logical clock. Reads are reads of ETS in the calling
-%%% process. A write answers when ETS shows it here and, for a map with `persist', when the
-%%% disk has it; other nodes follow.
+%%% Every node that opens a map ({@link new/2}) holds a full copy and may write to it. The last write
+%%% wins, ordered by a hybrid logical clock. A read is an ETS lookup in the calling process. A write
+%%% returns when it is visible on this node and, with `persist', on disk. Other nodes get it
+%%% asynchronously.
 %%%
-%%% There are three parties: the Rust core has the truth, `barrel_p2p_gossip' takes its
-%%% events, and a process for each map ({@link barrel_p2p_map_server}) is the one writer of
-%%% the map's table. The store is not that writer because values of others are put to the
-%%% validator of the application, which may take its time; it holds up its own map then, and
-%%% nothing else. A local value is put to the validator in the process that calls.
-%%%
-%%% Who may call: anybody. `told/1' and `gossip_started/1' are for `barrel_p2p_gossip'.
+%%% The gossip node holds the authoritative copy. `barrel_p2p_gossip' forwards its events to one process
+%%% per map ({@link barrel_p2p_map_server}), the only writer of the map's table. That process runs the
+%%% application's validator on values from other nodes, so a slow validator delays only its own map.
+%%% Local values are validated in the calling process.
 -module(barrel_p2p_map).
 
 %% API
@@ -29,8 +26,8 @@
     subscribe/1, subscribe/2,
     unsubscribe/1, unsubscribe/2
 ]).
-%% Internal, for barrel_p2p_config, barrel_p2p_gossip and barrel_p2p_map_sup
--export([check/2, complete/1, told/1, gossip_started/1, is_valid/2]).
+%% Internal
+-export([check/2, complete/1, forward_event/1, gossip_started/1, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
 
@@ -39,46 +36,47 @@
 -type value() :: term().
 -type validator() :: fun((value()) -> boolean()) | {module(), Function :: atom()}.
 -type options() :: #{
-    %% asked of every value, with `true' as the one answer that admits it; a crash refuses
+    %% called for every value; any result but `true', or an exception, rejects the value
     validator => validator(),
-    %% how long a removal is remembered; the same on all nodes
+    %% how long a removal is remembered; must be the same on all nodes
     tombstone_ttl_ms => pos_integer(),
-    %% hides what was written by nodes that are not live, here
+    %% on this node, hides values whose writer is not a live member
     prune_on_peer_down => boolean(),
-    %% keeps the entries on the disk of this node
+    %% stores the entries on the disk of this node
     persist => boolean(),
-    %% of the published 0.1 API; ignored
+    %% from the published 0.1 API; ignored
     scan_ms => term()
 }.
 -type error() ::
     no_such_map
     | too_large
-    %% a million entries, or 256 MiB
+    %% the map has a million entries, or 256 MiB
     | full
-    %% too many writes, or the disk is too slow for them
+    %% too many writes are in flight, or the disk cannot keep up
     | busy
     | not_listening
-    %% not durable: seen here and by others, tried again, lost if this node dies before
+    %% the write is visible on all nodes but not durable; it is retried, and may be lost if this node dies first
     | {disk, Text :: binary()}.
 -type event() :: {barrel_p2p_map, name(), {put, key(), value()} | {remove, key()}}.
 
-%% Key and value together, encoded; the limit of the gossip.
+%% The gossip node's limit for the encoded key and value together.
 -define(MAX_BYTES, 62464).
 
-%% A year, as the configuration has it.
+%% One year, the same limit as in the configuration.
 -define(MAX_MS, 31536000000).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc As {@link new/2} without options.
+%% @doc Same as {@link new/2} with default options.
 -spec new(name()) -> {ok, pid()} | {error, invalid_map_name | term()}.
 new(Name) ->
     new(Name, #{}).
 
-%% @doc Keeps a map on this node. One that is kept stays as it is, with the options it has. With `persist' the map has the
-%% entries of its file when this returns, unless the file cannot be read.
+%% @doc Opens a map on this node and returns its process. If the map is already open, it keeps its
+%% options. With `persist', the entries of its file are visible on return, unless the file is unreadable.
+%% `Name' must be a non-empty atom. `{invalid_option, Option}' names the first invalid option.
 -spec new(name(), options()) -> {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
     case check(Name, Options) of
@@ -86,13 +84,13 @@ new(Name, Options) ->
         {error, _} = Error -> Error
     end.
 
-%% @doc Keeps a map on this node no longer, and removes what the disk has of it. Other
-%% nodes keep their entries.
+%% @doc Closes a map on this node and deletes it from the disk. Other nodes keep their copies.
 -spec delete_map(name()) -> ok | {error, error()}.
 delete_map(Name) ->
     barrel_p2p_map_sup:stop_map(Name).
 
-%% @doc Writes a value. It wins against every value that this node knows of.
+%% @doc Writes a value, which supersedes every value of the key that this node has seen. Returns
+%% `invalid_value' if the validator rejects it, and `too_large' if key and value exceed 61 KiB encoded.
 -spec put(name(), key(), value()) -> ok | {error, invalid_value | error()}.
 put(Name, Key, Value) ->
     case barrel_p2p_map_sup:find(Name) of
@@ -105,23 +103,24 @@ put(Name, Key, Value) ->
             {error, no_such_map}
     end.
 
-%% A very large term is refused before it is encoded. The gossip refuses all others that are too large.
+%% Refuses a very large term without encoding it. The gossip node checks the exact limit.
 put_if_small(Name, Key, Value) ->
     case barrel_p2p_term:is_larger({Key, Value}, ?MAX_BYTES) of
         true -> {error, too_large};
         false -> call(Name, {put, barrel_p2p_key:encode(Key), barrel_p2p_term:encode(Value)})
     end.
 
-%% @doc Removes a key, also one that has no value.
+%% @doc Removes a key. Succeeds also if the key has no value.
 -spec remove(name(), key()) -> ok | {error, error()}.
 remove(Name, Key) ->
     call(Name, {remove, barrel_p2p_key:encode(Key)}).
 
-%% @doc Reads a value. While the file of a map with `persist' is not read yet, or cannot be read, `{error, {disk, Text}}' is
-%% the answer for a key that neither this node nor others have shown since its start: the file may have it.
+%% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
+%% `persist' is being read or is unreadable, a missing key gives `{error, {disk, Text}}', because the
+%% file may contain it.
 -spec get(name(), key()) -> {ok, value()} | not_found | {error, {disk, Text :: binary()}}.
 get(Name, Key) ->
-    %% The state of the file is older than the look into the table: a file that is read in between hides no key.
+    %% The file state is read before the lookup, so a key that is loaded in between is not reported as missing.
     case barrel_p2p_map_sup:find_table(Name) of
         {ok, Table, File} ->
             case {lookup(Table, Key), File} of
@@ -137,7 +136,7 @@ get(Name, Key) ->
 lookup(Table, Key) ->
     case find(Table, Key) of
         not_found ->
-            %% few keys have another normal form, so it is looked for second
+            %% few keys differ from their normal form, so that lookup comes second
             case barrel_p2p_key:normalize(Key) of
                 Key -> not_found;
                 Normal -> find(Table, Normal)
@@ -155,47 +154,49 @@ find(Table, Key) ->
         error:badarg -> not_found
     end.
 
-%% @doc All keys that have a value, in no order. While the file of a map cannot be read, those that this node or others
-%% have shown since its start.
+%% @doc Returns all keys, unordered, or `[]' if the map is not open. While the map's file is unreadable,
+%% keys that exist only in the file are missing.
 -spec keys(name()) -> [key()].
 keys(Name) ->
     read(Name, fun(Table) -> ets:select(Table, [{{'$1', '_'}, [], ['$1']}]) end).
 
-%% @doc All keys with their values, in no order; the same holds as for {@link keys/1}.
+%% @doc Like {@link keys/1}, but returns keys with their values.
 -spec to_list(name()) -> [{key(), value()}].
 to_list(Name) ->
     read(Name, fun ets:tab2list/1).
 
-%% @doc The caller gets {@type event()} from now on, whenever what this node shows has changed.
+%% @doc Subscribes the calling process, see {@link subscribe/2}.
 -spec subscribe(name()) -> ok | {error, no_such_map}.
 subscribe(Name) ->
     subscribe(Name, self()).
 
+%% @doc Sends `Pid' an {@type event()} for each change of the entries that are visible on this node.
 -spec subscribe(name(), pid()) -> ok | {error, no_such_map}.
 subscribe(Name, Pid) when is_pid(Pid) ->
     call(Name, {subscribe, Pid}).
 
+%% @doc Unsubscribes the calling process, see {@link unsubscribe/2}.
 -spec unsubscribe(name()) -> ok | {error, no_such_map}.
 unsubscribe(Name) ->
     unsubscribe(Name, self()).
 
-%% @doc No message follows the answer, apart from those that are in the mailbox.
+%% @doc Unsubscribes `Pid'. No event is sent after this returns, but earlier ones may be in its mailbox.
 -spec unsubscribe(name(), pid()) -> ok | {error, no_such_map}.
 unsubscribe(Name, Pid) ->
     call(Name, {unsubscribe, Pid}).
 
 %%%===================================================================
-%%% For other modules
+%%% Internal exports
 %%%===================================================================
 
-%% @private Pure.
+%% @private Validates a map's name and options. Pure.
 -spec check(term(), term()) -> ok | {error, invalid_map_name | {invalid_option, term()}}.
 check(Name, _Options) when not is_atom(Name); Name =:= '' ->
     {error, invalid_map_name};
 check(_Name, Options) when is_map(Options) ->
     case [Option || {Key, Value} = Option <- maps:to_list(Options), not is_option(Key, Value)] of
         [] -> ok;
-        [Wrong | _] -> {error, {invalid_option, Wrong}}
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
     end;
 check(_Name, Options) ->
     {error, {invalid_option, Options}}.
@@ -205,11 +206,11 @@ is_option(validator, Fun) -> is_function(Fun, 1);
 is_option(tombstone_ttl_ms, Ms) -> is_integer(Ms) andalso Ms > 0 andalso Ms =< ?MAX_MS;
 is_option(prune_on_peer_down, Value) -> is_boolean(Value);
 is_option(persist, Value) -> is_boolean(Value);
-%% of the published 0.1 API
+%% from the published 0.1 API
 is_option(scan_ms, _) -> true;
 is_option(_, _) -> false.
 
-%% @private The options with what was left out.
+%% @private Adds the defaults of missing options.
 -spec complete(options()) -> options().
 complete(Options) ->
     Defaults = #{
@@ -224,7 +225,7 @@ complete(Options) ->
 %% @private
 -spec is_valid(options(), value()) -> boolean().
 is_valid(#{validator := Validator}, Value) ->
-    try ask(Validator, Value) of
+    try run_validator(Validator, Value) of
         Answer -> Answer =:= true
     catch
         _:_ -> false
@@ -232,30 +233,31 @@ is_valid(#{validator := Validator}, Value) ->
 is_valid(#{}, _Value) ->
     true.
 
-ask({Module, Function}, Value) -> Module:Function(Value);
-ask(Fun, Value) -> Fun(Value).
+run_validator({Module, Function}, Value) -> Module:Function(Value);
+run_validator(Fun, Value) -> Fun(Value).
 
-%% @private An event of the gossip, in the order of events; or that the map misses those that follow.
--spec told(barrel_p2p_nif:told() | {map_behind, Map :: non_neg_integer()}) -> ok.
-told(Event) ->
+%% @private Sends an event of the gossip node to its map's process. `map_behind' means that later events are dropped.
+-spec forward_event(barrel_p2p_nif:told() | {map_behind, Map :: non_neg_integer()}) -> ok.
+forward_event(Event) ->
     case barrel_p2p_map_sup:find_pid(element(2, Event)) of
         {ok, Pid} ->
-            Pid ! {told, Event},
+            Pid ! {gossip_event, Event},
             ok;
         error ->
             ok
     end.
 
-%% @private The gossip is another one, without maps. When the last other member was seen, in monotonic milliseconds.
--spec gossip_started(Seen :: integer() | undefined) -> ok.
-gossip_started(Seen) ->
-    lists:foreach(fun(Pid) -> Pid ! {gossip_started, Seen} end, barrel_p2p_map_sup:pids()).
+%% @private Notifies all maps that the gossip node has restarted and has no open maps. `LastSeen' is when
+%% another member was last up, in monotonic milliseconds.
+-spec gossip_started(LastSeen :: integer() | undefined) -> ok.
+gossip_started(LastSeen) ->
+    lists:foreach(fun(Pid) -> Pid ! {gossip_started, LastSeen} end, barrel_p2p_map_sup:pids()).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-%% A table that is not there, or not any more, is empty.
+%% A missing or concurrently deleted table reads as empty.
 read(Name, Read) ->
     case barrel_p2p_map_sup:find_table(Name) of
         {ok, Table, _} ->
@@ -268,7 +270,7 @@ read(Name, Read) ->
             []
     end.
 
-%% A map that is deleted meanwhile is no map.
+%% If the map is deleted during the call, the result is `no_such_map'.
 call(Name, Request) ->
     case barrel_p2p_map_sup:find(Name) of
         {ok, #{pid := Pid}} ->

@@ -1,12 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Entries of a replicated map that wait for atoms: their key or value needs more new ones than
-%%% `max_remote_atoms' has left.
+%%% @doc The hidden entries of a replicated map: those whose key or value needs more new atoms than
+%%% `max_remote_atoms' still allows.
 %%%
-%%% They are kept as bytes, so they take no more memory than entries that are shown. The process of the map tries them
-%%% again every five seconds while there are any: it gets the message `show_hidden' and calls {@link next/1}. Their number is
-%%% in the table of {@link barrel_p2p_map_sup}.
+%%% They are stored encoded, so they use no more memory than visible entries. This code runs in the map's
+%%% process. While there are hidden entries, that process gets `show_hidden' every five seconds and calls
+%%% {@link next/1}. The number of hidden entries is published through {@link barrel_p2p_map_sup}.
 -module(barrel_p2p_map_hidden).
 
 %% API
@@ -17,18 +17,18 @@
 -record(hidden, {
     map :: barrel_p2p_map:name(),
     entries = #{} :: #{Key :: binary() => Value :: binary()},
-    %% whether `show_hidden' is on its way
-    is_planned = false :: boolean(),
-    %% entries that this pass has not tried yet, and when it began, in monotonic milliseconds
-    pass = none :: none | {maps:iterator(binary(), binary()), Began :: integer()}
+    %% whether a `show_hidden' message is pending
+    is_scheduled = false :: boolean(),
+    %% the entries that the current pass has not tried yet, and its start in monotonic milliseconds
+    pass = none :: none | {maps:iterator(binary(), binary()), Started :: integer()}
 }).
 
 -opaque hidden() :: #hidden{}.
 
 -define(PERIOD_MS, 5000).
-%% Entries tried in one turn: about a millisecond.
--define(PER_TURN, 500).
-%% A pass over a million entries takes seconds. The pause after it is so many times as long.
+%% Entries tried per message, which takes about a millisecond.
+-define(BATCH, 500).
+%% A pass over a million entries takes seconds. The pause after a pass is at least its duration times this factor.
 -define(PAUSE_FACTOR, 20).
 
 -spec new(barrel_p2p_map:name()) -> hidden().
@@ -38,28 +38,29 @@ new(Map) ->
 %% @doc Hides an entry, or changes the value of a hidden one.
 -spec add(Key :: binary(), Value :: binary(), hidden()) -> hidden().
 add(Key, Value, #hidden{entries = Entries} = Hidden) ->
-    plan(publish(Hidden#hidden{entries = Entries#{Key => Value}})).
+    schedule_retry(publish(Hidden#hidden{entries = Entries#{Key => Value}})).
 
-%% @doc An entry was removed or is shown.
+%% @doc Drops an entry that was removed or has become visible.
 -spec remove(Key :: binary(), hidden()) -> hidden().
 remove(Key, #hidden{entries = Entries} = Hidden) when is_map_key(Key, Entries) ->
     publish(Hidden#hidden{entries = maps:remove(Key, Entries)});
 remove(_Key, Hidden) ->
     Hidden.
 
-%% @doc The gossip gives all entries again.
+%% @doc Drops all entries, before a replay.
 -spec clear(hidden()) -> hidden().
 clear(Hidden) ->
     publish(Hidden#hidden{entries = #{}}).
 
-%% @doc Some entries that can be shown by now. They stay hidden until they are removed here.
+%% @doc Tries the next batch and returns the entries that now fit the atom budget. They stay hidden until
+%% {@link remove/2} is called.
 -spec next(hidden()) -> {[{Key :: binary(), Value :: binary()}], hidden()}.
 next(#hidden{entries = Entries} = Hidden) when map_size(Entries) =:= 0 ->
-    {[], Hidden#hidden{is_planned = false, pass = none}};
+    {[], Hidden#hidden{is_scheduled = false, pass = none}};
 next(#hidden{entries = Entries, pass = none} = Hidden) ->
     next(Hidden#hidden{pass = {maps:iterator(Entries), now_ms()}});
-next(#hidden{entries = Entries, pass = {Iterator, Began}} = Hidden) ->
-    {Tried, Rest} = take(?PER_TURN, Iterator, []),
+next(#hidden{entries = Entries, pass = {Iterator, Started}} = Hidden) ->
+    {Tried, Rest} = take(?BATCH, Iterator, []),
     Found = [
         Entry
      || {Key, Value} = Entry <- Tried,
@@ -69,12 +70,12 @@ next(#hidden{entries = Entries, pass = {Iterator, Began}} = Hidden) ->
     ],
     case Rest of
         none ->
-            Pause = max(?PERIOD_MS, ?PAUSE_FACTOR * (now_ms() - Began)),
+            Pause = max(?PERIOD_MS, ?PAUSE_FACTOR * (now_ms() - Started)),
             _ = erlang:send_after(Pause, self(), show_hidden),
             {Found, Hidden#hidden{pass = none}};
         _ ->
             self() ! show_hidden,
-            {Found, Hidden#hidden{pass = {Rest, Began}}}
+            {Found, Hidden#hidden{pass = {Rest, Started}}}
     end.
 
 take(0, Iterator, Taken) ->
@@ -85,11 +86,11 @@ take(Left, Iterator, Taken) ->
         none -> {Taken, none}
     end.
 
-plan(#hidden{is_planned = true} = Hidden) ->
+schedule_retry(#hidden{is_scheduled = true} = Hidden) ->
     Hidden;
-plan(Hidden) ->
+schedule_retry(Hidden) ->
     _ = erlang:send_after(?PERIOD_MS, self(), show_hidden),
-    Hidden#hidden{is_planned = true}.
+    Hidden#hidden{is_scheduled = true}.
 
 publish(#hidden{map = Map, entries = Entries} = Hidden) ->
     ok = barrel_p2p_map_sup:set_hidden(Map, map_size(Entries)),

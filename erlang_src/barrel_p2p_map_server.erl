@@ -1,26 +1,26 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc One map: the writer of its table, its subscribers, its validator.
+%%% @doc The process of one replicated map. It writes the map's ETS table, notifies subscribers
+%%% and runs the validator on values from other nodes.
 %%%
-%%% It opens the map in the gossip, and again whenever that begins anew. Then it has all that
-%%% is shown told to it once (`map_show'), in the one order of all events; what its table
-%%% has beyond that is removed. So the table is complete after any restart, and readers see
-%%% no gap. Only a gossip that began anew may know less than the table, where nobody else keeps
-%%% the map: then it has the rest from here (`map_recall').
+%%% <b>Replay.</b> The process opens the map in the gossip node, and opens it again whenever the
+%%% gossip node restarts. After each open it requests a replay (`map_show'): the gossip node reports
+%%% every visible entry, in order with all other events. Rows that the replay did not report are
+%%% deleted. The table is never emptied, so readers see no gap during a restart.
 %%%
-%%% Writes of callers wait until `map_ready': a node that starts again must first hear what it
-%%% wrote before. Then they go down through `barrel_p2p_gossip', whose answer comes behind
-%%% the events of what the write has changed; so the caller is answered after the table has
-%%% it.
+%%% <b>Recall.</b> A restarted gossip node may have lost entries that only this table still has.
+%%% If no other node supplies them in time, they are written back from the table (`map_recall').
 %%%
-%%% A map with `persist' is also kept while its file cannot be read: with what other nodes have, and with what is written
-%%% here. `map_unread' says so; `map_read' follows when the entries of the file are there too.
+%%% <b>Writes.</b> Writes are queued until `map_ready', because a restarted node must first receive
+%%% its own earlier writes. They then go through `barrel_p2p_gossip'. Its reply follows the events
+%%% that the write caused, so the table is up to date when the caller gets its result.
 %%%
-%%% No monitor on the store: it answers each request, or its death does.
+%%% <b>Unreadable file.</b> A map with `persist' keeps working while its file cannot be read, with the
+%%% entries of other nodes and new local writes. `map_unread' reports this state. `map_read' follows
+%%% when the entries of the file have been loaded.
 %%%
-%%% Who may call: `barrel_p2p_map', `barrel_p2p_map_sup'; `barrel_p2p_gossip' sends
-%%% `{told, Event}' and `{gossip_started, Seen}'.
+%%% `barrel_p2p_gossip' is not monitored: if it dies, each outstanding request fails on its own.
 -module(barrel_p2p_map_server).
 -behaviour(gen_server).
 
@@ -36,7 +36,7 @@
     options := barrel_p2p_map:options()
 }.
 
-%% What does not change.
+%% The immutable part of the state.
 -record(map, {
     name :: barrel_p2p_map:name(),
     id :: non_neg_integer(),
@@ -46,54 +46,56 @@
 
 -record(state, {
     map :: #map{},
-    %% grows with every gossip; what answers an earlier one is not listened to
+    %% incremented by each open; identifies stale replies and timers
     epoch = 0 :: non_neg_integer(),
     opened = waiting :: waiting | ok | {error, term()},
     ready = false :: boolean(),
-    %% the map was opened without what the disk has of it
-    unread = false :: boolean(),
-    %% the table has had all that the disk has of the map; always so without `persist'
+    %% the map was opened without the entries of its file
+    unreadable = false :: boolean(),
+    %% the table has received all entries of the file; always true without `persist'
     read :: boolean(),
-    %% who waits for `opened', and writes that wait for `ready', the latest first; callers
-    %% wait, so there are no more than callers
+    %% callers waiting for `handle_open_reply', and writes waiting for `ready', newest first; both are
+    %% bounded by the number of callers, because callers block
     openers = [] :: [gen_server:from()],
-    held = [] :: [{gen_server:from(), write()}],
+    queued = [] :: [{gen_server:from(), write()}],
     requests :: gen_server:request_id_collection(),
-    %% values that are being written here, already validated
-    own = #{} :: #{Key :: binary() => Value :: binary()},
-    %% entries under other bytes than those of `barrel_p2p_key', and entries that wait for atoms
+    %% local writes in flight; their values need no second validation
+    validated = #{} :: #{Key :: binary() => Value :: binary()},
+    %% entries with a non-canonical key encoding, and entries that exceed the atom budget
     keys = barrel_p2p_map_keys:new() :: barrel_p2p_map_keys:keys(),
     hidden :: barrel_p2p_map_hidden:hidden(),
-    %% the gossip was asked to sort entries, see `barrel_p2p_map_keys'
+    %% a `map_sort' request is outstanding, see `barrel_p2p_map_keys'
     sorting = false :: boolean(),
-    %% what was told since the telling began, and whether that has come to its end; `sorting' while keys are undecided
-    seen = none :: none | #{barrel_p2p_map:key() => []},
-    told = false :: boolean() | sorting,
-    %% what the table has beyond that may still come: since this epoch; or will not, and is recalled
+    %% the keys reported since the replay started (`none' outside a replay), and whether the
+    %% replay has ended (`sorting': all entries were reported, but some keys are undecided)
+    replayed = none :: none | #{barrel_p2p_map:key() => []},
+    replay_done = false :: boolean() | sorting,
+    %% rows that the replay did not report: an epoch while other nodes may still supply them,
+    %% `recalled' after ?UNCONFIRMED_MS, when they are written back
     unconfirmed = none :: none | non_neg_integer() | recalled,
-    %% this node was apart from all others for longer than removals are remembered
-    apart = false :: boolean(),
-    %% writes that are done, but may have been missed here: answered when the table is complete
-    missed = [] :: [{gen_server:from(), write()}],
-    %% it is being given up: nothing opens it again
+    %% this node saw no other member for longer than `tombstone_ttl_ms'
+    isolated = false :: boolean(),
+    %% successful writes of an earlier epoch, which the table may lack; replied to after the replay
+    deferred = [] :: [{gen_server:from(), write()}],
+    %% the map is being closed and must not be opened again
     closing = false :: boolean(),
-    %% why it could not be opened, as the log has it
-    reported :: undefined | term(),
+    %% the last reason why opening failed, so that it is logged only once
+    last_error :: undefined | term(),
     subscribers = #{} :: #{pid() => reference()}
 }).
 
 -type write() :: {put, Key :: binary(), Value :: binary()} | {remove, Key :: binary()}.
 
-%% A map that the disk does not keep is kept in memory.
--define(is_kept(Reason), (element(1, Reason) =:= disk)).
+%% After a disk error the map stays open, in memory only.
+-define(is_disk_error(Reason), (element(1, Reason) =:= disk)).
 
-%% The gossip has more to do than it takes on: a part of the telling is asked for again.
--define(AGAIN_MS, 100).
-%% Undecided keys that the gossip is asked about at once: few entries more, less than a millisecond of its thread.
--define(SORTED, 500).
-%% A node that has no endpoint gets none at once.
--define(RETRY_MS, 10000).
-%% So long a gossip that began anew may take to hear what only others still know.
+%% Delay before a request is repeated that the gossip node refused with `busy'.
+-define(BUSY_RETRY_MS, 100).
+%% Undecided keys in one `map_sort' request. Sorting them takes the gossip thread less than a millisecond.
+-define(SORT_BATCH, 500).
+%% Delay before a failed open is repeated. A missing endpoint does not come back quickly.
+-define(OPEN_RETRY_MS, 10000).
+%% How long a restarted gossip node gets to fetch the entries that only other nodes have.
 -define(UNCONFIRMED_MS, 30000).
 
 %%%===================================================================
@@ -104,17 +106,17 @@
 start_link(Args) ->
     gen_server:start_link(?MODULE, Args, []).
 
-%% @doc Waits until the map is open and its table has the entries of its file, or until one of both is impossible.
+%% @doc Waits until the map is open and the table has the entries of its file, or until either has failed.
 -spec await_open(pid()) -> ok | {error, term()}.
 await_open(Pid) ->
     call(Pid, await_open).
 
-%% @doc The same as a request for `gen_server:receive_response/2'.
+%% @doc Asynchronous {@link await_open/1}. Get the result with `gen_server:receive_response/2'.
 -spec request_open(pid()) -> gen_server:request_id().
 request_open(Pid) ->
     gen_server:send_request(Pid, await_open).
 
-%% @doc Gives the map up, in the gossip and on the disk. The process is of no use afterwards.
+%% @doc Closes the map in the gossip node and deletes it from the disk. The process is unusable afterwards.
 -spec close(pid()) -> ok | {error, barrel_p2p_map:error()}.
 close(Pid) ->
     call(Pid, close).
@@ -150,7 +152,7 @@ handle_continue(open, State) ->
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call(await_open, From, #state{openers = Openers} = State) ->
-    {noreply, answer_openers(State#state{openers = [From | Openers]})};
+    {noreply, reply_to_openers(State#state{openers = [From | Openers]})};
 handle_call(close, From, #state{map = #map{id = Map}} = State) ->
     Close = fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end,
     {noreply, request(Close, {close, From}, State#state{closing = true})};
@@ -174,46 +176,46 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({told, Event}, State) ->
-    {noreply, sort_undecided(told(Event, State))};
-handle_info({gossip_started, Seen}, #state{map = #map{options = #{tombstone_ttl_ms := Ttl}}} = State) ->
-    Opened = #state{epoch = Epoch} = open(answer_missed({error, not_listening}, State)),
+handle_info({gossip_event, Event}, State) ->
+    {noreply, sort_undecided(handle_event(Event, State))};
+handle_info({gossip_started, LastSeen}, #state{map = #map{options = #{tombstone_ttl_ms := Ttl}}} = State) ->
+    Opened = #state{epoch = Epoch} = open(reply_deferred({error, not_listening}, State)),
     _ = erlang:send_after(?UNCONFIRMED_MS, self(), {confirmed, Epoch}),
-    Apart = is_integer(Seen) andalso erlang:monotonic_time(millisecond) - Seen >= Ttl,
-    %% what it missed then is still to be found out
-    Still = State#state.unconfirmed =/= none andalso State#state.apart,
-    {noreply, Opened#state{unconfirmed = Epoch, apart = Apart orelse Still}};
+    Isolated = is_integer(LastSeen) andalso erlang:monotonic_time(millisecond) - LastSeen >= Ttl,
+    %% an earlier isolation still counts while its rows are unconfirmed
+    StillIsolated = State#state.unconfirmed =/= none andalso State#state.isolated,
+    {noreply, Opened#state{unconfirmed = Epoch, isolated = Isolated orelse StillIsolated}};
 handle_info({confirmed, Epoch}, #state{unconfirmed = Epoch} = State) ->
-    {noreply, complete(State#state{unconfirmed = recalled})};
+    {noreply, reconcile_table(State#state{unconfirmed = recalled})};
 handle_info({open, Epoch}, #state{epoch = Epoch} = State) ->
     {noreply, open(State)};
 handle_info({show, Epoch, After}, #state{epoch = Epoch} = State) ->
-    {noreply, ask_to_show(After, State)};
+    {noreply, request_replay(After, State)};
 handle_info({recall, Epoch, Keys}, #state{epoch = Epoch} = State) ->
     {noreply, recall(Keys, State)};
 handle_info({write_each, Encodings, From, Write, Answer}, State) ->
     {noreply, write_each(Encodings, From, Write, Answer, State)};
 handle_info(show_hidden, #state{hidden = Hidden} = State) ->
     {Entries, Next} = barrel_p2p_map_hidden:next(Hidden),
-    Show = fun({Key, Value}, Acc) -> show_entry(Key, Value, Acc) end,
+    Show = fun({Key, Value}, Acc) -> apply_entry(Key, Value, Acc) end,
     {noreply, sort_undecided(lists:foldl(Show, State#state{hidden = Next}, Entries))};
 handle_info({sort, Epoch}, #state{epoch = Epoch} = State) ->
     {noreply, sort_undecided(State#state{sorting = false})};
 handle_info(Message, #state{requests = Requests} = State) ->
     case gen_server:check_response(Message, Requests, true) of
-        {{reply, Result}, Label, Rest} -> {noreply, answered(Label, Result, State#state{requests = Rest})};
-        %% the store died; its successor says when there is a gossip
-        {{error, _}, Label, Rest} -> {noreply, answered(Label, {error, closed}, State#state{requests = Rest})};
-        _ -> {noreply, other(Message, State)}
+        {{reply, Result}, Label, Rest} -> {noreply, handle_reply(Label, Result, State#state{requests = Rest})};
+        %% barrel_p2p_gossip died; after its restart it sends `gossip_started'
+        {{error, _}, Label, Rest} -> {noreply, handle_reply(Label, {error, closed}, State#state{requests = Rest})};
+        _ -> {noreply, handle_other_info(Message, State)}
     end.
 
-other({'DOWN', _Monitor, process, Pid, _Reason}, State) ->
+handle_other_info({'DOWN', _Monitor, process, Pid, _Reason}, State) ->
     unsubscribe(Pid, State);
-other(_Message, State) ->
+handle_other_info(_Message, State) ->
     State.
 
 %%%===================================================================
-%%% The gossip
+%%% Requests to the gossip node
 %%%===================================================================
 
 open(#state{closing = true} = State) ->
@@ -225,20 +227,28 @@ open(#state{map = #map{id = Map, options = Options}, epoch = Last} = State) ->
     request(
         fun(Node, Id) -> barrel_p2p_nif:map_open(Node, Id, Map, Native) end,
         {open, Epoch},
-        State#state{epoch = Epoch, opened = waiting, ready = false, unread = false, sorting = false, seen = none, told = false}
+        State#state{
+            epoch = Epoch,
+            opened = waiting,
+            ready = false,
+            unreadable = false,
+            sorting = false,
+            replayed = none,
+            replay_done = false
+        }
     ).
 
-ask_to_show(After, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
+request_replay(After, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
     Show = fun(Node, Id) -> barrel_p2p_nif:map_show(Node, Id, Map, After) end,
     request(Show, {show, Epoch, After}, State).
 
-%% Keys of which the gossip tells several different values: it says which of them is the newest.
-sort_undecided(#state{told = Told, sorting = Sorting} = State) when Told =:= false; Sorting ->
+%% For keys with several different values, asks the gossip node which value is the newest.
+sort_undecided(#state{replay_done = ReplayDone, sorting = Sorting} = State) when ReplayDone =:= false; Sorting ->
     State;
-sort_undecided(#state{map = #map{id = Map}, epoch = Epoch, told = Told, keys = Keys} = State) ->
-    case barrel_p2p_map_keys:take_undecided(?SORTED, Keys) of
-        {[], _} when Told =:= sorting ->
-            complete(finish_read(State#state{told = true}));
+sort_undecided(#state{map = #map{id = Map}, epoch = Epoch, replay_done = ReplayDone, keys = Keys} = State) ->
+    case barrel_p2p_map_keys:take_undecided(?SORT_BATCH, Keys) of
+        {[], _} when ReplayDone =:= sorting ->
+            reconcile_table(finish_read(State#state{replay_done = true}));
         {[], _} ->
             State;
         {Entries, Asked} ->
@@ -246,28 +256,29 @@ sort_undecided(#state{map = #map{id = Map}, epoch = Epoch, told = Told, keys = K
             request(Sort, {sorted, Epoch}, State#state{keys = Asked, sorting = true})
     end.
 
-write(_Write, From, #state{opened = {error, Reason} = Error} = State) when not ?is_kept(Reason) ->
+write(_Write, From, #state{opened = {error, Reason} = Error} = State) when not ?is_disk_error(Reason) ->
     gen_server:reply(From, Error),
     State;
-write(Write, From, #state{ready = false, held = Held} = State) ->
-    State#state{held = [{From, Write} | Held]};
-write({put, Key, Value} = Write, From, #state{map = #map{id = Map}, epoch = Epoch, own = Own} = State) ->
+write(Write, From, #state{ready = false, queued = Queued} = State) ->
+    State#state{queued = [{From, Write} | Queued]};
+write({put, Key, Value} = Write, From, #state{map = #map{id = Map}, epoch = Epoch, validated = Validated} = State) ->
     Put = fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Key, Value) end,
-    request(Put, {written, Epoch, From, Write}, State#state{own = Own#{Key => Value}});
+    request(Put, {written, Epoch, From, Write}, State#state{validated = Validated#{Key => Value}});
 write({remove, Key} = Write, From, #state{epoch = Epoch} = State) ->
-    Term = term(Key),
-    case {barrel_p2p_map_keys:encodings(Term, State#state.keys), unseen(Term, State)} of
-        %% The removal of what the gossip does not know yet would leave no trace, and what others have would come back.
-        {[], [Row]} -> request_recall(Row, false, {known, Epoch, From, Write}, State);
-        {[], []} -> remove(Write, From, State);
+    Term = decode_key(Key),
+    case {barrel_p2p_map_keys:encodings(Term, State#state.keys), unreported_row(Term, State)} of
+        %% Recall the row first. Removing a key that the gossip node does not know yet leaves no
+        %% tombstone, so the value would come back from other nodes.
+        {[], [Row]} -> request_recall(Row, false, {recalled_for_remove, Epoch, From, Write}, State);
+        {[], []} -> request_remove(Write, From, State);
         {Encodings, _} -> write_each(Encodings ++ [canonical], From, Write, ok, State)
     end.
 
-remove({remove, Key} = Write, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
+request_remove({remove, Key} = Write, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
     Remove = fun(Node, Id) -> barrel_p2p_nif:map_remove(Node, Id, Map, Key) end,
     request(Remove, {written, Epoch, From, Write}, State).
 
-%% Does a write for the entries of one key in several encodings, and then answers the caller.
+%% Applies a write to each of the given encodings of its key in turn, then replies to the caller.
 write_each([], From, _Write, Answer, State) ->
     gen_server:reply(From, Answer),
     State;
@@ -284,247 +295,269 @@ write_each([Encoding | _] = Encodings, From, Write, Answer, #state{map = #map{id
         end,
     request(Fun, {written_each, Epoch, From, Write, Answer, Encodings}, State).
 
-%% The canonical entry of a key has a value. Its other entries get the same one. They are not removed, because older nodes
-%% would hide the key then.
+%% After the canonical entry of a key was written, writes the same value to its other encodings. They
+%% are not removed, because older nodes would then hide the key.
 finish_put(From, {put, Key, _} = Write, Answer, #state{keys = Keys} = State) ->
     Others =
         case barrel_p2p_map_keys:is_empty(Keys) of
             true -> [];
-            false -> lists:delete(canonical, barrel_p2p_map_keys:encodings(term(Key), Keys))
+            false -> lists:delete(canonical, barrel_p2p_map_keys:encodings(decode_key(Key), Keys))
         end,
-    write_each(Others, From, Write, Answer, disown(Write, State)).
+    write_each(Others, From, Write, Answer, forget_validated(Write, State)).
 
-%% It was encoded here.
-term(Bytes) ->
+%% Cannot fail: the bytes were encoded on this node.
+decode_key(Bytes) ->
     {ok, Term} = barrel_p2p_term:decode(Bytes),
     Term.
 
 request(Fun, Label, #state{requests = Requests} = State) ->
     State#state{requests = barrel_p2p_gossip:request_write(Fun, Label, Requests)}.
 
-answered({open, Epoch}, Result, #state{epoch = Epoch} = State) ->
-    opened(Result, State);
-answered({show, Epoch, After}, Result, #state{epoch = Epoch} = State) ->
-    shown(Result, After, State);
-answered({sorted, Epoch}, {sorted, Entries}, #state{epoch = Epoch, keys = Keys} = State) ->
+%%%===================================================================
+%%% Replies of the gossip node
+%%%===================================================================
+
+%% The first argument is the label given to `request/3'.
+handle_reply({open, Epoch}, Result, #state{epoch = Epoch} = State) ->
+    handle_open_reply(Result, State);
+handle_reply({show, Epoch, After}, Result, #state{epoch = Epoch} = State) ->
+    handle_replay_reply(Result, After, State);
+handle_reply({sorted, Epoch}, {sorted, Entries}, #state{epoch = Epoch, keys = Keys} = State) ->
     {Changes, Sorted} = barrel_p2p_map_keys:sort(Entries, Keys),
-    sort_undecided(update_all(Changes, State#state{keys = Sorted, sorting = false}));
-answered({sorted, Epoch}, {error, busy}, #state{epoch = Epoch} = State) ->
-    _ = erlang:send_after(?AGAIN_MS, self(), {sort, Epoch}),
+    sort_undecided(update_rows(Changes, State#state{keys = Sorted, sorting = false}));
+handle_reply({sorted, Epoch}, {error, busy}, #state{epoch = Epoch} = State) ->
+    _ = erlang:send_after(?BUSY_RETRY_MS, self(), {sort, Epoch}),
     State;
-%% It came to a gossip that had just begun, and in which the map was not open yet.
-answered({Step, Before, From, Write}, {error, no_such_map}, #state{epoch = Epoch} = State) when
-    Step =:= written orelse Step =:= known, Before < Epoch
+%% The request reached a restarted gossip node before the map was opened there.
+handle_reply({Step, OldEpoch, From, Write}, {error, no_such_map}, #state{epoch = Epoch} = State) when
+    Step =:= written orelse Step =:= recalled_for_remove, OldEpoch < Epoch
 ->
-    write(Write, From, disown(Write, State));
-answered({known, _, From, Write}, ok, State) ->
-    remove(Write, From, State);
-%% It is done, and not durable. So is the removal, which answers that.
-answered({known, _, From, Write}, {error, {disk, _}}, State) ->
-    remove(Write, From, State);
-answered({known, _, From, _}, Error, State) ->
-    gen_server:reply(From, result(Error)),
+    write(Write, From, forget_validated(Write, State));
+handle_reply({recalled_for_remove, _, From, Write}, ok, State) ->
+    request_remove(Write, From, State);
+%% The recall succeeded but is not durable. The removal reports the same error to the caller.
+handle_reply({recalled_for_remove, _, From, Write}, {error, {disk, _}}, State) ->
+    request_remove(Write, From, State);
+handle_reply({recalled_for_remove, _, From, _}, Error, State) ->
+    gen_server:reply(From, api_result(Error)),
     State;
-answered({written, Before, From, Write}, ok, #state{epoch = Epoch, opened = Opened, seen = Seen, missed = Missed} = State) when
-    Before < Epoch, Opened =:= waiting orelse Seen =/= none
+handle_reply(
+    {written, OldEpoch, From, Write},
+    ok,
+    #state{epoch = Epoch, opened = Opened, replayed = Replayed, deferred = Deferred} = State
+) when
+    OldEpoch < Epoch, Opened =:= waiting orelse Replayed =/= none
 ->
-    State#state{missed = [{From, Write} | Missed]};
-answered({recalled, Epoch, [_ | Keys] = All}, Result, #state{epoch = Epoch} = State) ->
+    State#state{deferred = [{From, Write} | Deferred]};
+handle_reply({recalled, Epoch, [_ | Keys] = All}, Result, #state{epoch = Epoch} = State) ->
     case Result of
         {error, busy} ->
-            _ = erlang:send_after(?AGAIN_MS, self(), {recall, Epoch, All}),
+            _ = erlang:send_after(?BUSY_RETRY_MS, self(), {recall, Epoch, All}),
             State;
-        %% there is another gossip soon
+        %% `gossip_started' follows
         {error, Reason} when Reason =:= closed; Reason =:= not_listening ->
             State;
         _ ->
             recall(Keys, State)
     end;
-%% Others had removed it already, and nothing was told.
-answered({written, _, From, {remove, Key}}, Result, State) when Result =:= ok; element(1, element(2, Result)) =:= disk ->
-    Gone = [K || {K, _} <- unseen(term(Key), State)],
-    Hidden = lists:foldl(fun hide/2, State, Gone),
+%% If another node had already removed the key, no event was sent, so the row is deleted here.
+handle_reply({written, _, From, {remove, Key}}, Result, State) when
+    Result =:= ok; element(1, element(2, Result)) =:= disk
+->
+    Gone = [K || {K, _} <- unreported_row(decode_key(Key), State)],
+    Next = lists:foldl(fun delete_row/2, State, Gone),
     gen_server:reply(From, Result),
-    Hidden;
-answered({written, _, From, {put, _, _} = Write}, ok, State) ->
+    Next;
+handle_reply({written, _, From, {put, _, _} = Write}, ok, State) ->
     finish_put(From, Write, ok, State);
-answered({written, _, From, {put, _, _} = Write}, {error, {disk, _}} = Error, State) ->
+handle_reply({written, _, From, {put, _, _} = Write}, {error, {disk, _}} = Error, State) ->
     finish_put(From, Write, Error, State);
-answered({written, _, From, Write}, Result, State) ->
-    gen_server:reply(From, result(Result)),
-    disown(Write, State);
-answered({written_each, _, From, Write, Answer, [_ | Encodings]}, ok, State) ->
+handle_reply({written, _, From, Write}, Result, State) ->
+    gen_server:reply(From, api_result(Result)),
+    forget_validated(Write, State);
+handle_reply({written_each, _, From, Write, Answer, [_ | Encodings]}, ok, State) ->
     write_each(Encodings, From, Write, Answer, State);
-answered({written_each, _, From, Write, Answer, Encodings}, {error, busy}, State) ->
-    _ = erlang:send_after(?AGAIN_MS, self(), {write_each, Encodings, From, Write, Answer}),
+handle_reply({written_each, _, From, Write, Answer, Encodings}, {error, busy}, State) ->
+    _ = erlang:send_after(?BUSY_RETRY_MS, self(), {write_each, Encodings, From, Write, Answer}),
     State;
-answered({written_each, Before, From, Write, _, _}, {error, no_such_map}, #state{epoch = Epoch} = State) when Before < Epoch ->
+handle_reply({written_each, OldEpoch, From, Write, _, _}, {error, no_such_map}, #state{epoch = Epoch} = State) when
+    OldEpoch < Epoch
+->
     write(Write, From, State);
-answered({written_each, _, From, Write, _, [_ | Encodings]}, {error, {disk, _}} = Error, State) ->
+handle_reply({written_each, _, From, Write, _, [_ | Encodings]}, {error, {disk, _}} = Error, State) ->
     write_each(Encodings, From, Write, Error, State);
-answered({written_each, _, From, _, _, _}, Error, State) ->
-    gen_server:reply(From, result(Error)),
+handle_reply({written_each, _, From, _, _, _}, Error, State) ->
+    gen_server:reply(From, api_result(Error)),
     State;
-answered({close, From}, {error, Reason} = Error, State) when
+handle_reply({close, From}, {error, Reason} = Error, State) when
     Reason =:= busy; Reason =:= closed; Reason =:= not_listening
 ->
-    gen_server:reply(From, result(Error)),
+    gen_server:reply(From, api_result(Error)),
     open(State#state{closing = false});
-answered({close, From}, Result, State) ->
+handle_reply({close, From}, Result, State) ->
     gen_server:reply(From, Result),
     State;
-answered(_OfAnEarlierGossip, _Result, State) ->
+handle_reply(_StaleLabel, _Result, State) ->
     State.
 
-disown({put, Key, Value}, #state{own = Own} = State) when map_get(Key, Own) =:= Value ->
-    State#state{own = maps:remove(Key, Own)};
-disown(_Write, State) ->
+forget_validated({put, Key, Value}, #state{validated = Validated} = State) when map_get(Key, Validated) =:= Value ->
+    State#state{validated = maps:remove(Key, Validated)};
+forget_validated(_Write, State) ->
     State.
 
-%% What was told before is of an earlier gossip, or is told again.
-opened(ok, State) ->
-    ask_to_show(<<>>, answer_openers(forget_seen(State#state{opened = ok, reported = undefined})));
-%% This node has no file for it until it starts again, and keeps it in memory.
-opened({error, {disk, _} = Reason} = Error, State) ->
-    ask_to_show(<<>>, answer_openers(forget_seen(report(Reason, State#state{opened = Error}))));
-%% there is another one soon
-opened({error, closed}, State) ->
-    State;
-opened({error, busy}, #state{epoch = Epoch} = State) ->
-    _ = erlang:send_after(?AGAIN_MS, self(), {open, Epoch}),
-    State;
-opened({error, Reason} = Error, #state{epoch = Epoch, held = Held} = State) ->
-    %% Whoever made it hears of it by its next write, until the disk is well again.
-    _ = erlang:send_after(?RETRY_MS, self(), {open, Epoch}),
-    lists:foreach(fun({From, _}) -> gen_server:reply(From, result(Error)) end, Held),
-    answer_openers(report(Reason, State#state{opened = result(Error), held = []})).
+%% Translates an internal error into the one that the API documents.
+api_result({error, closed}) -> {error, not_listening};
+api_result(Result) -> Result.
 
-%% The gossip gives all entries from the first.
-forget_seen(#state{hidden = Hidden} = State) ->
-    State#state{seen = #{}, hidden = barrel_p2p_map_hidden:clear(Hidden)}.
+%%%===================================================================
+%%% Opening, replay and recall
+%%%===================================================================
 
-%% The same again is no news; an opener is told, and that there is no endpoint was said.
-report(not_listening, State) ->
+%% Earlier events are obsolete: they came from a previous gossip node, or the replay repeats them.
+handle_open_reply(ok, State) ->
+    request_replay(<<>>, reply_to_openers(start_replay(State#state{opened = ok, last_error = undefined})));
+%% The map has no file until the next restart and is kept in memory.
+handle_open_reply({error, {disk, _} = Reason} = Error, State) ->
+    request_replay(<<>>, reply_to_openers(start_replay(log_open_error(Reason, State#state{opened = Error}))));
+%% `gossip_started' follows
+handle_open_reply({error, closed}, State) ->
     State;
-report(Reason, #state{openers = [_ | _]} = State) ->
-    State#state{reported = Reason};
-report(Reason, #state{reported = Reason} = State) ->
+handle_open_reply({error, busy}, #state{epoch = Epoch} = State) ->
+    _ = erlang:send_after(?BUSY_RETRY_MS, self(), {open, Epoch}),
     State;
-report(Reason, #state{map = #map{name = Name}} = State) ->
+handle_open_reply({error, Reason} = Error, #state{epoch = Epoch, queued = Queued} = State) ->
+    %% Writes return this error until a retry succeeds.
+    _ = erlang:send_after(?OPEN_RETRY_MS, self(), {open, Epoch}),
+    lists:foreach(fun({From, _}) -> gen_server:reply(From, api_result(Error)) end, Queued),
+    reply_to_openers(log_open_error(Reason, State#state{opened = api_result(Error), queued = []})).
+
+%% The replay reports every entry again, including the hidden ones.
+start_replay(#state{hidden = Hidden} = State) ->
+    State#state{replayed = #{}, hidden = barrel_p2p_map_hidden:clear(Hidden)}.
+
+%% Does not log `not_listening' (logged elsewhere), an error that a waiting caller gets, or a repetition.
+log_open_error(not_listening, State) ->
+    State;
+log_open_error(Reason, #state{openers = [_ | _]} = State) ->
+    State#state{last_error = Reason};
+log_open_error(Reason, #state{last_error = Reason} = State) ->
+    State;
+log_open_error(Reason, #state{map = #map{name = Name}} = State) ->
     barrel_p2p_log:report(error, "a map cannot be opened", #{map => Name, reason => Reason}),
-    State#state{reported = Reason}.
+    State#state{last_error = Reason}.
 
-%% An opener may rely on what the file has, unless the file cannot be read.
-answer_openers(#state{opened = waiting} = State) ->
+%% Callers wait until the table has the entries of the file, unless the file is unreadable.
+reply_to_openers(#state{opened = waiting} = State) ->
     State;
-answer_openers(#state{opened = ok, read = false, unread = false} = State) ->
+reply_to_openers(#state{opened = ok, read = false, unreadable = false} = State) ->
     State;
-answer_openers(#state{opened = Opened, openers = Openers} = State) ->
+reply_to_openers(#state{opened = Opened, openers = Openers} = State) ->
     lists:foreach(fun(From) -> gen_server:reply(From, Opened) end, Openers),
     State#state{openers = []}.
 
-%% The table has all that the gossip has of the map, and with it what the disk has.
-finish_read(#state{unread = false, read = false, told = true, map = #map{name = Name}} = State) ->
+%% Marks the file as read once the replay has ended and the gossip node has loaded the file.
+finish_read(#state{unreadable = false, read = false, replay_done = true, map = #map{name = Name}} = State) ->
     ok = barrel_p2p_map_sup:set_file(Name, read),
-    answer_openers(State#state{read = true});
+    reply_to_openers(State#state{read = true});
 finish_read(State) ->
     State.
 
-answer_missed(Answer, #state{missed = Missed} = State) ->
+reply_deferred(Answer, #state{deferred = Deferred} = State) ->
     lists:foldl(
         fun
             ({From, {put, _, _} = Write}, Acc) when Answer =:= ok ->
                 finish_put(From, Write, ok, Acc);
             ({From, Write}, Acc) ->
                 gen_server:reply(From, Answer),
-                disown(Write, Acc)
+                forget_validated(Write, Acc)
         end,
-        State#state{missed = []},
-        Missed
+        State#state{deferred = []},
+        Deferred
     ).
 
-shown({more, Last}, _After, State) ->
-    ask_to_show(Last, State);
-shown(ok, _After, State) ->
-    sort_undecided(State#state{told = sorting});
-shown({error, busy}, After, #state{epoch = Epoch} = State) ->
-    _ = erlang:send_after(?AGAIN_MS, self(), {show, Epoch, After}),
+handle_replay_reply({more, Last}, _After, State) ->
+    request_replay(Last, State);
+handle_replay_reply(ok, _After, State) ->
+    sort_undecided(State#state{replay_done = sorting});
+handle_replay_reply({error, busy}, After, #state{epoch = Epoch} = State) ->
+    _ = erlang:send_after(?BUSY_RETRY_MS, self(), {show, Epoch, After}),
     State;
-%% there is another gossip soon
-shown({error, _}, _After, State) ->
+%% `gossip_started' follows
+handle_replay_reply({error, _}, _After, State) ->
     State.
 
-%% What the table has beyond what was told is gone. But a gossip that began anew knows nothing of what only others
-%% keep; it is ready when it has asked them, or has waited for them for long enough to write. What they do not tell
-%% either is recalled; after a long time apart, only where nobody else keeps the map. Not of one whose values go with
-%% their writers: the table does not say who they were.
-complete(#state{map = #map{table = Table, options = Options}, told = true, ready = true, seen = #{} = Seen} = State) ->
-    Unseen = [Key || Key <- ets:select(Table, [{{'$1', '_'}, [], ['$1']}]), not is_map_key(Key, Seen)],
-    case {Unseen, State#state.unconfirmed, Options} of
-        {[_ | _], recalled, #{prune_on_peer_down := false}} -> recall(Unseen, answer_missed(ok, State));
-        {[_ | _], Since, _} when is_integer(Since) -> answer_missed(ok, State);
-        _ -> answer_missed(ok, lists:foldl(fun hide/2, finish_replay(State#state{unconfirmed = none}), Unseen))
+%% Deletes rows that the replay did not report, once it has ended and the map is ready.
+%%
+%% A restarted gossip node can be ready before it has the entries of other nodes, because it waits for them
+%% only for a limited time. So after a restart such rows stay for ?UNCONFIRMED_MS, and those that are still
+%% unreported are then recalled. After a long isolation the recall applies only if the map has no entries
+%% of other nodes. With `prune_on_peer_down' nothing is recalled: the table does not record the writers.
+reconcile_table(#state{map = Map, replay_done = true, ready = true, replayed = #{} = Replayed} = State) ->
+    #map{table = Table, options = Options} = Map,
+    Unreported = [Key || Key <- ets:select(Table, [{{'$1', '_'}, [], ['$1']}]), not is_map_key(Key, Replayed)],
+    case {Unreported, State#state.unconfirmed, Options} of
+        {[_ | _], recalled, #{prune_on_peer_down := false}} -> recall(Unreported, reply_deferred(ok, State));
+        {[_ | _], Since, _} when is_integer(Since) -> reply_deferred(ok, State);
+        _ -> reply_deferred(ok, lists:foldl(fun delete_row/2, finish_replay(State#state{unconfirmed = none}), Unreported))
     end;
-complete(State) ->
+reconcile_table(State) ->
     State.
 
 finish_replay(#state{keys = Keys, epoch = Epoch} = State) ->
     {Changes, Confirmed} = barrel_p2p_map_keys:finish_replay(Epoch, Keys),
-    update_all(Changes, State#state{keys = Confirmed, seen = none}).
+    update_rows(Changes, State#state{keys = Confirmed, replayed = none}).
 
-%% The row of a key that the gossip has not told of, if there is one.
-unseen(Key, #state{map = #map{table = Table}, seen = Seen}) when is_map(Seen), not is_map_key(Key, Seen) ->
+%% The row of a key, if a replay is in progress and has not reported that key.
+unreported_row(Key, #state{map = #map{table = Table}, replayed = Replayed}) when
+    is_map(Replayed), not is_map_key(Key, Replayed)
+->
     ets:lookup(Table, Key);
-unseen(_Key, _State) ->
+unreported_row(_Key, _State) ->
     [].
 
-%% One after the other; what is refused is gone.
+%% Recalls one row at a time. Rows that the gossip node refuses are deleted at the end.
 recall([], State) ->
-    complete(State#state{unconfirmed = none});
+    reconcile_table(State#state{unconfirmed = none});
 recall([Key | More] = Keys, State) ->
-    case unseen(Key, State) of
-        [Row] -> request_recall(Row, State#state.apart, {recalled, State#state.epoch, Keys}, State);
+    case unreported_row(Key, State) of
+        [Row] -> request_recall(Row, State#state.isolated, {recalled, State#state.epoch, Keys}, State);
         [] -> recall(More, State)
     end.
 
-request_recall({Key, Value}, Alone, Label, #state{map = #map{id = Map}} = State) ->
+request_recall({Key, Value}, OnlyIfAlone, Label, #state{map = #map{id = Map}} = State) ->
     {K, V} = {barrel_p2p_key:encode(Key), barrel_p2p_term:encode(Value)},
-    request(fun(Node, Id) -> barrel_p2p_nif:map_recall(Node, Id, Map, K, V, Alone) end, Label, State).
-
-%% In the words of the API.
-result({error, closed}) -> {error, not_listening};
-result(Result) -> Result.
+    request(fun(Node, Id) -> barrel_p2p_nif:map_recall(Node, Id, Map, K, V, OnlyIfAlone) end, Label, State).
 
 %%%===================================================================
-%%% Events
+%%% Events and the table
 %%%===================================================================
 
-told({map_put, _, Key, Value}, State) ->
-    show_entry(Key, Value, State);
-told({map_removed, _, Key}, #state{hidden = Hidden} = State) ->
+handle_event({map_put, _, Key, Value}, State) ->
+    apply_entry(Key, Value, State);
+handle_event({map_removed, _, Key}, #state{hidden = Hidden} = State) ->
     Left = State#state{hidden = barrel_p2p_map_hidden:remove(Key, Hidden)},
     case barrel_p2p_key:decode(Key) of
         {ok, K, Canonical} ->
             Entry = {K, encoding(Key, Canonical)},
-            {Outcome, Keys} = barrel_p2p_map_keys:remove(Entry, current(Entry, State), State#state.keys),
-            update(K, Outcome, Left#state{keys = Keys});
+            {Outcome, Keys} = barrel_p2p_map_keys:remove(Entry, visible_value(Entry, State), State#state.keys),
+            update_row(K, Outcome, Left#state{keys = Keys});
         {error, _} ->
             Left
     end;
-%% It had far too much to read, and has missed what came then.
-told({map_behind, _}, State) ->
+%% This process fell behind and barrel_p2p_gossip dropped its events. Opening again starts a replay.
+handle_event({map_behind, _}, State) ->
     open(State);
-told({map_unread, _, Cause}, #state{map = #map{name = Name}} = State) ->
+handle_event({map_unread, _, Cause}, #state{map = #map{name = Name}} = State) ->
     ok = barrel_p2p_map_sup:set_file(Name, {unreadable, Cause}),
-    State#state{unread = true, read = false};
-told({map_read, _}, State) ->
-    finish_read(State#state{unread = false});
-told({map_ready, _}, #state{held = Held} = State) ->
-    Ready = complete(State#state{ready = true, held = []}),
-    lists:foldr(fun({From, Write}, Acc) -> write(Write, From, Acc) end, Ready, Held).
+    State#state{unreadable = true, read = false};
+handle_event({map_read, _}, State) ->
+    finish_read(State#state{unreadable = false});
+handle_event({map_ready, _}, #state{queued = Queued} = State) ->
+    Ready = reconcile_table(State#state{ready = true, queued = []}),
+    lists:foldr(fun({From, Write}, Acc) -> write(Write, From, Acc) end, Ready, Queued).
 
-%% An entry of the gossip has this value.
-show_entry(Key, Value, #state{epoch = Epoch, hidden = Hidden} = State) ->
+%% Applies an encoded entry to the table, or keeps it hidden if it exceeds the atom budget.
+apply_entry(Key, Value, #state{epoch = Epoch, hidden = Hidden} = State) ->
     case {barrel_p2p_key:decode(Key), barrel_p2p_term:decode(Value)} of
         {{error, too_many_atoms}, _} ->
             State#state{hidden = barrel_p2p_map_hidden:add(Key, Value, Hidden)};
@@ -533,25 +566,25 @@ show_entry(Key, Value, #state{epoch = Epoch, hidden = Hidden} = State) ->
         {{ok, K, Canonical}, Decoded} ->
             {Shown, Next} =
                 case Decoded of
-                    {ok, V} -> {judge(K, V, Key, Value, State), barrel_p2p_map_hidden:remove(Key, Hidden)};
+                    {ok, V} -> {validate(K, V, Key, Value, State), barrel_p2p_map_hidden:remove(Key, Hidden)};
                     {error, too_many_atoms} -> {none, barrel_p2p_map_hidden:add(Key, Value, Hidden)};
                     {error, _} -> {none, barrel_p2p_map_hidden:remove(Key, Hidden)}
                 end,
             Entry = {K, encoding(Key, Canonical)},
-            {Outcome, Keys} = barrel_p2p_map_keys:put(Entry, Shown, current(Entry, State), Epoch, State#state.keys),
-            update(K, Outcome, State#state{keys = Keys, hidden = Next})
+            {Outcome, Keys} = barrel_p2p_map_keys:put(Entry, Shown, visible_value(Entry, State), Epoch, State#state.keys),
+            update_row(K, Outcome, State#state{keys = Keys, hidden = Next})
     end.
 
 encoding(Key, Key) -> canonical;
 encoding(Key, _Canonical) -> Key.
 
-%% What readers see of a key, if the gossip node has reported it. It is of no importance for a canonical entry.
-current({_Key, canonical}, _State) ->
+%% The visible value of a key, or `stale' if the replay has not reported it. Not needed for a canonical entry.
+visible_value({_Key, canonical}, _State) ->
     none;
-current({Key, _}, #state{map = #map{table = Table}} = State) ->
+visible_value({Key, _}, #state{map = #map{table = Table}} = State) ->
     case ets:lookup(Table, Key) of
         [{_, Value} = Row] ->
-            case unseen(Key, State) of
+            case unreported_row(Key, State) of
                 [Row] -> stale;
                 [] -> {ok, Value}
             end;
@@ -559,26 +592,26 @@ current({Key, _}, #state{map = #map{table = Table}} = State) ->
             none
     end.
 
-update(Key, {ok, Value}, State) -> show(Key, Value, State);
-update(Key, none, State) -> hide(Key, State);
-update(Key, undecided, State) -> see(Key, State).
+update_row(Key, {ok, Value}, State) -> insert_row(Key, Value, State);
+update_row(Key, none, State) -> delete_row(Key, State);
+update_row(Key, undecided, State) -> mark_replayed(Key, State).
 
-update_all(Changes, State) ->
-    lists:foldl(fun({Key, Outcome}, Acc) -> update(Key, Outcome, Acc) end, State, Changes).
+update_rows(Changes, State) ->
+    lists:foldl(fun({Key, Outcome}, Acc) -> update_row(Key, Outcome, Acc) end, State, Changes).
 
-%% What was written here was judged by its caller, and what is shown when it came first.
-judge(K, V, Key, Value, #state{map = #map{id = Map, table = Table, options = Options}, own = Own}) ->
-    IsJudged = maps:find(Key, Own) =:= {ok, Value} orelse ets:lookup(Table, K) =:= [{K, V}],
-    case IsJudged orelse barrel_p2p_map:is_valid(Options, V) of
+%% Skips the validator for a local write (validated by the caller) and for a value that is already visible.
+validate(K, V, Key, Value, #state{map = #map{id = Map, table = Table, options = Options}, validated = Validated}) ->
+    IsValidated = maps:find(Key, Validated) =:= {ok, Value} orelse ets:lookup(Table, K) =:= [{K, V}],
+    case IsValidated orelse barrel_p2p_map:is_valid(Options, V) of
         true ->
             {ok, V};
         false ->
             Reject = fun(Node) -> barrel_p2p_nif:map_reject(Node, Map, Key, Value) end,
-            ok = barrel_p2p_gossip:do(Reject),
+            ok = barrel_p2p_gossip:run_async(Reject),
             none
     end.
 
-show(Key, Value, #state{map = #map{table = Table}} = State) ->
+insert_row(Key, Value, #state{map = #map{table = Table}} = State) ->
     case ets:lookup(Table, Key) of
         [{_, Value}] ->
             ok;
@@ -586,21 +619,21 @@ show(Key, Value, #state{map = #map{table = Table}} = State) ->
             true = ets:insert(Table, {Key, Value}),
             notify({put, Key, Value}, State)
     end,
-    see(Key, State).
+    mark_replayed(Key, State).
 
-hide(Key, #state{map = #map{table = Table}, seen = Seen} = State) ->
+delete_row(Key, #state{map = #map{table = Table}, replayed = Replayed} = State) ->
     case ets:take(Table, Key) of
         [] -> ok;
         [_] -> notify({remove, Key}, State)
     end,
-    case Seen of
+    case Replayed of
         none -> State;
-        _ -> State#state{seen = maps:remove(Key, Seen)}
+        _ -> State#state{replayed = maps:remove(Key, Replayed)}
     end.
 
-%% The gossip node has reported this key.
-see(_Key, #state{seen = none} = State) -> State;
-see(Key, #state{seen = Seen} = State) -> State#state{seen = Seen#{Key => []}}.
+%% Records that the replay has reported this key.
+mark_replayed(_Key, #state{replayed = none} = State) -> State;
+mark_replayed(Key, #state{replayed = Replayed} = State) -> State#state{replayed = Replayed#{Key => []}}.
 
 notify(Event, #state{map = #map{name = Name}, subscribers = Subscribers}) ->
     lists:foreach(fun(Pid) -> Pid ! {barrel_p2p_map, Name, Event} end, maps:keys(Subscribers)).

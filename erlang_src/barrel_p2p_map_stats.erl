@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc How much the replicated maps of this node hold, and how much they may hold.
+%%% @doc Sizes and limits of the replicated maps on this node.
 -module(barrel_p2p_map_stats).
 
 %% API
@@ -9,8 +9,8 @@
 
 -export_type([stats/0]).
 
-%% Values are counted as encoded, also those that are not shown here. `forgotten' counts removals that were
-%% forgotten before `tombstone_ttl_ms', because there were too many.
+%% Values are counted in encoded form and include hidden ones. `forgotten' counts removals that were
+%% dropped before `tombstone_ttl_ms' because there were too many.
 -type stats() :: #{
     values := non_neg_integer(),
     max_values := pos_integer(),
@@ -23,20 +23,20 @@
     forgotten := non_neg_integer()
 }.
 
--define(ANSWER_MS, 5000).
+-define(REPLY_TIMEOUT_MS, 5000).
 
-%% @doc The figures of each map. Empty when the application does not run, or the gossip does not answer.
+%% @doc Returns the statistics of each map. Empty if the application is not running or the gossip node does not reply.
 -spec all() -> #{barrel_p2p_map:name() => stats()}.
 all() ->
     case barrel_p2p_map_sup:pids() of
         [] -> #{};
-        _ -> of_maps(barrel_p2p_map_sup:names())
+        _ -> fetch_stats(barrel_p2p_map_sup:names())
     end.
 
-of_maps(Names) ->
-    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:map_stats/2, ?ANSWER_MS) of
-        {ok, {map_stats, _, Figures}} ->
-            ById = maps:from_list(Figures),
+fetch_stats(Names) ->
+    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:map_stats/2, ?REPLY_TIMEOUT_MS) of
+        {ok, {map_stats, _, AllStats}} ->
+            ById = maps:from_list(AllStats),
             Id = fun(Name) -> barrel_p2p_nif:map_id(atom_to_binary(Name, utf8)) end,
             maps:from_list([{Name, Stats} || Name <- Names, #{} = Stats <- [maps:get(Id(Name), ById, none)]]);
         {error, _} ->

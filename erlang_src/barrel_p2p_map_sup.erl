@@ -1,26 +1,26 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The supervisor of the maps, and their list.
+%%% @doc Supervises the map processes and keeps the index of open maps.
 %%%
 %%% <pre>
 %%% barrel_p2p_map_sup (one_for_one, 20 restarts in 10 s; owns the tables)
 %%%   barrel_p2p_map_server   one for each map
 %%% </pre>
 %%%
-%%% It owns the table of each map, so that readers are served while a process is started
-%%% again, and the list of maps and of their subscribers. A map that was configured
-%%% starts with it; others are added and stay until they are deleted.
+%%% The supervisor owns the table of each map, so reads keep working while a map's process restarts.
+%%% It also owns the index of maps and their subscribers. Configured maps start with the supervisor.
+%%% Others are added at run time and stay until they are deleted.
 %%%
-%%% It is older than `barrel_p2p_gossip': a store that is started again finds the maps and
-%%% opens them in its new gossip.
+%%% It starts before `barrel_p2p_gossip', so maps survive a restart of that process and are opened
+%%% again in the new gossip node.
 -module(barrel_p2p_map_sup).
 -behaviour(supervisor).
 
-%% API, for barrel_p2p_map and barrel_p2p_map_server
+%% API
 -export([start_link/0, await_files/1, start_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
--export([set_file/2, find_unread/1, set_disk/1, disk/0, set_hidden/2, hidden/0]).
+-export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0]).
 %% supervisor
 -export([init/1]).
 %% Internal, runs in the supervisor
@@ -29,12 +29,11 @@
 -type entry() :: #{table := ets:table(), options := barrel_p2p_map:options(), pid := pid() | undefined}.
 -export_type([entry/0]).
 
-%% The file of the stores.
+%% The state of the file that holds the persistent stores.
 -type disk() :: ok | {error, #{text := binary(), file := binary(), remedy := binary()}}.
 -export_type([disk/0]).
 
-%% What a map has of its entries in the file: all of them (also without `persist'), not all yet, or none because the file
-%% cannot be read.
+%% Whether a map has loaded its entries from the file. Always `read' without `persist'.
 -type file() :: read | reading | {unreadable, Cause :: binary()}.
 -export_type([file/0]).
 
@@ -46,7 +45,7 @@
 start_link() ->
     supervisor:start_link({local, ?MODULE}, ?MODULE, []).
 
-%% @doc Waits until the maps that exist have read their files, or have found that these cannot be read. After `Ms'
+%% @doc Waits until every persistent map has read its file or found it unreadable. After `Ms'
 %% milliseconds it logs a warning and returns.
 -spec await_files(Ms :: non_neg_integer()) -> ok.
 await_files(Ms) ->
@@ -63,18 +62,18 @@ await_files(Ms) ->
             })
     end.
 
-%% @doc Starts a map, or finds it, and waits until it is open and has read its file.
+%% @doc Starts a map unless it is running, and waits until it is open and has read its file.
 -spec start_map(barrel_p2p_map:name(), barrel_p2p_map:options()) -> {ok, pid()} | {error, term()}.
 start_map(Name, Options) ->
     case supervisor:start_child(?MODULE, child(Name, Options)) of
         {ok, Pid} ->
-            Opened = opened(Pid),
-            %% One that cannot be opened is not kept. Without a file of its own, the node has it in memory.
+            Opened = await_open(Pid),
+            %% A new map that fails to open is removed. After a disk error it is open in memory, so it is closed first.
             _ = is_disk_error(Opened) andalso barrel_p2p_map_server:close(Pid),
             _ = Opened =:= {ok, Pid} orelse remove(Name),
             Opened;
         {error, {already_started, Pid}} ->
-            opened(Pid);
+            await_open(Pid);
         {error, Reason} ->
             {error, Reason}
     end.
@@ -82,14 +81,13 @@ start_map(Name, Options) ->
 is_disk_error({error, {disk, _}}) -> true;
 is_disk_error(_) -> false.
 
-opened(Pid) ->
+await_open(Pid) ->
     case barrel_p2p_map_server:await_open(Pid) of
         ok -> {ok, Pid};
         {error, _} = Error -> Error
     end.
 
-%% @doc Stops a map, if there is one. What the disk has of one that was not started is
-%% removed as well.
+%% @doc Stops a map and deletes it from the disk. A map that is not running is deleted from the disk too.
 -spec stop_map(barrel_p2p_map:name()) -> ok | {error, barrel_p2p_map:error()}.
 stop_map(Name) ->
     case find(Name) of
@@ -98,19 +96,19 @@ stop_map(Name) ->
                 ok ->
                     remove(Name);
                 {error, {disk, _}} = Error ->
-                    %% the node has given it up; the disk does when it is well again
+                    %% the gossip node has closed the map, and deletes it from the file when the disk works again
                     ok = remove(Name),
                     Error;
                 {error, _} = Error ->
                     Error
             end;
         error when is_atom(Name) ->
-            forget(id(Name));
+            delete_from_disk(id(Name));
         _ ->
             ok
     end.
 
-forget(Map) ->
+delete_from_disk(Map) ->
     case barrel_p2p_gossip:write(fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end) of
         {error, closed} -> {error, not_listening};
         Result -> Result
@@ -127,7 +125,7 @@ remove(Name) ->
             true = ets:delete(?MAPS, {id, Id}),
             true = ets:delete(?MAPS, {hidden, Name}),
             true = ets:match_delete(?MAPS, {{subscriber, Name, '_'}}),
-            %% public, so that anybody may
+            %% the table is public, so a process other than its owner can delete it
             true = ets:delete(Table),
             ok;
         error ->
@@ -138,18 +136,18 @@ remove(Name) ->
 find(Name) ->
     lookup({map, Name}).
 
-%% @doc For readers: the options may hold a large fun, which each reader would copy.
+%% @doc Like {@link find/1}, but does not copy the options, which may hold a large fun.
 -spec find_table(barrel_p2p_map:name()) -> {ok, ets:table(), file()} | error.
 find_table(Name) ->
     try ets:lookup(?MAPS, {table, Name}) of
         [{_, Table, File}] -> {ok, Table, File};
         [] -> error
     catch
-        %% the application does not run
+        %% the application is not running
         error:badarg -> error
     end.
 
-%% @doc The process of the map with this number.
+%% @doc Finds the process of a map by its numeric id.
 -spec find_pid(Id :: non_neg_integer()) -> {ok, pid()} | error.
 find_pid(Id) ->
     lookup({id, Id}).
@@ -162,7 +160,7 @@ pids() ->
         error:badarg -> []
     end.
 
-%% @doc The maps that this node keeps, sorted.
+%% @doc Returns the names of the open maps, sorted.
 -spec names() -> [barrel_p2p_map:name()].
 names() ->
     lists:sort(ets:select(?MAPS, [{{{map, '$1'}, '_'}, [], ['$1']}])).
@@ -181,34 +179,34 @@ remove_subscriber(Name, Pid) ->
     true = ets:delete(?MAPS, {subscriber, Name, Pid}),
     ok.
 
-%% @doc From now on this process gets the calls and the events of the map.
+%% @doc Sets the process that receives the calls and events of a map.
 -spec set_pid(barrel_p2p_map:name(), Id :: non_neg_integer(), pid()) -> ok.
 set_pid(Name, Id, Pid) ->
     {ok, Entry} = find(Name),
     true = ets:insert(?MAPS, [{{map, Name}, Entry#{pid := Pid}}, {{id, Id}, Pid}]),
     ok.
 
-%% @doc What the table of the map has of its entries in the file.
+%% @doc Records whether a map has loaded its entries from the file.
 -spec set_file(barrel_p2p_map:name(), file()) -> ok.
 set_file(Name, File) ->
     true = ets:update_element(?MAPS, {table, Name}, {3, File}),
     ok.
 
-%% @doc Why the file cannot be read, if the map may have entries there.
--spec find_unread(barrel_p2p_map:name()) -> {ok, Cause :: binary()} | error.
-find_unread(Name) ->
+%% @doc Returns the cause if the map's file is unreadable.
+-spec find_unreadable(barrel_p2p_map:name()) -> {ok, Cause :: binary()} | error.
+find_unreadable(Name) ->
     case find_table(Name) of
         {ok, _, {unreadable, Cause}} -> {ok, Cause};
         _ -> error
     end.
 
-%% @doc The state of the file of the stores has changed.
+%% @doc Records the state of the stores' file.
 -spec set_disk(disk()) -> ok.
 set_disk(Disk) ->
     true = ets:insert(?MAPS, {disk, Disk}),
     ok.
 
-%% @doc Whether the file of the stores can be used.
+%% @doc Whether the stores' file is usable.
 -spec disk() -> disk().
 disk() ->
     case lookup(disk) of
@@ -216,19 +214,19 @@ disk() ->
         error -> ok
     end.
 
-%% @doc So many entries of the map wait for atoms.
+%% @doc Records how many entries of a map are hidden because they exceed the atom budget.
 -spec set_hidden(barrel_p2p_map:name(), non_neg_integer()) -> ok.
 set_hidden(Name, Count) ->
     true = ets:insert(?MAPS, {{hidden, Name}, Count}),
     ok.
 
-%% @doc For each map, how many entries are hidden because they need more atoms than `max_remote_atoms' has left.
+%% @doc Returns for each map how many entries are hidden because they exceed `max_remote_atoms'.
 -spec hidden() -> [{barrel_p2p_map:name(), non_neg_integer()}].
 hidden() ->
     try
         lists:sort(ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]))
     catch
-        %% the application does not run
+        %% the application is not running
         error:badarg -> []
     end.
 
@@ -241,7 +239,7 @@ init([]) ->
 child(Name, Options) ->
     #{id => Name, start => {?MODULE, start_server, [Name, Options]}}.
 
-%% @private The first start makes the table; later ones find it as it was left.
+%% @private The first start creates the table. A restart reuses it with its contents.
 -spec start_server(barrel_p2p_map:name(), barrel_p2p_map:options()) -> {ok, pid()} | {error, term()}.
 start_server(Name, Options) ->
     Table =
@@ -261,7 +259,7 @@ start_server(Name, Options) ->
         end,
     barrel_p2p_map_server:start_link(#{name => Name, id => id(Name), table => Table, options => Options}).
 
-%% Nodes agree on the number by the name alone.
+%% The id depends only on the name, so all nodes agree on it.
 id(Name) ->
     barrel_p2p_nif:map_id(atom_to_binary(Name, utf8)).
 

@@ -1,19 +1,19 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Keeps members and connected nodes the same where a full mesh is wanted.
+%%% @doc Maintains a full mesh: connects members, and joins connected nodes.
 %%%
-%%% With `connect_all true' every member is connected when it comes up. OTP's `global' connects only nodes that it has
-%%% heard of from a node that is connected already. The node with the smaller name connects at once, the other one
-%%% after {@link delay/2} if there is no channel yet. A channel that ends while both are members is opened again, after
-%%% a wait that grows with each attempt. Hidden nodes are left out. A node that left or cannot be reached is no member,
-%%% and is not connected.
+%%% With `connect_all true', each member is connected when it comes up. OTP's `global' is not enough, because
+%%% it connects only the nodes that an already connected node reports. The node with the smaller name connects
+%%% at once. The other one connects after {@link delay/2} if there is still no channel. A channel that closes
+%%% between two members is reopened with exponential backoff. Hidden nodes, unreachable nodes and nodes that
+%%% have left are not connected.
 %%%
-%%% With `join_connected' a node that was connected in another way, as by `net_adm:ping/1', is joined: an ordinary join
-%%% over the link that exists. The one that fails because the other node has no gossip is not repeated: the other node
-%%% joins this one when its application starts.
+%%% With `join_connected', a node that was connected by other means, such as `net_adm:ping/1', is joined over
+%%% the existing link. If that fails because the peer has no gossip node, it is not retried: the peer joins
+%%% this node when its application starts.
 %%%
-%%% One process, which never blocks: each attempt has a process of its own.
+%%% The server never blocks, because each attempt runs in its own process.
 -module(barrel_p2p_mesh).
 -behaviour(gen_server).
 
@@ -28,20 +28,20 @@
 
 -record(state, {
     timers = #{} :: #{task() => Timer :: reference()},
-    %% attempts under way, and those that wait for their end
+    %% running attempts, and due attempts waiting for a free slot
     running = #{} :: #{Monitor :: reference() => task()},
     queue = queue:new() :: queue:queue(task()),
-    %% how often each member was connected since it came up, or since it had a channel that lasted
+    %% connection attempts per member since it came up or last had a stable channel
     attempts = #{} :: #{node() => pos_integer()},
-    %% since when there are channels, in milliseconds
+    %% when each channel opened, in monotonic milliseconds
     since = #{} :: #{node() => integer()}
 }).
 
-%% Longer than a connection takes over a slow path.
--define(SECOND_MS, 2000).
-%% The longest wait between two attempts. A channel that lasted longer is forgiven its attempts.
--define(LONGEST_MS, 60000).
-%% A node that joins a large mesh does not dial all of it at once.
+%% Delay of the node with the greater name, and the first backoff. Longer than a connect over a slow path.
+-define(BASE_DELAY_MS, 2000).
+%% The maximum backoff. A channel that stays open for longer resets the backoff.
+-define(MAX_BACKOFF_MS, 60000).
+%% Keeps a node that joins a large mesh from dialling all members at once.
 -define(MAX_RUNNING, 16).
 
 %%%===================================================================
@@ -52,12 +52,12 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Whether this node connects all members. On another carrier that is the business of `global' alone.
+%% @doc Whether this node connects all members. With another carrier, only `global' does that.
 -spec is_full() -> boolean().
 is_full() ->
     barrel_p2p_flags:connect_all() andalso is_visible_member().
 
-%% @doc Members that a full mesh lacks: they can be reached, are not hidden, and are not connected.
+%% @doc Returns the reachable, non-hidden members that are not connected.
 -spec missing() -> [node()].
 missing() ->
     Connected = nodes(connected),
@@ -71,7 +71,7 @@ missing() ->
 init([]) ->
     ok = barrel_p2p_events:subscribe(self()),
     ok = net_kernel:monitor_nodes(true, [{node_type, all}]),
-    Connected = lists:foldl(fun(Node, State) -> plan({join, Node}, 0, State) end, #state{}, nodes()),
+    Connected = lists:foldl(fun(Node, State) -> schedule({join, Node}, 0, State) end, #state{}, nodes()),
     {ok, lists:foldl(fun member_up/2, Connected, barrel_p2p_directory:members())}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -90,7 +90,7 @@ handle_info({barrel_p2p_event, {node_down, Node, _Reason}}, #state{attempts = At
 handle_info({nodeup, Node, Info}, #state{since = Since} = State) ->
     Connected = cancel({connect, Node}, State#state{since = Since#{Node => now_ms()}}),
     case lists:keyfind(node_type, 1, Info) of
-        {node_type, visible} -> {noreply, plan({join, Node}, delay(node(), Node), Connected)};
+        {node_type, visible} -> {noreply, schedule({join, Node}, delay(node(), Node), Connected)};
         _ -> {noreply, Connected}
     end;
 handle_info({nodedown, Node, _Info}, State) ->
@@ -104,16 +104,16 @@ handle_info({timeout, Timer, Task}, #state{timers = Timers, queue = Queue} = Sta
     end;
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{running = Running} = State) ->
     {Task, Others} = maps:take(Monitor, Running),
-    {noreply, run(ended(Task, State#state{running = Others}))};
+    {noreply, run(handle_attempt_end(Task, State#state{running = Others}))};
 handle_info(_Message, State) ->
     {noreply, State}.
 
 %%%===================================================================
-%%% What is to be done
+%%% Scheduling
 %%%===================================================================
 
 member_up(Node, #state{attempts = Attempts} = State) ->
-    plan({connect, Node}, delay(node(), Node), State#state{attempts = maps:remove(Node, Attempts)}).
+    schedule({connect, Node}, delay(node(), Node), State#state{attempts = maps:remove(Node, Attempts)}).
 
 channel_down(Node, #state{since = Since, attempts = Attempts} = State) ->
     {From, Rest} =
@@ -122,17 +122,17 @@ channel_down(Node, #state{since = Since, attempts = Attempts} = State) ->
             Found -> Found
         end,
     Known =
-        case now_ms() - From > ?LONGEST_MS of
+        case now_ms() - From > ?MAX_BACKOFF_MS of
             true -> maps:remove(Node, Attempts);
             false -> Attempts
         end,
     connect_again(Node, State#state{since = Rest, attempts = Known}).
 
 connect_again(Node, #state{attempts = Attempts} = State) ->
-    plan({connect, Node}, backoff(maps:get(Node, Attempts, 1)), State).
+    schedule({connect, Node}, backoff(maps:get(Node, Attempts, 1)), State).
 
-%% An attempt is planned only where it may be needed, and looked at again when it is due.
-plan(Task, Delay, #state{timers = Timers} = State) ->
+%% Schedules a task if it is needed now. `run/1' checks again when it is due.
+schedule(Task, Delay, #state{timers = Timers} = State) ->
     case is_needed(Task) andalso not is_map_key(Task, Timers) of
         true -> State#state{timers = Timers#{Task => erlang:start_timer(Delay, self(), Task)}};
         false -> State
@@ -147,15 +147,15 @@ cancel(Task, #state{timers = Timers} = State) ->
             State
     end.
 
-%% @private How long one end waits before it does what the other one does at once.
+%% @private Milliseconds before `Self' connects or joins `Node'. Of two nodes, only one starts at once.
 -spec delay(Self :: node(), node()) -> non_neg_integer().
 delay(Self, Node) when Self < Node -> 0;
-delay(_Self, _Node) -> ?SECOND_MS.
+delay(_Self, _Node) -> ?BASE_DELAY_MS.
 
 %% @private Milliseconds before another attempt.
 -spec backoff(Attempts :: pos_integer()) -> pos_integer().
 backoff(Attempts) ->
-    min(?LONGEST_MS, ?SECOND_MS bsl min(Attempts - 1, 5)).
+    min(?MAX_BACKOFF_MS, ?BASE_DELAY_MS bsl min(Attempts - 1, 5)).
 
 is_needed({connect, Node}) ->
     is_full() andalso lists:member(Node, missing());
@@ -166,10 +166,10 @@ is_needed({join, Node}) ->
 joins_connected() ->
     case barrel_p2p_config:get(join_connected) of
         auto -> barrel_p2p_flags:connect_all();
-        Is -> Is
+        Enabled -> Enabled
     end.
 
-%% Another carrier has proven nothing that a join could use.
+%% A connection over another carrier has no authenticated link that a join could use.
 has_link(Node) ->
     lists:any(fun(#{node := Other}) -> Other =:= Node end, barrel_p2p_dist_ctrl:channels()).
 
@@ -191,7 +191,7 @@ run(#state{running = Running, queue = Queue} = State) ->
             case is_needed(Task) of
                 true ->
                     {_Pid, Monitor} = spawn_monitor(fun() -> attempt(Task) end),
-                    run(count(Task, State#state{running = Running#{Monitor => Task}, queue = Rest}));
+                    run(count_attempt(Task, State#state{running = Running#{Monitor => Task}, queue = Rest}));
                 false ->
                     run(State#state{queue = Rest})
             end
@@ -200,13 +200,13 @@ run(#state{running = Running, queue = Queue} = State) ->
 attempt({connect, Node}) -> net_kernel:connect_node(Node);
 attempt({join, Node}) -> barrel_p2p_gossip:join_connected(Node).
 
-count({connect, Node}, #state{attempts = Attempts} = State) ->
+count_attempt({connect, Node}, #state{attempts = Attempts} = State) ->
     State#state{attempts = maps:update_with(Node, fun(N) -> N + 1 end, 1, Attempts)};
-count({join, _}, State) ->
+count_attempt({join, _}, State) ->
     State.
 
-ended({connect, Node}, State) -> connect_again(Node, State);
-ended({join, _}, State) -> State.
+handle_attempt_end({connect, Node}, State) -> connect_again(Node, State);
+handle_attempt_end({join, _}, State) -> State.
 
 now_ms() ->
     erlang:monotonic_time(millisecond).

@@ -1,16 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Figures of this node for a monitoring system, in the text format of Prometheus.
+%%% @doc The metrics of this node, as terms or in the Prometheus text format.
 %%%
-%%% {@link catalogue/0} is the one list of them: docs/metrics.md and the page are made of it. Each
-%%% figure is counted where it arises, in atomics of Rust and Erlang; they are read only
-%%% when somebody asks. Nothing is counted per message for them.
+%%% {@link catalogue/0} defines all metrics, and a test compares it with docs/metrics.md. Values are counted
+%%% where they arise, in Rust and Erlang atomics, and are read on request in the calling process. Metrics add
+%%% no work per message.
 %%%
-%%% Names `erlang_vm_dist_*' are those that the collectors of the VM use for connections over TCP,
-%%% which they do not find here.
+%%% The `erlang_vm_dist_*' names are those that the usual VM collectors use for TCP distribution. Those
+%%% collectors do not see this carrier's channels.
 %%%
-%%% Anybody may call it. {@link barrel_p2p_metrics_http} serves it as a page.
+%%% {@link barrel_p2p_metrics_http} serves the metrics over HTTP.
 -module(barrel_p2p_metrics).
 
 %% API
@@ -18,11 +18,11 @@
 
 -export_type([metric/0]).
 
-%% Of a counter the name ends in `_total'; the unit is part of the name.
+%% The name includes the unit. The name of a counter ends in `_total'.
 -type metric() :: {Name :: atom(), counter | gauge, Labels :: [atom()], Help :: string()}.
 -type sample() :: {[LabelValue :: term()], number()}.
 
-%% @doc All metrics: name, type, labels, meaning.
+%% @doc Returns the name, type, labels and help text of every metric.
 -spec catalogue() -> [metric(), ...].
 catalogue() ->
     [
@@ -65,7 +65,7 @@ catalogue() ->
         {erlang_vm_dist_proc_reductions, gauge, [peer], "reductions of that process"}
     ].
 
-%% @doc Everything in the text format of Prometheus, version 0.0.4.
+%% @doc Returns the current samples in the Prometheus text format, version 0.0.4.
 -spec text() -> iodata().
 text() ->
     Samples = samples(),
@@ -77,13 +77,14 @@ text() ->
      || {Name, Type, Labels, Help} <- catalogue(), maps:get(Name, Samples, []) =/= []
     ].
 
-%% @doc The same as terms: for each name the values of its labels, and the figure.
+%% @doc Returns the current samples by metric name. Label values are in the order of {@link catalogue/0}. A
+%% metric that is currently unavailable is missing or has no samples.
 -spec samples() -> #{Name :: atom() => [sample()]}.
 samples() ->
     lists:foldl(fun maps:merge/2, #{}, [endpoint(), links(), trust(), members(), tree(), stores(), streams(), channels()]).
 
 %%%===================================================================
-%%% Where they come from
+%%% Sources
 %%%===================================================================
 
 endpoint() ->
@@ -99,13 +100,13 @@ endpoint() ->
             #{}
     end.
 
-%% A peer has two links for a moment when both dialled; the one that stays counts.
+%% After a simultaneous dial a peer briefly has two links. Only the one that stays is reported.
 links() ->
     Links = maps:from_list([{Name, Link} || #{name := Name, client := false, draining := false} = Link <- barrel_p2p_endpoint:links()]),
-    Of = fun(Key, Unit) -> [{[Name], maps:get(Key, Link) / Unit} || {Name, Link} <- maps:to_list(Links)] end,
+    Collect = fun(Key, Unit) -> [{[Name], maps:get(Key, Link) / Unit} || {Name, Link} <- maps:to_list(Links)] end,
     Count = fun(Key) -> [{[Name], maps:get(Key, Link)} || {Name, Link} <- maps:to_list(Links)] end,
     #{
-        barrel_p2p_link_rtt_seconds => Of(rtt_us, 1000000),
+        barrel_p2p_link_rtt_seconds => Collect(rtt_us, 1000000),
         barrel_p2p_link_sent_bytes_total => Count(sent_bytes),
         barrel_p2p_link_received_bytes_total => Count(received_bytes),
         barrel_p2p_link_sent_packets_total => Count(sent_packets),
@@ -121,7 +122,7 @@ trust() ->
         {error, _} -> #{}
     end.
 
-%% What the gossip does not tell at the moment is left out: a counter at 0 would look like a restart.
+%% Values are omitted when the gossip node does not reply, because a counter at 0 would look like a restart.
 members() ->
     Statuses = [Status || {_, #{status := Status}} <- barrel_p2p_directory:rows()],
     #{
@@ -139,7 +140,7 @@ tree() ->
         gossip_sent, gossip_received, duplicates, ihave_sent, ihave_received, graft_sent, graft_received, prune_sent,
         prune_received, lost
     ],
-    case barrel_p2p_plumtree:find_tree() of
+    case barrel_p2p_plumtree:find_stats() of
         {ok, #{pending_ihaves := Pending} = Stats} ->
             #{
                 barrel_p2p_broadcast_messages_total => [{[Kind], maps:get(Kind, Stats)} || Kind <- Kinds],
@@ -180,18 +181,18 @@ streams() ->
         ]
     }.
 
-%% `node_info' asks net_kernel, which a node without distribution does not have.
+%% `node_info' calls net_kernel, so it is used only for existing channels: the node may not be distributed.
 channels() ->
     Controllers = lists:usort(
         barrel_p2p_dist_ctrl:outputs() ++ [{Node, Pid} || {Node, Pid} <- erlang:system_info(dist_ctrl), is_pid(Pid)]
     ),
     Infos = [{Node, Info} || {Node, _} <- Controllers, {ok, Info} <- [net_kernel:node_info(Node)]],
-    Of = fun(Key) -> [{[Node], Value} || {Node, Info} <- Infos, {K, Value} <- Info, K =:= Key, is_integer(Value)] end,
+    Collect = fun(Key) -> [{[Node], Value} || {Node, Info} <- Infos, {K, Value} <- Info, K =:= Key, is_integer(Value)] end,
     Process = fun(Key) -> [{[Node], Value} || {Node, Pid} <- Controllers, {_, Value} <- [process_info(Pid, Key)]] end,
     #{
         erlang_vm_dist_node_state => [{[Node], state(proplists:get_value(state, Info))} || {Node, Info} <- Infos],
-        erlang_vm_dist_recv_cnt => Of(in),
-        erlang_vm_dist_send_cnt => Of(out),
+        erlang_vm_dist_recv_cnt => Collect(in),
+        erlang_vm_dist_send_cnt => Collect(out),
         erlang_vm_dist_send_pend_bytes => [{[Node], Queued} || {Node, Queued} <- barrel_p2p_dist_ctrl:queues()],
         erlang_vm_dist_proc_memory_bytes => Process(memory),
         erlang_vm_dist_proc_message_queue_len => Process(message_queue_len),
@@ -203,7 +204,7 @@ state(up_pending) -> 2;
 state(up) -> 3.
 
 %%%===================================================================
-%%% The format
+%%% Text format
 %%%===================================================================
 
 labels([], []) ->

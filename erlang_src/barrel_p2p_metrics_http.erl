@@ -1,23 +1,23 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The pages `/metrics' and `/ready' at `metrics_port'.
+%%% @doc Serves `/metrics' and `/ready' on `metrics_port' with OTP's `httpd'.
 %%%
-%%% They are served by `httpd' of OTP, at the address `metrics_ip', which is that of the loopback interface unless
-%%% configured: the pages name members, and ask for no password. Without `metrics_port' nothing is started.
+%%% The server binds to `metrics_ip'. The default is loopback, because the pages list members and have no
+%%% authentication. Without `metrics_port' nothing is started.
 -module(barrel_p2p_metrics_http).
 
 -include_lib("inets/include/httpd.hrl").
 
-%% For barrel_p2p_sup
+%% API
 -export([start_link/0]).
-%% A module of httpd
+%% httpd callback
 -export([do/1]).
 
 -define(PLAIN, "text/plain; charset=utf-8").
 -define(TYPE, "text/plain; version=0.0.4; charset=utf-8").
 
-%% @doc A port that cannot be had is a warning: the node does its work without the page.
+%% @doc Starts the server. If that fails, logs a warning and returns `ignore': the node works without it.
 -spec start_link() -> {ok, pid()} | ignore.
 start_link() ->
     case barrel_p2p_config:get(metrics_port) of
@@ -26,7 +26,7 @@ start_link() ->
     end.
 
 start_link(Port) ->
-    %% httpd wants directories, and serves nothing from them
+    %% httpd requires these directories, but serves nothing from them
     Dir = filename:dirname(code:which(?MODULE)),
     Started =
         case application:ensure_all_started(inets) of

@@ -3,16 +3,15 @@
 %%%
 %%% @doc Broadcasts to all members.
 %%%
-%%% A message goes along a spanning tree of the overlay and reaches each member
-%%% at most once; who joins later does not get it. A subscriber gets
-%%% `{plumtree_broadcast, {Tag, Payload}}', also for what this node sends itself
-%%% when it subscribed to that tag or to all.
+%%% A message travels along a spanning tree of the overlay and reaches each member at most once. Nodes that
+%%% join later do not get it. Subscribers receive `{plumtree_broadcast, {Tag, Payload}}', including those on
+%%% the sending node.
 %%%
-%%% Messages are delivered to each subscriber as they come, however many it has not read: one that does not
-%%% read grows by each message. A subscriber that may fall behind watches its `message_queue_len' and unsubscribes.
+%%% Delivery has no flow control, so the mailbox of a slow subscriber grows without limit. A subscriber that
+%%% may fall behind should watch its `message_queue_len' and unsubscribe.
 %%%
-%%% A message of others that wants more new atoms than `max_remote_atoms' has left, or that
-%%% is no term, is counted and dropped ({@link barrel_p2p_term}).
+%%% A message that cannot be decoded, or needs more new atoms than `max_remote_atoms' still allows, is
+%%% counted and dropped ({@link barrel_p2p_term}).
 -module(barrel_p2p_plumtree).
 -behaviour(gen_server).
 
@@ -20,24 +19,24 @@
 -export([broadcast/2, subscribe/1, subscribe/2, unsubscribe/1, get_stats/0]).
 
 -export_type([stats/0]).
-%% For barrel_p2p_gossip, barrel_p2p_metrics and barrel_p2p_sup
--export([start_link/0, received/1, find_tree/0]).
+%% Internal
+-export([start_link/0, received/1, find_stats/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
-%% Counts since the gossip started, but for the first four, which say how it is now.
+%% The first four values are gauges. The others count since the gossip node started.
 -type stats() :: #{
     eager_peers := non_neg_integer(),
     lazy_peers := non_neg_integer(),
-    %% ids of messages that passed, and are still known
+    %% message ids that are remembered to detect duplicates
     cached_messages := non_neg_integer(),
-    %% messages that were announced and are waited for
+    %% messages that were announced but have not arrived yet
     pending_ihaves := non_neg_integer(),
-    %% of this node
+    %% broadcasts that originated on this node
     broadcasts := non_neg_integer(),
     gossip_sent := non_neg_integer(),
     gossip_received := non_neg_integer(),
-    %% of those received, known already
+    %% received messages that were already known
     duplicates := non_neg_integer(),
     ihave_sent := non_neg_integer(),
     ihave_received := non_neg_integer(),
@@ -45,9 +44,9 @@
     graft_received := non_neg_integer(),
     prune_sent := non_neg_integer(),
     prune_received := non_neg_integer(),
-    %% announced, and given by nobody
+    %% messages that were announced but that no neighbour supplied
     lost := non_neg_integer(),
-    %% messages that came and hold terms that this node does not take
+    %% received messages that this node could not decode
     undecodable := non_neg_integer()
 }.
 
@@ -56,21 +55,22 @@
     undecodable = 0 :: non_neg_integer()
 }).
 
-%% An answer of the node thread; it waits for nobody.
+%% Timeout for queries to the gossip thread, which never blocks.
 -define(STATS_MS, 5000).
-%% With room for the envelope of the wire.
+%% Leaves room for the wire envelope.
 -define(MAX_BYTES, 1048576 - 64).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Sends a message. `busy': too much waits on the links already; `too_large': more
-%% than 1 MiB encoded.
+%% @doc Sends `{Tag, Payload}' to the subscribers on all members. `ok' does not confirm delivery. Errors:
+%% `busy' if too much data is queued on the links, `too_large' if the encoded message exceeds about 1 MiB,
+%% `not_listening' if the gossip node is not running.
 -spec broadcast(Tag :: term(), Payload :: term()) -> ok | {error, busy | too_large | not_listening}.
 broadcast(Tag, Payload) ->
     Message = {Tag, Payload},
-    %% a very large one is refused before it is encoded
+    %% refuse a very large message without encoding it
     case barrel_p2p_term:is_larger(Message, ?MAX_BYTES) of
         true -> {error, too_large};
         false -> send(term_to_binary(Message, [{minor_version, 2}]))
@@ -89,47 +89,48 @@ send(Body) ->
             end
     end.
 
-%% @doc From now on this process gets all messages.
+%% @doc Subscribes `Pid' to all messages, until it unsubscribes or exits.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) when is_pid(Pid) ->
     gen_server:call(?MODULE, {subscribe, Pid, all}).
 
-%% @doc From now on this process gets the messages with this tag.
+%% @doc Subscribes `Pid' to the messages with this tag. Each call adds a tag.
 -spec subscribe(pid(), Tag :: term()) -> ok.
 subscribe(Pid, Tag) when is_pid(Pid) ->
     gen_server:call(?MODULE, {subscribe, Pid, Tag, one}).
 
+%% @doc Ends all subscriptions of `Pid'.
 -spec unsubscribe(pid()) -> ok.
 unsubscribe(Pid) ->
     gen_server:call(?MODULE, {unsubscribe, Pid}).
 
-%% @doc How the tree fares. The figures count all that goes along it: services, maps and
-%% members too. Without a gossip all are zero.
+%% @doc Returns the statistics of the broadcast tree. They include the traffic for services, maps and
+%% members. Without a gossip node, all but `undecodable' are zero.
 -spec get_stats() -> stats().
 get_stats() ->
     Tree =
-        case find_tree() of
-            {ok, Figures} -> Figures;
+        case find_stats() of
+            {ok, Stats} -> Stats;
             {error, _} -> #{}
         end,
     Undecodable = gen_server:call(?MODULE, undecodable),
-    maps:merge(maps:from_keys(figures(), 0), Tree#{undecodable => Undecodable}).
+    maps:merge(maps:from_keys(stat_keys(), 0), Tree#{undecodable => Undecodable}).
 
-figures() ->
+stat_keys() ->
     [
         eager_peers, lazy_peers, cached_messages, pending_ihaves, broadcasts, gossip_sent, gossip_received, duplicates,
         ihave_sent, ihave_received, graft_sent, graft_received, prune_sent, prune_received, lost, undecodable
     ].
 
-%% @private What the gossip counts, if it answers.
--spec find_tree() -> {ok, #{atom() => non_neg_integer()}} | {error, busy | closed | timeout}.
-find_tree() ->
+%% @private Returns the gossip node's statistics, or an error if it does not reply.
+-spec find_stats() -> {ok, #{atom() => non_neg_integer()}} | {error, busy | closed | timeout}.
+find_stats() ->
     case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_tree/2, ?STATS_MS) of
-        {ok, {tree, _, Figures}} -> {ok, Figures};
+        {ok, {tree, _, Stats}} -> {ok, Stats};
         {error, _} = Error -> Error
     end.
 
-%% @private A message came.
+%% @private Delivers an encoded message to the local subscribers.
 -spec received(binary()) -> ok.
 received(Body) ->
     gen_server:cast(?MODULE, {received, Body}).
@@ -150,13 +151,13 @@ init([]) ->
 handle_call(undecodable, _From, #state{undecodable = Undecodable} = State) ->
     {reply, Undecodable, State};
 handle_call({subscribe, Pid, all}, _From, State) ->
-    {reply, ok, wanting(Pid, fun(_) -> all end, State)};
+    {reply, ok, update_tags(Pid, fun(_) -> all end, State)};
 handle_call({subscribe, Pid, Tag, one}, _From, State) ->
-    More = fun
+    AddTag = fun
         (all) -> all;
         (Tags) -> [Tag | lists:delete(Tag, Tags)]
     end,
-    {reply, ok, wanting(Pid, More, State)};
+    {reply, ok, update_tags(Pid, AddTag, State)};
 handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
     case maps:take(Pid, Subscribers) of
         {{Monitor, _}, Rest} ->
@@ -190,7 +191,7 @@ handle_info(_Message, State) ->
 %%% Internal
 %%%===================================================================
 
-wanting(Pid, Change, #state{subscribers = Subscribers} = State) ->
+update_tags(Pid, Change, #state{subscribers = Subscribers} = State) ->
     {Monitor, Tags} =
         case Subscribers of
             #{Pid := Known} -> Known;

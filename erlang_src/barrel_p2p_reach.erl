@@ -1,13 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Whether UDP reaches an endpoint, without a link, a key or a name.
+%%% @doc Probes whether an endpoint is reachable over UDP, without a link, a key or a node name.
 %%%
-%%% A server of QUIC answers a packet of a version that it does not speak with those that
-%%% it does (RFC 9000, section 6). So a version that is reserved for this is asked for, from a port of its own, and
-%%% any answer says that the way there and back is open.
-%%%
-%%% Who may call: `barrel_p2p_admin_nodes' and `barrel_p2p_doctor_neighbours', here and on neighbours.
+%%% A QUIC server answers a packet of an unknown version with a Version Negotiation packet (RFC 9000,
+%%% section 6). The probe sends a reserved version from a temporary port. Any reply shows that the path works
+%%% in both directions.
 -module(barrel_p2p_reach).
 
 %% API
@@ -17,28 +15,28 @@
 
 -type answer() :: {barrel_p2p_discovery:address(), {ok, Microseconds :: non_neg_integer()} | {error, timeout | term()}}.
 
-%% A datagram may be lost: each attempt waits so long.
+%% Datagrams can be lost, so a probe makes several attempts.
 -define(ATTEMPTS, 6).
 -define(ATTEMPT_MS, 500).
--define(FROM_MS, ?ATTEMPTS * ?ATTEMPT_MS + 2000).
+-define(REMOTE_TIMEOUT_MS, ?ATTEMPTS * ?ATTEMPT_MS + 2000).
 
-%% @doc Asks the addresses, side by side.
+%% @doc Probes the addresses in parallel. Other nodes call this remotely, also those of older versions.
 -spec ask([barrel_p2p_discovery:address()]) -> [answer()].
 ask(Addresses) ->
-    Asked = [{Address, erpc:send_request(node(), fun() -> ask_one(Address) end)} || Address <- Addresses],
-    [{Address, erpc:receive_response(Request)} || {Address, Request} <- Asked].
+    Requests = [{Address, erpc:send_request(node(), fun() -> probe(Address) end)} || Address <- Addresses],
+    [{Address, erpc:receive_response(Request)} || {Address, Request} <- Requests].
 
-%% @doc Has nodes ask these addresses, side by side.
+%% @doc Probes the addresses from each of `Nodes' in parallel. Nodes that do not reply are omitted.
 -spec ask_from([node()], [barrel_p2p_discovery:address()]) -> [{node(), [answer()]}].
 ask_from(Nodes, Addresses) ->
-    Answers = erpc:multicall(Nodes, ?MODULE, ask, [Addresses], ?FROM_MS),
+    Answers = erpc:multicall(Nodes, ?MODULE, ask, [Addresses], ?REMOTE_TIMEOUT_MS),
     [{Node, Answer} || {Node, {ok, Answer}} <- lists:zip(Nodes, Answers)].
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-ask_one({Ip, Port}) ->
+probe({Ip, Port}) ->
     Family = case tuple_size(Ip) of 4 -> inet; 8 -> inet6 end,
     case gen_udp:open(0, [Family, binary, {active, false}]) of
         {ok, Socket} ->
@@ -48,7 +46,7 @@ ask_one({Ip, Port}) ->
             after
                 gen_udp:close(Socket)
             end;
-        %% a machine without IPv6
+        %% for example, the machine has no IPv6
         {error, _} = Error ->
             Error
     end.
@@ -61,7 +59,7 @@ attempt(Socket, Left, Before) ->
     case gen_udp:send(Socket, packet(Id)) of
         ok ->
             case gen_udp:recv(Socket, 0, ?ATTEMPT_MS) of
-                {ok, {_, _, Answer}} -> {ok, erlang:monotonic_time(microsecond) - asked_at(Answer, Sent)};
+                {ok, {_, _, Answer}} -> {ok, erlang:monotonic_time(microsecond) - sent_at(Answer, Sent)};
                 {error, timeout} -> attempt(Socket, Left - 1, Sent);
                 {error, _} = Error -> Error
             end;
@@ -69,12 +67,11 @@ attempt(Socket, Left, Before) ->
             Error
     end.
 
-%% Long header, reserved version, two connection ids of 8 bytes, and nothing up to the least
-%% size that is answered.
+%% Long header, reserved version, two 8-byte connection ids, and padding to the minimum size that a server answers.
 packet(Id) ->
     Head = <<16#c0, 16#1a2a3a4a:32, 8, (rand:bytes(8))/binary, 8, Id/binary>>,
     <<Head/binary, 0:((1200 - byte_size(Head)) * 8)>>.
 
-%% The answer is for the id that asked. It may be late, and the next one sent already.
-asked_at(<<_, 0:32, 8, Id:8/binary, _/binary>>, Sent) when is_map_key(Id, Sent) -> map_get(Id, Sent);
-asked_at(_Answer, Sent) -> lists:max(maps:values(Sent)).
+%% A reply may belong to an earlier attempt, which its connection id identifies.
+sent_at(<<_, 0:32, 8, Id:8/binary, _/binary>>, Sent) when is_map_key(Id, Sent) -> map_get(Id, Sent);
+sent_at(_Answer, Sent) -> lists:max(maps:values(Sent)).

@@ -3,14 +3,14 @@
 %%%
 %%% @doc Readiness: whether a load balancer should send work to this node.
 %%%
-%%% The process follows what becomes of `contact_nodes'. A node that starts is not ready before it has joined one of
-%%% them, unless none can be reached: the first node of a cluster has nobody to join.
+%%% The process tracks the joins of `contact_nodes'. A starting node is not ready until it has joined one of
+%%% them. If none is reachable it is ready too, because it may be the first node of the cluster.
 -module(barrel_p2p_ready).
 -behaviour(gen_server).
 
 %% API
 -export([ready/0, format_reason/1]).
-%% For barrel_p2p_sup
+%% Internal
 -export([start_link/0]).
 %% Internal, exported for tests
 -export([boot/1]).
@@ -21,22 +21,22 @@
 
 -type reason() ::
     not_started
-    %% other applications are still to start
+    %% other applications have not started yet
     | starting
     | stopping
     | not_distributed
     | endpoint_closed
     %% contacts that have not answered yet
     | {joining, [node()]}
-    %% contacts that were reached, and none was joined
+    %% contacts that were reached but refused in authentication; no contact was joined
     | {refused, [node()]}
-    %% the same for contacts from DNS
+    %% `joining' and `refused' for contacts from DNS
     | {dns, joining | refused}
     | draining.
 
 -type state() :: joined | #{Contact :: node() => waiting | unreachable | refused}.
 
-%% @doc Whether this node is ready, or all reasons why it is not.
+%% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
     Checks = [fun() -> boot(init:get_status()) end, fun endpoint/0, fun contacts/0, fun drain/0],
@@ -45,7 +45,7 @@ ready() ->
         Reasons -> {error, Reasons}
     end.
 
-%% @doc A reason for people.
+%% @doc Returns a readable text for a reason.
 -spec format_reason(reason()) -> binary().
 format_reason(not_started) -> <<"the application barrel_p2p does not run">>;
 format_reason(starting) -> <<"the node is starting">>;
@@ -61,8 +61,9 @@ format_reason(draining) -> <<"the node is draining">>.
 names(Text, Nodes) ->
     unicode:characters_to_binary([Text | lists:join(", ", [atom_to_list(Node) || Node <- Nodes])]).
 
-%% @private The second element is the progress of the boot script, which ends when all applications of a release have
-%% started. Functions of the command line, such as those of `-eval', run after it, and may never return.
+%% @private Takes the result of `init:get_status/0' and checks the boot script's progress, which is `started'
+%% once all applications of a release run. The first element also waits for command-line functions such as
+%% `-eval', which may never return.
 -spec boot({starting | started | stopping, Progress :: term()}) -> [reason()].
 boot({stopping, _}) -> [stopping];
 boot({_, started}) -> [];
@@ -97,7 +98,7 @@ start_link() ->
 init([]) ->
     ok = barrel_p2p_events:subscribe(self()),
     case barrel_p2p:members() of
-        %% another one may have been joined before this process was there
+        %% a member may have joined before this process started
         [_] -> {ok, maps:from_keys(barrel_p2p_contacts:names() -- [node()], waiting)};
         _ -> {ok, joined}
     end.
@@ -106,9 +107,9 @@ init([]) ->
 handle_call(contacts, _From, joined) ->
     {reply, [], joined};
 handle_call(contacts, _From, Contacts) ->
-    Of = fun(Wanted) -> [Node || {Node, State} <- lists:sort(maps:to_list(Contacts)), State =:= Wanted] end,
+    WithState = fun(Wanted) -> [Node || {Node, State} <- lists:sort(maps:to_list(Contacts)), State =:= Wanted] end,
     Reasons =
-        case {Of(waiting), Of(refused)} of
+        case {WithState(waiting), WithState(refused)} of
             {[], []} -> [];
             {[], Refused} -> [{refused, Refused}];
             {Waiting, _} -> [{joining, Waiting}]
@@ -127,7 +128,7 @@ handle_info({barrel_p2p_event, Event}, State) ->
 handle_info(_Message, State) ->
     {noreply, State}.
 
-%% Not the event `joined', which comes before the members of the cluster are known.
+%% Uses `node_up' because `joined' is sent before the members are known.
 apply_event({node_up, _}, _State) -> joined;
 apply_event({join_failed, Node, Reason}, Contacts) when is_map_key(Node, Contacts) -> Contacts#{Node := outcome(Reason)};
 apply_event(_Event, State) -> State.

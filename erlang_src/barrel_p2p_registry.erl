@@ -1,28 +1,30 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Services: processes that all nodes find by name.
+%%% @doc The service registry: gives processes names that all nodes can look up.
 %%%
-%%% There are three parties. This process owns what belongs to this node: which names it has
-%%% given to which processes, the monitors of these, and who wants to be told. The process
-%%% `barrel_p2p_gossip' hands writes to Rust and shows in tables what becomes of them, its own
-%%% writes and those of others alike and in one order. Readers look into the tables of {@link
-%%% barrel_p2p_services} and ask nobody.
+%%% This process owns the local registrations, monitors their processes and notifies subscribers. Lookups
+%%% do not involve it: they read the ETS tables of {@link barrel_p2p_services} in the calling process.
 %%%
-%%% <pre>
-%%% caller ── register ─> registry ── write ─> store ──> Rust
-%%%        &lt;── ok ──────          &lt;── ok ────  store &lt;── service_up, written
-%%%                                              └─ table, then changed ─> registry ─> subscribers
-%%% </pre>
+%%% A registration reaches another node as follows:
+%%% <ol>
+%%% <li>This process monitors the pid and sends a write request to {@link barrel_p2p_gossip}, which passes
+%%%   it to the gossip node in Rust (`barrel_p2p_nif:gossip_register/4').</li>
+%%% <li>The gossip node appends it to this node's log and emits `service_up', then `written'.
+%%%   `barrel_p2p_gossip' updates the tables and then replies, so the name is visible locally when the
+%%%   caller gets `ok'. The caller does not wait for other nodes.</li>
+%%% <li>The gossip node broadcasts the log entry along the broadcast tree (Plumtree). A node that misses
+%%%   the broadcast, or joins later, fetches the entry in its next sync.</li>
+%%% <li>The other node's gossip node emits `service_up'. Its `barrel_p2p_gossip' updates the tables there,
+%%%   and its registry notifies subscribers.</li>
+%%% </ol>
 %%%
-%%% This process never waits for the store: writes are requests of which the answers come as
-%%% messages, so a thousand of them share the way. A caller is answered when the tables show
-%%% what it wrote.
+%%% An unregistration travels the same way, and so does the exit note that replaces the entry when a
+%%% registered process exits. Remote processes are therefore not monitored.
 %%%
-%%% Rust may begin anew: the endpoint opened under another name, or its gossip failed. Then
-%%% all that lives here is written again, and writes that were not answered are repeated.
-%%%
-%%% There is no monitor of processes of other nodes: their own node tells of their end.
+%%% Writes are asynchronous requests, so this process never blocks and many writes can be in flight.
+%%% When the gossip node restarts (it failed, or the endpoint opened under another name), all local
+%%% services are written again and unanswered writes are repeated.
 -module(barrel_p2p_registry).
 -behaviour(gen_server).
 
@@ -41,10 +43,10 @@
     subscribe/2,
     unsubscribe/1
 ]).
-%% For barrel_p2p_drain
+%% Internal: draining
 -export([withdraw/1, announce/0]).
-%% For barrel_p2p_gossip and barrel_p2p_sup
--export([start_link/0, changed/1, anew/0]).
+%% Internal
+-export([start_link/0, notify_changes/1, gossip_started/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -53,66 +55,66 @@
 -type name() :: barrel_p2p_services:name().
 -type entry() :: #service_entry{}.
 -type event() :: barrel_p2p_services:change().
-%% a pattern is that of a match specification, for the name
+%% `match' takes a match specification pattern for the name
 -type filter() :: all | {name, name()} | {match, ets:match_pattern() | term()}.
 -type options() :: #{retries => non_neg_integer(), strategy => local_first | random | nearest}.
 
-%% What is asked of the store.
+%% A write to the gossip node.
 -record(op, {
     id :: pos_integer(),
     name :: name(),
-    act :: {put, pid(), map()} | {dead, Reason :: term()} | remove | withdraw,
+    action :: {put, pid(), map()} | {exit_note, Reason :: term()} | remove | withdraw,
     from :: gen_server:from() | none,
-    %% to which gossip it was sent
-    life = 0 :: non_neg_integer(),
-    %% it was lost before
-    again = false :: boolean()
+    %% the epoch in which it was sent
+    epoch = 0 :: non_neg_integer(),
+    %% it has already failed once because there was no gossip node
+    retried = false :: boolean()
 }).
 
 -record(state, {
-    %% what this node has registered, with what is on its way
+    %% the local registrations, including those in flight
     own = #{} :: #{name() => pid()},
     pids = #{} :: #{pid() => {Monitor :: reference(), #{name() => []}}},
-    %% why a process ended, until that is told
+    %% the exact exit reasons, until subscribers have been notified
     reasons = #{} :: #{name() => term()},
-    %% obituaries in the log, with the operation that wrote them
-    dead = #{} :: #{name() => pos_integer()},
-    last = 0 :: non_neg_integer(),
-    %% how often the gossip has begun anew
-    life = 0 :: non_neg_integer(),
+    %% the exit notes in the log, with the id of the operation that wrote each
+    exit_notes = #{} :: #{name() => pos_integer()},
+    last_id = 0 :: non_neg_integer(),
+    %% incremented each time the gossip node starts
+    epoch = 0 :: non_neg_integer(),
     requests :: gen_server:request_id_collection(),
-    %% the youngest operation of each name that was not answered
+    %% the newest unanswered operation of each name
     latest = #{} :: #{name() => pos_integer()},
-    %% operations beyond ?MAX_ASKED
+    %% operations waiting because ?MAX_IN_FLIGHT are in flight
     queue = queue:new() :: queue:queue(#op{}),
-    %% operations that the store lost, youngest first
-    lost = [] :: [#op{}],
+    %% failed operations to retry, newest first
+    failed = [] :: [#op{}],
     subscribers = #{} :: #{pid() => {Monitor :: reference(), [filter_test()]}},
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
-    %% this node drains: only readers on this node find what it has registered
+    %% this node is draining: its services are visible only locally
     withdrawn :: boolean()
 }).
 
 -type filter_test() :: all | {name, name()} | {match, ets:match_pattern() | term(), ets:comp_match_spec()}.
 
-%% Of key and value together. Rust takes a little more: a process and the name of its node.
+%% Limit for the encoded name and metadata. The gossip node allows a little more, for the pid and its node name.
 -define(MAX_BYTES, 61440).
-%% What the store is asked at once: the queue of the node thread takes 4096 and serves others too.
--define(MAX_ASKED, 1024).
-%% So long one retry waits. A registration needs a few round trips to be everywhere.
--define(RETRY_MS, 500).
-%% All retries together: a year. A timer does not take any number.
+%% Writes in flight. The gossip thread's queue holds 4096 requests and is shared with other writers.
+-define(MAX_IN_FLIGHT, 1024).
+%% The wait per lookup retry. A registration needs a few round trips to reach all nodes.
+-define(LOOKUP_RETRY_MS, 500).
+%% Limit for all retries together (one year), because timers have a maximum.
 -define(MAX_WAIT_MS, 31536000000).
-%% An obituary must be there when a node compares its picture with another (every 15 s).
--define(MOURNING_MS, 60000).
-%% How often hidden entries are looked at again.
--define(HIDDEN_MS, 5000).
-%% When the queue of the node thread is full: it takes thousands in that time.
--define(BUSY_MS, 10).
-%% When there is no gossip: an endpoint that is opened again has one by then.
--define(LOST_MS, 5000).
-%% Obituaries take places of services; of more deaths at once others hear that the name was taken back.
--define(MAX_DEAD, 8192).
+%% An exit note must outlive the sync interval (15 s).
+-define(EXIT_NOTE_TTL_MS, 60000).
+%% How often hidden entries are retried.
+-define(HIDDEN_RETRY_MS, 5000).
+%% Retry delay when the gossip thread's queue is full. It handles thousands of requests in that time.
+-define(BUSY_RETRY_MS, 10).
+%% Retry delay when there is no gossip node. A reopened endpoint has started one by then.
+-define(NO_GOSSIP_RETRY_MS, 5000).
+%% Exit notes count against the service limit. Beyond this number, other nodes see an exit as an unregistration.
+-define(MAX_EXIT_NOTES, 8192).
 
 %%%===================================================================
 %%% API
@@ -122,25 +124,25 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Gives a process of this node a name. `full': this node has 65,536 services or
-%% 32 MiB of them. `not_listening': the gossip could not be started, the log says why.
+%% @doc Registers a local process. `full': this node has 65,536 services, or 32 MiB of them.
+%% `not_listening': the gossip node could not be started; the log has the reason.
 -spec register_service(name(), pid(), map()) -> ok | {error, already_registered | not_local | too_large | full | not_listening}.
 register_service(_Name, Pid, _Meta) when node(Pid) =/= node() ->
     {error, not_local};
 register_service(Name, Pid, Meta) when is_pid(Pid), is_map(Meta) ->
     call_if_small(Name, Meta, fun(Normal) -> {register, Normal, Pid, Meta} end).
 
-%% @doc Changes the meta of a service of this node.
+%% @doc Replaces the metadata of a local service.
 -spec update_service(name(), map()) -> ok | {error, not_found | too_large | full | not_listening}.
 update_service(Name, Meta) when is_map(Meta) ->
     call_if_small(Name, Meta, fun(Normal) -> {update, Normal, Meta} end).
 
-%% @doc Takes a name of this node back.
+%% @doc Unregisters a local service.
 -spec unregister_service(name()) -> ok.
 unregister_service(Name) ->
     gen_server:call(?MODULE, {unregister, barrel_p2p_key:normalize(Name)}, infinity).
 
-%% @doc All entries with this name, that of this node first.
+%% @doc Returns all entries with this name, the local one first.
 -spec lookup(name()) -> {ok, [entry()]} | {error, not_found}.
 lookup(Name) ->
     case barrel_p2p_services:entries(Name) of
@@ -150,7 +152,7 @@ lookup(Name) ->
             {ok, [#service_entry{name = Name, pid = Pid, node = node(Pid), meta = Meta} || {Pid, Meta} <- Entries]}
     end.
 
-%% @doc The process of this node.
+%% @doc Returns the local process with this name.
 -spec lookup_local(name()) -> {ok, pid()} | {error, not_found}.
 lookup_local(Name) ->
     case barrel_p2p_services:pids(Name) of
@@ -162,11 +164,11 @@ lookup_local(Name) ->
 list_services() ->
     barrel_p2p_services:names().
 
-%% @doc One process with this name; of another node, also its node. Only retries wait:
-%% each at most half a second, for a registration that is on its way.
+%% @doc Returns one process with this name, and its node if it is remote. Blocks only with `retries': up
+%% to 500 ms per retry, until a registration arrives.
 -spec whereis_service(name(), options()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
-    Wait = wait(maps:get(retries, Options, 0)),
+    Wait = retry_timeout(maps:get(retries, Options, 0)),
     case barrel_p2p_services:pids(Name) of
         [] when Wait > 0 ->
             ok = gen_server:call(?MODULE, {await, barrel_p2p_key:normalize(Name), Wait}, infinity),
@@ -180,39 +182,38 @@ whereis_service(Name, Options) ->
             end
     end.
 
-wait(Retries) when is_integer(Retries), Retries >= 0 ->
-    min(Retries * ?RETRY_MS, ?MAX_WAIT_MS).
+retry_timeout(Retries) when is_integer(Retries), Retries >= 0 ->
+    min(Retries * ?LOOKUP_RETRY_MS, ?MAX_WAIT_MS).
 
-%% @doc The same as `global' has it. A process of this node is asked whether it lives: a
-%% supervisor that restarts one is often faster than the news of its end, and would find it
-%% started already.
+%% @doc Like `global:whereis_name/1'. Skips a local process that is dead: a supervisor often restarts a
+%% child before the registry has handled the exit, and would otherwise get `already_started'.
 -spec whereis_name(name()) -> pid() | undefined.
 whereis_name(Name) ->
-    case living(barrel_p2p_services:pids(Name)) of
+    case skip_dead_local(barrel_p2p_services:pids(Name)) of
         [] -> undefined;
         Pids -> choose(local_first, Pids)
     end.
 
-living([Pid | Others] = Pids) when node(Pid) =:= node() ->
+skip_dead_local([Pid | Others] = Pids) when node(Pid) =:= node() ->
     case is_process_alive(Pid) of
         true -> Pids;
         false -> Others
     end;
-living(Pids) ->
+skip_dead_local(Pids) ->
     Pids.
 
-%% @doc From now on this process is told. Each call adds to what it is told of.
+%% @doc Subscribes a process to service events. Each call adds a filter.
 -spec subscribe(pid(), filter()) -> ok.
 subscribe(Pid, Filter) when is_pid(Pid) ->
     gen_server:call(?MODULE, {subscribe, Pid, compile(Filter)}).
 
-%% @doc No message follows the answer, apart from those that are in the mailbox.
+%% @doc Unsubscribes a process. No event is sent after this returns, but earlier ones may be in its mailbox.
 -spec unsubscribe(pid()) -> ok.
 unsubscribe(Pid) ->
     gen_server:call(?MODULE, {unsubscribe, Pid}).
 
-%% @private Other nodes find the services of this node no longer, nor those that it registers from now on. On this node
-%% they are found as before. Answers when that is written, or after so many milliseconds.
+%% @private Hides the current and future services of this node from other nodes. They stay visible locally.
+%% Returns when the removals are written, or after `Timeout' milliseconds.
 -spec withdraw(timeout()) -> ok.
 withdraw(Timeout) ->
     try
@@ -221,22 +222,22 @@ withdraw(Timeout) ->
         exit:{timeout, _} -> ok
     end.
 
-%% @private Takes {@link withdraw/1} back.
+%% @private Undoes {@link withdraw/1}.
 -spec announce() -> ok.
 announce() ->
     gen_server:call(?MODULE, announce, infinity).
 
-%% @private The store has changed the tables.
--spec changed([event()]) -> ok.
-changed([]) -> ok;
-changed(Changes) -> gen_server:cast(?MODULE, {changed, Changes}).
+%% @private Reports changes of the tables, for subscribers and waiting lookups.
+-spec notify_changes([event()]) -> ok.
+notify_changes([]) -> ok;
+notify_changes(Changes) -> gen_server:cast(?MODULE, {changed, Changes}).
 
-%% @private Rust knows nothing of this node's services: it begins, or has begun anew.
--spec anew() -> ok.
-anew() ->
-    gen_server:cast(?MODULE, anew).
+%% @private Reports that the gossip node has started or restarted, and so has no local services.
+-spec gossip_started() -> ok.
+gossip_started() ->
+    gen_server:cast(?MODULE, gossip_started).
 
-%% A very large name or meta is refused before it is encoded.
+%% A very large name or metadata is refused without encoding it.
 call_if_small(Name, Meta, Request) ->
     case
         barrel_p2p_term:is_larger({Name, Meta}, ?MAX_BYTES) orelse
@@ -256,7 +257,7 @@ choose(local_first, Pids) ->
     choose(random, Pids);
 choose(nearest, Pids) ->
     Rtts = maps:from_list([{Name, Rtt} || #{name := Name, rtt_us := Rtt} <- barrel_p2p_endpoint:links()]),
-    %% atoms come after numbers: who has no link is farthest
+    %% atoms sort after numbers, so a node without a link ranks last
     Ranked = [{maps:get(atom_to_binary(node(Pid), utf8), Rtts, unknown), Pid} || Pid <- Pids],
     element(2, lists:min(Ranked)).
 
@@ -270,11 +271,11 @@ compile(all) -> all.
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    %% what a predecessor had registered lives on
+    %% registrations survive a restart of this process
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
     State = #state{requests = gen_server:reqids_new(), withdrawn = barrel_p2p_drain:is_draining()},
-    _ = erlang:send_after(?HIDDEN_MS, self(), look_at_hidden),
-    {ok, lists:foldl(fun({Name, Pid}, S) -> own(Name, Pid, S) end, State, Own)}.
+    _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
+    {ok, lists:foldl(fun({Name, Pid}, S) -> add_name(Name, Pid, S) end, State, Own)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({register, Name, Pid, Meta}, From, #state{own = Own} = State) ->
@@ -284,32 +285,32 @@ handle_call({register, Name, Pid, Meta}, From, #state{own = Own} = State) ->
                 true ->
                     {reply, {error, already_registered}, State};
                 false ->
-                    %% its DOWN is on the way; whoever restarted it was faster
-                    {noreply, register(Name, Pid, Meta, From, bury(Holder, noproc, State))}
+                    %% the holder has exited, but its 'DOWN' has not been handled yet
+                    {noreply, register(Name, Pid, Meta, From, handle_owner_exit(Holder, noproc, State))}
             end;
         _ ->
             {noreply, register(Name, Pid, Meta, From, State)}
     end;
 handle_call({update, Name, Meta}, From, #state{own = Own} = State) ->
     case Own of
-        #{Name := Pid} -> {noreply, ask(Name, {put, Pid, Meta}, From, State)};
+        #{Name := Pid} -> {noreply, submit(Name, {put, Pid, Meta}, From, State)};
         _ -> {reply, {error, not_found}, State}
     end;
 handle_call({unregister, Name}, From, #state{own = Own} = State) ->
     case is_map_key(Name, Own) of
-        true -> {noreply, ask(Name, remove, From, disown(Name, State))};
+        true -> {noreply, submit(Name, remove, From, remove_name(Name, State))};
         false -> {reply, ok, State}
     end;
 handle_call(withdraw, From, #state{own = Own} = State) ->
-    {noreply, ask_all([{Name, withdraw} || Name <- maps:keys(Own)], From, State#state{withdrawn = true})};
+    {noreply, submit_all([{Name, withdraw} || Name <- maps:keys(Own)], From, State#state{withdrawn = true})};
 handle_call(announce, From, #state{own = Own} = State) ->
     Puts = [{Name, {put, Pid, Meta}} || {Name, Pid, Meta} <- barrel_p2p_services:own(), maps:find(Name, Own) =:= {ok, Pid}],
-    {noreply, ask_all(Puts, From, State#state{withdrawn = false})};
+    {noreply, submit_all(Puts, From, State#state{withdrawn = false})};
 handle_call({await, Name, Ms}, From, #state{waiting = Waiting} = State) ->
     case barrel_p2p_services:pids(Name) of
         [] ->
-            look_at_hidden(),
-            Timer = erlang:start_timer(Ms, self(), {late, Name}),
+            retry_hidden(),
+            Timer = erlang:start_timer(Ms, self(), {await_timeout, Name}),
             Others = maps:get(Name, Waiting, #{}),
             {noreply, State#state{waiting = Waiting#{Name => Others#{Timer => From}}}};
         _ ->
@@ -322,7 +323,7 @@ handle_call({subscribe, Pid, Filter}, _From, #state{subscribers = Subscribers} =
             _ -> {erlang:monitor(process, Pid), []}
         end,
     More =
-        case is_there(Filter, Filters) of
+        case has_filter(Filter, Filters) of
             true -> Filters;
             false -> [Filter | Filters]
         end,
@@ -340,31 +341,31 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({changed, Changes}, State) ->
-    {noreply, lists:foldl(fun tell/2, State, Changes)};
-handle_cast(anew, #state{life = Life} = State) ->
-    {noreply, repeat(announce(State#state{dead = #{}, life = Life + 1}))};
+    {noreply, lists:foldl(fun notify_change/2, State, Changes)};
+handle_cast(gossip_started, #state{epoch = Epoch} = State) ->
+    {noreply, retry_failed(republish(State#state{exit_notes = #{}, epoch = Epoch + 1}))};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(Message, #state{requests = Requests} = State) ->
     case gen_server:check_response(Message, Requests, true) of
-        {{reply, Reply}, Op, Rest} -> {noreply, send_waiting(answered(Reply, Op, State#state{requests = Rest}))};
-        {{error, _}, Op, Rest} -> {noreply, send_waiting(answered({error, closed}, Op, State#state{requests = Rest}))};
-        _ -> {noreply, happened(Message, State)}
+        {{reply, Reply}, Op, Rest} -> {noreply, send_queued(handle_reply(Reply, Op, State#state{requests = Rest}))};
+        {{error, _}, Op, Rest} -> {noreply, send_queued(handle_reply({error, closed}, Op, State#state{requests = Rest}))};
+        _ -> {noreply, handle_other_info(Message, State)}
     end.
 
-happened({'DOWN', Monitor, process, Pid, Reason}, #state{pids = Pids, subscribers = Subscribers} = State) ->
+handle_other_info({'DOWN', Monitor, process, Pid, Reason}, #state{pids = Pids, subscribers = Subscribers} = State) ->
     case {Pids, Subscribers} of
-        {#{Pid := {Monitor, _}}, _} -> bury(Pid, Reason, State);
+        {#{Pid := {Monitor, _}}, _} -> handle_owner_exit(Pid, Reason, State);
         {_, #{Pid := {Monitor, _}}} -> State#state{subscribers = maps:remove(Pid, Subscribers)};
         _ -> State
     end;
-happened({timeout, Timer, {late, Name}}, #state{waiting = Waiting} = State) ->
+handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Waiting} = State) ->
     case Waiting of
-        #{Name := #{Timer := From} = Here} ->
+        #{Name := #{Timer := From} = Waiters} ->
             gen_server:reply(From, ok),
-            Rest = maps:remove(Timer, Here),
+            Rest = maps:remove(Timer, Waiters),
             State#state{
                 waiting =
                     case map_size(Rest) of
@@ -375,37 +376,37 @@ happened({timeout, Timer, {late, Name}}, #state{waiting = Waiting} = State) ->
         _ ->
             State
     end;
-happened({forget_dead, Name, Id}, #state{dead = Dead, own = Own} = State) ->
-    case Dead of
+handle_other_info({forget_dead, Name, Id}, #state{exit_notes = Notes, own = Own} = State) ->
+    case Notes of
         #{Name := Id} when is_map_key(Name, Own) ->
-            %% a successor is about to take its place, or is not taken
-            forget_later(Name, Id),
+            %% a new registration is in flight; keep the note in case it is refused
+            schedule_note_expiry(Name, Id),
             State;
-        #{Name := Id} -> ask(Name, remove, none, State#state{dead = maps:remove(Name, Dead)});
+        #{Name := Id} -> submit(Name, remove, none, State#state{exit_notes = maps:remove(Name, Notes)});
         _ -> State
     end;
-happened(repeat, State) ->
-    repeat(State);
-happened(look_at_hidden, State) ->
-    look_at_hidden(),
-    _ = erlang:send_after(?HIDDEN_MS, self(), look_at_hidden),
+handle_other_info(retry_failed, State) ->
+    retry_failed(State);
+handle_other_info(retry_hidden, State) ->
+    retry_hidden(),
+    _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
     State;
-happened(_Message, State) ->
+handle_other_info(_Message, State) ->
     State.
 
-look_at_hidden() ->
+retry_hidden() ->
     #{hidden := Hidden} = barrel_p2p_services:stats(),
     _ = Hidden > 0 andalso barrel_p2p_gossip:retry_services(),
     ok.
 
 %%%===================================================================
-%%% What this node has registered
+%%% Local registrations
 %%%===================================================================
 
 register(Name, Pid, Meta, From, State) ->
-    ask(Name, {put, Pid, Meta}, From, own(Name, Pid, State)).
+    submit(Name, {put, Pid, Meta}, From, add_name(Name, Pid, State)).
 
-own(Name, Pid, #state{own = Own, pids = Pids} = State) ->
+add_name(Name, Pid, #state{own = Own, pids = Pids} = State) ->
     {Monitor, Names} =
         case Pids of
             #{Pid := Known} -> Known;
@@ -413,7 +414,7 @@ own(Name, Pid, #state{own = Own, pids = Pids} = State) ->
         end,
     State#state{own = Own#{Name => Pid}, pids = Pids#{Pid => {Monitor, Names#{Name => []}}}}.
 
-disown(Name, #state{own = Own, pids = Pids} = State) ->
+remove_name(Name, #state{own = Own, pids = Pids} = State) ->
     {Pid, Rest} = maps:take(Name, Own),
     #{Pid := {Monitor, Names}} = Pids,
     Left = maps:remove(Name, Names),
@@ -425,193 +426,198 @@ disown(Name, #state{own = Own, pids = Pids} = State) ->
             State#state{own = Rest, pids = Pids#{Pid => {Monitor, Left}}}
     end.
 
-%% A process has ended: its names say so for a while.
-bury(Pid, Reason, #state{pids = Pids} = State) ->
+%% Replaces each registration of an exited process with an exit note.
+handle_owner_exit(Pid, Reason, #state{pids = Pids} = State) ->
     #{Pid := {_, Names}} = Pids,
-    Bury = fun(Name, S) ->
-        #state{reasons = Reasons, dead = Dead} = Disowned = disown(Name, S),
-        case map_size(Dead) + map_size(Reasons) < ?MAX_DEAD of
-            true -> ask(Name, {dead, Reason}, none, Disowned#state{reasons = Reasons#{Name => Reason}});
-            false -> ask(Name, remove, none, Disowned)
+    WriteNote = fun(Name, S) ->
+        #state{reasons = Reasons, exit_notes = Notes} = Removed = remove_name(Name, S),
+        case map_size(Notes) + map_size(Reasons) < ?MAX_EXIT_NOTES of
+            true -> submit(Name, {exit_note, Reason}, none, Removed#state{reasons = Reasons#{Name => Reason}});
+            false -> submit(Name, remove, none, Removed)
         end
     end,
-    lists:foldl(Bury, State, maps:keys(Names)).
+    lists:foldl(WriteNote, State, maps:keys(Names)).
 
 %%%===================================================================
 %%% Writing
 %%%===================================================================
 
-ask(Name, Act, From, #state{last = Last, latest = Latest} = State) ->
-    Id = Last + 1,
-    Op = #op{id = Id, name = Name, act = Act, from = From},
-    send(Op, State#state{last = Id, latest = Latest#{Name => Id}}).
+submit(Name, Action, From, #state{last_id = LastId, latest = Latest} = State) ->
+    Id = LastId + 1,
+    Op = #op{id = Id, name = Name, action = Action, from = From},
+    enqueue(Op, State#state{last_id = Id, latest = Latest#{Name => Id}}).
 
-%% The last of them answers the caller.
-ask_all([], From, State) ->
+%% The last operation replies to the caller.
+submit_all([], From, State) ->
     gen_server:reply(From, ok),
     State;
-ask_all([{Name, Act}], From, State) ->
-    ask(Name, Act, From, State);
-ask_all([{Name, Act} | Acts], From, State) ->
-    ask_all(Acts, From, ask(Name, Act, none, State)).
+submit_all([{Name, Action}], From, State) ->
+    submit(Name, Action, From, State);
+submit_all([{Name, Action} | Actions], From, State) ->
+    submit_all(Actions, From, submit(Name, Action, none, State)).
 
-send(Op, #state{queue = Queue} = State) ->
-    send_waiting(State#state{queue = queue:in(Op, Queue)}).
+enqueue(Op, #state{queue = Queue} = State) ->
+    send_queued(State#state{queue = queue:in(Op, Queue)}).
 
-%% In their order: two writes to one name must not change places.
-send_waiting(#state{requests = Requests, queue = Queue, life = Life} = State) ->
-    case gen_server:reqids_size(Requests) < ?MAX_ASKED andalso queue:out(Queue) of
+%% Sends in FIFO order, because two writes to one name must not be reordered.
+send_queued(#state{requests = Requests, queue = Queue, epoch = Epoch} = State) ->
+    case gen_server:reqids_size(Requests) < ?MAX_IN_FLIGHT andalso queue:out(Queue) of
         {{value, Op}, Rest} ->
-            More = barrel_p2p_gossip:request_write(write(Op, State), Op#op{life = Life}, Requests),
-            send_waiting(State#state{requests = More, queue = Rest});
+            More = barrel_p2p_gossip:request_write(write_fun(Op, State), Op#op{epoch = Epoch}, Requests),
+            send_queued(State#state{requests = More, queue = Rest});
         _ ->
             State
     end.
 
-%% While services are withdrawn the gossip has none of this node, and only its own table shows them.
-write(#op{act = {put, Pid, Meta}, name = Name} = Op, #state{withdrawn = true}) ->
-    Remove = write(Op#op{act = remove}),
+%% While services are withdrawn, they are removed from the gossip node and exist only in the local table.
+write_fun(#op{action = {put, Pid, Meta}, name = Name} = Op, #state{withdrawn = true}) ->
+    Remove = native_write(Op#op{action = remove}),
     fun(Handle, Id) ->
-        ok = changed(barrel_p2p_services:show_own(Name, Pid, Meta)),
+        ok = notify_changes(barrel_p2p_services:insert_own(Name, Pid, Meta)),
         Remove(Handle, Id)
     end;
-write(#op{act = {dead, _}} = Op, #state{withdrawn = true}) ->
-    write(Op#op{act = remove});
-write(#op{act = withdraw} = Op, _State) ->
-    write(Op#op{act = remove});
-write(Op, _State) ->
-    write(Op).
+write_fun(#op{action = {exit_note, _}} = Op, #state{withdrawn = true}) ->
+    native_write(Op#op{action = remove});
+write_fun(#op{action = withdraw} = Op, _State) ->
+    native_write(Op#op{action = remove});
+write_fun(Op, _State) ->
+    native_write(Op).
 
-write(#op{act = remove, name = Name}) ->
+native_write(#op{action = remove, name = Name}) ->
     Key = barrel_p2p_key:encode(Name),
     fun(Handle, Id) -> barrel_p2p_nif:gossip_unregister(Handle, Id, Key) end;
-write(#op{name = Name} = Op) ->
+native_write(#op{name = Name} = Op) ->
     {Key, Value} = {barrel_p2p_key:encode(Name), value(Op)},
     fun(Handle, Id) -> barrel_p2p_nif:gossip_register(Handle, Id, Key, Value) end.
 
-value(#op{act = {put, Pid, Meta}}) -> barrel_p2p_services:entry(Pid, Meta);
-value(#op{act = {dead, Reason}}) -> barrel_p2p_services:obituary(Reason).
+value(#op{action = {put, Pid, Meta}}) -> barrel_p2p_services:entry(Pid, Meta);
+value(#op{action = {exit_note, Reason}}) -> barrel_p2p_services:exit_note(Reason).
 
-%% Busy is for a moment. What the gossip lost waits until the store says that it begins anew;
-%% when there is none then either, nobody can take it.
-answered({error, busy}, Op, #state{lost = Lost} = State) ->
-    _ = Lost =:= [] andalso erlang:send_after(?BUSY_MS, self(), repeat),
-    State#state{lost = [Op | Lost]};
-%% The end of a store may be heard of after the beginning of its successor.
-answered({error, closed}, #op{life = Before} = Op, #state{life = Life} = State) when Before < Life ->
-    repeat(Op, State);
-answered({error, closed}, Op, #state{lost = Lost} = State) ->
-    State#state{lost = [Op#op{again = true} | Lost]};
-answered({error, not_listening}, #op{again = false} = Op, #state{lost = Lost} = State) ->
-    _ = erlang:send_after(?LOST_MS, self(), repeat),
-    State#state{lost = [Op#op{again = true} | Lost]};
-answered(Result, #op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
+%% `busy' is retried after a short delay, `closed' when the gossip node has restarted. `not_listening' is
+%% retried only if the operation has not already failed for lack of a gossip node.
+handle_reply({error, busy}, Op, #state{failed = Failed} = State) ->
+    _ = Failed =:= [] andalso erlang:send_after(?BUSY_RETRY_MS, self(), retry_failed),
+    State#state{failed = [Op | Failed]};
+%% The error from the old gossip node can arrive after the new one has started.
+handle_reply({error, closed}, #op{epoch = OldEpoch} = Op, #state{epoch = Epoch} = State) when OldEpoch < Epoch ->
+    retry_op(Op, State);
+handle_reply({error, closed}, Op, #state{failed = Failed} = State) ->
+    State#state{failed = [Op#op{retried = true} | Failed]};
+handle_reply({error, not_listening}, #op{retried = false} = Op, #state{failed = Failed} = State) ->
+    _ = erlang:send_after(?NO_GOSSIP_RETRY_MS, self(), retry_failed),
+    State#state{failed = [Op#op{retried = true} | Failed]};
+handle_reply(Result, #op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
     Known =
         case Latest of
             #{Name := Id} -> State#state{latest = maps:remove(Name, Latest)};
             _ -> State
         end,
-    Done = done(Result, Op, Known),
+    Done = finish_op(Result, Op, Known),
     reply(Op, Result),
     Done.
 
-done(_Result, #op{act = withdraw}, State) ->
+finish_op(_Result, #op{action = withdraw}, State) ->
     State;
-%% A registration that Rust has no room for was none.
-done({error, _}, #op{act = {put, Pid, _}, name = Name, from = {_, _}}, #state{own = Own} = State) ->
+%% Rolls back a registration that the gossip node refused.
+finish_op({error, _}, #op{action = {put, Pid, _}, name = Name, from = {_, _}}, #state{own = Own} = State) ->
     IsShown = [] =/= [Known || Known <- barrel_p2p_services:pids(Name), Known =:= Pid],
     case Own of
-        #{Name := Pid} when not IsShown -> disown(Name, State);
+        #{Name := Pid} when not IsShown -> remove_name(Name, State);
         _ -> State
     end;
-done(ok, #op{act = {dead, _}, id = Id, name = Name}, #state{dead = Dead, own = Own, withdrawn = false} = State) when
+finish_op(
+    ok, #op{action = {exit_note, _}, id = Id, name = Name}, #state{exit_notes = Notes, own = Own, withdrawn = false} = State
+) when
     not is_map_key(Name, Own)
 ->
-    forget_later(Name, Id),
-    State#state{dead = Dead#{Name => Id}};
-done(ok, #op{act = {put, _, _}, name = Name}, #state{dead = Dead} = State) ->
-    State#state{dead = maps:remove(Name, Dead)};
-done(_Result, #op{act = {put, _, _}}, State) ->
+    schedule_note_expiry(Name, Id),
+    State#state{exit_notes = Notes#{Name => Id}};
+finish_op(ok, #op{action = {put, _, _}, name = Name}, #state{exit_notes = Notes} = State) ->
+    State#state{exit_notes = maps:remove(Name, Notes)};
+finish_op(_Result, #op{action = {put, _, _}}, State) ->
     State;
-%% A gossip that began anew did not have it, and tells nothing.
-done(_Result, #op{act = Act, name = Name}, #state{own = Own} = State) ->
+%% A restarted gossip node may not have had the entry and then sends no event, so the row is removed explicitly.
+finish_op(_Result, #op{action = Action, name = Name}, #state{own = Own} = State) ->
     Change =
-        case Act of
+        case Action of
             remove -> {service_unregistered, Name, node()};
-            {dead, _} -> {service_down, Name, node(), died}
+            {exit_note, _} -> {service_down, Name, node(), died}
         end,
     _ = is_map_key(Name, Own) orelse lookup_local(Name) =:= {error, not_found} orelse barrel_p2p_gossip:forget_service(Change),
     State.
 
-forget_later(Name, Id) ->
-    _ = erlang:send_after(?MOURNING_MS, self(), {forget_dead, Name, Id}),
+schedule_note_expiry(Name, Id) ->
+    _ = erlang:send_after(?EXIT_NOTE_TTL_MS, self(), {forget_dead, Name, Id}),
     ok.
 
-reply(#op{from = none}, _Result) -> ok;
-%% Without a gossip nobody has it.
-reply(#op{act = Act, from = From}, _Result) when Act =:= remove; Act =:= withdraw -> gen_server:reply(From, ok);
-reply(#op{from = From}, Result) -> gen_server:reply(From, Result).
+reply(#op{from = none}, _Result) ->
+    ok;
+%% A removal cannot fail: without a gossip node the entry is not published anyway.
+reply(#op{action = Action, from = From}, _Result) when Action =:= remove; Action =:= withdraw ->
+    gen_server:reply(From, ok);
+reply(#op{from = From}, Result) ->
+    gen_server:reply(From, Result).
 
-%% What lives here is written again; what is on its way comes by itself.
-announce(#state{own = Own, latest = Latest} = State) ->
-    Again = [{Name, Pid, Meta} || {Name, Pid, Meta} <- barrel_p2p_services:own(), not is_map_key(Name, Latest)],
+%% Writes the local services again, except those with an operation in flight.
+republish(#state{own = Own, latest = Latest} = State) ->
+    Services = [{Name, Pid, Meta} || {Name, Pid, Meta} <- barrel_p2p_services:own(), not is_map_key(Name, Latest)],
     Write = fun
-        ({Name, Pid, Meta}, S) when map_get(Name, Own) =:= Pid -> ask(Name, {put, Pid, Meta}, none, S);
+        ({Name, Pid, Meta}, S) when map_get(Name, Own) =:= Pid -> submit(Name, {put, Pid, Meta}, none, S);
         (_, S) -> S
     end,
-    lists:foldl(Write, State, Again).
+    lists:foldl(Write, State, Services).
 
-%% Writes that came to nothing.
-repeat(#state{lost = Lost} = State) ->
-    lists:foldl(fun repeat/2, State#state{lost = []}, lists:reverse(Lost)).
+%% Retries the failed operations, oldest first.
+retry_failed(#state{failed = Failed} = State) ->
+    lists:foldl(fun retry_op/2, State#state{failed = []}, lists:reverse(Failed)).
 
-%% One that a younger one has overtaken has been done and undone, as far as anybody can tell.
-repeat(#op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
+%% An operation that a newer one has superseded returns `ok': no reader can tell that it was skipped.
+retry_op(#op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
     case Latest of
         #{Name := Id} ->
-            send(Op, State);
+            enqueue(Op, State);
         _ ->
             reply(Op, ok),
             State
     end.
 
 %%%===================================================================
-%%% Telling
+%%% Notifying subscribers
 %%%===================================================================
 
-tell(Change, State) ->
-    {Told, #state{subscribers = Subscribers} = Next} = with_reason(Change, State),
-    Name = element(2, Told),
+notify_change(Change, State) ->
+    {Event, #state{subscribers = Subscribers} = Next} = with_exact_reason(Change, State),
+    Name = element(2, Event),
     _ = [
-        Pid ! {barrel_p2p_service_event, Told}
-     || {Pid, {_, Filters}} <- maps:to_list(Subscribers), lists:any(fun(Filter) -> fits(Filter, Name) end, Filters)
+        Pid ! {barrel_p2p_service_event, Event}
+     || {Pid, {_, Filters}} <- maps:to_list(Subscribers), lists:any(fun(Filter) -> matches(Filter, Name) end, Filters)
     ],
-    wake(Told, Next).
+    wake_waiters(Event, Next).
 
-%% Why a process of this node has ended is known exactly.
-with_reason({service_down, Name, Node, Reason}, #state{reasons = Reasons} = State) when Node =:= node() ->
+%% For a local process, replaces the exit note's reason with the exact one.
+with_exact_reason({service_down, Name, Node, Reason}, #state{reasons = Reasons} = State) when Node =:= node() ->
     case maps:take(Name, Reasons) of
         {Exact, Rest} -> {{service_down, Name, Node, Exact}, State#state{reasons = Rest}};
         error -> {{service_down, Name, Node, Reason}, State}
     end;
-with_reason(Change, State) ->
+with_exact_reason(Change, State) ->
     {Change, State}.
 
-%% Two compiled patterns are never equal.
-is_there({match, Pattern, _Spec}, Filters) -> lists:member(Pattern, [Known || {match, Known, _} <- Filters]);
-is_there(Filter, Filters) -> lists:member(Filter, Filters).
+%% Compares the source patterns, because two compiled ones are never equal.
+has_filter({match, Pattern, _Spec}, Filters) -> lists:member(Pattern, [Known || {match, Known, _} <- Filters]);
+has_filter(Filter, Filters) -> lists:member(Filter, Filters).
 
-fits(all, _Name) -> true;
-fits({name, Wanted}, Name) -> Wanted =:= Name;
-fits({match, _Pattern, Spec}, Name) -> ets:match_spec_run([{Name}], Spec) =/= [].
+matches(all, _Name) -> true;
+matches({name, Wanted}, Name) -> Wanted =:= Name;
+matches({match, _Pattern, Spec}, Name) -> ets:match_spec_run([{Name}], Spec) =/= [].
 
-wake({service_registered, Name, _Node}, #state{waiting = Waiting} = State) when is_map_key(Name, Waiting) ->
-    {Here, Rest} = maps:take(Name, Waiting),
+wake_waiters({service_registered, Name, _Node}, #state{waiting = Waiting} = State) when is_map_key(Name, Waiting) ->
+    {Waiters, Rest} = maps:take(Name, Waiting),
     Wake = fun(Timer, From) ->
         _ = erlang:cancel_timer(Timer),
         gen_server:reply(From, ok)
     end,
-    ok = maps:foreach(Wake, Here),
+    ok = maps:foreach(Wake, Waiters),
     State#state{waiting = Rest};
-wake(_Change, State) ->
+wake_waiters(_Change, State) ->
     State.

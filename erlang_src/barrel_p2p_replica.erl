@@ -1,46 +1,44 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A replicated state with a merge of your own.
+%%% @doc Replicated state with an application-defined merge.
 %%%
-%%% For what {@link barrel_p2p_map} does not fit: another way to merge, another form of the
-%%% state. The state lives in your process or table; this process carries it between the
-%%% nodes that run a replica of the same name:
+%%% Use this behaviour if you need another merge rule or data structure than {@link barrel_p2p_map} has.
+%%% The state lives in your own process or table. The replica process exchanges it with the nodes that run
+%%% a replica of the same name:
 %%%
-%%% <pre>
-%%% broadcast_update, broadcast_custom     to all, soon, and once at most
-%%% a snapshot                             from one of them to who starts, from each that comes
-%%%                                        into sight, and from one of them now and then
-%%%                                        (`replica_anti_entropy_ms')
-%%% </pre>
+%%% <ul>
+%%% <li>{@link broadcast_update/2} and {@link broadcast_custom/2} send a change at once. Each replica gets
+%%%   it at most once.</li>
+%%% <li>A replica pulls a snapshot from a random replica when it starts, from each replica that appears
+%%%   later, and from a random replica about every `replica_anti_entropy_ms'.</li>
+%%% </ul>
 %%%
-%%% A broadcast may be lost, and a snapshot may bring what is known already, or is older. So a
-%%% merge must be commutative, associative and idempotent: a CRDT. {@link merge/2} is one,
-%%% in which the last writer wins.
+%%% A broadcast may be lost, and a snapshot may contain known or older data. The merge must therefore be
+%%% commutative, associative and idempotent (a CRDT). {@link merge/2} is such a merge: the last writer wins.
 %%%
-%%% Callbacks run in the process of the replica, one after the other, and must be short. One
-%%% that fails is logged, and the message that it failed on is lost.
+%%% Callbacks run one at a time in the replica process and must be short. If a callback raises, the
+%%% exception is logged and the message is lost.
 %%%
 %%% <dl>
 %%% <dt>`replica_merge_delta(Name, Delta)'</dt>
-%%%   <dd>merges what {@link broadcast_update/2} sent, on all nodes, also on that of the
-%%%   writer</dd>
+%%%   <dd>Merges a change from {@link broadcast_update/2}. Called on all nodes, including the writer's.</dd>
 %%% <dt>`replica_merge_custom(Name, Term)'</dt>
-%%%   <dd>merges what {@link broadcast_custom/2} sent, on all other nodes; optional</dd>
+%%%   <dd>Merges a term from {@link broadcast_custom/2}. Called on all other nodes. Optional.</dd>
 %%% <dt>`replica_full_sync_snapshot(Name)'</dt>
-%%%   <dd>the whole state for another node, or `empty'. It travels over the distribution and
-%%%   is spared when the other one has an equal term</dd>
+%%%   <dd>Returns `{sync, Snapshot}' with the whole state, or `empty'. The snapshot is sent over Erlang
+%%%   distribution, unless the other replica has an equal one.</dd>
 %%% <dt>`replica_apply_full_sync(Name, Snapshot)'</dt>
-%%%   <dd>merges it</dd>
+%%%   <dd>Merges the snapshot of another replica.</dd>
 %%% <dt>`replica_remove_node(Name, Node)'</dt>
-%%%   <dd>a member left or is out of reach; once each time. What the state has of it may be
-%%%   dropped: when the node comes back, so does a snapshot</dd>
+%%%   <dd>Called once each time a member leaves or becomes unreachable. That node's data may be dropped: a
+%%%   snapshot is pulled when the node returns.</dd>
 %%% <dt>`replica_anti_entropy()'</dt>
-%%%   <dd>whether snapshots are compared now and then; optional, `true' without it</dd>
+%%%   <dd>Returns whether to pull snapshots periodically. Optional; the default is `true'.</dd>
 %%% </dl>
 %%%
-%%% Start it below a supervisor of yours, after the process that holds the state. It ends
-%%% when the processes of the library that it depends on do.
+%%% Start the replica under your own supervisor, after the process that holds the state. It exits when a
+%%% library process that it depends on exits.
 -module(barrel_p2p_replica).
 -behaviour(gen_server).
 
@@ -72,45 +70,47 @@
 -record(state, {
     name :: atom(),
     callback :: module(),
-    %% the asker of a snapshot that is on its way
+    %% the process that is pulling a snapshot, and its monitor
     pull :: {pid(), reference()} | undefined,
-    %% replicas that came into sight and were not asked yet
-    seen = [] :: [node()]
+    %% nodes with a new replica from which no snapshot was pulled yet
+    new_nodes = [] :: [node()]
 }).
 
-%% Replicas come into sight together, when a partition ends. They are asked one after the other,
-%% in any order: whoever asks later has equal terms most of the time. A few broadcasts; a guess.
+%% Replicas appear together when a partition heals. They are collected for this long and then pulled from one
+%% at a time, so most later pulls find equal snapshots. The value is an estimate: the time of a few broadcasts.
 -define(GATHER_MS, 200).
-%% Somebody is asked again after a failure. What failed may be on its way out of the registry.
--define(AGAIN_MS, 1000).
-%% So long this node's library may take to come back.
+%% Delay after a failed pull. It gives the failed replica time to disappear from the registry.
+-define(PULL_RETRY_MS, 1000).
+%% How long the start waits for the library's processes to restart.
 -define(RESTART_MS, 5000).
-%% Room for a large snapshot over a slow path.
--define(PULL_MS, 60000).
+%% Allows for a large snapshot over a slow path.
+-define(PULL_TIMEOUT_MS, 60000).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Starts the replica `name' of this node, registered under that name. One module may
-%% serve several.
+%% @doc Starts a replica and registers it locally as `name'. One `callback' module can serve several
+%% replicas. Returns an error if the library's processes are not running within 5 seconds.
 -spec start_link(config()) -> {ok, pid()} | {error, term()}.
 start_link(#{name := Name, callback := Module}) ->
     gen_server:start_link({local, Name}, ?MODULE, {Name, Module}, []).
 
-%% @doc Sends a change to all replicas of this name, that of this node among them.
+%% @doc Sends a change with a new timestamp to all replicas of this name, including the local one. The errors
+%% are those of {@link barrel_p2p_plumtree:broadcast/2}.
 -spec broadcast_update(Name :: atom(), {add, Key :: term(), Value :: term()} | {remove, Key :: term()}) ->
     ok | {error, busy | too_large | not_listening}.
 broadcast_update(Name, Update) ->
     barrel_p2p_plumtree:broadcast(tag(Name), {delta, delta(Update, barrel_p2p_hlc:now())}).
 
-%% @doc Sends any term to the replicas of this name on all other nodes.
+%% @doc Sends any term to the replicas of this name on all other nodes. The errors are those of
+%% {@link barrel_p2p_plumtree:broadcast/2}.
 -spec broadcast_custom(Name :: atom(), term()) -> ok | {error, busy | too_large | not_listening}.
 broadcast_custom(Name, Payload) ->
     barrel_p2p_plumtree:broadcast(tag(Name), {custom, node(), Payload}).
 
-%% @doc Merges a delta into a map of such entries: the later stamp wins, and of two equal ones
-%% the greater name.
+%% @doc Merges a delta into a map of entries. The later timestamp wins. If the timestamps are equal, the
+%% greater node name wins.
 -spec merge(delta(), delta()) -> delta().
 merge(Delta, Map) ->
     maps:fold(fun merge_entry/3, Map, Delta).
@@ -122,12 +122,12 @@ merge(Delta, Map) ->
 -spec init({atom(), module()}) -> {ok, #state{}} | {stop, term()}.
 init({Name, Module}) ->
     Tag = tag(Name),
-    %% function_exported/3 is false for a module that nobody has loaded
+    %% function_exported/3 returns false for a module that is not loaded
     _ = code:ensure_loaded(Module),
-    case join(Tag, erlang:monotonic_time(millisecond) + ?RESTART_MS) of
+    case attach(Tag, erlang:monotonic_time(millisecond) + ?RESTART_MS) of
         ok ->
-            plan_comparison(Module),
-            {ok, pull(others(Name), #state{name = Name, callback = Module})};
+            schedule_sync(Module),
+            {ok, pull(other_replicas(Name), #state{name = Name, callback = Module})};
         {error, Reason} ->
             {stop, Reason}
     end.
@@ -140,7 +140,7 @@ handle_call({pull, Known}, From, State) ->
             Known -> same;
             _ -> Snapshot
         end,
-    %% a large one takes its time, and nobody waits for it
+    %% sending a large snapshot can block, so another process replies
     _ = spawn(fun() -> gen_server:reply(From, Answer) end),
     {noreply, State};
 handle_call(_Request, _From, State) ->
@@ -152,47 +152,50 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_info({plumtree_broadcast, {_Tag, {delta, #{} = Delta}}}, State) ->
-    learn(Delta),
+    advance_clock(Delta),
     _ = callback(replica_merge_delta, [Delta], State),
     {noreply, State};
 handle_info({plumtree_broadcast, {_Tag, {custom, From, Payload}}}, State) when From =/= node() ->
-    _ = is_there(replica_merge_custom, 2, State) andalso callback(replica_merge_custom, [Payload], State),
+    _ = has_callback(replica_merge_custom, 2, State) andalso callback(replica_merge_custom, [Payload], State),
     {noreply, State};
 handle_info({barrel_p2p_event, {node_down, Node, _Reason}}, State) ->
     _ = callback(replica_remove_node, [Node], State),
     {noreply, State};
-handle_info({barrel_p2p_service_event, {service_registered, _Tag, Node}}, #state{seen = Seen} = State) when Node =/= node() ->
-    _ = Seen =:= [] andalso erlang:send_after(?GATHER_MS, self(), ask),
-    {noreply, State#state{seen = [Node | lists:delete(Node, Seen)]}};
-handle_info(ask, #state{pull = Pull} = State) when Pull =/= undefined ->
-    %% they are asked when that has ended
+handle_info({barrel_p2p_service_event, {service_registered, _Tag, Node}}, #state{new_nodes = NewNodes} = State) when
+    Node =/= node()
+->
+    _ = NewNodes =:= [] andalso erlang:send_after(?GATHER_MS, self(), pull_next),
+    {noreply, State#state{new_nodes = [Node | lists:delete(Node, NewNodes)]}};
+handle_info(pull_next, #state{pull = Pull} = State) when Pull =/= undefined ->
+    %% the next pull is scheduled when the current one ends
     {noreply, State};
-handle_info(ask, #state{seen = Seen, name = Name} = State) ->
-    New = [Pid || Pid <- others(Name), lists:member(node(Pid), Seen)],
-    {noreply, pull(New, State#state{seen = [node(Pid) || Pid <- New]})};
-handle_info(compare, #state{callback = Module, name = Name} = State) ->
-    plan_comparison(Module),
-    {noreply, pull(others(Name), State)};
+handle_info(pull_next, #state{new_nodes = NewNodes, name = Name} = State) ->
+    New = [Pid || Pid <- other_replicas(Name), lists:member(node(Pid), NewNodes)],
+    {noreply, pull(New, State#state{new_nodes = [node(Pid) || Pid <- New]})};
+handle_info(sync, #state{callback = Module, name = Name} = State) ->
+    schedule_sync(Module),
+    {noreply, pull(other_replicas(Name), State)};
 handle_info({pulled, Pid, Answer}, #state{pull = {Pid, Monitor}} = State) ->
     true = erlang:demonitor(Monitor, [flush]),
-    pulled(Answer, State),
-    {noreply, ask_on(0, State#state{pull = undefined})};
-handle_info({'DOWN', Monitor, process, Pid, _Gone}, #state{pull = {Pid, Monitor}, name = Name, seen = Seen} = State) ->
-    %% it did not answer: any other one will do
-    Others = lists:usort([node(Other) || Other <- others(Name)] ++ Seen),
-    {noreply, ask_on(?AGAIN_MS, State#state{pull = undefined, seen = Others})};
-handle_info({'DOWN', _Monitor, process, {Needed, _}, _Reason}, State) ->
-    {stop, {shutdown, {ended, Needed}}, State};
+    apply_snapshot(Answer, State),
+    {noreply, schedule_pull(0, State#state{pull = undefined})};
+handle_info({'DOWN', Monitor, process, Pid, _Gone}, #state{pull = {Pid, Monitor}, name = Name, new_nodes = NewNodes} = State) ->
+    %% the pull failed, so any other replica is a candidate
+    Others = lists:usort([node(Other) || Other <- other_replicas(Name)] ++ NewNodes),
+    {noreply, schedule_pull(?PULL_RETRY_MS, State#state{pull = undefined, new_nodes = Others})};
+handle_info({'DOWN', _Monitor, process, {Dependency, _}, _Reason}, State) ->
+    {stop, {shutdown, {ended, Dependency}}, State};
 handle_info(_Message, State) ->
     {noreply, State}.
 
 %%%===================================================================
-%%% What it needs
+%%% Startup
 %%%===================================================================
 
-%% Whoever supervises this is often faster than the supervisor of what it needs, and must not run out of restarts.
-join(Tag, Until) ->
-    Monitors = [erlang:monitor(process, Needed) || Needed <- [barrel_p2p_events, barrel_p2p_plumtree, barrel_p2p_registry]],
+%% Retries until the deadline. The user's supervisor often restarts the replica before the library's
+%% processes are back, and must not reach its restart limit.
+attach(Tag, Deadline) ->
+    Monitors = [erlang:monitor(process, Dependency) || Dependency <- [barrel_p2p_events, barrel_p2p_plumtree, barrel_p2p_registry]],
     try
         ok = barrel_p2p:subscribe(),
         ok = barrel_p2p_plumtree:subscribe(self(), Tag),
@@ -201,10 +204,10 @@ join(Tag, Until) ->
     catch
         exit:{_Gone, {gen_server, call, _}} = Reason ->
             [erlang:demonitor(Monitor, [flush]) || Monitor <- Monitors],
-            case erlang:monotonic_time(millisecond) < Until of
+            case erlang:monotonic_time(millisecond) < Deadline of
                 true ->
                     receive
-                    after 50 -> join(Tag, Until)
+                    after 50 -> attach(Tag, Deadline)
                     end;
                 false ->
                     {error, Reason}
@@ -215,47 +218,47 @@ join(Tag, Until) ->
 %%% Snapshots
 %%%===================================================================
 
-%% The other replicas that this node knows of.
-others(Name) ->
+%% The pids of the known replicas on other nodes.
+other_replicas(Name) ->
     case barrel_p2p:lookup(tag(Name)) of
         {ok, Entries} -> [Pid || #service_entry{pid = Pid} <- Entries, node(Pid) =/= node()];
         {error, not_found} -> []
     end.
 
-%% Asks one of them, if none is asked: the next comparison asks again.
+%% Pulls from a random one of `Pids'. Does nothing while a pull is running; the next periodic sync catches up.
 pull([], State) ->
     State;
 pull(_Pids, #state{pull = Pull} = State) when Pull =/= undefined ->
     State;
-pull(Pids, #state{seen = Seen} = State) ->
+pull(Pids, #state{new_nodes = NewNodes} = State) ->
     Pid = lists:nth(rand:uniform(length(Pids)), Pids),
     Known = digest(snapshot(State)),
     Replica = self(),
-    Pull = spawn_monitor(fun() -> Replica ! {pulled, self(), gen_server:call(Pid, {pull, Known}, ?PULL_MS)} end),
-    State#state{pull = Pull, seen = lists:delete(node(Pid), Seen)}.
+    Pull = spawn_monitor(fun() -> Replica ! {pulled, self(), gen_server:call(Pid, {pull, Known}, ?PULL_TIMEOUT_MS)} end),
+    State#state{pull = Pull, new_nodes = lists:delete(node(Pid), NewNodes)}.
 
-%% Who is in sight and was not asked yet.
-ask_on(_Ms, #state{seen = []} = State) ->
+%% Schedules a pull if some new replica has not been pulled from.
+schedule_pull(_Ms, #state{new_nodes = []} = State) ->
     State;
-ask_on(Ms, State) ->
-    _ = erlang:send_after(Ms, self(), ask),
+schedule_pull(Ms, State) ->
+    _ = erlang:send_after(Ms, self(), pull_next),
     State.
 
-pulled({sync, Snapshot}, State) ->
-    learn(Snapshot),
+apply_snapshot({sync, Snapshot}, State) ->
+    advance_clock(Snapshot),
     callback(replica_apply_full_sync, [Snapshot], State);
-pulled(_SameOrEmpty, _State) ->
+apply_snapshot(_SameOrEmpty, _State) ->
     ok.
 
-%% Later changes of this node have later stamps than what it has seen, whatever the wall clocks say. A
-%% snapshot of another form than deltas have is its owner's affair.
-learn(#{} = Entries) ->
+%% Advances the clock past the received timestamps, so that later local changes win regardless of the wall
+%% clocks. For a snapshot that is not shaped like a delta, the callback module must do this.
+advance_clock(#{} = Entries) ->
     Stamps = lists:flatmap(fun stamps/1, maps:values(Entries)),
     lists:foreach(fun barrel_p2p_hlc:update/1, lists:filter(fun barrel_p2p_hlc:is_timestamp/1, Stamps));
-learn(_Snapshot) ->
+advance_clock(_Snapshot) ->
     ok.
 
-%% What others sent may be anything.
+%% Entries from other nodes may be malformed.
 stamps({put, _Value, Stamp, _Writer}) -> [Stamp];
 stamps({remove, Stamp, _Writer}) -> [Stamp];
 stamps(_) -> [].
@@ -266,7 +269,7 @@ snapshot(State) ->
         _ -> empty
     end.
 
-%% @private The same on all nodes for equal snapshots.
+%% @private Returns a digest that is the same on all nodes for equal snapshots.
 -spec digest(term()) -> binary().
 digest(Snapshot) ->
     case barrel_p2p_key:has_map_keys(Snapshot) of
@@ -274,12 +277,12 @@ digest(Snapshot) ->
         false -> erlang:md5(term_to_binary(Snapshot, [deterministic, {minor_version, 2}]))
     end.
 
-plan_comparison(Module) ->
+schedule_sync(Module) ->
     case not erlang:function_exported(Module, replica_anti_entropy, 0) orelse Module:replica_anti_entropy() of
         true ->
             Period = barrel_p2p_config:get(replica_anti_entropy_ms),
-            %% a quarter more or less, so that nodes that started together do not stay so
-            _ = erlang:send_after(Period * 3 div 4 + rand:uniform(max(1, Period div 2)), self(), compare),
+            %% 25% jitter, so that nodes that started together do not sync in lockstep
+            _ = erlang:send_after(Period * 3 div 4 + rand:uniform(max(1, Period div 2)), self(), sync),
             ok;
         false ->
             ok
@@ -289,7 +292,7 @@ plan_comparison(Module) ->
 %%% Internal
 %%%===================================================================
 
-%% Of the broadcasts, and of the entry in the registry that makes replicas find each other.
+%% Both the broadcast tag and the service name by which replicas find each other.
 tag(Name) ->
     {?MODULE, Name}.
 
@@ -319,10 +322,10 @@ wins(Entry, Known) ->
 stamp({put, _Value, Stamp, Writer}) -> {Stamp, Writer};
 stamp({remove, Stamp, Writer}) -> {Stamp, Writer}.
 
-is_there(Function, Arity, #state{callback = Module}) ->
+has_callback(Function, Arity, #state{callback = Module}) ->
     erlang:function_exported(Module, Function, Arity).
 
-%% What another node sent must not end the replica.
+%% Data from another node must not crash the replica.
 callback(Function, Args, #state{callback = Module, name = Name}) ->
     try
         apply(Module, Function, [Name | Args])

@@ -1,34 +1,33 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The picture of the registry that readers see: tables, and what changes them.
+%%% @doc The ETS tables of the service registry.
 %%%
-%%% The truth is in Rust, one log for each node. Here is a row for each name,
-%%% `{Name, Pids, Metas}', with the processes that have it, one of each node at most, the one
-%%% of this node first. So to find a process is one lookup that copies no meta, and a change is
-%%% one insert: no reader sees half of it. The node of an entry is that of its process.
+%%% The gossip node holds the authoritative registry, as one log per node. These tables are a copy that any
+%%% process can read. Only `barrel_p2p_gossip' writes them.
 %%%
-%%% Entries of other nodes that need more new atoms than `max_remote_atoms' has left are in a
-%%% table of their own until they can be shown ({@link retry/0}). While a new picture
-%%% arrives, those of the old one that were not confirmed yet are in a third ({@link
-%%% begin_anew/1}); readers see them until the new picture is complete.
+%%% The main table has one row per name, `{Name, Pids, Metas}', with at most one process per node and the
+%%% local process first. Finding a process is one lookup that copies no metadata. A change is one insert,
+%%% so it is atomic for readers. An entry belongs to the node of its process.
 %%%
-%%% Names are in their normal form ({@link barrel_p2p_key}), also in changes. A name is found whatever
-%%% encoding of it another node uses.
+%%% A second table holds <em>hidden</em> entries, which need more new atoms than `max_remote_atoms' still
+%%% allows ({@link retry_hidden/0}). A third lists <em>stale</em> entries, which the gossip node has not yet
+%%% confirmed after a reset ({@link mark_stale/1}). These stay visible until `services_complete'.
 %%%
-%%% A process that died stays in its log for a while, with a value that says so (an
-%%% <em>obituary</em>): other nodes must be able to tell its end from an unregistration.
+%%% Names in rows and changes are in normal form ({@link barrel_p2p_key}), so a name is found whichever
+%%% encoding another node uses.
 %%%
-%%% Who may call: anybody reads; `barrel_p2p_gossip' is the one that writes.
+%%% When a registered process exits, its node replaces the entry with an <em>exit note</em> for a while, so
+%%% that other nodes can distinguish an exit from an unregistration.
 -module(barrel_p2p_services).
 
-%% Readers
+%% Reading
 -export([pids/1, entries/1, names/0, own/0, stats/0]).
-%% The writer
--export([told/1, begin_anew/1, show_own/3, forget_own/1, retry/0]).
-%% Values
--export([entry/2, obituary/1]).
-%% Internal, for barrel_p2p_sup
+%% Writing
+-export([apply_event/1, mark_stale/1, insert_own/3, remove_own/1, retry_hidden/0]).
+%% Encoding
+-export([entry/2, exit_note/1]).
+%% Internal
 -export([create_tables/0]).
 
 -export_type([change/0, name/0]).
@@ -46,27 +45,27 @@
 -define(HIDDEN, barrel_p2p_services_hidden).
 %% {{Node, Name}}
 -define(STALE, barrel_p2p_services_stale).
-%% The first element of an obituary. No pid, so it is no entry.
--define(OBITUARY, down).
+%% The first element of an exit note. A registration has a pid there.
+-define(EXIT_NOTE_TAG, down).
 
 %%%===================================================================
-%%% Readers
+%%% Reading
 %%%===================================================================
 
-%% @doc The processes with this name, that of this node first.
+%% @doc Returns the processes with this name, the local one first.
 -spec pids(name()) -> [pid()].
 pids(Name) ->
     find(fun find_pids/1, [], Name).
 
 find_pids(Name) ->
-    %% badarg: no such name, or the application does not run
+    %% badarg: no such name, or the application is not running
     try
         ets:lookup_element(?SERVICES, Name, 2)
     catch
         error:badarg -> []
     end.
 
-%% Few names have another normal form, so it is looked for second.
+%% Few names differ from their normal form, so that lookup comes second.
 find(Find, None, Name) ->
     case Find(Name) of
         None ->
@@ -78,25 +77,25 @@ find(Find, None, Name) ->
             Found
     end.
 
-%% @doc The same with their metas.
+%% @doc Like {@link pids/1}, with the metadata of each process.
 -spec entries(name()) -> [{pid(), map()}].
 entries(Name) ->
     {Pids, Metas} = find(fun row/1, {[], []}, Name),
     lists:zip(Pids, Metas).
 
-%% @doc All names, sorted.
+%% @doc Returns all names, sorted.
 -spec names() -> [name()].
 names() ->
     %% not usort: 1 and 1.0 are two names
     lists:sort(select([{{'$1', '_', '_'}, [], ['$1']}])).
 
-%% @doc What this node has registered.
+%% @doc Returns the services of this node.
 -spec own() -> [{name(), pid(), map()}].
 own() ->
     Rows = select([{{'_', '$1', '_'}, [{'=:=', {node, {hd, '$1'}}, node()}], ['$_']}]),
     [{Name, Pid, Meta} || {Name, [Pid | _], [Meta | _]} <- Rows].
 
-%% @doc How many names there are, entries that are hidden, and entries that were refused.
+%% @doc Returns the number of names, of hidden entries and of refused entries.
 -spec stats() -> #{names | hidden | refused => non_neg_integer()}.
 stats() ->
     case ets:whereis(?HIDDEN) of
@@ -130,42 +129,41 @@ select_row(Name) ->
     end.
 
 %%%===================================================================
-%%% The writer
+%%% Writing
 %%%===================================================================
 
-%% @doc An event of Rust, or one that takes its place on a node without gossip. Answers what
-%% changes for a subscriber.
--spec told(barrel_p2p_nif:told()) -> [change()].
-told({service_up, NodeName, Key, Value}) ->
-    up(node_of(NodeName), Key, Value);
-told({service_down, <<>>, Key, Value, Why}) ->
-    %% of a node whose name is forgotten already: the process knows it
+%% @doc Applies a service event of the gossip node and returns the changes for subscribers.
+-spec apply_event(barrel_p2p_nif:told()) -> [change()].
+apply_event({service_up, NodeName, Key, Value}) ->
+    service_up(node_of(NodeName), Key, Value);
+apply_event({service_down, <<>>, Key, Value, Why}) ->
+    %% the gossip node has already forgotten the node's name, so take it from the pid
     case barrel_p2p_term:decode(Value) of
-        {ok, {Pid, _}} when is_pid(Pid) -> down(node(Pid), Key, Why);
-        _ -> unhide('_', Key, [])
+        {ok, {Pid, _}} when is_pid(Pid) -> service_down(node(Pid), Key, Why);
+        _ -> delete_hidden('_', Key, [])
     end;
-told({service_down, NodeName, Key, _Value, Why}) ->
+apply_event({service_down, NodeName, Key, _Value, Why}) ->
     Node = node_of(NodeName),
-    %% its services were withdrawn from others, and not from this node
+    %% a draining node withdraws its services from other nodes only
     case Node =:= node() andalso barrel_p2p_drain:is_draining() of
         true -> [];
-        false -> down(Node, Key, Why)
+        false -> service_down(Node, Key, Why)
     end;
-told(services_reset) ->
-    begin_anew(all),
+apply_event(services_reset) ->
+    mark_stale(all),
     [];
-told(services_complete) ->
+apply_event(services_complete) ->
     Stale = ets:tab2list(?STALE),
     true = ets:delete_all_objects(?STALE),
     lists:append([remove(Name, Node, {service_down, Name, Node, noconnection}) || {{Node, Name}} <- Stale]).
 
-%% @doc What there is has to be confirmed, until `services_complete'. `others' leaves out
-%% what this node has registered.
--spec begin_anew(all | others) -> ok.
-begin_anew(Which) ->
+%% @doc Marks entries as stale. Those that are not reported again before `services_complete' are then
+%% removed. `others' excludes the services of this node.
+-spec mark_stale(all | others) -> ok.
+mark_stale(Which) ->
     true = ets:delete_all_objects(?HIDDEN),
     true = ets:delete_all_objects(?STALE),
-    %% while this node drains no gossip has what it has registered
+    %% the gossip node cannot confirm local services while they are withdrawn
     Own = Which =:= all andalso not barrel_p2p_drain:is_draining(),
     Mark = fun({Name, Pids, _}, ok) ->
         Nodes = [node(Pid) || Pid <- Pids, Own orelse node(Pid) =/= node()],
@@ -174,57 +172,57 @@ begin_anew(Which) ->
     end,
     ets:foldl(Mark, ok, ?SERVICES).
 
-%% @doc Shows a service of this node that no gossip has.
--spec show_own(name(), pid(), map()) -> [change()].
-show_own(Name, Pid, Meta) ->
+%% @doc Adds a local service that is not in the gossip node.
+-spec insert_own(name(), pid(), map()) -> [change()].
+insert_own(Name, Pid, Meta) ->
     put(Name, node(), Pid, Meta).
 
-%% @doc This node has it no longer.
--spec forget_own(change()) -> [change()].
-forget_own(Change) ->
+%% @doc Removes a local service for which the gossip node sends no event.
+-spec remove_own(change()) -> [change()].
+remove_own(Change) ->
     remove(element(2, Change), node(), Change).
 
-%% @doc Shows what was hidden and can be shown by now.
--spec retry() -> [change()].
-retry() ->
+%% @doc Makes the hidden entries visible that now fit the atom budget.
+-spec retry_hidden() -> [change()].
+retry_hidden() ->
     Hidden = ets:select(?HIDDEN, [{{{'$1', '$2'}, '$3'}, [{is_binary, '$2'}], [{{'$1', '$2', '$3'}}]}]),
-    IsPossible = fun(Bytes) -> barrel_p2p_term:is_affordable(Bytes) end,
-    lists:append([up(Node, Key, Value) || {Node, Key, Value} <- Hidden, IsPossible(Key), IsPossible(Value)]).
+    IsAffordable = fun(Bytes) -> barrel_p2p_term:is_affordable(Bytes) end,
+    lists:append([service_up(Node, Key, Value) || {Node, Key, Value} <- Hidden, IsAffordable(Key), IsAffordable(Value)]).
 
-up(Node, Key, Value) ->
-    case read(Node, Key, Value) of
+service_up(Node, Key, Value) ->
+    case decode_entry(Node, Key, Value) of
         {entry, Name, Pid, Meta} ->
             true = ets:delete(?STALE, {Node, Name}),
-            unhide(Node, Key, put(Name, Node, Pid, Meta));
-        {obituary, Name, Reason} ->
+            delete_hidden(Node, Key, put(Name, Node, Pid, Meta));
+        {exit_note, Name, Reason} ->
             true = ets:delete(?STALE, {Node, Name}),
-            unhide(Node, Key, remove(Name, Node, {service_down, Name, Node, Reason}));
+            delete_hidden(Node, Key, remove(Name, Node, {service_down, Name, Node, Reason}));
         hidden ->
             true = ets:insert(?HIDDEN, {{Node, Key}, Value}),
-            conceal(Node, Key);
+            remove_unreadable(Node, Key);
         refused ->
-            refuse(Node),
-            unhide(Node, Key, conceal(Node, Key))
+            count_refused(Node),
+            delete_hidden(Node, Key, remove_unreadable(Node, Key))
     end.
 
-down(Node, Key, Why) ->
+service_down(Node, Key, Why) ->
     Changes =
         case barrel_p2p_key:decode(Key) of
             {ok, Name, _} ->
                 true = ets:delete(?STALE, {Node, Name}),
-                remove(Name, Node, gone(Name, Node, Why));
-            %% it was never shown
+                remove(Name, Node, down_change(Name, Node, Why));
+            %% the entry was never visible
             {error, _} -> []
         end,
-    unhide(Node, Key, Changes).
+    delete_hidden(Node, Key, Changes).
 
-gone(Name, Node, removed) -> {service_unregistered, Name, Node};
-gone(Name, Node, unreachable) -> {service_down, Name, Node, noconnection};
-gone(Name, Node, forgotten) -> {service_down, Name, Node, noconnection};
-gone(Name, Node, Why) -> {service_down, Name, Node, Why}.
+down_change(Name, Node, removed) -> {service_unregistered, Name, Node};
+down_change(Name, Node, unreachable) -> {service_down, Name, Node, noconnection};
+down_change(Name, Node, forgotten) -> {service_down, Name, Node, noconnection};
+down_change(Name, Node, Why) -> {service_down, Name, Node, Why}.
 
-%% The new value of an entry cannot be read: the old one does not hold any more.
-conceal(Node, Key) ->
+%% The new value of an entry cannot be decoded, so its old value is removed.
+remove_unreadable(Node, Key) ->
     case barrel_p2p_key:decode(Key) of
         {ok, Name, _} ->
             true = ets:delete(?STALE, {Node, Name}),
@@ -233,20 +231,20 @@ conceal(Node, Key) ->
             []
     end.
 
-unhide('_', Key, Changes) ->
+delete_hidden('_', Key, Changes) ->
     true = ets:match_delete(?HIDDEN, {{'_', Key}, '_'}),
     Changes;
-unhide(Node, Key, Changes) ->
+delete_hidden(Node, Key, Changes) ->
     true = ets:delete(?HIDDEN, {Node, Key}),
     Changes.
 
-%% Nothing of what a node says can claim a process of another one.
-read(Node, Key, Value) ->
+%% A node can register only its own processes.
+decode_entry(Node, Key, Value) ->
     case {barrel_p2p_key:decode(Key), barrel_p2p_term:decode(Value)} of
         {{ok, Name, _}, {ok, {Pid, Meta}}} when is_pid(Pid), is_map(Meta), node(Pid) =:= Node ->
             {entry, Name, Pid, Meta};
-        {{ok, Name, _}, {ok, {?OBITUARY, Reason}}} when is_atom(Reason) ->
-            {obituary, Name, Reason};
+        {{ok, Name, _}, {ok, {?EXIT_NOTE_TAG, Reason}}} when is_atom(Reason) ->
+            {exit_note, Name, Reason};
         {{error, too_many_atoms}, _} ->
             hidden;
         {_, {error, too_many_atoms}} ->
@@ -255,12 +253,12 @@ read(Node, Key, Value) ->
             refused
     end.
 
-refuse(Node) ->
+count_refused(Node) ->
     case ets:update_counter(?HIDDEN, {refused, Node}, 1, {{refused, Node}, 0}) of
         1 ->
             barrel_p2p_log:report(error, "a service of another node is refused", #{
                 node => Node,
-                reason => <<"it is no process of that node, or cannot be read; further ones are counted">>
+                reason => <<"the process does not belong to that node, or the entry cannot be read; further ones are counted">>
             });
         _ ->
             ok
@@ -268,24 +266,24 @@ refuse(Node) ->
 
 put(Name, Node, Pid, Meta) ->
     {Pids, Metas} = row(Name),
-    {Old, Others, OtherMetas} = take(Node, Pids, Metas),
+    {Old, Others, OtherMetas} = take_entry(Node, Pids, Metas),
     case Old of
         {Pid, Meta} ->
             [];
         _ ->
             true = ets:insert(?SERVICES, insert(Name, Pid, Meta, Others, OtherMetas)),
-            came(Old, Name, Node, Pid)
+            put_changes(Old, Name, Node, Pid)
     end.
 
-came(none, Name, Node, _Pid) ->
+put_changes(none, Name, Node, _Pid) ->
     [{service_registered, Name, Node}];
-came({Pid, _}, Name, Node, Pid) ->
+put_changes({Pid, _}, Name, Node, Pid) ->
     [{service_updated, Name, Node}];
-%% an end and a beginning that came as one
-came({_Other, _}, Name, Node, _Pid) ->
+%% the exit of the old process and the new registration arrived as one update
+put_changes({_Other, _}, Name, Node, _Pid) ->
     [{service_down, Name, Node, replaced}, {service_registered, Name, Node}].
 
-%% The process of this node stays first.
+%% The local process stays first.
 insert(Name, Pid, Meta, [Own | Others], [OwnMeta | Metas]) when node(Own) =:= node(), node(Pid) =/= node() ->
     {Name, [Own, Pid | Others], [OwnMeta, Meta | Metas]};
 insert(Name, Pid, Meta, Others, Metas) ->
@@ -293,7 +291,7 @@ insert(Name, Pid, Meta, Others, Metas) ->
 
 remove(Name, Node, Change) ->
     {Pids, Metas} = row(Name),
-    case take(Node, Pids, Metas) of
+    case take_entry(Node, Pids, Metas) of
         {none, _, _} ->
             [];
         {_, [], []} ->
@@ -304,40 +302,39 @@ remove(Name, Node, Change) ->
             [Change]
     end.
 
-%% The entry of that node, and the others.
-take(_Node, [], []) ->
+%% Splits a row into the entry of `Node' and the others.
+take_entry(_Node, [], []) ->
     {none, [], []};
-take(Node, [Pid | Pids], [Meta | Metas]) when node(Pid) =:= Node ->
+take_entry(Node, [Pid | Pids], [Meta | Metas]) when node(Pid) =:= Node ->
     {{Pid, Meta}, Pids, Metas};
-take(Node, [Pid | Pids], [Meta | Metas]) ->
-    {Old, Others, OtherMetas} = take(Node, Pids, Metas),
+take_entry(Node, [Pid | Pids], [Meta | Metas]) ->
+    {Old, Others, OtherMetas} = take_entry(Node, Pids, Metas),
     {Old, [Pid | Others], [Meta | OtherMetas]}.
 
-%% Members are bounded by `max_members' and have proven who they are.
+%% Safe for the atom table: members are authenticated and limited by `max_members'.
 node_of(Name) ->
     binary_to_atom(Name, utf8).
 
 %%%===================================================================
-%%% Values
+%%% Encoding
 %%%===================================================================
 
-%% @doc The value of a registration.
+%% @doc Encodes the value of a registration.
 -spec entry(pid(), map()) -> binary().
 entry(Pid, Meta) ->
     barrel_p2p_term:encode({Pid, Meta}).
 
-%% @doc The value of a registration whose process has died. It must not cost others an atom:
-%% reasons that every node knows are told, others are `died'.
--spec obituary(Reason :: term()) -> binary().
-obituary({shutdown, _}) ->
-    obituary(shutdown);
-obituary(Reason) when Reason =:= normal; Reason =:= shutdown; Reason =:= killed; Reason =:= noproc ->
-    barrel_p2p_term:encode({?OBITUARY, Reason});
-obituary(_) ->
-    barrel_p2p_term:encode({?OBITUARY, died}).
+%% @doc Encodes an exit note. To create no atom on other nodes, any reason other than the standard ones
+%% becomes `died'.
+-spec exit_note(Reason :: term()) -> binary().
+exit_note({shutdown, _}) ->
+    exit_note(shutdown);
+exit_note(Reason) when Reason =:= normal; Reason =:= shutdown; Reason =:= killed; Reason =:= noproc ->
+    barrel_p2p_term:encode({?EXIT_NOTE_TAG, Reason});
+exit_note(_) ->
+    barrel_p2p_term:encode({?EXIT_NOTE_TAG, died}).
 
-%% @private Called by the supervisor, which owns the tables: readers find them while the
-%% writer is started again.
+%% @private The supervisor calls this and owns the tables, so reads keep working while the writer restarts.
 -spec create_tables() -> ok.
 create_tables() ->
     _ = [

@@ -1,19 +1,19 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Terms of other nodes: decodes them within limits. {@link barrel_p2p_key} decodes keys.
+%%% @doc Decodes terms from other nodes within limits. For keys, see {@link barrel_p2p_key}.
 %%%
-%%% A term is decoded with `safe' first. Atoms are never freed, so the atoms of a term that needs
-%%% new ones are counted before it is decoded, and count against `max_remote_atoms'. A term that needs
-%%% more than is left is refused, and the caller hides the entry until {@link is_affordable/1} is
-%%% true. A compressed term is refused, because a few bytes of it can decode to a gigabyte.
+%%% A term is first decoded with `safe'. If it needs new atoms, they are counted before decoding and charged
+%%% to the atom budget `max_remote_atoms', because atoms are never freed. A term that exceeds the budget is
+%%% refused, and the caller hides the entry until {@link is_affordable/1} returns `true'. Compressed terms are
+%%% refused, because a few bytes can expand to a gigabyte.
 %%%
-%%% The counters belong to the VM and outlive the application, as the atoms do.
+%%% Like the atoms, the counters belong to the VM and outlive the application.
 -module(barrel_p2p_term).
 
 %% API
 -export([encode/1, decode/1, is_affordable/1, is_larger/2, stats/0]).
-%% Internal, for barrel_p2p_sup
+%% Internal
 -export([create_counters/0]).
 %% Internal, exported for tests
 -export([cost/1]).
@@ -38,12 +38,12 @@
 %%% API
 %%%===================================================================
 
-%% @doc The bytes of a value. A key needs {@link barrel_p2p_key:encode/1}.
+%% @doc Encodes a value. For keys, use {@link barrel_p2p_key:encode/1}.
 -spec encode(term()) -> binary().
 encode(Term) ->
     term_to_binary(Term, [deterministic, {minor_version, 2}]).
 
-%% @doc The term of these bytes, if it is allowed here.
+%% @doc Decodes a term within the limits. Refusals are counted and logged.
 -spec decode(binary()) -> {ok, term()} | {error, reason()}.
 decode(Bytes) ->
     case decode_safe(Bytes) of
@@ -52,14 +52,14 @@ decode(Bytes) ->
         {ok, _} = Ok -> Ok
     end.
 
-%% @doc Whether a term certainly has a longer encoding than this. Does not encode it, so that a very large
-%% one can be refused at little cost; one that is up to twice as long may be admitted.
+%% @doc Whether the encoding of a term is certainly longer than `Bytes'. The check is cheap because it does
+%% not encode the term, but it may return `false' for an encoding up to twice as long.
 -spec is_larger(term(), Bytes :: pos_integer()) -> boolean().
 is_larger(Term, Bytes) ->
-    %% For a short atom OTP 25 answers up to half more than it writes.
+    %% For short atoms, OTP 25 overestimates the size by up to 50%.
     erlang:external_size(Term) > 2 * Bytes.
 
-%% @doc Whether the atoms that these bytes need may be made by now. Makes and counts nothing.
+%% @doc Whether the atoms of an encoded term now fit the budget. Creates no atoms and changes no counters.
 -spec is_affordable(binary()) -> boolean().
 is_affordable(Bytes) ->
     case {decode_safe(Bytes), cost(Bytes)} of
@@ -68,8 +68,9 @@ is_affordable(Bytes) ->
         _ -> false
     end.
 
-%% @doc Atoms that were made in this VM for terms of other nodes, terms refused because they needed
-%% more, native records that this release of OTP cannot decode, and other terms that could not be decoded.
+%% @doc Returns counters since the VM started. `new_atoms' counts the atoms created for terms of other nodes.
+%% The others count refused terms: `too_many_atoms' exceeded the budget, `native_records' need a newer OTP
+%% release, and `unreadable' were malformed or compressed.
 -spec stats() -> #{new_atoms | too_many_atoms | native_records | unreadable => non_neg_integer()}.
 stats() ->
     Counters = counters(),
@@ -100,7 +101,7 @@ decode_safe(Bytes) ->
 decode(Bytes, Options, Failure) ->
     try binary_to_term(Bytes, Options) of
         {Term, Used} when Used =:= byte_size(Bytes) -> {ok, Term};
-        %% two keys with other bytes behind one term would be two entries
+        %% trailing bytes would allow two different entries for one key
         _ -> {error, malformed}
     catch
         error:badarg -> {error, Failure}
@@ -119,11 +120,11 @@ decode_within_budget(Bytes) ->
 
 decoded({ok, _} = Ok, _Cost, _Bytes) ->
     Ok;
-%% a part of the atoms may have been made
+%% no refund, because some of the atoms may have been created
 decoded({error, malformed}, _Cost, Bytes) ->
     refuse(malformed, Bytes).
 
-%% Two that meet the same new atom at once pay for it both: the bound holds all the same.
+%% Two processes that decode the same new atom concurrently both pay for it. The limit still holds.
 spend(Cost) ->
     Counters = counters(),
     case atomics:add_get(Counters, ?NEW_ATOMS, Cost) =< barrel_p2p_config:get(max_remote_atoms) of
@@ -147,7 +148,7 @@ refuse(Reason, Bytes) ->
     _ = atomics:add_get(counters(), ?UNREADABLE, 1) =:= 1 andalso log(Reason, Bytes),
     {error, Reason}.
 
-%% Once for each value of the limit, and once for each other reason; `stats/0' counts the others.
+%% Called once for each value of the limit, and once for each other counter.
 log(too_many_atoms, Bytes) ->
     barrel_p2p_log:report(error, "a key or value of another node is hidden", #{
         reason => <<"its new atoms exceed max_remote_atoms; further entries are counted">>,
@@ -166,7 +167,7 @@ log(Reason, Bytes) ->
         begins => excerpt(Bytes)
     }).
 
-%% Printable, and short whatever it is.
+%% The first 64 bytes, made printable.
 excerpt(Bytes) ->
     Start = binary:part(Bytes, 0, min(64, byte_size(Bytes))),
     <<<<(if C >= 32, C < 127 -> C; true -> $. end)>> || <<C>> <= Start>>.
@@ -175,11 +176,11 @@ counters() ->
     persistent_term:get(?COUNTERS).
 
 %%%===================================================================
-%%% What a term costs
+%%% Counting new atoms
 %%%===================================================================
 
-%% @private The atoms that decoding these bytes would make. A name of a function counts as
-%% one: its place in the table of exports is not freed either.
+%% @private Returns how many atoms decoding these bytes would create. An external fun counts as one, because
+%% its entry in the export table is never freed either.
 -spec cost(binary()) -> {ok, non_neg_integer()} | {error, malformed | native_record}.
 cost(<<131, Term/binary>>) ->
     try walk(Term, 1, #{}, 0) of
@@ -191,8 +192,8 @@ cost(<<131, Term/binary>>) ->
 cost(_) ->
     {error, malformed}.
 
-%% `Left' terms are still to come, one after the other: a tuple is its elements, so nothing
-%% recurses and depth costs nothing. New atoms are in `Atoms'.
+%% `Left' is the number of terms still to read. A container adds its elements to it, so deep nesting needs no
+%% stack. `Atoms' collects the new atoms.
 walk(_Rest, 0, Atoms, Exports) ->
     {Atoms, Exports};
 %% atoms
@@ -224,7 +225,7 @@ walk(<<77, Size:32, _, _:Size/binary, Rest/binary>>, Left, Atoms, Exports) ->
     walk(Rest, Left - 1, Atoms, Exports);
 walk(<<107, Size:16, _:Size/binary, Rest/binary>>, Left, Atoms, Exports) ->
     walk(Rest, Left - 1, Atoms, Exports);
-%% what has elements
+%% containers
 walk(<<106, Rest/binary>>, Left, Atoms, Exports) ->
     walk(Rest, Left - 1, Atoms, Exports);
 walk(<<108, Size:32, Rest/binary>>, Left, Atoms, Exports) ->
@@ -235,11 +236,11 @@ walk(<<105, Size:32, Rest/binary>>, Left, Atoms, Exports) ->
     walk(Rest, Left - 1 + Size, Atoms, Exports);
 walk(<<116, Size:32, Rest/binary>>, Left, Atoms, Exports) ->
     walk(Rest, Left - 1 + 2 * Size, Atoms, Exports);
-%% a native record: its module and its name, the names of its fields, their values
+%% a native record: module, name, field names and field values
 walk(<<67, Size:32, _Flags, Rest/binary>>, Left, Atoms, Exports) ->
     _ = has_native_records() orelse throw(native_record),
     walk(Rest, Left - 1 + 2 + 2 * Size, Atoms, Exports);
-%% names of nodes, with what is unique there before or behind
+%% pids, ports and references: a node name and fixed-size fields
 walk(<<88, Rest/binary>>, Left, Atoms, Exports) ->
     identifier(Rest, 12, Left, Atoms, Exports);
 walk(<<103, Rest/binary>>, Left, Atoms, Exports) ->
@@ -256,7 +257,7 @@ walk(<<114, Size:16, Rest/binary>>, Left, Atoms, Exports) ->
     identifier(Rest, 1 + 4 * Size, Left, Atoms, Exports);
 walk(<<101, Rest/binary>>, Left, Atoms, Exports) ->
     identifier(Rest, 5, Left, Atoms, Exports);
-%% functions: module, name and arity; or module, two numbers, a process and what it holds
+%% funs: module, name and arity; or module, two numbers, creator pid and free variables
 walk(<<113, Rest/binary>>, Left, Atoms, Exports) ->
     walk(Rest, Left - 1 + 3, Atoms, Exports + 1);
 walk(<<112, _Size:32, _Arity, _Unique:16/binary, _Index:32, Free:32, Rest/binary>>, Left, Atoms, Exports) ->
@@ -266,8 +267,8 @@ has_native_records() ->
     list_to_integer(erlang:system_info(otp_release)) >= ?RECORDS_OTP.
 
 identifier(Rest, Fixed, Left, Atoms, Exports) ->
-    {Behind, Known} = node_name(Rest, Atoms),
-    walk(skip(Behind, Fixed), Left - 1, Known, Exports).
+    {AfterName, Known} = node_name(Rest, Atoms),
+    walk(skip(AfterName, Fixed), Left - 1, Known, Exports).
 
 node_name(<<119, Size, Name:Size/binary, Rest/binary>>, Atoms) -> {Rest, atom(Name, Atoms)};
 node_name(<<118, Size:16, Name:Size/binary, Rest/binary>>, Atoms) -> {Rest, atom(Name, Atoms)};
@@ -280,7 +281,7 @@ skip(Bytes, Size) when byte_size(Bytes) >= Size ->
 latin1_atom(Name, Atoms) ->
     atom(<<<<C/utf8>> || <<C>> <= Name>>, Atoms).
 
-%% A name that no atom can have makes none, and the decoder refuses it.
+%% An invalid atom name is counted too, and the decoder then refuses the term.
 atom(Name, Atoms) ->
     try binary_to_existing_atom(Name, utf8) of
         _ -> Atoms

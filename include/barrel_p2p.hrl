@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Records of the public API. Nobody needs them to use the library: every
-%%% type is exported by its module too. They are here because programs written
-%%% for the published 0.1 API match on them.
+%%% Records of the public API. Including this file is optional, because each type is
+%%% also exported by its module. Programs written for the published 0.1 API match on
+%%% these records.
 
 -ifndef(BARREL_P2P_HRL).
 -define(BARREL_P2P_HRL, true).
@@ -16,17 +16,17 @@
     meta = #{} :: map()
 }).
 
-%% One key of the trust store, as barrel_p2p_dist_keys:list_trusted/0 tells it.
+%% One key of the trust store, as returned by barrel_p2p_dist_keys:list_trusted/0.
 -record(peer_key, {
     %% a binary when the name is not an atom of this VM yet
     node :: node() | binary(),
-    %% SHA-256 of the public key; the log shows it in hexadecimal digits
+    %% SHA-256 of the public key; the log shows it in hexadecimal
     fingerprint :: <<_:256>>,
     public_key :: <<_:256>>,
     %% milliseconds since the epoch
     added_at :: integer(),
     last_seen :: integer(),
-    %% permanent: under strict, where only the operator places keys
+    %% `permanent' in strict mode, where only the operator places keys
     trust_level :: permanent | tofu
 }).
 

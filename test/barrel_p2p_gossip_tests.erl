@@ -1,40 +1,40 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Membership of one node with an endpoint of its own, and with nobody else there.
+%%% @doc Tests of a single node with its own endpoint and no peers.
 -module(barrel_p2p_gossip_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
--define(NAME, 'store_test@localhost').
--define(CONTACT, 'nobody@localhost').
+-define(NAME, 'gossip_test@localhost').
+-define(CONTACT, 'missing@localhost').
 -define(WAIT_MS, 10000).
 
-a_configured_contact_is_joined_in_each_life_of_the_gossip_test_() ->
+a_configured_contact_is_joined_after_each_gossip_restart_test_() ->
     {timeout, 60, fun() ->
         with_member([{contact_nodes, [?CONTACT]}], fun() ->
             ?assertMatch({join_failed, ?CONTACT, _}, event()),
-            begin_anew(),
+            restart_gossip(),
             ?assertMatch({join_failed, ?CONTACT, _}, event())
         end)
     end}.
 
-who_has_left_joins_nobody_in_the_next_life_of_the_gossip_test_() ->
+a_node_that_left_does_not_rejoin_after_a_gossip_restart_test_() ->
     {timeout, 60, fun() ->
         with_member([{contact_nodes, [?CONTACT]}, {contact_retry_ms, 60000}], fun() ->
             ?assertMatch({join_failed, ?CONTACT, _}, event()),
             ok = barrel_p2p:leave(),
             ?assertEqual(left, event()),
-            begin_anew(),
+            restart_gossip(),
             ?assertEqual(left, event()),
             ok = barrel_p2p_gossip:join(?CONTACT),
             ?assertMatch({join_failed, ?CONTACT, _}, event()),
-            begin_anew(),
+            restart_gossip(),
             ?assertMatch({join_failed, ?CONTACT, _}, event())
         end)
     end}.
 
-a_node_says_that_it_is_where_it_is_bound_test_() ->
+a_node_announces_its_bound_address_test_() ->
     {timeout, 60, fun() ->
         ok = application:set_env(kernel, inet_dist_use_interface, {127, 0, 0, 1}),
         try
@@ -47,8 +47,8 @@ a_node_says_that_it_is_where_it_is_bound_test_() ->
         end
     end}.
 
-%% What was written without a name is there when the node has one.
-a_node_that_gets_a_name_has_the_file_that_it_had_without_one_test_() ->
+%% Entries written while the node had no name are still there once it has one.
+a_node_keeps_its_map_file_when_it_gets_a_name_test_() ->
     {timeout, 60, fun() ->
         with_processes([{replicated_maps, [{kept, #{persist => true}}]}], fun() ->
             await(fun() -> barrel_p2p:map_put(kept, key, value) =:= ok end),
@@ -59,8 +59,8 @@ a_node_that_gets_a_name_has_the_file_that_it_had_without_one_test_() ->
         end)
     end}.
 
-%% It is on its way to the store when the gossip becomes another one, without maps.
-a_write_that_meets_a_new_gossip_is_done_test_() ->
+%% The write is queued in barrel_p2p_gossip when a new gossip node without open maps starts.
+a_write_during_a_gossip_restart_succeeds_test_() ->
     {timeout, 60, fun() ->
         with_member([{replicated_maps, [{met, #{}}]}], fun() ->
             await(fun() -> barrel_p2p:map_put(met, key, 1) =:= ok end),
@@ -72,13 +72,13 @@ a_write_that_meets_a_new_gossip_is_done_test_() ->
             Remove = gen_server:send_request(Map, {remove, barrel_p2p_term:encode(other)}),
             _ = sys:get_state(Map),
             ok = sys:resume(barrel_p2p_gossip),
-            ?assertEqual([{reply, ok}, {reply, ok}], [gen_server:receive_response(Asked, ?WAIT_MS) || Asked <- [Put, Remove]]),
+            ?assertEqual([{reply, ok}, {reply, ok}], [gen_server:receive_response(Request, ?WAIT_MS) || Request <- [Put, Remove]]),
             ?assertEqual({ok, 2}, barrel_p2p:map_get(met, key))
         end)
     end}.
 
-%% After a restart nobody has started it, and nobody means to.
-what_the_disk_has_of_a_map_is_deleted_without_starting_it_test_() ->
+%% After a restart, deleting a map must not require opening it first.
+a_map_that_is_not_open_is_deleted_from_the_disk_test_() ->
     {timeout, 60, fun() ->
         with_member([], fun() ->
             await(fun() -> element(1, barrel_p2p:new_map(old, #{persist => true})) =:= ok end),
@@ -89,13 +89,13 @@ what_the_disk_has_of_a_map_is_deleted_without_starting_it_test_() ->
             await(fun() -> whereis(barrel_p2p_gossip) =/= undefined andalso is_member() end),
             ?assertEqual(ok, barrel_p2p:delete_map(old)),
             {ok, _} = barrel_p2p:new_map(old, #{persist => true}),
-            %% answered behind what the disk had
+            %% the reply comes after the entries from the disk
             ok = barrel_p2p:map_put(old, other, value),
             ?assertEqual([{other, value}], barrel_p2p:map_to_list(old))
         end)
     end}.
 
-%% It reads that it is far behind when it has been told to close.
+%% The map's process handles `map_behind' after the request to close.
 a_map_that_is_being_deleted_is_not_opened_again_test_() ->
     {timeout, 60, fun() ->
         with_member([], fun() ->
@@ -104,7 +104,7 @@ a_map_that_is_being_deleted_is_not_opened_again_test_() ->
             Id = barrel_p2p_nif:map_id(<<"old">>),
             ok = sys:suspend(Map),
             Close = gen_server:send_request(Map, close),
-            Map ! {told, {map_behind, Id}},
+            Map ! {gossip_event, {map_behind, Id}},
             ok = sys:resume(Map),
             ?assertEqual({reply, ok}, gen_server:receive_response(Close, ?WAIT_MS)),
             _ = sys:get_state(Map),
@@ -114,8 +114,8 @@ a_map_that_is_being_deleted_is_not_opened_again_test_() ->
         end)
     end}.
 
-%% Whoever starts it again hears why it takes no writes, and does not delete it by that.
-a_map_outlives_a_disk_that_is_out_of_order_test_() ->
+%% Writes report the disk error, and opening the map again does not delete it.
+a_map_survives_a_disk_failure_test_() ->
     {timeout, 60, fun() ->
         with_member([], fun() ->
             Options = #{persist => true},
@@ -125,12 +125,12 @@ a_map_outlives_a_disk_that_is_out_of_order_test_() ->
             File = Dir ++ ".file",
             ok = file:write_file(File, <<>>),
             ok = application:set_env(barrel_p2p, barrel_p2p_map_data_dir, File),
-            begin_anew(),
+            restart_gossip(),
             await(fun() -> is_disk_error(barrel_p2p:map_put(kept, other, value)) end),
             ?assertMatch({ok, _}, barrel_p2p:new_map(kept, Options)),
             ?assertEqual({ok, value}, barrel_p2p:map_get(kept, key)),
             ok = application:set_env(barrel_p2p, barrel_p2p_map_data_dir, Dir),
-            begin_anew(),
+            restart_gossip(),
             await(fun() -> barrel_p2p:map_put(kept, other, value) =:= ok end),
             ?assertEqual([{key, value}, {other, value}], lists:sort(barrel_p2p:map_to_list(kept)))
         end)
@@ -143,8 +143,8 @@ is_disk_error(_) -> false.
 %%% Internal
 %%%===================================================================
 
-%% With another endpoint; after a panic of the gossip the same is done.
-begin_anew() ->
+%% Opens a new endpoint, which restarts the gossip node as a panic would.
+restart_gossip() ->
     ok = barrel_p2p_endpoint:renew().
 
 event() ->
@@ -162,7 +162,7 @@ with_member(Env, Fun) ->
 member() ->
     #{name => ?NAME, host => "localhost", mode => member}.
 
-%% Its gossip has the endpoint.
+%% Whether the gossip node runs on the endpoint.
 is_member() ->
     {ok, Handle} = barrel_p2p_endpoint:handle(),
     lists:member(Handle, tuple_to_list(sys:get_state(barrel_p2p_gossip, infinity))).
@@ -184,7 +184,7 @@ poll(Condition, Deadline) ->
 
 with_processes(Env, Fun) ->
     ok = barrel_p2p_native:ensure_loaded(),
-    Unique = lists:concat(["barrel_p2p_store_", os:getpid(), "_", erlang:unique_integer([positive])]),
+    Unique = lists:concat(["barrel_p2p_gossip_", os:getpid(), "_", erlang:unique_integer([positive])]),
     Dir = filename:join(os:getenv("TMPDIR", "/tmp"), Unique),
     Dirs = [discovery_dir, auth_key_dir, quic_cert_dir, barrel_p2p_map_data_dir],
     All = [{Key, filename:join(Dir, Key)} || Key <- Dirs] ++ [{listen_port, 0}, {cluster_secret, <<"a secret for tests">>}] ++ Env,
@@ -196,21 +196,21 @@ with_processes(Env, Fun) ->
     try
         Fun()
     after
-        [finish(Pid) || Pid <- [Sup, Carrier]],
+        [stop_process(Pid) || Pid <- [Sup, Carrier]],
         [application:unset_env(barrel_p2p, Key) || {Key, _} <- All],
         _ = file:del_dir_r(Dir),
-        forget_events()
+        flush_events()
     end.
 
-finish(Pid) ->
+stop_process(Pid) ->
     Monitor = erlang:monitor(process, Pid),
     exit(Pid, shutdown),
     receive
         {'DOWN', Monitor, process, Pid, _} -> ok
     end.
 
-forget_events() ->
+flush_events() ->
     receive
-        {barrel_p2p_event, _} -> forget_events()
+        {barrel_p2p_event, _} -> flush_events()
     after 0 -> ok
     end.

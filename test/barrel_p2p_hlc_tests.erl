@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The clock: it grows, it learns, and it does not believe everything.
+%%% @doc The hybrid logical clock: monotonicity, updates, the drift limit and encodings.
 -module(barrel_p2p_hlc_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -13,10 +13,10 @@ clock_test_() ->
         fun stamps_grow/0,
         fun stamps_of_many_processes_differ/0,
         fun a_stamp_is_near_the_wall_clock/0,
-        fun what_follows_a_message_is_later_than_it/0,
-        fun a_stamp_of_the_past_is_taken/0,
-        fun a_stamp_too_far_ahead_teaches_nothing/0,
-        fun the_permitted_drift_is_that_of_the_configuration/0
+        fun an_update_advances_the_clock_past_the_stamp/0,
+        fun a_past_stamp_is_accepted/0,
+        fun a_stamp_too_far_ahead_is_refused/0,
+        fun the_drift_limit_is_configurable/0
     ]}.
 
 stamps_grow() ->
@@ -46,10 +46,10 @@ a_stamp_is_near_the_wall_clock() ->
     Before = erlang:system_time(millisecond),
     Wall = barrel_p2p_hlc:wall_time(barrel_p2p_hlc:now()),
     After = erlang:system_time(millisecond),
-    %% other tests may have taken stamps that are ahead
+    %% other tests may have advanced the clock
     ?assert(Wall >= Before - 1000 andalso Wall =< After + 1000).
 
-what_follows_a_message_is_later_than_it() ->
+an_update_advances_the_clock_past_the_stamp() ->
     [
         begin
             Now = barrel_p2p_hlc:now(),
@@ -62,19 +62,19 @@ what_follows_a_message_is_later_than_it() ->
      || Ahead <- [0, 1, 20], Counter <- [0, 7, 16#FFFF]
     ].
 
-a_stamp_of_the_past_is_taken() ->
+a_past_stamp_is_accepted() ->
     Now = barrel_p2p_hlc:now(),
     {ok, Later} = barrel_p2p_hlc:update({hlc, 0, 0}),
     ?assertEqual(gt, barrel_p2p_hlc:compare(Later, Now)).
 
-a_stamp_too_far_ahead_teaches_nothing() ->
+a_stamp_too_far_ahead_is_refused() ->
     Wall = erlang:system_time(millisecond),
     {error, {clock_drift, Ahead}} = barrel_p2p_hlc:update({hlc, Wall + 3600000, 0}),
     ?assert(Ahead > 3590000 andalso Ahead =< 3600000),
     ?assert(barrel_p2p_hlc:wall_time(barrel_p2p_hlc:now()) < Wall + 1800000),
     ?assertMatch({error, {clock_drift, _}}, barrel_p2p_hlc:update({hlc, ?LAST, 16#FFFF})).
 
-the_permitted_drift_is_that_of_the_configuration() ->
+the_drift_limit_is_configurable() ->
     Stamp = fun() -> {hlc, erlang:system_time(millisecond) + 5000, 0} end,
     ?assertMatch({error, {clock_drift, _}}, barrel_p2p_hlc:update(Stamp())),
     ok = application:set_env(barrel_p2p, max_clock_drift_ms, 10000),
@@ -85,10 +85,10 @@ the_permitted_drift_is_that_of_the_configuration() ->
     end.
 
 %%%===================================================================
-%%% The shapes
+%%% Encodings
 %%%===================================================================
 
-the_order_of_bytes_and_of_numbers_is_that_of_stamps_test() ->
+encodings_sort_like_stamps_test() ->
     Stamps = [{hlc, Wall, Counter} || Wall <- [0, 1, 255, 256, ?LAST - 1, ?LAST], Counter <- [0, 1, 255, 256, 16#FFFF]],
     [
         ?assertEqual(
@@ -98,7 +98,7 @@ the_order_of_bytes_and_of_numbers_is_that_of_stamps_test() ->
      || A <- Stamps, B <- Stamps
     ].
 
-bytes_are_the_stamp_test() ->
+the_binary_encoding_round_trips_test() ->
     [
         ?assertEqual(Stamp, barrel_p2p_hlc:from_binary(barrel_p2p_hlc:to_binary(Stamp)))
      || Stamp <- [{hlc, 0, 0}, {hlc, 1790000000000, 3}, {hlc, ?LAST, 16#FFFF}]
@@ -106,10 +106,10 @@ bytes_are_the_stamp_test() ->
     ?assertEqual(<<0, 0, 0, 0, 0, 2, 0, 1>>, barrel_p2p_hlc:to_binary({hlc, 2, 1})),
     ?assertEqual(16#20001, barrel_p2p_hlc:pack({hlc, 2, 1})).
 
-a_stamp_has_its_parts_test() ->
+wall_time_and_logical_return_the_parts_test() ->
     ?assertEqual({5, 6}, {barrel_p2p_hlc:wall_time({hlc, 5, 6}), barrel_p2p_hlc:logical({hlc, 5, 6})}).
 
-what_is_no_stamp_is_refused_test() ->
+an_invalid_stamp_is_refused_test() ->
     [
         ?assertError(function_clause, barrel_p2p_hlc:pack(Bad))
      || Bad <- [now, {hlc, -1, 0}, {hlc, 0, 16#10000}, {hlc, ?LAST + 1, 0}, {hlc, 0.0, 0}, {0, 0}]

@@ -11,10 +11,10 @@ a_contact_has_a_name_with_and_without_an_address_test() ->
     ?assertEqual(?PEER, barrel_p2p_join:contact_node(?PEER)),
     ?assertEqual(?PEER, barrel_p2p_join:contact_node({?PEER, {"192.0.2.1", 9100}})).
 
-without_a_contact_nobody_is_waited_for_test() ->
+awaiting_no_contacts_is_an_error_test() ->
     ?assertEqual({error, no_contact}, barrel_p2p_join:await([], infinity)).
 
-what_is_no_contact_is_a_mistake_of_the_caller_test_() ->
+an_invalid_contact_raises_badarg_test_() ->
     Wrong = [<<"a@b">>, "a@b", seed, '', {?PEER, {"h", 70000}}, {?PEER, {{1270, 0, 0, 1}, 9100}}, {?PEER, {"h", port}}, {?PEER, "h"}],
     [
         {lists:flatten(io_lib:format("~0tp", [Contact])), fun() ->
@@ -24,24 +24,24 @@ what_is_no_contact_is_a_mistake_of_the_caller_test_() ->
      || Contact <- Wrong
     ].
 
-a_node_without_a_name_joins_nobody_test() ->
+a_node_without_a_name_cannot_join_test() ->
     case node() of
         'nonode@nohost' -> ?assertEqual({error, not_distributed}, barrel_p2p_join:join(?PEER));
         Node -> ?assertEqual({error, cannot_join_self}, barrel_p2p_join:join(Node))
     end.
 
-where_nobody_answered_is_in_the_cause_test() ->
+the_cause_names_the_address_test() ->
     ?assertNotEqual(nomatch, string:find(cause({connect, {unreachable, [?AT]}}), "192.0.2.1:9100")),
     ?assertNotEqual(nomatch, string:find(cause({connect, {econnrefused, ?AT}}), "192.0.2.1:9100")),
     ?assertNotEqual(nomatch, string:find(cause({connect, {no_route, ?AT}}), "192.0.2.1:9100")),
     V6 = {{16#fd00, 0, 0, 0, 0, 0, 0, 1}, 9100},
     ?assertNotEqual(nomatch, string:find(cause({connect, {econnrefused, V6}}), "[fd00::1]:9100")).
 
-which_log_has_the_command_that_accepts_a_key_is_in_the_remedy_test() ->
+the_remedy_for_a_changed_key_names_the_right_log_test() ->
     ?assertNotEqual(nomatch, string:find(remedy({auth, {refused, changed_key}}), "its log has the command")),
     ?assertNotEqual(nomatch, string:find(remedy({auth, changed_key}), "the log of this node has the command")).
 
-the_fingerprint_of_a_pinned_key_can_be_read_test() ->
+the_cause_names_the_pinned_fingerprint_test() ->
     Dir = filename:join(os:getenv("TMPDIR", "/tmp"), "barrel_p2p_join_tests_" ++ os:getpid()),
     ok = application:set_env(barrel_p2p, auth_key_dir, Dir),
     try

@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The encoding of keys is that of OTP 25, on every release.
+%%% @doc On every release, keys are encoded as on OTP 25.
 %%%
-%%% On OTP 25 random terms are compared with `term_to_binary'. Other releases read what OTP 25 wrote for such
-%%% terms, `barrel_p2p_key_tests_data/otp25.terms'. {@link write_reference/0} makes that file.
+%%% On OTP 25, the encoding of random terms is compared with `term_to_binary'. All releases also check the encodings
+%%% that OTP 25 wrote to `barrel_p2p_key_tests_data/otp25.terms'. {@link write_reference/0} creates that file.
 -module(barrel_p2p_key_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -22,21 +22,21 @@ write_reference() ->
 
 key_test_() ->
     {setup, fun barrel_p2p_term:create_counters/0, [
-        {timeout, 60, fun otp_25_wrote_the_same/0},
+        {timeout, 60, fun encodings_match_the_otp_25_reference/0},
         {timeout, 60, fun random_terms_are_encoded_as_on_otp_25/0},
         fun map_keys_are_in_term_order_at_every_depth/0,
         fun equal_terms_have_one_encoding/0,
         fun other_encodings_are_recognized/0,
         fun terms_that_cannot_be_read_have_a_reason/0,
-        fun sorts_of_terms_come_back/0
+        fun all_term_types_round_trip/0
     ]}.
 
-otp_25_wrote_the_same() ->
+encodings_match_the_otp_25_reference() ->
     {ok, File} = file:read_file(reference_file()),
     Written = binary_to_term(File),
     ?assertEqual(1000, length(Written)),
     [?assertEqual(Bytes, barrel_p2p_key:encode(binary_to_term(Bytes))) || Bytes <- Written],
-    %% the others are the same on every release
+    %% without maps in map keys, the standard encoding is the same on every release
     {Own, Others} = lists:partition(fun(Bytes) -> barrel_p2p_key:has_map_keys(binary_to_term(Bytes)) end, Written),
     ?assert(length(Own) > 50 andalso length(Others) > 500),
     [?assertEqual(Bytes, reference(binary_to_term(Bytes))) || Bytes <- Others].
@@ -46,13 +46,13 @@ random_terms_are_encoded_as_on_otp_25() ->
     _ = rand:seed(exsss, Seed),
     ?debugFmt("seed ~b", [Seed]),
     Terms = [random_term(3) || _ <- lists:seq(1, 3000)],
-    ok = lists:foreach(fun comes_back/1, Terms),
+    ok = lists:foreach(fun assert_round_trip/1, Terms),
     case erlang:system_info(otp_release) of
         "25" -> [?assertEqual(reference(Term), barrel_p2p_key:encode(Term)) || Term <- Terms];
         _ -> ok
     end.
 
-%% From OTP 26 on the VM orders these keys by the numbers of the atoms, the youngest last.
+%% From OTP 26 on, the VM orders these keys by atom index, the newest atom last.
 map_keys_are_in_term_order_at_every_depth() ->
     [Z, A] = [binary_to_atom(iolist_to_binary([C, integer_to_binary(erlang:unique_integer([positive]))])) || C <- "za"],
     Text = fun(Atom) -> atom_to_binary(Atom) end,
@@ -103,12 +103,12 @@ terms_that_cannot_be_read_have_a_reason() ->
     ?assertEqual({error, malformed}, barrel_p2p_key:decode(<<131, 116, 2:32, 97, 1, 97, 1, 97, 1, 97, 1>>)),
     ?assertEqual({error, malformed}, barrel_p2p_key:decode(<<>>)).
 
-sorts_of_terms_come_back() ->
+all_term_types_round_trip() ->
     Terms = [self(), make_ref(), hd(erlang:ports()), fun lists:map/2, <<5:3>>, list_to_tuple(lists:seq(1, 300))],
     Wrapped = [#{Term => {Term, #{}}} || Term <- Terms],
-    ok = lists:foreach(fun comes_back/1, Terms ++ Wrapped).
+    ok = lists:foreach(fun assert_round_trip/1, Terms ++ Wrapped).
 
-comes_back(Term) ->
+assert_round_trip(Term) ->
     Bytes = barrel_p2p_key:encode(Term),
     ?assertEqual({ok, Term, Bytes}, barrel_p2p_key:decode(Bytes)).
 

@@ -18,7 +18,7 @@ one_entry_or_equal_ones_are_shown_at_once_test() ->
     ?assertMatch({[], _}, barrel_p2p_map_keys:take_undecided(10, Three)),
     ?assertEqual([canonical, <<"a">>, <<"b">>], lists:sort(barrel_p2p_map_keys:encodings(key, Three))).
 
-the_entry_that_the_gossip_calls_newest_is_shown_test() ->
+the_entry_that_is_sorted_first_is_shown_test() ->
     Canonical = barrel_p2p_key:encode(key),
     lists:foreach(
         fun({Sorted, Newest}) ->
@@ -27,7 +27,7 @@ the_entry_that_the_gossip_calls_newest_is_shown_test() ->
             ?assertEqual(lists:sort([Canonical, <<"a">>]), lists:sort(Asked)),
             {[{key, {ok, Newest}}], Decided} = barrel_p2p_map_keys:sort(Sorted, Taken),
             ?assertMatch({[], _}, barrel_p2p_map_keys:take_undecided(10, Decided)),
-            %% the other one is left when it is removed
+            %% removing the newest entry makes the other one visible
             [Other] = [canonical, a] -- [Newest],
             Encoding = proplists:get_value(Newest, [{canonical, canonical}, {a, <<"a">>}]),
             ?assertMatch({{ok, Other}, _}, remove(Encoding, {ok, Newest}, Decided))
@@ -42,24 +42,24 @@ a_key_that_changes_while_it_is_sorted_is_sorted_again_test() ->
     ?assertEqual({[], Changed}, barrel_p2p_map_keys:sort(Asked, Changed)),
     {Again, Retaken} = barrel_p2p_map_keys:take_undecided(10, Changed),
     ?assertMatch({[{key, _}], _}, barrel_p2p_map_keys:sort(Again, Retaken)),
-    %% an entry that is removed may decide it, and so may a write that makes all equal
+    %% a removal can decide the key, and so can a write that makes all entries equal
     ?assertMatch({{ok, canonical}, _}, remove(<<"a">>, {ok, canonical}, Changed)),
     ?assertMatch({{ok, later}, _}, put(canonical, {ok, later}, {ok, canonical}, 1, Changed)).
 
-%% The first entry of a key that is seen may be one in another encoding.
+%% The first event for a key may be for a non-canonical encoding.
 an_unknown_entry_that_is_removed_changes_nothing_test() ->
     New = barrel_p2p_map_keys:new(),
     ?assertEqual({{ok, 1}, New}, remove(<<"a">>, {ok, 1}, New)),
     ?assertEqual({undecided, New}, remove(<<"a">>, stale, New)).
 
-%% A process that starts again does not know of which entry the table has the value.
+%% A restarted process does not know which entry the table's value came from.
 a_value_from_before_a_replay_stays_until_the_entries_are_sorted_test() ->
     {undecided, One} = put(<<"a">>, {ok, a}, stale, 1, barrel_p2p_map_keys:new()),
     {undecided, Two} = put(canonical, {ok, c}, stale, 1, One),
     {_, Taken} = barrel_p2p_map_keys:take_undecided(10, Two),
     ?assertMatch({[{key, {ok, c}}], _}, barrel_p2p_map_keys:sort([barrel_p2p_key:encode(key), <<"a">>], Taken)).
 
-what_a_replay_does_not_have_is_gone_test() ->
+entries_missing_from_a_replay_are_removed_test() ->
     {_, One} = put(<<"a">>, {ok, a}, {ok, c}, 1, barrel_p2p_map_keys:new()),
     {_, Two} = put(canonical, {ok, c}, none, 2, One),
     ?assertEqual({[{key, {ok, c}}], barrel_p2p_map_keys:new()}, barrel_p2p_map_keys:finish_replay(2, Two)),

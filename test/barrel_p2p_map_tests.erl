@@ -1,13 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Maps of a VM alone: what the API answers, what is shown, what is kept. Several
-%%% nodes are the business of `maps_SUITE'. This module is a validator and a subscriber there.
+%%% @doc Maps in a single VM: results, visibility and persistence. `maps_SUITE' tests several nodes.
+%%% This module also provides the validators and the subscriber for the VM under test.
 -module(barrel_p2p_map_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
-%% In the other VM
+%% Called in the VM under test
 -export([is_small/1, crashes/1, waits_for_gate/1, relay/2, put_bytes/3, recall_bytes/3]).
 
 -define(WAIT_MS, 30000).
@@ -21,7 +21,7 @@ waits_for_gate(_Value) ->
         {'DOWN', Gate, process, _, _} -> true
     end.
 
-%% Subscribes in the other VM, and hands what comes to this one.
+%% Subscribes in the VM under test and records the events in the table `Events'.
 relay(Map, Events) ->
     Starter = self(),
     Pid = spawn(fun() ->
@@ -33,12 +33,12 @@ relay(Map, Events) ->
         {subscribed, Pid} -> Pid
     end.
 
-%% Writes an entry as another node may have written it.
+%% Writes an encoded entry, as another node might.
 put_bytes(Map, Key, Value) ->
     Id = barrel_p2p_nif:map_id(atom_to_binary(Map)),
     ok = barrel_p2p_gossip:write(fun(Node, Request) -> barrel_p2p_nif:map_put(Node, Request, Id, Key, Value) end).
 
-%% Writes an entry with a stamp that is older than all others.
+%% Writes an entry with a timestamp older than all others.
 recall_bytes(Map, Key, Value) ->
     Id = barrel_p2p_nif:map_id(atom_to_binary(Map)),
     ok = barrel_p2p_gossip:write(fun(Node, Request) -> barrel_p2p_nif:map_recall(Node, Request, Id, Key, Value, false) end).
@@ -56,26 +56,26 @@ map_test_() ->
             [
                 {Title, {timeout, 60, fun() -> Test(Vm) end}}
              || {Title, Test} <- [
-                    {"what is written is read", fun written_is_read/1},
+                    {"a written value can be read", fun written_is_read/1},
                     {"keys and values are any terms", fun any_terms/1},
                     {"a key has one value, however its entries are encoded", fun other_encodings/1},
                     {"of several encodings of a key the latest write is read", fun latest_encoding/1},
                     {"-0.0 in a key is 0.0, in a value it stays", fun negative_zero/1},
-                    {"entries that wait for atoms are shown when the bound was raised", fun hidden_entries/1},
+                    {"entries beyond the atom budget become visible when the limit is raised", fun hidden_entries/1},
                     {"names and options are checked", fun names_and_options/1},
-                    {"without a map there is nothing", fun no_such_map/1},
-                    {"a map is made once", fun made_once/1},
-                    {"a map that is deleted is gone and begins empty", fun deleted/1},
+                    {"a map that is not open has no entries and refuses writes", fun no_such_map/1},
+                    {"opening a map again returns the same map", fun opened_twice/1},
+                    {"a deleted map is gone, and empty when it is opened again", fun deleted/1},
                     {"a validator refuses values", fun validators/1},
-                    {"what is too large is refused", fun too_large/1},
-                    {"events tell changes and nothing else", fun events/1},
+                    {"an entry that is too large is refused", fun too_large/1},
+                    {"events are sent only for changes", fun events/1},
                     {"a subscriber that dies is forgotten", fun dead_subscriber/1},
-                    {"a process that dies is started again, its table is whole", fun process_dies/1},
-                    {"a store that dies takes no map with it", fun store_dies/1},
+                    {"a restarted map process repairs its table", fun process_dies/1},
+                    {"maps survive a crash of barrel_p2p_gossip", fun gossip_dies/1},
                     {"a configured map has the entries of its file when the application has started", fun file_at_start/1},
-                    {"a key that may be in a file that is not read yet is not called missing", fun slow_file/1},
-                    {"other processes that die take no map with them", fun others_die/1},
-                    {"many write at once", fun many_write/1}
+                    {"a key is not reported missing while the file is being read", fun slow_file/1},
+                    {"maps survive crashes of other processes", fun others_die/1},
+                    {"many processes write concurrently", fun concurrent_writes/1}
                 ]
             ]
         end}}.
@@ -98,19 +98,19 @@ any_terms(Vm) ->
     {ok, _} = call(Vm, new_map, [terms]),
     Terms = [1, 1.0, <<"1">>, "1", {a, [b]}, #{k => v}, [], '', make_ref(), self(), fun lists:map/2, <<1:3>>],
     [ok = call(Vm, map_put, [terms, Term, {value, Term}]) || Term <- Terms],
-    %% 1 and 1.0 are two keys, which sort as one
+    %% 1 and 1.0 are different keys but compare equal
     Encoded = fun(Pairs) -> lists:sort([term_to_binary(Pair) || Pair <- Pairs]) end,
     ?assertEqual(Encoded([{T, {value, T}} || T <- Terms]), Encoded(call(Vm, map_to_list, [terms]))),
     [?assertEqual({ok, {value, Term}}, call(Vm, map_get, [terms, Term])) || Term <- Terms].
 
-%% The entry that arrives last is older than the other one, in whichever encoding it is.
+%% The entry that arrives last is the older one. Tested with both encodings.
 latest_encoding(Vm) ->
     {Key, Other} = reordered(),
     Canonical = barrel_p2p_key:encode(Key),
     {ok, _} = call(Vm, new_map, [latest, #{persist => true}]),
     Events = new_events(Vm),
     Relay = test_vm:call(Vm, ?MODULE, relay, [latest, Events]),
-    Reads = fun(Value) ->
+    AssertValue = fun(Value) ->
         ?assertEqual({{ok, Value}, [{Key, Value}]}, {call(Vm, map_get, [latest, Key]), call(Vm, map_to_list, [latest])})
     end,
     lists:foreach(
@@ -118,15 +118,15 @@ latest_encoding(Vm) ->
             Bytes = barrel_p2p_term:encode(Value),
             ok = test_vm:call(Vm, ?MODULE, put_bytes, [latest, New, Bytes]),
             ok = test_vm:call(Vm, ?MODULE, recall_bytes, [latest, Old, barrel_p2p_term:encode(old)]),
-            %% a later write into the map is answered behind the order of these two
+            %% the reply to a later write comes after the two entries have been sorted
             ok = call(Vm, map_put, [latest, marker, 1]),
             ok = call(Vm, map_remove, [latest, marker]),
-            Reads(Value),
-            %% the gossip tells them in the order of their bytes
+            AssertValue(Value),
+            %% the replay reports the entries in byte order
             ok = test_vm:call(Vm, application, stop, [barrel_p2p]),
             {ok, _} = test_vm:call(Vm, application, ensure_all_started, [barrel_p2p]),
             {ok, _} = call(Vm, new_map, [latest, #{persist => true}]),
-            Reads(Value),
+            AssertValue(Value),
             ok = call(Vm, map_remove, [latest, Key]),
             ?assertEqual([], call(Vm, map_to_list, [latest])),
             ok = call(Vm, delete_map, [latest]),
@@ -134,12 +134,11 @@ latest_encoding(Vm) ->
         end,
         [{Canonical, Other, canonical}, {Other, Canonical, other}]
     ),
-    %% `old' was never shown
+    %% `old' was never visible
     await_events(Vm, Events, [{put, Key, canonical}, {put, marker, 1}, {remove, marker}]),
     true = test_vm:call(Vm, erlang, exit, [Relay, kill]).
 
-%% A key, and its encoding by nodes of the released version on newer releases of OTP: they write the keys of a map in
-%% another order.
+%% A key, and its encoding by the released version on newer OTP releases, which order map keys differently.
 reordered() ->
     {#{a => 1, b => 2}, <<131, 116, 2:32, 119, 1, "b", 97, 2, 119, 1, "a", 97, 1>>}.
 
@@ -147,36 +146,36 @@ other_encodings(Vm) ->
     {Key, Bytes} = reordered(),
     {ok, _} = call(Vm, new_map, [encodings]),
     PutOther = fun(Value) -> ok = test_vm:call(Vm, ?MODULE, put_bytes, [encodings, Bytes, barrel_p2p_term:encode(Value)]) end,
-    %% the gossip has them in the order of their bytes
+    %% the replay reports the entries in byte order
     Replay = fun() ->
         {ok, #{pid := Pid}} = test_vm:call(Vm, barrel_p2p_map_sup, find, [encodings]),
         true = test_vm:call(Vm, erlang, exit, [Pid, kill]),
         await(fun() -> call(Vm, map_put, [encodings, marker, Pid]) =:= ok end)
     end,
-    Shows = fun(Value) ->
+    AwaitValue = fun(Value) ->
         await(fun() -> call(Vm, map_get, [encodings, Key]) =:= Value end),
         Count = length([ok || Value =/= not_found]),
         ?assertEqual(Count, length([K || K <- call(Vm, map_keys, [encodings]), K =/= marker]))
     end,
     PutOther(first),
-    Shows({ok, first}),
+    AwaitValue({ok, first}),
     ok = call(Vm, map_remove, [encodings, Key]),
     ?assertEqual(not_found, call(Vm, map_get, [encodings, Key])),
     Replay(),
-    Shows(not_found),
+    AwaitValue(not_found),
     PutOther(second),
-    Shows({ok, second}),
+    AwaitValue({ok, second}),
     ok = call(Vm, map_put, [encodings, Key, third]),
     ?assertEqual({ok, third}, call(Vm, map_get, [encodings, Key])),
     Replay(),
-    Shows({ok, third}),
+    AwaitValue({ok, third}),
     PutOther(fourth),
-    Shows({ok, fourth}),
+    AwaitValue({ok, fourth}),
     Replay(),
-    Shows({ok, fourth}),
+    AwaitValue({ok, fourth}),
     ok = call(Vm, map_remove, [encodings, Key]),
     Replay(),
-    Shows(not_found).
+    AwaitValue(not_found).
 
 negative_zero(Vm) ->
     {ok, _} = call(Vm, new_map, [zero]),
@@ -199,17 +198,17 @@ negative_zero(Vm) ->
 hidden_entries(Vm) ->
     {ok, _} = call(Vm, new_map, [hidden]),
     #{new_atoms := Used} = test_vm:call(Vm, barrel_p2p_term, stats, []),
-    Bound = fun(Most) -> ok = test_vm:call(Vm, application, set_env, [barrel_p2p, max_remote_atoms, Most]) end,
+    SetLimit = fun(Max) -> ok = test_vm:call(Vm, application, set_env, [barrel_p2p, max_remote_atoms, Max]) end,
     Atom = fun(Kind, N) -> iolist_to_binary([131, 119, 10, Kind, io_lib:format("~4..0b", [N])]) end,
     Numbers = lists:seq(1, 1200),
-    Bound(Used),
+    SetLimit(Used),
     %% half of them have a new atom in the key, half in the value
     [ok = test_vm:call(Vm, ?MODULE, put_bytes, [hidden, Atom("hidkey", N), <<131, 97, 1>>]) || N <- Numbers, N rem 2 =:= 0],
     [ok = test_vm:call(Vm, ?MODULE, put_bytes, [hidden, barrel_p2p_key:encode(N), Atom("hidval", N)]) || N <- Numbers, N rem 2 =:= 1],
     Hidden = fun() -> proplists:get_value(hidden, test_vm:call(Vm, barrel_p2p_map_sup, hidden, [])) end,
     await(fun() -> Hidden() =:= 1200 end),
     ?assertEqual([], call(Vm, map_to_list, [hidden])),
-    Bound(Used + 1200),
+    SetLimit(Used + 1200),
     await(fun() -> Hidden() =:= 0 end),
     ?assertEqual(1200, length(call(Vm, map_keys, [hidden]))),
     Texts = [{as_text(Key), as_text(Value)} || {Key, Value} <- call(Vm, map_to_list, [hidden])],
@@ -217,7 +216,7 @@ hidden_entries(Vm) ->
     ?assert(lists:member({<<"hidkey0002">>, <<"1">>}, Texts)),
     ok = test_vm:call(Vm, application, unset_env, [barrel_p2p, max_remote_atoms]).
 
-%% An atom in this module would be known to the other VM.
+%% A literal atom in this module would also exist in the VM under test.
 as_text(Term) ->
     unicode:characters_to_binary(io_lib:format("~tp", [Term])).
 
@@ -248,7 +247,7 @@ no_such_map(Vm) ->
     ?assertEqual([], call(Vm, map_to_list, [nowhere])),
     ?assertEqual(ok, call(Vm, delete_map, [nowhere])).
 
-made_once(Vm) ->
+opened_twice(Vm) ->
     {ok, Pid} = call(Vm, new_map, [once]),
     ok = call(Vm, map_put, [once, k, v]),
     ?assertEqual({ok, Pid}, call(Vm, new_map, [once, #{validator => {?MODULE, crashes}}])),
@@ -256,16 +255,16 @@ made_once(Vm) ->
     ?assertEqual(ok, call(Vm, map_put, [once, k, w])).
 
 deleted(Vm) ->
-    {ok, Pid} = call(Vm, new_map, [doomed]),
-    ok = call(Vm, map_put, [doomed, k, v]),
-    ?assertEqual(ok, call(Vm, delete_map, [doomed])),
-    ?assertEqual(not_found, call(Vm, map_get, [doomed, k])),
-    ?assertEqual({error, no_such_map}, call(Vm, map_put, [doomed, k, v])),
+    {ok, Pid} = call(Vm, new_map, [deleted_map]),
+    ok = call(Vm, map_put, [deleted_map, k, v]),
+    ?assertEqual(ok, call(Vm, delete_map, [deleted_map])),
+    ?assertEqual(not_found, call(Vm, map_get, [deleted_map, k])),
+    ?assertEqual({error, no_such_map}, call(Vm, map_put, [deleted_map, k, v])),
     ?assertNot(test_vm:call(Vm, erlang, is_process_alive, [Pid])),
-    {ok, _} = call(Vm, new_map, [doomed]),
-    ?assertEqual([], call(Vm, map_to_list, [doomed])),
-    ?assertEqual(ok, call(Vm, map_put, [doomed, k, v])),
-    ?assertEqual({ok, v}, call(Vm, map_get, [doomed, k])).
+    {ok, _} = call(Vm, new_map, [deleted_map]),
+    ?assertEqual([], call(Vm, map_to_list, [deleted_map])),
+    ?assertEqual(ok, call(Vm, map_put, [deleted_map, k, v])),
+    ?assertEqual({ok, v}, call(Vm, map_get, [deleted_map, k])).
 
 validators(Vm) ->
     {ok, _} = call(Vm, new_map, [small, #{validator => {?MODULE, is_small}}]),
@@ -274,24 +273,24 @@ validators(Vm) ->
     ?assertEqual({ok, 9}, call(Vm, map_get, [small, k])),
     {ok, _} = call(Vm, new_map, [broken, #{validator => {?MODULE, crashes}}]),
     ?assertEqual({error, invalid_value}, call(Vm, map_put, [broken, k, 1])),
-    {ok, _} = call(Vm, new_map, [funny, #{validator => fun ?MODULE:is_small/1}]),
-    ?assertEqual({error, invalid_value}, call(Vm, map_put, [funny, k, large])),
-    ?assertEqual(ok, call(Vm, map_put, [funny, k, 1])).
+    {ok, _} = call(Vm, new_map, [with_fun, #{validator => fun ?MODULE:is_small/1}]),
+    ?assertEqual({error, invalid_value}, call(Vm, map_put, [with_fun, k, large])),
+    ?assertEqual(ok, call(Vm, map_put, [with_fun, k, 1])).
 
 too_large(Vm) ->
     {ok, _} = call(Vm, new_map, [large]),
     {ok, Document} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/maps.md")),
     {match, [KiB]} = re:run(Document, "have more than ([0-9]+) KiB", [{capture, all_but_first, list}]),
-    %% four bytes of the key, six at the beginning of a binary
-    Most = list_to_integer(KiB) * 1024 - 4 - 6,
-    ?assertEqual({error, too_large}, call(Vm, map_put, [large, k, binary:copy(<<0>>, Most + 1)])),
+    %% four bytes for the key, six for the binary's header
+    Max = list_to_integer(KiB) * 1024 - 4 - 6,
+    ?assertEqual({error, too_large}, call(Vm, map_put, [large, k, binary:copy(<<0>>, Max + 1)])),
     ?assertEqual(not_found, call(Vm, map_get, [large, k])),
-    ?assertEqual(ok, call(Vm, map_put, [large, k, binary:copy(<<0>>, Most)])),
+    ?assertEqual(ok, call(Vm, map_put, [large, k, binary:copy(<<0>>, Max)])),
     Put = fun() -> barrel_p2p:map_put(large, k, binary:copy(<<0>>, 100 bsl 20)) end,
     Encoders = [{Module, encode, 1} || Module <- [barrel_p2p_key, barrel_p2p_term]],
     ?assertEqual({{error, too_large}, []}, test_vm:call(Vm, test_calls, during, [Put, Encoders])).
 
-%% What docs/maps.md says of a full map. To fill one takes too long.
+%% Compares docs/maps.md with the Rust constants, because filling a map takes too long.
 the_limits_of_a_map_are_those_of_the_gossip_test() ->
     File = fun(Name) ->
         {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), Name)),
@@ -303,53 +302,53 @@ the_limits_of_a_map_are_those_of_the_gossip_test() ->
     ?assertMatch({match, _}, re:run(File("docs/maps.md"), "`\\{error, full\\}` \\| a million entries, or 256 MiB")).
 
 events(Vm) ->
-    {ok, _} = call(Vm, new_map, [told]),
+    {ok, _} = call(Vm, new_map, [watched]),
     Events = new_events(Vm),
-    Relay = test_vm:call(Vm, ?MODULE, relay, [told, Events]),
-    ok = call(Vm, subscribe_map, [told, Relay]),
-    ok = call(Vm, map_put, [told, a, 1]),
-    ok = call(Vm, map_put, [told, a, 1]),
-    ok = call(Vm, map_put, [told, a, 2]),
-    ok = call(Vm, map_remove, [told, b]),
-    ok = call(Vm, map_remove, [told, a]),
+    Relay = test_vm:call(Vm, ?MODULE, relay, [watched, Events]),
+    ok = call(Vm, subscribe_map, [watched, Relay]),
+    ok = call(Vm, map_put, [watched, a, 1]),
+    ok = call(Vm, map_put, [watched, a, 1]),
+    ok = call(Vm, map_put, [watched, a, 2]),
+    ok = call(Vm, map_remove, [watched, b]),
+    ok = call(Vm, map_remove, [watched, a]),
     await_events(Vm, Events, [{put, a, 1}, {put, a, 2}, {remove, a}]),
-    ok = call(Vm, unsubscribe_map, [told, Relay]),
-    ok = call(Vm, unsubscribe_map, [told, Relay]),
-    ok = call(Vm, map_put, [told, a, 3]),
-    ok = call(Vm, subscribe_map, [told, Relay]),
-    ok = call(Vm, map_put, [told, a, 4]),
+    ok = call(Vm, unsubscribe_map, [watched, Relay]),
+    ok = call(Vm, unsubscribe_map, [watched, Relay]),
+    ok = call(Vm, map_put, [watched, a, 3]),
+    ok = call(Vm, subscribe_map, [watched, Relay]),
+    ok = call(Vm, map_put, [watched, a, 4]),
     await_events(Vm, Events, [{put, a, 1}, {put, a, 2}, {remove, a}, {put, a, 4}]).
 
 dead_subscriber(Vm) ->
-    {ok, _} = call(Vm, new_map, [lonely]),
-    Relay = test_vm:call(Vm, ?MODULE, relay, [lonely, new_events(Vm)]),
-    ?assertEqual([Relay], test_vm:call(Vm, barrel_p2p_map_sup, subscribers, [lonely])),
+    {ok, _} = call(Vm, new_map, [unwatched]),
+    Relay = test_vm:call(Vm, ?MODULE, relay, [unwatched, new_events(Vm)]),
+    ?assertEqual([Relay], test_vm:call(Vm, barrel_p2p_map_sup, subscribers, [unwatched])),
     true = test_vm:call(Vm, erlang, exit, [Relay, kill]),
-    await(fun() -> test_vm:call(Vm, barrel_p2p_map_sup, subscribers, [lonely]) =:= [] end).
+    await(fun() -> test_vm:call(Vm, barrel_p2p_map_sup, subscribers, [unwatched]) =:= [] end).
 
 process_dies(Vm) ->
-    {ok, Pid} = call(Vm, new_map, [phoenix, #{validator => {?MODULE, is_small}}]),
-    %% more than one part of the telling
+    {ok, Pid} = call(Vm, new_map, [restarted, #{validator => {?MODULE, is_small}}]),
+    %% enough for several replay batches
     Keys = lists:seq(1, 2500),
-    ok = test_vm:call(Vm, lists, foreach, [fun_put(phoenix, 7), Keys]),
+    ok = test_vm:call(Vm, lists, foreach, [fun_put(restarted, 7), Keys]),
     Events = new_events(Vm),
-    Relay = test_vm:call(Vm, ?MODULE, relay, [phoenix, Events]),
-    %% a wrong picture, to see it mended
-    {ok, Table, read} = test_vm:call(Vm, barrel_p2p_map_sup, find_table, [phoenix]),
+    Relay = test_vm:call(Vm, ?MODULE, relay, [restarted, Events]),
+    %% corrupt the table, to check that the replay repairs it
+    {ok, Table, read} = test_vm:call(Vm, barrel_p2p_map_sup, find_table, [restarted]),
     true = test_vm:call(Vm, ets, insert, [Table, {not_there, 1}]),
     true = test_vm:call(Vm, ets, delete, [Table, 2000]),
     true = test_vm:call(Vm, erlang, exit, [Pid, kill]),
     await_events(Vm, Events, [{put, 2000, 7}, {remove, not_there}]),
-    ?assertEqual([{K, 7} || K <- Keys], lists:sort(call(Vm, map_to_list, [phoenix]))),
-    ?assertEqual({error, invalid_value}, call(Vm, map_put, [phoenix, k, 10])),
-    ?assertEqual(ok, call(Vm, map_put, [phoenix, 1, 8])),
+    ?assertEqual([{K, 7} || K <- Keys], lists:sort(call(Vm, map_to_list, [restarted]))),
+    ?assertEqual({error, invalid_value}, call(Vm, map_put, [restarted, k, 10])),
+    ?assertEqual(ok, call(Vm, map_put, [restarted, 1, 8])),
     await_events(Vm, Events, [{put, 2000, 7}, {remove, not_there}, {put, 1, 8}]),
-    {ok, New} = call(Vm, new_map, [phoenix]),
+    {ok, New} = call(Vm, new_map, [restarted]),
     ?assertNotEqual(Pid, New),
     true = test_vm:call(Vm, erlang, exit, [Relay, kill]).
 
-%% The gossip begins anew with it; what a map with `persist' had is on the disk.
-store_dies(Vm) ->
+%% The gossip node restarts too. A map with `persist' gets its entries back from the disk.
+gossip_dies(Vm) ->
     {ok, Pid} = call(Vm, new_map, [durable, #{persist => true}]),
     ok = call(Vm, map_put, [durable, k, v]),
     true = test_vm:call(Vm, erlang, exit, [test_vm:call(Vm, erlang, whereis, [barrel_p2p_gossip]), kill]),
@@ -363,7 +362,7 @@ store_dies(Vm) ->
     {ok, _} = call(Vm, new_map, [durable, #{persist => true}]),
     ?assertEqual([{k, v}, {l, w}], lists:sort(call(Vm, map_to_list, [durable]))).
 
-%% More entries than a map receives in one piece.
+%% More entries than fit into one replay batch.
 file_at_start(Vm) ->
     {ok, _} = call(Vm, new_map, [configured, #{persist => true}]),
     All = [{K, K} || K <- lists:seq(1, 6000)],
@@ -379,7 +378,7 @@ file_at_start(Vm) ->
     ok = test_vm:call(Vm, application, unset_env, [barrel_p2p, replicated_maps]),
     ok = call(Vm, delete_map, [configured]).
 
-%% The validator holds up the map.
+%% The validator blocks the map's process.
 slow_file(Vm) ->
     {ok, _} = call(Vm, new_map, [slow, #{persist => true}]),
     ok = call(Vm, map_put, [slow, k, v]),
@@ -400,22 +399,22 @@ slow_file(Vm) ->
     ?assertEqual({ok, v}, call(Vm, map_get, [slow, k])),
     ?assertEqual(not_found, call(Vm, map_get, [slow, unknown])).
 
-%% Also none that was made without the configuration.
+%% The map is not in the configuration, and must survive anyway.
 others_die(Vm) ->
     {ok, Pid} = call(Vm, new_map, [kept, #{persist => true}]),
     ok = call(Vm, map_put, [kept, k, v]),
     Whereis = fun(Name) -> test_vm:call(Vm, erlang, whereis, [Name]) end,
     Die = fun(Name) ->
-        Store = Whereis(barrel_p2p_gossip),
+        Gossip = Whereis(barrel_p2p_gossip),
         true = test_vm:call(Vm, erlang, exit, [Whereis(Name), kill]),
-        await(fun() -> not lists:member(Whereis(barrel_p2p_gossip), [Store, undefined]) end)
+        await(fun() -> not lists:member(Whereis(barrel_p2p_gossip), [Gossip, undefined]) end)
     end,
     lists:foreach(Die, [barrel_p2p_events, barrel_p2p_plumtree, barrel_p2p_registry]),
     ?assertEqual({ok, Pid}, call(Vm, new_map, [kept])),
     await(fun() -> call(Vm, map_put, [kept, l, w]) =:= ok end),
     ?assertEqual([{k, v}, {l, w}], lists:sort(call(Vm, map_to_list, [kept]))).
 
-many_write(Vm) ->
+concurrent_writes(Vm) ->
     {ok, _} = call(Vm, new_map, [busy, #{persist => true}]),
     Write = fun(N) -> [barrel_p2p:map_put(busy, {N, K}, K) || K <- lists:seq(1, 50)] end,
     ?assertEqual([ok], write_at_once(Vm, 40, Write)),
@@ -431,7 +430,7 @@ call(Vm, Function, Arguments) ->
 fun_put(Map, Value) ->
     fun(Key) -> ok = barrel_p2p:map_put(Map, Key, Value) end.
 
-%% Has a number of processes write, each with its number. Answers the different results.
+%% Runs `Write(N)' in `Writers' concurrent processes and returns the distinct results.
 write_at_once(Vm, Writers, Write) ->
     Run = fun() ->
         Monitors = [spawn_monitor(fun() -> exit({done, Write(N)}) end) || N <- lists:seq(1, Writers)],
@@ -439,7 +438,7 @@ write_at_once(Vm, Writers, Write) ->
     end,
     test_vm:call(Vm, erlang, apply, [Run, []]).
 
-%% A table that outlives the process of the call.
+%% Creates a table that outlives the calling process.
 new_events(Vm) ->
     Make = fun() ->
         Caller = self(),
@@ -456,11 +455,11 @@ new_events(Vm) ->
     test_vm:call(Vm, erlang, apply, [Make, []]).
 
 await_events(Vm, Events, Expected) ->
-    Told = fun() -> [Event || {_, Event} <- test_vm:call(Vm, ets, tab2list, [Events])] end,
-    await(fun() -> length(Told()) >= length(Expected) end),
-    ?assertEqual(Expected, Told()).
+    Received = fun() -> [Event || {_, Event} <- test_vm:call(Vm, ets, tab2list, [Events])] end,
+    await(fun() -> length(Received()) >= length(Expected) end),
+    ?assertEqual(Expected, Received()).
 
-%% What has no message to wait for.
+%% Polls a condition for which there is no message to wait for.
 await(Condition) ->
     await(Condition, erlang:monotonic_time(millisecond) + ?WAIT_MS).
 

@@ -8,16 +8,16 @@ one_of_two_nodes_connects_at_once_test() ->
     ?assertEqual(0, barrel_p2p_mesh:delay('a@h', 'b@h')),
     ?assertEqual(2000, barrel_p2p_mesh:delay('b@h', 'a@h')).
 
-attempts_become_rarer_up_to_one_in_a_minute_test() ->
+the_backoff_doubles_up_to_one_minute_test() ->
     ?assertEqual([2000, 4000, 8000, 16000, 32000, 60000, 60000], [barrel_p2p_mesh:backoff(N) || N <- [1, 2, 3, 4, 5, 6, 1000]]).
 
 members_that_are_hidden_or_unreachable_are_not_missing_test() ->
     ok = barrel_p2p_directory:create_table(),
-    Card = #{key => <<0:256>>, addresses => [], incarnation => 1, status => up, hidden => false},
+    Member = #{key => <<0:256>>, addresses => [], incarnation => 1, status => up, hidden => false},
     try
-        ok = barrel_p2p_directory:put('visible@h', Card),
-        ok = barrel_p2p_directory:put('hidden@h', Card#{hidden := true}),
-        ok = barrel_p2p_directory:put('gone@h', Card#{status := unreachable}),
+        ok = barrel_p2p_directory:put('visible@h', Member),
+        ok = barrel_p2p_directory:put('hidden@h', Member#{hidden := true}),
+        ok = barrel_p2p_directory:put('gone@h', Member#{status := unreachable}),
         ?assertEqual(['visible@h'], barrel_p2p_mesh:missing())
     after
         true = ets:delete(barrel_p2p_members)

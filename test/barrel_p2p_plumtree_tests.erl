@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Broadcasts on one node: who gets what, and what is refused.
+%%% @doc Broadcasts on a single node: delivery and refusals.
 -module(barrel_p2p_plumtree_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -11,11 +11,11 @@ broadcast_test_() ->
         fun a_subscriber_gets_each_message_once/0,
         fun a_subscriber_of_tags_gets_only_them/0,
         fun only_a_process_subscribes/0,
-        fun who_unsubscribed_gets_nothing/0,
+        fun an_unsubscribed_process_gets_nothing/0,
         fun a_dead_subscriber_is_forgotten/0,
         fun more_than_a_mebibyte_is_refused/0,
-        fun what_cannot_be_decoded_is_counted/0,
-        fun the_figures_are_there_without_neighbours/0
+        fun undecodable_messages_are_counted/0,
+        fun statistics_are_zero_without_neighbours/0
     ]}.
 
 a_subscriber_gets_each_message_once() ->
@@ -37,7 +37,7 @@ only_a_process_subscribes() ->
     ?assertError(function_clause, barrel_p2p_plumtree:subscribe(a_name)),
     ?assertError(function_clause, barrel_p2p_plumtree:subscribe(a_name, tag)).
 
-who_unsubscribed_gets_nothing() ->
+an_unsubscribed_process_gets_nothing() ->
     ok = barrel_p2p_plumtree:subscribe(self()),
     ok = barrel_p2p_plumtree:unsubscribe(self()),
     ok = barrel_p2p_plumtree:broadcast(tag, x),
@@ -61,19 +61,19 @@ more_than_a_mebibyte_is_refused() ->
     ?assertEqual({{error, too_large}, []}, test_calls:during(Broadcast, [{erlang, term_to_binary, 2}])),
     ?assertMatch([{size, _}], messages()).
 
-what_cannot_be_decoded_is_counted() ->
+undecodable_messages_are_counted() ->
     ok = barrel_p2p_plumtree:subscribe(self()),
     [ok = barrel_p2p_plumtree:received(Body) || Body <- [<<>>, <<131, 119, 4, "\xff\xff\xff\xff">>, term_to_binary(no_pair)]],
     ?assertEqual([], messages()),
     ?assertMatch(#{undecodable := 3}, barrel_p2p_plumtree:get_stats()).
 
-the_figures_are_there_without_neighbours() ->
-    Figures = [
+statistics_are_zero_without_neighbours() ->
+    Keys = [
         eager_peers, lazy_peers, cached_messages, pending_ihaves, broadcasts, gossip_sent, gossip_received, duplicates,
         ihave_sent, ihave_received, graft_sent, graft_received, prune_sent, prune_received, lost, undecodable
     ],
     Stats = barrel_p2p_plumtree:get_stats(),
-    ?assertEqual(lists:sort(Figures), lists:sort(maps:keys(Stats))),
+    ?assertEqual(lists:sort(Keys), lists:sort(maps:keys(Stats))),
     ?assertEqual(0, lists:sum(maps:values(Stats))).
 
 %%%===================================================================
@@ -93,9 +93,9 @@ stop(Sup) ->
         {'DOWN', Monitor, process, Sup, _} -> ok
     end.
 
-%% All that came so far: an answer of the process comes behind its messages.
+%% Returns all messages so far. The call is a barrier: its reply comes after the server's earlier messages.
 messages() ->
-    _ = gen_server:call(barrel_p2p_plumtree, what_came_before),
+    _ = gen_server:call(barrel_p2p_plumtree, barrier),
     received().
 
 received() ->

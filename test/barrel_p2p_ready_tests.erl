@@ -8,7 +8,7 @@ a_node_has_started_when_its_boot_script_has_ended_test() ->
     States = [{starting, applications_loaded}, {starting, started}, {started, started}, {stopping, started}],
     ?assertEqual([[starting], [], [], [stopping]], [barrel_p2p_ready:boot(State) || State <- States]).
 
-%% As a container starts a node.
+%% Containers often start a node this way.
 a_function_of_the_command_line_may_never_return_test_() ->
     Wait = "register(waiting, self()), receive never -> ok end.",
     test_vm:test(["-eval", Wait], fun(Vm) ->

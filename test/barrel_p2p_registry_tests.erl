@@ -1,13 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Services of one node, with the real library below and nobody else in the cluster.
+%%% @doc Services on a single node, with the real native library.
 -module(barrel_p2p_registry_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 -include("barrel_p2p.hrl").
 
-%% What the names are for: callbacks of a gen_server, a gen_statem and a supervisor
+%% Callbacks of the gen_server, gen_statem and supervisor that test `via' names
 -export([init/1, handle_call/3, handle_cast/2, callback_mode/0, ready/3, start_server/1]).
 
 -define(WAIT_MS, 10000).
@@ -15,34 +15,34 @@
 registry_test_() ->
     Cases = [
         fun a_name_is_found_when_the_call_returns/0,
-        fun a_node_gives_a_name_once/0,
+        fun a_name_is_unique_per_node/0,
         fun only_processes_of_this_node_are_registered/0,
-        fun only_processes_have_names_and_are_told/0,
-        fun retries_are_a_number_of_times/0,
-        fun name_and_meta_have_a_bound/0,
+        fun only_pids_can_register_and_subscribe/0,
+        fun retries_must_be_a_non_negative_integer/0,
+        fun name_and_meta_have_a_size_limit/0,
         fun meta_is_updated/0,
         fun any_term_is_a_name/0,
         {timeout, 120, fun a_node_has_as_many_services_as_documented/0},
         {timeout, 60, fun services_of_a_node_take_as_many_bytes_as_documented/0},
         fun negative_zero_is_zero_in_a_name/0,
-        fun the_death_of_a_process_takes_its_names/0,
-        fun whoever_comes_after_a_dead_process_gets_its_name/0,
-        fun thousands_write_at_once/0,
+        fun an_exit_removes_all_names_of_the_process/0,
+        fun the_name_of_a_dead_process_can_be_registered_at_once/0,
+        fun thousands_of_processes_register_concurrently/0,
         fun writes_to_one_name_keep_their_order/0,
-        fun a_subscriber_chooses/0,
-        fun a_subscriber_is_told_once_and_until_it_unsubscribes/0,
-        fun the_same_wish_again_is_none/0,
+        fun a_subscriber_gets_only_matching_events/0,
+        fun a_subscriber_gets_each_event_once_until_it_unsubscribes/0,
+        fun a_repeated_filter_changes_nothing/0,
         fun a_retry_waits_for_a_registration/0,
-        fun a_retry_ends/0,
+        fun a_retry_times_out/0,
         fun a_gen_server_has_a_name/0,
         fun a_gen_statem_has_a_name/0,
         fun a_child_that_is_restarted_keeps_its_name/0,
-        fun sending_to_nobody_is_an_error/0,
-        fun the_store_may_die/0,
-        fun the_end_of_a_store_may_be_heard_after_its_successor/0,
-        fun this_process_may_die/0,
-        fun the_gossip_may_begin_anew/0,
-        fun another_endpoint_is_told_all/0
+        fun sending_to_an_unknown_name_is_an_error/0,
+        fun services_survive_a_crash_of_the_gossip_process/0,
+        fun a_write_is_retried_when_the_old_gossip_process_exits_late/0,
+        fun services_survive_a_crash_of_the_registry/0,
+        fun services_survive_a_gossip_restart/0,
+        fun a_new_gossip_node_gets_all_services/0
     ],
     {foreach, fun start/0, fun stop/1, Cases}.
 
@@ -61,7 +61,7 @@ a_name_is_found_when_the_call_returns() ->
     ?assertEqual(undefined, barrel_p2p:whereis_name(name)),
     ?assertEqual(ok, barrel_p2p:unregister_service(name)).
 
-a_node_gives_a_name_once() ->
+a_name_is_unique_per_node() ->
     ok = barrel_p2p:register_service(name),
     ?assertEqual({error, already_registered}, barrel_p2p:register_service(name)),
     ?assertEqual(no, barrel_p2p:register_name(name, self())),
@@ -72,7 +72,7 @@ only_processes_of_this_node_are_registered() ->
     Pid = binary_to_term(<<131, 88, 119, 7, "a@there", 1:32, 0:32, 1:32>>),
     ?assertEqual({error, not_local}, barrel_p2p:register_service(name, Pid, #{})).
 
-only_processes_have_names_and_are_told() ->
+only_pids_can_register_and_subscribe() ->
     Registry = whereis(barrel_p2p_registry),
     ?assertError(function_clause, barrel_p2p:register_service(name, a_name, #{})),
     ?assertError(function_clause, barrel_p2p:register_name(name, a_name)),
@@ -81,7 +81,7 @@ only_processes_have_names_and_are_told() ->
     ?assertEqual({error, not_found}, barrel_p2p:lookup(name)),
     ?assertEqual(Registry, whereis(barrel_p2p_registry)).
 
-retries_are_a_number_of_times() ->
+retries_must_be_a_non_negative_integer() ->
     Registry = whereis(barrel_p2p_registry),
     [?assertError(function_clause, barrel_p2p:whereis_service(name, #{retries => N})) || N <- [0.5, -1, infinity]],
     Test = self(),
@@ -93,16 +93,16 @@ retries_are_a_number_of_times() ->
     end,
     ?assertEqual(Registry, whereis(barrel_p2p_registry)).
 
-name_and_meta_have_a_bound() ->
-    %% 61,440 bytes encoded: five of a binary's head, two for the empty map
-    Most = binary:copy(<<0>>, 61440 - 6 - 6),
-    ?assertEqual(ok, barrel_p2p:register_service(Most)),
-    ?assertEqual(ok, barrel_p2p:unregister_service(Most)),
-    ?assertEqual({error, too_large}, barrel_p2p:register_service(<<Most/binary, 0>>)),
-    ?assertEqual({error, too_large}, barrel_p2p:register_service(name, #{v => Most})),
+name_and_meta_have_a_size_limit() ->
+    %% the limit is 61,440 bytes encoded; the binary's header and the empty map take six bytes each
+    Max = binary:copy(<<0>>, 61440 - 6 - 6),
+    ?assertEqual(ok, barrel_p2p:register_service(Max)),
+    ?assertEqual(ok, barrel_p2p:unregister_service(Max)),
+    ?assertEqual({error, too_large}, barrel_p2p:register_service(<<Max/binary, 0>>)),
+    ?assertEqual({error, too_large}, barrel_p2p:register_service(name, #{v => Max})),
     ?assertEqual({error, too_large}, barrel_p2p:register_service(<<0:(100 bsl 23)>>)),
     ok = barrel_p2p:register_service(name, #{v => 1}),
-    ?assertEqual({error, too_large}, barrel_p2p:update_service(name, #{v => Most})),
+    ?assertEqual({error, too_large}, barrel_p2p:update_service(name, #{v => Max})),
     ?assertMatch({ok, [#service_entry{meta = #{v := 1}}]}, barrel_p2p:lookup(name)).
 
 meta_is_updated() ->
@@ -127,11 +127,11 @@ any_term_is_a_name() ->
     ?assertEqual([], barrel_p2p:list_services()).
 
 a_node_has_as_many_services_as_documented() ->
-    Most = documented("services of one node \\| ([0-9,]+) \\|"),
+    Max = documented("services of one node \\| ([0-9,]+) \\|"),
     Register = fun(Name) -> barrel_p2p:register_service(Name) end,
-    Holder = process(),
-    %% Each call waits for the store, so many processes share the numbers.
-    Share = fun(First) -> [ok = barrel_p2p:register_service(N, Holder, #{}) || N <- lists:seq(First, Most - 1, 100)] end,
+    Holder = spawn_idle(),
+    %% Each call blocks until it is written, so 100 processes share the work.
+    Share = fun(First) -> [ok = barrel_p2p:register_service(N, Holder, #{}) || N <- lists:seq(First, Max - 1, 100)] end,
     Callers = [
         spawn_monitor(fun() ->
             _ = Share(First),
@@ -145,7 +145,7 @@ a_node_has_as_many_services_as_documented() ->
         end
      || {Pid, Monitor} <- Callers
     ],
-    ?assertEqual(Most - 1, length(barrel_p2p:list_services())),
+    ?assertEqual(Max - 1, length(barrel_p2p:list_services())),
     ?assertEqual(ok, Register(last)),
     ?assertEqual({error, full}, Register(one_more)),
     ?assertEqual({error, not_found}, barrel_p2p:lookup(one_more)),
@@ -183,8 +183,8 @@ negative_zero_is_zero_in_a_name() ->
     ok = barrel_p2p:unregister_service(Negative),
     ?assertEqual({error, not_found}, barrel_p2p:lookup({0.0})).
 
-the_death_of_a_process_takes_its_names() ->
-    Pid = process(),
+an_exit_removes_all_names_of_the_process() ->
+    Pid = spawn_idle(),
     [ok = barrel_p2p:register_service(Name, Pid, #{}) || Name <- [one, two]],
     ok = barrel_p2p:register_service(other),
     ok = barrel_p2p:subscribe_services(),
@@ -195,10 +195,10 @@ the_death_of_a_process_takes_its_names() ->
     ok = barrel_p2p:register_service(one),
     ?assertEqual({service_registered, one, node()}, event()).
 
-%% A supervisor may hear of a death before the registry does.
-whoever_comes_after_a_dead_process_gets_its_name() ->
+%% A supervisor may handle an exit before the registry does.
+the_name_of_a_dead_process_can_be_registered_at_once() ->
     ok = sys:suspend(barrel_p2p_registry),
-    Pid = process(),
+    Pid = spawn_idle(),
     Test = self(),
     Register = fun(P) -> spawn(fun() -> Test ! {P, barrel_p2p:register_service(name, P, #{})} end) end,
     Register(Pid),
@@ -207,8 +207,8 @@ whoever_comes_after_a_dead_process_gets_its_name() ->
         {Pid, First} -> ?assertEqual(ok, First)
     end,
     ok = sys:suspend(barrel_p2p_registry),
-    %% with a request before the news of the death
-    Next = process(),
+    %% queue a request ahead of the 'DOWN' message
+    Next = spawn_idle(),
     Register(Next),
     await(fun() -> {message_queue_len, 1} =:= process_info(whereis(barrel_p2p_registry), message_queue_len) end),
     Monitor = erlang:monitor(process, Pid),
@@ -222,7 +222,7 @@ whoever_comes_after_a_dead_process_gets_its_name() ->
     end,
     ?assertEqual({ok, Next}, barrel_p2p:whereis_service(name)).
 
-thousands_write_at_once() ->
+thousands_of_processes_register_concurrently() ->
     Numbers = lists:seq(1, 5000),
     Register = fun(N) -> exit({result, barrel_p2p:register_service({service, N}, whereis(barrel_p2p_sup), #{n => N})}) end,
     Writers = [spawn_monitor(fun() -> Register(N) end) || N <- Numbers],
@@ -244,13 +244,13 @@ writes_to_one_name_keep_their_order() ->
     Expected = [service_registered, service_updated, service_unregistered, service_registered],
     ?assertEqual([{Kind, name, node()} || Kind <- Expected], events()).
 
-a_subscriber_chooses() ->
+a_subscriber_gets_only_matching_events() ->
     ok = barrel_p2p:subscribe_services(self(), {name, {cart, 1}}),
     ok = barrel_p2p:subscribe_services(self(), {match, {order, '_'}}),
     [ok = barrel_p2p:register_service(Name) || Name <- [{cart, 1}, {cart, 2}, {order, 1}, other]],
     ?assertEqual([{service_registered, Name, node()} || Name <- [{cart, 1}, {order, 1}]], events()).
 
-a_subscriber_is_told_once_and_until_it_unsubscribes() ->
+a_subscriber_gets_each_event_once_until_it_unsubscribes() ->
     ok = barrel_p2p:subscribe_services(),
     ok = barrel_p2p:subscribe_services(self(), {name, name}),
     ok = barrel_p2p:subscribe_services(),
@@ -260,10 +260,10 @@ a_subscriber_is_told_once_and_until_it_unsubscribes() ->
     ok = barrel_p2p:unregister_service(name),
     ?assertEqual([], events()).
 
-the_same_wish_again_is_none() ->
-    Wishes = [all, {name, name}, {match, {order, '_'}}, {match, {cart, '_'}}],
-    Subscribe = fun() -> [ok = barrel_p2p:subscribe_services(self(), Wish) || Wish <- Wishes] end,
-    %% the gossip has begun when it answers
+a_repeated_filter_changes_nothing() ->
+    Filters = [all, {name, name}, {match, {order, '_'}}, {match, {cart, '_'}}],
+    Subscribe = fun() -> [ok = barrel_p2p:subscribe_services(self(), Filter) || Filter <- Filters] end,
+    %% the reply shows that the gossip node has started
     ok = barrel_p2p:register_service(name),
     _ = Subscribe(),
     Once = sys:get_state(barrel_p2p_registry),
@@ -280,7 +280,7 @@ a_retry_waits_for_a_registration() ->
     end,
     ?assertNot(is_waiting(late)).
 
-a_retry_ends() ->
+a_retry_times_out() ->
     ?assertEqual({error, not_found}, barrel_p2p:whereis_service(never, #{retries => 1})),
     ?assertNot(is_waiting(never)).
 
@@ -289,7 +289,7 @@ a_gen_server_has_a_name() ->
     ?assertEqual({error, {already_started, Pid}}, start_server({cart, 1})),
     ?assertEqual(Pid, gen_server:call({via, barrel_p2p, {cart, 1}}, who)),
     ok = gen_server:stop({via, barrel_p2p, {cart, 1}}),
-    ?assertExit({noproc, _}, gen_server:call({via, barrel_p2p, nobody}, who)).
+    ?assertExit({noproc, _}, gen_server:call({via, barrel_p2p, unknown}, who)).
 
 a_gen_statem_has_a_name() ->
     {ok, Pid} = gen_statem:start({via, barrel_p2p, statem}, ?MODULE, statem, []),
@@ -308,8 +308,8 @@ a_child_that_is_restarted_keeps_its_name() ->
     unlink(Sup),
     ok = gen_server:stop(Sup).
 
-sending_to_nobody_is_an_error() ->
-    ?assertError({badarg, {nobody, message}}, barrel_p2p:send(nobody, message)),
+sending_to_an_unknown_name_is_an_error() ->
+    ?assertError({badarg, {unknown, message}}, barrel_p2p:send(unknown, message)),
     ok = barrel_p2p:register_service(me),
     Self = self(),
     ?assertEqual(Self, barrel_p2p:send(me, message)),
@@ -317,19 +317,19 @@ sending_to_nobody_is_an_error() ->
         message -> ok
     end.
 
-the_store_may_die() ->
+services_survive_a_crash_of_the_gossip_process() ->
     ok = barrel_p2p:register_service(before, #{v => 1}),
     ok = barrel_p2p:subscribe_services(),
     exit(whereis(barrel_p2p_gossip), kill),
-    %% asked of a store that is not there yet
+    %% barrel_p2p_gossip may not have restarted yet
     ok = barrel_p2p:register_service('after'),
     ?assertEqual(['after', before], barrel_p2p:list_services()),
     ok = barrel_p2p:update_service(before, #{v => 2}),
     ?assertMatch({ok, [#service_entry{meta = #{v := 2}}]}, barrel_p2p:lookup(before)),
     ?assertEqual([{service_registered, 'after', node()}, {service_updated, before, node()}], events()).
 
-this_process_may_die() ->
-    Pid = process(),
+services_survive_a_crash_of_the_registry() ->
+    Pid = spawn_idle(),
     ok = barrel_p2p:register_service(name, Pid, #{}),
     Old = whereis(barrel_p2p_registry),
     exit(Old, kill),
@@ -339,9 +339,9 @@ this_process_may_die() ->
     exit(Pid, over),
     ?assertEqual({service_down, name, node(), over}, event()).
 
-the_end_of_a_store_may_be_heard_after_its_successor() ->
+a_write_is_retried_when_the_old_gossip_process_exits_late() ->
     ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_gossip),
-    Former = process(),
+    Former = spawn_idle(),
     true = register(barrel_p2p_gossip, Former),
     {_, Monitor} = spawn_monitor(fun() -> exit(barrel_p2p:register_service(name)) end),
     await(fun() -> process_info(Former, message_queue_len) =:= {message_queue_len, 1} end),
@@ -354,8 +354,8 @@ the_end_of_a_store_may_be_heard_after_its_successor() ->
         {'DOWN', Monitor, process, _, Answer} -> ?assertEqual(ok, Answer)
     end.
 
-%% As after a panic in Rust: the message is all that this side hears of it.
-the_gossip_may_begin_anew() ->
+%% Simulates a panic in Rust with a `restarted' message.
+services_survive_a_gossip_restart() ->
     ok = barrel_p2p:register_service(name, #{v => 1}),
     ok = barrel_p2p:subscribe_services(),
     barrel_p2p_gossip ! {barrel_p2p, handle(), restarted},
@@ -363,8 +363,8 @@ the_gossip_may_begin_anew() ->
     ?assertEqual({ok, self()}, barrel_p2p:whereis_service(name)),
     ?assertEqual([{service_updated, name, node()}], events()).
 
-%% The old gossip ends, the next one knows nothing.
-another_endpoint_is_told_all() ->
+%% The new gossip node starts empty.
+a_new_gossip_node_gets_all_services() ->
     [ok = barrel_p2p:register_service({service, N}) || N <- lists:seq(1, 10)],
     ok = barrel_p2p:subscribe_services(),
     Old = handle(),
@@ -372,13 +372,13 @@ another_endpoint_is_told_all() ->
     exit(whereis(barrel_p2p_gossip), kill),
     ok = barrel_p2p:register_service({service, 11}),
     ?assertNotEqual(Old, handle()),
-    %% what the new gossip did not have could not be removed
+    %% the removal works only if the new gossip node has the entry
     ok = barrel_p2p:unregister_service({service, 1}),
     ?assertEqual(10, length(barrel_p2p:list_services())),
     ?assertEqual([{service_registered, {service, 11}, node()}, {service_unregistered, {service, 1}, node()}], events()).
 
 %%%===================================================================
-%%% What the names are for
+%%% Callbacks
 %%%===================================================================
 
 start_server(Name) ->
@@ -422,7 +422,7 @@ stop(Sup) ->
     _ = events(0),
     ok.
 
-process() ->
+spawn_idle() ->
     spawn(fun() ->
         receive
             never -> ok
@@ -435,9 +435,9 @@ event() ->
     after ?WAIT_MS -> error(no_event)
     end.
 
-%% All that this process was told: an answer of the registry comes behind its messages.
+%% Returns all events so far. The call is a barrier: its reply comes after the registry's earlier messages.
 events() ->
-    _ = gen_server:call(barrel_p2p_registry, what_came_before),
+    _ = gen_server:call(barrel_p2p_registry, barrier),
     events(0).
 
 events(Ms) ->
@@ -446,7 +446,7 @@ events(Ms) ->
     after Ms -> []
     end.
 
-%% A child that was registered anew before its DOWN came has no known reason.
+%% If the child was registered again before its 'DOWN' arrived, the reason is `noproc'.
 normalized({service_down, Name, Node, noproc}) -> {service_down, Name, Node, killed};
 normalized(Event) -> Event.
 

@@ -23,7 +23,7 @@ the_later_stamp_wins_and_then_the_greater_writer_test() ->
     ],
     ?assertEqual(Expected, barrel_p2p_replica:merge(Expected, Expected)).
 
-%% From OTP 26 on the VM orders the keys of this snapshot by the numbers of their atoms.
+%% From OTP 26 on, the VM orders the keys of this snapshot by atom index.
 equal_snapshots_have_one_digest_on_all_nodes_test() ->
     Number = integer_to_binary(erlang:unique_integer([positive])),
     [Z, A] = [binary_to_atom(<<C, Number/binary>>) || C <- "za"],
@@ -35,48 +35,48 @@ equal_snapshots_have_one_digest_on_all_nodes_test() ->
 
 replica_test_() ->
     {foreach, fun start/0, fun stop/1, [
-        fun the_first_that_a_callback_module_is_used_for_is_not_lost/0,
-        fun a_module_that_wants_no_comparisons_is_asked_before_it_is_used/0,
-        fun who_comes_into_sight_while_another_is_asked_is_asked_next/0,
-        fun who_does_not_answer_is_asked_again/0,
-        fun what_this_node_does_later_has_a_later_stamp/0
+        fun the_first_message_reaches_an_unloaded_callback_module/0,
+        fun the_anti_entropy_callback_is_called_at_start/0,
+        fun a_replica_that_appears_during_a_pull_is_pulled_next/0,
+        fun a_failed_pull_is_retried/0,
+        fun a_received_delta_advances_the_clock/0
     ]}.
 
-%% Nobody has loaded the module, as in a shell or a test.
-the_first_that_a_callback_module_is_used_for_is_not_lost() ->
+%% The callback module is not loaded yet, as in a shell or a test.
+the_first_message_reaches_an_unloaded_callback_module() ->
     Replica = replica(),
     Replica ! {plumtree_broadcast, {tag, {custom, 'other@h', payload}}},
-    ?assertEqual([asked_for_comparisons, {merged, payload}], [told(), told()]).
+    ?assertEqual([anti_entropy_called, {merged, payload}], [next_callback(), next_callback()]).
 
-a_module_that_wants_no_comparisons_is_asked_before_it_is_used() ->
+the_anti_entropy_callback_is_called_at_start() ->
     _ = replica(),
-    ?assertEqual(asked_for_comparisons, told()).
+    ?assertEqual(anti_entropy_called, next_callback()).
 
-who_comes_into_sight_while_another_is_asked_is_asked_next() ->
+a_replica_that_appears_during_a_pull_is_pulled_next() ->
     Replica = replica(),
-    Asker = asking(Replica),
+    Puller = fake_pull(Replica),
     Replica ! {barrel_p2p_service_event, {service_registered, {barrel_p2p_replica, replica}, 'b@h'}},
-    Replica ! ask,
-    ?assertEqual(['b@h'], seen(Replica)),
-    Replica ! {pulled, Asker, empty},
-    await(fun() -> seen(Replica) =:= [] end).
+    Replica ! pull_next,
+    ?assertEqual(['b@h'], new_nodes(Replica)),
+    Replica ! {pulled, Puller, empty},
+    await(fun() -> new_nodes(Replica) =:= [] end).
 
-who_does_not_answer_is_asked_again() ->
+a_failed_pull_is_retried() ->
     Replica = replica(),
-    Asker = asking(Replica),
-    [] = barrel_p2p_services:told(services_complete),
-    [_] = barrel_p2p_services:told({service_up, <<"a@h">>, key(), value(<<"a@h">>)}),
-    exit(Asker, kill),
-    await(fun() -> seen(Replica) =:= ['a@h'] end).
+    Puller = fake_pull(Replica),
+    [] = barrel_p2p_services:apply_event(services_complete),
+    [_] = barrel_p2p_services:apply_event({service_up, <<"a@h">>, key(), value(<<"a@h">>)}),
+    exit(Puller, kill),
+    await(fun() -> new_nodes(Replica) =:= ['a@h'] end).
 
-%% Though the clock of the other node is ahead. And what is no stamp is none.
-what_this_node_does_later_has_a_later_stamp() ->
+%% The other node's clock is ahead. Invalid timestamps are ignored.
+a_received_delta_advances_the_clock() ->
     Replica = replica(),
     {hlc, Ms, _} = barrel_p2p_hlc:now(),
     Ahead = {hlc, Ms + 300, 7},
     Delta = #{a => {put, 1, Ahead, 'b@h'}, b => {remove, {hlc, -1, 0}, 'b@h'}, c => {remove, Ms, 'b@h'}, d => {}},
     Replica ! {plumtree_broadcast, {tag, {delta, Delta}}},
-    ?assertEqual([asked_for_comparisons, {merged, Delta}], [told(), told()]),
+    ?assertEqual([anti_entropy_called, {merged, Delta}], [next_callback(), next_callback()]),
     ?assertEqual(gt, barrel_p2p_hlc:compare(barrel_p2p_hlc:now(), Ahead)).
 
 %%%===================================================================
@@ -94,18 +94,18 @@ start() ->
     {Sup, Dir}.
 
 stop({Sup, Dir}) ->
-    _ = [finish(Pid) || Pid <- [whereis(replica), Sup]],
+    _ = [stop_process(Pid) || Pid <- [whereis(replica), Sup]],
     true = code:del_path(Dir),
     ok = file:del_dir_r(Dir).
 
-finish(Pid) ->
+stop_process(Pid) ->
     Monitor = erlang:monitor(process, Pid),
     exit(Pid, shutdown),
     receive
         {'DOWN', Monitor, process, Pid, _} -> ok
     end.
 
-%% The process of a test ends with it.
+%% The registered name is released when the test's process exits.
 replica() ->
     true = register(?MODULE, self()),
     ?assertEqual(false, code:is_loaded(?CALLBACK)),
@@ -113,19 +113,19 @@ replica() ->
     unlink(Pid),
     Pid.
 
-%% A module whose callbacks tell this process.
+%% Compiles a callback module that reports each call to the test process.
 write_callback(Dir) ->
     Lines = [
         io_lib:format("-module(~ts).", [?CALLBACK]),
         "-export([replica_merge_delta/2, replica_merge_custom/2, replica_apply_full_sync/2]).",
         "-export([replica_full_sync_snapshot/1, replica_remove_node/2, replica_anti_entropy/0]).",
-        "replica_merge_delta(_, Delta) -> tell({merged, Delta}).",
-        "replica_merge_custom(_, Payload) -> tell({merged, Payload}).",
-        "replica_apply_full_sync(_, Snapshot) -> tell({applied, Snapshot}).",
+        "replica_merge_delta(_, Delta) -> report({merged, Delta}).",
+        "replica_merge_custom(_, Payload) -> report({merged, Payload}).",
+        "replica_apply_full_sync(_, Snapshot) -> report({applied, Snapshot}).",
         "replica_full_sync_snapshot(_) -> empty.",
-        "replica_remove_node(_, Node) -> tell({removed, Node}).",
-        "replica_anti_entropy() -> tell(asked_for_comparisons), false.",
-        io_lib:format("tell(What) -> ~ts ! {told, What}, ok.", [?MODULE])
+        "replica_remove_node(_, Node) -> report({removed, Node}).",
+        "replica_anti_entropy() -> report(anti_entropy_called), false.",
+        io_lib:format("report(What) -> ~ts ! {callback, What}, ok.", [?MODULE])
     ],
     File = filename:join(Dir, lists:concat([?CALLBACK, ".erl"])),
     ok = filelib:ensure_dir(File),
@@ -133,15 +133,15 @@ write_callback(Dir) ->
     {ok, ?CALLBACK} = compile:file(File, [{outdir, Dir}]),
     ok.
 
-%% Somebody is being asked for a snapshot; the process that does so.
-asking(Replica) ->
+%% Fakes a pull in progress and returns its process.
+fake_pull(Replica) ->
     State = sys:replace_state(Replica, fun(State) ->
         undefined = element(4, State),
         setelement(4, State, spawn_monitor(fun() -> receive never -> ok end end))
     end),
     element(1, element(4, State)).
 
-seen(Replica) ->
+new_nodes(Replica) ->
     element(5, sys:get_state(Replica)).
 
 key() ->
@@ -151,10 +151,10 @@ value(Node) ->
     Pid = binary_to_term(<<131, 88, 119, (byte_size(Node)), Node/binary, 1:32, 0:32, 1:32>>),
     barrel_p2p_services:entry(Pid, #{}).
 
-told() ->
+next_callback() ->
     receive
-        {told, What} -> What
-    after ?WAIT_MS -> error(not_told)
+        {callback, What} -> What
+    after ?WAIT_MS -> error(no_callback)
     end.
 
 await(Condition) ->

@@ -12,24 +12,24 @@ log(Event, #{config := Test}) ->
     Test ! {logged, Event},
     ok.
 
-%% The counters belong to the VM: each test has them fresh, and the budget as it was.
+%% The counters are global to the VM, so each test gets new ones. Counters and budget are restored afterwards.
 term_test_() ->
     {foreach, fun setup/0, fun cleanup/1, [
-        {"every sort of term comes back", fun every_sort_comes_back/0},
+        {"every type of term round-trips", fun round_trip/0},
         {"a term has one encoding", fun one_encoding/0},
         {"a new atom is made within the budget and counted once", fun within_budget/0},
         {"beyond the budget a term is refused, and no atom made", fun beyond_budget/0},
-        {"a term that costs too much leaves the rest of the budget", fun too_dear/0},
-        {"a budget of nothing admits what is known", fun nothing_new/0},
+        {"a term that costs too much leaves the rest of the budget", fun too_expensive/0},
+        {"a budget of zero admits existing atoms", fun zero_budget/0},
         {"a compressed term is refused", fun compressed/0},
-        {"bytes behind a term are refused", fun trailing/0},
-        {"no bytes raise", fun no_bytes_raise/0},
-        {"the walk sees the atoms of every sort of term", fun the_walk_sees_atoms/0},
-        {"what is known costs nothing", fun known_costs_nothing/0},
+        {"trailing bytes are refused", fun trailing/0},
+        {"no input raises an exception", fun no_input_raises/0},
+        {"atoms are counted in every type of term", fun atoms_are_counted/0},
+        {"existing atoms cost nothing", fun known_costs_nothing/0},
         {"a native record is decoded within the budget, where there are native records", fun native_records/0},
         {"a term that is far too large is recognized without encoding it", fun too_large/0},
-        {"what is refused is named in the log once", fun logged_once/0},
-        {"a hidden term is named in the log again after the bound was changed", fun logged_for_each_bound/0}
+        {"a refusal is logged once", fun logged_once/0},
+        {"a refusal is logged again after the limit has changed", fun logged_for_each_limit/0}
     ]}.
 
 setup() ->
@@ -60,14 +60,14 @@ terms() ->
         self(), make_ref(), hd(erlang:ports()), fun lists:map/2, fun(X) -> {X, ?MODULE} end
     ].
 
-every_sort_comes_back() ->
+round_trip() ->
     [?assertEqual({ok, Term}, barrel_p2p_term:decode(barrel_p2p_term:encode(Term))) || Term <- terms()],
     ?assertEqual(
         #{new_atoms => 0, too_many_atoms => 0, native_records => 0, unreadable => 0},
         barrel_p2p_term:stats()
     ).
 
-%% Fixed bytes: what another release of OTP has to give as well.
+%% Every OTP release must produce these bytes.
 one_encoding() ->
     ?assertEqual(<<131, 119, 2, "ok">>, barrel_p2p_term:encode(ok)),
     ?assertEqual(<<131, 119, 2, 195, 188>>, barrel_p2p_term:encode('ü')),
@@ -111,7 +111,7 @@ beyond_budget() ->
     ?assertNot(exists(Name)),
     ?assertMatch(#{new_atoms := 1, too_many_atoms := 1}, barrel_p2p_term:stats()).
 
-too_dear() ->
+too_expensive() ->
     budget(2),
     Names = [new_name() || _ <- lists:seq(1, 3)],
     ?assertEqual({error, too_many_atoms}, barrel_p2p_term:decode(list_of([utf8_atom(N) || N <- Names]))),
@@ -119,7 +119,7 @@ too_dear() ->
     [A, B, _] = Names,
     ?assertMatch({ok, [_, _]}, barrel_p2p_term:decode(list_of([utf8_atom(A), utf8_atom(B)]))).
 
-nothing_new() ->
+zero_budget() ->
     budget(0),
     ?assertEqual({ok, {known, atoms}}, barrel_p2p_term:decode(barrel_p2p_term:encode({known, atoms}))),
     ?assertEqual({error, too_many_atoms}, barrel_p2p_term:decode(<<131, (utf8_atom(new_name()))/binary>>)).
@@ -134,7 +134,7 @@ trailing() ->
     New = <<131, (utf8_atom(new_name()))/binary, 0>>,
     ?assertEqual({error, malformed}, barrel_p2p_term:decode(New)).
 
-no_bytes_raise() ->
+no_input_raises() ->
     budget(0),
     Encoded = [barrel_p2p_term:encode(Term) || Term <- terms()],
     Cut = [binary:part(Bytes, 0, Size) || Bytes <- Encoded, Size <- lists:seq(0, min(200, byte_size(Bytes) - 1))],
@@ -143,7 +143,7 @@ no_bytes_raise() ->
     Tags = [<<131, Tag, Byte, (rand:bytes(8))/binary>> || Tag <- lists:seq(0, 255), Byte <- [0, 1, 2, 255]],
     [?assertMatch({_, _}, barrel_p2p_term:decode(Bytes)) || Bytes <- Any ++ Tags].
 
-the_walk_sees_atoms() ->
+atoms_are_counted() ->
     Atom = fun() -> utf8_atom(new_name()) end,
     Latin1 = <<(new_name())/binary, 252>>,
     One = [
@@ -198,7 +198,7 @@ native_records() ->
     end.
 
 too_large() ->
-    %% the smallest terms are those of which the VM gives the largest estimate
+    %% the VM overestimates the size most for the smallest terms
     Small = ['', <<>>, <<1:1>>, 'é', 1, 1.5, {}, [], #{}, self(), fun lists:map/2],
     Lists = [lists:duplicate(1000, Term) || Term <- Small],
     [?assertNot(barrel_p2p_term:is_larger(List, byte_size(barrel_p2p_term:encode(List)))) || List <- Lists],
@@ -212,7 +212,7 @@ logged_once() ->
         ?assertEqual(1, logged(0))
     end).
 
-logged_for_each_bound() ->
+logged_for_each_limit() ->
     budget(0),
     with_log(fun() ->
         {error, too_many_atoms} = decode_new_atom(),
