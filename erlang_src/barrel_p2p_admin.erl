@@ -1,18 +1,15 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Answers the operator's tool, over a socket that only the user of this node can reach.
+%%% @doc Serves the command-line tool over a socket that only the node's user can access.
 %%%
-%%% There are three kinds of processes. This server owns the socket and its file. One linked to
-%%% it accepts, and each connection has a process of its own that runs one command of
-%%% {@link barrel_p2p_admin_commands}. What goes wrong in a command is an answer; what goes wrong with
-%%% the socket is a warning, said once for each cause. Neither ends this server, because a supervisor
-%%% counts its ends.
+%%% This server owns the socket and its file. A linked acceptor starts one process per connection, which
+%%% runs one command of {@link barrel_p2p_admin_commands}. A failed command becomes an error reply. A socket
+%%% failure is logged as a warning, once per cause. Neither stops this server, because that would count
+%%% against the supervisor's restart limit.
 %%%
-%%% {@link barrel_p2p_publisher} asks it now and then to look whether the file is still there: the directory of a
-%%% user may be removed at the end of a login, and that of temporary files is cleaned.
-%%%
-%%% Who may call: `barrel_p2p_sup'.
+%%% {@link barrel_p2p_publisher} periodically asks this server to check that the file still exists: a user's
+%%% runtime directory may be removed at logout, and temporary directories get cleaned.
 -module(barrel_p2p_admin).
 -behaviour(gen_server).
 
@@ -25,14 +22,14 @@
 
 -type state() :: {closed, Cause :: binary()} | {gen_tcp:socket(), file:filename_all(), Acceptor :: pid()}.
 
-%% An operator with some terminals, and what asks by itself. More are told so.
+%% Concurrent commands: enough for a few terminals and automated checks. Further ones get an error.
 -define(MAX_COMMANDS, 16).
-%% More wait in the queue of the socket.
+%% Further connections wait in the listen backlog.
 -define(MAX_CONNECTIONS, 64).
-%% The tool sends its request at once.
--define(REQUEST_MS, 5000).
-%% Pause after a failure that is none of ours, as a lack of file descriptors.
--define(PAUSE_MS, 1000).
+%% Timeout for the request, which the tool sends right after connecting.
+-define(REQUEST_TIMEOUT_MS, 5000).
+%% Pause after an accept error, such as running out of file descriptors.
+-define(ACCEPT_RETRY_MS, 1000).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
 start_link() ->
@@ -52,13 +49,13 @@ init([]) ->
     {ok, {closed, <<>>}, {continue, open}}.
 
 -spec handle_continue(open, state()) -> {noreply, state()}.
-handle_continue(open, {closed, Known}) ->
+handle_continue(open, {closed, LastCause}) ->
     case barrel_p2p_admin_socket:listen() of
         {ok, Listen, File} ->
             {noreply, {Listen, File, spawn_link(fun() -> accept(Listen) end)}};
         {error, Text, Remedy} ->
             Cause = unicode:characters_to_binary(Text),
-            _ = Cause =:= Known orelse
+            _ = Cause =:= LastCause orelse
                 barrel_p2p_log:report(warning, "the command-line tool cannot reach this node", #{
                     reason => Cause, remedy => unicode:characters_to_binary(Remedy)
                 }),
@@ -75,16 +72,16 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), state()) -> {noreply, state()} | {noreply, state(), {continue, open}}.
 handle_info({'EXIT', Acceptor, _Reason}, {_, _, Acceptor} = State) ->
-    open_anew(State);
+    reopen(State);
 handle_info(look, State) ->
     case State of
         {closed, _} ->
             {noreply, State, {continue, open}};
         {_, File, _} ->
             case file:read_link_info(File) of
-                %% a socket
+                %% a socket has the type `other'
                 {ok, #file_info{type = other}} -> {noreply, State};
-                _ -> open_anew(State)
+                _ -> reopen(State)
             end
     end;
 handle_info(_Message, State) ->
@@ -94,8 +91,8 @@ handle_info(_Message, State) ->
 terminate(_Reason, {closed, _}) -> ok;
 terminate(_Reason, {Listen, File, _Acceptor}) -> barrel_p2p_admin_socket:close(Listen, File).
 
-open_anew(State) ->
-    ok = terminate(anew, State),
+reopen(State) ->
+    ok = terminate(reopen, State),
     {noreply, {closed, <<>>}, {continue, open}}.
 
 %%%===================================================================
@@ -109,55 +106,55 @@ accept(Listen) ->
 accept(Listen, Live) ->
     case gen_tcp:accept(Listen) of
         {ok, Socket} ->
-            Others = below_bound(Live),
+            Others = await_free_slot(Live),
             Run =
                 case Others < ?MAX_COMMANDS of
                     true -> fun run/3;
-                    false -> fun too_many/3
+                    false -> fun refuse_command/3
                 end,
-            Pid = spawn_link(fun() -> receive yours -> serve(Socket, Run) end end),
+            Pid = spawn_link(fun() -> receive socket_ready -> serve(Socket, Run) end end),
             _ = gen_tcp:controlling_process(Socket, Pid),
-            Pid ! yours,
-            accept(Listen, below_bound(Others + 1));
+            Pid ! socket_ready,
+            accept(Listen, await_free_slot(Others + 1));
         {error, closed} ->
             exit(shutdown);
         {error, _} ->
             receive
-            after ?PAUSE_MS -> accept(Listen, Live)
+            after ?ACCEPT_RETRY_MS -> accept(Listen, Live)
             end
     end.
 
-%% How many connections still live; waits until there is room for one more.
-below_bound(Live) ->
+%% Returns the number of live connections. Blocks until it is below the limit.
+await_free_slot(Live) ->
     Wait =
         case Live < ?MAX_CONNECTIONS of
             true -> 0;
             false -> infinity
         end,
     receive
-        {'EXIT', _Pid, _Reason} -> below_bound(Live - 1)
+        {'EXIT', _Pid, _Reason} -> await_free_slot(Live - 1)
     after Wait -> Live
     end.
 
 serve(Socket, Run) ->
     _ = barrel_p2p_admin_socket:send(Socket, barrel_p2p_admin_socket:greeting()),
-    case barrel_p2p_admin_socket:recv(Socket, ?REQUEST_MS) of
+    case barrel_p2p_admin_socket:recv(Socket, ?REQUEST_TIMEOUT_MS) of
         {ok, {Command, Arguments, {Timeout, parts}}} ->
             Answer = Run(Command, Arguments, Timeout),
-            %% the tool reads the next part when its user has read the last one
+            %% the tool reads only as fast as its output is consumed
             ok = inet:setopts(Socket, [{send_timeout, infinity}]),
             _ = send_parts(Socket, Answer),
             gen_tcp:close(Socket);
         {ok, {Command, Arguments, Timeout}} ->
-            case whole(Run(Command, Arguments, Timeout)) of
+            case collect_parts(Run(Command, Arguments, Timeout)) of
                 events ->
                     ok = inet:setopts(Socket, [{active, true}]),
-                    events(Socket);
+                    forward_events(Socket);
                 Answer ->
                     _ = barrel_p2p_admin_socket:send(Socket, Answer),
                     gen_tcp:close(Socket)
             end;
-        %% somebody looked whether this node lives
+        %% the client only checked that this node is alive
         _ ->
             gen_tcp:close(Socket)
     end.
@@ -169,15 +166,15 @@ send_parts(Socket, {rows, Next}) ->
         {Rows, Others} ->
             case barrel_p2p_admin_socket:send(Socket, {part, Rows}) of
                 ok -> send_parts(Socket, {rows, Others});
-                {error, _} = Gone -> Gone
+                {error, _} = Error -> Error
             end
     end;
 send_parts(Socket, Answer) ->
     barrel_p2p_admin_socket:send(Socket, Answer).
 
-%% A tool of an older version reads no parts.
-whole({rows, Next}) -> {ok, collect(Next)};
-whole(Answer) -> Answer.
+%% Older versions of the tool do not support parts.
+collect_parts({rows, Next}) -> {ok, collect(Next)};
+collect_parts(Answer) -> Answer.
 
 collect(Next) ->
     case Next() of
@@ -185,7 +182,7 @@ collect(Next) ->
         {Rows, Others} -> Rows ++ collect(Others)
     end.
 
-too_many(_Command, _Arguments, _Timeout) ->
+refuse_command(_Command, _Arguments, _Timeout) ->
     {error, io_lib:format("~b commands run already, such as monitor: end one of them", [?MAX_COMMANDS])}.
 
 run(Command, Arguments, Timeout) ->
@@ -195,7 +192,7 @@ run(Command, Arguments, Timeout) ->
         Class:Reason:Stack -> {error, erl_error:format_exception(Class, Reason, Stack)}
     end.
 
-events(Socket) ->
+forward_events(Socket) ->
     receive
         {tcp_closed, Socket} ->
             ok;
@@ -203,7 +200,7 @@ events(Socket) ->
             ok;
         Message ->
             Sent = [barrel_p2p_admin_socket:send(Socket, {event, E}) || E <- barrel_p2p_admin_events:event(Message)],
-            %% a tool that does not read is given up
-            _ = lists:all(fun(Result) -> Result =:= ok end, Sent) andalso events(Socket),
+            %% disconnect a tool that does not read
+            _ = lists:all(fun(Result) -> Result =:= ok end, Sent) andalso forward_events(Socket),
             ok
     end.

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Commands of the operator's tool for the part of this node in its cluster: membership, readiness, draining. Runs
-%%% in the process of one command.
+%%% @doc Admin commands for membership, readiness and draining. Runs in the command's process.
 -module(barrel_p2p_admin_cluster).
 
 %% Commands
@@ -20,7 +19,7 @@ join(Node, Contact, Timeout) ->
             {ok, #{joined => Node}};
         {error, Reason} ->
             {Cause, Remedy} = barrel_p2p_join:explain(Node, Reason),
-            %% the cause may quote what the other node has sent
+            %% sanitized, because the cause may quote data from the peer
             {error, [atom_to_list(Node), " was not joined: ", barrel_p2p_text:line(Cause), "; ", barrel_p2p_text:line(Remedy)]}
     end.
 
@@ -31,7 +30,7 @@ leave([], _) ->
         {error, Reason} -> {error, io_lib:format("the node did not leave: ~0tp", [Reason])}
     end.
 
-%% Pins are files of each node, which its operator may have placed: they are named, and stay.
+%% A pin is a local file that an operator may have placed, so it is reported but not removed.
 -spec forget([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 forget([Name], _) ->
     Node = barrel_p2p_admin_text:node_of(Name),
@@ -46,7 +45,7 @@ forget([Name], _) ->
         {error, up} ->
             {error, [Name, " can be reached: stop it first, or run leave there"]};
         {error, not_found} ->
-            {error, [Name, " is no member: members lists them"]};
+            {error, [Name, " is no member: the command members lists them"]};
         {error, Reason} ->
             {error, io_lib:format("~ts was not forgotten: ~0tp", [Name, Reason])}
     end.
@@ -68,7 +67,7 @@ drain([], Timeout) ->
                 [#{open => call, node => node(Caller), process => Process, detail => Caller} || #{caller := Caller, process := Process} <- Calls] ++
                     [#{open => stream, node => Node, process => Owner, detail => Tag} || #{node := Node, owner := Owner, tag := Tag} <- Streams]};
         {error, cancelled} ->
-            {error, "undrain was called meanwhile: the node does not drain any more"};
+            {error, "undrain was called meanwhile: the node is no longer draining"};
         {error, not_started} ->
             {error, "the application barrel_p2p is stopping"}
     end.

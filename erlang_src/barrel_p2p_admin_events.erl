@@ -1,26 +1,26 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The command `monitor' of the operator's tool: events of members, neighbours and services.
+%%% @doc The admin command `monitor', which reports member, neighbour and service events.
 -module(barrel_p2p_admin_events).
 
 %% Commands
 -export([monitor/2]).
-%% For barrel_p2p_admin
+%% Internal
 -export([event/1]).
 
 -spec monitor([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 monitor([], _) ->
     ok = barrel_p2p:subscribe(),
     ok = barrel_p2p:subscribe_services(),
-    %% so that whoever waits knows that nothing is missed from now on
+    %% the first event shows the client that the subscriptions are active
     self() ! {barrel_p2p_event, {monitoring, node()}},
     events.
 
-%% @doc What to tell of a message to a process that monitors.
+%% @doc Converts a received message into events for the tool. Returns `[]' for any other message.
 -spec event(term()) -> [map()].
 event({barrel_p2p_event, {Event, Node, Reason}}) -> [event(Event, #{node => Node, reason => Reason})];
-event({barrel_p2p_event, {partitioned, Is}}) -> [event(partitioned, #{reason => Is})];
+event({barrel_p2p_event, {partitioned, IsPartitioned}}) -> [event(partitioned, #{reason => IsPartitioned})];
 event({barrel_p2p_event, {Event, Node}}) -> [event(Event, #{node => Node})];
 event({barrel_p2p_event, Event}) -> [event(Event, #{})];
 event({barrel_p2p_service_event, {Event, Name, Node}}) -> [event(Event, #{service => Name, node => Node})];

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Commands of the operator's tool that reach another node: over distribution, over UDP, by a shell. Runs in
-%%% the process of one command.
+%%% @doc Admin commands that contact another node, over distribution, UDP or a remote shell. Runs in the
+%%% command's process.
 -module(barrel_p2p_admin_nodes).
 
 %% Commands
@@ -11,14 +11,14 @@
 -spec ping([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 ping([Name], Timeout) ->
     Node = barrel_p2p_admin_text:node_of(Name),
-    %% the first one may open the connection
+    %% the first call may have to connect, so the second one is measured
     try [timer:tc(erpc, call, [Node, erlang, node, [], Timeout]) || _ <- [connect, measure]] of
         [_, {Microseconds, Node}] -> {ok, #{node => Node, rtt_us => Microseconds}}
     catch
         error:{erpc, Reason} ->
             case Reason =:= timeout andalso lists:member(Node, nodes(connected)) of
                 true -> {error, io_lib:format("~ts is connected, and did not answer within ~b ms", [Name, Timeout])};
-                false -> {error, not_reached(Node)}
+                false -> {error, explain_unreachable(Node)}
             end
     end.
 
@@ -26,16 +26,16 @@ ping([Name], Timeout) ->
 reachability([], _) ->
     case barrel_p2p_addresses:announced() of
         [] -> {error, "this node has no UDP port open: see doctor"};
-        Addresses -> reach(node(), Addresses)
+        Addresses -> probe(node(), Addresses)
     end;
 reachability([Name], Timeout) ->
     case addresses(barrel_p2p_admin_text:node_of(Name), Timeout) of
         [] -> {error, ["no address of ", Name, " is known"]};
-        Addresses -> reach(barrel_p2p_admin_text:node_of(Name), Addresses)
+        Addresses -> probe(barrel_p2p_admin_text:node_of(Name), Addresses)
     end.
 
-%% A node reaches itself behind any firewall: that counts only when there is nobody else.
-reach(Target, Addresses) ->
+%% A node can reach itself despite a firewall, so its own probe counts only if no other node has probed.
+probe(Target, Addresses) ->
     Rows = [
         (outcome(Result))#{address => barrel_p2p_admin_text:address(Address), from => From}
      || {From, Answers} <- barrel_p2p_reach:ask_from([node() | barrel_p2p:active_view()], Addresses),
@@ -56,11 +56,11 @@ rpc([Name, Module, Function], Timeout) ->
     rpc([Name, Module, Function, term_to_binary([])], Timeout);
 rpc([Name, Module, Function, Arguments], Timeout) ->
     Node = barrel_p2p_admin_text:node_of(Name),
-    %% in a process of its own, there
+    %% with a timeout, erpc runs the call in a separate process, also on this node
     try
         {ok, erpc:call(Node, binary_to_atom(Module), binary_to_atom(Function), binary_to_term(Arguments), Timeout)}
     catch
-        error:{erpc, noconnection} -> {error, not_reached(Node)};
+        error:{erpc, noconnection} -> {error, explain_unreachable(Node)};
         error:{erpc, timeout} -> {error, io_lib:format("no answer within ~b ms; it may still be running", [Timeout])};
         error:{exception, Reason, Stack} -> {error, erl_error:format_exception(error, Reason, Stack)};
         exit:{exception, Reason} -> {error, io_lib:format("the call exited: ~tp", [Reason])};
@@ -68,7 +68,7 @@ rpc([Name, Module, Function, Arguments], Timeout) ->
         Class:Reason -> {error, io_lib:format("the call failed: ~tp", [{Class, Reason}])}
     end.
 
-%% What a client needs to connect there: it knows neither cluster nor cookie.
+%% Returns the settings for the shell's VM, which has neither the cluster's configuration nor its cookie.
 -spec remsh([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 remsh([Name], Timeout) ->
     Node = barrel_p2p_admin_text:node_of(Name),
@@ -91,15 +91,15 @@ remsh([Name], Timeout) ->
             }}
     end.
 
-not_reached(Node) ->
+explain_unreachable(Node) ->
     Answers = barrel_p2p_reach:ask(addresses(Node, 1000)),
     Why =
         case {Answers, [Address || {Address, {ok, _}} <- Answers]} of
             {[], _} ->
                 "no address is known: is it running, and is its name right?";
             {_, []} ->
-                Asked = lists:join(", ", [barrel_p2p_admin_text:address(A) || {A, _} <- Answers]),
-                ["no answer at UDP ", Asked, ": is it running, does a firewall drop UDP?"];
+                Probed = lists:join(", ", [barrel_p2p_admin_text:address(A) || {A, _} <- Answers]),
+                ["no answer at UDP ", Probed, ": is it running, does a firewall drop UDP?"];
             {_, [Address | _]} ->
                 ["UDP ", barrel_p2p_admin_text:address(Address), " answers, so one refuses the other: both logs say why"]
         end,
@@ -122,11 +122,11 @@ migrate([Name], Timeout) ->
             {ok, #{local := Local, remote := Remote}} = barrel_p2p_path_stats:summary(Node),
             {ok, #{node => Node, local => barrel_p2p_admin_text:address(Local), remote => barrel_p2p_admin_text:address(Remote)}};
         {error, Reason} ->
-            {error, ["the link to ", Name, " stays where it is: ", why_not(Reason)]}
+            {error, ["the link to ", Name, " stays where it is: ", format_migration_error(Reason)]}
     end.
 
-why_not(not_connected) -> "there is none";
-why_not(timeout) -> "no answer at another port; a firewall may drop UDP to any but the usual one";
-why_not(migration_disabled) -> "migration_enabled is false here";
-why_not(peer_migration_disabled) -> "migration_enabled is false there, or its version is older";
-why_not({bind, Cause}) -> Cause.
+format_migration_error(not_connected) -> "there is none";
+format_migration_error(timeout) -> "no answer at another port; a firewall may drop UDP to any but the usual one";
+format_migration_error(migration_disabled) -> "migration_enabled is false here";
+format_migration_error(peer_migration_disabled) -> "migration_enabled is false there, or its version is older";
+format_migration_error({bind, Cause}) -> Cause.

@@ -1,55 +1,52 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The socket between a node and the operator's tool: where it is, who may use it,
-%%% and what passes.
+%%% @doc The socket between a node and the command-line tool: its location, access control and protocol.
 %%%
-%%% It is a Unix domain socket with a name of its own in the directory that
-%%% {@link barrel_p2p_config_dirs:user_dirs/0} names. Only its user may enter that directory, and
-%%% this is the whole of the access control: whoever may, controls the node, as with its cookie.
-%%% Both ends refuse a directory that belongs to somebody else or that others may enter.
+%%% It is a Unix domain socket with a random name in a directory of {@link barrel_p2p_config_dirs:user_dirs/0}.
+%%% The permissions of that directory are the only access control: access gives full control of the node, like
+%%% its cookie. Both ends refuse a directory that belongs to another user or that other users can enter.
 %%%
 %%% <pre>
-%%% node   {barrel_p2p_admin, Version, Node}        says who it is
+%%% node   {barrel_p2p_admin, Version, Node}            greeting
 %%% tool   {Command, Arguments, Milliseconds}
-%%%        {Command, Arguments, {Milliseconds, parts}}   for a command that takes no time of other nodes
-%%% node   {ok | failed, Data} | {error, Text}      and closes
-%%%        {part, Rows}                             if parts were asked for; then {ok, []}
-%%%        {event, Data}                            as long as the tool listens
+%%%        {Command, Arguments, {Milliseconds, parts}}  only for a command that ignores the timeout
+%%% node   {ok | failed, Data} | {error, Text}          then closes
+%%%        {part, Rows}                                 if parts were requested; {ok, []} ends them
+%%%        {event, Data}                                until the tool disconnects
 %%% </pre>
 %%%
-%%% Each is a frame of four bytes for its length, and an external term.
+%%% Each message is a four-byte length followed by a term in the external format.
 %%%
-%%% No two nodes ever use one file, and a file has its name only when its node listens. So one that refuses a
-%%% connection belongs to a dead node, and whoever finds it removes it.
+%%% Nodes never share a file, and a file gets its final name only after its node listens. A file that refuses
+%%% connections therefore belongs to a dead node, and any node or tool that finds it removes it.
 %%%
-%%% Who may call: `barrel_p2p_admin' (listen, close, send, recv), `barrel_p2p_cli'. It is part
-%%% of the escript: nothing here needs the native library.
+%%% This module is part of the escript and must not use the native library.
 -module(barrel_p2p_admin_socket).
 
 -include_lib("kernel/include/file.hrl").
 
-%% The node
+%% Node side
 -export([listen/0, close/2, greeting/0]).
-%% The tool
+%% Tool side
 -export([find/1, private_dir/0]).
-%% Both
+%% Both sides
 -export([send/2, recv/2]).
 %% Internal, exported for tests
--export([judge/2]).
+-export([check_permissions/2]).
 
 -define(VERSION, 1).
-%% Arguments of a remote call are the longest requests.
+%% Sized for the arguments of `rpc', the longest requests.
 -define(MAX_REQUEST, 16777216).
 -define(OPTIONS, [binary, {packet, 4}, {active, false}, {send_timeout, 5000}, {send_timeout_close, true}]).
-%% A node that needs longer to say its name stands still.
--define(GREETING_MS, 5000).
+%% A node that takes longer to send its greeting is considered frozen.
+-define(GREETING_TIMEOUT_MS, 5000).
 
 %%%===================================================================
-%%% The node
+%%% Node side
 %%%===================================================================
 
-%% @doc Opens a socket that the tool finds.
+%% @doc Removes the sockets of dead nodes and opens a new listening socket.
 -spec listen() -> {ok, gen_tcp:socket(), File :: file:filename_all()} | {error, Cause :: iodata(), Remedy :: iodata()}.
 listen() ->
     [Dir | _] = barrel_p2p_config_dirs:user_dirs(),
@@ -83,48 +80,49 @@ greeting() ->
     {barrel_p2p_admin, ?VERSION, node()}.
 
 %%%===================================================================
-%%% The tool
+%%% Tool side
 %%%===================================================================
 
-%% @doc Connects to the node of this name, or part before the `@'; without one to the only node there is.
+%% @doc Connects to the node with this name, which may be just the part before the `@'. With `undefined',
+%% exactly one node must be running.
 -spec find(Name :: string() | undefined) -> {ok, gen_tcp:socket(), node()} | {error, unicode:chardata()}.
 find(Name) ->
     Dirs = barrel_p2p_config_dirs:user_dirs(),
     Found = [
         {File, Greeting}
      || Dir <- Dirs,
-        judge_dir(Dir) =:= ok,
+        check_dir(Dir) =:= ok,
         File <- files(Dir),
-        {ok, Socket, Greeting} <- [ask(File)],
+        {ok, Socket, Greeting} <- [connect_and_greet(File)],
         ok =:= gen_tcp:close(Socket)
     ],
     {Wanted, Others} = lists:partition(fun({_, Greeting}) -> is_wanted(Name, Greeting) end, Found),
     case Wanted of
         [{File, {_, ?VERSION, Node}}] ->
-            %% Anew: it would not have waited while others were silent.
-            case ask(File) of
+            %% Reconnect: the node would have timed out the first connection while we waited for silent nodes.
+            case connect_and_greet(File) of
                 {ok, Socket, {_, _, Node}} -> {ok, Socket, Node};
-                _ -> {error, not_one(Name, [{File, silent}], Others, Dirs)}
+                _ -> {error, explain_no_match(Name, [{File, silent}], Others, Dirs)}
             end;
         _ ->
-            {error, not_one(Name, Wanted, Others, Dirs)}
+            {error, explain_no_match(Name, Wanted, Others, Dirs)}
     end.
 
 is_wanted(undefined, _Greeting) -> true;
 is_wanted(Name, {_, _, Node}) -> lists:member(Name, [atom_to_list(Node), hd(string:split(atom_to_list(Node), "@"))]);
 is_wanted(_Name, silent) -> false.
 
-not_one(_Name, [{_, silent}], _, _) ->
-    "the node does not answer: it stands still, or has too much to do";
-not_one(_Name, [{_, {_, Version, Node}}], _, _) ->
-    io_lib:format("~ts speaks version ~b of this protocol, and this tool ~b: take the tool of its release", [
+explain_no_match(_Name, [{_, silent}], _, _) ->
+    "the node does not answer: it is frozen or overloaded";
+explain_no_match(_Name, [{_, {_, Version, Node}}], _, _) ->
+    io_lib:format("~ts speaks version ~b of this protocol, and this tool ~b: use the tool of its release", [
         Node, Version, ?VERSION
     ]);
-not_one(_Name, [_ | _] = Several, _, _) ->
+explain_no_match(_Name, [_ | _] = Several, _, _) ->
     ["several nodes run here, choose one with --node: ", names(Several)];
-not_one(_Name, [], [_ | _] = Others, _) ->
+explain_no_match(_Name, [], [_ | _] = Others, _) ->
     ["no node of this name runs here, but: ", names(Others)];
-not_one(_Name, [], [], Dirs) ->
+explain_no_match(_Name, [], [], Dirs) ->
     [
         "no node was found in ",
         lists:join(" or ", Dirs),
@@ -138,16 +136,15 @@ names(Found) ->
 name(silent) -> "one that does not answer";
 name({_, _, Node}) -> atom_to_list(Node).
 
-%% Who is there.
-ask(File) ->
+connect_and_greet(File) ->
     case connect(File) of
-        {ok, Socket} -> {ok, Socket, greeted(Socket)};
+        {ok, Socket} -> {ok, Socket, recv_greeting(Socket)};
         {error, _} = Error -> Error
     end.
 
-%% Removes the file of a dead node.
+%% Also removes the file if its node is dead.
 connect(File) ->
-    case gen_tcp:connect({local, File}, 0, ?OPTIONS, ?GREETING_MS) of
+    case gen_tcp:connect({local, File}, 0, ?OPTIONS, ?GREETING_TIMEOUT_MS) of
         {error, econnrefused} = Dead ->
             _ = file:delete(File),
             Dead;
@@ -155,13 +152,13 @@ connect(File) ->
             Connected
     end.
 
-greeted(Socket) ->
-    case recv(Socket, ?GREETING_MS) of
+recv_greeting(Socket) ->
+    case recv(Socket, ?GREETING_TIMEOUT_MS) of
         {ok, {barrel_p2p_admin, _, _} = Greeting} -> Greeting;
         _ -> silent
     end.
 
-%% @doc A new directory that only this user may enter.
+%% @doc Creates a directory that only this user can enter.
 -spec private_dir() -> file:filename_all().
 private_dir() ->
     [Dir | _] = barrel_p2p_config_dirs:user_dirs(),
@@ -172,14 +169,14 @@ private_dir() ->
     New.
 
 %%%===================================================================
-%%% Both
+%%% Both sides
 %%%===================================================================
 
 -spec send(gen_tcp:socket(), term()) -> ok | {error, term()}.
 send(Socket, Term) ->
     gen_tcp:send(Socket, term_to_binary(Term)).
 
-%% @doc The other end belongs to the same user, who may make as many atoms here as he likes.
+%% @doc Receives a term. It is decoded without `safe', because the other end belongs to the same user.
 -spec recv(gen_tcp:socket(), timeout()) -> {ok, term()} | {error, term()}.
 recv(Socket, Timeout) ->
     case gen_tcp:recv(Socket, 0, Timeout) of
@@ -196,20 +193,20 @@ make_dir(Dir) ->
         ok -> ok = file:change_mode(Dir, 8#700);
         {error, _} -> ok
     end,
-    judge_dir(Dir).
+    check_dir(Dir).
 
-judge_dir(Dir) ->
+check_dir(Dir) ->
     case file:read_link_info(Dir) of
-        {ok, Info} -> judge(Info, barrel_p2p_config_dirs:uid());
+        {ok, Info} -> check_permissions(Info, barrel_p2p_config_dirs:uid());
         {error, Reason} -> {error, io_lib:format("~ts: ~ts", [Dir, file:format_error(Reason)])}
     end.
 
-%% @private Whether only this user may enter.
--spec judge(file:file_info(), Uid :: non_neg_integer()) -> ok | {error, iodata()}.
-judge(#file_info{type = directory, uid = Uid, mode = Mode}, Uid) when Mode band 8#077 =:= 0 -> ok;
-judge(#file_info{type = directory, uid = Uid}, Uid) -> {error, "other users may enter the directory"};
-judge(#file_info{type = directory}, _Uid) -> {error, "the directory belongs to another user"};
-judge(_, _Uid) -> {error, "it is no directory"}.
+%% @private Checks that the file is a directory that only this user can enter.
+-spec check_permissions(file:file_info(), Uid :: non_neg_integer()) -> ok | {error, iodata()}.
+check_permissions(#file_info{type = directory, uid = Uid, mode = Mode}, Uid) when Mode band 8#077 =:= 0 -> ok;
+check_permissions(#file_info{type = directory, uid = Uid}, Uid) -> {error, "other users may enter the directory"};
+check_permissions(#file_info{type = directory}, _Uid) -> {error, "the directory belongs to another user"};
+check_permissions(_, _Uid) -> {error, "it is not a directory"}.
 
 files(Dir) ->
     [filename:join(Dir, File) || File <- filelib:wildcard("*.sock", unicode:characters_to_list(Dir))].

@@ -1,18 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Commands of the operator's tool that show the state of this node. Runs in the process of one command.
+%%% @doc Admin commands that show the state of this node. Runs in the command's process.
 -module(barrel_p2p_admin_state).
 
 -include("barrel_p2p.hrl").
 
 %% Commands
 -export([status/2, members/2, views/2, services/2, maps/2, streams/2, metrics/2, doctor/2]).
-%% For barrel_p2p_admin_nodes
+%% Internal
 -export([carrier/0]).
 
-%% Services that are read and sent at once.
--define(ROWS, 500).
+%% Service names per part of the reply.
+-define(ROWS_PER_PART, 500).
 
 -spec status([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 status([], _) ->
@@ -39,7 +39,7 @@ endpoint(closed) -> #{listens_at => undefined, fingerprint => undefined};
 endpoint(#{address := Address, key := Key}) ->
     #{listens_at => barrel_p2p_admin_text:address(Address), fingerprint => barrel_p2p_admin_text:fingerprint(Key)}.
 
-%% @private The carrier of distribution.
+%% @private Returns which carrier the distribution uses.
 -spec carrier() -> none | barrel_p2p | other.
 carrier() ->
     case {node(), persistent_term:get({barrel_p2p_dist, active}, false)} of
@@ -75,17 +75,17 @@ views([], _) ->
 services([], _) ->
     {rows, rows(barrel_p2p:list_services())};
 services([Text], _) ->
-    %% a name is any term: this one is as people write it
-    Term = parsed(Text),
-    case [Name || Name <- barrel_p2p:list_services(), {ok, Name} =:= Term orelse is_called(Name, Text)] of
+    %% a name can be any term, so both the parsed term and the printed form are compared
+    Term = parse_term(Text),
+    case [Name || Name <- barrel_p2p:list_services(), {ok, Name} =:= Term orelse prints_as(Name, Text)] of
         [] -> {failed, []};
         Names -> {ok, lists:append([entries(Name) || Name <- Names])}
     end.
 
-%% Names may be given back meanwhile.
+%% Names may be unregistered meanwhile, so a batch can be empty.
 rows(Names) ->
     fun() ->
-        case lists:split(min(?ROWS, length(Names)), Names) of
+        case lists:split(min(?ROWS_PER_PART, length(Names)), Names) of
             {[], []} ->
                 done;
             {First, Others} ->
@@ -96,13 +96,13 @@ rows(Names) ->
         end
     end.
 
-is_called(Name, Text) ->
+prints_as(Name, Text) ->
     Name =:= Text orelse
         (is_atom(Name) andalso atom_to_binary(Name) =:= Text) orelse
         unicode:characters_to_binary(io_lib:format("~0tp", [Name])) =:= Text.
 
-%% The name as the tool shows it, where that is the syntax of Erlang.
-parsed(Text) ->
+%% Parses the text as an Erlang term.
+parse_term(Text) ->
     case erl_scan:string(unicode:characters_to_list([Text, "."])) of
         {ok, Tokens, _} -> erl_parse:parse_term(Tokens);
         _ -> none

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Commands of the operator's tool for keys: those of other nodes, and the identity of this one. Runs in the
-%%% process of one command.
+%%% @doc Admin commands for the keys of other nodes and the identity of this one. Runs in the command's process.
 -module(barrel_p2p_admin_trust).
 
 %% Commands
@@ -11,8 +10,8 @@
 %% Internal: runs in a process for each node
 -export([answer_by_exit/3]).
 
-%% Members that are asked at the same time: each may need a connection.
--define(AT_ONCE, 32).
+%% Concurrent calls to members. Each may have to open a connection.
+-define(MAX_CONCURRENT_CALLS, 32).
 -define(PRUNE_DAYS, 30).
 -define(DAY, 86400).
 
@@ -48,28 +47,29 @@ date(Seconds) -> list_to_binary(calendar:system_time_to_rfc3339(Seconds)).
 trust_add([Name, Key], Timeout) ->
     trust_add([Name, Key, #{}], Timeout);
 trust_add([Name, Value, Options], _) ->
-    case key_of(Name, Value, Options) of
+    case resolve_key(Name, Value, Options) of
         {ok, Key} ->
             case barrel_p2p_dist_keys:store_key(Name, Key) of
                 ok -> {ok, #{node => Name, fingerprint => barrel_p2p_admin_text:fingerprint(Key)}};
-                {error, Reason} -> {error, ["the key was not stored: ", why(Name, Reason)]}
+                {error, Reason} -> {error, ["the key was not stored: ", format_error(Name, Reason)]}
             end;
         {error, _} = Error ->
             Error
     end.
 
-%% @doc The same on every member of the cluster, with `all'. A member of an older release has the same function.
+%% @doc Like `trust_add/2'. With `all' it stores the key on every member, through a function that older
+%% releases also have.
 -spec trust_accept([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 trust_accept([Name, Value, #{all := true} = Options], Timeout) ->
-    case key_of(Name, Value, Options) of
+    case resolve_key(Name, Value, Options) of
         {ok, Key} ->
             Others = [Node || {Node, _} <- barrel_p2p_directory:rows(), atom_to_binary(Node) =/= Name],
-            Answers = on_each([node() | lists:sort(Others)], {barrel_p2p_dist_keys, store_key, [Name, Key]}, Timeout),
+            Answers = call_each([node() | lists:sort(Others)], {barrel_p2p_dist_keys, store_key, [Name, Key]}, Timeout),
             Answer = #{
                 node => Name,
                 fingerprint => barrel_p2p_admin_text:fingerprint(Key),
                 accepted => [Node || {Node, {ok, ok}} <- Answers],
-                refused => [refusal(Node, why(Name, Reason)) || {Node, {ok, {error, Reason}}} <- Answers],
+                refused => [refusal(Node, format_error(Name, Reason)) || {Node, {ok, {error, Reason}}} <- Answers],
                 no_answer => [Node || {Node, error} <- Answers]
             },
             case Answer of
@@ -85,30 +85,30 @@ trust_accept(Arguments, Timeout) ->
 refusal(Node, Why) ->
     unicode:characters_to_binary([atom_to_binary(Node), ": ", Why]).
 
-%% Calls a function on each node, some at a time, all within the timeout.
-on_each(Nodes, Call, Timeout) ->
+%% Calls a function on each node with limited concurrency. `Timeout' covers all calls together.
+call_each(Nodes, Call, Timeout) ->
     Deadline = erlang:monotonic_time(millisecond) + Timeout,
-    {Now, Later} = lists:split(min(?AT_ONCE, length(Nodes)), Nodes),
-    on_each([start_call(Node, Call, Deadline) || Node <- Now], Later, Call, Deadline).
+    {Now, Later} = lists:split(min(?MAX_CONCURRENT_CALLS, length(Nodes)), Nodes),
+    call_each([start_call(Node, Call, Deadline) || Node <- Now], Later, Call, Deadline).
 
-on_each([], [], _Call, _Deadline) ->
+call_each([], [], _Call, _Deadline) ->
     [];
-on_each([{Node, Pid, Monitor} | Running], Later, Call, Deadline) ->
+call_each([{Node, Pid, Monitor} | Running], Later, Call, Deadline) ->
     Answer =
         receive
             {'DOWN', Monitor, process, Pid, {answer, Result}} -> {ok, Result};
             {'DOWN', Monitor, process, Pid, _} -> error
         end,
     case Later of
-        [Next | Rest] -> [{Node, Answer} | on_each(Running ++ [start_call(Next, Call, Deadline)], Rest, Call, Deadline)];
-        [] -> [{Node, Answer} | on_each(Running, [], Call, Deadline)]
+        [Next | Rest] -> [{Node, Answer} | call_each(Running ++ [start_call(Next, Call, Deadline)], Rest, Call, Deadline)];
+        [] -> [{Node, Answer} | call_each(Running, [], Call, Deadline)]
     end.
 
 start_call(Node, Call, Deadline) ->
     {Pid, Monitor} = spawn_monitor(?MODULE, answer_by_exit, [Node, Call, Deadline]),
     {Node, Pid, Monitor}.
 
-%% @private The answer is the reason of the exit, so that one monitor tells of answers and failures.
+%% @private Returns the result as the exit reason, so one monitor reports both results and failures.
 -spec answer_by_exit(node(), {module(), atom(), [term()]}, Deadline :: integer()) -> no_return().
 answer_by_exit(Node, {M, F, A}, Deadline) ->
     Left = max(0, Deadline - erlang:monotonic_time(millisecond)),
@@ -128,18 +128,18 @@ trust_remove([Name], _) ->
         {_, {error, Reason}} -> {error, io_lib:format("the key was not removed: ~0tp", [Reason])}
     end.
 
-%% @doc Removes the pins of nodes that were not seen for some days. Keys that an operator placed stay, and so do those of nodes
-%% that are here.
+%% @doc Removes the pins of nodes that were not seen for `days' days. Keeps the keys that an operator placed, and
+%% those of reachable members and linked nodes.
 -spec trust_prune([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 trust_prune([], Timeout) ->
     trust_prune([#{}], Timeout);
 trust_prune([Options], _) ->
-    Before = erlang:system_time(second) - maps:get(days, Options, ?PRUNE_DAYS) * ?DAY,
+    Cutoff = erlang:system_time(second) - maps:get(days, Options, ?PRUNE_DAYS) * ?DAY,
     Present = barrel_p2p_dist_keys:present(),
     Old = [
         {Name, Seen}
      || #{name := Name, origin := tofu, written := true, last_seen := Seen} <- barrel_p2p_dist_keys:list_pins(),
-        Seen =< Before,
+        Seen =< Cutoff,
         not lists:member(Name, Present)
     ],
     Rows = [
@@ -162,8 +162,9 @@ remove(Name, _Options) ->
 %%% Keys and fingerprints
 %%%===================================================================
 
-%% Logs show the fingerprint of a key, which is as long as a key, and half of all fingerprints would pass for one.
-key_of(Name, Value, Options) ->
+%% Detects a fingerprint given in place of a key. Logs show fingerprints, they are as long as keys, and half of
+%% them are valid keys.
+resolve_key(Name, Value, Options) ->
     Matching = [{Owner, Key} || {Owner, Key} <- known_keys(), barrel_p2p_dist_keys:fingerprint(Key) =:= Value],
     case {maps:get(fingerprint, Options, false), lists:keyfind(Name, 1, Matching), Matching} of
         {false, false, []} ->
@@ -189,7 +190,7 @@ key_of(Name, Value, Options) ->
             ]}
     end.
 
-%% Refused keys come first: an operator who gives a fingerprint has mostly read it in a log.
+%% Refused keys come first, because an operator usually copies a fingerprint from the log of a refusal.
 known_keys() ->
     [{Name, Key} || #{name := Name, key := Key} <- barrel_p2p_dist_keys:list_refused()] ++
         [{atom_to_binary(Node), Key} || {Node, #{key := Key}} <- barrel_p2p_directory:rows()] ++
@@ -199,18 +200,18 @@ known_keys() ->
 hex(Key) ->
     string:lowercase(binary:encode_hex(Key)).
 
-why(Name, bad_key) ->
+format_error(Name, bad_key) ->
     [
-        "these 32 bytes are no Ed25519 public key; take the file node.pub of ", Name, ", or add --fingerprint if it is the ",
+        "these 32 bytes are not an Ed25519 public key; use the file node.pub of ", Name, ", or add --fingerprint if it is the ",
         "fingerprint of a key that was refused here"
     ];
-why(_Name, too_many_pins) ->
+format_error(_Name, too_many_pins) ->
     "as many keys are stored as max_pins allows; barrel_p2p trust prune removes those of nodes that are gone";
-why(_Name, {is_fingerprint, Key}) ->
+format_error(_Name, {is_fingerprint, Key}) ->
     ["this is the fingerprint of a key and not the key, which is ", hex(Key)];
-why(_Name, {_, Text}) when is_binary(Text) ->
+format_error(_Name, {_, Text}) when is_binary(Text) ->
     Text;
-why(_Name, Reason) ->
+format_error(_Name, Reason) ->
     io_lib:format("~0tp", [Reason]).
 
 %%%===================================================================
@@ -238,5 +239,5 @@ identity_rotate([], _) ->
         {ok, #{public_key := Key, backup_dir := Backup}} ->
             {ok, #{node => node(), fingerprint => barrel_p2p_admin_text:fingerprint(Key), backup_dir => Backup}};
         {error, Reason} ->
-            {error, io_lib:format("the key was not changed, or not taken: ~0tp", [Reason])}
+            {error, io_lib:format("the key was not changed, or is not in use: ~0tp", [Reason])}
     end.

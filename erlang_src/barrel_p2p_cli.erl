@@ -1,14 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The operator's tool, on the side of the terminal: words become a request to the
-%%% running node, and its answer becomes a text and an exit code.
+%%% @doc The command-line tool. It turns its arguments into a request to a running node, and the reply into
+%%% text and an exit code.
 %%%
-%%% It is the main module of the escript `barrel_p2p'. It joins no cluster, has no name and
-%%% needs no cookie. What commands there are is in {@link barrel_p2p_admin_commands}, how answers are
-%%% shown in {@link barrel_p2p_cli_show}.
-%%%
-%%% Who may call: the escript, `priv/bin'.
+%%% This is the main module of the escript `barrel_p2p'. The tool is not a distributed node and needs no cookie.
+%%% {@link barrel_p2p_admin_commands} defines the commands, and {@link barrel_p2p_cli_show} formats the results.
 -module(barrel_p2p_cli).
 
 %% API
@@ -27,17 +24,17 @@
 -type parsed() ::
     {run, barrel_p2p_admin_commands:command(), Arguments :: [term()], options()}
     | {help, Prefix :: string()}
-    | {wrong, unicode:chardata()}.
+    | {usage_error, unicode:chardata()}.
 
--define(DONE, 0).
--define(NO, 1).
--define(USAGE, 2).
--define(NO_NODE, 3).
+-define(EXIT_OK, 0).
+-define(EXIT_FAILED, 1).
+-define(EXIT_USAGE, 2).
+-define(EXIT_NO_NODE, 3).
 
-%% What a node needs beyond the time that a command was given.
--define(ANSWER_MS, 30000).
+%% Extra time for the node's reply, beyond the command's timeout.
+-define(REPLY_MARGIN_MS, 30000).
 
-%% @doc For `erl -run barrel_p2p_cli main -extra WORD...'.
+%% @doc Entry point for `erl -run barrel_p2p_cli main -extra ARGUMENT...'.
 -spec main() -> no_return().
 main() ->
     main(init:get_plain_arguments()).
@@ -48,11 +45,11 @@ main(Words) ->
     halt(
         case parse(Words) of
             {help, Prefix} ->
-                say(help(Prefix)),
-                ?DONE;
-            {wrong, Why} ->
-                complain([Why, "; see barrel_p2p --help"]),
-                ?USAGE;
+                print(help(Prefix)),
+                ?EXIT_OK;
+            {usage_error, Why} ->
+                print_error([Why, "; see barrel_p2p --help"]),
+                ?EXIT_USAGE;
             {run, {Name, _, Shape, _, _}, Arguments, Options} ->
                 run(Name, Arguments, Shape, Options)
         end
@@ -62,89 +59,90 @@ run(Name, Arguments, Shape, #{node := Node, timeout := Timeout} = Options) ->
     case barrel_p2p_admin_socket:find(Node) of
         {ok, Socket, _} ->
             _ = barrel_p2p_admin_socket:send(Socket, {Name, Arguments, request_time(Name, Timeout)}),
-            answer(Socket, Timeout + ?ANSWER_MS, Shape, Options);
+            handle_reply(Socket, Timeout + ?REPLY_MARGIN_MS, Shape, Options);
         {error, Why} ->
-            complain(Why),
-            ?NO_NODE
+            print_error(Why),
+            ?EXIT_NO_NODE
     end.
 
-%% A node may have very many services. One of an older version ignores the time, and answers all of them at once.
+%% The list of services can be very long, so it is requested in parts. An older node ignores the timeout of this
+%% command and sends a single reply.
 request_time("services", Timeout) -> {Timeout, parts};
 request_time(_Name, Timeout) -> Timeout.
 
-answer(Socket, Wait, Shape, Options) ->
+handle_reply(Socket, Wait, Shape, Options) ->
     case barrel_p2p_admin_socket:recv(Socket, Wait) of
         {ok, {ok, Data}} when Shape =:= shell ->
             barrel_p2p_cli_shell:run(Data, Options);
         {ok, {ok, Data}} ->
             show(Shape, Data, Options),
-            ?DONE;
+            ?EXIT_OK;
         {ok, {failed, Data}} ->
             show(Shape, Data, Options),
-            ?NO;
+            ?EXIT_FAILED;
         {ok, {event, Data}} ->
             show({event, Shape}, Data, Options),
-            answer(Socket, infinity, Shape, Options);
+            handle_reply(Socket, infinity, Shape, Options);
         {ok, {part, Rows}} ->
-            parts(Socket, Wait, Shape, Options, first_part(Rows, Shape, Options));
+            receive_parts(Socket, Wait, Shape, Options, first_part(Rows, Shape, Options));
         {ok, {error, Why}} ->
-            complain(Why),
-            ?NO;
+            print_error(Why),
+            ?EXIT_FAILED;
         {error, Reason} ->
-            no_answer(Reason)
+            report_no_reply(Reason)
     end.
 
-%% JSON is written part by part. A table waits for its last row, which may have the longest cell.
-parts(Socket, Wait, Shape, Options, Shown) ->
+%% JSON is printed part by part. A table is printed at the end, because any row can widen a column.
+receive_parts(Socket, Wait, Shape, Options, Shown) ->
     case barrel_p2p_admin_socket:recv(Socket, Wait) of
-        {ok, {part, Rows}} -> parts(Socket, Wait, Shape, Options, next_part(Rows, Shape, Shown));
+        {ok, {part, Rows}} -> receive_parts(Socket, Wait, Shape, Options, next_part(Rows, Shape, Shown));
         {ok, {ok, []}} -> last_part(Shown);
-        {error, Reason} -> no_answer(Reason)
+        {error, Reason} -> report_no_reply(Reason)
     end.
 
 first_part(Rows, _Shape, #{json := true}) ->
-    say(["[", barrel_p2p_cli_show:json_rows(Rows)]),
+    print(["[", barrel_p2p_cli_show:json_rows(Rows)]),
     json;
 first_part(Rows, Shape, #{json := false}) ->
     [barrel_p2p_cli_show:cells(Shape, Rows), barrel_p2p_cli_show:head(Shape)].
 
 next_part(Rows, _Shape, json) ->
-    say([",", barrel_p2p_cli_show:json_rows(Rows)]),
+    print([",", barrel_p2p_cli_show:json_rows(Rows)]),
     json;
 next_part(Rows, Shape, Table) ->
     [barrel_p2p_cli_show:cells(Shape, Rows) | Table].
 
 last_part(json) ->
-    say("]\n"),
-    ?DONE;
+    print("]\n"),
+    ?EXIT_OK;
 last_part(Table) ->
-    lists:foreach(fun say/1, barrel_p2p_cli_show:aligned(lists:append(lists:reverse(Table)))),
-    ?DONE.
+    lists:foreach(fun print/1, barrel_p2p_cli_show:aligned(lists:append(lists:reverse(Table)))),
+    ?EXIT_OK.
 
-no_answer(Reason) ->
-    complain(["the node did not answer: ", why(Reason)]),
-    ?NO_NODE.
+report_no_reply(Reason) ->
+    print_error(["the node did not answer: ", format_error(Reason)]),
+    ?EXIT_NO_NODE.
 
-why(closed) -> "it has ended, or ended the connection";
-why(timeout) -> "it stands still, or has too much to do";
-why(Reason) -> inet:format_error(Reason).
+format_error(closed) -> "it has stopped, or closed the connection";
+format_error(timeout) -> "it is frozen or overloaded";
+format_error(Reason) -> inet:format_error(Reason).
 
-show(_Shape, Data, #{json := true}) -> say([barrel_p2p_cli_show:json(Data), "\n"]);
-show(Shape, Data, #{json := false}) -> say(barrel_p2p_cli_show:text(Shape, Data)).
+show(_Shape, Data, #{json := true}) -> print([barrel_p2p_cli_show:json(Data), "\n"]);
+show(Shape, Data, #{json := false}) -> print(barrel_p2p_cli_show:text(Shape, Data)).
 
-%% Whoever read it may have had enough.
-say(Text) ->
+%% The reader of a pipe may have closed it, as `head' does.
+print(Text) ->
     try
         io:put_chars(Text)
     catch
-        error:_ -> halt(?DONE)
+        error:_ -> halt(?EXIT_OK)
     end.
 
-complain(Text) ->
+print_error(Text) ->
     io:put_chars(standard_error, ["barrel_p2p: ", barrel_p2p_text:lines(Text), "\n"]).
 
 %%%===================================================================
-%%% Words
+%%% Argument parsing
 %%%===================================================================
 
 %% @private
@@ -152,50 +150,50 @@ complain(Text) ->
 parse(Words) ->
     parse(Words, [], #{}, #{json => false, node => undefined, timeout => 10000, key_dir => undefined}).
 
-%% `Own' are options of one command.
-parse(["--help" | _], Before, _, _) ->
-    {help, lists:flatten(lists:join(" ", lists:reverse(Before)))};
-parse(["--json" | Words], Before, Own, Options) ->
-    parse(Words, Before, Own, Options#{json := true});
-parse(["--node", Name | Words], Before, Own, Options) ->
-    parse(Words, Before, Own, Options#{node := Name});
-parse(["--key-dir", Dir | Words], Before, Own, Options) ->
-    parse(Words, Before, Own, Options#{key_dir := filename:absname(Dir)});
-parse(["--timeout", Seconds | Words], Before, Own, Options) ->
+%% `Positional' collects the other words in reverse. `Own' holds the command-specific options.
+parse(["--help" | _], Positional, _, _) ->
+    {help, lists:flatten(lists:join(" ", lists:reverse(Positional)))};
+parse(["--json" | Words], Positional, Own, Options) ->
+    parse(Words, Positional, Own, Options#{json := true});
+parse(["--node", Name | Words], Positional, Own, Options) ->
+    parse(Words, Positional, Own, Options#{node := Name});
+parse(["--key-dir", Dir | Words], Positional, Own, Options) ->
+    parse(Words, Positional, Own, Options#{key_dir := filename:absname(Dir)});
+parse(["--timeout", Seconds | Words], Positional, Own, Options) ->
     case number(Seconds, 1, 86400) of
-        {ok, Number} -> parse(Words, Before, Own, Options#{timeout := Number * 1000});
-        error -> {wrong, "--timeout wants a number of seconds"}
+        {ok, Number} -> parse(Words, Positional, Own, Options#{timeout := Number * 1000});
+        error -> {usage_error, "--timeout wants a number of seconds"}
     end;
-parse(["--" ++ _ = Option | Words], Before, Own, Options) ->
+parse(["--" ++ _ = Option | Words], Positional, Own, Options) ->
     Known = [Spec || {_, Specs, _, _, _} <- barrel_p2p_admin_commands:table(), Spec <- Specs, option(Spec) =:= Option],
     case {Known, Words} of
         {[{flag, Key} | _], _} ->
-            parse(Words, Before, Own#{Key => true}, Options);
+            parse(Words, Positional, Own#{Key => true}, Options);
         {[{number, Key} | _], [Text | Rest]} ->
             case number(Text, 0, 1000000) of
-                {ok, Number} -> parse(Rest, Before, Own#{Key => Number}, Options);
-                error -> {wrong, [Option, " wants a number"]}
+                {ok, Number} -> parse(Rest, Positional, Own#{Key => Number}, Options);
+                error -> {usage_error, [Option, " wants a number"]}
             end;
         _ ->
-            {wrong, ["there is no option ", Option, ", or it lacks its value"]}
+            {usage_error, ["there is no option ", Option, ", or it lacks its value"]}
     end;
-parse([Word | Words], Before, Own, Options) ->
-    parse(Words, [Word | Before], Own, Options);
+parse([Word | Words], Positional, Own, Options) ->
+    parse(Words, [Word | Positional], Own, Options);
 parse([], [], _, _) ->
     {help, ""};
-parse([], Before, Own, Options) ->
-    command(lists:reverse(Before), Own, Options).
+parse([], Positional, Own, Options) ->
+    command(lists:reverse(Positional), Own, Options).
 
-%% How an option of a command is written.
+%% The command-line spelling of an option.
 option({Kind, Key}) when Kind =:= flag; Kind =:= number -> "--" ++ [dashed(C) || C <- atom_to_list(Key)];
 option(_Argument) -> none.
 
 dashed($_) -> $-;
 dashed(C) -> C.
 
-number(Text, Least, Most) ->
+number(Text, Min, Max) ->
     case string:to_integer(Text) of
-        {Number, ""} when is_integer(Number), Number >= Least, Number =< Most -> {ok, Number};
+        {Number, ""} when is_integer(Number), Number >= Min, Number =< Max -> {ok, Number};
         _ -> error
     end.
 
@@ -210,12 +208,12 @@ command(Words, Own, Options) ->
         [{{Name, Specs, _, _, _} = Command, Rest}] ->
             Allowed = [Key || {Kind, Key} <- Specs, Kind =/= optional],
             case {arguments(Specs, Rest), maps:keys(Own) -- Allowed} of
-                {{error, Why}, _} -> {wrong, Why};
-                {_, [Key | _]} -> {wrong, [Name, " has no option ", option({flag, Key})]};
+                {{error, Why}, _} -> {usage_error, Why};
+                {_, [Key | _]} -> {usage_error, [Name, " has no option ", option({flag, Key})]};
                 {{ok, Arguments}, []} -> {run, Command, Arguments ++ [Own || Own =/= #{}], Options}
             end;
         [] ->
-            {wrong, ["there is no command ", lists:join(" ", Words)]}
+            {usage_error, ["there is no command ", lists:join(" ", Words)]}
     end.
 
 arguments([{Kind, _} | Types], Words) when Kind =:= flag; Kind =:= number ->
@@ -229,8 +227,8 @@ arguments([{optional, Type} | Types], Words) ->
 arguments([Type | _], []) ->
     {error, [upper(Type), " is missing"]};
 arguments([], [Word | _]) ->
-    {error, ["one word too many: ", Word]};
-%% the digits of a key may stand apart
+    {error, ["one argument too many: ", Word]};
+%% a key may be given as pairs of hex digits separated by spaces
 arguments([key | Types], [Word, Next | Words]) when length(Word) =:= 2 ->
     arguments([key | Types], [lists:flatten(lists:join(" ", [Word, Next | Words]))]);
 arguments([Type | Types], [Word | Words]) ->
@@ -240,22 +238,22 @@ arguments([Type | Types], [Word | Words]) ->
         {_, Error} -> Error
     end.
 
-%% @private A word as the node wants it. What may hold new atoms goes as a binary.
+%% @private Converts an argument for the request. Values that may contain new atoms are sent as binaries.
 -spec argument(barrel_p2p_admin_commands:argument(), string()) -> {ok, term()} | {error, unicode:chardata()}.
 argument(node, Word) ->
     case {string:split(Word, "@", all), length(Word) < 256} of
         {[[_ | _], [_ | _]], true} -> {ok, unicode:characters_to_binary(Word)};
-        _ -> {error, [Word, " is no node name: name@host"]}
+        _ -> {error, [Word, " is not a node name: name@host"]}
     end;
 argument(endpoint, Word) ->
     case string:split(Word, ":", trailing) of
         [[_ | _] = Host, Port] ->
             case string:to_integer(Port) of
                 {Number, ""} when Number > 0, Number < 65536 -> {ok, {string:trim(Host, both, "[]"), Number}};
-                _ -> {error, [Port, " is no port"]}
+                _ -> {error, [Port, " is not a port"]}
             end;
         _ ->
-            {error, [Word, " is no address: host:port"]}
+            {error, [Word, " is not an address: host:port"]}
     end;
 argument(key, Word) ->
     barrel_p2p_cli_key:read(Word);
@@ -264,10 +262,10 @@ argument(arguments, Word) ->
         {ok, Tokens, _} ->
             case erl_parse:parse_term(Tokens) of
                 {ok, Terms} when is_list(Terms) -> {ok, term_to_binary(Terms)};
-                _ -> {error, [Word, " is no Erlang list"]}
+                _ -> {error, [Word, " is not an Erlang list"]}
             end;
         _ ->
-            {error, [Word, " is no Erlang list"]}
+            {error, [Word, " is not an Erlang list"]}
     end;
 argument(_Name, Word) ->
     {ok, unicode:characters_to_binary(Word)}.
@@ -276,7 +274,7 @@ argument(_Name, Word) ->
 %%% Help
 %%%===================================================================
 
-%% @private Of the tool, or of the commands that begin so.
+%% @private Returns the help for the commands that start with `Prefix', or for all if none does.
 -spec help(Prefix :: string()) -> unicode:chardata().
 help(Prefix) ->
     Table = barrel_p2p_admin_commands:table(),
@@ -289,12 +287,12 @@ help(Prefix) ->
                 "usage: barrel_p2p COMMAND [OPTION...]\n\n",
                 [["  ", string:pad(Usage, 47), Help, "\n"] || {Usage, Help} <- Rows],
                 "\n"
-                "  --node NAME        the node to ask, where several run: name@host, or name\n"
-                "  --json             for programs\n"
-                "  --timeout SECONDS  for what waits for other nodes, else 10\n"
-                "  --key-dir DIR      remsh: the key to show, where trust is strict\n"
-                "  --help             this, also after a command\n\n"
-                "exit code: 0 done; 1 the answer is no, or an error; 2 wrong usage; 3 no node to ask\n"
+                "  --node NAME        the node to use if several run: name@host, or name\n"
+                "  --json             print the result as JSON\n"
+                "  --timeout SECONDS  how long to wait for other nodes (default 10)\n"
+                "  --key-dir DIR      remsh: the key to authenticate with, if trust is strict\n"
+                "  --help             print this help; also works after a command\n\n"
+                "exit code: 0 success; 1 negative result or error; 2 wrong usage; 3 node not reachable\n"
             ]
     end.
 

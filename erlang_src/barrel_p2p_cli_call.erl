@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The program `erl_call' of OTP, for the start script of a release.
+%%% @doc A replacement for OTP's `erl_call', for the start script of a release.
 %%%
-%%% OTP's own speaks TCP and cannot connect to a node with this carrier. This one asks the node through the socket of
-%%% the command-line tool, so it needs neither a name nor the secret of the cluster. It knows the options that the start
-%%% script of relx gives, and its answers have the same form.
+%%% OTP's program uses TCP and cannot connect to a node with this carrier. This one uses the admin socket, so it
+%%% needs neither a node name nor the cluster secret. It accepts the options that the relx start script passes,
+%%% and prints results in the same format.
 %%%
 %%% It runs in the VM that `priv/relx/erl_call' starts.
 -module(barrel_p2p_cli_call).
@@ -26,11 +26,11 @@
 }.
 
 -define(USAGE, "usage: erl_call [-name NODE | -sname NODE] [-timeout SECONDS] -a 'MODULE [FUNCTION [ARGUMENTS]]' | -e TEXT").
-%% What a node needs beyond the time that the call was given.
--define(ANSWER_MS, 10000).
+%% Extra time for the node's reply, beyond the call's timeout.
+-define(REPLY_MARGIN_MS, 10000).
 
-%% @doc For `erl -run barrel_p2p_cli_call main -extra ARGUMENT...'. Prints the result, and ends with exit code 1 when there
-%% is none.
+%% @doc Entry point for `erl -run barrel_p2p_cli_call main -extra ARGUMENT...'. Prints the result, or exits with
+%% code 1 on an error.
 -spec main() -> no_return().
 main() ->
     _ = [io:setopts(Device, [{encoding, unicode}]) || Device <- [standard_io, standard_error]],
@@ -63,7 +63,7 @@ parse(["-timeout", Seconds | Words], Call) ->
 %% cookie and address are not needed
 parse([Flag, _ | Words], Call) when Flag =:= "-c"; Flag =:= "-address" ->
     parse(Words, Call);
-%% nor is a name of its own
+%% this VM needs no node name
 parse([Flag | Words], Call) when Flag =:= "-r"; Flag =:= "-R" ->
     parse(Words, Call);
 parse(["-a", Text | Words], Call) ->
@@ -82,7 +82,7 @@ parse(_, _) ->
 
 split(Text) ->
     case [string:trim(Part) || Part <- re:split(string:trim(Text), "\\s+", [{parts, 3}, {return, list}, unicode])] of
-        %% OTP 29 splits an empty text into no part
+        %% OTP 29 splits an empty string into []
         Empty when Empty =:= []; Empty =:= [""] ->
             {error, ?USAGE};
         [Module] ->
@@ -90,15 +90,15 @@ split(Text) ->
         [Module, Function] ->
             {ok, {Module, Function, []}};
         [Module, Function, Arguments] ->
-            case tokens(Arguments, fun erl_parse:parse_term/1) of
+            case scan_and_parse(Arguments, fun erl_parse:parse_term/1) of
                 {ok, Terms} when is_list(Terms) -> {ok, {Module, Function, Terms}};
-                {ok, _} -> {error, [Arguments, " is no Erlang list"]};
+                {ok, _} -> {error, [Arguments, " is not an Erlang list"]};
                 {error, _} = Error -> Error
             end
     end.
 
-%% The full stop at the end may be left out.
-tokens(Text, Parse) ->
+%% The final full stop is optional.
+scan_and_parse(Text, Parse) ->
     case erl_scan:string(string:trim(Text, trailing, ". \t\r\n") ++ " .") of
         {ok, Tokens, _} ->
             case Parse(Tokens) of
@@ -115,10 +115,10 @@ run(#{apply := {Module, Function, Arguments}} = Call) ->
         {error, _} = Error -> Error
     end;
 run(#{eval := Text} = Call) ->
-    case tokens(Text, fun erl_parse:parse_exprs/1) of
+    case scan_and_parse(Text, fun erl_parse:parse_exprs/1) of
         {ok, Expressions} ->
             case call("erl_eval", "exprs", [Expressions, []], Call) of
-                %% the start script looks for this in one line
+                %% the start script expects this on one line
                 {ok, {value, Value, _}} -> {ok, io_lib:format("{ok, ~0tp}", [Value])};
                 {error, _} = Error -> Error
             end;
@@ -131,7 +131,7 @@ call(Module, Function, Arguments, #{node := Given, timeout := Timeout}) ->
         {ok, Socket, Node} ->
             Words = [atom_to_binary(Node), unicode:characters_to_binary(Module), unicode:characters_to_binary(Function)],
             _ = barrel_p2p_admin_socket:send(Socket, {"rpc", Words ++ [term_to_binary(Arguments)], Timeout}),
-            case barrel_p2p_admin_socket:recv(Socket, Timeout + ?ANSWER_MS) of
+            case barrel_p2p_admin_socket:recv(Socket, Timeout + ?REPLY_MARGIN_MS) of
                 {ok, {ok, Result}} -> {ok, Result};
                 {ok, {error, Why}} -> {error, Why};
                 {error, Reason} -> {error, ["the node did not answer: ", atom_to_list(Reason)]}

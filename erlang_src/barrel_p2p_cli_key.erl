@@ -1,23 +1,21 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The 32 bytes of a key or fingerprint, from a word of the command line.
+%%% @doc Reads a 32-byte key or fingerprint from a command-line argument. Part of the escript.
 %%%
-%%% The word is the name of a file, or the text itself. Text is hexadecimal, also with colons or spaces between the
-%%% digits, or base64 in either alphabet. A file holds the bytes or such text, as editors of any system write it.
-%%% These forms have different lengths, so each word has one meaning.
-%%%
-%%% Part of the escript.
+%%% The argument is a file name or the key as text. Text is hexadecimal, optionally with colons or spaces, or
+%%% base64 in either alphabet. A file contains the raw bytes or such text, with any line ending and an optional
+%%% byte order mark. The forms differ in length, so they are unambiguous.
 -module(barrel_p2p_cli_key).
 
 %% API
 -export([read/1]).
 
 -define(SIZE, 32).
-%% A key with many separators; a longer file is none.
+%% Enough for a key with many separators.
 -define(MAX_FILE, 4096).
 
-%% @doc Reads a word.
+%% @doc Reads the key from the file `Word', or else from `Word' itself.
 -spec read(string()) -> {ok, <<_:256>>} | {error, unicode:chardata()}.
 read(Word) ->
     case read_file(Word) of
@@ -43,7 +41,7 @@ read_file(Name) ->
                 eof -> {ok, <<>>};
                 _ -> Read
             end;
-        %% a word with characters that no file name has
+        %% the argument is not a valid file name
         {error, badarg} ->
             {error, enoent};
         {error, _} = Error ->
@@ -53,8 +51,8 @@ read_file(Name) ->
 from_bytes(<<Key:?SIZE/binary>>) ->
     {ok, Key};
 from_bytes(Bytes) ->
-    {Encoding, Mark} = unicode:bom_to_encoding(Bytes),
-    <<_:Mark/binary, Text/binary>> = Bytes,
+    {Encoding, BomSize} = unicode:bom_to_encoding(Bytes),
+    <<_:BomSize/binary, Text/binary>> = Bytes,
     case unicode:characters_to_list(Text, Encoding) of
         Characters when is_list(Characters) -> from_text(Characters);
         _ -> error
@@ -65,7 +63,7 @@ from_text(Text) ->
     Digits = [C || C <- Packed, C =/= $:],
     case {length(Digits), string:trim(Packed, trailing, "=")} of
         {?SIZE * 2, _} -> decode(fun binary:decode_hex/1, Digits);
-        %% what 32 bytes are in base64, without padding
+        %% 32 bytes in base64 without padding
         {_, Base64} when length(Base64) =:= 43 -> decode(fun base64:decode/1, [standard(C) || C <- Base64] ++ "=");
         _ -> error
     end.

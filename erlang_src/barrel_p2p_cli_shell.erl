@@ -1,28 +1,25 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A remote shell: starts `erl -remsh' with what it needs to speak to this cluster.
+%%% @doc Starts `erl -remsh' with the settings for this cluster. Part of the escript.
 %%%
-%%% Arguments and, on some systems, the environment of a process can be read by others. So
-%%% cookie and secret go through files in a directory that only this user may enter, and
-%%% that is removed at the end: the cookie as OTP reads it from a home directory, the rest as a
-%%% configuration.
-%%%
-%%% Who may call: `barrel_p2p_cli'. It is part of the escript.
+%%% Other users can read a process's arguments and, on some systems, its environment. The cookie and the secret
+%%% are therefore passed in files: `.erlang.cookie' and a configuration file. Both are in a private temporary
+%%% home directory that is removed afterwards.
 -module(barrel_p2p_cli_shell).
 
 %% API
 -export([run/2]).
 
-%% Ctrl-C belongs to the remote shell, and not to the tool that waits for it.
+%% Disables terminal signals, so that Ctrl-C goes to the remote shell and does not kill the tool.
 -define(SCRIPT,
     "[ -t 0 ] || { echo 'barrel_p2p: remsh wants a terminal; rpc does not' >&2; exit 2; }; "
-    %% when the terminal is closed, nobody else removes what is secret
+    %% if the terminal is closed, only this trap can remove the secrets
     "trap 'rm -rf -- \"$BARREL_P2P_SHELL\"' EXIT; trap 'exit 129' HUP; trap 'exit 143' TERM; "
     "saved=$(stty -g); stty -isig; \"$@\"; code=$?; stty \"$saved\"; exit $code"
 ).
 
-%% @doc Runs until the shell ends, and answers its exit code.
+%% @doc Runs the shell and returns its exit code.
 -spec run(map(), barrel_p2p_cli:options()) -> ExitCode :: non_neg_integer().
 run(#{cookie := Cookie, environment := Environment} = Target, #{key_dir := KeyDir}) ->
     Home = barrel_p2p_admin_socket:private_dir(),
@@ -35,25 +32,25 @@ run(#{cookie := Cookie, environment := Environment} = Target, #{key_dir := KeyDi
         file:del_dir_r(Home)
     end.
 
-%% OTP takes a cookie only from a file that nobody else can read.
+%% OTP accepts a cookie file only if other users cannot read it.
 write(File, Text) ->
     ok = file:write_file(File, unicode:characters_to_binary(Text)),
     file:change_mode(File, 8#400).
 
 start(Home, Target) ->
-    %% a release has it there alone
+    %% in a release, erl exists only in BINDIR
     Erl = filename:join(os:getenv("BINDIR"), "erl"),
     Port = open_port({spawn_executable, "/bin/sh"}, [
         {args, ["-c", ?SCRIPT, "sh", Erl | arguments(Home, Target)]},
         {env, [
             {"HOME", unicode:characters_to_list(Home)},
             {"BARREL_P2P_SHELL", unicode:characters_to_list(Home)},
-            %% it would hold the cookie
+            %% a crash dump would contain the cookie
             {"ERL_CRASH_DUMP_SECONDS", "0"}
-            %% flags of the user's nodes, given a second time, would mean clear text
+            %% a second -proto_dist from these variables would make OTP fall back to clear text
             | [{Flags, false} || Flags <- ["ERL_FLAGS", "ERL_AFLAGS", "ERL_ZFLAGS"]]
         ]},
-        %% it has the terminal
+        %% the shell inherits the terminal
         nouse_stdio,
         exit_status
     ]),
@@ -71,7 +68,7 @@ arguments(Home, #{node := Node, long_names := LongNames, host := Host, ebin := E
         ["-proto_dist", "barrel_p2p", "-epmd_module", "barrel_p2p_epmd", "-start_epmd", "false"] ++
         ["-kernel", "connect_all", "false", "-config", filename:join(Home, "shell")].
 
-%% That of this VM: a release may have no other one.
+%% Reuses the boot script of this VM, because a release may have no other.
 boot() ->
     Given = fun(Flag) ->
         case init:get_argument(Flag) of

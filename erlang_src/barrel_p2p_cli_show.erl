@@ -1,24 +1,22 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Answers of a node as text for people, and as JSON for programs. Pure.
+%%% @doc Formats command results as text or JSON. Pure, and part of the escript.
 %%%
-%%% JSON has fewer types than Erlang: atoms and binaries of UTF-8 become strings, `undefined'
-%%% becomes `null', and what has no counterpart (pids, tuples) a string that holds the Erlang term.
-%%%
-%%% Who may call: `barrel_p2p_cli'. It is part of the escript.
+%%% In JSON, atoms and UTF-8 binaries become strings, and `undefined' becomes `null'. Terms without a JSON
+%%% counterpart, such as pids and tuples, become strings in Erlang syntax.
 -module(barrel_p2p_cli_show).
 
 %% API
 -export([text/2, json/1]).
-%% A long table in parts
+%% Building a long table in parts
 -export([head/1, cells/2, aligned/1, json_rows/1]).
 
 %%%===================================================================
-%%% For people
+%%% Text
 %%%===================================================================
 
-%% @doc A table for a list of maps, lines of name and value for a map.
+%% @doc Formats a result. A list of maps becomes a table, and a map becomes one line per key.
 -spec text(barrel_p2p_admin_commands:shape() | {event, [atom()]}, term()) -> unicode:chardata().
 text(term, Term) ->
     barrel_p2p_text:lines(io_lib:format("~tp~n", [Term]));
@@ -39,17 +37,17 @@ text(Columns, Map) when is_map(Map) ->
 text(Columns, Rows) ->
     aligned(head(Columns) ++ cells(Columns, Rows)).
 
-%% @doc The first row of a table.
+%% @doc Returns the header row of a table.
 -spec head([atom()]) -> [[unicode:chardata()]].
 head(Columns) ->
     [[string:uppercase(atom_to_list(Column)) || Column <- Columns]].
 
-%% @doc Further rows, in little memory.
+%% @doc Returns the data rows of a table. Cells are binaries, to save memory.
 -spec cells([atom()], [map()]) -> [[unicode:chardata()]].
 cells(Columns, Rows) ->
     [[unicode:characters_to_binary(cell(maps:get(Column, Row, undefined))) || Column <- Columns] || Row <- Rows].
 
-%% @doc The lines of a table.
+%% @doc Aligns the rows and returns the lines of the table.
 -spec aligned([[unicode:chardata()], ...]) -> [unicode:chardata()].
 aligned([First | _] = Rows) ->
     Widths = lists:foldl(
@@ -62,7 +60,7 @@ aligned([First | _] = Rows) ->
 line([Last], _Widths) -> [Last, "\n"];
 line([Cell | Cells], [Width | Widths]) -> [Cell, lists:duplicate(Width - width(Cell) + 2, $\s) | line(Cells, Widths)].
 
-%% Most cells are ASCII, of which the width is known without a look at grapheme clusters.
+%% Most cells are ASCII, so counting grapheme clusters is rarely needed.
 width(Cell) when is_binary(Cell) ->
     case is_ascii(Cell) of
         true -> byte_size(Cell);
@@ -79,17 +77,17 @@ cell([]) -> "-";
 cell(List) when length(List) >= 0 ->
     case lists:all(fun(Item) -> is_atom(Item) orelse is_binary(Item) end, List) of
         true -> lists:join(", ", [cell(Item) || Item <- List]);
-        %% the name of a service is any term
+        %% a service name can be any term
         false -> barrel_p2p_text:value(List)
     end;
-%% As on its own node: the first number means something to this VM alone.
+%% Printed as on the pid's own node, because the first number is meaningful only in this VM.
 cell(Pid) when is_pid(Pid) ->
     pid(Pid);
 cell(Term) ->
     barrel_p2p_text:value(Term).
 
 %%%===================================================================
-%%% For programs
+%%% JSON
 %%%===================================================================
 
 -spec json(term()) -> unicode:chardata().
@@ -104,7 +102,7 @@ json(Map) when is_map(Map) ->
 json(List) when length(List) >= 0 -> ["[", lists:join(",", [json(Item) || Item <- List]), "]"];
 json(Term) -> quoted(string_of(Term)).
 
-%% @doc Some members of a JSON array, with the commas between them.
+%% @doc Formats some elements of a JSON array, separated by commas and without brackets.
 -spec json_rows([term()]) -> unicode:chardata().
 json_rows(Rows) ->
     lists:join(",", [json(Row) || Row <- Rows]).

@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What is wrong with a running node, and what to do about it.
+%%% @doc Diagnoses a running node and suggests remedies.
 %%%
-%%% It repeats the start-up check ({@link barrel_p2p_check}), and adds the findings of one module per subject,
-%%% see {@link subjects/0}. {@link facts/0} collects, {@link findings/1} judges and is pure.
+%%% It repeats the start-up checks ({@link barrel_p2p_check}) and adds the findings of one module per subject
+%%% ({@link subjects/0}). {@link facts/0} collects the data. {@link findings/1} evaluates it and is pure.
 -module(barrel_p2p_doctor).
 
 %% API
@@ -14,7 +14,6 @@
 
 -type facts() :: #{
     check := barrel_p2p_check:facts(),
-    %% whether this node can be reached at all
     endpoint := open | closed,
     %% the facts of each subject
     subjects := [{module(), Facts :: term()}]
@@ -37,7 +36,7 @@ subjects() ->
         barrel_p2p_doctor_trust
     ].
 
-%% @doc Collects what is judged. Takes some seconds when addresses or neighbours do not answer.
+%% @doc Collects the data. Takes a few seconds if addresses or neighbours do not answer.
 -spec facts() -> facts().
 facts() ->
     #{
@@ -50,7 +49,7 @@ facts() ->
         subjects => [{Subject, Subject:facts()} || Subject <- subjects()]
     }.
 
-%% @doc What is wrong: errors first, then warnings, then notices.
+%% @doc Returns the findings: errors first, then warnings, then notices.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{check := Check, subjects := Subjects} = Facts) ->
     Findings = lists:append([
@@ -59,9 +58,9 @@ findings(#{check := Check, subjects := Subjects} = Facts) ->
         endpoint(Facts)
         | [Subject:findings(Found) || {Subject, Found} <- Subjects]
     ]),
-    [Finding || Level <- [error, warning, notice], #{level := Of} = Finding <- Findings, Of =:= Level].
+    [Finding || Level <- [error, warning, notice], #{level := Actual} = Finding <- Findings, Actual =:= Level].
 
-%% What the start-up check takes for intended.
+%% Configurations that the start-up check accepts as intentional.
 carrier(#{check := #{alive := true, carrier_active := false, proto_dist := {ok, _}}}) ->
     [
         barrel_p2p_finding:new(
@@ -90,8 +89,8 @@ endpoint(#{check := #{carrier_active := true}, endpoint := closed}) ->
         barrel_p2p_finding:new(
             endpoint_closed,
             error,
-            "this node has no UDP port open, so it reaches nobody and nobody reaches it",
-            "the log says why, and it goes on trying; if another program has taken listen_port, end that",
+            "this node has no UDP port open, so it can neither make nor accept connections",
+            "the log says why, and the node keeps trying; if another program uses listen_port, stop that program",
             #{}
         )
     ];

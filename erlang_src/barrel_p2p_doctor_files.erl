@@ -9,12 +9,12 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 
-%% @doc Looks at the files. What is gone is written again.
+%% @doc Checks the files, and rewrites those that are missing.
 -spec facts() -> [barrel_p2p_discovery_file:renewal()].
 facts() ->
     barrel_p2p_publisher:renew().
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings([barrel_p2p_discovery_file:renewal()]) -> [barrel_p2p_finding:finding()].
 findings(Files) ->
     IsFound = lists:any(fun({_, {Outcome, _}}) -> Outcome =:= ok end, Files),
@@ -59,6 +59,6 @@ finding(File, {error, Reason}, IsFound) ->
         )
     ].
 
-%% Rust names the file, the cause and what to do.
+%% The text from Rust names the file, the cause and the remedy.
 cause({_Code, Text}) when is_binary(Text) -> Text;
 cause(Reason) -> io_lib:format("~0tp", [Reason]).

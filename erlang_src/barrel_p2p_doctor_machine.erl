@@ -16,7 +16,7 @@
 -type facts() :: #{
     %% directories of keys and their permission bits
     directories := [{file:name_all(), Mode :: non_neg_integer()}],
-    %% bytes that the system gave a socket that asked for more
+    %% the size of the socket buffer in bytes, if the system granted less than requested
     small_buffer := undefined | pos_integer(),
     version := string(),
     %% version of the native library
@@ -44,7 +44,7 @@ facts() ->
         architecture => erlang:system_info(system_architecture)
     }.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
     Checks = [fun directories/1, fun small_buffer/1, fun library/1, fun erts/1],
@@ -56,7 +56,7 @@ directories(#{directories := Directories}) ->
             directory_writable,
             error,
             io_lib:format("other users may change keys in ~ts", [Dir]),
-            io_lib:format("look whether all files in it are yours, then chmod go-w ~ts", [Dir]),
+            io_lib:format("check that all files in it are yours, then chmod go-w ~ts", [Dir]),
             #{directory => Dir}
         )
      || {Dir, Mode} <- Directories, Mode band 8#022 =/= 0
@@ -88,7 +88,7 @@ library(#{version := Version, library := Library}) ->
         )
     ].
 
-%% It is a matter of the order in which a processor shows writes to others.
+%% The bug depends on weak memory ordering, so x86-64 is not affected.
 erts(#{architecture := "x86_64" ++ _}) ->
     [];
 erts(#{erts := Version}) when Version < [13, 1, 1] ->
@@ -96,8 +96,8 @@ erts(#{erts := Version}) when Version < [13, 1, 1] ->
         barrel_p2p_finding:new(
             old_otp,
             error,
-            "this Erlang/OTP loses wake-ups of distribution (GH-6309): a connection may stand still",
-            "take OTP 25.1.1 or newer",
+            "this Erlang/OTP loses wake-ups of distribution (GH-6309): a connection may hang",
+            "use OTP 25.1.1 or newer",
             #{}
         )
     ];
@@ -109,7 +109,7 @@ erts(_) ->
 %%%===================================================================
 
 directories() ->
-    %% those in use; a client has its keys in memory
+    %% the directories in use; a client keeps its keys in memory
     Keys = [Dir || Dir <- [barrel_p2p_settings:value(auth_key_dir)], Dir =/= undefined],
     Certificates = [Dir || Dir <- [barrel_p2p_settings:value(quic_cert_dir)], Dir =/= undefined],
     [

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about replicated maps: limits that are reached, or nearly.
+%%% @doc Findings about replicated maps that are at or near their limits.
 -module(barrel_p2p_doctor_maps).
 
 -behaviour(barrel_p2p_finding).
@@ -13,22 +13,22 @@
 
 -type facts() :: #{barrel_p2p_map:name() => barrel_p2p_map_stats:stats()}.
 
-%% Percent of a limit from which on a map is nearly full.
--define(NEARLY, 80).
+%% The usage of a limit from which a map is reported.
+-define(THRESHOLD_PERCENT, 80).
 
-%% @doc Examines the maps that this node keeps.
+%% @doc Collects the statistics of the open maps.
 -spec facts() -> facts().
 facts() ->
     barrel_p2p_map_stats:all().
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Stats) ->
     lists:append([values(Name, Map) ++ removals(Name, Map) || {Name, Map} <- lists:sort(maps:to_list(Stats))]).
 
 values(Name, #{values := Values, max_values := MaxValues, value_bytes := Bytes, max_value_bytes := MaxBytes} = Stats) ->
     case max(percent(Values, MaxValues), percent(Bytes, MaxBytes)) of
-        Used when Used < ?NEARLY ->
+        Used when Used < ?THRESHOLD_PERCENT ->
             [];
         Used ->
             [
@@ -47,7 +47,7 @@ values(Name, #{values := Values, max_values := MaxValues, value_bytes := Bytes, 
 
 removals(Name, #{removals := Removals, max_removals := Max, removal_bytes := Bytes, max_removal_bytes := MaxBytes} = Stats) ->
     case max(percent(Removals, Max), percent(Bytes, MaxBytes)) of
-        Used when Used < ?NEARLY ->
+        Used when Used < ?THRESHOLD_PERCENT ->
             [];
         Used ->
             [

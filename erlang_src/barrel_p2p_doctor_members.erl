@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about the membership of this node: configured contacts that are no members, a node that is alone,
-%%% and one that lost its name to another.
+%%% @doc Findings about membership: configured contacts that are not members, a node that is alone, and a node
+%%% that lost its name to another.
 -module(barrel_p2p_doctor_members).
 
 -behaviour(barrel_p2p_finding).
@@ -10,18 +10,18 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 %% Internal: runs in one process per contact
--export([ask/2]).
+-export([query_contact/2]).
 
 -export_type([facts/0]).
 
 -type facts() :: #{
-    %% this node is a member of its cluster, and not a client or without a name
+    %% this node has a member endpoint: it is named and is not a client
     member := boolean(),
-    %% it was told to leave, or another node has its name
+    %% it left on request, or because another node has its name
     left := false | left | name_lost,
     %% how many other members can be reached
     others := non_neg_integer(),
-    %% contacts of the configuration that are no members, with what is known of them
+    %% the configured contacts that are not members, with their state
     missing := [{node(), contact_state()}],
     dns := barrel_p2p_dns_contacts:status(),
     configured := boolean()
@@ -29,22 +29,22 @@
 -type contact_state() ::
     %% the last attempt to join it failed
     {failed, Reason :: term()}
-    %% it answers, and so many members are in its cluster
+    %% it is in a separate cluster of this size
     | {apart, Members :: non_neg_integer()}
-    %% it has this node among its members: the directory here is about to show it
+    %% it lists this node as a member, so the local directory will have it shortly
     | joined
     %% it does not answer over distribution either
     | silent.
 
--define(ASK_MS, 5000).
+-define(CALL_TIMEOUT_MS, 5000).
 
-%% @doc Asks contacts that are no members. Takes some seconds when one of them does not answer.
+%% @doc Queries the contacts that are not members. Takes a few seconds if one does not answer.
 -spec facts() -> facts().
 facts() ->
     Contacts = barrel_p2p_contacts:names(),
     #{left := Left, failed := Failed} = barrel_p2p_gossip:joining(),
     Missing = [Node || Left =:= false, Node <- Contacts, Node =/= node(), not barrel_p2p_directory:is_member(Node)],
-    Asked = [{Node, erpc:send_request(node(), ?MODULE, ask, [Node, maps:find(Node, Failed)])} || Node <- Missing],
+    Requests = [{Node, erpc:send_request(node(), ?MODULE, query_contact, [Node, maps:find(Node, Failed)])} || Node <- Missing],
     #{
         member =>
             case barrel_p2p_endpoint:info() of
@@ -53,17 +53,17 @@ facts() ->
             end,
         left => Left,
         others => length(barrel_p2p_directory:members()),
-        missing => [{Node, erpc:receive_response(Request)} || {Node, Request} <- Asked],
+        missing => [{Node, erpc:receive_response(Request)} || {Node, Request} <- Requests],
         dns => barrel_p2p_dns_contacts:status(),
         configured => Contacts -- [node()] =/= []
     }.
 
-%% @private What is known of a contact that is no member. Only itself can say which cluster it is in.
--spec ask(node(), {ok, Reason :: term()} | error) -> contact_state().
-ask(_Node, {ok, Reason}) ->
+%% @private Returns the state of a contact that is not a member. Only the contact knows which cluster it is in.
+-spec query_contact(node(), {ok, Reason :: term()} | error) -> contact_state().
+query_contact(_Node, {ok, Reason}) ->
     {failed, Reason};
-ask(Node, error) ->
-    try erpc:call(Node, barrel_p2p, members, [], ?ASK_MS) of
+query_contact(Node, error) ->
+    try erpc:call(Node, barrel_p2p, members, [], ?CALL_TIMEOUT_MS) of
         Members ->
             case lists:member(node(), Members) of
                 true -> joined;
@@ -73,7 +73,7 @@ ask(Node, error) ->
         _:_ -> silent
     end.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{member := false}) ->
     [];
@@ -92,7 +92,7 @@ findings(#{left := left}) ->
         barrel_p2p_finding:new(
             left,
             notice,
-            "this node was told to leave its cluster",
+            "this node has left its cluster on request",
             "barrel_p2p join NODE, or a restart, brings it back",
             #{}
         )
@@ -135,7 +135,7 @@ empty_name(Host, Others) ->
         dns_empty,
         level(Others),
         ["DNS has no address for ", Host, " of contact_nodes"],
-        "correct the name, or add A, AAAA or SRV records for the nodes; this node goes on asking",
+        "correct the name, or add A, AAAA or SRV records for the nodes; this node keeps trying",
         #{name => unicode:characters_to_binary(Host)}
     ).
 
@@ -148,7 +148,7 @@ not_joined(Contact, Reason, {Cause, Remedy}, Others) ->
     What = io_lib:format("the contact ~ts is not joined: ~ts", [Contact, Cause]),
     barrel_p2p_finding:new(Id, Level, What, Remedy, #{contact => Contact}).
 
-%% A contact that does not answer may just be restarted, which needs no action while this node has other members.
+%% An unreachable contact may just be restarting, which needs no action while this node has other members.
 level(0) -> warning;
 level(_Others) -> notice.
 
@@ -172,7 +172,7 @@ contact(Node, silent, Others) ->
         barrel_p2p_finding:new(
             contact_unreachable,
             level(Others),
-            ["the contact ", atom_to_list(Node), " is no member and does not answer"],
+            ["the contact ", atom_to_list(Node), " is not a member and does not answer"],
             "start it, or correct contact_nodes; this node asks it once a minute",
             #{contact => Node}
         )

@@ -1,10 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about who is connected with whom: nodes that disagree on `connect_all', and members that a full mesh
-%%% lacks.
-%%%
-%%% Neighbours are asked over distribution.
+%%% @doc Findings about the mesh: neighbours that disagree on `connect_all', and members that are missing from a
+%%% full mesh. Neighbours are queried over distribution.
 -module(barrel_p2p_doctor_mesh).
 
 -behaviour(barrel_p2p_finding).
@@ -12,29 +10,29 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 %% Internal: runs in one process per neighbour
--export([ask/1]).
+-export([query_neighbour/1]).
 
 -export_type([facts/0]).
 
 -type facts() :: #{
     connect_all := boolean(),
-    %% what neighbours have, as far as they answered
+    %% the setting of each neighbour that answered
     theirs := [{node(), boolean()}],
     %% members that a full mesh should connect, and that were not connected for some seconds
     missing := [node()]
 }.
 
--define(ASK_MS, 5000).
-%% Longer than a member that has just come up is left to connect by itself.
+-define(CALL_TIMEOUT_MS, 5000).
+%% Longer than the delay with which a new member is connected.
 -define(MISSING_MS, 3000).
 
-%% @doc Asks the neighbours. Takes some seconds where one of them does not answer, or members are not connected.
+%% @doc Queries the neighbours. Takes a few seconds if one does not answer or members are not connected.
 -spec facts() -> facts().
 facts() ->
-    Asked = [{Node, erpc:send_request(node(), ?MODULE, ask, [Node])} || Node <- barrel_p2p:active_view()],
+    Requests = [{Node, erpc:send_request(node(), ?MODULE, query_neighbour, [Node])} || Node <- barrel_p2p:active_view()],
     #{
         connect_all => barrel_p2p_flags:connect_all(),
-        theirs => [{Node, Theirs} || {Node, Request} <- Asked, {ok, Theirs} <- [erpc:receive_response(Request)]],
+        theirs => [{Node, Theirs} || {Node, Request} <- Requests, {ok, Theirs} <- [erpc:receive_response(Request)]],
         missing => missing(barrel_p2p_mesh:is_full())
     }.
 
@@ -50,22 +48,22 @@ missing(true) ->
             [Node || Node <- First, lists:member(Node, Now)]
     end.
 
-%% @private The value of `connect_all' of a neighbour. An older version may not tell.
--spec ask(node()) -> {ok, boolean()} | unknown.
-ask(Node) ->
+%% @private Returns a neighbour's `connect_all'. An older version may lack the function.
+-spec query_neighbour(node()) -> {ok, boolean()} | unknown.
+query_neighbour(Node) ->
     try
-        {ok, erpc:call(Node, barrel_p2p_flags, connect_all, [], ?ASK_MS)}
+        {ok, erpc:call(Node, barrel_p2p_flags, connect_all, [], ?CALL_TIMEOUT_MS)}
     catch
         _:_ -> unknown
     end.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
     differs(Facts) ++ incomplete(Facts).
 
 differs(#{connect_all := Own, theirs := Theirs}) ->
-    case [Node || {Node, Is} <- Theirs, Is =/= Own] of
+    case [Node || {Node, Value} <- Theirs, Value =/= Own] of
         [] ->
             [];
         Others ->
@@ -73,7 +71,9 @@ differs(#{connect_all := Own, theirs := Theirs}) ->
                 barrel_p2p_finding:new(
                     connect_all_differs,
                     warning,
-                    io_lib:format("connect_all is ~w here and ~w on ~ts: global and pg show other names on each", [Own, not Own, names(Others)]),
+                    io_lib:format("connect_all is ~w here and ~w on ~ts: global and pg see different names on each", [
+                        Own, not Own, names(Others)
+                    ]),
                     "give all nodes the same: -kernel connect_all false, or true for a full mesh",
                     #{connect_all => Own, others => Others}
                 )

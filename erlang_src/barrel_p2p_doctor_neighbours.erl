@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about this node and its neighbours: whether they reach each other, their clocks and versions.
+%%% @doc Findings about this node and its neighbours: reachability, clocks and versions.
 %%%
-%%% Neighbours are asked over distribution, so a node of another carrier or without neighbours is examined alone.
+%%% Neighbours are queried over distribution. A node with another carrier or without neighbours is examined alone.
 -module(barrel_p2p_doctor_neighbours).
 
 -behaviour(barrel_p2p_finding).
@@ -11,19 +11,19 @@
 %% Callbacks
 -export([facts/0, findings/1]).
 %% Internal: runs in one process per neighbour
--export([look_at/1]).
+-export([query_neighbour/1]).
 
 -export_type([facts/0]).
 
 -type facts() :: #{
     node := node(),
-    %% whether the addresses of this node answer, here and to neighbours
+    %% probes of this node's addresses, from this node and from each neighbour
     reach := [{node(), [barrel_p2p_reach:answer()]}],
-    %% addresses of this machine that its record has no room for
+    %% local addresses that do not fit into the member record
     left_out := [barrel_p2p_discovery:address()],
     %% where peers see this node, if it is behind a NAT
     outside := [barrel_p2p_discovery:address()],
-    %% milliseconds by which clocks of neighbours are ahead at least, negative when behind
+    %% the minimum offset of each neighbour's clock in milliseconds; positive if it is ahead
     clocks := [{node(), integer()}],
     max_clock_drift_ms := pos_integer(),
     versions := [{node(), Version :: string()}],
@@ -31,14 +31,14 @@
     silent := [node()]
 }.
 
--define(NEIGHBOUR_MS, 5000).
+-define(CALL_TIMEOUT_MS, 5000).
 
-%% @doc Asks the neighbours. Takes some seconds when one of them does not answer.
+%% @doc Queries the neighbours. Takes a few seconds if one does not answer.
 -spec facts() -> facts().
 facts() ->
     Neighbours = barrel_p2p:active_view(),
-    Asked = [{Node, erpc:send_request(node(), ?MODULE, look_at, [Node])} || Node <- Neighbours],
-    Answers = [{Node, erpc:receive_response(Request)} || {Node, Request} <- Asked],
+    Requests = [{Node, erpc:send_request(node(), ?MODULE, query_neighbour, [Node])} || Node <- Neighbours],
+    Answers = [{Node, erpc:receive_response(Request)} || {Node, Request} <- Requests],
     {ok, Version} = application:get_key(barrel_p2p, vsn),
     #{
         node => node(),
@@ -55,7 +55,7 @@ facts() ->
         silent => [Node || {Node, silent} <- Answers]
     }.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
     Checks = [fun own_addresses/1, fun left_out/1, fun seen_by_neighbours/1, fun silent/1, fun clocks_agree/1, fun versions/1],
@@ -66,11 +66,11 @@ own_addresses(#{node := Node, reach := Reach}) ->
         barrel_p2p_finding:new(
             address_dead,
             warning,
-            io_lib:format("this node tells others to reach it at ~ts, where it does not answer itself", [text(Address)]),
-            "look whether a firewall drops UDP on this machine, and whether the address is still its own",
+            io_lib:format("this node announces ~ts, but cannot reach itself there", [text(Address)]),
+            "check whether a firewall drops UDP on this machine, and whether the address is still its own",
             #{address => text(Address)}
         )
-     || {Asker, Answers} <- Reach, Asker =:= Node, {Address, {error, _}} <- Answers
+     || {Prober, Answers} <- Reach, Prober =:= Node, {Address, {error, _}} <- Answers
     ].
 
 left_out(#{left_out := []}) ->
@@ -97,19 +97,19 @@ seen_by_neighbours(#{outside := [Outside]}) ->
             #{address => text(Outside)}
         )
     ];
-%% One address is enough for a neighbour.
+%% A neighbour needs to reach only one address.
 seen_by_neighbours(#{node := Node, reach := Reach}) ->
     [
         barrel_p2p_finding:new(
             unreachable,
             warning,
-            io_lib:format("~ts reaches none of the addresses of this node", [Asker]),
+            io_lib:format("~ts reaches none of the addresses of this node", [Prober]),
             io_lib:format("let UDP in to ~ts, or name what others need in advertise; until then they wait for this node to dial", [
                 lists:join(" or ", [text(Address) || {Address, _} <- Answers])
             ]),
-            #{neighbour => Asker}
+            #{neighbour => Prober}
         )
-     || {Asker, [_ | _] = Answers} <- Reach, Asker =/= Node, [] =:= [A || {A, {ok, _}} <- Answers]
+     || {Prober, [_ | _] = Answers} <- Reach, Prober =/= Node, [] =:= [A || {A, {ok, _}} <- Answers]
     ].
 
 silent(#{silent := Silent}) ->
@@ -117,8 +117,8 @@ silent(#{silent := Silent}) ->
         barrel_p2p_finding:new(
             neighbour_silent,
             warning,
-            io_lib:format("the neighbour ~ts does not answer within ~b s", [Node, ?NEIGHBOUR_MS div 1000]),
-            "look there whether it stands still or has too much to do",
+            io_lib:format("the neighbour ~ts does not answer within ~b s", [Node, ?CALL_TIMEOUT_MS div 1000]),
+            "check whether that node is frozen or overloaded",
             #{neighbour => Node}
         )
      || Node <- Silent
@@ -152,17 +152,17 @@ versions(#{node := Node, versions := Versions}) ->
 text(Address) ->
     barrel_p2p_admin_text:address(Address).
 
-%% @private How far the clock of a neighbour is ahead, and its version. An honest clock shows a time between
-%% question and answer; how far outside, so far is it wrong.
--spec look_at(node()) -> {Ahead :: integer(), Version :: string()} | silent.
-look_at(Node) ->
+%% @private Returns a neighbour's clock offset and version. A correct clock shows a time between the request and
+%% the reply, so the offset is the distance from that interval.
+-spec query_neighbour(node()) -> {Ahead :: integer(), Version :: string()} | silent.
+query_neighbour(Node) ->
     try
-        {ok, Version} = erpc:call(Node, application, get_key, [barrel_p2p, vsn], ?NEIGHBOUR_MS),
-        Asked = erlang:system_time(millisecond),
-        Time = erpc:call(Node, erlang, system_time, [millisecond], ?NEIGHBOUR_MS),
-        Answered = erlang:system_time(millisecond),
-        {max(0, Time - Answered) + min(0, Time - Asked), Version}
+        {ok, Version} = erpc:call(Node, application, get_key, [barrel_p2p, vsn], ?CALL_TIMEOUT_MS),
+        SentAt = erlang:system_time(millisecond),
+        Time = erpc:call(Node, erlang, system_time, [millisecond], ?CALL_TIMEOUT_MS),
+        RepliedAt = erlang:system_time(millisecond),
+        {max(0, Time - RepliedAt) + min(0, Time - SentAt), Version}
     catch
-        %% also one that just starts and knows no version yet
+        %% also a node that is still starting and has no version yet
         error:_ -> silent
     end.

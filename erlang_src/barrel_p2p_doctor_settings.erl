@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about settings: values that are configured and not in effect, and values that do not suit the
-%%% applications of this node.
+%%% @doc Findings about settings that are invalid, not in effect, or unsuitable for the applications on this node.
 -module(barrel_p2p_doctor_settings).
 
 -behaviour(barrel_p2p_finding).
@@ -13,19 +12,19 @@
 -export_type([facts/0]).
 
 -type facts() :: #{
-    %% what {@link barrel_p2p_config:load/0} refuses
+    %% the errors from {@link barrel_p2p_config:load/0}
     invalid := barrel_p2p_config:report() | [],
     pending := [barrel_p2p_settings:pending()],
-    %% of the open endpoint, else as configured
+    %% the value of the open endpoint, else the configured one
     idle_timeout_ms := pos_integer(),
-    %% how many secrets peers may prove beside the one that this node proves
+    %% how many secrets are accepted from peers besides this node's own
     accepted_secrets := non_neg_integer(),
-    %% nodes of the Mnesia database that runs here
+    %% the nodes of the Mnesia database, if one runs here
     mnesia_nodes := [node()]
 }.
 
-%% Mnesia takes a node for dead when its connection ends, and the copies of its tables differ from then on. Over TCP a
-%% node may stand still for most of `net_ticktime' (60 s).
+%% Mnesia considers a node dead when its connection closes, and the table copies then diverge. Over TCP a node can
+%% pause for most of `net_ticktime' (60 s) without that.
 -define(MNESIA_IDLE_MS, 30000).
 
 %% @doc Collects the settings in effect.
@@ -43,7 +42,7 @@ facts() ->
         mnesia_nodes => mnesia_nodes(mnesia)
     }.
 
-%% The module is an argument because Mnesia is no dependency.
+%% The module is an argument because Mnesia is not a dependency.
 mnesia_nodes(Mnesia) ->
     try
         yes = Mnesia:system_info(is_running),
@@ -52,12 +51,12 @@ mnesia_nodes(Mnesia) ->
         _:_ -> []
     end.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{pending := Pending} = Facts) ->
     invalid(Facts) ++ pending(endpoint, Pending) ++ pending(application, Pending) ++ secrets(Facts) ++ mnesia(Facts).
 
-%% It was changed since the application started.
+%% The configuration became invalid after the application started.
 invalid(#{invalid := []}) ->
     [];
 invalid(#{invalid := Report}) ->
@@ -100,8 +99,8 @@ secrets(#{accepted_secrets := Count}) ->
         barrel_p2p_finding:new(
             secrets_accepted,
             notice,
-            io_lib:format("the secret is being changed: beside the one of this node, ~b more may be proven", [Count]),
-            "when all nodes prove the new secret, remove accepted_secrets from the configuration of each",
+            io_lib:format("the secret is being changed: besides this node's own, ~b more are accepted", [Count]),
+            "when all nodes use the new secret, remove accepted_secrets from the configuration of each",
             #{accepted_secrets => Count}
         )
     ].
@@ -111,7 +110,7 @@ mnesia(#{mnesia_nodes := [_, _ | _] = Nodes, idle_timeout_ms := Ms}) when Ms < ?
         barrel_p2p_finding:new(
             mnesia_idle_timeout,
             notice,
-            io_lib:format("a node that stands still for ~b ms loses its connections, and Mnesia keeps its tables apart from then on", [Ms]),
+            io_lib:format("a node that pauses for ~b ms loses its connections, and its Mnesia tables then diverge", [Ms]),
             io_lib:format("configure {idle_timeout_ms, ~b} on all nodes, and start them again", [?MNESIA_IDLE_MS]),
             #{idle_timeout_ms => Ms, nodes => Nodes}
         )

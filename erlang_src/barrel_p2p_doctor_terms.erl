@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about services and entries of maps that other nodes wrote and this node does not show.
+%%% @doc Findings about services and map entries of other nodes that are hidden on this node.
 -module(barrel_p2p_doctor_terms).
 
 -behaviour(barrel_p2p_finding).
@@ -12,7 +12,7 @@
 -export_type([facts/0]).
 
 -type facts() :: #{
-    %% entries that wait for atoms
+    %% entries that exceed the atom budget
     hidden_services := non_neg_integer(),
     hidden_entries := [{barrel_p2p_map:name(), non_neg_integer()}],
     max_remote_atoms := non_neg_integer()
@@ -27,7 +27,7 @@ facts() ->
         max_remote_atoms => barrel_p2p_config:get(max_remote_atoms)
     }.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(#{hidden_services := Services, hidden_entries := Maps, max_remote_atoms := Limit}) ->
     case [io_lib:format("~b services", [Services]) || Services > 0] ++ [of_map(Hidden) || {_, Count} = Hidden <- Maps, Count > 0] of

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about the trust store: how full it is.
+%%% @doc Findings about a trust store that is nearly full or unreadable.
 -module(barrel_p2p_doctor_trust).
 
 -behaviour(barrel_p2p_finding).
@@ -17,21 +17,23 @@
 }.
 
 %% Percentages of max_pins.
--define(NOTICE, 80).
--define(WARNING, 95).
+-define(NOTICE_PERCENT, 80).
+-define(WARNING_PERCENT, 95).
 
 %% @doc Counts the keys.
 -spec facts() -> facts().
 facts() ->
     #{mode => barrel_p2p_dist_keys:get_trust_mode(), counts => barrel_p2p_dist_keys:counts()}.
 
-%% @doc Judges the facts.
+%% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
-findings(#{mode := Mode, counts := {ok, #{pins := Pins, max_pins := Limit}}}) when Mode =/= off, Pins * 100 >= Limit * ?NOTICE ->
+findings(#{mode := Mode, counts := {ok, #{pins := Pins, max_pins := Limit}}}) when
+    Mode =/= off, Pins * 100 >= Limit * ?NOTICE_PERCENT
+->
     [
         barrel_p2p_finding:new(
             trust_store_full,
-            case Pins * 100 >= Limit * ?WARNING of
+            case Pins * 100 >= Limit * ?WARNING_PERCENT of
                 true -> warning;
                 false -> notice
             end,

@@ -23,7 +23,7 @@ calls_of_the_start_script_are_understood_test_() ->
 an_address_and_no_name_mean_the_only_node_test() ->
     ?assertMatch({ok, #{node := undefined}}, barrel_p2p_cli_call:parse(["-R", "-address", "127.0.0.1:9100", "-a", "os getpid"])).
 
-what_cannot_be_called_is_an_error_test_() ->
+invalid_arguments_are_errors_test_() ->
     [
         ?_assertMatch({error, _}, barrel_p2p_cli_call:parse(Words))
      || Words <- [

@@ -20,18 +20,18 @@ each_form_is_read_from_a_file_test_() ->
     [{binary_to_list(binary:encode_hex(C)), fun() -> with_file(C, fun(F) -> ?assertEqual({ok, ?KEY}, barrel_p2p_cli_key:read(F)) end) end}
      || C <- Contents].
 
-what_is_no_key_is_named_test_() ->
-    Says = fun(Word, Expected) ->
+invalid_keys_give_specific_errors_test_() ->
+    AssertError = fun(Word, Expected) ->
         {error, Why} = barrel_p2p_cli_key:read(Word),
         ?assertNotEqual(nomatch, string:find(unicode:characters_to_list(Why), Expected), Why)
     end,
     [
-        fun() -> Says("/nowhere/node.pub", "no such file") end,
-        fun() -> Says("grün.pub", "no such file") end,
-        fun() -> Says("/", "cannot be read") end,
-        fun() -> Says(lists:duplicate(64, $g), "no key") end,
-        fun() -> Says("", "no key") end
-     | [fun() -> with_file(Content, fun(File) -> Says(File, "holds no key") end) end
+        fun() -> AssertError("/nowhere/node.pub", "no such file") end,
+        fun() -> AssertError("grün.pub", "no such file") end,
+        fun() -> AssertError("/", "cannot be read") end,
+        fun() -> AssertError(lists:duplicate(64, $g), "no key") end,
+        fun() -> AssertError("", "no key") end
+     | [fun() -> with_file(Content, fun(File) -> AssertError(File, "holds no key") end) end
         || Content <- [<<>>, <<"short">>, binary:copy(<<7>>, 33), binary:copy(<<"a">>, 100000)]]
     ].
 

@@ -8,7 +8,7 @@ columns_are_aligned_test() ->
     Rows = [#{node => 'a@host', rtt_us => 7}, #{node => 'müller@host', rtt_us => undefined}],
     ?assertEqual("NODE         RTT_US\na@host       7\nmüller@host  -\n", text([node, rtt_us], Rows)).
 
-a_table_without_rows_has_its_head_test() ->
+a_table_without_rows_has_a_header_test() ->
     ?assertEqual("NODE\n", text([node], [])).
 
 a_text_is_shown_as_it_is_test() ->
@@ -21,7 +21,7 @@ the_name_of_a_service_is_any_term_test() ->
     Rows = [#{name => Name} || Name <- ["greeter", [a | b], [a, b], {a, "b"}, <<"c">>]],
     ?assertEqual("NAME\n\"greeter\"\n[a|b]\na, b\n{a,\"b\"}\nc\n", text([name], Rows)).
 
-no_text_controls_the_terminal_test() ->
+control_characters_are_escaped_test() ->
     Red = <<"\e[31mred\e[0m">>,
     ?assertEqual("NAME\n<<\"\\e[31mred\\e[0m\">>\n'a\\nb'\n", text([name], [#{name => Red}, #{name => 'a\nb'}])),
     ?assertEqual("x  <<\"\\e[31mred\\e[0m\">>\n", text([x], #{x => [Red]})),
@@ -30,10 +30,10 @@ no_text_controls_the_terminal_test() ->
     ?assertEqual("{<<\"\\e[31mred\\e[0m\">>}\n", text(term, {Red})),
     ?assertEqual("\"\\u001b\\u202e\\udb40\\udc41\"", json(<<"\e", 16#202E/utf8, 16#E0041/utf8>>)).
 
-an_event_has_what_it_has_test() ->
+an_event_omits_missing_columns_test() ->
     ?assertEqual("joined  {a,1}\n", text({event, [event, node, service]}, #{event => joined, service => {a, 1}})).
 
-json_has_the_types_of_json_test_() ->
+terms_are_converted_to_json_types_test_() ->
     [
         {Json, ?_assertEqual(Json, unicode:characters_to_list(barrel_p2p_cli_show:json(Term)))}
      || {Json, Term} <- [

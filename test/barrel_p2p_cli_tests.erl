@@ -4,7 +4,7 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-options_stand_anywhere_test() ->
+options_are_accepted_in_any_position_test() ->
     Expected = {"ping", [<<"b@host">>], #{json => true, node => "a", timeout => 3000, key_dir => undefined}},
     ?assertEqual(Expected, parsed("ping b@host --json --node a --timeout 3")),
     ?assertEqual(Expected, parsed("--timeout 3 --node a ping --json b@host")).
@@ -12,28 +12,28 @@ options_stand_anywhere_test() ->
 a_command_may_have_two_words_test() ->
     ?assertMatch({"trust remove", [<<"b@host">>], _}, parsed("trust remove b@host")).
 
-what_is_optional_may_be_left_out_test() ->
+optional_arguments_may_be_omitted_test() ->
     ?assertMatch({"services", [], _}, parsed("services")),
     ?assertMatch({"services", [<<"greeter">>], _}, parsed("services greeter")),
     ?assertMatch({"join", [_, {"::1", 9100}], _}, parsed("join b@host [::1]:9100")).
 
-wrong_words_are_named_test_() ->
+usage_errors_name_the_wrong_argument_test_() ->
     [
-        {Words, ?_assertMatch({match, _}, re:run(complaint(Words), Named))}
+        {Words, ?_assertMatch({match, _}, re:run(usage_error(Words), Named))}
      || {Words, Named} <- [
             {"fly", "no command fly"},
             {"trust", "no command trust"},
             {"ping", "NODE is missing"},
-            {"ping b", "b is no node name"},
+            {"ping b", "b is not a node name"},
             {"ping a@b c", "too many: c"},
             {"status --fast", "no option --fast"},
             {"status --node", "--node, or it lacks"},
             {"status --timeout soon", "number of seconds"},
-            {"join b@host host", "no address"},
-            {"join b@host host:0", "0 is no port"},
+            {"join b@host host", "not an address"},
+            {"join b@host host:0", "0 is not a port"},
             {"trust add b@host short", "short is no key"},
-            {"rpc a@b m f {}", "no Erlang list"},
-            {"rpc a@b m f [", "no Erlang list"}
+            {"rpc a@b m f {}", "not an Erlang list"},
+            {"rpc a@b m f [", "not an Erlang list"}
         ]
     ].
 
@@ -48,23 +48,23 @@ every_command_has_help_test_() ->
      || {Name, _, _, _, Help} <- barrel_p2p_admin_commands:table()
     ].
 
-no_command_begins_like_another_test() ->
+no_command_is_a_prefix_of_another_test() ->
     Names = [string:lexemes(Name, " ") || {Name, _, _, _, _} <- barrel_p2p_admin_commands:table()],
     ?assertEqual([], [{A, B} || A <- Names, B <- Names, A =/= B, lists:prefix(A, B)]).
 
-a_key_is_taken_in_each_form_test() ->
+a_key_is_accepted_in_each_form_test() ->
     Key = crypto:strong_rand_bytes(32),
     File = filename:join(os:getenv("TMPDIR", "/tmp"), "barrel_p2p_cli_tests_" ++ os:getpid()),
     ok = file:write_file(File, Key),
     Forms = [File, binary_to_list(binary:encode_hex(Key)), base64:encode_to_string(Key)],
-    Taken = [barrel_p2p_cli:argument(key, Form) || Form <- Forms],
+    Results = [barrel_p2p_cli:argument(key, Form) || Form <- Forms],
     ok = file:delete(File),
-    ?assertEqual([{ok, Key}, {ok, Key}, {ok, Key}], Taken).
+    ?assertEqual([{ok, Key}, {ok, Key}, {ok, Key}], Results).
 
 parsed(Words) ->
     {run, {Name, _, _, _, _}, Arguments, Options} = barrel_p2p_cli:parse(string:lexemes(Words, " ")),
     {Name, Arguments, Options}.
 
-complaint(Words) ->
-    {wrong, Why} = barrel_p2p_cli:parse(string:lexemes(Words, " ")),
+usage_error(Words) ->
+    {usage_error, Why} = barrel_p2p_cli:parse(string:lexemes(Words, " ")),
     unicode:characters_to_binary(Why).

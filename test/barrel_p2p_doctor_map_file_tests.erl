@@ -5,7 +5,7 @@
 
 -define(ERROR, {error, #{text => <<"cannot use /d/stores.redb: full">>, file => <<"/d/stores.redb">>, remedy => <<"make room">>}}).
 
-a_file_that_can_be_used_is_no_finding_test() ->
+a_usable_file_has_no_findings_test() ->
     ?assertEqual([], findings(ok, [prices], [])).
 
 the_finding_names_cause_file_remedy_and_maps_test() ->
@@ -14,7 +14,7 @@ the_finding_names_cause_file_remedy_and_maps_test() ->
     ?assertMatch({match, _}, re:run(Remedy, "make room")),
     ?assertMatch(#{file := <<"/d/stores.redb">>, maps := [prices]}, Details).
 
-without_maps_on_the_disk_it_is_a_warning_test() ->
+a_disk_error_without_persistent_maps_is_a_warning_test() ->
     ?assertMatch([#{id := map_file, level := warning}], findings(?ERROR, [], [])).
 
 a_directory_that_another_node_uses_is_named_test() ->

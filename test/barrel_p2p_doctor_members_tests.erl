@@ -6,8 +6,8 @@
 
 ids(Facts) ->
     Dns = #{pending => false, empty => [], failed => []},
-    Whole = #{member => true, left => false, others => 2, missing => [], dns => Dns, configured => true},
-    Findings = barrel_p2p_doctor_members:findings(maps:merge(Whole, Facts)),
+    Healthy = #{member => true, left => false, others => 2, missing => [], dns => Dns, configured => true},
+    Findings = barrel_p2p_doctor_members:findings(maps:merge(Healthy, Facts)),
     [?assertNotEqual(<<>>, Remedy) || #{remedy := Remedy} <- Findings],
     [{Id, Level} || #{id := Id, level := Level} <- Findings].
 
@@ -15,16 +15,16 @@ a_member_whose_contacts_are_members_has_no_findings_test() ->
     ?assertEqual([], ids(#{})),
     ?assertEqual([], ids(#{member => false, others => 0})).
 
-a_node_that_left_is_no_fault_and_one_that_lost_its_name_is_test() ->
+leaving_is_a_notice_and_a_lost_name_is_an_error_test() ->
     ?assertEqual([{left, notice}], ids(#{left => left, others => 0})),
     ?assertEqual([{name_lost, error}], ids(#{left => name_lost, others => 0})).
 
-a_node_alone_is_a_fault_only_with_contacts_test() ->
+being_alone_is_a_warning_only_with_contacts_test() ->
     ?assertEqual([{alone, notice}], ids(#{others => 0, configured => false})),
     Silent = #{others => 0, missing => [{b@h, silent}]},
     ?assertEqual([{alone, warning}, {contact_unreachable, warning}], ids(Silent)).
 
-each_contact_that_is_no_member_has_a_finding_of_its_cause_test() ->
+each_missing_contact_has_a_finding_for_its_cause_test() ->
     Missing = [
         {b@h, {failed, {auth, {refused, refused}}}},
         {c@h, {failed, {connect, {unreachable, []}}}},

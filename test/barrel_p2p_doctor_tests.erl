@@ -7,15 +7,15 @@
 -define(HERE, {{192, 0, 2, 1}, 9100}).
 -define(THERE, {{192, 0, 2, 2}, 9100}).
 
-a_node_that_is_well_has_no_findings_test() ->
-    ?assertEqual([], ids(well())),
+a_healthy_node_has_no_findings_test() ->
+    ?assertEqual([], ids(healthy())),
     ?assertEqual([], machine(#{})),
     ?assertEqual([], neighbours(#{})).
 
 faults_of_the_carrier_are_found_test_() ->
-    #{check := Check} = Well = well(),
+    #{check := Check} = Healthy = healthy(),
     [
-        {atom_to_list(Id), ?_assertEqual([Id], ids(maps:merge(Well, Fault)))}
+        {atom_to_list(Id), ?_assertEqual([Id], ids(maps:merge(Healthy, Fault)))}
      || {Id, Fault} <- [
             {other_carrier, #{check => Check#{proto_dist := {ok, [["inet_tcp"]]}, carrier_active := false}}},
             {clear_text, #{check => Check#{proto_dist := error, carrier_active := false}}},
@@ -49,20 +49,20 @@ faults_between_neighbours_are_found_test_() ->
         ]
     ].
 
-no_wake_up_is_lost_on_x86_test() ->
+an_old_otp_is_not_reported_on_x86_test() ->
     ?assertEqual([], machine(#{erts => [13, 0], architecture => "x86_64-pc-linux-gnu"})).
 
 one_address_is_enough_for_a_neighbour_test() ->
     ?assertEqual([], neighbours(#{reach => [{b, [{?HERE, {error, timeout}}, {?THERE, {ok, 1}}]}]})).
 
 the_findings_of_each_subject_are_included_test() ->
-    Fault = maps:merge(well_machine(), #{library => "0.0.9"}),
-    ?assertEqual([library_differs], ids((well())#{subjects := [{barrel_p2p_doctor_machine, Fault}]})).
+    Fault = maps:merge(healthy_machine(), #{library => "0.0.9"}),
+    ?assertEqual([library_differs], ids((healthy())#{subjects := [{barrel_p2p_doctor_machine, Fault}]})).
 
 the_most_severe_findings_come_first_test() ->
     Files = [{<<"a">>, {ok, restored}}, {<<"b">>, {error, duplicate_name}}],
-    Machine = maps:merge(well_machine(), #{small_buffer => 212992}),
-    Facts = (well())#{subjects := [{barrel_p2p_doctor_files, Files}, {barrel_p2p_doctor_machine, Machine}]},
+    Machine = maps:merge(healthy_machine(), #{small_buffer => 212992}),
+    Facts = (healthy())#{subjects := [{barrel_p2p_doctor_files, Files}, {barrel_p2p_doctor_machine, Machine}]},
     ?assertEqual([name_taken, small_buffer, endpoint_file_gone], ids(Facts)).
 
 faults_of_endpoint_files_are_found_test_() ->
@@ -70,7 +70,7 @@ faults_of_endpoint_files_are_found_test_() ->
     [
         {Name, ?_assertEqual(Expected, [{Id, Level} || #{id := Id, level := Level} <- barrel_p2p_doctor_files:findings(Files)])}
      || {Name, Expected, Files} <- [
-            {"well", [], [{<<"a">>, {ok, intact}}, {<<"b">>, {ok, new}}]},
+            {"healthy", [], [{<<"a">>, {ok, intact}}, {<<"b">>, {ok, new}}]},
             {"gone", [{endpoint_file_gone, notice}], [{<<"a">>, {ok, restored}}]},
             {"taken", [{name_taken, error}], [{<<"a">>, {ok, intact}}, {<<"b">>, {error, duplicate_name}}]},
             {"none", [{endpoint_file_unwritable, warning}], [{<<"a">>, Full}]},
@@ -78,11 +78,11 @@ faults_of_endpoint_files_are_found_test_() ->
         ]
     ].
 
-a_node_that_drains_is_named_test() ->
+a_draining_node_is_reported_test() ->
     ?assertEqual([], barrel_p2p_doctor_drain:findings(false)),
     ?assertMatch([#{id := draining, level := notice}], barrel_p2p_doctor_drain:findings(true)).
 
-%% In this VM, without a name.
+%% Runs in this VM, which is not distributed.
 each_subject_can_be_examined_test() ->
     _ = application:load(barrel_p2p),
     Facts = #{subjects := Subjects} = barrel_p2p_doctor:facts(),
@@ -100,12 +100,12 @@ ids(Facts) ->
     [Id || #{id := Id} <- barrel_p2p_doctor:findings(Facts)].
 
 machine(Fault) ->
-    [Id || #{id := Id} <- barrel_p2p_doctor_machine:findings(maps:merge(well_machine(), Fault))].
+    [Id || #{id := Id} <- barrel_p2p_doctor_machine:findings(maps:merge(healthy_machine(), Fault))].
 
 neighbours(Fault) ->
-    [Id || #{id := Id} <- barrel_p2p_doctor_neighbours:findings(maps:merge(well_neighbours(), Fault))].
+    [Id || #{id := Id} <- barrel_p2p_doctor_neighbours:findings(maps:merge(healthy_neighbours(), Fault))].
 
-well() ->
+healthy() ->
     #{
         check => #{
             otp_release => 25,
@@ -130,7 +130,7 @@ well() ->
         subjects => []
     }.
 
-well_machine() ->
+healthy_machine() ->
     #{
         directories => [{"keys", 8#40700}],
         small_buffer => undefined,
@@ -140,7 +140,7 @@ well_machine() ->
         architecture => "aarch64-unknown-linux-gnu"
     }.
 
-well_neighbours() ->
+healthy_neighbours() ->
     #{
         node => a,
         silent => [],

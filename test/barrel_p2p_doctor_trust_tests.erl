@@ -4,13 +4,13 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-a_store_is_reported_from_four_fifths_on_test_() ->
+a_store_is_reported_from_80_percent_full_test_() ->
     [
         {integer_to_list(Pins), ?_assertEqual(Levels, [Level || #{id := trust_store_full, level := Level} <- findings(tofu, Pins)])}
      || {Pins, Levels} <- [{0, []}, {79, []}, {80, [notice]}, {94, [notice]}, {95, [warning]}, {100, [warning]}, {150, [warning]}]
     ].
 
-without_authentication_nobody_is_refused_test() ->
+a_full_store_is_not_reported_without_authentication_test() ->
     ?assertEqual([], findings(off, 100)).
 
 a_store_that_cannot_be_read_is_an_error_test() ->
