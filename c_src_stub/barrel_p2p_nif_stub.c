@@ -1,13 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A stand-in for the Rust core: every native function of barrel_p2p_nif, each
- * raising native_stub. With it the Erlang code compiles, loads and passes
- * dialyzer without a Rust toolchain. It is no fallback: barrel_p2p_native
- * refuses it, and with it the application and the carrier refuse to start.
+ * A stub of the Rust core, in which the native functions of barrel_p2p_nif raise
+ * native_stub. It lets the Erlang code compile, load and pass dialyzer without
+ * a Rust toolchain. It is not a fallback: barrel_p2p_native refuses it, so
+ * neither the application nor the carrier starts with it.
  *
- * The table is the whole boundary on one page. Add a function to
- * barrel_p2p_nif.erl, to the crate barrel_nif, and here; the contract test
- * compares the three.
+ * Add a new native function to barrel_p2p_nif.erl, to the crate barrel_nif and
+ * to the table below. barrel_p2p_nif_contract_tests compares the three.
  */
 #include <erl_nif.h>
 
@@ -117,7 +116,7 @@ static ERL_NIF_TERM native_stub(ErlNifEnv *env, int argc, const ERL_NIF_TERM arg
     return enif_raise_exception(env, enif_make_atom(env, "native_stub"));
 }
 
-/* The two that answer: what this library is, and that it is loaded. */
+/* The only function that returns. It identifies this library as the stub. */
 
 static ERL_NIF_TERM build_info(ErlNifEnv *env, int argc, const ERL_NIF_TERM argv[])
 {

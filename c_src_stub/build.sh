@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Builds the C stand-in of the Rust core.
+# Builds the C stub of the Rust core.
 #
 #   sh c_src_stub/build.sh FILE   to that file
 #   sh c_src_stub/build.sh        from the rebar3 profile `stub': into a priv
@@ -14,7 +14,7 @@ if [ $# -eq 1 ]; then
     output=$1
 elif [ -n "${REBAR_BUILD_DIR:-}" ]; then
     private="$REBAR_BUILD_DIR/lib/barrel_p2p/priv"
-    # rebar3 links priv to the sources; the stand-in must not land there.
+    # rebar3 links priv to the sources, and the stub must not be written there.
     if [ -L "$private" ]; then rm "$private"; fi
     mkdir -p "$private"
     echo "This priv directory holds the C stand-in, not the Rust core." > "$private/STUB"

@@ -1,13 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The addresses at which others reach this node, as its record announces them.
+%%% @doc Chooses the addresses that this node announces in its member record.
 %%%
-%%% A record has room for four. Those of the key `advertise' come first, then those that links and contacts use. The process compares what is
-%%% announced with the interfaces and links of now: when the native library reports that they have changed, and
-%%% from time to time where the system reports nothing.
+%%% A record holds four addresses. Those in the key `advertise' come first, then the local addresses that reach linked
+%%% peers and contacts. A node behind a NAT also announces its outside address, which peers report over the links that
+%%% this node initiated.
 %%%
-%%% A node behind a NAT also announces its outside address, which peers report over the links that it has dialled.
+%%% The server repeats the choice when Rust reports a change of interfaces or links, and periodically in case the system
+%%% reports no changes.
 -module(barrel_p2p_addresses).
 -behaviour(gen_server).
 
@@ -24,40 +25,40 @@
 %% `outside' has one address at most.
 -type choice() :: #{announced := [address()], outside := [address()], left_out := [address()]}.
 -type facts() :: #{
-    %% what the operator says, with names looked up
+    %% The key `advertise', with host names resolved.
     advertised := [address()],
     port := inet:port_number(),
     bound := any | inet:ip_address(),
-    %% addresses of the interfaces that are up
+    %% Addresses of the interfaces that are up.
     interfaces := [inet:ip_address()],
-    %% the host part of the name of this node, if it is an address
+    %% The host part of the node name, if it is an IP address.
     named := [inet:ip_address()],
-    %% addresses of this machine that links to other machines use, and contacts would
+    %% Local addresses that links to other machines use, or that links to contacts would use.
     used := [inet:ip_address()],
-    %% where peers see this node
+    %% Addresses at which peers see this node.
     seen := [address()],
     hidden := boolean(),
-    %% in the record now
+    %% The current content of the record.
     announced := [address()],
     outside := [address()]
 }.
 
--define(NOTHING, #{announced => [], outside => [], left_out => []}).
+-define(NO_ADDRESSES, #{announced => [], outside => [], left_out => []}).
 
 -record(state, {
-    choice = ?NOTHING :: choice(),
-    %% the next look, and whether it is a soon one
+    choice = ?NO_ADDRESSES :: choice(),
+    %% The timer of the next refresh. `soon' means that it was set to ?SOON_MS.
     timer :: reference() | undefined,
     soon = false :: boolean()
 }).
 
-%% The room of a record.
+%% Address slots in a member record.
 -define(MAX_ANNOUNCED, 4).
-%% Where no change is reported.
+%% Period of the refresh when no change is reported.
 -define(PERIOD_MS, 10000).
-%% Bound of a look at the names in `advertise'.
+%% Timeout for resolving a name in `advertise'.
 -define(NAME_MS, 3000).
-%% Interfaces and links change several at a time.
+%% Delay of a refresh after a change, because changes come in bursts.
 -define(SOON_MS, 200).
 
 %%%===================================================================
@@ -68,17 +69,17 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Interfaces or links have changed, or there is another endpoint. Returns at once.
+%% @doc Schedules a refresh after a change of interfaces, links or the endpoint. Asynchronous.
 -spec look() -> ok.
 look() ->
-    gen_server:cast(?MODULE, look).
+    gen_server:cast(?MODULE, refresh).
 
-%% @doc Where others reach this node, the most useful first. None without an open port.
+%% @doc Returns the announced addresses, best first, or `[]' if the endpoint is closed.
 -spec announced() -> [address()].
 announced() ->
     maps:get(announced, current()).
 
-%% @doc Addresses of this machine that a record has no room for.
+%% @doc Returns the addresses that do not fit into the record.
 -spec left_out() -> [address()].
 left_out() ->
     maps:get(left_out, current()).
@@ -88,10 +89,10 @@ left_out() ->
 outside() ->
     maps:get(outside, current()).
 
-%% @doc What a record begins with, before there are links. Asks no other process.
+%% @doc Returns the addresses for the first record, before any link exists. Does not call the server.
 -spec initial() -> [address()].
 initial() ->
-    case find(?NOTHING, fun ip/1) of
+    case compute_choice(?NO_ADDRESSES, fun ip/1) of
         {ok, #{announced := Announced}} -> Announced;
         {error, _} -> []
     end.
@@ -102,25 +103,25 @@ initial() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    {ok, compare(#state{})}.
+    {ok, refresh(#state{})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(current, _From, State) ->
-    #state{choice = Choice} = Compared = compare(State),
-    {reply, Choice, Compared};
+    #state{choice = Choice} = Refreshed = refresh(State),
+    {reply, Choice, Refreshed};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(look, #state{soon = false, timer = Timer} = State) ->
+handle_cast(refresh, #state{soon = false, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    {noreply, State#state{timer = erlang:start_timer(?SOON_MS, self(), look), soon = true}};
+    {noreply, State#state{timer = erlang:start_timer(?SOON_MS, self(), refresh), soon = true}};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({timeout, Timer, look}, #state{timer = Timer} = State) ->
-    {noreply, compare(State#state{timer = undefined})};
+handle_info({timeout, Timer, refresh}, #state{timer = Timer} = State) ->
+    {noreply, refresh(State#state{timer = undefined})};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -132,32 +133,33 @@ current() ->
     try
         gen_server:call(?MODULE, current, infinity)
     catch
-        %% the application does not run
+        %% The application is not running.
         exit:{noproc, _} -> #{announced => initial(), outside => [], left_out => []}
     end.
 
-%% The gossip renews the record only when the addresses differ from those in it.
-compare(#state{choice = Before, timer = Timer} = State) ->
+%% The gossip node updates the record only if the addresses have changed.
+refresh(#state{choice = Before, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    Next = State#state{timer = erlang:start_timer(?PERIOD_MS, self(), look), soon = false},
-    case find(Before, fun look_up/1) of
+    Next = State#state{timer = erlang:start_timer(?PERIOD_MS, self(), refresh), soon = false},
+    case compute_choice(Before, fun resolve/1) of
         {ok, Choice} ->
             ok = barrel_p2p_gossip:announce(Choice),
             Next#state{choice = Choice};
-        %% no file descriptor is left
+        %% Out of file descriptors.
         {error, _} ->
             Next
     end.
 
-find(#{announced := Announced, outside := Outside}, LookUp) ->
+compute_choice(#{announced := Announced, outside := Outside}, Resolve) ->
     case {barrel_p2p_endpoint:port(), inet:getifaddrs()} of
         {undefined, _} ->
-            {ok, ?NOTHING};
+            {ok, ?NO_ADDRESSES};
         {{ok, Port}, {ok, Interfaces}} ->
             {Used, Seen} = sources(),
             {ok,
                 choose(#{
-                    advertised => [{Ip, At} || {Host, At} <- barrel_p2p_config:get(advertise), Ip <- given(Host, LookUp)],
+                    advertised =>
+                        [{Ip, At} || {Host, At} <- barrel_p2p_config:get(advertise), Ip <- host_ips(Host, Resolve)],
                     port => Port,
                     bound => barrel_p2p_settings:bind_ip(),
                     interfaces => [
@@ -166,7 +168,7 @@ find(#{announced := Announced, outside := Outside}, LookUp) ->
                         lists:member(up, proplists:get_value(flags, Options, [])),
                         {addr, Ip} <- Options
                     ],
-                    named => ip(barrel_p2p_discovery:host_of(barrel_p2p_endpoint:name(node()))),
+                    named => ip(barrel_p2p_host:host_of(barrel_p2p_endpoint:name(node()))),
                     used => Used,
                     seen => Seen,
                     hidden => barrel_p2p_flags:is_hidden(),
@@ -177,8 +179,8 @@ find(#{announced := Announced, outside := Outside}, LookUp) ->
             Error
     end.
 
-look_up(Host) ->
-    barrel_p2p_discovery:addresses(Host, ?NAME_MS, []).
+resolve(Host) ->
+    barrel_p2p_host:addresses(Host, ?NAME_MS, []).
 
 ip(Host) ->
     case inet:parse_address(Host) of
@@ -192,17 +194,20 @@ sources() ->
         {error, closed} -> {[], []}
     end.
 
-%% Names are not looked up: that may take long, and each contact that answers has a link.
+%% Host names are not resolved. That may be slow, and a reachable contact has a link anyway.
 contacts() ->
-    [{Ip, Port} || Contact <- barrel_p2p_contacts:named(), {Host, Port} <- [endpoint(Contact)], Ip <- given(Host, fun ip/1)].
+    [
+        {Ip, Port}
+     || Contact <- barrel_p2p_contacts:named(), {Host, Port} <- [endpoint(Contact)], Ip <- host_ips(Host, fun ip/1)
+    ].
 
 endpoint({_Node, Endpoint}) -> Endpoint;
-endpoint(Node) -> {barrel_p2p_discovery:host_of(Node), 9}.
+endpoint(Node) -> {barrel_p2p_host:host_of(Node), 9}.
 
-given(Ip, _LookUp) when is_tuple(Ip) -> [Ip];
-given(Host, LookUp) -> LookUp(barrel_p2p_discovery:text(Host)).
+host_ips(Ip, _Resolve) when is_tuple(Ip) -> [Ip];
+host_ips(Host, Resolve) -> Resolve(barrel_p2p_host:text(Host)).
 
-%% @private Those that are announced now keep their order, so that the record seldom changes.
+%% @private Addresses that are already announced keep their order, so that the record rarely changes.
 -spec choose(facts()) -> choice().
 choose(#{advertised := Advertised, port := Port, bound := Bound, announced := Announced} = Facts) ->
     #{interfaces := Interfaces, named := Named, used := Used, hidden := Hidden} = Facts,
@@ -216,12 +221,12 @@ choose(#{advertised := Advertised, port := Port, bound := Bound, announced := An
         end,
     Addresses = unique(Advertised ++ [{Ip, Port} || Ip <- Ips]),
     Outside = choose_outside(Addresses, Facts),
-    Room = ?MAX_ANNOUNCED - length(Outside) - length([mark || Hidden]),
-    {Chosen, Rest} = lists:split(min(Room, length(Addresses)), Addresses),
+    FreeSlots = ?MAX_ANNOUNCED - length(Outside) - length([mark || Hidden]),
+    {Chosen, Rest} = lists:split(min(FreeSlots, length(Addresses)), Addresses),
     #{announced => Chosen, outside => Outside, left_out => Rest}.
 
-%% Some NATs show each peer another port, so the announced address stays while any peer sees it. It also stays while
-%% no link leaves through the NAT, unless the node has lost its first address.
+%% Some NATs use a different port for each peer, so the announced address is kept while any peer still sees it. It is
+%% also kept while no link passes the NAT, unless this node has lost its first address.
 choose_outside(Addresses, #{seen := Seen, outside := Before, announced := Announced} = Facts) ->
     #{interfaces := Interfaces, advertised := Advertised} = Facts,
     case [Address || {Ip, _} = Address <- Seen, not lists:member(Ip, Interfaces)] of
@@ -231,13 +236,13 @@ choose_outside(Addresses, #{seen := Seen, outside := Before, announced := Announ
             [hd([Address || Address <- Before, lists:member(Address, Translated)] ++ Translated)]
     end -- Advertised.
 
-%% To other machines a loopback address means themselves. It is announced while there are none: to nodes of this machine
-%% it is the address that always works.
+%% A loopback address is useless to other machines. It is announced only while no link or contact involves another
+%% machine, because it always works for local nodes.
 rank(Reachable, Named, Used, Announced) ->
     {Loopback, Outside} = lists:partition(fun is_loopback/1, Reachable),
-    Kept = fun(Ips) -> [Ip || Ip <- Announced, lists:member(Ip, Ips)] ++ Ips end,
-    {Fours, Sixes} = lists:partition(fun(Ip) -> tuple_size(Ip) =:= 4 end, Outside),
-    Ranked = Named ++ Kept([Ip || Ip <- Used, lists:member(Ip, Outside)]) ++ Kept(Fours ++ Sixes),
+    AnnouncedFirst = fun(Ips) -> [Ip || Ip <- Announced, lists:member(Ip, Ips)] ++ Ips end,
+    {Ipv4, Ipv6} = lists:partition(fun(Ip) -> tuple_size(Ip) =:= 4 end, Outside),
+    Ranked = Named ++ AnnouncedFirst([Ip || Ip <- Used, lists:member(Ip, Outside)]) ++ AnnouncedFirst(Ipv4 ++ Ipv6),
     unique([Ip || Ip <- Ranked, Used =:= [] orelse not is_loopback(Ip)] ++ [Ip || Outside =:= [], Used =:= [], Ip <- Loopback]).
 
 unique([]) -> [];
@@ -247,6 +252,6 @@ is_loopback({127, _, _, _}) -> true;
 is_loopback({0, 0, 0, 0, 0, 0, 0, 1}) -> true;
 is_loopback(_) -> false.
 
-%% A link-local address of IPv6 means nothing without its interface.
+%% An IPv6 link-local address is unusable without its interface.
 is_dialable({16#fe80, _, _, _, _, _, _, _}) -> false;
 is_dialable(_) -> true.

@@ -1,23 +1,25 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The application: checks, attaches to the carrier, or opens the endpoint itself.
+%%% @doc The application callback module.
 %%%
-%%% There are three ways to run. On our own carrier the endpoint is open before
-%%% the application starts, is adapted to settings that came since, and stays when it stops. On another carrier the
-%%% application opens the endpoint under the name of the node, and closes it when
-%%% it stops. Without a name nothing is opened.
+%%% <ul>
+%%% <li>With this library's carrier, the endpoint is open before the application starts. The application applies the
+%%% settings made since then, and leaves the endpoint open when it stops.</li>
+%%% <li>With another carrier, the application opens the endpoint under the node's name and closes it when it stops.</li>
+%%% <li>Without a node name, no endpoint is opened.</li>
+%%% </ul>
 %%%
-%%% It refuses to start on the C stand-in, on an invalid configuration, when a setting of
-%%% security cannot be applied, and when the user asked for our carrier and does not have it.
+%%% The start fails if the native library is missing or is the C stub, the configuration is invalid, a security setting
+%%% cannot be applied, or this carrier was requested but is not in use.
 -module(barrel_p2p_app).
 -behaviour(application).
 
 %% application
 -export([start/2, prep_stop/1, stop/1]).
 
-%% How long the start waits for the entries that configured maps have in their file. A full map, of a million entries, takes
-%% about 20 seconds; service managers give a program 90 seconds to start.
+%% How long the start waits for configured maps to load from disk. A full map of a million entries takes about 20
+%% seconds, and service managers allow 90 seconds for a start.
 -define(MAP_FILES_MS, 60000).
 
 -type state() :: #{opened := boolean(), started := boolean()}.
@@ -38,15 +40,14 @@ start(_Type, _Args) ->
         {invalid_configuration, Report} ->
             refuse({invalid_configuration, Report}, barrel_p2p_config:format_error(Report));
         {settings, Reason} ->
-            refuse({settings, Reason}, barrel_p2p_endpoint:format_error(Reason));
+            refuse({settings, Reason}, barrel_p2p_endpoint_report:format_error(Reason));
         {check, Reason} ->
-            %% the finding is in the log already
+            %% The finding is already logged.
             flush_log(),
             {error, Reason}
     end.
 
-%% Whoever stops in good order says good-bye while the processes for it still run: nobody has
-%% to suspect this node.
+%% Leaves the cluster while the processes still run, so that other members do not have to detect a failure.
 -spec prep_stop(state()) -> state().
 prep_stop(State) ->
     _ = barrel_p2p_join:leave(),
@@ -76,9 +77,8 @@ refuse(Reason, Text) ->
     flush_log(),
     {error, Reason}.
 
-%% An application that does not start ends the VM in most releases, and with it what
-%% a handler has not written to its file yet. A terminal cannot be waited for, so the
-%% reason has to say enough by itself.
+%% A failed start halts most releases, which loses unwritten log entries. Output to a terminal cannot be flushed, so the
+%% error reason must be informative by itself.
 flush_log() ->
     _ = [logger_std_h:filesync(Id) || #{id := Id, module := logger_std_h} <- logger:get_handler_config()],
     ok.
@@ -88,10 +88,10 @@ start_processes() ->
     case open_endpoint() of
         {ok, Opened} ->
             State = #{opened => Opened, started => Started},
-            ok = barrel_p2p_settings:note_start(),
+            ok = barrel_p2p_settings:record_start_values(),
             case start_supervisor() of
                 {ok, Pid} ->
-                    barrel_p2p_endpoint:report_open(notice),
+                    barrel_p2p_endpoint_report:opened(notice),
                     ok = barrel_p2p_map_sup:await_files(?MAP_FILES_MS),
                     {ok, Pid, State};
                 Error -> undo(State, Error)
@@ -100,7 +100,7 @@ start_processes() ->
             undo(#{opened => false, started => Started}, Error)
     end.
 
-%% From now on others may know this node, so its key must outlive it.
+%% Other nodes may pin the key from now on, so it must be on disk first.
 start_supervisor() ->
     case barrel_p2p_keeper:write_key() of
         ok ->
@@ -117,18 +117,18 @@ undo(State, {error, Reason}) ->
 undo(State, ignore) ->
     undo(State, {error, ignore}).
 
-%% Below kernel_safe_sup, see barrel_p2p_dist_sup. Temporary: its end must not be the end
-%% of a node that talks over another carrier.
+%% Starts barrel_p2p_dist_sup under kernel_safe_sup, and returns whether this call started it. It is temporary, so that
+%% its failure does not halt a node that uses another carrier.
 start_dist_sup() ->
     Spec = (barrel_p2p_dist_sup:childspec())#{restart => temporary},
     case supervisor:start_child(kernel_safe_sup, Spec) of
         {ok, Pid} when is_pid(Pid) -> true;
-        %% it runs below net_sup, or since an earlier start
+        %% It already runs, under net_sup or from an earlier start.
         {ok, undefined} -> false;
         {error, {already_started, _}} -> false
     end.
 
-%% A node that listens on our carrier is open; a client opens with its first connection.
+%% With this carrier, a listening node already has an endpoint and a client opens one with its first connection.
 open_endpoint() ->
     case {node(), carrier_is_ours(), barrel_p2p_endpoint:handle()} of
         {'nonode@nohost', _, _} ->
@@ -138,7 +138,7 @@ open_endpoint() ->
         {_, false, {ok, _}} ->
             {ok, false};
         {Node, false, {error, closed}} ->
-            Spec = #{name => Node, host => barrel_p2p_discovery:host_of(Node), mode => member, dist => false},
+            Spec = #{name => Node, host => barrel_p2p_host:host_of(Node), mode => member, dist => false},
             case barrel_p2p_endpoint:open(Spec) of
                 {ok, _} -> {ok, true};
                 {error, _} = Error -> Error
@@ -148,7 +148,7 @@ open_endpoint() ->
 close_endpoint(#{opened := true}) -> barrel_p2p_endpoint:close();
 close_endpoint(#{opened := false}) -> ok.
 
-%% Distribution may have been started meanwhile and use what the application started.
+%% The distribution may have been started since, and then depends on barrel_p2p_dist_sup.
 stop_processes(#{started := true}) ->
     case carrier_is_ours() of
         true ->

@@ -1,61 +1,56 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The start-up check: settings that work, and are not what the user thinks.
+%%% @doc The start-up check for settings that are valid but probably unintended.
 %%%
-%%% {@link facts/0} looks, {@link findings/1} judges and is pure, {@link run/0}
-%%% does both and logs each finding once per VM with its remedy. A finding that
-%%% means clear text on the network is fatal: the application does not start.
-%%% It is not the check of the configuration, which is in `barrel_p2p_config'.
-%%%
-%%% Called by `barrel_p2p_app' when it starts.
+%%% {@link facts/0} collects the state of the node, and the pure {@link findings/1} evaluates it. {@link run/0} does both
+%%% when the application starts, and logs each finding once per VM with its remedy. If this carrier was requested but is
+%%% not in use, the finding is fatal and the application does not start. The configuration itself is validated by
+%%% {@link barrel_p2p_config}.
 -module(barrel_p2p_check).
 
 -include_lib("kernel/include/file.hrl").
 
 %% API
 -export([run/0, facts/0, findings/1]).
-%% What holds, for others
--export([connect_all/0]).
 
 -export_type([facts/0]).
 
 -type facts() :: #{
     otp_release := pos_integer(),
-    %% `init:get_argument(proto_dist)'
+    %% The result of `init:get_argument(proto_dist)'.
     proto_dist := error | {ok, [[string()]]},
-    %% our carrier listens, or was asked for its address
+    %% Whether net_kernel has called listen or address of this carrier.
     carrier_active := boolean(),
     alive := boolean(),
     connect_all := boolean(),
     prevent_overlapping_partitions := boolean(),
-    %% `kernel dist_auto_connect': undefined is OTP's default, to connect when a node is addressed
+    %% The kernel parameter. `undefined' is OTP's default: connect on demand.
     dist_auto_connect := undefined | never | once | term(),
     epmd_module := module() | none,
-    %% whether an epmd daemon knows this node
+    %% Whether this node is registered with an epmd daemon.
     epmd := barrel_p2p_epmd_client:status(),
-    %% this node is hidden
     hidden := boolean(),
-    %% others can connect to it, so that it is a member
+    %% Whether this node accepts links, and so is a member.
     listens := boolean(),
-    %% seconds, zero while not distributed
+    %% Seconds, or 0 if the node is not distributed.
     net_ticktime := non_neg_integer(),
     idle_timeout_ms := pos_integer(),
     keep_alive_ms := pos_integer(),
     cookie := atom(),
-    %% the cookie proves nothing
+    %% Whether `cluster_secret' is set and the cookie is not an accepted secret.
     cluster_secret := boolean(),
-    %% secret keys on the disk and their permission bits
+    %% Secret key files and their permission bits.
     key_files := [{file:name_all(), Mode :: non_neg_integer()}],
     auth_enabled := boolean(),
-    %% the command that starts such a node with our carrier
+    %% The command that would start this node with this carrier.
     start_command := unicode:chardata()
 }.
-%% Shorter cookies are guessed by trying, since the proof can be checked offline.
+%% Shorter cookies can be found by brute force, because a proof can be checked offline.
 -define(MIN_COOKIE, 16).
 
-%% @doc Looks, judges and logs. The error is the first fatal finding with its remedy: a VM that
-%% ends because of it prints the reason, and may lose what its log has not printed yet.
+%% @doc Runs the check and logs its findings. The error contains the first fatal finding and its remedy, because a VM
+%% that halts prints the reason but may lose pending log entries.
 -spec run() -> ok | {error, {unsafe, #{id := atom(), what := binary(), remedy := binary()}}}.
 run() ->
     Findings = findings(facts()),
@@ -65,7 +60,7 @@ run() ->
         [Finding | _] -> {error, {unsafe, maps:with([id, what, remedy], Finding)}}
     end.
 
-%% @doc What is judged.
+%% @doc Collects the input of {@link findings/1}.
 -spec facts() -> facts().
 facts() ->
     #{
@@ -73,7 +68,7 @@ facts() ->
         proto_dist => init:get_argument(proto_dist),
         carrier_active => persistent_term:get({barrel_p2p_dist, active}, false),
         alive => node() =/= 'nonode@nohost',
-        connect_all => connect_all(),
+        connect_all => barrel_p2p_flags:connect_all(),
         prevent_overlapping_partitions => application:get_env(kernel, prevent_overlapping_partitions, true),
         dist_auto_connect => application:get_env(kernel, dist_auto_connect, undefined),
         epmd_module => epmd_module(),
@@ -92,7 +87,7 @@ facts() ->
         start_command => barrel_p2p_start_command:text()
     }.
 
-%% @doc What is wrong, most severe first.
+%% @doc Returns the findings, most severe first.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
     Checks = [
@@ -113,7 +108,7 @@ findings(Facts) ->
 %%% The carrier
 %%%===================================================================
 
-%% Without the flag OTP uses TCP. With -proto_dist inet_tcp that is the decision of the user.
+%% Without the flag OTP uses TCP. An explicit -proto_dist inet_tcp is not reported.
 carrier(#{proto_dist := error, carrier_active := false, alive := true, start_command := Command}) ->
     [
         barrel_p2p_finding:new(
@@ -138,7 +133,7 @@ carrier(#{proto_dist := {ok, [_, _ | _] = Flags}, carrier_active := Active, aliv
                     #{proto_dist => Flags, otp_release => Otp}
                 )
             ];
-        %% or distribution has not begun yet
+        %% This carrier is active, or the distribution has not started yet.
         {true, _, _} ->
             [
                 barrel_p2p_finding:new(
@@ -170,7 +165,7 @@ carrier(#{proto_dist := {ok, [Protocols]}, carrier_active := false}) ->
             []
     end;
 carrier(#{proto_dist := {ok, [Protocols]}}) ->
-    %% OTP puts each before those that it has started already, and takes the first that knows the node.
+    %% OTP tries the carriers in reverse order and uses the first that accepts the node name.
     [
         barrel_p2p_finding:new(
             carrier_not_preferred,
@@ -194,7 +189,7 @@ key_modes(#{key_files := Files}) ->
             key_readable,
             error,
             "a secret key can be read or written by other users",
-            io_lib:format("chmod 600 ~ts, and make a new key if somebody may have read it", [File]),
+            io_lib:format("chmod 600 ~ts, and make a new key if another user may have read it", [File]),
             #{file => File, mode => iolist_to_binary(io_lib:format("~4.8.0b", [Mode band 8#7777]))}
         )
      || {File, Mode} <- Files, Mode band 8#077 =/= 0
@@ -207,7 +202,7 @@ auth_enabled(#{auth_enabled := false}) ->
         barrel_p2p_finding:new(
             auth_disabled,
             error,
-            "auth_enabled is false: pinned keys are NOT consulted, whoever holds the secret may take any name",
+            "auth_enabled is false: pinned keys are NOT consulted, any node with the secret may take any name",
             "remove auth_enabled from the configuration; a changed key is accepted with barrel_p2p_dist_keys:store_key/2",
             #{}
         )
@@ -223,21 +218,22 @@ cookie(#{cookie := Cookie}) ->
         "configure cluster_secret with 32 random bytes, the same on all nodes, or auth_trust_mode strict",
     case Text of
         "nocookie" ->
-            [barrel_p2p_finding:new(cookie_trivial, error, "this node has no cookie: nobody can prove membership", Remedy, #{})];
+            What = "this node has no cookie: no peer can prove membership",
+            [barrel_p2p_finding:new(cookie_trivial, error, What, Remedy, #{})];
         _ when length(Text) < ?MIN_COOKIE ->
             What = "the cookie is the cluster's secret and short enough to be guessed",
             [barrel_p2p_finding:new(cookie_trivial, error, What, Remedy, #{length => length(Text)})];
         _ ->
             case is_generated(Text) of
                 true ->
-                    What = "the cookie was generated by OTP and holds only about 36 bits of chance",
+                    What = "the cookie was generated by OTP and holds only about 36 bits of entropy",
                     [barrel_p2p_finding:new(cookie_generated, warning, What, Remedy, #{})];
                 false ->
                     []
             end
     end.
 
-%% What OTP writes to ~/.erlang.cookie: 20 capital letters from a small generator.
+%% The form of the cookie that OTP writes to ~/.erlang.cookie: 20 capital letters from a weak generator.
 is_generated(Text) ->
     length(Text) =:= 20 andalso lists:all(fun(C) -> C >= $A andalso C =< $Z end, Text).
 
@@ -245,7 +241,7 @@ is_generated(Text) ->
 %%% The mesh
 %%%===================================================================
 
-%% OTP's default, which a user may not have chosen.
+%% Reported because it is OTP's default, which the user may not have chosen.
 full_mesh(#{alive := true, carrier_active := true, connect_all := true}) ->
     [
         barrel_p2p_finding:new(
@@ -259,7 +255,7 @@ full_mesh(#{alive := true, carrier_active := true, connect_all := true}) ->
 full_mesh(_) ->
     [].
 
-%% Beside another carrier these are the business of that one.
+%% Not reported with another carrier.
 auto_connect(#{alive := true, carrier_active := true, dist_auto_connect := How}) when How =/= undefined ->
     [
         barrel_p2p_finding:new(
@@ -276,7 +272,7 @@ auto_connect(#{alive := true, carrier_active := true, dist_auto_connect := How})
 auto_connect(_) ->
     [].
 
-%% Nodes of this library find each other without epmd. Programs that ask `erl_epmd' do not.
+%% Nodes of this library find each other without epmd, but programs that use `erl_epmd' need it.
 epmd_module(#{alive := true, carrier_active := true, epmd_module := erl_epmd, epmd := Status}) when Status =/= registered ->
     [
         barrel_p2p_finding:new(
@@ -314,8 +310,8 @@ hidden(#{alive := true, carrier_active := true, hidden := true, listens := true}
 hidden(_) ->
     [].
 
-%% Links are given up earlier than that; ticks are for a VM that hangs. A shorter time than
-%% that of a link ends channels of peers that are well.
+%% The idle timeout detects dead links, and ticks detect a hung VM. A tick time below the idle timeout ends the channels
+%% of healthy peers.
 net_ticktime(#{alive := true, carrier_active := true, net_ticktime := Seconds, idle_timeout_ms := Idle} = Facts) when
     Seconds * 1000 =< Idle
 ->
@@ -329,7 +325,7 @@ net_ticktime(#{alive := true, carrier_active := true, net_ticktime := Seconds, i
             net_ticktime,
             warning,
             ["net_ticktime is not longer than idle_timeout_ms: a pause that a link survives ends its channel", More],
-            "give all nodes one net_ticktime of at least some times idle_timeout_ms; OTP's default is 60 seconds",
+            "give all nodes one net_ticktime of several times idle_timeout_ms; OTP's default is 60 seconds",
             #{net_ticktime => Seconds, idle_timeout_ms => Idle}
         )
     ];
@@ -350,13 +346,8 @@ keep_alive(_) ->
     [].
 
 %%%===================================================================
-%%% Looking
+%%% Collecting facts
 %%%===================================================================
-
-%% @doc See {@link barrel_p2p_flags:connect_all/0}.
--spec connect_all() -> boolean().
-connect_all() ->
-    barrel_p2p_flags:connect_all().
 
 epmd_module() ->
     case init:get_argument(no_epmd) of
@@ -379,7 +370,7 @@ key_files() ->
         {ok, #file_info{mode = Mode}} <- [prim_file:read_file_info(File)]
     ].
 
-%% Those in use. A client has its keys in memory.
+%% The directories in use. A client may have none.
 key_dirs() ->
     [Dir || Key <- [auth_key_dir, quic_cert_dir], Dir <- [barrel_p2p_settings:value(Key)], Dir =/= undefined].
 
@@ -387,12 +378,12 @@ key_dirs() ->
 %%% Internal
 %%%===================================================================
 
-%% A fatal finding is said at each attempt to start, the others once per VM.
+%% A fatal finding is logged at every start, other findings once per VM.
 report_once(#{id := Id, level := Level, fatal := Fatal, what := What, remedy := Remedy, details := Details}) ->
-    Said = {?MODULE, Id, Details},
-    case Fatal orelse not persistent_term:get(Said, false) of
+    ReportedKey = {?MODULE, Id, Details},
+    case Fatal orelse not persistent_term:get(ReportedKey, false) of
         true ->
-            persistent_term:put(Said, true),
+            persistent_term:put(ReportedKey, true),
             barrel_p2p_log:report(Level, What, Details#{finding => Id, remedy => Remedy});
         false ->
             ok

@@ -1,17 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The configuration: one table of keys, and the functions that read it.
+%%% @doc The schema of the application environment, its validation, and access to its values.
 %%%
-%%% What it is: the schema of the application environment of `barrel_p2p', its
-%%% check at boot, and the way every other module asks for a value. What it is
-%%% not: a process or a cache. A value is read from the environment each time,
-%%% so that a change at run time is seen; a value that became invalid after the
-%%% boot check is answered with the default. Anybody may call it, also in early
-%%% boot before the file server runs: it uses `prim_file' only.
+%%% Values are read from the environment on each call, so changes at run time are visible. A value that became invalid
+%%% after the validation at boot is replaced by the default. The functions run in the calling process. They work in early
+%%% boot, before the file server runs, because they use only `prim_file'.
 %%%
-%%% A boot flag wins over the environment: `-barrel_p2p_dist_port P' over
-%%% `listen_port', `-barrel_p2p_dist_cert_dir DIR' over `quic_cert_dir'.
+%%% Boot flags override the environment: `-barrel_p2p_dist_port P' overrides `listen_port', and
+%%% `-barrel_p2p_dist_cert_dir DIR' overrides `quic_cert_dir'.
 -module(barrel_p2p_config).
 
 %% API
@@ -53,10 +50,10 @@
 -define(MAX_BYTES, 1073741824).
 
 %%%===================================================================
-%%% The table
+%%% The schema
 %%%===================================================================
 
-%% @doc Every key: name, type, default, meaning. Nothing else is accepted.
+%% @doc Returns the name, type, default and description of every key.
 -spec schema() -> [{key(), type(), Default :: term(), Doc :: string()}].
 schema() ->
     [
@@ -67,15 +64,14 @@ schema() ->
         {native_threads, {integer, 1, 64}, 1, "I/O threads of the endpoint"},
         {keep_alive_ms, ms(), 1000, "period of QUIC keep-alives"},
         {idle_timeout_ms, ms(), 5000, "silence after which a link is dead"},
-        {icmp_hints, boolean, true, "ask a peer at once when ICMP says that its port is closed"},
+        {icmp_hints, boolean, true, "probe a peer immediately when ICMP reports that its port is closed"},
         {dist_controller, {one_of, [port, process]}, port, "what moves the packets of a new distribution channel"},
         {busy_poll_us, {integer, 0, 1000}, 100, "how long a scheduler may poll for a quick answer before it sleeps"},
-        %% Limits of memory; a link uses what its path needs. Linux lets TCP use 4 to 6 MiB.
+        %% Memory limits. A link uses only what its path needs. For comparison, Linux lets TCP use 4 to 6 MiB.
         {send_window, bytes(), 8388608, "most bytes sent and not acknowledged, per link"},
         {receive_window, bytes(), 8388608, "most bytes received and not read, per stream; four times as much per link"},
         {pull_budget, bytes(), 4194304, "bytes a dist channel takes from the VM before it waits"},
-        %% 8900 are the jumbo frames of data-centre networks, less the headers. QUIC promises
-        %% its peers 1200.
+        %% 8900 is a jumbo frame less the headers. 1200 is the minimum of QUIC.
         {max_datagram, {integer, 1200, 8900}, 8900, "largest datagram, bytes of UDP payload; discovery finds what fits"},
         {congestion_control, {one_of, [patient, cubic, bbr]}, patient, "how the sending rate of a link is found"},
         {migration_enabled, boolean, true, "links may move to other addresses, of this node and of peers"},
@@ -88,14 +84,14 @@ schema() ->
             "nodes that are connected are joined; auto is the value of connect_all"},
         {active_size, {integer, 1, 255}, 5, "neighbours that gossip is sent to"},
         {passive_size, {integer, 1, 65535}, 30, "spare neighbours"},
-        {small_cluster_size, {integer, 0, 255}, 8, "up to this size everybody is a neighbour"},
+        {small_cluster_size, {integer, 0, 255}, 8, "up to this size all members are neighbours"},
         {arwl, {integer, 1, 255}, 6, "active random walk length"},
         {prwl, {integer, 1, 255}, 3, "passive random walk length"},
         {shuffle_length, {integer, 1, 255}, 8, "entries exchanged per shuffle"},
         {shuffle_period, ms(), 10000, "milliseconds between shuffles"},
         {probe_period_ms, ms(), 10000, "milliseconds between liveness probes"},
-        {suspect_timeout_ms, ms(), 3000, "how long a suspect may contradict"},
-        {drain_timeout_ms, ms(), 30000, "a VM that hears nothing for so long leaves the overlay"},
+        {suspect_timeout_ms, ms(), 3000, "time for a suspected member to refute the suspicion"},
+        {drain_timeout_ms, ms(), 30000, "a VM that fetches no events for this long leaves the overlay"},
         {departed_ttl_ms, ms(), 86400000, "how long a member that does not come back is remembered"},
         {max_members, {integer, 1, 1048576}, 16384, "bound of the directory"},
         {max_remote_atoms, {integer, 0, 1048576}, 50000, "new atoms that peers may cause"},
@@ -109,7 +105,7 @@ schema() ->
         {quic_cert_dir, directory, {node_dir, "quic"}, "certificate"},
         {auth_handshake_timeout, ms(), 10000, "bound of one handshake"},
         {max_pins, {integer, 1, 1048576}, 16384, "bound of the trust store"},
-        %% a peer may be away for a weekend and some days
+        %% One week, because a peer may be down for a weekend and several more days.
         {rotation_overlap_ms, ms(), 604800000, "how long an old key vouches for the new one"},
         {strict_follows_rotation, boolean, false, "under strict, a placed key may name its successor"},
         %% Discovery
@@ -126,7 +122,7 @@ schema() ->
         {replicated_maps, maps, [], "maps started at boot"},
         {barrel_p2p_map_data_dir, directory, {node_dir, "maps"}, "files of persistent maps"},
         {barrel_p2p_map_tombstone_ttl_ms, ms(), 3600000, "how long removals are remembered"},
-        {replica_anti_entropy_ms, ms(), 30000, "milliseconds between full comparisons"},
+        {replica_anti_entropy_ms, ms(), 30000, "milliseconds between full syncs"},
         %% Operation
         {admin_socket, boolean, true, "local socket for operators"},
         {metrics_port, optional_port, undefined, "TCP port of the pages for metrics and readiness"},
@@ -137,7 +133,7 @@ schema() ->
 ms() -> {integer, 1, ?MAX_MS}.
 bytes() -> {integer, 65536, ?MAX_BYTES}.
 
-%% Keys of the published 0.1 configuration that have no meaning here, and why.
+%% Keys of the published 0.1 configuration that are ignored, with the reason.
 legacy() ->
     #{
         auth_timestamp_window => "the handshake is bound to the TLS session and needs no clock",
@@ -172,9 +168,8 @@ refused() ->
 %%% API
 %%%===================================================================
 
-%% @doc Checks the whole environment and answers all values.
-%% Loads the application's description first, so that it works before the
-%% application is started. Keys without meaning are named in the log once per VM.
+%% @doc Validates the whole environment and returns all values. Loads the application first, so it works before the
+%% application starts. Ignored keys are logged once per VM.
 -spec load() -> {ok, config()} | {error, report()}.
 load() ->
     _ = application:load(?APP),
@@ -186,19 +181,19 @@ load() ->
             Error
     end.
 
-%% @doc The value of a key for the node that this VM is, or will be once its name is known.
+%% @doc Returns the value of a key for this node. During the boot the node name is that of the open endpoint.
 -spec get(key()) -> term().
 get(Key) ->
     get(Key, current_node()).
 
-%% @doc The value of a key for a node: directories named by default hold its name.
-%% Directories are absolute and binaries.
+%% @doc Returns the value of a key for `Node', whose name is part of the default directories. Directories are returned as
+%% absolute paths in binaries.
 -spec get(key(), node() | binary()) -> term().
 get(Key, Node) ->
     {Key, Type, Default, _} = lists:keyfind(Key, 1, schema()),
     Value =
-        case given(Key, Type, Default) of
-            {ok, Given} -> Given;
+        case checked_value(Key, Type, Default) of
+            {ok, Checked} -> Checked;
             {error, _} -> Default
         end,
     case Type of
@@ -206,7 +201,7 @@ get(Key, Node) ->
         _ -> Value
     end.
 
-given(Key, Type, Default) ->
+checked_value(Key, Type, Default) ->
     case raw(Key) of
         undefined -> {ok, Default};
         {ok, Raw} -> barrel_p2p_config_types:check(Type, Raw)
@@ -217,18 +212,18 @@ given(Key, Type, Default) ->
 configured(Key) ->
     raw(Key) =/= undefined.
 
-%% @doc Whether the value that a key was given is one that it takes; without one, it is.
+%% @doc Returns whether a key is unset or has a valid value.
 -spec is_valid(key()) -> boolean().
 is_valid(Key) ->
     {Key, Type, Default, _} = lists:keyfind(Key, 1, schema()),
-    element(1, given(Key, Type, Default)) =:= ok.
+    element(1, checked_value(Key, Type, Default)) =:= ok.
 
 %% @doc Every key with its default, as the application's environment would hold it.
 -spec defaults() -> config().
 defaults() ->
     maps:from_list([{Key, Default} || {Key, _, Default, _} <- schema()]).
 
-%% @doc Whether this can be joined, as far as can be seen from here.
+%% @doc Returns whether `Contact' has the form of a contact.
 -spec is_contact(term()) -> boolean().
 is_contact(Contact) ->
     barrel_p2p_config_types:is_contact(Contact).
@@ -238,7 +233,7 @@ is_contact(Contact) ->
 is_endpoint(Endpoint) ->
     barrel_p2p_config_types:is_endpoint(Endpoint).
 
-%% @doc A text for people: one line per problem.
+%% @doc Formats a validation report, one line per problem.
 -spec format_error(report()) -> iodata().
 format_error(Report) ->
     [
@@ -247,10 +242,10 @@ format_error(Report) ->
     ].
 
 %%%===================================================================
-%%% The check
+%%% Validation
 %%%===================================================================
 
-%% @private Pure: checks a list of keys and values.
+%% @private Validates a list of keys and values, without side effects.
 -spec validate([{key(), term()}]) ->
     {ok, config(), [{key(), Reason :: iodata()}]} | {error, report()}.
 validate(Env) ->
@@ -277,16 +272,16 @@ validate_one({Key, Value}, {Config, Warnings, Problems}) ->
                     {Config, Warnings, [Problem | Problems]}
             end;
         false ->
-            validate_foreign(Key, Value, {Config, Warnings, Problems})
+            validate_unlisted(Key, Value, {Config, Warnings, Problems})
     end.
 
-%% The value is not shown: it may be a secret under a misspelt name.
-validate_foreign(cookie_only_nodes, [], {Config, Warnings, Problems}) ->
+%% The value is never reported, because it may be a secret under a misspelt key.
+validate_unlisted(cookie_only_nodes, [], {Config, Warnings, Problems}) ->
     {Config, [{cookie_only_nodes, "every node proves its key"} | Warnings], Problems};
-%% its nodes are read by barrel_p2p_discovery_static
-validate_foreign(quic, Value, Validated) when is_list(Value) ->
+%% barrel_p2p_discovery_static reads the nodes in this key.
+validate_unlisted(quic, Value, Validated) when is_list(Value) ->
     Validated;
-validate_foreign(Key, _Value, {Config, Warnings, Problems}) ->
+validate_unlisted(Key, _Value, {Config, Warnings, Problems}) ->
     case {legacy(), refused()} of
         {#{Key := Reason}, _} ->
             {Config, [{Key, Reason} | Warnings], Problems};
@@ -302,7 +297,7 @@ validate_foreign(Key, _Value, {Config, Warnings, Problems}) ->
             {Config, Warnings, [Problem | Problems]}
     end.
 
-%% Each value is good by itself.
+%% Finds values that are valid separately but not together.
 conflicts(Config) ->
     [
         #{key => Key, problem => conflict, value => maps:get(Key, Config), reason => Reason}
@@ -315,7 +310,8 @@ strict_without_pins(#{auth_enabled := false, auth_trust_mode := strict}) ->
 strict_without_pins(_) ->
     [].
 
-%% QUIC gives a link up after idle_timeout_ms less one keep-alive, at least half of it, and must hear one in that time.
+%% QUIC closes a link after idle_timeout_ms less one keep-alive period, but at least half of idle_timeout_ms.
+%% A keep-alive must arrive within that time.
 keep_alive(#{keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when 2 * KeepAlive >= Idle ->
     [{keep_alive_ms, io_lib:format("it must be less than half of idle_timeout_ms (~w), or a silent link dies", [Idle])}];
 keep_alive(_) ->
@@ -325,8 +321,8 @@ path_watchdog(#{path_watchdog_ms := 0}) ->
     [];
 path_watchdog(#{migration_enabled := false}) ->
     [{path_watchdog_ms, "migration_enabled is false, so no link may move"}];
-path_watchdog(#{path_watchdog_ms := Patience, keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when
-    Patience < 2 * KeepAlive; 2 * Patience > Idle
+path_watchdog(#{path_watchdog_ms := Watchdog, keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when
+    Watchdog < 2 * KeepAlive; 2 * Watchdog > Idle
 ->
     Text = io_lib:format(
         "it must be at least twice keep_alive_ms (~w), or a healthy path seems silent, and at most half of "
@@ -337,7 +333,7 @@ path_watchdog(#{path_watchdog_ms := Patience, keep_alive_ms := KeepAlive, idle_t
 path_watchdog(_) ->
     [].
 
-%% A secret does not belong in a log, a wrong one neither: it may be right for another key.
+%% Even an invalid secret is not logged, because it may be valid elsewhere.
 redact(optional_secret, _) -> '<not shown>';
 redact(secrets, _) -> '<not shown>';
 redact(_, Value) -> Value.
@@ -351,7 +347,7 @@ format_problem(#{problem := refused, key := Key, reason := Reason}) ->
 format_problem(#{problem := conflict, key := Key, value := Value, reason := Reason}) ->
     io_lib:format("~tw: ~tw does not go with the rest: ~ts", [Key, Value, Reason]).
 
-%% @doc Logs once per VM that a key has no meaning here.
+%% @doc Logs once per VM that a key is ignored.
 -spec report_ignored(key(), Reason :: iodata()) -> ok.
 report_ignored(Key, Reason) ->
     Seen = {?MODULE, warned, Key},
@@ -366,10 +362,10 @@ report_ignored(Key, Reason) ->
     end.
 
 %%%===================================================================
-%%% The nearest name
+%%% Suggestions for misspelt keys
 %%%===================================================================
 
-%% @private The candidate with the smallest edit distance, the first of equals.
+%% @private Returns the candidate with the smallest edit distance. Ties go to the smallest atom.
 -spec nearest(atom(), [atom(), ...]) -> atom().
 nearest(Key, Candidates) ->
     Text = atom_to_list(Key),
@@ -414,7 +410,7 @@ raw(Key) ->
         undefined -> application:get_env(?APP, Key)
     end.
 
-%% A flag that is no number stays a string, for the check to name.
+%% A port that is not a number stays a string, so that the validation reports it.
 flag(listen_port) ->
     case barrel_p2p_flags:last(barrel_p2p_dist_port) of
         {ok, "auto"} -> {ok, auto};

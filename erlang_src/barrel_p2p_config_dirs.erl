@@ -1,17 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Directories: what the configuration names, as absolute names.
+%%% @doc Resolves configured and default directories to absolute paths.
 %%%
-%%% Relative directories are relative to the release root where there is one,
-%%% else to the current directory of the boot. There is a release root R when
-%%% both hold: the code of this application lies in `R/lib/', and the VM was
-%%% booted with a `-boot' file below `R/releases/'. Every release script passes
-%%% such a flag; a checkout and a system-wide Erlang do not. No environment
-%%% variable is asked, because a shell started inside a release inherits those
-%%% for nodes that have nothing to do with it.
+%%% Relative paths are relative to the release root, if there is one, else to the working directory at boot. `R' is the
+%%% release root if this application is in `R/lib/' and the `-boot' file is under `R/releases/'. Every release script
+%%% passes such a flag, and a checkout or a system-wide Erlang does not. Environment variables are not used for this,
+%%% because a shell started inside a release passes them on to unrelated nodes.
 %%%
-%%% It works in early boot, before the file server runs: it uses `prim_file' only.
+%%% The functions work in early boot, before the file server runs, because they use only `prim_file'.
 -module(barrel_p2p_config_dirs).
 
 %% API
@@ -24,15 +21,15 @@
 -define(APP, barrel_p2p).
 -define(BASE_DIR, {?MODULE, base_dir}).
 
-%% @doc Directories of this user on this machine, whatever `discovery_dir' says. First the directory that a node with the
-%% environment of this VM prefers, then others where nodes of this user may be: that of a service, which has no
-%% `XDG_RUNTIME_DIR', and that of a login, where this VM has none. Nothing is created.
+%% @doc Returns this user's default discovery directories, ignoring `discovery_dir'. The first is the one that this VM's
+%% environment selects. A second one is where the user's other nodes may publish: a service has no `XDG_RUNTIME_DIR',
+%% and a login session has one. Creates nothing.
 -spec user_dirs() -> [binary(), ...].
 user_dirs() ->
     Uid = uid(),
     user_dirs(os:getenv("XDG_RUNTIME_DIR"), "/run/user/" ++ integer_to_list(Uid), os:getenv("TMPDIR"), Uid).
 
-%% @private `Login' is the directory to which a login sets the variable.
+%% @private `Login' is the value of `XDG_RUNTIME_DIR' in a login session.
 -spec user_dirs(string() | false, Login :: string(), string() | false, non_neg_integer()) -> [binary(), ...].
 user_dirs(Runtime, Login, Tmp, Uid) ->
     Service = discovery_dir(false, Tmp, Uid),
@@ -53,18 +50,17 @@ absolute(Dir, _Node) ->
 node_binary(Node) when is_atom(Node) -> atom_to_binary(Node, utf8);
 node_binary(Node) when is_binary(Node) -> Node.
 
-%% `filename:absname/1' would ask the file server, which early boot does not have.
+%% `filename:absname/1' would call the file server, which does not run in early boot.
 absolute(Dir) ->
     filename:absname(Dir, base_dir()).
 
-%% Remembered at first use: directories must not move when a program changes the
-%% current directory of the VM.
+%% Cached at first use, so that directories do not move when the working directory changes.
 base_dir() ->
     case persistent_term:get(?BASE_DIR, undefined) of
         undefined ->
             {ok, Cwd} = prim_file:get_cwd(),
             Boot = barrel_p2p_flags:last(boot),
-            %% as it is on the disk, in any locale
+            %% The raw bytes of the path, in any locale.
             Dir = unicode:characters_to_binary(base_dir(release_of(Boot), Cwd), unicode, file:native_name_encoding()),
             persistent_term:put(?BASE_DIR, Dir),
             Dir;
@@ -96,7 +92,7 @@ release_of({ok, Boot}) ->
 release_of(undefined) ->
     none.
 
-%% What stands before the last "releases" of the boot file's name.
+%% Returns the part of the boot file's path before its last "releases".
 boot_root(Parts, []) ->
     case lists:splitwith(fun(P) -> P =/= "releases" end, lists:reverse(Parts)) of
         {[_ | _], ["releases", Top | Above]} ->
@@ -105,7 +101,7 @@ boot_root(Parts, []) ->
             none
     end.
 
-%% Names differ when links lie between, the directory does not.
+%% Compares inodes, because symbolic links give one directory several names.
 same_directory(A, B) ->
     case {identity(A), identity(B)} of
         {{ok, Same}, {ok, Same}} -> true;
@@ -120,8 +116,8 @@ identity(Dir) ->
             error
     end.
 
-%% @private Where nodes of one user on one machine meet. The runtime directory counts only
-%% when it is the user's own and closed to others, as its specification asks.
+%% @private Returns the user's discovery directory. The runtime directory is used only if the user owns it and no other
+%% user has access, as the XDG specification requires.
 -spec discovery_dir(string() | false, string() | false, non_neg_integer()) -> binary().
 discovery_dir([$/ | _] = Runtime, Tmp, Uid) ->
     case prim_file:read_file_info(Runtime) of
@@ -135,8 +131,7 @@ discovery_dir(_, [$/ | _] = Tmp, Uid) ->
 discovery_dir(_, _, Uid) ->
     discovery_dir(false, "/tmp", Uid).
 
-%% @doc The user this VM runs as: owner of its own entry in /proc where there is one, else of
-%% the home directory. Early boot can start no program to ask.
+%% @doc Returns the user id of this VM: the owner of `/proc/self', else of the home directory. Early boot cannot run `id'.
 -spec uid() -> non_neg_integer().
 uid() ->
     case [Uid || Path <- ["/proc/self", home()], {ok, Uid} <- [owner(Path)]] of

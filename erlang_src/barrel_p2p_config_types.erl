@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The types of configuration values: what each accepts, and the form in which the value is used.
+%%% @doc Validates configuration values by type and normalizes them.
 %%%
-%%% Pure functions; they work before the file server runs.
+%%% The functions are pure and work in early boot.
 -module(barrel_p2p_config_types).
 
 %% API
@@ -11,7 +11,7 @@
 
 -export_type([type/0]).
 
-%% Each is tried with the hello of a peer.
+%% Each accepted secret is tried against every incoming hello.
 -define(MAX_SECRETS, 8).
 
 -type type() ::
@@ -29,7 +29,7 @@
     | backends
     | maps.
 
-%% @doc The value in the form in which it is used, or a description of what is allowed.
+%% @doc Returns the normalized value, or a description of the allowed values.
 -spec check(type(), term()) -> {ok, term()} | {error, Allowed :: iodata()}.
 check(boolean, Value) when is_boolean(Value) ->
     {ok, Value};
@@ -81,10 +81,10 @@ check(secrets, Value) ->
         true when length(Secrets) =< ?MAX_SECRETS ->
             case [Secret || {ok, Secret} <- Secrets] of
                 Checked when length(Checked) =:= length(Secrets) -> {ok, Checked};
-                _ -> {error, accepted_secrets()}
+                _ -> {error, allowed_secrets_text()}
             end;
         _ ->
-            {error, accepted_secrets()}
+            {error, allowed_secrets_text()}
     end;
 check(contacts, Value) ->
     Allowed = "node names, {Node, {Host, Port}}, {dns, Host} and {dns, {Host, Port}}, one or a list",
@@ -107,8 +107,8 @@ check(maps, Value) ->
             Error
     end.
 
-check_list(IsGood, Value, Allowed) ->
-    case is_proper(Value) andalso lists:all(IsGood, Value) of
+check_list(IsValid, Value, Allowed) ->
+    case is_proper(Value) andalso lists:all(IsValid, Value) of
         true -> {ok, Value};
         false -> {error, Allowed}
     end.
@@ -120,7 +120,7 @@ is_proper(Value) ->
         error:badarg -> false
     end.
 
-%% Environment variables give texts, perhaps of several names.
+%% A value from an environment variable is a text, which may contain several names.
 contacts(Value) ->
     lists:append([contact(Contact) || Contact <- one_or_many(Value)]).
 
@@ -131,16 +131,16 @@ contact({Node, Address} = Contact) ->
     end;
 contact(Value) when is_binary(Value); is_list(Value) ->
     case text(Value) of
-        {ok, Text} -> [contact_word(Name) || Name <- string:lexemes(unicode:characters_to_list(Text), ", \t\r\n")];
+        {ok, Text} -> [parse_contact(Name) || Name <- string:lexemes(unicode:characters_to_list(Text), ", \t\r\n")];
         error -> [Value]
     end;
 contact(Value) ->
     [Value].
 
-contact_word("dns:" ++ Host) -> {dns, Host};
-%% A node has no longer name, and an atom no more than 255 characters.
-contact_word(Text) when length(Text) =< 255 -> list_to_atom(Text);
-contact_word(Text) -> Text.
+parse_contact("dns:" ++ Host) -> {dns, Host};
+%% Longer texts are neither valid node names nor atoms. They stay texts and fail the validation.
+parse_contact(Text) when length(Text) =< 255 -> list_to_atom(Text);
+parse_contact(Text) -> Text.
 
 is_dns_contact({dns, {Host, Port}}) -> is_dns_name(Host) andalso is_port_number(Port);
 is_dns_contact({dns, Host}) -> is_dns_name(Host);
@@ -158,7 +158,7 @@ is_dns_name(Host) ->
                 false
         end.
 
-%% @doc Whether this can be joined, as far as can be seen from here.
+%% @doc Returns whether `Contact' has the form `Node' or `{Node, {Host, Port}}'.
 -spec is_contact(term()) -> boolean().
 is_contact({Node, Endpoint}) ->
     is_node_name(Node) andalso is_endpoint(Endpoint);
@@ -226,13 +226,13 @@ text(Value) when is_binary(Value); is_list(Value) ->
 text(_) ->
     error.
 
-accepted_secrets() ->
+allowed_secrets_text() ->
     io_lib:format("a list of at most ~w secrets of at least 16 bytes each, or the atom cookie", [?MAX_SECRETS]).
 
 accepted_secret(cookie) -> {ok, cookie};
 accepted_secret(Value) -> secret(Value).
 
-%% 16 bytes are 128 bits at best; shorter secrets are guessed.
+%% Shorter secrets can be guessed: 16 bytes have at most 128 bits of entropy.
 secret(Value) ->
     case secret_bytes(Value) of
         {ok, Bytes} ->
@@ -244,13 +244,13 @@ secret(Value) ->
             error
     end.
 
-%% @doc The bytes of a secret as it was given, with white space at its ends.
+%% @doc Returns the bytes of a secret, without trimming white space.
 -spec secret_bytes(term()) -> {ok, binary()} | error.
-%% A binary is taken as it is: random bytes are seldom UTF-8.
+%% A binary is not decoded, because random bytes are rarely valid UTF-8.
 secret_bytes(Value) when is_binary(Value) -> {ok, Value};
 secret_bytes(Value) -> text(Value).
 
-%% A file that holds a text mostly ends with a newline. Random bytes are no text and stay whole.
+%% Trims printable text, because a secret read from a file usually ends with a newline. Other bytes are not trimmed.
 trimmed(Bytes) ->
     case unicode:characters_to_list(Bytes) of
         Text when is_list(Text) ->
@@ -262,7 +262,7 @@ trimmed(Bytes) ->
             Bytes
     end.
 
-%% A value that stands for a list with itself alone.
+%% Wraps a single value in a list. A string counts as a single value.
 one_or_many([Char | _] = Text) when is_integer(Char) -> [Text];
 one_or_many(Values) when is_list(Values) ->
     case is_proper(Values) of

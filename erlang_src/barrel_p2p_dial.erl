@@ -1,46 +1,45 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The way to a node, for whoever opens a stream to it: the distribution, or an application.
+%%% @doc Opens a stream to a node, for the distribution or for an application.
 %%%
-%%% There are three: over the link that is there, to where the member itself says that
-%%% it is (the directory), and to where discovery finds it. One is tried after the other,
-%%% while a failure is one of the way and not of the node. What an operator wrote down for a
-%%% member is tried beside its own addresses: from here it may be reached through a relay only.
+%%% Three routes are tried in turn: the existing link, the addresses in the member's directory record, and discovery.
+%%% The next route is tried only if the failure may be due to the address, not to the node itself. Statically configured
+%%% addresses are dialled together with those of the record, because the member may be reachable only through a relay.
 %%%
-%%% It is not a process: everything runs in the one that opens, which owns the stream.
+%%% The functions run in the calling process, which owns the stream.
 -module(barrel_p2p_dial).
 
 %% API
 -export([open/3, answer_gossip/4]).
 
-%% How long a name server may hold up a dial that does not need it.
+%% Time limit for DNS when other addresses are already known.
 -define(NAME_MS, 1000).
 
-%% `dist_open/3' or `stream_open/4': the caller hears `up' or `failed'.
+%% Wraps `dist_open/3' or `stream_open/4'. The caller receives `up' or `failed'.
 -type open(Stream) :: fun((barrel_p2p_nif:dial()) -> Stream | {error, closed}).
 
-%% A node that is being reached.
+%% The node to dial.
 -record(target, {
     node :: node(),
     open :: open(term()),
     time :: fun(() -> pos_integer()),
     secret :: binary(),
-    %% addresses that have failed; none is dialled twice
+    %% Addresses that failed. They are not dialled again.
     tried = [] :: [barrel_p2p_discovery:address()]
 }).
 
-%% @doc Opens a stream. `Time' is called before each step and says how many milliseconds it may take.
+%% @doc Opens a stream. `Time' is called before each step and returns its timeout in milliseconds.
 -spec open(node(), open(Stream), Time :: fun(() -> pos_integer())) ->
     {ok, Stream, barrel_p2p_nif:peer()} | {error, Reason :: term()}.
 open(Node, Open, Time) ->
     case barrel_p2p_secret:find_secret(Node) of
-        {ok, Secret} -> try_ways(ways(Node), #target{node = Node, open = Open, time = Time, secret = Secret}, unknown);
+        {ok, Secret} -> try_routes(routes(Node), #target{node = Node, open = Open, time = Time, secret = Secret}, unknown);
         {error, no_secret} -> {error, no_secret}
     end.
 
-%% @doc Gives the gossip node the secret for a node, and addresses to dial beside those of its record. `Contact' is the
-%% address that was given to `join'. May wait for name servers.
+%% @doc Replies to the signal `{way, Id, Name}' with the secret for that node and addresses to dial besides those of its
+%% record. `Contact' is the address that was passed to `join'. May block on DNS.
 -spec answer_gossip(barrel_p2p_nif:node_handle(), Id :: non_neg_integer(), Name :: binary(), Contact) -> ok when
     Contact :: {ok, {inet:hostname() | inet:ip_address(), inet:port_number()}} | error.
 answer_gossip(Handle, Id, Name, Contact) ->
@@ -56,12 +55,12 @@ answer_gossip(Handle, Id, Name, Contact) ->
 %%% Internal
 %%%===================================================================
 
-%% A name that is no atom here was never configured: its record says where it is.
+%% A name that is not an existing atom cannot be in the configuration, so only its record has addresses.
 gossip_addresses(Name, Contact) ->
     try binary_to_existing_atom(Name, utf8) of
         Node ->
             IsMember = barrel_p2p_directory:is_member(Node),
-            Given = given(Contact, lookup_ms(IsMember)),
+            Given = contact_addresses(Contact, lookup_ms(IsMember)),
             case barrel_p2p_discovery:resolve(Node, lookup_ms(IsMember orelse Given =/= [])) of
                 {ok, Found} -> Given ++ (Found -- Given);
                 {error, _} -> Given
@@ -70,62 +69,60 @@ gossip_addresses(Name, Contact) ->
         error:badarg -> []
     end.
 
-given({ok, {Host, Port}}, Ms) ->
-    [{Ip, Port} || Ip <- barrel_p2p_discovery:addresses(barrel_p2p_discovery:text(Host), Ms, [])];
-given(error, _Ms) ->
+contact_addresses({ok, {Host, Port}}, Ms) ->
+    [{Ip, Port} || Ip <- barrel_p2p_host:addresses(barrel_p2p_host:text(Host), Ms, [])];
+contact_addresses(error, _Ms) ->
     [].
 
 lookup_ms(_HasAddress = true) -> ?NAME_MS;
 lookup_ms(_HasAddress = false) -> barrel_p2p_config:get(auth_handshake_timeout).
 
-%% The link that is there needs no address. Else a member says itself where it is, in the
-%% directory; what it said may be out of date, most likely so when it cannot be reached.
-ways(Node) ->
+%% An existing link needs no address. The record of an unreachable member is probably outdated, so it comes last.
+routes(Node) ->
     case barrel_p2p_directory:lookup(Node) of
         {ok, #{status := up}} -> [link, directory, discovery];
         {ok, #{status := unreachable}} -> [link, discovery, directory];
         {error, not_found} -> [link, discovery]
     end.
 
-try_ways([], _Target, Failed) ->
+try_routes([], _Target, Failed) ->
     {error, Failed};
-try_ways([Way | Ways], #target{node = Node, open = Open, time = Time, secret = Secret} = Target, Failed) ->
-    case way(Way, Target) of
+try_routes([Route | Routes], #target{node = Node, open = Open, time = Time, secret = Secret} = Target, Failed) ->
+    case route_addresses(Route, Target) of
         {ok, Found} ->
             Tried = Target#target.tried,
             Addresses = Found -- Tried,
             Dial = #{addresses => Addresses, key => expected_key(Node), secret => Secret, timeout_ms => Time()},
-            case call(Open, Dial) of
+            case open_redacted(Open, Dial) of
                 {error, Reason} -> {error, {no_endpoint, Reason}};
-                Stream -> await_up(Stream, Addresses, Ways, Target#target{tried = Addresses ++ Tried}, Failed)
+                Stream -> await_up(Stream, Addresses, Routes, Target#target{tried = Addresses ++ Tried}, Failed)
             end;
         {error, Reason} ->
-            try_ways(Ways, Target, first_failure(Failed, Reason))
+            try_routes(Routes, Target, first_failure(Failed, Reason))
     end.
 
-%% The arguments of a native function that fails are in the stack, and so in crash reports: the secret too.
-call(Open, Dial) ->
+%% Drops the stack trace of a failed NIF, whose arguments would put the secret into crash reports.
+open_redacted(Open, Dial) ->
     try
         Open(Dial)
     catch
         error:badarg -> error(badarg)
     end.
 
-way(link, _Target) ->
+route_addresses(link, _Target) ->
     {ok, []};
-way(directory, #target{node = Node, time = Time}) ->
-    %% looked up only now: it may have changed
+route_addresses(directory, #target{node = Node, time = Time}) ->
+    %% Looked up again, because the record may have changed.
     case barrel_p2p_directory:lookup(Node) of
         {ok, #{addresses := [_ | _] = Own}} ->
             {ok, Own ++ (barrel_p2p_discovery:configured(Node, min(Time(), ?NAME_MS)) -- Own)};
         _ ->
             {error, {no_address, #{node => atom_to_binary(Node), tried => [barrel_p2p_directory]}}}
     end;
-way(discovery, #target{node = Node, time = Time}) ->
+route_addresses(discovery, #target{node = Node, time = Time}) ->
     barrel_p2p_discovery:resolve(Node, Time()).
 
-%% The directory says which key a member has. A key that is placed or pinned here weighs
-%% more, and the trust store looks at that anyway.
+%% The key in the member's record is expected only if the trust store has no key for it. A stored key takes precedence.
 expected_key(Node) ->
     case {barrel_p2p_directory:lookup(Node), barrel_p2p_endpoint:trust()} of
         {{ok, #{key := Key}}, {ok, Trust}} ->
@@ -137,28 +134,28 @@ expected_key(Node) ->
             undefined
     end.
 
-await_up(Stream, Addresses, Ways, #target{node = Node} = Target, Failed) ->
+await_up(Stream, Addresses, Routes, #target{node = Node} = Target, Failed) ->
     receive
         {barrel_p2p, Stream, {up, Peer}} ->
             {ok, Stream, Peer};
         {barrel_p2p, Stream, {failed, no_address}} ->
-            try_ways(Ways, Target, Failed);
+            try_routes(Routes, Target, Failed);
         {barrel_p2p, Stream, {failed, Reason}} ->
             barrel_p2p_log:report(info, "a node was not reached", #{
                 peer => Node, reason => Reason, addresses => Addresses
             }),
-            case is_of_the_way(Reason) of
-                true -> try_ways(Ways, Target, first_failure(Failed, Reason));
+            case is_address_failure(Reason) of
+                true -> try_routes(Routes, Target, first_failure(Failed, Reason));
                 false -> {error, Reason}
             end
     end.
 
-%% Nobody there, or somebody else: who is not the node that was dialled says no more than `refused'.
-is_of_the_way({connect, _}) -> true;
-is_of_the_way({auth, changed_key}) -> true;
-is_of_the_way({auth, {refused, refused}}) -> true;
-is_of_the_way(_) -> false.
+%% The address has no node, or a different node. A different node replies only with `refused'.
+is_address_failure({connect, _}) -> true;
+is_address_failure({auth, changed_key}) -> true;
+is_address_failure({auth, {refused, refused}}) -> true;
+is_address_failure(_) -> false.
 
-%% What the first address did says more than that there is no second one.
+%% The first failure is the most informative one.
 first_failure(unknown, Reason) -> Reason;
 first_failure(Failed, _Reason) -> Failed.

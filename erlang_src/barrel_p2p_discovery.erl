@@ -1,32 +1,29 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc From node names to addresses: a chain of backends, the first hit wins.
+%%% @doc Resolves node names to addresses through a chain of backends. The first hit wins.
 %%%
-%%% The configuration key `discovery_backends' holds modules and `{Module, Opts}'
-%%% in order. A backend needs {@link lookup/2} or `lookup/3' only. What a backend
-%%% answers may name a host; the chain turns it into IP addresses.
+%%% The key `discovery_backends' lists modules or `{Module, Opts}' in order. A backend needs only `lookup/2' or
+%%% `lookup/3'. It may return host names, which the chain resolves ({@link barrel_p2p_host}).
 %%%
-%%% There are two kinds of backends. The static and the file one read what this
-%%% machine holds and run in the caller. Any other may wait for a network or be a
-%%% user's module: it runs in a process of its own, for as long as the caller has
-%%% time, and its crash is a miss of this backend alone, named once in the log.
+%%% The static and file backends read local data and run in the caller. Any other backend runs in a worker process until
+%%% the caller's deadline. A crash counts as a miss of that backend and is logged once.
 %%%
-%%% A name of this machine is never asked from DNS: an unknown one must fail at
-%%% once, and nobody else can know it. It is dialled at the loopback addresses,
-%%% unless its node is bound to one address, which its endpoint file names then.
+%%% Names of this machine are never looked up in DNS, which cannot know their nodes: an unknown local node must fail
+%%% immediately. A local node is dialled at the loopback addresses, unless its endpoint file names the one address that it
+%%% is bound to.
 %%%
-%%% It is not a process and keeps no state. `resolve' is called in the process
-%%% that sets a connection up, never in `net_kernel'; `register' by
-%%% `barrel_p2p_endpoint' and `barrel_p2p_epmd' also in early boot.
+%%% The module keeps no state. {@link resolve/2} may block, so it must not run in `net_kernel'. {@link register/4} works
+%%% in early boot.
 -module(barrel_p2p_discovery).
 
 %% API
--export([resolve/2, resolve_dns/3, configured/2, register/4, unregister/1, names/1, is_local_host/1]).
+-export([resolve/2, resolve_dns/3, configured/2, register/4, unregister/1, names/1]).
 %% The published 0.1 functions
 -export([init/1, lookup/2, register/3, list_nodes/1]).
-%% For backends, barrel_p2p_epmd and barrel_p2p_gossip
--export([default_port/0, parse_ip/1, addresses/3, host_of/1, text/1]).
+%% For backends
+-export([default_port/0]).
+-export([host_of/1, text/1]).
 
 -export_type([address/0, endpoint/0, context/0, answer/0, details/0]).
 
@@ -34,11 +31,11 @@
 -type endpoint() :: {inet:ip_address() | string() | binary(), inet:port_number()}.
 -type answer() :: {ok, endpoint()} | {ok, [endpoint()]} | {error, not_found | term()}.
 -type context() :: #{
-    %% Opts of `{Module, Opts}', `#{}' for a bare module
+    %% The Opts of `{Module, Opts}', or `#{}' for a bare module.
     opts := term(),
-    %% how long the backend may take
+    %% The time limit for the backend.
     timeout_ms := pos_integer(),
-    %% the host part is this machine
+    %% Whether the host is this machine.
     local := boolean()
 }.
 -type details() :: #{node := binary(), host := string(), tried := [{module(), term()}]}.
@@ -55,13 +52,13 @@
 
 %% A name with more addresses than this is a mistake, and each costs a dial.
 -define(MAX_ADDRESSES, 16).
-%% Registration must not hold up the boot; backends of users run beside it for so long.
+%% Time limit for the registration with a custom backend, which runs in the background.
 -define(REGISTER_TIMEOUT, 30000).
-%% For lookup/2 and list_nodes/1 of the published API, which carry no time.
+%% For lookup/2 and list_nodes/1 of the published API, which take no timeout.
 -define(DEFAULT_TIMEOUT, 5000).
 -define(DEFAULT_PORT, 9100).
-%% When a host has addresses of one family, those of the other are waited for so long.
--define(FAMILY_PATIENCE, 500).
+%% Extra time for the worker of resolve_dns/3, whose lookup may wait this long for the second address family.
+-define(DNS_GRACE_MS, 500).
 
 %%%===================================================================
 %%% API
@@ -71,18 +68,18 @@
 -spec resolve(node(), TimeoutMs :: pos_integer()) ->
     {ok, [address(), ...]} | {error, {no_address, details()}}.
 resolve(Node, TimeoutMs) ->
-    Host = host_of(Node),
+    Host = barrel_p2p_host:host_of(Node),
     Deadline = now_ms() + TimeoutMs,
     Epmd = [{barrel_p2p_discovery_epmd, #{}} || barrel_p2p_epmd_client:is_used()],
-    resolve(backends() ++ Epmd, Node, Host, is_local_host(Host), Deadline, []).
+    resolve(backends() ++ Epmd, Node, Host, barrel_p2p_host:is_local(Host), Deadline, []).
 
 resolve([], Node, Host, _Local, _Deadline, Tried) ->
     Details = #{node => to_binary(Node), host => Host, tried => lists:reverse(Tried)},
     {error, {no_address, Details}};
 resolve([{Module, Opts} | Backends], Node, Host, Local, Deadline, Tried) ->
-    case ask(Module, Opts, Node, Host, Local, Deadline) of
+    case query_backend(Module, Opts, Node, Host, Local, Deadline) of
         {ok, Endpoints} ->
-            case dialable(Endpoints, Deadline) of
+            case resolve_endpoints(Endpoints, Deadline) of
                 [] ->
                     Miss = {Module, {no_address_of, Endpoints}},
                     resolve(Backends, Node, Host, Local, Deadline, [Miss | Tried]);
@@ -93,29 +90,28 @@ resolve([{Module, Opts} | Backends], Node, Host, Local, Deadline, Tried) ->
             resolve(Backends, Node, Host, Local, Deadline, [{Module, Reason} | Tried])
     end.
 
-%% @doc The addresses of all nodes that a DNS name stands for. With a port, SRV records are not asked for.
+%% @doc Returns the addresses of all nodes behind a DNS name. SRV records are queried only if `Port' is `undefined'.
 -spec resolve_dns(Host :: string(), inet:port_number() | undefined, TimeoutMs :: pos_integer()) -> [address()].
 resolve_dns(Host, Port, TimeoutMs) ->
     Dns = barrel_p2p_discovery_dns,
     Opts = proplists:get_value(Dns, backends(), #{}),
-    case guarded(Dns, fun() -> Dns:lookup_all(Host, Port, Opts, TimeoutMs) end, now_ms() + TimeoutMs + ?FAMILY_PATIENCE) of
-        {ok, Addresses} -> unique(Addresses);
+    case run_backend(Dns, fun() -> Dns:lookup_all(Host, Port, Opts, TimeoutMs) end, now_ms() + TimeoutMs + ?DNS_GRACE_MS) of
+        {ok, Addresses} -> lists:uniq(Addresses);
         {error, _} -> []
     end.
 
-%% @doc The addresses that an operator wrote down for a node, without asking anybody but for the
-%% addresses of a host that has a name.
+%% @doc Returns the statically configured addresses of a node. Uses the network only to resolve configured host names.
 -spec configured(node(), TimeoutMs :: pos_integer()) -> [address()].
 configured(Node, TimeoutMs) ->
     Static = [{Module, Opts} || {Module, Opts} <- backends(), Module =:= barrel_p2p_discovery_static],
-    %% that backend does not ask whether the name is of this machine
-    case resolve(Static, Node, host_of(Node), false, now_ms() + TimeoutMs, []) of
+    %% The static backend ignores `local'.
+    case resolve(Static, Node, barrel_p2p_host:host_of(Node), false, now_ms() + TimeoutMs, []) of
         {ok, Addresses} -> Addresses;
         {error, {no_address, _}} -> []
     end.
 
-%% @doc Publishes where this node listens. Only the file backend can refuse the name;
-%% backends of users run beside the boot and fail alone.
+%% @doc Publishes where this node listens. Only the file backend can refuse the name. Custom backends register in the
+%% background, and their failures do not affect the result.
 -spec register(Name :: atom() | string(), Host :: string(), inet:port_number(), any | inet:ip_address()) ->
     ok | {error, duplicate_name | term()}.
 register(Name, Host, Port, BindIp) ->
@@ -135,20 +131,20 @@ register(Name, Host, Port, BindIp) ->
 -spec unregister(node() | binary()) -> ok.
 unregister(Node) ->
     _ = barrel_p2p_discovery_file:unregister(Node),
-    each_other(backends(), unregister, 1, fun(Module, _Opts) ->
+    spawn_for_other_backends(backends(), unregister, 1, fun(Module, _Opts) ->
         Module:unregister(to_atom(Node))
     end).
 
-%% @doc The nodes of a host that some backend knows, as `erl_epmd:names/1' gives them.
+%% @doc Returns the nodes on `Host' that any backend knows, in the format of `erl_epmd:names/1'.
 -spec names(Host :: string()) -> {ok, [{Name :: string(), inet:port_number()}]}.
 names(Host) ->
     {ok, Nodes} = list_nodes(Host),
-    IsAsked =
-        case is_local_host(Host) of
-            true -> fun is_local_host/1;
+    Matches =
+        case barrel_p2p_host:is_local(Host) of
+            true -> fun barrel_p2p_host:is_local/1;
             false -> fun(At) -> string:lowercase(At) =:= string:lowercase(Host) end
         end,
-    Found = [{Name, Port} || {Node, Port} <- Nodes, {Name, At} <- [split(Node)], IsAsked(At)],
+    Found = [{Name, Port} || {Node, Port} <- Nodes, {Name, At} <- [barrel_p2p_host:split_node(Node)], Matches(At)],
     {ok, lists:usort(Found)}.
 
 %%%===================================================================
@@ -171,13 +167,13 @@ lookup(Node, _Host) ->
 %% @doc Publishes a node by its full name.
 -spec register(node(), inet:port_number(), State) -> {ok, State} | {error, term()}.
 register(Node, Port, State) ->
-    {Name, Host} = split(Node),
+    {Name, Host} = barrel_p2p_host:split_node(Node),
     case register(Name, Host, Port, any) of
         ok -> {ok, State};
         {error, _} = Error -> Error
     end.
 
-%% @doc What all backends know.
+%% @doc Returns the nodes that any backend lists.
 -spec list_nodes(Host :: string()) -> {ok, [{node() | binary(), inet:port_number()}]}.
 list_nodes(Host) ->
     Deadline = now_ms() + ?DEFAULT_TIMEOUT,
@@ -185,7 +181,7 @@ list_nodes(Host) ->
         Nodes
      || {Module, Opts} <- backends(),
         exports(Module, list_nodes, 1),
-        {ok, Nodes} <- [guarded(Module, fun() -> list(Module, Opts, Host) end, Deadline)],
+        {ok, Nodes} <- [run_backend(Module, fun() -> list(Module, Opts, Host) end, Deadline)],
         is_list(Nodes)
     ],
     {ok, lists:usort(lists:append(Lists))}.
@@ -197,12 +193,12 @@ list(Module, _Opts, Host) -> Module:list_nodes(Host).
 %%% One backend
 %%%===================================================================
 
-ask(barrel_p2p_discovery_dns, _Opts, _Node, _Host, true, _Deadline) ->
+query_backend(barrel_p2p_discovery_dns, _Opts, _Node, _Host, true, _Deadline) ->
     {error, local_name};
-ask(Module, Opts, Node, Host, Local, Deadline) ->
+query_backend(Module, Opts, Node, Host, Local, Deadline) ->
     Context = #{opts => Opts, timeout_ms => remaining(Deadline), local => Local},
-    case guarded(Module, fun() -> call_lookup(Module, Node, Host, Context) end, Deadline) of
-        %% a proper list
+    case run_backend(Module, fun() -> call_lookup(Module, Node, Host, Context) end, Deadline) of
+        %% The guard matches proper lists only.
         {ok, Endpoints} when length(Endpoints) >= 0 -> {ok, Endpoints};
         {ok, Endpoint} -> {ok, [Endpoint]};
         {error, _} = Error -> Error;
@@ -215,12 +211,12 @@ call_lookup(Module, Node, Host, Context) ->
         false -> Module:lookup(Node, Host)
     end.
 
-%% Static and file answer from memory and from one small file; a crash of them is a miss too.
-guarded(Module, Fun, _Deadline) when
+%% The static and file backends read only memory or one small file, so they need no worker.
+run_backend(Module, Fun, _Deadline) when
     Module =:= barrel_p2p_discovery_static; Module =:= barrel_p2p_discovery_file
 ->
-    outcome(Module, caught(Fun));
-guarded(Module, Fun, Deadline) ->
+    outcome(Module, try_call(Fun));
+run_backend(Module, Fun, Deadline) ->
     outcome(Module, in_worker(Fun, Deadline)).
 
 outcome(_Module, {answer, Answer}) ->
@@ -235,15 +231,14 @@ outcome(Module, {crash, Reason}) ->
     end),
     {error, crashed}.
 
-%% The worker is monitored, not linked: the caller is a connection's setup process, which
-%% must not trap exits and must not die of a backend. A guard ends the worker when the
-%% caller goes first, so that a backend that hangs leaves no process behind.
+%% The worker is monitored, not linked: the caller owns a channel, so it must neither trap exits nor crash with a backend.
+%% A watcher kills the worker if the caller exits first, so that a hanging backend leaks no process.
 in_worker(Fun, Deadline) ->
     Caller = self(),
     Tag = make_ref(),
     {Worker, Monitor} = spawn_monitor(fun() ->
-        guard(Caller, self()),
-        Caller ! {Tag, caught(Fun)}
+        spawn_watcher(Caller, self()),
+        Caller ! {Tag, try_call(Fun)}
     end),
     Outcome =
         receive
@@ -253,20 +248,20 @@ in_worker(Fun, Deadline) ->
         end,
     exit(Worker, kill),
     erlang:demonitor(Monitor, [flush]),
-    %% an answer that came while the time ran out
+    %% Flush a result that raced with the timeout.
     receive
         {Tag, _} -> Outcome
     after 0 -> Outcome
     end.
 
-caught(Fun) ->
+try_call(Fun) ->
     try
         {answer, Fun()}
     catch
         Class:Reason:Stack -> {crash, {Class, Reason, Stack}}
     end.
 
-guard(Caller, Worker) ->
+spawn_watcher(Caller, Worker) ->
     spawn(fun() ->
         OfCaller = erlang:monitor(process, Caller),
         OfWorker = erlang:monitor(process, Worker),
@@ -277,7 +272,7 @@ guard(Caller, Worker) ->
     end).
 
 register_others(Backends, Node, Port) ->
-    each_other(Backends, register, 3, fun(Module, Opts) ->
+    spawn_for_other_backends(Backends, register, 3, fun(Module, Opts) ->
         {ok, State} =
             case exports(Module, init, 1) of
                 true -> Module:init(Opts);
@@ -286,8 +281,8 @@ register_others(Backends, Node, Port) ->
         {ok, _} = Module:register(to_atom(Node), Port, State)
     end).
 
-%% Backends of users may need applications that have not started: beside the caller.
-each_other(Backends, Function, Arity, Fun) ->
+%% Runs in the background, because custom backends may need applications that have not started yet.
+spawn_for_other_backends(Backends, Function, Arity, Fun) ->
     Others = [
         {Module, Opts}
      || {Module, Opts} <- Backends,
@@ -298,7 +293,7 @@ each_other(Backends, Function, Arity, Fun) ->
         fun({Module, Opts}) ->
             spawn(fun() ->
                 Deadline = now_ms() + ?REGISTER_TIMEOUT,
-                guarded(Module, fun() -> Fun(Module, Opts) end, Deadline)
+                run_backend(Module, fun() -> Fun(Module, Opts) end, Deadline)
             end)
         end,
         Others
@@ -308,108 +303,38 @@ each_other(Backends, Function, Arity, Fun) ->
 %%% Hosts and addresses
 %%%===================================================================
 
-%% @doc Whether a host part means this machine. Asks no network.
--spec is_local_host(string()) -> boolean().
-is_local_host(Host) ->
-    case parse_ip(Host) of
-        {ok, Ip} -> is_loopback(Ip) orelse lists:member(Ip, interface_addresses());
-        error -> lists:member(string:lowercase(Host), own_names())
-    end.
+%% Resolves endpoints to IP addresses. A name of this machine gives both loopback addresses, because its node may listen
+%% on IPv4, IPv6 or both.
+resolve_endpoints(Endpoints, Deadline) ->
+    Valid = lists:filter(fun barrel_p2p_config:is_endpoint/1, Endpoints),
+    lists:uniq(lists:append([resolve_host(Host, Port, Deadline) || {Host, Port} <- Valid])).
 
-is_loopback({127, _, _, _}) -> true;
-is_loopback({0, 0, 0, 0, 0, 0, 0, 1}) -> true;
-is_loopback(_) -> false.
-
-interface_addresses() ->
-    case inet:getifaddrs() of
-        {ok, Interfaces} -> [Ip || {_, Options} <- Interfaces, {addr, Ip} <- Options];
-        {error, _} -> []
-    end.
-
-own_names() ->
-    {ok, Name} = inet:gethostname(),
-    Bare = string:lowercase(Name),
-    WithDomain =
-        case inet_db:res_option(domain) of
-            [_ | _] = Domain -> [Bare ++ "." ++ string:lowercase(Domain)];
-            _ -> []
-        end,
-    OfNode = [string:lowercase(host_of(Node)) || Node <- [barrel_p2p_endpoint:name(node())], Node =/= 'nonode@nohost'],
-    ["localhost", "localhost.localdomain", Bare | WithDomain ++ OfNode].
-
-%% A dialable endpoint has an IP address. One of this machine given by name is reached at
-%% both loopbacks: its node listens on IPv4, on IPv6 or on both.
-dialable(Endpoints, Deadline) ->
-    unique(lists:append([dial(Host, Port, Deadline) || {Host, Port} = Endpoint <- Endpoints, barrel_p2p_config:is_endpoint(Endpoint)])).
-
-dial(Host, Port, Deadline) ->
-    case parse_ip(Host) of
+resolve_host(Host, Port, Deadline) ->
+    case barrel_p2p_host:parse_ip(Host) of
         {ok, Ip} ->
             [{Ip, Port}];
         error ->
-            Text = text(Host),
-            case is_local_host(Text) of
+            Text = barrel_p2p_host:text(Host),
+            case barrel_p2p_host:is_local(Text) of
                 true ->
                     [{{127, 0, 0, 1}, Port}, {{0, 0, 0, 0, 0, 0, 0, 1}, Port}];
                 false ->
                     Remaining = remaining(Deadline),
-                    case in_worker(fun() -> addresses(Text, Remaining, []) end, Deadline) of
+                    case in_worker(fun() -> barrel_p2p_host:addresses(Text, Remaining, []) end, Deadline) of
                         {answer, Ips} -> [{Ip, Port} || Ip <- Ips];
                         _ -> []
                     end
             end
     end.
 
-%% @doc The IP addresses of a host name, IPv4 first. With name servers they alone are
-%% asked, else the resolver of the system.
--spec addresses(string(), TimeoutMs :: pos_integer(), [{inet:ip_address(), inet:port_number()}]) ->
-    [inet:ip_address()].
-addresses(Host, TimeoutMs, Servers) ->
-    {Self, Tag} = {self(), make_ref()},
-    _ = [
-        spawn_link(fun() -> Self ! {Tag, Family, family(Host, Family, Type, TimeoutMs, Servers)} end)
-     || {Family, Type} <- [{inet, a}, {inet6, aaaa}]
-    ],
-    {First, Ips} =
-        receive
-            {Tag, Family, Found} -> {Family, Found}
-        end,
-    %% some name servers never answer a question for IPv6
-    Patience =
-        case Ips of
-            [] -> infinity;
-            _ -> ?FAMILY_PATIENCE
-        end,
-    Others =
-        receive
-            {Tag, _, More} -> More
-        after Patience -> []
-        end,
-    case First of
-        inet -> Ips ++ Others;
-        inet6 -> Others ++ Ips
-    end.
-
-family(Host, Family, _Type, TimeoutMs, []) ->
-    case inet:getaddrs(Host, Family, TimeoutMs) of
-        {ok, Ips} -> unique([Ip || Ip <- Ips, not is_mapped(Ip)]);
-        {error, _} -> []
-    end;
-family(Host, _Family, Type, TimeoutMs, Servers) ->
-    inet_res:lookup(Host, in, Type, [{nameservers, Servers}, {retry, 1}, {timeout, TimeoutMs}], TimeoutMs).
-
-%% The system's resolver answers a question for IPv6 with mapped IPv4 addresses.
-is_mapped({0, 0, 0, 0, 0, 16#ffff, _, _}) -> true;
-is_mapped(_) -> false.
-
-%% What the endpoint file says: a node bound to one address is found there only.
+%% The host for the endpoint file. A node that is bound to one address publishes that address.
 published_host(Host, any) -> list_to_binary(Host);
 published_host(Host, {0, 0, 0, 0}) -> list_to_binary(Host);
 published_host(Host, {0, 0, 0, 0, 0, 0, 0, 0}) -> list_to_binary(Host);
 published_host(_Host, Ip) -> list_to_binary(inet:ntoa(Ip)).
 
-%% @doc The port of a node that nobody knows more about: the one this node is configured
-%% to listen on, since clusters are configured alike, else 9100.
+%% @doc Returns the port to assume for another node: this node's fixed `listen_port', since the nodes of a cluster are
+%% usually configured alike, else 9100.
 -spec default_port() -> inet:port_number().
 default_port() ->
     case barrel_p2p_config:get(listen_port) of
@@ -417,38 +342,15 @@ default_port() ->
         _ -> ?DEFAULT_PORT
     end.
 
-%% @doc An IP address given as a tuple or as a text.
--spec parse_ip(inet:ip_address() | string() | binary() | atom()) -> {ok, inet:ip_address()} | error.
-parse_ip(Ip) when is_tuple(Ip) ->
-    {ok, Ip};
-parse_ip(Host) ->
-    case inet:parse_strict_address(text(Host)) of
-        {ok, Ip} -> {ok, Ip};
-        {error, _} -> error
-    end.
-
-%% @doc A name or a host as a string, in whatever form it was given.
--spec text(inet:ip_address() | string() | binary() | atom()) -> string().
-text(Ip) when is_tuple(Ip) -> inet:ntoa(Ip);
-text(Text) when is_atom(Text) -> atom_to_list(Text);
-text(Text) -> unicode:characters_to_list(Text).
-
 %%%===================================================================
 %%% Names
 %%%===================================================================
 
-%% @doc The host part of a node name, the empty text without one.
 -spec host_of(node() | binary()) -> string().
-host_of(Node) ->
-    {_, Host} = split(Node),
-    Host.
+host_of(Node) -> barrel_p2p_host:host_of(Node).
 
-split(Node) ->
-    Text = unicode:characters_to_list(to_binary(Node)),
-    case string:split(Text, "@") of
-        [Name, Host] -> {Name, Host};
-        [Name] -> {Name, ""}
-    end.
+-spec text(inet:ip_address() | string() | binary() | atom()) -> string().
+text(Text) -> barrel_p2p_host:text(Text).
 
 to_binary(Node) when is_atom(Node) -> atom_to_binary(Node, utf8);
 to_binary(Node) when is_binary(Node) -> Node.
@@ -456,7 +358,7 @@ to_binary(Node) when is_binary(Node) -> Node.
 to_binary(Name, Host) ->
     unicode:characters_to_binary(io_lib:format("~ts@~ts", [Name, Host])).
 
-%% Only for our own name and for names that callers of this node passed.
+%% Only for this node's name and names that local callers passed.
 to_atom(Node) when is_atom(Node) -> Node;
 to_atom(Node) when is_binary(Node) -> binary_to_atom(Node, utf8).
 
@@ -473,7 +375,7 @@ backends() ->
      || Backend <- barrel_p2p_config:get(discovery_backends)
     ].
 
-%% function_exported/3 is false for a module that nobody has loaded.
+%% function_exported/3 is false for a module that is not loaded.
 exports(Module, Function, Arity) ->
     _ = code:ensure_loaded(Module),
     erlang:function_exported(Module, Function, Arity).
@@ -483,20 +385,6 @@ now_ms() ->
 
 remaining(Deadline) ->
     max(1, Deadline - now_ms()).
-
-unique(List) ->
-    lists:reverse(
-        lists:foldl(
-            fun(Item, Seen) ->
-                case lists:member(Item, Seen) of
-                    true -> Seen;
-                    false -> [Item | Seen]
-                end
-            end,
-            [],
-            List
-        )
-    ).
 
 once(Key, Fun) ->
     case persistent_term:get({?MODULE, Key}, false) of

@@ -3,16 +3,15 @@
 %%%
 %%% @doc Discovery by the host part of the node name.
 %%%
-%%% A host part that is an IP address is the answer itself, with the default
-%%% port. For a name, the SRV records of `_barrel-p2p._udp.<host>' decide where
-%%% there are any; else the A and AAAA records with the default port. Both
-%%% questions are asked at once. A name that has addresses waits for its SRV
-%%% records 500 ms at most, for most networks have none and some never answer.
+%%% If the host is an IP address, the result is that address with the default port. For a name, the result comes from the
+%%% SRV records of `_barrel-p2p._udp.<host>', or else from the A and AAAA records with the default port. The queries run
+%%% in parallel. Once a name has addresses, the SRV reply is awaited for at most 500 ms, because most networks have no
+%%% such records and some never reply.
 %%%
-%%% `{barrel_p2p_discovery_dns, #{nameservers => [{Ip, Port}]}}' asks these name
-%%% servers instead of the system's resolver.
+%%% `{barrel_p2p_discovery_dns, #{nameservers => [{Ip, Port}]}}' queries these name servers instead of the system
+%%% resolver.
 %%%
-%%% The chain calls it in a process of its own, never for names of this machine.
+%%% The lookup runs in a worker process, and never for names of this machine.
 -module(barrel_p2p_discovery_dns).
 -behaviour(barrel_p2p_discovery).
 
@@ -21,21 +20,21 @@
 %% barrel_p2p_discovery
 -export([lookup/2, lookup/3]).
 
--define(SRV_PATIENCE, 500).
-%% Targets of SRV records that are looked at; each costs two questions.
+-define(SRV_WAIT_MS, 500).
+%% Limit of SRV targets to resolve. Each costs two queries.
 -define(MAX_TARGETS, 4).
-%% The same for a name of many nodes. All nodes take the same ones, so one that runs is enough.
+%% The limit for lookup_all/4. All nodes pick the same targets, so one running target is enough to join them.
 -define(MAX_CONTACT_TARGETS, 16).
 
-%% @doc The addresses of all nodes that a name stands for. With a port, SRV records are not asked for.
+%% @doc Returns the addresses of all nodes behind a DNS name. SRV records are queried only if `Port' is `undefined'.
 -spec lookup_all(Host :: string(), inet:port_number() | undefined, Opts :: term(), TimeoutMs :: pos_integer()) ->
     {ok, [barrel_p2p_discovery:address()]} | {error, not_found}.
 lookup_all(Host, Port, Opts, TimeoutMs) ->
-    case {barrel_p2p_discovery:parse_ip(Host), Port} of
+    case {barrel_p2p_host:parse_ip(Host), Port} of
         {{ok, Ip}, undefined} -> {ok, [{Ip, barrel_p2p_discovery:default_port()}]};
         {{ok, Ip}, _} -> {ok, [{Ip, Port}]};
         {error, undefined} -> by_name(Host, ?MAX_CONTACT_TARGETS, servers(Opts), TimeoutMs);
-        {error, _} -> {ok, [{Ip, Port} || Ip <- barrel_p2p_discovery:addresses(Host, TimeoutMs, servers(Opts))]}
+        {error, _} -> {ok, [{Ip, Port} || Ip <- barrel_p2p_host:addresses(Host, TimeoutMs, servers(Opts))]}
     end.
 
 -spec lookup(node(), Host :: string()) -> barrel_p2p_discovery:answer().
@@ -46,7 +45,7 @@ lookup(Node, Host) ->
 lookup(_Node, "", _Context) ->
     {error, not_found};
 lookup(_Node, Host, #{opts := Opts, timeout_ms := TimeoutMs}) ->
-    case barrel_p2p_discovery:parse_ip(Host) of
+    case barrel_p2p_host:parse_ip(Host) of
         {ok, Ip} ->
             {ok, {Ip, barrel_p2p_discovery:default_port()}};
         error ->
@@ -57,17 +56,17 @@ by_name(Host, MaxTargets, Servers, TimeoutMs) ->
     Deadline = erlang:monotonic_time(millisecond) + TimeoutMs,
     Self = self(),
     Tag = make_ref(),
-    _ = spawn_link(fun() -> Self ! {Tag, services(Host, Servers, remaining(Deadline))} end),
-    Ips = barrel_p2p_discovery:addresses(Host, remaining(Deadline), Servers),
-    Patience =
+    _ = spawn_link(fun() -> Self ! {Tag, srv_records(Host, Servers, remaining(Deadline))} end),
+    Ips = barrel_p2p_host:addresses(Host, remaining(Deadline), Servers),
+    SrvWait =
         case Ips of
             [] -> remaining(Deadline);
-            _ -> min(?SRV_PATIENCE, remaining(Deadline))
+            _ -> min(?SRV_WAIT_MS, remaining(Deadline))
         end,
     Targets =
         receive
             {Tag, Found} -> lists:sublist(Found, MaxTargets)
-        after Patience -> []
+        after SrvWait -> []
         end,
     answer(Targets, Host, Ips, Servers, Deadline).
 
@@ -90,10 +89,10 @@ answer(Targets, Host, Ips, Servers, Deadline) ->
 target_addresses(Host, Host, Ips, _Servers, _Deadline) ->
     Ips;
 target_addresses(Target, _Host, _Ips, Servers, Deadline) ->
-    barrel_p2p_discovery:addresses(Target, remaining(Deadline), Servers).
+    barrel_p2p_host:addresses(Target, remaining(Deadline), Servers).
 
-%% By priority, the smallest number first.
-services(Host, Servers, TimeoutMs) ->
+%% Sorted by priority, smallest number first.
+srv_records(Host, Servers, TimeoutMs) ->
     Options = [{nameservers, Servers} || Servers =/= []] ++ [{retry, 1}, {timeout, TimeoutMs}],
     lists:sort(inet_res:lookup(service_name(Host), in, srv, Options, TimeoutMs)).
 

@@ -3,9 +3,8 @@
 %%%
 %%% @doc Discovery by the epmd daemon of the node's machine.
 %%%
-%%% The chain asks it last, and only where the configuration key `epmd' is in effect. Any user of a machine can register
-%%% any name with its daemon, so an answer says where to dial and nothing else: the node that answers there proves its
-%%% key and the secret of the cluster.
+%%% This backend comes last, and only if the key `epmd' is in effect. Any local user can register any name with the
+%%% daemon, so its reply is only an address to dial. The node there must still prove its key and the cluster secret.
 -module(barrel_p2p_discovery_epmd).
 -behaviour(barrel_p2p_discovery).
 

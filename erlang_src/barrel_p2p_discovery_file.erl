@@ -3,34 +3,31 @@
 %%%
 %%% @doc Discovery among the nodes of one user on one machine, by endpoint files.
 %%%
-%%% A node that listens publishes `<directory>/<node>.endpoint' and holds a lock on it. The lock ends with the
-%%% operating-system process, so that a file left by a crash is recognised and the name of a living node cannot be
-%%% taken. Rust reads, writes and locks the files; this module knows which there are.
+%%% A listening node writes `<directory>/<node>.endpoint' and locks it. The lock ends with the OS process, so a file
+%%% left by a crash is recognised and the name of a running node cannot be taken. Rust reads, writes and locks the files.
+%%% This module tracks them.
 %%%
-%%% The directory is `discovery_dir' when that is configured. Else there can be two, because a service has no runtime
-%%% directory and a login has one: a node is published and looked up in both.
+%%% The directory is `discovery_dir', if configured. Otherwise a node is published and looked up in up to two directories
+%%% ({@link barrel_p2p_config_dirs:user_dirs/0}).
 %%%
-%%% The files belong to this VM and not to a process: the endpoint, and another carrier of the same node, publish the
-%%% same name one after the other, and a restart of the endpoint's owner must not leave the name free in between. So
-%%% they are kept as persistent terms, which change once or twice in the life of a VM. {@link barrel_p2p_publisher}
-%%% serializes the changes.
+%%% The file handles are persistent terms, which change once or twice in the life of a VM. No process can own them: the
+%%% endpoint and another carrier may publish the same name in turn, and a restart of `barrel_p2p_endpoint' must not free
+%%% the name. {@link barrel_p2p_publisher} serializes the changes.
 -module(barrel_p2p_discovery_file).
 -behaviour(barrel_p2p_discovery).
 
 %% barrel_p2p_discovery
 -export([lookup/2, lookup/3, init/1, register/3, unregister/1, list_nodes/1]).
-%% Internal: barrel_p2p_discovery, barrel_p2p_endpoint, barrel_p2p_epmd
--export([publish/3, published/1, place/1]).
-%% Internal: barrel_p2p_publisher
--export([renew/0]).
+%% Internal
+-export([publish/3, published/1, find_file/1, renew/0]).
 
 -export_type([renewal/0]).
 
-%% The outcome for one file. `restored': it was gone or changed, and is written again.
+%% The outcome for one file. `restored' means that it was missing or changed and has been rewritten.
 -type renewal() :: {File :: binary(), {ok, intact | restored | new} | {error, duplicate_name | term()}}.
 
+%% The persistent term that holds a #published{}.
 -define(PUBLISHED(Node), {?MODULE, published, Node}).
-%% #published{}
 -record(published, {
     host :: binary(),
     port :: inet:port_number(),
@@ -58,7 +55,7 @@ init(_Opts) ->
 
 -spec register(node(), inet:port_number(), State) -> {ok, State} | {error, duplicate_name | term()}.
 register(Node, Port, State) ->
-    Host = unicode:characters_to_binary(barrel_p2p_discovery:host_of(Node)),
+    Host = unicode:characters_to_binary(barrel_p2p_host:host_of(Node)),
     case publish(Node, Host, Port) of
         ok -> {ok, State};
         {error, _} = Error -> Error
@@ -80,13 +77,12 @@ list_nodes(_Host) ->
 %%% Internal
 %%%===================================================================
 
-%% @private Publishes a node of this VM; what was published of it before is replaced. One file that can be written is
-%% enough. A living node of that name in any of the directories is a `duplicate_name'. After another error {@link renew/0}
-%% tries again.
+%% @private Publishes a node of this VM, replacing its earlier files. Succeeds if one file can be written. Returns
+%% `duplicate_name' if a running node has the name in any of the directories. {@link renew/0} retries other errors.
 -spec publish(node() | binary(), Host :: binary(), inet:port_number()) ->
     ok | {error, duplicate_name | term()}.
 publish(Node, Host, Port) ->
-    %% Another carrier may come here before anything of ours was loaded.
+    %% With another carrier, the library may not be loaded yet.
     with_library(fun() -> barrel_p2p_publisher:run(fun() -> publish_files(name(Node), Host, Port) end) end).
 
 publish_files(Name, Host, Port) ->
@@ -108,7 +104,7 @@ publish_files(Name, Host, Port) ->
             end
     end.
 
-%% Up to the first duplicate.
+%% Stops at the first duplicate.
 publish_in([], _Name, _Host, _Port) ->
     [];
 publish_in([Dir | Dirs], Name, Host, Port) ->
@@ -123,8 +119,8 @@ withdraw(Name) ->
         undefined ->
             ok;
         #published{leases = Leases} ->
-            %% In this order: on OTP 25 a handle that was read from a persistent term may be
-            %% freed under a dirty native call that is made after the term was erased.
+            %% Release before erasing: on OTP 25 a handle read from a persistent term may be freed during a dirty NIF
+            %% call that starts after the term was erased.
             release(Leases),
             _ = persistent_term:erase(Key),
             ok
@@ -141,8 +137,8 @@ published(Node) ->
         _ -> {error, not_found}
     end.
 
-%% @private Writes again what is gone of the files of this VM. The directories may have changed meanwhile: the runtime
-%% directory of a user comes with a login and goes with the last one.
+%% @private Rewrites the missing files of this VM. The set of directories may have changed, because a user's runtime
+%% directory exists only while the user is logged in.
 -spec renew() -> [renewal()].
 renew() ->
     lists:append([renew(Name, Published) || {?PUBLISHED(Name), Published} <- persistent_term:get()]).
@@ -153,7 +149,7 @@ renew(Name, #published{host = Host, port = Port, leases = Leases} = Published) -
     Renewed = [{file(Dir, Name), barrel_p2p_nif:lease_renew(Lease)} || {Dir, Lease} <- Kept],
     New = publish_in([Dir || Dir <- Dirs, not lists:keymember(Dir, 1, Kept)], Name, Host, Port),
     case Kept ++ [{Dir, Lease} || {Dir, {ok, Lease}} <- New] of
-        %% the former files are better than none
+        %% Keep the former files if no other could be written.
         [] ->
             ok;
         Leases ->
@@ -170,9 +166,9 @@ outcome({error, _} = Error) -> Error.
 file(Dir, Name) ->
     filename:join(Dir, <<Name/binary, ".endpoint">>).
 
-%% @private The endpoint file of a living node.
--spec place(node() | binary()) -> {ok, File :: binary()} | {error, term()}.
-place(Node) ->
+%% @private Returns the endpoint file of a running node.
+-spec find_file(node() | binary()) -> {ok, File :: binary()} | {error, term()}.
+find_file(Node) ->
     case find(name(Node)) of
         {ok, Dir, _, _} -> {ok, file(Dir, name(Node))};
         {error, _} = Error -> Error
@@ -181,7 +177,7 @@ place(Node) ->
 find(Name) ->
     find(dirs(), Name, {error, not_found}).
 
-%% A fault in one directory tells more than that there is no such file in the other.
+%% Any other error takes precedence over `not_found'.
 find([], _Name, Error) ->
     Error;
 find([Dir | Dirs], Name, Error) ->
@@ -198,14 +194,14 @@ with_library(Fun) ->
         {error, Reason} -> {error, {native, Reason}}
     end.
 
-%% First the one that a node with the environment of this VM would choose alone.
+%% The preferred directory comes first.
 dirs() ->
     case barrel_p2p_config:configured(discovery_dir) of
         true -> [barrel_p2p_config:get(discovery_dir)];
         false -> barrel_p2p_config_dirs:user_dirs()
     end.
 
-%% Two nodes of one name that start at the same time must not each get the first file of their own order.
+%% All nodes lock in the same order. Otherwise two that start at once with the same name could each get one file.
 sorted_dirs() ->
     lists:sort(dirs()).
 

@@ -1,15 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Discovery from the configuration: addresses that an operator wrote down.
+%%% @doc Discovery from addresses in the configuration.
 %%%
-%%% Entries come from `{barrel_p2p_discovery_static, #{nodes => Entries}}' in
-%%% `discovery_backends' (a property list works too) and from those entries of
-%%% `contact_nodes' that carry an address, and as the published 0.1 API has them: `nodes' of `dist' in the
-%%% environment of the application `quic'. An entry is `{Node, {Host, Port}}' or
-%%% `{Node, Host, Port}'; or `{Node, #{relay => {Host, Port}}}', for a node behind a relay of
-%%% UDP or the end of a tunnel: the link goes there, and the node proves its own key through it.
-%%% It registers nothing and asks nobody.
+%%% The entries come from:
+%%%
+%%% <ul>
+%%% <li>`{barrel_p2p_discovery_static, #{nodes => Entries}}' in `discovery_backends' (a property list works too);</li>
+%%% <li>the entries of `contact_nodes' that have an address;</li>
+%%% <li>`nodes' under `dist' in the environment of the application `quic', as in the published 0.1 API.</li>
+%%% </ul>
+%%%
+%%% An entry is `{Node, {Host, Port}}', `{Node, Host, Port}' or `{Node, #{relay => {Host, Port}}}'. The last form is for
+%%% a node behind a UDP relay or tunnel. The node still proves its own key through the relay.
 -module(barrel_p2p_discovery_static).
 -behaviour(barrel_p2p_discovery).
 
@@ -57,7 +60,7 @@ entry({Node, #{relay := {Host, Port}}}) when is_atom(Node), is_integer(Port) -> 
 entry({Node, Host, Port}) when is_atom(Node), is_integer(Port) -> {ok, {Node, {Host, Port}}};
 entry(_) -> none.
 
-%% Of that application, or written below `barrel_p2p' by mistake.
+%% Reads the environment of `quic', and also a key `quic' that was put under `barrel_p2p' by mistake.
 quic_nodes() ->
     Own =
         case application:get_env(barrel_p2p, quic) of
@@ -72,8 +75,8 @@ quic_dist() ->
         undefined -> configured_quic_dist()
     end.
 
-%% The configuration of an application that is not loaded is with the application controller, which shows it when the
-%% application is loaded. There mostly is none of that name, so its description is made up, once per VM.
+%% The application controller exposes an application's configuration only once that application is loaded. `quic' is
+%% usually not installed, so a dummy specification is loaded, once per VM.
 configured_quic_dist() ->
     Key = {?MODULE, quic_dist},
     case persistent_term:get(Key, undefined) of

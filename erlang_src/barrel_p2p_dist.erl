@@ -1,35 +1,27 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The distribution carrier: what `-proto_dist barrel_p2p' names.
+%%% @doc The distribution carrier, selected with `-proto_dist barrel_p2p'.
 %%%
-%%% OTP asks a carrier for processes and funs; the distribution handshake itself
-%%% is `dist_util's. The parties, for one connection:
+%%% The carrier supplies processes and funs, and OTP's `dist_util' runs the distribution handshake. Each channel has
+%%% these linked processes:
 %%%
 %%% <pre>
 %%% net_kernel ── owner ── output ── port, or input process
 %%% </pre>
 %%%
-%%% {@link barrel_p2p_dist_ctrl} starts what is right of the owner. The *owner* is the process that {@link setup/5} or {@link accept_connection/5}
-%%% starts. It finds the peer: over the link that is there, at the addresses that a member
-%%% has in {@link barrel_p2p_directory}, or by discovery. It has Rust open an authenticated stream,
-%%% runs the handshake over it, and ends up in the tick loop of `dist_util'. It
-%%% must never trap exits: `net_kernel' kills it when both ends connect at once,
-%%% and waits for that without a timeout. For the same reason it waits in
-%%% `receive' only.
+%%% The *owner* is started by {@link setup/5} or {@link accept_connection/5}. It opens an authenticated stream to the
+%%% peer ({@link barrel_p2p_dial}) or receives one, starts the controller ({@link barrel_p2p_dist_ctrl}), runs the
+%%% handshake, and then runs the tick loop of `dist_util'. The owner must not trap exits and may block only in
+%%% `receive': on a simultaneous connect `net_kernel' kills it and waits for its exit without a timeout.
 %%%
-%%% An incoming stream has its TLS and hello behind it when it arrives here, so
-%%% nothing in the accept path waits for a network. Each gets a process of its own
-%%% for the hand-over to `net_kernel'.
+%%% An incoming stream has already passed TLS and the hello exchange, so the accept path never waits for the network.
+%%% A short-lived process hands each stream over to `net_kernel'.
 %%%
-%%% The name that the peer's key has proven is the only one that its handshake may
-%%% use. A client has proven its host alone, so its names are those at that host
-%%% that belong to nobody else.
+%%% In the distribution handshake a peer may use only the name that it authenticated. A client authenticates only its
+%%% host, so it may use any name on that host that does not belong to another node.
 %%%
-%%% This module runs partly inside `net_kernel', where a crash halts the node:
-%%% the callbacks marked so answer errors and never raise.
-%%%
-%%% Who may call: `net_kernel' and `erl_distribution'; anybody {@link listen_port/0}.
+%%% Some callbacks run inside `net_kernel', where a crash halts the node. They return errors and never raise.
 -module(barrel_p2p_dist).
 
 -include_lib("kernel/include/dist_util.hrl").
@@ -62,8 +54,8 @@
 
 -opaque listen() :: {barrel_p2p, inet:port_number()}.
 
-%% With fragments no packet is much larger than 64 KiB; without, a message of
-%% gigabytes would be one packet. Every OTP since 22 has them.
+%% Required, and supported since OTP 22. Fragments limit packets to about 64 KiB. Without them a message of several
+%% gigabytes would be one packet.
 -define(DFLAG_FRAGMENTS, 16#800000).
 
 -define(PROTOCOL, barrel_p2p).
@@ -73,7 +65,8 @@
 %%% API
 %%%===================================================================
 
-%% @doc The UDP port where this node can be reached; a client has a port and cannot be.
+%% @doc Returns the UDP port on which this node accepts links, or `undefined' if the endpoint is closed or the node
+%% does not listen.
 -spec listen_port() -> {ok, inet:port_number()} | undefined.
 listen_port() ->
     case barrel_p2p_endpoint:info() of
@@ -86,8 +79,8 @@ listen_port() ->
 %%% Carrier callbacks
 %%%===================================================================
 
-%% @doc Processes to start below `net_sup', before anything else of the
-%% distribution. Nothing is opened yet: the name of the node is not known.
+%% @doc Returns the children that `net_sup' starts before the rest of the distribution. They do not open the endpoint,
+%% because the node name is not known yet.
 -spec childspecs() -> {ok, [supervisor:child_spec()]}.
 childspecs() ->
     _ = application:load(barrel_p2p),
@@ -105,7 +98,7 @@ listen(Name) ->
 listen(Name, Host) ->
     case barrel_p2p_endpoint:open(#{name => Name, host => Host, mode => member}) of
         {ok, #{port := Port, incarnation := Incarnation}} ->
-            %% not before: `net_kernel' goes on with another carrier, which the application must see
+            %% Only on success: after a failure `net_kernel' may continue with another carrier.
             mark_active(),
             Address = #net_address{
                 address = {bind_address(), Port},
@@ -118,7 +111,7 @@ listen(Name, Host) ->
             {error, Reason}
     end.
 
-%% @doc Starts the process that hears of incoming streams.
+%% @doc Starts the process that receives incoming streams.
 -spec accept(listen()) -> pid().
 accept(Listen) ->
     spawn_opt(?MODULE, accept_loop, [self(), Listen], [link, {priority, max}]).
@@ -139,14 +132,14 @@ setup(Node, Type, MyNode, LongOrShortNames, SetupTime) ->
     Args = [self(), Node, Type, MyNode, LongOrShortNames, SetupTime],
     spawn_opt(?MODULE, do_setup, Args, dist_util:net_ticker_spawn_options()).
 
-%% @doc Says goodbye to all peers and closes the endpoint. Runs inside `net_kernel'.
+%% @doc Ends all channels and closes the endpoint. Runs inside `net_kernel'.
 -spec close(listen()) -> ok.
 close(_Listen) ->
     ok = barrel_p2p_dist_ctrl:net_kernel_terminated(),
     barrel_p2p_endpoint:close().
 
-%% @doc Whether a node has a name that this carrier can try. Judges its form and
-%% nothing else: it runs inside `net_kernel'.
+%% @doc Returns whether this carrier can try to connect to `Node'. Checks only the syntax of the name, because it runs
+%% inside `net_kernel'.
 -spec select(node()) -> boolean().
 select(Node) ->
     is_node_name(Node).
@@ -162,8 +155,7 @@ address(Host) ->
     mark_active(),
     #net_address{host = Host, protocol = ?PROTOCOL, family = ?FAMILY}.
 
-%% @doc Options of connections to come. They are remembered and have no effect:
-%% a QUIC stream has no counterpart of the socket options of TCP.
+%% @doc Stores options for future connections. They have no effect: QUIC streams have no TCP socket options.
 -spec setopts(listen() | undefined, [{atom(), term()}]) -> ok | {error, {badopts, list()}}.
 setopts(_Listen, Opts) ->
     case bad_options(Opts) of
@@ -175,8 +167,8 @@ setopts(_Listen, Opts) ->
 getopts(_Listen, Names) ->
     {ok, pick_options(Names, default_options())}.
 
-%% @doc The grammar of node names that all parts of this library share: OTP's
-%% before the `@', host names and IP addresses after it, 255 bytes in all.
+%% @doc Checks the syntax of a node name: OTP's rules before the `@', a host name or IP address after it, and at most
+%% 255 bytes in total.
 -spec is_node_name(term()) -> boolean().
 is_node_name(Node) when is_atom(Node) ->
     case string:split(atom_to_list(Node), "@") of
@@ -209,7 +201,7 @@ is_alphanumeric(C) ->
 accept_loop(Kernel, Listen) ->
     case barrel_p2p_endpoint:acceptor(self()) of
         ok -> ok;
-        %% being opened again, by an owner that remembers this process
+        %% The endpoint is being reopened. It registers this process again when it opens.
         {error, _} -> ok
     end,
     accept_next(Kernel, Listen).
@@ -217,11 +209,11 @@ accept_loop(Kernel, Listen) ->
 accept_next(Kernel, Listen) ->
     receive
         {barrel_p2p, _Endpoint, {incoming, Stream, Peer}} ->
-            %% Not linked: a connection that fails here is no failure of the others.
+            %% Not linked, so that a failed hand-over does not affect other connections.
             _ = spawn_opt(?MODULE, hand_over, [Kernel, Stream, Peer], [{priority, max}]),
             accept_next(Kernel, Listen);
         {barrel_p2p, _Stream, _Signal} ->
-            %% of a stream that arrived and was not handed over yet: its next owner looks itself
+            %% From a stream that is not handed over yet. Its next owner polls it.
             accept_next(Kernel, Listen);
         Unexpected ->
             barrel_p2p_log:report(warning, "the acceptor got an unknown message", #{message => Unexpected}),
@@ -229,11 +221,11 @@ accept_next(Kernel, Listen) ->
     end.
 
 %% @private
-%% Offers one stream to net_kernel, and passes it on to the process that it names. A node that drains gets no new work:
-%% a member without a channel hears what it would hear from a node that has stopped, and looks for another one.
+%% Offers a stream to net_kernel and transfers it to the owner that net_kernel starts. A draining node refuses new
+%% channels, so the peer gets the same result as from a stopped node and picks another member.
 -spec hand_over(Kernel :: pid(), barrel_p2p_nif:stream(), barrel_p2p_nif:peer()) -> ok.
 hand_over(Kernel, Stream, #{client := Client, name := Name} = Peer) ->
-    %% Clients are operators. In a full mesh a channel means no work.
+    %% Exempt are clients (operator tools) and a full mesh, where a new channel does not imply new work.
     case not Client andalso barrel_p2p_drain:is_draining() andalso barrel_p2p_dist_gc:closes_idle() of
         true ->
             barrel_p2p_log:report(info, "a new distribution channel was refused, because this node drains", #{peer => Name}),
@@ -275,12 +267,12 @@ do_accept(Kernel, AcceptPid, {Stream, Peer}, MyNode, Allowed, SetupTime) ->
         f_recv = recv_name_fun(Peer)
     }).
 
-%% What the peer may call itself. Never `[]', which dist_util takes for everybody.
+%% The names that the peer may use. Never `[]', which dist_util treats as "allow all".
 allowed(#{client := false, name := Name}, Allowed) ->
-    %% The peer has proven the cluster secret, so the atom is one of a member.
+    %% Safe to create the atom: the peer has proven the cluster secret.
     allowed_name(binary_to_atom(Name, latin1), Allowed);
 allowed(#{client := true, name := Name}, Allowed) ->
-    %% It has proven its host. Whether it is one of the nodes there that are allowed, dist_util sees.
+    %% A client has proven only its host. dist_util checks its name against the allowed nodes of that host.
     Host = binary_to_list(Name),
     case [Node || Node <- Allowed, is_atom(Node), lists:suffix("@" ++ Host, atom_to_list(Node))] of
         [] -> allowed_name(Host, Allowed);
@@ -298,7 +290,7 @@ allowed_name(Name, Allowed) ->
             ?shutdown2(Name, {not_allowed, Name})
     end.
 
-%% A client has proven its host only. The name it takes there must be nobody's.
+%% A client has proven only its host, so check that the name it claims does not belong to another node.
 recv_name_fun(#{client := false}) ->
     fun recv/3;
 recv_name_fun(#{client := true} = Peer) ->
@@ -306,14 +298,14 @@ recv_name_fun(#{client := true} = Peer) ->
         Received = recv(Stream, Length, Timeout),
         case Received of
             {ok, [$N | Rest]} -> check_client_name(claimed_name(Rest), Peer);
-            %% how a node before OTP 23 gives its name; none of those can be here
+            %% The send_name message of releases before OTP 23, which cannot run this carrier.
             {ok, [$n | _]} -> ?shutdown2(maps:get(name, Peer), old_handshake);
             _ -> ok
         end,
         Received
     end.
 
-%% The name in a send_name message: flags, creation, length, name.
+%% Extracts the name from a send_name message.
 claimed_name(Message) ->
     case list_to_binary(Message) of
         <<_Flags:64, _Creation:32, Length:16, Name:Length/binary, _/binary>> -> Name;
@@ -323,14 +315,14 @@ claimed_name(Message) ->
 check_client_name(Name, #{key := Key}) ->
     {ok, Trust} = barrel_p2p_endpoint:trust(),
     IsFree = binary:match(Name, <<"@">>) =:= nomatch orelse barrel_p2p_nif:trust_lookup(Trust, Name) =:= {error, not_found},
-    Live = [Link || #{name := N, client := false} = Link <- barrel_p2p_endpoint:links(), N =:= Name],
-    case IsFree andalso Live =:= [] andalso not is_known(Name) of
+    MemberLinks = [Link || #{name := N, client := false} = Link <- barrel_p2p_endpoint:links(), N =:= Name],
+    case IsFree andalso MemberLinks =:= [] andalso not is_member_name(Name) of
         true -> ok;
         false -> refuse_client(Name, Key)
     end.
 
-%% The directory has atoms for all that it knows.
-is_known(Name) ->
+%% Every member's name is an existing atom.
+is_member_name(Name) ->
     try barrel_p2p_directory:lookup(binary_to_existing_atom(Name)) of
         {ok, _} -> true;
         {error, not_found} -> false
@@ -364,7 +356,7 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
     end,
     {Stream, Peer} =
         case barrel_p2p_dial:open(Node, Open, Time) of
-            {ok, Opened, By} -> {Opened, By};
+            {ok, Opened, OpenedPeer} -> {Opened, OpenedPeer};
             {error, Reason} -> ?shutdown2(Node, Reason)
         end,
     dist_util:reset_timer(Timer),
@@ -376,7 +368,7 @@ do_setup(Kernel, Node, Type, MyNode, LongOrShortNames, SetupTime) ->
         f_recv = fun recv/3
     }).
 
-%% The same rule, and the same report, as in OTP's own carriers.
+%% Same rule and same message as in OTP's carriers.
 check_name_type(Node, LongOrShortNames) ->
     [_, Host] = string:split(atom_to_list(Node), "@"),
     Dotted = lists:member($., Host) orelse LongOrShortNames =:= longnames andalso lists:member($:, Host),
@@ -438,11 +430,11 @@ send(Stream, Data) ->
     Packet = iolist_to_binary(Data),
     case barrel_p2p_nif:dist_send(Stream, [{byte_size(Packet), [Packet]}]) of
         {error, closed} -> {error, closed};
-        %% `busy' has taken it; nothing in a handshake is large
+        %% The packet is queued even if the result is `busy'. Handshake packets are small.
         _ -> ok
     end.
 
-%% One packet, as a list.
+%% Returns the next packet as a list, skipping ticks.
 recv(Stream, 0, infinity) ->
     case barrel_p2p_nif:dist_recv(Stream, 1) of
         [<<>>] ->
@@ -491,7 +483,7 @@ getopts_connected(_Stream, Names) ->
 %%% Internal
 %%%===================================================================
 
-%% The options that a carrier may not let anybody touch, as in OTP's own.
+%% Options that OTP's carriers refuse too.
 bad_options(Opts) ->
     [Opt || {Name, _} = Opt <- Opts, lists:member(Name, [active, deliver, packet])].
 
@@ -510,7 +502,7 @@ merge_options(Opts, Options) ->
 pick_options(Names, Options) ->
     maps:to_list(maps:with(Names, Options)).
 
-%% The start-up check asks whether the distribution is really this carrier's.
+%% Lets the application detect that the distribution uses this carrier.
 mark_active() ->
     persistent_term:put({?MODULE, active}, true).
 
@@ -520,6 +512,6 @@ bind_address() ->
         _ -> {0, 0, 0, 0}
     end.
 
-%% Another one for each incarnation, in the range that ERTS takes: 4 to 2^32 - 1.
+%% Differs for each incarnation and stays in the range that ERTS accepts: 4 to 2^32 - 1.
 creation(Incarnation) ->
     4 + Incarnation rem (16#ffffffff - 4).

@@ -3,18 +3,18 @@
 %%%
 %%% @doc The identity of this node: its Ed25519 key pair.
 %%%
-%%% It is for operators and tools, such as a script that makes keys before the
-%%% first boot. The handshake itself never comes here: it runs in Rust, which
-%%% reads the secret key itself. {@link load_keypair/1} is the only way a secret
-%%% key reaches Erlang.
+%%% These functions are for operators and tools, for example a script that creates keys before the first boot. The
+%%% handshake does not use them: Rust reads the secret key itself. Only {@link load_keypair/1} and
+%%% {@link generate_keypair/0} expose a secret key to Erlang.
 %%%
-%%% Anybody may call it.
+%%% The functions run in the calling process and do not need a running application. Keys are binaries of 32 bytes.
 -module(barrel_p2p_dist_auth).
 
 %% API
 -export([get_public_key/0, ensure_keypair/0, generate_keypair/0, load_keypair/1, save_keypair/3]).
 
-%% @doc The public key of the running endpoint, else the one in the configured directory.
+%% @doc Returns the public key of the open endpoint, or else the one in `auth_key_dir'.
+%% In the second case the errors are those of {@link load_keypair/1}.
 -spec get_public_key() -> {ok, binary()} | {error, term()}.
 get_public_key() ->
     case barrel_p2p_endpoint:key() of
@@ -27,7 +27,8 @@ get_public_key() ->
             end
     end.
 
-%% @doc Makes and saves a key pair in the configured directory unless there is one. That of a running node is the one it has.
+%% @doc Ensures that `auth_key_dir' contains a key pair. A running node writes the pair that it uses. Otherwise a missing
+%% pair is generated. Returns an error if the files are invalid or cannot be written.
 -spec ensure_keypair() -> ok | {error, term()}.
 ensure_keypair() ->
     case barrel_p2p_keeper:write_key() of
@@ -36,37 +37,39 @@ ensure_keypair() ->
     end.
 
 ensure_saved() ->
-    native(fun() ->
+    with_library(fun() ->
         case barrel_p2p_nif:ensure_keypair(configured_dir()) of
             {ok, _Public} -> ok;
             {error, _} = Error -> Error
         end
     end).
 
-%% @doc A fresh key pair, not saved: public key and secret seed.
+%% @doc Generates a key pair without saving it. `Secret' is the Ed25519 seed.
 -spec generate_keypair() -> {Public :: binary(), Secret :: binary()}.
 generate_keypair() ->
     ok = barrel_p2p_native:ensure_loaded(),
     barrel_p2p_nif:generate_keypair().
 
-%% @doc Reads and checks the key pair of a directory.
+%% @doc Reads and validates `node.pub' and `node.key' in `Dir'. Returns an error if a file is missing or invalid, and
+%% `{error, {native, Reason}}' if the native library cannot be loaded.
 -spec load_keypair(file:name_all()) -> {ok, Public :: binary(), Secret :: binary()} | {error, term()}.
 load_keypair(Dir) ->
-    native(fun() -> barrel_p2p_nif:load_keypair(directory(Dir)) end).
+    with_library(fun() -> barrel_p2p_nif:load_keypair(directory(Dir)) end).
 
-%% @doc Writes a key pair, the secret key readable by this user alone.
+%% @doc Writes a key pair to `Dir', the secret key with mode 0600. Returns `{error, invalid_key_size}' unless both keys
+%% have 32 bytes, and another error if the files cannot be written.
 -spec save_keypair(file:name_all(), Public :: binary(), Secret :: binary()) -> ok | {error, term()}.
 save_keypair(Dir, <<Public:32/binary>>, <<Secret:32/binary>>) ->
-    native(fun() -> barrel_p2p_nif:save_keypair(directory(Dir), Public, Secret) end);
+    with_library(fun() -> barrel_p2p_nif:save_keypair(directory(Dir), Public, Secret) end);
 save_keypair(_Dir, _Public, _Secret) ->
     {error, invalid_key_size}.
 
 configured_dir() ->
-    %% in a script nobody has loaded the configuration
+    %% In a script the application environment is not loaded yet.
     _ = application:load(barrel_p2p),
     barrel_p2p_config:get(auth_key_dir).
 
-native(Fun) ->
+with_library(Fun) ->
     case barrel_p2p_native:ensure_loaded() of
         ok -> Fun();
         {error, Reason} -> {error, {native, Reason}}

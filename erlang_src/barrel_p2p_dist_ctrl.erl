@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The controllers of distribution channels, of either kind.
+%%% @doc The common interface of the two kinds of distribution controller.
 %%%
 %%% The setting `dist_controller' chooses between a driver port ({@link barrel_p2p_dist_port}) and two processes
 %%% ({@link barrel_p2p_dist_proc}). Both have one *output* process for each channel. It is linked to the owner of the
@@ -14,16 +14,16 @@
 %% For output processes
 -export([publish/3, has_pending/1]).
 
--export_type([channel/0, counts/0, figures/0]).
+-export_type([channel/0, counts/0, stats/0]).
 
 %% Messages received and sent; ticks do not count.
 -type counts() :: {non_neg_integer(), non_neg_integer()}.
--type figures() :: #{counts := counts(), silent_ms := non_neg_integer()}.
+-type stats() :: #{counts := counts(), silent_ms := non_neg_integer()}.
 -type channel() :: #{output := pid(), node := node(), counts := counts(), silent_ms := non_neg_integer()}.
 
-%% How long the end of net_kernel waits for its channels. A channel that is later ends with the endpoint, for
-%% another reason.
--define(GONE_MS, 500).
+%% How long a terminating net_kernel waits for its channels to exit. Slower channels end with the endpoint and get a
+%% different `nodedown_reason'.
+-define(EXIT_WAIT_MS, 500).
 
 %% @doc Starts the controller of a stream, linked to the calling owner. Until {@link handshake_complete/3} the owner
 %% reads the stream itself.
@@ -40,7 +40,7 @@ start(Stream) ->
         {error, closed} -> exit(connection_closed)
     end.
 
-%% @doc The handshake is over: data may flow.
+%% @doc Starts the flow of data after the handshake. Returns when the output process is ready.
 -spec handshake_complete(Output :: pid(), node(), erlang:dist_handle()) -> ok.
 handshake_complete(Output, Node, DHandle) ->
     Output ! {handshake_complete, self(), Node, DHandle},
@@ -48,28 +48,28 @@ handshake_complete(Output, Node, DHandle) ->
         {Output, started} -> ok
     end.
 
-%% @doc Ends the channels of this node, after they have taken what ERTS holds for them. Must be called before the
+%% @doc Ends all channels of this node after they have fetched the packets queued in ERTS. Must be called before the
 %% endpoint closes, so that `nodedown_reason' is the same as with OTP's carriers.
 -spec net_kernel_terminated() -> ok.
 net_kernel_terminated() ->
     Outputs = [Output || {_, Output} <- outputs()],
     Monitors = [erlang:monitor(process, Pid) || Pid <- Outputs],
     lists:foreach(fun(Pid) -> Pid ! net_kernel_terminated end, Outputs),
-    await_down(Monitors, erlang:monotonic_time(millisecond) + ?GONE_MS).
+    await_down(Monitors, erlang:monotonic_time(millisecond) + ?EXIT_WAIT_MS).
 
 %% @doc The output process of each channel of this carrier.
 -spec outputs() -> [{node(), pid()}].
 outputs() ->
     [{Node, Output} || {Output, {Node, _, _}} <- published()].
 
-%% @doc The channels whose peer can agree on closing an idle channel.
+%% @doc Returns the channels whose peer supports the idle close protocol.
 -spec channels() -> [channel()].
 channels() ->
     [
-        Figures#{output => Output, node => Node}
+        Stats#{output => Output, node => Node}
      || {Output, {Node, Stream, {Module, Source}}} <- published(),
         barrel_p2p_dist_idle:is_supported(Stream),
-        #{} = Figures <- [Module:figures(Source)]
+        #{} = Stats <- [Module:stats(Source)]
     ].
 
 %% @doc Bytes that wait to be sent on each channel of this node.
@@ -81,18 +81,18 @@ queues() ->
         {ok, _Received, _Sent, Queued} <- [barrel_p2p_nif:dist_stat(Stream)]
     ].
 
-%% @doc Makes the calling output process known to the functions above. `Module:figures(Source)' must return
-%% {@type figures()} or `closed'.
+%% @doc Registers the calling output process for {@link outputs/0}, {@link channels/0} and {@link queues/0}.
+%% `Module:stats(Source)' must return {@type stats()} or `closed'.
 -spec publish(node(), barrel_p2p_nif:stream(), {module(), Source :: term()}) -> ok.
-publish(Node, Stream, Figures) ->
-    _ = put(?MODULE, {Node, Stream, Figures}),
+publish(Node, Stream, Stats) ->
+    _ = put(?MODULE, {Node, Stream, Stats}),
     ok.
 
-%% @doc Whether ERTS holds packets that the controller has not taken. A channel that has ended holds none.
+%% @doc Returns whether ERTS has queued packets that the controller has not fetched. `false' for a closed channel.
 -spec has_pending(erlang:dist_handle()) -> boolean().
 has_pending(DHandle) ->
     try erlang:dist_get_stat(DHandle) of
-        %% bytes, though some releases specify a boolean
+        %% `Pending' is a byte count, although some OTP releases specify a boolean.
         {ok, _Received, _Sent, Pending} -> not lists:member(Pending, [0, false])
     catch
         error:badarg -> false

@@ -1,40 +1,49 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Closes distribution channels that nobody uses.
+%%% @doc Closes idle distribution channels.
 %%%
-%%% Any member is addressed from any other, so without this each node would in time have
-%%% a channel to each other one. A channel is a candidate when no message has passed
-%%% either way for `dist_gc_min_age_ms'; ticks are no messages. Then both ends look whether
-%%% something holds on to the other node ({@link barrel_p2p_dist_look}), and agree
-%%% ({@link barrel_p2p_dist_idle}); one hit on either side keeps the channel. Whoever
-%%% addresses the node later opens another one.
+%%% Channels open on demand, so without this server each node would eventually have one to every member. A channel
+%%% closes in these steps:
 %%%
-%%% Nothing is closed where that would change more than the number of channels: with
-%%% `connect_all true', where `global' wants everybody connected; with `dist_auto_connect'
-%%% `never' or `once', where nobody could connect again; on a node that does not listen,
-%%% whose name may go with its last connection.
+%%% <ol>
+%%% <li>Every `dist_gc_sweep_period_ms' this server sweeps. It selects the channels that have carried no message in
+%%% either direction for `dist_gc_min_age_ms'. Ticks do not count.</li>
+%%% <li>It skips a channel if a local process links to or monitors a process on the peer
+%%% ({@link barrel_p2p_dist_look}).</li>
+%%% <li>The channel's output process asks the peer ({@link barrel_p2p_dist_idle}). This server on the peer makes the same
+%%% two checks, with its own settings.</li>
+%%% <li>If the peer agrees and no message has passed meanwhile, the output processes exit. Both nodes get `nodedown'
+%%% with reason `idle'. The next message to the peer opens a new channel.</li>
+%%% </ol>
 %%%
-%%% Looking is the work of a process of low priority, one at a time. What peers ask
-%%% meanwhile is looked for in the next round, all at once.
+%%% A node never closes idle channels if
+%%%
+%%% <ul>
+%%% <li>`connect_all' is `true', because `global' needs a full mesh;</li>
+%%% <li>`dist_auto_connect' is `never' or `once', because the channel would not reopen;</li>
+%%% <li>it does not listen, because it may lose its name with its last connection.</li>
+%%% </ul>
+%%%
+%%% The checks run in one low-priority worker at a time. Requests that arrive meanwhile are batched for the next worker.
 -module(barrel_p2p_dist_gc).
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, sweep_now/0, closes_idle/0, asked/3]).
+-export([start_link/0, sweep_now/0, closes_idle/0, request_check/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 %% Internal, exported for tests
 -export([is_allowed/1]).
 
 -record(state, {
-    looking :: {pid(), reference()} | undefined,
-    %% what the next look is for: a channel each
-    questions = #{} :: #{Output :: pid() => {node(), N :: non_neg_integer()}},
+    worker :: {pid(), reference()} | undefined,
+    %% Close requests of peers for the next worker, one per channel.
+    requests = #{} :: #{Output :: pid() => {node(), N :: non_neg_integer()}},
     sweep = false :: boolean(),
-    %% who waits for the sweep that is to come, and for the one under way
-    callers = [] :: [gen_server:from()],
-    served = [] :: [gen_server:from()]
+    %% Callers of sweep_now/0 that wait for the next worker, and for the running one.
+    next_callers = [] :: [gen_server:from()],
+    current_callers = [] :: [gen_server:from()]
 }).
 
 %%%===================================================================
@@ -45,23 +54,23 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Looks for channels to close now. They close after this has answered, as soon as the
-%% other ends agree.
+%% @doc Runs a sweep now. Returns when the local checks are done. The selected channels close later, when their peers
+%% have agreed.
 -spec sweep_now() -> ok.
 sweep_now() ->
     gen_server:call(?MODULE, sweep, infinity).
 
-%% @doc Whether this node closes channels that are idle, so that others open them again when they need one.
+%% @doc Returns whether the settings of this node allow closing idle channels.
 -spec closes_idle() -> boolean().
 closes_idle() ->
     is_allowed(settings()).
 
-%% @private A peer wants to close a channel. Its controller hears `{looked, N, free | held}'.
--spec asked(Output :: pid(), node(), N :: non_neg_integer()) -> ok.
-asked(Output, Node, N) ->
+%% @private Handles close request number `N' of a peer. `Output' receives `{checked, N, unused | in_use}'.
+-spec request_check(Output :: pid(), node(), N :: non_neg_integer()) -> ok.
+request_check(Output, Node, N) ->
     case whereis(?MODULE) of
         undefined ->
-            Output ! {looked, N, held},
+            Output ! {checked, N, in_use},
             ok;
         Pid ->
             gen_server:cast(Pid, {asked, Output, Node, N})
@@ -73,69 +82,72 @@ asked(Output, Node, N) ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    ok = sweep_later(),
+    ok = schedule_sweep(),
     {ok, #state{}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {noreply, #state{}} | {reply, {error, unknown_call}, #state{}}.
-handle_call(sweep, From, #state{callers = Callers} = State) ->
-    {noreply, look(State#state{sweep = true, callers = [From | Callers]})};
+handle_call(sweep, From, #state{next_callers = Callers} = State) ->
+    {noreply, maybe_start_worker(State#state{sweep = true, next_callers = [From | Callers]})};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast({asked, Output, Node, N}, #state{questions = Questions} = State) ->
-    {noreply, look(State#state{questions = Questions#{Output => {Node, N}}})};
+handle_cast({asked, Output, Node, N}, #state{requests = Requests} = State) ->
+    {noreply, maybe_start_worker(State#state{requests = Requests#{Output => {Node, N}}})};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(sweep, State) ->
-    ok = sweep_later(),
-    {noreply, look(State#state{sweep = true})};
-handle_info({'DOWN', Monitor, process, Pid, _Reason}, #state{looking = {Pid, Monitor}, served = Served} = State) ->
-    lists:foreach(fun(From) -> gen_server:reply(From, ok) end, Served),
-    {noreply, look(State#state{looking = undefined, served = []})};
+    ok = schedule_sweep(),
+    {noreply, maybe_start_worker(State#state{sweep = true})};
+handle_info({'DOWN', Monitor, process, Pid, _Reason}, #state{worker = {Pid, Monitor}, current_callers = Current} = State) ->
+    lists:foreach(fun(From) -> gen_server:reply(From, ok) end, Current),
+    {noreply, maybe_start_worker(State#state{worker = undefined, current_callers = []})};
 handle_info(_Message, State) ->
     {noreply, State}.
 
 %%%===================================================================
-%%% Looking
+%%% The worker
 %%%===================================================================
 
-look(#state{looking = {_, _}} = State) ->
+maybe_start_worker(#state{worker = {_, _}} = State) ->
     State;
-look(#state{sweep = false, questions = Questions} = State) when map_size(Questions) =:= 0 ->
+maybe_start_worker(#state{sweep = false, requests = Requests} = State) when map_size(Requests) =:= 0 ->
     State;
-look(#state{sweep = Sweep, questions = Questions, callers = Callers} = State) ->
-    Looking = spawn_opt(fun() -> round(Sweep, Questions) end, [monitor, {priority, low}]),
-    State#state{looking = Looking, questions = #{}, sweep = false, callers = [], served = Callers}.
+maybe_start_worker(#state{sweep = Sweep, requests = Requests, next_callers = Callers} = State) ->
+    Worker = spawn_opt(fun() -> check_channels(Sweep, Requests) end, [monitor, {priority, low}]),
+    State#state{worker = Worker, requests = #{}, sweep = false, next_callers = [], current_callers = Callers}.
 
-round(Sweep, Questions) ->
-    Old = [Channel || closes_idle(), Channel <- old_channels()],
-    Asked = maps:to_list(Questions),
-    Ours = [Channel || Sweep, Channel <- Old],
-    Nodes = [Node || #{node := Node} <- Ours] ++ [Node || {_, {Node, _}} <- Asked],
-    Held = barrel_p2p_dist_look:held(lists:usort(Nodes)),
-    %% the operators of both ends say how old is old
-    Ready = [Output || #{output := Output, node := Node} <- Old, not lists:member(Node, Held)],
-    lists:foreach(fun({Output, {_Node, N}}) -> Output ! {looked, N, verdict(lists:member(Output, Ready))} end, Asked),
+check_channels(Sweep, Requests) ->
+    Idle = [Channel || closes_idle(), Channel <- idle_channels()],
+    PeerRequests = maps:to_list(Requests),
+    Swept = [Channel || Sweep, Channel <- Idle],
+    Nodes = [Node || #{node := Node} <- Swept] ++ [Node || {_, {Node, _}} <- PeerRequests],
+    InUse = barrel_p2p_dist_look:held(lists:usort(Nodes)),
+    %% A peer's request succeeds only if the channel is idle by this node's `dist_gc_min_age_ms' too.
+    Closable = [Output || #{output := Output, node := Node} <- Idle, not lists:member(Node, InUse)],
+    lists:foreach(
+        fun({Output, {_Node, N}}) -> Output ! {checked, N, usage(lists:member(Output, Closable))} end,
+        PeerRequests
+    ),
     lists:foreach(
         fun(#{output := Output, counts := Counts}) ->
-            _ = lists:member(Output, Ready) andalso (Output ! {collect, Counts})
+            _ = lists:member(Output, Closable) andalso (Output ! {collect, Counts})
         end,
-        Ours
+        Swept
     ).
 
-verdict(true) -> free;
-verdict(false) -> held.
+usage(true) -> unused;
+usage(false) -> in_use.
 
-old_channels() ->
+idle_channels() ->
     MinAge = barrel_p2p_config:get(dist_gc_min_age_ms),
     [Channel || #{silent_ms := Silent} = Channel <- barrel_p2p_dist_ctrl:channels(), Silent >= MinAge].
 
 settings() ->
     #{
-        connect_all => barrel_p2p_check:connect_all(),
+        connect_all => barrel_p2p_flags:connect_all(),
         dist_auto_connect => application:get_env(kernel, dist_auto_connect, undefined),
         listens => barrel_p2p_dist:listen_port() =/= undefined
     }.
@@ -145,6 +157,6 @@ settings() ->
 is_allowed(#{connect_all := ConnectAll, dist_auto_connect := Auto, listens := Listens}) ->
     not ConnectAll andalso Listens andalso not lists:member(Auto, [never, once]).
 
-sweep_later() ->
+schedule_sweep() ->
     _ = erlang:send_after(barrel_p2p_config:get(dist_gc_sweep_period_ms), self(), sweep),
     ok.

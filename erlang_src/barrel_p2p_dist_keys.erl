@@ -1,14 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The trust store: which key belongs to which node.
+%%% @doc The trust store, which maps node names to public keys.
 %%%
-%%% It is the operator's view of what Rust keeps in `<auth_key_dir>/trusted'. The
-%%% functions work on the store of the running endpoint, and take effect at once: links to
-%%% nodes whose key is not trusted any more are closed. Without an endpoint they work on the
-%%% configured directory. It is not a process and caches nothing.
+%%% The keys are files in `<auth_key_dir>/trusted'. A key is *pinned* at the first contact with its node, or *placed*
+%%% by an operator. Changes take effect immediately: links to nodes that are no longer trusted are closed. Without an
+%%% open endpoint the functions use the configured directory, and may return `{error, {native, Reason}}' if the native
+%%% library cannot be loaded.
 %%%
-%%% Anybody may call it.
+%%% The functions run in the calling process. A node is an atom or a binary, and a key is a binary of 32 bytes.
 -module(barrel_p2p_dist_keys).
 
 -include("barrel_p2p.hrl").
@@ -35,28 +35,30 @@
 -export_type([peer_key/0, peer/0, pin/0]).
 
 -type peer_key() :: #peer_key{}.
-%% As {@link barrel_p2p_nif:trust_list/1} has it; the last-seen date of a node that is here is now.
+%% As in {@link barrel_p2p_nif:trust_list/1}, except that `last_seen' is the current time for a node in {@link present/0}.
 -type pin() :: barrel_p2p_nif:trusted().
 -type peer() :: node() | binary().
 
-%% @doc Places a key, instead of any other that the store holds for this node. The fingerprint of a key that this node has
-%% or was refused with lately is an error that holds that key.
+%% @doc Places `Key' for `Node', replacing any other key and closing the links that use it.
+%%
+%% Errors: `invalid_key_size' (not 32 bytes), `bad_key' (not a usable Ed25519 key), `too_many_pins' (`max_pins' is
+%% reached), and `{is_fingerprint, RealKey}' if `Key' is the fingerprint of a key that this node has or recently refused.
 -spec store_key(peer(), binary()) ->
     ok | {error, invalid_key_size | bad_key | too_many_pins | {is_fingerprint, Key :: binary()} | term()}.
 store_key(Node, Key) ->
-    distrust(name(Node), store(Node, Key, replace)).
+    close_untrusted_links(name(Node), store(Node, Key, replace)).
 
-%% @doc Places a key unless the store holds a different one.
+%% @doc Like {@link store_key/2}, but returns `{error, key_mismatch}' if the store has a different key for `Node'.
 -spec store_key_if_new(peer(), binary()) -> ok | {error, key_mismatch | invalid_key_size | term()}.
 store_key_if_new(Node, Key) ->
     store(Node, Key, new).
 
-%% @doc The key of a node.
+%% @doc Returns the stored key of `Node', or `{error, not_found}'. Other errors mean that the store cannot be read.
 -spec lookup_key(peer()) -> {ok, binary()} | {error, not_found | term()}.
 lookup_key(Node) ->
     with_store(fun(Store) -> barrel_p2p_nif:trust_lookup(Store, name(Node)) end).
 
-%% @doc The key of a node, in the shape of the published API.
+%% @doc Like {@link lookup_key/1}, but returns `{pinned, Key}', or `not_pinned' on any error.
 -spec lookup_pin(peer()) -> not_pinned | {pinned, binary()}.
 lookup_pin(Node) ->
     case lookup_key(Node) of
@@ -64,20 +66,21 @@ lookup_pin(Node) ->
         {error, _} -> not_pinned
     end.
 
-%% @doc Forgets a node, and ends its links. Under tofu its next key is pinned, under strict it is refused.
+%% @doc Deletes the key of `Node' and closes its links. In mode `tofu' the node's next key is pinned. In mode `strict' the
+%% node is refused.
 -spec delete_key(peer()) -> ok | {error, term()}.
 delete_key(Node) ->
     Name = name(Node),
-    distrust(Name, with_store(fun(Store) -> barrel_p2p_nif:trust_delete(Store, Name) end)).
+    close_untrusted_links(Name, with_store(fun(Store) -> barrel_p2p_nif:trust_delete(Store, Name) end)).
 
-%% @doc Whether the store holds exactly this key for this node.
+%% @doc Returns whether `Key' is the stored key of `Node'.
 -spec is_trusted(peer(), binary()) -> boolean().
 is_trusted(Node, Key) ->
     lookup_pin(Node) =:= {pinned, Key}.
 
-%% @doc All keys of the store, in the records of the published API. `last_seen' is now for a node that is here, and the date
-%% of the key for one that was never seen. `trust_level' follows the mode; {@link list_pins/0} says who placed a key.
-%% Keys of clients, which are files alone, are not among them.
+%% @doc Returns the stored keys as `#peer_key{}' records, without the keys of clients. Times are milliseconds since the
+%% epoch. `last_seen' is the current time for a node in {@link present/0}, and `added_at' for a node that was never seen.
+%% `trust_level' reflects the trust mode, not the origin of the key: {@link list_pins/0} has the origin.
 -spec list_trusted() -> [peer_key()].
 list_trusted() ->
     Level = level(get_trust_mode()),
@@ -96,21 +99,24 @@ list_trusted() ->
 last_seen(undefined, AddedAt) -> AddedAt;
 last_seen(Seen, _AddedAt) -> Seen.
 
-%% @doc All keys of members: where each comes from, when its node was last seen, whether it is on the disk. A store that cannot
-%% be read is an error in the log.
+%% @doc Returns the keys of members with their origin, last-seen time and whether they are on disk. If the store cannot
+%% be read, logs an error and returns `[]'.
 -spec list_pins() -> [pin()].
 list_pins() ->
     Now = erlang:system_time(second),
     Present = maps:from_keys(present(), Now),
     case with_store(fun barrel_p2p_nif:trust_list/1) of
         {ok, Trusted} ->
-            [Pin#{last_seen := maps:get(Name, Present, Seen)} || #{name := Name, client := false, last_seen := Seen} = Pin <- Trusted];
+            [
+                Pin#{last_seen := maps:get(Name, Present, Seen)}
+             || #{name := Name, client := false, last_seen := Seen} = Pin <- Trusted
+            ];
         {error, Reason} ->
             barrel_p2p_log:report(error, "the trust store cannot be listed", #{reason => Reason}),
             []
     end.
 
-%% @doc Keys that were refused lately, the newest first.
+%% @doc Returns the recently refused keys, newest first.
 -spec list_refused() -> [barrel_p2p_nif:refused_key()].
 list_refused() ->
     case barrel_p2p_endpoint:trust() of
@@ -118,18 +124,19 @@ list_refused() ->
         {error, closed} -> []
     end.
 
-%% @doc How many keys of members there are, and how many there may be.
+%% @doc Returns the number of member keys and its limit.
 -spec counts() -> {ok, barrel_p2p_nif:trust_counts()} | {error, term()}.
 counts() ->
     with_store(fun barrel_p2p_nif:trust_counts/1).
 
-%% @doc Other nodes that are here now: they have a link to this one, or are members that can be reached.
+%% @doc Returns the other nodes that have a link to this node or are reachable members.
 -spec present() -> [Name :: binary()].
 present() ->
     Linked = [Name || #{name := Name, client := false} <- barrel_p2p_endpoint:links()],
     lists:usort(Linked ++ [atom_to_binary(Node) || Node <- barrel_p2p_directory:members()]).
 
-%% @doc Changes the mode. Under strict links end whose key is not in the store.
+%% @doc Sets the trust mode. Switching to `strict' closes the links whose key is not in the store. Returns
+%% `{error, auth_disabled}' if `auth_enabled' is `false'.
 -spec set_trust_mode(tofu | strict) -> ok | {error, auth_disabled | term()}.
 set_trust_mode(Mode) when Mode =:= tofu; Mode =:= strict ->
     case barrel_p2p_config:get(auth_enabled) of
@@ -140,11 +147,12 @@ set_trust_mode(Mode) when Mode =:= tofu; Mode =:= strict ->
             case {barrel_p2p_endpoint:trust(), Mode} of
                 {{error, closed}, _} -> ok;
                 {{ok, Store}, tofu} -> barrel_p2p_nif:trust_set_mode(Store, tofu);
-                {{ok, Store}, strict} -> distrust(undefined, barrel_p2p_nif:trust_set_mode(Store, barrel_p2p_settings:trust_mode()))
+                {{ok, Store}, strict} ->
+                    close_untrusted_links(undefined, barrel_p2p_nif:trust_set_mode(Store, barrel_p2p_settings:trust_mode()))
             end
     end.
 
-%% @doc The mode in force; `off' when `auth_enabled' is false.
+%% @doc Returns the trust mode in effect, or `off' if `auth_enabled' is `false'.
 -spec get_trust_mode() -> tofu | strict | off.
 get_trust_mode() ->
     case barrel_p2p_endpoint:trust() of
@@ -162,7 +170,7 @@ get_trust_mode() ->
 fingerprint(Key) when byte_size(Key) =:= 32 ->
     <<_:32/binary>> = binary:decode_hex(fingerprint_text(Key)).
 
-%% @doc The same digest as the log shows it.
+%% @doc Returns the fingerprint as 64 hexadecimal digits, as the log shows it.
 -spec fingerprint_text(barrel_p2p_nif:public_key()) -> <<_:512>>.
 fingerprint_text(Key) when byte_size(Key) =:= 32 ->
     ok = barrel_p2p_native:ensure_loaded(),
@@ -190,7 +198,7 @@ open_store() ->
         {error, closed} ->
             case barrel_p2p_native:ensure_loaded() of
                 ok ->
-                    %% in a script nobody has loaded the configuration
+                    %% In a script the application environment is not loaded yet.
                     _ = application:load(barrel_p2p),
                     Dir = barrel_p2p_config:get(auth_key_dir),
                     barrel_p2p_nif:trust_open(Dir, barrel_p2p_settings:trust_mode(), barrel_p2p_config:get(max_pins));
@@ -199,8 +207,8 @@ open_store() ->
             end
     end.
 
-%% What the store does not trust after a change has no links any more.
-distrust(Name, ok) ->
+%% After a successful change of the store, closes the links to nodes that are no longer trusted.
+close_untrusted_links(Name, ok) ->
     case barrel_p2p_endpoint:handle() of
         {ok, Handle} ->
             _ = barrel_p2p_nif:node_distrust(Handle, Name),
@@ -208,7 +216,7 @@ distrust(Name, ok) ->
         {error, closed} ->
             ok
     end;
-distrust(_Name, Error) ->
+close_untrusted_links(_Name, Error) ->
     Error.
 
 level(strict) -> permanent;
@@ -217,7 +225,7 @@ level(_) -> tofu.
 name(Node) when is_atom(Node) -> atom_to_binary(Node, utf8);
 name(Node) when is_binary(Node) -> Node.
 
-%% Files do not make atoms.
+%% File names must not create atoms.
 node_of(Name) ->
     try
         binary_to_existing_atom(Name, utf8)

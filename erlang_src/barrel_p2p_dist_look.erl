@@ -1,58 +1,53 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Looks whether something here holds on to another node.
+%%% @doc Finds the nodes that local processes link to or monitor.
 %%%
-%%% What holds is what would notice the end of a channel: a link, or a monitor of a process
-%%% of the other node. Monitors of processes of this node are found by the other one,
-%%% which looks as well before a channel closes. Node monitors (`erlang:monitor_node/2',
-%%% `net_kernel:monitor_nodes/1') cannot be seen from outside; they do not count, and
-%%% hear `nodedown'.
+%%% Closing the channel to such a node would break the link or fire the monitor. Remote monitors of local processes are
+%%% found by the peer, which runs the same scan before a channel closes. Node monitors (`erlang:monitor_node/2',
+%%% `net_kernel:monitor_nodes/1') cannot be inspected. They do not keep a channel open, and they get `nodedown'.
 %%%
-%%% A process is asked with a signal of its own, so nothing is locked. Between some
-%%% of them others have their turn. It is not asked for `monitored_by': where a resource of
-%%% a native library is among them that is just being freed (a file, a socket, a stream
-%%% of this library), the emulator makes a reference to freed memory (seen on OTP 25).
-%%%
-%%% Who may call: `barrel_p2p_dist_gc', in a process of low priority.
+%%% The scan runs in the calling process, which should have low priority. `process_info/2' sends one signal per process
+%%% and takes no global lock. The scan does not read `monitored_by': if that list contains a NIF resource that is being
+%%% freed (a file, a socket, a stream of this library), the emulator returns a reference to freed memory (seen on OTP 25).
 -module(barrel_p2p_dist_look).
 
 -export([held/1]).
 
-%% Processes that are looked at before somebody else has a turn.
--define(SLICE, 50).
+%% Number of processes to inspect before yielding.
+-define(BATCH, 50).
 
-%% @doc Those of the nodes that something here holds on to.
+%% @doc Returns those of `Nodes' that a local process has a link or monitor to.
 -spec held([node()]) -> [node()].
 held(Nodes) ->
-    look(erlang:processes(), ?SLICE, maps:from_keys(Nodes, free), []).
+    scan(erlang:processes(), ?BATCH, maps:from_keys(Nodes, free), []).
 
-look(_Pids, _Left, Wanted, Held) when map_size(Wanted) =:= 0 ->
-    Held;
-look([], _Left, _Wanted, Held) ->
-    Held;
-look(Pids, 0, Wanted, Held) ->
+scan(_Pids, _Left, Wanted, InUse) when map_size(Wanted) =:= 0 ->
+    InUse;
+scan([], _Left, _Wanted, InUse) ->
+    InUse;
+scan(Pids, 0, Wanted, InUse) ->
     true = erlang:yield(),
-    look(Pids, ?SLICE, Wanted, Held);
-look([Pid | Pids], Left, Wanted, Held) ->
-    case [Node || Node <- tied(Pid), is_map_key(Node, Wanted)] of
+    scan(Pids, ?BATCH, Wanted, InUse);
+scan([Pid | Pids], Left, Wanted, InUse) ->
+    case [Node || Node <- referenced_nodes(Pid), is_map_key(Node, Wanted)] of
         [] ->
-            look(Pids, Left - 1, Wanted, Held);
+            scan(Pids, Left - 1, Wanted, InUse);
         Found ->
-            %% one is enough for a node
+            %% One link or monitor per node is enough.
             Nodes = lists:usort(Found),
-            look(Pids, Left - 1, maps:without(Nodes, Wanted), Nodes ++ Held)
+            scan(Pids, Left - 1, maps:without(Nodes, Wanted), Nodes ++ InUse)
     end.
 
-tied(Pid) ->
+referenced_nodes(Pid) ->
     case erlang:process_info(Pid, [links, monitors]) of
         undefined -> [];
-        Info -> [Node || {_Kind, List} <- Info, Tie <- List, Node <- node_of(Tie), Node =/= node()]
+        Info -> [Node || {_Kind, List} <- Info, Target <- List, Node <- node_of(Target), Node =/= node()]
     end.
 
-node_of({process, Tie}) -> node_of(Tie);
-node_of({port, Tie}) -> node_of(Tie);
+node_of({process, Target}) -> node_of(Target);
+node_of({port, Target}) -> node_of(Target);
 node_of({_Name, Node}) -> [Node];
-node_of(Tie) when is_pid(Tie); is_port(Tie); is_reference(Tie) -> [node(Tie)];
-%% a name of this node
+node_of(Target) when is_pid(Target); is_port(Target); is_reference(Target) -> [node(Target)];
+%% A locally registered name.
 node_of(_Name) -> [].

@@ -8,28 +8,28 @@
 -module(barrel_p2p_dist_port).
 
 %% API
--export([start/1, open_crash_port/0, figures/1, set_reading/2]).
+-export([start/1, open_crash_port/0, stats/1, set_reading/2]).
 %% Process entry point
 -export([init/2]).
 
 -define(DRIVER, "barrel_p2p").
 
 %% Commands of the port.
-%% Deliver what has arrived, and take from ERTS if there is room.
+%% Deliver received packets, and fetch from ERTS if there is room.
 -define(WAKE, 0).
-%% Start and stop to deliver packets.
+%% Start and stop delivering packets to ERTS.
 -define(READ, 1).
 -define(PAUSE, 2).
-%% Stop and start to take packets from ERTS.
+%% Stop and resume fetching packets from ERTS.
 -define(HOLD, 3).
 -define(RELEASE, 4).
-%% Answers packets received and sent, milliseconds since the last, and whether the port is busy.
--define(FIGURES, 5).
-%% Take up to `pull_budget' from ERTS, however slow the link is.
--define(TAKE_ALL, 6).
+%% Return the packets received and sent, the milliseconds since the last one, and whether the port is busy.
+-define(STATS, 5).
+%% Fetch up to `pull_budget' bytes from ERTS, however slow the link is.
+-define(FLUSH, 6).
 
-%% How often an ending channel yields while its port takes the rest from ERTS. Senders may never stop.
--define(LAST_ROUNDS, 100000).
+%% How often a terminating channel yields while its port empties the ERTS queue. Senders may never stop.
+-define(MAX_FLUSH_YIELDS, 100000).
 
 -record(state, {
     port :: port(),
@@ -62,9 +62,9 @@ open_crash_port() ->
         error:Reason -> report_no_port(Reason)
     end.
 
--spec figures(port()) -> barrel_p2p_dist_ctrl:figures() | closed.
-figures(Port) ->
-    case control(Port, ?FIGURES) of
+-spec stats(port()) -> barrel_p2p_dist_ctrl:stats() | closed.
+stats(Port) ->
+    case control(Port, ?STATS) of
         <<Received:64, Sent:64, Silent:64, _Busy:64>> -> #{counts => {Received, Sent}, silent_ms => Silent};
         closed -> closed
     end.
@@ -79,7 +79,7 @@ set_reading(Port, false) -> command(Port, ?PAUSE).
 %%%===================================================================
 
 %% @private
-%% The end of the stream waits until the handshake is over: the owner must read a last `nok' itself.
+%% The end of the stream is not handled until the handshake is over, because the owner must read a final `nok' itself.
 -spec init(Owner :: pid(), barrel_p2p_nif:stream()) -> no_return().
 init(Owner, Stream) ->
     Port = open(Stream),
@@ -88,7 +88,7 @@ init(Owner, Stream) ->
     receive
         {handshake_complete, Owner, Node, DHandle} ->
             ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Port}),
-            %% a closed stream is still read to its end
+            %% Fails if the stream is closed, but the port still reads it to the end.
             _ = barrel_p2p_nif:dist_owner(Stream, input, self()),
             ok = set_reading(Port, true),
             Owner ! {self(), started},
@@ -126,8 +126,8 @@ loop(#state{port = Port, stream = Stream, phase = Phase} = State) ->
         {'DOWN', _, port, Port, _Reason} ->
             exit(connection_closed);
         net_kernel_terminated ->
-            ok = command(Port, ?TAKE_ALL),
-            ok = await_taken(State, ?LAST_ROUNDS),
+            ok = command(Port, ?FLUSH),
+            ok = await_flushed(State, ?MAX_FLUSH_YIELDS),
             exit(net_kernel_terminated);
         Event ->
             loop(handle_idle_event(Event, State))
@@ -135,7 +135,7 @@ loop(#state{port = Port, stream = Stream, phase = Phase} = State) ->
 
 handle_idle_event(Event, #state{port = Port, idle = Idle} = State) ->
     ok = command(Port, ?HOLD),
-    case figures(Port) of
+    case stats(Port) of
         #{counts := Counts} ->
             {Phase, Next} = barrel_p2p_dist_idle:handle_event(Event, Counts, Idle),
             _ = Phase =:= open andalso command(Port, ?RELEASE),
@@ -144,13 +144,13 @@ handle_idle_event(Event, #state{port = Port, idle = Idle} = State) ->
             State
     end.
 
-%% ERTS sends no message when its queue is empty.
-await_taken(#state{port = Port, handle = DHandle} = State, Rounds) ->
-    case Rounds > 0 andalso barrel_p2p_dist_ctrl:has_pending(DHandle) andalso control(Port, ?FIGURES) of
+%% Polls, because ERTS sends no message when its queue becomes empty.
+await_flushed(#state{port = Port, handle = DHandle} = State, Rounds) ->
+    case Rounds > 0 andalso barrel_p2p_dist_ctrl:has_pending(DHandle) andalso control(Port, ?STATS) of
         <<_:24/binary, 0:64>> ->
             true = erlang:yield(),
-            await_taken(State, Rounds - 1);
-        _TakenOrBusy ->
+            await_flushed(State, Rounds - 1);
+        _FlushedOrBusy ->
             ok
     end.
 
@@ -158,7 +158,7 @@ command(Port, Command) ->
     _ = control(Port, Command),
     ok.
 
-%% The exit signal of a closed port is on its way.
+%% If the port is closed, its exit signal will arrive.
 control(Port, Command) ->
     try
         iolist_to_binary(erlang:port_control(Port, Command, []))

@@ -3,39 +3,38 @@
 %%%
 %%% @doc Two processes as distribution controller: the alternative to {@link barrel_p2p_dist_port}.
 %%%
-%%% *Output* takes packets from ERTS and hands them to Rust in batches. After the answer `busy' it takes no more, so
-%%% the queue in ERTS reaches `+zdbbl' and suspends the senders. *Input* takes packets from Rust and puts them into
-%%% ERTS. They are linked to each other and to the owner, and an unknown message ends them.
+%%% The *output* process fetches packets from ERTS and passes them to Rust in batches. It stops when Rust returns `busy',
+%%% so the ERTS queue reaches `+zdbbl' and the senders are suspended. The *input* process passes packets from Rust to
+%%% ERTS. Both are linked to each other and to the owner, and exit on an unknown message.
 %%%
-%%% Output has priority `high'. Between two turns of a normal process the busiest sender would fill the queue of ERTS
-%%% again, and a small sender would starve.
+%%% The output process has priority `high'. At normal priority the busiest sender would refill the ERTS queue between two
+%%% of its time slices, and other senders would starve.
 -module(barrel_p2p_dist_proc).
 
 %% API
--export([start/1, figures/1]).
+-export([start/1, stats/1]).
 %% Process entry points
 -export([output_init/2, input_init/1]).
 
-%% Packets are gathered up to this size for one call to Rust. A call copies small
-%% parts, at a few gigabytes per second: well under 1 ms.
--define(BATCH, 262144).
-%% What a packet counts beside its bytes: 256 small ones make a batch. The terms around
-%% thousands of them would be collected on a dirty scheduler, far from any cache.
--define(PACKET, 1024).
-%% Bytes taken from Rust by one call; each packet is copied once.
--define(TAKE, 262144).
-%% How long a process whose channel is gone waits for the exit signal that says why.
--define(DEATH_ROW, 5000).
-%% Figures of a channel: messages that came and went, and when the last one did.
--define(CAME, 1).
--define(WENT, 2).
--define(LAST, 3).
+%% Bytes per call of dist_send/2. Copying that much takes well under 1 ms.
+-define(SEND_BATCH_BYTES, 262144).
+%% Bytes added to the size of each packet, which limits a batch to 256 packets. The terms of thousands of packets would
+%% be garbage-collected on a dirty scheduler, with cold caches.
+-define(PACKET_OVERHEAD, 1024).
+%% Bytes per call of dist_recv/2, which copies each packet once.
+-define(RECV_BATCH_BYTES, 262144).
+%% How long a process of a closed channel waits for the exit signal that carries the real reason.
+-define(EXIT_GRACE_MS, 5000).
+%% Positions in the atomics array: messages received, messages sent, time of the last message.
+-define(RECEIVED, 1).
+-define(SENT, 2).
+-define(LAST_ACTIVE, 3).
 
 -record(output, {
     owner :: pid(),
     stream :: barrel_p2p_nif:stream(),
     handle :: erlang:dist_handle() | undefined,
-    figures :: atomics:atomics_ref() | undefined,
+    stats :: atomics:atomics_ref() | undefined,
     idle :: barrel_p2p_dist_idle:state() | undefined
 }).
 
@@ -49,9 +48,9 @@ start(Stream) ->
     Output = spawn_opt(?MODULE, output_init, [self(), Stream], [link, {priority, high} | queue_options()]),
     {Output, Output}.
 
--spec figures(atomics:atomics_ref()) -> barrel_p2p_dist_ctrl:figures().
-figures(Figures) ->
-    #{counts => counts(Figures), silent_ms => max(0, now_ms() - atomics:get(Figures, ?LAST))}.
+-spec stats(atomics:atomics_ref()) -> barrel_p2p_dist_ctrl:stats().
+stats(Stats) ->
+    #{counts => counts(Stats), silent_ms => max(0, now_ms() - atomics:get(Stats, ?LAST_ACTIVE))}.
 
 %%%===================================================================
 %%% Output
@@ -72,10 +71,10 @@ output_handshake(#output{owner = Owner, stream = Stream} = Output) ->
             exit({unexpected_message, Unexpected})
     end.
 
-%% Not the end of the owner, which reads the stream to its end itself. A peer that connects
-%% at the same time says `nok' and closes; the owner then waits for net_kernel to put that
-%% other connection in its place. Died it sooner, the whole attempt would count as failed. Or the
-%% node was up for its peer sooner than here, and that has sent all it had to say.
+%% The stream closed during the handshake. Exiting now would kill the owner, which must read the stream to its end:
+%% - On a simultaneous connect the peer sends `nok' and closes. The owner then waits for net_kernel to replace it with
+%%   the other connection. An earlier exit would fail the whole attempt.
+%% - The peer may have completed the handshake first, sent its messages and closed.
 -spec output_closed(#output{}) -> no_return().
 output_closed(#output{owner = Owner} = Output) ->
     receive
@@ -86,12 +85,12 @@ output_closed(#output{owner = Owner} = Output) ->
 
 output_up(Node, DHandle, #output{owner = Owner, stream = Stream} = Output) ->
     false = erlang:dist_ctrl_set_opt(DHandle, get_size, true),
-    Figures = atomics:new(3, [{signed, true}]),
-    ok = atomics:put(Figures, ?LAST, now_ms()),
-    ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Figures}),
-    _ = start_input(Owner, Stream, DHandle, Figures),
+    Stats = atomics:new(3, [{signed, true}]),
+    ok = atomics:put(Stats, ?LAST_ACTIVE, now_ms()),
+    ok = barrel_p2p_dist_ctrl:publish(Node, Stream, {?MODULE, Stats}),
+    _ = start_input(Owner, Stream, DHandle, Stats),
     Owner ! {self(), started},
-    Output#output{handle = DHandle, figures = Figures, idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle)}.
+    Output#output{handle = DHandle, stats = Stats, idle = barrel_p2p_dist_idle:new(Node, Stream, DHandle)}.
 
 output_idle(#output{stream = Stream} = Output) ->
     receive
@@ -115,7 +114,7 @@ output_pull(#output{stream = Stream, handle = DHandle} = Output) ->
             ok = erlang:dist_ctrl_get_data_notification(DHandle),
             output_idle(Output);
         {_, Packets} ->
-            ok = passed(Output#output.figures, ?WENT, length(Packets)),
+            ok = record_traffic(Output#output.stats, ?SENT, length(Packets)),
             case barrel_p2p_nif:dist_send(Stream, Packets) of
                 ok -> output_pull(Output);
                 busy -> output_blocked(Output);
@@ -123,7 +122,7 @@ output_pull(#output{stream = Stream, handle = DHandle} = Output) ->
             end
     end.
 
-%% The bell is not armed while blocked: ERTS rings when it is armed again.
+%% No data notification is requested while blocked. ERTS sends `dist_data' after the next request.
 output_blocked(#output{stream = Stream} = Output) ->
     receive
         {barrel_p2p, Stream, writable} ->
@@ -139,15 +138,15 @@ output_ended() ->
     _ = await_input_end(),
     exit(connection_closed).
 
-%% What the peer sent before the end may still wait in Rust.
+%% Packets that the peer sent before closing may still be queued in Rust.
 await_input_end() ->
     receive
         {input_ended, Reason} -> Reason
-    after ?DEATH_ROW -> timeout
+    after ?EXIT_GRACE_MS -> timeout
     end.
 
-output_idle_event(Event, #output{figures = Figures, idle = Idle} = Output) ->
-    case barrel_p2p_dist_idle:handle_event(Event, counts(Figures), Idle) of
+output_idle_event(Event, #output{stats = Stats, idle = Idle} = Output) ->
+    case barrel_p2p_dist_idle:handle_event(Event, counts(Stats), Idle) of
         {open, Next} -> output_pull(Output#output{idle = Next});
         {committed, Next} -> output_committed(Output#output{idle = Next})
     end.
@@ -159,29 +158,29 @@ output_committed(#output{stream = Stream} = Output) ->
         {input_ended, Reason} -> exit(committed_reason(Reason));
         net_kernel_terminated -> exit(net_kernel_terminated);
         {word, _, _} = Event -> output_idle_event(Event, Output);
-        {undecided, _} = Event -> output_idle_event(Event, Output)
+        {commit_timeout, _} = Event -> output_idle_event(Event, Output)
     end.
 
 committed_reason(finished) -> idle;
 committed_reason(_Reason) -> connection_closed.
 
-gather(_DHandle, Packets, Size) when Size >= ?BATCH ->
+gather(_DHandle, Packets, Size) when Size >= ?SEND_BATCH_BYTES ->
     {more, lists:reverse(Packets)};
 gather(DHandle, Packets, Size) ->
     case erlang:dist_ctrl_get_data(DHandle) of
         none -> {none, lists:reverse(Packets)};
-        {PacketSize, _} = Packet -> gather(DHandle, [Packet | Packets], Size + PacketSize + ?PACKET)
+        {PacketSize, _} = Packet -> gather(DHandle, [Packet | Packets], Size + PacketSize + ?PACKET_OVERHEAD)
     end.
 
 %%%===================================================================
 %%% Input
 %%%===================================================================
 
-start_input(Owner, Stream, DHandle, Figures) ->
-    Channel = {self(), Stream, DHandle, Figures},
+start_input(Owner, Stream, DHandle, Stats) ->
+    Channel = {self(), Stream, DHandle, Stats},
     Input = spawn_opt(?MODULE, input_init, [Channel], [link | queue_options()]),
     ok = erlang:dist_ctrl_input_handler(DHandle, Input),
-    %% of a closed one it takes what is there, and finds the end
+    %% Fails if the stream is closed, but the input process still reads it to the end.
     _ = barrel_p2p_nif:dist_owner(Stream, input, Input),
     Input ! {self(), Owner},
     Input.
@@ -193,68 +192,68 @@ input_init({Output, _Stream, _DHandle, _Figures} = Channel) ->
     receive
         {Output, Owner} ->
             true = link(Owner),
-            input_take(Channel)
+            input_deliver(Channel)
     end.
 
 input_idle({_Output, Stream, _DHandle, _Figures} = Channel) ->
     receive
         {barrel_p2p, Stream, readable} ->
-            input_take(Channel);
+            input_deliver(Channel);
         Unexpected ->
             exit({unexpected_message, Unexpected})
     end.
 
-input_take({Output, Stream, DHandle, Figures} = Channel) ->
-    case barrel_p2p_nif:dist_recv(Stream, ?TAKE) of
+input_deliver({Output, Stream, DHandle, Stats} = Channel) ->
+    case barrel_p2p_nif:dist_recv(Stream, ?RECV_BATCH_BYTES) of
         [] ->
             input_idle(Channel);
         {error, Reason} ->
             Output ! {input_ended, Reason},
-            death_row();
+            await_exit_signal();
         Packets ->
             case put_packets(Packets, Output, DHandle, 0) of
                 0 -> ok;
-                Count -> ok = passed(Figures, ?CAME, Count)
+                Count -> ok = record_traffic(Stats, ?RECEIVED, Count)
             end,
-            input_take(Channel)
+            input_deliver(Channel)
     end.
 
-%% Answers how many messages they were, or parts of large ones.
+%% Returns the number of messages and fragments delivered. Ticks do not count.
 put_packets([<<0, Word, N:32>> | Packets], Output, DHandle, Count) ->
-    %% for barrel_p2p_dist_idle
+    %% A control packet of barrel_p2p_dist_idle.
     Output ! {word, Word, N},
     put_packets(Packets, Output, DHandle, Count);
 put_packets([Packet | Packets], Output, DHandle, Count) ->
     try erlang:dist_ctrl_put_data(DHandle, Packet) of
         ok -> put_packets(Packets, Output, DHandle, Count + min(1, byte_size(Packet)))
     catch
-        error:_ -> death_row()
+        error:_ -> await_exit_signal()
     end;
 put_packets([], _Output, _DHandle, Count) ->
     Count.
 
-%% The channel is gone. Somebody linked is about to die of the true reason.
--spec death_row() -> no_return().
-death_row() ->
+%% The channel is gone. A linked process is about to exit with the real reason.
+-spec await_exit_signal() -> no_return().
+await_exit_signal() ->
     receive
-    after ?DEATH_ROW -> exit(connection_closed)
+    after ?EXIT_GRACE_MS -> exit(connection_closed)
     end.
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-passed(Figures, Way, Count) ->
-    ok = atomics:add(Figures, Way, Count),
-    atomics:put(Figures, ?LAST, now_ms()).
+record_traffic(Stats, Index, Count) ->
+    ok = atomics:add(Stats, Index, Count),
+    atomics:put(Stats, ?LAST_ACTIVE, now_ms()).
 
-counts(Figures) ->
-    {atomics:get(Figures, ?CAME), atomics:get(Figures, ?WENT)}.
+counts(Stats) ->
+    {atomics:get(Stats, ?RECEIVED), atomics:get(Stats, ?SENT)}.
 
 now_ms() ->
     erlang:monotonic_time(millisecond).
 
-%% Messages here hold parts of large binaries: off the heap they do not slow
-%% collections down, and a full collection each time lets go of them soon.
+%% Messages reference parts of large binaries. Off the heap they do not slow down garbage collection, and full sweeps
+%% release them early.
 queue_options() ->
     [{message_queue_data, off_heap}, {fullsweep_after, 0}].

@@ -1,18 +1,17 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The module for `-epmd_module': names without the epmd daemon.
+%%% @doc The module for `-epmd_module', which resolves node names without the epmd daemon.
 %%%
-%%% It answers the whole API of `erl_epmd' from the discovery chain. Our own
-%%% carrier does not need it, it asks the chain itself; `net_adm:names/0,1' and
-%%% other carriers of the same node do, as with `-proto_dist inet_tcp barrel_p2p'.
-%%% For those it keeps one number for a node: {@link listen_port_please/2} proposes
-%%% the UDP port of the endpoint as their TCP port, so that what is published is
-%%% true for both. When that TCP port is taken, the node is found by the carrier
-%%% that came first only, and the log says so.
+%%% It implements the API of `erl_epmd' with {@link barrel_p2p_discovery}. This library's carrier does not need it, but
+%%% `net_adm:names/0,1' and other carriers do, as with `-proto_dist inet_tcp barrel_p2p'.
 %%%
-%%% There is no process: leases belong to the VM. It runs in `net_sup', where a
-%%% crash halts the node, so every function answers whatever happens.
+%%% A node publishes one port number. So {@link listen_port_please/2} proposes the UDP port of the endpoint as the TCP port
+%%% of another carrier. If that TCP port is in use, the node is found only through the carrier that started first, and a
+%%% warning is logged.
+%%%
+%%% The module has no process. Its functions run in `net_sup' and `net_kernel', where a crash halts the node, so they
+%%% never raise.
 -module(barrel_p2p_epmd).
 
 %% The API of erl_epmd
@@ -29,15 +28,15 @@
     names/0,
     names/1
 ]).
-%% Internal: barrel_p2p_endpoint
+%% Internal
 -export([carrier_port/1]).
 
 -type name() :: atom() | string().
 -type host() :: atom() | string() | inet:ip_address().
 
-%% The newest version that erl_epmd speaks; OTP 25 is the floor.
+%% The distribution version of OTP 25 and later.
 -define(DIST_VERSION, 6).
-%% net_setuptime's default: callers give no time, and setup is over then.
+%% For callers that give no timeout. This is the default of `net_setuptime'.
 -define(TIMEOUT, 7000).
 -define(HOST, {?MODULE, host}).
 -define(CARRIER(Node), {?MODULE, carrier, Node}).
@@ -46,7 +45,7 @@
 start() ->
     ignore.
 
-%% @doc Starts nothing. Loads what lookups need, since no carrier of ours may have done it.
+%% @doc Starts no process. Loads the application and the native library, because another carrier does not.
 -spec start_link() -> ignore.
 start_link() ->
     safely(ignore, fun() ->
@@ -76,7 +75,7 @@ register_node(Name, Port) ->
 register_node(Name, Port, _Driver) ->
     safely({error, discovery_failed}, fun() ->
         Host = host_of_registration(Name),
-        Node = unicode:characters_to_binary([barrel_p2p_discovery:text(Name), "@", Host]),
+        Node = unicode:characters_to_binary([barrel_p2p_host:text(Name), "@", Host]),
         case barrel_p2p_discovery_file:published(Node) of
             {ok, Port} ->
                 {ok, -1};
@@ -93,7 +92,7 @@ register_node(Name, Port, _Driver) ->
     end).
 
 register_new(Node, Name, Host, Port) ->
-    case barrel_p2p_discovery:register(barrel_p2p_discovery:text(Name), Host, Port, interface()) of
+    case barrel_p2p_discovery:register(barrel_p2p_host:text(Name), Host, Port, interface()) of
         ok ->
             _ = barrel_p2p_discovery_file:published(Node) =:= {ok, Port} andalso persistent_term:put(?CARRIER(Node), Port),
             {ok, -1};
@@ -104,8 +103,8 @@ register_new(Node, Name, Host, Port) ->
             {ok, -1}
     end.
 
-%% @private The port under which another carrier has published this node. It does so once, when
-%% distribution starts, and does not notice when somebody withdraws the name.
+%% @private Returns the port that another carrier published for this node. That carrier registers only once, when the
+%% distribution starts, and would not notice if the name were unpublished.
 -spec carrier_port(Node :: binary()) -> inet:port_number() | undefined.
 carrier_port(Node) ->
     persistent_term:get(?CARRIER(Node), undefined).
@@ -119,11 +118,11 @@ port_please(Name, Host, Timeout) ->
     safely(noport, fun() ->
         case resolve(Name, Host, Timeout) of
             {ok, [{_, Port} | _]} -> {port, Port, ?DIST_VERSION};
-            {error, _} -> port_by_name(barrel_p2p_discovery:text(Name), barrel_p2p_discovery:text(Host))
+            {error, _} -> port_by_name(barrel_p2p_host:text(Name), barrel_p2p_host:text(Host))
         end
     end).
 
-%% Callers that were given an address ask with it, though the name holds the host's name.
+%% For callers that pass an IP address although the node name contains a host name.
 port_by_name(Name, Host) ->
     {ok, Names} = barrel_p2p_discovery:names(Host),
     case lists:keyfind(Name, 1, Names) of
@@ -131,7 +130,7 @@ port_by_name(Name, Host) ->
         false -> noport
     end.
 
-%% @doc Address and port in one answer, so that nobody asks for the port again.
+%% @doc Returns both address and port, which saves the caller a call of {@link port_please/2}.
 -spec address_please(name(), host(), inet | inet6 | local) ->
     {ok, inet:ip_address(), inet:port_number(), 6} | {error, term()}.
 address_please(Name, Host, Family) ->
@@ -147,14 +146,13 @@ address_please(Name, Host, Family) ->
         end
     end).
 
-%% @doc The port another carrier should listen on: that of the endpoint when its TCP
-%% counterpart is free, else 0, which means that the carrier chooses.
+%% @doc Returns the port for another carrier to listen on: the endpoint's port number if it is free for TCP, else 0 (any).
 -spec listen_port_please(name(), host()) -> {ok, inet:port_number()}.
 listen_port_please(Name, Host) ->
     safely({ok, 0}, fun() ->
-        %% register_node/2,3 come next, in the same process and without the host
-        put(?HOST, {barrel_p2p_discovery:text(Name), barrel_p2p_discovery:text(Host)}),
-        Node = unicode:characters_to_binary([barrel_p2p_discovery:text(Name), "@", barrel_p2p_discovery:text(Host)]),
+        %% For register_node/2,3, which this process calls next without the host.
+        put(?HOST, {barrel_p2p_host:text(Name), barrel_p2p_host:text(Host)}),
+        Node = unicode:characters_to_binary([barrel_p2p_host:text(Name), "@", barrel_p2p_host:text(Host)]),
         case barrel_p2p_discovery_file:published(Node) of
             {ok, Port} -> {ok, free_tcp_port(Port)};
             {error, not_found} -> {ok, 0}
@@ -166,14 +164,14 @@ listen_port_please(Name, Host) ->
 names() ->
     names("localhost").
 
-%% @doc The nodes of a host, as far as discovery knows them.
+%% @doc Returns the nodes on `Host' that discovery knows.
 -spec names(host()) -> {ok, [{string(), inet:port_number()}]} | {error, address}.
 names(Host) ->
     safely({error, address}, fun() ->
-        %% a VM without a name has not called start_link/0
+        %% A VM without a node name has not called start_link/0.
         _ = application:load(barrel_p2p),
-        Text = barrel_p2p_discovery:text(Host),
-        case {barrel_p2p_discovery:names(Text), barrel_p2p_discovery:is_local_host(Text)} of
+        Text = barrel_p2p_host:text(Host),
+        case {barrel_p2p_discovery:names(Text), barrel_p2p_host:is_local(Text)} of
             {{ok, []}, false} -> {error, address};
             {Names, _} -> Names
         end
@@ -184,8 +182,8 @@ names(Host) ->
 %%%===================================================================
 
 resolve(Name, Host, Timeout) ->
-    %% The callers hold the node's name already, mostly as this very atom.
-    Node = list_to_atom(barrel_p2p_discovery:text(Name) ++ "@" ++ barrel_p2p_discovery:text(Host)),
+    %% The atom usually exists already, because the caller has the node name.
+    Node = list_to_atom(barrel_p2p_host:text(Name) ++ "@" ++ barrel_p2p_host:text(Host)),
     Ms =
         case Timeout of
             infinity -> ?TIMEOUT;
@@ -194,7 +192,7 @@ resolve(Name, Host, Timeout) ->
     barrel_p2p_discovery:resolve(Node, Ms).
 
 host_of_registration(Name) ->
-    Text = barrel_p2p_discovery:text(Name),
+    Text = barrel_p2p_host:text(Name),
     case get(?HOST) of
         {Text, Host} ->
             Host;
@@ -210,7 +208,7 @@ interface() ->
     end.
 
 free_tcp_port(Port) ->
-    %% as the carrier itself does: connections of an earlier run do not count
+    %% reuseaddr as in the TCP carrier, so that connections of an earlier run do not block the port.
     Options = [
         {reuseaddr, true}
         | case interface() of
@@ -229,7 +227,7 @@ free_tcp_port(Port) ->
 family(Ip) when tuple_size(Ip) =:= 4 -> inet;
 family(_) -> inet6.
 
-safely(Otherwise, Fun) ->
+safely(Fallback, Fun) ->
     try
         Fun()
     catch
@@ -237,5 +235,5 @@ safely(Otherwise, Fun) ->
             barrel_p2p_log:report(error, "name resolution failed", #{
                 class => Class, reason => Reason, stacktrace => Stack
             }),
-            Otherwise
+            Fallback
     end.

@@ -1,13 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Registers this node with an epmd daemon, for programs that ask `erl_epmd' directly.
+%%% @doc Registers this node with an epmd daemon, for programs that use `erl_epmd' directly.
 %%%
-%%% The configuration key `epmd' decides whether. The daemon of this machine is asked on 127.0.0.1, as `erl_epmd' does,
-%%% and never started. A node is registered for as long as its connection to the daemon lasts; one process holds it,
-%%% and asks again when it ends. What is registered is the UDP port of the endpoint.
+%%% The key `epmd' enables it. Like `erl_epmd', the server connects to the daemon on 127.0.0.1. It never starts a daemon.
+%%% It registers the UDP port of the endpoint. The registration lasts as long as the TCP connection, and a lost one is
+%%% renewed within 30 seconds.
 %%%
-%%% The process runs below `net_sup', so nothing here may crash for what a daemon says.
+%%% The server runs under `net_sup', so no reply of a daemon may crash it.
 -module(barrel_p2p_epmd_client).
 -behaviour(gen_server).
 
@@ -29,13 +29,13 @@
     status = off :: status()
 }).
 
-%% Where `erl_epmd' finds the daemon unless `ERL_EPMD_PORT' says otherwise.
+%% The daemon's port, unless `ERL_EPMD_PORT' is set.
 -define(DEFAULT_PORT, 4369).
-%% The caller may be net_kernel. A daemon on the same machine answers within a millisecond.
--define(ANSWER_MS, 1000).
+%% Short, because net_kernel may be waiting. A local daemon replies within a millisecond.
+-define(REPLY_MS, 1000).
 -define(CALL_MS, 5000).
 -define(PERIOD_MS, 30000).
-%% Of the protocol between nodes and epmd.
+%% Constants of the epmd protocol.
 -define(ALIVE2_REQ, 120).
 -define(ALIVE2_RESP, 121).
 -define(ALIVE2_X_RESP, 118).
@@ -51,30 +51,30 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Registers the node as it is now, or withdraws it. Answers what came of it.
+%% @doc Registers or unregisters the node to match the state of the endpoint, and returns the result.
 -spec renew() -> status().
 renew() ->
     call(renew).
 
-%% @doc The same without waiting.
+%% @doc Like {@link renew/0}, but asynchronous.
 -spec request_renewal() -> ok.
 request_renewal() ->
     gen_server:cast(?MODULE, renew).
 
-%% @doc What came of the last attempt.
+%% @doc Returns the result of the last attempt.
 -spec status() -> status().
 status() ->
     call(status).
 
-%% @doc Whether the key `epmd' is in effect: nodes are registered and, where nothing else knows a name, looked up.
+%% @doc Returns whether the key `epmd' is in effect. This node then registers, and discovery queries epmd last.
 -spec is_used() -> boolean().
 is_used() ->
     case barrel_p2p_config:get(epmd) of
         auto -> is_our_carrier() andalso init:get_argument(no_epmd) =:= error andalso net_kernel:epmd_module() =:= erl_epmd;
-        Is -> Is
+        IsUsed -> IsUsed
     end.
 
-%% Not started yet, or ended: it registers the node itself when it starts.
+%% If the server is not running, it registers the node when it starts.
 call(Request) ->
     try
         gen_server:call(?MODULE, Request, ?CALL_MS)
@@ -88,7 +88,7 @@ call(Request) ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    {ok, look_later(renew(#state{}))}.
+    {ok, schedule_check(renew(#state{}))}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, status() | {error, unknown_call}, #state{}}.
 handle_call(renew, _From, State) ->
@@ -107,14 +107,14 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(look, State) ->
-    {noreply, look_later(renew(State))};
-%% the daemon has ended; another one may take its place
+    {noreply, schedule_check(renew(State))};
+%% The daemon has stopped. The next periodic check tries again.
 handle_info({tcp_closed, Socket}, #state{socket = Socket} = State) ->
     {noreply, State#state{socket = undefined, registered = undefined, status = {failed, closed}}};
 handle_info(_Message, State) ->
     {noreply, State}.
 
-look_later(State) ->
+schedule_check(State) ->
     _ = erlang:send_after(?PERIOD_MS, self(), look),
     State.
 
@@ -149,7 +149,7 @@ close(#state{socket = Socket} = State) ->
     State#state{socket = undefined, registered = undefined}.
 
 register_name({Name, Port} = Wanted, #state{status = Before} = State) ->
-    case ask(Name, Port) of
+    case connect_and_register(Name, Port) of
         {ok, Socket} ->
             State#state{socket = Socket, registered = Wanted, status = registered};
         {error, Reason} ->
@@ -157,8 +157,8 @@ register_name({Name, Port} = Wanted, #state{status = Before} = State) ->
             State#state{status = {failed, Reason}}
     end.
 
-ask(Name, Port) ->
-    case gen_tcp:connect({127, 0, 0, 1}, daemon_port(), [binary, {packet, raw}, {active, false}], ?ANSWER_MS) of
+connect_and_register(Name, Port) ->
+    case gen_tcp:connect({127, 0, 0, 1}, daemon_port(), [binary, {packet, raw}, {active, false}], ?REPLY_MS) of
         {ok, Socket} ->
             case exchange(Socket, request(Name, Port)) of
                 ok ->
@@ -173,21 +173,21 @@ ask(Name, Port) ->
 
 exchange(Socket, Request) ->
     case gen_tcp:send(Socket, Request) of
-        ok -> answer(gen_tcp:recv(Socket, 2, ?ANSWER_MS), Socket);
+        ok -> handle_reply(gen_tcp:recv(Socket, 2, ?REPLY_MS), Socket);
         {error, _} = Error -> Error
     end.
 
-answer({ok, <<Kind, 0>>}, Socket) when Kind =:= ?ALIVE2_RESP; Kind =:= ?ALIVE2_X_RESP ->
-    %% what follows is the creation, which net_kernel has chosen itself
+handle_reply({ok, <<Kind, 0>>}, Socket) when Kind =:= ?ALIVE2_RESP; Kind =:= ?ALIVE2_X_RESP ->
+    %% The rest of the reply is the creation, which is unused because net_kernel has its own.
     inet:setopts(Socket, [{active, true}]);
-answer({ok, <<Kind, _Result>>}, _Socket) when Kind =:= ?ALIVE2_RESP; Kind =:= ?ALIVE2_X_RESP ->
+handle_reply({ok, <<Kind, _Result>>}, _Socket) when Kind =:= ?ALIVE2_RESP; Kind =:= ?ALIVE2_X_RESP ->
     {error, duplicate_name};
-answer({ok, _Other}, _Socket) ->
+handle_reply({ok, _Other}, _Socket) ->
     {error, bad_answer};
-answer({error, _} = Error, _Socket) ->
+handle_reply({error, _} = Error, _Socket) ->
     Error.
 
-%% @private The bytes that register a node.
+%% @private Encodes an ALIVE2_REQ.
 -spec request(Name :: binary(), inet:port_number()) -> binary().
 request(Name, Port) ->
     Body =
@@ -200,7 +200,7 @@ daemon_port() ->
         _ -> ?DEFAULT_PORT
     end.
 
-%% A missing daemon is a fault only where the configuration asks for one.
+%% A missing daemon is a warning only if the configuration requires one.
 report(Name, Reason) ->
     Level =
         case {barrel_p2p_config:get(epmd), Reason} of

@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Boot flags of the VM, and what OTP makes of those of its own.
+%%% @doc Reads boot flags of the VM, and interprets OTP's flags as OTP does.
 %%%
-%%% Not a process; works in early boot.
+%%% The functions work in early boot.
 -module(barrel_p2p_flags).
 
 %% API
@@ -22,8 +22,8 @@ last(Flag) ->
             undefined
     end.
 
-%% @doc Whether `global' connects all nodes. As `global:init/1' decides it: the flag counts where the kernel parameter
-%% is not given.
+%% @doc Returns whether `global' connects all nodes. As in `global:init/1', the kernel parameter overrides the flag.
+%% Other nodes call this function remotely.
 -spec connect_all() -> boolean().
 connect_all() ->
     case application:get_env(kernel, connect_all) of
@@ -36,8 +36,8 @@ connect_all() ->
             end
     end.
 
-%% @doc Whether other nodes see this one among their hidden nodes. `net_kernel' has decided it when distribution runs,
-%% from its options and then from the flags: a node that does not listen is hidden.
+%% @doc Returns whether this node is hidden. Uses the decision of `net_kernel' if the distribution runs, and otherwise
+%% the flags. A node that does not listen is hidden.
 -spec is_hidden() -> boolean().
 is_hidden() ->
     case persistent_term:get({net_kernel, publish_type}, undefined) of

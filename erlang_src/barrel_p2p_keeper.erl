@@ -1,14 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Writes to the disk what a node needs after its restart: its own key, and when others were last seen.
+%%% @doc Saves what a node needs after a restart: its own key and the last-seen times of its peers.
 %%%
-%%% A new node has its key in memory alone. A tool that connects, asks something and ends leaves no file that way. The key
-%%% is written when the application starts ({@link write_key/0}), or by this process a minute after the boot. Rust
-%%% writes it earlier when a peer of an older release would pin it.
+%%% A new node keeps its key in memory, so that a short-lived tool leaves no files. The key is written when the
+%%% application starts ({@link write_key/0}), or by this server one minute after the boot. Rust writes it earlier if a
+%%% peer of an older release would pin it.
 %%%
-%%% The process belongs to `barrel_p2p_dist_sup'. It never ends because of a disk: a failure is an error in the log, said
-%%% once for each cause, and is tried again.
+%%% Disk errors never crash the server. A failure to write the key is logged once per cause and retried.
 -module(barrel_p2p_keeper).
 -behaviour(gen_server).
 
@@ -17,15 +16,15 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
-%% Tools end earlier.
+%% Longer than a short-lived tool runs.
 -define(KEY_MS, 60000).
-%% Nodes that were not seen for 30 days are told from others by these dates.
+%% Last-seen times identify nodes that have been absent for 30 days, so hourly is precise enough.
 -define(SEEN_MS, 3600000).
-%% The first time, for nodes that are started again often.
+%% The first write comes early, for nodes that restart often.
 -define(FIRST_SEEN_MS, 300000).
 
 -record(state, {
-    %% the last failure, which is in the log
+    %% The last failure that was logged.
     reported :: term()
 }).
 
@@ -33,8 +32,8 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Writes key and certificate of this node, unless they are on the disk. Without an open endpoint there is nothing to
-%% write. If another key was placed in the directory since the boot, the endpoint is opened again with that one.
+%% @doc Writes the key and certificate of this node unless they are on disk. Does nothing without an open endpoint. If
+%% another key was put into the directory since the boot, reopens the endpoint with that key.
 -spec write_key() -> ok | {error, Reason :: {atom(), Text :: binary()} | term()}.
 write_key() ->
     case barrel_p2p_endpoint:info() of
@@ -55,9 +54,9 @@ write_key() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    %% It does not write when it ends: the supervisor waits for that before it starts the endpoint's owner again.
-    again(key, ?KEY_MS),
-    again(seen, ?FIRST_SEEN_MS),
+    %% No write on termination: it would delay the supervisor's restart of barrel_p2p_endpoint.
+    schedule(key, ?KEY_MS),
+    schedule(seen, ?FIRST_SEEN_MS),
     {ok, #state{}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -70,10 +69,10 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(key, State) ->
-    again(key, ?KEY_MS),
+    schedule(key, ?KEY_MS),
     {noreply, report(write_key(), State)};
 handle_info(seen, State) ->
-    again(seen, ?SEEN_MS),
+    schedule(seen, ?SEEN_MS),
     _ = write_seen(),
     {noreply, State};
 handle_info(_Message, State) ->
@@ -83,7 +82,7 @@ handle_info(_Message, State) ->
 %%% Internal
 %%%===================================================================
 
-again(What, Ms) ->
+schedule(What, Ms) ->
     _ = erlang:send_after(Ms, self(), What),
     ok.
 
@@ -100,7 +99,7 @@ report({error, Reason}, State) ->
 reason({_, Text}) when is_binary(Text) -> Text;
 reason(Reason) -> Reason.
 
-%% Members are seen by others, too; a link is one's own sight. Without a pin nothing is written.
+%% Linked peers and reachable members both count as seen. Nothing is written for a node without a stored key.
 write_seen() ->
     case barrel_p2p_endpoint:trust() of
         {ok, Trust} -> barrel_p2p_nif:trust_saw(Trust, barrel_p2p_dist_keys:present());

@@ -1,26 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The log: everything this library says goes through here.
+%%% @doc All logging of this library.
 %%%
-%%% There are two sources: Erlang modules call {@link report/3}, and Rust hands
-%%% up its events, which this process drains. Both become `logger' reports below
-%%% the domain `[barrel_p2p]', the second ones in `[barrel_p2p, native]'. It is
-%%% not a handler and not a filter: where reports go is the user's business.
+%%% Erlang modules call {@link report/3}, which runs in the caller and works in early boot. Rust queues its entries, and
+%%% this server drains them. Both become `logger' reports, in the domains `[barrel_p2p]' and `[barrel_p2p, native]'.
+%%% If the server restarts, only entries that overflow Rust's queue are lost. The library installs no handler.
 %%%
-%%% OTP's default handler drops every domain but its own. Its filters are left alone
-%%% when the user wrote them; when they are OTP's, a filter `barrel_p2p' is added that
-%%% lets this domain through. Early in the boot there is only OTP's simple handler,
-%%% which is replaced later and which prints bare terms: what is said then is a text
-%%% without a domain, the one thing that both handlers show well. An error at that
-%%% time mostly ends the VM before the handler's process has printed anything, so it
-%%% is written straight to the terminal instead.
+%%% OTP's default handler drops all domains but its own. If it has OTP's filters, a filter `barrel_p2p' is added that
+%%% passes this domain. Filters that the user configured are left alone.
 %%%
-%%% {@link report/3} needs no process and works in early boot. The process only
-%%% drains; when it dies its supervisor starts it again and nothing is lost but
-%%% what Rust could not keep.
-%%%
-%%% Who may call: `report' every module of the library; `set_level' the facade.
+%%% In early boot only OTP's simple handler exists, which prints raw terms and is replaced later. Entries are then logged
+%%% as text without a domain, which both handlers print well. Errors in early boot go directly to the terminal, because
+%%% the VM usually halts before the handler prints anything.
 -module(barrel_p2p_log).
 -behaviour(gen_server).
 
@@ -43,7 +35,7 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Sets the least severe level of both sides, at once.
+%% @doc Sets the least severe level that Erlang and Rust log. Takes effect immediately.
 -spec set_level(level()) -> ok | {error, bad_level | {native, term()}}.
 set_level(Level) ->
     case lists:member(Level, [none, error, warning, notice, info, debug]) of
@@ -59,7 +51,7 @@ set_level(Level) ->
 report(Level, What) ->
     report(Level, What, #{}).
 
-%% @doc Logs what happened and its fields. A field `remedy' is what to do about it.
+%% @doc Logs what happened, with fields. The field `remedy' says what the operator should do.
 -spec report(logger:level(), binary() | string(), map()) -> ok.
 report(Level, What, Fields) ->
     log(Level, Fields#{what => unicode:characters_to_binary(What)}, [barrel_p2p]).
@@ -84,12 +76,12 @@ init([]) ->
 
 -spec handle_continue(attach, detached) -> {noreply, attached | detached}.
 handle_continue(attach, detached) ->
-    %% Whoever needs the library reports that it is missing; here it only means silence.
+    %% A load failure is reported by the code that needs the library.
     case barrel_p2p_native:ensure_loaded() of
         ok ->
             ok = barrel_p2p_nif:log_attach(self()),
-            %% The primary level of a VM may be lower, as it is with Elixir. A level that the user has set for the
-            %% modules stays, unless log_level is configured.
+            %% Set a module level, because the VM's primary level may be more verbose, as in Elixir. A module level that the
+            %% user has set is kept, unless log_level is configured.
             Level = barrel_p2p_config:get(log_level),
             _ =
                 case barrel_p2p_config:configured(log_level) orelse logger:get_module_level(?MODULE) =:= [] of
@@ -124,42 +116,41 @@ handle_info(_Message, State) ->
 %%% Internal
 %%%===================================================================
 
-%% One batch per message, so that a flood from below does not keep the process from
-%% anything else.
+%% One batch per message, so that a flood of entries does not starve other messages.
 drain() ->
     case barrel_p2p_nif:log_drain() of
         [] ->
             ok;
         Entries ->
-            lists:foreach(fun native/1, Entries),
+            lists:foreach(fun log_native/1, Entries),
             self() ! drain,
             ok
     end.
 
-native({Level, Target, Message, Fields}) ->
+log_native({Level, Target, Message, Fields}) ->
     Report = #{what => Message, target => Target, fields => maps:from_list(Fields)},
     log(Level, Report, [barrel_p2p, native]).
 
 log(Level, Report, Domain) ->
-    case handlers() of
+    case prepare_handler() of
         simple ->
             {Format, Args} = format_report(Report),
-            early(Level, unicode:characters_to_list(io_lib:format(Format, Args)));
+            log_early(Level, unicode:characters_to_list(io_lib:format(Format, Args)));
         final ->
             ?LOG(Level, Report, #{domain => Domain, report_cb => fun ?MODULE:format_report/1})
     end.
 
-early(error, Text) ->
+log_early(error, Text) ->
     true = erlang:display_string(Text ++ "\n"),
     ok;
-early(Level, Text) ->
+log_early(Level, Text) ->
     ?LOG(Level, Text, #{}).
 
-handlers() ->
+prepare_handler() ->
     case {logger:get_handler_config(default), logger:get_handler_config(simple)} of
         {{ok, #{filter_default := stop, filters := Filters}}, _} ->
             case lists:keymember(no_domain, 1, Filters) andalso not lists:keymember(barrel_p2p, 1, Filters) of
-                true -> let_domain_through();
+                true -> add_domain_filter();
                 false -> final
             end;
         {{error, _}, {ok, _}} ->
@@ -168,8 +159,8 @@ handlers() ->
             final
     end.
 
-%% Two processes may do this at once; the second hears that it exists.
-let_domain_through() ->
+%% If two processes race, the second gets an error because the filter exists.
+add_domain_filter() ->
     Filter = {fun logger_filters:domain/2, {log, sub, [barrel_p2p]}},
     _ = logger:add_handler_filter(default, barrel_p2p, Filter),
     final.
@@ -180,8 +171,7 @@ set_native_level(Level) ->
         {error, Reason} -> {error, {native, Reason}}
     end.
 
-%% The application's description names its modules, unless the library runs from a bare
-%% directory; then it is those that are loaded.
+%% Falls back to the loaded modules if the library runs from a directory without an application file.
 modules() ->
     case application:get_key(barrel_p2p, modules) of
         {ok, [_ | _] = Modules} -> Modules;
@@ -200,7 +190,7 @@ value(Value) when is_binary(Value) ->
         Text when is_list(Text) -> barrel_p2p_text:line(Text);
         _ -> io_lib:format("~tP", [Value, 20])
     end;
-%% An error of Rust: the text names file, cause and remedy, so it is shown whole.
+%% A Rust error is not truncated, because its text names the file, cause and remedy.
 value({Code, Text}) when is_atom(Code), is_binary(Text) ->
     [atom_to_binary(Code), ": ", value(Text)];
 value(Value) ->

@@ -1,11 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Moves this node's end of what connects it with another node to another address or port.
+%%% @doc Moves this node's end of a link to another address or port (RFC 9000 section 9).
 %%%
-%%% Channels of distribution, monitors, links and streams notice nothing (RFC 9000 section 9).
-%%% Nothing leaves the old address before the peer has answered at the new one. A node moves
-%%% whether it has dialled the other or not.
+%%% Channels, streams, monitors and process links are not affected. Traffic stays on the old path until the peer has
+%%% replied on the new one. Both the initiator and the acceptor of a link can move.
 -module(barrel_p2p_migration).
 
 %% API
@@ -14,32 +13,32 @@
 -export_type([options/0, error/0]).
 
 -type options() :: #{
-    %% milliseconds, an hour at most; 5000
+    %% Milliseconds, at most one hour. The default is 5000.
     timeout => pos_integer(),
-    %% where to move to; port 0 is any. Without it, another port at the address of the endpoint
+    %% The new local address. Port 0 means any. The default is another port on the endpoint's address.
     local => barrel_p2p_discovery:address()
 }.
 -type error() ::
     not_connected
-    %% the peer was not reached from there, or did not reach it
+    %% The new path did not work in both directions.
     | timeout
-    %% `migration_enabled' is false here
+    %% `migration_enabled' is false on this node.
     | migration_disabled
-    %% it is false there, or the version of the peer is older
+    %% `migration_enabled' is false on the peer, or the peer is too old.
     | peer_migration_disabled
-    %% there is no such address here, or the port is taken
+    %% The address is not local, or the port is in use.
     | {bind, Cause :: binary()}.
 
 -define(TIMEOUT_MS, 5000).
 -define(MAX_TIMEOUT_MS, 3600000).
-%% The result comes when the time is over at the latest; later only when the endpoint has closed.
+%% Rust replies within the timeout unless the endpoint closes. This margin covers the delivery of the reply.
 -define(MARGIN_MS, 1000).
 
-%% @doc Moves, and answers when the peer has followed. After an error there is a link that stayed where it was.
-%% Options that are none raise `badarg'.
+%% @doc Moves the links to `Node' and returns when the peer uses the new path. After an error at least one link is still
+%% on its old path. Raises `badarg' for invalid options.
 -spec migrate_peer(node(), options()) -> ok | {error, error()}.
 migrate_peer(Node, Options) ->
-    #{timeout := Timeout, local := Local} = checked(Node, Options),
+    #{timeout := Timeout, local := Local} = validate_options(Node, Options),
     Migrate = fun(Handle, Tag) ->
         barrel_p2p_nif:node_migrate(Handle, Tag, atom_to_binary(Node), Local, Timeout)
     end,
@@ -49,7 +48,7 @@ migrate_peer(Node, Options) ->
         {error, timeout} = Error -> Error
     end.
 
-checked(Node, Options) ->
+validate_options(Node, Options) ->
     Default = #{timeout => ?TIMEOUT_MS, local => undefined},
     case is_atom(Node) andalso is_map(Options) andalso maps:merge(Default, Options) of
         #{timeout := Timeout, local := Local} = All when

@@ -1,16 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Loads the Rust core, and says what to do when that fails.
+%%% @doc Loads the native library and explains failures to load it.
 %%%
-%%% It is not a process and keeps no state: the VM knows whether a library is
-%%% loaded. It uses neither the file server nor any application, because the
-%%% carrier calls it while the node boots. It never falls back to the C
-%%% stand-in: one that is found is an error.
-%%%
-%%% Who may call: `barrel_p2p_dist' (before it listens), `barrel_p2p_app' (at
-%%% start), and every module that uses `barrel_p2p_nif' outside a running
-%%% application, such as `barrel_p2p_dist_auth'.
+%%% The module keeps no state. It uses neither the file server nor any application, because it runs while the node
+%%% boots. It never falls back to the C stub, and finding the stub is an error. Code that uses `barrel_p2p_nif' while the
+%%% application may not be running must call {@link ensure_loaded/0} first.
 -module(barrel_p2p_native).
 
 -include_lib("kernel/include/file.hrl").
@@ -21,18 +16,18 @@
 -export_type([options/0, reason/0]).
 
 -type options() :: #{
-    %% library to load instead of the one that file/0 names
+    %% Load this file instead of file/0.
     file => file:filename(),
-    %% accept the C stand-in; for the contract test
+    %% Accept the C stub. For tests.
     stub => boolean()
 }.
 -type reason() ::
     {not_found, File :: string()}
-    %% what erlang:load_nif/2 said
+    %% The error of erlang:load_nif/2.
     | {Kind :: atom(), File :: string(), Text :: string()}
-    %% the library has not all functions: it belongs to another version
+    %% Functions are missing, so the library belongs to another version.
     | {incomplete, File :: string(), [{atom(), arity()}]}
-    %% the C stand-in
+    %% The library is the C stub.
     | {stub, File :: string()}.
 
 -define(ENVIRONMENT, "BARREL_P2P_NIF").
@@ -41,7 +36,7 @@
 %%% API
 %%%===================================================================
 
-%% @doc Loads the library once; called again it answers the same at once.
+%% @doc Loads the library unless it is loaded.
 -spec ensure_loaded() -> ok | {error, reason()}.
 ensure_loaded() ->
     ensure_loaded(#{}).
@@ -53,7 +48,7 @@ ensure_loaded(Options) ->
             #{file := Given} -> Given;
             _ -> file()
         end,
-    case missing() of
+    case missing_nifs() of
         [] ->
             check_kind(File, Options);
         _ ->
@@ -74,8 +69,8 @@ file() ->
             File
     end.
 
-%% @doc The priv directory of this library. The code path does not know it when `-pa' names an ebin directory
-%% whose parent is not called barrel_p2p; the place of the module is used then.
+%% @doc Returns the priv directory of this application. Falls back to the location of the beam file if `-pa' names an
+%% ebin directory whose parent is not called barrel_p2p.
 -spec priv_dir() -> file:filename().
 priv_dir() ->
     case code:priv_dir(barrel_p2p) of
@@ -90,7 +85,7 @@ version() ->
     #{version := Version} = barrel_p2p_nif:build_info(),
     binary_to_list(Version).
 
-%% @doc A text for people: file, VM, what went wrong, and the remedy.
+%% @doc Formats an error with the file, the VM, the cause and the remedy.
 -spec format_error(reason()) -> iolist().
 format_error({not_found, File} = Reason) ->
     message(File, "there is no such file", remedy(Reason));
@@ -109,14 +104,14 @@ format_error({_Kind, File, Text} = Reason) ->
 priv_beside(Beam) when is_list(Beam) ->
     filename:join(filename:dirname(filename:dirname(Beam)), "priv");
 priv_beside(_NoFile) ->
-    %% preloaded from memory or cover-compiled: nothing to go by
+    %% A preloaded or cover-compiled module has no path.
     "priv".
 
 load(File) ->
     Base = filename:rootname(File, ".so"),
     case barrel_p2p_nif:load(Base) of
         ok ->
-            stick();
+            make_sticky();
         already_loaded ->
             ok;
         {error, {Kind, Text}} ->
@@ -126,14 +121,13 @@ load(File) ->
             end
     end.
 
-%% A reload of the module would take its native functions away, and with them
-%% every distribution channel of this node.
-stick() ->
+%% Reloading the module would unload its NIFs and end every distribution channel of this node.
+make_sticky() ->
     _ = code:stick_mod(barrel_p2p_nif),
     ok.
 
 check_functions(File, Options) ->
-    case missing() of
+    case missing_nifs() of
         [] -> check_kind(File, Options);
         Missing -> {error, {incomplete, File, Missing}}
     end.
@@ -145,7 +139,7 @@ check_kind(File, Options) ->
         {#{kind := native}, _} -> ok
     end.
 
-missing() ->
+missing_nifs() ->
     Exports = barrel_p2p_nif:module_info(exports) -- [{load, 1}, {module_info, 0}, {module_info, 1}],
     lists:sort(Exports) -- barrel_p2p_nif:module_info(nifs).
 
@@ -190,12 +184,12 @@ inside_archive(File) ->
     lists:any(
         fun(Part) -> lists:member(filename:extension(Part), [".ez", ".escript"]) end,
         filename:split(filename:dirname(File))
-    ) orelse escript_is_file(filename:dirname(File)).
+    ) orelse has_file_ancestor(filename:dirname(File)).
 
-%% An escript without extension: one of the parents is a file, not a directory.
-escript_is_file(Path) ->
+%% Detects an escript without extension: an ancestor of the path is a regular file.
+has_file_ancestor(Path) ->
     case {filename:dirname(Path), erl_prim_loader:read_file_info(Path)} of
         {Path, _} -> false;
         {_, {ok, #file_info{type = Type}}} -> Type =:= regular;
-        {Parent, error} -> escript_is_file(Parent)
+        {Parent, error} -> has_file_ancestor(Parent)
     end.

@@ -1,47 +1,47 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The boundary to the Rust core: native functions and nothing else.
+%%% @doc The native functions (NIFs) of the Rust core.
 %%%
-%%% Every function here is implemented by `priv/barrel_p2p_nif.so' (crate
-%%% `barrel_nif'), or by the C stand-in of `c_src_stub' which answers each call
-%%% with `native_stub'. Loading is the business of {@link barrel_p2p_native},
-%%% explicitly and not by `-on_load': an embedded OTP 25 release starts its
-%%% distribution before it runs on_load handlers.
+%%% They are implemented by `priv/barrel_p2p_nif.so' (crate `barrel_nif'), or by the C stub in `c_src_stub', which
+%%% raises `native_stub'. {@link barrel_p2p_native} loads the library. `-on_load' is not used, because an embedded OTP 25
+%%% release starts its distribution before it runs on_load handlers.
 %%%
-%%% No function blocks. Those that touch a file or a socket run on a dirty
-%%% scheduler. What takes time answers later with a message
-%%% `{barrel_p2p, Handle, Signal}':
+%%% No function blocks a normal scheduler. Functions that access a file or socket run on a dirty scheduler. Slow
+%%% operations and events are reported by a message `{barrel_p2p, Handle, Signal}'. In the table, `node' is an endpoint,
+%%% `stream' the stream of a distribution channel, and `pipe' the stream of an application.
 %%%
 %%% <pre>
-%%% Handle   Signal                     to            meaning
-%%% node     {secret, Id, Name}         secrets pid   a handshake asks for the secrets it may prove; answer with node_secret/3
-%%% node     {incoming, Stream, Peer}   acceptor pid  a peer opened a dist stream; take it with dist_owner/3
-%%% node     {down, Reason}             owner         the endpoint failed; the handle is dead
-%%% node     events                     gossip owner  something happened; call gossip_take/2 until it answers []
-%%% node     addresses                  gossip owner  interfaces or links have changed: where do others reach this node?
-%%% node     {way, Id, Name}            gossip owner  how is this node reached? answer with gossip_way/4
-%%% node     {views, Tag, A, P}         caller        the answer to gossip_views/2
-%%% node     {tree, Tag, Stats}         caller        the answer to gossip_tree/2
-%%% node     {sync_lags, Tag, Lags}     caller        the answer to gossip_sync_lags/2
-%%% node     {map_stats, Tag, Maps}     caller        the answer to map_stats/2
-%%% node     {identified, Tag, Result}  caller        the end of node_identify/4
-%%% node     {migrated, Tag, Result}    caller        the end of node_migrate/5
+%%% Handle   Signal                     receiver      meaning
+%%% node     {secret, Id, Name}         secrets pid   a handshake needs the accepted secrets; reply with node_secret/3
+%%% node     {incoming, Stream, Peer}   acceptor pid  a peer opened a dist stream; claim it with dist_owner/3
+%%% node     {down, Reason}             owner         the endpoint failed; the handle is unusable
+%%% node     events                     gossip owner  events are queued; call gossip_take/2 until it returns []
+%%% node     addresses                  gossip owner  interfaces or links changed; recompute this node's addresses
+%%% node     {way, Id, Name}            gossip owner  addresses and secret are needed to dial; reply with gossip_way/4
+%%% node     {views, Tag, A, P}         caller        the reply to gossip_views/2
+%%% node     {tree, Tag, Stats}         caller        the reply to gossip_tree/2
+%%% node     {sync_lags, Tag, Lags}     caller        the reply to gossip_sync_lags/2
+%%% node     {map_stats, Tag, Maps}     caller        the reply to map_stats/2
+%%% node     {identified, Tag, Result}  caller        the result of node_identify/4
+%%% node     {migrated, Tag, Result}    caller        the result of node_migrate/5
 %%% stream   {up, Peer}                 opener        dist_open/3 succeeded
 %%% stream   {failed, Reason}           opener        dist_open/3 failed
-%%% stream   readable                   input         packets wait; call dist_recv/2 until it answers []
+%%% stream   readable                   input         packets are queued; call dist_recv/2 until it returns []
 %%% stream   writable                   output        dist_send/2 may be called again
 %%% stream   {closed, Reason}           output        the stream has ended
-%%% node     {opened, Pipe, Tag, Peer}  of the tag    a peer opened a stream of an application; hand it on with stream_owner/4
+%%% node     {opened, Pipe, Tag, Peer}  pid of Tag    a peer opened a stream; transfer it with stream_owner/4
 %%% pipe     {up, Peer}                 opener        stream_open/4 succeeded
 %%% pipe     {failed, Reason}           opener        stream_open/4 failed
-%%% pipe     readable                   who waits     ask stream_recv/2 again
-%%% pipe     writable                   who waits     ask stream_send/3 again
-%%% log      ready                      log pid       call log_drain/0 until it answers []
+%%% pipe     readable                   waiter        call stream_recv/2 again
+%%% pipe     writable                   waiter        call stream_send/3 again
+%%% log      ready                      log pid       call log_drain/0 until it returns []
 %%% </pre>
 %%%
-%%% What a stream of an application brings goes to its owner as
-%%% `{barrel_p2p_stream, Pipe, Event}': see {@link barrel_p2p_streams}.
+%%% The signals `events', `ready' and the `readable' of a dist stream are sent once. The result `[]' re-arms them.
+%%%
+%%% The owner of an application stream receives its data and events as `{barrel_p2p_stream, Pipe, Event}', see
+%%% {@link barrel_p2p_streams}.
 -module(barrel_p2p_nif).
 
 %% Library
@@ -147,49 +147,49 @@
 
 -opaque node_handle() :: reference().
 -opaque stream() :: reference().
-%% a stream of an application
+%% The stream of an application.
 -opaque pipe() :: reference().
 -opaque trust() :: reference().
 -opaque lease() :: reference().
 -type public_key() :: <<_:256>>.
-%% `strict_vouched': a placed key may name its successor
+%% `strict_vouched' is `strict', but also accepts a new key that a placed key vouches for.
 -type trust_mode() :: tofu | strict | strict_vouched | off.
 -type peer() :: #{
-    %% proven node name, or for a client its host part alone
+    %% The authenticated node name, or only the host for a client.
     name := binary(),
     client := boolean(),
     key := public_key(),
     incarnation := non_neg_integer(),
-    %% where the peer's datagrams come from
+    %% The source address of the peer's datagrams.
     address := {inet:ip_address(), inet:port_number()},
-    %% this side dialled the link
+    %% Whether this node is the initiator of the link.
     dialled := boolean(),
-    %% bits of the hello that both sides have
+    %% The feature bits that both sides set in their hello.
     features := non_neg_integer()
 }.
 -type dial() :: #{
-    %% where to look when there is no link
+    %% Addresses to dial if there is no link.
     addresses := [{inet:ip_address(), inet:port_number()}],
-    %% whoever proves another key is refused, unless this one vouches for it; `undefined': the
-    %% trust store alone decides
+    %% The expected key. A peer with another key is refused, unless this key vouches for it. With `undefined' only the
+    %% trust store decides.
     key := public_key() | undefined,
     secret := binary(),
     timeout_ms := pos_integer()
 }.
-%% as `inet:setopts/2' has it
+%% As in `inet:setopts/2'.
 -type active() :: boolean() | once | 1..32767.
 -type open_opts() :: #{
-    %% node name of a member, host part alone for a client
+    %% The node name of a member, or only the host for a client.
     name := binary(),
     client := boolean(),
-    %% `undefined' = identity in memory
+    %% `undefined' keeps the identity in memory.
     key_dir := binary() | undefined,
-    %% `undefined' = certificate in memory
+    %% `undefined' keeps the certificate in memory.
     cert_dir := binary() | undefined,
     trust := trust(),
-    %% `any' = IPv6 and IPv4 on one socket
+    %% `any' binds one socket for IPv6 and IPv4.
     ip := any | inet:ip_address(),
-    %% tried in this order; 0 = any free port
+    %% Tried in this order. 0 means any free port.
     ports := [inet:port_number()],
     owner := pid(),
     secrets := pid(),
@@ -197,9 +197,9 @@
     keep_alive_ms := pos_integer(),
     idle_timeout_ms := pos_integer(),
     icmp_hints := boolean(),
-    %% links may move to other addresses
+    %% Whether links may move to other addresses.
     migration := boolean(),
-    %% silence after which this end of a link is moved to another port; 0 = never
+    %% Silence after which this end of a link moves to another port. 0 disables that.
     path_watchdog_ms := non_neg_integer(),
     threads := pos_integer(),
     send_window := pos_integer(),
@@ -209,12 +209,12 @@
     congestion := patient | cubic | bbr
 }.
 -type gossip_opts() :: #{
-    %% where others can dial this node, the most useful first; at most 4
+    %% At most 4 addresses at which other nodes can dial this one, best first.
     addresses := [{inet:ip_address(), inet:port_number()}],
-    %% others do not connect to this node by themselves
+    %% Other nodes do not connect to a hidden node automatically.
     hidden := boolean(),
     owner := pid(),
-    %% `undefined': five, and everybody in a small cluster
+    %% `undefined' means five, or all members in a small cluster.
     active_size := pos_integer() | undefined,
     small_cluster_size := non_neg_integer(),
     passive_size := pos_integer(),
@@ -229,11 +229,11 @@
     departed_ttl_ms := pos_integer(),
     max_clock_drift_ms := pos_integer(),
     contact_retry_ms := pos_integer(),
-    %% those that are asked until they have answered, also when this node is not alone
+    %% Contacts that are retried until they reply, even if this node has neighbours.
     contacts := [Name :: binary()],
     handshake_timeout_ms := pos_integer(),
     drain_timeout_ms := pos_integer(),
-    %% the file of the stores; `undefined' = nothing is kept, no map persists
+    %% The directory of the store file. `undefined' disables persistence.
     data_dir := binary() | undefined
 }.
 -type map_opts() :: #{
@@ -241,22 +241,22 @@
     prune_on_peer_down := boolean(),
     tombstone_ttl_ms := pos_integer()
 }.
-%% Names of nodes are binaries: whoever turns them into atoms counts them.
+%% Node names are binaries. Code that converts them must count them against the atom budget.
 -type told() ::
-    %% the gossip failed and begins anew, with empty stores; what follows is of the new one
+    %% The gossip node failed and restarted with empty stores. Later events come from the new one.
     restarted
     | joined
     | left
-    %% after `left': another node keeps the name of this one
+    %% Follows `left' if another node with the same name won the conflict.
     | name_lost
-    %% the members and services that a contact knew when it was joined precede this event
+    %% Follows the events for all members and services that the contact knew at the join.
     | {contact_joined, Name :: binary()}
     | {join_failed, Name :: binary(), Reason :: term()}
     | {peer_up, Name :: binary()}
     | {peer_down, Name :: binary(), graceful | nodedown | dropped | blocked}
     | {node_up, Name :: binary()}
     | {node_down, Name :: binary(), left | unreachable}
-    %% what is known of a member now, before the `node_up' or `node_down' that it is about
+    %% The current record of a member. Precedes the related `node_up' or `node_down'.
     | {member, Name :: binary(), #{
         key := public_key(),
         addresses := [{inet:ip_address(), inet:port_number()}],
@@ -267,58 +267,58 @@
     | {member_gone, Name :: binary()}
     | {partitioned, boolean()}
     | {service_up, Name :: binary(), Key :: binary(), Value :: binary()}
-    %% the name may be empty: of a node that is forgotten already
+    %% `Name' is empty if the node is already forgotten.
     | {service_down, Name :: binary(), Key :: binary(), Value :: binary(),
         removed | unreachable | left | restarted | forgotten}
-    %% what follows is the registry from the beginning
+    %% The following events replay the whole registry.
     | services_reset
-    %% all services there are have been told: after a reset, and after the first agreement with somebody
+    %% All services have been reported. Sent after a reset, and after the first completed sync.
     | services_complete
-    %% maps are named by 64 bits of the hash of their name
+    %% `Map' is 64 bits of the hash of the map's name.
     | {map_put, Map :: non_neg_integer(), Key :: binary(), Value :: binary()}
     | {map_removed, Map :: non_neg_integer(), Key :: binary()}
-    %% what others kept of a map that was opened is here: writes may be acknowledged
+    %% The entries that other nodes have of a newly opened map have arrived. Writes may be acknowledged.
     | {map_ready, Map :: non_neg_integer()}
-    %% a map was opened without what the disk has of it; told again with another cause
+    %% The map was opened without its entries on disk. Sent again if the cause changes.
     | {map_unread, Map :: non_neg_integer(), Cause :: binary()}
-    %% it has that now, which was told before
+    %% The entries on disk have now been read and reported.
     | {map_read, Map :: non_neg_integer()}
-    %% whether the file of the stores can be used
+    %% Whether the store file is usable.
     | {disk, ok | {error, #{text := binary(), file := binary(), remedy := binary()}}}
     | {broadcast, Body :: binary()}
-    %% a write was done or refused; what it changed was told before
+    %% The result of a write. Follows the events for its changes.
     | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted, [Key :: binary()]} | {error, write_error()}}
-    %% for the log
+    %% A text to log.
     | {info, binary()}.
-%% `{disk, Text}': it is not durable. It is seen, it is tried again, it may be lost with this node.
-%% `full' is the budget of a store; `reserved' an empty value, or a key that begins with a zero byte.
-%% `not_found' and `up' are answers to `gossip_forget/3' alone.
+%% `{disk, Text}': the write is visible but not durable. It is retried, and may be lost if this node stops.
+%% `full': the store has reached its limit. `reserved': an empty value, or a key that begins with a zero byte.
+%% Only `gossip_forget/3' gives `not_found' and `up'.
 -type write_error() :: too_large | full | reserved | no_such_map | busy | not_found | up | {disk, Text :: binary()}.
 -type trusted() :: #{
     name := binary(),
     client := boolean(),
     key := public_key(),
     fingerprint := binary(),
-    %% seconds since the epoch, from the file
+    %% Seconds since the epoch, from the file.
     added_at := non_neg_integer(),
-    %% seconds since the epoch; `undefined' when its node was not seen since the key was placed
+    %% Seconds since the epoch, or `undefined' if the node was not seen since the key was placed.
     last_seen := non_neg_integer() | undefined,
-    %% `tofu': pinned at the first contact
+    %% `tofu' means pinned at the first contact.
     origin := tofu | placed,
-    %% `false': in memory, until its node has shown that it stays
+    %% `false' while the key is only in memory, because its node may be short-lived.
     written := boolean()
 }.
 -type refused_key() :: #{
-    %% node name, or the host of a client
+    %% The node name, or the host of a client.
     name := binary(),
     client := boolean(),
     key := public_key(),
-    %% seconds since the epoch
+    %% Seconds since the epoch.
     refused_at := non_neg_integer()
 }.
 -type trust_counts() :: #{
     pins := non_neg_integer(),
-    %% keys that are in memory
+    %% Keys that are only in memory.
     held := non_neg_integer(),
     max_pins := pos_integer()
 }.
@@ -333,14 +333,13 @@
 %%% Library
 %%%===================================================================
 
-%% @doc What was built: `#{name, version, kind => native | stub, rustc, features}'.
+%% @doc Describes the loaded library: `#{name, version, kind => native | stub, rustc, features}'.
 -spec build_info() -> map().
 build_info() -> not_loaded().
 
-%% @doc Loads the library `File' (its name without `.so'); for `barrel_p2p_native' only.
-%% The one function that stays Erlang: `erlang:load_nif/2' serves the module that calls it,
-%% and writes its stubs over the code of all functions of the library, also of one that has
-%% yet to return.
+%% @doc Loads the library `File', named without `.so'. Use {@link barrel_p2p_native} instead.
+%% This function must be in this module, because `erlang:load_nif/2' loads into its caller. It must not be a NIF, because
+%% loading overwrites the code of every NIF, even one that is running.
 -spec load(File :: string()) -> ok | already_loaded | {error, {atom(), string()}}.
 load(File) ->
     case erlang:load_nif(File, 0) of
@@ -352,11 +351,11 @@ load(File) ->
 -spec log_attach(pid()) -> ok.
 log_attach(_Pid) -> not_loaded().
 
-%% @doc Takes at most 64 log entries, oldest first; `[]' arms the bell again.
+%% @doc Returns at most 64 log entries, oldest first. `[]' re-arms the `ready' signal.
 -spec log_drain() -> [log_entry()].
 log_drain() -> not_loaded().
 
-%% @doc The least severe level that Rust hands up. Takes effect at once.
+%% @doc Sets the least severe level that Rust logs. Takes effect immediately.
 -spec log_level(error | warning | notice | info | debug | none) -> ok.
 log_level(_Level) -> not_loaded().
 
@@ -376,12 +375,12 @@ load_keypair(_Dir) -> not_loaded().
 -spec save_keypair(Dir :: binary(), public_key(), <<_:256>>) -> ok | {error, term()}.
 save_keypair(_Dir, _Public, _Secret) -> not_loaded().
 
-%% @doc Loads the pair in `Dir', or makes and saves one; answers the public key.
+%% @doc Loads the pair in `Dir', or generates and saves one. Returns the public key.
 -spec ensure_keypair(Dir :: binary()) -> {ok, public_key()} | {error, term()}.
 ensure_keypair(_Dir) -> not_loaded().
 
-%% @doc Gives a directory a new pair, for which the old key vouches so many milliseconds. Answers the new key, and
-%% where the old files are. A running endpoint keeps the old pair until it is opened again.
+%% @doc Replaces the pair in `Dir'. The old key vouches for the new one for `OverlapMs'. Returns the new key and the
+%% directory of the old files. An open endpoint keeps the old pair until it is reopened.
 -spec rotate_keypair(Dir :: binary(), OverlapMs :: pos_integer()) ->
     {ok, public_key(), Backup :: binary()} | {error, term()}.
 rotate_keypair(_Dir, _OverlapMs) -> not_loaded().
@@ -390,7 +389,7 @@ rotate_keypair(_Dir, _OverlapMs) -> not_loaded().
 -spec fingerprint(public_key()) -> binary().
 fingerprint(_Key) -> not_loaded().
 
-%% @doc Opens the trust store of a key directory; one store per directory, however often it is opened.
+%% @doc Opens the trust store of a key directory. All handles for one directory share one store.
 -spec trust_open(Dir :: binary() | undefined, trust_mode(), MaxPins :: pos_integer()) ->
     {ok, trust()} | {error, term()}.
 trust_open(_Dir, _Mode, _MaxPins) -> not_loaded().
@@ -398,14 +397,14 @@ trust_open(_Dir, _Mode, _MaxPins) -> not_loaded().
 -spec trust_set_mode(trust(), trust_mode()) -> ok.
 trust_set_mode(_Trust, _Mode) -> not_loaded().
 
-%% @doc The mode; `strict' also for `strict_vouched'.
+%% @doc Returns the mode. `strict_vouched' is reported as `strict'.
 -spec trust_mode(trust()) -> tofu | strict | off.
 trust_mode(_Trust) -> not_loaded().
 
 -spec trust_lookup(trust(), Name :: binary()) -> {ok, public_key()} | {error, not_found | term()}.
 trust_lookup(_Trust, _Name) -> not_loaded().
 
-%% @doc Places a key; `new' refuses to replace a different one with `key_mismatch'.
+%% @doc Places a key. With `new', returns `{error, key_mismatch}' instead of replacing a different key.
 -spec trust_store(trust(), Name :: binary(), public_key(), new | replace) ->
     ok | {error, key_mismatch | too_many_pins | bad_name | term()}.
 trust_store(_Trust, _Name, _Key, _How) -> not_loaded().
@@ -424,38 +423,38 @@ trust_list(_Trust) -> not_loaded().
 -spec trust_refused(trust()) -> [refused_key()].
 trust_refused(_Trust) -> not_loaded().
 
-%% @doc How many keys of members there are.
+%% @doc Returns the number of member keys and its limit.
 -spec trust_counts(trust()) -> {ok, trust_counts()} | {error, term()}.
 trust_counts(_Trust) -> not_loaded().
 
-%% @doc These nodes are here now. Writes the dates of all nodes that were seen since the last call.
+%% @doc Marks `Names' as seen now, and writes the last-seen times of all nodes seen since the previous call.
 -spec trust_saw(trust(), Names :: [binary()]) -> ok | {error, term()}.
 trust_saw(_Trust, _Names) -> not_loaded().
 
 %%%===================================================================
-%%% Endpoint files: <Dir>/<node>.endpoint, locked while their node lives
+%%% Endpoint files: <Dir>/<node>.endpoint, locked while their node runs
 %%%===================================================================
 
-%% @doc Publishes where a node listens. `duplicate_name' when a living process holds the name.
+%% @doc Publishes where a node listens. Returns `{error, duplicate_name}' if a running process holds the name.
 -spec lease_publish(Dir :: binary(), Name :: binary(), Host :: binary(), inet:port_number()) ->
     {ok, lease()} | {error, duplicate_name | term()}.
 lease_publish(_Dir, _Name, _Host, _Port) -> not_loaded().
 
-%% @doc Writes the file again when it is gone, was replaced or overwritten. `duplicate_name' when another living process
-%% has taken the name meanwhile. After an error it may be tried again.
+%% @doc Rewrites the file if it was deleted, replaced or overwritten. Returns `{error, duplicate_name}' if another running
+%% process has taken the name. May be retried after an error.
 -spec lease_renew(lease()) -> {ok, intact | restored} | {error, duplicate_name | released | term()}.
 lease_renew(_Lease) -> not_loaded().
 
-%% @doc Withdraws the file. Also done when the handle is garbage-collected.
+%% @doc Removes the file. Garbage collection of the handle does the same.
 -spec lease_release(lease()) -> ok.
 lease_release(_Lease) -> not_loaded().
 
-%% @doc Where a living node listens; a file left by a dead one answers `stale'.
+%% @doc Returns where a running node listens, or `{error, stale}' for a file left by a dead node.
 -spec lease_lookup(Dir :: binary(), Name :: binary()) ->
     {ok, Host :: binary(), inet:port_number()} | {error, not_found | stale | term()}.
 lease_lookup(_Dir, _Name) -> not_loaded().
 
-%% @doc All living nodes of the directory.
+%% @doc Returns the running nodes that are published in `Dir'.
 -spec lease_list(Dir :: binary()) -> {ok, [{Name :: binary(), Host :: binary(), inet:port_number()}]} | {error, term()}.
 lease_list(_Dir) -> not_loaded().
 
@@ -470,55 +469,56 @@ lease_list(_Dir) -> not_loaded().
         port := inet:port_number(),
         key := public_key(),
         incarnation := non_neg_integer(),
-        %% `false': the key is in memory until node_write_key/2
+        %% If `false', the key stays in memory until node_write_key/2.
         written := boolean()
     }}
     | {error, term()}.
 node_open(_Opts) -> not_loaded().
 
-%% @doc A handle without an endpoint, for a VM that is not distributed: its gossip serves
-%% this VM alone. Closed with `Owner'.
+%% @doc Returns a handle without an endpoint, for a VM that is not distributed. Its gossip node serves only this VM.
+%% The handle closes when `Owner' exits.
 -spec node_alone(Name :: binary(), Owner :: pid()) -> {ok, node_handle()} | {error, term()}.
 node_alone(_Name, _Owner) -> not_loaded().
 
-%% @doc Flushes what was taken, closes every link with CONNECTION_CLOSE and the socket. What a
-%% peer has not taken is lost after `Ms', and when it takes nothing for half a second.
+%% @doc Flushes queued data, closes every link with CONNECTION_CLOSE, and closes the socket. Unsent data is dropped after
+%% `Ms', or when its peer has accepted nothing for half a second.
 -spec node_close(node_handle(), Ms :: non_neg_integer()) -> ok.
 node_close(_Node, _Ms) -> not_loaded().
 
-%% @doc Makes `Pid' the receiver of incoming dist streams, at first those that wait.
+%% @doc Makes `Pid' the receiver of incoming dist streams, starting with those already queued.
 -spec node_acceptor(node_handle(), pid()) -> ok | {error, closed}.
 node_acceptor(_Node, _Pid) -> not_loaded().
 
-%% @doc Answers `{secret, Id, Name}' with the secrets that the peer may prove.
+%% @doc Replies to `{secret, Id, Name}' with the secrets that the peer may prove.
 -spec node_secret(node_handle(), Id :: non_neg_integer(), Secrets :: [binary()]) -> ok.
 node_secret(_Node, _Id, _Secrets) -> not_loaded().
 
-%% @doc `address', `links' (how many), `small_buffer', `handshakes' and `migrations' by outcome, and what has gone through the socket: `sent_bytes', `received_bytes'.
+%% @doc Returns `address', `links' (a count), `small_buffer', `handshakes' and `migrations' (counts by outcome), and the
+%% socket's `sent_bytes' and `received_bytes'.
 -spec node_info(node_handle()) -> map() | {error, closed}.
 node_info(_Node) -> not_loaded().
 
-%% @doc One map per link: peer(), with `local' (the address of this end), `streams', `rtt_us', `latest_rtt_us', `min_rtt_us', `rtt_var_us', `mtu', `cwnd',
-%% `in_flight', `sent_bytes', `received_bytes', `sent_packets', `lost_packets', `doubts' (ICMP said that its port is
-%% closed), `draining'.
+%% @doc Returns one map per link: the keys of {@type peer()}, `local' (the address of this end), `streams', `rtt_us',
+%% `latest_rtt_us', `min_rtt_us', `rtt_var_us', `mtu', `cwnd', `in_flight', `sent_bytes', `received_bytes',
+%% `sent_packets', `lost_packets', `doubts' (ICMP reports that the peer's port is closed) and `draining'.
 -spec node_links(node_handle()) -> [map()].
 node_links(_Node) -> not_loaded().
 
-%% @doc `Used': the addresses of this machine that links to other machines use, that of most links first, then those by which
-%% `Others' would be reached. `Seen': where peers see this endpoint, the latest link first. Sends nothing.
+%% @doc `Used' lists the local addresses of links to other machines, most used first, and then the source addresses for
+%% `Others'. `Seen' lists the addresses at which peers see this endpoint, newest link first. Sends no packet.
 -spec node_sources(node_handle(), Others :: [Address]) -> {Used :: [inet:ip_address()], Seen :: [Address]} when
     Address :: {inet:ip_address(), inet:port_number()}.
 node_sources(_Node, _Others) -> not_loaded().
 
-%% @doc Makes a link to whichever member is at an address. The caller gets
+%% @doc Opens a link to the member at an address, whatever its name. The caller receives
 %% `{barrel_p2p, Node, {identified, Tag, {ok, Name} | {error, Reason}}}', with the reasons of {@link dist_open/3}.
 -spec node_identify(node_handle(), Tag :: non_neg_integer(), {inet:ip_address(), inet:port_number()}, Secret :: binary()) ->
     ok | {error, closed}.
 node_identify(_Node, _Tag, _Address, _Secret) -> not_loaded().
 
-%% @doc Moves this end of the links to a member to another socket, at this address, or at that of the endpoint and
-%% any port. The caller hears `{barrel_p2p, Node, {migrated, Tag, ok | {error, Reason}}}'; after an error one
-%% stayed where it was.
+%% @doc Moves this end of the links to a member to a new socket, bound to `Local' or else to the endpoint's address and
+%% any port. The caller receives `{barrel_p2p, Node, {migrated, Tag, ok | {error, Reason}}}'. A link that fails to move
+%% keeps its path.
 -spec node_migrate(
     node_handle(),
     Tag :: non_neg_integer(),
@@ -528,22 +528,22 @@ node_identify(_Node, _Tag, _Address, _Secret) -> not_loaded().
 ) -> ok | {error, closed}.
 node_migrate(_Node, _Tag, _Name, _Local, _TimeoutMs) -> not_loaded().
 
-%% @doc From now on every datagram to or from these addresses is dropped, and no others: a
-%% network that is cut, for tests. Nothing that comes over the network can ask for it.
+%% @doc Simulates a partition in tests: drops every datagram to or from these addresses. Replaces the previous list.
+%% No network message can trigger this.
 -spec node_cut(node_handle(), [{inet:ip_address(), inet:port_number()}]) -> ok | {error, closed}.
 node_cut(_Node, _Addresses) -> not_loaded().
 
-%% @doc Closes the links whose key is not trusted any more, to that node or to anybody, and forgets members whose key
-%% is refused now. For after a change of the trust store.
+%% @doc Closes the links whose key is no longer trusted, to one node or to all (`undefined'), and forgets the members
+%% whose key is now refused. Call it after a change of the trust store.
 -spec node_distrust(node_handle(), Name :: binary() | undefined) -> ok | {error, closed}.
 node_distrust(_Node, _Name) -> not_loaded().
 
-%% @doc Writes key and certificate of a new node, which are in memory until then.
+%% @doc Writes the key and certificate of a new node, which are only in memory before.
 -spec node_write_key(node_handle(), CertDir :: binary() | undefined) -> ok | {error, closed | term()}.
 node_write_key(_Node, _CertDir) -> not_loaded().
 
-%% @doc Makes a new certificate and key in a directory, and has the endpoint use them for later connections. Answers
-%% where the old files are. An operator's own certificate is not touched.
+%% @doc Generates a new certificate and key in `Dir', which the endpoint uses for later connections. Returns the
+%% directory of the old files. A certificate supplied by the operator is not replaced.
 -spec rotate_certificate(Dir :: binary(), node_handle() | undefined) -> {ok, Backup :: binary()} | {error, term()}.
 rotate_certificate(_Dir, _Node) -> not_loaded().
 
@@ -551,47 +551,46 @@ rotate_certificate(_Dir, _Node) -> not_loaded().
 %%% Membership, services and broadcasts
 %%%===================================================================
 
-%% @doc Starts the gossip of an open endpoint; it ends with the endpoint.
+%% @doc Starts the gossip node of an open endpoint. It stops when the endpoint closes.
 -spec gossip_start(node_handle(), gossip_opts()) -> ok | {error, closed | term()}.
 gossip_start(_Node, _Opts) -> not_loaded().
 
-%% @doc Answers `{way, Id, Name}': where else that node may be, and the secret shared with it.
+%% @doc Replies to `{way, Id, Name}' with additional addresses of that node and the secret shared with it.
 -spec gossip_way(node_handle(), Id :: non_neg_integer(), [{inet:ip_address(), inet:port_number()}], Secret :: binary()) ->
     ok | {error, closed}.
 gossip_way(_Node, _Id, _Addresses, _Secret) -> not_loaded().
 
-%% @doc Joins through a node, again and again for as long as this one is alone, or the other is one of `contacts'
-%% and has not answered.
+%% @doc Joins through a node. Retries while this node has no neighbour, or, if `Name' is in `contacts', until it replies.
 -spec gossip_join(node_handle(), Name :: binary()) -> ok | {error, busy | closed}.
 gossip_join(_Node, _Name) -> not_loaded().
 
 -spec gossip_leave(node_handle()) -> ok | {error, busy | closed}.
 gossip_leave(_Node) -> not_loaded().
 
-%% @doc Announces where this node is reached, the most useful address first, and its outside address if it has one.
-%% A record has four places for all of them, of which a hidden node needs one.
+%% @doc Announces the addresses of this node, best first, and its outside address, if any. A member record has four slots
+%% for all of them. The hidden flag occupies one.
 -spec gossip_addresses(node_handle(), [Address], Outside :: [Address], IsHidden :: boolean()) -> ok | {error, busy | closed} when
     Address :: {inet:ip_address(), inet:port_number()}.
 gossip_addresses(_Node, _Addresses, _Outside, _IsHidden) -> not_loaded().
 
-%% @doc Lets all members forget one that is unreachable. `{written, Id, Result}' follows among the events.
+%% @doc Makes all members forget an unreachable member. The event `{written, Id, Result}' follows.
 -spec gossip_forget(node_handle(), Id :: non_neg_integer(), Name :: binary()) -> ok | {error, busy | closed}.
 gossip_forget(_Node, _Id, _Name) -> not_loaded().
 
-%% @doc Asks for the views; the caller hears `{barrel_p2p, Node, {views, Tag, Active, Passive}}'.
+%% @doc Requests the views. The caller receives `{barrel_p2p, Node, {views, Tag, Active, Passive}}'.
 -spec gossip_views(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_views(_Node, _Tag) -> not_loaded().
 
-%% @doc Asks for the figures of the broadcast tree; the caller hears `{barrel_p2p, Node, {tree, Tag, Stats}}'.
+%% @doc Requests the statistics of the broadcast tree. The caller receives `{barrel_p2p, Node, {tree, Tag, Stats}}'.
 -spec gossip_tree(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_tree(_Node, _Tag) -> not_loaded().
 
-%% @doc Asks how many milliseconds ago each store was last found equal to that of another node; the caller hears
-%% `{barrel_p2p, Node, {sync_lags, Tag, [{members | services | maps, Ms}]}}'. Maps have an element each.
+%% @doc Requests the milliseconds since each store was last found equal to that of another node. The caller receives
+%% `{barrel_p2p, Node, {sync_lags, Tag, [{members | services | maps, Ms}]}}', with one element per map.
 -spec gossip_sync_lags(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_sync_lags(_Node, _Tag) -> not_loaded().
 
-%% @doc Registers or changes an entry of this node. `{written, Id, Result}' follows among the events.
+%% @doc Registers or updates a service of this node. The event `{written, Id, Result}' follows.
 -spec gossip_register(node_handle(), Id :: non_neg_integer(), Key :: binary(), Value :: binary()) ->
     ok | {error, busy | closed}.
 gossip_register(_Node, _Id, _Key, _Value) -> not_loaded().
@@ -599,11 +598,11 @@ gossip_register(_Node, _Id, _Key, _Value) -> not_loaded().
 -spec gossip_unregister(node_handle(), Id :: non_neg_integer(), Key :: binary()) -> ok | {error, busy | closed}.
 gossip_unregister(_Node, _Id, _Key) -> not_loaded().
 
-%% @doc Sends a message to all members. `{written, Id, Result}' follows; `full' is for too much at once.
+%% @doc Broadcasts to all members. The event `{written, Id, Result}' follows, with `full' if too much is pending.
 -spec gossip_broadcast(node_handle(), Id :: non_neg_integer(), Body :: binary()) -> ok | {error, busy | closed}.
 gossip_broadcast(_Node, _Id, _Body) -> not_loaded().
 
-%% @doc Takes events, oldest first, at most `Most'; `[]' arms the bell.
+%% @doc Returns at most `Most' events, oldest first. `[]' re-arms the `events' signal.
 -spec gossip_take(node_handle(), Most :: pos_integer()) -> [told()] | {error, closed}.
 gossip_take(_Node, _Most) -> not_loaded().
 
@@ -611,11 +610,12 @@ gossip_take(_Node, _Most) -> not_loaded().
 %%% The clock
 %%%===================================================================
 
-%% @doc A stamp: 48 bits of milliseconds above a counter of 16 bits. Each is greater than all before.
+%% @doc Returns a strictly increasing timestamp: 48 bits of milliseconds followed by a 16-bit counter.
 -spec hlc_now() -> non_neg_integer().
 hlc_now() -> not_loaded().
 
-%% @doc Takes a stamp of another node and gives the next one, unless it is too far ahead: by so many milliseconds.
+%% @doc Merges a timestamp of another node into the clock and returns the next one. Fails if `Stamp' is more than
+%% `MaxDriftMs' ahead.
 -spec hlc_update(Stamp :: non_neg_integer(), MaxDriftMs :: non_neg_integer()) ->
     {ok, non_neg_integer()} | {error, AheadMs :: non_neg_integer()}.
 hlc_update(_Stamp, _MaxDriftMs) -> not_loaded().
@@ -624,59 +624,59 @@ hlc_update(_Stamp, _MaxDriftMs) -> not_loaded().
 %%% Replicated maps
 %%%===================================================================
 
-%% @doc The number that stands for a map, from its name.
+%% @doc Returns the id of the map with this name.
 -spec map_id(Name :: binary()) -> non_neg_integer().
 map_id(_Name) -> not_loaded().
 
-%% @doc Keeps a map here, with what the disk has of it if it is to persist. `{written, Id, Result}' follows among
-%% the events, and `{map_ready, Map}'; both also when it is open.
+%% @doc Opens a map on this node and loads it from disk if it is persistent. The events `{written, Id, Result}' and
+%% `{map_ready, Map}' follow, even if the map is already open.
 -spec map_open(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), map_opts()) ->
     ok | {error, busy | closed}.
 map_open(_Node, _Id, _Map, _Opts) -> not_loaded().
 
-%% @doc Keeps a map no longer, here and on the disk. `{written, Id, ok}' follows.
+%% @doc Drops this node's copy of a map, in memory and on disk. The event `{written, Id, ok}' follows.
 -spec map_close(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer()) -> ok | {error, busy | closed}.
 map_close(_Node, _Id, _Map) -> not_loaded().
 
-%% @doc Writes a value. `{written, Id, Result}' follows, behind what it changed; if the map persists, when the
-%% value is durable.
+%% @doc Writes a value. The event `{written, Id, Result}' follows the events for the change. For a persistent map it is
+%% sent when the value is durable.
 -spec map_put(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary(), Value :: binary()) ->
     ok | {error, busy | closed}.
 map_put(_Node, _Id, _Map, _Key, _Value) -> not_loaded().
 
-%% @doc Writes a value that a reader has from before the gossip began anew. All that anybody knows of the key wins
-%% against it. If only `Alone', it is not written where something of others has come since. `{written, Id, Result}' follows
-%% as for a value.
+%% @doc Restores a value that Erlang has cached from before a restart of the gossip node. Any other version of the key
+%% wins against it. If `Alone' is true, it is skipped when entries of other nodes have arrived since the restart.
+%% The result is reported as for {@link map_put/5}.
 -spec map_recall(node_handle(), Id, Map, Key :: binary(), Value :: binary(), Alone :: boolean()) ->
     ok | {error, busy | closed}
 when
     Id :: non_neg_integer(), Map :: non_neg_integer().
 map_recall(_Node, _Id, _Map, _Key, _Value, _Alone) -> not_loaded().
 
-%% @doc Removes a key, also one that is not there. `{written, Id, Result}' follows as for a value.
+%% @doc Removes a key, even one that is absent. The result is reported as for {@link map_put/5}.
 -spec map_remove(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Key :: binary()) ->
     ok | {error, busy | closed}.
 map_remove(_Node, _Id, _Map, _Key) -> not_loaded().
 
-%% @doc This value of another node is not to be shown here. `{map_removed, Map, Key}' follows, unless the key has
-%% another value by then.
+%% @doc Hides a value written by another node on this node. The event `{map_removed, Map, Key}' follows, unless the key
+%% has another value by then.
 -spec map_reject(node_handle(), Map :: non_neg_integer(), Key :: binary(), Value :: binary()) ->
     ok | {error, busy | closed}.
 map_reject(_Node, _Map, _Key, _Value) -> not_loaded().
 
-%% @doc Tells again what is shown, of the keys behind `After' in the order of their bytes: up to a thousand
-%% `map_put' among the events, then `{written, Id, ok | {more, Last} | {error, no_such_map}}'.
+%% @doc Replays the visible entries with keys after `After', in byte order. Up to 1000 `map_put' events follow, and then
+%% `{written, Id, ok | {more, Last} | {error, no_such_map}}'.
 -spec map_show(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), After :: binary()) ->
     ok | {error, busy | closed}.
 map_show(_Node, _Id, _Map, _After) -> not_loaded().
 
-%% @doc Sorts keys by the time when their values were written, the newest first. `{written, Id, {sorted, Keys}}' follows among
-%% the events, without those that have no value. It describes the entries as of the preceding events.
+%% @doc Sorts keys by write time, newest first, omitting keys without a value. The event `{written, Id, {sorted, Keys}}'
+%% follows. It is consistent with the preceding events.
 -spec map_sort(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Keys :: [binary()]) ->
     ok | {error, busy | closed}.
 map_sort(_Node, _Id, _Map, _Keys) -> not_loaded().
 
-%% @doc Asks how much each map holds and may hold. The answer is a message to the caller,
+%% @doc Requests the size and limits of each map. The caller receives
 %% `{barrel_p2p, Node, {map_stats, Tag, [{Map, barrel_p2p_map_stats:stats()}]}}'.
 -spec map_stats(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 map_stats(_Node, _Tag) -> not_loaded().
@@ -685,33 +685,33 @@ map_stats(_Node, _Tag) -> not_loaded().
 %%% One distribution channel
 %%%===================================================================
 
-%% @doc Opens a dist stream to a member, over the existing link or a new one to one of `Addresses'.
-%% The caller becomes owner of both directions and hears `{up, Peer}' or `{failed, Reason}'.
+%% @doc Opens a dist stream to a member, over the existing link or a new one to one of `addresses'. The caller owns both
+%% directions and receives `{up, Peer}' or `{failed, Reason}'.
 -spec dist_open(node_handle(), Name :: binary(), dial()) -> stream() | {error, closed}.
 dist_open(_Node, _Name, _Opts) -> not_loaded().
 
-%% @doc Hands a direction to another process; its death closes the stream.
+%% @doc Transfers a direction to another process. The stream closes when that process exits.
 -spec dist_owner(stream(), input | output | both, pid()) -> ok | {error, closed}.
 dist_owner(_Stream, _Direction, _Pid) -> not_loaded().
 
 -spec dist_peer(stream()) -> peer() | {error, closed}.
 dist_peer(_Stream) -> not_loaded().
 
-%% @doc A number with which one driver port can be opened for this stream.
+%% @doc Returns a single-use token for opening a driver port on this stream.
 -spec dist_port_token(stream()) -> pos_integer().
 dist_port_token(_Stream) -> not_loaded().
 
-%% @doc Starts or stops to measure the processor time of the driver's callbacks. Answers the figures since the last call.
+%% @doc Starts or stops measuring the CPU time of the driver's callbacks. Returns the statistics since the previous call.
 -spec dist_port_timing(boolean()) ->
     {Calls :: non_neg_integer(), Over1Ms :: non_neg_integer(), LongestUs :: non_neg_integer()}.
 dist_port_timing(_On) -> not_loaded().
 
-%% @doc Queues whole packets, each as `erlang:dist_ctrl_get_data/1' gives it with `get_size'.
-%% All of them are taken, also when the answer is `busy': wait for `writable' then.
+%% @doc Queues whole packets, in the form that `erlang:dist_ctrl_get_data/1' returns with `get_size'. All packets are
+%% queued even if the result is `busy'. The caller must then wait for `writable'.
 -spec dist_send(stream(), [packet()]) -> ok | busy | {error, closed}.
 dist_send(_Stream, _Packets) -> not_loaded().
 
-%% @doc Takes whole packets, oldest first, about `Max' bytes; a tick is `<<>>'. `[]' arms the bell.
+%% @doc Returns about `Max' bytes of whole packets, oldest first. A tick is `<<>>'. `[]' re-arms the `readable' signal.
 -spec dist_recv(stream(), Max :: pos_integer()) -> [binary()] | {error, Reason :: term()}.
 dist_recv(_Stream, _Max) -> not_loaded().
 
@@ -731,7 +731,7 @@ dist_close(_Stream) -> not_loaded().
 %%% Streams of applications
 %%%===================================================================
 
-%% @doc Makes a process hear of the streams that peers open with this tag; `undefined': they are refused.
+%% @doc Sets the process that receives incoming streams with this tag. With `undefined' they are refused.
 -spec stream_tag(node_handle(), Tag :: binary(), pid() | undefined) -> ok.
 stream_tag(_Node, _Tag, _Pid) -> not_loaded().
 
@@ -739,36 +739,36 @@ stream_tag(_Node, _Tag, _Pid) -> not_loaded().
 -spec stream_open(node_handle(), Name :: binary(), Tag :: binary(), dial()) -> pipe() | {error, closed}.
 stream_open(_Node, _Name, _Tag, _Dial) -> not_loaded().
 
-%% @doc Hands a stream to another process; its death closes the stream. It is told the events of
-%% the list first, then what the active mode gives it.
+%% @doc Transfers a stream to another process. The stream closes when that process exits. The new owner receives the
+%% events in `First', and then messages according to the active mode.
 -spec stream_owner(pipe(), pid(), First :: [term()], active()) -> ok | {error, not_owner}.
 stream_owner(_Pipe, _Pid, _First, _Active) -> not_loaded().
 
-%% @doc Sets the active mode, and answers the one before. `held': the owner is told nothing at all
-%% until stream_owner/4 has given the stream to another one.
+%% @doc Sets the active mode and returns the previous one. `held' suppresses all messages until stream_owner/4 has
+%% transferred the stream.
 -spec stream_active(pipe(), active() | held) -> {ok, active()}.
 stream_active(_Pipe, _Active) -> not_loaded().
 
 -spec stream_priority(pipe(), 0..255) -> ok.
 stream_priority(_Pipe, _Priority) -> not_loaded().
 
-%% @doc Queues all of it, and then, if `Fin', the end of this direction. `full': nothing was
-%% taken, and the caller is told `writable' once.
+%% @doc Queues all parts and, if `Fin' is true, the end of this direction. On `full' nothing is queued, and the caller
+%% later receives one `writable'.
 -spec stream_send(pipe(), [binary()], Fin :: boolean()) -> ok | full | {error, closed | {reset, non_neg_integer()}}.
 stream_send(_Pipe, _Parts, _Fin) -> not_loaded().
 
-%% @doc Takes exactly so many bytes, or with 0 what is there. `wait': the caller is told
-%% `readable' once. `einval': the stream is active.
+%% @doc Returns exactly `Length' bytes, or all available bytes if it is 0. On `wait' the caller later receives one
+%% `readable'. Returns `{error, einval}' for an active stream.
 -spec stream_recv(pipe(), Length :: non_neg_integer()) ->
     {ok, binary()} | wait | {error, einval | fin | closed | {reset, non_neg_integer()}}.
 stream_recv(_Pipe, _Length) -> not_loaded().
 
-%% @doc The same on a dirty scheduler.
+%% @doc Like {@link stream_recv/2}, on a dirty scheduler.
 -spec stream_recv_large(pipe(), Length :: non_neg_integer()) ->
     {ok, binary()} | wait | {error, einval | fin | closed | {reset, non_neg_integer()}}.
 stream_recv_large(_Pipe, _Length) -> not_loaded().
 
-%% @doc The caller waits no longer. It may have been told already.
+%% @doc Cancels the caller's wait for `readable' or `writable'. The signal may already be in its mailbox.
 -spec stream_give_up(pipe()) -> ok.
 stream_give_up(_Pipe) -> not_loaded().
 
@@ -776,7 +776,7 @@ stream_give_up(_Pipe) -> not_loaded().
 -spec stream_close(pipe()) -> ok.
 stream_close(_Pipe) -> not_loaded().
 
-%% @doc Ends the stream at once; the peer is told the code.
+%% @doc Aborts the stream immediately and sends `Code' to the peer.
 -spec stream_reset(pipe(), Code :: 0..16#ffffffff) -> ok.
 stream_reset(_Pipe, _Code) -> not_loaded().
 
@@ -793,6 +793,6 @@ stream_list(_Node) -> not_loaded().
 %%% Internal
 %%%===================================================================
 
-%% `term()', not `no_return()': dialyzer must believe that native functions return.
+%% Returns `term()', not `no_return()', so that dialyzer assumes that the NIFs return.
 -spec not_loaded() -> term().
 not_loaded() -> erlang:nif_error(native_not_loaded).

@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Keeps the files by which this node is found: its endpoint files and the socket of the operator's tool.
+%%% @doc Maintains the files by which this node is found: its endpoint files and the admin socket.
 %%%
-%%% They lie in directories of temporary files, which are cleaned, or which end with a login. A process looks at them
-%%% every 30 seconds and writes again what is gone. The same process makes all changes of endpoint files, so that two
-%%% of them never meet. Where it does not run, which is while a node boots, the caller changes them itself.
+%%% They are in temporary directories, which may be cleaned or removed at logout. This server checks them every 30
+%%% seconds and recreates missing ones. It also serializes all changes of endpoint files. While it is not running, as
+%%% during the boot, the caller makes the change itself.
 -module(barrel_p2p_publisher).
 -behaviour(gen_server).
 
@@ -17,7 +17,7 @@
 -define(PERIOD_MS, 30000).
 
 -record(state, {
-    %% errors of the last look, each of which was logged once
+    %% Errors of the previous check, which are already logged.
     errors = [] :: [barrel_p2p_discovery_file:renewal()]
 }).
 
@@ -25,18 +25,18 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Runs a function that changes endpoint files, alone. An exception in it is one of the caller.
+%% @doc Runs a function that changes endpoint files, serialized with all others. Exceptions are re-raised in the caller.
 -spec run(fun(() -> Result)) -> Result.
 run(Fun) ->
     try gen_server:call(?MODULE, {run, Fun}, infinity) of
         {ok, Result} -> Result;
         {Class, Reason, Stack} -> erlang:raise(Class, Reason, Stack)
     catch
-        %% not started, or just ended
+        %% The server is not running.
         exit:{_, {gen_server, call, _}} -> Fun()
     end.
 
-%% @doc Looks at the endpoint files now.
+%% @doc Checks the endpoint files now and rewrites missing ones.
 -spec renew() -> [barrel_p2p_discovery_file:renewal()].
 renew() ->
     run(fun barrel_p2p_discovery_file:renew/0).
@@ -47,7 +47,7 @@ renew() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    look_later(),
+    schedule_check(),
     {ok, #state{}}.
 
 -spec handle_call({run, fun(() -> term())}, gen_server:from(), #state{}) -> {reply, term(), #state{}}.
@@ -66,34 +66,34 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(look, #state{errors = Known} = State) ->
-    look_later(),
+    schedule_check(),
     Renewals = barrel_p2p_discovery_file:renew(),
-    IsFound = lists:any(fun({_, {Outcome, _}}) -> Outcome =:= ok end, Renewals),
-    lists:foreach(fun(Renewal) -> report(Renewal, IsFound) end, Renewals -- Known),
+    IsPublished = lists:any(fun({_, {Outcome, _}}) -> Outcome =:= ok end, Renewals),
+    lists:foreach(fun(Renewal) -> report(Renewal, IsPublished) end, Renewals -- Known),
     _ = is_pid(whereis(barrel_p2p_admin)) andalso (barrel_p2p_admin ! look),
     {noreply, State#state{errors = [Renewal || {_, {error, _}} = Renewal <- Renewals]}};
 handle_info(_Message, State) ->
     {noreply, State}.
 
-look_later() ->
+schedule_check() ->
     _ = erlang:send_after(?PERIOD_MS, self(), look),
     ok.
 
-%% A file that cannot be written matters little while this node is found by another one.
-report({File, {ok, restored}}, _IsFound) ->
+%% A write failure is minor as long as another file publishes this node.
+report({File, {ok, restored}}, _IsPublished) ->
     barrel_p2p_log:report(notice, "the endpoint file of this node was gone or changed, and is written again", #{
         file => File, remedy => <<"exclude its directory from what removes old files">>
     });
-report({File, {error, duplicate_name}}, _IsFound) ->
+report({File, {error, duplicate_name}}, _IsPublished) ->
     barrel_p2p_log:report(error, "another node has taken the name of this node on this machine", #{
         file => File, remedy => <<"stop one of the two and start it with another name">>
     });
-report({File, {error, Reason}}, IsFound) ->
+report({File, {error, Reason}}, IsPublished) ->
     Level =
-        case IsFound of
+        case IsPublished of
             true -> info;
             false -> warning
         end,
     barrel_p2p_log:report(Level, "the endpoint file of this node cannot be written", #{file => File, reason => Reason});
-report({_File, {ok, _}}, _IsFound) ->
+report({_File, {ok, _}}, _IsPublished) ->
     ok.

@@ -1,17 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc New keys for this node: of its identity, and of its TLS certificate.
+%%% @doc Replaces the identity key or the TLS certificate of this node.
 %%%
-%%% The old identity vouches for the new one for `rotation_overlap_ms'. Peers that know the
-%%% old key take the new one when they meet this node, or hear of it from others, within that
-%%% time. The old files go to `backups/<time>' beside the new ones.
+%%% The old identity key vouches for the new one for `rotation_overlap_ms'. Within that time, a peer that knows the old
+%%% key accepts the new one, from a handshake with this node or from gossip. The old files are moved to `backups/<time>'
+%%% in the same directory.
 %%%
-%%% A node is its key. So {@link rotate_identity/0} opens the endpoint again: every connection
-%%% of this node ends once, as if it had been restarted. A certificate is no identity, and
-%%% {@link rotate_cert/0} ends nothing.
+%%% {@link rotate_identity/0} reopens the endpoint, so all connections of this node end once, as in a restart. The
+%%% certificate does not identify the node, so {@link rotate_cert/0} ends no connection.
 %%%
-%%% Not a process. For operators; anybody may call it, also in a script while the node is down.
+%%% The functions run in the calling process. They also work in a script while the node is down.
 -module(barrel_p2p_rotate).
 
 %% API
@@ -32,16 +31,19 @@
     restart_required := false
 }.
 
-%% @doc The same with the key directory of the running endpoint, else the configured one.
+%% @equiv rotate_identity(#{})
 -spec rotate_identity() -> {ok, identity()} | {error, term()}.
 rotate_identity() ->
     rotate_identity(#{}).
 
-%% @doc Makes a new key pair. If it is that of the running endpoint, this is opened again; with
-%% `not_opened' the new key is on the disk, and opening is tried again and again.
+%% @doc Generates a new key pair in `key_dir', and reopens the endpoint if it uses that directory. The default is the
+%% directory of the open endpoint, else `auth_key_dir'. Returns the new public key and the paths of the new and old files.
+%%
+%% `{error, not_opened}' means that the new key is on disk but the endpoint did not reopen. The node keeps retrying.
+%% Raises `badarg' for an unknown option.
 -spec rotate_identity(#{key_dir => file:name_all()}) -> {ok, identity()} | {error, term()}.
 rotate_identity(Opts) ->
-    in_dir(key_dir, auth_key_dir, Opts, fun(Dir, Endpoint) ->
+    with_dir(key_dir, auth_key_dir, Opts, fun(Dir, Endpoint) ->
         case barrel_p2p_nif:rotate_keypair(Dir, barrel_p2p_config:get(rotation_overlap_ms)) of
             {ok, Key, Backup} ->
                 report(<<"this node has a new key">>, Backup, #{fingerprint => barrel_p2p_nif:fingerprint(Key)}),
@@ -60,16 +62,20 @@ rotate_identity(Opts) ->
         end
     end).
 
-%% @doc The same with the certificate directory of the running endpoint, else the configured one.
+%% @equiv rotate_cert(#{})
 -spec rotate_cert() -> {ok, cert()} | {error, term()}.
 rotate_cert() ->
     rotate_cert(#{}).
 
-%% @doc Makes a new certificate with a new key. If it is that of the running endpoint, the next
-%% connections use it.
+%% @doc Generates a new certificate and TLS key in `cert_dir'. The default is the directory of the open endpoint, else
+%% `quic_cert_dir'. If the endpoint uses that directory, later connections use the new certificate. Returns the paths of
+%% the new and old files.
+%%
+%% Returns an error if the operator supplied the certificate or the files cannot be written. Raises `badarg' for an
+%% unknown option.
 -spec rotate_cert(#{cert_dir => file:name_all()}) -> {ok, cert()} | {error, term()}.
 rotate_cert(Opts) ->
-    in_dir(cert_dir, quic_cert_dir, Opts, fun(Dir, Endpoint) ->
+    with_dir(cert_dir, quic_cert_dir, Opts, fun(Dir, Endpoint) ->
         case barrel_p2p_nif:rotate_certificate(Dir, Endpoint) of
             {ok, Backup} ->
                 report(<<"this node has a new certificate">>, Backup, #{}),
@@ -88,22 +94,22 @@ rotate_cert(Opts) ->
 %%% Internal
 %%%===================================================================
 
-%% The function gets the directory, and the running endpoint if it uses that one.
-in_dir(Option, ConfigKey, Opts, Fun) ->
-    %% a misspelt one must not change the keys of this node
+%% Calls `Fun' with the directory and the handle of the endpoint that uses it, or `undefined'.
+with_dir(Option, ConfigKey, Opts, Fun) ->
+    %% A misspelt option must not rotate the keys in the default directory.
     _ = maps:without([Option], Opts) =:= #{} orelse error(badarg, [Opts]),
     case barrel_p2p_native:ensure_loaded() of
         ok ->
-            %% in a script nobody has loaded the configuration
+            %% In a script the application environment is not loaded yet.
             _ = application:load(barrel_p2p),
-            InUse = in_use(Option),
+            InUse = dir_in_use(Option),
             Dir =
                 case {Opts, InUse} of
                     {#{Option := Given}, _} -> unicode:characters_to_binary(filename:absname(Given));
                     {_, undefined} -> barrel_p2p_config:get(ConfigKey);
                     {_, _} -> InUse
                 end,
-            %% a new node may have its key in memory still
+            %% The key of a new node may still be only in memory.
             case Dir =/= InUse orelse barrel_p2p_keeper:write_key() of
                 {error, _} = Error -> Error;
                 _ -> Fun(Dir, endpoint(Dir =:= InUse))
@@ -112,7 +118,7 @@ in_dir(Option, ConfigKey, Opts, Fun) ->
             {error, {native, Reason}}
     end.
 
-in_use(Option) ->
+dir_in_use(Option) ->
     case barrel_p2p_endpoint:info() of
         #{Option := Dir} -> Dir;
         {error, closed} -> undefined

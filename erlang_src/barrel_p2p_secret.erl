@@ -1,23 +1,18 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Answers which secrets prove that a peer belongs to this cluster.
+%%% @doc The secrets that prove membership of the cluster.
 %%%
-%%% The secret that this node proves is `cluster_secret' when it is configured, else the
-%%% cookie this node holds for the peer, else the node's own: {@link find_secret/1}, which the
-%%% side that dials asks in its own process. A peer may prove that one, or one of
-%%% `accepted_secrets': {@link accepted/1}, for which Rust asks once per incoming handshake,
-%%% because cookies and configuration change at run time. Nothing is kept here.
+%%% This node proves `cluster_secret' if it is configured, else its cookie for the peer, else its own cookie
+%%% ({@link find_secret/1}, called by the process that dials). A peer may prove that secret or one of
+%%% `accepted_secrets' ({@link accepted/1}). Rust asks this server once per incoming handshake and nothing is cached,
+%%% because cookies and configuration change at run time.
 %%%
-%%% A name that a stranger sent never becomes an atom here. A node without any
-%%% secret answers nothing, and the handshake ends at its deadline: an empty or
-%%% well-known secret would admit everybody.
+%%% The name of an unauthenticated peer is never converted to a new atom. A node without a secret does not reply, and the
+%%% handshake times out: an empty or well-known secret would admit any node.
 %%%
-%%% Requests are served one after the other. Each may ask the `auth' server of
-%%% the kernel, which answers from its own table and waits for nobody, so one
-%%% handshake cannot hold up another.
-%%%
-%%% Who may call: `barrel_p2p_dist' before it dials; the supervisor.
+%%% Requests are served sequentially. They call only the kernel's `auth' server, which never blocks, so one handshake
+%%% cannot delay another.
 -module(barrel_p2p_secret).
 -behaviour(gen_server).
 
@@ -34,8 +29,8 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc The secret shared with a node. Raises `no_secret' when this node has none,
-%% which does not happen while distribution runs.
+%% @doc Returns the secret shared with a node. Raises `no_secret' if there is none, which cannot happen while the
+%% distribution runs.
 -spec secret_for(node() | binary()) -> binary().
 secret_for(Node) ->
     case find_secret(Node) of
@@ -43,31 +38,31 @@ secret_for(Node) ->
         {error, Reason} -> error(Reason)
     end.
 
-%% @doc The secret shared with a peer, by node name or by host for a client. A `cluster_secret' is answered as it was
-%% given: where it has white space at its ends, Rust proves it without that, and with it to an older node.
+%% @doc Returns the secret shared with a peer, given its node name or, for a client, its host. `cluster_secret' is
+%% returned untrimmed: Rust proves it without leading and trailing white space, but with it to an older node.
 -spec find_secret(node() | binary()) -> {ok, binary()} | {error, no_secret}.
 find_secret(Peer) ->
     case {barrel_p2p_config:get(cluster_secret), barrel_p2p_config:is_valid(cluster_secret)} of
         {undefined, true} -> cookie_secret(cookie(Peer));
-        %% whoever wants a secret does not want the cookie instead
+        %% An invalid `cluster_secret' must not fall back to the cookie.
         {undefined, false} -> {error, no_secret};
-        {Secret, true} -> {ok, as_given(Secret)}
+        {Secret, true} -> {ok, untrimmed(Secret)}
     end.
 
-as_given(Secret) ->
+untrimmed(Secret) ->
     case barrel_p2p_config_types:secret_bytes(application:get_env(barrel_p2p, cluster_secret, undefined)) of
         {ok, Bytes} -> Bytes;
-        %% it was taken out at this moment
+        %% The key was unset concurrently.
         error -> Secret
     end.
 
-%% @doc The secrets that a peer may prove: that of {@link find_secret/1} and `accepted_secrets'. None without the
-%% first one.
+%% @doc Returns the secrets that a peer may prove: that of {@link find_secret/1} and `accepted_secrets'. Returns `[]' if
+%% this node has no secret of its own.
 -spec accepted(node() | binary()) -> [binary()].
 accepted(Peer) ->
     case find_secret(Peer) of
         {ok, Secret} ->
-            %% an older node proves it as it was given
+            %% Both forms are accepted, because an older node proves the untrimmed secret.
             Trimmed = [Bytes || Bytes <- [barrel_p2p_config:get(cluster_secret)], Bytes =/= undefined],
             Others = lists:append([accepted_one(Given, Peer) || Given <- barrel_p2p_config:get(accepted_secrets)]),
             lists:usort([Secret | Trimmed ++ Others]);
@@ -78,8 +73,8 @@ accepted(Peer) ->
 accepted_one(cookie, Peer) -> [Secret || {ok, Secret} <- [cookie_secret(cookie(Peer))]];
 accepted_one(Secret, _Peer) -> [Secret].
 
-%% @doc Calls a native function that takes a secret. The arguments of one that fails are in the stack, and so in crash
-%% reports: here the error is raised anew, without them.
+%% @doc Calls `Fun', which passes a secret to a NIF. `badarg' is raised again without the original stack trace, which
+%% contains the arguments and would put the secret into crash reports.
 -spec hand_over(fun(() -> Answer)) -> Answer.
 hand_over(Fun) ->
     try
@@ -107,7 +102,7 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), State) -> {noreply, State}.
 handle_info({barrel_p2p, Endpoint, {secret, Id, Name}}, State) ->
     case accepted(Name) of
-        [] -> report_once(Name);
+        [] -> report_no_secret(Name);
         Secrets -> ok = hand_over(fun() -> barrel_p2p_nif:node_secret(Endpoint, Id, Secrets) end)
     end,
     {noreply, State};
@@ -119,7 +114,7 @@ handle_info(_Message, State) ->
 %%%===================================================================
 
 cookie(Peer) when is_binary(Peer) ->
-    %% Only a node name may have a cookie of its own; a client sends its host.
+    %% Only a node name can have its own cookie. A client sends just its host.
     case binary:match(Peer, <<"@">>) of
         nomatch ->
             own_cookie();
@@ -134,7 +129,7 @@ cookie(Node) when is_atom(Node) ->
     try
         erlang:get_cookie(Node)
     catch
-        %% distribution stops at this moment
+        %% The distribution is stopping.
         exit:_ -> nocookie
     end.
 
@@ -153,8 +148,8 @@ cookie_secret(Cookie) ->
         Secret -> {ok, Secret}
     end.
 
-%% Strangers cause this, so it is said once per VM.
-report_once(Name) ->
+%% Logged once per VM, because unauthenticated peers can trigger it.
+report_no_secret(Name) ->
     case persistent_term:get({?MODULE, reported}, false) of
         true ->
             ok;

@@ -3,32 +3,32 @@
 %%%
 %%% @doc Settings that are read once: when the endpoint opens, and when the application starts.
 %%%
-%%% On our own carrier the endpoint opens while the VM boots, before `iex -S mix', `config/runtime.exs' or
-%%% `rebar3 shell --config' have set anything. So `barrel_p2p_endpoint' keeps the settings that an endpoint was opened
+%%% With this carrier the endpoint opens while the VM boots, before `iex -S mix', `config/runtime.exs' or
+%%% `rebar3 shell --config' have set anything. So `barrel_p2p_endpoint' keeps the settings that it opened the endpoint
 %%% with ({@link read/1}), and the application compares them with the configuration when it starts ({@link apply/0}).
-%%% What cannot be applied then, or is changed later, is {@link pending/0}.
+%%% {@link pending/0} lists the settings that could not be applied or were changed later.
 %%%
-%%% Not a process. `read' and `options' work in early boot.
+%%% The functions run in the calling process. {@link read/1} and {@link options/1} work in early boot.
 -module(barrel_p2p_settings).
 
 %% API
--export([apply/0, note_start/0, pending/0, value/1]).
-%% For barrel_p2p_endpoint
--export([read/1, in_effect/2, options/1, changed/3, is_stricter/2, ends_links/3, security_keys/0, in_place_keys/0]).
--export([adapt_trust/3, is_connected/1, note_gossip/0, trust_mode/0, bind_ip/0]).
+-export([apply/0, record_start_values/0, pending/0, value/1]).
+%% Internal
+-export([read/1, in_effect/2, options/1, changed/3, is_stricter/2, must_close_links/3, security_keys/0, in_place_keys/0]).
+-export([apply_trust/3, is_connected/1, record_gossip_values/0, trust_mode/0, bind_ip/0]).
 %% Internal, exported for tests
 -export([ports/3]).
 
 -export_type([settings/0, pending/0]).
 
-%% Keys of the configuration. `auth_trust_mode' is the mode that follows from all three keys of trust, `listen_port' the
-%% ports to try. `cookie_admits' says whether the cookie proves that a peer belongs to the cluster.
+%% Values by configuration key. `auth_trust_mode' is the result of {@link trust_mode/0}, and `listen_port' the list of
+%% ports to try. The additional key `cookie_admits' says whether the cookie is an accepted secret.
 -type settings() :: #{barrel_p2p_config:key() => term()}.
 -type pending() :: #{
     key := barrel_p2p_config:key(),
     in_effect := term(),
     configured := term(),
-    %% what reads it again
+    %% What must be restarted to apply the value.
     needs := endpoint | application
 }.
 
@@ -41,33 +41,31 @@
 %%% API
 %%%===================================================================
 
-%% @doc Applies the configuration of now to an endpoint that is open, see {@link barrel_p2p_endpoint:adapt/0}.
-%% The error is a setting of security that cannot be applied.
+%% @doc Applies the current configuration to the open endpoint, see {@link barrel_p2p_endpoint:reconfigure/0}.
 -spec apply() -> ok | {error, term()}.
 apply() ->
     ok = apply_log_level(),
-    barrel_p2p_endpoint:adapt().
+    barrel_p2p_endpoint:reconfigure().
 
-%% The process that logs has read it when the VM booted.
+%% barrel_p2p_log read the level at boot, possibly before it was configured.
 apply_log_level() ->
     _ = barrel_p2p_config:configured(log_level) andalso barrel_p2p_log:set_level(barrel_p2p_config:get(log_level)),
     ok.
 
-%% @doc Notes the values that the parts of the application read when they start. They read them again when
-%% the endpoint opens again.
--spec note_start() -> ok.
-note_start() ->
+%% @doc Records the values of the keys that the application reads at its start, for {@link pending/0}.
+-spec record_start_values() -> ok.
+record_start_values() ->
     persistent_term:put(?STARTED, configured(start_keys())).
 
-%% @doc The gossip reads its keys again with each endpoint.
--spec note_gossip() -> ok.
-note_gossip() ->
+%% @doc Updates the recorded values of the keys that the gossip node reads again each time the endpoint opens.
+-spec record_gossip_values() -> ok.
+record_gossip_values() ->
     case persistent_term:get(?STARTED, undefined) of
         undefined -> ok;
         Started -> persistent_term:put(?STARTED, maps:merge(Started, configured(gossip_keys())))
     end.
 
-%% @doc The value of a key that an endpoint is opened with: of the open one, else as configured.
+%% @doc Returns the value that the open endpoint uses for a key, or the configured value if none is open.
 -spec value(barrel_p2p_config:key()) -> term().
 value(Key) ->
     case barrel_p2p_endpoint:opened_with() of
@@ -78,15 +76,20 @@ value(Key) ->
 %% @doc Settings whose configured value is not in effect.
 -spec pending() -> [pending()].
 pending() ->
-    of_endpoint(barrel_p2p_endpoint:opened_with()) ++ of_start(persistent_term:get(?STARTED, #{})).
+    pending_for_endpoint(barrel_p2p_endpoint:opened_with()) ++ pending_for_application(persistent_term:get(?STARTED, #{})).
 
-of_endpoint({error, closed}) ->
+pending_for_endpoint({error, closed}) ->
     [];
-of_endpoint({ok, #{spec := Spec, port := Port} = Open}) ->
+pending_for_endpoint({ok, #{spec := Spec, port := Port} = Open}) ->
     Wanted = read(Spec),
     Settings = in_effect(Open, Wanted),
     [
-        #{key => Key, in_effect => value_in_effect(Key, Settings, Port), configured => configured_value(Key, Wanted), needs => endpoint}
+        #{
+            key => Key,
+            in_effect => value_in_effect(Key, Settings, Port),
+            configured => configured_value(Key, Wanted),
+            needs => endpoint
+        }
      || Key <- changed(Settings, Wanted, Port)
     ].
 
@@ -96,7 +99,7 @@ value_in_effect(Key, Settings, _Port) -> maps:get(Key, Settings).
 configured_value(listen_port, _Wanted) -> barrel_p2p_config:get(listen_port);
 configured_value(Key, Wanted) -> maps:get(Key, Wanted).
 
-of_start(Started) ->
+pending_for_application(Started) ->
     Configured = configured(maps:keys(Started)),
     [
         #{key => Key, in_effect => Value, configured => maps:get(Key, Configured), needs => read_by(Key)}
@@ -112,7 +115,7 @@ of_start(Started) ->
 start_keys() ->
     gossip_keys() ++ [replicated_maps, metrics_port, metrics_ip, admin_socket].
 
-%% The gossip starts with the application, and anew with each endpoint.
+%% Keys that are read when the gossip node starts: with the application, and each time the endpoint opens.
 gossip_keys() ->
     [
         contact_nodes,
@@ -145,8 +148,7 @@ configured(Keys) ->
 %%% The endpoint
 %%%===================================================================
 
-%% @doc The configured settings for an endpoint. Directories of a client are `undefined' when it leaves nothing on the
-%% disk.
+%% @doc Returns the configured settings for an endpoint. A directory is `undefined' if a client keeps its files in memory.
 -spec read(barrel_p2p_endpoint:spec()) -> settings().
 read(Spec) ->
     Get = fun barrel_p2p_config:get/1,
@@ -170,7 +172,7 @@ read(Spec) ->
         congestion_control => Get(congestion_control)
     }).
 
-%% A client comes and goes: it leaves nothing on the disk unless a directory is configured.
+%% A client is short-lived, so it writes no files unless a directory is configured.
 by_mode(#{mode := client}) ->
     KeyDir =
         case barrel_p2p_config:configured(auth_key_dir) of
@@ -183,20 +185,21 @@ by_mode(#{mode := member} = Spec) ->
     #{
         auth_key_dir => barrel_p2p_config:get(auth_key_dir, Node),
         quic_cert_dir => barrel_p2p_config:get(quic_cert_dir, Node),
-        listen_port => ports(barrel_p2p_config:get(listen_port), kernel(inet_dist_listen_min), kernel(inet_dist_listen_max))
+        listen_port =>
+            ports(barrel_p2p_config:get(listen_port), kernel_env(inet_dist_listen_min), kernel_env(inet_dist_listen_max))
     }.
 
-%% @doc The settings of an open endpoint. An operator may have changed the mode of trust since it opened.
+%% @doc Returns the settings of an open endpoint with its current trust mode, which an operator may have changed.
 -spec in_effect(barrel_p2p_endpoint:open(), Wanted :: settings()) -> settings().
 in_effect(#{settings := #{auth_trust_mode := Opened} = Settings, trust := Trust}, #{auth_trust_mode := Wanted}) ->
-    %% Rust has one name for both kinds of strict
-    Modes = [Mode || Mode <- [Opened, Wanted], name_of_mode(Mode) =:= barrel_p2p_nif:trust_mode(Trust)],
+    %% Rust reports `strict_vouched' as `strict'.
+    Modes = [Mode || Mode <- [Opened, Wanted], reported_mode(Mode) =:= barrel_p2p_nif:trust_mode(Trust)],
     Settings#{auth_trust_mode := hd(Modes ++ [barrel_p2p_nif:trust_mode(Trust)])}.
 
-name_of_mode(strict_vouched) -> strict;
-name_of_mode(Mode) -> Mode.
+reported_mode(strict_vouched) -> strict;
+reported_mode(Mode) -> Mode.
 
-%% @doc The same under the names that Rust has for them.
+%% @doc Converts settings to options of {@link barrel_p2p_nif:node_open/1}.
 -spec options(settings()) -> map().
 options(Settings) ->
     maps:from_list([
@@ -224,39 +227,39 @@ options(Settings) ->
 %% @doc Keys whose value in effect is not the wanted one, for an endpoint with this port.
 -spec changed(InEffect :: settings(), Wanted :: settings(), inet:port_number()) -> [barrel_p2p_config:key()].
 changed(InEffect, Wanted, Port) ->
-    [Key || {Key, Value} <- lists:sort(maps:to_list(Wanted)), not holds(Key, Value, InEffect, Port)].
+    [Key || {Key, Value} <- lists:sort(maps:to_list(Wanted)), not is_in_effect(Key, Value, InEffect, Port)].
 
-%% The port serves as long as it could have been chosen.
-holds(listen_port, Ports, _InEffect, Port) -> lists:member(Port, Ports) orelse lists:member(0, Ports);
-%% it is asked for each handshake
-holds(cookie_admits, _Value, _InEffect, _Port) -> true;
-holds(Key, Value, InEffect, _Port) -> maps:get(Key, InEffect) =:= Value.
+%% The current port is fine if the configuration could have chosen it.
+is_in_effect(listen_port, Ports, _InEffect, Port) -> lists:member(Port, Ports) orelse lists:member(0, Ports);
+%% Secrets are looked up for each handshake.
+is_in_effect(cookie_admits, _Value, _InEffect, _Port) -> true;
+is_in_effect(Key, Value, InEffect, _Port) -> maps:get(Key, InEffect) =:= Value.
 
-%% @doc Whether peers that were accepted under the first settings may be refused under the second ones.
+%% @doc Returns whether `Wanted' may refuse peers that `InEffect' accepted.
 -spec is_stricter(InEffect :: settings(), Wanted :: settings()) -> boolean().
 is_stricter(
     #{auth_trust_mode := Mode, auth_key_dir := Dir, cookie_admits := Admits},
     #{auth_trust_mode := WantedMode, auth_key_dir := WantedDir, cookie_admits := WantedAdmits}
 ) ->
-    strictness(WantedMode) > strictness(Mode) orelse Dir =/= WantedDir orelse has_new_secret(Admits, WantedAdmits).
+    strictness(WantedMode) > strictness(Mode) orelse Dir =/= WantedDir orelse revokes_cookie(Admits, WantedAdmits).
 
-%% The peers of the links that are there have proven the cookie alone.
-has_new_secret(Admits, WantedAdmits) -> Admits andalso not WantedAdmits.
+%% Existing peers may have proven only the cookie, which is no longer accepted.
+revokes_cookie(Admits, WantedAdmits) -> Admits andalso not WantedAdmits.
 
 strictness(off) -> 0;
 strictness(tofu) -> 1;
 strictness(strict_vouched) -> 2;
 strictness(strict) -> 3.
 
-%% @doc Changes the mode of trust. Where trust becomes stricter, keys that were pinned since the boot are forgotten, and
-%% links to nodes whose key is not trusted any more are closed.
--spec adapt_trust(barrel_p2p_endpoint:open(), InEffect :: settings(), Wanted :: settings()) -> ok | {error, term()}.
-adapt_trust(#{handle := Handle, trust := Trust}, InEffect, #{auth_trust_mode := Mode} = Wanted) ->
-    %% first, so that no pin is added after the others are forgotten
+%% @doc Changes the trust mode. If trust becomes stricter, deletes the keys that were pinned since the boot and closes the
+%% links to nodes that are no longer trusted.
+-spec apply_trust(barrel_p2p_endpoint:open(), InEffect :: settings(), Wanted :: settings()) -> ok | {error, term()}.
+apply_trust(#{handle := Handle, trust := Trust}, InEffect, #{auth_trust_mode := Mode} = Wanted) ->
+    %% First, so that no key is pinned after the deletion.
     ok = barrel_p2p_nif:trust_set_mode(Trust, Mode),
     case is_stricter(InEffect, Wanted) of
         true ->
-            case forget_first_contacts(Trust) of
+            case delete_pins_since_boot(Trust) of
                 ok ->
                     _ = barrel_p2p_nif:node_distrust(Handle, undefined),
                     ok;
@@ -267,29 +270,30 @@ adapt_trust(#{handle := Handle, trust := Trust}, InEffect, #{auth_trust_mode := 
             ok
     end.
 
-forget_first_contacts(Trust) ->
+delete_pins_since_boot(Trust) ->
     Uptime = erlang:monotonic_time() - erlang:system_info(start_time),
     Booted = erlang:system_time(second) - erlang:convert_time_unit(Uptime, native, second) - 1,
     case barrel_p2p_nif:trust_list(Trust) of
         {ok, Trusted} ->
-            %% an operator may have placed a key since the boot
+            %% Keys that an operator placed since the boot stay.
             New = [Name || #{client := false, origin := tofu, added_at := At, name := Name} <- Trusted, At >= Booted],
             _ = New =:= [] orelse
                 barrel_p2p_log:report(notice, "keys are forgotten that were pinned since the boot", #{
-                    peers => New, reason => <<"auth_trust_mode, auth_key_dir or cluster_secret was configured after the boot">>
+                    peers => New,
+                    reason => <<"auth_trust_mode, auth_key_dir or cluster_secret was configured after the boot">>
                 }),
             first_error([barrel_p2p_nif:trust_delete(Trust, Name) || Name <- New]);
         {error, _} = Error ->
             Error
     end.
 
-first_error(Answers) ->
-    case [Error || {error, _} = Error <- Answers] of
+first_error(Results) ->
+    case [Error || {error, _} = Error <- Results] of
         [] -> ok;
         [Error | _] -> Error
     end.
 
-%% @doc Whether other nodes use the endpoint. Those whose links are being closed do not count.
+%% @doc Returns whether other nodes use the endpoint. Links that are closing because of a trust change do not count.
 -spec is_connected(barrel_p2p_endpoint:open()) -> boolean().
 is_connected(#{handle := Handle, trust := Trust, spec := Spec}) ->
     maps:get(dist, Spec, true) andalso nodes(connected) =/= [] andalso
@@ -300,23 +304,24 @@ is_connected(#{handle := Handle, trust := Trust, spec := Spec}) ->
             barrel_p2p_nif:node_links(Handle)
         ).
 
-%% @doc Whether the links that are there have to end, because of the keys that changed or because their peers may have
-%% proven the cookie alone.
--spec ends_links(Changed :: [barrel_p2p_config:key()], InEffect :: settings(), Wanted :: settings()) -> boolean().
-ends_links(Changed, #{cookie_admits := Admits}, #{cookie_admits := WantedAdmits}) ->
-    has_new_secret(Admits, WantedAdmits) orelse lists:any(fun(Key) -> lists:member(Key, [auth_key_dir, listen_ip]) end, Changed).
+%% @doc Returns whether existing links must close: the identity or bound address has changed, or their peers may have
+%% proven only a cookie that is no longer accepted.
+-spec must_close_links(Changed :: [barrel_p2p_config:key()], InEffect :: settings(), Wanted :: settings()) -> boolean().
+must_close_links(Changed, #{cookie_admits := Admits}, #{cookie_admits := WantedAdmits}) ->
+    revokes_cookie(Admits, WantedAdmits) orelse
+        lists:any(fun(Key) -> lists:member(Key, [auth_key_dir, listen_ip]) end, Changed).
 
-%% @doc The keys without which a node must not run: who it is, whom it trusts, and on which networks it can be reached.
+%% @doc Returns the keys that must be in effect for a node to run: its identity, its trust mode and its bound address.
 -spec security_keys() -> [barrel_p2p_config:key()].
 security_keys() ->
     [auth_key_dir, auth_trust_mode, listen_ip].
 
-%% @doc The keys that an open endpoint takes over.
+%% @doc Returns the keys that can change without reopening the endpoint.
 -spec in_place_keys() -> [barrel_p2p_config:key()].
 in_place_keys() ->
     [auth_trust_mode, discovery_dir].
 
-%% @doc The mode of trust that is configured.
+%% @doc Returns the trust mode that results from `auth_enabled', `auth_trust_mode' and `strict_follows_rotation'.
 -spec trust_mode() -> barrel_p2p_nif:trust_mode().
 trust_mode() ->
     Get = fun barrel_p2p_config:get/1,
@@ -338,8 +343,8 @@ bind_ip() ->
         _ -> barrel_p2p_config:get(listen_ip)
     end.
 
-%% @private The ports to try, in order: a configured number alone; else the range of the
-%% kernel parameters, if any; else the well-known one and then any.
+%% @private Returns the ports to try, in order: only the configured port; else the kernel's `inet_dist_listen_min' to
+%% `inet_dist_listen_max', if set; else 9100 and then any port.
 -spec ports(auto | inet:port_number(), Min :: term(), Max :: term()) -> [inet:port_number(), ...].
 ports(Port, _Min, _Max) when is_integer(Port) ->
     [Port];
@@ -350,5 +355,5 @@ ports(auto, Min, undefined) when is_integer(Min), Min >= 0, Min =< 65535 ->
 ports(auto, _Min, _Max) ->
     [?DEFAULT_PORT, 0].
 
-kernel(Key) ->
+kernel_env(Key) ->
     application:get_env(kernel, Key, undefined).

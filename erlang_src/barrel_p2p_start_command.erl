@@ -1,10 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The command that starts a node like this one with the carrier of this library: for `erl', `rebar3 shell',
-%%% `iex' and releases.
-%%%
-%%% Not a process.
+%%% @doc Builds the command that would start this node with this carrier, for `erl', `rebar3 shell', `iex', `mix' or a
+%%% release.
 -module(barrel_p2p_start_command).
 
 %% API
@@ -14,7 +12,7 @@
 
 -type program() :: rebar3 | iex | mix | release | erl.
 
-%% @doc A sentence with the command, for logs and findings. Paths below the current directory are relative to it.
+%% @doc Returns the command as text for logs and findings. Paths under the current directory are relative.
 -spec text() -> unicode:chardata().
 text() ->
     {Flag, Name} =
@@ -38,24 +36,24 @@ text(iex, Paths) ->
 text(mix, Paths) ->
     ["elixir ", elixir(Paths), " -S mix run --no-halt"];
 text(release, _Paths) ->
-    %% The start script of relx does not use erl_call when a line begins with -proto_dist.
+    %% -proto_dist must not come first: the start script of relx does not use erl_call if a line begins with it.
     "put the flags -epmd_module barrel_p2p_epmd -proto_dist barrel_p2p -start_epmd false into the vm.args of the release";
 text(erl, #{flag := Flag, name := Name, ebin := Ebin, args_file := File}) ->
     ["erl -pa ", Ebin, " -args_file ", File, " -", Flag, " ", Name].
 
-%% mix adds the code of the project later than distribution begins, so the VM needs the path at its start.
+%% The distribution starts before mix adds the project's code, so the VM needs `-pa'.
 elixir(#{flag := Flag, name := Name, ebin := Ebin, args_file := File}) ->
     ["--erl \"-pa ", Ebin, " -args_file ", File, "\" --", Flag, " ", Name].
 
 program() ->
     Mix = erlang:module_loaded('Elixir.Mix.CLI'),
-    Signs = [
+    Detected = [
         {rebar3, erlang:module_loaded(rebar3)},
         {iex, Mix andalso lists:member("+iex", init:get_plain_arguments())},
         {mix, Mix},
         {release, code:get_mode() =:= embedded}
     ],
-    hd([Program || {Program, true} <- Signs] ++ [erl]).
+    hd([Program || {Program, true} <- Detected] ++ [erl]).
 
 relative(Path) ->
     {ok, Current} = file:get_cwd(),

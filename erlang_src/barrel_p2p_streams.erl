@@ -1,32 +1,28 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Byte streams between processes of two nodes, beside the distribution.
+%%% @doc Byte streams between processes on two nodes, independent of the distribution.
 %%%
-%%% A stream has a tag that says what it is for. A process accepts the streams of a tag,
-%%% another one opens them. They run over the authenticated link between the two
-%%% nodes, need no distribution channel, and keep the link alive. A slow reader
-%%% stops its writer and nobody else.
+%%% A tag names the purpose of a stream. One process per node accepts the streams of a tag, and any process can open them.
+%%% Streams run over the authenticated link between the two nodes and keep it open. They need no distribution channel.
+%%% A slow reader blocks only its own writer.
 %%%
-%%% The conventions are those of `gen_tcp'. A stream has an owner, and ends with it. What
-%%% arrives is sent to the owner as the active mode says (`true' unless
-%%% asked otherwise), or taken with {@link recv/3} in passive mode:
+%%% The conventions are those of `gen_tcp'. A stream has an owner and closes when the owner exits. In passive mode the
+%%% owner reads with {@link recv/3}. In active mode, the default, it receives messages:
 %%%
 %%% <pre>
-%%% {barrel_p2p_stream, Stream, {opened, Tag, Node}}   to an acceptor, which owns it from now on
+%%% {barrel_p2p_stream, Stream, {opened, Tag, Node}}   to the acceptor, which now owns the stream
 %%% {barrel_p2p_stream, Stream, {data, Binary}}
-%%% {barrel_p2p_stream, Stream, fin}                   the other side sends no more
-%%% {barrel_p2p_stream, Stream, passive}               the last message of `{active, N}' was sent
-%%% {barrel_p2p_stream, Stream, {reset, Code}}         the end: the other side called reset/2
-%%% {barrel_p2p_stream, Stream, {closed, Reason}}      the end: `normal', or what cut the stream off
+%%% {barrel_p2p_stream, Stream, fin}                   the other side sends no more data
+%%% {barrel_p2p_stream, Stream, passive}               the count of `{active, N}' has reached zero
+%%% {barrel_p2p_stream, Stream, {reset, Code}}         ended: the other side called reset/2
+%%% {barrel_p2p_stream, Stream, {closed, Reason}}      ended: `normal', or the cause of the failure
 %%% </pre>
 %%%
-%%% Each side ends its own direction, with `fin' as the third argument of {@link send/3}. Who
-%%% calls {@link close/1}, or dies, ends both, and what it had sent still arrives. Who closes
-%%% a stream itself is told nothing more.
+%%% Each side ends its own direction by passing `fin' to {@link send/3}. {@link close/1} or the exit of the owner ends both
+%%% directions, and data already sent is still delivered. The side that closes receives no further messages.
 %%%
-%%% The process of this module knows who accepts which tag, and hands new streams on. No data
-%%% passes through it.
+%%% The server of this module tracks the acceptors and hands incoming streams to them. No data passes through it.
 -module(barrel_p2p_streams).
 -behaviour(gen_server).
 
@@ -50,7 +46,7 @@
     list/0,
     list/1
 ]).
-%% For barrel_p2p_endpoint, barrel_p2p_drain and barrel_p2p_sup
+%% Internal
 -export([start_link/0, opened/0, tell_tags/0, create_table/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
@@ -58,7 +54,7 @@
 -export_type([stream/0, tag/0, info/0]).
 
 -type stream() :: barrel_p2p_nif:pipe().
-%% 1 to 255 bytes; those that begin with `barrel_p2p:' are not for applications
+%% 1 to 255 bytes. The prefix `barrel_p2p:' is reserved.
 -type tag() :: binary().
 -type active() :: barrel_p2p_nif:active().
 -type info() :: #{
@@ -66,37 +62,39 @@
     tag := tag(),
     node := node() | undefined,
     owner := pid(),
-    %% this side opened it
+    %% Whether this node opened the stream.
     opened_here := boolean(),
     active := active(),
     priority := 0..255,
     sent_bytes := non_neg_integer(),
     received_bytes := non_neg_integer(),
-    %% bytes that wait to be sent, and to be taken
+    %% Bytes queued for sending, and bytes received but not yet read.
     queued := non_neg_integer(),
     waiting := non_neg_integer()
 }.
--type gone() :: closed | {reset, Code :: non_neg_integer()}.
+-type ended() :: closed | {reset, Code :: non_neg_integer()}.
 
-%% Rows {Tag, Pid, Active}. Owned by the supervisor, so that a crash here loses no acceptor.
+%% Rows {Tag, Pid, Active}. The supervisor owns the table, so that acceptors survive a crash of the server.
 -define(TABLE, barrel_p2p_acceptors).
 -define(OPEN_MS, 10000).
-%% As gen_tcp has it.
+%% The same limit as in gen_tcp.
 -define(MAX_LENGTH, 16#4000000).
-%% More than this is copied on a dirty scheduler.
+%% Larger reads run on a dirty scheduler.
 -define(LARGE, 1048576).
 
 %%%===================================================================
 %%% Acceptors
 %%%===================================================================
 
-%% @doc Like {@link register_acceptor/3}; the streams are active.
+%% @doc Like {@link register_acceptor/3} with `#{active => true}'.
 -spec register_acceptor(tag(), pid()) -> ok | {error, conflict | bad_tag}.
 register_acceptor(Tag, Pid) ->
     register_acceptor(Tag, Pid, #{}).
 
-%% @doc From now on the process owns each stream that a member opens with this tag, in the
-%% active mode of the options. Its death ends the registration. `conflict': another one has the tag.
+%% @doc Makes the local process `Pid' the owner of every stream that a member opens with `Tag'. The option `active' is the
+%% initial mode of these streams. The registration ends when the process exits.
+%%
+%% Returns `{error, conflict}' if another process accepts the tag, and `{error, bad_tag}' for an invalid or reserved tag.
 -spec register_acceptor(tag(), pid(), #{active => active()}) -> ok | {error, conflict | bad_tag}.
 register_acceptor(Tag, Pid, Options) when is_pid(Pid), node(Pid) =:= node() ->
     Active = active(Options),
@@ -105,11 +103,12 @@ register_acceptor(Tag, Pid, Options) when is_pid(Pid), node(Pid) =:= node() ->
         false -> {error, bad_tag}
     end.
 
-%% @doc Streams with this tag are refused from now on; those that are open stay.
+%% @doc Refuses new streams with this tag. Open streams are not affected.
 -spec unregister_acceptor(tag()) -> ok.
 unregister_acceptor(Tag) when is_binary(Tag) ->
     gen_server:call(?MODULE, {unregister, Tag}, infinity).
 
+%% @doc Returns the registered acceptors, sorted by tag.
 -spec list_acceptors() -> [{tag(), pid()}].
 list_acceptors() ->
     lists:sort([{Tag, Pid} || {Tag, Pid, _} <- ets:tab2list(?TABLE)]).
@@ -118,15 +117,23 @@ list_acceptors() ->
 %%% Streams
 %%%===================================================================
 
-%% @doc Like {@link open/3} with priority 0, active, and 10 seconds.
+%% @doc Like {@link open/3} with the default options.
 -spec open(tag(), node()) -> {ok, stream()} | {error, Reason :: term()}.
 open(Tag, Node) ->
     open(Tag, Node, #{}).
 
-%% @doc Opens a stream to a member, which the caller owns. Of two streams the one with the
-%% higher priority sends first. `no_acceptor': nobody there accepts this tag;
-%% `{connect, _}': the node was not reached; `{auth, _}': one refused the other; `draining': this node is about to stop
-%% ({@link barrel_p2p:drain/1}). Other nodes hear `no_acceptor' from a node that drains.
+%% @doc Opens a stream to the acceptor of `Tag' on the member `Node'. The caller owns the stream.
+%%
+%% Options: `priority' (default 0; streams with a higher priority send first), `timeout' in milliseconds (default 10000)
+%% and `active' (default `true'). An invalid value raises `badarg'. Errors:
+%%
+%% <ul>
+%% <li>`no_acceptor': `Node' has no acceptor for the tag, or is draining.</li>
+%% <li>`{connect, Reason}': `Node' was not reached.</li>
+%% <li>`{auth, Reason}': one of the two nodes refused the other.</li>
+%% <li>`draining': this node is draining ({@link barrel_p2p:drain/1}).</li>
+%% <li>`bad_tag', `timeout'.</li>
+%% </ul>
 -spec open(tag(), node(), #{priority => 0..255, timeout => pos_integer(), active => active()}) ->
     {ok, stream()} | {error, no_acceptor | timeout | bad_tag | draining | {connect, term()} | {auth, term()} | term()}.
 open(Tag, Node, Options) when is_atom(Node), is_map(Options) ->
@@ -143,15 +150,17 @@ open(Tag, Node, Options) when is_atom(Node), is_map(Options) ->
     end.
 
 open(Endpoint, Tag, Node, Options) ->
-    %% before there is a stream that nobody would close
+    %% Validate first, so that a `badarg' does not leak an open stream.
     Active = active(Options),
     Priority = maps:get(priority, Options, 0),
     Timeout = maps:get(timeout, Options, ?OPEN_MS),
-    IsValid = is_integer(Priority) andalso Priority >= 0 andalso Priority < 256 andalso is_integer(Timeout) andalso Timeout > 0,
+    IsValid =
+        is_integer(Priority) andalso Priority >= 0 andalso Priority < 256 andalso
+            is_integer(Timeout) andalso Timeout > 0,
     _ = IsValid orelse error(badarg, [Tag, Node, Options]),
     Deadline = deadline(Timeout),
     Open = fun(Dial) -> barrel_p2p_nif:stream_open(Endpoint, atom_to_binary(Node), Tag, Dial) end,
-    case barrel_p2p_dial:open(Node, Open, fun() -> max(1, left(Deadline)) end) of
+    case barrel_p2p_dial:open(Node, Open, fun() -> max(1, remaining_ms(Deadline)) end) of
         {ok, Stream, _Peer} ->
             ok = barrel_p2p_nif:stream_priority(Stream, Priority),
             {ok, _} = barrel_p2p_nif:stream_active(Stream, Active),
@@ -164,14 +173,15 @@ open(Endpoint, Tag, Node, Options) ->
             Error
     end.
 
-%% @doc Sends, and waits while too much waits to be sent.
--spec send(stream(), iodata()) -> ok | {error, gone()}.
+%% @doc Queues `Data' for sending. Blocks while the send queue is full. Returns `{error, closed}' or
+%% `{error, {reset, Code}}' if the stream has ended.
+-spec send(stream(), iodata()) -> ok | {error, ended()}.
 send(Stream, Data) ->
     send(Stream, erlang:iolist_to_iovec(Data), false, infinity).
 
-%% @doc Sends and ends this direction, or waits so many milliseconds at most. After
-%% `timeout' nothing of it was sent.
--spec send(stream(), iodata(), fin | timeout()) -> ok | {error, gone() | timeout}.
+%% @doc Like {@link send/2}. With `fin', also ends this direction of the stream. With a timeout in milliseconds, returns
+%% `{error, timeout}' if the queue stays full that long. None of `Data' is sent then.
+-spec send(stream(), iodata(), fin | timeout()) -> ok | {error, ended() | timeout}.
 send(Stream, Data, fin) ->
     send(Stream, erlang:iolist_to_iovec(Data), true, infinity);
 send(Stream, Data, Timeout) ->
@@ -184,42 +194,49 @@ send(Stream, Parts, Fin, Deadline) ->
                 ok -> send(Stream, Parts, Fin, Deadline);
                 timeout -> {error, timeout}
             end;
-        Done ->
-            Done
+        Result ->
+            Result
     end.
 
-%% @doc Like {@link recv/3} without a limit of time.
--spec recv(stream(), Length :: non_neg_integer()) -> {ok, binary()} | {error, fin | gone() | einval | enomem}.
+%% @doc Like {@link recv/3} with the timeout `infinity'.
+-spec recv(stream(), Length :: non_neg_integer()) -> {ok, binary()} | {error, fin | ended() | einval | enomem}.
 recv(Stream, Length) ->
     recv(Stream, Length, infinity).
 
-%% @doc Takes exactly so many bytes, or with 0 what is there. After `fin' the other side sends no
-%% more; bytes that are fewer than asked for are still there for a shorter length, as they
-%% are after `timeout'. `einval': the stream is active; `enomem': more than 64 MiB at once.
+%% @doc Reads exactly `Length' bytes from a passive stream, or all available bytes if `Length' is 0. `Timeout' is in
+%% milliseconds. Errors:
+%%
+%% <ul>
+%% <li>`fin': the other side sends no more data. Fewer than `Length' bytes may remain for a shorter read.</li>
+%% <li>`timeout': the bytes received so far remain for the next read.</li>
+%% <li>`closed', `{reset, Code}': the stream has ended.</li>
+%% <li>`einval': the stream is active.</li>
+%% <li>`enomem': `Length' exceeds 64 MiB.</li>
+%% </ul>
 -spec recv(stream(), Length :: non_neg_integer(), timeout()) ->
-    {ok, binary()} | {error, fin | gone() | timeout | einval | enomem}.
+    {ok, binary()} | {error, fin | ended() | timeout | einval | enomem}.
 recv(_Stream, Length, _Timeout) when Length > ?MAX_LENGTH ->
     {error, enomem};
 recv(Stream, Length, Timeout) ->
     receive_until(Stream, Length, deadline(Timeout)).
 
 receive_until(Stream, Length, Deadline) ->
-    Taken =
+    Result =
         case Length > ?LARGE of
             true -> barrel_p2p_nif:stream_recv_large(Stream, Length);
             false -> barrel_p2p_nif:stream_recv(Stream, Length)
         end,
-    case Taken of
+    case Result of
         wait ->
             case await(Stream, readable, Deadline) of
                 ok -> receive_until(Stream, Length, Deadline);
                 timeout -> {error, timeout}
             end;
         _ ->
-            Taken
+            Result
     end.
 
-%% @doc Sets the active mode (as `inet:setopts/2' does, so counts add up) and the priority.
+%% @doc Sets the active mode and the priority. As in `inet:setopts/2', the counts of `{active, N}' add up.
 -spec setopts(stream(), [{active, active()} | {priority, 0..255}]) -> ok.
 setopts(Stream, Options) ->
     lists:foreach(
@@ -230,8 +247,8 @@ setopts(Stream, Options) ->
         Options
     ).
 
-%% @doc Makes another process the owner. What the caller has of the stream in its mailbox goes
-%% to the new one first, so the order is kept. Only the owner may call it.
+%% @doc Makes the local process `Pid' the owner. Messages of the stream in the caller's mailbox are forwarded first, so
+%% their order is kept. Returns `{error, not_owner}' if the caller is not the owner.
 -spec controlling_process(stream(), pid()) -> ok | {error, not_owner}.
 controlling_process(Stream, Pid) when is_pid(Pid), node(Pid) =:= node() ->
     case barrel_p2p_nif:stream_info(Stream) of
@@ -239,52 +256,55 @@ controlling_process(Stream, Pid) when is_pid(Pid), node(Pid) =:= node() ->
             {error, not_owner};
         _ ->
             {ok, Active} = barrel_p2p_nif:stream_active(Stream, held),
-            barrel_p2p_nif:stream_owner(Stream, Pid, events(Stream), Active)
+            barrel_p2p_nif:stream_owner(Stream, Pid, flush_events(Stream), Active)
     end.
 
-events(Stream) ->
+flush_events(Stream) ->
     receive
-        {barrel_p2p_stream, Stream, Event} -> [Event | events(Stream)]
+        {barrel_p2p_stream, Stream, Event} -> [Event | flush_events(Stream)]
     after 0 -> []
     end.
 
-%% @doc Ends both directions. What was sent still arrives, unless the reader stands still for 15 minutes.
+%% @doc Ends both directions. Data already sent is still delivered, unless the reader stalls for 15 minutes.
 -spec close(stream()) -> ok.
 close(Stream) ->
     barrel_p2p_nif:stream_close(Stream).
 
-%% @doc Ends the stream at once: what was sent and has not arrived is lost, and the other side is told the code.
+%% @doc Aborts the stream immediately. Undelivered data is lost, and the other side gets `{reset, Code}'.
 -spec reset(stream(), Code :: 0..16#ffffffff) -> ok.
 reset(Stream, Code) ->
     barrel_p2p_nif:stream_reset(Stream, Code).
 
+%% @doc Returns the tag, peer, owner, options and byte counters of a stream.
 -spec info(stream()) -> info().
 info(Stream) ->
-    shown((barrel_p2p_nif:stream_info(Stream))#{stream => Stream}).
+    to_info((barrel_p2p_nif:stream_info(Stream))#{stream => Stream}).
 
-%% @doc The open streams of this node, oldest first.
+%% @doc Returns {@link info/1} of each open stream of this node, oldest first.
 -spec list() -> [info()].
 list() ->
     case barrel_p2p_endpoint:handle() of
-        {ok, Endpoint} -> [shown(Info) || #{stream := Stream} = Info <- barrel_p2p_nif:stream_list(Endpoint), Stream =/= undefined];
-        {error, closed} -> []
+        {ok, Endpoint} ->
+            [to_info(Info) || #{stream := Stream} = Info <- barrel_p2p_nif:stream_list(Endpoint), Stream =/= undefined];
+        {error, closed} ->
+            []
     end.
 
-%% @doc Those to one node.
+%% @doc Like {@link list/0}, for the streams between this node and `Node'.
 -spec list(node()) -> [info()].
 list(Node) ->
     [Info || #{node := To} = Info <- list(), To =:= Node].
 
 %%%===================================================================
-%%% For others of the library
+%%% Internal API
 %%%===================================================================
 
-%% @private An endpoint has opened: it is to know the tags. Waits for nobody.
+%% @private Registers the tags with a newly opened endpoint. Asynchronous.
 -spec opened() -> ok.
 opened() ->
     gen_server:cast(?MODULE, opened).
 
-%% @private Tells the endpoint which tags are accepted: none while this node drains.
+%% @private Updates the tags that the endpoint accepts. It accepts none while this node drains.
 -spec tell_tags() -> ok.
 tell_tags() ->
     gen_server:call(?MODULE, tell_tags, infinity).
@@ -300,7 +320,7 @@ start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
 %%%===================================================================
-%%% gen_server: the state is who is watched, #{Monitor => Tag}
+%%% gen_server. The state maps the monitors of acceptors to their tags.
 %%%===================================================================
 
 -spec init([]) -> {ok, #{reference() => tag()}}.
@@ -310,27 +330,27 @@ init([]) ->
 
 -spec handle_call(term(), gen_server:from(), map()) -> {reply, term(), map()}.
 handle_call({register, Tag, Pid, Active}, _From, State) ->
-    %% Of one that is dead the DOWN is on the way: whoever restarted it was faster.
+    %% A restarted acceptor may register before the 'DOWN' of its predecessor arrives.
     case [Other || {_, Other, _} <- ets:lookup(?TABLE, Tag), Other =/= Pid, is_process_alive(Other)] of
         [] ->
             true = ets:insert(?TABLE, {Tag, Pid, Active}),
-            tell(Tag, self()),
-            {reply, ok, (unwatched(Tag, State))#{erlang:monitor(process, Pid) => Tag}};
+            set_tag_receiver(Tag, self()),
+            {reply, ok, (demonitor_tag(Tag, State))#{erlang:monitor(process, Pid) => Tag}};
         [_] ->
             {reply, {error, conflict}, State}
     end;
 handle_call({unregister, Tag}, _From, State) ->
-    forget(Tag),
-    {reply, ok, unwatched(Tag, State)};
+    remove_acceptor(Tag),
+    {reply, ok, demonitor_tag(Tag, State)};
 handle_call(tell_tags, _From, State) ->
-    tell_all(),
+    publish_all_tags(),
     {reply, ok, State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), map()) -> {noreply, map()}.
 handle_cast(opened, State) ->
-    tell_all(),
+    publish_all_tags(),
     {noreply, State};
 handle_cast(_Message, State) ->
     {noreply, State}.
@@ -340,7 +360,7 @@ handle_info({barrel_p2p, _Endpoint, {opened, Stream, Tag, #{name := Name}}}, Sta
     _ =
         case ets:lookup(?TABLE, Tag) of
             [{Tag, Pid, Active}] ->
-                %% The peer has proven the cluster secret, so the atom is one of a member.
+                %% Safe to create the atom: the peer has proven the cluster secret.
                 Opened = {opened, Tag, binary_to_atom(Name)},
                 barrel_p2p_nif:stream_owner(Stream, Pid, [Opened], Active);
             [] ->
@@ -350,7 +370,7 @@ handle_info({barrel_p2p, _Endpoint, {opened, Stream, Tag, #{name := Name}}}, Sta
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, State) ->
     case maps:take(Monitor, State) of
         {Tag, Rest} ->
-            forget(Tag),
+            remove_acceptor(Tag),
             {noreply, Rest};
         error ->
             {noreply, State}
@@ -358,22 +378,22 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, State) ->
 handle_info(_Message, State) ->
     {noreply, State}.
 
-unwatched(Tag, State) ->
+demonitor_tag(Tag, State) ->
     Monitors = [Monitor || {Monitor, T} <- maps:to_list(State), T =:= Tag],
     _ = [erlang:demonitor(Monitor, [flush]) || Monitor <- Monitors],
     maps:without(Monitors, State).
 
-%% Whoever finds it gone in the table finds no acceptor either.
-forget(Tag) ->
-    _ = ets:member(?TABLE, Tag) andalso tell(Tag, undefined),
+%% The endpoint first, so that it already refuses a tag that is missing from the table.
+remove_acceptor(Tag) ->
+    _ = ets:member(?TABLE, Tag) andalso set_tag_receiver(Tag, undefined),
     true = ets:delete(?TABLE, Tag),
     ok.
 
-tell_all() ->
-    lists:foreach(fun({Tag, _, _}) -> tell(Tag, self()) end, ets:tab2list(?TABLE)).
+publish_all_tags() ->
+    lists:foreach(fun({Tag, _, _}) -> set_tag_receiver(Tag, self()) end, ets:tab2list(?TABLE)).
 
-%% An endpoint that opens later is told all of them.
-tell(Tag, Server) ->
+%% Does nothing without an endpoint. opened/0 registers all tags later.
+set_tag_receiver(Tag, Server) ->
     Pid =
         case barrel_p2p_drain:is_draining() of
             true -> undefined;
@@ -398,7 +418,7 @@ active(Options) ->
 is_tag(<<"barrel_p2p:", _/binary>>) -> false;
 is_tag(Tag) -> is_binary(Tag) andalso Tag =/= <<>> andalso byte_size(Tag) < 256.
 
-shown(#{name := Name} = Info) ->
+to_info(#{name := Name} = Info) ->
     Node =
         case Name of
             undefined -> undefined;
@@ -406,11 +426,11 @@ shown(#{name := Name} = Info) ->
         end,
     (maps:remove(name, Info))#{node => Node}.
 
-%% Waits to be told that asking again is worth it.
+%% Waits for the signal that the NIF may be called again.
 await(Stream, Signal, Deadline) ->
     receive
         {barrel_p2p, Stream, Signal} -> ok
-    after left(Deadline) ->
+    after remaining_ms(Deadline) ->
         ok = barrel_p2p_nif:stream_give_up(Stream),
         receive
             {barrel_p2p, Stream, Signal} -> ok
@@ -421,5 +441,5 @@ await(Stream, Signal, Deadline) ->
 deadline(infinity) -> infinity;
 deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.
 
-left(infinity) -> infinity;
-left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).
+remaining_ms(infinity) -> infinity;
+remaining_ms(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

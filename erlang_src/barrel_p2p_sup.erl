@@ -5,25 +5,25 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_sup (rest_for_one, owns the tables)
-%%%   barrel_p2p_map_sup    owns the tables of maps, one process below it for each
-%%%   barrel_p2p_events     tells of neighbours and members
-%%%   barrel_p2p_plumtree   tells broadcasts
-%%%   barrel_p2p_registry   names of this node, who is told of services
-%%%   barrel_p2p_gossip      drains what Rust tells, writes the tables
-%%%   barrel_p2p_dist_gc    closes channels that nobody uses
-%%%   barrel_p2p_streams    who accepts streams of applications
-%%%   barrel_p2p_mesh       connects all members of a full mesh
-%%%   barrel_p2p_dns_contacts   joins the nodes that DNS names stand for
-%%%   barrel_p2p_ready      whether this node has joined a contact
-%%%   barrel_p2p_admin      answers the operator's tool
-%%%   barrel_p2p_metrics_http   the pages for metrics and readiness
+%%%   barrel_p2p_map_sup       owns the map tables and supervises one server per map
+%%%   barrel_p2p_events        sends neighbour and member events to subscribers
+%%%   barrel_p2p_plumtree      sends broadcasts to subscribers
+%%%   barrel_p2p_registry      monitors local services and sends service events
+%%%   barrel_p2p_gossip        applies the events of the gossip node to the tables
+%%%   barrel_p2p_addresses     chooses the addresses that this node announces
+%%%   barrel_p2p_dist_gc       closes idle channels
+%%%   barrel_p2p_streams       hands incoming streams to their acceptors
+%%%   barrel_p2p_mesh          connects all members of a full mesh
+%%%   barrel_p2p_dns_contacts  joins the nodes behind DNS contacts
+%%%   barrel_p2p_ready         tracks whether this node has joined a contact
+%%%   barrel_p2p_admin         serves the command-line tool
+%%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
 %%%
-%%% Maps come first: nobody can say which there were, so the end of another process must
-%%% not be theirs.
+%%% The maps come first, so that no other child's crash restarts them: no other process knows which maps exist.
 %%%
-%%% The endpoint is not here: on our own carrier it is older than the application
-%%% and must outlive it. {@link barrel_p2p_dist_sup} has it.
+%%% The endpoint is under {@link barrel_p2p_dist_sup}, because with this library's carrier it starts before the
+%%% application and outlives it.
 -module(barrel_p2p_sup).
 -behaviour(supervisor).
 

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A cluster for the tests of applications: real nodes on this machine.
+%%% @doc Runs a cluster of real nodes on this machine, for the tests of applications.
 %%%
 %%% ```
 %%% {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{applications => [my_app]}),
@@ -13,23 +13,22 @@
 %%% ok = barrel_p2p_test_cluster:stop(Cluster).
 %%% '''
 %%%
-%%% Each node is a VM of its own, with its own keys, certificate and port, and with
-%%% the code path of this VM. It is started by OTP's `peer' over standard input and
-%%% output: the test VM needs no name and no distribution, calls arrive whatever happens
-%%% to the network of the nodes, and no root is needed. Clusters do not see each other.
+%%% Each node is a separate VM with its own keys, certificate and port, and with the code path of the test VM. OTP's
+%%% `peer' controls it over standard input and output. So the test VM needs no node name, calls work during a partition,
+%%% and root is not needed. Clusters are isolated from each other.
 %%%
-%%% A partition drops every datagram between its groups, silently, as a network that is
-%%% cut does: links between them end after `idle_timeout_ms'. It holds for nodes that are restarted
-%%% meanwhile. Distribution over another carrier is not cut.
+%%% A partition silently drops every datagram between its groups, so links between them end after `idle_timeout_ms'. It
+%%% also applies to nodes that restart meanwhile. It does not affect distribution over another carrier.
 %%%
-%%% A cluster belongs to a process, by default to the one that starts it. When that ends,
-%%% all its nodes end, and a directory that was made for it is removed. In Common Test
-%%% `init_per_suite' and `init_per_testcase' run in processes that end before the case
-%%% begins or ends: start the cluster in the case, or give `owner'.
+%%% A cluster has an owner, by default the process that starts it. When the owner exits, all nodes are killed and the
+%%% temporary directory is removed. In Common Test, `init_per_suite' and `init_per_testcase' may run in processes that
+%%% exit before the case ends, so start the cluster in the case or set `owner'.
 %%%
-%%% There are two kinds of processes: the server of the cluster, and one keeper for each node
-%%% ({@link barrel_p2p_test_node}). Calls go to the nodes beside the server, which is
-%%% busy while nodes start and stop.
+%%% All timeouts are in milliseconds. Functions that need a running node raise `{not_running, Node}' or
+%%% `{unknown_node, Node}'.
+%%%
+%%% A cluster has one server, and one keeper process per node ({@link barrel_p2p_test_node}). Calls to nodes bypass the
+%%% server, which is busy while nodes start and stop.
 -module(barrel_p2p_test_cluster).
 -behaviour(gen_server).
 
@@ -68,32 +67,32 @@
 
 -opaque cluster() :: {pid(), ets:tid()}.
 -type options() :: #{
-    %% the nodes are called <name>01@127.0.0.1 and so on; default `node'
+    %% Prefix of the node names: <name>01@127.0.0.1 and so on. Default: `node'.
     name => atom(),
-    %% where they keep everything; default: a temporary directory, removed at the end
+    %% Directory for all files. Default: a temporary one, removed when the cluster stops.
     dir => file:filename(),
-    %% application environment of barrel_p2p
+    %% Application environment of barrel_p2p.
     env => [{atom(), term()}],
-    %% further arguments of erl; they have precedence over those of the cluster
+    %% Extra arguments of erl. They override those of the cluster.
     args => [string()],
-    %% started on each node after barrel_p2p
+    %% Applications to start on each node after barrel_p2p.
     applications => [atom()],
-    %% the nodes join and know each other when start/2 returns; default true
+    %% Whether the nodes join each other before start/2 returns. Default: true.
     join => boolean(),
-    %% what distribution runs over
+    %% The distribution carrier. Default: barrel_p2p.
     carrier => barrel_p2p | inet_tcp,
-    %% bound on each step; default 60000
+    %% Timeout of each step. Default: 60000.
     timeout => pos_integer(),
-    %% the cluster ends with this process
+    %% The cluster stops when this process exits.
     owner => pid()
 }.
 
 -record(node, {
     name :: node(),
-    %% undefined: it is stopped
+    %% `undefined' while the node is stopped.
     keeper :: pid() | undefined,
     up :: barrel_p2p_test_node:up() | undefined,
-    %% it stands still and answers nobody
+    %% A suspended VM does not reply to calls.
     suspended = false :: boolean(),
     address :: {inet:ip_address(), inet:port_number()} | undefined
 }).
@@ -108,19 +107,20 @@
 }).
 
 -define(TIMEOUT_MS, 60000).
-%% Through them the others join; with one alone, nobody could return while that is down.
+%% Number of nodes that serve as contacts. With only one, no node could rejoin while it is down.
 -define(CONTACTS, 3).
 
 %%%===================================================================
 %%% API
 %%%===================================================================
 
-%% @doc Starts so many nodes that know each other.
+%% @doc Like {@link start/2} with the default options.
 -spec start(N :: pos_integer()) -> {ok, cluster()} | {error, term()}.
 start(N) ->
     start(N, #{}).
 
-%% @doc Starts so many nodes. On an error nothing is left running.
+%% @doc Starts `N' nodes and, unless `join' is `false', waits until all are members. After an error no node is left
+%% running. `{not_booted, Failures}' and `{not_started, Failures}' list the nodes whose VM or applications did not start.
 -spec start(N :: pos_integer(), options()) -> {ok, cluster()} | {error, term()}.
 start(N, Options) when is_integer(N), N > 0, is_map(Options) ->
     case gen_server:start(?MODULE, {N, maps:merge(#{owner => self()}, Options)}, [{timeout, infinity}]) of
@@ -128,8 +128,8 @@ start(N, Options) when is_integer(N), N > 0, is_map(Options) ->
         {error, _} = Error -> Error
     end.
 
-%% @doc Ends all nodes, and removes the directory if it was made for them. A cluster whose owner has ended is being
-%% stopped, or was: this waits for it.
+%% @doc Kills all nodes and removes the temporary directory. Returns when that is done, even if the exit of the owner
+%% began it.
 -spec stop(cluster()) -> ok.
 stop({Server, _}) ->
     Monitor = erlang:monitor(process, Server),
@@ -143,102 +143,104 @@ stop({Server, _}) ->
         {'DOWN', Monitor, process, Server, _Reason} -> ok
     end.
 
-%% @doc The names of all nodes, also of those that do not run, in the order of their numbers.
+%% @doc Returns the names of all nodes, including stopped ones, in numerical order.
 -spec nodes(cluster()) -> [node()].
 nodes({_, Table}) ->
     in_order([Node || #node{name = Node} <- ets:tab2list(Table)]).
 
-%% @doc The names of the nodes that run.
+%% @doc Returns the names of the running nodes, in numerical order.
 -spec running(cluster()) -> [node()].
 running({_, Table}) ->
     in_order([Node || #node{name = Node, keeper = Keeper} <- ets:tab2list(Table), Keeper =/= undefined]).
 
-%% @doc The current directory of the nodes: their logs, and their files below `data'.
+%% @doc Returns the working directory of the nodes. It contains their logs, and their files under `data'.
 -spec dir(cluster()) -> file:filename().
 dir({Server, _}) ->
     gen_server:call(Server, dir, infinity).
 
-%% @doc The number of a node's process in the operating system.
+%% @doc Returns the OS process id of a running node.
 -spec os_pid(cluster(), node()) -> string().
 os_pid(Cluster, Node) ->
     maps:get(os_pid, up(Cluster, Node)).
 
-%% @doc Calls a function on a node. An exception there is one here.
+%% @doc Applies `Fun' to `Arguments' on a node, without a timeout. Exceptions are re-raised in the caller.
 -spec call(cluster(), node(), Fun, Arguments :: [term()]) -> term() when Fun :: fun().
 call(Cluster, Node, Fun, Arguments) ->
     call(Cluster, Node, erlang, apply, [Fun, Arguments]).
 
+%% @doc Like {@link call/4}, with a module and a function name.
 -spec call(cluster(), node(), module(), Function :: atom(), Arguments :: [term()]) -> term().
 call(Cluster, Node, Module, Function, Arguments) ->
     #{peer := Peer} = up(Cluster, Node),
     peer:call(Peer, Module, Function, Arguments, infinity).
 
-%% @doc Waits until a condition answers `true' on a node. It is looked at with each event of
-%% membership, and every tenth of a second for what no event tells of.
+%% @doc Waits until `Condition' returns `true' on a node. It is evaluated after each membership event and every 100 ms.
+%% After `Ms' the error contains its last result.
 -spec await(cluster(), node(), barrel_p2p_test_node:condition(), timeout()) -> ok | {error, {timeout, Last :: term()}}.
 await(Cluster, Node, Condition, Ms) ->
     call(Cluster, Node, barrel_p2p_test_node, await, [Condition, Ms]).
 
-%% @doc Waits until the nodes that run are the members, in the eyes of each of them.
+%% @doc Like {@link await_members/3} for all running nodes.
 -spec await_members(cluster(), timeout()) -> ok | {error, [{node(), Seen :: term()}]}.
 await_members(Cluster, Ms) ->
     await_members(Cluster, running(Cluster), Ms).
 
-%% @doc Waits until these nodes see each other, and nobody else.
+%% @doc Waits until each of `Nodes' sees exactly `Nodes' as members. After `Ms' the error lists the nodes that do not,
+%% each with `{timeout, Members}'.
 -spec await_members(cluster(), [node()], timeout()) -> ok | {error, [{node(), Seen :: term()}]}.
 await_members(Cluster, Nodes, Ms) ->
     Condition = {barrel_p2p_test_node, knows, [Nodes]},
-    Results = at_once([fun() -> {Node, await(Cluster, Node, Condition, Ms)} end || Node <- Nodes]),
+    Results = in_parallel([fun() -> {Node, await(Cluster, Node, Condition, Ms)} end || Node <- Nodes]),
     case [{Node, Reason} || {Node, {error, Reason}} <- Results] of
         [] -> ok;
         Late -> {error, Late}
     end.
 
-%% @doc Starts one more node: with the next number, and with the others as its contacts unless
-%% `join' is false. Returns when it runs; {@link await_members/2} waits until all know it.
+%% @doc Starts a node with the next number. It joins the others unless `join' is `false'. Returns when the node runs.
+%% Use {@link await_members/2} to wait until all nodes know it.
 -spec add_node(cluster()) -> {ok, node()} | {error, term()}.
 add_node({Server, _}) ->
     gen_server:call(Server, add, infinity).
 
-%% @doc Stops a node, or several side by side, in good order.
+%% @doc Stops one or more nodes with `init:stop/0', in parallel. Returns when they have exited.
 -spec stop_node(cluster(), node() | [node()]) -> ok.
 stop_node({Server, _}, Nodes) ->
-    gen_server:call(Server, {halt, listed(Nodes), stop}, infinity).
+    gen_server:call(Server, {halt, to_list(Nodes), stop}, infinity).
 
-%% @doc Ends a node, or several at once, as a power failure does.
+%% @doc Kills one or more nodes with SIGKILL. Returns when they have exited.
 -spec kill_node(cluster(), node() | [node()]) -> ok.
 kill_node({Server, _}, Nodes) ->
-    gen_server:call(Server, {halt, listed(Nodes), kill}, infinity).
+    gen_server:call(Server, {halt, to_list(Nodes), kill}, infinity).
 
-%% @doc The VM of a node stands still, with all its threads.
+%% @doc Suspends all threads of a node with SIGSTOP.
 -spec suspend_node(cluster(), node()) -> ok.
 suspend_node({Server, _} = Cluster, Node) ->
     _ = up(Cluster, Node),
     gen_server:call(Server, {suspend, Node, true}, infinity).
 
-%% @doc And goes on. It hears now of a partition that was made or healed meanwhile.
+%% @doc Resumes a suspended node, and applies the current partition to it.
 -spec resume_node(cluster(), node()) -> ok.
 resume_node({Server, _} = Cluster, Node) ->
     _ = up(Cluster, Node),
     gen_server:call(Server, {suspend, Node, false}, infinity).
 
-%% @doc Starts a node again, or several side by side, after stopping those that run: same names, same
-%% keys, other ports.
+%% @doc Restarts one or more nodes in parallel, stopping them first if they run. They keep their names and keys and get
+%% new ports. The errors are those of {@link start/2}.
 -spec restart_node(cluster(), node() | [node()]) -> ok | {error, term()}.
 restart_node(Cluster, Nodes) ->
     restart_node(Cluster, Nodes, #{}).
 
-%% @doc The same with some other options, from now on for all nodes that are started.
+%% @doc Like {@link restart_node/2}, but first merges `Options' into those of the cluster. They also apply to later starts.
 -spec restart_node(cluster(), node() | [node()], options()) -> ok | {error, term()}.
 restart_node({Server, _}, Nodes, Options) ->
-    gen_server:call(Server, {restart, listed(Nodes), Options}, infinity).
+    gen_server:call(Server, {restart, to_list(Nodes), Options}, infinity).
 
-%% @doc Cuts the network between groups of nodes. Who is in no group reaches everybody.
+%% @doc Cuts the network between groups of nodes, replacing an earlier partition. A node in no group reaches all nodes.
 -spec partition(cluster(), Groups :: [[node()]]) -> ok.
 partition({Server, _}, Groups) ->
     gen_server:call(Server, {partition, Groups}, infinity).
 
-%% @doc Mends the network.
+%% @doc Removes the partition.
 -spec heal(cluster()) -> ok.
 heal(Cluster) ->
     partition(Cluster, []).
@@ -263,7 +265,7 @@ init({N, #{owner := Owner} = Options}) ->
     },
     Nodes = [node_name(maps:get(name, Options, node), Number) || Number <- lists:seq(1, N)],
     true = ets:insert(Table, [#node{name = Node} || Node <- Nodes]),
-    case begin_all(Nodes, State) of
+    case start_cluster(Nodes, State) of
         ok ->
             {ok, State};
         {error, Reason} ->
@@ -298,14 +300,14 @@ handle_call({suspend, Name, Suspended}, _From, #state{table = Table} = State) ->
         [#node{up = #{} = Up} = Node] ->
             ok = barrel_p2p_test_node:signal(Up, maps:get(Suspended, #{true => "STOP", false => "CONT"})),
             true = ets:insert(Table, Node#node{suspended = Suspended}),
-            {reply, cut_all(State), State};
-        %% it has just ended
+            {reply, apply_partition(State), State};
+        %% The node has just exited.
         _ ->
             {reply, ok, State}
     end;
 handle_call({partition, Groups}, _From, State) ->
-    Parted = State#state{groups = Groups},
-    {reply, cut_all(Parted), Parted};
+    Partitioned = State#state{groups = Groups},
+    {reply, apply_partition(Partitioned), Partitioned};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -317,8 +319,8 @@ handle_cast(_Message, State) ->
 handle_info({'DOWN', Owner, process, _Pid, _Reason}, #state{owner = Owner} = State) ->
     {stop, normal, State};
 handle_info({'EXIT', Keeper, _Reason}, #state{table = Table} = State) ->
-    %% a node has ended by itself
-    _ = [ended(Node, State) || #node{keeper = K} = Node <- ets:tab2list(Table), K =:= Keeper],
+    %% A node has exited by itself.
+    _ = [mark_stopped(Node, State) || #node{keeper = K} = Node <- ets:tab2list(Table), K =:= Keeper],
     {noreply, State};
 handle_info(_Message, State) ->
     {noreply, State}.
@@ -326,7 +328,7 @@ handle_info(_Message, State) ->
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{table = Table, dir = Dir, made_dir = MadeDir} = State) ->
     ok = halt_all([Node || #node{name = Node} <- ets:tab2list(Table)], kill, State),
-    %% what cannot be removed stays; nobody is there any more to be told
+    %% Errors are ignored, because there is no caller to report them to.
     _ = [file:del_dir_r(Dir) || MadeDir],
     ok.
 
@@ -334,8 +336,8 @@ terminate(_Reason, #state{table = Table, dir = Dir, made_dir = MadeDir} = State)
 %%% Starting
 %%%===================================================================
 
-%% The contacts first: who is dialled should be there.
-begin_all(Nodes, #state{options = Options} = State) ->
+%% Contacts start first, so that they are up when the others dial them.
+start_cluster(Nodes, #state{options = Options} = State) ->
     {Contacts, Others} = lists:split(min(?CONTACTS, length(Nodes)), Nodes),
     Steps = [
         fun() -> boot_all(Nodes, State) end,
@@ -353,25 +355,24 @@ begin_all(Nodes, #state{options = Options} = State) ->
 boot_and_start(Nodes, State) ->
     all_ok([fun() -> boot_all(Nodes, State) end, fun() -> start_all(Nodes, State) end]).
 
-%% The VMs: with our carrier their ports are known then, and a partition can be made before
-%% they say a word.
+%% Boots the VMs. With this library's carrier their ports are then known, so a partition applies before they join.
 boot_all(Nodes, #state{table = Table} = State) ->
     Keepers = [{Node, barrel_p2p_test_node:start(spec(Node, State))} || Node <- Nodes],
     Results = [{Node, Keeper, barrel_p2p_test_node:await_up(Keeper)} || {Node, Keeper} <- Keepers],
     true = ets:insert(Table, [#node{name = Node, keeper = Keeper, up = Up} || {Node, Keeper, {ok, Up}} <- Results]),
     learn_addresses(Nodes, State),
     case [{Node, Reason} || {Node, _, {error, Reason}} <- Results] of
-        [] -> cut_all(State);
+        [] -> apply_partition(State);
         Failed -> {error, {not_booted, Failed}}
     end.
 
 start_all(Nodes, #state{options = Options} = State) ->
     Applications = [barrel_p2p | maps:get(applications, Options, [])],
     Start = fun(Node) -> {Node, start_applications(Node, Applications, State)} end,
-    Results = at_once([fun() -> Start(Node) end || Node <- Nodes]),
+    Results = in_parallel([fun() -> Start(Node) end || Node <- Nodes]),
     learn_addresses(Nodes, State),
     case [{Node, Reason} || {Node, {error, Reason}} <- Results] of
-        [] -> cut_all(State);
+        [] -> apply_partition(State);
         Failed -> {error, {not_started, Failed}}
     end.
 
@@ -396,7 +397,7 @@ learn_addresses(Nodes, #state{table = Table} = State) ->
                 undefined ->
                     ok;
                 _ ->
-                    case on(Node, barrel_p2p_test_node, address, [], State) of
+                    case call_node(Node, barrel_p2p_test_node, address, [], State) of
                         {ok, Address} -> true = ets:update_element(Table, Node, {#node.address, Address});
                         undefined -> ok
                     end
@@ -406,7 +407,7 @@ learn_addresses(Nodes, #state{table = Table} = State) ->
     ).
 
 spec(Node, #state{table = Table, options = Options, dir = Dir, cookie = Cookie} = State) ->
-    %% those that run first
+    %% Running nodes first.
     All = [Name || {_, Name} <- lists:sort([{K =:= undefined, N} || #node{name = N, keeper = K} <- ets:tab2list(Table)])],
     Contacts =
         case maps:get(join, Options, true) of
@@ -430,13 +431,13 @@ spec(Node, #state{table = Table, options = Options, dir = Dir, cookie = Cookie} 
 timeout(#state{options = Options}) ->
     maps:get(timeout, Options, ?TIMEOUT_MS).
 
-%% @private Two digits at least: up to 99 nodes, the names sort as their numbers do.
+%% @private Pads the number to two digits, so that up to 99 names sort numerically.
 -spec node_name(Prefix :: atom(), Number :: pos_integer()) -> node().
 node_name(Prefix, Number) ->
     Digits = string:pad(integer_to_list(Number), 2, leading, $0),
     list_to_atom(lists:flatten(io_lib:format("~ts~ts@127.0.0.1", [Prefix, Digits]))).
 
-%% @private Names of one prefix in the order of their numbers.
+%% @private Sorts names with the same prefix numerically.
 -spec in_order([node()]) -> [node()].
 in_order(Nodes) ->
     [Node || {_, Node} <- lists:sort([{length(atom_to_list(Node)), Node} || Node <- Nodes])].
@@ -445,14 +446,14 @@ directory(Options) ->
     {Dir, Made} =
         case Options of
             #{dir := Given} -> {filename:absname(Given), false};
-            _ -> {temporary(), true}
+            _ -> {temporary_dir(), true}
         end,
     Discovery = filename:join(Dir, "discovery"),
     ok = filelib:ensure_dir(filename:join(Discovery, "x")),
     [ok = file:change_mode(D, 8#700) || D <- [Dir || Made] ++ [Discovery]],
     {Dir, Made}.
 
-temporary() ->
+temporary_dir() ->
     Base =
         case os:getenv("TMPDIR") of
             false -> "/tmp";
@@ -467,31 +468,31 @@ temporary() ->
 
 halt_all(Names, How, #state{table = Table} = State) ->
     Nodes = [Node || Name <- Names, #node{keeper = Keeper} = Node <- ets:lookup(Table, Name), Keeper =/= undefined],
-    _ = at_once([fun() -> barrel_p2p_test_node:finish(Keeper, How) end || #node{keeper = Keeper} <- Nodes]),
-    lists:foreach(fun(Node) -> ended(Node, State) end, Nodes).
+    _ = in_parallel([fun() -> barrel_p2p_test_node:finish(Keeper, How) end || #node{keeper = Keeper} <- Nodes]),
+    lists:foreach(fun(Node) -> mark_stopped(Node, State) end, Nodes).
 
-ended(Node, #state{table = Table}) ->
+mark_stopped(Node, #state{table = Table}) ->
     true = ets:insert(Table, Node#node{keeper = undefined, up = undefined, suspended = false, address = undefined}).
 
 %%%===================================================================
 %%% Partitions
 %%%===================================================================
 
-cut_all(#state{table = Table, groups = Groups} = State) ->
+apply_partition(#state{table = Table, groups = Groups} = State) ->
     Nodes = [Node || #node{up = Up, address = Address} = Node <- ets:tab2list(Table), Up =/= undefined, Address =/= undefined],
     Cut = fun(#node{name = Name}) ->
-        Off = [Address || #node{name = Other, address = Address} <- Nodes, apart(Name, Other, Groups)],
+        Blocked = [Address || #node{name = Other, address = Address} <- Nodes, are_separated(Name, Other, Groups)],
         try
-            on(Name, barrel_p2p_test_node, cut, [Off], State)
+            call_node(Name, barrel_p2p_test_node, cut, [Blocked], State)
         catch
-            %% it has just ended by itself
+            %% The node has just exited.
             exit:_ -> ok
         end
     end,
-    _ = at_once([fun() -> Cut(Node) end || #node{suspended = false} = Node <- Nodes]),
+    _ = in_parallel([fun() -> Cut(Node) end || #node{suspended = false} = Node <- Nodes]),
     ok.
 
-apart(A, B, Groups) ->
+are_separated(A, B, Groups) ->
     case {group(A, Groups), group(B, Groups)} of
         {none, _} -> false;
         {_, none} -> false;
@@ -509,7 +510,7 @@ group(Node, Groups) ->
 %%% Internal
 %%%===================================================================
 
-on(Node, Module, Function, Arguments, #state{table = Table}) ->
+call_node(Node, Module, Function, Arguments, #state{table = Table}) ->
     call({self(), Table}, Node, Module, Function, Arguments).
 
 up({_, Table}, Node) ->
@@ -519,8 +520,8 @@ up({_, Table}, Node) ->
         [] -> error({unknown_node, Node})
     end.
 
-listed(Nodes) when is_list(Nodes) -> Nodes;
-listed(Node) -> [Node].
+to_list(Nodes) when is_list(Nodes) -> Nodes;
+to_list(Node) -> [Node].
 
 all_ok([]) ->
     ok;
@@ -530,8 +531,8 @@ all_ok([Step | Steps]) ->
         {error, _} = Error -> Error
     end.
 
-%% All side by side; the results in their order.
-at_once(Funs) ->
+%% Runs the funs in parallel and returns their results in order.
+in_parallel(Funs) ->
     Caller = self(),
     Running = [spawn_monitor(fun() -> Caller ! {self(), Fun()} end) || Fun <- Funs],
     [

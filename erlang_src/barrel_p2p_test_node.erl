@@ -1,15 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc One node of a {@link barrel_p2p_test_cluster}: a VM of its own, and the process
-%%% that keeps it.
+%%% @doc One node of a {@link barrel_p2p_test_cluster}: a separate VM and the process that controls it.
 %%%
-%%% There are three parties. The *keeper* is a process of the test VM; it starts a VM with
-%%% OTP's `peer' over standard input and output, and ends it when it ends itself. It is
-%%% linked to the *cluster*, so that nothing outlives that. The *VM* has this
-%%% module in its code path; the functions at the end run there.
-%%%
-%%% Who may call: `barrel_p2p_test_cluster'.
+%%% The *keeper* is a process in the test VM. It starts the node's VM with OTP's `peer', over standard input and output.
+%%% It is linked to the cluster's server and kills the VM when that server exits. The functions in the last section run
+%%% on the node.
 -module(barrel_p2p_test_node).
 
 %% API
@@ -21,7 +17,7 @@
 
 -type spec() :: #{
     node := node(),
-    %% the current directory of the VM
+    %% The working directory of the VM.
     dir := file:filename(),
     discovery_dir := file:filename(),
     cookie := string(),
@@ -31,33 +27,32 @@
     boot_ms := pos_integer()
 }.
 -type up() :: #{peer := pid(), os_pid := string()}.
-%% Holds when it answers `true'.
+%% A condition holds when it returns `true'.
 -type condition() :: fun(() -> term()) | {module(), atom(), [term()]}.
 
-%% How the end of a VM is asked for.
+%% How long a VM may take to stop before it is killed.
 -define(GRACE_MS, 15000).
-%% Asks again what no event tells of.
--define(LOOK_MS, 100).
+%% Poll interval for conditions that no membership event signals.
+-define(POLL_MS, 100).
 
 %%%===================================================================
 %%% API, on the test VM
 %%%===================================================================
 
-%% @doc Starts a VM, and answers its keeper at once.
+%% @doc Starts a VM and returns its keeper without waiting for the boot.
 -spec start(spec()) -> pid().
 start(Spec) ->
     Cluster = self(),
-    spawn_link(fun() -> keep(Cluster, Spec) end).
+    spawn_link(fun() -> keeper_init(Cluster, Spec) end).
 
-%% @doc Waits until the VM has booted. A keeper whose VM did not boot has ended.
+%% @doc Waits until the VM has booted. After an error the keeper exits.
 -spec await_up(Keeper :: pid()) -> {ok, up()} | {error, term()}.
 await_up(Keeper) ->
     receive
         {Keeper, Result} -> Result
     end.
 
-%% @doc Ends the VM: in good order (`stop'), or as a power failure does (`kill'). Returns
-%% when it has ended.
+%% @doc Ends the VM with `init:stop/0' (`stop') or SIGKILL (`kill'). Returns when it has exited.
 -spec finish(Keeper :: pid(), stop | kill) -> ok.
 finish(Keeper, How) ->
     Monitor = erlang:monitor(process, Keeper),
@@ -76,19 +71,19 @@ signal(#{os_pid := OsPid}, Signal) ->
 %%% The keeper
 %%%===================================================================
 
-keep(Cluster, Spec) ->
+keeper_init(Cluster, Spec) ->
     process_flag(trap_exit, true),
     case boot(Spec) of
         {ok, Up} ->
             Cluster ! {self(), {ok, Up}},
-            watch(Cluster, Up);
+            keeper_loop(Cluster, Up);
         {error, _} = Error ->
             Cluster ! {self(), Error}
     end.
 
 boot(#{dir := Dir, boot_ms := BootMs} = Spec) ->
     Erl = filename:join([code:root_dir(), "bin", "erl"]),
-    %% flags of the surrounding Erlang must not reach it
+    %% The node must not inherit the flags of the test VM.
     Script = "unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS && cd \"$0\" && exec \"$@\"",
     Options = #{
         connection => standard_io,
@@ -103,25 +98,25 @@ boot(#{dir := Dir, boot_ms := BootMs} = Spec) ->
         exit:Reason -> {error, Reason}
     end.
 
-watch(Cluster, #{peer := Peer} = Up) ->
+keeper_loop(Cluster, #{peer := Peer} = Up) ->
     receive
         {finish, stop} ->
             peer:cast(Peer, init, stop, []),
-            await_end(Up);
+            await_exit(Up);
         {finish, kill} ->
             signal(Up, "KILL"),
-            await_end(Up);
+            await_exit(Up);
         {'EXIT', Cluster, _} ->
-            %% it may stand still: a case may have stopped it
+            %% Kill it, because a test may have suspended it.
             signal(Up, "KILL"),
-            await_end(Up);
+            await_exit(Up);
         {'EXIT', Peer, _} ->
             ok;
         {'EXIT', _, _} ->
-            watch(Cluster, Up)
+            keeper_loop(Cluster, Up)
     end.
 
-await_end(#{peer := Peer} = Up) ->
+await_exit(#{peer := Peer} = Up) ->
     receive
         {'EXIT', Peer, _} -> ok
     after ?GRACE_MS ->
@@ -135,8 +130,8 @@ await_end(#{peer := Peer} = Up) ->
 %%% The command line
 %%%===================================================================
 
-%% The arguments of the caller have precedence over all others: a flag that it gives replaces the one given here, the last
-%% emulator flag counts, and every parameter of an application counts before those of a configuration file.
+%% The caller's arguments take precedence: its flags replace the ones here, the last emulator flag wins, and application
+%% parameters on the command line override the configuration file.
 arguments(#{node := Node, cookie := Cookie, carrier := Carrier, args := Args} = Spec) ->
     Flags = [
         ["-setcookie", Cookie],
@@ -153,7 +148,7 @@ arguments(#{node := Node, cookie := Cookie, carrier := Carrier, args := Args} = 
         Args
     ]).
 
-%% What this VM has loaded from beside OTP: the library, its user and the user's tests.
+%% The code path of this VM outside OTP: the library, the user's application and its tests.
 own_code() ->
     Otp = code:lib_dir(),
     [
@@ -178,7 +173,7 @@ environment(#{discovery_dir := Discovery, env := Env}) ->
 %%% On the node
 %%%===================================================================
 
-%% @doc Where the others send datagrams to.
+%% @doc Returns the UDP address of this node.
 -spec address() -> {ok, {inet:ip_address(), inet:port_number()}} | undefined.
 address() ->
     case barrel_p2p_endpoint:port() of
@@ -186,7 +181,7 @@ address() ->
         undefined -> undefined
     end.
 
-%% @doc Cuts this node off from these addresses, and from no others.
+%% @doc Drops all datagrams to and from these addresses, replacing the previous list.
 -spec cut([{inet:ip_address(), inet:port_number()}]) -> ok | {error, closed}.
 cut(Addresses) ->
     case barrel_p2p_endpoint:handle() of
@@ -194,15 +189,14 @@ cut(Addresses) ->
         {error, closed} = Error -> Error
     end.
 
-%% @doc Waits until a condition holds here; it is looked at with each event of
-%% membership, and now and then for what no event tells of.
+%% @doc Waits until a condition holds on this node. It is evaluated after each membership event and every 100 ms.
 -spec await(condition(), timeout()) -> ok | {error, {timeout, Last :: term()}}.
 await(Condition, Ms) ->
-    %% a process of its own: its events die with it
+    %% A separate process, so that the subscription and its events end with it.
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
         ok = barrel_p2p:subscribe(),
-        Caller ! {self(), hold(Condition, deadline(Ms))}
+        Caller ! {self(), poll_condition(Condition, deadline(Ms))}
     end),
     receive
         {Pid, Result} ->
@@ -212,7 +206,7 @@ await(Condition, Ms) ->
             error(Reason)
     end.
 
-%% @doc Whether these are the members, as this node sees them.
+%% @doc Returns `true' if this node sees exactly `Nodes' as members, else the members that it sees.
 -spec knows([node()]) -> true | [node()].
 knows(Nodes) ->
     Expected = lists:sort(Nodes),
@@ -221,7 +215,7 @@ knows(Nodes) ->
         Others -> Others
     end.
 
-hold(Condition, Deadline) ->
+poll_condition(Condition, Deadline) ->
     case {evaluate(Condition), erlang:monotonic_time(millisecond)} of
         {true, _} ->
             ok;
@@ -229,14 +223,14 @@ hold(Condition, Deadline) ->
             {error, {timeout, Last}};
         _ ->
             receive
-                {barrel_p2p_event, _} -> hold(Condition, Deadline)
-            after ?LOOK_MS -> hold(Condition, Deadline)
+                {barrel_p2p_event, _} -> poll_condition(Condition, Deadline)
+            after ?POLL_MS -> poll_condition(Condition, Deadline)
             end
     end.
 
 evaluate({Module, Function, Arguments}) -> apply(Module, Function, Arguments);
 evaluate(Fun) -> Fun().
 
-%% An atom is greater than any number.
+%% `infinity' compares greater than any number.
 deadline(infinity) -> infinity;
 deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.

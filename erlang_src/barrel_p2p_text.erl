@@ -1,35 +1,34 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Text of users and other nodes, made safe for a terminal and a log.
+%%% @doc Makes untrusted text safe for terminals and logs.
 %%%
-%%% Names, values and error texts may hold any character. Written as they are, some of them control the terminal,
-%%% begin a new row, or change the order of what follows. These functions replace each such character with its
-%%% escape sequence of Erlang. Pure, and part of the escript.
+%%% Names, values and error texts from users and other nodes may contain characters that control the terminal, start a new
+%%% line or reorder the following text. These functions replace such characters with Erlang escape sequences. They are
+%%% pure, and the escript includes this module.
 -module(barrel_p2p_text).
 
 %% API
 -export([line/1, lines/1, joined/1, value/1, term/1, is_printable/1]).
 
-%% @doc One line: every character that does not print as itself is escaped, line breaks too. Bytes that are no UTF-8
-%% are shown as numbers.
+%% @doc Escapes every unprintable character, including line breaks, and every byte that is not valid UTF-8.
 -spec line(unicode:chardata()) -> string().
 line(Text) ->
     escape_all(Text, fun is_printable/1).
 
-%% @doc Like {@link line/1}, for a text that has line breaks by intention.
+%% @doc Like {@link line/1}, but keeps line breaks.
 -spec lines(unicode:chardata()) -> string().
 lines(Text) ->
     escape_all(Text, fun(Char) -> Char =:= $\n orelse is_printable(Char) end).
 
-%% @doc The lines of a text of this library as one line, for a log entry.
+%% @doc Joins the lines of a trusted text into one line for a log entry. Escapes nothing.
 -spec joined(unicode:chardata()) -> binary().
 joined(Text) ->
     Joined = lists:join("; ", [string:trim(Line) || Line <- string:lexemes(Text, "\n")]),
     unicode:characters_to_binary(string:replace(unicode:characters_to_list(Joined), ":; ", ": ", all)).
 
-%% @doc A value as people read it: an atom or a text as it is, if all of it prints; else, and any other term, in the
-%% syntax of Erlang, so that the value can be told from one that holds the escape sequence itself.
+%% @doc Formats a value for display. A printable atom or binary is shown without quotes. Anything else is shown in Erlang
+%% syntax, so that an escaped character differs from a literal backslash sequence.
 -spec value(term()) -> unicode:chardata().
 value(Atom) when is_atom(Atom) ->
     plain(atom_to_list(Atom), Atom);
@@ -62,14 +61,13 @@ encoding(Text) ->
         false -> "/utf8"
     end.
 
-%% @doc A term on one line, in the syntax of Erlang.
+%% @doc Formats a term on one line, in Erlang syntax.
 -spec term(term()) -> string().
 term(Term) ->
-    %% What does not print stands within quotes there, where an escape sequence means the same character.
+    %% Unprintable characters occur only inside quotes, where their escape sequences are equivalent.
     line(io_lib:format("~0tp", [Term])).
 
-%% @doc Whether a terminal shows a character and does nothing else: no control character, no line separator, nothing
-%% invisible, nothing that changes the direction of the text around it.
+%% @doc Returns `false' for control characters, line separators, invisible characters and bidirectional controls.
 -spec is_printable(char()) -> boolean().
 is_printable(Char) when Char < 16#20 -> false;
 is_printable(Char) when Char < 16#7F -> true;
@@ -77,7 +75,7 @@ is_printable(Char) when Char < 16#A0 -> false;
 is_printable(16#AD) -> false;
 is_printable(16#61C) -> false;
 is_printable(16#180E) -> false;
-%% the joiners 200C and 200D belong to words of some languages
+%% The joiners 200C and 200D are part of words in some languages.
 is_printable(Char) when Char >= 16#200B, Char =< 16#200F -> Char =:= 16#200C orelse Char =:= 16#200D;
 is_printable(Char) when Char >= 16#2028, Char =< 16#202E -> false;
 is_printable(Char) when Char >= 16#2060, Char =< 16#206F -> false;
@@ -87,7 +85,7 @@ is_printable(Char) when Char >= 16#FFF9, Char =< 16#FFFB -> false;
 is_printable(Char) when Char >= 16#E0000, Char =< 16#E0FFF -> false;
 is_printable(_) -> true.
 
-%% The escape sequence of a character in strings and quoted atoms of Erlang.
+%% The escape sequence for Erlang strings and quoted atoms.
 -spec escape(char()) -> string().
 escape($\n) -> "\\n";
 escape($\r) -> "\\r";
@@ -117,7 +115,7 @@ escape_chars(Chars, Keep) ->
 escape_char(Char, true) -> [Char];
 escape_char(Char, false) -> escape(Char).
 
-%% Of what is left behind the last whole character, which begins with a byte or a number that is no character.
+%% Splits the first byte or invalid code point off the remainder that unicode:characters_to_list/1 could not convert.
 first_byte(<<Byte, Rest/binary>>) ->
     {Byte, Rest};
 first_byte([Number | Rest]) when is_integer(Number) ->

@@ -13,7 +13,7 @@ without_a_name_it_starts_and_opens_nothing_test_() ->
         ?assertMatch(#{endpoint := closed, links := []}, test_vm:call(Vm, barrel_p2p, info, [])),
         ?assertEqual({error, not_distributed}, test_vm:call(Vm, barrel_p2p, join, [a@b])),
         ?assertEqual(['nonode@nohost'], test_vm:call(Vm, barrel_p2p, members, [])),
-        %% what is written is written for this VM
+        %% Writes succeed and stay local to this VM.
         ?assertEqual(ok, test_vm:call(Vm, barrel_p2p_plumtree, broadcast, [tag, payload])),
         ?assertEqual(ok, test_vm:call(Vm, application, stop, [barrel_p2p])),
         ?assertEqual(undefined, test_vm:call(Vm, erlang, whereis, [barrel_p2p_dist_sup])),
@@ -26,29 +26,29 @@ on_another_carrier_it_opens_the_endpoint_and_closes_it_test_() ->
         Node = test_vm:call(Vm, erlang, node, []),
         ?assertMatch(#{endpoint := #{mode := member, node := Node}}, test_vm:call(Vm, barrel_p2p, info, [])),
         {ok, Port} = test_vm:call(Vm, barrel_p2p_endpoint, port, []),
-        Host = barrel_p2p_discovery:host_of(Node),
+        Host = barrel_p2p_host:host_of(Node),
         ?assertMatch({ok, {_, Port}}, test_vm:call(Vm, barrel_p2p_discovery_file, lookup, [Node, Host])),
         ?assertEqual(ok, test_vm:call(Vm, application, stop, [barrel_p2p])),
         ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_endpoint, handle, [])),
         ?assertMatch({error, _}, test_vm:call(Vm, barrel_p2p_discovery_file, lookup, [Node, Host]))
     end).
 
-an_invalid_configuration_does_not_start_test_() ->
+the_start_fails_with_an_invalid_configuration_test_() ->
     with_vm(["-barrel_p2p", "listen_prot", "1"], fun(Vm, _) ->
         {error, Reason} = start(Vm),
         ?assertMatch({barrel_p2p, {{{invalid_configuration, [#{key := listen_prot, nearest := listen_port}]}, _}, _}}, wrap(Reason)),
         ?assertEqual(undefined, test_vm:call(Vm, erlang, whereis, [barrel_p2p_dist_sup]))
     end).
 
-%% As with two flags on OTP 25: our carrier was asked for, another one runs.
-a_carrier_that_is_not_ours_does_not_start_test_() ->
+%% As with two -proto_dist flags on OTP 25: this carrier is requested, but another one runs.
+the_start_fails_if_the_requested_carrier_is_not_in_use_test_() ->
     with_vm(["-proto_dist", "inet_tcp", "-proto_dist", "barrel_p2p" | distributed()], fun(Vm, _) ->
         {error, Reason} = start(Vm),
         ?assertMatch({barrel_p2p, {{{unsafe, #{id := carrier_not_used}}, _}, _}}, wrap(Reason)),
         ?assertEqual({error, closed}, test_vm:call(Vm, barrel_p2p_endpoint, handle, []))
     end).
 
-the_stand_in_does_not_start_test_() ->
+the_start_fails_with_the_c_stub_test_() ->
     with_vm([], fun(Vm, Dir) ->
         File = filename:join(Dir, "stub.so"),
         Script = filename:join([barrel_p2p_boundary_tests:project_root(), "c_src_stub", "build.sh"]),
@@ -59,7 +59,7 @@ the_stand_in_does_not_start_test_() ->
         ?assertMatch({barrel_p2p, {{{native, {stub, _}}, _}, _}}, wrap(Reason))
     end).
 
-%% Distribution that starts later must find the processes and may keep them.
+%% A distribution that starts later needs these processes.
 processes_survive_the_application_when_the_carrier_uses_them_test_() ->
     with_vm([], fun(Vm, _) ->
         {ok, _} = start(Vm),
@@ -81,12 +81,12 @@ start(Vm) ->
 wrap({barrel_p2p, {{_, _} = Inner, _}}) -> {barrel_p2p, {{Inner, x}, x}};
 wrap(Other) -> Other.
 
-%% A node on OTP's carrier that neither needs epmd nor takes a port.
+%% Flags for a node on OTP's carrier that needs neither epmd nor a port.
 distributed() ->
     Name = lists:concat(["app_", os:getpid(), "_", erlang:unique_integer([positive])]),
     ["-sname", Name, "-start_epmd", "false", "-dist_listen", "false", "-setcookie", "a_cookie_of_the_test"].
 
-%% The library of that VM has its directories for itself.
+%% Each VM has its own directories.
 with_vm(Args, Fun) ->
     {timeout, 60, fun() ->
         with_dir(fun(Dir) ->

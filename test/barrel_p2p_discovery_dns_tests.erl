@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Discovery by DNS, against a name server of the test.
+%%% @doc Tests DNS discovery against a local name server.
 -module(barrel_p2p_discovery_dns_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -11,7 +11,7 @@ an_address_needs_no_server_test() ->
     ?assertEqual({ok, {{203, 0, 113, 1}, 9100}}, lookup("203.0.113.1", Silent)),
     ?assertEqual({ok, {{16#2001, 16#db8, 0, 0, 0, 0, 0, 1}, 9100}}, lookup("2001:db8::1", Silent)).
 
-a_name_without_host_is_not_asked_test() ->
+an_empty_host_is_not_queried_test() ->
     ?assertEqual({error, not_found}, lookup("", #{nameservers => [{{127, 0, 0, 1}, 1}]})).
 
 addresses_of_both_families_get_the_default_port_test() ->
@@ -53,7 +53,7 @@ a_service_without_reachable_target_is_not_found_test() ->
     },
     with_server(Zone, fun(Opts) -> ?assertEqual({error, not_found}, lookup("host.test", Opts)) end).
 
-a_name_of_contacts_has_its_port_from_the_configuration_or_from_service_records_test() ->
+lookup_all_uses_the_given_port_or_service_records_test() ->
     Ip = {203, 0, 113, 1},
     Zone = #{
         {"app.test", a} => [Ip],
@@ -69,7 +69,7 @@ a_name_of_contacts_has_its_port_from_the_configuration_or_from_service_records_t
     end).
 
 an_unknown_name_is_not_found_test() ->
-    with_server(#{}, fun(Opts) -> ?assertEqual({error, not_found}, lookup("nobody.test", Opts)) end).
+    with_server(#{}, fun(Opts) -> ?assertEqual({error, not_found}, lookup("unknown.test", Opts)) end).
 
 a_server_that_never_answers_for_services_does_not_hide_addresses_test() ->
     Zone = #{{"host.test", a} => [{203, 0, 113, 1}], {"_barrel-p2p._udp.host.test", srv} => silence},
@@ -77,7 +77,7 @@ a_server_that_never_answers_for_services_does_not_hide_addresses_test() ->
         ?assertEqual({ok, [{{203, 0, 113, 1}, 9100}]}, lookup("host.test", Opts))
     end).
 
-a_silent_server_is_not_found_within_the_time_test() ->
+a_silent_server_gives_not_found_within_the_timeout_test() ->
     {ok, Socket} = gen_udp:open(0, [binary, {ip, {127, 0, 0, 1}}, {active, true}]),
     {ok, Port} = inet:port(Socket),
     try
@@ -92,7 +92,7 @@ a_silent_server_is_not_found_within_the_time_test() ->
     end.
 
 the_system_resolver_knows_localhost_test() ->
-    ?assert(lists:member({127, 0, 0, 1}, barrel_p2p_discovery:addresses("localhost", 5000, []))).
+    ?assert(lists:member({127, 0, 0, 1}, barrel_p2p_host:addresses("localhost", 5000, []))).
 
 %%%===================================================================
 %%% Internal

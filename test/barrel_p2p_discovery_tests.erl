@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The chain: order, isolation of backends, local names. This module is itself
-%%% a backend; what it does is in its options.
+%%% @doc Tests the discovery chain: order, isolation of backends and local names. This module is also a backend, which
+%%% calls the fun in its options.
 -module(barrel_p2p_discovery_tests).
 -behaviour(barrel_p2p_discovery).
 
@@ -74,12 +74,12 @@ a_miss_names_each_backend_and_its_reason_test() ->
         Details
     ).
 
-several_addresses_keep_their_order_and_lose_doubles_test() ->
+addresses_keep_their_order_without_duplicates_test() ->
     A = {{203, 0, 113, 1}, 1},
     B = {{203, 0, 113, 2}, 1},
     ?assertEqual({ok, [B, A]}, resolve([{?MODULE, fun(_, _, _) -> {ok, [B, A, B]} end}], 'n@203.0.113.1')).
 
-an_answer_may_be_a_text_test() ->
+a_backend_may_return_an_address_as_text_test() ->
     ?assertEqual({ok, [{{203, 0, 113, 1}, 1}]}, resolve([{?MODULE, fun(_, _, _) -> {ok, {"203.0.113.1", 1}} end}], 'n@x.invalid')),
     ?assertEqual({ok, [{{203, 0, 113, 1}, 1}]}, resolve([{?MODULE, fun(_, _, _) -> {ok, {<<"203.0.113.1">>, 1}} end}], 'n@x.invalid')).
 
@@ -92,7 +92,7 @@ at_most_sixteen_addresses_are_dialled_test() ->
 %%% Isolation
 %%%===================================================================
 
-a_backend_that_crashes_is_a_miss_of_its_own_test_() ->
+a_backend_crash_is_a_miss_of_that_backend_only_test_() ->
     [
         {Name, fun() ->
             Good = {barrel_p2p_discovery_static, #{nodes => [{'n@203.0.113.1', {{203, 0, 113, 9}, 4}}]}},
@@ -121,7 +121,7 @@ a_nonsense_answer_is_a_miss_test() ->
         resolve([{?MODULE, fun(_, _, _) -> whatever end}], 'n@203.0.113.1')
     ).
 
-what_is_no_address_is_not_dialled_test_() ->
+an_invalid_address_is_not_dialled_test_() ->
     Good = {{203, 0, 113, 1}, 1},
     [
         {lists:flatten(io_lib:format("~0tp", [Wrong])), fun() ->
@@ -136,7 +136,7 @@ an_improper_list_is_a_miss_test() ->
 a_module_that_does_not_exist_is_a_miss_test() ->
     ?assertMatch({error, {no_address, #{tried := [{no_such_module, crashed}]}}}, resolve([no_such_module], 'n@203.0.113.1')).
 
-a_backend_that_hangs_is_ended_and_leaves_nothing_test() ->
+a_hanging_backend_is_killed_and_leaves_no_message_test() ->
     Self = self(),
     Hangs = fun(_, _, _) ->
         Self ! {worker, self()},
@@ -149,7 +149,7 @@ a_backend_that_hangs_is_ended_and_leaves_nothing_test() ->
         ?assertEqual([{?MODULE, timeout}], Tried)
     end),
     Worker = receive {worker, W} -> W end,
-    await_end(Worker),
+    await_exit(Worker),
     ?assertEqual([], mailbox()).
 
 a_backend_ends_with_its_caller_test() ->
@@ -165,7 +165,7 @@ a_backend_ends_with_its_caller_test() ->
         receive
             {worker, Worker} ->
                 exit(Caller, remarked),
-                await_end(Worker)
+                await_exit(Worker)
         end
     end).
 
@@ -202,7 +202,7 @@ local_hosts_are_recognised_test() ->
 other_hosts_are_not_local_test() ->
     ?assertEqual([], [H || H <- ["203.0.113.1", "2001:db8::1", "example.invalid", "nohost", ""], local(H)]).
 
-a_local_name_is_never_asked_from_dns_test() ->
+a_local_name_is_never_looked_up_in_dns_test() ->
     ?assertMatch(
         {error, {no_address, #{tried := [{barrel_p2p_discovery_static, not_found}, {barrel_p2p_discovery_dns, local_name}]}}},
         resolve([barrel_p2p_discovery_static, barrel_p2p_discovery_dns], unknown@localhost)
@@ -227,7 +227,7 @@ a_local_endpoint_with_an_address_is_dialled_there_test() ->
 %%% The published functions
 %%%===================================================================
 
-the_published_lookup_answers_one_address_test() ->
+the_published_lookup_returns_one_address_test() ->
     with_backends([{?MODULE, fun(_, _, _) -> {ok, [{{203, 0, 113, 1}, 1}, {{203, 0, 113, 2}, 1}]} end}], fun() ->
         ?assertEqual({ok, {{203, 0, 113, 1}, 1}}, barrel_p2p_discovery:lookup('n@203.0.113.1', "203.0.113.1"))
     end),
@@ -235,7 +235,7 @@ the_published_lookup_answers_one_address_test() ->
         ?assertEqual({error, not_found}, barrel_p2p_discovery:lookup('n@203.0.113.1', "203.0.113.1"))
     end).
 
-names_are_those_of_the_host_test() ->
+names_returns_only_the_nodes_of_the_host_test() ->
     Static = {barrel_p2p_discovery_static, #{nodes => [{'near@203.0.113.6', {"203.0.113.6", 6}}]}},
     with_backends([Static, {?MODULE, nothing}], fun() ->
         ?assertEqual({ok, [{"far", 7}]}, barrel_p2p_discovery:names("203.0.113.7")),
@@ -270,9 +270,9 @@ with_backends(Backends, Fun) ->
     end.
 
 local(Host) ->
-    barrel_p2p_discovery:is_local_host(Host).
+    barrel_p2p_host:is_local(Host).
 
-await_end(Pid) ->
+await_exit(Pid) ->
     Monitor = erlang:monitor(process, Pid),
     receive
         {'DOWN', Monitor, process, Pid, _} -> ok

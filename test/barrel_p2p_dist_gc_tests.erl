@@ -1,13 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc When the collector may close, and what it answers. Its work is shown by
-%%% `ct/on_demand_SUITE'.
+%%% @doc Tests when idle channels may be closed, and the replies to close requests. `ct/idle_SUITE' tests real channels.
 -module(barrel_p2p_dist_gc_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
-it_never_closes_where_more_than_a_channel_would_go_test() ->
+a_full_mesh_manual_connects_or_not_listening_disable_closing_test() ->
     Good = #{connect_all => false, dist_auto_connect => undefined, listens => true},
     ?assert(barrel_p2p_dist_gc:is_allowed(Good)),
     ?assertNot(barrel_p2p_dist_gc:is_allowed(Good#{connect_all := true})),
@@ -15,19 +14,19 @@ it_never_closes_where_more_than_a_channel_would_go_test() ->
     ?assertNot(barrel_p2p_dist_gc:is_allowed(Good#{dist_auto_connect := once})),
     ?assertNot(barrel_p2p_dist_gc:is_allowed(Good#{listens := false})).
 
-without_a_collector_every_channel_is_held_test() ->
+without_the_server_every_channel_is_in_use_test() ->
     undefined = whereis(barrel_p2p_dist_gc),
-    ok = barrel_p2p_dist_gc:asked(self(), 'a@h', 7),
-    ?assertEqual(held, verdict(7)).
+    ok = barrel_p2p_dist_gc:request_check(self(), 'a@h', 7),
+    ?assertEqual(in_use, await_checked(7)).
 
-a_sweep_answers_and_a_channel_that_is_not_there_is_held_test() ->
+a_sweep_returns_and_an_unknown_channel_is_in_use_test() ->
     {ok, Pid} = barrel_p2p_dist_gc:start_link(),
     ?assertEqual(ok, barrel_p2p_dist_gc:sweep_now()),
-    ok = barrel_p2p_dist_gc:asked(self(), 'a@h', 8),
-    ?assertEqual(held, verdict(8)),
+    ok = barrel_p2p_dist_gc:request_check(self(), 'a@h', 8),
+    ?assertEqual(in_use, await_checked(8)),
     ?assertEqual(ok, gen_server:stop(Pid)).
 
-verdict(N) ->
+await_checked(N) ->
     receive
-        {looked, N, Verdict} -> Verdict
+        {checked, N, Usage} -> Usage
     end.

@@ -1,0 +1,54 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The ETS table in which {@link barrel_p2p_endpoint} publishes its state.
+%%%
+%%% <ul>
+%%% <li>`open': the {@type barrel_p2p_endpoint:open()} of the open endpoint.</li>
+%%% <li>`wanted': `#{spec, port}' of the member endpoint to reopen after a failure.</li>
+%%% <li>`acceptor': the process that receives incoming dist streams.</li>
+%%% </ul>
+%%%
+%%% `barrel_p2p_dist_sup' owns the table, so that `wanted' and `acceptor' survive a crash of the server. Persistent terms
+%%% would be unsafe: on OTP 25 a handle read from one may be freed during a dirty NIF call that starts after the term was
+%%% erased.
+-module(barrel_p2p_endpoint_table).
+
+%% API
+-export([create/0, exists/0, lookup/1, insert/2, delete/1]).
+
+-export_type([key/0]).
+
+-type key() :: open | wanted | acceptor.
+
+-define(TABLE, barrel_p2p_endpoint).
+
+%% @doc Creates the table, owned by the calling process.
+-spec create() -> ok.
+create() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    ok.
+
+-spec exists() -> boolean().
+exists() ->
+    ets:whereis(?TABLE) =/= undefined.
+
+%% @doc Returns the value of a key, or `undefined' if the key or the table does not exist.
+-spec lookup(key()) -> term().
+lookup(Key) ->
+    try ets:lookup(?TABLE, Key) of
+        [{Key, Value}] -> Value;
+        [] -> undefined
+    catch
+        error:badarg -> undefined
+    end.
+
+-spec insert(key(), term()) -> ok.
+insert(Key, Value) ->
+    true = ets:insert(?TABLE, {Key, Value}),
+    ok.
+
+-spec delete(key()) -> ok.
+delete(Key) ->
+    true = ets:delete(?TABLE, Key),
+    ok.
