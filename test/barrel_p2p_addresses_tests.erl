@@ -22,12 +22,12 @@ loopback_is_announced_on_a_machine_without_a_network_only_test() ->
     ?assertEqual(Both, announced(#{interfaces => Both})),
     ?assertEqual([{10, 0, 0, 5}], announced(#{interfaces => Both ++ [{10, 0, 0, 5}]})),
     ?assertEqual([], announced(#{interfaces => Both, used => [{10, 0, 0, 5}]})),
-    %% a cluster on one machine may be named by it
+    %% The nodes of a cluster on one machine may have the loopback address in their names.
     Named = #{interfaces => Both ++ [{10, 0, 0, 5}], named => [?LOOPBACK]},
     ?assertEqual([?LOOPBACK, {10, 0, 0, 5}], announced(Named)),
     ?assertEqual([{10, 0, 0, 5}], announced(Named#{used => [{10, 0, 0, 5}]})).
 
-what_the_operator_advertises_comes_first_test() ->
+advertised_addresses_come_first_test() ->
     Published = {{203, 0, 113, 7}, 19100},
     Facts = #{interfaces => bridges(), used => [{172, 19, 0, 1}], advertised => [Published]},
     #{announced := Announced, left_out := LeftOut} = choose(Facts),
@@ -36,7 +36,7 @@ what_the_operator_advertises_comes_first_test() ->
     ?assertEqual(2, length(LeftOut)),
     ?assertMatch(#{announced := [Published, {{10, 0, 0, 5}, 9100}]}, choose(Facts#{bound => {10, 0, 0, 5}})).
 
-the_order_stays_while_links_come_and_go_test() ->
+the_order_is_stable_when_links_change_test() ->
     [A, B, C | _] = bridges(),
     Facts = #{interfaces => [A, B, C]},
     First = announced(Facts#{used => [B, C]}),
@@ -44,18 +44,18 @@ the_order_stays_while_links_come_and_go_test() ->
     Known = Facts#{announced => [{Ip, 9100} || Ip <- First]},
     ?assertEqual(First, announced(Known#{used => [C, B]})),
     ?assertEqual(First, announced(Known)),
-    %% one that is gone leaves room, and is the last when it comes back
+    %% An address that disappears frees its slot, and comes last when it returns.
     ?assertEqual([C, A], announced(Known#{interfaces => [A, C]})),
     ?assertEqual([C, A, B], announced(Facts#{announced => [{Ip, 9100} || Ip <- [C, A]]})).
 
-what_the_endpoint_is_not_bound_to_is_not_announced_test() ->
+only_bound_addresses_are_announced_test() ->
     Ips = [?V6, {10, 0, 0, 5}, {16#fe80, 0, 0, 0, 0, 0, 0, 1}],
     ?assertEqual([{10, 0, 0, 5}, ?V6], announced(#{interfaces => Ips})),
     ?assertEqual([{10, 0, 0, 5}], announced(#{interfaces => Ips, bound => {0, 0, 0, 0}})),
     ?assertEqual([?V6], announced(#{interfaces => Ips, bound => {0, 0, 0, 0, 0, 0, 0, 0}})),
     ?assertEqual([{10, 9, 9, 9}], announced(#{interfaces => Ips, bound => {10, 9, 9, 9}})).
 
-an_outside_address_is_one_that_neither_the_machine_nor_the_operator_names_test() ->
+an_outside_address_is_neither_local_nor_advertised_test() ->
     {Own, Nat} = {{{192, 168, 1, 2}, 9100}, {{203, 0, 113, 7}, 9100}},
     Facts = #{interfaces => [element(1, Own)]},
     ?assertMatch(#{outside := []}, choose(Facts#{seen => [Own]})),
@@ -70,7 +70,7 @@ an_outside_address_stays_until_peers_see_another_or_the_node_moves_test() ->
     ?assertMatch(#{outside := [New]}, choose(Facts#{seen => [New]})),
     ?assertMatch(#{outside := []}, choose(Facts#{interfaces => [{10, 0, 0, 5}]})).
 
-marks_take_the_places_of_addresses_test() ->
+the_outside_address_and_the_hidden_flag_each_use_a_slot_test() ->
     Facts = #{interfaces => bridges(), seen => [{{203, 0, 113, 7}, 9100}]},
     ?assertMatch(#{announced := [_, _, _], left_out := [_, _]}, choose(Facts)),
     ?assertMatch(#{announced := [_, _], left_out := [_, _, _]}, choose(Facts#{hidden => true})).

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The modules that call `barrel_p2p_nif' are those that ARCHITECTURE.md
-%%% lists, one reason each, between two marker comments.
+%%% @doc Checks that ARCHITECTURE.md lists exactly the modules that call `barrel_p2p_nif', each with a reason. The table
+%%% is between two marker comments.
 -module(barrel_p2p_boundary_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -13,7 +13,7 @@
 -define(OPEN, "<!-- boundary-callers -->").
 -define(CLOSE, "<!-- /boundary-callers -->").
 
-the_callers_of_the_boundary_are_those_that_architecture_lists_test_() ->
+architecture_lists_all_callers_of_the_nif_module_test_() ->
     {timeout, 60, fun() ->
         ?assertEqual(documented_callers(), actual_callers())
     end}.
@@ -21,7 +21,7 @@ the_callers_of_the_boundary_are_those_that_architecture_lists_test_() ->
 every_caller_has_a_reason_test() ->
     ?assertEqual([], [Row || {_Module, ""} = Row <- rows()]).
 
-%% @doc The directory of the sources, wherever rebar3 builds and runs.
+%% @doc Returns the root of the source tree, wherever rebar3 builds and runs.
 -spec project_root() -> file:filename().
 project_root() ->
     {ok, Cwd} = file:get_cwd(),

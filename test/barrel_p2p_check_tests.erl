@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The start-up check: which facts make which finding.
+%%% @doc Tests which facts produce which findings of the start-up check.
 -module(barrel_p2p_check_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -9,7 +9,7 @@
 a_good_node_has_no_finding_test() ->
     ?assertEqual([], ids(good())).
 
-clear_text_that_nobody_asked_for_is_a_warning_with_the_right_command_test() ->
+unrequested_clear_text_is_a_warning_with_the_start_command_test() ->
     Facts = (good())#{proto_dist := error, carrier_active := false},
     [Finding] = barrel_p2p_check:findings(Facts),
     ?assertMatch(#{id := clear_text, level := warning, fatal := false}, Finding),
@@ -30,7 +30,7 @@ two_flags_with_the_carrier_in_use_are_a_warning_test() ->
     Facts = (good())#{otp_release := 27, proto_dist := {ok, [["barrel_p2p"], ["inet_tcp"]]}},
     ?assertMatch([#{id := proto_dist_repeated, fatal := false}], barrel_p2p_check:findings(Facts)).
 
-two_flags_of_other_carriers_are_not_our_business_test() ->
+two_flags_of_other_carriers_have_no_finding_test() ->
     Facts = (good())#{proto_dist := {ok, [["inet_tcp"], ["inet_tls"]]}, carrier_active := false},
     ?assertEqual([], ids(Facts)).
 
@@ -41,7 +41,7 @@ a_carrier_that_was_asked_for_and_does_not_run_is_fatal_test() ->
 a_flag_without_a_node_name_is_no_finding_test() ->
     Facts = (good())#{carrier_active := false, alive := false},
     ?assertEqual([], ids(Facts)),
-    %% but for flags with which `net_kernel:start/2' would speak clear text later
+    %% Except for flags that would make a later `net_kernel:start/2' use clear text.
     ?assertEqual([proto_dist_repeated], ids(Facts#{proto_dist := {ok, [["barrel_p2p"], ["barrel_p2p"]]}})).
 
 not_being_the_last_carrier_is_a_warning_test() ->
@@ -65,7 +65,7 @@ partitions_matter_only_together_with_connect_all_test() ->
     ?assertEqual(nomatch, What(false)),
     ?assertNotEqual(nomatch, What(true)).
 
-settings_that_keep_members_apart_are_named_test_() ->
+settings_that_hinder_connections_have_findings_test_() ->
     [
         ?_assertEqual([Id], ids(maps:merge(good(), Facts)))
      || {Id, Facts} <- [
@@ -80,10 +80,10 @@ settings_that_keep_members_apart_are_named_test_() ->
         ]
     ].
 
-a_node_that_does_not_listen_is_hidden_by_nature_test() ->
+a_hidden_node_that_does_not_listen_has_no_finding_test() ->
     ?assertEqual([], ids((good())#{hidden := true, listens := false})).
 
-settings_of_the_kernel_are_no_finding_beside_another_carrier_test() ->
+kernel_settings_have_no_finding_with_another_carrier_test() ->
     Facts = (good())#{
         proto_dist := {ok, [["inet_tls"]]},
         carrier_active := false,
@@ -94,7 +94,7 @@ settings_of_the_kernel_are_no_finding_beside_another_carrier_test() ->
     },
     ?assertEqual([], ids(Facts)).
 
-without_epmd_or_registered_there_is_nothing_to_say_of_its_module_test() ->
+the_epmd_module_has_no_finding_if_epmd_is_off_or_registered_test() ->
     ?assertEqual([], ids((good())#{epmd_module := none})),
     ?assertEqual([], ids((good())#{epmd_module := erl_epmd, epmd := registered})).
 
@@ -138,7 +138,7 @@ each_readable_key_is_named_test() ->
     ),
     [?assertNotEqual(nomatch, binary:match(Remedy, <<"chmod 600 /">>)) || #{remedy := Remedy} <- Findings].
 
-disabled_authentication_is_said_as_an_error_test() ->
+disabled_authentication_is_an_error_test() ->
     ?assertMatch(
         [#{id := auth_disabled, level := error, fatal := false}],
         barrel_p2p_check:findings((good())#{auth_enabled := false})
@@ -156,7 +156,7 @@ every_finding_has_a_remedy_and_the_fatal_one_comes_first_test() ->
     ?assertMatch(#{fatal := true}, First),
     [?assert(byte_size(Remedy) > 10) || #{remedy := Remedy} <- Findings].
 
-facts_of_this_vm_can_be_judged_test() ->
+the_facts_of_this_vm_can_be_evaluated_test() ->
     Facts = barrel_p2p_check:facts(),
     ?assertEqual(maps:keys(good()), maps:keys(Facts)),
     ?assert(is_list(barrel_p2p_check:findings(Facts))).
@@ -181,7 +181,7 @@ good() ->
         net_ticktime => 60,
         idle_timeout_ms => 5000,
         keep_alive_ms => 1000,
-        cookie => 'a cookie that somebody chose',
+        cookie => 'a cookie that the user chose',
         start_command => "erl -args_file x",
         cluster_secret => false,
         key_files => [{<<"/k/node.key">>, 8#100600}],

@@ -1,24 +1,24 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The configuration: what is accepted, what is refused, and how it is said.
+%%% @doc Tests which configurations are accepted or refused, and the error texts.
 -module(barrel_p2p_config_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
 %%%===================================================================
-%%% The table
+%%% The schema
 %%%===================================================================
 
 every_default_is_accepted_by_its_own_check_test() ->
-    %% directories that hold the node's name are made later
+    %% Default directories are placeholders that are resolved later.
     Defaults = [
         {Key, Default}
-     || {Key, _, Default, _} <- barrel_p2p_config:schema(), not is_made_later(Default)
+     || {Key, _, Default, _} <- barrel_p2p_config:schema(), not is_placeholder(Default)
     ],
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate(Defaults)).
 
-every_key_is_there_once_and_explained_test() ->
+every_key_is_unique_and_has_a_description_test() ->
     Keys = [Key || {Key, _, _, _} <- barrel_p2p_config:schema()],
     ?assertEqual(lists:usort(Keys), lists:sort(Keys)),
     ?assertEqual([], [Key || {Key, _, _, ""} <- barrel_p2p_config:schema()]).
@@ -58,7 +58,7 @@ good_values_test_() ->
             {cluster_secret, "0123456789abcdef", <<"0123456789abcdef">>},
             {cluster_secret, "\t0123456789abcdef \r\n", <<"0123456789abcdef">>},
             {cluster_secret, <<"0123456789abcdef\n">>, <<"0123456789abcdef">>},
-            %% random bytes are no text
+            %% Random bytes are not trimmed.
             {cluster_secret, <<10, 255:120, 32>>, <<10, 255:120, 32>>},
             {accepted_secrets, ["0123456789abcdef\n", <<255:128>>, cookie], [<<"0123456789abcdef">>, <<255:128>>, cookie]},
             {accepted_secrets, "0123456789abcdef", [<<"0123456789abcdef">>]},
@@ -67,7 +67,7 @@ good_values_test_() ->
             {contact_nodes, [a@b], [a@b]},
             {contact_nodes, [{a@b, {"c", 9100}}], [{a@b, {"c", 9100}}]},
             {contact_nodes, [{a@b, {{1, 2, 3, 4}, 1}}], [{a@b, {{1, 2, 3, 4}, 1}}]},
-            %% as environment variables give them
+            %% The forms that come from environment variables.
             {contact_nodes, a@b, [a@b]},
             {contact_nodes, "a@b", [a@b]},
             {contact_nodes, <<"a@b">>, [a@b]},
@@ -205,7 +205,7 @@ strict_without_authentication_is_refused_test() ->
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{auth_enabled, false}])),
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{auth_trust_mode, strict}])).
 
-a_silent_link_must_hear_a_keep_alive_in_half_of_the_idle_timeout_test() ->
+keep_alive_must_be_below_half_of_the_idle_timeout_test() ->
     [
         ?assertMatch({error, [#{key := keep_alive_ms, problem := conflict}]}, barrel_p2p_config:validate(Env))
      || Env <- [[{keep_alive_ms, 5000}], [{keep_alive_ms, 2500}], [{idle_timeout_ms, 2000}]]
@@ -225,7 +225,7 @@ settings_of_the_published_api_are_accepted_test() ->
     ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{replicated_maps, [{sessions, #{scan_ms => 5000}}]}])),
     ?assertNot(is_map_key(scan_ms, barrel_p2p_map:complete(#{scan_ms => 5000}))).
 
-a_path_is_watched_with_a_patience_between_keep_alive_and_timeout_test() ->
+the_path_watchdog_must_lie_between_keep_alive_and_idle_timeout_test() ->
     Watch = fun(Others) -> barrel_p2p_config:validate([{path_watchdog_ms, 2000} | Others]) end,
     ?assertMatch({ok, #{path_watchdog_ms := 2000}, []}, Watch([])),
     [
@@ -241,7 +241,7 @@ distance_is_the_number_of_edits_test() ->
     ?assertEqual(1, barrel_p2p_config:distance("abc", "ab")),
     ?assertEqual(2, barrel_p2p_config:distance("ab", "ba")).
 
-distance_is_symmetric_and_obeys_the_triangle_test() ->
+distance_is_symmetric_and_obeys_the_triangle_inequality_test() ->
     Words = ["", "a", "ab", "ba", "listen_port", "listen_ip", "log_level", "prwl"],
     D = fun barrel_p2p_config:distance/2,
     [?assertEqual(D(A, B), D(B, A)) || A <- Words, B <- Words],
@@ -278,14 +278,14 @@ a_relative_directory_does_not_move_with_the_current_one_test() ->
         end
     end).
 
-the_release_root_counts_when_code_and_boot_file_lie_in_it_test() ->
+the_release_root_is_used_if_it_contains_code_and_boot_file_test() ->
     with_dir(fun(Dir) ->
         Library = filename:join([Dir, "lib", "barrel_p2p-0.1.0"]),
         ok = filelib:ensure_dir(filename:join(Library, "x")),
         ?assertEqual(Dir, barrel_p2p_config_dirs:base_dir({Library, Dir}, "/cwd")),
-        %% a boot file of another installation
+        %% A boot file of another installation.
         ?assertEqual("/cwd", barrel_p2p_config_dirs:base_dir({Library, "/usr"}, "/cwd")),
-        %% a checkout: the code is not below lib
+        %% A checkout, whose code is not under lib.
         ?assertEqual("/cwd", barrel_p2p_config_dirs:base_dir({filename:join(Dir, "barrel_p2p"), Dir}, "/cwd")),
         ?assertEqual("/cwd", barrel_p2p_config_dirs:base_dir(none, "/cwd"))
     end).
@@ -318,8 +318,8 @@ a_safe_runtime_directory_is_used_test() ->
         ?assertEqual(Other, barrel_p2p_config_dirs:discovery_dir("relative", "/var/tmp", Uid))
     end).
 
-%% A service and a login have different environments, and meet in one of the directories at least.
-nodes_of_a_service_and_of_a_login_meet_test() ->
+%% A service and a login session have different environments, but share at least one directory.
+a_service_and_a_login_session_share_a_directory_test() ->
     with_dir(fun(Dir) ->
         Uid = uid(Dir),
         ok = file:change_mode(Dir, 8#700),
@@ -328,10 +328,10 @@ nodes_of_a_service_and_of_a_login_meet_test() ->
         Dirs = fun(Runtime, Default) -> barrel_p2p_config_dirs:user_dirs(Runtime, Default, "/var/tmp", Uid) end,
         ?assertEqual([Login, Service], Dirs(Dir, Dir)),
         ?assertEqual([Service, Login], Dirs(false, Dir)),
-        %% that of another user, as sudo leaves it
+        %% The runtime directory of another user, as after sudo.
         ?assertEqual([Service, Login], Dirs("/", Dir)),
         ?assertEqual([Service], Dirs(false, filename:join(Dir, "none"))),
-        %% one that was chosen
+        %% A custom runtime directory.
         ?assertEqual([Login, Service], Dirs(Dir, "/run"))
     end).
 
@@ -344,7 +344,7 @@ without_a_runtime_directory_it_is_below_the_temporary_one_test() ->
 %%% The environment and the flags
 %%%===================================================================
 
-a_change_at_run_time_is_seen_and_a_bad_one_is_the_default_test() ->
+a_change_at_run_time_is_visible_and_an_invalid_one_gives_the_default_test() ->
     with_env([{active_size, 9}], fun() ->
         ?assertEqual(9, barrel_p2p_config:get(active_size)),
         ok = application:set_env(barrel_p2p, active_size, none),
@@ -370,7 +370,7 @@ flags_win_over_the_environment_test_() ->
         ?assert(test_vm:call(Vm, barrel_p2p_config, configured, [listen_port]))
     end).
 
-a_flag_that_is_no_number_is_an_error_of_its_key_test_() ->
+a_port_flag_that_is_not_a_number_is_an_error_of_listen_port_test_() ->
     test_vm:test(["-barrel_p2p_dist_port", "many"], fun(Vm) ->
         ?assertMatch(
             {error, [#{key := listen_port, problem := invalid, value := "many"}]},
@@ -387,11 +387,11 @@ a_setting_on_the_command_line_is_an_erlang_term_test_() ->
 %%% Internal
 %%%===================================================================
 
-is_made_later({node_dir, _}) -> true;
-is_made_later(user_dir) -> true;
-is_made_later(_) -> false.
+is_placeholder({node_dir, _}) -> true;
+is_placeholder(user_dir) -> true;
+is_placeholder(_) -> false.
 
-%% The keys of the published 0.1 configuration that are not ours any more.
+%% The keys of the published 0.1 configuration that are now ignored.
 legacy_keys() ->
     [
         auth_timestamp_window,

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Endpoint files: found while their node lives, and not longer.
+%%% @doc Tests that a node is found by its endpoint file exactly while it runs.
 -module(barrel_p2p_discovery_file_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -30,7 +30,7 @@ publishing_again_replaces_the_own_lease_test() ->
         ok = barrel_p2p_discovery_file:unregister('a@localhost')
     end).
 
-the_published_shape_registers_the_host_of_the_name_test() ->
+register_3_publishes_the_host_of_the_node_name_test() ->
     with_dir(fun(_) ->
         {ok, State} = barrel_p2p_discovery_file:init([]),
         {ok, State} = barrel_p2p_discovery_file:register('a@203.0.113.1', 4711, State),
@@ -38,7 +38,7 @@ the_published_shape_registers_the_host_of_the_name_test() ->
         ok = barrel_p2p_discovery_file:unregister('a@203.0.113.1')
     end).
 
-a_name_of_a_living_vm_is_a_duplicate_until_it_ends_test_() ->
+the_name_of_a_running_vm_is_a_duplicate_until_it_exits_test_() ->
     {timeout, 60, fun() ->
         with_dir(fun(Dir) ->
             {ok, Vm, _} = start_vm(Dir),
@@ -56,7 +56,7 @@ a_name_of_a_living_vm_is_a_duplicate_until_it_ends_test_() ->
         end)
     end}.
 
-%% What cleans directories of temporary files does, and what a user may do.
+%% A cleaner of temporary files, or a user, may delete or overwrite the file.
 a_file_that_is_gone_is_written_again_test_() ->
     {timeout, 60, fun() ->
         with_dir(fun(Dir) ->
@@ -67,12 +67,12 @@ a_file_that_is_gone_is_written_again_test_() ->
             ?assertEqual({ok, intact}, Renew()),
             [
                 begin
-                    ok = Harm(),
+                    ok = Damage(),
                     ?assertEqual({ok, restored}, Renew()),
                     ?assertEqual({ok, {<<"localhost">>, 1}}, barrel_p2p_discovery_file:lookup('a@localhost', "localhost")),
                     ?assertEqual({error, duplicate_name}, barrel_p2p_discovery_file:publish('a@localhost', <<"localhost">>, 2))
                 end
-             || Harm <- [fun() -> file:delete(File) end, fun() -> file:del_dir_r(Dir) end, fun() -> file:write_file(File, "x") end]
+             || Damage <- [fun() -> file:delete(File) end, fun() -> file:del_dir_r(Dir) end, fun() -> file:write_file(File, "x") end]
             ],
             kill_vm(Vm)
         end)
@@ -91,7 +91,7 @@ a_file_that_could_not_be_written_is_written_later_test() ->
         ?assertEqual([], barrel_p2p_publisher:renew())
     end).
 
-%% One node of a service and one of a login, each with the environment that it has there.
+%% One node has the environment of a service, the other that of a login session.
 nodes_are_found_whatever_their_environment_is_test_() ->
     {timeout, 60, fun() ->
         with_dir(fun(Dir) ->
@@ -107,7 +107,7 @@ nodes_are_found_whatever_their_environment_is_test_() ->
             ],
             ?assertEqual({error, duplicate_name}, Publish(Service, 'a@localhost', 3)),
             ?assertEqual({error, duplicate_name}, Publish(Login, 'b@localhost', 3)),
-            %% one of the files is enough
+            %% One of the two files is enough.
             ok = file:del_dir_r(filename:join([Dir, "run", "barrel_p2p"])),
             ?assertEqual({error, duplicate_name}, Publish(Service, 'a@localhost', 3)),
             lists:foreach(fun kill_vm/1, Vms)
@@ -165,7 +165,7 @@ start_vm(Dir) ->
     ok = test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []),
     {ok, Vm, Node}.
 
-%% With the directories that its environment names.
+%% Starts a VM whose discovery directories come from its environment.
 start_user_vm(Dir, Runtime) ->
     Path = filename:absname(filename:dirname(code:which(barrel_p2p_nif))),
     {ok, Vm, _} = peer:start(test_vm:options(#{
@@ -173,7 +173,7 @@ start_user_vm(Dir, Runtime) ->
     })),
     Vm.
 
-%% As a crash would end it: nothing is said or released.
+%% Like a crash: the VM releases nothing itself.
 kill_vm(Vm) ->
     Pid = test_vm:call(Vm, os, getpid, []),
     Monitor = erlang:monitor(process, Vm),

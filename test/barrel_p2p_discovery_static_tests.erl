@@ -6,7 +6,7 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-both_shapes_of_entries_are_taken_test() ->
+both_forms_of_entry_are_accepted_test() ->
     Opts = #{nodes => [{a@h, {"203.0.113.1", 1}}, {b@h, "203.0.113.2", 2}]},
     ?assertEqual({ok, [{"203.0.113.1", 1}]}, lookup(a@h, Opts)),
     ?assertEqual({ok, [{"203.0.113.2", 2}]}, lookup(b@h, Opts)),
@@ -18,11 +18,11 @@ the_address_of_a_relay_stands_for_the_node_test() ->
 a_property_list_works_too_test() ->
     ?assertEqual({ok, [{{203, 0, 113, 1}, 1}]}, lookup(a@h, [{nodes, [{a@h, {{203, 0, 113, 1}, 1}}]}])).
 
-several_entries_of_one_node_are_all_answered_test() ->
+all_entries_of_a_node_are_returned_test() ->
     Opts = #{nodes => [{a@h, {"203.0.113.1", 1}}, {a@h, {"203.0.113.2", 1}}]},
     ?assertEqual({ok, [{"203.0.113.1", 1}, {"203.0.113.2", 1}]}, lookup(a@h, Opts)).
 
-an_entry_that_is_none_does_no_harm_test() ->
+an_invalid_entry_is_ignored_test() ->
     ?assertEqual({ok, [{"203.0.113.1", 1}]}, lookup(a@h, #{nodes => [nonsense, {a@h, x}, {a@h, {"203.0.113.1", 1}}]})),
     ?assertEqual({error, not_found}, lookup(a@h, whatever)).
 
@@ -32,8 +32,8 @@ contacts_with_an_address_count_test() ->
         ?assertEqual({error, not_found}, lookup(plain@h, #{}))
     end).
 
-%% The published 0.1 API has them in the environment of `quic'. There is no application of that name here, and
-%% application:get_env/2 does not know the configuration of one that is not loaded.
+%% The published 0.1 API reads nodes from the environment of `quic'. That application is not installed here, and
+%% application:get_env/2 does not see the configuration of an application that is not loaded.
 nodes_of_the_quic_application_count_test_() ->
     Nodes = "{nodes,[{'a@h',{\"203.0.113.1\",1}}]}",
     test_vm:test(["-quic", "dist", "[{verify,verify_none}," ++ Nodes ++ "]"], fun(Vm) ->
@@ -41,7 +41,7 @@ nodes_of_the_quic_application_count_test_() ->
         ok = test_vm:call(Vm, application, load, [barrel_p2p]),
         ?assertEqual({ok, [{"203.0.113.1", 1}]}, Lookup()),
         ?assertNot(lists:keymember(quic, 1, test_vm:call(Vm, application, loaded_applications, []))),
-        %% set while the node runs
+        %% A change at run time.
         ok = test_vm:call(Vm, application, set_env, [quic, dist, [{nodes, [{a@h, {"203.0.113.2", 2}}]}]]),
         ?assertEqual({ok, [{"203.0.113.2", 2}]}, Lookup())
     end).

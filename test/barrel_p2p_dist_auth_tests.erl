@@ -7,14 +7,14 @@
 -include_lib("eunit/include/eunit.hrl").
 -include_lib("kernel/include/file.hrl").
 
-a_generated_pair_belongs_together_test() ->
+a_generated_public_key_matches_its_secret_key_test() ->
     {Public, Secret} = barrel_p2p_dist_auth:generate_keypair(),
     {Public2, Secret2} = barrel_p2p_dist_auth:generate_keypair(),
     ?assertEqual({32, 32}, {byte_size(Public), byte_size(Secret)}),
     ?assertNotEqual({Public, Secret}, {Public2, Secret2}),
     ?assertEqual({Public, Secret}, crypto:generate_key(eddsa, ed25519, Secret)).
 
-a_saved_pair_is_loaded_and_closed_to_others_test() ->
+a_saved_pair_can_be_loaded_and_has_mode_0600_test() ->
     with_dir(fun(Dir) ->
         {Public, Secret} = barrel_p2p_dist_auth:generate_keypair(),
         ok = barrel_p2p_dist_auth:save_keypair(Dir, Public, Secret),
@@ -29,7 +29,7 @@ keys_of_the_wrong_size_are_refused_test() ->
     ?assertEqual({error, invalid_key_size}, barrel_p2p_dist_auth:save_keypair("/nowhere", <<1>>, <<0:256>>)),
     ?assertEqual({error, invalid_key_size}, barrel_p2p_dist_auth:save_keypair("/nowhere", <<0:256>>, <<1>>)).
 
-a_pair_that_does_not_belong_together_is_refused_test() ->
+a_mismatched_pair_is_refused_test() ->
     with_dir(fun(Dir) ->
         {Public, Secret} = barrel_p2p_dist_auth:generate_keypair(),
         {Other, _} = barrel_p2p_dist_auth:generate_keypair(),
@@ -44,7 +44,7 @@ an_empty_directory_has_no_pair_test() ->
         ?assertMatch({error, _}, barrel_p2p_dist_auth:get_public_key())
     end).
 
-a_pair_is_made_once_test() ->
+ensure_keypair_generates_a_pair_only_once_test() ->
     with_dir(fun(Dir) ->
         ?assertEqual(ok, barrel_p2p_dist_auth:ensure_keypair()),
         {ok, Public} = barrel_p2p_dist_auth:get_public_key(),

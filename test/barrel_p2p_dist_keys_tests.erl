@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The trust store as operators see it, without an endpoint.
+%%% @doc Tests the trust store API without an endpoint.
 -module(barrel_p2p_dist_keys_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -24,7 +24,7 @@ a_stored_key_is_found_and_on_the_disk_test() ->
         ?assertEqual({ok, Key}, file:read_file(filename:join([Dir, "trusted", "a@h.pub"])))
     end).
 
-only_a_new_key_is_stored_if_new_test() ->
+store_key_if_new_does_not_replace_a_key_test() ->
     with_dir(fun(_) ->
         {First, Second} = {key(), key()},
         ok = barrel_p2p_dist_keys:store_key_if_new(a@h, First),
@@ -44,7 +44,7 @@ a_deleted_key_is_gone_and_deleting_twice_is_fine_test() ->
         ?assertEqual(ok, barrel_p2p_dist_keys:delete_key(a@h))
     end).
 
-trusted_is_exactly_the_stored_key_test() ->
+only_the_stored_key_is_trusted_test() ->
     with_dir(fun(_) ->
         Key = key(),
         ?assertNot(barrel_p2p_dist_keys:is_trusted(a@h, Key)),
@@ -54,7 +54,7 @@ trusted_is_exactly_the_stored_key_test() ->
         ?assertNot(barrel_p2p_dist_keys:is_trusted(b@h, Key))
     end).
 
-the_list_holds_what_the_published_record_holds_test() ->
+list_trusted_fills_the_peer_key_record_test() ->
     with_dir(fun(_) ->
         Key = key(),
         ?assertEqual([], barrel_p2p_dist_keys:list_trusted()),
@@ -69,7 +69,7 @@ the_list_holds_what_the_published_record_holds_test() ->
         ?assertMatch([#peer_key{trust_level = permanent}], barrel_p2p_dist_keys:list_trusted())
     end).
 
-a_file_does_not_make_an_atom_test() ->
+a_file_name_does_not_create_an_atom_test() ->
     with_dir(fun(_) ->
         Name = <<"list_", (integer_to_binary(erlang:unique_integer([positive])))/binary, "@unheard-of">>,
         ok = barrel_p2p_dist_keys:store_key(Name, key()),

@@ -1,17 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What is found of ties to another node. Those to real nodes are in
-%%% `ct/on_demand_SUITE'; here the other node is this one.
+%%% @doc Tests the scan for links and monitors on a single node. `ct/idle_SUITE' tests it with other nodes.
 -module(barrel_p2p_dist_look_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
-nothing_holds_on_to_a_node_that_was_never_connected_test() ->
-    ?assertEqual([], barrel_p2p_dist_look:held(['nobody@nowhere', 'nobody@elsewhere'])),
+a_node_that_was_never_connected_is_not_in_use_test() ->
+    ?assertEqual([], barrel_p2p_dist_look:held(['unknown@nowhere', 'unknown@elsewhere'])),
     ?assertEqual([], barrel_p2p_dist_look:held([])).
 
-ties_within_this_node_hold_nobody_test() ->
+local_links_and_monitors_do_not_count_test() ->
     Pid = spawn_link(fun() ->
         receive
             stop -> ok

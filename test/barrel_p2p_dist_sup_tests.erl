@@ -1,16 +1,23 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The supervisor below the carrier.
+%%% @doc Tests the children and the restart order of the carrier's supervisor.
 -module(barrel_p2p_dist_sup_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
-the_specification_is_good_test() ->
+the_child_specification_is_valid_test() ->
     ?assertEqual(ok, supervisor:check_childspecs([barrel_p2p_dist_sup:childspec()])),
     with_sup(fun(Sup) ->
         ?assertEqual(
-            [barrel_p2p_epmd_client, barrel_p2p_keeper, barrel_p2p_log, barrel_p2p_endpoint, barrel_p2p_publisher, barrel_p2p_secret],
+            [
+                barrel_p2p_endpoint,
+                barrel_p2p_epmd_client,
+                barrel_p2p_keeper,
+                barrel_p2p_log,
+                barrel_p2p_publisher,
+                barrel_p2p_secret
+            ],
             lists:sort(maps:keys(children(Sup)))
         )
     end).
@@ -18,23 +25,23 @@ the_specification_is_good_test() ->
 a_second_start_is_ignored_test() ->
     with_sup(fun(_) -> ?assertEqual(ignore, barrel_p2p_dist_sup:start_link()) end).
 
-who_knows_the_secrets_is_older_than_the_endpoint_test() ->
+the_endpoint_restarts_with_the_secret_server_test() ->
     with_sup(fun(Sup) ->
         Secret = whereis(barrel_p2p_secret),
-        Node = whereis(barrel_p2p_endpoint),
+        Endpoint = whereis(barrel_p2p_endpoint),
         Log = whereis(barrel_p2p_log),
-        %% the log alone
-        ended(Log),
-        #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := Node} = children(Sup),
-        %% the endpoint's owner, with the log after it
-        ended(Node),
-        #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := NewNode} = children(Sup),
-        ?assertNotEqual(Node, NewNode),
-        %% all: the endpoint must hear of the new process
-        ended(Secret),
-        #{barrel_p2p_secret := NewSecret, barrel_p2p_endpoint := LastNode} = children(Sup),
+        %% Only the log process and its successors restart.
+        exit_and_wait(Log),
+        #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := Endpoint} = children(Sup),
+        %% The secret server does not restart with the endpoint.
+        exit_and_wait(Endpoint),
+        #{barrel_p2p_secret := Secret, barrel_p2p_endpoint := NewEndpoint} = children(Sup),
+        ?assertNotEqual(Endpoint, NewEndpoint),
+        %% The endpoint restarts with the secret server, because it needs the new pid.
+        exit_and_wait(Secret),
+        #{barrel_p2p_secret := NewSecret, barrel_p2p_endpoint := LastEndpoint} = children(Sup),
         ?assertNotEqual(Secret, NewSecret),
-        ?assertNotEqual(NewNode, LastNode)
+        ?assertNotEqual(NewEndpoint, LastEndpoint)
     end).
 
 %%%===================================================================
@@ -47,17 +54,17 @@ with_sup(Fun) ->
     try
         Fun(Sup)
     after
-        ended(Sup, shutdown)
+        exit_and_wait(Sup, shutdown)
     end.
 
-%% A call after the end: the supervisor has restarted what it restarts.
+%% The supervisor handles this call after the restarts.
 children(Sup) ->
     maps:from_list([{Id, Pid} || {Id, Pid, _, _} <- supervisor:which_children(Sup)]).
 
-ended(Pid) ->
-    ended(Pid, kill).
+exit_and_wait(Pid) ->
+    exit_and_wait(Pid, kill).
 
-ended(Pid, Reason) ->
+exit_and_wait(Pid, Reason) ->
     Monitor = erlang:monitor(process, Pid),
     exit(Pid, Reason),
     receive

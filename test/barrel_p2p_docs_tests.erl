@@ -1,9 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The documents name what there is: each key of the configuration with its
-%%% default, each function of the boundary, the version of Rust. Their links lead
-%%% somewhere.
+%%% @doc Checks the documents against the code: configuration keys and defaults, metrics, NIFs, close codes and the Rust
+%%% version. Also checks their links.
 -module(barrel_p2p_docs_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -22,7 +21,7 @@ every_metric_has_one_row_test() ->
     ],
     ?assertEqual(Catalogue, Rows).
 
-%% Those for systemd and Kubernetes.
+%% The samples for systemd and Kubernetes.
 commands_in_the_samples_for_operators_are_right_test() ->
     Text = read("docs/operations.md"),
     Shell = "(?:ExecStop=-\\S*/|^)barrel_p2p ([a-z].*)$",
@@ -38,7 +37,7 @@ commands_in_the_samples_for_operators_are_right_test() ->
 %%% docs/configuration.md
 %%%===================================================================
 
-every_key_of_the_schema_has_one_row_and_no_row_is_of_another_test() ->
+every_key_of_the_schema_has_exactly_one_row_test() ->
     Keys = [Key || {Key, _, _, _} <- barrel_p2p_config:schema()],
     ?assertEqual(lists:sort(Keys), lists:sort([Key || {Key, _} <- configuration_rows()])).
 
@@ -51,7 +50,7 @@ the_defaults_are_those_of_the_schema_test() ->
     ],
     ?assertEqual([], Wrong).
 
-directories_that_hold_the_name_of_the_node_are_shown_so_test() ->
+default_directories_are_shown_with_the_node_name_test() ->
     Rows = configuration_rows(),
     Named = [{Key, Leaf} || {Key, directory, {node_dir, Leaf}, _} <- barrel_p2p_config:schema()],
     ?assertEqual(
@@ -84,8 +83,8 @@ every_function_of_the_boundary_has_one_row_test() ->
     Exported = barrel_p2p_nif:module_info(exports) -- [{module_info, 0}, {module_info, 1}],
     ?assertEqual(lists:sort(Exported), lists:sort(Documented)).
 
-%% Rust schedules a function on a dirty scheduler by an attribute above it.
-functions_marked_dirty_are_those_that_rust_marks_test() ->
+%% In Rust, an attribute above a NIF selects the dirty scheduler.
+documented_dirty_functions_match_the_rust_attributes_test() ->
     Marked = matches("docs/boundary.md", "^\\| `(\\w+)/\\d` \\| dirty \\|"),
     Sources = filelib:wildcard(filename:join([root(), "native", "barrel_nif", "src", "*.rs"])),
     Dirty = lists:append([
@@ -110,10 +109,10 @@ every_close_code_has_its_number_test() ->
     ?assertEqual(Source, Documented).
 
 %%%===================================================================
-%%% The others
+%%% Other documents
 %%%===================================================================
 
-the_readme_names_the_rust_that_is_needed_test() ->
+the_readme_names_the_minimum_rust_version_test() ->
     [Version] = matches("Cargo.toml", "^rust-version = \"([0-9.]+)\""),
     ?assertMatch({match, _}, re:run(read("README.md"), "Rust " ++ Version ++ " or\\s+newer")).
 
@@ -135,12 +134,12 @@ documents() ->
 
 broken_links(File) ->
     Links = matches(File, "\\]\\(([^)\\s]+)\\)"),
-    [Link || Link <- Links, not is_elsewhere(Link), not leads_somewhere(File, Link)].
+    [Link || Link <- Links, not is_external(Link), not target_exists(File, Link)].
 
-is_elsewhere(Link) ->
+is_external(Link) ->
     lists:any(fun(Scheme) -> lists:prefix(Scheme, Link) end, ["https:", "http:", "mailto:"]).
 
-leads_somewhere(From, Link) ->
+target_exists(From, Link) ->
     {Name, Anchor} =
         case string:split(Link, "#") of
             [N, A] -> {N, A};
@@ -154,7 +153,7 @@ leads_somewhere(From, Link) ->
     filelib:is_file(filename:join(root(), Target)) andalso
         (Anchor =:= none orelse lists:member(Anchor, anchors(Target))).
 
-%% As the common renderers make them: lower case, blanks to dashes, no punctuation.
+%% Heading anchors as common renderers generate them: lower case, dashes for spaces, no punctuation.
 anchors(File) ->
     [
         re:replace(
@@ -179,7 +178,7 @@ rows(Text) ->
 is_key(Key) ->
     lists:keymember(Key, 1, barrel_p2p_config:schema()).
 
-%% The keys that some module but the table itself and the boundary names.
+%% The keys that are read outside barrel_p2p_config and barrel_p2p_nif.
 read_keys() ->
     Sources = filelib:wildcard(filename:join([root(), "erlang_src", "*.erl"])),
     lists:usort([

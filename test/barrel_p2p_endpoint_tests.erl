@@ -1,16 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The owner of the endpoint: opening, closing, failing, opening again.
+%%% @doc Tests opening, closing and reopening the endpoint.
 -module(barrel_p2p_endpoint_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
 %%%===================================================================
-%%% Pauses
+%%% Backoff
 %%%===================================================================
 
-pauses_grow_up_to_five_seconds_test() ->
+the_backoff_grows_up_to_five_seconds_test() ->
     Pauses = [barrel_p2p_endpoint:backoff(N) || N <- lists:seq(0, 50)],
     ?assertEqual(Pauses, lists:sort(Pauses)),
     ?assertEqual(50, hd(Pauses)),
@@ -20,7 +20,7 @@ pauses_grow_up_to_five_seconds_test() ->
 %%% Without processes
 %%%===================================================================
 
-without_a_process_every_call_answers_test() ->
+without_the_server_every_call_returns_test() ->
     ?assertEqual(undefined, whereis(barrel_p2p_endpoint)),
     ?assertEqual({error, not_started}, barrel_p2p_endpoint:open(member("x"))),
     ?assertEqual({error, not_started}, barrel_p2p_endpoint:ensure_client('undefined@localhost')),
@@ -51,7 +51,7 @@ a_member_opens_and_closes_test() ->
         ?assertMatch(#{mode := member, node := 'm@localhost', port := Port}, barrel_p2p_endpoint:info()),
         ?assertEqual([], barrel_p2p_endpoint:links()),
         ?assertEqual({ok, {<<"localhost">>, Port}}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost")),
-        %% a new key is in memory until it is written
+        %% A new key stays in memory until write_key/0.
         ?assertEqual(false, filelib:is_file(filename:join(Dir, "keys"))),
         ok = barrel_p2p_keeper:write_key(),
         ?assertEqual({ok, Key}, file:read_file(filename:join([Dir, "keys", "node.pub"]))),
@@ -74,7 +74,7 @@ opening_again_is_a_new_incarnation_test() ->
         ?assertMatch({error, _}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost"))
     end).
 
-a_whole_node_name_is_taken_too_test() ->
+a_whole_node_name_is_accepted_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
         {ok, _} = barrel_p2p_endpoint:open(#{name => 'm@localhost', host => "localhost", mode => member}),
         ?assertEqual('m@localhost', barrel_p2p_endpoint:name(nonode@nohost))
@@ -91,7 +91,7 @@ a_name_that_is_taken_closes_the_endpoint_again_test_() ->
             after
                 peer:stop(Vm)
             end,
-            %% the operating-system process ends a little later
+            %% The OS process exits a little later.
             await(fun() ->
                 element(1, barrel_p2p_discovery_file:lookup('m@localhost', "localhost")) =:= error
             end),
@@ -169,13 +169,13 @@ a_signal_of_an_older_endpoint_is_ignored_test() ->
         {ok, _} = barrel_p2p_endpoint:open(member("m")),
         {ok, New} = barrel_p2p_endpoint:handle(),
         barrel_p2p_endpoint ! {barrel_p2p, Old, {down, test}},
-        %% a call comes back after the message was handled
+        %% A call returns only after the message was handled.
         {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
         {error, unknown_call} = gen_server:call(barrel_p2p_endpoint, sync),
         ?assertEqual({ok, New}, barrel_p2p_endpoint:handle())
     end).
 
-what_was_closed_stays_closed_after_a_crash_test() ->
+a_closed_endpoint_stays_closed_after_a_crash_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
         {ok, _} = barrel_p2p_endpoint:open(member("m")),
         ok = barrel_p2p_endpoint:close(),
@@ -186,7 +186,7 @@ what_was_closed_stays_closed_after_a_crash_test() ->
         ?assertEqual({error, closed}, barrel_p2p_endpoint:handle())
     end).
 
-an_orderly_end_closes_and_withdraws_the_name_test() ->
+a_shutdown_closes_the_endpoint_and_unpublishes_the_name_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
         {ok, _} = barrel_p2p_endpoint:open(member("m")),
         {ok, Handle} = barrel_p2p_endpoint:handle(),
@@ -199,7 +199,7 @@ an_orderly_end_closes_and_withdraws_the_name_test() ->
 %%% Clients
 %%%===================================================================
 
-a_client_opens_once_for_all_who_ask_test() ->
+concurrent_callers_share_one_client_endpoint_test() ->
     with_processes([], fun(Dir) ->
         Self = self(),
         Ask = fun() -> Self ! {handle, barrel_p2p_endpoint:ensure_client('undefined@localhost')} end,
@@ -208,7 +208,7 @@ a_client_opens_once_for_all_who_ask_test() ->
         ?assertMatch([{ok, _}], lists:usort(Handles)),
         ?assertMatch(#{mode := client, node := undefined}, barrel_p2p_endpoint:info()),
         ?assertEqual(nonode@nohost, barrel_p2p_endpoint:name(nonode@nohost)),
-        %% nothing of a client is found by others
+        %% A client publishes nothing.
         ?assertEqual({ok, []}, barrel_p2p_discovery_file:list_nodes("localhost")),
         ?assert(filelib:is_dir(Dir) =:= false orelse not filelib:is_file(filename:join([Dir, "quic", "node.key"])))
     end).
@@ -233,7 +233,7 @@ a_client_with_a_configured_directory_keeps_its_identity_test() ->
         ?assertEqual({ok, Key}, barrel_p2p_endpoint:key())
     end).
 
-a_member_is_its_own_client_test() ->
+ensure_client_returns_the_endpoint_of_a_member_test() ->
     with_processes([{listen_port, 0}], fun(_) ->
         {ok, _} = barrel_p2p_endpoint:open(member("m")),
         ?assertEqual(barrel_p2p_endpoint:handle(), barrel_p2p_endpoint:ensure_client('m@localhost'))
@@ -249,7 +249,7 @@ an_acceptor_is_kept_for_the_next_endpoint_test() ->
         ?assertEqual({error, closed}, barrel_p2p_endpoint:acceptor(Acceptor)),
         {ok, _} = barrel_p2p_endpoint:open(member("m")),
         ?assertEqual(ok, barrel_p2p_endpoint:acceptor(Acceptor)),
-        %% its end is noticed and does no harm
+        %% The exit of the acceptor is harmless.
         Acceptor ! stop,
         ?assertMatch({ok, _}, barrel_p2p_endpoint:open(member("m")))
     end).
@@ -263,7 +263,7 @@ member(Name) ->
 
 with_processes(Env, Fun) ->
     ok = barrel_p2p_native:ensure_loaded(),
-    Unique = lists:concat(["barrel_p2p_node_", os:getpid(), "_", erlang:unique_integer([positive])]),
+    Unique = lists:concat(["barrel_p2p_endpoint_", os:getpid(), "_", erlang:unique_integer([positive])]),
     Dir = filename:join(os:getenv("TMPDIR", "/tmp"), Unique),
     All =
         [
@@ -295,19 +295,18 @@ start_vm(Dir) ->
     ok = test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []),
     {ok, Vm, Node}.
 
-%% Looks again at each change of the world that this process can wait for: a message to
-%% itself after 5 ms. The deadline is far.
-await(Holds) ->
-    await(Holds, erlang:monotonic_time(millisecond) + 20000).
+%% Polls a condition every 5 ms, for at most 20 seconds.
+await(Condition) ->
+    await(Condition, erlang:monotonic_time(millisecond) + 20000).
 
-await(Holds, Deadline) ->
-    case Holds() of
+await(Condition, Deadline) ->
+    case Condition() of
         true ->
             ok;
         false ->
             erlang:monotonic_time(millisecond) < Deadline orelse error(deadline),
-            _ = erlang:send_after(5, self(), look_again),
+            _ = erlang:send_after(5, self(), poll),
             receive
-                look_again -> await(Holds, Deadline)
+                poll -> await(Condition, Deadline)
             end
     end.

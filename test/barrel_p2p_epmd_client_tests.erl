@@ -4,15 +4,15 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-%% Tag, port, normal node, TCP, newest and oldest version, name, nothing further; as epmd's protocol has it.
+%% The fields of ALIVE2_REQ: tag, port, node type, protocol, highest and lowest version, name, no extra data.
 a_request_registers_a_visible_node_test() ->
     ?assertEqual(
         <<0, 16, 120, 9100:16, 77, 0, 0, 6, 0, 5, 0, 3, "abc", 0, 0>>,
         barrel_p2p_epmd_client:request(<<"abc">>, 9100)
     ).
 
-%% This VM has no carrier of ours.
-the_key_decides_and_auto_is_for_our_carrier_test() ->
+%% `auto' is false here, because this VM does not use this library's carrier.
+is_used_follows_the_key_and_auto_needs_this_carrier_test() ->
     try
         [
             begin

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The API of erl_epmd, answered by discovery.
+%%% @doc Tests the implementation of the erl_epmd API on top of discovery.
 -module(barrel_p2p_epmd_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -10,7 +10,7 @@
 %%% Without the library
 %%%===================================================================
 
-every_function_that_otp_calls_is_there_test() ->
+every_function_that_otp_calls_is_exported_test() ->
     Called = [
         {start_link, 0},
         {register_node, 2},
@@ -37,14 +37,14 @@ a_static_node_has_port_and_address_test() ->
         ?assertEqual({ok, [{"a", 4711}]}, barrel_p2p_epmd:names("203.0.113.1"))
     end).
 
-unknown_nodes_have_neither_test() ->
+an_unknown_node_has_no_port_and_no_address_test() ->
     with_static('a@203.0.113.1', {"203.0.113.1", 4711}, fun() ->
         ?assertEqual(noport, barrel_p2p_epmd:port_please("b", "203.0.113.1")),
         ?assertEqual({error, nxdomain}, barrel_p2p_epmd:address_please("b", "localhost", inet)),
         ?assertEqual({error, address}, barrel_p2p_epmd:names("203.0.113.2"))
     end).
 
-nonsense_is_answered_and_never_crashes_test() ->
+invalid_arguments_never_raise_test() ->
     with_static('a@203.0.113.1', {"203.0.113.1", 4711}, fun() ->
         ?assertEqual(noport, barrel_p2p_epmd:port_please({no, name}, 7)),
         ?assertEqual({error, nxdomain}, barrel_p2p_epmd:address_please(7, 7, 7)),
@@ -54,7 +54,7 @@ nonsense_is_answered_and_never_crashes_test() ->
     end).
 
 a_carrier_chooses_its_port_when_nothing_is_published_test() ->
-    ?assertEqual({ok, 0}, barrel_p2p_epmd:listen_port_please("nobody", "localhost")).
+    ?assertEqual({ok, 0}, barrel_p2p_epmd:listen_port_please("unknown", "localhost")).
 
 %%%===================================================================
 %%% With endpoint files
@@ -65,7 +65,7 @@ another_carrier_is_published_and_found_test() ->
         {ok, 0} = barrel_p2p_epmd:listen_port_please("a", "localhost"),
         ?assertEqual({ok, -1}, barrel_p2p_epmd:register_node("a", 4711, inet_tcp)),
         ?assertEqual({port, 4711, 6}, barrel_p2p_epmd:port_please("a", "localhost")),
-        %% asked with an address instead of the host's name
+        %% With an address instead of the host name.
         ?assertEqual({port, 4711, 6}, barrel_p2p_epmd:port_please("a", {127, 0, 0, 1})),
         ?assertEqual({ok, {127, 0, 0, 1}, 4711, 6}, barrel_p2p_epmd:address_please("a", "localhost", inet)),
         ?assertEqual({ok, {0, 0, 0, 0, 0, 0, 0, 1}, 4711, 6}, barrel_p2p_epmd:address_please("a", "localhost", inet6)),
@@ -82,13 +82,13 @@ a_second_carrier_is_offered_the_port_of_the_first_test() ->
         {ok, Taken} = gen_tcp:listen(Port, []),
         ?assertEqual({ok, 0}, barrel_p2p_epmd:listen_port_please("a", "localhost")),
         ok = gen_tcp:close(Taken),
-        %% what was published first stays
+        %% The port that was published first stays.
         ?assertEqual({ok, -1}, barrel_p2p_epmd:register_node("a", Port + 1, inet_tcp)),
         ?assertEqual({port, Port, 6}, barrel_p2p_epmd:port_please("a", "localhost")),
         ok = barrel_p2p_discovery_file:unregister('a@localhost')
     end).
 
-%% The whole thing with OTP's own TCP carrier: two nodes, no epmd.
+%% End to end: two nodes on OTP's TCP carrier, without the epmd daemon.
 two_nodes_over_tcp_find_each_other_test_() ->
     {timeout, 60, fun() ->
         with_dir(fun() ->
@@ -99,7 +99,7 @@ two_nodes_over_tcp_find_each_other_test_() ->
                 ?assertEqual([NodeA], test_vm:call(B, erlang, nodes, [])),
                 {ok, Names} = test_vm:call(A, net_adm, names, []),
                 ?assertEqual(2, length(Names)),
-                ?assertEqual(pang, test_vm:call(A, net_adm, ping, [nobody@localhost]))
+                ?assertEqual(pang, test_vm:call(A, net_adm, ping, [unknown@localhost]))
             after
                 peer:stop(A),
                 peer:stop(B)
@@ -107,8 +107,8 @@ two_nodes_over_tcp_find_each_other_test_() ->
         end)
     end}.
 
-%% A shell that only asks what runs here.
-a_vm_without_a_name_knows_the_names_test_() ->
+%% For example a shell that lists the local nodes.
+a_vm_without_a_name_can_list_nodes_test_() ->
     {timeout, 60, fun() ->
         with_dir(fun() ->
             Dir = barrel_p2p_config:get(discovery_dir),

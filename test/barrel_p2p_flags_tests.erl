@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What OTP makes of its flags: each answer is compared with what OTP itself did.
+%%% @doc Compares the interpretation of boot flags with the behaviour of OTP.
 -module(barrel_p2p_flags_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -12,13 +12,13 @@ the_last_value_of_a_flag_counts_test_() ->
         ?assertEqual([{ok, "c"}, undefined, undefined], [Last(Flag) || Flag <- [some, empty, none]])
     end).
 
-%% The kernel parameter comes before the flag.
+%% The kernel parameter overrides the flag.
 connect_all_is_what_global_has_decided_test_() ->
     [
         {lists:flatten(lists:join(" ", Flags)),
             test_vm:test(Flags, fun(Vm) ->
                 ?assertEqual(Expected, test_vm:call(Vm, barrel_p2p_flags, connect_all, [])),
-                %% its state holds the value
+                %% The value in the state of `global'.
                 Conf = element(2, test_vm:call(Vm, sys, get_state, [global_name_server])),
                 ?assertEqual(Expected, element(2, Conf))
             end)}
@@ -53,8 +53,8 @@ a_node_is_hidden_as_others_see_it_test_() ->
         end)
     end)}.
 
-%% The flags count until distribution starts, then its options.
-the_options_of_net_kernel_come_before_the_flags_test_() ->
+%% The flags apply until the distribution starts, and its options afterwards.
+the_options_of_net_kernel_override_the_flags_test_() ->
     [
         {lists:flatten(io_lib:format("~p ~p", [Flags, Options])),
             {timeout, 60, with_dir(fun(Dir) ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The log: domain, form and level of what is said. This module is a logger handler.
+%%% @doc Tests the domain, format and level of log entries. This module is also a logger handler.
 -module(barrel_p2p_log_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -20,29 +20,29 @@ log(Event, #{config := #{test := Test}}) ->
 
 a_report_is_a_map_in_our_domain_test() ->
     with_handler(fun() ->
-        ok = barrel_p2p_log:report(error, "it broke", #{file => <<"f">>, remedy => <<"mend it">>}),
+        ok = barrel_p2p_log:report(error, "it broke", #{file => <<"f">>, remedy => <<"fix it">>}),
         #{level := error, msg := {report, Report}, meta := Meta} = event(),
-        ?assertEqual(#{what => <<"it broke">>, file => <<"f">>, remedy => <<"mend it">>}, Report),
+        ?assertEqual(#{what => <<"it broke">>, file => <<"f">>, remedy => <<"fix it">>}, Report),
         ?assertMatch(#{domain := [barrel_p2p], report_cb := _}, Meta)
     end).
 
 a_report_is_one_line_with_the_remedy_last_test() ->
     ?assertEqual(
-        "barrel_p2p: it broke, target: quic, a: 1, b: two, key: value, remedy: mend it",
+        "barrel_p2p: it broke, target: quic, a: 1, b: two, key: value, remedy: fix it",
         text(#{
             what => <<"it broke">>,
             b => <<"two">>,
             a => 1,
-            remedy => <<"mend it">>,
+            remedy => <<"fix it">>,
             target => <<"quic">>,
             fields => #{<<"key">> => <<"value">>}
         })
     ).
 
-bytes_that_are_no_text_are_shown_as_bytes_test() ->
+invalid_utf8_is_shown_as_bytes_test() ->
     ?assertEqual("barrel_p2p: x, k: <<255,0>>", text(#{what => <<"x">>, k => <<255, 0>>})).
 
-%% In all parts of an entry: any of them may hold the text of another node.
+%% Any part of an entry may contain text from another node.
 control_characters_are_escaped_test() ->
     Harmful = <<"\e[31m\n", 16#9B/utf8, 16#202E/utf8>>,
     Escaped = "\\e[31m\\n\\x{9B}\\x{202E}",
@@ -52,22 +52,22 @@ control_characters_are_escaped_test() ->
         text(Report)
     ).
 
-%% The cause of an error of Rust stands at its end, behind a path of any length.
-an_error_of_rust_is_shown_whole_test() ->
+%% The cause comes at the end of a Rust error, after a path of any length.
+a_rust_error_is_not_truncated_test() ->
     Path = binary:copy(<<"/directory">>, 40),
     ?assertEqual(
         unicode:characters_to_list(["barrel_p2p: x, k: disk_full: cannot write ", Path, ": no space"]),
         text(#{what => <<"x">>, k => {disk_full, <<"cannot write ", Path/binary, ": no space">>}})
     ).
 
-%% OTP's default handler drops every domain but its own; ours must be seen all the same.
+%% OTP's default handler drops all domains but its own.
 the_default_handler_lets_our_domain_through_test_() ->
     test_vm:test([], fun(Vm) ->
         ok = test_vm:call(Vm, barrel_p2p_log, report, [error, "seen"]),
         {ok, #{filter_default := stop, filters := Filters}} =
             test_vm:call(Vm, logger, get_handler_config, [default]),
         ?assertMatch({barrel_p2p, {_, {log, sub, [barrel_p2p]}}}, lists:keyfind(barrel_p2p, 1, Filters)),
-        %% and only once
+        %% The filter is added only once.
         ok = test_vm:call(Vm, barrel_p2p_log, report, [error, "seen again"]),
         {ok, Again} = test_vm:call(Vm, logger, get_handler_config, [default]),
         ?assertEqual(Filters, maps:get(filters, Again))
@@ -86,7 +86,7 @@ filters_of_the_user_are_left_alone_test_() ->
 %%% Levels
 %%%===================================================================
 
-a_level_that_is_none_is_refused_test_() ->
+an_invalid_level_is_refused_test_() ->
     [
         ?_assertEqual({error, bad_level}, barrel_p2p:set_log_level(Level))
      || Level <- [loud, emergency, "debug", 7]
@@ -112,7 +112,7 @@ the_level_takes_effect_at_once_test() ->
 %%% Rust
 %%%===================================================================
 
-%% A file in the trust store that is no key makes Rust warn, once for each listing.
+%% An invalid key file in the trust store makes Rust log one warning per listing.
 events_of_rust_are_reports_in_our_domain_test() ->
     with_rust_warning(fun(Warn) ->
         Warn(),
@@ -121,28 +121,28 @@ events_of_rust_are_reports_in_our_domain_test() ->
         ?assertEqual([barrel_p2p, native], maps:get(domain, Meta))
     end).
 
-the_level_holds_for_rust_too_test() ->
+the_level_applies_to_rust_too_test() ->
     with_rust_warning(fun(Warn) ->
         ok = barrel_p2p:set_log_level(error),
         Warn(),
         ok = barrel_p2p:set_log_level(warning),
         Warn(),
         #{level := warning} = event(),
-        %% the next thing said is not a second warning
+        %% The next entry is not a second warning.
         drained = drain(),
         ok = barrel_p2p_log:report(warning, "the end"),
         ?assertMatch(#{msg := {report, #{what := <<"the end">>}}}, event())
     end).
 
-the_configured_level_holds_from_the_start_test() ->
+the_configured_level_applies_from_the_start_test() ->
     ok = application:set_env(barrel_p2p, log_level, error),
     try
         with_rust_warning(fun(Warn) ->
             Warn(),
             drained = drain(),
-            ok = barrel_p2p_log:report(warning, "not said"),
-            ok = barrel_p2p_log:report(error, "said"),
-            ?assertMatch(#{msg := {report, #{what := <<"said">>}}}, event())
+            ok = barrel_p2p_log:report(warning, "not logged"),
+            ok = barrel_p2p_log:report(error, "logged"),
+            ?assertMatch(#{msg := {report, #{what := <<"logged">>}}}, event())
         end)
     after
         application:unset_env(barrel_p2p, log_level)
@@ -173,8 +173,8 @@ with_rust_warning(Fun) ->
         end
     end).
 
-%% Whatever Rust has said is a report now: the process is asked to look, and looks again
-%% until there is nothing, before it answers the second call.
+%% Waits until the log server has forwarded Rust's entries. The second call waits for the `drain' message that the server
+%% sends to itself.
 drain() ->
     barrel_p2p_log ! drain,
     {error, unknown_call} = gen_server:call(barrel_p2p_log, sync),

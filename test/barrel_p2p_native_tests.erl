@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Loading the library, and the errors a user meets. A VM loads a module's
-%%% library once, so each case has a VM of its own.
+%%% @doc Tests loading the native library and its error texts. Each case has its own VM, because a VM loads a library
+%%% only once.
 -module(barrel_p2p_native_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -14,15 +14,15 @@ loading_test_() ->
             {"a missing file is named", ?_test(a_missing_file_is_named(Dir))},
             {"a garbage file is named", ?_test(a_garbage_file_is_named(Dir))},
             {"a library of another module is named", ?_test(a_foreign_library_is_named(Dir))},
-            {"the stand-in is refused", ?_test(the_stand_in_is_refused(Stub))},
-            {"the stand-in is taken when asked for", ?_test(the_stand_in_is_taken_when_asked_for(Stub))},
-            {"several load at once", ?_test(several_load_at_once(Stub))},
+            {"the stub is refused", ?_test(the_stub_is_refused(Stub))},
+            {"the stub is accepted on request", ?_test(the_stub_is_accepted_on_request(Stub))},
+            {"concurrent loads succeed", ?_test(concurrent_loads_succeed(Stub))},
             {"a reload is refused after loading", ?_test(a_reload_is_refused_after_loading(Stub))},
             {"an older library is incomplete", ?_test(an_older_library_is_incomplete(Dir))},
             {"an archive is explained", ?_test(an_archive_is_explained())},
             {"priv is found beside any ebin", ?_test(priv_is_found_beside_any_ebin(Dir))}
         ],
-        %% each starts VMs
+        %% Each test starts VMs.
         [{Title, {timeout, 60, Test}} || {Title, Test} <- Tests]
     end}.
 
@@ -60,7 +60,7 @@ a_foreign_library_is_named(Dir) ->
         assert_text(Reason, [File, element(3, Reason), "another version of barrel_p2p"])
     end).
 
-the_stand_in_is_refused(Stub) ->
+the_stub_is_refused(Stub) ->
     with_vm([{"BARREL_P2P_NIF", Stub}], fun(Vm) ->
         {error, Reason} = test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []),
         ?assertEqual({stub, Stub}, Reason),
@@ -68,7 +68,7 @@ the_stand_in_is_refused(Stub) ->
         ?assertEqual({error, Reason}, test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []))
     end).
 
-the_stand_in_is_taken_when_asked_for(Stub) ->
+the_stub_is_accepted_on_request(Stub) ->
     with_vm([], fun(Vm) ->
         Options = #{file => Stub, stub => true},
         ?assertEqual(ok, test_vm:call(Vm, barrel_p2p_native, ensure_loaded, [Options])),
@@ -76,10 +76,9 @@ the_stand_in_is_taken_when_asked_for(Stub) ->
         ?assertEqual(already_loaded, test_vm:call(Vm, barrel_p2p_nif, load, [Stub]))
     end).
 
-%% The carrier and the application, as a node boots. Who waits for another's load_nif/2 does so
-%% inside of load/1, whose code must be as it was when that ends: the VM crashed here in one of
-%% seven boots.
-several_load_at_once(Stub) ->
+%% The carrier and the application load concurrently at boot. A process that waits for another's load_nif/2 is inside
+%% load/1, so the VM crashes if loading overwrites that function.
+concurrent_loads_succeed(Stub) ->
     Load = {barrel_p2p_native, ensure_loaded, [#{file => Stub, stub => true}]},
     Boot = fun(Vm) -> ?assertEqual([ok, ok, ok, ok], test_vm:call(Vm, rpc, parallel_eval, [lists:duplicate(4, Load)])) end,
     lists:foreach(fun(_) -> with_vm([], Boot) end, lists:seq(1, 10)).
@@ -114,7 +113,7 @@ an_archive_is_explained() ->
     File = "/somewhere/barrel_p2p-0.1.0.ez/barrel_p2p-0.1.0/priv/barrel_p2p_nif.so",
     assert_text({not_found, File}, [File, "archive or escript", "BARREL_P2P_NIF"]).
 
-%% `-pa checkout/ebin': no directory of the code path is called barrel_p2p.
+%% With `-pa checkout/ebin', no directory in the code path is called barrel_p2p.
 priv_is_found_beside_any_ebin(Dir) ->
     Ebin = filename:join([Dir, "checkout", "ebin"]),
     ok = filelib:ensure_dir(filename:join(Ebin, "x")),

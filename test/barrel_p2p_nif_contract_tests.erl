@@ -1,17 +1,16 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The boundary is the same in Erlang, in Rust and in the C stand-in: what
-%%% `barrel_p2p_nif' exports is what each library implements.
+%%% @doc Checks that the Rust library and the C stub each implement exactly the exports of `barrel_p2p_nif'.
 -module(barrel_p2p_nif_contract_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
-the_stand_in_test_() ->
+the_stub_test_() ->
     {setup, fun start_stub/0, fun stop/1, fun({_, Vm, _}) ->
         [
             {"it has every export", ?_test(every_export_is_native(Vm))},
-            {"it says that it is a stub", ?_assertMatch(#{kind := stub}, build_info(Vm))}
+            {"build_info reports a stub", ?_assertMatch(#{kind := stub}, build_info(Vm))}
             | [
                 {lists:concat(["native_stub from ", F, "/", A]), ?_test(raises_native_stub(Vm, F, A))}
              || {F, A} <- exports() -- [{build_info, 0}]
@@ -23,13 +22,13 @@ the_real_library_test_() ->
     {setup, fun start_real/0, fun stop/1, fun({_, Vm, _}) ->
         [
             {"it has every export", ?_test(every_export_is_native(Vm))},
-            {"it says what it is", ?_test(it_says_what_it_is(Vm))},
+            {"build_info describes the library", ?_test(build_info_describes_the_library(Vm))},
             {"it is loaded once", ?_test(is_loaded_once(Vm))}
         ]
     end}.
 
-%% A function that is not replaced raises `native_not_loaded', never returns.
-without_a_library_nothing_answers_test_() ->
+%% Without a library every function raises `native_not_loaded'.
+without_a_library_every_function_raises_test_() ->
     {timeout, 60, fun() ->
         {ok, Vm, _} = start_vm(),
         try
@@ -52,7 +51,7 @@ is_loaded_once(Vm) ->
     File = filename:rootname(test_vm:call(Vm, barrel_p2p_native, file, []), ".so"),
     ?assertEqual(already_loaded, test_vm:call(Vm, barrel_p2p_nif, load, [File])).
 
-it_says_what_it_is(Vm) ->
+build_info_describes_the_library(Vm) ->
     Info = build_info(Vm),
     ?assertMatch(
         #{kind := native, name := barrel_p2p_nif, version := <<_/binary>>, rustc := <<"rustc ", _/binary>>, features := []},
@@ -67,8 +66,7 @@ it_says_what_it_is(Vm) ->
 %%% Internal
 %%%===================================================================
 
-%% Of the library. What loads it must stay Erlang: its own code would be written over while it
-%% runs.
+%% The functions that a library must implement. load/1 must stay in Erlang, or it would be overwritten while it runs.
 exports() ->
     lists:sort(barrel_p2p_nif:module_info(exports) -- [{load, 1}, {module_info, 0}, {module_info, 1}]).
 

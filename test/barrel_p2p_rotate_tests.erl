@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc New keys while the node is down, as a script makes them.
+%%% @doc Tests key rotation while the node is down, as in a script.
 -module(barrel_p2p_rotate_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -17,14 +17,14 @@ a_key_is_replaced_and_backed_up_test() ->
         ?assertEqual(filename:join(list_to_binary(Dir), "node.key"), File)
     end).
 
-what_is_not_there_is_not_replaced_test() ->
+a_missing_key_or_certificate_is_not_rotated_test() ->
     with_dir(fun(Dir) ->
         ?assertMatch({error, {not_found, _}}, barrel_p2p_rotate:rotate_identity(#{key_dir => Dir})),
         ?assertMatch({error, {not_found, _}}, barrel_p2p_rotate:rotate_cert(#{cert_dir => Dir})),
         ?assertNot(filelib:is_file(Dir))
     end).
 
-an_option_that_is_none_is_an_error_test() ->
+an_unknown_option_raises_badarg_test() ->
     ?assertError(badarg, barrel_p2p_rotate:rotate_identity(#{dir => "x"})).
 
 %%%===================================================================

@@ -8,13 +8,13 @@
 
 -define(SECRET, "a cluster secret of enough bytes").
 
-the_cluster_secret_comes_before_every_cookie_test_() ->
+the_cluster_secret_overrides_every_cookie_test_() ->
     with_vm(["-barrel_p2p", "cluster_secret", "\"" ?SECRET "\""], fun(Vm) ->
         true = test_vm:call(Vm, erlang, set_cookie, ['a@b', other]),
         [?assertEqual({ok, <<?SECRET>>}, find(Vm, Peer)) || Peer <- ['a@b', <<"a@b">>, <<"host">>]]
     end).
 
-an_invalid_secret_does_not_let_the_cookie_in_test_() ->
+an_invalid_secret_does_not_fall_back_to_the_cookie_test_() ->
     with_vm([], fun(Vm) ->
         ok = test_vm:call(Vm, application, set_env, [barrel_p2p, cluster_secret, false]),
         ?assertEqual({error, no_secret}, find(Vm, 'a@b')),
@@ -22,7 +22,7 @@ an_invalid_secret_does_not_let_the_cookie_in_test_() ->
         ?assertEqual({ok, <<"our_own">>}, find(Vm, 'a@b'))
     end).
 
-the_cookie_of_a_known_node_comes_before_our_own_test_() ->
+the_cookie_for_a_node_overrides_the_own_cookie_test_() ->
     with_vm([], fun(Vm) ->
         true = test_vm:call(Vm, erlang, set_cookie, ['a@b', for_a]),
         ?assertEqual({ok, <<"for_a">>}, find(Vm, 'a@b')),
@@ -34,7 +34,7 @@ the_cookie_of_a_known_node_comes_before_our_own_test_() ->
 a_peer_may_prove_any_accepted_secret_test_() ->
     with_vm(["-barrel_p2p", "cluster_secret", "\" " ?SECRET "\\n\""], fun(Vm) ->
         Accepted = fun(Peer) -> test_vm:call(Vm, barrel_p2p_secret, accepted, [Peer]) end,
-        %% an older node proves it as it was given
+        %% An older node proves the untrimmed secret.
         Own = [<<" ", ?SECRET, "\n">>, <<?SECRET>>],
         ?assertEqual(Own, Accepted('a@b')),
         ?assertEqual({ok, hd(Own)}, find(Vm, 'a@b')),
@@ -60,16 +60,16 @@ a_client_has_no_cookie_of_its_own_test_() ->
         ?assertEqual({ok, <<"our_own">>}, find(Vm, <<"host">>))
     end).
 
-a_name_of_a_stranger_does_not_become_an_atom_test_() ->
+the_name_of_an_unauthenticated_peer_does_not_become_an_atom_test_() ->
     with_vm([], fun(Vm) ->
         {ok, _} = find(Vm, <<"warm@up">>),
         Before = test_vm:call(Vm, erlang, system_info, [atom_count]),
-        [{ok, <<"our_own">>} = find(Vm, <<"stranger", (integer_to_binary(N))/binary, "@far">>) || N <- lists:seq(1, 100)],
+        [{ok, <<"our_own">>} = find(Vm, <<"unknown", (integer_to_binary(N))/binary, "@far">>) || N <- lists:seq(1, 100)],
         ?assertEqual(Before, test_vm:call(Vm, erlang, system_info, [atom_count]))
     end).
 
-without_any_secret_nobody_is_admitted_test_() ->
-    with_lone_vm(fun(Vm) ->
+without_a_secret_no_peer_is_admitted_test_() ->
+    with_unnamed_vm(fun(Vm) ->
         ?assertEqual({error, no_secret}, find(Vm, <<"a@b">>)),
         ?assertEqual({error, no_secret}, find(Vm, 'a@b')),
         ?assertError(no_secret, test_vm:call(Vm, barrel_p2p_secret, secret_for, ['a@b']))
@@ -86,7 +86,7 @@ a_native_function_that_fails_does_not_show_the_secret_test() ->
         end,
     ?assertEqual(nomatch, string:find(Shown, "precious")).
 
-the_server_survives_what_it_does_not_know_test() ->
+the_server_survives_unknown_messages_test() ->
     {ok, Pid} = barrel_p2p_secret:start_link(),
     Pid ! nonsense,
     ok = gen_server:cast(Pid, nonsense),
@@ -106,7 +106,7 @@ with_vm(Args, Fun) ->
     Name = lists:concat(["secret_", os:getpid(), "_", erlang:unique_integer([positive])]),
     start(["-sname", Name, "-dist_listen", "false", "-setcookie", "our_own" | Args], Fun).
 
-with_lone_vm(Fun) ->
+with_unnamed_vm(Fun) ->
     start([], Fun).
 
 start(Args, Fun) ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Settings that are read once, and what is said of those that are not in effect.
+%%% @doc Tests the choice of ports, and the findings for settings that are not in effect.
 -module(barrel_p2p_settings_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -24,12 +24,12 @@ auto_keeps_to_the_range_of_the_kernel_parameters_test() ->
     ?assertEqual([1000], barrel_p2p_settings:ports(auto, 1000, undefined)),
     ?assertEqual(1024, length(barrel_p2p_settings:ports(auto, 1, 65535))).
 
-a_senseless_range_is_no_range_test() ->
+an_invalid_range_is_ignored_test() ->
     ?assertEqual([9100, 0], barrel_p2p_settings:ports(auto, 2000, 1000)),
     ?assertEqual([9100, 0], barrel_p2p_settings:ports(auto, "1000", "2000")),
     ?assertEqual([9100, 0], barrel_p2p_settings:ports(auto, undefined, 2000)).
 
-a_port_serves_as_long_as_it_could_have_been_chosen_test_() ->
+a_port_is_kept_while_the_configuration_allows_it_test_() ->
     Settings = barrel_p2p_settings:read(#{name => m, host => "localhost", mode => member}),
     Changed = fun(Ports, Port) -> barrel_p2p_settings:changed(Settings, Settings#{listen_port := Ports}, Port) end,
     [
@@ -48,7 +48,7 @@ a_node_whose_settings_are_in_effect_has_no_finding_test() ->
     ?assertEqual([], findings(#{})),
     ?assertMatch(#{pending := _, idle_timeout_ms := 5000, mnesia_nodes := []}, barrel_p2p_doctor_settings:facts()).
 
-settings_that_are_not_in_effect_are_named_with_what_applies_them_test() ->
+pending_settings_are_listed_with_the_remedy_test() ->
     Pending = [
         #{key => listen_port, in_effect => 9100, configured => 9200, needs => endpoint},
         #{key => metrics_port, in_effect => undefined, configured => 9400, needs => application},
@@ -71,11 +71,11 @@ a_change_of_secret_is_a_notice_until_it_is_complete_test() ->
     ?assertMatch(#{id := secrets_accepted, level := notice}, Finding),
     ?assertEqual([], findings(#{accepted_secrets => 0})).
 
-mnesia_on_several_nodes_wants_a_longer_idle_timeout_test() ->
+mnesia_on_several_nodes_needs_a_longer_idle_timeout_test() ->
     ?assertEqual([], findings(#{mnesia_nodes => [a@h]})),
     [Finding] = findings(#{mnesia_nodes => [a@h, b@h]}),
     ?assertMatch(#{id := mnesia_idle_timeout, level := notice}, Finding),
-    %% the remedy
+    %% The remedy is valid and removes the finding.
     {match, [Value]} = re:run(maps:get(remedy, Finding), "{idle_timeout_ms, ([0-9]+)}", [{capture, all_but_first, list}]),
     Ms = list_to_integer(Value),
     ?assertMatch({ok, #{idle_timeout_ms := Ms}, []}, barrel_p2p_config:validate([{idle_timeout_ms, Ms}])),

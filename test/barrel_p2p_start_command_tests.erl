@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The commands themselves run in make foreign.
+%%% @doc Tests the text of the start commands. `make foreign' runs them.
 -module(barrel_p2p_start_command_tests).
 
 -include_lib("eunit/include/eunit.hrl").

@@ -1,15 +1,15 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Who accepts which tag. Streams themselves need nodes: ct/streams_SUITE.
+%%% @doc Tests the registration of acceptors. `ct/streams_SUITE' tests streams between nodes.
 -module(barrel_p2p_streams_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
 -define(TAG, <<"test">>).
 
-%% A supervisor is often faster than the news of the end.
-an_acceptor_takes_the_place_of_its_dead_predecessor_test() ->
+%% A supervisor often restarts an acceptor before the server has received the 'DOWN'.
+an_acceptor_replaces_its_dead_predecessor_test() ->
     ok = barrel_p2p_streams:create_table(),
     [First, Second] = [spawn(fun() -> receive after infinity -> ok end end) || _ <- [1, 2]],
     {ok, Known} = register_acceptor(First, #{}),
@@ -18,7 +18,7 @@ an_acceptor_takes_the_place_of_its_dead_predecessor_test() ->
     ?assertNot(is_process_alive(First)),
     {ok, Now} = register_acceptor(Second, Known),
     ?assertEqual([{?TAG, Second}], barrel_p2p_streams:list_acceptors()),
-    %% nothing of the first one is left that could end the second
+    %% No monitor of the first acceptor remains that could unregister the second.
     ?assertEqual(1, map_size(Now)),
     receive
         {'DOWN', _, process, First, _} -> error(not_flushed)

@@ -6,15 +6,15 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-its_children_are_well_specified_test() ->
-    %% in a process that ends, and its tables with it
+the_child_specifications_are_valid_test() ->
+    %% In a separate process, so that the tables are deleted when it exits.
     {Pid, Monitor} = spawn_monitor(fun() -> exit(barrel_p2p_sup:init([])) end),
     receive
         {'DOWN', Monitor, process, Pid, {ok, {_, Children}}} ->
             ?assertEqual(ok, supervisor:check_childspecs(Children))
     end.
 
-it_starts_once_test() ->
+a_second_start_fails_test() ->
     {ok, Sup} = barrel_p2p_sup:start_link(),
     ?assertMatch({error, {already_started, Sup}}, barrel_p2p_sup:start_link()),
     unlink(Sup),

@@ -1,13 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc One story with two nodes; partitions are in ct/membership_SUITE.
+%%% @doc Tests starting and stopping test clusters. `ct/membership_SUITE' tests partitions.
 -module(barrel_p2p_test_cluster_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
 two_nodes_start_stop_and_leave_nothing_behind_test_() ->
-    %% in place of what the cluster gives itself
+    %% These override the cluster's own arguments.
     Args = ["-kernel", "connect_all", "true", "-barrel_p2p", "listen_ip", "\"127.0.0.1\"", "-setcookie", "cookie_of_the_caller"],
     {timeout, 120, fun() ->
         {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{name => pair, args => Args}),
@@ -30,14 +30,14 @@ two_nodes_start_stop_and_leave_nothing_behind_test_() ->
         ?assertNot(filelib:is_dir(Dir))
     end}.
 
-a_hundred_nodes_have_good_names_in_the_order_of_their_numbers_test() ->
+names_of_more_than_99_nodes_sort_numerically_test() ->
     Names = [barrel_p2p_test_cluster:node_name(node, Number) || Number <- lists:seq(1, 120)],
     ?assertEqual('node01@127.0.0.1', hd(Names)),
     ?assertEqual('node120@127.0.0.1', lists:last(Names)),
     ?assertEqual(Names, barrel_p2p_test_cluster:in_order(lists:sort(Names))).
 
-%% And one that is added finds those that live.
-a_network_is_mended_though_a_node_stands_still_test_() ->
+%% Also checks that an added node uses the running nodes as contacts.
+heal_returns_while_a_node_is_suspended_test_() ->
     {timeout, 120, fun() ->
         {ok, Cluster} = barrel_p2p_test_cluster:start(4),
         Nodes = barrel_p2p_test_cluster:nodes(Cluster),

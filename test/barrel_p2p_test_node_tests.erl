@@ -1,12 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What can be said without a node; the rest is in ct/membership_SUITE.
+%%% @doc Tests a failed boot. `ct/membership_SUITE' tests running nodes.
 -module(barrel_p2p_test_node_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
-a_vm_that_does_not_boot_is_an_error_that_says_so_test_() ->
+a_vm_that_does_not_boot_is_an_error_test_() ->
     {timeout, 60, fun() ->
         Dir = filename:join(os:getenv("TMPDIR", "/tmp"), "test_node_" ++ os:getpid()),
         ok = filelib:ensure_dir(filename:join(Dir, "x")),
@@ -16,7 +16,7 @@ a_vm_that_does_not_boot_is_an_error_that_says_so_test_() ->
             discovery_dir => Dir,
             cookie => "c",
             carrier => barrel_p2p,
-            %% a key that there is not
+            %% An unknown key.
             env => [{listen_prot, 0}],
             args => [],
             boot_ms => 60000

@@ -12,16 +12,16 @@ harmful_characters_are_escaped_test_() ->
         {integer_to_list(Char, 16), fun() ->
             Line = barrel_p2p_text:line(unicode:characters_to_binary([$a, Char, $b])),
             ?assert(lists:all(fun barrel_p2p_text:is_printable/1, Line)),
-            %% the sequence means the same character to Erlang
+            %% Erlang parses the escape sequence as the same character.
             ?assertEqual({ok, [$a, Char, $b]}, parse([$", Line, $"]))
         end}
      || Char <- ?HARMFUL
     ].
 
-what_prints_stays_test_() ->
+printable_text_is_unchanged_test_() ->
     [?_assertEqual(Text, barrel_p2p_text:line(Text)) || Text <- ["", "a b\\n", "grün", "名前", "نام", [16#1F600], "می" ++ [16#200C] ++ "خواهم"]].
 
-bytes_that_are_no_text_are_numbers_test_() ->
+invalid_utf8_is_escaped_test_() ->
     [
         {Expected, ?_assertEqual(Expected, barrel_p2p_text:line(Text))}
      || {Expected, Text} <- [
@@ -32,12 +32,12 @@ bytes_that_are_no_text_are_numbers_test_() ->
         ]
     ].
 
-only_a_text_of_lines_keeps_line_breaks_test() ->
+lines_keeps_line_breaks_and_joined_removes_them_test() ->
     ?assertEqual("a\nb\\e", barrel_p2p_text:lines("a\nb\e")),
     ?assertEqual(<<"bad: a; b">>, barrel_p2p_text:joined(["bad:\n  a\n", "  b\n"])).
 
-%% A random text that holds harmful characters: what is shown is the value again.
-a_shown_value_can_be_typed_test_() ->
+%% A random value with harmful characters is shown as a text that parses back to the same value.
+a_shown_value_parses_back_test_() ->
     Seed = erlang:phash2(make_ref()),
     {lists:concat(["seed ", Seed]), fun() ->
         State = rand:seed(exsss, Seed),
@@ -54,7 +54,7 @@ a_shown_value_can_be_typed_test_() ->
         ]
     end}.
 
-a_value_that_prints_is_shown_bare_test() ->
+a_printable_value_is_shown_without_quotes_test() ->
     ?assertEqual(["greeter", "a b", "<<255>>", "{a,\"b\"}"], [
         unicode:characters_to_list(barrel_p2p_text:value(V))
      || V <- [greeter, <<"a b">>, <<255>>, {a, "b"}]

@@ -1,13 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Which functions a call calls.
+%%% @doc Traces which functions a fun calls.
 -module(test_calls).
 
 -export([during/2]).
 
-%% @doc Runs a function in a process of its own. Answers its result, and those calls of these functions that
-%% it made there, in their order.
+%% @doc Runs `Fun' in a new process. Returns its result and the calls of `Functions' in that process, in order.
 -spec during(fun(() -> Result), [mfa()]) -> {Result, [mfa()]}.
 during(Fun, Functions) ->
     {Pid, Monitor} = spawn_monitor(fun() ->

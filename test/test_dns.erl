@@ -6,7 +6,7 @@
 
 -export([start/2, set_zone/2]).
 
-%% Answers the process, which is not linked, and its address.
+%% Returns the server, which is not linked to the caller, and its address.
 start(Ip, Zone) ->
     Caller = self(),
     Server = spawn(fun() ->

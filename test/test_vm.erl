@@ -1,20 +1,20 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests that need a VM of their own. Whatever is awaited of one has most of a minute: the
-%%% five seconds of OTP are too short on a machine with much else to do.
+%%% @doc Helpers for tests that need their own VM. Boots and calls have a timeout of 50 seconds, because OTP's five seconds
+%%% are too short on a busy machine.
 -module(test_vm).
 
 -export([test/2, run/2, options/1, call/4]).
 
 -define(WAIT_MS, 50000).
 
-%% @doc For a test generator.
+%% @doc Wraps {@link run/2} as an EUnit test with a timeout.
 -spec test(Arguments :: [string()], fun((Vm :: pid()) -> term())) -> {timeout, pos_integer(), fun(() -> term())}.
 test(Arguments, Fun) ->
     {timeout, 60, fun() -> run(Arguments, Fun) end}.
 
-%% @doc With arguments alone the VM has the library in its code path.
+%% @doc Calls `Fun' with a new VM and then stops the VM. Given a list of arguments, adds the library to the code path.
 -spec run(Arguments | peer:start_options(), fun((Vm :: pid()) -> Result)) -> Result when Arguments :: [string()].
 run(Arguments, Fun) when is_list(Arguments) ->
     Path = filename:absname(filename:dirname(code:which(barrel_p2p))),
@@ -27,7 +27,7 @@ run(Options, Fun) ->
         peer:stop(Vm)
     end.
 
-%% @doc Those of `peer', with what all such VMs have in common.
+%% @doc Adds the `peer' options that all test VMs share.
 -spec options(peer:start_options()) -> peer:start_options().
 options(Options) ->
     Options#{connection => standard_io, wait_boot => ?WAIT_MS}.
