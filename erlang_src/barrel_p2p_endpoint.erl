@@ -21,7 +21,6 @@
 -export([
     start_link/0,
     open/1,
-    ensure_client/0,
     ensure_client/1,
     acceptor/1,
     close/0,
@@ -105,11 +104,6 @@ start_link() ->
 -spec open(spec()) -> {ok, opened()} | {error, term()}.
 open(Spec) ->
     call({open, Spec}).
-
-%% @doc Like {@link ensure_client/1} with the host of this node.
--spec ensure_client() -> {ok, barrel_p2p_nif:node_handle()} | {error, term()}.
-ensure_client() ->
-    ensure_client(node()).
 
 %% @doc Returns the handle of the endpoint. If none is open, opens one for a node that does not listen. Concurrent callers
 %% get the same handle. `MyNode' is the third argument of the carrier's `setup/5': `undefined@host' for a dynamic name.
