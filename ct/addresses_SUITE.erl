@@ -1,9 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The address of a node is not there: from the beginning, or from one moment to the next.
-%%% The network is a namespace with addresses that a case adds and takes away, so most of
-%%% it needs root.
+%%% The address of a node is missing at boot, or disappears while the node runs. The second case adds and removes
+%%% addresses in a network namespace and needs root.
 -module(addresses_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,23 +12,23 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    an_address_that_is_not_there_stops_the_boot/1,
-    an_address_that_goes_away_ends_its_links_until_it_returns/1
+    a_missing_address_stops_the_boot/1,
+    a_removed_address_ends_its_links_until_it_returns/1
 ]).
 
 -define(WAIT_MS, 20000).
--define(SOON_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}]).
+-define(SHORT_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}]).
 
 suite() ->
     [{timetrap, {minutes, 2}}].
 
 all() ->
     [
-        an_address_that_is_not_there_stops_the_boot,
-        an_address_that_goes_away_ends_its_links_until_it_returns
+        a_missing_address_stops_the_boot,
+        a_removed_address_ends_its_links_until_it_returns
     ].
 
-init_per_testcase(an_address_that_goes_away_ends_its_links_until_it_returns, Config) ->
+init_per_testcase(a_removed_address_ends_its_links_until_it_returns, Config) ->
     case network() of
         {ok, Network} -> [{network, Network}, {cluster, cluster:new(Config)} | Config];
         {error, Why} -> {skip, Why}
@@ -43,7 +42,7 @@ end_per_testcase(_Case, Config) ->
     after
         case ?config(network, Config) of
             undefined -> ok;
-            #{ns := Ns} -> elsewhere:leave(Ns)
+            #{ns := Ns} -> elsewhere:delete_namespace(Ns)
         end
     end.
 
@@ -51,41 +50,41 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-%% An address of documentation, which no machine has.
-an_address_that_is_not_there_stops_the_boot(Config) ->
-    {Status, Said} = cluster:boot_fails(?config(cluster, Config), a, #{env => [{listen_ip, "203.0.113.1"}]}),
-    ?assertNotEqual({0, Said}, {Status, Said}),
+%% The address is reserved for documentation, so no machine has it.
+a_missing_address_stops_the_boot(Config) ->
+    {Status, Output} = cluster:boot_fails(?config(cluster, Config), a, #{env => [{listen_ip, "203.0.113.1"}]}),
+    ?assertNotEqual({0, Output}, {Status, Output}),
     [
-        ?assert(string:find(Said, Part) =/= nomatch, {Said, lacks, Part})
+        ?assert(string:find(Output, Part) =/= nomatch, {Output, lacks, Part})
      || Part <- ["cannot bind UDP", "203.0.113.1", "assign requested address", "listen_ip"]
     ].
 
-%% One node is bound to the address that goes, the other to all; both are reached there, by a
-%% third one whose address stays.
-an_address_that_goes_away_ends_its_links_until_it_returns(Config) ->
+%% B is bound to an address that is removed, C to all addresses. A, whose address stays, reaches both at the addresses
+%% that are removed.
+a_removed_address_ends_its_links_until_it_returns(Config) ->
     Network = ?config(network, Config),
-    [A, B, C] = [node_at(Config, Name, Number, Ip) || {Name, Number, Ip} <- [{a, 1, bound}, {b, 2, bound}, {c, 3, any}]],
+    [A, B, C] = [start_node(Config, Name, Number, Ip) || {Name, Number, Ip} <- [{a, 1, bound}, {b, 2, bound}, {c, 3, any}]],
     Contacts = [{Node, {address(Network, Number), port(Node)}} || {Node, Number} <- [{A, 1}, {B, 2}, {C, 3}]],
     [ok = cluster:call(Node, application, set_env, [barrel_p2p, contact_nodes, Contacts]) || Node <- [A, B, C]],
     [ok = cluster:connect(A, Node) || Node <- [B, C]],
     Ports = [port(Node) || Node <- [A, B, C]],
     Calls = [{Node, call_in_flight(A, Node)} || Node <- [B, C]],
-    [take_away(Network, Number) || Number <- [2, 3]],
+    [remove_address(Network, Number) || Number <- [2, 3]],
     %% both sides of both links
     [
         ?assertEqual({On, Of, connection_closed}, {On, Of, cluster:await_nodedown(On, Of, ?WAIT_MS)})
      || Node <- [B, C], {On, Of} <- [{A, Node}, {Node, A}]
     ],
-    [?assertEqual({erpc, noconnection}, answer(A, Call)) || {_, Call} <- Calls],
-    %% at once: they wait
+    [?assertEqual({erpc, noconnection}, call_result(A, Call)) || {_, Call} <- Calls],
+    %% in parallel, because each ping waits for a timeout
     Pings = [fun() -> cluster:ping(From, To) end || {From, To} <- [{A, B}, {A, C}, {B, A}]],
-    ?assertEqual([pang, pang, pang], cluster:at_once(Pings)),
-    %% who is bound to all addresses dials from another one
+    ?assertEqual([pang, pang, pang], cluster:parallel(Pings)),
+    %% a node that is bound to all addresses dials from another one
     ?assertEqual(pong, cluster:ping(C, A)),
     true = cluster:call(C, erlang, disconnect_node, [A]),
     connection_closed = cluster:await_nodedown(A, C, ?WAIT_MS),
-    %% the same processes serve the address when it is there again
-    [bring_back(Network, Number) || Number <- [2, 3]],
+    %% the same ports work when the addresses return
+    [add_address(Network, Number) || Number <- [2, 3]],
     ?assertEqual([pong, pong], [cluster:ping(A, Node) || Node <- [B, C]]),
     ?assertEqual(Ports, [port(Node) || Node <- [A, B, C]]),
     ?assertEqual([B, C], [cluster:call(A, erpc, call, [Node, erlang, node, []]) || Node <- [B, C]]).
@@ -94,9 +93,9 @@ an_address_that_goes_away_ends_its_links_until_it_returns(Config) ->
 %%% Nodes
 %%%===================================================================
 
-%% The setup time bounds the wait for an attempt that nobody answers, and is enough for one that
-%% somebody does in the midst of other work.
-node_at(Config, Name, Number, Ip) ->
+%% net_setuptime limits the wait for an unanswered attempt, and is long enough for a successful one on a loaded
+%% machine.
+start_node(Config, Name, Number, Ip) ->
     #{ns := Ns} = Network = ?config(network, Config),
     Cluster = ?config(cluster, Config),
     Address = address(Network, Number),
@@ -105,7 +104,7 @@ node_at(Config, Name, Number, Ip) ->
         longnames => true,
         host => Address,
         kernel => [{net_setuptime, 4}],
-        env => [{discovery_backends, [barrel_p2p_discovery_static]} | ?SOON_IDLE] ++
+        env => [{discovery_backends, [barrel_p2p_discovery_static]} | ?SHORT_IDLE] ++
             [{listen_ip, Address} || Ip =:= bound]
     }).
 
@@ -113,7 +112,7 @@ port(Node) ->
     {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
     Port.
 
-%% A call that nobody answers, in a process of its own.
+%% Starts a call that never returns, in a separate process.
 call_in_flight(From, To) ->
     cluster:run(From, fun() ->
         spawn(fun() ->
@@ -124,12 +123,12 @@ call_in_flight(From, To) ->
                     error:Reason -> Reason
                 end,
             receive
-                {answer, Asking} -> Asking ! {self(), Answer}
+                {answer, Caller} -> Caller ! {self(), Answer}
             end
         end)
     end).
 
-answer(On, Pid) ->
+call_result(On, Pid) ->
     cluster:run(On, fun() ->
         Pid ! {answer, self()},
         receive
@@ -142,10 +141,10 @@ answer(On, Pid) ->
 %%%===================================================================
 
 network() ->
-    case elsewhere:network("bpad") of
+    case elsewhere:create_namespace("bpad") of
         {ok, Ns} ->
             Network = #{ns => Ns, prefix => "10.92.7."},
-            [bring_back(Network, Number) || Number <- [1, 2, 3]],
+            [add_address(Network, Number) || Number <- [1, 2, 3]],
             {ok, Network};
         {error, _} = Error ->
             Error
@@ -154,10 +153,10 @@ network() ->
 address(#{prefix := Prefix}, Number) ->
     Prefix ++ integer_to_list(Number).
 
-bring_back(Network, Number) ->
+add_address(Network, Number) ->
     change("add", Network, Number).
 
-take_away(Network, Number) ->
+remove_address(Network, Number) ->
     change("del", Network, Number).
 
 change(What, #{ns := Ns} = Network, Number) ->

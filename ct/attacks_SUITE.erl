@@ -1,11 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Real nodes under attack. The attacker is a program in Rust,
-%%% `native/barrel_quic/examples/attack.rs', or a plain UDP socket. After each attack
-%%% the node is as it was before: nobody came in, nothing of the VM grew, the log
-%%% names the culprit in few lines, and an honest node connects meanwhile. How long
-%%% that took is printed, not judged.
+%%% Real nodes under attack. The attacker is a Rust program, `native/barrel_quic/examples/start_attack.rs', or a plain UDP
+%%% socket. Each case checks that the attacker gains no access, that the VM's resources do not grow, that the log names
+%%% the source in a few lines, and that an honest node can connect meanwhile. The connect time is printed but not
+%%% asserted.
 -module(attacks_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -16,37 +15,37 @@
 %% Cases
 -export([
     first_packets_from_two_thousand_addresses_cost_nothing/1,
-    half_open_handshakes_from_two_thousand_addresses_keep_nobody_out/1,
+    half_open_handshakes_from_two_thousand_addresses_block_no_peer/1,
     garbage_datagrams_change_nothing/1,
-    hundreds_of_liars_make_no_atoms_and_few_lines/1,
-    a_flood_of_pins_leaves_none_and_keeps_nobody_out/1,
-    an_admitted_peer_that_sends_garbage_harms_itself_alone/1,
-    streams_abandoned_by_the_thousand_leave_nothing/1,
+    hundreds_of_forged_hellos_create_no_atoms_and_few_log_lines/1,
+    a_flood_of_new_keys_leaves_no_pins_and_blocks_no_peer/1,
+    an_admitted_peer_that_sends_garbage_harms_only_itself/1,
+    thousands_of_abandoned_streams_leak_nothing/1,
     a_relay_between_two_nodes_gets_nothing/1
 ]).
 %% Run on nodes
--export([figures/0, settled/2, is_gone/1]).
+-export([resource_usage/0, settled/2, is_gone/1]).
 
 -define(WAIT_MS, 30000).
-%% An attack takes its time: hundreds of handshakes one after the other, by a program that was
-%% built without optimisation.
+%% An attack runs hundreds of sequential handshakes in an unoptimised build.
 -define(ATTACK_MS, 120000).
-%% What the resident memory of a VM may differ by: buffers of sockets, carriers of allocators.
+%% Tolerated growth of resident memory: socket buffers and allocator carriers.
 -define(SLACK_MIB, 64).
-%% How long a report that strangers can cause is not made again: a slow machine sees the next time.
+%% Reports that unauthenticated peers can cause are repeated at most once in this interval. On a slow machine a case
+%% spans several intervals.
 -define(REPORTS_S, 60).
-%% What a VM does of its own accord between two looks: modules loaded on first use.
+%% Tolerated growth of the atom table: modules that are loaded on first use.
 -define(SLACK_ATOMS, 300).
 
 all() ->
     [
         first_packets_from_two_thousand_addresses_cost_nothing,
-        half_open_handshakes_from_two_thousand_addresses_keep_nobody_out,
+        half_open_handshakes_from_two_thousand_addresses_block_no_peer,
         garbage_datagrams_change_nothing,
-        hundreds_of_liars_make_no_atoms_and_few_lines,
-        a_flood_of_pins_leaves_none_and_keeps_nobody_out,
-        an_admitted_peer_that_sends_garbage_harms_itself_alone,
-        streams_abandoned_by_the_thousand_leave_nothing,
+        hundreds_of_forged_hellos_create_no_atoms_and_few_log_lines,
+        a_flood_of_new_keys_leaves_no_pins_and_blocks_no_peer,
+        an_admitted_peer_that_sends_garbage_harms_only_itself,
+        thousands_of_abandoned_streams_leak_nothing,
         a_relay_between_two_nodes_gets_nothing
     ].
 
@@ -66,55 +65,55 @@ end_per_testcase(_Case, Config) ->
     cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
-%%% Strangers
+%%% Unauthenticated peers
 %%%===================================================================
 
 first_packets_from_two_thousand_addresses_cost_nothing(Config) ->
-    Victim = victim(Config, #{}),
-    Before = figures(Victim),
-    Attack = attack(Config, ["deaf", address(Victim), "2000"]),
-    "sent 2000" = said(Attack),
-    honest(Config, Victim, honest),
-    Warning = warning(Victim, <<"many handshakes at once">>, fun(_) -> true end),
+    Victim = start_victim(Config, #{}),
+    Before = resource_usage(Victim),
+    Attack = start_attack(Config, ["deaf", address(Victim), "2000"]),
+    "sent 2000" = read_line(Attack),
+    assert_honest_node_connects(Config, Victim, honest),
+    Warning = await_warning(Victim, <<"many handshakes at once">>, fun(_) -> true end),
     ?assertMatch(<<"127.", _/binary>>, maps:get(<<"address">>, Warning)),
-    _ = ended(Attack),
-    unharmed(Victim, Before, 3).
+    _ = stop_attack(Attack),
+    assert_unharmed(Victim, Before, 3).
 
-half_open_handshakes_from_two_thousand_addresses_keep_nobody_out(Config) ->
-    Victim = victim(Config, #{}),
-    Before = figures(Victim),
-    Attack = attack(Config, ["half-open", address(Victim), "2000"]),
-    "begun 2000" = said(Attack),
-    %% in the midst of it: the gate is full
+half_open_handshakes_from_two_thousand_addresses_block_no_peer(Config) ->
+    Victim = start_victim(Config, #{}),
+    Before = resource_usage(Victim),
+    Attack = start_attack(Config, ["half-open", address(Victim), "2000"]),
+    "begun 2000" = read_line(Attack),
+    %% during the attack, while the handshake limit is reached
     GivenUp = fun(#{<<"cause">> := Cause}) -> string:find(Cause, "oldest are given up") =/= nomatch end,
-    #{<<"address">> := <<"127.64.", _/binary>>} = warning(Victim, <<"many handshakes at once">>, GivenUp),
-    honest(Config, Victim, honest),
-    %% and as many are held as there is room for
-    "held 256" = said(Attack),
-    honest(Config, Victim, another),
-    _ = ended(Attack),
-    %% what the gate did, each once, that no hello came in time, and that somebody hung up
-    unharmed(Victim, Before, 5).
+    #{<<"address">> := <<"127.64.", _/binary>>} = await_warning(Victim, <<"many handshakes at once">>, GivenUp),
+    assert_honest_node_connects(Config, Victim, honest),
+    %% the node holds exactly as many handshakes as its limit
+    "held 256" = read_line(Attack),
+    assert_honest_node_connects(Config, Victim, another),
+    _ = stop_attack(Attack),
+    %% each gate report once, one hello timeout and one connection closed by the peer
+    assert_unharmed(Victim, Before, 5).
 
 garbage_datagrams_change_nothing(Config) ->
-    Victim = victim(Config, #{}),
-    Before = figures(Victim),
+    Victim = start_victim(Config, #{}),
+    Before = resource_usage(Victim),
     {ok, Port} = cluster:call(Victim, barrel_p2p_dist, listen_port, []),
     {ok, Socket} = gen_udp:open(0, [binary]),
-    %% always the same
+    %% fixed seed
     _ = rand:seed(exsss, {1, 2, 3}),
     lists:foreach(
         fun(Number) ->
-            %% the system refuses when its buffers are full: a network drops then
+            %% a send fails when the socket buffer is full; this counts as packet loss
             _ = gen_udp:send(Socket, {127, 0, 0, 1}, Port, garbage(Number))
         end,
         lists:seq(1, 20000)
     ),
-    honest(Config, Victim, honest),
+    assert_honest_node_connects(Config, Victim, honest),
     ok = gen_udp:close(Socket),
-    unharmed(Victim, Before, 3).
+    assert_unharmed(Victim, Before, 3).
 
-%% Noise; what begins as a first packet does; a short header; a version that nobody has.
+%% In turn: random bytes, an Initial header, a short header, an unknown version.
 garbage(Number) ->
     Noise = rand:bytes(rand:uniform(1400)),
     case Number rem 4 of
@@ -124,105 +123,105 @@ garbage(Number) ->
         3 -> [<<16#c0, Number:32, 8>>, Noise]
     end.
 
-hundreds_of_liars_make_no_atoms_and_few_lines(Config) ->
-    Victim = victim(Config, #{}),
-    Before = figures(Victim),
-    Attack = attack(Config, ["liars", address(Victim), atom_to_list(Victim), "400"]),
-    honest(Config, Victim, honest),
-    "admitted 0" = said(Attack),
-    Refused = warning(Victim, <<"a peer was refused">>, fun(_) -> true end),
+hundreds_of_forged_hellos_create_no_atoms_and_few_log_lines(Config) ->
+    Victim = start_victim(Config, #{}),
+    Before = resource_usage(Victim),
+    Attack = start_attack(Config, ["liars", address(Victim), atom_to_list(Victim), "400"]),
+    assert_honest_node_connects(Config, Victim, honest),
+    "admitted 0" = read_line(Attack),
+    Refused = await_warning(Victim, <<"a peer was refused">>, fun(_) -> true end),
     ?assertMatch(
         #{<<"peer">> := <<"liar", _/binary>>, <<"address">> := <<"127.0.0.1:", _/binary>>, <<"code">> := <<"refused">>},
         Refused
     ),
     ?assertNotEqual(nomatch, string:find(maps:get(<<"cause">>, Refused), "cluster secret")),
     ?assertError(badarg, cluster:call(Victim, erlang, binary_to_existing_atom, [<<"liar7@attacker">>])),
-    _ = ended(Attack),
-    unharmed(Victim, Before, 25).
+    _ = stop_attack(Attack),
+    assert_unharmed(Victim, Before, 25).
 
 %%%===================================================================
-%%% With the secret
+%%% Peers that know the secret
 %%%===================================================================
 
-a_flood_of_pins_leaves_none_and_keeps_nobody_out(Config) ->
-    Victim = victim(Config, #{env => [{max_pins, 50}]}),
+a_flood_of_new_keys_leaves_no_pins_and_blocks_no_peer(Config) ->
+    Victim = start_victim(Config, #{env => [{max_pins, 50}]}),
     Known = cluster:start(?config(cluster, Config), known, #{}),
     ok = cluster:connect(Known, Victim),
-    ok = cluster:introduced(Known, Victim),
-    Before = figures(Victim),
-    Attack = attack(Config, ["pins", address(Victim), atom_to_list(Victim), cookie(Config), "300"]),
-    "admitted 300" = said(Attack),
+    ok = cluster:await_rpc_hello(Known, Victim),
+    Before = resource_usage(Victim),
+    Attack = start_attack(Config, ["pins", address(Victim), atom_to_list(Victim), cookie(Config), "300"]),
+    "admitted 300" = read_line(Attack),
     Trusted = filename:join([cluster:dir(?config(cluster, Config)), "data", atom_to_list(Victim), "keys", "trusted"]),
     ?assertEqual([], filelib:wildcard("fresh*.pub", Trusted)),
-    honest(Config, Victim, honest),
-    _ = ended(Attack),
-    unharmed(Victim, Before, 25).
+    assert_honest_node_connects(Config, Victim, honest),
+    _ = stop_attack(Attack),
+    assert_unharmed(Victim, Before, 25).
 
-an_admitted_peer_that_sends_garbage_harms_itself_alone(Config) ->
-    Victim = victim(Config, #{}),
+an_admitted_peer_that_sends_garbage_harms_only_itself(Config) ->
+    Victim = start_victim(Config, #{}),
     Other = cluster:start(?config(cluster, Config), other, #{}),
     ok = cluster:connect(Other, Victim),
-    ok = cluster:introduced(Other, Victim),
-    Before = figures(Victim),
-    Attack = attack(Config, ["garbage", address(Victim), atom_to_list(Victim), cookie(Config), "200"]),
-    "admitted 1" = said(Attack),
-    "sent 200" = said(Attack),
+    ok = cluster:await_rpc_hello(Other, Victim),
+    Before = resource_usage(Victim),
+    Attack = start_attack(Config, ["garbage", address(Victim), atom_to_list(Victim), cookie(Config), "200"]),
+    "admitted 1" = read_line(Attack),
+    "sent 200" = read_line(Attack),
     ?assertEqual([Other], cluster:call(Victim, erlang, nodes, [connected])),
     ?assertError({no_nodedown, _, _, _}, cluster:await_nodedown(Other, Victim, 1)),
     ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Victim])),
-    honest(Config, Victim, honest),
-    _ = ended(Attack),
-    unharmed(Victim, Before, unbounded).
+    assert_honest_node_connects(Config, Victim, honest),
+    _ = stop_attack(Attack),
+    assert_unharmed(Victim, Before, unbounded).
 
-streams_abandoned_by_the_thousand_leave_nothing(Config) ->
-    Victim = victim(Config, #{}),
+thousands_of_abandoned_streams_leak_nothing(Config) ->
+    Victim = start_victim(Config, #{}),
     Other = cluster:start(?config(cluster, Config), other, #{}),
     ok = cluster:connect(Other, Victim),
-    ok = cluster:introduced(Other, Victim),
-    Before = figures(Victim),
-    Attack = attack(Config, ["streams", address(Victim), atom_to_list(Victim), cookie(Config), "5000"]),
-    "admitted 1" = said(Attack),
-    "sent 5000" = said(Attack),
+    ok = cluster:await_rpc_hello(Other, Victim),
+    Before = resource_usage(Victim),
+    Attack = start_attack(Config, ["streams", address(Victim), atom_to_list(Victim), cookie(Config), "5000"]),
+    "admitted 1" = read_line(Attack),
+    "sent 5000" = read_line(Attack),
     ?assertError({no_nodedown, _, _, _}, cluster:await_nodedown(Other, Victim, 1)),
-    honest(Config, Victim, honest),
-    _ = ended(Attack),
-    unharmed(Victim, Before, unbounded).
+    assert_honest_node_connects(Config, Victim, honest),
+    _ = stop_attack(Attack),
+    assert_unharmed(Victim, Before, unbounded).
 
-%% Two nodes that know each other's name, and a relay in place of the address.
+%% The initiator has the address of a relay instead of the victim's.
 a_relay_between_two_nodes_gets_nothing(Config) ->
-    Victim = victim(Config, #{}),
+    Victim = start_victim(Config, #{}),
     #{cookie := Cookie} = ?config(cluster, Config),
-    Apart = (cluster:new(Config, "apart"))#{cookie => Cookie},
-    Dialler = cluster:start(Apart, dialler, #{}),
-    Attack = attack(Config, ["relay", address(Victim)]),
-    "port " ++ Port = said(Attack),
-    ok = contact(Dialler, Victim, list_to_integer(Port)),
-    ?assertEqual(pang, cluster:call(Dialler, net_adm, ping, [Victim])),
-    "refused 3" = said(Attack),
-    Name = atom_to_binary(Dialler),
-    #{<<"cause">> := Cause} = warning(Victim, <<"a peer was refused">>, fun(#{<<"peer">> := Peer}) -> Peer =:= Name end),
+    Separate = (cluster:new(Config, "apart"))#{cookie => Cookie},
+    Initiator = cluster:start(Separate, initiator, #{}),
+    Attack = start_attack(Config, ["relay", address(Victim)]),
+    "port " ++ Port = read_line(Attack),
+    ok = set_contact(Initiator, Victim, list_to_integer(Port)),
+    ?assertEqual(pang, cluster:call(Initiator, net_adm, ping, [Victim])),
+    "refused 3" = read_line(Attack),
+    Name = atom_to_binary(Initiator),
+    #{<<"cause">> := Cause} = await_warning(Victim, <<"a peer was refused">>, fun(#{<<"peer">> := Peer}) -> Peer =:= Name end),
     ?assertNotEqual(nomatch, string:find(Cause, "replay or relay")),
-    _ = warning(Dialler, <<"a peer refused this node">>, fun(_) -> true end),
+    _ = await_warning(Initiator, <<"a peer refused this node">>, fun(_) -> true end),
     ?assertEqual([not_pinned, not_pinned], [
         cluster:call(On, barrel_p2p_dist_keys, lookup_pin, [Of])
-     || {On, Of} <- [{Victim, Dialler}, {Dialler, Victim}]
+     || {On, Of} <- [{Victim, Initiator}, {Initiator, Victim}]
     ]),
-    %% at its true address it is found
-    {ok, True} = cluster:call(Victim, barrel_p2p_dist, listen_port, []),
-    ok = contact(Dialler, Victim, True),
-    ?assertEqual(pong, cluster:call(Dialler, net_adm, ping, [Victim])),
-    _ = ended(Attack),
-    cluster:stop(Apart).
+    %% the connection succeeds at the real address
+    {ok, RealPort} = cluster:call(Victim, barrel_p2p_dist, listen_port, []),
+    ok = set_contact(Initiator, Victim, RealPort),
+    ?assertEqual(pong, cluster:call(Initiator, net_adm, ping, [Victim])),
+    _ = stop_attack(Attack),
+    cluster:stop(Separate).
 
-contact(Node, Other, Port) ->
+set_contact(Node, Other, Port) ->
     cluster:call(Node, application, set_env, [barrel_p2p, contact_nodes, [{Other, {{127, 0, 0, 1}, Port}}]]).
 
 %%%===================================================================
 %%% Internal: nodes
 %%%===================================================================
 
-%% It has served an honest node before, so what is made once is made.
-victim(Config, Opts) ->
+%% Serves one honest node first, so that one-time allocations are done before the measurement.
+start_victim(Config, Opts) ->
     Victim = cluster:start(?config(cluster, Config), victim, Opts),
     First = cluster:start(?config(cluster, Config), first, #{listen => false}),
     ok = cluster:connect(First, Victim),
@@ -238,8 +237,8 @@ cookie(Config) ->
     #{cookie := Cookie} = ?config(cluster, Config),
     Cookie.
 
-%% A new node connects, works, and goes.
-honest(Config, Victim, Name) ->
+%% Checks that a new node can connect, make a call and leave.
+assert_honest_node_connects(Config, Victim, Name) ->
     Node = cluster:start(?config(cluster, Config), Name, #{}),
     {Us, true} = cluster:call(Node, timer, tc, [net_kernel, connect_node, [Victim]]),
     ?assertEqual(Victim, cluster:call(Node, rpc, call, [Victim, erlang, node, []])),
@@ -248,16 +247,16 @@ honest(Config, Victim, Name) ->
     true = cluster:await(Victim, {?MODULE, is_gone, [Node]}, ?WAIT_MS),
     ok.
 
-figures(Node) ->
+resource_usage(Node) ->
     OsPid = cluster:os_pid(Node),
     {ok, Status} = file:read_file("/proc/" ++ OsPid ++ "/status"),
     {match, [Rss]} = re:run(Status, "VmRSS:\\s+(\\d+)", [{capture, all_but_first, list}]),
     {ok, Files} = file:list_dir("/proc/" ++ OsPid ++ "/fd"),
-    (cluster:call(Node, ?MODULE, figures, []))#{
+    (cluster:call(Node, ?MODULE, resource_usage, []))#{
         rss => list_to_integer(Rss) div 1024, files => length(Files), at => erlang:monotonic_time(second)
     }.
 
-figures() ->
+resource_usage() ->
     #{
         atoms => erlang:system_info(atom_count),
         processes => erlang:system_info(process_count),
@@ -267,37 +266,37 @@ figures() ->
     }.
 
 settled(Processes, Links) ->
-    #{processes := NowProcesses, links := NowLinks} = figures(),
+    #{processes := NowProcesses, links := NowLinks} = resource_usage(),
     NowProcesses =< Processes andalso NowLinks =< Links.
 
 is_gone(Node) ->
     not lists:member(Node, nodes(connected)).
 
-%% Processes and links of the attack end by themselves, a little later than the attacker. `Lines'
-%% is what may be said each time that reports are made again.
-unharmed(Node, #{processes := Processes, links := Links} = Before, Lines) ->
+%% The processes and links of an attack end shortly after the attacker. `Lines' is the number of warnings allowed per
+%% report interval.
+assert_unharmed(Node, #{processes := Processes, links := Links} = Before, Lines) ->
     Settled = {?MODULE, settled, [Processes, Links]},
     true = cluster:await(Node, Settled, ?WAIT_MS),
-    After = figures(Node),
+    After = resource_usage(Node),
     ct:pal("before ~p~nafter  ~p", [Before, After]),
     [?assertEqual({Key, maps:get(Key, Before)}, {Key, maps:get(Key, After)}) || Key <- [ports, tables]],
     Grown = fun(Key) -> maps:get(Key, After) - maps:get(Key, Before) end,
     ?assert(Grown(atoms) =< ?SLACK_ATOMS, {atoms, Grown(atoms)}),
     ?assert(Grown(rss) =< ?SLACK_MIB, {mib, Grown(rss)}),
     ?assert(Grown(files) =< 4, {files, Grown(files)}),
-    Said = [Event || #{level := Level} = Event <- cluster:logs(Node), logger:compare_levels(Level, warning) =/= lt],
-    ct:pal("~b lines at warning and above", [length(Said)]),
+    Warnings = [Event || #{level := Level} = Event <- cluster:logs(Node), logger:compare_levels(Level, warning) =/= lt],
+    ct:pal("~b lines at warning and above", [length(Warnings)]),
     Times = 1 + Grown(at) div ?REPORTS_S,
-    ?assert(Lines =:= unbounded orelse length(Said) =< Lines * Times, Said).
+    ?assert(Lines =:= unbounded orelse length(Warnings) =< Lines * Times, Warnings).
 
 %%%===================================================================
 %%% Internal: the log
 %%%===================================================================
 
-%% The fields of the first warning of Rust with that text for which the fun says `true'.
-warning(Node, What, IsIt) ->
+%% Returns the fields of the first native warning with the text `What' that satisfies the predicate.
+await_warning(Node, What, Predicate) ->
     Matches = fun
-        (#{level := warning, msg := {report, #{what := W, fields := Fields}}}) -> W =:= What andalso IsIt(Fields);
+        (#{level := warning, msg := {report, #{what := W, fields := Fields}}}) -> W =:= What andalso Predicate(Fields);
         (_) -> false
     end,
     #{msg := {report, #{fields := Fields}}} = cluster:await_log(Node, Matches, ?WAIT_MS),
@@ -307,28 +306,28 @@ warning(Node, What, IsIt) ->
 %%% Internal: the attacker
 %%%===================================================================
 
-attack(Config, Args) ->
+start_attack(Config, Args) ->
     open_port({spawn_executable, ?config(attacker, Config)}, [
         {args, Args}, {line, 1000}, exit_status, stderr_to_stdout, binary
     ]).
 
 %% The next line of the attacker.
-said(Attack) ->
+read_line(Attack) ->
     receive
-        {Attack, {data, {eol, <<>>}}} -> error({the_attacker_died, last_words(Attack, [])});
+        {Attack, {data, {eol, <<>>}}} -> error({the_attacker_died, read_until_exit(Attack, [])});
         {Attack, {data, {eol, Line}}} -> binary_to_list(Line);
         {Attack, {exit_status, Status}} -> error({the_attacker_died, Status})
     after ?ATTACK_MS -> error({the_attacker_is_slow, ?ATTACK_MS})
     end.
 
-ended(Attack) ->
+stop_attack(Attack) ->
     true = port_command(Attack, "end\n"),
-    last_words(Attack, []).
+    read_until_exit(Attack, []).
 
-last_words(Attack, Said) ->
+read_until_exit(Attack, Output) ->
     receive
-        {Attack, {data, {eol, Line}}} -> last_words(Attack, [Line | Said]);
-        {Attack, {exit_status, 0}} -> lists:reverse(Said);
-        {Attack, {exit_status, Status}} -> error({the_attacker_died, Status, lists:reverse(Said)})
+        {Attack, {data, {eol, Line}}} -> read_until_exit(Attack, [Line | Output]);
+        {Attack, {exit_status, 0}} -> lists:reverse(Output);
+        {Attack, {exit_status, Status}} -> error({the_attacker_died, Status, lists:reverse(Output)})
     after ?WAIT_MS -> error(the_attacker_goes_on)
     end.

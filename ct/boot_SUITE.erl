@@ -1,9 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% What stands between a command line and a node that talks: configuration, port,
-%%% name, native library, discovery directory, start-up check, and the log. A node that
-%%% cannot come up says file, cause and remedy, and ends; it neither hangs nor dumps.
+%%% Booting a node: configuration, port, name, native library, discovery directory, start-up check and log. A node that
+%%% cannot boot prints file, cause and remedy and exits. It neither hangs nor writes a crash dump.
 -module(boot_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,18 +13,18 @@
 %% Cases
 -export([
     configuration_errors_stop_the_boot/1,
-    configuration_errors_stop_the_application_alone_on_another_carrier/1,
-    all_configuration_errors_are_said_at_once/1,
-    keys_without_meaning_are_accepted_with_one_warning/1,
+    configuration_errors_stop_only_the_application_on_another_carrier/1,
+    all_configuration_errors_are_reported_together/1,
+    keys_without_effect_are_accepted_with_one_warning/1,
     a_taken_port_stops_the_boot/1,
     a_taken_name_stops_the_boot_of_the_second/1,
-    a_library_that_cannot_be_used_stops_the_boot/1,
-    a_library_that_cannot_be_used_stops_the_application_alone_without_distribution/1,
-    an_embedded_system_boots_and_talks/1,
-    findings_of_the_start_up_check_are_said_once/1,
-    a_carrier_that_is_not_ours_stops_the_application/1,
+    an_unusable_library_stops_the_boot/1,
+    an_unusable_library_stops_only_the_application_without_distribution/1,
+    an_embedded_system_boots_and_connects/1,
+    findings_of_the_start_up_check_are_logged_once/1,
+    a_wrong_carrier_stops_the_application/1,
     nodes_find_each_other_without_configuration/1,
-    a_runtime_directory_open_to_others_is_passed_over/1,
+    a_runtime_directory_open_to_others_is_ignored/1,
     files_of_killed_nodes_are_recognised/1,
     an_unsafe_discovery_directory_is_refused_and_the_node_works/1,
     the_log_level_changes_while_the_node_runs/1
@@ -39,18 +38,18 @@ suite() ->
 all() ->
     [
         configuration_errors_stop_the_boot,
-        configuration_errors_stop_the_application_alone_on_another_carrier,
-        all_configuration_errors_are_said_at_once,
-        keys_without_meaning_are_accepted_with_one_warning,
+        configuration_errors_stop_only_the_application_on_another_carrier,
+        all_configuration_errors_are_reported_together,
+        keys_without_effect_are_accepted_with_one_warning,
         a_taken_port_stops_the_boot,
         a_taken_name_stops_the_boot_of_the_second,
-        a_library_that_cannot_be_used_stops_the_boot,
-        a_library_that_cannot_be_used_stops_the_application_alone_without_distribution,
-        an_embedded_system_boots_and_talks,
-        findings_of_the_start_up_check_are_said_once,
-        a_carrier_that_is_not_ours_stops_the_application,
+        an_unusable_library_stops_the_boot,
+        an_unusable_library_stops_only_the_application_without_distribution,
+        an_embedded_system_boots_and_connects,
+        findings_of_the_start_up_check_are_logged_once,
+        a_wrong_carrier_stops_the_application,
         nodes_find_each_other_without_configuration,
-        a_runtime_directory_open_to_others_is_passed_over,
+        a_runtime_directory_open_to_others_is_ignored,
         files_of_killed_nodes_are_recognised,
         an_unsafe_discovery_directory_is_refused_and_the_node_works,
         the_log_level_changes_while_the_node_runs
@@ -66,7 +65,7 @@ end_per_testcase(_Case, Config) ->
 %%% Configuration
 %%%===================================================================
 
-%% What is wrong, and what must be said about it.
+%% Invalid environments, each with the strings that its error must contain.
 errors() ->
     [
         {[{listen_prt, 1}], ["listen_prt", "listen_port"]},
@@ -87,31 +86,31 @@ configuration_errors_stop_the_boot(Config) ->
     Cluster = ?config(cluster, Config),
     [refuses_to_boot(Cluster, a, #{env => Env}, Parts) || {Env, Parts} <- errors()],
     %% a secret is never shown
-    Said = refuses_to_boot(Cluster, a, #{env => [{cluster_secret, "tooshort"}]}, ["cluster_secret", "16 bytes"]),
-    ?assertEqual(nomatch, string:find(Said, "tooshort")).
+    Output = refuses_to_boot(Cluster, a, #{env => [{cluster_secret, "tooshort"}]}, ["cluster_secret", "16 bytes"]),
+    ?assertEqual(nomatch, string:find(Output, "tooshort")).
 
-configuration_errors_stop_the_application_alone_on_another_carrier(Config) ->
+configuration_errors_stop_only_the_application_on_another_carrier(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{carrier => inet_tcp, env => [{listen_prt, 1}]}),
     ?assertMatch(
         {error, {barrel_p2p, {{invalid_configuration, [#{key := listen_prt, nearest := listen_port}]}, _}}},
         cluster:call(A, application, ensure_all_started, [barrel_p2p])
     ),
-    _ = cluster:await_log(A, fun(Event) -> says(Event, ["listen_prt", "listen_port"]) end, ?WAIT_MS),
-    %% the node lives, and starts the application once that is corrected
+    _ = cluster:await_log(A, fun(Event) -> contains(Event, ["listen_prt", "listen_port"]) end, ?WAIT_MS),
+    %% the node keeps running, and the application starts once the error is corrected
     ok = cluster:call(A, application, unset_env, [barrel_p2p, listen_prt]),
     ?assertEqual({ok, [barrel_p2p]}, cluster:call(A, application, ensure_all_started, [barrel_p2p])).
 
-all_configuration_errors_are_said_at_once(Config) ->
+all_configuration_errors_are_reported_together(Config) ->
     Env = [{listen_prt, 1}, {max_pins, 0}, {shuffle_period, never}],
     refuses_to_boot(?config(cluster, Config), a, #{env => Env}, ["listen_prt", "max_pins", "shuffle_period"]).
 
-keys_without_meaning_are_accepted_with_one_warning(Config) ->
+keys_without_effect_are_accepted_with_one_warning(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{start_app => true, env => [{dist_cookie, anything}]}),
     ok = cluster:call(A, application, stop, [barrel_p2p]),
     ok = cluster:call(A, application, start, [barrel_p2p]),
-    ?assertMatch([#{level := warning}], [Event || Event <- cluster:logs(A), says(Event, ["dist_cookie"])]).
+    ?assertMatch([#{level := warning}], [Event || Event <- cluster:logs(A), contains(Event, ["dist_cookie"])]).
 
 %%%===================================================================
 %%% Port and name
@@ -133,7 +132,7 @@ a_taken_name_stops_the_boot_of_the_second(Config) ->
     File = filename:join(cluster:discovery_dir(Cluster), atom_to_list(A) ++ ".endpoint"),
     Published = read(File),
     refuses_to_boot(Cluster, a, #{}, ["another node of this name", File]),
-    %% the first one has not suffered
+    %% the first node is unaffected
     ?assertEqual(Published, read(File)),
     ?assertEqual(pong, cluster:ping(B, A)).
 
@@ -141,7 +140,7 @@ a_taken_name_stops_the_boot_of_the_second(Config) ->
 %%% The native library
 %%%===================================================================
 
-a_library_that_cannot_be_used_stops_the_boot(Config) ->
+an_unusable_library_stops_the_boot(Config) ->
     Cluster = ?config(cluster, Config),
     [
         refuses_to_boot(Cluster, a, #{os_env => [{"BARREL_P2P_NIF", File}]}, [File, nif_version(), Remedy])
@@ -149,7 +148,7 @@ a_library_that_cannot_be_used_stops_the_boot(Config) ->
     ],
     ?assertEqual([], filelib:wildcard(filename:join(cluster:discovery_dir(Cluster), "*.endpoint"))).
 
-a_library_that_cannot_be_used_stops_the_application_alone_without_distribution(Config) ->
+an_unusable_library_stops_only_the_application_without_distribution(Config) ->
     Cluster = ?config(cluster, Config),
     [
         with_node(Cluster, ["-pa", ebin()], [{"BARREL_P2P_NIF", File}], fun(Peer) ->
@@ -178,8 +177,8 @@ nif_version() ->
 %%% Embedded mode
 %%%===================================================================
 
-%% As a release boots: every module from the boot script, before the kernel's processes.
-an_embedded_system_boots_and_talks(Config) ->
+%% Boots like a release: the boot script loads all modules before the kernel's processes start.
+an_embedded_system_boots_and_connects(Config) ->
     Cluster = ?config(cluster, Config),
     B = cluster:start(Cluster, b, #{}),
     Boot = boot_script(Cluster),
@@ -210,7 +209,7 @@ boot_script(Cluster) ->
     ]),
     Name.
 
-%% The logger handler of clusters is a module that the boot script does not hold.
+%% The boot script does not contain `cluster', which is the logger handler.
 without_logger(["-kernel", "logger", _ | Arguments]) -> Arguments;
 without_logger([Argument | Arguments]) -> [Argument | without_logger(Arguments)].
 
@@ -218,7 +217,7 @@ without_logger([Argument | Arguments]) -> [Argument | without_logger(Arguments)]
 %%% The start-up check
 %%%===================================================================
 
-findings_of_the_start_up_check_are_said_once(Config) ->
+findings_of_the_start_up_check_are_logged_once(Config) ->
     Cluster = ?config(cluster, Config),
     Cases = [
         {a, #{kernel => [{connect_all, true}]}, full_mesh},
@@ -237,15 +236,15 @@ findings_of_the_start_up_check_are_said_once(Config) ->
         end,
         Cases
     ),
-    %% nothing to say of a node without any of this
+    %% a correctly configured node has no findings
     Good = cluster:start(Cluster, e, #{start_app => true}),
     ?assertEqual([], findings(Good)).
 
 findings(Node) ->
     [{Finding, Report} || #{msg := {report, #{finding := Finding} = Report}} <- cluster:logs(Node)].
 
-%% OTP 25 ignores a flag that is given twice and talks in clear text; later ones take the first.
-a_carrier_that_is_not_ours_stops_the_application(Config) ->
+%% OTP 25 ignores a repeated flag and uses unencrypted TCP. Later releases use the first value.
+a_wrong_carrier_stops_the_application(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{args => ["-proto_dist", "inet_tcp"]}),
     Started = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
@@ -253,7 +252,7 @@ a_carrier_that_is_not_ours_stops_the_application(Config) ->
         25 ->
             ?assertMatch({error, {barrel_p2p, {{unsafe, #{id := carrier_not_used}}, _}}}, Started),
             [{carrier_not_used, Report}] = findings(A),
-            ?assert(says(Report, ["CLEAR TEXT", "once"]));
+            ?assert(contains(Report, ["CLEAR TEXT", "once"]));
         _ ->
             ?assertEqual({ok, [barrel_p2p]}, Started),
             ?assertMatch([{proto_dist_repeated, _}], findings(A))
@@ -276,8 +275,8 @@ nodes_find_each_other_without_configuration(Config) ->
         ?assertMatch({ok, [{"one", _}, {"two", _}]}, test_vm:call(One, barrel_p2p_epmd, names, []))
     end).
 
-%% The specification of the variable wants a directory of this user alone; another one is not used.
-a_runtime_directory_open_to_others_is_passed_over(Config) ->
+%% The XDG specification requires a directory that only its user can access. Any other is ignored.
+a_runtime_directory_open_to_others_is_ignored(Config) ->
     Cluster = ?config(cluster, Config),
     Runtime = directory(Cluster, "runtime", 8#777),
     Temporary = directory(Cluster, "temporary", 8#700),
@@ -300,7 +299,7 @@ files_of_killed_nodes_are_recognised(Config) ->
         {error, {no_address, #{tried := [_ | _]}}}, cluster:call(B, barrel_p2p_discovery, resolve, [A, 1000])
     ),
     ?assertEqual(pang, cluster:ping(B, A)),
-    %% no obstacle for the next of that name
+    %% the stale file does not block the next node of that name
     A = cluster:restart(Cluster, A),
     ?assertEqual(pong, cluster:ping(B, A)),
     cluster:stop(A, init_stop),
@@ -319,7 +318,7 @@ an_unsafe_discovery_directory_is_refused_and_the_node_works(Config) ->
                 true ->
                     "" = elsewhere:command(["chown", "65534", Foreign]),
                     [{foreign, Foreign}];
-                %% only root can give a directory away
+                %% only root can change the owner of a directory
                 false ->
                     []
             end,
@@ -329,12 +328,12 @@ an_unsafe_discovery_directory_is_refused_and_the_node_works(Config) ->
             _ = cluster:await_log(
                 A,
                 fun(#{level := Level} = Event) ->
-                    Level =:= warning andalso says(Event, ["cannot find this node by its name", Dir, "0700"])
+                    Level =:= warning andalso contains(Event, ["cannot find this node by its name", Dir, "0700"])
                 end,
                 ?WAIT_MS
             ),
             ?assertEqual({Name, pang}, {Name, cluster:ping(B, A)}),
-            %% told by somebody, it is reached
+            %% the node is reachable at a configured address
             {ok, Port} = cluster:call(A, barrel_p2p_dist, listen_port, []),
             ok = cluster:call(B, application, set_env, [barrel_p2p, contact_nodes, [{A, {{127, 0, 0, 1}, Port}}]]),
             ?assertEqual({Name, pong}, {Name, cluster:ping(B, A)}),
@@ -346,7 +345,7 @@ an_unsafe_discovery_directory_is_refused_and_the_node_works(Config) ->
 discovery_dir(Peer) ->
     test_vm:call(Peer, barrel_p2p_config, get, [discovery_dir]).
 
-%% Two nodes with nothing configured, each in a directory of its own.
+%% Runs `Fun' with two unconfigured nodes, each in its own directory.
 with_two_homes(#{cookie := Cookie} = Cluster, Env, Fun) ->
     Start = fun(Name, Continue) ->
         Home = directory(Cluster, Name, 8#700),
@@ -385,35 +384,35 @@ the_log_level_changes_while_the_node_runs(Config) ->
     ok = Level(notice),
     ?assertEqual(0, Count(Refused)),
     ?assertEqual({error, bad_level}, Level(loud)),
-    %% Erlang's own reports obey too
+    %% the level also applies to reports from the Erlang code
     Report = fun(Text) -> cluster:call(A, barrel_p2p_log, report, [info, Text]) end,
-    ok = Report("unheard"),
+    ok = Report("suppressed"),
     ok = Level(debug),
-    ok = Report("heard"),
-    _ = cluster:await_log(A, fun(Event) -> says(Event, ["heard"]) end, ?WAIT_MS),
-    ?assertEqual([], [Event || Event <- cluster:logs(A), says(Event, ["unheard"])]).
+    ok = Report("report at debug level"),
+    _ = cluster:await_log(A, fun(Event) -> contains(Event, ["report at debug level"]) end, ?WAIT_MS),
+    ?assertEqual([], [Event || Event <- cluster:logs(A), contains(Event, ["suppressed"])]).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-%% The node ends by itself, with another status than 0, without a crash dump, and says all this.
+%% Asserts that the node exits with a non-zero status, prints all `Parts' and writes no crash dump.
 refuses_to_boot(Cluster, Name, Opts, Parts) ->
     Env = maps:get(os_env, Opts, []),
-    {Status, Said} = cluster:boot_fails(Cluster, Name, Opts#{os_env => [{"ERL_CRASH_DUMP_BYTES", "1000000"} | Env]}),
-    ?assertNotEqual({0, Said}, {Status, Said}),
-    [?assert(is_list(string:find(Said, Part)), {Said, lacks, Part}) || Part <- Parts],
+    {Status, Output} = cluster:boot_fails(Cluster, Name, Opts#{os_env => [{"ERL_CRASH_DUMP_BYTES", "1000000"} | Env]}),
+    ?assertNotEqual({0, Output}, {Status, Output}),
+    [?assert(is_list(string:find(Output, Part)), {Output, lacks, Part}) || Part <- Parts],
     Dump = filename:join(cluster:dir(Cluster), "erl_crash.dump"),
-    ?assertNot(filelib:is_regular(Dump), Said),
-    Said.
+    ?assertNot(filelib:is_regular(Dump), Output),
+    Output.
 
-%% A node that is no part of the cluster's table: started by arguments of its own.
+%% Runs `Fun' with a node that has its own arguments and is not in the cluster's table.
 with_node(#{data := Dir}, Arguments, Env, Fun) ->
     {Shell, Before} = cluster:in_directory(Dir, cluster:erl(#{})),
     test_vm:run(#{exec => {Shell, Before}, args => Arguments, env => Env}, Fun).
 
-%% Whether an event or a report says all of these, wherever in it.
-says(Term, Parts) ->
+%% Whether an event or a report contains all `Parts', in any field.
+contains(Term, Parts) ->
     Text = text(Term),
     lists:all(fun(Part) -> is_list(string:find(Text, Part)) end, Parts).
 

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What OTP asks of a carrier, on real nodes: every way to start one, names
-%%% and addresses, cookies, options, ports, ticks and incarnations.
+%%% @doc What OTP requires of a carrier, on real nodes: ways to start, names and addresses, cookies, options, ports,
+%%% ticks and incarnations.
 -module(carrier_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -12,13 +12,13 @@
 %% Common Test
 -export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
 %% On the nodes
--export([watching_the_acceptor/0]).
+-export([count_acceptor_monitors/0]).
 %% Ways to start
 -export([
     two_nodes_with_the_three_flags_connect/1,
     no_epmd_is_enough/1,
     long_names_connect/1,
-    a_short_and_a_long_name_do_not_connect_and_say_why/1,
+    a_short_and_a_long_name_do_not_connect_and_log_why/1,
     a_dynamic_name_is_given_by_the_first_peer/1,
     a_remote_shell_evaluates_on_its_node/1,
     a_hidden_node_stays_hidden/1,
@@ -27,54 +27,54 @@
     a_peer_reports_over_the_distribution/1,
     a_node_serves_two_carriers/1,
     a_name_in_use_is_refused/1,
-    a_repeated_carrier_flag_is_not_taken_silently/1
+    a_repeated_carrier_flag_is_reported/1
 ]).
 %% Cookies and permissions
 -export([
     a_cookie_per_node_connects/1,
-    a_wrong_cookie_is_refused_and_both_sides_say_so/1,
-    allow_is_heeded_in_both_directions/1,
+    a_wrong_cookie_is_refused_and_logged_on_both_sides/1,
+    allow_applies_in_both_directions/1,
     automatic_connections_can_be_forbidden/1,
     automatic_connections_can_be_made_once/1
 ]).
-%% What the node says of its connections
+%% Connection information
 -export([
     net_kernel_shows_connections/1,
     options_of_connections_are_set_and_read/1,
-    callbacks_judge_without_raising/1,
-    names_lists_the_living/1,
+    callbacks_reject_bad_names_without_raising/1,
+    names_lists_only_running_nodes/1,
     unknown_names_are_not_reached/1
 ]).
 %% Ports and interfaces
 -export([
     auto_takes_the_well_known_port_when_it_is_free/1,
-    a_configured_port_is_taken_as_it_is/1,
+    a_configured_port_is_used/1,
     a_taken_port_stops_the_boot_and_is_named/1,
-    ports_keep_to_the_range_of_the_kernel_parameters/1,
+    ports_stay_in_the_range_of_the_kernel_parameters/1,
     the_interface_of_the_kernel_parameter_is_used/1,
-    nodes_on_ipv6_alone_connect/1
+    ipv6_only_nodes_connect/1
 ]).
-%% Life
+%% Liveness and restarts
 -export([
     idle_connections_stay_up_by_ticks/1,
     a_stopped_process_is_a_closed_connection/1,
     a_stopped_process_is_a_tick_timeout_when_quic_waits_longer/1,
     a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives/1,
     every_end_of_a_node_is_a_closed_connection/1,
-    what_a_node_said_before_it_was_up_here_arrives/1,
+    a_message_sent_before_the_receivers_nodeup_arrives/1,
     creations_have_32_bits_and_differ/1,
     a_restarted_node_is_reached_at_once/1,
-    streams_that_were_handed_over_watch_the_acceptor_no_longer/1
+    handed_over_streams_no_longer_monitor_the_acceptor/1
 ]).
 
-%% An event that must come; how long it takes is not what is tested.
+%% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 30000).
 
 suite() ->
     [{timetrap, {minutes, 2}}].
 
 all() ->
-    [{group, start}, {group, permission}, {group, picture}, {group, address}, {group, life}].
+    [{group, start}, {group, permission}, {group, information}, {group, address}, {group, liveness}].
 
 groups() ->
     [
@@ -82,7 +82,7 @@ groups() ->
             two_nodes_with_the_three_flags_connect,
             no_epmd_is_enough,
             long_names_connect,
-            a_short_and_a_long_name_do_not_connect_and_say_why,
+            a_short_and_a_long_name_do_not_connect_and_log_why,
             a_dynamic_name_is_given_by_the_first_peer,
             a_remote_shell_evaluates_on_its_node,
             a_hidden_node_stays_hidden,
@@ -91,40 +91,40 @@ groups() ->
             a_peer_reports_over_the_distribution,
             a_node_serves_two_carriers,
             a_name_in_use_is_refused,
-            a_repeated_carrier_flag_is_not_taken_silently
+            a_repeated_carrier_flag_is_reported
         ]},
         {permission, [], [
             a_cookie_per_node_connects,
-            a_wrong_cookie_is_refused_and_both_sides_say_so,
-            allow_is_heeded_in_both_directions,
+            a_wrong_cookie_is_refused_and_logged_on_both_sides,
+            allow_applies_in_both_directions,
             automatic_connections_can_be_forbidden,
             automatic_connections_can_be_made_once
         ]},
-        {picture, [], [
+        {information, [], [
             net_kernel_shows_connections,
             options_of_connections_are_set_and_read,
-            callbacks_judge_without_raising,
-            names_lists_the_living,
+            callbacks_reject_bad_names_without_raising,
+            names_lists_only_running_nodes,
             unknown_names_are_not_reached
         ]},
         {address, [], [
             auto_takes_the_well_known_port_when_it_is_free,
-            a_configured_port_is_taken_as_it_is,
+            a_configured_port_is_used,
             a_taken_port_stops_the_boot_and_is_named,
-            ports_keep_to_the_range_of_the_kernel_parameters,
+            ports_stay_in_the_range_of_the_kernel_parameters,
             the_interface_of_the_kernel_parameter_is_used,
-            nodes_on_ipv6_alone_connect
+            ipv6_only_nodes_connect
         ]},
-        {life, [], [
+        {liveness, [], [
             idle_connections_stay_up_by_ticks,
             a_stopped_process_is_a_closed_connection,
             a_stopped_process_is_a_tick_timeout_when_quic_waits_longer,
             a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives,
             every_end_of_a_node_is_a_closed_connection,
-            what_a_node_said_before_it_was_up_here_arrives,
+            a_message_sent_before_the_receivers_nodeup_arrives,
             creations_have_32_bits_and_differ,
             a_restarted_node_is_reached_at_once,
-            streams_that_were_handed_over_watch_the_acceptor_no_longer
+            handed_over_streams_no_longer_monitor_the_acceptor
         ]}
     ].
 
@@ -152,7 +152,7 @@ two_nodes_with_the_three_flags_connect(Config) ->
     ?assertEqual([A], cluster:call(B, erlang, nodes, [])),
     ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []])),
     ?assertEqual(A, cluster:call(B, erpc, call, [A, erlang, node, []])),
-    %% over our carrier, and nothing else of the distribution listens
+    %% the connection uses this carrier, and no TCP socket is open
     [#{dialled := true, client := false}] = cluster:call(A, barrel_p2p_endpoint, links, []),
     [#{dialled := false, client := false}] = cluster:call(B, barrel_p2p_endpoint, links, []),
     ?assertEqual([], cluster:run(A, fun tcp_listeners/0)).
@@ -175,14 +175,14 @@ long_names_connect(Config) ->
     ok = cluster:connect(A, B),
     ?assertEqual([A], cluster:call(B, erlang, nodes, [])).
 
-a_short_and_a_long_name_do_not_connect_and_say_why(Config) ->
+a_short_and_a_long_name_do_not_connect_and_log_why(Config) ->
     C = ?config(cluster, Config),
     Short = cluster:start(C, short, #{}),
     Long = cluster:start(C, long, #{longnames => true}),
     ?assertEqual(false, cluster:call(Short, net_kernel, connect_node, [Long])),
     ?assertEqual(false, cluster:call(Long, net_kernel, connect_node, [Short])),
-    _ = cluster:await_log(Short, says("System NOT running to use fully qualified hostnames"), ?SOON),
-    _ = cluster:await_log(Long, says("System running to use fully qualified hostnames"), ?SOON).
+    _ = cluster:await_log(Short, has_text("System NOT running to use fully qualified hostnames"), ?SOON),
+    _ = cluster:await_log(Long, has_text("System running to use fully qualified hostnames"), ?SOON).
 
 a_dynamic_name_is_given_by_the_first_peer(Config) ->
     C = ?config(cluster, Config),
@@ -200,7 +200,7 @@ a_dynamic_name_is_given_by_the_first_peer(Config) ->
     %% it keeps that name towards a second node
     ?assertEqual(true, cluster:call(D, net_kernel, connect_node, [B])),
     ?assertEqual(Name, cluster:call(B, erpc, call, [Name, erlang, node, []])),
-    %% and loses it, and all connections, with the one to the giver
+    %% the name and all connections are lost with the connection to the node that assigned the name
     true = cluster:call(D, erlang, disconnect_node, [A]),
     connection_closed = cluster:await_nodedown(A, Name, ?SOON),
     connection_closed = cluster:await_nodedown(B, Name, ?SOON),
@@ -212,9 +212,9 @@ a_dynamic_name_is_given_by_the_first_peer(Config) ->
     Names = [filename:basename(F) || F <- filelib:wildcard(filename:join([cluster:dir(C), "data", "*"]))],
     ?assertEqual(lists:sort([atom_to_list(A), atom_to_list(B)]), lists:sort(Names)).
 
-%% As a user types it, in a terminal.
+%% Runs in a pseudo-terminal, as a user would.
 a_remote_shell_evaluates_on_its_node(Config) ->
-    case terminals() of
+    case find_script() of
         false ->
             {skip, "needs script(1) and pseudo-terminals"};
         Script ->
@@ -243,8 +243,8 @@ a_remote_shell_evaluates_on_its_node(Config) ->
             ?assertEqual(A, cluster:call(A, erlang, node, []))
     end.
 
-%% A bare chroot has none.
-terminals() ->
+%% A bare chroot has no pseudo-terminals.
+find_script() ->
     case os:find_executable("script") of
         false ->
             false;
@@ -263,7 +263,7 @@ a_hidden_node_stays_hidden(Config) ->
     ?assertEqual([], cluster:call(A, erlang, nodes, [])),
     ?assertEqual([H], cluster:call(A, erlang, nodes, [hidden])),
     ?assertEqual([A], cluster:call(H, erlang, nodes, [hidden])),
-    %% it listens all the same
+    %% a hidden node still listens
     true = cluster:call(A, erlang, disconnect_node, [H]),
     _ = cluster:await_nodedown(H, A, ?SOON),
     ok = cluster:connect(A, H),
@@ -272,7 +272,7 @@ a_hidden_node_stays_hidden(Config) ->
 a_node_that_does_not_listen_connects_and_cannot_be_reached(Config) ->
     C = ?config(cluster, Config),
     A = cluster:start(C, a, #{}),
-    D = cluster:start(C, deaf, #{listen => false}),
+    D = cluster:start(C, client_only, #{listen => false}),
     ?assertEqual(undefined, cluster:call(D, barrel_p2p_dist, listen_port, [])),
     ?assertEqual(false, cluster:call(A, net_kernel, connect_node, [D])),
     ok = cluster:connect(D, A),
@@ -290,61 +290,61 @@ the_distribution_starts_and_stops_at_run_time(Config) ->
     B = cluster:start(C, b, #{}),
     N = cluster:start(C, n, #{nameless => true}),
     ?assertEqual('nonode@nohost', cluster:call(N, erlang, node, [])),
-    First = started(N, x),
+    First = start_distribution(N, x),
     ok = cluster:connect(N, B),
     ok = cluster:connect(B, First),
     Creation = cluster:call(N, erlang, system_info, [creation]),
-    ok = stopped(N),
+    ok = stop_distribution(N),
     connection_closed = cluster:await_nodedown(B, First, ?SOON),
     ?assertEqual(undefined, cluster:call(N, barrel_p2p_dist, listen_port, [])),
     ?assertEqual(false, cluster:call(B, net_kernel, connect_node, [First])),
-    %% under another name, and connected to from outside at first
-    Second = started(N, y),
+    %% under another name; the first connection is incoming
+    Second = start_distribution(N, y),
     ?assertNotEqual(First, Second),
     ?assertNotEqual(Creation, cluster:call(N, erlang, system_info, [creation])),
     ok = cluster:connect(B, Second),
     ?assertEqual(Second, cluster:call(B, erpc, call, [Second, erlang, node, []])),
     ?assertEqual(false, cluster:call(B, net_kernel, connect_node, [First])),
-    ok = stopped(N),
+    ok = stop_distribution(N),
     connection_closed = cluster:await_nodedown(B, Second, ?SOON),
-    %% under the first name again, and again
+    %% repeatedly under the first name
     [
         begin
-            First = started(N, x),
+            First = start_distribution(N, x),
             ok = cluster:connect(N, B),
             ?assertEqual(First, cluster:call(B, erpc, call, [First, erlang, node, []])),
-            ok = stopped(N),
+            ok = stop_distribution(N),
             connection_closed = cluster:await_nodedown(B, First, ?SOON)
         end
      || _ <- lists:seq(1, 5)
     ],
-    %% with options: not listening, so a client, and one may not take the name of a member
+    %% a node that does not listen is a client, and a client may not use the name of a member
     {ok, _} = cluster:call(N, net_kernel, start, [x, #{name_domain => shortnames, dist_listen => false}]),
     ?assertEqual(false, cluster:call(N, net_kernel, connect_node, [B])),
-    _ = cluster:await_log(B, says("its name belongs to a member"), ?SOON),
-    ok = stopped(N),
+    _ = cluster:await_log(B, has_text("its name belongs to a member"), ?SOON),
+    ok = stop_distribution(N),
     {ok, _} = cluster:call(N, net_kernel, start, [z, #{name_domain => shortnames, dist_listen => false}]),
     Third = cluster:call(N, erlang, node, []),
     ok = cluster:connect(N, B),
     ok = cluster:await_nodeup(B, Third, ?SOON),
     ?assertEqual([Third], cluster:call(B, erlang, nodes, [hidden])),
-    ok = stopped(N),
+    ok = stop_distribution(N),
     connection_closed = cluster:await_nodedown(B, Third, ?SOON).
 
-started(N, Name) ->
+start_distribution(N, Name) ->
     {ok, _} = cluster:call(N, net_kernel, start, [Name, #{name_domain => shortnames}]),
     {ok, Port} = cluster:call(N, barrel_p2p_dist, listen_port, []),
     ?assert(Port > 0),
-    %% a name is kept for a node that stays
+    %% write the key, as a long-running node does, so that the name keeps it
     ok = cluster:call(N, cluster, write_key, []),
     cluster:call(N, erlang, node, []).
 
-stopped(N) ->
+stop_distribution(N) ->
     ok = cluster:call(N, net_kernel, stop, []),
     'nonode@nohost' = cluster:call(N, erlang, node, []),
     ok.
 
-%% `peer' hears of the boot and stops the node over the distribution.
+%% `peer' detects the boot and stops the node over the distribution.
 a_peer_reports_over_the_distribution(Config) ->
     C = ?config(cluster, Config),
     A = cluster:start(C, a, #{}),
@@ -360,8 +360,8 @@ a_peer_reports_over_the_distribution(Config) ->
     ok = cluster:call(A, peer, stop, [Peer]),
     connection_closed = cluster:await_nodedown(A, Child, ?SOON),
     true = cluster:await(A, fun() -> os:cmd("kill -0 " ++ OsPid ++ " 2>&1") =/= "" end, ?SOON),
-    %% nobody had to be disconnected by force
-    ?assertEqual([], [E || E <- cluster:logs(A), (says("timed out waiting for disconnect"))(E)]).
+    %% `peer' did not have to force the disconnect
+    ?assertEqual([], [E || E <- cluster:logs(A), (has_text("timed out waiting for disconnect"))(E)]).
 
 a_node_serves_two_carriers(Config) ->
     C = ?config(cluster, Config),
@@ -380,29 +380,28 @@ a_node_serves_two_carriers(Config) ->
 a_name_in_use_is_refused(Config) ->
     C = ?config(cluster, Config),
     A = cluster:start(C, a, #{}),
-    {Status, Said} = cluster:boot_fails(C, a, #{}),
+    {Status, Output} = cluster:boot_fails(C, a, #{}),
     ?assertEqual(1, Status),
-    mentions(Said, atom_to_list(A)),
-    mentions(Said, "in use"),
-    %% the living one goes on
+    assert_contains(Output, atom_to_list(A)),
+    assert_contains(Output, "in use"),
+    %% the running node is unaffected
     B = cluster:start(C, b, #{}),
     ok = cluster:connect(B, A).
 
-%% OTP 25 takes repeated flags for none, and speaks clear text over TCP.
-a_repeated_carrier_flag_is_not_taken_silently(Config) ->
+%% OTP 25 ignores a repeated flag and uses unencrypted TCP.
+a_repeated_carrier_flag_is_reported(Config) ->
     C = ?config(cluster, Config),
     Opts = #{args => ["-proto_dist", "barrel_p2p"], start_app => true},
     case erlang:system_info(otp_release) of
         "25" ->
-            %% without a log: a VM that ends may not print it any more, and its last words
-            %% have to do
-            {Status, Said} = cluster:boot_fails(C, a, Opts#{kernel => [{logger_level, none}]}),
+            %% logging is off: an exiting VM may lose log output, so the exit message must be sufficient
+            {Status, Output} = cluster:boot_fails(C, a, Opts#{kernel => [{logger_level, none}]}),
             ?assertEqual(1, Status),
-            mentions(Said, "CLEAR TEXT"),
-            mentions(Said, "give -proto_dist once");
+            assert_contains(Output, "CLEAR TEXT"),
+            assert_contains(Output, "give -proto_dist once");
         _ ->
             A = cluster:start(C, a, Opts),
-            _ = cluster:await_log(A, says("-proto_dist was given more than once"), ?SOON)
+            _ = cluster:await_log(A, has_text("-proto_dist was given more than once"), ?SOON)
     end.
 
 %%%===================================================================
@@ -419,15 +418,15 @@ a_cookie_per_node_connects(Config) ->
     ?assertEqual(false, cluster:call(B, net_kernel, connect_node, [A])),
     true = cluster:call(A, erlang, set_cookie, [B, list_to_atom(Cookie)]),
     ok = cluster:connect(A, B),
-    ok = disconnected(A, B),
+    ok = disconnect(A, B),
     %% also when the other side dials
     ok = cluster:connect(B, A),
-    ok = disconnected(A, B),
-    %% and for that node alone
+    ok = disconnect(A, B),
+    %% the cookie applies to that node only
     ok = cluster:connect(A, X),
     ?assertEqual(false, cluster:call(X, net_kernel, connect_node, [B])).
 
-a_wrong_cookie_is_refused_and_both_sides_say_so(Config) ->
+a_wrong_cookie_is_refused_and_logged_on_both_sides(Config) ->
     C = ?config(cluster, Config),
     A = cluster:start(C, a, #{}),
     B = cluster:start(C, b, #{cookie => "not_the_cookie_of_a_0123456789"}),
@@ -435,26 +434,26 @@ a_wrong_cookie_is_refused_and_both_sides_say_so(Config) ->
     Refused = cluster:await_log(A, mentions_peer(B), ?SOON),
     Refusal = cluster:await_log(B, mentions_peer(A), ?SOON),
     [?assert(is_severe(E), E) || E <- [Refused, Refusal]],
-    [mentions(text(E), "cookie") || E <- [Refused, Refusal]],
+    [assert_contains(text(E), "cookie") || E <- [Refused, Refusal]],
     ?assertEqual([], cluster:call(A, erlang, nodes, [connected])),
     ?assertEqual([], cluster:call(B, erlang, nodes, [connected])),
     %% the secret itself is in no log
     [?assertEqual(nomatch, string:find(text(E), maps:get(cookie, C))) || N <- [A, B], E <- cluster:logs(N)].
 
-allow_is_heeded_in_both_directions(Config) ->
+allow_applies_in_both_directions(Config) ->
     C = ?config(cluster, Config),
     [A, B, X] = [cluster:start(C, Name, #{}) || Name <- [a, b, x]],
     ok = cluster:call(A, net_kernel, allow, [[B]]),
     ?assertEqual(false, cluster:call(X, net_kernel, connect_node, [A])),
-    _ = cluster:await_log(A, says("net_kernel:allow/1"), ?SOON),
+    _ = cluster:await_log(A, has_text("net_kernel:allow/1"), ?SOON),
     ?assertEqual(false, cluster:call(A, net_kernel, connect_node, [X])),
     ok = cluster:connect(B, A),
-    ok = disconnected(A, B),
+    ok = disconnect(A, B),
     ok = cluster:connect(A, B),
     %% more can be allowed later
     ok = cluster:call(A, net_kernel, allow, [[X]]),
     ok = cluster:connect(X, A),
-    %% of those that do not listen, too
+    %% the list also applies to nodes that do not listen
     [D, E] = [cluster:start(C, Name, #{listen => false}) || Name <- [d, e]],
     ok = cluster:call(A, net_kernel, allow, [[D]]),
     ?assertEqual(false, cluster:call(E, net_kernel, connect_node, [A])),
@@ -473,14 +472,14 @@ automatic_connections_can_be_made_once(Config) ->
     A = cluster:start(C, a, #{kernel => [{dist_auto_connect, once}]}),
     B = cluster:start(C, b, #{}),
     ?assertEqual(B, cluster:call(A, rpc, call, [B, erlang, node, []])),
-    ok = cluster:introduced(A, B),
-    ok = disconnected(B, A),
+    ok = cluster:await_rpc_hello(A, B),
+    ok = disconnect(B, A),
     ?assertEqual({badrpc, nodedown}, cluster:call(A, rpc, call, [B, erlang, node, []])),
     ok = cluster:connect(A, B),
     ?assertEqual(B, cluster:call(A, rpc, call, [B, erlang, node, []])).
 
 %%%===================================================================
-%%% What the node says of its connections
+%%% Connection information
 %%%===================================================================
 
 net_kernel_shows_connections(Config) ->
@@ -506,10 +505,10 @@ net_kernel_shows_connections(Config) ->
     ?assert(In2 >= In + 100, {In, In2}),
     ?assert(Out2 >= Out + 100, {Out, Out2}),
     Printed = cluster:run(A, fun() -> printed(fun net_kernel:i/0) end),
-    mentions(Printed, atom_to_list(B)),
-    mentions(cluster:run(A, fun() -> printed(fun() -> net_kernel:i(B) end) end), ":" ++ integer_to_list(Port)).
+    assert_contains(Printed, atom_to_list(B)),
+    assert_contains(cluster:run(A, fun() -> printed(fun() -> net_kernel:i(B) end) end), ":" ++ integer_to_list(Port)).
 
-%% What a fun prints.
+%% Returns what `Fun' prints.
 printed(Fun) ->
     {ok, Device} = file:open([], [ram, read, write, binary]),
     ok = file:close(Device),
@@ -549,19 +548,19 @@ options_of_connections_are_set_and_read(Config) ->
     ?assertEqual(ok, cluster:call(A, net_kernel, setopts, [B, [{nodelay, false}]])),
     ?assertEqual({ok, [{nodelay, false}]}, cluster:call(A, net_kernel, getopts, [B, [nodelay]])),
     ?assertMatch({error, _}, cluster:call(A, net_kernel, setopts, [B, [{packet, 0}]])),
-    %% what is set for new connections holds for those, and not for this one
+    %% options for new connections do not affect the existing one
     ?assertEqual(ok, cluster:call(A, net_kernel, setopts, [new, [{nodelay, false}]])),
     X = cluster:start(C, x, #{}),
     ok = cluster:connect(A, X),
     ?assertEqual({ok, [{nodelay, false}]}, cluster:call(A, net_kernel, getopts, [X, [nodelay]])),
     ?assertEqual({ok, [{nodelay, true}]}, cluster:call(B, net_kernel, getopts, [A, [nodelay]])),
     ?assertMatch({error, _}, cluster:call(A, net_kernel, setopts, [new, [{active, once}]])),
-    ?assertEqual({error, noconnection}, cluster:call(A, net_kernel, getopts, ['nobody@localhost', [nodelay]])),
-    %% and the connection is none the worse for it
+    ?assertEqual({error, noconnection}, cluster:call(A, net_kernel, getopts, ['unknown@localhost', [nodelay]])),
+    %% the connection still works
     ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []])).
 
-%% They run inside net_kernel, where a crash is the end of the node.
-callbacks_judge_without_raising(Config) ->
+%% The callbacks run inside net_kernel, where a crash stops the node.
+callbacks_reject_bad_names_without_raising(Config) ->
     C = ?config(cluster, Config),
     A = cluster:start(C, a, #{}),
     Select = fun(Node) -> cluster:call(A, barrel_p2p_dist, select, [Node]) end,
@@ -573,11 +572,11 @@ callbacks_judge_without_raising(Config) ->
     ?assertMatch(#net_address{host = "h", protocol = barrel_p2p}, cluster:call(A, barrel_p2p_dist, address, ["h"])),
     {ok, Host} = inet:gethostname(),
     ?assertMatch(#net_address{host = Host, protocol = barrel_p2p}, cluster:call(A, barrel_p2p_dist, address, [])),
-    %% net_kernel asks the same way
+    %% net_kernel uses the same callback
     ?assertEqual(false, cluster:call(A, net_kernel, connect_node, ['a@b/../c'])),
     ?assertEqual(A, cluster:call(A, erlang, node, [])).
 
-names_lists_the_living(Config) ->
+names_lists_only_running_nodes(Config) ->
     C = ?config(cluster, Config),
     [A, B, X] = [cluster:start(C, Name, #{}) || Name <- [a, b, x]],
     All = lists:sort([{"a", port_of(A)}, {"b", port_of(B)}, {"x", port_of(X)}]),
@@ -596,11 +595,11 @@ unknown_names_are_not_reached(Config) ->
     C = ?config(cluster, Config),
     A = cluster:start(C, a, #{}),
     [_, Host] = string:split(atom_to_list(A), "@"),
-    Unknown = list_to_atom("nobody@" ++ Host),
+    Unknown = list_to_atom("unknown@" ++ Host),
     {Micros, Result} = cluster:call(A, timer, tc, [net_adm, ping, [Unknown]]),
     ct:comment("an unknown local name fails in ~b us", [Micros]),
     ?assertEqual(pang, Result),
-    %% a name that died is one, too
+    %% the name of a dead node is unknown too
     B = cluster:start(C, b, #{}),
     ok = cluster:connect(A, B),
     ok = cluster:kill(B),
@@ -612,17 +611,16 @@ unknown_names_are_not_reached(Config) ->
 %%% Ports and interfaces
 %%%===================================================================
 
-%% In a network of its own, if there can be one: elsewhere somebody else may have that port, and
-%% come and go meanwhile.
+%% Uses a network namespace if possible: outside of one, another program may bind or release the port at any time.
 auto_takes_the_well_known_port_when_it_is_free(Config) ->
     C = ?config(cluster, Config),
-    case elsewhere:network("bpca") of
+    case elsewhere:create_namespace("bpca") of
         {ok, Ns} ->
             try
                 [First, _] = two_on_auto(C, #{erl => elsewhere:erl_inside(Ns, cluster:dir(C))}),
                 ?assertEqual(9100, First)
             after
-                elsewhere:leave(Ns)
+                elsewhere:delete_namespace(Ns)
             end;
         {error, Why} ->
             ct:comment("the first port is not looked at: " ++ Why),
@@ -636,7 +634,7 @@ two_on_auto(C, Opts) ->
     ok = cluster:connect(A, B),
     Ports.
 
-a_configured_port_is_taken_as_it_is(Config) ->
+a_configured_port_is_used(Config) ->
     C = ?config(cluster, Config),
     [P1, P2] = cluster:free_ports(2),
     A = cluster:start(C, a, #{env => [{listen_port, P1}]}),
@@ -648,15 +646,15 @@ a_taken_port_stops_the_boot_and_is_named(Config) ->
     C = ?config(cluster, Config),
     Port = cluster:free_port(),
     {ok, Socket} = gen_udp:open(Port),
-    {Status, Said} = cluster:boot_fails(C, a, #{env => [{listen_port, Port}]}),
+    {Status, Output} = cluster:boot_fails(C, a, #{env => [{listen_port, Port}]}),
     ok = gen_udp:close(Socket),
     ?assertEqual(1, Status),
-    mentions(Said, integer_to_list(Port)),
-    %% free again, it is taken
+    assert_contains(Output, integer_to_list(Port)),
+    %% the node boots once the port is free
     A = cluster:start(C, a, #{env => [{listen_port, Port}]}),
     ?assertEqual(Port, port_of(A)).
 
-ports_keep_to_the_range_of_the_kernel_parameters(Config) ->
+ports_stay_in_the_range_of_the_kernel_parameters(Config) ->
     C = ?config(cluster, Config),
     [Min, _] = cluster:free_ports(2),
     Opts = #{
@@ -666,8 +664,8 @@ ports_keep_to_the_range_of_the_kernel_parameters(Config) ->
     [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
     ?assertEqual([Min, Min + 1], lists:sort([port_of(N) || N <- [A, B]])),
     ok = cluster:connect(A, B),
-    {1, Said} = cluster:boot_fails(C, x, Opts),
-    mentions(Said, integer_to_list(Min + 1)).
+    {1, Output} = cluster:boot_fails(C, x, Opts),
+    assert_contains(Output, integer_to_list(Min + 1)).
 
 the_interface_of_the_kernel_parameter_is_used(Config) ->
     C = ?config(cluster, Config),
@@ -682,7 +680,7 @@ the_interface_of_the_kernel_parameter_is_used(Config) ->
     ok = cluster:connect(A, B),
     ok = cluster:connect(B, A).
 
-nodes_on_ipv6_alone_connect(Config) ->
+ipv6_only_nodes_connect(Config) ->
     case gen_udp:open(0, [inet6, {ip, {0, 0, 0, 0, 0, 0, 0, 1}}]) of
         {error, Reason} ->
             {skip, io_lib:format("needs IPv6: ~p", [Reason])};
@@ -694,7 +692,7 @@ nodes_on_ipv6_alone_connect(Config) ->
             Port = port_of(B),
             ok = cluster:connect(A, B),
             ?assertMatch([#{address := {{0, 0, 0, 0, 0, 0, 0, 1}, Port}}], cluster:call(A, barrel_p2p_endpoint, links, [])),
-            %% a name that is an address, with a contact that needs no file
+            %% the host part is an IPv6 address, and discovery is static
             D = cluster:start(C, d, #{
                 longnames => true,
                 host => "::1",
@@ -714,11 +712,10 @@ nodes_on_ipv6_alone_connect(Config) ->
     end.
 
 %%%===================================================================
-%%% Life
+%%% Liveness and restarts
 %%%===================================================================
 
-%% Four tick times and more, with nothing said but ticks: also beside a hidden node, which
-%% is ticked by another rule.
+%% Only ticks are sent, for at least four tick times. Includes a hidden node, for which OTP has a different tick rule.
 idle_connections_stay_up_by_ticks(Config) ->
     C = ?config(cluster, Config),
     Kernel = [{net_ticktime, 4}],
@@ -770,7 +767,7 @@ a_stopped_process_is_a_tick_timeout_when_quic_waits_longer(Config) ->
     ?assert(lists:member(cluster:await_nodedown(B, A, ?SOON), [connection_closed, net_tick_timeout])),
     ok = cluster:connect(A, B).
 
-%% The I/O thread goes on acknowledging and keeping alive; nobody may take that for life.
+%% The I/O thread still sends acknowledgements and keep-alives. They must not count as ticks.
 a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives(Config) ->
     C = ?config(cluster, Config),
     [A, B] = [cluster:start(C, Name, #{kernel => [{net_ticktime, 4}]}) || Name <- [a, b]],
@@ -798,8 +795,8 @@ every_end_of_a_node_is_a_closed_connection(Config) ->
     ],
     ok = cluster:connect(B, A).
 
-%% It was up for itself, sent, and ended, while net_kernel had no time for it.
-what_a_node_said_before_it_was_up_here_arrives(Config) ->
+%% B completes its side of the handshake, sends a message and exits while A's net_kernel is suspended.
+a_message_sent_before_the_receivers_nodeup_arrives(Config) ->
     C = ?config(cluster, Config),
     [A, B] = [cluster:start(C, Name, #{}) || Name <- [a, b]],
     {Sink, Holder} = cluster:run(A, fun() ->
@@ -809,16 +806,16 @@ what_a_node_said_before_it_was_up_here_arrives(Config) ->
             Kernel = whereis(net_kernel),
             1 = erlang:trace(Kernel, true, [send]),
             receive {trace, Kernel, send, {Kernel, {accept_pending, ok}}, _} -> true = erlang:suspend_process(Kernel) end,
-            receive go_on -> true = erlang:resume_process(Kernel) end
+            receive resume -> true = erlang:resume_process(Kernel) end
         end),
         {Mailbox, Held}
     end),
-    ok = cluster:run(B, fun() -> {sink, A} ! last_words, ok end),
+    ok = cluster:run(B, fun() -> {sink, A} ! last_message, ok end),
     cluster:await(B, {erlang, '=:=', [[A], {erlang, nodes, []}]}, ?SOON),
     ok = cluster:stop(B, init_stop),
     cluster:await(A, {erlang, '=:=', [[], {barrel_p2p_endpoint, links, []}]}, ?SOON),
-    go_on = cluster:call(A, erlang, send, [Holder, go_on]),
-    cluster:await(A, {erlang, '=:=', [{messages, [last_words]}, {erlang, process_info, [Sink, messages]}]}, ?SOON).
+    resume = cluster:call(A, erlang, send, [Holder, resume]),
+    cluster:await(A, {erlang, '=:=', [{messages, [last_message]}, {erlang, process_info, [Sink, messages]}]}, ?SOON).
 
 creations_have_32_bits_and_differ(Config) ->
     C = ?config(cluster, Config),
@@ -828,25 +825,25 @@ creations_have_32_bits_and_differ(Config) ->
         ok = cluster:connect(A, B),
         Creation = cluster:call(B, erlang, system_info, [creation]),
         ?assert(Creation >= 4 andalso Creation =< 16#ffffffff, Creation),
-        %% pids hold it, in the new format
+        %% pids contain the creation, in the 32-bit format
         <<131, 88, 100, Length:16, Name:Length/binary, _Id:32, _Serial:32, Creation:32>> =
             cluster:run(B, fun() -> term_to_binary(self(), [{minor_version, 1}]) end),
         ?assertEqual(atom_to_binary(B), Name),
         {Creation, cluster:call(A, erpc, call, [B, erlang, whereis, [init]])}
     end,
-    Lives = [
+    Incarnations = [
         begin
-            Life = Incarnation(),
+            Sample = Incarnation(),
             ok = cluster:stop(B, How),
             _ = cluster:await_nodedown(A, B, ?SOON),
             B = cluster:restart(C, B),
-            Life
+            Sample
         end
      || How <- [halt, sigkill, init_stop, halt]
     ],
-    {Creations, Pids} = lists:unzip(Lives ++ [Incarnation()]),
+    {Creations, Pids} = lists:unzip(Incarnations ++ [Incarnation()]),
     ?assertEqual(length(Creations), length(lists:usort(Creations))),
-    %% the same process number of another life is another process
+    %% the same process number in another incarnation is a different pid
     ?assertEqual(length(Pids), length(lists:usort(Pids))),
     ?assert(lists:any(fun(Creation) -> Creation > 16#ffff end, Creations), Creations).
 
@@ -860,7 +857,7 @@ a_restarted_node_is_reached_at_once(Config) ->
         begin
             ok = cluster:stop(B, How),
             B = cluster:restart(C, B),
-            %% no wait for a nodedown: A may still take the old connection for alive
+            %% do not wait for nodedown: A may still consider the old connection alive
             ok = cluster:connect(B, A),
             connection_closed = cluster:await_nodedown(A, B, ?SOON),
             ok = cluster:await_nodeup(A, B, ?SOON),
@@ -869,7 +866,7 @@ a_restarted_node_is_reached_at_once(Config) ->
         end
      || How <- [halt, sigkill, init_stop, sigkill, halt]
     ],
-    %% from the other side: at once after the nodedown
+    %% in the other direction, immediately after the nodedown
     [
         begin
             ok = cluster:stop(B, How),
@@ -882,19 +879,19 @@ a_restarted_node_is_reached_at_once(Config) ->
      || How <- [halt, sigkill]
     ].
 
-%% A monitor of a resource stays with the process, and is looked at by whoever asks for
-%% `monitored_by' of it. The acceptor lives on, so none of its streams may stay.
-streams_that_were_handed_over_watch_the_acceptor_no_longer(Config) ->
+%% A resource's monitor stays in the `monitored_by' list of the process. The acceptor is long-lived, so the monitors of
+%% its streams must not accumulate.
+handed_over_streams_no_longer_monitor_the_acceptor(Config) ->
     C = ?config(cluster, Config),
     [A | Others] = [cluster:start(C, Name, #{}) || Name <- [a, b, c, d]],
-    Before = cluster:call(A, ?MODULE, watching_the_acceptor, []),
+    Before = cluster:call(A, ?MODULE, count_acceptor_monitors, []),
     _ = [ok = cluster:connect(Node, A) || Node <- Others],
     ?assertEqual(3, length(cluster:call(A, erlang, nodes, []))),
-    ?assertEqual(Before, cluster:call(A, ?MODULE, watching_the_acceptor, [])).
+    ?assertEqual(Before, cluster:call(A, ?MODULE, count_acceptor_monitors, [])).
 
-%% How many resources do.
--spec watching_the_acceptor() -> non_neg_integer().
-watching_the_acceptor() ->
+%% Returns the number of resources that monitor the acceptor.
+-spec count_acceptor_monitors() -> non_neg_integer().
+count_acceptor_monitors() ->
     Accepting = {current_function, {barrel_p2p_dist, accept_next, 2}},
     [Acceptor] = [Pid || Pid <- processes(), erlang:process_info(Pid, current_function) =:= Accepting],
     {monitored_by, By} = erlang:process_info(Acceptor, monitored_by),
@@ -908,7 +905,7 @@ port_of(Node) ->
     {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
     Port.
 
-disconnected(A, B) ->
+disconnect(A, B) ->
     ok = cluster:await_nodeup(A, B, ?SOON),
     ok = cluster:await_nodeup(B, A, ?SOON),
     true = cluster:call(A, erlang, disconnect_node, [B]),
@@ -916,17 +913,17 @@ disconnected(A, B) ->
     connection_closed = cluster:await_nodedown(B, A, ?SOON),
     ok.
 
-%% A log event as text. Exported funs would need no closure; these carry their text along.
+%% Formats a log event.
 text(#{msg := _} = Event) ->
     unicode:characters_to_list(logger_formatter:format(Event, #{single_line => true})).
 
-says(Part) ->
+has_text(Part) ->
     fun(Event) ->
         Text = unicode:characters_to_list(logger_formatter:format(Event, #{single_line => true})),
         string:find(Text, Part) =/= nomatch
     end.
 
-%% A report of this library about that peer.
+%% Returns a predicate that matches this library's reports about `Peer'.
 mentions_peer(Peer) ->
     Name = atom_to_binary(Peer),
     fun
@@ -938,7 +935,7 @@ mentions_peer(Peer) ->
 is_severe(#{level := Level}) ->
     logger:compare_levels(Level, warning) =/= lt.
 
-mentions(Text, Part) ->
+assert_contains(Text, Part) ->
     ?assert(string:find(Text, Part) =/= nomatch, {missing, Part, in, Text}).
 
 await_output(Port, Text, Seen) ->

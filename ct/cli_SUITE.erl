@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The operator's tool as its user runs it: the escript, its output and its exit code, beside
-%%% real nodes that are well or sick. Each case has a runtime directory of its own, so it meets no
-%%% other nodes; its name is short, because that of a socket is bounded.
+%%% Runs the operator's escript against healthy and faulty nodes, and checks its output and exit code. Each case has
+%%% its own runtime directory, so it sees no other nodes. The directory name is short because socket paths have a
+%%% length limit.
 -module(cli_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,28 +14,28 @@
 -export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    every_command_answers_people_and_programs/1,
-    events_are_told_as_they_happen/1,
+    every_command_has_text_and_json_output/1,
+    events_are_printed_as_they_happen/1,
     names_of_another_node_do_not_control_the_terminal/1,
     a_long_answer_is_written_part_by_part/1,
     a_shell_opens_on_another_node_and_shows_no_cookie/1,
     the_doctor_names_what_is_wrong_and_its_remedy/1,
-    a_node_that_lost_its_port_says_so/1,
+    a_node_that_lost_its_port_reports_it/1,
     a_node_that_lost_its_endpoint_file_writes_it_again/1,
     a_node_is_found_wherever_its_socket_is/1,
-    a_node_that_stands_still_keeps_nobody_from_another/1,
+    a_frozen_node_does_not_block_access_to_another/1,
     a_dead_node_is_not_found_and_leaves_no_file/1,
     a_socket_that_cannot_be_made_is_a_warning/1,
-    a_failed_server_is_back_and_takes_nobody_with_it/1,
-    a_command_too_many_is_told_so/1,
-    a_node_of_another_carrier_names_the_way_to_its_shell/1,
-    a_provisioned_identity_is_that_of_the_node/1,
+    a_failed_server_restarts_without_its_siblings/1,
+    a_command_beyond_the_limit_is_refused/1,
+    remsh_to_a_node_of_another_carrier_suggests_erl_remsh/1,
+    a_node_uses_a_provisioned_identity/1,
     the_tool_runs_where_only_a_release_is_installed/1
 ]).
 
 -define(WAIT_MS, 30000).
-%% What the doctor says of a node that is well and has no cluster.
--define(WELL_ALONE, "^notice: this node is the only member[^\n]*\n[^\n]*\n$").
+%% The output of `doctor' for a healthy node that has no cluster.
+-define(HEALTHY_SINGLE_NODE, "^notice: this node is the only member[^\n]*\n[^\n]*\n$").
 -define(DONE, 0).
 -define(NO, 1).
 -define(USAGE, 2).
@@ -46,22 +46,22 @@ suite() ->
 
 all() ->
     [
-        every_command_answers_people_and_programs,
-        events_are_told_as_they_happen,
+        every_command_has_text_and_json_output,
+        events_are_printed_as_they_happen,
         names_of_another_node_do_not_control_the_terminal,
         a_long_answer_is_written_part_by_part,
         a_shell_opens_on_another_node_and_shows_no_cookie,
         the_doctor_names_what_is_wrong_and_its_remedy,
-        a_node_that_lost_its_port_says_so,
+        a_node_that_lost_its_port_reports_it,
         a_node_that_lost_its_endpoint_file_writes_it_again,
         a_node_is_found_wherever_its_socket_is,
-        a_node_that_stands_still_keeps_nobody_from_another,
+        a_frozen_node_does_not_block_access_to_another,
         a_dead_node_is_not_found_and_leaves_no_file,
         a_socket_that_cannot_be_made_is_a_warning,
-        a_failed_server_is_back_and_takes_nobody_with_it,
-        a_command_too_many_is_told_so,
-        a_node_of_another_carrier_names_the_way_to_its_shell,
-        a_provisioned_identity_is_that_of_the_node,
+        a_failed_server_restarts_without_its_siblings,
+        a_command_beyond_the_limit_is_refused,
+        remsh_to_a_node_of_another_carrier_suggests_erl_remsh,
+        a_node_uses_a_provisioned_identity,
         the_tool_runs_where_only_a_release_is_installed
     ].
 
@@ -86,7 +86,7 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-every_command_answers_people_and_programs(Config) ->
+every_command_has_text_and_json_output(Config) ->
     [A, B] = [start(Config, Name, #{}) || Name <- [a, b]],
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     {ok, _} = cluster:call(A, barrel_p2p, new_map, [users]),
@@ -102,21 +102,21 @@ every_command_answers_people_and_programs(Config) ->
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     _ = [cluster:await(N, fun() -> length(barrel_p2p:members()) =:= 2 end, ?WAIT_MS) || N <- [A, B]],
     Rows = [
-        %% words, exit code, in the text, in the JSON
+        %% arguments, exit code, pattern for the text output, pattern for the JSON output
         {["join", NameB], ?DONE, "joined +" ++ NameB, "{\"joined\":\"" ++ NameB ++ "\"}"},
         {["status"], ?DONE, "members +2", "\"members\":2"},
         {["members"], ?DONE, NameB ++ " +up +true", "\"node\":\"" ++ NameB ++ "\""},
         {["views"], ?DONE, "active +" ++ NameB, "{\"active\":\\[\"" ++ NameB ++ "\"\\],\"passive\":\\[\\]}"},
         {["services"], ?DONE, "greeter +" ++ NameA, "\"name\":\"greeter\""},
-        {["services", "nobody"], ?NO, "NAME", "\\[\\]"},
+        {["services", "absent"], ?NO, "NAME", "\\[\\]"},
         {["maps"], ?DONE, "users +0 +false", "\"entries\":0"},
         {["streams"], ?DONE, "files +" ++ NameB, "\"tag\":\"files\""},
         {["metrics"], ?DONE, "barrel_p2p_members{status=\"up\"} 1\n", "barrel_p2p_members"},
         {["ping", NameB], ?DONE, "rtt_us +\\d+", "\"rtt_us\":\\d+"},
-        {["ping", "nobody@127.0.0.1"], ?NO, "nobody@127.0.0.1 is not reached", "is not reached"},
+        {["ping", "absent@127.0.0.1"], ?NO, "absent@127.0.0.1 is not reached", "is not reached"},
         {["migrate", NameB], ?DONE, "local +\\S+:\\d+", "\"remote\":\"127.0.0.1:\\d+\""},
-        {["migrate", "nobody@127.0.0.1"], ?NO, "there is none", "there is none"},
-        {["forget", "nobody@127.0.0.1"], ?NO, "is no member", "is no member"},
+        {["migrate", "absent@127.0.0.1"], ?NO, "there is none", "there is none"},
+        {["forget", "absent@127.0.0.1"], ?NO, "is no member", "is no member"},
         {["reachability"], ?DONE, NameB ++ " +\\d+", "\"from\":\"" ++ NameB ++ "\""},
         {["reachability", NameB], ?DONE, NameA ++ " +\\d+", "\"from\":\"" ++ NameA ++ "\""},
         {["trust", "add", "c@host", Key], ?DONE, "fingerprint +[0-9a-f]{64}", "\"node\":\"c@host\""},
@@ -137,34 +137,34 @@ every_command_answers_people_and_programs(Config) ->
         {["undrain"], ?DONE, "ready +true", "{\"ready\":true}"}
     ],
     [
-        answers(Config, Words ++ ["--node", "a" | Format], Code, Expected)
+        assert_command(Config, Words ++ ["--node", "a" | Format], Code, Expected)
      || {Words, Code, Text, Json} <- Rows, {Format, Expected} <- [{[], Text}, {["--json"], Json}]
     ],
-    answers(Config, ["trust", "remove", "c@host", "--node", NameA], ?DONE, "c@host"),
-    answers(Config, ["trust", "remove", "c@host", "--node", NameA], ?NO, "no key of c@host"),
-    answers(Config, ["identity", "rotate", "--node", "a"], ?DONE, "backup_dir +/"),
-    answers(Config, ["leave", "--node", "a", "--json"], ?DONE, "{\"left\":\"" ++ NameA ++ "\"}"),
-    Apart = ["identity rotate", "leave", "monitor", "remsh", "trust remove"],
+    assert_command(Config, ["trust", "remove", "c@host", "--node", NameA], ?DONE, "c@host"),
+    assert_command(Config, ["trust", "remove", "c@host", "--node", NameA], ?NO, "no key of c@host"),
+    assert_command(Config, ["identity", "rotate", "--node", "a"], ?DONE, "backup_dir +/"),
+    assert_command(Config, ["leave", "--node", "a", "--json"], ?DONE, "{\"left\":\"" ++ NameA ++ "\"}"),
+    TestedSeparately = ["identity rotate", "leave", "monitor", "remsh", "trust remove"],
     Untried = [
         Name
-     || {Name, _, _, _, _} <- barrel_p2p_admin_commands:table(), not lists:member(Name, Apart),
+     || {Name, _, _, _, _} <- barrel_p2p_admin_commands:table(), not lists:member(Name, TestedSeparately),
         not lists:any(fun({Words, _, _, _}) -> lists:prefix(string:lexemes(Name, " "), Words) end, Rows)
     ],
     ?assertEqual([], Untried),
-    answers(Config, ["status"], ?NO_NODE, "several nodes run here.*: " ++ NameA ++ ", " ++ NameB),
-    answers(Config, ["status", "--node", "c"], ?NO_NODE, "no node of this name"),
-    answers(Config, ["ping"], ?USAGE, "NODE is missing"),
-    answers(Config, ["ping", "--help"], ?DONE, "ping NODE"),
-    answers(Config, ["ping", NameB, "--all"], ?USAGE, "ping has no option --all"),
-    answers(Config, ["trust", "prune", "--days", "soon"], ?USAGE, "--days wants a number").
+    assert_command(Config, ["status"], ?NO_NODE, "several nodes run here.*: " ++ NameA ++ ", " ++ NameB),
+    assert_command(Config, ["status", "--node", "c"], ?NO_NODE, "no node of this name"),
+    assert_command(Config, ["ping"], ?USAGE, "NODE is missing"),
+    assert_command(Config, ["ping", "--help"], ?DONE, "ping NODE"),
+    assert_command(Config, ["ping", NameB, "--all"], ?USAGE, "ping has no option --all"),
+    assert_command(Config, ["trust", "prune", "--days", "soon"], ?USAGE, "--days wants a number").
 
-events_are_told_as_they_happen(Config) ->
+events_are_printed_as_they_happen(Config) ->
     A = start(Config, a, #{}),
     Port = open(Config, ?config(tool, Config), ["monitor", "--json"]),
     _ = await_output(Port, "monitoring"),
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     _ = await_output(Port, "\"event\":\"service_registered\".*\"service\":\"greeter\""),
-    %% the node ends, and with it the tool
+    %% the tool exits when the node does
     ok = cluster:kill(A),
     ?assertEqual(?NO_NODE, await_end(Port)).
 
@@ -186,24 +186,24 @@ names_of_another_node_do_not_control_the_terminal(Config) ->
         ?assertEqual([], [Char || Char <- unicode:characters_to_list(Output), Char =/= $\n, not barrel_p2p_text:is_printable(Char)])
      || Output <- [Events, Table, Json, Term]
     ],
-    %% a name as the table shows it
-    answers(Config, ["services", "<<\"\\e[31mred\\e[0m\">>", "--node", "a"], ?DONE, "\\Q<<\"\\e[31mred\\e[0m\">>  b@").
+    %% a name is accepted in the form that the table prints
+    assert_command(Config, ["services", "<<\"\\e[31mred\\e[0m\">>", "--node", "a"], ?DONE, "\\Q<<\"\\e[31mred\\e[0m\">>  b@").
 
-%% This VM is the node: it sends the second part when the tool has written the first one.
+%% The test VM acts as the node. It sends the second part only after the tool has printed the first.
 a_long_answer_is_written_part_by_part(Config) ->
     Before = [{Name, os:getenv(Name)} || {Name, _} <- environment(Config)],
     [os:putenv(Name, Value) || {Name, Value} <- environment(Config)],
     {ok, Listen, File} = barrel_p2p_admin_socket:listen(),
     [case Value of false -> os:unsetenv(Name); _ -> os:putenv(Name, Value) end || {Name, Value} <- Before],
     Port = open(Config, ?config(tool, Config), ["services", "--json"]),
-    Greet = fun() ->
+    AcceptTool = fun() ->
         {ok, Connected} = gen_tcp:accept(Listen, ?WAIT_MS),
         ok = barrel_p2p_admin_socket:send(Connected, barrel_p2p_admin_socket:greeting()),
         Connected
     end,
-    %% the tool first looks which nodes there are
-    _ = Greet(),
-    Socket = Greet(),
+    %% the tool's first connection only lists the nodes
+    _ = AcceptTool(),
+    Socket = AcceptTool(),
     {ok, {"services", [], {_, parts}}} = barrel_p2p_admin_socket:recv(Socket, ?WAIT_MS),
     ok = barrel_p2p_admin_socket:send(Socket, {part, [#{name => one}, #{name => two}]}),
     First = await_output(Port, "one.*two"),
@@ -212,7 +212,7 @@ a_long_answer_is_written_part_by_part(Config) ->
     ?assertEqual({?DONE, "[{\"name\":\"one\"},{\"name\":\"two\"},{\"name\":\"three\"}]\n"}, collect(Port, First)),
     ok = barrel_p2p_admin_socket:close(Listen, File).
 
-%% `script' gives it a terminal.
+%% `script' provides the terminal.
 a_shell_opens_on_another_node_and_shows_no_cookie(Config) ->
     #{cookie := Cookie} = ?config(cluster, Config),
     _ = start(Config, a, #{}),
@@ -230,18 +230,18 @@ a_shell_opens_on_another_node_and_shows_no_cookie(Config) ->
     true = port_command(Port, "q\r"),
     ?assertEqual(?DONE, await_end(Port)),
     ?assertEqual([], filelib:wildcard(filename:join([?config(runtime, Config), "barrel_p2p", "tool-*"]))),
-    answers(Config, ["--node", "a", "remsh", atom_to_list(B)], ?USAGE, "wants a terminal").
+    assert_command(Config, ["--node", "a", "remsh", atom_to_list(B)], ?USAGE, "wants a terminal").
 
 the_doctor_names_what_is_wrong_and_its_remedy(Config) ->
     A = start(Config, a, #{kernel => [{connect_all, true}]}),
     {ok, #{key_dir := Dir}} = cluster:call(A, barrel_p2p_admin_commands, run, ["identity show", [], 1]),
     ok = file:change_mode(filename:join(Dir, "node.key"), 8#644),
     ok = file:change_mode(Dir, 8#777),
-    answers(Config, ["doctor"], ?NO, "connect_all is true.*connect_all false"),
-    answers(Config, ["doctor"], ?NO, "secret key can be read.*chmod 600 "),
-    answers(Config, ["doctor", "--json"], ?NO, "\"id\":\"directory_writable\"").
+    assert_command(Config, ["doctor"], ?NO, "connect_all is true.*connect_all false"),
+    assert_command(Config, ["doctor"], ?NO, "secret key can be read.*chmod 600 "),
+    assert_command(Config, ["doctor", "--json"], ?NO, "\"id\":\"directory_writable\"").
 
-a_node_that_lost_its_port_says_so(Config) ->
+a_node_that_lost_its_port_reports_it(Config) ->
     Port = cluster:free_port(),
     A = start(Config, a, #{env => [{admin_socket, true}, {listen_port, Port}]}),
     cluster:run(A, fun() ->
@@ -253,58 +253,58 @@ a_node_that_lost_its_port_says_so(Config) ->
     {ok, Taken} = gen_udp:open(Port),
     ok = cluster:call(A, sys, resume, [barrel_p2p_endpoint]),
     cluster:await(A, {erlang, '=:=', [{error, closed}, {barrel_p2p_endpoint, info, []}]}, ?WAIT_MS),
-    answers(Config, ["doctor"], ?NO, "no UDP port open.*listen_port"),
-    answers(Config, ["reachability"], ?NO, "no UDP port open"),
-    answers(Config, ["status"], ?DONE, "listens_at +-"),
+    assert_command(Config, ["doctor"], ?NO, "no UDP port open.*listen_port"),
+    assert_command(Config, ["reachability"], ?NO, "no UDP port open"),
+    assert_command(Config, ["status"], ?DONE, "listens_at +-"),
     ok = gen_udp:close(Taken),
     cluster:await(A, fun() -> barrel_p2p_endpoint:port() end, ?WAIT_MS),
-    answers(Config, ["doctor"], ?DONE, ?WELL_ALONE).
+    assert_command(Config, ["doctor"], ?DONE, ?HEALTHY_SINGLE_NODE).
 
 a_node_that_lost_its_endpoint_file_writes_it_again(Config) ->
     A = start(Config, a, #{}),
     Dir = cluster:discovery_dir(?config(cluster, Config)),
     File = filename:join(Dir, atom_to_list(A) ++ ".endpoint"),
     ok = file:delete(File),
-    look_again(A),
-    #{level := notice} = cluster:await_log(A, cluster:says(["is written again", File]), ?WAIT_MS),
+    trigger_file_check(A),
+    #{level := notice} = cluster:await_log(A, cluster:has_text(["is written again", File]), ?WAIT_MS),
     ?assert(filelib:is_regular(File)),
     {Status, _} = cluster:boot_fails(?config(cluster, Config), a, #{longnames => true, os_env => environment(Config)}),
     ?assertNotEqual(0, Status),
     ok = file:write_file(File, "nonsense"),
-    answers(Config, ["doctor"], ?DONE, "notice: .*is written again"),
-    answers(Config, ["doctor"], ?DONE, ?WELL_ALONE),
+    assert_command(Config, ["doctor"], ?DONE, "notice: .*is written again"),
+    assert_command(Config, ["doctor"], ?DONE, ?HEALTHY_SINGLE_NODE),
     %% the finding names the remedy
     ok = file:delete(File),
     ok = file:change_mode(Dir, 8#777),
-    answers(Config, ["doctor"], ?NO, "warning: nodes of this machine do not find this one.*chmod 700"),
+    assert_command(Config, ["doctor"], ?NO, "warning: nodes of this machine do not find this one.*chmod 700"),
     ok = file:change_mode(Dir, 8#700),
-    answers(Config, ["doctor", "--json"], ?DONE, "\"id\":\"endpoint_file_gone\""),
+    assert_command(Config, ["doctor", "--json"], ?DONE, "\"id\":\"endpoint_file_gone\""),
     ?assert(filelib:is_regular(File)).
 
-%% One node belongs to a login, the other to none.
+%% Only the first node has XDG_RUNTIME_DIR, as in a login session.
 a_node_is_found_wherever_its_socket_is(Config) ->
     A = start(Config, a, #{}),
     B = start(Config, b, #{os_env => [{"XDG_RUNTIME_DIR", ""}, {"TMPDIR", ?config(runtime, Config)}]}),
-    answers(Config, ["status", "--node", "a"], ?DONE, atom_to_list(A)),
-    answers(Config, ["status", "--node", "b"], ?DONE, atom_to_list(B)),
-    answers(Config, ["status"], ?NO_NODE, "several nodes run here"),
-    %% the directory of a login goes with it
+    assert_command(Config, ["status", "--node", "a"], ?DONE, atom_to_list(A)),
+    assert_command(Config, ["status", "--node", "b"], ?DONE, atom_to_list(B)),
+    assert_command(Config, ["status"], ?NO_NODE, "several nodes run here"),
+    %% a logout removes the runtime directory
     ok = file:del_dir_r(filename:join(?config(runtime, Config), "barrel_p2p")),
-    answers(Config, ["status"], ?DONE, atom_to_list(B)),
-    look_again(A),
-    answers(Config, ["status", "--node", "a"], ?DONE, atom_to_list(A)).
+    assert_command(Config, ["status"], ?DONE, atom_to_list(B)),
+    trigger_file_check(A),
+    assert_command(Config, ["status", "--node", "a"], ?DONE, atom_to_list(A)).
 
-%% Whichever of them is asked first.
-a_node_that_stands_still_keeps_nobody_from_another(Config) ->
+%% Tries both orders, because the tool may contact either node first.
+a_frozen_node_does_not_block_access_to_another(Config) ->
     Nodes = [A, B] = [start(Config, Name, #{}) || Name <- [a, b]],
     [
         begin
-            ok = cluster:signal(Still, "STOP"),
-            answers(Config, ["status", "--node", atom_to_list(Node)], ?DONE, atom_to_list(Node)),
-            answers(Config, ["status", "--node", atom_to_list(Still)], ?NO_NODE, "one that does not answer"),
-            ok = cluster:signal(Still, "CONT")
+            ok = cluster:signal(Frozen, "STOP"),
+            assert_command(Config, ["status", "--node", atom_to_list(Node)], ?DONE, atom_to_list(Node)),
+            assert_command(Config, ["status", "--node", atom_to_list(Frozen)], ?NO_NODE, "one that does not answer"),
+            ok = cluster:signal(Frozen, "CONT")
         end
-     || [Node, Still] <- [Nodes, [B, A]]
+     || [Node, Frozen] <- [Nodes, [B, A]]
     ].
 
 a_dead_node_is_not_found_and_leaves_no_file(Config) ->
@@ -313,11 +313,11 @@ a_dead_node_is_not_found_and_leaves_no_file(Config) ->
     ?assertEqual([8#600, 8#700], [mode(File) || File <- [Socket, filename:dirname(Socket)]]),
     ok = cluster:kill(A),
     ?assertMatch([_], sockets(Config)),
-    answers(Config, ["status"], ?NO_NODE, "no node was found in " ++ ?config(runtime, Config)),
+    assert_command(Config, ["status"], ?NO_NODE, "no node was found in " ++ ?config(runtime, Config)),
     ?assertEqual([], sockets(Config)),
-    %% in good order it removes its own
+    %% an orderly stop removes the socket
     Again = start(Config, a, #{}),
-    answers(Config, ["status"], ?DONE, atom_to_list(Again)),
+    assert_command(Config, ["status"], ?DONE, atom_to_list(Again)),
     ok = cluster:call(Again, application, stop, [barrel_p2p]),
     ?assertEqual([], sockets(Config)).
 
@@ -326,53 +326,53 @@ a_socket_that_cannot_be_made_is_a_warning(Config) ->
     ok = file:make_dir(Dir),
     ok = file:change_mode(Dir, 8#755),
     A = start(Config, a, #{}),
-    #{level := warning} = cluster:await_log(A, cluster:says(["cannot reach this node", "0700"]), ?WAIT_MS),
+    #{level := warning} = cluster:await_log(A, cluster:has_text(["cannot reach this node", "0700"]), ?WAIT_MS),
     ?assertEqual([A], cluster:call(A, barrel_p2p, members, [])),
-    answers(Config, ["doctor"], ?NO_NODE, "no node was found"),
+    assert_command(Config, ["doctor"], ?NO_NODE, "no node was found"),
     ok = file:change_mode(Dir, 8#700),
-    look_again(A),
-    answers(Config, ["doctor"], ?DONE, ?WELL_ALONE).
+    trigger_file_check(A),
+    assert_command(Config, ["doctor"], ?DONE, ?HEALTHY_SINGLE_NODE).
 
-a_failed_server_is_back_and_takes_nobody_with_it(Config) ->
+a_failed_server_restarts_without_its_siblings(Config) ->
     A = start(Config, a, #{}),
     Others = siblings(A),
     {links, Linked} = cluster:run(A, fun() -> process_info(whereis(barrel_p2p_admin), links) end),
     [Acceptor] = [Pid || Pid <- Linked, is_pid(Pid), Pid =/= cluster:call(A, erlang, whereis, [barrel_p2p_sup])],
     true = cluster:call(A, erlang, exit, [Acceptor, kill]),
     cluster:await(A, fun() -> is_accepting(Acceptor) end, ?WAIT_MS),
-    answers(Config, ["status"], ?DONE, "members +1"),
+    assert_command(Config, ["status"], ?DONE, "members +1"),
     true = cluster:run(A, fun() -> exit(whereis(barrel_p2p_admin), kill) end),
     cluster:await(A, fun() -> is_accepting(Acceptor) end, ?WAIT_MS),
-    answers(Config, ["status"], ?DONE, "members +1"),
+    assert_command(Config, ["status"], ?DONE, "members +1"),
     ?assertEqual(Others, siblings(A)).
 
-a_command_too_many_is_told_so(Config) ->
+a_command_beyond_the_limit_is_refused(Config) ->
     A = start(Config, a, #{}),
     [File] = sockets(Config),
     Monitors = [monitor_events(File) || _ <- lists:seq(1, 16)],
-    answers(Config, ["status"], ?NO, "16 commands run already"),
-    Served = cluster:run(A, fun served/0),
+    assert_command(Config, ["status"], ?NO, "16 commands run already"),
+    Served = cluster:run(A, fun count_connections/0),
     ok = gen_tcp:close(hd(Monitors)),
-    cluster:await(A, fun() -> served() < Served end, ?WAIT_MS),
-    answers(Config, ["status"], ?DONE, "members +1").
+    cluster:await(A, fun() -> count_connections() < Served end, ?WAIT_MS),
+    assert_command(Config, ["status"], ?DONE, "members +1").
 
-a_node_of_another_carrier_names_the_way_to_its_shell(Config) ->
+remsh_to_a_node_of_another_carrier_suggests_erl_remsh(Config) ->
     A = atom_to_list(start(Config, a, #{carrier => inet_tcp, kernel => cluster:tcp_ports()})),
-    answers(Config, ["remsh", A], ?NO, "erl -remsh " ++ A).
+    assert_command(Config, ["remsh", A], ?NO, "erl -remsh " ++ A).
 
-a_provisioned_identity_is_that_of_the_node(Config) ->
-    %% as in a release, beside the code
+a_node_uses_a_provisioned_identity(Config) ->
+    %% the scripts are in `priv/bin', as in a release
     Bin = filename:join([code:lib_dir(barrel_p2p), "priv", "bin"]),
     Dir = filename:join(?config(runtime, Config), "new node"),
     {?DONE, Fingerprint} = run(Config, filename:join(Bin, "barrel_p2p_gen_cert"), [Dir]),
     A = start(Config, a, #{env => [
         {admin_socket, true}, {auth_key_dir, filename:join(Dir, "keys")}, {quic_cert_dir, filename:join(Dir, "quic")}
     ]}),
-    answers(Config, ["identity", "show"], ?DONE, string:trim(Fingerprint)),
+    assert_command(Config, ["identity", "show"], ?DONE, string:trim(Fingerprint)),
     Called = run(Config, filename:join(Bin, "barrel_p2p_call"), [atom_to_list(A), "erlang", "node"]),
     ?assertEqual({?DONE, "'" ++ atom_to_list(A) ++ "'\n"}, Called).
 
-%% A release as mix makes it: no erl in PATH, and no boot file where erl looks for one.
+%% A release as mix builds it: no erl in PATH, and no boot file in the default location.
 the_tool_runs_where_only_a_release_is_installed(Config) ->
     A = atom_to_list(start(Config, a, #{})),
     Release = filename:join(?config(runtime, Config), "release"),
@@ -382,7 +382,7 @@ the_tool_runs_where_only_a_release_is_installed(Config) ->
     [ok = filelib:ensure_path(Dir) || Dir <- [Erts, Version, Bin, filename:join(Release, "lib")]],
     Link = fun(Program, Dir) -> ok = file:make_symlink(Program, filename:join(Dir, filename:basename(Program))) end,
     [Link(code:lib_dir(Application), filename:join(Release, "lib")) || Application <- [kernel, stdlib]],
-    %% not a link, so that nothing leads back to the build
+    %% a copy, so that no symlink leads back to the build
     Library = filename:join([Release, "lib", "barrel_p2p-0.1.0"]),
     ok = filelib:ensure_path(Library),
     [
@@ -420,8 +420,8 @@ the_tool_runs_where_only_a_release_is_installed(Config) ->
 %%% On nodes
 %%%===================================================================
 
-%% How many connections of tools there are.
-served() ->
+%% Grows with the number of open tool connections.
+count_connections() ->
     {links, Linked} = process_info(whereis(barrel_p2p_admin), links),
     lists:sum([length(Served) || Pid <- Linked, is_pid(Pid), Pid =/= whereis(barrel_p2p_sup),
         {links, Served} <- [process_info(Pid, links)]]).
@@ -439,14 +439,14 @@ is_accepting(Former) ->
 %%% Internal
 %%%===================================================================
 
-%% Ready when its socket is there.
+%% Returns when the admin socket exists.
 start(Config, Name, Options) ->
     Defaults = #{env => [{admin_socket, true}], longnames => true, start_app => true, os_env => environment(Config)},
     Node = cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)),
     _ = cluster:call(Node, sys, get_state, [barrel_p2p_admin]),
     Node.
 
-%% What `monitor' does, without a tool for each.
+%% Sends the `monitor' command without starting the tool.
 monitor_events(File) ->
     {ok, Socket} = gen_tcp:connect({local, File}, 0, [binary, {packet, 4}, {active, false}]),
     {ok, {barrel_p2p_admin, _, _}} = barrel_p2p_admin_socket:recv(Socket, ?WAIT_MS),
@@ -454,8 +454,8 @@ monitor_events(File) ->
     {ok, {event, _}} = barrel_p2p_admin_socket:recv(Socket, ?WAIT_MS),
     Socket.
 
-%% What it does by itself each half minute.
-look_again(Node) ->
+%% Triggers the check that otherwise runs every 30 seconds.
+trigger_file_check(Node) ->
     look = cluster:call(Node, erlang, send, [barrel_p2p_publisher, look]),
     _ = cluster:call(Node, sys, get_state, [barrel_p2p_publisher]),
     _ = cluster:call(Node, sys, get_state, [barrel_p2p_admin]),
@@ -464,7 +464,7 @@ look_again(Node) ->
 siblings(Node) ->
     lists:keydelete(barrel_p2p_admin, 1, cluster:call(Node, supervisor, which_children, [barrel_p2p_sup])).
 
-%% Of nodes and of the tool.
+%% Shared by the nodes and the tool.
 environment(Config) ->
     [{"XDG_RUNTIME_DIR", ?config(runtime, Config)}, {"TMPDIR", ?config(runtime, Config)}].
 
@@ -475,7 +475,7 @@ mode(File) ->
     {ok, #file_info{mode = Mode}} = file:read_file_info(File),
     Mode band 8#777.
 
-answers(Config, Words, Code, Expected) ->
+assert_command(Config, Words, Code, Expected) ->
     {Ended, Output} = run(Config, ?config(tool, Config), Words),
     ?assertEqual({Code, match}, {Ended, re:run(Output, Expected, [{capture, none}, dotall, unicode])}, {Words, Output}).
 
@@ -487,7 +487,7 @@ open(Config, Program, Words) ->
     open(Config, Program, Words, []).
 
 open(Config, Program, Words, Environment) ->
-    %% as in a container that has the flags of its node there, and no locale
+    %% like a container that sets ERL_FLAGS for its node and has no locale
     Flags = {"ERL_FLAGS", "-name other@127.0.0.1 -proto_dist barrel_p2p"},
     Options = [{args, Words}, {env, [Flags, {"LC_ALL", "C"} | Environment ++ environment(Config)]}, exit_status, stderr_to_stdout, binary],
     open_port({spawn_executable, Program}, Options).
@@ -513,6 +513,6 @@ await_output(Port, Expected, Output) ->
             receive
                 {Port, {data, More}} -> await_output(Port, Expected, <<Output/binary, More/binary>>);
                 {Port, {exit_status, Code}} -> error({ended, Code, Output})
-            after ?WAIT_MS -> error({not_said, Expected, Output})
+            after ?WAIT_MS -> error({missing_output, Expected, Output})
             end
     end.

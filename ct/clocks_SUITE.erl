@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes whose clocks do not agree. The wrong clock is that of a test build; the system's is
-%%% left alone.
+%%% Nodes whose clocks disagree. A test build of the library shifts its clock; the system clock is unchanged.
 -module(clocks_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -10,7 +9,7 @@
 
 -export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
 -export([
-    a_clock_an_hour_ahead_does_no_harm_and_its_node_is_told/1,
+    a_clock_an_hour_ahead_does_no_harm_and_is_logged/1,
     a_clock_an_hour_behind_does_no_harm/1
 ]).
 %% on the nodes
@@ -24,7 +23,7 @@ suite() ->
 
 all() ->
     [
-        a_clock_an_hour_ahead_does_no_harm_and_its_node_is_told,
+        a_clock_an_hour_ahead_does_no_harm_and_is_logged,
         a_clock_an_hour_behind_does_no_harm
     ].
 
@@ -44,36 +43,36 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-%% Others do not take its values before their own clocks have come that far, so they cannot
-%% overwrite what is newer, and their own clocks do not follow.
-a_clock_an_hour_ahead_does_no_harm_and_its_node_is_told(Config) ->
-    [A, B, Ahead] = Nodes = three("clock:" ++ ?HOUR_MS, Config),
+%% The other nodes defer its values until their own clocks reach the timestamps. These values therefore cannot
+%% overwrite newer ones, and do not advance the other clocks.
+a_clock_an_hour_ahead_does_no_harm_and_is_logged(Config) ->
+    [A, B, Ahead] = Nodes = start_three_nodes("clock:" ++ ?HOUR_MS, Config),
     ok = call(A, map_put, [colours, sky, grey]),
     _ = [await_value(Node, sky, grey) || Node <- Nodes],
     ok = call(Ahead, map_put, [colours, sky, black]),
     ?assertEqual({ok, black}, call(Ahead, map_get, [colours, sky])),
-    %% said by whoever has it from that node itself, as its contact has
-    _ = cluster:await_log(A, cluster:says(["timestamp from the future", name(Ahead)]), ?WAIT_MS),
-    _ = cluster:await_log(Ahead, cluster:says(["the clock of this node is ahead", "NTP"]), ?WAIT_MS),
-    %% what the others write goes on to count, for them
+    %% logged by nodes that get the value directly from the writer, such as its contact
+    _ = cluster:await_log(A, cluster:has_text(["timestamp from the future", name(Ahead)]), ?WAIT_MS),
+    _ = cluster:await_log(Ahead, cluster:has_text(["the clock of this node is ahead", "NTP"]), ?WAIT_MS),
+    %% writes of the other nodes still take effect among them
     ok = call(B, map_put, [colours, sky, blue]),
     _ = [await_value(Node, sky, blue) || Node <- [A, B]],
     ok = call(A, map_put, [colours, grass, green]),
     _ = [await_value(Node, grass, green) || Node <- Nodes],
-    %% services have one writer each: no clock decides
+    %% each service has a single writer, so clocks do not matter
     ok = cluster:call(Ahead, ?MODULE, serve, [clock_service]),
     _ = [await_service(Node, clock_service, Ahead) || Node <- [A, B]],
     _ = [?assertEqual(lists:sort(Nodes), call(Node, members, [])) || Node <- Nodes],
     ok.
 
-%% For it the others are ahead: it says so, and sees what they write an hour later. Among
-%% the others everything is as it was.
+%% To this node the others are ahead: it logs that, and sees their writes an hour later. The other nodes are
+%% unaffected.
 a_clock_an_hour_behind_does_no_harm(Config) ->
-    [A, B, Behind] = Nodes = three("clock:-" ++ ?HOUR_MS, Config),
+    [A, B, Behind] = Nodes = start_three_nodes("clock:-" ++ ?HOUR_MS, Config),
     ok = call(A, map_put, [colours, sky, blue]),
     await_value(B, sky, blue),
-    _ = cluster:await_log(Behind, cluster:says(["timestamp from the future"]), ?WAIT_MS),
-    _ = cluster:await_log(A, cluster:says(["ahead of that of another", name(Behind)]), ?WAIT_MS),
+    _ = cluster:await_log(Behind, cluster:has_text(["timestamp from the future"]), ?WAIT_MS),
+    _ = cluster:await_log(A, cluster:has_text(["ahead of that of another", name(Behind)]), ?WAIT_MS),
     ?assertEqual({ok, blue}, call(A, map_get, [colours, sky])),
     ok = call(Behind, map_put, [colours, grass, green]),
     _ = [await_value(Node, grass, green) || Node <- [A, B]],
@@ -92,8 +91,8 @@ serve(Name) ->
 %%% Internal
 %%%===================================================================
 
-%% Two nodes by the clock of the system and one by another, all keepers of one map.
-three(Pose, Config) ->
+%% Starts two nodes with the system clock and one with a shifted clock. All have the same map.
+start_three_nodes(Pose, Config) ->
     Cluster = ?config(cluster, Config),
     Options = #{start_app => true, env => [{replicated_maps, [{colours, #{}}]}]},
     A = cluster:start(Cluster, a, Options),

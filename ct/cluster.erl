@@ -3,23 +3,20 @@
 %%%
 %%% @doc Real nodes for Common Test.
 %%%
-%%% A *cluster* is a directory below the `priv_dir' of a case: the discovery
-%%% directory, the current directory of its nodes (their `data', a crash dump) and
-%%% one text log per node. It shares a cookie. Clusters of different cases do not
-%%% see each other, so the nodes of each may be called `a' and `b'.
+%%% A *cluster* is a directory below the `priv_dir' of a test case. It contains the discovery directory, the working
+%%% directory of the nodes (their `data', a crash dump) and one text log per node. Its nodes share a cookie. Clusters
+%%% are isolated from each other, so each may have nodes called `a' and `b'.
 %%%
 %%% Nodes are started with OTP's `peer'. The control channel is their standard
 %%% input and output, so {@link call/4} works whatever happens to the
 %%% distribution, and the test node itself may be `nonode@nohost'.
 %%%
-%%% On every node two processes listen from its boot on: one collects log events
-%%% ({@link logs/1}, {@link await_log/3}), the other `nodeup' and `nodedown'
-%%% ({@link await_nodeup/3}, {@link await_nodedown/3}). An await takes the first
-%%% such event that was not taken before, so nothing is missed between a cause and
-%%% the wait for its effect.
+%%% Two processes run on every node from boot: one collects log events ({@link logs/1}, {@link await_log/3}), the other
+%%% `nodeup' and `nodedown' ({@link await_nodeup/3}, {@link await_nodedown/3}). The await functions also match events
+%%% that arrived before the call, so no event is missed.
 %%%
-%%% What is known of nodes is in a table of the test VM, keyed by node name and by
-%%% the process of `peer'; a node that boots without a name has the latter only.
+%%% The test VM keeps a table of nodes, keyed by node name and by the `peer' process. A node that boots without a name
+%%% has only the second key.
 -module(cluster).
 
 -include_lib("common_test/include/ct.hrl").
@@ -29,7 +26,7 @@
 -export([new/1, new/2, stop/1, dir/1, discovery_dir/1]).
 %% Nodes
 -export([start/3, stop/2, kill/1, restart/2, restart/3, boot_fails/3, os_pid/1, peer/1, signal/2, await_exit/2]).
-%% What happens on them
+%% Calls and events
 -export([
     call/4,
     call/5,
@@ -38,25 +35,25 @@
     connect/2,
     stop_reading/1,
     ping/2,
-    at_once/1,
+    parallel/1,
     await/3,
     await_equal/4,
     await_error/3,
     await_nodeup/3,
     await_nodedown/3,
-    introduced/2,
+    await_rpc_hello/2,
     events/1,
     forget_events/1,
     logs/1,
     await_log/3,
-    says/1
+    has_text/1
 ]).
 %% Ports
 -export([free_port/0, free_ports/1, tcp_ports/0]).
 %% The command line, for programs that a test starts itself
 -export([erl/1, arguments/3, in_directory/2]).
-%% On the nodes
--export([adding_handler/1, log/2, ask/2, poll/3, write_key/0]).
+%% Internal: run on the nodes
+-export([adding_handler/1, log/2, request/2, poll/3, write_key/0]).
 
 -export_type([cluster/0, node_ref/0, options/0]).
 
@@ -70,31 +67,31 @@
 -type node_ref() :: node() | pid().
 -type carrier() :: barrel_p2p | inet_tcp | inet_tls.
 -type options() :: #{
-    %% several share a node
+    %% a list starts several carriers on one node
     carrier => carrier() | [carrier()],
-    %% `erl_epmd' is OTP's own: give the port of a daemon in `os_env', else it is that of the machine
+    %% with OTP's `erl_epmd', set the daemon's port in `os_env'; otherwise the machine's daemon is used
     epmd_module => barrel_p2p_epmd | erl_epmd,
     %% host part of the name; the default is the system's for short names, 127.0.0.1 for long ones
     host => string(),
     longnames => boolean(),
-    %% further arguments of erl; they come last
+    %% extra arguments of erl, appended last
     args => [string()],
     %% application environment
     env => [{atom(), term()}],
     kernel => [{atom(), term()}],
     %% `-sname undefined'
     dynamic => boolean(),
-    %% no name at all: `net_kernel:start/2' gives it one, or `-remsh'
+    %% boot without a name; `net_kernel:start/2' or `-remsh' sets it later
     nameless => boolean(),
     hidden => boolean(),
     listen => boolean(),
     start_app => boolean(),
-    %% leaves the key of a new node in memory, as a tool that ends soon has it
-    fleeting => boolean(),
+    %% do not write the key of a new node to disk, as in a short-lived tool
+    key_in_memory => boolean(),
     cookie => string(),
-    %% another erl
+    %% path of the erl executable
     erl => file:filename(),
-    %% the directory of another build of the library, as `code:lib_dir(barrel_p2p)' names it
+    %% use another build of the library; the path is its `code:lib_dir(barrel_p2p)'
     library => file:filename(),
     %% environment of the operating system
     os_env => [{string(), string()}]
@@ -102,7 +99,7 @@
 
 -record(node, {ref, peer, os_pid, cluster, name, opts}).
 
-%% A boot takes a second; a machine with everything else on it many.
+%% A boot takes about a second, but much longer on a loaded machine.
 -define(BOOT_MS, 60000).
 -define(CALL_MS, 120000).
 -define(END_MS, 30000).
@@ -117,7 +114,7 @@
 new(Config) ->
     new(Config, "c").
 
-%% @doc The prefix tells several clusters of one case apart in the log directory.
+%% @doc `Prefix' starts the directory name, to distinguish several clusters of one case.
 -spec new(Config :: list(), Prefix :: string()) -> cluster().
 new(Config, Prefix) ->
     ok = ensure_table(),
@@ -136,7 +133,7 @@ new(Config, Prefix) ->
         cookie => binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(16)))
     }.
 
-%% The nodes of the cases in a group `process_controller' have that controller.
+%% Cases in a group named `process_controller' use the process controller.
 controller(Config) ->
     Groups = [proplists:get_value(Key, Config, []) || Key <- [tc_group_properties, tc_group_path]],
     case lists:member({name, process_controller}, lists:flatten(Groups)) of
@@ -144,22 +141,21 @@ controller(Config) ->
         false -> port
     end.
 
-%% @doc Stops every node of the cluster and checks that nothing of them is left.
+%% @doc Stops all nodes of the cluster. Raises if a node hangs, leaves an OS process or has written a crash dump.
 -spec stop(cluster()) -> ok.
 stop(#{dir := Dir, data := Data}) ->
-    Nodes = [N || #node{cluster = #{dir := D}} = N <- known(), D =:= Dir],
-    Stuck = [N#node.ref || N <- Nodes, not ended(N)],
+    Nodes = [N || #node{cluster = #{dir := D}} = N <- all_nodes(), D =:= Dir],
+    Stuck = [N#node.ref || N <- Nodes, not halt_node(N)],
     lists:foreach(fun forget/1, Nodes),
-    Left = [N#node.ref || N <- Nodes, runs(N#node.os_pid)],
+    Left = [N#node.ref || N <- Nodes, is_running(N#node.os_pid)],
     Crashes = filelib:wildcard(filename:join(Data, "erl_crash.dump")),
     case {Stuck, Left, Crashes} of
         {[], [], []} -> ok;
         _ -> error({cluster_not_clean, #{stuck => Stuck, left => Left, crash_dumps => Crashes}})
     end.
 
-%% A node may have been suspended by the case that is over. One that does not
-%% stop by itself is ended, and named.
-ended(#node{peer = Peer, os_pid = OsPid}) ->
+%% Sends SIGCONT first, because the case may have suspended the node. Returns `false' if the node had to be killed.
+halt_node(#node{peer = Peer, os_pid = OsPid}) ->
     Monitor = erlang:monitor(process, Peer),
     _ = os:cmd("kill -CONT " ++ OsPid ++ " 2>&1"),
     peer:cast(Peer, erlang, halt, []),
@@ -172,7 +168,7 @@ ended(#node{peer = Peer, os_pid = OsPid}) ->
         end
     end.
 
-%% @doc The current directory of the nodes.
+%% @doc Returns the working directory of the nodes.
 -spec dir(cluster()) -> file:filename().
 dir(#{data := Data}) ->
     Data.
@@ -185,7 +181,7 @@ discovery_dir(#{discovery := Dir}) ->
 %%% Nodes
 %%%===================================================================
 
-%% @doc Starts a node and answers its name; without one that stays, the process of `peer'.
+%% @doc Starts a node. Returns its name, or the `peer' process if the node has no name after boot.
 -spec start(cluster(), Name :: atom(), options()) -> node_ref().
 start(#{data := Data} = Cluster, Name, Opts) ->
     {Shell, Before} = in_directory(Data, erl(Opts)),
@@ -208,17 +204,17 @@ start(#{data := Data} = Cluster, Name, Opts) ->
         #{start_app := true} ->
             {ok, _} = call(Ref, application, ensure_all_started, [barrel_p2p]),
             Ref;
-        #{fleeting := true} ->
+        #{key_in_memory := true} ->
             Ref;
         _ ->
             _ = call(Ref, ?MODULE, write_key, []),
             Ref
     end.
 
-%% @private On a node: what happens a minute after its boot.
+%% @private Runs on a node. Writes its key now instead of a minute after boot.
 -spec write_key() -> ok | {error, term()}.
 write_key() ->
-    %% an older release has written it
+    %% older releases lack this module and write the key at boot
     case code:ensure_loaded(barrel_p2p_keeper) of
         {module, Keeper} -> Keeper:write_key();
         {error, _} -> ok
@@ -242,12 +238,12 @@ stop(Ref, How) ->
         error({not_stopped, Ref, How})
     end.
 
-%% @doc As a power failure would: `kill -9'.
+%% @doc Kills a node with `kill -9'.
 -spec kill(node_ref()) -> ok.
 kill(Ref) ->
     stop(Ref, sigkill).
 
-%% @doc Waits until a node has ended by itself.
+%% @doc Waits until a node exits by itself.
 -spec await_exit(node_ref(), timeout()) -> ok.
 await_exit(Ref, Ms) ->
     #node{peer = Peer} = find(Ref),
@@ -269,18 +265,18 @@ signal(Ref, Signal) ->
 restart(Cluster, Ref) ->
     restart(Cluster, Ref, #{}).
 
-%% @doc The same with some other options.
+%% @doc Like {@link restart/2}, with some options overridden.
 -spec restart(cluster(), node_ref(), options()) -> node_ref().
 restart(Cluster, Ref, More) ->
     #node{name = Name, opts = Opts, os_pid = OsPid} = find(Ref),
-    case runs(OsPid) of
+    case is_running(OsPid) of
         true -> stop(Ref, halt);
         false -> ok
     end,
     start(Cluster, Name, maps:merge(Opts, More)).
 
-%% @doc Runs a node that must not come up: exit status and what it said. Status 0
-%% means that it did boot.
+%% @doc Runs a node whose boot is expected to fail. Returns the exit status and the output. Status 0 means that it
+%% booted.
 -spec boot_fails(cluster(), Name :: atom(), options()) -> {Status :: non_neg_integer(), Output :: string()}.
 boot_fails(#{data := Data} = Cluster, Name, Opts) ->
     {Shell, Before} = in_directory(Data, erl(Opts)),
@@ -319,10 +315,10 @@ peer(Ref) ->
     (find(Ref))#node.peer.
 
 %%%===================================================================
-%%% What happens on them
+%%% Calls and events
 %%%===================================================================
 
-%% @doc Calls through the control channel; an exception there is one here.
+%% @doc Calls a function on a node through the control channel. Exceptions are raised in the caller.
 -spec call(node_ref(), module(), atom(), list()) -> term().
 call(Ref, M, F, A) ->
     call(Ref, M, F, A, ?CALL_MS).
@@ -340,7 +336,7 @@ run(Ref, Fun) ->
 run(Ref, Fun, Args) ->
     call(Ref, erlang, apply, [Fun, Args]).
 
-%% @doc The channels of this node are not read until the holder ends. Answers the processes or ports that read them.
+%% @doc Stops reading the channels of a node until `Holder' exits. `Readers' are the paused processes or ports.
 -spec stop_reading(node_ref()) -> {Holder :: pid(), Readers :: [pid() | port()]}.
 stop_reading(Ref) ->
     run(Ref, fun() ->
@@ -358,10 +354,10 @@ stop_reading(Ref) ->
         receive {Holder, Readers} -> {Holder, Readers} end
     end).
 
-%% @doc Connects two nodes, and waits until both know it, if both were started by their names.
+%% @doc Connects two nodes. If both were started with a name, waits until `To' sees the connection too.
 -spec connect(node_ref(), node()) -> ok.
 connect(From, To) ->
-    %% not by a ping: a node with a dynamic name connects when it is told to only
+    %% not net_adm:ping/1: a node with a dynamic name only connects explicitly
     true = call(From, net_kernel, connect_node, [To]),
     case is_atom(From) andalso ets:member(?MODULE, To) of
         true -> true = await(To, {lists, member, [From, {erlang, nodes, [connected]}]}, ?END_MS);
@@ -369,14 +365,14 @@ connect(From, To) ->
     end,
     ok.
 
-%% @doc What `net_adm:ping/1' answers there.
+%% @doc Calls `net_adm:ping(To)' on `From'.
 -spec ping(node_ref(), node()) -> pong | pang.
 ping(From, To) ->
     call(From, net_adm, ping, [To]).
 
-%% @doc Runs all of them side by side, and answers what they do in their order.
--spec at_once([fun(() -> Result)]) -> [Result].
-at_once(Funs) ->
+%% @doc Runs the funs concurrently. Returns their results in the same order.
+-spec parallel([fun(() -> Result)]) -> [Result].
+parallel(Funs) ->
     Running = [spawn_monitor(fun() -> exit({done, Fun()}) end) || Fun <- Funs],
     [
         receive
@@ -386,8 +382,8 @@ at_once(Funs) ->
      || {Pid, Monitor} <- Running
     ].
 
-%% @doc Asks on the node, until the answer is `true' or `{ok, _}', and returns that. For
-%% conditions that no event tells of; an argument that is an `{M, F, A}' is called each time.
+%% @doc Polls `Condition' on the node until it returns `true' or `{ok, _}', and returns that. Use it where no event
+%% signals the condition. An argument of the form `{M, F, A}' is evaluated on every poll.
 -spec await(node_ref(), fun(() -> term()) | {module(), atom(), list()}, Ms :: pos_integer()) -> true | {ok, term()}.
 await(Ref, Condition, Ms) ->
     case call(Ref, ?MODULE, poll, [Condition, Ms, 10], Ms + ?CALL_MS) of
@@ -395,7 +391,7 @@ await(Ref, Condition, Ms) ->
         Answer -> Answer
     end.
 
-%% @doc Waits until the fun of a test suite answers this value on the node.
+%% @doc Waits until the function returns `Expected' on the node.
 -spec await_equal(node_ref(), fun(() -> Value) | {module(), atom(), list()}, Value, Ms :: pos_integer()) -> true.
 await_equal(Ref, {M, F, A}, Expected, Ms) ->
     await_equal(Ref, fun() -> apply(M, F, A) end, Expected, Ms);
@@ -408,66 +404,66 @@ await_equal(Ref, Fun, Expected, Ms) ->
     end,
     true = await(Ref, Condition, Ms).
 
-%% @doc The log entry with which this library reports that error, past or to come.
+%% @doc Returns the first error report, past or future, whose `what' is `What'.
 -spec await_error(node_ref(), What :: binary(), Ms :: pos_integer()) -> logger:log_event().
 await_error(Ref, What, Ms) ->
-    IsIt = fun
-        (#{level := error, msg := {report, #{what := Said}}}) -> Said =:= What;
+    Matches = fun
+        (#{level := error, msg := {report, #{what := Logged}}}) -> Logged =:= What;
         (_) -> false
     end,
-    await_log(Ref, IsIt, Ms).
+    await_log(Ref, Matches, Ms).
 
 -spec await_nodeup(node_ref(), Other :: node(), Ms :: pos_integer()) -> ok.
 await_nodeup(Ref, Other, Ms) ->
-    case call(Ref, ?MODULE, ask, [?EVENTS, {take, nodeup, Other, Ms}], Ms + ?CALL_MS) of
+    case call(Ref, ?MODULE, request, [?EVENTS, {take, nodeup, Other, Ms}], Ms + ?CALL_MS) of
         {ok, _} -> ok;
         {late, Seen} -> error({no_nodeup, Ref, Other, Seen})
     end.
 
-%% @doc The `nodedown_reason' with which `Ref' lost `Other'.
+%% @doc Waits until `Ref' loses `Other'. Returns the `nodedown_reason'.
 -spec await_nodedown(node_ref(), Other :: node(), Ms :: pos_integer()) -> Reason :: term().
 await_nodedown(Ref, Other, Ms) ->
-    case call(Ref, ?MODULE, ask, [?EVENTS, {take, nodedown, Other, Ms}], Ms + ?CALL_MS) of
+    case call(Ref, ?MODULE, request, [?EVENTS, {take, nodedown, Other, Ms}], Ms + ?CALL_MS) of
         {ok, Info} -> proplists:get_value(nodedown_reason, Info);
         {late, Seen} -> error({no_nodedown, Ref, Other, Seen})
     end.
 
-%% @doc Waits until both have said what OTP itself says after each connect: `rpc' asks every
-%% new node what it can do. Until then the channel is in use, or is opened again for it.
--spec introduced(node(), node()) -> ok.
-introduced(A, B) ->
+%% @doc Waits for the feature query that OTP's `rpc' sends to every new node, in both directions. Until it is answered
+%% the channel is in use, and is reopened if it was closed.
+-spec await_rpc_hello(node(), node()) -> ok.
+await_rpc_hello(A, B) ->
     _ = [
         true = await(Node, {ets, member, [{persistent_term, get, [rex_nodes_observer]}, Other]}, ?END_MS)
      || {Node, Other} <- [{A, B}, {B, A}]
     ],
     ok.
 
-%% @doc The `nodeup' and `nodedown' that no await has taken, oldest first.
+%% @doc Returns the `nodeup' and `nodedown' events that no await has consumed, oldest first.
 -spec events(node_ref()) -> [{nodeup | nodedown, node(), list()}].
 events(Ref) ->
-    call(Ref, ?MODULE, ask, [?EVENTS, all]).
+    call(Ref, ?MODULE, request, [?EVENTS, all]).
 
-%% @doc Forgets what no await has taken.
+%% @doc Discards the events that no await has consumed.
 -spec forget_events(node_ref()) -> ok.
 forget_events(Ref) ->
-    call(Ref, ?MODULE, ask, [?EVENTS, forget]).
+    call(Ref, ?MODULE, request, [?EVENTS, forget]).
 
 %% @doc All log events of a node since its boot, oldest first.
 -spec logs(node_ref()) -> [logger:log_event()].
 logs(Ref) ->
-    call(Ref, ?MODULE, ask, [?LOG, all]).
+    call(Ref, ?MODULE, request, [?LOG, all]).
 
-%% @doc The first log event, past or to come, for which the fun of a test suite says `true'.
+%% @doc Returns the first log event, past or future, for which `Fun' returns `true'.
 -spec await_log(node_ref(), fun((logger:log_event()) -> boolean()), Ms :: pos_integer()) -> logger:log_event().
 await_log(Ref, Fun, Ms) ->
-    case call(Ref, ?MODULE, ask, [?LOG, {first, Fun, Ms}], Ms + ?CALL_MS) of
+    case call(Ref, ?MODULE, request, [?LOG, {first, Fun, Ms}], Ms + ?CALL_MS) of
         {ok, Event} -> Event;
         late -> error({no_such_log, Ref, [maps:get(msg, E) || E <- logs(Ref)]})
     end.
 
-%% @doc For {@link await_log/3}: the event has all these parts in its text.
--spec says([Part :: unicode:chardata()]) -> fun((logger:log_event()) -> boolean()).
-says(Parts) ->
+%% @doc Returns a predicate for {@link await_log/3}: the formatted event contains all `Parts'.
+-spec has_text([Part :: unicode:chardata()]) -> fun((logger:log_event()) -> boolean()).
+has_text(Parts) ->
     fun(Event) ->
         Text = unicode:characters_to_list(logger_formatter:format(Event, #{single_line => true})),
         lists:all(fun(Part) -> string:find(Text, Part) =/= nomatch end, Parts)
@@ -482,8 +478,8 @@ free_port() ->
     [Port] = free_ports(1),
     Port.
 
-%% @doc Consecutive ports that nobody has, for UDP or TCP. They stay free until they are used:
-%% the system gives none of them to whoever asks for any port.
+%% @doc Returns consecutive ports that are free for both UDP and TCP. They lie outside the ephemeral range, so the
+%% system does not assign them in the meantime.
 -spec free_ports(Count :: pos_integer()) -> [inet:port_number()].
 free_ports(Count) ->
     First = 20000 + rand:uniform(10000),
@@ -493,8 +489,8 @@ free_ports(Count) ->
         false -> free_ports(Count)
     end.
 
-%% @doc Kernel parameters for a few nodes with a carrier over TCP. Their endpoints want the same
-%% numbers, which nobody else has taken for UDP.
+%% @doc Returns kernel parameters for a few nodes with a TCP carrier. Their endpoints bind the same port numbers for
+%% UDP, so the range is free for both protocols.
 -spec tcp_ports() -> [{inet_dist_listen_min | inet_dist_listen_max, inet:port_number()}].
 tcp_ports() ->
     Ports = free_ports(8),
@@ -518,8 +514,7 @@ is_free(Port) ->
 erl(Opts) ->
     maps:get(erl, Opts, filename:join([code:root_dir(), "bin", "erl"])).
 
-%% @doc A program and its first arguments, to run another one in a directory. The flags of
-%% the surrounding Erlang must not reach it.
+%% @doc Returns a command and its first arguments that run `Program' in `Dir', without the flags of the test VM.
 -spec in_directory(file:filename(), Program :: file:filename()) -> {file:filename(), [string()]}.
 in_directory(Dir, Program) ->
     Script = "unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS && cd \"$0\" && exec \"$@\"",
@@ -538,7 +533,7 @@ plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
         name(Name, Opts),
         ["-setcookie", maps:get(cookie, Opts, Cookie)],
         carrier(maps:get(carrier, Opts, barrel_p2p), Cluster),
-        %% no test starts the epmd daemon this way
+        %% never start an epmd daemon
         ["-epmd_module", atom_to_list(maps:get(epmd_module, Opts, barrel_p2p_epmd)), "-start_epmd", "false"],
         ["-hidden" || maps:get(hidden, Opts, false)],
         case maps:get(listen, Opts, true) of
@@ -550,7 +545,7 @@ plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
         maps:get(args, Opts, [])
     ]).
 
-%% Ports are given by the system: several runs on one machine must not want the same one.
+%% The system assigns the ports, so that concurrent runs on one machine do not collide.
 environment(#{controller := process} = Cluster) ->
     lists:sort([{dist_controller, process} | environment(Cluster#{controller := port})]);
 environment(#{discovery := Discovery}) ->
@@ -587,7 +582,7 @@ ebin(Module) ->
     File = code:where_is_file(atom_to_list(Module) ++ ".beam"),
     filename:absname(filename:dirname(File)).
 
-%% Both sides prove a certificate of one authority, as a user of inet_tls would have it.
+%% All nodes of a cluster share one certificate. Peers are not verified.
 tls_options(#{dir := Dir}) ->
     File = filename:join(Dir, "tls.conf"),
     case filelib:is_regular(File) of
@@ -611,10 +606,10 @@ write_tls_options(Dir, File) ->
     ok = file:write_file(File, io_lib:format("~p.~n", [[{server, Side}, {client, Side}]])).
 
 %%%===================================================================
-%%% On the nodes: collecting
+%%% On the nodes: collectors
 %%%===================================================================
 
-%% @doc Callback of logger. It is the default handler, so it is given what was logged before.
+%% @doc Logger callback. As the default handler, this module also receives the events logged before it was added.
 -spec adding_handler(logger:handler_config()) -> {ok, logger:handler_config()}.
 adding_handler(#{config := #{file := File}} = Config) ->
     start_collector(?LOG, fun() -> log_loop(open_log(File), [], []) end),
@@ -630,11 +625,11 @@ log(Event, _Config) ->
     ?LOG ! {log, Event},
     ok.
 
-%% @doc Asks a collector of this node.
--spec ask(atom(), term()) -> term().
-ask(Name, Question) ->
+%% @doc Sends a request to a collector on this node and returns the reply.
+-spec request(atom(), term()) -> term().
+request(Name, Request) ->
     Monitor = erlang:monitor(process, Name),
-    Name ! {ask, {self(), Monitor}, Question},
+    Name ! {ask, {self(), Monitor}, Request},
     receive
         {Monitor, Answer} ->
             true = erlang:demonitor(Monitor, [flush]),
@@ -649,7 +644,7 @@ start_collector(Name, Fun) ->
         {'DOWN', Monitor, process, _, Reason} -> normal = Reason
     end.
 
-%% Registered when this returns, and linked to nobody.
+%% When this returns, the collector is registered. It has no links.
 collector(Name, Fun) ->
     Parent = self(),
     Pid = spawn(fun() ->
@@ -663,7 +658,7 @@ collector(Name, Fun) ->
         {'DOWN', Monitor, process, Pid, Reason} -> exit(Reason)
     end.
 
-%% The text is for whoever reads the log directory of a failed case. Early boot has no file server.
+%% The text log helps to debug a failed case. Uses prim_file because the file server does not run during early boot.
 open_log(File) ->
     {ok, Fd} = prim_file:open(File, [append]),
     Fd.
@@ -672,16 +667,16 @@ log_loop(Fd, Events, Waiting) ->
     receive
         {log, Event} ->
             ok = prim_file:write(Fd, unicode:characters_to_binary(logger_formatter:format(Event, #{}))),
-            {Met, Still} = lists:partition(fun({_, Fun}) -> Fun(Event) end, Waiting),
-            _ = [answer(From, {ok, Event}) || {From, _} <- Met],
-            log_loop(Fd, [Event | Events], Still);
+            {Matched, StillWaiting} = lists:partition(fun({_, Fun}) -> Fun(Event) end, Waiting),
+            _ = [reply(From, {ok, Event}) || {From, _} <- Matched],
+            log_loop(Fd, [Event | Events], StillWaiting);
         {ask, From, all} ->
-            answer(From, lists:reverse(Events)),
+            reply(From, lists:reverse(Events)),
             log_loop(Fd, Events, Waiting);
         {ask, From, {first, Fun, Ms}} ->
             case lists:search(Fun, lists:reverse(Events)) of
                 {value, Event} ->
-                    answer(From, {ok, Event}),
+                    reply(From, {ok, Event}),
                     log_loop(Fd, Events, Waiting);
                 false ->
                     _ = erlang:send_after(Ms, self(), {late, From}),
@@ -689,21 +684,21 @@ log_loop(Fd, Events, Waiting) ->
             end;
         {late, From} ->
             case lists:keytake(From, 1, Waiting) of
-                {value, _, Still} ->
-                    answer(From, late),
-                    log_loop(Fd, Events, Still);
+                {value, _, StillWaiting} ->
+                    reply(From, late),
+                    log_loop(Fd, Events, StillWaiting);
                 false ->
                     log_loop(Fd, Events, Waiting)
             end
     end.
 
-%% Events wait here, oldest first, until an await takes them, or an await for them.
+%% `Events' are the unconsumed events and `Waiting' the pending awaits, both oldest first.
 event_loop(Events, Waiting) ->
     receive
         {Kind, Node, Info} when Kind =:= nodeup; Kind =:= nodedown ->
             case lists:search(fun({_, K, N}) -> {K, N} =:= {Kind, Node} end, Waiting) of
                 {value, {From, _, _} = Waiter} ->
-                    answer(From, {ok, Info}),
+                    reply(From, {ok, Info}),
                     event_loop(Events, lists:delete(Waiter, Waiting));
                 false ->
                     event_loop(Events ++ [{Kind, Node, Info}], Waiting)
@@ -711,33 +706,33 @@ event_loop(Events, Waiting) ->
         {ask, From, {take, Kind, Node, Ms}} ->
             case lists:splitwith(fun({K, N, _}) -> {K, N} =/= {Kind, Node} end, Events) of
                 {Before, [{_, _, Info} | After]} ->
-                    answer(From, {ok, Info}),
-                    %% what the same node did before that is past
+                    reply(From, {ok, Info}),
+                    %% drop the earlier events of the same node
                     event_loop([E || {_, N, _} = E <- Before, N =/= Node] ++ After, Waiting);
                 {_, []} ->
                     _ = erlang:send_after(Ms, self(), {late, From}),
                     event_loop(Events, Waiting ++ [{From, Kind, Node}])
             end;
         {ask, From, all} ->
-            answer(From, Events),
+            reply(From, Events),
             event_loop(Events, Waiting);
         {ask, From, forget} ->
-            answer(From, ok),
+            reply(From, ok),
             event_loop([], Waiting);
         {late, From} ->
             case lists:keytake(From, 1, Waiting) of
-                {value, _, Still} ->
-                    answer(From, {late, Events}),
-                    event_loop(Events, Still);
+                {value, _, StillWaiting} ->
+                    reply(From, {late, Events}),
+                    event_loop(Events, StillWaiting);
                 false ->
                     event_loop(Events, Waiting)
             end
     end.
 
-answer({Pid, Ref}, Answer) ->
+reply({Pid, Ref}, Answer) ->
     Pid ! {Ref, Answer}.
 
-%% @doc Asks again and again until it holds.
+%% @doc Evaluates `Condition' every `Period' ms until it holds or `Ms' have passed.
 -spec poll(fun(() -> term()) | {module(), atom(), list()}, Ms :: integer(), Period :: pos_integer()) ->
     true | {ok, term()} | {late, Last :: term()}.
 poll(Condition, Ms, Period) ->
@@ -767,11 +762,10 @@ evaluate_argument({M, F, A} = MFA) when is_atom(M), is_atom(F), is_list(A) -> ev
 evaluate_argument(Argument) -> Argument.
 
 %%%===================================================================
-%%% What is known
+%%% The node table
 %%%===================================================================
 
-%% Cases, and the functions before and after them, run in processes of their own:
-%% the table needs an owner that outlives them all.
+%% Cases and their init and end functions run in separate processes, so the table needs an owner that outlives them.
 ensure_table() ->
     case ets:whereis(?MODULE) of
         undefined ->
@@ -796,8 +790,8 @@ find(Ref) ->
         [] -> error({unknown_node, Ref})
     end.
 
-%% Every start of every node: one that ended may have left a process, and a restart must not hide it.
-known() ->
+%% One record per start, so that a restart does not hide an OS process left by an earlier start.
+all_nodes() ->
     [Node || {Key, Node} <- ets:tab2list(?MODULE), is_pid(Key)].
 
 forget(#node{ref = Ref, peer = Peer}) ->
@@ -805,5 +799,5 @@ forget(#node{ref = Ref, peer = Peer}) ->
     true = ets:delete(?MODULE, Peer),
     ok.
 
-runs(OsPid) ->
+is_running(OsPid) ->
     "" =:= os:cmd("kill -0 " ++ OsPid ++ " 2>&1").

@@ -1,9 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Clusters that are larger than the active view: twelve nodes with three neighbours
-%%% each, and what happens to them. The cases of the group share one cluster, and each
-%%% leaves it whole.
+%%% Clusters that are larger than the active view: twelve nodes with three neighbours each. The cases of the group
+%%% share one cluster, and each must leave all its members running and joined.
 -module(clusters_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,13 +12,13 @@
 -export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2]).
 %% Cases
 -export([
-    all_know_all_and_the_views_stay_small/1,
-    a_service_of_a_member_that_is_no_neighbour_is_found_and_asked/1,
-    a_node_that_leaves_is_told_of_and_returns/1,
-    a_third_is_killed_and_the_views_of_the_living_are_full_again/1,
+    all_nodes_see_all_members_and_the_views_stay_small/1,
+    a_service_of_a_non_neighbour_is_found_and_called/1,
+    a_node_that_leaves_is_reported_and_can_rejoin/1,
+    views_fill_again_after_a_third_of_the_nodes_is_killed/1,
     a_busy_partition_heals_by_itself/1,
-    a_rolling_restart_loses_nobody_no_service_and_no_value/1,
-    a_vm_whose_events_nobody_takes_leaves_and_returns/1,
+    a_rolling_restart_loses_no_member_service_or_value/1,
+    a_node_that_does_not_read_its_events_is_down_until_it_resumes/1,
     twenty_nodes_join_at_once_through_one_contact/1
 ]).
 %% On the nodes
@@ -27,14 +26,14 @@
     has_no_neighbour_of/1,
     serve/0, sees_services_of/1, ask_service/1,
     write/2, holds/2,
-    subscriber/0, told/2,
+    subscriber/0, take_event/2,
     flood/1,
-    suspend_store/0, resume_store/1
+    suspend_gossip/0, resume_gossip/1
 ]).
 
 -define(NODES, 12).
 -define(ACTIVE, 3).
-%% Generous: what is measured elsewhere is only waited for here.
+%% Generous: this suite does not measure time.
 -define(WAIT_MS, 60000).
 -define(SHUFFLE_MS, 1000).
 
@@ -47,18 +46,18 @@ all() ->
 groups() ->
     [
         {twelve, [], [
-            all_know_all_and_the_views_stay_small,
-            a_service_of_a_member_that_is_no_neighbour_is_found_and_asked,
-            a_node_that_leaves_is_told_of_and_returns,
-            a_third_is_killed_and_the_views_of_the_living_are_full_again,
+            all_nodes_see_all_members_and_the_views_stay_small,
+            a_service_of_a_non_neighbour_is_found_and_called,
+            a_node_that_leaves_is_reported_and_can_rejoin,
+            views_fill_again_after_a_third_of_the_nodes_is_killed,
             a_busy_partition_heals_by_itself,
-            a_rolling_restart_loses_nobody_no_service_and_no_value,
-            a_vm_whose_events_nobody_takes_leaves_and_returns
+            a_rolling_restart_loses_no_member_service_or_value,
+            a_node_that_does_not_read_its_events_is_down_until_it_resumes
         ]}
     ].
 
 init_per_group(twelve, Config) ->
-    %% this process ends before the first case begins
+    %% the cluster needs an owner, because this process exits before the first case
     Owner = spawn(fun() ->
         receive
             stop -> ok
@@ -73,7 +72,7 @@ end_per_group(twelve, Config) ->
     ok = barrel_p2p_test_cluster:stop(?config(cluster, Config)),
     ?config(owner, Config) ! stop.
 
-%% Periods that make what takes minutes in production take seconds.
+%% Short periods, so that what takes minutes in production takes seconds.
 env() ->
     [
         {active_size, ?ACTIVE},
@@ -83,7 +82,7 @@ env() ->
         {keep_alive_ms, 500},
         {idle_timeout_ms, 3000},
         {drain_timeout_ms, 5000},
-        %% in memory only: what one loses it has from the others
+        %% not persisted: a restarted node gets the entries from the others
         {replicated_maps, [{restarts, #{}}, {halves, #{}}]}
     ].
 
@@ -91,9 +90,9 @@ env() ->
 %%% Cases
 %%%===================================================================
 
-all_know_all_and_the_views_stay_small(Config) ->
+all_nodes_see_all_members_and_the_views_stay_small(Config) ->
     Cluster = ?config(cluster, Config),
-    Nodes = whole(Cluster),
+    Nodes = await_all_members(Cluster),
     await_full_views(Cluster),
     [
         begin
@@ -106,61 +105,61 @@ all_know_all_and_the_views_stay_small(Config) ->
      || Node <- Nodes
     ].
 
-a_service_of_a_member_that_is_no_neighbour_is_found_and_asked(Config) ->
+a_service_of_a_non_neighbour_is_found_and_called(Config) ->
     Cluster = ?config(cluster, Config),
-    [First | _] = Nodes = whole(Cluster),
+    [First | _] = Nodes = await_all_members(Cluster),
     serve(Cluster, Nodes),
     await_services(Cluster, Nodes, Nodes),
     [Far | _] = (Nodes -- [First]) -- on(Cluster, First, active_view),
     ?assertEqual({answer_of, Far}, barrel_p2p_test_cluster:call(Cluster, First, ?MODULE, ask_service, [Far])),
     ?assertEqual([Far], barrel_p2p_test_cluster:call(Cluster, First, erlang, nodes, [])).
 
-a_node_that_leaves_is_told_of_and_returns(Config) ->
+a_node_that_leaves_is_reported_and_can_rejoin(Config) ->
     Cluster = ?config(cluster, Config),
-    [First, Leaver | _] = Nodes = whole(Cluster),
+    [First, Leaver | _] = Nodes = await_all_members(Cluster),
     Subscriber = subscribe(Cluster, First),
     Own = subscribe(Cluster, Leaver),
     ok = on(Cluster, Leaver, leave),
-    await_told(Cluster, Leaver, Own, left),
-    await_told(Cluster, First, Subscriber, {node_down, Leaver, left}),
+    assert_event(Cluster, Leaver, Own, left),
+    assert_event(Cluster, First, Subscriber, {node_down, Leaver, left}),
     {[], []} = {on(Cluster, Leaver, active_view), on(Cluster, Leaver, passive_view)},
     ok = barrel_p2p_test_cluster:await_members(Cluster, Nodes -- [Leaver], ?WAIT_MS),
     await_services(Cluster, Nodes -- [Leaver], Nodes -- [Leaver]),
     ok = barrel_p2p_test_cluster:call(Cluster, Leaver, barrel_p2p, join, [First]),
-    await_told(Cluster, Leaver, Own, joined),
-    await_told(Cluster, First, Subscriber, {node_up, Leaver}),
-    Nodes = whole(Cluster),
-    %% what runs there is still registered there
+    assert_event(Cluster, Leaver, Own, joined),
+    assert_event(Cluster, First, Subscriber, {node_up, Leaver}),
+    Nodes = await_all_members(Cluster),
+    %% its services are registered again
     await_services(Cluster, Nodes, Nodes).
 
-a_third_is_killed_and_the_views_of_the_living_are_full_again(Config) ->
+views_fill_again_after_a_third_of_the_nodes_is_killed(Config) ->
     Cluster = ?config(cluster, Config),
-    Nodes = whole(Cluster),
-    {Dead, [Witness | _] = Living} = lists:split(?NODES div 3, Nodes),
+    Nodes = await_all_members(Cluster),
+    {Dead, [Witness | _] = Running} = lists:split(?NODES div 3, Nodes),
     Subscriber = subscribe(Cluster, Witness),
     ok = barrel_p2p_test_cluster:kill_node(Cluster, Dead),
     Killed = erlang:monotonic_time(millisecond),
     await_full_views(Cluster),
     Full = erlang:monotonic_time(millisecond) - Killed,
-    [await_told(Cluster, Witness, Subscriber, {node_down, Node, unreachable}) || Node <- Dead],
-    ok = barrel_p2p_test_cluster:await_members(Cluster, Living, ?WAIT_MS),
-    await_services(Cluster, Living, Living),
+    [assert_event(Cluster, Witness, Subscriber, {node_down, Node, unreachable}) || Node <- Dead],
+    ok = barrel_p2p_test_cluster:await_members(Cluster, Running, ?WAIT_MS),
+    await_services(Cluster, Running, Running),
     Right = erlang:monotonic_time(millisecond) - Killed,
     %% the same names at other ports
     ok = barrel_p2p_test_cluster:restart_node(Cluster, Dead),
-    [await_told(Cluster, Witness, Subscriber, {node_up, Node}) || Node <- Dead],
-    Nodes = whole(Cluster),
-    %% what ran there before does not run now
-    await_services(Cluster, Nodes, Living),
+    [assert_event(Cluster, Witness, Subscriber, {node_up, Node}) || Node <- Dead],
+    Nodes = await_all_members(Cluster),
+    %% the services of the previous incarnations are gone
+    await_services(Cluster, Nodes, Running),
     serve(Cluster, Dead),
     await_services(Cluster, Nodes, Nodes),
     {comment, io_lib:format("views full ~b ms after the kill, services right ~b ms (shuffle period ~b ms)", [Full, Right, ?SHUFFLE_MS])}.
 
-%% Both halves forget the neighbours that they cannot reach, talk among themselves, and find
-%% each other again when they can. Of what both wrote the last is left.
+%% Both halves drop their unreachable neighbours, keep broadcasting, and merge when the partition heals. For a key that
+%% both wrote, the last write wins.
 a_busy_partition_heals_by_itself(Config) ->
     Cluster = ?config(cluster, Config),
-    Nodes = whole(Cluster),
+    Nodes = await_all_members(Cluster),
     {Left, Right} = lists:split(?NODES div 2, Nodes),
     Before = #{disputed => before, removed_left => before, removed_right => before, untouched => before},
     write(Cluster, hd(Nodes), halves, Before),
@@ -170,30 +169,30 @@ a_busy_partition_heals_by_itself(Config) ->
     [await(Cluster, Node, {?MODULE, has_no_neighbour_of, [Nodes -- Half]}) || Half <- [Left, Right], Node <- Half],
     [await_services(Cluster, Half, Half) || Half <- [Left, Right]],
     [?assertEqual(ok, barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, flood, [100])) || Node <- Nodes],
-    %% the right half writes when all of the left have written
-    OfLeft = write_apart(Cluster, Left, left, removed_left, Before),
-    OfRight = write_apart(Cluster, Right, right, removed_right, Before),
+    %% the right half writes after the left half
+    OfLeft = write_in_half(Cluster, Left, left, removed_left, Before),
+    OfRight = write_in_half(Cluster, Right, right, removed_right, Before),
     ok = barrel_p2p_test_cluster:heal(Cluster),
-    Nodes = whole(Cluster),
+    Nodes = await_all_members(Cluster),
     await_services(Cluster, Nodes, Nodes),
     Both = maps:merge(OfLeft, OfRight),
     await_values(Cluster, Nodes, halves, maps:without([removed_left, removed_right], Both)),
     await_full_views(Cluster).
 
-a_rolling_restart_loses_nobody_no_service_and_no_value(Config) ->
+a_rolling_restart_loses_no_member_service_or_value(Config) ->
     Cluster = ?config(cluster, Config),
-    Nodes = whole(Cluster),
+    Nodes = await_all_members(Cluster),
     Values = maps:from_list([{{Node, N}, first} || Node <- Nodes, N <- lists:seq(1, 20)]),
     [write(Cluster, Node, restarts, own(Node, Values)) || Node <- Nodes],
     await_values(Cluster, Nodes, restarts, Values),
     All = lists:foldl(
         fun(Node, Expected) ->
             ok = barrel_p2p_test_cluster:restart_node(Cluster, Node),
-            Nodes = whole(Cluster),
-            %% those of all others have stayed
+            Nodes = await_all_members(Cluster),
+            %% the services of all other nodes remain
             await_services(Cluster, Nodes, Nodes -- [Node]),
             serve(Cluster, [Node]),
-            %% values belong to nobody; what it writes now wins against what it wrote before
+            %% map entries survive their writer's restart, and its new writes win over its old ones
             await_values(Cluster, Nodes, restarts, Expected),
             Again = #{{Node, 1} => second},
             write(Cluster, Node, restarts, Again),
@@ -207,21 +206,21 @@ a_rolling_restart_loses_nobody_no_service_and_no_value(Config) ->
     await_services(Cluster, Nodes, Nodes),
     await_full_views(Cluster).
 
-%% A VM in which nobody takes events looks dead, whatever its native threads do, and is back when
-%% somebody takes them.
-a_vm_whose_events_nobody_takes_leaves_and_returns(Config) ->
+%% A node whose gossip process does not read its events appears dead, although its native threads run. It returns when
+%% the process resumes.
+a_node_that_does_not_read_its_events_is_down_until_it_resumes(Config) ->
     Cluster = ?config(cluster, Config),
-    [Witness, Stuck | _] = Nodes = whole(Cluster),
+    [Witness, Stuck | _] = Nodes = await_all_members(Cluster),
     Subscriber = subscribe(Cluster, Witness),
-    Suspender = barrel_p2p_test_cluster:call(Cluster, Stuck, ?MODULE, suspend_store, []),
-    %% something that it has to be told
+    Suspender = barrel_p2p_test_cluster:call(Cluster, Stuck, ?MODULE, suspend_gossip, []),
+    %% give the node an event to deliver
     ok = barrel_p2p_test_cluster:call(Cluster, Witness, barrel_p2p_plumtree, broadcast, [clusters, wake_up]),
-    await_told(Cluster, Witness, Subscriber, {node_down, Stuck, unreachable}),
+    assert_event(Cluster, Witness, Subscriber, {node_down, Stuck, unreachable}),
     ok = barrel_p2p_test_cluster:await_members(Cluster, Nodes -- [Stuck], ?WAIT_MS),
     await_services(Cluster, Nodes -- [Stuck], Nodes -- [Stuck]),
-    ok = barrel_p2p_test_cluster:call(Cluster, Stuck, ?MODULE, resume_store, [Suspender]),
-    await_told(Cluster, Witness, Subscriber, {node_up, Stuck}),
-    Nodes = whole(Cluster),
+    ok = barrel_p2p_test_cluster:call(Cluster, Stuck, ?MODULE, resume_gossip, [Suspender]),
+    assert_event(Cluster, Witness, Subscriber, {node_up, Stuck}),
+    Nodes = await_all_members(Cluster),
     await_services(Cluster, Nodes, Nodes).
 
 twenty_nodes_join_at_once_through_one_contact(Config) ->
@@ -232,8 +231,8 @@ twenty_nodes_join_at_once_through_one_contact(Config) ->
     Join = fun(Node) ->
         barrel_p2p_test_cluster:call(Cluster, Node, barrel_p2p, join, [Seed, #{await => ?WAIT_MS}])
     end,
-    ?assertEqual([ok || _ <- Others], cluster:at_once([fun() -> Join(Node) end || Node <- Others])),
-    Nodes = whole(Cluster),
+    ?assertEqual([ok || _ <- Others], cluster:parallel([fun() -> Join(Node) end || Node <- Others])),
+    Nodes = await_all_members(Cluster),
     await_full_views(Cluster),
     ok = barrel_p2p_test_cluster:stop(Cluster).
 
@@ -241,8 +240,8 @@ twenty_nodes_join_at_once_through_one_contact(Config) ->
 %%% Steps
 %%%===================================================================
 
-%% Waits until all see all; answers them.
-whole(Cluster) ->
+%% Waits until every node sees all nodes as members. Returns the nodes.
+await_all_members(Cluster) ->
     Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     ?assertEqual(ok, barrel_p2p_test_cluster:await_members(Cluster, Nodes, ?WAIT_MS)),
     Nodes.
@@ -256,24 +255,24 @@ await(Cluster, Node, Condition) ->
 serve(Cluster, Nodes) ->
     [?assertEqual(ok, barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, serve, [])) || Node <- Nodes].
 
-%% These nodes see the services of those, and no others.
+%% Waits until each of `Nodes' sees exactly the services of the nodes `Of'.
 await_services(Cluster, Nodes, Of) ->
     [await(Cluster, Node, {?MODULE, sees_services_of, [Of]}) || Node <- Nodes].
 
 write(Cluster, Node, Map, Values) ->
     ?assertEqual(ok, barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, write, [Map, maps:to_list(Values)])).
 
-%% Each of these nodes holds these values, and no others.
+%% Waits until the map on each node holds exactly `Values'.
 await_values(Cluster, Nodes, Map, Values) ->
     [await(Cluster, Node, {?MODULE, holds, [Map, Values]}) || Node <- Nodes].
 
 own(Node, Values) ->
     maps:filter(fun({Writer, _}, _) -> Writer =:= Node end, Values).
 
-%% A half writes: each node a key of its own, one that both halves write, and one removal.
-write_apart(Cluster, Half, Side, Removed, Before) ->
-    Own = maps:from_list([{{written_apart, Node}, Side} || Node <- Half]),
-    [write(Cluster, Node, halves, maps:with([{written_apart, Node}], Own)) || Node <- Half],
+%% Writes in one half: one key per node, one key that both halves write, and one removal.
+write_in_half(Cluster, Half, Side, Removed, Before) ->
+    Own = maps:from_list([{{written_in_half, Node}, Side} || Node <- Half]),
+    [write(Cluster, Node, halves, maps:with([{written_in_half, Node}], Own)) || Node <- Half],
     Values = maps:merge(Before, Own#{disputed => Side}),
     write(Cluster, lists:last(Half), halves, #{disputed => Side}),
     ?assertEqual(ok, barrel_p2p_test_cluster:call(Cluster, hd(Half), barrel_p2p, map_remove, [halves, Removed])),
@@ -281,24 +280,24 @@ write_apart(Cluster, Half, Side, Removed, Before) ->
     await_values(Cluster, Half, halves, Left),
     Left.
 
-%% Full as far as nobody has to be put out for it: who lacks a neighbour is one already of all
-%% others that do. None of the dead is in a view, none has too many, and all hang together.
+%% Views are full when none can grow without evicting a neighbour: the nodes with a free slot are all neighbours of
+%% each other. In addition, no view contains a dead node or is too large, and the overlay is connected.
 await_full_views(Cluster) ->
-    Living = barrel_p2p_test_cluster:running(Cluster),
-    Look = fun() ->
-        Views = maps:from_list([{Node, on(Cluster, Node, active_view)} || Node <- Living]),
-        is_full(Living, Views) orelse Views
+    Running = barrel_p2p_test_cluster:running(Cluster),
+    Check = fun() ->
+        Views = maps:from_list([{Node, on(Cluster, Node, active_view)} || Node <- Running]),
+        is_full(Running, Views) orelse Views
     end,
-    case cluster:poll(Look, ?WAIT_MS, 200) of
+    case cluster:poll(Check, ?WAIT_MS, 200) of
         true -> ok;
         {late, Views} -> ct:fail({views, Views})
     end.
 
-is_full([First | _] = Living, Views) ->
-    Lacking = [Node || Node <- Living, length(maps:get(Node, Views)) < ?ACTIVE],
-    lists:all(fun(View) -> length(View) =< ?ACTIVE andalso View -- Living =:= [] end, maps:values(Views)) andalso
+is_full([First | _] = Running, Views) ->
+    Lacking = [Node || Node <- Running, length(maps:get(Node, Views)) < ?ACTIVE],
+    lists:all(fun(View) -> length(View) =< ?ACTIVE andalso View -- Running =:= [] end, maps:values(Views)) andalso
         lists:all(fun(Node) -> Lacking -- [Node | maps:get(Node, Views)] =:= [] end, Lacking) andalso
-        lists:sort(reached([First], Views, [])) =:= Living.
+        lists:sort(reached([First], Views, [])) =:= Running.
 
 reached([], _Views, Seen) ->
     Seen;
@@ -311,8 +310,8 @@ reached([Node | Rest], Views, Seen) ->
 subscribe(Cluster, Node) ->
     barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, subscriber, []).
 
-await_told(Cluster, Node, Subscriber, Event) ->
-    ?assertEqual(ok, barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, told, [Subscriber, Event])).
+assert_event(Cluster, Node, Subscriber, Event) ->
+    ?assertEqual(ok, barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, take_event, [Subscriber, Event])).
 
 %%%===================================================================
 %%% On the nodes
@@ -359,23 +358,23 @@ holds(Map, Expected) ->
         Others -> #{not_here => maps:to_list(Expected) -- maps:to_list(Others), not_expected => maps:to_list(Others) -- maps:to_list(Expected)}
     end.
 
-%% A process that keeps what it is told.
+%% Spawns a subscriber that stores its events.
 subscriber() ->
-    Pid = spawn(fun() -> keep([]) end),
+    Pid = spawn(fun() -> store_events([]) end),
     ok = barrel_p2p:subscribe(Pid),
     Pid.
 
-keep(Events) ->
+store_events(Events) ->
     receive
         {barrel_p2p_event, Event} ->
-            keep([Event | Events]);
+            store_events([Event | Events]);
         {wanted, Event, From} ->
             Left = await_event(lists:member(Event, Events), Event, Events),
             From ! {self(), Event},
-            keep(Left)
+            store_events(Left)
     end.
 
-%% It is told once to who asks.
+%% Each event satisfies only one request.
 await_event(true, Event, Events) ->
     lists:delete(Event, Events);
 await_event(false, Event, Events) ->
@@ -384,14 +383,14 @@ await_event(false, Event, Events) ->
         {barrel_p2p_event, Other} -> await_event(false, Event, [Other | Events])
     end.
 
-told(Subscriber, Event) ->
+take_event(Subscriber, Event) ->
     Subscriber ! {wanted, Event, self()},
     receive
         {Subscriber, Event} -> ok
-    after ?WAIT_MS -> {not_told, Event, erlang:process_info(Subscriber, messages)}
+    after ?WAIT_MS -> {missing_event, Event, erlang:process_info(Subscriber, messages)}
     end.
 
-%% Broadcasts until so many were taken; others may be refused, when much waits.
+%% Broadcasts until N messages were accepted. Retries while the queue is full.
 flood(0) ->
     ok;
 flood(N) ->
@@ -400,8 +399,8 @@ flood(N) ->
         {error, busy} -> flood(N)
     end.
 
-%% Who suspends a process must live as long as it is to stand still.
-suspend_store() ->
+%% A suspension ends when the suspending process exits, so that process stays alive.
+suspend_gossip() ->
     Self = self(),
     Pid = spawn(fun() ->
         true = erlang:suspend_process(whereis(barrel_p2p_gossip)),
@@ -416,7 +415,7 @@ suspend_store() ->
         {Pid, suspended} -> Pid
     end.
 
-resume_store(Pid) ->
+resume_gossip(Pid) ->
     Pid ! {resume, self()},
     receive
         {Pid, resumed} -> ok

@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% What earlier releases promised: their data opens, their interface is there, and their nodes take part.
-%%% The cases of the group `released' need a build of the release, which `make compat' makes and names in
-%%% BARREL_P2P_RELEASED; elsewhere they are skipped.
+%%% Compatibility with the earlier release: its data opens, its API exists, and its nodes work with current ones. The
+%%% group `released' needs a build of the release, which `make compat' creates and passes in BARREL_P2P_RELEASED.
+%%% Without it the group is skipped.
 -module(compat_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -17,12 +17,12 @@
 -export([
     released_data_opens_with_its_contents/1,
     released_functions_keys_metrics_and_commands_exist/1,
-    public_functions_answer_as_in_the_release/1,
+    public_functions_return_the_same_as_in_the_release/1,
     both_versions_form_one_cluster/1,
     both_versions_see_a_key_that_they_encode_differently/1,
     a_node_is_upgraded_in_place/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
-    each_tool_talks_to_each_node/1
+    each_tool_version_works_with_each_node_version/1
 ]).
 %% Runs on the nodes
 -export([squares/0, square/2]).
@@ -43,12 +43,12 @@ all() ->
 groups() ->
     [
         {released, [], [
-            public_functions_answer_as_in_the_release,
+            public_functions_return_the_same_as_in_the_release,
             both_versions_form_one_cluster,
             both_versions_see_a_key_that_they_encode_differently,
             a_node_is_upgraded_in_place,
             a_late_key_directory_is_accepted_by_a_released_node,
-            each_tool_talks_to_each_node
+            each_tool_version_works_with_each_node_version
         ]}
     ].
 
@@ -70,7 +70,7 @@ end_per_testcase(_Case, Config) ->
     cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
-%%% Cases that need nothing
+%%% Cases that need no build of the release
 %%%===================================================================
 
 released_data_opens_with_its_contents(Config) ->
@@ -98,13 +98,13 @@ released_data_opens_with_its_contents(Config) ->
      || {Key, Value} <- prices()
     ],
     ?assertEqual([], cluster:call(Keeper, barrel_p2p, map_keys, [empty])),
-    %% each knows the other by the key that it pinned
+    %% the nodes trust each other by the pinned keys
     Other = cluster:start(Cluster, other, Options),
     ?assertEqual({ok, OtherKey}, cluster:call(Other, barrel_p2p_dist_auth, get_public_key, [])),
     ok = cluster:call(Other, barrel_p2p, join, [Keeper, #{await => ?WAIT_MS}]),
     await_members([Keeper, Other]),
     cluster:await(Other, fun() -> length(barrel_p2p:map_keys(prices)) =:= length(prices()) end, ?WAIT_MS),
-    %% a removal reaches what the old file holds, and stays
+    %% removing an entry of the old file works and survives a restart
     ok = cluster:call(Other, barrel_p2p, map_remove, [prices, {n, 51}]),
     cluster:await(Keeper, fun() -> barrel_p2p:map_get(prices, {n, 51}) =:= not_found end, ?WAIT_MS),
     Again = cluster:restart(Cluster, Keeper),
@@ -130,27 +130,27 @@ released_functions_keys_metrics_and_commands_exist(Config) ->
     Table = [{element(1, Command), element(2, Command)} || Command <- barrel_p2p_admin_commands:table()],
     ?assertEqual([], [
         Command
-     || {Name, Arguments} = Command <- Commands, not takes(string:lexemes(Arguments, " "), lists:keyfind(Name, 1, Table))
+     || {Name, Arguments} = Command <- Commands, not accepts_arguments(string:lexemes(Arguments, " "), lists:keyfind(Name, 1, Table))
     ]).
 
 %% Whether a command still takes these arguments; further ones must be optional, as flags are.
-takes(_Released, false) ->
+accepts_arguments(_Released, false) ->
     false;
-takes(Released, {_Name, Arguments}) ->
-    Today = [
+accepts_arguments(Released, {_Name, Arguments}) ->
+    Current = [
         case Argument of
             {optional, Word} -> "[" ++ string:uppercase(atom_to_list(Word)) ++ "]";
             Word -> string:uppercase(atom_to_list(Word))
         end
      || Argument <- Arguments, not is_tuple(Argument) orelse element(1, Argument) =/= flag
     ],
-    lists:prefix(Released, Today) andalso lists:all(fun(Word) -> hd(Word) =:= $[ end, lists:nthtail(length(Released), Today)).
+    lists:prefix(Released, Current) andalso lists:all(fun(Word) -> hd(Word) =:= $[ end, lists:nthtail(length(Released), Current)).
 
 %%%===================================================================
 %%% Cases with nodes of the release
 %%%===================================================================
 
-public_functions_answer_as_in_the_release(Config) ->
+public_functions_return_the_same_as_in_the_release(Config) ->
     #{functions := Modules} = ?config(api, Config),
     [Old, New] = [
         begin
@@ -200,7 +200,7 @@ both_versions_form_one_cluster(Config) ->
             Reader = spawn(fun() ->
                 ok = barrel_p2p_plumtree:subscribe(self(), From),
                 Caller ! subscribed,
-                receive {plumtree_broadcast, {From, Payload}} -> barrel_p2p:register_name({heard, From, To}, self()), Payload end,
+                receive {plumtree_broadcast, {From, Payload}} -> barrel_p2p:register_name({received, From, To}, self()), Payload end,
                 receive stop -> ok end
             end),
             receive subscribed -> Reader end
@@ -209,10 +209,10 @@ both_versions_form_one_cluster(Config) ->
     ],
     _ = [ok = cluster:call(From, barrel_p2p_plumtree, broadcast, [From, #{text => <<"news">>}]) || From <- [O1, N1]],
     _ = [
-        cluster:await(N2, fun() -> barrel_p2p:whereis_name({heard, From, To}) =/= undefined end, ?WAIT_MS)
+        cluster:await(N2, fun() -> barrel_p2p:whereis_name({received, From, To}) =/= undefined end, ?WAIT_MS)
      || {From, To} <- [{O1, N1}, {N1, O1}]
     ],
-    %% a new key of either is followed by the others, and a good-bye is understood
+    %% the other nodes accept a key rotation and an orderly stop of either version
     _ = [
         begin
             {ok, _} = cluster:call(Node, barrel_p2p_rotate, rotate_identity, []),
@@ -225,7 +225,7 @@ both_versions_form_one_cluster(Config) ->
     ok = cluster:stop(N2, init_stop),
     await_members([O1, N1]).
 
-%% On OTP 26 and newer the release encodes some keys in another order. Here it is told to.
+%% On OTP 26 and newer the release encodes some map keys in another order. This case forces that order.
 both_versions_see_a_key_that_they_encode_differently(Config) ->
     Cluster = ?config(cluster, Config),
     [Old, New] = [cluster:start(Cluster, Name, Options) || {Name, Options} <- [{old, old(Config)}, {new, new()}]],
@@ -238,7 +238,7 @@ both_versions_see_a_key_that_they_encode_differently(Config) ->
         Map = barrel_p2p_nif:map_id(<<"shared">>),
         ok = barrel_p2p_store:write(fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Bytes, term_to_binary(Value)) end)
     end,
-    %% what comes behind a change shows that the change has been applied to its end
+    %% a later marker shows that the change before it is fully applied
     Sees = fun(Node, Other, Expected) ->
         Marker = {marker, erlang:unique_integer()},
         ok = cluster:call(Other, barrel_p2p, map_put, [shared, Marker, 1]),
@@ -269,7 +269,7 @@ a_node_is_upgraded_in_place(Config) ->
     A = cluster:start(Cluster, a, maps:merge(new(), Env)),
     ?assertEqual({ok, Key}, cluster:call(A, barrel_p2p_dist_auth, get_public_key, [])),
     ?assertEqual(Squares, lists:sort(cluster:call(A, barrel_p2p, map_to_list, [kept]))),
-    %% it comes back to its neighbour by itself
+    %% the node rejoins its neighbour by itself
     await_members([A, B]),
     ok = cluster:call(A, barrel_p2p, map_put, [kept, 1, new]),
     cluster:await(B, fun() -> barrel_p2p:map_get(kept, 1) =:= {ok, new} end, ?WAIT_MS),
@@ -278,8 +278,8 @@ a_node_is_upgraded_in_place(Config) ->
     await_members([A, B]),
     ?assertEqual([{1, new} | Squares], lists:sort(cluster:call(B, barrel_p2p, map_to_list, [kept]))).
 
-%% `config/runtime.exs' names a key directory that the node did not have before: it is another identity from then on. The
-%% released node refuses it, and the command in its log works.
+%% `config/runtime.exs' sets a new key directory, which gives the node a new identity. The released node refuses it,
+%% and the command that its log suggests works.
 a_late_key_directory_is_accepted_by_a_released_node(Config) ->
     Cluster = ?config(cluster, Config),
     Old = cluster:start(Cluster, old, old(Config)),
@@ -287,7 +287,7 @@ a_late_key_directory_is_accepted_by_a_released_node(Config) ->
     ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
     await_members([New, Old]),
     ok = cluster:stop(New, init_stop),
-    New = cluster:restart(Cluster, New, #{start_app => false, fleeting => true}),
+    New = cluster:restart(Cluster, New, #{start_app => false, key_in_memory => true}),
     ?assertEqual(pong, cluster:ping(New, Old)),
     Keys = filename:join(cluster:dir(Cluster), "late"),
     ok = cluster:call(New, application, set_env, [barrel_p2p, auth_key_dir, Keys]),
@@ -295,7 +295,7 @@ a_late_key_directory_is_accepted_by_a_released_node(Config) ->
     {ok, Key} = file:read_file(filename:join(Keys, "node.pub")),
     ?assertEqual({ok, Key}, cluster:call(New, barrel_p2p_dist_auth, get_public_key, [])),
     ?assertEqual(pang, cluster:ping(New, Old)),
-    Refusal = cluster:await_log(Old, cluster:says([atom_to_list(New), "pinned to another key", "store_key"]), ?WAIT_MS),
+    Refusal = cluster:await_log(Old, cluster:has_text([atom_to_list(New), "pinned to another key", "store_key"]), ?WAIT_MS),
     Text = unicode:characters_to_list(logger_formatter:format(Refusal, #{single_line => true})),
     {match, [Hex]} = re:run(Text, "barrel_p2p_dist_keys:store_key\\('new@127.0.0.1', binary:decode_hex\\(<<\"([0-9a-f]+)\">>\\)\\)", [
         {capture, all_but_first, binary}
@@ -304,8 +304,8 @@ a_late_key_directory_is_accepted_by_a_released_node(Config) ->
     ?assertEqual(pong, cluster:ping(New, Old)),
     await_members([New, Old]).
 
-%% Programs read the JSON of the tool, so no field of it may vanish.
-each_tool_talks_to_each_node(Config) ->
+%% Programs read the tool's JSON, so no field may disappear.
+each_tool_version_works_with_each_node_version(Config) ->
     Cluster = ?config(cluster, Config),
     Runtime = string:trim(os:cmd("mktemp -d /tmp/bp2p.XXXXXX")),
     Options = #{env => [{admin_socket, true}], os_env => [{"XDG_RUNTIME_DIR", Runtime}]},

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% What `make conformance' rests on: OTP's distribution_SUITE sends raw packets through
-%%% the port of a channel, and a verdict is made of its outcome.
+%%% What `make conformance' relies on: raw packets through the port of a channel, which OTP's distribution_SUITE sends,
+%%% and the evaluation of that suite's results.
 -module(conformance_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -12,10 +12,10 @@
 -export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
 -export([
     the_port_sends_raw_packets/1,
-    raw_packets_feel_back_pressure/1,
-    a_verdict_counts_what_the_carrier_alone_fails/1,
+    raw_packets_are_subject_to_back_pressure/1,
+    only_failures_specific_to_this_carrier_count/1,
     a_run_that_dies_is_a_failure/1,
-    what_ran_is_recorded_by_case/1
+    results_are_recorded_per_case/1
 ]).
 
 -define(WAIT_MS, 20000).
@@ -23,10 +23,10 @@
 all() ->
     [
         the_port_sends_raw_packets,
-        raw_packets_feel_back_pressure,
-        a_verdict_counts_what_the_carrier_alone_fails,
+        raw_packets_are_subject_to_back_pressure,
+        only_failures_specific_to_this_carrier_count,
         a_run_that_dies_is_a_failure,
-        what_ran_is_recorded_by_case
+        results_are_recorded_per_case
     ].
 
 suite() ->
@@ -41,15 +41,15 @@ end_per_testcase(_Case, Config) ->
 the_port_sends_raw_packets(Config) ->
     [A, B] = pair(Config),
     ok = cluster:connect(A, B),
-    %% an empty packet is a tick; the channel bears it
+    %% an empty packet is a tick, and the channel stays up
     ?assert(send_raw(A, B, <<>>)),
     ?assertEqual(pong, cluster:call(A, net_adm, ping, [B])),
-    %% one that is no packet ends it at the receiver
+    %% an invalid packet makes the receiver close the channel
     ?assert(send_raw(A, B, <<131, 255>>)),
     _ = cluster:await_nodedown(A, B, ?WAIT_MS).
 
 %% A frozen receiver: the controller is busy before it has taken 64 MiB.
-raw_packets_feel_back_pressure(Config) ->
+raw_packets_are_subject_to_back_pressure(Config) ->
     [A, B] = pair(Config),
     ok = cluster:connect(A, B),
     cluster:signal(B, "STOP"),
@@ -60,26 +60,26 @@ raw_packets_feel_back_pressure(Config) ->
     end,
     ?assertEqual(pong, cluster:call(A, net_adm, ping, [B])).
 
-a_verdict_counts_what_the_carrier_alone_fails(_Config) ->
+only_failures_specific_to_this_carrier_count(_Config) ->
     Report = compiled(conformance_report),
     Tcp = [{ping, passed, 1, ""}, {slow, failed, 1, "x"}, {no_epmd, passed, 1, ""}, {big, skipped, 0, "memory"}],
     Fail = fun(Name) -> {Name, failed, 1, "x"} end,
-    Verdict = fun(Own) -> Report:unacceptable(Report:compare(Tcp, Own)) end,
-    ?assertEqual([], Verdict(Tcp)),
-    ?assertEqual([], Verdict([{ping, passed, 1, ""}, Fail(slow), Fail(no_epmd), {big, skipped, 0, ""}])),
-    ?assertEqual([ping, big], Verdict([Fail(ping), Fail(slow), Fail(no_epmd), Fail(big)])),
-    %% whatever came after the failure
-    ?assertEqual([ping], Verdict([Fail(ping) | Tcp])),
-    ?assertEqual([ping], Verdict(Tcp ++ [Fail(ping)])).
+    Unacceptable = fun(Own) -> Report:unacceptable(Report:compare(Tcp, Own)) end,
+    ?assertEqual([], Unacceptable(Tcp)),
+    ?assertEqual([], Unacceptable([{ping, passed, 1, ""}, Fail(slow), Fail(no_epmd), {big, skipped, 0, ""}])),
+    ?assertEqual([ping, big], Unacceptable([Fail(ping), Fail(slow), Fail(no_epmd), Fail(big)])),
+    %% a failure counts even if another run of the case passes
+    ?assertEqual([ping], Unacceptable([Fail(ping) | Tcp])),
+    ?assertEqual([ping], Unacceptable(Tcp ++ [Fail(ping)])).
 
 a_run_that_dies_is_a_failure(_Config) ->
     Report = compiled(conformance_report),
     Tcp = [{ping, passed, 1, ""}, {slow, failed, 1, "x"}, {big, passed, 1, ""}],
     ?assertEqual([big], Report:unacceptable(Report:compare(Tcp, [{ping, passed, 1, ""}]))),
-    %% what inet_tcp never came to counts as well
+    %% a failure also counts if the case did not run on inet_tcp
     ?assertEqual([ping], Report:unacceptable(Report:compare([], [{ping, failed, 1, "x"}]))).
 
-what_ran_is_recorded_by_case(Config) ->
+results_are_recorded_per_case(Config) ->
     Events = compiled(conformance_events),
     File = filename:join(?config(priv_dir, Config), "results"),
     {ok, Empty} = Events:init([File]),
@@ -106,7 +106,7 @@ what_ran_is_recorded_by_case(Config) ->
         [{Name, Outcome} || {Name, Outcome, _, _} <- Rows]
     ).
 
-%% The tools of `make conformance' are no part of the library, so nobody compiled them.
+%% The modules of `make conformance' are not part of the library, so they are compiled here.
 compiled(Module) ->
     Source = filename:join([elsewhere:source_root(), "tools", "conformance", atom_to_list(Module) ++ ".erl"]),
     {ok, Module, Code} = compile:file(Source, [binary, return_errors]),
@@ -124,7 +124,7 @@ port_to(Node) ->
 
 %% How many packets of 1 MiB, each a message to an unregistered name, the port takes before it is busy.
 send_until_blocked(Node) ->
-    <<131, RegSend/binary>> = term_to_binary({6, self(), '', nobody}),
+    <<131, RegSend/binary>> = term_to_binary({6, self(), '', unregistered}),
     <<131, Message/binary>> = term_to_binary(binary:copy(<<0>>, 1 bsl 20)),
     Send = fun(_) -> port_command(port_to(Node), [131, $D, 0, RegSend, Message], [nosuspend]) end,
     length(lists:takewhile(Send, lists:seq(1, 64))).

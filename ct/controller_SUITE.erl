@@ -113,7 +113,7 @@ a_message_just_before_a_halt_arrives(Config) ->
         begin
             Node = cluster:start(?config(cluster, Config), Name, #{}),
             ok = cluster:connect(A, Node),
-            ok = cluster:introduced(A, Node),
+            ok = cluster:await_rpc_hello(A, Node),
             Halt = fun() -> Receiver ! Name, erlang:port_info(controller(A), output), halt() end,
             ok = cluster:stop(Node, {mfa, erlang, apply, [Halt, []]}),
             connection_closed = cluster:await_nodedown(A, Node, ?WAIT_MS)
@@ -175,7 +175,8 @@ channels_that_end_while_they_poll_leave_no_descriptor(Config) ->
     true = cluster:await(A, fun() -> Count() =:= Before end, ?WAIT_MS),
     ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(A)]).
 
-%% The socket changes its watcher again and again, while statistics compete for the locks of the links.
+%% The socket moves repeatedly between the I/O thread and the schedulers, while statistics calls compete for the link
+%% locks.
 calls_and_bulk_on_several_links_keep_their_order(Config) ->
     [A | Peers] = start(Config, [a, b, c, d], #{env => [{native_threads, 2}]}),
     Statistics = cluster:run(A, fun() -> spawn(fun Ask() -> _ = barrel_p2p_endpoint:links(), Ask() end) end),
@@ -189,7 +190,7 @@ calls_and_bulk_on_several_links_keep_their_order(Config) ->
         Round = lists:duplicate(300, [16]) ++ [[16, 4000, 4096, 70000, 16, 1000000, 16]],
         lists:foreach(Exchange, lists:append(lists:duplicate(10, Round)))
     end,
-    ?assertEqual([ok, ok, ok], cluster:at_once([fun() -> cluster:run(A, Talk, [Peer]) end || Peer <- Peers])),
+    ?assertEqual([ok, ok, ok], cluster:parallel([fun() -> cluster:run(A, Talk, [Peer]) end || Peer <- Peers])),
     ?assert(cluster:call(A, erlang, is_process_alive, [Statistics])).
 
 bulk_on_several_links_uses_several_threads(Config) ->
@@ -210,7 +211,7 @@ many_bulk_senders_do_not_starve_a_caller(Config) ->
     {Senders, Calls} = {32, 30},
     Overtaken = cluster:run(A, fun() ->
         {Piece, Sent} = {rand:bytes(1048576), counters:new(1, [])},
-        Send = fun Loop() -> {nobody, B} ! Piece, counters:add(Sent, 1, 1), Loop() end,
+        Send = fun Loop() -> {unregistered, B} ! Piece, counters:add(Sent, 1, 1), Loop() end,
         Pids = [spawn(Send) || _ <- lists:seq(1, Senders)],
         Echo = spawn(B, fun Loop() -> receive Pid -> Pid ! answer, Loop() end end),
         _ = [begin Echo ! self(), receive answer -> ok end end || _ <- lists:seq(1, Calls)],
@@ -249,8 +250,8 @@ the_driver_refuses_wrong_arguments(Config) ->
 %% The first node is connected to the others.
 start(Config, Names, Options) ->
     Cluster = ?config(cluster, Config),
-    [First | Others] = Nodes = cluster:at_once([fun() -> cluster:start(Cluster, Name, Options) end || Name <- Names]),
-    _ = [{ok, ok} = {cluster:connect(First, Other), cluster:introduced(First, Other)} || Other <- Others],
+    [First | Others] = Nodes = cluster:parallel([fun() -> cluster:start(Cluster, Name, Options) end || Name <- Names]),
+    _ = [{ok, ok} = {cluster:connect(First, Other), cluster:await_rpc_hello(First, Other)} || Other <- Others],
     Nodes.
 
 %% On the nodes

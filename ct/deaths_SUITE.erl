@@ -1,14 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% How a program learns that another node is gone, or was never there: every way that OTP
-%%% has, in every way that a node can go, over this carrier and over inet_tcp. Both must
-%%% give the same answers, and those are written here.
+%%% How a program detects that another node is down or unreachable. Covers every OTP mechanism and every way a node can
+%%% end, on this carrier and on inet_tcp. Both must give the results listed here.
 %%%
-%%% There is one cluster for each carrier, with a node named after it that lives through all cases
-%%% and sees others die. QUIC's idle timeout is beyond every deadline, so that both carriers have
-%%% the same means to notice: what is said, and ticks. Where a process dies without a
-%%% word, TCP hears of it from the kernel; there the idle timeout is short.
+%%% Each carrier has one cluster, with an observer node that is named after the carrier and runs through all cases.
+%%% QUIC's idle timeout is longer than every deadline, so both carriers detect a loss by the same means: an explicit
+%%% close, or ticks. The exception is a killed process, which the kernel reports to TCP peers; that case uses a short
+%%% idle timeout.
 -module(deaths_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -22,14 +21,14 @@
     a_halt_with_a_status_is_a_closed_connection/1,
     an_orderly_stop_is_a_closed_connection/1,
     a_kill_is_a_closed_connection/1,
-    a_disconnect_is_named_on_its_side_only/1,
+    disconnect_is_the_reason_on_the_calling_side_only/1,
     the_end_of_distribution_is_a_closed_connection_to_others/1,
-    a_short_stop_of_the_process_is_no_end/1,
+    a_short_stop_of_the_process_keeps_the_connection/1,
     a_long_stop_of_the_process_is_a_tick_timeout/1,
-    another_cookie_is_nobody/1,
-    a_name_that_nobody_knows_is_nobody/1,
-    a_port_where_nobody_listens_is_nobody/1,
-    a_node_that_is_not_allowed_is_nobody/1
+    a_node_with_another_cookie_is_unreachable/1,
+    an_unknown_name_is_unreachable/1,
+    a_port_without_a_listener_is_unreachable/1,
+    a_node_that_is_not_allowed_is_unreachable/1
 ]).
 %% Run on nodes
 -export([watch/1, seen/1, wait/0, attempts/1]).
@@ -37,7 +36,7 @@
 -define(CARRIERS, [inet_tcp, barrel_p2p]).
 -define(WAIT_MS, 30000).
 -define(NEVER_IDLE, [{idle_timeout_ms, 600000}]).
--define(SOON_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}]).
+-define(SHORT_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}]).
 
 suite() ->
     [{timetrap, {minutes, 3}}].
@@ -48,57 +47,57 @@ all() ->
         a_halt_with_a_status_is_a_closed_connection,
         an_orderly_stop_is_a_closed_connection,
         a_kill_is_a_closed_connection,
-        a_disconnect_is_named_on_its_side_only,
+        disconnect_is_the_reason_on_the_calling_side_only,
         the_end_of_distribution_is_a_closed_connection_to_others,
-        a_short_stop_of_the_process_is_no_end,
+        a_short_stop_of_the_process_keeps_the_connection,
         a_long_stop_of_the_process_is_a_tick_timeout,
-        another_cookie_is_nobody,
-        a_name_that_nobody_knows_is_nobody,
-        a_port_where_nobody_listens_is_nobody,
-        a_node_that_is_not_allowed_is_nobody
+        a_node_with_another_cookie_is_unreachable,
+        an_unknown_name_is_unreachable,
+        a_port_without_a_listener_is_unreachable,
+        a_node_that_is_not_allowed_is_unreachable
     ].
 
 init_per_suite(Config) ->
-    [{stages, [stage(Carrier, Config) || Carrier <- ?CARRIERS]} | Config].
+    [{setups, [start_setup(Carrier, Config) || Carrier <- ?CARRIERS]} | Config].
 
-stage(Carrier, Config) ->
+start_setup(Carrier, Config) ->
     Cluster = cluster:new(Config, atom_to_list(Carrier)),
     Opts = #{carrier => Carrier, env => ?NEVER_IDLE},
     #{carrier => Carrier, cluster => Cluster, opts => Opts, a => cluster:start(Cluster, Carrier, Opts)}.
 
 end_per_suite(Config) ->
-    lists:foreach(fun(#{cluster := Cluster}) -> cluster:stop(Cluster) end, ?config(stages, Config)).
+    lists:foreach(fun(#{cluster := Cluster}) -> cluster:stop(Cluster) end, ?config(setups, Config)).
 
 %%%===================================================================
 %%% A node ends
 %%%===================================================================
 
 a_halt_is_a_closed_connection(Config) ->
-    ends(Config, b, ?NEVER_IDLE, halt).
+    assert_exit_is_detected(Config, b, ?NEVER_IDLE, halt).
 
 a_halt_with_a_status_is_a_closed_connection(Config) ->
-    ends(Config, c, ?NEVER_IDLE, {mfa, erlang, halt, [1]}).
+    assert_exit_is_detected(Config, c, ?NEVER_IDLE, {mfa, erlang, halt, [1]}).
 
 an_orderly_stop_is_a_closed_connection(Config) ->
-    ends(Config, d, ?NEVER_IDLE, init_stop).
+    assert_exit_is_detected(Config, d, ?NEVER_IDLE, init_stop).
 
 a_kill_is_a_closed_connection(Config) ->
-    ends(Config, e, ?SOON_IDLE, sigkill).
+    assert_exit_is_detected(Config, e, ?SHORT_IDLE, sigkill).
 
-%% The one that stays sees the end, and then nobody.
-ends(Config, Name, Env, How) ->
-    on_both(Config, fun(#{a := A} = Stage) ->
-        B = start(Stage, Name, #{env => Env}),
+%% The observer sees the node go down, and later attempts to reach it fail.
+assert_exit_is_detected(Config, Name, Env, How) ->
+    on_both(Config, fun(#{a := A} = Setup) ->
+        B = start(Setup, Name, #{env => Env}),
         ok = cluster:connect(A, B),
         Watcher = watch(A, B),
         cluster:stop(B, How),
         ?assertEqual(lost(B, connection_closed), seen(A, Watcher)),
-        ?assertEqual(nobody(B), cluster:call(A, ?MODULE, attempts, [B]))
+        ?assertEqual(unreachable(B), cluster:call(A, ?MODULE, attempts, [B]))
     end).
 
-a_disconnect_is_named_on_its_side_only(Config) ->
-    on_both(Config, fun(#{a := A} = Stage) ->
-        B = start(Stage, f, #{}),
+disconnect_is_the_reason_on_the_calling_side_only(Config) ->
+    on_both(Config, fun(#{a := A} = Setup) ->
+        B = start(Setup, f, #{}),
         ok = cluster:connect(A, B),
         {AtA, AtB} = {watch(A, B), watch(B, A)},
         true = cluster:call(A, erlang, disconnect_node, [B]),
@@ -109,9 +108,9 @@ a_disconnect_is_named_on_its_side_only(Config) ->
     end).
 
 the_end_of_distribution_is_a_closed_connection_to_others(Config) ->
-    on_both(Config, fun(#{a := A, cluster := #{cookie := Cookie}} = Stage) ->
-        Nameless = start(Stage, g, #{nameless => true}),
-        {ok, _} = cluster:call(Nameless, net_kernel, start, [[name(Stage, g), shortnames]]),
+    on_both(Config, fun(#{a := A, cluster := #{cookie := Cookie}} = Setup) ->
+        Nameless = start(Setup, g, #{nameless => true}),
+        {ok, _} = cluster:call(Nameless, net_kernel, start, [[name(Setup, g), shortnames]]),
         true = cluster:call(Nameless, erlang, set_cookie, [list_to_atom(Cookie)]),
         G = cluster:call(Nameless, erlang, node, []),
         true = cluster:call(Nameless, net_kernel, connect_node, [A]),
@@ -120,42 +119,42 @@ the_end_of_distribution_is_a_closed_connection_to_others(Config) ->
         ok = cluster:call(Nameless, net_kernel, stop, []),
         ?assertEqual(lost(G, connection_closed), seen(A, AtA)),
         ?assertEqual(lost(A, net_kernel_terminated), seen(Nameless, AtG)),
-        ?assertEqual(nobody(G), cluster:call(A, ?MODULE, attempts, [G])),
+        ?assertEqual(unreachable(G), cluster:call(A, ?MODULE, attempts, [G])),
         cluster:stop(Nameless, halt)
     end).
 
 %%%===================================================================
-%%% A process stands still
+%%% A suspended OS process
 %%%===================================================================
 
-%% Silence is no end before its time: what was asked meanwhile is answered.
-a_short_stop_of_the_process_is_no_end(Config) ->
-    on_both(Config, fun(Stage) ->
-        %% ticks so often that a few of them are no long time
+%% A pause shorter than the tick time is harmless: a request sent during it is answered.
+a_short_stop_of_the_process_keeps_the_connection(Config) ->
+    on_both(Config, fun(Setup) ->
+        %% frequent ticks keep the case short
         Opts = #{kernel => [{net_tickintensity, 1000}]},
-        [B, C] = [start(Stage, Name, Opts) || Name <- [h, i]],
+        [B, C] = [start(Setup, Name, Opts) || Name <- [h, i]],
         ok = cluster:connect(B, C),
         Watcher = watch(B, C),
         ok = cluster:signal(C, "STOP"),
         Asked = cluster:run(B, fun() -> erpc_request(C) end),
-        true = ticked(B, C, 20),
+        true = await_ticks(B, C, 20),
         ok = cluster:signal(C, "CONT"),
         ?assertEqual(C, cluster:run(B, fun() -> erpc_answer(Asked) end)),
         ?assertEqual([], cluster:run(B, fun() -> so_far(Watcher) end)),
         [cluster:stop(Node, halt) || Node <- [B, C]]
     end).
 
-%% The stopped side finds out when it runs again, and both can connect.
+%% The suspended node sees the nodedown when it resumes, and the nodes can connect again.
 a_long_stop_of_the_process_is_a_tick_timeout(Config) ->
-    on_both(Config, fun(Stage) ->
+    on_both(Config, fun(Setup) ->
         Opts = #{kernel => [{net_ticktime, 4}]},
-        [B, C] = [start(Stage, Name, Opts) || Name <- [j, k]],
+        [B, C] = [start(Setup, Name, Opts) || Name <- [j, k]],
         ok = cluster:connect(B, C),
         {AtB, AtC} = {watch(B, C), watch(C, B)},
         ok = cluster:signal(C, "STOP"),
         ?assertEqual(lost(C, net_tick_timeout), seen(B, AtB)),
         ok = cluster:signal(C, "CONT"),
-        %% which of the two it hears first is a race, on any carrier
+        %% either reason may come first, on any carrier
         #{node := Info} = Seen = seen(C, AtC),
         {nodedown_reason, Reason} = lists:keyfind(nodedown_reason, 1, Info),
         ?assert(lists:member(Reason, [connection_closed, net_tick_timeout]), Reason),
@@ -165,8 +164,8 @@ a_long_stop_of_the_process_is_a_tick_timeout(Config) ->
         [cluster:stop(Node, halt) || Node <- [B, C]]
     end).
 
-%% Whether this many ticks were sent from now on.
-ticked(From, To, Count) ->
+%% Waits until `Count' more ticks were sent.
+await_ticks(From, To, Count) ->
     {ok, Before} = cluster:call(From, net_kernel, node_info, [To, out]),
     cluster:await(
         From,
@@ -178,42 +177,42 @@ ticked(From, To, Count) ->
     ).
 
 %%%===================================================================
-%%% A node was never there
+%%% Unreachable nodes
 %%%===================================================================
 
-another_cookie_is_nobody(Config) ->
-    on_both(Config, fun(#{a := A} = Stage) ->
-        B = start(Stage, l, #{cookie => "another_cookie_of_good_length"}),
+a_node_with_another_cookie_is_unreachable(Config) ->
+    on_both(Config, fun(#{a := A} = Setup) ->
+        B = start(Setup, l, #{cookie => "another_cookie_of_good_length"}),
         [cluster:forget_events(Node) || Node <- [A, B]],
-        ?assertEqual(nobody(B), cluster:call(A, ?MODULE, attempts, [B])),
-        ?assertEqual(nobody(A), cluster:call(B, ?MODULE, attempts, [A])),
-        never_met(A, B),
+        ?assertEqual(unreachable(B), cluster:call(A, ?MODULE, attempts, [B])),
+        ?assertEqual(unreachable(A), cluster:call(B, ?MODULE, attempts, [A])),
+        assert_never_connected(A, B),
         cluster:stop(B, halt)
     end).
 
-a_name_that_nobody_knows_is_nobody(Config) ->
+an_unknown_name_is_unreachable(Config) ->
     on_both(Config, fun(#{a := A}) ->
         B = sibling(A, "unknown"),
-        ?assertEqual(nobody(B), cluster:call(A, ?MODULE, attempts, [B]))
+        ?assertEqual(unreachable(B), cluster:call(A, ?MODULE, attempts, [B]))
     end).
 
-a_port_where_nobody_listens_is_nobody(Config) ->
+a_port_without_a_listener_is_unreachable(Config) ->
     Port = cluster:free_port(),
     on_both(Config, fun(#{a := A}) ->
         B = sibling(A, "absent"),
         Contact = {B, {{127, 0, 0, 1}, Port}},
         ok = cluster:call(A, application, set_env, [barrel_p2p, contact_nodes, [Contact]]),
-        ?assertEqual(nobody(B), cluster:call(A, ?MODULE, attempts, [B])),
+        ?assertEqual(unreachable(B), cluster:call(A, ?MODULE, attempts, [B])),
         ok = cluster:call(A, application, unset_env, [barrel_p2p, contact_nodes])
     end).
 
-a_node_that_is_not_allowed_is_nobody(Config) ->
-    on_both(Config, fun(Stage) ->
-        [B, C] = [start(Stage, Name, #{}) || Name <- [m, n]],
+a_node_that_is_not_allowed_is_unreachable(Config) ->
+    on_both(Config, fun(Setup) ->
+        [B, C] = [start(Setup, Name, #{}) || Name <- [m, n]],
         ok = cluster:call(B, net_kernel, allow, [[sibling(B, "friend")]]),
-        ?assertEqual(nobody(C), cluster:call(B, ?MODULE, attempts, [C])),
-        ?assertEqual(nobody(B), cluster:call(C, ?MODULE, attempts, [B])),
-        never_met(B, C),
+        ?assertEqual(unreachable(C), cluster:call(B, ?MODULE, attempts, [C])),
+        ?assertEqual(unreachable(B), cluster:call(C, ?MODULE, attempts, [B])),
+        assert_never_connected(B, C),
         [cluster:stop(Node, halt) || Node <- [B, C]]
     end).
 
@@ -221,7 +220,7 @@ sibling(Node, Name) ->
     [_, Host] = string:split(atom_to_list(Node), "@"),
     list_to_atom(Name ++ "@" ++ Host).
 
-never_met(A, B) ->
+assert_never_connected(A, B) ->
     [
         ?assertError({Missing, _, _, []}, Await(On, Of, 1))
      || {On, Of} <- [{A, B}, {B, A}],
@@ -229,10 +228,10 @@ never_met(A, B) ->
     ].
 
 %%%===================================================================
-%%% What is expected
+%%% Expected results
 %%%===================================================================
 
-%% Of a node that was connected.
+%% After the loss of a connected node.
 lost(Node, Reason) ->
     #{
         node => [{node_type, visible}, {nodedown_reason, Reason}],
@@ -246,8 +245,8 @@ lost(Node, Reason) ->
         rpc => {badrpc, nodedown}
     }.
 
-%% Of attempts to reach one.
-nobody(Node) ->
+%% For attempts to reach an unreachable node.
+unreachable(Node) ->
     #{
         connect_node => false,
         ping => pang,
@@ -267,11 +266,10 @@ nobody(Node) ->
     }.
 
 %%%===================================================================
-%%% On the nodes: who watches
+%%% On the nodes: watchers
 %%%===================================================================
 
-%% Everything at once that can tell of the end of a node: one process for each, and one
-%% that gathers.
+%% Starts one process for each mechanism that reports the loss of a node, and one that collects their results.
 watch(On, Of) ->
     cluster:call(On, ?MODULE, watch, [Of]).
 
@@ -310,7 +308,7 @@ watch(Node) ->
             end},
             {call, fun(Ready) ->
                 Ready(),
-                called(Remote)
+                call_result(Remote)
             end},
             {erpc, fun(Ready) ->
                 Request = erpc:send_request(Node, ?MODULE, wait, []),
@@ -323,9 +321,9 @@ watch(Node) ->
             end}
         ],
         Pids = [{Name, await_ready(Watch)} || {Name, Watch} <- Watches],
-        %% who was about to ask has asked, and waits
+        %% wait until every watcher has sent its request and blocks
         true = cluster:poll(fun() -> [] =:= [P || {_, P} <- Pids, process_info(P, status) =/= {status, waiting}] end, 60000, 1),
-        %% a round trip: what was asked before it has arrived
+        %% after a round trip, the earlier requests have arrived
         Node = erpc:call(Node, erlang, node, []),
         true = register(watcher(Node), self()),
         Parent ! {self(), watching},
@@ -335,7 +333,7 @@ watch(Node) ->
         {Watcher, watching} -> watcher(Node)
     end.
 
-%% By name: a node whose distribution stops has other pids.
+%% Registered by name, because pids change when the distribution stops.
 watcher(Node) ->
     list_to_atom("watcher of " ++ atom_to_list(Node)).
 
@@ -355,19 +353,19 @@ down(Monitor, Ready) ->
         {'DOWN', Monitor, process, _, Reason} -> Reason
     end.
 
-%% Answers who asks for everything when there is everything, and who asks for what there is.
-gather(Left, Seen, [_ | _] = Asking) when map_size(Left) =:= 0 ->
-    [From ! {seen, Seen} || From <- Asking];
-gather(Left, Seen, Asking) ->
+%% Replies to `all' when every result is in, and to `so_far' immediately.
+gather(Left, Seen, [_ | _] = Callers) when map_size(Left) =:= 0 ->
+    [From ! {seen, Seen} || From <- Callers];
+gather(Left, Seen, Callers) ->
     receive
         {Pid, seen, What} ->
             {Name, Others} = maps:take(Pid, Left),
-            gather(Others, Seen#{Name => What}, Asking);
+            gather(Others, Seen#{Name => What}, Callers);
         {all, From} ->
-            gather(Left, Seen, [From | Asking]);
+            gather(Left, Seen, [From | Callers]);
         {so_far, From} ->
             From ! {seen, Seen},
-            gather(Left, Seen, Asking)
+            gather(Left, Seen, Callers)
     end.
 
 seen(Watcher) ->
@@ -390,10 +388,10 @@ wait() ->
     end.
 
 %%%===================================================================
-%%% On the nodes: who tries
+%%% On the nodes: connection attempts
 %%%===================================================================
 
-%% Everything that connects by itself, each while nothing is connected.
+%% Tries every operation that connects automatically, each without an existing connection.
 attempts(Node) ->
     maps:from_list([
         {Name, attempt(Try)}
@@ -414,8 +412,8 @@ attempts(Node) ->
                     {nodedown, _} = Down -> Down
                 end
             end},
-            {call, fun() -> called({somebody, Node}) end},
-            {multi_call, fun() -> gen_server:multi_call([Node], somebody, question) end},
+            {call, fun() -> call_result({some_name, Node}) end},
+            {multi_call, fun() -> gen_server:multi_call([Node], some_name, question) end},
             {erpc, fun() -> caught(fun() -> erpc:call(Node, erlang, node, []) end) end},
             {rpc, fun() -> rpc:call(Node, erlang, node, []) end},
             {spawn_request, fun() ->
@@ -425,11 +423,11 @@ attempts(Node) ->
                 end
             end},
             {spawn, fun() -> down(monitor(process, spawn(Node, ?MODULE, wait, [])), fun() -> ok end) end},
-            {send_noconnect, fun() -> erlang:send({somebody, Node}, anything, [noconnect]) end},
+            {send_noconnect, fun() -> erlang:send({some_name, Node}, anything, [noconnect]) end},
             {disconnect, fun() -> erlang:disconnect_node(Node) end},
             {nodes, fun() -> lists:member(Node, nodes(connected)) end},
-            %% last: nobody is told when this attempt ends
-            {send, fun() -> erlang:send({somebody, Node}, anything, []) end}
+            %% last, because the end of this attempt cannot be observed
+            {send, fun() -> erlang:send({some_name, Node}, anything, []) end}
         ]
     ]).
 
@@ -441,7 +439,7 @@ attempt(Try) ->
     after ?WAIT_MS -> late
     end.
 
-called(Server) ->
+call_result(Server) ->
     try
         gen_server:call(Server, question, infinity)
     catch
@@ -455,7 +453,7 @@ caught(Fun) ->
         error:Reason -> Reason
     end.
 
-%% A process that a node of this name might have had.
+%% Builds a pid that belongs to `Node'.
 remote_pid(Node) ->
     Name = atom_to_binary(Node),
     binary_to_term(<<131, 88, 100, (byte_size(Name)):16, Name/binary, 99:32, 0:32, 77:32>>).
@@ -464,29 +462,29 @@ remote_pid(Node) ->
 %%% Internal
 %%%===================================================================
 
-%% At once: they wait more than they work.
+%% Runs the scenario on both carriers in parallel, because it mostly waits.
 on_both(Config, Scenario) ->
     Running = [
-        {Carrier, spawn_monitor(fun() -> exit({played, Scenario(Stage)}) end)}
-     || #{carrier := Carrier} = Stage <- ?config(stages, Config)
+        {Carrier, spawn_monitor(fun() -> exit({done, Scenario(Setup)}) end)}
+     || #{carrier := Carrier} = Setup <- ?config(setups, Config)
     ],
     Ends = [
         receive
-            {'DOWN', Monitor, process, Pid, {played, _}} -> {Carrier, ok};
+            {'DOWN', Monitor, process, Pid, {done, _}} -> {Carrier, ok};
             {'DOWN', Monitor, process, Pid, Reason} -> {Carrier, Reason}
         end
      || {Carrier, {Pid, Monitor}} <- Running
     ],
     ?assertEqual([{Carrier, ok} || Carrier <- ?CARRIERS], Ends).
 
-start(#{cluster := Cluster, opts := Opts} = Stage, Name, More) ->
-    cluster:start(Cluster, name(Stage, Name), maps:merge(Opts, More)).
+start(#{cluster := Cluster, opts := Opts} = Setup, Name, More) ->
+    cluster:start(Cluster, name(Setup, Name), maps:merge(Opts, More)).
 
-%% Nodes of both clusters live at once.
+%% Both clusters run at the same time, so their node names must differ.
 name(#{carrier := Carrier}, Name) ->
     list_to_atom(lists:concat([Name, "_", Carrier])).
 
-%% A call in flight outlives the process that made it only in a process of its own.
+%% A separate process holds the request, so that it outlives the caller.
 erpc_request(Node) ->
     Parent = self(),
     Pid = spawn(fun() ->

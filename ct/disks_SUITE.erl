@@ -1,9 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Disks that are full, read-only, or lose a directory, below a node that runs and below
-%%% one that starts. What needs nothing new from the disk goes on; what does is refused by name;
-%%% nothing half written is left. The disk is a small file system of its own, so these need root.
+%%% Disks that are full, read-only or lose a directory, under a running node and under a booting one. Operations that
+%%% need no write continue, the others fail with an error that names the path, and no partial file is left. The disk is
+%%% a small mounted file system, so the cases need root.
 -module(disks_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,11 +13,11 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    a_disk_that_fills_keeps_nobody_out/1,
-    a_disk_that_becomes_read_only_keeps_nobody_out/1,
+    a_full_disk_blocks_no_peer/1,
+    a_read_only_disk_blocks_no_peer/1,
     a_node_does_not_start_on_a_full_disk_and_keeps_its_identity/1,
     a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity/1,
-    a_key_directory_that_is_lost_is_an_identity_that_is_lost/1,
+    losing_the_key_directory_loses_the_identity/1,
     a_discovery_directory_on_a_full_disk_leaves_the_node_working/1
 ]).
 
@@ -28,11 +28,11 @@ suite() ->
 
 all() ->
     [
-        a_disk_that_fills_keeps_nobody_out,
-        a_disk_that_becomes_read_only_keeps_nobody_out,
+        a_full_disk_blocks_no_peer,
+        a_read_only_disk_blocks_no_peer,
         a_node_does_not_start_on_a_full_disk_and_keeps_its_identity,
         a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity,
-        a_key_directory_that_is_lost_is_an_identity_that_is_lost,
+        losing_the_key_directory_loses_the_identity,
         a_discovery_directory_on_a_full_disk_leaves_the_node_working
     ].
 
@@ -46,7 +46,7 @@ init_per_testcase(_Case, Config) ->
     end.
 
 end_per_testcase(_Case, Config) ->
-    %% the nodes first: they lock files there
+    %% stop the nodes first: they hold locks on the disk
     try
         cluster:stop(?config(cluster, Config))
     after
@@ -54,52 +54,52 @@ end_per_testcase(_Case, Config) ->
     end.
 
 %%%===================================================================
-%%% Below a running node
+%%% A running node
 %%%===================================================================
 
-a_disk_that_fills_keeps_nobody_out(Config) ->
-    keeps_nobody_out(Config, fun fill/1, fun make_room/1, "No space left").
+a_full_disk_blocks_no_peer(Config) ->
+    assert_peers_connect(Config, fun fill/1, fun make_room/1, "No space left").
 
-a_disk_that_becomes_read_only_keeps_nobody_out(Config) ->
-    keeps_nobody_out(Config, fun read_only/1, fun writable/1, "Read-only").
+a_read_only_disk_blocks_no_peer(Config) ->
+    assert_peers_connect(Config, fun read_only/1, fun writable/1, "Read-only").
 
-keeps_nobody_out(Config, Break, Mend, Words) ->
+assert_peers_connect(Config, Break, Repair, Words) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},
-    A = cluster:start(Cluster, a, #{env => on(Disk)}),
+    A = cluster:start(Cluster, a, #{env => keys_on(Disk)}),
     [B, C, D] = [cluster:start(Cluster, Name, #{}) || Name <- [b, c, d]],
     [ok = cluster:connect(A, Node) || Node <- [B, C]],
     true = cluster:call(A, erlang, disconnect_node, [C]),
     Pins = pins(Disk),
     ok = Break(Disk),
-    %% who is connected, and who is known
+    %% a connected peer and a pinned peer
     ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []])),
     ?assertEqual(pong, cluster:ping(A, C)),
-    %% who is new: its key is held in memory
+    %% the key of a new peer is kept in memory
     ?assertEqual([pong, pong], [cluster:ping(A, D), cluster:ping(D, A)]),
-    Held = cluster:says(["cannot be written", atom_to_list(D), Disk, Words]),
-    #{level := Level} = cluster:await_log(A, Held, ?WAIT_MS),
+    IsWriteFailure = cluster:has_text(["cannot be written", atom_to_list(D), Disk, Words]),
+    #{level := Level} = cluster:await_log(A, IsWriteFailure, ?WAIT_MS),
     ?assert(logger:compare_levels(Level, warning) =/= lt, Level),
     ?assertMatch({pinned, _}, cluster:call(A, barrel_p2p_dist_keys, lookup_pin, [D])),
     ?assertEqual(Pins, pins(Disk)),
-    ok = Mend(Disk),
-    %% and written with the next link
+    ok = Repair(Disk),
+    %% the key is written at the next connect
     D = cluster:restart(Cluster, D),
     ?assertEqual(pong, cluster:ping(A, D)),
     ?assertEqual(length(Pins) + 1, length(pins(Disk))).
 
 %%%===================================================================
-%%% Below a node that starts
+%%% A booting node
 %%%===================================================================
 
 a_node_does_not_start_on_a_full_disk_and_keeps_its_identity(Config) ->
-    does_not_start(Config, fun fill/1, fun make_room/1, "No space left").
+    assert_boot_fails(Config, fun fill/1, fun make_room/1, "No space left").
 
 a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity(Config) ->
-    does_not_start(Config, fun read_only/1, fun writable/1, "Read-only").
+    assert_boot_fails(Config, fun read_only/1, fun writable/1, "Read-only").
 
-does_not_start(Config, Break, Mend, Words) ->
+assert_boot_fails(Config, Break, Repair, Words) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},
-    Opts = #{env => on(Disk)},
+    Opts = #{env => keys_on(Disk)},
     A = cluster:start(Cluster, a, Opts),
     B = cluster:start(Cluster, b, #{}),
     ok = cluster:connect(A, B),
@@ -107,33 +107,33 @@ does_not_start(Config, Break, Mend, Words) ->
     ok = cluster:stop(A, halt),
     Files = files(Disk),
     ok = Break(Disk),
-    {Status, Said} = cluster:boot_fails(Cluster, a, Opts),
-    ?assertNotEqual({0, Said}, {Status, Said}),
-    [?assert(string:find(Said, Part) =/= nomatch, {Said, lacks, Part}) || Part <- [Disk, Words]],
-    ok = Mend(Disk),
+    {Status, Output} = cluster:boot_fails(Cluster, a, Opts),
+    ?assertNotEqual({0, Output}, {Status, Output}),
+    [?assert(string:find(Output, Part) =/= nomatch, {Output, lacks, Part}) || Part <- [Disk, Words]],
+    ok = Repair(Disk),
     ?assertEqual(Files, files(Disk)),
     A = cluster:start(Cluster, a, Opts),
     ?assertEqual(Key, key(A)),
     ?assertEqual(pong, cluster:ping(A, B)).
 
-%% The node goes on with what it has in memory; it is a stranger when it returns.
-a_key_directory_that_is_lost_is_an_identity_that_is_lost(Config) ->
+%% The node continues with the key in memory. After a restart it has a new key, and its peers refuse it.
+losing_the_key_directory_loses_the_identity(Config) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},
-    A = cluster:start(Cluster, a, #{env => on(Disk)}),
+    A = cluster:start(Cluster, a, #{env => keys_on(Disk)}),
     [B, C] = [cluster:start(Cluster, Name, #{}) || Name <- [b, c]],
     ok = cluster:connect(A, B),
     Key = key(A),
     ok = file:del_dir_r(filename:join(Disk, "keys")),
     ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []])),
     true = cluster:call(A, erlang, disconnect_node, [B]),
-    %% a ping over the connection that is ending would end with it
+    %% a ping over the closing connection would fail
     connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),
     ?assertEqual([pong, pong], [cluster:ping(B, A), cluster:ping(A, C)]),
     ?assertEqual(Key, key(A)),
     A = cluster:restart(Cluster, A),
     ?assertNotEqual(Key, key(A)),
     ?assertEqual([pang, pang], [cluster:ping(B, A), cluster:ping(A, B)]),
-    _ = cluster:await_log(B, cluster:says([atom_to_list(A), "pinned to another key", "store_key"]), ?WAIT_MS),
+    _ = cluster:await_log(B, cluster:has_text([atom_to_list(A), "pinned to another key", "store_key"]), ?WAIT_MS),
     ok = cluster:call(B, barrel_p2p_dist_keys, delete_key, [A]),
     ?assertEqual(pong, cluster:ping(B, A)).
 
@@ -145,9 +145,9 @@ a_discovery_directory_on_a_full_disk_leaves_the_node_working(Config) ->
     ok = fill(Disk),
     A = cluster:start(Cluster, a, #{env => [{discovery_dir, Dir}]}),
     B = cluster:start(Cluster, b, #{}),
-    #{level := warning} = cluster:await_log(A, cluster:says(["cannot find this node by its name", Dir, "No space left"]), ?WAIT_MS),
+    #{level := warning} = cluster:await_log(A, cluster:has_text(["cannot find this node by its name", Dir, "No space left"]), ?WAIT_MS),
     ?assertEqual(pang, cluster:ping(B, A)),
-    %% told by somebody, it is reached
+    %% the node is reachable at a configured address
     {ok, Port} = cluster:call(A, barrel_p2p_dist, listen_port, []),
     ok = cluster:call(B, application, set_env, [barrel_p2p, contact_nodes, [{A, {{127, 0, 0, 1}, Port}}]]),
     ?assertEqual(pong, cluster:ping(B, A)),
@@ -157,7 +157,7 @@ a_discovery_directory_on_a_full_disk_leaves_the_node_working(Config) ->
 %%% Disks
 %%%===================================================================
 
-on(Disk) ->
+keys_on(Disk) ->
     [{auth_key_dir, filename:join(Disk, "keys")}].
 
 fill(Disk) ->

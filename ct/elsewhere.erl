@@ -1,9 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes in other places than the one of the test: a network namespace, or the
-%%% root of another Debian. They are `peer's over standard input and output, so
-%%% nothing but the carrier under test connects them.
+%%% Helpers that use the operating system: nodes in a network namespace or a Debian chroot, mounts, and commands. Nodes
+%%% are controlled by `peer' over standard input and output, so only the carrier under test connects them.
 %%%
 %%% Not a process: {@link start/1} links the peer to its caller.
 -module(elsewhere).
@@ -12,17 +11,17 @@
 
 %% API
 -export([
-    start/1, stop/1, call/4, call/5, watch/2, nodedown_reason/2, is_root/0, network/1, leave/1, erl_inside/2, mount/2, mount_image/2, command/1,
+    start/1, stop/1, call/4, call/5, watch/2, nodedown_reason/2, is_root/0, create_namespace/1, delete_namespace/1, erl_inside/2, mount/2, mount_image/2, command/1,
     command/2, library/0, cookie/0, source_root/0
 ]).
-%% Run on the nodes, which need this module on their path
+%% Internal: run on the nodes, which need this module in their code path
 -export([start_watcher/1, ask_watcher/0]).
 
 -define(BOOT_MS, 60000).
 -define(CALL_MS, 60000).
 
-%% Opts: name (with its host), exec (command and arguments that end in an `erl'),
-%% args (more flags), env, pa (the ebin directory as the node sees it).
+%% Opts: `name' (including the host), `exec' (a command and arguments that end in an `erl'), `args' (extra flags),
+%% `env', and `pa' (the ebin directory as the node sees it).
 start(#{name := Name, pa := Pa} = Opts) ->
     Args =
         ["-name", Name, "-setcookie", cookie(), "-proto_dist", "barrel_p2p"] ++
@@ -39,7 +38,7 @@ start(#{name := Name, pa := Pa} = Opts) ->
     ?assertEqual(Node, test_vm:call(Peer, erlang, node, [])),
     {Peer, Node}.
 
-%% A node that a case has killed is gone already.
+%% The case may have killed the node already.
 stop({Peer, _Node}) ->
     case is_process_alive(Peer) of
         true -> peer:stop(Peer);
@@ -52,11 +51,11 @@ call(Vm, Module, Function, Args) ->
 call({Peer, _Node}, Module, Function, Args, Ms) ->
     peer:call(Peer, Module, Function, Args, Ms).
 
-%% From now on a process of the node waits for the loss of another one.
+%% Connects `Vm' to `Node' and starts a process on `Vm' that waits for its `nodedown'.
 watch(Vm, Node) ->
     ?assertEqual(connected, call(Vm, ?MODULE, start_watcher, [Node])).
 
-%% Why the watched node was lost; waits for that.
+%% Waits until the watched node goes down and returns the reason.
 nodedown_reason(Vm, Ms) ->
     call(Vm, ?MODULE, ask_watcher, [], Ms).
 
@@ -88,9 +87,9 @@ ask_watcher() ->
 is_root() ->
     string:trim(os:cmd("id -u")) =:= "0".
 
-%% A network namespace with loopback alone. The name holds the number of this VM, so that two
-%% runs side by side do not meet.
-network(Prefix) ->
+%% Creates a network namespace that has only a loopback interface. Its name contains the OS pid of this VM, so that
+%% concurrent runs do not collide.
+create_namespace(Prefix) ->
     Ns = Prefix ++ os:getpid() ++ "x" ++ integer_to_list(erlang:unique_integer([positive]) rem 1000),
     case is_root() andalso command(["ip", "netns", "add", Ns], []) of
         false ->
@@ -98,14 +97,14 @@ network(Prefix) ->
         {0, _} ->
             "" = command(["ip", "-n", Ns, "link", "set", "lo", "up"]),
             {ok, Ns};
-        {_, Said} ->
-            {error, "network namespaces are not available: " ++ Said}
+        {_, Output} ->
+            {error, "network namespaces are not available: " ++ Output}
     end.
 
-leave(Ns) ->
+delete_namespace(Ns) ->
     command(["ip", "netns", "delete", Ns]).
 
-%% An erl that runs in the namespace: a file in that directory.
+%% Writes a script to `Dir' that runs erl in the namespace. Returns its path.
 erl_inside(Ns, Dir) ->
     File = filename:join(Dir, "erl"),
     Script = ["#!/bin/sh\nexec ip netns exec ", Ns, " '", cluster:erl(#{}), "' \"$@\"\n"],
@@ -113,7 +112,7 @@ erl_inside(Ns, Dir) ->
     ok = file:change_mode(File, 8#700),
     File.
 
-%% A small file system of its own in that directory, as `mount' takes the size. `umount' removes it.
+%% Mounts a tmpfs on `Dir'. `Size' has the syntax of `mount'. The caller runs `umount'.
 mount(Dir, Size) ->
     case is_root() of
         false ->
@@ -121,12 +120,12 @@ mount(Dir, Size) ->
         true ->
             case command(["mount", "-t", "tmpfs", "-o", "size=" ++ Size ++ ",mode=0700", "tmpfs", Dir], []) of
                 {0, _} -> ok;
-                {_, Said} -> {error, "no file system can be mounted here: " ++ Said}
+                {_, Output} -> {error, "no file system can be mounted here: " ++ Output}
             end
     end.
 
-%% The file system in that file, which is made when it is missing, in that directory. Other than that of mount/2 it can be
-%% made to fail.
+%% Mounts the ext4 image `Image' on `Dir', and creates the image if it is missing. Unlike a tmpfs, this file system can
+%% be made to fail.
 mount_image(Image, Dir) ->
     case is_root() andalso os:find_executable("mkfs.ext4") =/= false of
         false ->
@@ -135,15 +134,15 @@ mount_image(Image, Dir) ->
             _ = filelib:is_regular(Image) orelse command(["mkfs.ext4", "-q", Image, "16M"]),
             case command(["mount", "-t", "ext4", "-o", "loop", Image, Dir], []) of
                 {0, _} -> ok;
-                {_, Said} -> {error, "no file can be mounted here: " ++ Said}
+                {_, Output} -> {error, "no file can be mounted here: " ++ Output}
             end
     end.
 
-%% A command that must succeed; answers what it said.
+%% Runs a command and returns its output. Raises unless the exit status is 0.
 command(Words) ->
     case command(Words, []) of
-        {0, Said} -> Said;
-        {Status, Said} -> error({failed, Words, Status, Said})
+        {0, Output} -> Output;
+        {Status, Output} -> error({failed, Words, Status, Output})
     end.
 
 command([Name | Args], Env) ->
@@ -174,7 +173,7 @@ library() ->
 cookie() ->
     "elsewhere_0123456789abcdef".
 
-%% The checkout, from wherever Common Test was started and rebar3 put its copies.
+%% Returns the root of the checkout, independent of the working directory and of where rebar3 copied the sources.
 source_root() ->
     {ok, Cwd} = file:get_cwd(),
     Source = proplists:get_value(source, ?MODULE:module_info(compile)),

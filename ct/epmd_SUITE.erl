@@ -12,7 +12,7 @@
 %% Cases
 -export([
     a_node_with_the_epmd_module_of_otp_is_registered/1,
-    a_node_that_nothing_else_knows_is_found/1,
+    a_node_is_found_through_epmd_alone/1,
     a_node_is_registered_again_with_another_daemon/1,
     without_a_daemon_the_node_runs/1,
     no_daemon_is_asked_unless_that_is_configured/1
@@ -26,7 +26,7 @@ suite() ->
 all() ->
     [
         a_node_with_the_epmd_module_of_otp_is_registered,
-        a_node_that_nothing_else_knows_is_found,
+        a_node_is_found_through_epmd_alone,
         a_node_is_registered_again_with_another_daemon,
         without_a_daemon_the_node_runs,
         no_daemon_is_asked_unless_that_is_configured
@@ -50,14 +50,14 @@ a_node_with_the_epmd_module_of_otp_is_registered(Config) ->
     ?assertMatch({port, Port, _}, cluster:call(A, erl_epmd, port_please, ["a", "127.0.0.1"])),
     ?assertEqual(registered, cluster:call(A, barrel_p2p_epmd_client, status, [])),
     ?assertEqual([], epmd_findings(A)),
-    %% the name ends with the node
+    %% the name is unregistered when the node dies
     B = start(Config, b, #{epmd_module => erl_epmd}),
     ok = cluster:kill(A),
     true = cluster:await(B, fun() -> {ok, [{"b", _}]} = erl_epmd:names("127.0.0.1"), true end, ?WAIT_MS),
     stop_daemon(Daemon).
 
-%% As two users of one machine, who do not see each other's endpoint files.
-a_node_that_nothing_else_knows_is_found(Config) ->
+%% Like two users of one machine, who cannot see each other's endpoint files.
+a_node_is_found_through_epmd_alone(Config) ->
     Daemon = start_daemon(Config),
     Env = [{epmd, true}, {discovery_backends, []}],
     [A, B] = [start(Config, Name, #{env => Env}) || Name <- [a, b]],
@@ -82,7 +82,7 @@ a_node_is_registered_again_with_another_daemon(Config) ->
 without_a_daemon_the_node_runs(Config) ->
     A = start(Config, a, #{env => [{epmd, true}], start_app => true}),
     ?assertEqual({failed, econnrefused}, cluster:call(A, barrel_p2p_epmd_client, status, [])),
-    IsWarning = cluster:says(["this node is not registered with epmd"]),
+    IsWarning = cluster:has_text(["this node is not registered with epmd"]),
     _ = cluster:await_log(A, IsWarning, ?WAIT_MS),
     ?assertEqual([epmd_not_registered], epmd_findings(A)),
     %% without the key `epmd' there is a finding, and no warning
@@ -110,7 +110,7 @@ epmd_findings(Node) ->
     Findings = cluster:call(Node, barrel_p2p_check, findings, [cluster:call(Node, barrel_p2p_check, facts, [])]),
     [Id || #{id := Id} <- Findings, lists:member(Id, [epmd_module, epmd_not_registered])].
 
-%% Answers when the daemon does.
+%% Returns when the daemon answers requests.
 start_daemon(Config) ->
     Port = ?config(epmd_port, Config),
     Daemon = open_port({spawn_executable, os:find_executable("epmd")}, [
@@ -122,7 +122,7 @@ start_daemon(Config) ->
 await_daemon(Port, Deadline) ->
     case gen_tcp:connect({127, 0, 0, 1}, Port, [binary, {active, false}]) of
         {ok, Socket} ->
-            %% asks for the names, of which there are none
+            %% NAMES_REQ; no name is registered yet
             ok = gen_tcp:send(Socket, <<1:16, $n>>),
             {ok, <<Port:32>>} = gen_tcp:recv(Socket, 4, ?WAIT_MS),
             gen_tcp:close(Socket);

@@ -1,12 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A peer whose VM stands still while its I/O thread lives: every scheduler is stopped,
-%%% and "barrel io" goes on to acknowledge and to keep the link alive. No silence of the network
-%%% tells it from a living one.
+%%% A peer whose schedulers are all blocked while its I/O thread ("barrel io") keeps acknowledging packets and sending
+%%% keep-alives. On the network it looks like a healthy peer.
 %%%
-%%% QUIC's idle timeout is shorter here than a freeze, so a link that outlives the freeze was kept by
-%%% that thread; that it ran is read from the operating system too.
+%%% QUIC's idle timeout is shorter than a freeze here, so only that thread can have kept a link alive. The cases also
+%%% check in /proc that the thread ran.
 -module(frozen_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -17,7 +16,7 @@
 %% Cases
 -export([
     senders_to_a_frozen_peer_wait_and_its_link_times_out/1,
-    a_peer_that_thaws_finds_out_and_is_met_again/1,
+    a_peer_that_thaws_sees_nodedown_and_reconnects/1,
     a_peer_that_freezes_while_it_sends_times_out/1,
     a_short_freeze_loses_nothing/1,
     a_node_stops_though_its_peer_is_frozen/1
@@ -28,18 +27,18 @@
 -define(WAIT_MS, 30000).
 -define(SENDERS, 8).
 -define(SIZE, 65536).
-%% What goes to Rust or comes from it at once.
+%% The largest batch of bytes passed to or from Rust.
 -define(BATCH, 262144).
-%% Noticed in 8 to 10 seconds of `net_ticktime'.
+%% A frozen peer is detected after 8 to 10 seconds.
 -define(TICKS, [{net_ticktime, 8}]).
-%% Outlives the case, whatever the machine is busy with: nobody waits for its end.
+%% Longer than the case, even on a loaded machine. No case waits for its end.
 -define(NO_THAW_MS, 600000).
-%% Beyond what it takes to notice; nothing else has to happen before its end.
+%% Longer than the detection time.
 -define(LONG_FREEZE_MS, 15000).
-%% Beyond the idle timeout, and enough to fill what lies between in the midst of other work.
+%% Longer than the idle timeout, and long enough to fill all buffers on a loaded machine.
 -define(SHORT_FREEZE_MS, 10000).
 -define(NEVER_IDLE, [{idle_timeout_ms, 600000}]).
--define(SOON_IDLE, [{idle_timeout_ms, 7000}, {keep_alive_ms, 500}]).
+-define(SHORT_IDLE, [{idle_timeout_ms, 7000}, {keep_alive_ms, 500}]).
 
 suite() ->
     [{timetrap, {minutes, 3}}].
@@ -47,7 +46,7 @@ suite() ->
 all() ->
     [
         senders_to_a_frozen_peer_wait_and_its_link_times_out,
-        a_peer_that_thaws_finds_out_and_is_met_again,
+        a_peer_that_thaws_sees_nodedown_and_reconnects,
         a_peer_that_freezes_while_it_sends_times_out,
         a_short_freeze_loses_nothing,
         a_node_stops_though_its_peer_is_frozen
@@ -65,81 +64,81 @@ end_per_testcase(_Case, Config) ->
 
 senders_to_a_frozen_peer_wait_and_its_link_times_out(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B] = pair(Cluster, #{kernel => ?TICKS, env => ?SOON_IDLE}),
-    C = cluster:start(Cluster, c, #{kernel => [{net_setuptime, 1}], env => ?SOON_IDLE}),
+    [A, B] = pair(Cluster, #{kernel => ?TICKS, env => ?SHORT_IDLE}),
+    C = cluster:start(Cluster, c, #{kernel => [{net_setuptime, 1}], env => ?SHORT_IDLE}),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
     Limit = in_flight(A),
     Before = [resident(Node) || Node <- [A, B]],
     Frozen = freeze(B, ?NO_THAW_MS),
-    Turns = turns(B),
+    Wakeups = io_wakeups(B),
     Held = cluster:call(A, erlang, memory, [binary]),
-    Senders = senders(A, Receiver),
-    ok = all_suspended(A, Senders, Receiver),
-    %% somebody else does not get in, and is told so in the time that it gives itself
+    Senders = start_senders(A, Receiver),
+    ok = await_all_suspended(A, Senders, Receiver),
+    %% a third node fails to connect within its net_setuptime
     ?assertEqual(false, cluster:call(C, net_kernel, connect_node, [B])),
     Grown = [resident(Node) - Was || {Node, Was} <- lists:zip([A, B], Before)],
     ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?WAIT_MS)),
-    lived_by_its_thread_alone(B, Turns),
-    %% nobody waits any more, and what was held for the peer is let go
-    Ends = ends(A, Senders),
+    assert_io_thread_ran(B, Wakeups),
+    %% the senders resume, and the memory queued for the peer is released
+    Ends = sender_results(A, Senders),
     ?assertEqual([noconnect], lists:usort([Why || {Why, _} <- Ends])),
     Taken = lists:sum([Sent || {_, Sent} <- Ends]) * ?SIZE,
     ct:comment("~b bytes taken of at most ~b; the processes grew by ~b and ~b", [Taken, Limit | Grown]),
     ?assert(Taken > 0),
     ?assert(Taken =< Limit, {taken, Taken}),
-    %% the copies of allocators and of both sides of the boundary, too
+    %% the factor allows for allocator overhead and for copies in both Erlang and Rust
     ?assert(lists:max(Grown) =< 3 * Limit, {grown, Grown}),
     cluster:await(A, fun() -> binaries() - Held < Limit div 4 end, ?WAIT_MS),
-    never_thaws(B, Frozen).
+    kill_frozen(B, Frozen).
 
-a_peer_that_thaws_finds_out_and_is_met_again(Config) ->
+a_peer_that_thaws_sees_nodedown_and_reconnects(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B] = pair(Cluster, #{kernel => ?TICKS, env => ?SOON_IDLE}),
-    C = cluster:start(Cluster, c, #{env => ?SOON_IDLE}),
+    [A, B] = pair(Cluster, #{kernel => ?TICKS, env => ?SHORT_IDLE}),
+    C = cluster:start(Cluster, c, #{env => ?SHORT_IDLE}),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
     Frozen = freeze(B, ?LONG_FREEZE_MS),
-    Senders = senders(A, Receiver),
+    Senders = start_senders(A, Receiver),
     ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?WAIT_MS)),
-    ?assertEqual([noconnect], lists:usort([Why || {Why, _} <- ends(A, Senders)])),
+    ?assertEqual([noconnect], lists:usort([Why || {Why, _} <- sender_results(A, Senders)])),
     await_thaw(Frozen),
-    %% which of the two it hears first is a race
+    %% either reason may come first
     ?assert(lists:member(cluster:await_nodedown(B, A, ?WAIT_MS), [connection_closed, net_tick_timeout])),
     ok = cluster:connect(A, B),
     ok = cluster:connect(C, B),
     [?assertEqual(B, cluster:call(Node, erpc, call, [B, erlang, node, []])) || Node <- [A, C]].
 
-%% What it had handed over before still arrives, and then nothing: no sign of life of its VM.
+%% Data that it has already handed to the carrier arrives, but no more ticks do.
 a_peer_that_freezes_while_it_sends_times_out(Config) ->
-    [A, B] = pair(?config(cluster, Config), #{kernel => ?TICKS, env => ?SOON_IDLE}),
+    [A, B] = pair(?config(cluster, Config), #{kernel => ?TICKS, env => ?SHORT_IDLE}),
     Receiver = cluster:run(A, fun() -> spawn(fun() -> count(#{}) end) end),
-    _ = senders(B, Receiver),
+    _ = start_senders(B, Receiver),
     cluster:await(A, fun() -> maps:size(counts(Receiver)) =:= ?SENDERS end, ?WAIT_MS),
     Frozen = freeze(B, ?NO_THAW_MS),
-    Turns = turns(B),
+    Wakeups = io_wakeups(B),
     ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?WAIT_MS)),
-    lived_by_its_thread_alone(B, Turns),
-    never_thaws(B, Frozen).
+    assert_io_thread_ran(B, Wakeups),
+    kill_frozen(B, Frozen).
 
 a_short_freeze_loses_nothing(Config) ->
-    [A, B] = pair(?config(cluster, Config), #{env => ?SOON_IDLE}),
+    [A, B] = pair(?config(cluster, Config), #{env => ?SHORT_IDLE}),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
     Frozen = freeze(B, ?SHORT_FREEZE_MS),
-    Turns = turns(B),
-    Senders = senders(A, Receiver),
-    ok = all_suspended(A, Senders, Receiver),
+    Wakeups = io_wakeups(B),
+    Senders = start_senders(A, Receiver),
+    ok = await_all_suspended(A, Senders, Receiver),
     ?assert(is_process_alive(Frozen), thawed_too_early),
     await_thaw(Frozen),
-    ?assert(turns(B) > Turns),
-    %% they flow again, until they are told to stop
+    ?assert(io_wakeups(B) > Wakeups),
+    %% the senders resume until they are stopped
     cluster:await(B, fun() -> maps:size(counts(Receiver)) =:= ?SENDERS end, ?WAIT_MS),
     cluster:run(A, fun() -> [Pid ! stop || {Pid, _} <- Senders] end),
-    Ends = ends(A, Senders),
+    Ends = sender_results(A, Senders),
     ?assertEqual([stopped], lists:usort([Why || {Why, _} <- Ends])),
     Sent = lists:sort([Count || {_, Count} <- Ends]),
     cluster:await(B, fun() -> lists:sort(maps:values(counts(Receiver))) =:= Sent end, ?WAIT_MS),
     ?assertError({no_nodedown, _, _, []}, cluster:await_nodedown(A, B, 1)).
 
-%% What cannot be sent holds nobody up: who stops says so to the others meanwhile.
+%% Data that cannot be sent does not delay the shutdown, and other peers are notified.
 a_node_stops_though_its_peer_is_frozen(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = pair(Cluster, #{env => ?NEVER_IDLE}),
@@ -147,11 +146,11 @@ a_node_stops_though_its_peer_is_frozen(Config) ->
     ok = cluster:connect(C, A),
     Receiver = cluster:run(B, fun() -> spawn(fun() -> count(#{}) end) end),
     Frozen = freeze(B, ?NO_THAW_MS),
-    Senders = senders(A, Receiver),
-    ok = all_suspended(A, Senders, Receiver),
+    Senders = start_senders(A, Receiver),
+    ok = await_all_suspended(A, Senders, Receiver),
     ok = cluster:stop(A, init_stop),
     ?assertEqual(connection_closed, cluster:await_nodedown(C, A, ?WAIT_MS)),
-    never_thaws(B, Frozen).
+    kill_frozen(B, Frozen).
 
 pair(Cluster, Opts) ->
     [A, B] = Pair = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
@@ -163,27 +162,27 @@ pair(Cluster, Opts) ->
 %%% Freezing
 %%%===================================================================
 
-%% Blocks all schedulers of a node, as a native function that does not return and holds what
-%% the others need. Answers, when it is so, a process that lives until they run again.
+%% Blocks all schedulers of a node, like a NIF that hangs while it holds a lock. Returns, when the freeze starts, a
+%% process that exits when it ends.
 freeze(Node, Ms) ->
     Peer = cluster:peer(Node),
     {ok, Cwd} = cluster:call(Node, file, get_cwd, []),
-    Told = filename:join(Cwd, "freezes"),
-    Frozen = spawn_link(fun() -> peer:call(Peer, ?MODULE, freeze_here, [Told, Ms], infinity) end),
-    true = cluster:poll(fun() -> filelib:is_regular(Told) end, ?WAIT_MS, 5),
+    MarkerFile = filename:join(Cwd, "freezes"),
+    Frozen = spawn_link(fun() -> peer:call(Peer, ?MODULE, freeze_here, [MarkerFile, Ms], infinity) end),
+    true = cluster:poll(fun() -> filelib:is_regular(MarkerFile) end, ?WAIT_MS, 5),
     Frozen.
 
-freeze_here(Told, Ms) ->
+freeze_here(MarkerFile, Ms) ->
     _ = erts_debug:set_internal_state(available_internal_state, true),
-    ok = file:write_file(Told, <<>>),
+    ok = file:write_file(MarkerFile, <<>>),
     erts_debug:set_internal_state(block, Ms).
 
-%% The last word of the peer is an acknowledgement, or it would have been lost for silence.
-lived_by_its_thread_alone(Node, Turns) ->
-    ?assert(turns(Node) > Turns).
+%% The I/O thread ran during the freeze. Otherwise the idle timeout would have closed the link.
+assert_io_thread_ran(Node, Wakeups) ->
+    ?assert(io_wakeups(Node) > Wakeups).
 
-%% Nothing more is asked of it.
-never_thaws(Node, Frozen) ->
+%% Asserts that the node is still frozen, and kills it.
+kill_frozen(Node, Frozen) ->
     ?assert(is_process_alive(Frozen), thawed_too_early),
     true = unlink(Frozen),
     ok = cluster:kill(Node).
@@ -195,8 +194,8 @@ await_thaw(Frozen) ->
     after ?WAIT_MS -> error(still_frozen)
     end.
 
-%% How often the I/O thread has waited for something to do.
-turns(Node) ->
+%% The number of voluntary context switches of the I/O thread.
+io_wakeups(Node) ->
     Tasks = filelib:wildcard("/proc/" ++ cluster:os_pid(Node) ++ "/task/*"),
     lists:sum([waits(Task) || Task <- Tasks, file:read_file(Task ++ "/comm") =:= {ok, <<"barrel io\n">>}]).
 
@@ -209,12 +208,12 @@ waits(Task) ->
 %%% Sending
 %%%===================================================================
 
-%% As many as flow until the peer is gone, or they are told to stop. Each is answered with
-%% its monitor, which a process of the node holds.
-senders(Node, Receiver) ->
+%% Starts senders that run until the peer is lost or they receive `stop'. Returns each pid together with the process
+%% that monitors it.
+start_senders(Node, Receiver) ->
     cluster:run(Node, fun() ->
         Parent = self(),
-        Keeper = spawn(fun() ->
+        Collector = spawn(fun() ->
             Pids = [spawn_monitor(fun() -> send(Receiver, 0) end) || _ <- lists:seq(1, ?SENDERS)],
             Parent ! {self(), [Pid || {Pid, _} <- Pids]},
             Ends = [
@@ -228,11 +227,11 @@ senders(Node, Receiver) ->
             end
         end),
         receive
-            {Keeper, Pids} -> [{Pid, Keeper} || Pid <- Pids]
+            {Collector, Pids} -> [{Pid, Collector} || Pid <- Pids]
         end
     end).
 
-%% Bytes of its own in each message, so that what is held is there to be measured.
+%% Each message has its own binary, so that queued messages show in the memory statistics.
 send(Receiver, Sent) ->
     receive
         stop -> exit({stopped, Sent})
@@ -244,23 +243,23 @@ send(Receiver, Sent) ->
         end
     end.
 
-ends(Node, [{_, Keeper} | _]) ->
+sender_results(Node, [{_, Collector} | _]) ->
     cluster:run(Node, fun() ->
-        Keeper ! {ends, self()},
+        Collector ! {ends, self()},
         receive
-            {Keeper, Ends} -> Ends
+            {Collector, Ends} -> Ends
         end
     end).
 
-%% While the controller still takes what it may hold, all of them are suspended now and then;
-%% only when it takes no more does the channel stay busy.
-all_suspended(Node, Senders, Receiver) ->
+%% While the controller still accepts data, all senders are suspended only intermittently. The channel stays busy only
+%% when the controller is full.
+await_all_suspended(Node, Senders, Receiver) ->
     IsSuspended = fun({Pid, _}) -> erlang:process_info(Pid, status) =:= {status, suspended} end,
     IsBusy = fun() -> erlang:send(Receiver, ignored, [nosuspend]) =:= nosuspend end,
     true = cluster:await(Node, fun() -> lists:all(IsSuspended, Senders) andalso IsBusy() end, ?WAIT_MS),
     ok.
 
-%% Counts what each sender sent, and knows no gap.
+%% Counts the messages of each sender. Crashes on a gap in the numbers.
 count(Counts) ->
     receive
         {bytes, From, Number, Bytes} when byte_size(Bytes) =:= ?SIZE ->
@@ -281,19 +280,19 @@ counts(Receiver) ->
 %%% Memory
 %%%===================================================================
 
-%% All that there is between a sender and a process that does not read, see ARCHITECTURE.md.
+%% The sum of all buffers between a sender and a frozen receiver; see ARCHITECTURE.md.
 in_flight(Node) ->
     Get = fun(Key) -> cluster:call(Node, barrel_p2p_config, get, [Key]) end,
     lists:sum([
-        %% each of the three queues is looked at before a batch goes in
+        %% each of the three queues checks its limit before it adds a batch
         3 * ?BATCH,
         %% in ERTS: the limit, and one message beyond it for each sender
         cluster:call(Node, erlang, system_info, [dist_buf_busy_limit]),
         ?SENDERS * ?SIZE,
-        %% in Rust: what was pulled, and what QUIC has sent
+        %% in Rust: bytes pulled from ERTS, and unacknowledged bytes in QUIC
         Get(pull_budget),
         Get(send_window),
-        %% at the peer: what QUIC has received, and what waits to be taken
+        %% at the peer: QUIC's receive buffer and the queue for the VM
         2 * Get(receive_window)
     ]).
 

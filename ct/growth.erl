@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What a node holds, and whether that has grown.
+%%% @doc Measures the resource usage of a node, to detect leaks.
 %%%
-%%% {@link resources/0} runs on the node that is looked at. {@link since/2} compares with an earlier
-%%% answer, taken after a warm-up: the first rounds of anything load code, make atoms and fill pools.
-%%% So does the first look.
+%%% {@link resources/0} runs on the measured node. {@link since/2} compares with an earlier sample. Take that sample
+%%% after a warm-up: the first rounds of a workload, and the first sample itself, load code, create atoms and fill
+%%% pools.
 -module(growth).
 
 -export([load_all_code/0, resources/0, since/2]).
@@ -15,13 +15,13 @@
 -type resources() :: #{atom() => non_neg_integer()}.
 -type grown() :: {atom(), Was :: non_neg_integer(), Is :: non_neg_integer()}.
 
-%% Processes, threads and descriptors may take a moment to go.
+%% Processes, threads and descriptors may be released with a delay.
 -define(SETTLE_MS, 15000).
 -define(PERIOD_MS, 100).
 -define(KIB, 1024).
 -define(MIB, 1024 * 1024).
 
-%% @doc Call it before the first look: a module that a timer loads later would count as atoms and rows.
+%% @doc Call this before the first sample: a module that a timer loads later would add atoms and ETS rows.
 -spec load_all_code() -> ok.
 load_all_code() ->
     _ = application:load(barrel_p2p),
@@ -44,9 +44,9 @@ resources() ->
         ets_rows => lists:sum([N || Table <- Tables, N <- [ets:info(Table, size)], is_integer(N)]),
         persistent_terms => maps:get(count, persistent_term:info()),
         atoms => erlang:system_info(atom_count),
-        %% what Erlang has allocated, in bytes; resources of native functions count by their handles
+        %% bytes allocated by the VM; of a NIF resource only the handle counts
         memory => erlang:memory(total) - erlang:memory(code),
-        %% what the operating system sees: both heaps, with what their allocators keep
+        %% resident set size: the Erlang and native heaps, including what their allocators retain
         resident => resident()
     }.
 
@@ -55,35 +55,35 @@ resident() ->
     {match, [Kib]} = re:run(Status, "VmRSS:\\s+([0-9]+) kB", [{capture, all_but_first, list}]),
     list_to_integer(Kib) * ?KIB.
 
-%% @doc What is more than before, and stays so.
--spec since(Before :: resources(), Look :: fun(() -> resources())) -> [grown()].
-since(Before, Look) ->
-    since(Before, Look, now_ms() + ?SETTLE_MS).
+%% @doc Returns the resources that are still above `Before', plus a tolerance, after the settling time.
+-spec since(Before :: resources(), Sample :: fun(() -> resources())) -> [grown()].
+since(Before, Sample) ->
+    since(Before, Sample, now_ms() + ?SETTLE_MS).
 
-since(Before, Look, Deadline) ->
-    Now = Look(),
+since(Before, Sample, Deadline) ->
+    Now = Sample(),
     Grown = [
         {Key, Was, Is}
-     || {Key, Is} <- maps:to_list(Now), #{Key := Was} <- [Before], Is > Was + maps:get(Key, allowed(), 0)
+     || {Key, Is} <- maps:to_list(Now), #{Key := Was} <- [Before], Is > Was + maps:get(Key, tolerance(), 0)
     ],
     case Grown =:= [] orelse now_ms() >= Deadline of
         true ->
             Grown;
         false ->
             receive
-            after ?PERIOD_MS -> since(Before, Look, Deadline)
+            after ?PERIOD_MS -> since(Before, Sample, Deadline)
             end
     end.
 
-%% What may be more than before.
-allowed() ->
+%% Tolerated growth.
+tolerance() ->
     #{
         %% the I/O runtime keeps up to four threads for files, for some seconds
         threads => 4,
-        %% moves by some tens of kilobytes from one look to the next
+        %% varies by tens of kilobytes between samples
         memory => 512 * ?KIB,
-        %% The allocators of Erlang and of C take and keep blocks of megabytes. Over 50,000
-        %% connections this stayed within 2 MiB once the first thousands had filled them.
+        %% The Erlang and C allocators retain blocks of several megabytes. Over 50,000 connections the growth stayed
+        %% within 2 MiB after the first few thousand.
         resident => 8 * ?MIB
     }.
 

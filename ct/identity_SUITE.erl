@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Who may come in: keys on the disk, pins, strict trust, secrets, names and
-%%% certificates, with real nodes. Each refusal is looked at on both sides.
+%%% Authentication with real nodes: key files, pins, strict trust, secrets, names and certificates. Refusals are
+%%% checked on both sides.
 -module(identity_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -15,28 +15,28 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    the_first_boot_makes_keys_that_are_closed_to_others/1,
+    the_first_boot_creates_keys_with_private_modes/1,
     key_files_open_to_others_are_refused/1,
-    a_public_key_that_does_not_belong_is_refused/1,
+    a_mismatched_public_key_is_refused/1,
     a_key_directory_that_cannot_be_made_is_refused/1,
-    a_full_disk_is_named/1,
-    the_first_contact_pins/1,
+    a_full_disk_is_reported/1,
+    the_first_contact_pins_the_key/1,
     a_changed_key_is_refused_until_its_pin_is_deleted/1,
-    an_impostor_is_refused_and_harms_nobody/1,
-    strict_trust_takes_placed_keys_only/1,
-    strict_trust_takes_placed_clients_only/1,
+    an_impostor_is_refused_and_the_real_node_is_unaffected/1,
+    strict_trust_accepts_only_provisioned_keys/1,
+    strict_trust_accepts_only_provisioned_clients/1,
     the_trust_mode_changes_while_the_node_runs/1,
     without_authentication_pins_are_not_consulted/1,
     another_cookie_is_refused/1,
-    a_new_cookie_on_all_nodes_leaves_their_identities/1,
-    the_cluster_secret_comes_before_cookies/1,
-    our_own_key_is_refused/1,
+    a_new_cookie_on_all_nodes_keeps_their_identities/1,
+    the_cluster_secret_takes_precedence_over_cookies/1,
+    a_peer_with_the_same_key_is_refused/1,
     one_key_under_two_names_is_refused/1,
     a_client_may_not_take_the_name_of_a_member/1,
     an_address_of_another_node_is_refused/1,
-    a_full_trust_store_refuses_strangers/1,
-    the_trust_store_answers_operators/1,
-    the_identity_answers_operators/1,
+    a_full_trust_store_refuses_new_peers/1,
+    the_trust_store_api_works/1,
+    the_identity_api_works/1,
     the_operators_certificate_is_used/1,
     an_expired_certificate_is_renewed/1,
     secret_keys_appear_nowhere/1
@@ -49,28 +49,28 @@ suite() ->
 
 all() ->
     [
-        the_first_boot_makes_keys_that_are_closed_to_others,
+        the_first_boot_creates_keys_with_private_modes,
         key_files_open_to_others_are_refused,
-        a_public_key_that_does_not_belong_is_refused,
+        a_mismatched_public_key_is_refused,
         a_key_directory_that_cannot_be_made_is_refused,
-        a_full_disk_is_named,
-        the_first_contact_pins,
+        a_full_disk_is_reported,
+        the_first_contact_pins_the_key,
         a_changed_key_is_refused_until_its_pin_is_deleted,
-        an_impostor_is_refused_and_harms_nobody,
-        strict_trust_takes_placed_keys_only,
-        strict_trust_takes_placed_clients_only,
+        an_impostor_is_refused_and_the_real_node_is_unaffected,
+        strict_trust_accepts_only_provisioned_keys,
+        strict_trust_accepts_only_provisioned_clients,
         the_trust_mode_changes_while_the_node_runs,
         without_authentication_pins_are_not_consulted,
         another_cookie_is_refused,
-        a_new_cookie_on_all_nodes_leaves_their_identities,
-        the_cluster_secret_comes_before_cookies,
-        our_own_key_is_refused,
+        a_new_cookie_on_all_nodes_keeps_their_identities,
+        the_cluster_secret_takes_precedence_over_cookies,
+        a_peer_with_the_same_key_is_refused,
         one_key_under_two_names_is_refused,
         a_client_may_not_take_the_name_of_a_member,
         an_address_of_another_node_is_refused,
-        a_full_trust_store_refuses_strangers,
-        the_trust_store_answers_operators,
-        the_identity_answers_operators,
+        a_full_trust_store_refuses_new_peers,
+        the_trust_store_api_works,
+        the_identity_api_works,
         the_operators_certificate_is_used,
         an_expired_certificate_is_renewed,
         secret_keys_appear_nowhere
@@ -86,7 +86,7 @@ end_per_testcase(_Case, Config) ->
 %%% Keys on the disk
 %%%===================================================================
 
-the_first_boot_makes_keys_that_are_closed_to_others(Config) ->
+the_first_boot_creates_keys_with_private_modes(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{}),
     Keys = keys(Cluster, A),
@@ -99,7 +99,7 @@ the_first_boot_makes_keys_that_are_closed_to_others(Config) ->
     ?assertEqual({ok, Public}, cluster:call(A, barrel_p2p_dist_auth, get_public_key, [])),
     [{'Certificate', Der, not_encrypted}] = public_key:pem_decode(read(filename:join(Certs, "node.crt"))),
     ?assertEqual(nomatch, binary:match(Der, atom_to_binary(A))),
-    %% and they stay
+    %% the keys survive a restart
     A = cluster:restart(Cluster, A),
     ?assertEqual({ok, Public}, cluster:call(A, barrel_p2p_dist_auth, get_public_key, [])).
 
@@ -120,7 +120,7 @@ key_files_open_to_others_are_refused(Config) ->
     ],
     ?assertEqual(A, cluster:restart(Cluster, A)).
 
-a_public_key_that_does_not_belong_is_refused(Config) ->
+a_mismatched_public_key_is_refused(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
     [cluster:stop(Node, halt) || Node <- [A, B]],
@@ -130,12 +130,12 @@ a_public_key_that_does_not_belong_is_refused(Config) ->
     refuses_to_boot(Cluster, a, #{}, [keys(Cluster, A), "node.pub", "backup"]),
     ok = file:write_file(File, <<"short">>),
     refuses_to_boot(Cluster, a, #{}, [File, "5 bytes instead of 32"]),
-    %% it follows from the secret, as after a first start that was cut off
+    %% a missing public key is derived from the secret key, as after an interrupted first start
     ok = file:delete(File),
     ?assertEqual(A, cluster:restart(Cluster, A)),
     ?assertEqual(Own, read(File)).
 
-%% Modes mean nothing to root: a file stands where the directory should be.
+%% Root ignores file modes, so a regular file blocks the directory instead.
 a_key_directory_that_cannot_be_made_is_refused(Config) ->
     Cluster = ?config(cluster, Config),
     Taken = filename:join(cluster:dir(Cluster), "taken"),
@@ -145,7 +145,7 @@ a_key_directory_that_cannot_be_made_is_refused(Config) ->
     refuses_to_boot(Cluster, a, #{env => [{quic_cert_dir, Below}]}, [Taken, "ot a directory"]),
     ?assertEqual(<<"a file">>, read(Taken)).
 
-a_full_disk_is_named(Config) ->
+a_full_disk_is_reported(Config) ->
     Cluster = ?config(cluster, Config),
     Disk = filename:join(cluster:dir(Cluster), "disk"),
     ok = file:make_dir(Disk),
@@ -160,14 +160,14 @@ a_full_disk_is_named(Config) ->
                 %% a new node needs the disk when its application starts
                 refuses_to_boot(Cluster, a, #{start_app => true, env => [{auth_key_dir, Dir}]}, [Disk, "space"]),
                 ok = file:delete(Filler),
-                %% nothing half written was left behind
+                %% no partial file was left
                 A = cluster:start(Cluster, a, #{env => [{auth_key_dir, Dir}]}),
                 cluster:stop(A, halt)
             after
                 elsewhere:command(["umount", Disk])
             end;
-        {true, {_, Said}} ->
-            {skip, "no file system can be mounted here: " ++ Said}
+        {true, {_, Output}} ->
+            {skip, "no file system can be mounted here: " ++ Output}
     end.
 
 mount(Dir) ->
@@ -177,7 +177,7 @@ mount(Dir) ->
 %%% Trust on first use
 %%%===================================================================
 
-the_first_contact_pins(Config) ->
+the_first_contact_pins_the_key(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
     ?assertEqual([not_pinned, not_pinned], [pin(A, B), pin(B, A)]),
@@ -205,66 +205,66 @@ a_changed_key_is_refused_until_its_pin_is_deleted(Config) ->
     ?assertEqual([pang], lists:usort(Attempts)),
     Refused = refusal(A, B, <<"changed_key">>),
     ?assertEqual(fingerprint(New), maps:get(<<"fingerprint">>, Refused)),
-    says(maps:get(<<"cause">>, Refused), [fingerprint(Old), "store_key"]),
-    says(maps:get(<<"cause">>, refused_by(B, A)), ["changed_key", "how to accept"]),
-    %% twenty attempts, few lines
+    assert_contains(maps:get(<<"cause">>, Refused), [fingerprint(Old), "store_key"]),
+    assert_contains(maps:get(<<"cause">>, refused_by(B, A)), ["changed_key", "how to accept"]),
+    %% the twenty attempts cause few log lines
     [?assertMatch(Lines when length(Lines) =< 2, refusals(Node)) || Node <- [A, B]],
     ?assertEqual({pinned, Old}, pin(A, B)),
     ok = cluster:call(A, barrel_p2p_dist_keys, delete_key, [B]),
     ?assertEqual(pong, cluster:ping(A, B)),
     ?assertEqual({pinned, New}, pin(A, B)).
 
-%% Two nodes of one name on one machine are found out earlier, so the impostor stands outside
-%% the discovery directory and was told the address.
-an_impostor_is_refused_and_harms_nobody(Config) ->
+%% The discovery directory would detect the duplicate name at boot, so the impostor uses another directory and a
+%% configured address.
+an_impostor_is_refused_and_the_real_node_is_unaffected(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
     ok = cluster:connect(A, B),
     with_outsider(Config, Cluster, b, #{}, fun(Impostor) ->
-        know(Impostor, A),
+        set_contact(Impostor, A),
         ?assertEqual(B, test_vm:call(Impostor, erlang, node, [])),
         ?assertEqual(pang, test_vm:call(Impostor, net_adm, ping, [A])),
         Refused = refusal(A, B, <<"changed_key">>),
         Key = test_vm:call(Impostor, barrel_p2p_dist_auth, get_public_key, []),
-        ?assertEqual({ok, Key}, {ok, {ok, unprint(A, maps:get(<<"fingerprint">>, Refused), Key)}}),
+        ?assertEqual({ok, Key}, {ok, {ok, check_fingerprint(A, maps:get(<<"fingerprint">>, Refused), Key)}}),
         ?assertEqual({pinned, key(B)}, pin(A, B)),
-        %% the true node never lost its connection
+        %% the real node kept its connection
         ?assertEqual([B], cluster:call(A, erlang, nodes, [])),
         ?assertEqual(pong, cluster:ping(B, A)),
         ?assertError({no_nodedown, _, _, _}, cluster:await_nodedown(A, B, 1))
     end).
 
-%% The key, when the fingerprint is its own.
-unprint(Node, Fingerprint, {ok, Key}) ->
+%% Asserts that the fingerprint belongs to the key, and returns the key.
+check_fingerprint(Node, Fingerprint, {ok, Key}) ->
     Fingerprint = cluster:call(Node, barrel_p2p_nif, fingerprint, [Key]),
     Key.
 
 %%%===================================================================
-%%% Strict trust, and none
+%%% Strict trust, and authentication turned off
 %%%===================================================================
 
-strict_trust_takes_placed_keys_only(Config) ->
+strict_trust_accepts_only_provisioned_keys(Config) ->
     Cluster = ?config(cluster, Config),
     Opts = #{env => [{auth_trust_mode, strict}]},
     [A, B] = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
     ?assertEqual([pang, pang], [cluster:ping(A, B), cluster:ping(B, A)]),
     Refused = refusal(B, A, <<"unknown_key">>),
     ?assertEqual(fingerprint(key(A)), maps:get(<<"fingerprint">>, Refused)),
-    says(maps:get(<<"cause">>, Refused), ["strict", "trusted/"]),
-    says(maps:get(<<"cause">>, refused_by(A, B)), ["unknown_key", "place the public key"]),
+    assert_contains(maps:get(<<"cause">>, Refused), ["strict", "trusted/"]),
+    assert_contains(maps:get(<<"cause">>, refused_by(A, B)), ["unknown_key", "place the public key"]),
     %% one side is not enough
     ok = cluster:call(A, barrel_p2p_dist_keys, store_key, [B, key(B)]),
     ?assertEqual([pang, pang], [cluster:ping(A, B), cluster:ping(B, A)]),
     ok = cluster:call(B, barrel_p2p_dist_keys, store_key, [A, key(A)]),
     ?assertEqual(pong, cluster:ping(A, B)),
-    %% placed by a tool, while the nodes run
+    %% key files that are copied while the nodes run are used
     C = cluster:start(Cluster, c, Opts),
     ?assertEqual(pang, cluster:ping(C, A)),
-    place(Cluster, C, A, atom_to_list(C) ++ ".pub"),
-    place(Cluster, A, C, atom_to_list(A) ++ ".pub"),
+    provision_key(Cluster, C, A, atom_to_list(C) ++ ".pub"),
+    provision_key(Cluster, A, C, atom_to_list(A) ++ ".pub"),
     ?assertEqual(pong, cluster:ping(C, A)).
 
-strict_trust_takes_placed_clients_only(Config) ->
+strict_trust_accepts_only_provisioned_clients(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{env => [{auth_trust_mode, strict}]}),
     Keys = filename:join(cluster:dir(Cluster), "client"),
@@ -272,7 +272,7 @@ strict_trust_takes_placed_clients_only(Config) ->
     %% it has no name before its first connection, so it cannot ping
     ?assertEqual(false, cluster:call(Client, net_kernel, connect_node, [A])),
     Refused = await_refusal(A, fun(#{<<"code">> := Code}) -> Code =:= <<"unknown_key">> end),
-    says(maps:get(<<"cause">>, Refused), ["trusted/clients/"]),
+    assert_contains(maps:get(<<"cause">>, Refused), ["trusted/clients/"]),
     Public = read(filename:join(Keys, "node.pub")),
     ?assertEqual(fingerprint(Public), maps:get(<<"fingerprint">>, Refused)),
     Placed = filename:join([keys(Cluster, A), "trusted", "clients", "operator.pub"]),
@@ -280,13 +280,13 @@ strict_trust_takes_placed_clients_only(Config) ->
     [ok = file:change_mode(Dir, 8#700) || Dir <- [filename:dirname(Placed), filename:dirname(filename:dirname(Placed))]],
     ok = file:write_file(Placed, Public),
     ?assertEqual(true, cluster:call(Client, net_kernel, connect_node, [A])),
-    %% it is a file, and no node
+    %% a client key is not listed as a trusted node
     ?assertEqual([], trusted(A)),
-    %% which ends no link when it is removed; judging them anew does
+    %% removing the file closes no link until trust is evaluated again
     ok = file:delete(Placed),
     ok = cluster:call(A, barrel_p2p_dist_keys, set_trust_mode, [strict]),
     cluster:await(Client, {erlang, '=:=', [[], {erlang, nodes, [hidden]}]}, ?WAIT_MS),
-    %% a client's key opens no member's door
+    %% a client key does not admit a member
     B = cluster:start(Cluster, b, #{env => [{auth_key_dir, Keys}]}),
     ?assertEqual(Public, key(B)),
     ?assertEqual(pang, cluster:ping(B, A)),
@@ -301,7 +301,7 @@ the_trust_mode_changes_while_the_node_runs(Config) ->
     ?assertEqual(strict, cluster:call(A, barrel_p2p_dist_keys, get_trust_mode, [])),
     ?assertEqual(pang, cluster:ping(C, A)),
     _ = refusal(A, C, <<"unknown_key">>),
-    %% what was pinned before counts as placed
+    %% existing pins remain trusted
     ?assertEqual(pong, cluster:ping(B, A)),
     ok = cluster:call(A, barrel_p2p_dist_keys, set_trust_mode, [tofu]),
     ?assertEqual(pong, cluster:ping(C, A)).
@@ -310,10 +310,10 @@ without_authentication_pins_are_not_consulted(Config) ->
     Cluster = ?config(cluster, Config),
     Off = #{env => [{auth_enabled, false}], start_app => true},
     [A, B] = [cluster:start(Cluster, Name, Off) || Name <- [a, b]],
-    Loud = fun(#{level := Level, msg := {report, #{finding := Finding}}}) -> {Level, Finding} =:= {error, auth_disabled};
+    IsError = fun(#{level := Level, msg := {report, #{finding := Finding}}}) -> {Level, Finding} =:= {error, auth_disabled};
               (_) -> false
     end,
-    _ = cluster:await_log(A, Loud, ?WAIT_MS),
+    _ = cluster:await_log(A, IsError, ?WAIT_MS),
     ok = cluster:connect(A, B),
     ?assertEqual(off, cluster:call(A, barrel_p2p_dist_keys, get_trust_mode, [])),
     ?assertEqual({error, auth_disabled}, cluster:call(A, barrel_p2p_dist_keys, set_trust_mode, [strict])),
@@ -337,16 +337,16 @@ another_cookie_is_refused(Config) ->
     A = cluster:start(Cluster, a, #{}),
     B = cluster:start(Cluster, b, #{cookie => "another_cookie_of_good_length"}),
     ?assertEqual([pang, pang], [cluster:ping(A, B), cluster:ping(B, A)]),
-    says(maps:get(<<"cause">>, refusal(A, B, <<"refused">>)), ["cluster secret", "cookie"]),
-    says(maps:get(<<"cause">>, refused_by(B, A)), ["refused", "cookie"]),
+    assert_contains(maps:get(<<"cause">>, refusal(A, B, <<"refused">>)), ["cluster secret", "cookie"]),
+    assert_contains(maps:get(<<"cause">>, refused_by(B, A)), ["refused", "cookie"]),
     ?assertEqual([not_pinned, not_pinned], [pin(A, B), pin(B, A)]),
-    %% cookies change while nodes run, also for one peer
+    %% cookies can change at run time, also for a single peer
     true = cluster:call(A, erlang, set_cookie, [B, another_cookie_of_good_length]),
     true = cluster:call(B, erlang, set_cookie, [A, another_cookie_of_good_length]),
     ?assertEqual(pong, cluster:ping(A, B)).
 
-%% As with a cookie that each deployment makes anew.
-a_new_cookie_on_all_nodes_leaves_their_identities(Config) ->
+%% Like a deployment that generates a new cookie each time.
+a_new_cookie_on_all_nodes_keeps_their_identities(Config) ->
     Cluster = ?config(cluster, Config),
     Nodes = [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
     ok = cluster:connect(A, B),
@@ -356,8 +356,8 @@ a_new_cookie_on_all_nodes_leaves_their_identities(Config) ->
     ?assertEqual([pong, pong], [cluster:ping(A, B), cluster:ping(B, A)]),
     ?assertEqual(Pins, [pin(A, B), pin(B, A)]).
 
-%% With it the cookie is proven only by the distribution's own handshake, over the link.
-the_cluster_secret_comes_before_cookies(Config) ->
+%% With a cluster secret, only OTP's handshake checks the cookie, after the link is up.
+the_cluster_secret_takes_precedence_over_cookies(Config) ->
     Cluster = ?config(cluster, Config),
     Secret = {cluster_secret, "0123456789abcdef0123456789abcdef"},
     Other = {cluster_secret, "fedcba9876543210fedcba9876543210"},
@@ -369,7 +369,7 @@ the_cluster_secret_comes_before_cookies(Config) ->
     ?assertEqual({pinned, key(B)}, pin(A, B)),
     %% same cookie, another secret
     ?assertEqual([pang, pang], [cluster:ping(C, A), cluster:ping(A, C)]),
-    says(maps:get(<<"cause">>, refusal(A, C, <<"refused">>)), ["cluster secret"]),
+    assert_contains(maps:get(<<"cause">>, refusal(A, C, <<"refused">>)), ["cluster secret"]),
     ?assertEqual(not_pinned, pin(A, C)),
     ?assertEqual(pong, cluster:ping(D, A)).
 
@@ -377,13 +377,13 @@ the_cluster_secret_comes_before_cookies(Config) ->
 %%% Names
 %%%===================================================================
 
-our_own_key_is_refused(Config) ->
+a_peer_with_the_same_key_is_refused(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{}),
     B = cluster:start(Cluster, b, #{env => [{auth_key_dir, copy_keys(Cluster, A)}]}),
     ?assertEqual(key(A), key(B)),
     ?assertEqual([pang, pang], [cluster:ping(B, A), cluster:ping(A, B)]),
-    says(maps:get(<<"cause">>, refusal(A, B, <<"refused">>)), ["our own key", "key directory"]).
+    assert_contains(maps:get(<<"cause">>, refusal(A, B, <<"refused">>)), ["our own key", "key directory"]).
 
 one_key_under_two_names_is_refused(Config) ->
     Cluster = ?config(cluster, Config),
@@ -391,10 +391,10 @@ one_key_under_two_names_is_refused(Config) ->
     ok = cluster:connect(A, B),
     C = cluster:start(Cluster, c, #{env => [{auth_key_dir, copy_keys(Cluster, B)}]}),
     ?assertEqual([pang, pang], [cluster:ping(C, A), cluster:ping(A, C)]),
-    says(maps:get(<<"cause">>, refusal(A, C, <<"conflict">>)), [atom_to_list(B)]),
-    says(maps:get(<<"cause">>, refused_by(C, A)), ["conflict"]),
+    assert_contains(maps:get(<<"cause">>, refusal(A, C, <<"conflict">>)), [atom_to_list(B)]),
+    assert_contains(maps:get(<<"cause">>, refused_by(C, A)), ["conflict"]),
     ?assertEqual([B], cluster:call(A, erlang, nodes, [])),
-    %% and after the first has gone too: its name has the pin
+    %% also after the first node has stopped, because the key is pinned to its name
     cluster:stop(B, halt),
     connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
     ?assertEqual([pang, pang], [cluster:ping(C, A), cluster:ping(A, C)]).
@@ -404,26 +404,26 @@ a_client_may_not_take_the_name_of_a_member(Config) ->
     [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
     ok = cluster:connect(A, B),
     with_outsider(Config, Cluster, b, #{listen => false}, fun(Client) ->
-        know(Client, A),
+        set_contact(Client, A),
         ?assertEqual(B, test_vm:call(Client, erlang, node, [])),
         ?assertEqual(pang, test_vm:call(Client, net_adm, ping, [A])),
         Name = atom_to_binary(B),
-        Said = fun
+        IsRefusal = fun
             (#{msg := {report, #{what := <<"a client was refused", _/binary>>, peer := Peer}}}) -> Peer =:= Name;
             (_) -> false
         end,
-        #{msg := {report, Report}} = cluster:await_log(A, Said, ?WAIT_MS),
+        #{msg := {report, Report}} = cluster:await_log(A, IsRefusal, ?WAIT_MS),
         ?assertMatch(#{fingerprint := <<_:64/bytes>>, remedy := <<_/binary>>}, Report),
         ?assertEqual([B], cluster:call(A, erlang, nodes, [connected])),
         ?assertEqual(pong, cluster:ping(B, A)),
-        %% also when the member is away
+        %% also while the member is down
         cluster:stop(B, halt),
         connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
         ?assertEqual(pang, test_vm:call(Client, net_adm, ping, [A]))
     end),
-    %% a name that is nobody's is fine
+    %% an unused name is accepted
     with_outsider(Config, Cluster, z, #{listen => false}, fun(Client) ->
-        know(Client, A),
+        set_contact(Client, A),
         ?assertEqual(pong, test_vm:call(Client, net_adm, ping, [A]))
     end).
 
@@ -434,21 +434,21 @@ an_address_of_another_node_is_refused(Config) ->
     C = list_to_atom("c@" ++ host(B)),
     ok = cluster:call(A, application, set_env, [barrel_p2p, contact_nodes, [{C, {{127, 0, 0, 1}, Port}}]]),
     ?assertEqual(pang, cluster:ping(A, C)),
-    says(maps:get(<<"cause">>, await_refusal(B, fun(#{<<"peer">> := Peer}) -> Peer =:= atom_to_binary(A) end)), [
+    assert_contains(maps:get(<<"cause">>, await_refusal(B, fun(#{<<"peer">> := Peer}) -> Peer =:= atom_to_binary(A) end)), [
         "dialled another node"
     ]),
-    says(maps:get(<<"cause">>, refused_by(A, C)), ["address"]),
+    assert_contains(maps:get(<<"cause">>, refused_by(A, C)), ["address"]),
     ?assertEqual([], cluster:call(A, erlang, nodes, [])),
-    %% the address is right for the node that lives there
+    %% the address works for the node that listens there
     ?assertEqual(pong, cluster:ping(A, B)).
 
-a_full_trust_store_refuses_strangers(Config) ->
+a_full_trust_store_refuses_new_peers(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{env => [{max_pins, 1}]}),
     [B, C] = [cluster:start(Cluster, Name, #{}) || Name <- [b, c]],
     ?assertEqual([pong, pang], [cluster:ping(B, A), cluster:ping(C, A)]),
-    says(maps:get(<<"cause">>, refusal(A, C, <<"trust_store">>)), ["1 keys", "max_pins"]),
-    says(maps:get(<<"cause">>, refused_by(C, A)), ["trust_store", "full"]),
+    assert_contains(maps:get(<<"cause">>, refusal(A, C, <<"trust_store">>)), ["1 keys", "max_pins"]),
+    assert_contains(maps:get(<<"cause">>, refused_by(C, A)), ["trust_store", "full"]),
     ?assertEqual({error, too_many_pins}, cluster:call(A, barrel_p2p_dist_keys, store_key, [C, key(C)])),
     ok = cluster:call(A, barrel_p2p_dist_keys, delete_key, [B]),
     ?assertEqual(pong, cluster:ping(C, A)).
@@ -457,7 +457,7 @@ a_full_trust_store_refuses_strangers(Config) ->
 %%% The functions for operators
 %%%===================================================================
 
-the_trust_store_answers_operators(Config) ->
+the_trust_store_api_works(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{}),
     Keys = fun(Function, Args) -> cluster:call(A, barrel_p2p_dist_keys, Function, Args) end,
@@ -487,7 +487,7 @@ the_trust_store_answers_operators(Config) ->
     ?assertEqual(ok, Keys(delete_key, [Node])),
     ?assertEqual(not_pinned, Keys(lookup_pin, [Node])).
 
-the_identity_answers_operators(Config) ->
+the_identity_api_works(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{}),
     Auth = fun(Function, Args) -> cluster:call(A, barrel_p2p_dist_auth, Function, Args) end,
@@ -527,11 +527,11 @@ the_operators_certificate_is_used(Config) ->
             cluster:stop(A, halt)
         end,
         [{ec, {namedCurve, secp256r1}}] ++
-            %% public_key of OTP 29 writes RSA keys without the NULL parameters that RFC 3279
-            %% section 2.3.1 demands, and TLS takes no such certificate for the key's.
+            %% public_key of OTP 29 writes RSA keys without the NULL parameters that RFC 3279 section 2.3.1 requires,
+            %% and TLS rejects such a certificate as not matching the key.
             [{rsa, {rsa, 2048, 65537}} || list_to_integer(erlang:system_info(otp_release)) < 29]
     ),
-    %% a pair that does not fit is refused, so it was looked at
+    %% a mismatched pair is refused, which shows that the files are read
     [Ec, Other] = [filename:join(cluster:dir(Cluster), Name) || Name <- ["own_ec", "own_other"]],
     _ = own_certificate(Other, {namedCurve, secp256r1}),
     {ok, _} = file:copy(filename:join(Other, "node.crt"), filename:join(Ec, "node.crt")),
@@ -549,7 +549,7 @@ an_expired_certificate_is_renewed(Config) ->
     ?assertNotEqual(Expired, read(File)),
     ?assert(not_after(File) > "21"),
     ?assertEqual([pong, pong], [cluster:ping(A, B), cluster:ping(B, A)]),
-    %% one that is not due stays
+    %% a valid certificate is kept
     Fresh = read(File),
     A = cluster:restart(Cluster, A),
     ?assertEqual(Fresh, read(File)).
@@ -568,7 +568,7 @@ own_certificate(Dir, Key) ->
     ok = file:change_mode(filename:join(Dir, "node.key"), 8#600),
     {Crt, Pem}.
 
-%% The same certificate with a validity that is over, signed again by its own key.
+%% Rewrites the certificate with an expired validity period, signed by its own key.
 expire(File, KeyFile) ->
     [{'Certificate', Der, not_encrypted}] = public_key:pem_decode(read(File)),
     #'OTPCertificate'{tbsCertificate = Tbs} = public_key:pkix_decode_cert(Der, otp),
@@ -579,7 +579,7 @@ expire(File, KeyFile) ->
     ok = file:write_file(File, Pem),
     Pem.
 
-%% Two digits of the year come first.
+%% Returns a UTCTime string, which starts with the two-digit year.
 not_after(File) ->
     [{'Certificate', Der, not_encrypted}] = public_key:pem_decode(read(File)),
     #'OTPCertificate'{tbsCertificate = #'OTPTBSCertificate'{validity = #'Validity'{notAfter = {utcTime, Text}}}} =
@@ -592,35 +592,35 @@ not_after(File) ->
 
 secret_keys_appear_nowhere(Config) ->
     Cluster = ?config(cluster, Config),
-    Opts = #{start_app => true, env => [{log_level, debug}, {cluster_secret, "cluster secret, told to nobody!!"}]},
+    Opts = #{start_app => true, env => [{log_level, debug}, {cluster_secret, "a cluster secret that must not leak"}]},
     [A, B] = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
     ok = cluster:connect(A, B),
     Seed = read(filename:join(keys(Cluster, A), "node.key")),
     [{_, CertKey, _} | _] = public_key:pem_decode(read(filename:join([keys(Cluster, A), "..", "quic", "node.key"]))),
-    %% in whatever form a log may show bytes
+    %% every encoding in which a log could show the bytes
     Forms = lists:append([
         [S, binary:encode_hex(S), string:lowercase(binary:encode_hex(S)), base64:encode(S), iolist_to_binary(io_lib:format("~w", [S]))]
      || S <- [Seed, binary:part(CertKey, 0, min(40, byte_size(CertKey)))]
     ]),
-    Holds = fun(Bytes) -> [F || F <- Forms, binary:match(Bytes, F) =/= nomatch] end,
+    LeaksIn = fun(Bytes) -> [F || F <- Forms, binary:match(Bytes, F) =/= nomatch] end,
     Processes = cluster:run(A, fun process_states/0),
     ?assert(byte_size(Processes) > 1000),
-    ?assertEqual([], Holds(Processes)),
-    %% a crash, its report, and what its handlers wrote
+    ?assertEqual([], LeaksIn(Processes)),
+    %% a crash report, as an event and as written to the log file
     Owner = cluster:call(A, erlang, whereis, [barrel_p2p_endpoint]),
     ok = cluster:call(A, sys, terminate, [Owner, on_purpose]),
     cluster:await(A, fun() -> is_pid(whereis(barrel_p2p_endpoint)) andalso whereis(barrel_p2p_endpoint) =/= Owner end, ?WAIT_MS),
     Logged = term_to_binary(cluster:logs(A)),
-    ?assertEqual([], Holds(Logged)),
-    ?assertEqual([], Holds(read(filename:join(cluster:dir(Cluster), "a.log")))),
-    ?assertEqual(nomatch, binary:match(Logged, <<"told to nobody">>)),
+    ?assertEqual([], LeaksIn(Logged)),
+    ?assertEqual([], LeaksIn(read(filename:join(cluster:dir(Cluster), "a.log")))),
+    ?assertEqual(nomatch, binary:match(Logged, <<"must not leak">>)),
     %% a crash dump
     Dump = filename:join(cluster:dir(Cluster), "erl_crash.dump"),
     cluster:stop(A, {mfa, erlang, halt, ["a dump on purpose"]}),
     Dumped = read(Dump),
     ok = file:delete(Dump),
     ?assert(byte_size(Dumped) > 10000),
-    ?assertEqual([], Holds(Dumped)).
+    ?assertEqual([], LeaksIn(Dumped)).
 
 process_states() ->
     Names = [barrel_p2p_endpoint, barrel_p2p_secret, barrel_p2p_log, barrel_p2p_sup, barrel_p2p_dist_sup],
@@ -652,43 +652,43 @@ host(Node) ->
     [_, Host] = string:split(atom_to_list(Node), "@"),
     Host.
 
-%% A node outside the cluster's discovery directory, with a directory of its own. Its name may
-%% be one of the cluster's, so it is known by its control process only.
+%% Runs `Fun' with a node that has its own discovery and data directories. Its name may duplicate one in the cluster,
+%% so it is addressed by its `peer' process.
 with_outsider(Config, #{cookie := Cookie}, Name, Opts, Fun) ->
     Outside = (cluster:new(Config, "o"))#{cookie => Cookie},
     {Shell, Before} = cluster:in_directory(cluster:dir(Outside), cluster:erl(Opts)),
     test_vm:run(#{exec => {Shell, Before}, args => cluster:arguments(Outside, Name, Opts)}, Fun).
 
-%% Tells an outsider where a node listens.
-know(Peer, Node) ->
+%% Configures the address of `Node' on an outsider.
+set_contact(Peer, Node) ->
     {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
     ok = test_vm:call(Peer, application, set_env, [barrel_p2p, contact_nodes, [{Node, {{127, 0, 0, 1}, Port}}]]).
 
 refuses_to_boot(Cluster, Name, Opts, Parts) ->
-    {Status, Said} = cluster:boot_fails(Cluster, Name, Opts),
-    ?assertNotEqual({0, Said}, {Status, Said}),
-    says(Said, Parts).
+    {Status, Output} = cluster:boot_fails(Cluster, Name, Opts),
+    ?assertNotEqual({0, Output}, {Status, Output}),
+    assert_contains(Output, Parts).
 
 %%%===================================================================
 %%% Internal: the log
 %%%===================================================================
 
-%% What a node said when it refused a peer.
+%% Returns the fields of the warning that `Node' logged when it refused `Peer'.
 refusal(Node, Peer, Code) ->
     Name = atom_to_binary(Peer),
     await_refusal(Node, fun(#{<<"peer">> := P, <<"code">> := C}) -> {P, C} =:= {Name, Code} end).
 
-await_refusal(Node, IsIt) ->
-    await_report(Node, <<"a peer was refused">>, IsIt).
+await_refusal(Node, Predicate) ->
+    await_report(Node, <<"a peer was refused">>, Predicate).
 
-%% What a node said when it was refused.
+%% Returns the fields of the warning that `Node' logged when `Peer' refused it.
 refused_by(Node, Peer) ->
     Name = atom_to_binary(Peer),
     await_report(Node, <<"a peer refused this node">>, fun(#{<<"peer">> := P}) -> P =:= Name end).
 
-await_report(Node, What, IsIt) ->
+await_report(Node, What, Predicate) ->
     Matches = fun
-        (#{msg := {report, #{what := W, fields := Fields}}}) -> W =:= What andalso IsIt(Fields);
+        (#{msg := {report, #{what := W, fields := Fields}}}) -> W =:= What andalso Predicate(Fields);
         (_) -> false
     end,
     #{level := warning, msg := {report, #{fields := Fields}}} = cluster:await_log(Node, Matches, ?WAIT_MS),
@@ -701,12 +701,12 @@ refusals(Node) ->
         lists:member(What, [<<"a peer was refused">>, <<"a peer refused this node">>])
     ].
 
-says(Said, Parts) ->
-    [?assertNotEqual({Said, lacks, Part}, {Said, lacks, found(Said, Part)}) || Part <- Parts],
+assert_contains(Output, Parts) ->
+    [?assertNotEqual({Output, lacks, Part}, {Output, lacks, found(Output, Part)}) || Part <- Parts],
     ok.
 
-found(Said, Part) ->
-    case string:find(unicode:characters_to_list(Said), unicode:characters_to_list(Part)) of
+found(Output, Part) ->
+    case string:find(unicode:characters_to_list(Output), unicode:characters_to_list(Part)) of
         nomatch -> Part;
         _ -> found
     end.
@@ -731,8 +731,8 @@ copy_keys(Cluster, Node) ->
     ],
     Copy.
 
-%% Puts the key of one node where another one looks, as an operator's tool would.
-place(Cluster, Of, On, Name) ->
+%% Copies the public key of `Of' into the trust store of `On'.
+provision_key(Cluster, Of, On, Name) ->
     Trusted = filename:join(keys(Cluster, On), "trusted"),
     ok = filelib:ensure_dir(filename:join(Trusted, "x")),
     ok = file:change_mode(Trusted, 8#700),

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% The impairment tool does what it says, as seen from outside. Its laws in
-%%% virtual time are tested in native/barrel_impair.
+%%% Black-box tests of the impairment tool. Its behaviour in virtual time is tested in native/barrel_impair.
 -module(impair_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,19 +12,19 @@
 -export([init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    what_is_lost_doubled_and_reordered_is_counted_and_true/1,
+    loss_duplication_and_reordering_match_the_counters/1,
     the_same_seed_loses_the_same_datagrams/1,
     no_datagram_comes_earlier_than_the_delay/1,
     a_rebound_client_has_another_address/1,
     a_path_ends_with_its_owner/1,
-    a_mistake_says_what_is_wrong/1,
+    invalid_settings_are_explained/1,
     udp_tcp_and_icmp_pass_a_tunnel/1,
     a_tunnel_delays_loses_and_limits/1,
-    packets_in_a_tunnel_have_the_size_of_its_wire/1,
-    a_tunnel_can_say_that_a_packet_is_too_large/1,
-    who_is_rebound_in_a_tunnel_has_another_address_for_every_protocol/1,
+    packets_in_a_tunnel_do_not_exceed_its_mtu/1,
+    a_tunnel_can_report_a_packet_as_too_large/1,
+    rebinding_a_tunnel_changes_the_address_for_every_protocol/1,
     nothing_is_left_of_a_tunnel/1,
-    a_tunnel_that_cannot_be_says_why/1
+    a_tunnel_that_cannot_start_explains_why/1
 ]).
 %% Run in the namespaces
 -export([serve/0, udp_echo/2, tcp_transfer/2, icmp_echo/1, refused/1]).
@@ -43,7 +42,7 @@ groups() ->
 
 udp() ->
     [
-        what_is_lost_doubled_and_reordered_is_counted_and_true,
+        loss_duplication_and_reordering_match_the_counters,
         the_same_seed_loses_the_same_datagrams,
         no_datagram_comes_earlier_than_the_delay,
         a_rebound_client_has_another_address
@@ -52,22 +51,22 @@ udp() ->
 harness() ->
     [
         a_path_ends_with_its_owner,
-        a_mistake_says_what_is_wrong
+        invalid_settings_are_explained
     ].
 
 tun() ->
     [
         udp_tcp_and_icmp_pass_a_tunnel,
         a_tunnel_delays_loses_and_limits,
-        packets_in_a_tunnel_have_the_size_of_its_wire,
-        a_tunnel_can_say_that_a_packet_is_too_large,
-        who_is_rebound_in_a_tunnel_has_another_address_for_every_protocol,
+        packets_in_a_tunnel_do_not_exceed_its_mtu,
+        a_tunnel_can_report_a_packet_as_too_large,
+        rebinding_a_tunnel_changes_the_address_for_every_protocol,
         nothing_is_left_of_a_tunnel,
-        a_tunnel_that_cannot_be_says_why
+        a_tunnel_that_cannot_start_explains_why
     ].
 
 init_per_suite(Config) ->
-    %% cargo may have everything to do
+    %% cargo may need a clean build
     ct:timetrap({minutes, 15}),
     case impaired:unavailable(udp) of
         false -> Config;
@@ -83,7 +82,7 @@ init_per_group(_Group, Config) ->
 end_per_group(_Group, _Config) ->
     ok.
 
-%% Each case is skipped, not the group: skipped cases are counted.
+%% Skips each case instead of the group, so that the skips are counted.
 init_per_testcase(Case, Config) ->
     case lists:member(Case, tun()) andalso impaired:unavailable(tun) of
         false -> Config;
@@ -97,8 +96,8 @@ end_per_testcase(_Case, _Config) ->
 %%% UDP
 %%%===================================================================
 
-what_is_lost_doubled_and_reordered_is_counted_and_true(_Config) ->
-    with_ends(#{settings => [{forward, loss, 0.1}, {forward, duplicate, 0.1}, {forward, reorder, 0.1}]}, fun(Path, Ends) ->
+loss_duplication_and_reordering_match_the_counters(_Config) ->
+    with_sockets(#{settings => [{forward, loss, 0.1}, {forward, duplicate, 0.1}, {forward, reorder, 0.1}]}, fun(Path, Ends) ->
         Got = send(Path, Ends, lists:seq(1, 2000)),
         #{forward := Stats} = impaired:stats(Path),
         #{received := 2000, lost := Lost, duplicated := Doubled, reordered := Held, dropped := 0} = Stats,
@@ -113,7 +112,7 @@ what_is_lost_doubled_and_reordered_is_counted_and_true(_Config) ->
 
 the_same_seed_loses_the_same_datagrams(_Config) ->
     Run = fun(Seed) ->
-        with_ends(#{seed => Seed, settings => [{forward, loss, 0.2}]}, fun(Path, Ends) ->
+        with_sockets(#{seed => Seed, settings => [{forward, loss, 0.2}]}, fun(Path, Ends) ->
             send(Path, Ends, lists:seq(1, 500))
         end)
     end,
@@ -122,7 +121,7 @@ the_same_seed_loses_the_same_datagrams(_Config) ->
     ?assertNotEqual(First, Run(8)).
 
 no_datagram_comes_earlier_than_the_delay(_Config) ->
-    with_ends(#{settings => [{forward, delay, 20}, {backward, delay, 10}]}, fun(_Path, {Client, Server, Relay}) ->
+    with_sockets(#{settings => [{forward, delay, 20}, {backward, delay, 10}]}, fun(_Path, {Client, Server, Relay}) ->
         Times = [round_trip(Client, Server, Relay, N) || N <- lists:seq(1, 50)],
         ct:pal("round trips over 30 ms, microseconds: ~p", [lists:sort(Times)]),
         ?assert(lists:min(Times) >= 30000, Times)
@@ -137,15 +136,15 @@ round_trip(Client, Server, {Ip, Port}, N) ->
     erlang:monotonic_time(microsecond) - From.
 
 a_rebound_client_has_another_address(_Config) ->
-    with_ends(#{}, fun(Path, {Client, Server, {Ip, Port}}) ->
-        Heard = fun(Bytes) ->
+    with_sockets(#{}, fun(Path, {Client, Server, {Ip, Port}}) ->
+        SourcePort = fun(Bytes) ->
             ok = gen_udp:send(Client, Ip, Port, Bytes),
             {ok, {_, From, Bytes}} = gen_udp:recv(Server, 0, ?WAIT_MS),
             From
         end,
-        Before = Heard(<<"before">>),
+        Before = SourcePort(<<"before">>),
         [Now] = impaired:rebind(Path),
-        After = Heard(<<"after">>),
+        After = SourcePort(<<"after">>),
         ?assertNotEqual(Before, After),
         ?assertEqual(integer_to_list(After), lists:last(string:split(Now, ":", trailing))),
         ok = gen_udp:send(Server, Ip, After, <<"back">>),
@@ -177,9 +176,9 @@ a_path_ends_with_its_owner(_Config) ->
     end,
     ?assertNotEqual("", os:cmd("kill -0 " ++ integer_to_list(OsPid))).
 
-a_mistake_says_what_is_wrong(_Config) ->
+invalid_settings_are_explained(_Config) ->
     ?assertError({no_path, {not_ready, "barrel_impair: " ++ _, {2, _}}}, impaired:start(udp, #{})),
-    with_ends(#{}, fun(Path, _) ->
+    with_sockets(#{}, fun(Path, _) ->
         ?assertError({badmatch, {error, "\"1.5\" is not a fraction" ++ _}}, impaired:set(Path, both, loss, 1.5)),
         ok = impaired:set(Path, both, loss, 0.5)
     end).
@@ -209,7 +208,7 @@ a_tunnel_delays_loses_and_limits(_Config) ->
         ?assert(erlang:monotonic_time(microsecond) - Begin >= 40000),
         ok = impaired:set(Path, both, delay, 1),
         ok = impaired:set(Path, forward, loss, 0.02),
-        %% a megabyte in a second at best
+        %% at most one megabyte per second
         ok = impaired:set(Path, forward, rate, 8000000),
         Start = erlang:monotonic_time(millisecond),
         ?assertEqual(ok, test_vm:call(Near, ?MODULE, tcp_transfer, [v4(), 1000000])),
@@ -218,21 +217,21 @@ a_tunnel_delays_loses_and_limits(_Config) ->
         ?assert(Lost > 0)
     end).
 
-packets_in_a_tunnel_have_the_size_of_its_wire(_Config) ->
+packets_in_a_tunnel_do_not_exceed_its_mtu(_Config) ->
     with_tunnel(#{mtu => 1500}, fun(Path, Near, _Far) ->
         ?assertEqual(ok, test_vm:call(Near, ?MODULE, tcp_transfer, [v4(), 16 bsl 20])),
-        %% TCP hands the device 64 KiB at once when it cuts them by itself
+        %% with segmentation offload TCP would pass 64 KiB packets to the device
         #{forward := #{largest := 1500}} = impaired:stats(Path)
     end).
 
-a_tunnel_can_say_that_a_packet_is_too_large(_Config) ->
+a_tunnel_can_report_a_packet_as_too_large(_Config) ->
     with_tunnel(#{settings => [{forward, mtu, 1400}, {forward, icmp, true}]}, fun(Path, Near, _Far) ->
         [?assertEqual(ok, test_vm:call(Near, ?MODULE, tcp_transfer, [To, 1 bsl 20])) || To <- [v4(), v6(2)]],
         #{forward := #{too_large := TooLarge}} = impaired:stats(Path),
         ?assert(TooLarge > 0)
     end).
 
-who_is_rebound_in_a_tunnel_has_another_address_for_every_protocol(_Config) ->
+rebinding_a_tunnel_changes_the_address_for_every_protocol(_Config) ->
     with_tunnel(#{}, fun(Path, Near, _Far) ->
         [
             begin
@@ -278,17 +277,17 @@ nothing_is_left_of_a_tunnel(_Config) ->
     end,
     ?assertEqual(Names, Names -- namespaces()).
 
-a_tunnel_that_cannot_be_says_why(_Config) ->
+a_tunnel_that_cannot_start_explains_why(_Config) ->
     {ok, Program} = impaired:program(),
-    Said = os:cmd(Program ++ " tun --near nowhere_near --far nowhere_far </dev/null"),
-    ?assertMatch({match, _}, re:run(Said, "nowhere_near.*ip netns add"), Said).
+    Output = os:cmd(Program ++ " tun --near nowhere_near --far nowhere_far </dev/null"),
+    ?assertMatch({match, _}, re:run(Output, "nowhere_near.*ip netns add"), Output).
 
 %%%===================================================================
 %%% Steps
 %%%===================================================================
 
-%% A client, a server, and where the client sends to.
-with_ends(Opts, Fun) ->
+%% Runs `Fun' with a path, a client socket, a server socket and the relay address.
+with_sockets(Opts, Fun) ->
     {ok, Client} = gen_udp:open(0, options()),
     {ok, Server} = gen_udp:open(0, options()),
     {ok, Port} = inet:port(Server),
@@ -303,14 +302,14 @@ with_ends(Opts, Fun) ->
 options() ->
     [binary, {active, false}, {ip, {127, 0, 0, 1}}, {recbuf, 1 bsl 20}].
 
-%% Sends numbers, in portions that every socket buffer holds; answers those that came, in their order.
+%% Sends numbers in batches that fit every socket buffer. Returns them in order of arrival.
 send(_Path, _Ends, []) ->
     [];
 send(Path, {Client, Server, {Ip, Port}} = Ends, Numbers) ->
     {Portion, Rest} = lists:split(min(50, length(Numbers)), Numbers),
     #{forward := #{received := Before, delivered := Delivered}} = impaired:stats(Path),
     [ok = gen_udp:send(Client, Ip, Port, <<N:32>>) || N <- Portion],
-    Left = all_left(Path, Before + length(Portion)),
+    Left = await_delivered(Path, Before + length(Portion)),
     Got = [
         begin
             {ok, {_, _, <<N:32>>}} = gen_udp:recv(Server, 0, ?WAIT_MS),
@@ -320,8 +319,8 @@ send(Path, {Client, Server, {Ip, Port}} = Ends, Numbers) ->
     ],
     Got ++ send(Path, Ends, Rest).
 
-%% Waits until so many came to the relay and all of them left it; how many left.
-all_left(Path, Received) ->
+%% Waits until the relay has received `Received' datagrams and holds none. Returns the number delivered.
+await_delivered(Path, Received) ->
     {ok, Left} = cluster:poll(
         fun() ->
             case impaired:stats(Path) of
@@ -347,7 +346,7 @@ parse(Text) ->
     {ok, Ip} = inet:parse_address(Text),
     Ip.
 
-%% A tunnel with an emulator in each namespace; the far one serves.
+%% Runs `Fun' with a tunnel and a VM in each namespace. The far VM runs the servers.
 with_tunnel(Opts, Fun) ->
     Path = impaired:start(tun, Opts),
     {NearPlace, FarPlace} = impaired:places(Path),
@@ -374,10 +373,10 @@ emulator(Place) ->
 
 -define(UDP_PORT, 7).
 -define(TCP_PORT, 9).
-%% The number: a small system has no file with the names of the protocols.
+%% The protocol number: a minimal system has no /etc/protocols.
 -define(ICMP, 1).
 
-%% Echoes datagrams, with the address they came from; answers the digest of what comes over TCP.
+%% Starts a UDP server that echoes each datagram with its source address, and a TCP server that replies with a digest.
 serve() ->
     Starter = self(),
     [
@@ -412,7 +411,7 @@ tcp_server(Listen) ->
     ok = gen_tcp:close(Tcp),
     tcp_server(Listen).
 
-%% From where the server saw it.
+%% Returns the source address that the server saw.
 udp_echo(To, Size) ->
     Bytes = crypto:strong_rand_bytes(Size),
     {ok, Udp} = gen_udp:open(0, [binary, {active, false}, {recbuf, 1 bsl 20}, family(To)]),
@@ -444,12 +443,12 @@ icmp_echo(To) ->
     <<_:Words/unit:32, 0, 0, _:16, 1:16, 1:16, "echo">> = Packet,
     socket:close(Socket).
 
-%% Nothing listens at this port: ICMP says so, and the kernel finds the socket that it is about.
+%% Sends to a closed port and expects the kernel to match the ICMP error to the socket.
 refused(To) ->
     Family = family(To),
     {ok, Socket} = socket:open(Family, dgram, udp),
     ok = socket:connect(Socket, #{family => Family, addr => To, port => 11}),
-    ok = socket:send(Socket, "anybody there?"),
+    ok = socket:send(Socket, "probe"),
     {error, econnrefused} = socket:recv(Socket, 0, ?WAIT_MS),
     socket:close(Socket).
 

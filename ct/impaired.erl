@@ -1,15 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A bad path between two nodes, or between two network namespaces: a
-%%% harness around `barrel_impair'.
+%%% @doc An impaired network path between two nodes or two network namespaces. Wraps the `barrel_impair' program.
 %%%
-%%% A path is a process that owns the program. It ends, and the program with it, by
-%%% {@link stop/1} or when its owner ends: a case that fails leaves nothing behind. The
-%%% program removes what it made when its standard input ends, so this holds for
-%%% a test VM that is killed, too.
+%%% A path is a process that owns the program. Both end on {@link stop/1} or when the owner of the path exits, so a
+%%% failed case leaves nothing behind. The program cleans up when its standard input closes, which also covers a killed
+%%% test VM.
 %%%
-%%% `udp' paths join nodes that run anywhere, and need no root. {@link between/3}:
+%%% A `udp' path relays datagrams between any two nodes and does not need root. See {@link between/3}:
 %%%
 %%% ```
 %%% Path = impaired:between(A, B, #{settings => [{both, loss, 0.03}]}),
@@ -17,9 +15,8 @@
 %%% ok = impaired:set(Path, forward, delay, 20)
 %%% '''
 %%%
-%%% `tun' paths carry IP packets, so other protocols too, between two namespaces that they
-%%% make. They need root. Nodes are started in them by {@link start_node/4}, other programs with
-%%% the words of {@link inside/1}:
+%%% A `tun' path creates two namespaces and carries IP packets of any protocol between them. It needs root. Start nodes
+%%% in the namespaces with {@link start_node/4}, and other programs with {@link inside/1}:
 %%%
 %%% ```
 %%% Path = impaired:start(tun, #{mtu => 9000, settings => [{both, delay, 20}]}),
@@ -40,30 +37,30 @@
 %% The program
 -export([program/0, unavailable/1]).
 
--export_type([path/0, place/0, direction/0, setting/0, options/0, address/0]).
+-export_type([path/0, place/0, direction/0, setting/0, options/0, parse_address/0]).
 
 -type path() :: pid().
 %% A namespace, and the addresses in it.
 -type place() :: #{ns := string(), v4 := string(), v6 := string()}.
 -type direction() :: forward | backward | both.
 -type setting() :: {direction(), Key :: atom(), Value :: number() | boolean() | off}.
--type address() :: {inet:ip_address(), inet:port_number()}.
+-type parse_address() :: {inet:ip_address(), inet:port_number()}.
 -type options() :: #{
-    %% udp: what the clients on the near side reach, each by a port of the relay
-    forward => [address()],
-    %% udp: what the clients on the far side reach
-    backward => [address()],
-    %% tun: the largest packet of the devices; 9000
+    %% udp: targets of the near side; each gets its own relay port
+    forward => [parse_address()],
+    %% udp: targets of the far side
+    backward => [parse_address()],
+    %% tun: MTU of the devices; default 9000
     mtu => pos_integer(),
     seed => non_neg_integer(),
     settings => [setting()],
-    %% the path ends when this process does; the default is the one that starts it
+    %% the path ends when this process exits; default: the caller
     owner => pid()
 }.
 
-%% The program answers at once; a machine with everything else on it does not.
+%% The program replies immediately, except on a loaded machine.
 -define(ANSWER_MS, 30000).
-%% From nothing, on a slow machine.
+%% A clean build on a slow machine.
 -define(BUILD_MS, 600000).
 
 %%%===================================================================
@@ -77,7 +74,7 @@ start(Mode, Opts) ->
     Arguments = [atom_to_list(Mode) | arguments(Mode, Opts)],
     Starter = self(),
     Owner = maps:get(owner, Opts, Starter),
-    {Path, Monitor} = spawn_monitor(fun() -> guard(Starter, Owner, Program, Arguments) end),
+    {Path, Monitor} = spawn_monitor(fun() -> init(Starter, Owner, Program, Arguments) end),
     receive
         {Path, ready} ->
             true = erlang:demonitor(Monitor, [flush]),
@@ -86,7 +83,7 @@ start(Mode, Opts) ->
             error({no_path, Reason})
     end.
 
-%% @doc Ends a path and removes what was made for it; returns when that is done.
+%% @doc Stops a path. Returns when its namespaces and devices are removed.
 -spec stop(path()) -> ok.
 stop(Path) ->
     Monitor = erlang:monitor(process, Path),
@@ -98,34 +95,34 @@ stop(Path) ->
 
 -spec set(path(), direction(), Key :: atom(), Value :: number() | boolean() | off) -> ok.
 set(Path, Direction, Key, Value) ->
-    {ok, ""} = ask(Path, "set " ++ setting({Direction, Key, Value})),
+    {ok, ""} = request(Path, "set " ++ setting({Direction, Key, Value})),
     ok.
 
-%% @doc Lets nothing pass, or all again.
+%% @doc Starts or stops dropping all packets.
 -spec blackout(path(), boolean()) -> ok.
 blackout(Path, On) ->
     set(Path, both, blackout, On).
 
-%% @doc Gives the near side another address; answers what it is now.
+%% @doc Changes the address of the near side. Returns the new addresses.
 -spec rebind(path()) -> [string()].
 rebind(Path) ->
-    {ok, Said} = ask(Path, "rebind"),
-    string:lexemes(Said, " ").
+    {ok, Output} = request(Path, "rebind"),
+    string:lexemes(Output, " ").
 
-%% @doc From now on nothing passes between ports that have sent; others pass. Of udp paths.
+%% @doc Drops all further packets between ports that have already sent. Other ports still work. Only for `udp' paths.
 -spec strand(path()) -> ok.
 strand(Path) ->
-    {ok, ""} = ask(Path, "strand"),
+    {ok, ""} = request(Path, "strand"),
     ok.
 
 %% @doc The counts of packets since the start.
 -spec stats(path()) ->
     #{forward := #{atom() => non_neg_integer()}, backward := #{atom() => non_neg_integer()}, atom() => non_neg_integer()}.
 stats(Path) ->
-    {ok, Said} = ask(Path, "stats"),
-    lists:foldl(fun count/2, #{forward => #{}, backward => #{}}, string:lexemes(Said, " ")).
+    {ok, Output} = request(Path, "stats"),
+    lists:foldl(fun add_counter/2, #{forward => #{}, backward => #{}}, string:lexemes(Output, " ")).
 
-count(Word, Stats) ->
+add_counter(Word, Stats) ->
     [Name, Value] = string:split(Word, "="),
     Count = list_to_integer(Value),
     case [list_to_atom(N) || N <- string:split(Name, ".")] of
@@ -133,39 +130,38 @@ count(Word, Stats) ->
         [Key] -> Stats#{Key => Count}
     end.
 
-%% @doc Where a udp path listens, for its mappings in their order, first all `forward' ones.
--spec addresses(path()) -> [address()].
+%% @doc Returns the relay addresses of a `udp' path, in the order of its targets, `forward' first.
+-spec addresses(path()) -> [parse_address()].
 addresses(Path) ->
-    {ok, Said} = ask(Path, addresses),
-    [address(Word) || Word <- string:lexemes(Said, " ")].
+    {ok, Output} = request(Path, addresses),
+    [parse_address(Word) || Word <- string:lexemes(Output, " ")].
 
-%% @doc The operating system's number of the program.
+%% @doc Returns the OS pid of the program.
 -spec os_pid(path()) -> pos_integer().
 os_pid(Path) ->
-    {ok, OsPid} = ask(Path, os_pid),
+    {ok, OsPid} = request(Path, os_pid),
     OsPid.
 
 %%%===================================================================
 %%% Between nodes of a cluster
 %%%===================================================================
 
-%% @doc From now on these two nodes of a cluster reach each other through a path only. `A' is on the
-%% near side. Neither may know the other one yet. It holds for the time that they run: after a restart of a node
-%% make a new one.
+%% @doc Routes all traffic between two nodes of a cluster through a new path. `A' is on the near side. The nodes must
+%% not have contacted each other yet. After a node restarts, create a new path.
 -spec between(cluster:node_ref(), cluster:node_ref(), options()) -> path().
 between(A, B, Opts) ->
-    Path = start(udp, Opts#{forward => [listens(B)], backward => [listens(A)]}),
+    Path = start(udp, Opts#{forward => [listen_address(B)], backward => [listen_address(A)]}),
     [ToB, ToA] = addresses(Path),
-    ok = knows(A, B, ToB),
-    ok = knows(B, A, ToA),
+    ok = set_peer_address(A, B, ToB),
+    ok = set_peer_address(B, A, ToA),
     Path.
 
-listens(Node) ->
+listen_address(Node) ->
     {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
     {{127, 0, 0, 1}, Port}.
 
-%% Nothing else may answer: the discovery directory knows the way around the path.
-knows(Node, Other, Address) ->
+%% Replaces all backends, because the discovery directory has the direct address.
+set_peer_address(Node, Other, Address) ->
     Backends = [{barrel_p2p_discovery_static, #{nodes => [{Other, Address}]}}],
     cluster:call(Node, application, set_env, [barrel_p2p, discovery_backends, Backends, [{persistent, true}]]).
 
@@ -176,21 +172,20 @@ knows(Node, Other, Address) ->
 %% @doc The near and the far side.
 -spec places(path()) -> {Near :: place(), Far :: place()}.
 places(Path) ->
-    {ok, Said} = ask(Path, addresses),
-    [Near, Far] = string:lexemes(Said, " "),
+    {ok, Output} = request(Path, addresses),
+    [Near, Far] = string:lexemes(Output, " "),
     {
         #{ns => Near, v4 => "10.91.0.1", v6 => "fd91::1"},
         #{ns => Far, v4 => "10.91.0.2", v6 => "fd91::2"}
     }.
 
-%% @doc A program and its first arguments, which run what follows them in the namespace.
+%% @doc Returns a command and its first arguments that run the following arguments in the namespace.
 -spec inside(place()) -> {file:filename(), [string()]}.
 inside(#{ns := Ns}) ->
     Ip = os:find_executable("ip", os:getenv("PATH") ++ ":/usr/sbin:/sbin"),
     {Ip, ["netns", "exec", Ns]}.
 
-%% @doc Starts a node with default ports and nothing configured but its name. It has directories of
-%% its own below `priv_dir'.
+%% @doc Starts a node with the default configuration. It has its own directories below `priv_dir'.
 -spec start_node(Config :: list(), place(), Name :: string(), Arguments :: [string()]) -> {Peer :: pid(), node()}.
 start_node(Config, #{ns := Ns, v4 := V4} = Place, Name, Arguments) ->
     Dir = filename:join(proplists:get_value(priv_dir, Config), Ns ++ Name),
@@ -210,7 +205,7 @@ start_node(Config, #{ns := Ns, v4 := V4} = Place, Name, Arguments) ->
 %%% The program
 %%%===================================================================
 
-%% @doc Where it is, built by cargo when it is older than its sources.
+%% @doc Returns the path of the program. Builds it with cargo if it is out of date.
 -spec program() -> {ok, file:filename()} | {error, string()}.
 program() ->
     case {os:getenv("BARREL_P2P_IMPAIR"), persistent_term:get(?MODULE, none)} of
@@ -219,22 +214,22 @@ program() ->
         {Given, _} -> {ok, Given}
     end.
 
-%% @doc Why there is none, for a suite that is to be skipped.
+%% @doc Returns `{true, Reason}' if paths of this mode cannot run here, so that a suite can skip.
 -spec unavailable(udp | tun) -> false | {true, string()}.
 unavailable(Mode) ->
     case {program(), Mode} of
-        {{error, Said}, _} -> {true, Said};
+        {{error, Output}, _} -> {true, Output};
         {{ok, _}, udp} -> false;
-        {{ok, _}, tun} -> no_tunnel()
+        {{ok, _}, tun} -> tun_unavailable()
     end.
 
-%% The program knows best what is missing.
-no_tunnel() ->
+%% Tries to start a path: the program reports what is missing.
+tun_unavailable() ->
     try
         ok = stop(start(tun, #{})),
         false
     catch
-        error:{no_path, {not_ready, Said, _}} -> {true, Said}
+        error:{no_path, {not_ready, Output, _}} -> {true, Output}
     end.
 
 build() ->
@@ -245,12 +240,12 @@ build() ->
     Built =
         case run(Root, Script) of
             {0, _} -> {ok, filename:join([target(Root), "release", "barrel_impair"])};
-            {_, Said} -> {error, "barrel_impair cannot be built: " ++ Said}
+            {_, Output} -> {error, "barrel_impair cannot be built: " ++ Output}
         end,
     persistent_term:put(?MODULE, Built),
     Built.
 
-%% As cargo takes it, which runs in the root.
+%% Cargo runs in `Root' and resolves a relative directory from there.
 target(Root) ->
     case os:getenv("CARGO_TARGET_DIR") of
         false -> filename:join(Root, "target");
@@ -274,42 +269,42 @@ output(Port, Acc) ->
 root() ->
     {ok, Cwd} = file:get_cwd(),
     Source = proplists:get_value(source, ?MODULE:module_info(compile)),
-    hd(lists:append([above(filename:dirname(File)) || File <- [Source, filename:join(Cwd, "x"), code:which(?MODULE)]])).
+    hd(lists:append([search_up(filename:dirname(File)) || File <- [Source, filename:join(Cwd, "x"), code:which(?MODULE)]])).
 
-above(Dir) ->
+search_up(Dir) ->
     case {filelib:is_regular(filename:join([Dir, "native", "barrel_impair", "Cargo.toml"])), filename:dirname(Dir)} of
         {true, _} -> [Dir];
         {false, Dir} -> [];
-        {false, Parent} -> above(Parent)
+        {false, Parent} -> search_up(Parent)
     end.
 
 %%%===================================================================
 %%% The process
 %%%===================================================================
 
-guard(Starter, Owner, Program, Arguments) ->
+init(Starter, Owner, Program, Arguments) ->
     Monitor = erlang:monitor(process, Owner),
     Port = open_port({spawn_executable, Program}, [{args, Arguments}, {line, 65536}, exit_status, stderr_to_stdout]),
-    case line(Port) of
+    case read_line(Port) of
         "ready " ++ Ready ->
             Starter ! {self(), ready},
             serve(Port, Monitor, Ready);
-        Said ->
-            exit({not_ready, Said, rest(Port)})
+        Output ->
+            exit({not_ready, Output, await_exit(Port)})
     end.
 
 serve(Port, Monitor, Ready) ->
     receive
         {ask, From, addresses} ->
-            answer(From, {ok, Ready}),
+            reply(From, {ok, Ready}),
             serve(Port, Monitor, Ready);
         {ask, From, os_pid} ->
             {os_pid, OsPid} = erlang:port_info(Port, os_pid),
-            answer(From, {ok, OsPid}),
+            reply(From, {ok, OsPid}),
             serve(Port, Monitor, Ready);
         {ask, From, Line} ->
             true = port_command(Port, [Line, $\n]),
-            answer(From, answered(line(Port))),
+            reply(From, parse_reply(read_line(Port))),
             serve(Port, Monitor, Ready);
         {Port, Unexpected} ->
             exit({program_ended, Unexpected});
@@ -319,39 +314,39 @@ serve(Port, Monitor, Ready) ->
             finish(Port)
     end.
 
-%% The program ends when it has removed what it made.
+%% The program exits after it has cleaned up.
 finish(Port) ->
     true = port_command(Port, "quit\n"),
-    case rest(Port) of
+    case await_exit(Port) of
         {0, []} -> ok;
         Ended -> exit({bad_end, Ended})
     end.
 
-answered("ok") -> {ok, ""};
-answered("ok " ++ Said) -> {ok, Said};
-answered("error " ++ Said) -> {error, Said}.
+parse_reply("ok") -> {ok, ""};
+parse_reply("ok " ++ Output) -> {ok, Output};
+parse_reply("error " ++ Output) -> {error, Output}.
 
-line(Port) ->
+read_line(Port) ->
     receive
         {Port, {data, {eol, Line}}} -> Line;
         {Port, {exit_status, Status}} -> exit({program_ended, Status})
     after ?ANSWER_MS -> exit(no_answer)
     end.
 
-%% What it still says, and its exit status.
-rest(Port) ->
-    rest(Port, []).
+%% Returns the exit status and the remaining output.
+await_exit(Port) ->
+    await_exit(Port, []).
 
-rest(Port, Lines) ->
+await_exit(Port, Lines) ->
     receive
-        {Port, {data, {_, Line}}} -> rest(Port, [Line | Lines]);
+        {Port, {data, {_, Line}}} -> await_exit(Port, [Line | Lines]);
         {Port, {exit_status, Status}} -> {Status, lists:reverse(Lines)}
     after ?ANSWER_MS -> exit({does_not_end, lists:reverse(Lines)})
     end.
 
-ask(Path, Question) ->
+request(Path, Request) ->
     Monitor = erlang:monitor(process, Path),
-    Path ! {ask, {self(), Monitor}, Question},
+    Path ! {ask, {self(), Monitor}, Request},
     receive
         {Monitor, Answer} ->
             true = erlang:demonitor(Monitor, [flush]),
@@ -360,11 +355,11 @@ ask(Path, Question) ->
             error({path_ended, Reason})
     end.
 
-answer({Pid, Ref}, Answer) ->
+reply({Pid, Ref}, Answer) ->
     Pid ! {Ref, Answer}.
 
 %%%===================================================================
-%%% Its arguments
+%%% Program arguments
 %%%===================================================================
 
 arguments(Mode, Opts) ->
@@ -374,7 +369,7 @@ arguments(Mode, Opts) ->
 
 mode_arguments(udp, Opts) ->
     [
-        ["--" ++ atom_to_list(Direction), listen(Target) ++ "=" ++ written(Target)]
+        ["--" ++ atom_to_list(Direction), listen(Target) ++ "=" ++ format_address(Target)]
      || Direction <- [forward, backward], Target <- maps:get(Direction, Opts, [])
     ];
 mode_arguments(tun, Opts) ->
@@ -394,14 +389,14 @@ value(false) -> "off";
 value(off) -> "off";
 value(Number) -> io_lib:format("~w", [Number]).
 
-%% The relay listens beside its target.
+%% The relay listens on the loopback address of the target's address family.
 listen({{_, _, _, _}, _}) -> "127.0.0.1:0";
 listen({_, _}) -> "[::1]:0".
 
-written({{_, _, _, _} = Ip, Port}) -> inet:ntoa(Ip) ++ ":" ++ integer_to_list(Port);
-written({Ip, Port}) -> "[" ++ inet:ntoa(Ip) ++ "]:" ++ integer_to_list(Port).
+format_address({{_, _, _, _} = Ip, Port}) -> inet:ntoa(Ip) ++ ":" ++ integer_to_list(Port);
+format_address({Ip, Port}) -> "[" ++ inet:ntoa(Ip) ++ "]:" ++ integer_to_list(Port).
 
-address(Word) ->
+parse_address(Word) ->
     [Host, Port] = string:split(Word, ":", trailing),
     {ok, Ip} = inet:parse_address(string:trim(Host, both, "[]")),
     {Ip, list_to_integer(Port)}.

@@ -3,8 +3,8 @@
 %%%
 %%% @doc Keys of maps between real nodes: entries that another node encoded differently, and entries that wait for atoms.
 %%%
-%%% `data-otp28.tgz' is data of a node of version 0.1.0 on OTP 28. The keys of its map `nested' contain maps
-%%% whose keys are maps, in the order of the atoms of that VM.
+%%% `data-otp28.tgz' is the data of a node of version 0.1.0 on OTP 28. The keys of its map `nested' contain maps whose
+%%% keys are maps, encoded in the atom order of that VM.
 -module(keys_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,7 +14,7 @@
 %% On the nodes
 -export([put_bytes/2]).
 -export([
-    keys_that_were_encoded_otherwise_are_found_replaced_and_removed/1,
+    differently_encoded_keys_are_found_replaced_and_removed/1,
     after_a_sync_all_nodes_read_the_latest_write_of_a_key/1,
     entries_that_wait_for_atoms_appear_when_the_bound_is_raised/1
 ]).
@@ -26,7 +26,7 @@ suite() ->
 
 all() ->
     [
-        keys_that_were_encoded_otherwise_are_found_replaced_and_removed,
+        differently_encoded_keys_are_found_replaced_and_removed,
         after_a_sync_all_nodes_read_the_latest_write_of_a_key,
         entries_that_wait_for_atoms_appear_when_the_bound_is_raised
     ].
@@ -41,7 +41,7 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-keys_that_were_encoded_otherwise_are_found_replaced_and_removed(Config) ->
+differently_encoded_keys_are_found_replaced_and_removed(Config) ->
     Cluster = ?config(cluster, Config),
     Archive = filename:join(?config(data_dir, Config), "data-otp28.tgz"),
     {0, _} = elsewhere:command(["tar", "-xzf", Archive, "-C", cluster:dir(Cluster), "--strip-components=1"], []),
@@ -61,18 +61,17 @@ keys_that_were_encoded_otherwise_are_found_replaced_and_removed(Config) ->
     await(Other, One, {ok, again}),
     ok = cluster:call(Other, barrel_p2p, map_remove, [nested, One]),
     await(Keeper, One, not_found),
-    %% nothing comes back from a disk
+    %% the old entries do not return after a restart
     Again = [cluster:restart(Cluster, Node) || Node <- [Keeper, Other]],
     Left = lists:sort([{Two, changed}, {Three, three}]),
     [?assertEqual(Left, lists:sort(cluster:call(Node, barrel_p2p, map_to_list, [nested]))) || Node <- Again].
 
-%% Two nodes write each key in an encoding of their own before they know each other, so for one of them the earlier write
-%% arrives last.
+%% Before they join, two nodes write the same keys in different encodings. One of them receives the earlier write last.
 after_a_sync_all_nodes_read_the_latest_write_of_a_key(Config) ->
     Cluster = ?config(cluster, Config),
     Start = fun(Name) -> cluster:start(Cluster, Name, #{start_app => true, env => [{replicated_maps, [{nested, #{}}]}]}) end,
     [A, B] = [Start(Name) || Name <- [a, b]],
-    %% answers when the map is open, which the start does not wait for without `persist'
+    %% returns when the map is open; without `persist' the application start does not wait for that
     [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [nested]) || Node <- [A, B]],
     {First, FirstBytes} = {#{a => 1, b => 2}, <<131, 116, 2:32, 119, 1, "b", 97, 2, 119, 1, "a", 97, 1>>},
     {Second, SecondBytes} = {#{a => 3, b => 4}, <<131, 116, 2:32, 119, 1, "b", 97, 4, 119, 1, "a", 97, 3>>},
@@ -82,7 +81,7 @@ after_a_sync_all_nodes_read_the_latest_write_of_a_key(Config) ->
     ok = cluster:call(A, barrel_p2p, map_put, [nested, First, later]),
     ok = cluster:call(B, ?MODULE, put_bytes, [SecondBytes, later]),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
-    %% each has all that the other one wrote
+    %% both nodes have all four entries
     Entries = fun() ->
         #{nested := #{values := Values}} = barrel_p2p_map_stats:all(),
         Values
@@ -93,7 +92,7 @@ after_a_sync_all_nodes_read_the_latest_write_of_a_key(Config) ->
     Expected = lists:sort([{First, later}, {Second, later}, {A, 1}, {B, 1}]),
     [?assertEqual(Expected, lists:sort(cluster:call(Node, barrel_p2p, map_to_list, [nested]))) || Node <- [A, B]].
 
-%% Stamps have milliseconds.
+%% Timestamps have millisecond resolution.
 await_next_millisecond() ->
     Now = os:system_time(millisecond),
     Wait = fun Wait() -> os:system_time(millisecond) > Now orelse Wait() end,

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Clusters on the machines of one network: what joining costs, and what holds them together. Needs root.
+%%% Clusters on several machines of one LAN: the traffic of a join, and staying connected. Needs root.
 -module(lan_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -12,7 +12,7 @@
 %% Cases
 -export([
     a_joining_node_receives_a_map_once/1,
-    a_node_that_was_killed_at_once_returns_from_another_machine/1,
+    a_node_killed_right_after_a_join_returns_from_another_machine/1,
     the_smallest_active_view_holds_machines_together/1
 ]).
 
@@ -22,7 +22,7 @@ suite() ->
 all() ->
     [
         a_joining_node_receives_a_map_once,
-        a_node_that_was_killed_at_once_returns_from_another_machine,
+        a_node_killed_right_after_a_join_returns_from_another_machine,
         the_smallest_active_view_holds_machines_together
     ].
 
@@ -39,7 +39,7 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-%% Seven keepers on one machine, the newcomer on the second, a member without the map on the third.
+%% Seven nodes with the map on one machine, the joining node on the second, a member without the map on the third.
 a_joining_node_receives_a_map_once(Config) ->
     Keeps = [{replicated_maps, [{m, #{}}]}],
     [{_, Contact} = First | _] = Keepers = [start(Config, a, N, Keeps) || N <- lists:seq(1, 7)],
@@ -58,12 +58,12 @@ a_joining_node_receives_a_map_once(Config) ->
     ?assertMatch({In, Out} when In =< 3000000 andalso Out < 500000, traffic(New)),
     ?assertMatch({In, Out} when In - OtherIn < 500000 andalso Out - OtherOut < 500000, traffic(Other)).
 
-%% The other node cannot know the new address, and the killed one has no contact.
-a_node_that_was_killed_at_once_returns_from_another_machine(Config) ->
+%% The other node cannot know the new address, and the killed node has no configured contact.
+a_node_killed_right_after_a_join_returns_from_another_machine(Config) ->
     [{Peer, Name} = Killed, Other] = [start(Config, a, 1, []), start(Config, b, 2, [])],
     netns:join(Other, contact(Name)),
     netns:await_members([Killed, Other]),
-    %% the disk takes writes in order, so the neighbour is on it after this one
+    %% disk writes are ordered, so after this one the neighbour is stored too
     {ok, _} = elsewhere:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
     ok = elsewhere:call(Killed, barrel_p2p, map_put, [m, key, value]),
     Monitor = erlang:monitor(process, Peer),

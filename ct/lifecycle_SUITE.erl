@@ -1,10 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes come, go and come again: what the others see, and that nothing is left.
+%%% Nodes that stop and restart: what their peers see, and that nothing leaks.
 %%%
-%%% Where a case asks whether the end of a node was said or only missed, the idle timeout
-%%% of its nodes is far beyond every deadline here, and they do not listen to ICMP.
+%%% Cases that check whether a node announces its shutdown use an idle timeout beyond every deadline, and ignore ICMP.
 -module(lifecycle_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -20,23 +19,23 @@
     a_killed_node_is_noticed_within_the_idle_timeout/1,
     a_killed_node_is_noticed_by_its_closed_port/1,
     an_aborted_node_is_noticed_within_the_idle_timeout/1,
-    an_orderly_stop_is_said/1,
-    an_orderly_stop_is_said_in_the_middle_of_a_transfer/1,
-    the_end_of_distribution_is_said/1,
-    the_end_of_the_application_is_said_on_another_carrier/1,
+    an_orderly_stop_is_announced/1,
+    an_orderly_stop_is_announced_during_a_transfer/1,
+    the_end_of_distribution_is_announced/1,
+    the_end_of_the_application_is_announced_on_another_carrier/1,
     a_node_with_another_carrier_keeps_its_name/1,
     a_node_with_another_carrier_refuses_ours_at_once/1,
-    what_was_sent_before_a_stop_arrives/1,
+    messages_sent_before_a_stop_arrive/1,
     a_crash_of_the_owner_reopens_the_endpoint/1,
     restarts_of_distribution_leak_nothing/1,
     six_nodes_that_start_at_once_all_connect/1,
     a_full_mesh_carries_global_names/1,
-    mnesia_stays_whole_while_a_node_stands_still/1
+    mnesia_does_not_partition_while_a_node_is_frozen/1
 ]).
 
 -define(WAIT_MS, 15000).
 -define(NEVER_IDLE, [{idle_timeout_ms, 600000}, {icmp_hints, false}]).
--define(SOON_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}, {icmp_hints, false}]).
+-define(SHORT_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}, {icmp_hints, false}]).
 
 suite() ->
     [{timetrap, {minutes, 3}}].
@@ -49,23 +48,23 @@ all() ->
         a_killed_node_is_noticed_within_the_idle_timeout,
         a_killed_node_is_noticed_by_its_closed_port,
         an_aborted_node_is_noticed_within_the_idle_timeout,
-        an_orderly_stop_is_said,
-        an_orderly_stop_is_said_in_the_middle_of_a_transfer,
-        the_end_of_distribution_is_said,
-        the_end_of_the_application_is_said_on_another_carrier,
+        an_orderly_stop_is_announced,
+        an_orderly_stop_is_announced_during_a_transfer,
+        the_end_of_distribution_is_announced,
+        the_end_of_the_application_is_announced_on_another_carrier,
         a_node_with_another_carrier_keeps_its_name,
         a_node_with_another_carrier_refuses_ours_at_once,
-        what_was_sent_before_a_stop_arrives,
+        messages_sent_before_a_stop_arrive,
         a_crash_of_the_owner_reopens_the_endpoint,
         restarts_of_distribution_leak_nothing,
         six_nodes_that_start_at_once_all_connect,
         a_full_mesh_carries_global_names,
-        mnesia_stays_whole_while_a_node_stands_still,
+        mnesia_does_not_partition_while_a_node_is_frozen,
         {group, process_controller}
     ].
 
 groups() ->
-    [{process_controller, [], [the_end_of_distribution_is_said, what_was_sent_before_a_stop_arrives]}].
+    [{process_controller, [], [the_end_of_distribution_is_announced, messages_sent_before_a_stop_arrive]}].
 
 init_per_testcase(_Case, Config) ->
     [{cluster, cluster:new(Config)} | Config].
@@ -74,7 +73,7 @@ end_per_testcase(_Case, Config) ->
     cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
-%%% A node comes back
+%%% Restarts
 %%%===================================================================
 
 a_node_that_returns_and_dials_displaces_its_dead_connection(Config) ->
@@ -86,7 +85,7 @@ a_node_that_returns_and_dials_displaces_its_dead_connection(Config) ->
             cluster:forget_events(B),
             cluster:kill(A),
             A = cluster:restart(Cluster, A),
-            %% On another port, so nothing but the newer incarnation tells B.
+            %% A has a new port, so B can detect the restart only by the higher incarnation.
             ?assertEqual({Round, pong}, {Round, cluster:ping(A, B)}),
             ?assertEqual({Round, connection_closed}, {Round, cluster:await_nodedown(B, A, ?WAIT_MS)}),
             ?assertEqual({Round, ok}, {Round, cluster:await_nodeup(B, A, ?WAIT_MS)})
@@ -94,9 +93,9 @@ a_node_that_returns_and_dials_displaces_its_dead_connection(Config) ->
         lists:seq(1, 5)
     ).
 
-%% The link outlives its channel for a while. The peer dies and returns, nobody tells, and the
-%% next connect uses the dead link first. Without automatic connections: on a new node `rex' of
-%% the peer sends a message, and would connect again what is disconnected here.
+%% A link outlives its channel for a while. The peer restarts unnoticed, so the next connect tries the dead link first.
+%% Automatic connections are off, because the peer's `rex' sends a message to each new node and would undo the
+%% disconnect.
 a_dead_link_to_a_restarted_node_is_replaced_at_once(Config) ->
     Cluster = ?config(cluster, Config),
     [Port, Other] = cluster:free_ports(2),
@@ -119,7 +118,7 @@ a_dead_link_to_a_restarted_node_is_replaced_at_once(Config) ->
         lists:seq(1, 5)
     ).
 
-%% `init:restart/0' starts all applications again in the same process of the operating system.
+%% `init:restart/0' restarts all applications in the same OS process.
 a_node_that_restarts_in_place_is_a_member_again(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{start_app => true}),
@@ -137,21 +136,21 @@ a_node_that_restarts_in_place_is_a_member_again(Config) ->
     ?assertEqual(Before, {OnB(barrel_p2p_endpoint, key), OnB(os, getpid)}).
 
 %%%===================================================================
-%%% A node goes
+%%% Shutdowns and crashes
 %%%===================================================================
 
 a_killed_node_is_noticed_within_the_idle_timeout(Config) ->
-    unsaid(Config, ?SOON_IDLE, sigkill, <<"nothing heard for the idle timeout">>).
+    assert_silent_exit_is_detected(Config, ?SHORT_IDLE, sigkill, <<"nothing heard for the idle timeout">>).
 
-%% Its host says that nobody has the port any more, and nobody answers a question.
+%% The host reports the port as unreachable, and the probes that follow go unanswered.
 a_killed_node_is_noticed_by_its_closed_port(Config) ->
-    unsaid(Config, [{idle_timeout_ms, 60000}], sigkill, <<"closed here: unanswered">>).
+    assert_silent_exit_is_detected(Config, [{idle_timeout_ms, 60000}], sigkill, <<"closed here: unanswered">>).
 
-%% No handler of the operating system runs, so nobody can say goodbye.
+%% An abort runs no exit handler, so the node cannot close its links.
 an_aborted_node_is_noticed_within_the_idle_timeout(Config) ->
-    unsaid(Config, ?SOON_IDLE, {mfa, erlang, halt, [abort]}, <<"nothing heard for the idle timeout">>).
+    assert_silent_exit_is_detected(Config, ?SHORT_IDLE, {mfa, erlang, halt, [abort]}, <<"nothing heard for the idle timeout">>).
 
-unsaid(Config, Env, How, Reason) ->
+assert_silent_exit_is_detected(Config, Env, How, Reason) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{env => [{log_level, info} | Env]}) || Name <- [a, b]],
     ok = cluster:connect(A, B),
@@ -159,10 +158,10 @@ unsaid(Config, Env, How, Reason) ->
     cluster:stop(B, How),
     ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?WAIT_MS)),
     ct:pal("~p noticed after ~b ms", [How, now_ms() - Begin]),
-    ?assertEqual(Reason, link_down(A)),
+    ?assertEqual(Reason, await_link_down(A)),
     ?assertEqual([], cluster:call(A, barrel_p2p_endpoint, links, [])).
 
-an_orderly_stop_is_said(Config) ->
+an_orderly_stop_is_announced(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{env => [{log_level, info} | ?NEVER_IDLE]}),
     Ways = [
@@ -171,7 +170,7 @@ an_orderly_stop_is_said(Config) ->
         {sigterm, sigterm},
         {halt_with_status, {mfa, erlang, halt, [7]}},
         {init_restart_of_nothing, {mfa, init, stop, [3]}}
-        %% From OTP 26 on a halt without flush runs no exit handler: nobody can say anything.
+        %% From OTP 26 on, a halt without flush runs no exit handler and cannot close the links.
         | [
             {halt_without_flush, {mfa, erlang, halt, [0, [{flush, false}]]}}
          || list_to_integer(erlang:system_info(otp_release)) < 26
@@ -191,16 +190,16 @@ an_orderly_stop_is_said(Config) ->
             receive
                 {Waiter, Reason, At} ->
                     ?assertEqual({Name, connection_closed}, {Name, Reason}),
-                    ?assertEqual({Name, <<"the peer shut down">>}, {Name, link_down(A, B)}),
+                    ?assertEqual({Name, <<"the peer shut down">>}, {Name, await_link_down(A, B)}),
                     {Name, At - Begin}
             end
         end
      || {Name, How} <- Ways
     ],
-    ct:pal("milliseconds from the order to nodedown: ~0p", [Measured]).
+    ct:pal("milliseconds from the stop to nodedown: ~0p", [Measured]).
 
-%% The goodbye must not wait behind what the window holds back.
-an_orderly_stop_is_said_in_the_middle_of_a_transfer(Config) ->
+%% The close must not wait behind data that flow control holds back.
+an_orderly_stop_is_announced_during_a_transfer(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{env => [{log_level, info} | ?NEVER_IDLE]}),
     Sink = cluster:run(A, fun() -> spawn(fun sink/0) end),
@@ -208,20 +207,20 @@ an_orderly_stop_is_said_in_the_middle_of_a_transfer(Config) ->
         begin
             B = cluster:start(Cluster, Name, #{env => ?NEVER_IDLE}),
             ok = cluster:connect(A, B),
-            Source = cluster:run(B, fun() -> spawn(fun() -> pour(Sink, binary:copy(<<0:64>>, 131072)) end) end),
-            true = cluster:call(A, cluster, poll, [fun() -> has_drunk(Sink, Source) end, ?WAIT_MS, 1]),
+            Source = cluster:run(B, fun() -> spawn(fun() -> send_forever(Sink, binary:copy(<<0:64>>, 131072)) end) end),
+            true = cluster:call(A, cluster, poll, [fun() -> has_received(Sink, Source) end, ?WAIT_MS, 1]),
             cluster:stop(B, How),
             ?assertEqual({Name, connection_closed}, {Name, cluster:await_nodedown(A, B, ?WAIT_MS)}),
-            ?assertEqual({Name, <<"the peer shut down">>}, {Name, link_down(A, B)})
+            ?assertEqual({Name, <<"the peer shut down">>}, {Name, await_link_down(A, B)})
         end
      || {Name, How} <- [{b, halt}, {c, sigterm}, {d, halt}, {e, init_stop}, {f, halt}]
     ].
 
-pour(Sink, Bytes) ->
+send_forever(Sink, Bytes) ->
     Sink ! {self(), Bytes},
-    pour(Sink, Bytes).
+    send_forever(Sink, Bytes).
 
-%% Remembers who has sent.
+%% Records which processes have sent data.
 sink() ->
     receive
         {Source, Bytes} when is_binary(Bytes) ->
@@ -232,13 +231,13 @@ sink() ->
             sink()
     end.
 
-has_drunk(Sink, Source) ->
+has_received(Sink, Source) ->
     Sink ! {ask, self(), Source},
     receive
         {Sink, Bytes} -> is_integer(Bytes)
     end.
 
-the_end_of_distribution_is_said(Config) ->
+the_end_of_distribution_is_announced(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{env => [{log_level, info} | ?NEVER_IDLE]}),
     with_nameless(Cluster, ?NEVER_IDLE, fun(Peer) ->
@@ -250,11 +249,11 @@ the_end_of_distribution_is_said(Config) ->
         ok = test_vm:call(Peer, net_kernel, stop, []),
         ?assertEqual(connection_closed, cluster:await_nodedown(A, Late, ?WAIT_MS)),
         ct:pal("net_kernel:stop/0 noticed after ~b ms", [now_ms() - Begin]),
-        ?assertEqual(<<"the peer shut down">>, link_down(A, Late)),
+        ?assertEqual(<<"the peer shut down">>, await_link_down(A, Late)),
         ?assertEqual(undefined, test_vm:call(Peer, barrel_p2p_dist, listen_port, []))
     end).
 
-the_end_of_the_application_is_said_on_another_carrier(Config) ->
+the_end_of_the_application_is_announced_on_another_carrier(Config) ->
     Cluster = ?config(cluster, Config),
     Opts = #{carrier => inet_tcp, kernel => cluster:tcp_ports(), start_app => true, env => [{log_level, info} | ?NEVER_IDLE]},
     [A, B] = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
@@ -264,14 +263,14 @@ the_end_of_the_application_is_said_on_another_carrier(Config) ->
     Holder = cluster:run(B, fun() -> hold_a_stream(A) end),
     ?assertMatch([#{streams := 1}], cluster:call(B, barrel_p2p_endpoint, links, [])),
     ok = cluster:call(A, application, stop, [barrel_p2p]),
-    ?assertEqual(<<"the peer shut down">>, link_down(B, A)),
+    ?assertEqual(<<"the peer shut down">>, await_link_down(B, A)),
     cluster:await(B, fun() -> not is_process_alive(Holder) end, ?WAIT_MS),
     ?assertEqual(undefined, port(A)),
     ?assertEqual(undefined, cluster:call(A, erlang, whereis, [barrel_p2p_dist_sup])),
-    %% the nodes themselves talk over TCP and noticed nothing
+    %% the distribution runs over TCP and is unaffected
     ?assertEqual(pong, cluster:ping(A, B)).
 
-%% It is found over TCP whatever becomes of its endpoint, which may even have to do with another port.
+%% The node stays reachable over TCP while its endpoint starts, stops or has to use another port.
 a_node_with_another_carrier_keeps_its_name(Config) ->
     Cluster = ?config(cluster, Config),
     Opts = #{carrier => inet_tcp, kernel => cluster:tcp_ports()},
@@ -290,21 +289,21 @@ a_node_with_another_carrier_keeps_its_name(Config) ->
     ?assertEqual(Port, Found()),
     {ok, Taken} = gen_udp:open(Port),
     ok = cluster:call(A, application, start, [barrel_p2p]),
-    _ = cluster:await_log(A, cluster:says(["cannot join this node by its name", integer_to_list(Port)]), ?WAIT_MS),
+    _ = cluster:await_log(A, cluster:has_text(["cannot join this node by its name", integer_to_list(Port)]), ?WAIT_MS),
     ?assertNotEqual({ok, Port}, port(A)),
     ?assertEqual(Port, Found()),
     ok = gen_udp:close(Taken).
 
-%% Who waits for the time of a connection, here two minutes, waits longer than a call may take.
+%% net_setuptime is as long as the call timeout, so a connect that waits for it fails the case.
 a_node_with_another_carrier_refuses_ours_at_once(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{kernel => [{net_setuptime, 120}]}),
     B = cluster:start(Cluster, b, #{carrier => inet_tcp, kernel => cluster:tcp_ports(), start_app => true}),
     ?assertEqual(pang, cluster:ping(A, B)),
-    _ = cluster:await_log(B, cluster:says(["another carrier", atom_to_list(A), "-proto_dist"]), ?WAIT_MS),
+    _ = cluster:await_log(B, cluster:has_text(["another carrier", atom_to_list(A), "-proto_dist"]), ?WAIT_MS),
     ok.
 
-%% A process of B that lives as long as its stream to A.
+%% Spawns a process that opens a stream to `Node' and exits when the stream closes.
 hold_a_stream(Node) ->
     Parent = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
@@ -319,17 +318,17 @@ hold_a_stream(Node) ->
         {'DOWN', Monitor, process, Pid, Reason} -> error(Reason)
     end.
 
-what_was_sent_before_a_stop_arrives(Config) ->
+messages_sent_before_a_stop_arrive(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{env => ?NEVER_IDLE}),
     [
         begin
             B = cluster:start(Cluster, b, #{env => ?NEVER_IDLE}),
             ok = cluster:connect(A, B),
-            ok = cluster:introduced(A, B),
+            ok = cluster:await_rpc_hello(A, B),
             Count = 2000,
             Collector = cluster:run(A, fun() -> spawn(fun() -> collect(Count, Count) end) end),
-            %% the order to stop comes from the process that has just sent
+            %% the sending process itself stops the node
             peer:cast(cluster:peer(B), erlang, apply, [
                 fun() ->
                     {ok, Before} = net_kernel:node_info(A, out),
@@ -344,8 +343,8 @@ what_was_sent_before_a_stop_arrives(Config) ->
      || {Name, Stop} <- [{halt, fun halt_when_taken/2}, {init_stop, fun(_, _) -> init:stop() end}]
     ].
 
-%% `halt' stops the schedulers, so what the VM itself still holds is lost, over TCP too.
-%% What the carrier has taken must arrive.
+%% `halt' stops the schedulers, so data still queued in ERTS is lost, as with TCP. Data that the carrier has accepted
+%% must arrive.
 halt_when_taken(Node, Packets) ->
     true = cluster:poll(fun() -> net_kernel:node_info(Node, out) >= {ok, Packets} end, ?WAIT_MS, 1),
     erlang:halt().
@@ -372,10 +371,10 @@ outcome(Collector) ->
     end.
 
 %%%===================================================================
-%%% Parts go and come back
+%%% Restarts of components
 %%%===================================================================
 
-%% Its own, and that of the process which it needs and which takes it along.
+%% Kills `barrel_p2p_endpoint', or `barrel_p2p_secret', whose exit restarts it too.
 a_crash_of_the_owner_reopens_the_endpoint(Config) ->
     Cluster = ?config(cluster, Config),
     [Port, Other] = cluster:free_ports(2),
@@ -397,7 +396,7 @@ a_crash_of_the_owner_reopens_the_endpoint(Config) ->
             cluster:await(A, fun() -> barrel_p2p_endpoint:port() end, ?WAIT_MS),
             ?assertEqual({ok, Port}, port(A)),
             ?assertEqual(Key, cluster:call(A, barrel_p2p_dist_auth, get_public_key, [])),
-            %% out, and in
+            %% alternate outgoing and incoming connects
             {From, To} = lists:nth(1 + Round rem 2, [{A, B}, {B, A}]),
             ?assertEqual({Round, pong}, {Round, cluster:ping(From, To)})
         end,
@@ -420,7 +419,7 @@ restarts_of_distribution_leak_nothing(Config) ->
         end,
         lists:foreach(Round, lists:seq(1, 6)),
         Of = fun() -> test_vm:call(Peer, growth, resources, []) end,
-        %% looking for the first time loads code
+        %% the first sample loads code
         _ = Of(),
         Before = Of(),
         lists:foreach(Round, lists:seq(1, 24)),
@@ -434,8 +433,8 @@ restarts_of_distribution_leak_nothing(Config) ->
 
 six_nodes_that_start_at_once_all_connect(Config) ->
     Cluster = ?config(cluster, Config),
-    Nodes = cluster:at_once([fun() -> cluster:start(Cluster, Name, #{}) end || Name <- [a, b, c, d, e, f]]),
-    Answers = cluster:at_once([
+    Nodes = cluster:parallel([fun() -> cluster:start(Cluster, Name, #{}) end || Name <- [a, b, c, d, e, f]]),
+    Answers = cluster:parallel([
         fun() -> cluster:run(Node, fun() -> [{N, net_adm:ping(N)} || N <- Nodes, N =/= node()] end) end
      || Node <- Nodes
     ]),
@@ -458,17 +457,17 @@ a_full_mesh_carries_global_names(Config) ->
                 never -> ok
             end
         end),
-        {Pid, global:register_name(lighthouse, Pid)}
+        {Pid, global:register_name(global_name, Pid)}
     end),
-    [?assertEqual(Pid, cluster:call(Node, global, whereis_name, [lighthouse])) || Node <- Nodes],
+    [?assertEqual(Pid, cluster:call(Node, global, whereis_name, [global_name])) || Node <- Nodes],
     [B | _] = Others,
-    ?assertEqual(no, cluster:run(B, fun() -> global:register_name(lighthouse, self()) end)),
+    ?assertEqual(no, cluster:run(B, fun() -> global:register_name(global_name, self()) end)),
     cluster:kill(A),
-    [cluster:await(Node, fun() -> global:whereis_name(lighthouse) =:= undefined end, ?WAIT_MS) || Node <- Others],
-    ?assertEqual(yes, cluster:run(B, fun() -> global:register_name(lighthouse, whereis(init)) end)).
+    [cluster:await(Node, fun() -> global:whereis_name(global_name) =:= undefined end, ?WAIT_MS) || Node <- Others],
+    ?assertEqual(yes, cluster:run(B, fun() -> global:register_name(global_name, whereis(init)) end)).
 
-%% The nodes have the idle timeout that the doctor recommends. `other' has the default, and loses the node that stands still.
-mnesia_stays_whole_while_a_node_stands_still(Config) ->
+%% A and B have the idle timeout that the doctor recommends. `other' has the default and loses the frozen node.
+mnesia_does_not_partition_while_a_node_is_frozen(Config) ->
     Cluster = ?config(cluster, Config),
     Opts = #{kernel => [{connect_all, true}], env => [{idle_timeout_ms, 30000}]},
     Nodes = [A, B] = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
@@ -486,7 +485,7 @@ mnesia_stays_whole_while_a_node_stands_still(Config) ->
         connection_closed = cluster:await_nodedown(Other, B, ?WAIT_MS),
         cluster:signal(B, "CONT")
     end,
-    ?assertEqual([{atomic, ok}, ok], cluster:at_once([fun() -> cluster:run(A, Write) end, Continue])),
+    ?assertEqual([{atomic, ok}, ok], cluster:parallel([fun() -> cluster:run(A, Write) end, Continue])),
     [
         ?assertEqual([{shared, key, value}], cluster:call(Node, mnesia, dirty_read, [shared, key]))
      || Node <- Nodes
@@ -501,12 +500,12 @@ mnesia_stays_whole_while_a_node_stands_still(Config) ->
 port(Node) ->
     cluster:call(Node, barrel_p2p_dist, listen_port, []).
 
-link_down(Node) ->
+await_link_down(Node) ->
     #{msg := {report, #{fields := #{<<"reason">> := Reason}}}} =
         cluster:await_log(Node, fun is_link_down/1, ?WAIT_MS),
     Reason.
 
-link_down(Node, Peer) ->
+await_link_down(Node, Peer) ->
     Name = atom_to_binary(Peer),
     #{msg := {report, #{fields := #{<<"reason">> := Reason}}}} =
         cluster:await_log(
@@ -522,7 +521,7 @@ link_down(Node, Peer) ->
 is_link_down(#{msg := {report, #{what := <<"link down">>}}}) -> true;
 is_link_down(_) -> false.
 
-%% A node without a name, which starts distribution at run time.
+%% Runs `Fun' with a node that boots without a name.
 with_nameless(Cluster, Env, Fun) ->
     Arguments = cluster:arguments(Cluster, x, #{env => Env}),
     {Before, ["-sname", _ | After]} = lists:splitwith(fun(Argument) -> Argument =/= "-sname" end, Arguments),

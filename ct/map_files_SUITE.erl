@@ -12,9 +12,9 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    a_map_whose_file_cannot_be_read_has_what_the_others_have/1,
+    a_map_with_an_unreadable_file_gets_its_entries_from_peers/1,
     a_map_on_a_full_disk_is_read_when_there_is_room/1,
-    a_file_of_another_format_stays_and_its_version_is_named/1,
+    a_file_of_another_format_is_kept_and_its_version_reported/1,
     acknowledged_writes_survive_a_removed_file/1,
     acknowledged_writes_survive_a_file_that_was_overwritten/1,
     acknowledged_writes_survive_a_disk_that_turns_read_only/1
@@ -28,9 +28,9 @@ suite() ->
 
 all() ->
     [
-        a_map_whose_file_cannot_be_read_has_what_the_others_have,
+        a_map_with_an_unreadable_file_gets_its_entries_from_peers,
         a_map_on_a_full_disk_is_read_when_there_is_room,
-        a_file_of_another_format_stays_and_its_version_is_named,
+        a_file_of_another_format_is_kept_and_its_version_reported,
         acknowledged_writes_survive_a_removed_file,
         acknowledged_writes_survive_a_file_that_was_overwritten,
         acknowledged_writes_survive_a_disk_that_turns_read_only
@@ -47,10 +47,10 @@ end_per_testcase(_Case, Config) ->
 %%% When the node starts
 %%%===================================================================
 
-%% The remedy of the finding is followed; nothing is restarted.
-a_map_whose_file_cannot_be_read_has_what_the_others_have(Config) ->
+%% Applies the remedy of the finding without a restart.
+a_map_with_an_unreadable_file_gets_its_entries_from_peers(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
-    {A, B} = with_entries(Cluster, Dir),
+    {A, B} = start_with_entries(Cluster, Dir),
     ok = cluster:stop(A, init_stop),
     ok = call(B, map_put, [shared, changed, later]),
     ok = call(B, map_remove, [shared, removed]),
@@ -71,7 +71,7 @@ a_map_whose_file_cannot_be_read_has_what_the_others_have(Config) ->
     ?assertMatch({match, _}, re:run(What, "own")),
     ?assertMatch({match, _}, re:run(Remedy, "chmod o-w")),
     "" = elsewhere:command(["chmod", "o-w", Dir]),
-    read_again(Cluster, A).
+    assert_recovered(Cluster, A).
 
 a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
@@ -81,8 +81,8 @@ a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
             {skip, Why};
         ok ->
             try
-                %% the file is there, and is not: a new one does not fit
-                {A, _B} = with_entries(Cluster, Dir),
+                %% move the file away, and fill the disk so that a new one does not fit
+                {A, _B} = start_with_entries(Cluster, Dir),
                 ok = cluster:stop(A, init_stop),
                 Away = filename:join(cluster:dir(Cluster), "away.redb"),
                 {ok, _} = file:copy(file(Dir), Away),
@@ -101,16 +101,16 @@ a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
                 ok = file:delete(Filler),
                 {ok, _} = file:copy(Away, Partial),
                 ok = file:rename(Partial, file(Dir)),
-                read_again(Cluster, A)
+                assert_recovered(Cluster, A)
             after
                 cluster:stop(Cluster),
                 elsewhere:command(["umount", Dir])
             end
     end.
 
-a_file_of_another_format_stays_and_its_version_is_named(Config) ->
+a_file_of_another_format_is_kept_and_its_version_reported(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
-    {A, _B} = with_entries(Cluster, Dir),
+    {A, _B} = start_with_entries(Cluster, Dir),
     ok = cluster:stop(A, init_stop),
     {ok, <<Head:64/binary, 3, Middle:127/binary, 3, Rest/binary>> = Ours} = file:read_file(file(Dir)),
     Foreign = <<Head/binary, 4, Middle/binary, 4, Rest/binary>>,
@@ -124,10 +124,11 @@ a_file_of_another_format_stays_and_its_version_is_named(Config) ->
     ?assertEqual({ok, Foreign}, file:read_file(file(Dir))),
     ?assertEqual(["stores.redb"], filelib:wildcard("*", Dir)),
     ok = file:write_file(file(Dir), Ours),
-    read_again(Cluster, A).
+    assert_recovered(Cluster, A).
 
-%% What the file had is there, nothing newer is lost, and nothing that was removed is back; also after the next start.
-read_again(Cluster, A) ->
+%% Checks that the file's entries are loaded, newer writes are kept and removed keys stay removed, also after a
+%% restart.
+assert_recovered(Cluster, A) ->
     Own = [{changed, later}, {kept, 1}],
     await_all(A, own, Own),
     await_equal(A, fun() -> barrel_p2p:map_get(own, unknown) end, not_found),
@@ -144,7 +145,7 @@ read_again(Cluster, A) ->
 acknowledged_writes_survive_a_removed_file(Config) ->
     Dir = ?config(dir, Config),
     lists:foreach(
-        fun(Remove) -> survives(Config, Remove) end,
+        fun(Remove) -> assert_writes_survive(Config, Remove) end,
         [
             fun() -> file:delete(file(Dir)) end,
             fun() -> file:del_dir_r(Dir) end,
@@ -152,21 +153,21 @@ acknowledged_writes_survive_a_removed_file(Config) ->
         ]
     ).
 
-%% By a backup of a moment before, and by nothing.
+%% Overwrites the file with a recent backup, then with empty content.
 acknowledged_writes_survive_a_file_that_was_overwritten(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
     Backup = filename:join(cluster:dir(Cluster), "backup.redb"),
-    survives(Config, fun() ->
+    assert_writes_survive(Config, fun() ->
         {ok, _} = file:copy(file(Dir), Backup),
         ok
     end),
-    survives(Config, fun() ->
+    assert_writes_survive(Config, fun() ->
         {ok, _} = file:copy(Backup, file(Dir)),
         ok
     end),
-    survives(Config, fun() -> file:write_file(file(Dir), <<>>) end).
+    assert_writes_survive(Config, fun() -> file:write_file(file(Dir), <<>>) end).
 
-survives(Config, Change) ->
+assert_writes_survive(Config, Change) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
     A = cluster:start(Cluster, a, #{start_app => true, env => [{barrel_p2p_map_data_dir, Dir} | ?MAPS]}),
     Put = fun(From, To) -> [ok = call(A, map_put, [own, N, N]) || N <- lists:seq(From, To)] end,
@@ -178,7 +179,7 @@ survives(Config, Change) ->
     ?assertEqual([{N, N} || N <- lists:seq(1, 40)], lists:sort(call(A, map_to_list, [own]))),
     ok = cluster:stop(A, init_stop).
 
-%% As Linux does after an error of the device. Only a new mount makes such a file system writable.
+%% Linux does this after a device error. Only a new mount makes the file system writable again.
 acknowledged_writes_survive_a_disk_that_turns_read_only(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
     Image = filename:join(cluster:dir(Cluster), "image"),
@@ -188,7 +189,7 @@ acknowledged_writes_survive_a_disk_that_turns_read_only(Config) ->
             {skip, Why};
         ok ->
             try
-                {A, _B} = with_entries(Cluster, Dir),
+                {A, _B} = start_with_entries(Cluster, Dir),
                 "" = elsewhere:command(["mount", "-o", "remount,abort", Dir]),
                 {error, {disk, Text}} = call(A, map_put, [own, changed, later]),
                 ?assertMatch({match, _}, re:run(Text, "Read-only file system")),
@@ -196,13 +197,13 @@ acknowledged_writes_survive_a_disk_that_turns_read_only(Config) ->
                 ?assertEqual({ok, 1}, call(A, map_get, [own, kept])),
                 [#{level := error, remedy := Remedy}] = findings(A),
                 ?assertMatch({match, _}, re:run(Remedy, "writable")),
-                %% the node holds the failed one open, which keeps it from being mounted anew
+                %% the node keeps the failed file system open, so mount a copy of the image
                 "" = elsewhere:command(["umount", "--lazy", Dir]),
                 Repaired = filename:join(cluster:dir(Cluster), "repaired"),
                 {ok, _} = file:copy(Image, Repaired),
                 ok = elsewhere:mount_image(Repaired, Dir),
                 true = cluster:await(A, fun() -> findings() =:= [] end, ?WAIT_MS),
-                read_again(Cluster, A)
+                assert_recovered(Cluster, A)
             after
                 cluster:stop(Cluster),
                 elsewhere:command(["umount", Dir])
@@ -213,8 +214,8 @@ acknowledged_writes_survive_a_disk_that_turns_read_only(Config) ->
 %%% Internal
 %%%===================================================================
 
-%% Two nodes; `own' is kept by the first alone.
-with_entries(Cluster, Dir) ->
+%% Starts two nodes with entries. Only the first has the map `own'.
+start_with_entries(Cluster, Dir) ->
     B = cluster:start(Cluster, b, #{start_app => true, env => [{replicated_maps, [{shared, #{persist => true}}]}]}),
     A = cluster:start(Cluster, a, #{
         start_app => true,

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Replicated maps on real nodes: what one writes all read; whose value it is when its
-%%% writer has gone; what a disk keeps, and what happens when it does not.
+%%% Replicated maps on real nodes: replication, values whose writer is down, persistence and disk failures.
 -module(maps_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -12,26 +11,26 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    what_one_writes_all_read_and_hear/1,
-    a_validator_hides_what_others_write/1,
-    a_slow_validator_piles_nothing_up/1,
-    a_gossip_that_begins_anew_leaves_no_gap/1,
-    a_map_that_nobody_else_keeps_outlives_its_gossip/1,
+    a_write_reaches_all_nodes_and_subscribers/1,
+    a_validator_hides_invalid_remote_values/1,
+    a_slow_validator_has_a_bounded_mailbox/1,
+    a_restart_of_the_gossip_node_leaves_no_gap/1,
+    a_map_on_one_node_survives_a_restart_of_the_gossip_node/1,
     a_late_node_gets_everything/1,
     more_than_a_link_can_hold_arrives_when_there_is_room/1,
     values_outlive_their_writer_and_can_be_hidden_with_it/1,
     writes_of_a_node_in_a_crash_loop_keep_arriving/1,
     kill_9_in_a_write_loop_loses_nothing_acknowledged/1,
     a_restart_of_the_whole_cluster_keeps_all_values/1,
-    removed_keys_stay_away_and_take_no_room_of_others/1,
-    what_doctor_advises_for_a_map_that_is_nearly_full_helps/1,
-    what_doctor_advises_for_a_map_with_many_removals_helps/1,
+    removed_keys_stay_removed_and_do_not_count_as_entries/1,
+    the_doctors_remedy_for_a_nearly_full_map_works/1,
+    the_doctors_remedy_for_many_removals_works/1,
     a_full_disk_is_an_error_to_the_caller/1,
-    a_corrupted_file_is_kept_aside_and_the_others_have_the_entries/1,
-    two_nodes_on_one_directory_are_told/1
+    a_corrupted_file_is_kept_aside_and_entries_come_from_peers/1,
+    a_second_node_on_the_same_directory_reports_an_error/1
 ]).
 %% On the nodes
--export([is_small/1, waits_for_gate/1, listen/1, heard/0]).
+-export([is_small/1, waits_for_gate/1, start_recorder/1, recorded_events/0]).
 
 -define(WAIT_MS, 60000).
 
@@ -40,23 +39,23 @@ suite() ->
 
 all() ->
     [
-        what_one_writes_all_read_and_hear,
-        a_validator_hides_what_others_write,
-        a_slow_validator_piles_nothing_up,
-        a_gossip_that_begins_anew_leaves_no_gap,
-        a_map_that_nobody_else_keeps_outlives_its_gossip,
+        a_write_reaches_all_nodes_and_subscribers,
+        a_validator_hides_invalid_remote_values,
+        a_slow_validator_has_a_bounded_mailbox,
+        a_restart_of_the_gossip_node_leaves_no_gap,
+        a_map_on_one_node_survives_a_restart_of_the_gossip_node,
         a_late_node_gets_everything,
         more_than_a_link_can_hold_arrives_when_there_is_room,
         values_outlive_their_writer_and_can_be_hidden_with_it,
         writes_of_a_node_in_a_crash_loop_keep_arriving,
         kill_9_in_a_write_loop_loses_nothing_acknowledged,
         a_restart_of_the_whole_cluster_keeps_all_values,
-        removed_keys_stay_away_and_take_no_room_of_others,
-        what_doctor_advises_for_a_map_that_is_nearly_full_helps,
-        what_doctor_advises_for_a_map_with_many_removals_helps,
+        removed_keys_stay_removed_and_do_not_count_as_entries,
+        the_doctors_remedy_for_a_nearly_full_map_works,
+        the_doctors_remedy_for_many_removals_works,
         a_full_disk_is_an_error_to_the_caller,
-        a_corrupted_file_is_kept_aside_and_the_others_have_the_entries,
-        two_nodes_on_one_directory_are_told
+        a_corrupted_file_is_kept_aside_and_entries_come_from_peers,
+        a_second_node_on_the_same_directory_reports_an_error
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -69,23 +68,23 @@ end_per_testcase(_Case, Config) ->
 %%% Between nodes
 %%%===================================================================
 
-what_one_writes_all_read_and_hear(Config) ->
-    [A, B, C] = Nodes = joined(Config, [a, b, c], #{}),
+a_write_reaches_all_nodes_and_subscribers(Config) ->
+    [A, B, C] = Nodes = start_cluster(Config, [a, b, c], #{}),
     [{ok, _} = call(Node, new_map, [m]) || Node <- Nodes],
-    ok = cluster:call(C, ?MODULE, listen, [m]),
+    ok = cluster:call(C, ?MODULE, start_recorder, [m]),
     ok = call(A, map_put, [m, {a, key}, #{a => value}]),
-    %% at once where it was written
+    %% the writer sees it immediately
     ?assertEqual({ok, #{a => value}}, call(A, map_get, [m, {a, key}])),
     [await_value(Node, m, {a, key}, {ok, #{a => value}}) || Node <- [B, C]],
     ok = call(B, map_put, [m, {a, key}, changed]),
     [await_value(Node, m, {a, key}, {ok, changed}) || Node <- [A, C]],
     ok = call(A, map_remove, [m, {a, key}]),
     [await_value(Node, m, {a, key}, not_found) || Node <- [B, C]],
-    Heard = [{put, {a, key}, #{a => value}}, {put, {a, key}, changed}, {remove, {a, key}}],
-    await_equal(C, {?MODULE, heard, []}, Heard).
+    Recorded = [{put, {a, key}, #{a => value}}, {put, {a, key}, changed}, {remove, {a, key}}],
+    await_equal(C, {?MODULE, recorded_events, []}, Recorded).
 
-a_validator_hides_what_others_write(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+a_validator_hides_invalid_remote_values(Config) ->
+    [A, B] = start_cluster(Config, [a, b], #{}),
     {ok, _} = call(A, new_map, [m]),
     {ok, _} = call(B, new_map, [m, #{validator => {?MODULE, is_small}}]),
     ok = call(A, map_put, [m, k, 5]),
@@ -98,11 +97,11 @@ a_validator_hides_what_others_write(Config) ->
     await_value(A, m, k, {ok, 6}),
     ?assertEqual({ok, 6}, call(B, map_get, [m, k])).
 
-%% It misses what comes when it has far too much to judge, and is told everything again later. Nobody else waits
-%% for it: neither another map, nor what it asks for itself.
-a_slow_validator_piles_nothing_up(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
-    [{ok, _} = call(Node, new_map, [Map]) || Node <- [A, B], Map <- [other, judged]],
+%% A map that falls too far behind skips changes and reloads the current state later. It blocks neither other maps nor
+%% the writes that its validator makes.
+a_slow_validator_has_a_bounded_mailbox(Config) ->
+    [A, B] = start_cluster(Config, [a, b], #{}),
+    [{ok, _} = call(Node, new_map, [Map]) || Node <- [A, B], Map <- [other, validated]],
     {ok, _} = call(A, new_map, [m]),
     Gate = cluster:run(B, fun() -> spawn(fun() -> register(gate, self()), receive open -> ok end end) end),
     {ok, _} = call(B, new_map, [m, #{validator => {?MODULE, waits_for_gate}}]),
@@ -115,7 +114,7 @@ a_slow_validator_piles_nothing_up(Config) ->
     Put = fun(Pairs) -> cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- Pairs], ok end) end,
     Put(First),
     cluster:await(B, fun() -> Unread() > 100 end, ?WAIT_MS),
-    %% what it changes is among what the map misses
+    %% the result of this removal is among the skipped changes
     Remover = cluster:run(B, fun() ->
         spawn(fun() ->
             Seen = {barrel_p2p:map_remove(m, {key, 1}), barrel_p2p:map_get(m, {key, 1})},
@@ -126,7 +125,7 @@ a_slow_validator_piles_nothing_up(Config) ->
     Put(More),
     ok = call(A, map_put, [other, key, value]),
     await_value(B, other, key, {ok, value}),
-    cluster:await(B, fun() -> barrel_p2p:map_keys(judged) =/= [] end, ?WAIT_MS),
+    cluster:await(B, fun() -> barrel_p2p:map_keys(validated) =/= [] end, ?WAIT_MS),
     Waiting = cluster:run(B, Unread),
     ct:pal("~b changes wait", [Waiting]),
     ?assert(Waiting > 4096 andalso Waiting < 6000),
@@ -138,36 +137,36 @@ a_slow_validator_piles_nothing_up(Config) ->
     ?assertEqual({ok, not_found}, Seen),
     [await_all(Node, m, tl(First) ++ More) || Node <- [A, B]].
 
-%% What only the others still know comes back before anybody misses it.
-a_gossip_that_begins_anew_leaves_no_gap(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+%% Entries that only peers still have are restored before readers see them missing.
+a_restart_of_the_gossip_node_leaves_no_gap(Config) ->
+    [A, B] = start_cluster(Config, [a, b], #{}),
     [{ok, _} = call(Node, new_map, [m]) || Node <- [A, B]],
     All = [{{key, N}, N} || N <- lists:seq(1, 1000)],
     cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- All], ok end),
     await_all(B, m, All),
-    ok = cluster:call(B, ?MODULE, listen, [m]),
+    ok = cluster:call(B, ?MODULE, start_recorder, [m]),
     ok = call(A, map_remove, [m, {key, 1}]),
     await_value(B, m, {key, 1}, not_found),
     ok = cluster:call(B, barrel_p2p_endpoint, renew, []),
     cluster:await(B, fun() -> barrel_p2p:map_put(m, {key, 2}, changed) =:= ok end, ?WAIT_MS),
-    ?assertEqual([{remove, {key, 1}}, {put, {key, 2}, changed}], cluster:call(B, ?MODULE, heard, [])),
+    ?assertEqual([{remove, {key, 1}}, {put, {key, 2}, changed}], cluster:call(B, ?MODULE, recorded_events, [])),
     await_value(A, m, {key, 2}, {ok, changed}),
     [await_all(Node, m, lists:sort([{{key, 2}, changed} | lists:nthtail(2, All)])) || Node <- [A, B]].
 
-a_map_that_nobody_else_keeps_outlives_its_gossip(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+a_map_on_one_node_survives_a_restart_of_the_gossip_node(Config) ->
+    [A, B] = start_cluster(Config, [a, b], #{}),
     {ok, Map} = call(A, new_map, [m]),
     All = [{{key, N}, N} || N <- lists:seq(1, 100)],
     cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- All], ok end),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, fun() -> barrel_p2p:map_remove(m, {key, 1}) =:= ok end, ?WAIT_MS),
-    %% what it does by itself after half a minute
+    %% trigger the timeout that otherwise fires after 30 seconds
     _ = cluster:run(A, fun() -> Map ! {confirmed, element(3, sys:get_state(Map))} end),
     {ok, _} = call(B, new_map, [m]),
     [await_all(Node, m, tl(All)) || Node <- [B, A]].
 
 a_late_node_gets_everything(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+    [A, B] = start_cluster(Config, [a, b], #{}),
     {ok, _} = call(A, new_map, [m]),
     All = [{{key, N}, N} || N <- lists:seq(1, 3000)],
     cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- All], ok end),
@@ -175,14 +174,13 @@ a_late_node_gets_everything(Config) ->
     {ok, _} = call(B, new_map, [m]),
     await_all(B, m, All).
 
-%% The queue of a link holds 4 MiB. What it has no room for does not wait for the next regular comparison, which
-%% may be 15 s away.
+%% The queue of a link holds 4 MiB. The overflow must not wait for the next periodic sync, which may be 15 s away.
 more_than_a_link_can_hold_arrives_when_there_is_room(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+    [A, B] = start_cluster(Config, [a, b], #{}),
     [{ok, _} = call(Node, new_map, [m]) || Node <- [A, B]],
     lists:foreach(
         fun(Round) ->
-            ok = cluster:run(A, fun() -> write_at_once(Round, 20, 25) end),
+            ok = cluster:run(A, fun() -> write_in_parallel(Round, 20, 25) end),
             Begin = erlang:monotonic_time(millisecond),
             cluster:await(B, fun() -> length(barrel_p2p:map_keys(m)) =:= 500 * Round end, 8000),
             ct:pal("round ~b: ~b ms", [Round, erlang:monotonic_time(millisecond) - Begin])
@@ -190,8 +188,8 @@ more_than_a_link_can_hold_arrives_when_there_is_room(Config) ->
         [1, 2, 3]
     ).
 
-%% Each writer puts so many values of 60,000 bytes.
-write_at_once(Round, Writers, Values) ->
+%% Each writer puts `Values' values of 60,000 bytes.
+write_in_parallel(Round, Writers, Values) ->
     Write = fun(W) ->
         [ok = barrel_p2p:map_put(m, {Round, W, V}, binary:copy(<<W>>, 60000)) || V <- lists:seq(1, Values)]
     end,
@@ -200,7 +198,7 @@ write_at_once(Round, Writers, Values) ->
     ok.
 
 values_outlive_their_writer_and_can_be_hidden_with_it(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+    [A, B] = start_cluster(Config, [a, b], #{}),
     [{ok, _} = call(Node, new_map, [kept]) || Node <- [A, B]],
     [{ok, _} = call(Node, new_map, [pruned, #{prune_on_peer_down => true}]) || Node <- [A, B]],
     [ok = call(A, map_put, [Map, k, v]) || Map <- [kept, pruned]],
@@ -212,13 +210,13 @@ values_outlive_their_writer_and_can_be_hidden_with_it(Config) ->
     ?assertEqual({ok, v}, call(B, map_get, [pruned, own])),
     A = cluster:restart(?config(cluster, Config), A),
     await_value(B, pruned, k, {ok, v}),
-    %% it begins empty, and gets back what it wrote
+    %% the restarted node starts empty and receives its own earlier writes
     [{ok, _} = call(A, new_map, [Map]) || Map <- [kept, pruned]],
     [await_value(A, Map, k, {ok, v}) || Map <- [kept, pruned]].
 
 %% The removal keeps the log of each incarnation open.
 writes_of_a_node_in_a_crash_loop_keep_arriving(Config) ->
-    [A, B] = joined(Config, [a, b], #{}),
+    [A, B] = start_cluster(Config, [a, b], #{}),
     {ok, _} = call(A, new_map, [m]),
     lists:foreach(
         fun(Start) ->
@@ -239,11 +237,11 @@ writes_of_a_node_in_a_crash_loop_keep_arriving(Config) ->
 %%% On the disk
 %%%===================================================================
 
-%% Twenty callers write; each notes what was answered `ok'. After the kill every noted key is
-%% there with the value that was noted, or one that was written later.
+%% Twenty callers write and record each acknowledged value. After the kill, every recorded key has that value or a
+%% later one.
 kill_9_in_a_write_loop_loses_nothing_acknowledged(Config) ->
     Cluster = ?config(cluster, Config),
-    [A] = joined(Config, [a], #{}),
+    [A] = start_cluster(Config, [a], #{}),
     lists:foreach(
         fun(Round) ->
             {ok, _} = call(A, new_map, [m, #{persist => true}]),
@@ -258,7 +256,7 @@ kill_9_in_a_write_loop_loses_nothing_acknowledged(Config) ->
         lists:seq(1, 3)
     ).
 
-%% The last value of each key that was acknowledged. The kill comes when there are enough.
+%% Kills the node after 500 acknowledged writes. Returns the last acknowledged value of each key.
 write_until_killed(Node, Round) ->
     Table = ets:new(acknowledged, [public]),
     Test = self(),
@@ -290,7 +288,7 @@ flush() ->
 
 a_restart_of_the_whole_cluster_keeps_all_values(Config) ->
     Cluster = ?config(cluster, Config),
-    Nodes = joined(Config, [a, b, c], #{env => [{replicated_maps, [{m, #{persist => true}}, {n, #{}}]}]}),
+    Nodes = start_cluster(Config, [a, b, c], #{env => [{replicated_maps, [{m, #{persist => true}}, {n, #{}}]}]}),
     All = lists:sort([{{Node, N}, N} || Node <- Nodes, N <- lists:seq(1, 100)]),
     [
         cluster:run(Node, fun() -> [ok = barrel_p2p:map_put(Map, {Node, N}, N) || Map <- [m, n], N <- lists:seq(1, 100)], ok end)
@@ -300,19 +298,19 @@ a_restart_of_the_whole_cluster_keeps_all_values(Config) ->
     [await_value(Node, m, gone, {ok, v}) || Node <- Nodes],
     ok = call(lists:last(Nodes), map_remove, [m, gone]),
     [await_all(Node, m, All) || Node <- Nodes],
-    cluster:at_once([fun() -> cluster:stop(Node, init_stop) end || Node <- Nodes]),
+    cluster:parallel([fun() -> cluster:stop(Node, init_stop) end || Node <- Nodes]),
     Nodes = [cluster:restart(Cluster, Node) || Node <- Nodes],
     [?assertEqual(All, lists:sort(call(Node, map_to_list, [m]))) || Node <- Nodes],
     await_members(Nodes),
-    %% what nobody kept is gone
+    %% the map without `persist' is empty
     [?assertEqual([], call(Node, map_to_list, [n])) || Node <- Nodes],
     ok = call(hd(Nodes), map_put, [m, more, v]),
     [await_value(Node, m, more, {ok, v}) || Node <- Nodes].
 
-%% One node has the values on its disk, and is away while they are removed.
-removed_keys_stay_away_and_take_no_room_of_others(Config) ->
+%% One node has the values on disk and is down while they are removed.
+removed_keys_stay_removed_and_do_not_count_as_entries(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B] = joined(Config, [a, b], #{env => [{replicated_maps, [{m, #{persist => true}}]}]}),
+    [A, B] = start_cluster(Config, [a, b], #{env => [{replicated_maps, [{m, #{persist => true}}]}]}),
     All = [{N, N} || N <- lists:seq(1, 2000)],
     cluster:run(A, fun() -> [ok = barrel_p2p:map_put(m, K, V) || {K, V} <- All], ok end),
     await_all(B, m, All),
@@ -333,10 +331,10 @@ removed_keys_stay_away_and_take_no_room_of_others(Config) ->
     ).
 
 %% 216 MB are 80 % of what a map may hold.
-what_doctor_advises_for_a_map_that_is_nearly_full_helps(Config) ->
-    [A] = joined(Config, [a], #{}),
+the_doctors_remedy_for_a_nearly_full_map_works(Config) ->
+    [A] = start_cluster(Config, [a], #{}),
     [{ok, _} = call(A, new_map, [Map]) || Map <- [m, other]],
-    ok = cluster:run(A, fun() -> write_at_once(1, 20, 180) end),
+    ok = cluster:run(A, fun() -> write_in_parallel(1, 20, 180) end),
     [#{id := map_nearly_full, details := #{map := m}, remedy := Remedy}] = findings(A),
     ?assertEqual(<<"remove entries that are not needed, or divide them among several maps">>, iolist_to_binary(Remedy)),
     Divide = fun() ->
@@ -353,8 +351,8 @@ what_doctor_advises_for_a_map_that_is_nearly_full_helps(Config) ->
     ?assertEqual([], findings(A)).
 
 %% Keys of 60,000 bytes: a thousand removals are 89 % of the limit.
-what_doctor_advises_for_a_map_with_many_removals_helps(Config) ->
-    Nodes = joined(Config, [a, b], #{env => [{replicated_maps, [{m, #{}}]}]}),
+the_doctors_remedy_for_many_removals_works(Config) ->
+    Nodes = start_cluster(Config, [a, b], #{env => [{replicated_maps, [{m, #{}}]}]}),
     Shorter = #{env => [{contact_nodes, Nodes}, {replicated_maps, [{m, #{tombstone_ttl_ms => 500}}]}]},
     Remove = fun() ->
         Key = fun(N) -> {N, binary:copy(<<7>>, 60000)} end,
@@ -398,7 +396,7 @@ a_full_disk_is_an_error_to_the_caller(Config) ->
     end.
 
 on_a_full_disk(Config, Disk) ->
-    [A, B] = joined(Config, [a, b], #{}, #{a => #{env => [{barrel_p2p_map_data_dir, Disk}]}}),
+    [A, B] = start_cluster(Config, [a, b], #{}, #{a => #{env => [{barrel_p2p_map_data_dir, Disk}]}}),
     [{ok, _} = call(Node, new_map, [m, #{persist => true}]) || Node <- [A, B]],
     ok = call(A, map_put, [m, before, 1]),
     Filler = filename:join(Disk, "filler"),
@@ -407,7 +405,7 @@ on_a_full_disk(Config, Disk) ->
     {error, {disk, Text}} = put_until_refused(A, Large, 1),
     ct:log("~ts", [Text]),
     ?assertMatch({match, _}, re:run(Text, "No space left")),
-    %% reads go on, and so do the others
+    %% reads and replication from other nodes still work
     ?assertEqual({ok, 1}, call(A, map_get, [m, before])),
     ok = call(B, map_put, [m, elsewhere, 1]),
     await_value(A, m, elsewhere, {ok, 1}),
@@ -419,15 +417,15 @@ on_a_full_disk(Config, Disk) ->
     {ok, _} = call(A, new_map, [m, #{persist => true}]),
     [?assertEqual({ok, 1}, call(A, map_get, [m, Key])) || Key <- [before, elsewhere, 'after']].
 
-%% The file has some room of its own.
+%% The first writes may fit into free space inside the file.
 put_until_refused(Node, Value, N) ->
     case call(Node, map_put, [m, {large, N}, Value]) of
         ok when N < 100 -> put_until_refused(Node, Value, N + 1);
         Answer -> Answer
     end.
 
-a_corrupted_file_is_kept_aside_and_the_others_have_the_entries(Config) ->
-    [A, B] = joined(Config, [a, b], #{env => [{replicated_maps, [{m, #{persist => true}}]}]}),
+a_corrupted_file_is_kept_aside_and_entries_come_from_peers(Config) ->
+    [A, B] = start_cluster(Config, [a, b], #{env => [{replicated_maps, [{m, #{persist => true}}]}]}),
     Dir = cluster:call(A, barrel_p2p_config, get, [barrel_p2p_map_data_dir]),
     File = filename:join(Dir, "stores.redb"),
     All = [{N, N} || N <- lists:seq(1, 50)],
@@ -444,16 +442,16 @@ a_corrupted_file_is_kept_aside_and_the_others_have_the_entries(Config) ->
     ?assertEqual(byte_size(Damaged), filelib:file_size(Kept)),
     ?assertEqual(ok, call(A, map_put, [m, new, 1])).
 
-two_nodes_on_one_directory_are_told(Config) ->
+a_second_node_on_the_same_directory_reports_an_error(Config) ->
     Dir = filename:join(cluster:dir(?config(cluster, Config)), "shared"),
     Opts = #{env => [{barrel_p2p_map_data_dir, Dir}]},
-    [A] = joined(Config, [a], Opts),
+    [A] = start_cluster(Config, [a], Opts),
     {ok, _} = call(A, new_map, [m, #{persist => true}]),
     B = cluster:start(?config(cluster, Config), b, Opts#{start_app => true}),
     await_error(B, <<"stores have no file until the node starts again">>),
     {error, {disk, Text}} = call(B, new_map, [m, #{persist => true}]),
     ?assertMatch({match, _}, re:run(Text, "in use by another node")),
-    %% it runs without
+    %% maps without `persist' work
     ?assertMatch({ok, _}, call(B, new_map, [n])),
     ?assertEqual(ok, call(B, map_put, [n, k, v])),
     ?assertEqual(ok, call(A, map_put, [m, k, v])).
@@ -466,49 +464,49 @@ is_small(Value) ->
     is_integer(Value) andalso Value < 10.
 
 waits_for_gate(Value) ->
-    ok = barrel_p2p:map_put(judged, Value, true),
+    ok = barrel_p2p:map_put(validated, Value, true),
     Gate = erlang:monitor(process, gate),
     receive
         {'DOWN', Gate, process, _, _} -> true
     end.
 
-%% Keeps what it is told of a map.
-listen(Map) ->
+%% Spawns a subscriber that records the events of a map.
+start_recorder(Map) ->
     Caller = self(),
     Pid = spawn(fun() ->
         true = register(?MODULE, self()),
         ok = barrel_p2p:subscribe_map(Map),
         Caller ! {self(), listening},
-        listening(Map, [])
+        recorder_loop(Map, [])
     end),
     receive
         {Pid, listening} -> ok
     end.
 
-listening(Map, Heard) ->
+recorder_loop(Map, Recorded) ->
     receive
         {barrel_p2p_map, Map, Event} ->
-            listening(Map, [Event | Heard]);
-        {heard, From} ->
-            From ! {heard, lists:reverse(Heard)},
-            listening(Map, Heard)
+            recorder_loop(Map, [Event | Recorded]);
+        {recorded_events, From} ->
+            From ! {recorded_events, lists:reverse(Recorded)},
+            recorder_loop(Map, Recorded)
     end.
 
-heard() ->
-    ?MODULE ! {heard, self()},
+recorded_events() ->
+    ?MODULE ! {recorded_events, self()},
     receive
-        {heard, Events} -> Events
+        {recorded_events, Events} -> Events
     end.
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-joined(Config, Names, Opts) ->
-    joined(Config, Names, Opts, #{}).
+start_cluster(Config, Names, Opts) ->
+    start_cluster(Config, Names, Opts, #{}).
 
-%% The first is the contact of all.
-joined(Config, [First | Others], Opts, Each) ->
+%% Starts a cluster. The first node is the contact of the others.
+start_cluster(Config, [First | Others], Opts, Each) ->
     Cluster = ?config(cluster, Config),
     Env = maps:get(env, Opts, []),
     Start = fun(Name, Contacts) ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Joining, leaving, and what is told of it: clusters of a few nodes.
+%%% Joining, leaving and the membership events, in clusters of a few nodes.
 -module(membership_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -11,28 +11,28 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    a_join_is_told_on_both_sides/1,
-    what_a_contact_knows_is_visible_when_it_was_joined/1,
-    a_subscriber_is_told_once_and_forgotten_when_it_dies/1,
-    a_gossip_that_begins_anew_tells_what_has_changed/1,
-    who_leaves_is_not_joined_again_and_may_return/1,
-    a_node_that_stops_says_good_bye/1,
-    who_was_joined_by_others_finds_them_after_a_restart/1,
-    who_was_joined_by_others_finds_them_when_it_was_killed_at_once/1,
+    a_join_is_reported_on_both_sides/1,
+    the_state_of_the_contact_is_visible_when_join_returns/1,
+    a_subscriber_is_notified_once_and_removed_when_it_dies/1,
+    a_restarted_gossip_node_reports_only_changes/1,
+    a_node_that_left_refuses_joins_and_can_rejoin/1,
+    a_node_that_stops_leaves_gracefully/1,
+    a_contact_finds_its_neighbours_after_a_restart/1,
+    a_contact_killed_right_after_a_join_finds_its_neighbours/1,
     the_smallest_active_view_holds_a_cluster_together/1,
     an_application_that_stops_leaves_and_joins_when_it_starts/1,
     one_contact_of_several_is_enough/1,
     a_contact_that_comes_up_later_is_found/1,
     a_contact_is_given_with_its_address/1,
-    a_join_that_cannot_be_is_refused_at_once/1,
-    a_join_that_fails_says_why/1,
-    the_network_is_cut_for_those_who_say_so_alone/1,
+    an_impossible_join_is_refused_at_once/1,
+    a_failed_join_reports_its_cause/1,
+    a_partition_affects_only_the_listed_nodes/1,
     a_node_is_added_to_a_cluster/1,
     a_cluster_ends_with_its_owner/1,
     everything_works_beside_tcp_distribution/1
 ]).
 %% On the nodes
--export([recorder/0, is_subscribed/0, has_neighbours/1, recorded/2, twice/0, dead_subscriber/0]).
+-export([recorder/0, is_subscribed/0, has_neighbours/1, recorded/2, subscribe_twice/0, dead_subscriber/0]).
 
 -define(WAIT_MS, 60000).
 
@@ -41,22 +41,22 @@ suite() ->
 
 all() ->
     [
-        a_join_is_told_on_both_sides,
-        what_a_contact_knows_is_visible_when_it_was_joined,
-        a_subscriber_is_told_once_and_forgotten_when_it_dies,
-        a_gossip_that_begins_anew_tells_what_has_changed,
-        who_leaves_is_not_joined_again_and_may_return,
-        a_node_that_stops_says_good_bye,
-        who_was_joined_by_others_finds_them_after_a_restart,
-        who_was_joined_by_others_finds_them_when_it_was_killed_at_once,
+        a_join_is_reported_on_both_sides,
+        the_state_of_the_contact_is_visible_when_join_returns,
+        a_subscriber_is_notified_once_and_removed_when_it_dies,
+        a_restarted_gossip_node_reports_only_changes,
+        a_node_that_left_refuses_joins_and_can_rejoin,
+        a_node_that_stops_leaves_gracefully,
+        a_contact_finds_its_neighbours_after_a_restart,
+        a_contact_killed_right_after_a_join_finds_its_neighbours,
         the_smallest_active_view_holds_a_cluster_together,
         an_application_that_stops_leaves_and_joins_when_it_starts,
         one_contact_of_several_is_enough,
         a_contact_that_comes_up_later_is_found,
         a_contact_is_given_with_its_address,
-        a_join_that_cannot_be_is_refused_at_once,
-        a_join_that_fails_says_why,
-        the_network_is_cut_for_those_who_say_so_alone,
+        an_impossible_join_is_refused_at_once,
+        a_failed_join_reports_its_cause,
+        a_partition_affects_only_the_listed_nodes,
         a_node_is_added_to_a_cluster,
         a_cluster_ends_with_its_owner,
         everything_works_beside_tcp_distribution
@@ -72,27 +72,27 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-a_join_is_told_on_both_sides(Config) ->
+a_join_is_reported_on_both_sides(Config) ->
     {A, B} = pair(Config),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     [
         begin
-            told(Node, joined),
-            told(Node, {peer_up, Other}),
-            told(Node, {node_up, Other}),
+            await_event(Node, joined),
+            await_event(Node, {peer_up, Other}),
+            await_event(Node, {node_up, Other}),
             ?assertEqual([Other], cluster:call(Node, barrel_p2p, active_view, [])),
             ?assertEqual(lists:sort([A, B]), cluster:call(Node, barrel_p2p, members, []))
         end
      || {Node, Other} <- [{A, B}, {B, A}]
     ],
-    %% who is in is in
+    %% joining again succeeds
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     ok = cluster:kill(B),
-    told(A, {peer_down, B, nodedown}),
-    told(A, {node_down, B, unreachable}),
+    await_event(A, {peer_down, B, nodedown}),
+    await_event(A, {node_down, B, unreachable}),
     ?assertEqual([A], cluster:call(A, barrel_p2p, members, [])).
 
-what_a_contact_knows_is_visible_when_it_was_joined(Config) ->
+the_state_of_the_contact_is_visible_when_join_returns(Config) ->
     {A, B} = pair(Config),
     C = start(?config(nodes, Config), c, []),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
@@ -113,98 +113,98 @@ what_a_contact_knows_is_visible_when_it_was_joined(Config) ->
      || _ <- lists:seq(1, 5), Contact <- [A, B]
     ].
 
-a_subscriber_is_told_once_and_forgotten_when_it_dies(Config) ->
+a_subscriber_is_notified_once_and_removed_when_it_dies(Config) ->
     {A, B} = pair(Config),
     true = cluster:call(A, ?MODULE, dead_subscriber, []),
-    Twice = cluster:call(A, ?MODULE, twice, []),
+    Twice = cluster:call(A, ?MODULE, subscribe_twice, []),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    told(A, {node_up, B}),
-    %% an event that comes after all of those before
+    await_event(A, {node_up, B}),
+    %% `left' is ordered after all earlier events
     ok = cluster:call(A, barrel_p2p, leave, []),
-    told(A, left),
+    await_event(A, left),
     {messages, Messages} = cluster:call(A, erlang, process_info, [Twice, messages]),
     ?assertEqual([{barrel_p2p_event, joined}], [M || {_, joined} = M <- Messages]),
     ok = cluster:call(A, barrel_p2p, unsubscribe, [Twice]),
     ok = cluster:call(A, barrel_p2p, unsubscribe, [Twice]),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    told(A, joined),
+    await_event(A, joined),
     ?assertEqual({messages, Messages}, cluster:call(A, erlang, process_info, [Twice, messages])).
 
-a_gossip_that_begins_anew_tells_what_has_changed(Config) ->
+a_restarted_gossip_node_reports_only_changes(Config) ->
     {A, B} = pair(Config),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    told(A, {node_up, B}),
-    told(A, {peer_up, B}),
+    await_event(A, {node_up, B}),
+    await_event(A, {peer_up, B}),
     Subscriber = cluster:run(A, fun() ->
         Listening = spawn(fun() -> receive after infinity -> ok end end),
         ok = barrel_p2p:subscribe(Listening),
         Listening
     end),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
-    %% it has joined again, and finds who was there
-    Heard = {erlang, process_info, [Subscriber, messages]},
-    cluster:await(A, {erlang, '=:=', [{messages, [{barrel_p2p_event, joined}]}, Heard]}, ?WAIT_MS),
+    %% the node rejoins and finds the same members, so `joined' is the only event
+    Mailbox = {erlang, process_info, [Subscriber, messages]},
+    cluster:await(A, {erlang, '=:=', [{messages, [{barrel_p2p_event, joined}]}, Mailbox]}, ?WAIT_MS),
     await_members([A, B]),
     ?assertEqual({messages, [{barrel_p2p_event, joined}]}, cluster:call(A, erlang, process_info, [Subscriber, messages])),
     ok = cluster:signal(B, "STOP"),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, {erlang, '=:=', [[A], {barrel_p2p, members, []}]}, ?WAIT_MS),
-    %% what it does by itself after half a minute
+    %% trigger the timeout that otherwise fires after 30 seconds
     _ = cluster:run(A, fun() -> barrel_p2p_gossip ! {timeout, element(8, sys:get_state(barrel_p2p_gossip)), unconfirmed} end),
-    told(A, {peer_down, B, nodedown}),
-    told(A, {node_down, B, unreachable}),
+    await_event(A, {peer_down, B, nodedown}),
+    await_event(A, {node_down, B, unreachable}),
     ok = cluster:signal(B, "CONT").
 
-who_leaves_is_not_joined_again_and_may_return(Config) ->
+a_node_that_left_refuses_joins_and_can_rejoin(Config) ->
     {A, B} = pair(Config),
     ok = cluster:connect(A, B),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    told(B, {node_up, A}),
+    await_event(B, {node_up, A}),
     ok = cluster:call(A, barrel_p2p, leave, []),
-    told(A, left),
-    told(A, {peer_down, B, graceful}),
-    told(B, {peer_down, A, graceful}),
-    told(B, {node_down, A, left}),
+    await_event(A, left),
+    await_event(A, {peer_down, B, graceful}),
+    await_event(B, {peer_down, A, graceful}),
+    await_event(B, {node_down, A, left}),
     ?assertEqual([B], cluster:call(B, barrel_p2p, members, [])),
-    told(A, {node_down, B, unreachable}),
+    await_event(A, {node_down, B, unreachable}),
     ?assertEqual([A], cluster:call(A, barrel_p2p, members, [])),
     ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p, member_info, [B])),
-    %% distribution has nothing to do with it
+    %% the distribution channel is unaffected
     ?assertEqual([B], cluster:call(A, erlang, nodes, [])),
-    %% leaving again is no mistake
+    %% leaving again is not an error
     ok = cluster:call(A, barrel_p2p, leave, []),
-    %% nobody comes in through it
+    %% a node that left does not accept joins
     ?assertEqual({error, left}, cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}])),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    told(B, {node_up, A}),
-    told(A, {node_up, B}),
+    await_event(B, {node_up, A}),
+    await_event(A, {node_up, B}),
     await_members([A, B]).
 
-a_node_that_stops_says_good_bye(Config) ->
+a_node_that_stops_leaves_gracefully(Config) ->
     {A, B} = pair(Config),
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
-    told(A, {node_up, B}),
+    await_event(A, {node_up, B}),
     ok = cluster:stop(B, init_stop),
-    told(A, {peer_down, B, graceful}),
-    told(A, {node_down, B, left}).
+    await_event(A, {peer_down, B, graceful}),
+    await_event(A, {node_down, B, left}).
 
-who_was_joined_by_others_finds_them_after_a_restart(Config) ->
+a_contact_finds_its_neighbours_after_a_restart(Config) ->
     {A, B} = pair(Config),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
-    told(A, {node_up, B}),
+    await_event(A, {node_up, B}),
     ok = cluster:stop(A, init_stop),
-    told(B, {node_down, A, left}),
+    await_event(B, {node_down, A, left}),
     A = cluster:restart(?config(nodes, Config), A),
     {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
     await_members([A, B]).
 
-%% A process that is killed writes nothing when it ends.
-who_was_joined_by_others_finds_them_when_it_was_killed_at_once(Config) ->
+%% A killed node cannot save its neighbours at exit.
+a_contact_killed_right_after_a_join_finds_its_neighbours(Config) ->
     {A, B} = pair(Config),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
-    told(A, {node_up, B}),
+    await_event(A, {node_up, B}),
     ok = cluster:stop(A, sigkill),
-    told(B, {node_down, A, unreachable}),
+    await_event(B, {node_down, A, unreachable}),
     A = cluster:restart(?config(nodes, Config), A),
     {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
     await_members([A, B]).
@@ -219,28 +219,28 @@ an_application_that_stops_leaves_and_joins_when_it_starts(Config) ->
     {A, B} = pair(Config, [{contact_nodes, ['a@127.0.0.1']}]),
     await_members([A, B]),
     ok = cluster:call(B, application, stop, [barrel_p2p]),
-    told(A, {node_down, B, left}),
+    await_event(A, {node_down, B, left}),
     {ok, _} = cluster:call(B, application, ensure_all_started, [barrel_p2p]),
     await_members([A, B]).
 
 one_contact_of_several_is_enough(Config) ->
     {A, B} = pair(Config),
-    Nobody = 'nobody@127.0.0.1',
-    ?assertEqual(ok, cluster:call(A, barrel_p2p, join, [[Nobody, B], #{await => ?WAIT_MS}])),
+    Absent = 'absent@127.0.0.1',
+    ?assertEqual(ok, cluster:call(A, barrel_p2p, join, [[Absent, B], #{await => ?WAIT_MS}])),
     await_members([A, B]).
 
-%% And again, when it was away.
+%% The contact is found again after it restarts.
 a_contact_that_comes_up_later_is_found(Config) ->
     Nodes = ?config(nodes, Config),
     A = start(Nodes, a, [{contact_nodes, ['b@127.0.0.1']}, {contact_retry_ms, 200}]),
-    _ = told(A, {join_failed, 'b@127.0.0.1', '_'}),
+    _ = await_event(A, {join_failed, 'b@127.0.0.1', '_'}),
     B = start(Nodes, b, []),
-    told(A, joined),
+    await_event(A, joined),
     await_members([A, B]),
     ok = cluster:kill(B),
-    told(A, {node_down, B, unreachable}),
+    await_event(A, {node_down, B, unreachable}),
     B = cluster:restart(Nodes, B, #{start_app => true}),
-    told(A, {node_up, B}),
+    await_event(A, {node_up, B}),
     await_members([A, B]).
 
 a_contact_is_given_with_its_address(Config) ->
@@ -250,7 +250,7 @@ a_contact_is_given_with_its_address(Config) ->
     ok = cluster:call(A, barrel_p2p, join, [{B, {"127.0.0.1", Port}}, #{await => ?WAIT_MS}]),
     await_members([A, B]).
 
-a_join_that_cannot_be_is_refused_at_once(Config) ->
+an_impossible_join_is_refused_at_once(Config) ->
     Nodes = ?config(nodes, Config),
     Nameless = cluster:start(Nodes, x, #{nameless => true, start_app => true}),
     ?assertEqual({error, not_distributed}, cluster:call(Nameless, barrel_p2p, join, ['b@127.0.0.1'])),
@@ -262,45 +262,45 @@ a_join_that_cannot_be_is_refused_at_once(Config) ->
     ?assertEqual({error, cannot_join_self}, cluster:call(A, barrel_p2p, join, [A])),
     ?assertEqual({error, no_contact}, cluster:call(A, barrel_p2p, join, [[], #{await => ?WAIT_MS}])).
 
-a_join_that_fails_says_why(Config) ->
+a_failed_join_reports_its_cause(Config) ->
     Nodes = ?config(nodes, Config),
     A = start(Nodes, a, [{contact_retry_ms, 60000}]),
     Join = fun(Contact) -> cluster:call(A, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]) end,
-    %% nobody knows the name
-    ?assertEqual({error, no_address}, Join('nobody@127.0.0.1')),
-    told(A, {join_failed, 'nobody@127.0.0.1', no_address}),
-    %% nobody is there
+    %% the name does not resolve
+    ?assertEqual({error, no_address}, Join('absent@127.0.0.1')),
+    await_event(A, {join_failed, 'absent@127.0.0.1', no_address}),
+    %% the port is closed
     Closed = {{127, 0, 0, 1}, cluster:free_port()},
     ?assertEqual({error, {connect, {econnrefused, Closed}}}, Join({'gone@127.0.0.1', Closed})),
-    %% somebody of another cluster
+    %% the contact belongs to another cluster
     B = cluster:start(Nodes, b, #{longnames => true, start_app => true, env => [{cluster_secret, <<"the secret of another cluster">>}]}),
     ?assertMatch({error, {auth, _}}, Join(B)),
-    %% each is in the log with what can be done about it
+    %% each failure is logged with a cause and a remedy
     [
         begin
             #{msg := {report, Report}} = cluster:await_log(A, fun(Event) -> is_report_of(Event, Contact) end, ?WAIT_MS),
             ?assertMatch(#{cause := <<_, _/binary>>, remedy := <<_, _/binary>>}, Report)
         end
-     || Contact <- ['nobody@127.0.0.1', 'gone@127.0.0.1', B]
+     || Contact <- ['absent@127.0.0.1', 'gone@127.0.0.1', B]
     ],
-    %% somebody who says nothing
+    %% the contact never answers
     {ok, Silent} = gen_udp:open(0, [{ip, {127, 0, 0, 1}}]),
     {ok, Address} = inet:sockname(Silent),
     ?assertEqual({error, timeout}, cluster:call(A, barrel_p2p, join, [{'slow@127.0.0.1', Address}, #{await => 0}])),
     ok = gen_udp:close(Silent).
 
-the_network_is_cut_for_those_who_say_so_alone(Config) ->
+a_partition_affects_only_the_listed_nodes(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "cut"),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, env => quick()}),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, env => short_timeouts()}),
     [A, B, C] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     Call = fun(Node, F, Args) -> barrel_p2p_test_cluster:call(Cluster, Node, F, Args) end,
     ok = barrel_p2p_test_cluster:partition(Cluster, [[A], [B]]),
-    %% C reaches both, and says so: nobody is given up
+    %% C reaches both and confirms that they are alive, so neither is declared down
     ?assertEqual(pong, Call(A, fun net_adm:ping/1, [C])),
     ?assertEqual(pang, Call(A, fun net_adm:ping/1, [B])),
     ok = barrel_p2p_test_cluster:partition(Cluster, [[A, B], [C]]),
     ok = barrel_p2p_test_cluster:await_members(Cluster, [A, B], ?WAIT_MS),
-    %% who starts again in a partition is in it
+    %% a restarted node stays in its partition
     ok = barrel_p2p_test_cluster:restart_node(Cluster, A),
     ok = barrel_p2p_test_cluster:await_members(Cluster, [A, B], ?WAIT_MS),
     ok = barrel_p2p_test_cluster:await_members(Cluster, [C], ?WAIT_MS),
@@ -312,10 +312,10 @@ the_network_is_cut_for_those_who_say_so_alone(Config) ->
     ?assertError({not_running, B}, Call(B, fun erlang:node/0, [])),
     ok = barrel_p2p_test_cluster:stop(Cluster).
 
-%% With the next name, also when others with a smaller one do not run; and it stays.
+%% The new node gets the next name, even if an earlier node is stopped, and can be restarted.
 a_node_is_added_to_a_cluster(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "added"),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => Dir, env => quick()}),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => Dir, env => short_timeouts()}),
     [A, B] = barrel_p2p_test_cluster:nodes(Cluster),
     ok = barrel_p2p_test_cluster:stop_node(Cluster, B),
     {ok, 'node03@127.0.0.1' = C} = barrel_p2p_test_cluster:add_node(Cluster),
@@ -334,18 +334,18 @@ a_cluster_ends_with_its_owner(_Config) ->
         end,
     {Server, _} = Cluster,
     Gone = erlang:monitor(process, Server),
-    %% as a test does that cleans up when its owner has ended
+    %% like a test that cleans up after the owner has exited
     ok = barrel_p2p_test_cluster:stop(Cluster),
     receive
         {'DOWN', Gone, process, Server, _} -> ok
     end,
     ok = barrel_p2p_test_cluster:stop(Cluster).
 
-%% Distribution over TCP, and the cluster beside it.
+%% The distribution uses TCP; membership still uses the endpoint.
 everything_works_beside_tcp_distribution(Config) ->
     Dir = filename:join(?config(priv_dir, Config), "tcp"),
     Ports = ["-kernel" | lists:append([[atom_to_list(Key), integer_to_list(Port)] || {Key, Port} <- cluster:tcp_ports()])],
-    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, carrier => inet_tcp, args => Ports, env => quick()}),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(3, #{dir => Dir, carrier => inet_tcp, args => Ports, env => short_timeouts()}),
     [A, B, C] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     Call = fun(Node, F, Args) -> barrel_p2p_test_cluster:call(Cluster, Node, F, Args) end,
     ?assertEqual(pong, Call(A, fun net_adm:ping/1, [B])),
@@ -361,32 +361,32 @@ everything_works_beside_tcp_distribution(Config) ->
 %%% Steps
 %%%===================================================================
 
-quick() ->
+short_timeouts() ->
     [{probe_period_ms, 500}, {suspect_timeout_ms, 500}, {shuffle_period, 500}].
 
-%% Two nodes that do not know each other, each with a process that keeps what it is told.
 has_neighbours(Count) ->
     length(barrel_p2p:active_view()) =:= Count.
 
+%% Starts two nodes that have not joined, each with an event recorder.
 pair(Config) ->
     pair(Config, []).
 
 pair(Config, Env) ->
     Nodes = ?config(nodes, Config),
-    [A, B] = cluster:at_once([fun() -> start(Nodes, Name, Env) end || Name <- [a, b]]),
+    [A, B] = cluster:parallel([fun() -> start(Nodes, Name, Env) end || Name <- [a, b]]),
     {A, B}.
 
 start(Nodes, Name, Env) ->
-    Node = cluster:start(Nodes, Name, #{longnames => true, env => Env ++ [{listen_ip, {127, 0, 0, 1}} | quick()]}),
+    Node = cluster:start(Nodes, Name, #{longnames => true, env => Env ++ [{listen_ip, {127, 0, 0, 1}} | short_timeouts()]}),
     true = cluster:call(Node, ?MODULE, recorder, []),
     {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
     true = cluster:await(Node, {?MODULE, is_subscribed, []}, ?WAIT_MS),
     Node.
 
-told(Node, Pattern) ->
+await_event(Node, Pattern) ->
     case cluster:call(Node, ?MODULE, recorded, [Pattern, ?WAIT_MS]) of
         {ok, Event} -> Event;
-        {late, Seen} -> error({not_told, Node, Pattern, Seen})
+        {late, Seen} -> error({missing_event, Node, Pattern, Seen})
     end.
 
 await_members(Nodes) ->
@@ -402,8 +402,8 @@ is_report_of(_Event, _Contact) -> false.
 %%% On the nodes
 %%%===================================================================
 
-%% Keeps what it is told from the first event on: it subscribes as soon as that is possible, and
-%% again when the application is started again.
+%% Spawns a process that records all membership events. It subscribes as early as possible, and again after the
+%% application restarts.
 recorder() ->
     Pid = spawn(fun() -> record(subscribe(), []) end),
     register(?MODULE, Pid).
@@ -460,7 +460,7 @@ recorded(Pattern, Ms) ->
     end,
     cluster:poll(Take, Ms, 20).
 
-twice() ->
+subscribe_twice() ->
     Pid = spawn(fun() ->
         receive
             never -> ok

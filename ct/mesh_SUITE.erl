@@ -23,9 +23,9 @@
     a_channel_that_ends_is_opened_again/1,
     a_hidden_member_is_not_connected/1,
     connected_nodes_become_members/1,
-    a_node_that_left_stays_apart_until_it_joins/1,
+    a_node_that_left_stays_out_until_it_joins/1,
     names_are_free_again_when_a_node_dies/1,
-    nodes_that_disagree_on_connect_all_are_named/1
+    nodes_that_disagree_on_connect_all_are_reported/1
 ]).
 
 -define(WAIT_MS, 60000).
@@ -36,7 +36,7 @@ suite() ->
 all() ->
     [{group, prevent_overlapping_partitions}, {group, allow_overlapping_partitions}].
 
-%% OTP 25 made the first one the default. Cases share the nodes of their group.
+%% The first group has the default of OTP 25 and later. Cases share the nodes of their group.
 groups() ->
     Names = [
         members_are_connected_when_they_come_up,
@@ -53,14 +53,14 @@ groups() ->
             a_channel_that_ends_is_opened_again,
             a_hidden_member_is_not_connected,
             connected_nodes_become_members,
-            nodes_that_disagree_on_connect_all_are_named,
+            nodes_that_disagree_on_connect_all_are_reported,
             names_are_free_again_when_a_node_dies
         ],
     Allowing = Names ++
         [
             a_channel_that_ends_is_opened_again,
             %% in the other group `global' would close channels at the same time as the case
-            a_node_that_left_stays_apart_until_it_joins,
+            a_node_that_left_stays_out_until_it_joins,
             names_are_free_again_when_a_node_dies
         ],
     [
@@ -72,10 +72,10 @@ init_per_group(Group, Config) ->
     Cluster = cluster:new(Config),
     Opts = #{
         start_app => true,
-        env => quick(),
+        env => short_timeouts(),
         kernel => [{connect_all, true}, {prevent_overlapping_partitions, Group =:= prevent_overlapping_partitions}]
     },
-    [A | Others] = Nodes = cluster:at_once([fun() -> cluster:start(Cluster, Name, Opts) end || Name <- [a, b, c]]),
+    [A | Others] = Nodes = cluster:parallel([fun() -> cluster:start(Cluster, Name, Opts) end || Name <- [a, b, c]]),
     [ok = cluster:call(Node, barrel_p2p, join, [A, #{await => ?WAIT_MS}]) || Node <- Others],
     [{cluster, Cluster}, {nodes, Nodes}, {opts, Opts} | Config].
 
@@ -216,12 +216,12 @@ a_channel_that_ends_is_opened_again(Config) ->
 
 a_hidden_member_is_not_connected(Config) ->
     [A | _] = Nodes = ?config(nodes, Config),
-    %% its name is greater than theirs, so they would connect to it at once
+    %% its name sorts after theirs, so they would connect to it immediately
     Hidden = cluster:start(?config(cluster, Config), h, (?config(opts, Config))#{hidden => true}),
     ok = cluster:call(Hidden, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     Known = lists:sort([Hidden | Nodes]),
     [true = cluster:await(Node, fun() -> lists:sort(barrel_p2p:members()) =:= Known end, ?WAIT_MS) || Node <- Known],
-    %% a member that comes up later is connected, so what was to be done for this one is done
+    %% once a later member is connected, the hidden one has been handled too
     Visible = cluster:start(?config(cluster, Config), v, ?config(opts, Config)),
     ok = cluster:call(Visible, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     await_mesh([Visible | Nodes]),
@@ -248,11 +248,11 @@ connected_nodes_become_members(Config) ->
     ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p, forget, [Late])),
     cluster:stop(First, init_stop).
 
-a_node_that_left_stays_apart_until_it_joins(Config) ->
+a_node_that_left_stays_out_until_it_joins(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
     ok = cluster:call(C, barrel_p2p, leave, []),
     [true = cluster:await(Node, fun() -> lists:sort(barrel_p2p:members()) =:= [A, B] end, ?WAIT_MS) || Node <- [A, B]],
-    %% also when it is connected anew
+    %% also after it is connected again
     [ok = cluster:forget_events(Node) || Node <- Nodes],
     [true = cluster:call(C, erlang, disconnect_node, [Node]) || Node <- [A, B]],
     [cluster:await_nodedown(Node, C, ?WAIT_MS) || Node <- [A, B]],
@@ -262,9 +262,9 @@ a_node_that_left_stays_apart_until_it_joins(Config) ->
     ok = cluster:call(C, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     await_mesh(Nodes).
 
-nodes_that_disagree_on_connect_all_are_named(Config) ->
+nodes_that_disagree_on_connect_all_are_reported(Config) ->
     [A | _] = ?config(nodes, Config),
-    Other = cluster:start(?config(cluster, Config), o, #{start_app => true, env => quick()}),
+    Other = cluster:start(?config(cluster, Config), o, #{start_app => true, env => short_timeouts()}),
     ok = cluster:call(Other, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     Found = [
         Node
@@ -276,25 +276,25 @@ nodes_that_disagree_on_connect_all_are_named(Config) ->
 
 names_are_free_again_when_a_node_dies(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),
-    yes = cluster:call(C, global, register_name, [of_the_dead, process_on(C)]),
+    yes = cluster:call(C, global, register_name, [held_by_c, process_on(C)]),
     ok = cluster:kill(C),
-    [true = cluster:await(Node, fun() -> global:whereis_name(of_the_dead) =:= undefined end, ?WAIT_MS) || Node <- [A, B]],
+    [true = cluster:await(Node, fun() -> global:whereis_name(held_by_c) =:= undefined end, ?WAIT_MS) || Node <- [A, B]],
     await_mesh([A, B]),
     %% it finds the others by itself, and they connect
     C = cluster:restart(?config(cluster, Config), C),
     await_mesh(Nodes),
     [ok = cluster:call(Node, global, sync, []) || Node <- Nodes],
-    ?assertEqual(yes, cluster:call(C, global, register_name, [of_the_dead, process_on(C)])),
-    ?assertMatch([_], whereis_everywhere(of_the_dead, Nodes)).
+    ?assertEqual(yes, cluster:call(C, global, register_name, [held_by_c, process_on(C)])),
+    ?assertMatch([_], whereis_everywhere(held_by_c, Nodes)).
 
 %%%===================================================================
 %%% Internal
 %%%===================================================================
 
-quick() ->
+short_timeouts() ->
     [{listen_ip, {127, 0, 0, 1}}, {probe_period_ms, 500}, {suspect_timeout_ms, 500}, {shuffle_period, 500}].
 
-%% Each node sees exactly the others.
+%% Waits until each node is connected to exactly the others.
 await_mesh(Nodes) ->
     [
         begin

@@ -4,7 +4,7 @@
 %%% @doc A registered server that finds the servers of the same name on other nodes, in the two ways that cluster libraries
 %%% use: a message on `nodeup' followed by a monitor (syn, Horde), and a `pg' group (Phoenix.PubSub).
 %%%
-%%% The call `servers' answers the sorted result of the first way, {@link group/1} that of the second.
+%%% The call `servers' returns the sorted result of the first way, {@link group/1} that of the second.
 -module(mesh_server).
 -behaviour(gen_server).
 

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Figures of a node that has something of everything.
+%%% @doc The metrics of a node that has a peer, a channel, a service and a map.
 -module(metrics_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -9,11 +9,11 @@
 
 -export([all/0, suite/0, init_per_suite/1, end_per_suite/1]).
 -export([
-    every_metric_has_a_figure/1,
-    the_figures_are_those_of_the_node/1,
-    what_waits_on_a_channel_is_told/1,
-    the_page_is_the_text/1,
-    a_path_has_round_trips/1
+    every_metric_has_a_sample/1,
+    the_samples_match_the_state_of_the_node/1,
+    pending_bytes_of_a_channel_are_reported/1,
+    the_http_page_serves_the_text_format/1,
+    a_path_reports_round_trip_times/1
 ]).
 
 -define(SOON, 60000).
@@ -23,17 +23,17 @@ suite() ->
 
 all() ->
     [
-        every_metric_has_a_figure,
-        the_figures_are_those_of_the_node,
-        what_waits_on_a_channel_is_told,
-        the_page_is_the_text,
-        a_path_has_round_trips
+        every_metric_has_a_sample,
+        the_samples_match_the_state_of_the_node,
+        pending_bytes_of_a_channel_are_reported,
+        the_http_page_serves_the_text_format,
+        a_path_reports_round_trip_times
     ].
 
 init_per_suite(Config) ->
     Cluster = cluster:new(Config),
     Port = cluster:free_port(),
-    [A, B] = Nodes = cluster:at_once([
+    [A, B] = Nodes = cluster:parallel([
         fun() -> cluster:start(Cluster, Name, #{start_app => true, env => Env}) end
      || {Name, Env} <- [{a, [{metrics_port, Port}]}, {b, []}]
     ]),
@@ -43,36 +43,36 @@ init_per_suite(Config) ->
     ok = cluster:call(A, barrel_p2p, map_put, [users, 1, one]),
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     pong = cluster:ping(A, B),
-    %% which they compare when they meet
+    %% the nodes sync their services when they join
     true = cluster:await(A, fun() -> maps:is_key(services, barrel_p2p_gossip:sync_lags()) end, ?SOON),
     [{cluster, Cluster}, {nodes, {A, B}}, {port, Port} | Config].
 
 end_per_suite(Config) ->
     cluster:stop(?config(cluster, Config)).
 
-every_metric_has_a_figure(Config) ->
+every_metric_has_a_sample(Config) ->
     {A, _} = ?config(nodes, Config),
     Samples = cluster:call(A, barrel_p2p_metrics, samples, []),
     Catalogue = cluster:call(A, barrel_p2p_metrics, catalogue, []),
     ?assertEqual([], [Name || {Name, _, _, _} <- Catalogue, maps:get(Name, Samples, []) =:= []]),
     ?assertEqual([], maps:keys(Samples) -- [Name || {Name, _, _, _} <- Catalogue]).
 
-the_figures_are_those_of_the_node(Config) ->
+the_samples_match_the_state_of_the_node(Config) ->
     {A, B} = ?config(nodes, Config),
     Samples = cluster:call(A, barrel_p2p_metrics, samples, []),
-    Figure = fun(Name, Labels) -> proplists:get_value(Labels, maps:get(Name, Samples)) end,
-    ?assertEqual(1, Figure(barrel_p2p_members, [up])),
-    ?assertEqual(1, Figure(barrel_p2p_map_entries, [users])),
-    ?assertEqual(1, Figure(barrel_p2p_services, [shown])),
-    ?assertEqual(1, Figure(barrel_p2p_events_total, [node_up])),
-    ?assertEqual(3, Figure(erlang_vm_dist_node_state, [B])),
-    ?assert(Figure(barrel_p2p_handshakes_total, [accepted]) >= 1),
+    Value = fun(Name, Labels) -> proplists:get_value(Labels, maps:get(Name, Samples)) end,
+    ?assertEqual(1, Value(barrel_p2p_members, [up])),
+    ?assertEqual(1, Value(barrel_p2p_map_entries, [users])),
+    ?assertEqual(1, Value(barrel_p2p_services, [shown])),
+    ?assertEqual(1, Value(barrel_p2p_events_total, [node_up])),
+    ?assertEqual(3, Value(erlang_vm_dist_node_state, [B])),
+    ?assert(Value(barrel_p2p_handshakes_total, [accepted]) >= 1),
     OfLink = [rtt_seconds, window_bytes, sent_bytes_total, received_bytes_total, sent_packets_total, streams],
-    [?assert(Figure(list_to_atom("barrel_p2p_link_" ++ atom_to_list(Name)), [atom_to_binary(B)]) > 0, Name) || Name <- OfLink],
-    ?assert(Figure(erlang_vm_dist_send_cnt, [B]) > 0).
+    [?assert(Value(list_to_atom("barrel_p2p_link_" ++ atom_to_list(Name)), [atom_to_binary(B)]) > 0, Name) || Name <- OfLink],
+    ?assert(Value(erlang_vm_dist_send_cnt, [B]) > 0).
 
 %% The other side does not read.
-what_waits_on_a_channel_is_told(Config) ->
+pending_bytes_of_a_channel_are_reported(Config) ->
     {A, B} = ?config(nodes, Config),
     Waiting = fun() ->
         #{erlang_vm_dist_send_pend_bytes := [{[B], Bytes}]} = barrel_p2p_metrics:samples(),
@@ -80,12 +80,12 @@ what_waits_on_a_channel_is_told(Config) ->
     end,
     ?assertEqual(0, cluster:run(A, Waiting)),
     {Holder, [_]} = cluster:stop_reading(B),
-    Sender = cluster:run(A, fun() -> spawn(fun Send() -> {nobody, B} ! binary:copy(<<7>>, 1_000_000), Send() end) end),
+    Sender = cluster:run(A, fun() -> spawn(fun Send() -> {unregistered, B} ! binary:copy(<<7>>, 1_000_000), Send() end) end),
     true = cluster:await(A, fun() -> Waiting() > 1_000_000 end, ?SOON),
     [true = cluster:call(N, erlang, exit, [Pid, kill]) || {N, Pid} <- [{A, Sender}, {B, Holder}]],
     true = cluster:await(A, fun() -> Waiting() =:= 0 end, ?SOON).
 
-the_page_is_the_text(Config) ->
+the_http_page_serves_the_text_format(Config) ->
     {ok, _} = application:ensure_all_started(inets),
     Url = "http://127.0.0.1:" ++ integer_to_list(?config(port, Config)),
     {ok, {{_, 200, _}, Head, Page}} = httpc:request(Url ++ "/metrics"),
@@ -93,10 +93,10 @@ the_page_is_the_text(Config) ->
     ?assertMatch({match, _}, re:run(Page, "\n# TYPE barrel_p2p_members gauge\nbarrel_p2p_members{status=\"up\"} 1\n")),
     ?assertMatch({ok, {{_, 404, _}, _, _}}, httpc:request(Url ++ "/other")).
 
-a_path_has_round_trips(Config) ->
+a_path_reports_round_trip_times(Config) ->
     {A, B} = ?config(nodes, Config),
     {ok, Path} = cluster:call(A, barrel_p2p_path_stats, summary, [B]),
     #{srtt := Smoothed, latest_rtt := Latest, min_rtt := Shortest, mtu := Mtu, remote := {{127, 0, 0, 1}, _}} = Path,
     ?assert(Smoothed > 0 andalso Latest >= Shortest andalso Shortest > 0 andalso Mtu >= 1200),
     ?assertMatch({ok, _}, cluster:call(A, barrel_p2p_path_stats, srtt, [B])),
-    ?assertEqual({error, not_connected}, cluster:call(A, barrel_p2p_path_stats, srtt, [nobody@nowhere])).
+    ?assertEqual({error, not_connected}, cluster:call(A, barrel_p2p_path_stats, srtt, [absent@nowhere])).

@@ -1,9 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A cluster of nodes on different releases of OTP: the one that runs the test, and
-%%% those of other Debians, entered with chroot (tools/otp_root.sh). Needs root; the
-%%% first run on a machine needs the network too.
+%%% A cluster of nodes on different OTP releases: the one that runs the test, and those in Debian chroots
+%%% (tools/otp_root.sh). Needs root; the first run on a machine also needs the network.
 -module(mixed_otp_SUITE).
 -behaviour(gen_server).
 
@@ -20,7 +19,7 @@
     each_pings_the_other/1,
     messages_arrive_in_order/1,
     servers_answer_calls/1,
-    monitors_and_links_tell_the_end/1,
+    monitors_and_links_deliver_the_exit_reason/1,
     big_binaries_come_back_whole/1,
     atoms_and_terms_of_every_kind_come_back_equal/1,
     keys_of_every_kind_are_the_same_on_both/1,
@@ -34,12 +33,12 @@
     echo_loop/0,
     end_of_monitored/1,
     end_of_linked/1,
-    finds_all/2,
+    missing_services/2,
     holds/1,
     in_order/2,
-    offer_all/1,
+    register_all/1,
     round_trips/2,
-    there_and_back/2
+    echo_binary/2
 ]).
 
 -define(WAIT_MS, 15000).
@@ -56,7 +55,7 @@ groups() ->
         each_pings_the_other,
         messages_arrive_in_order,
         servers_answer_calls,
-        monitors_and_links_tell_the_end,
+        monitors_and_links_deliver_the_exit_reason,
         big_binaries_come_back_whole,
         atoms_and_terms_of_every_kind_come_back_equal,
         keys_of_every_kind_are_the_same_on_both,
@@ -64,7 +63,7 @@ groups() ->
     ],
     [{otp27, [], Cases}, {otp29, [], Cases}].
 
-%% A failure here would hide the number of skipped cases, so each case looks at the outcome.
+%% A skip here would hide the number of skipped cases, so each case checks the outcome itself.
 init_per_group(Group, Config) ->
     "otp" ++ Version = atom_to_list(Group),
     Root = root(Version),
@@ -95,27 +94,27 @@ the_releases_differ(Config) ->
     ?assertNotEqual(Version, elsewhere:call(Here, erlang, system_info, [otp_release])).
 
 each_pings_the_other(Config) ->
-    [?assertEqual(pong, elsewhere:call(From, net_adm, ping, [To])) || {From, To} <- ways(Config)].
+    [?assertEqual(pong, elsewhere:call(From, net_adm, ping, [To])) || {From, To} <- directions(Config)].
 
 messages_arrive_in_order(Config) ->
-    [?assertEqual(ok, elsewhere:call(From, ?MODULE, in_order, [To, 20000])) || {From, To} <- ways(Config)].
+    [?assertEqual(ok, elsewhere:call(From, ?MODULE, in_order, [To, 20000])) || {From, To} <- directions(Config)].
 
 servers_answer_calls(Config) ->
-    [?assertEqual(ok, elsewhere:call(From, ?MODULE, call_servers, [To, 500])) || {From, To} <- ways(Config)].
+    [?assertEqual(ok, elsewhere:call(From, ?MODULE, call_servers, [To, 500])) || {From, To} <- directions(Config)].
 
-monitors_and_links_tell_the_end(Config) ->
+monitors_and_links_deliver_the_exit_reason(Config) ->
     [
         begin
             ?assertEqual(on_purpose, elsewhere:call(From, ?MODULE, end_of_monitored, [To])),
             ?assertEqual(on_purpose, elsewhere:call(From, ?MODULE, end_of_linked, [To]))
         end
-     || {From, To} <- ways(Config)
+     || {From, To} <- directions(Config)
     ].
 
 big_binaries_come_back_whole(Config) ->
     [
-        ?assertEqual({Bytes, ok}, {Bytes, elsewhere:call(From, ?MODULE, there_and_back, [To, Bytes])})
-     || Bytes <- [1, 65536, 1 bsl 20, 32 bsl 20], {From, To} <- ways(Config)
+        ?assertEqual({Bytes, ok}, {Bytes, elsewhere:call(From, ?MODULE, echo_binary, [To, Bytes])})
+     || Bytes <- [1, 65536, 1 bsl 20, 32 bsl 20], {From, To} <- directions(Config)
     ].
 
 atoms_and_terms_of_every_kind_come_back_equal(Config) ->
@@ -140,13 +139,13 @@ atoms_and_terms_of_every_kind_come_back_equal(Config) ->
     [
         [
             ?assertEqual([], elsewhere:call(From, ?MODULE, round_trips, [To, Terms]))
-         || {From, To} <- ways(Config)
+         || {From, To} <- directions(Config)
         ]
      || _ <- [first, with_a_warm_atom_cache]
     ].
 
-%% A key is its bytes, so both releases must write the same. Maps as keys are the hard part: their
-%% order in memory is another on each.
+%% Keys are compared as bytes, so both releases must encode them identically. Maps are the hard case, because their
+%% order in memory differs between releases.
 keys_of_every_kind_are_the_same_on_both(Config) ->
     {{_, HereNode} = Here, There} = both(Config),
     _ = [{ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [Here, There]],
@@ -155,11 +154,11 @@ keys_of_every_kind_are_the_same_on_both(Config) ->
     _ = [
         begin
             {_, FromNode} = From,
-            ok = elsewhere:call(From, ?MODULE, offer_all, [keys()]),
-            ?assertEqual([], elsewhere:call(To, ?MODULE, finds_all, [FromNode, keys()])),
+            ok = elsewhere:call(From, ?MODULE, register_all, [keys()]),
+            ?assertEqual([], elsewhere:call(To, ?MODULE, missing_services, [FromNode, keys()])),
             Pairs = [{Key, {FromNode, N}} || {N, Key} <- lists:enumerate(keys())],
             _ = [ok = elsewhere:call(From, barrel_p2p, map_put, [kinds, Key, Value]) || {Key, Value} <- Pairs],
-            %% the second writer overwrites each: no key is two
+            %% the second writer overwrites every key and creates no duplicate
             Holds = {?MODULE, holds, [Pairs]},
             ?assertEqual(ok, elsewhere:call(To, barrel_p2p_test_node, await, [Holds, ?WAIT_MS]))
         end
@@ -209,21 +208,20 @@ in_order(Node, Count) ->
         _ -> {out_of_order, Answers}
     end.
 
-%% Services under these names, of a process that stays.
-offer_all(Keys) ->
+%% Registers one long-lived process under all these names.
+register_all(Keys) ->
     Pid = spawn(?MODULE, echo_loop, []),
     _ = [ok = barrel_p2p:register_service({node(), Key}, Pid, #{}) || Key <- Keys],
     ok.
 
-%% The names that are not found.
-finds_all(Node, Keys) ->
+%% Returns the names that are not found.
+missing_services(Node, Keys) ->
     Find = fun(Key) -> barrel_p2p:whereis_service({Node, Key}, #{retries => 20}) end,
     [Key || Key <- Keys, element(2, Find(Key)) =/= Node].
 
 holds(Pairs) ->
     lists:sort(barrel_p2p:map_to_list(kinds)) =:= lists:sort(Pairs).
 
-%% Answers until its asker is gone.
 echo_loop() ->
     receive
         {From, Term} ->
@@ -231,7 +229,7 @@ echo_loop() ->
             echo_loop()
     end.
 
-%% Each server adds up what it is asked to.
+%% The server keeps a running sum of the requests.
 call_servers(Node, Count) ->
     {ok, Pid} = erpc:call(Node, gen_server, start, [?MODULE, 0, []]),
     Sums = [gen_server:call(Pid, {add, N}) || N <- lists:seq(1, Count)],
@@ -268,7 +266,7 @@ end_of_linked(Node) ->
             Reason
     end.
 
-there_and_back(Node, Bytes) ->
+echo_binary(Node, Bytes) ->
     Data = binary:part(iolist_to_binary([erlang:md5(<<N:32>>) || N <- lists:seq(0, Bytes div 16)]), 0, Bytes),
     Pid = spawn(Node, ?MODULE, echo_loop, []),
     Pid ! {self(), Data},
@@ -298,12 +296,12 @@ round_trips(Node, Terms) ->
 both(Config) ->
     {?config(here, Config), ?config(there, Config)}.
 
-%% In both directions: who asks, and which node answers.
-ways(Config) ->
+%% Returns `{CallingVm, TargetNode}' for both directions.
+directions(Config) ->
     {{_, HereNode} = Here, {_, ThereNode} = There} = both(Config),
     [{Here, ThereNode}, {There, HereNode}].
 
-%% Both see one directory, by different names: the discovery files and the library are in it.
+%% Both nodes share one directory, under different paths. It contains the discovery files and the library.
 start_two(Root, Config) ->
     Unique = "barrel_p2p_mixed" ++ os:getpid() ++ "x" ++ integer_to_list(erlang:unique_integer([positive])),
     Inside = "/tmp/" ++ Unique,
@@ -333,8 +331,7 @@ start_two(Root, Config) ->
 environment(Discovery) ->
     ["-barrel_p2p", "listen_port", "0", "-barrel_p2p", "discovery_dir", "\"" ++ Discovery ++ "\""].
 
-%% By the compiler of that release, as users do it: a newer VM does not load all that an older
-%% compiler wrote.
+%% Uses the compiler of that release, as users do: a newer VM cannot load everything that an older compiler wrote.
 compile_in(Root) ->
     Inside = "/tmp/barrel_p2p_compiled" ++ os:getpid(),
     Dir = Root ++ Inside,
@@ -354,8 +351,8 @@ chroot() ->
     [File | _] = [F || Dir <- ["/usr/sbin", "/usr/bin", "/sbin"], F <- [Dir ++ "/chroot"], filelib:is_regular(F)],
     File.
 
-%% Makes the root when there is none; that needs the network and some minutes. Only for the
-%% release that the project promises: another one must be there.
+%% Creates a missing chroot for OTP 27, which the project promises to support; that needs the network and several
+%% minutes. The chroot of any other release must exist already.
 root(Version) ->
     case elsewhere:is_root() of
         false ->
@@ -363,15 +360,15 @@ root(Version) ->
         true ->
             Script = filename:join([elsewhere:source_root(), "tools", "otp_root.sh"]),
             case Version =:= "27" orelse is_made(Version) of
-                true -> made(Version, elsewhere:command(["bash", Script, Version, "--root"], []));
+                true -> parse_root(Version, elsewhere:command(["bash", Script, Version, "--root"], []));
                 false -> {skip, "there is no root with OTP " ++ Version ++ ": make otp" ++ Version ++ " makes it"}
             end
     end.
 
-made(_Version, {0, Said}) ->
-    {ok, lists:last(string:lexemes(Said, "\n"))};
-made(Version, {_, Said}) ->
-    {skip, "no root with OTP " ++ Version ++ ": " ++ lists:last(["" | string:lexemes(Said, "\n")])}.
+parse_root(_Version, {0, Output}) ->
+    {ok, lists:last(string:lexemes(Output, "\n"))};
+parse_root(Version, {_, Output}) ->
+    {skip, "no root with OTP " ++ Version ++ ": " ++ lists:last(["" | string:lexemes(Output, "\n")])}.
 
 is_made(Version) ->
     filelib:is_regular(filename:join([cache(), "otp" ++ Version, ".complete"])).

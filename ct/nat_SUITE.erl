@@ -51,7 +51,7 @@ all() ->
         the_outside_address_of_another_port_is_not_announced
     ].
 
-%% Without root each case is skipped, not the suite: skipped cases are counted.
+%% Without root each case is skipped instead of the suite, so that the skips are counted.
 init_per_suite(Config) ->
     Config.
 
@@ -79,8 +79,8 @@ init_per_testcase(_Case, Config) ->
             [{machines, Machines} | Config];
         false ->
             {skip, "needs nft"};
-        {error, Said} ->
-            {skip, Said}
+        {error, Output} ->
+            {skip, Output}
     end.
 
 end_per_testcase(_Case, Config) ->
@@ -90,7 +90,7 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-%% The router at home passes one port on, and drops the dials of b.
+%% The home router forwards one port and drops connections that b initiates.
 a_node_is_reached_where_it_advertises(Config) ->
     rules(Config, home, [
         "add table ip nat",
@@ -117,7 +117,7 @@ a_node_behind_a_nat_that_changes_ports_dials_back(Config) ->
 
 dials_back(Config, Ports) ->
     masquerade(Config, home, Ports, "accept"),
-    {B, D} = join_apart(Config, {b, ?B}, {d, ?D}),
+    {B, D} = join_without_link(Config, {b, ?B}, {d, ?D}),
     await_outside(D, ?B, ?HOME),
     open_router(Config),
     ping(D, ?B),
@@ -127,7 +127,7 @@ dials_back(Config, Ports) ->
 %% No address is translated, so the record of d does not show that it cannot be dialled.
 a_node_behind_a_firewall_dials_back(Config) ->
     filter_input(Config, d, "drop"),
-    {Home, _D} = join_apart(Config, {home, 'h@10.91.2.2'}, {d, ?D}),
+    {Home, _D} = join_without_link(Config, {home, 'h@10.91.2.2'}, {d, ?D}),
     open_router(Config),
     ping(Home, ?D).
 
@@ -139,7 +139,7 @@ nodes_behind_two_nats_that_reject_packets_connect(Config) ->
 
 two_nats(Config, Verdict) ->
     [masquerade(Config, Router, "", Verdict) || Router <- [home, office]],
-    {B, C} = join_apart(Config, {b, ?B}, {c, ?C}),
+    {B, C} = join_without_link(Config, {b, ?B}, {c, ?C}),
     await_outside(C, ?B, ?HOME),
     await_outside(B, ?C, ?OFFICE),
     open_router(Config),
@@ -188,8 +188,9 @@ filter(Config, Machine, Hook, Rule) ->
 rules(Config, Machine, Commands) ->
     [ok = netns:rules(?config(machines, Config), Machine, Command) || Command <- Commands].
 
-%% Two members without a link between them: until open_router/1 they reach a alone, and their gossip seldom dials.
-join_apart(Config, One, Other) ->
+%% Starts two members without a link between them. Until open_router/1 they can reach only a, and their gossip rarely
+%% dials.
+join_without_link(Config, One, Other) ->
     netns:sysctl(?config(machines, Config), router, "icmp_ratelimit", "0"),
     filter_forward(Config, "iifname != to_a oifname != to_a reject"),
     Seldom = [{shuffle_period, 3600000}, {probe_period_ms, 3600000}],

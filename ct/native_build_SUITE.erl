@@ -12,27 +12,27 @@
 -export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    a_machine_without_rust_is_told_what_to_do/1,
-    an_old_rust_is_named/1,
+    a_machine_without_rust_gets_instructions/1,
+    an_old_rust_is_reported/1,
     a_library_for_musl_is_shared/1,
-    the_library_takes_nothing_of_the_static_tls_reserve/1,
+    the_library_uses_no_static_tls/1,
     a_packaged_library_is_used_only_where_it_fits/1,
     a_packaged_library_is_used_only_with_matching_checksums/1,
     features_never_reach_the_library_of_the_application/1,
     an_unchanged_library_is_not_copied_again/1
 ]).
 
--import(user_build, [bare_path/1, command/4, link_tools/2, quote/1, read/1, says/2, text/3]).
+-import(user_build, [bare_path/1, command/4, link_tools/2, quote/1, read/1, assert_contains/2, text/3]).
 
 suite() ->
     [{timetrap, {minutes, 3}}].
 
 all() ->
     [
-        a_machine_without_rust_is_told_what_to_do,
-        an_old_rust_is_named,
+        a_machine_without_rust_gets_instructions,
+        an_old_rust_is_reported,
         a_library_for_musl_is_shared,
-        the_library_takes_nothing_of_the_static_tls_reserve,
+        the_library_uses_no_static_tls,
         a_packaged_library_is_used_only_where_it_fits,
         a_packaged_library_is_used_only_with_matching_checksums,
         features_never_reach_the_library_of_the_application,
@@ -49,21 +49,21 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-a_machine_without_rust_is_told_what_to_do(Config) ->
+a_machine_without_rust_gets_instructions(Config) ->
     Bin = bare_path(Config),
-    {1, Said} = native_build(Config, [{"PATH", Bin}, {"HOME", ?config(dir, Config)}, {"CARGO_HOME", false}]),
-    says(Said, ["needed", rust_version(Config), "no cargo in PATH", "rustup", "make toolchain"]),
-    ?assertEqual(1, length(string:split(Said, "cannot be built", all)) - 1).
+    {1, Printed} = native_build(Config, [{"PATH", Bin}, {"HOME", ?config(dir, Config)}, {"CARGO_HOME", false}]),
+    assert_contains(Printed, ["needed", rust_version(Config), "no cargo in PATH", "rustup", "make toolchain"]),
+    ?assertEqual(1, length(string:split(Printed, "cannot be built", all)) - 1).
 
-an_old_rust_is_named(Config) ->
+an_old_rust_is_reported(Config) ->
     Bin = bare_path(Config),
     Cargo = filename:join(Bin, "cargo"),
     script(Cargo, "echo 'cargo must not run' >&2; exit 70"),
     script(filename:join(Bin, "rustc"), "echo 'rustc 1.63.0 (4b91a6ea7 2022-08-08)'"),
-    {1, Said} = native_build(Config, [{"PATH", Bin}, {"HOME", ?config(dir, Config)}, {"CARGO_HOME", false}]),
-    says(Said, [rust_version(Config), Cargo, "rustc 1.63.0", "rustup update"]),
-    ?assertEqual(nomatch, string:find(Said, "must not run")),
-    %% a good one elsewhere is found behind the old one
+    {1, Printed} = native_build(Config, [{"PATH", Bin}, {"HOME", ?config(dir, Config)}, {"CARGO_HOME", false}]),
+    assert_contains(Printed, [rust_version(Config), Cargo, "rustc 1.63.0", "rustup update"]),
+    ?assertEqual(nomatch, string:find(Printed, "must not run")),
+    %% a suitable toolchain later in the search order is used
     Home = filename:join(?config(dir, Config), "cargo_home"),
     Good = filename:join([Home, "bin", "cargo"]),
     ok = filelib:ensure_dir(Good),
@@ -72,7 +72,7 @@ an_old_rust_is_named(Config) ->
     Environment = [{"PATH", Bin}, {"HOME", ?config(dir, Config)}, {"CARGO_HOME", Home}],
     ?assertEqual({0, Good ++ "\n"}, native_build(Config, Environment, "--find-cargo")).
 
-%% The arguments of cargo. `make package LIBRARIES=yes' builds and loads such a library.
+%% Checks only the arguments of cargo. `make package LIBRARIES=yes' builds and loads such a library.
 a_library_for_musl_is_shared(Config) ->
     Bin = bare_path(Config),
     link_tools(Bin, ["tr", "printenv"]),
@@ -93,36 +93,36 @@ a_library_for_musl_is_shared(Config) ->
     ok = Built("."),
     ok = Rustc("x86_64-alpine-linux-musl"),
     {0, Alpine} = Build([{"RUSTFLAGS", false}]),
-    says(Alpine, ["--config target.x86_64-alpine-linux-musl.rustflags=\"-C target-feature=-crt-static\""]),
+    assert_contains(Alpine, ["--config target.x86_64-alpine-linux-musl.rustflags=\"-C target-feature=-crt-static\""]),
     {0, Flags} = Build([{"RUSTFLAGS", "-C debuginfo=1"}]),
-    says(Flags, ["; -C debuginfo=1 -C target-feature=-crt-static"]),
+    assert_contains(Flags, ["; -C debuginfo=1 -C target-feature=-crt-static"]),
     %% from a system with glibc
     ok = Rustc("x86_64-unknown-linux-gnu"),
     Cross = [{"CARGO_BUILD_TARGET", "x86_64-unknown-linux-musl"}, {"RUSTFLAGS", false}],
     {1, Refused} = Build(Cross),
-    says(Refused, ["x86_64-unknown-linux-musl needs the linker x86_64-linux-musl-gcc"]),
+    assert_contains(Refused, ["x86_64-unknown-linux-musl needs the linker x86_64-linux-musl-gcc"]),
     ok = Built("x86_64-unknown-linux-musl"),
     script(filename:join(Bin, "x86_64-linux-musl-gcc"), "exit 0"),
     {0, Linked} = Build(Cross),
-    says(Linked, ["target-feature=-crt-static"]),
+    assert_contains(Linked, ["target-feature=-crt-static"]),
     {0, Own} = Build([{"CARGO_TARGET_X86_64_UNKNOWN_LINUX_MUSL_LINKER", "mine"} | Cross]),
-    says(Own, ["target-feature=-crt-static"]).
+    assert_contains(Own, ["target-feature=-crt-static"]).
 
-%% glibc has little of it for libraries that are loaded at run time, and musl none.
-the_library_takes_nothing_of_the_static_tls_reserve(_Config) ->
+%% For libraries loaded at run time, glibc reserves little static TLS and musl none.
+the_library_uses_no_static_tls(_Config) ->
     case os:find_executable("readelf") of
         false ->
             {skip, "needs readelf"};
         _ ->
             Dynamic = elsewhere:command(["readelf", "-dW", elsewhere:library()]),
-            says(Dynamic, ["(FLAGS_1)"]),
+            assert_contains(Dynamic, ["(FLAGS_1)"]),
             ?assertEqual(nomatch, string:find(Dynamic, "STATIC_TLS"))
     end.
 
 a_packaged_library_is_used_only_where_it_fits(Config) ->
     {_Sources, Bin, Build} = package_without_rust(Config),
     {1, Wanted} = Build([{"BARREL_P2P_FROM_SOURCE", "yes"}]),
-    says(Wanted, ["no cargo in PATH"]),
+    assert_contains(Wanted, ["no cargo in PATH"]),
     Getconf = filename:join(Bin, "getconf"),
     ok = file:delete(Getconf),
     BuildOn = fun(Bits, Glibc) ->
@@ -149,8 +149,8 @@ a_packaged_library_is_used_only_with_matching_checksums(Config) ->
         fun({Name, Change}) ->
             Original = read(filename:join(Sources, Name)),
             text(Sources, Name, Change(Original)),
-            {1, Said} = Build([]),
-            says(Said, [Library ++ " is not used", "no cargo in PATH"]),
+            {1, Printed} = Build([]),
+            assert_contains(Printed, [Library ++ " is not used", "no cargo in PATH"]),
             ?assertNot(filelib:is_file(Installed)),
             text(Sources, Name, Original)
         end,
@@ -160,8 +160,8 @@ a_packaged_library_is_used_only_with_matching_checksums(Config) ->
     ?assert(read(elsewhere:library()) =:= read(Installed)).
 
 features_never_reach_the_library_of_the_application(Config) ->
-    {1, Said} = native_build(Config, [{"BARREL_P2P_FEATURES", "faults"}, {"BARREL_P2P_NIF_OUT", false}]),
-    says(Said, ["BARREL_P2P_FEATURES=faults", "BARREL_P2P_NIF_OUT"]).
+    {1, Printed} = native_build(Config, [{"BARREL_P2P_FEATURES", "faults"}, {"BARREL_P2P_NIF_OUT", false}]),
+    assert_contains(Printed, ["BARREL_P2P_FEATURES=faults", "BARREL_P2P_NIF_OUT"]).
 
 an_unchanged_library_is_not_copied_again(Config) ->
     Dir = ?config(dir, Config),
@@ -175,7 +175,7 @@ an_unchanged_library_is_not_copied_again(Config) ->
     ?assertEqual(First, inode(Output)),
     ok = file:write_file(Source, <<"two">>),
     {0, ""} = native_build(Config, Environment),
-    %% a new file took its place; the old one was not written to
+    %% the file was replaced, not overwritten in place
     ?assertNotEqual(First, inode(Output)),
     ?assertEqual(<<"two">>, read(Output)),
     ?assertEqual({ok, ["barrel_p2p_nif.so"]}, file:list_dir(filename:dirname(Output))).

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Machines for tests: network namespaces, cables between them, and nodes in them. Needs root.
+%%% Simulated machines: network namespaces, veth cables between them, and nodes in them. Needs root.
 %%%
 %%% ```
 %%% {ok, Machines} = netns:create([a, router, b]),
@@ -11,7 +11,7 @@
 %%% A = netns:start_node(Config, Machines, a, "a@10.91.1.2", [])
 %%% '''
 %%%
-%%% Addresses are those of one test only, so each may use the same.
+%%% Each test has its own namespaces, so all tests may use the same addresses.
 -module(netns).
 
 -include_lib("common_test/include/ct.hrl").
@@ -26,8 +26,7 @@
 %% The namespace of each machine.
 -type machines() :: #{Machine :: atom() => string()}.
 
-%% @doc Machines with a loopback interface and nothing else. The names of the namespaces hold the number of this VM, so that
-%% two runs side by side do not meet.
+%% @doc Creates machines that have only a loopback interface.
 -spec create([atom()]) -> {ok, machines()} | {error, string()}.
 create(Names) ->
     create(Names, #{}).
@@ -35,7 +34,7 @@ create(Names) ->
 create([], Machines) ->
     {ok, Machines};
 create([Name | Names], Machines) ->
-    case elsewhere:network("bp") of
+    case elsewhere:create_namespace("bp") of
         {ok, Ns} ->
             create(Names, Machines#{Name => Ns});
         {error, _} = Error ->
@@ -43,7 +42,7 @@ create([Name | Names], Machines) ->
             Error
     end.
 
-%% @doc Machines at one switch, which is a machine too. The Nth has the addresses 10.91.0.N and fd91::N.
+%% @doc Creates machines connected to the machine `switch'. The Nth has the addresses 10.91.0.N and fd91::N.
 -spec create_lan([atom()]) -> {ok, machines()} | {error, string()}.
 create_lan(Names) ->
     case create([switch | Names]) of
@@ -63,14 +62,14 @@ plug(Machines, Name, N) ->
 -spec delete(machines()) -> ok.
 delete(Machines) ->
     [elsewhere:stop(Vm) || {{?MODULE, Vm}, member} <- get()],
-    lists:foreach(fun elsewhere:leave/1, maps:values(Machines)).
+    lists:foreach(fun elsewhere:delete_namespace/1, maps:values(Machines)).
 
 %% @doc Like {@link connect/4}, with packets of up to 1500 bytes.
 -spec connect(machines(), {atom(), string() | [string()]}, {atom(), string() | [string()]}) -> ok.
 connect(Machines, A, B) ->
     connect(Machines, A, B, 1500).
 
-%% @doc A cable between two machines, each with its addresses and their prefix lengths.
+%% @doc Connects two machines with a cable. Addresses include their prefix length.
 -spec connect(machines(), {atom(), string() | [string()]}, {atom(), string() | [string()]}, Mtu :: pos_integer()) -> ok.
 connect(Machines, {NameA, _} = A, {NameB, _} = B, Mtu) ->
     #{NameA := NsA, NameB := NsB} = Machines,
@@ -88,7 +87,7 @@ connect(Machines, {NameA, _} = A, {NameB, _} = B, Mtu) ->
     ],
     ok.
 
-%% @doc The interface by which a machine reaches that one over their cable.
+%% @doc Returns the name of the interface whose cable leads to machine `Name'.
 -spec interface(atom()) -> string().
 interface(Name) ->
     "to_" ++ atom_to_list(Name).
@@ -96,7 +95,7 @@ interface(Name) ->
 addresses([First | _] = Address) when is_integer(First) -> [Address];
 addresses(Addresses) -> Addresses.
 
-%% An address of IPv6 is usable at once only without duplicate address detection.
+%% An IPv6 address is usable immediately only without duplicate address detection.
 nodad(Address) ->
     case lists:member($:, Address) of
         true -> ["nodad"];
@@ -127,14 +126,14 @@ sysctl(Machines, Name, Key, Value) ->
 has_rules() ->
     lists:any(fun(Dir) -> filelib:is_regular(filename:join(Dir, "nft")) end, ["/usr/sbin", "/sbin", "/usr/bin"]).
 
-%% @doc Gives a command to `nft' on a machine.
+%% @doc Runs `nft' on a machine.
 -spec rules(machines(), atom(), string()) -> ok.
 rules(Machines, Name, Command) ->
     "" = elsewhere:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", Command]),
     ok.
 
-%% @doc A node on a machine, with default ports and nothing configured but its name. One that is started again by the same case, on whatever
-%% machine, finds its files.
+%% @doc Starts a node with the default configuration on a machine. If the same case starts it again, on any machine, it
+%% keeps its files.
 -spec start_node(Config :: list(), machines(), atom(), Name :: string(), Args :: [string()]) -> {pid(), node()}.
 start_node(Config, Machines, Machine, Name, Args) ->
     Case = integer_to_list(erlang:phash2(self())),
@@ -151,7 +150,7 @@ start_node(Config, Machines, Machine, Name, Args) ->
         args => ["-pa", filename:dirname(code:which(?MODULE)), filename:dirname(code:which(test_dns)) | Args]
     }).
 
-%% @doc A node with the application started, and these keys configured. {@link delete/1} stops it.
+%% @doc Starts a node and the application with the environment `Env'. {@link delete/1} stops it.
 -spec start_member(Config :: list(), machines(), atom(), node(), Env :: [{atom(), term()}]) -> {pid(), node()}.
 start_member(Config, Machines, Machine, Name, Env) ->
     Args = [["-barrel_p2p", atom_to_list(Key), lists:flatten(io_lib:format("~0p", [Value]))] || {Key, Value} <- Env],
@@ -160,7 +159,7 @@ start_member(Config, Machines, Machine, Name, Env) ->
     {ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]),
     Vm.
 
-%% @doc Joins, and waits until that is done.
+%% @doc Joins `Contact' and waits for the join to complete.
 -spec join({pid(), node()}, Contact :: term()) -> ok.
 join(Vm, Contact) ->
     ok = elsewhere:call(Vm, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]).
@@ -170,7 +169,7 @@ join(Vm, Contact) ->
 await(Vm, Condition) ->
     ok = elsewhere:call(Vm, barrel_p2p_test_node, await, [Condition, ?WAIT_MS]).
 
-%% @doc Waits until each of these nodes has exactly these as members.
+%% @doc Waits until the members of each node are exactly the given nodes.
 -spec await_members([{pid(), node()}]) -> ok.
 await_members(Vms) ->
     lists:foreach(fun(Vm) -> await(Vm, {barrel_p2p_test_node, knows, [[Node || {_, Node} <- Vms]]}) end, Vms).

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Two machines: two network namespaces joined by a cable, a node in each with
-%%% default ports, and nothing configured but its name. Needs root.
+%%% Two network namespaces joined by a cable, each with a node that has the default configuration. Needs root.
 -module(netns_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,16 +13,16 @@
 -export([
     nodes_named_by_ipv4_addresses_connect/1,
     nodes_named_by_ipv6_addresses_connect/1,
-    they_join_by_an_address_and_nothing_else/1,
+    nodes_join_by_address_alone/1,
     an_address_without_a_route_fails_at_once/1,
     mtu_discovery_stops_at_a_cable_of_1500_bytes/1,
     mtu_discovery_uses_a_cable_of_9000_bytes/1,
     a_cable_that_shrinks_does_not_end_the_connection/1,
     a_cable_that_is_cut_ends_the_connection/1,
-    a_path_that_swallows_everything_ends_the_connection/1
+    a_black_hole_ends_the_connection/1
 ]).
 %% Run on the nodes
--export([there_and_back/2, measured_mtu/1]).
+-export([echo_binary/2, measured_mtu/1]).
 
 -define(WAIT_MS, 15000).
 
@@ -34,16 +33,16 @@ all() ->
     [
         nodes_named_by_ipv4_addresses_connect,
         nodes_named_by_ipv6_addresses_connect,
-        they_join_by_an_address_and_nothing_else,
+        nodes_join_by_address_alone,
         an_address_without_a_route_fails_at_once,
         mtu_discovery_stops_at_a_cable_of_1500_bytes,
         mtu_discovery_uses_a_cable_of_9000_bytes,
         a_cable_that_shrinks_does_not_end_the_connection,
         a_cable_that_is_cut_ends_the_connection,
-        a_path_that_swallows_everything_ends_the_connection
+        a_black_hole_ends_the_connection
     ].
 
-%% Without root each case is skipped, not the suite: skipped cases are counted.
+%% Without root each case is skipped instead of the suite, so that the skips are counted.
 init_per_suite(Config) ->
     Config.
 
@@ -60,8 +59,8 @@ init_per_testcase(Case, Config) ->
         {ok, Machines} ->
             ok = netns:connect(Machines, {a, ["10.91.1.1/24", "fd91::1/64"]}, {b, ["10.91.1.2/24", "fd91::2/64"]}, Mtu),
             [{machines, Machines} | Config];
-        {error, Said} ->
-            {skip, Said}
+        {error, Output} ->
+            {skip, Output}
     end.
 
 end_per_testcase(_Case, Config) ->
@@ -75,7 +74,7 @@ nodes_named_by_ipv4_addresses_connect(Config) ->
     with_nodes(Config, v4, [], fun(A, B) ->
         connect(A, B),
         exchange(A, B, 16 bsl 20),
-        %% default ports, each on a machine of its own
+        %% both use the default port
         [?assertEqual({ok, 9100}, elsewhere:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
     end).
 
@@ -85,7 +84,7 @@ nodes_named_by_ipv6_addresses_connect(Config) ->
         exchange(A, B, 16 bsl 20)
     end).
 
-they_join_by_an_address_and_nothing_else(Config) ->
+nodes_join_by_address_alone(Config) ->
     with_nodes(Config, v4, [], fun({_, Seed} = A, {_, Joiner} = B) ->
         [{ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [A, B]],
         ?assertEqual(ok, elsewhere:call(B, barrel_p2p, join, [Seed, #{await => ?WAIT_MS}])),
@@ -94,8 +93,8 @@ they_join_by_an_address_and_nothing_else(Config) ->
         [?assertEqual({ok, 9100}, elsewhere:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
     end).
 
-%% The machine itself has no route to the first three; the others it sends to a router that has none. An address that
-%% says nothing costs 4 s.
+%% The local machine has no route to the first three addresses; the router has none to the other two. Without an ICMP
+%% error, a connect would take 4 s to fail.
 an_address_without_a_route_fails_at_once(Config) ->
     Machines = ?config(machines, Config),
     Add = fun(Machine, Words) -> netns:ip(Machines, Machine, ["route", "add" | Words]) end,
@@ -104,7 +103,7 @@ an_address_without_a_route_fails_at_once(Config) ->
     Add(a, ["10.93.0.0/16", "via", "10.91.1.2"]),
     Add(b, ["unreachable", "10.93.1.0/24"]),
     Add(b, ["prohibit", "10.93.2.0/24"]),
-    %% Linux reports one error a second
+    %% by default Linux sends one ICMP error per second
     [ok = netns:sysctl(Machines, b, Key, Value) || {Key, Value} <- [{"ip_forward", "1"}, {"icmp_ratelimit", "0"}]],
     A = start(Config, a, v4, []),
     try
@@ -112,8 +111,8 @@ an_address_without_a_route_fails_at_once(Config) ->
             begin
                 Ip = {10, Second, Third, 1},
                 Node = list_to_atom("b@" ++ inet:ntoa(Ip)),
-                {Us, Said} = timer:tc(fun() -> elsewhere:call(A, barrel_p2p_streams, open, [<<"any">>, Node]) end),
-                ?assertMatch({Node, {error, {connect, {no_route, {Ip, 9100}}}}}, {Node, Said}),
+                {Us, Result} = timer:tc(fun() -> elsewhere:call(A, barrel_p2p_streams, open, [<<"any">>, Node]) end),
+                ?assertMatch({Node, {error, {connect, {no_route, {Ip, 9100}}}}}, {Node, Result}),
                 ?assert(Us < 2000000, {Node, Us})
             end
          || {Second, Third} <- [{92, 1}, {92, 2}, {92, 3}, {93, 1}, {93, 2}]
@@ -162,8 +161,8 @@ a_cable_that_is_cut_ends_the_connection(Config) ->
         [nodedown(Vm, Node, connection_closed) || {Vm, Node} <- Both]
     end).
 
-%% Both interfaces stay up and say nothing: what they send is for a station that is not there.
-a_path_that_swallows_everything_ends_the_connection(Config) ->
+%% Both interfaces stay up and report no error, but send to a MAC address that does not exist.
+a_black_hole_ends_the_connection(Config) ->
     with_nodes(Config, v4, [], fun(A, B) ->
         connect(A, B),
         Both = [watch(A, B), watch(B, A)],
@@ -205,10 +204,10 @@ connect(A, {_, NodeB}) ->
     ?assertEqual(pong, elsewhere:call(A, net_adm, ping, [NodeB])).
 
 exchange({_, NodeA} = A, {_, NodeB} = B, Bytes) ->
-    [?assertEqual(ok, elsewhere:call(From, ?MODULE, there_and_back, [To, Bytes])) || {From, To} <- [{A, NodeB}, {B, NodeA}]].
+    [?assertEqual(ok, elsewhere:call(From, ?MODULE, echo_binary, [To, Bytes])) || {From, To} <- [{A, NodeB}, {B, NodeA}]].
 
-%% Bytes that differ wherever they are cut. Made on the node: the test's own channel to it is slow.
-there_and_back(Node, Bytes) ->
+%% Echoes data without a repeating pattern. It is generated on the node, because the control channel is slow.
+echo_binary(Node, Bytes) ->
     Data = iolist_to_binary([erlang:md5(<<N:32>>) || N <- lists:seq(1, Bytes div 16)]),
     Sum = erlang:md5(Data),
     case erpc:call(Node, fun() -> {erlang:md5(Data), Data} end, ?WAIT_MS) of
@@ -228,7 +227,7 @@ measured_mtu(Node) ->
     [Mtu] = [Mtu || #{name := N, mtu := Mtu, draining := false} <- barrel_p2p_endpoint:links(), N =:= Name],
     Mtu.
 
-%% Discovery probes one size at a time, each with a round trip: traffic drives it.
+%% MTU discovery probes one size per round trip and needs traffic to advance.
 await_mtu(A, B, AtLeast) ->
     await_mtu(A, B, AtLeast, erlang:monotonic_time(millisecond) + ?WAIT_MS).
 

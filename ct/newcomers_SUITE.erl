@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes with new names: tools that end soon and leave nothing, nodes that stay, and the commands that keep the trust
-%%% store in order.
+%%% Nodes with new names: short-lived tools that leave no files, long-running nodes whose keys are persisted, and the
+%%% commands that maintain the trust store.
 -module(newcomers_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,14 +14,14 @@
 %% Cases
 -export([
     tools_leave_no_directory_and_no_pin/1,
-    a_new_node_is_written_down_when_it_stays/1,
-    a_node_without_the_application_is_written_down_after_a_minute/1,
+    a_new_node_is_persisted_when_it_joins/1,
+    a_node_without_the_application_is_persisted_after_a_minute/1,
     two_new_nodes_of_one_name_exclude_each_other/1,
     an_existing_key_directory_is_used_at_once/1,
     a_new_key_is_accepted_on_all_members/1,
     a_refused_key_is_accepted_by_its_fingerprint/1,
     old_pins_are_pruned_and_others_stay/1,
-    a_full_store_takes_new_nodes_in_place_of_old_ones/1
+    a_full_trust_store_evicts_old_pins_for_new_nodes/1
 ]).
 
 -define(WAIT_MS, 30000).
@@ -33,14 +33,14 @@ suite() ->
 all() ->
     [
         tools_leave_no_directory_and_no_pin,
-        a_new_node_is_written_down_when_it_stays,
-        a_node_without_the_application_is_written_down_after_a_minute,
+        a_new_node_is_persisted_when_it_joins,
+        a_node_without_the_application_is_persisted_after_a_minute,
         two_new_nodes_of_one_name_exclude_each_other,
         an_existing_key_directory_is_used_at_once,
         a_new_key_is_accepted_on_all_members,
         a_refused_key_is_accepted_by_its_fingerprint,
         old_pins_are_pruned_and_others_stay,
-        a_full_store_takes_new_nodes_in_place_of_old_ones
+        a_full_trust_store_evicts_old_pins_for_new_nodes
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -53,7 +53,7 @@ end_per_testcase(_Case, Config) ->
 %%% Tools
 %%%===================================================================
 
-%% Half of them under names of their own, as `bin/app rpc' has them, the others one after the other under the same name.
+%% Half of the tools have unique names, like `bin/app rpc'. The others run in sequence under one name.
 tools_leave_no_directory_and_no_pin(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{start_app => true}),
@@ -61,24 +61,24 @@ tools_leave_no_directory_and_no_pin(Config) ->
     Tool = fun(Name) -> cluster:boot_fails(Cluster, Name, #{args => ["-eval", Ask]}) end,
     Names = [list_to_atom("tool" ++ integer_to_list(N)) || N <- lists:seq(1, ?TOOLS)],
     Ended = [Tool(Name) || Name <- Names ++ [same || _ <- Names]],
-    ?assertEqual([], [Said || {Status, Said} <- Ended, Status =/= 0]),
+    ?assertEqual([], [Output || {Status, Output} <- Ended, Status =/= 0]),
     ?assertEqual([atom_to_list(A)], listed(filename:join(cluster:dir(Cluster), "data"))),
     true = cluster:await(A, fun() -> barrel_p2p_dist_keys:list_pins() =:= [] end, ?WAIT_MS),
     ?assertEqual([], pin_files(Cluster, A)),
-    %% what the node does every 30 seconds
+    %% trigger the cleanup that otherwise runs every 30 seconds
     _ = cluster:call(A, barrel_p2p_publisher, renew, []),
     ?assertEqual([atom_to_list(A) ++ ".endpoint"], filelib:wildcard("*.endpoint", cluster:discovery_dir(Cluster))).
 
-a_new_node_is_written_down_when_it_stays(Config) ->
+a_new_node_is_persisted_when_it_joins(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{start_app => true}),
-    B = cluster:start(Cluster, b, #{fleeting => true}),
+    B = cluster:start(Cluster, b, #{key_in_memory => true}),
     ok = cluster:connect(B, A),
     ?assertEqual([], pin_files(Cluster, A)),
     ?assertMatch({ok, [#{origin := tofu, written := false}]}, command(A, "trust list", [])),
     ?assertEqual(false, filelib:is_file(keys(Cluster, B))),
     Key = key(B),
-    %% it has every effect of a pin
+    %% the unwritten pin is in effect
     ?assertEqual({pinned, Key}, cluster:call(A, barrel_p2p_dist_keys, lookup_pin, [B])),
     {ok, _} = cluster:call(B, application, ensure_all_started, [barrel_p2p]),
     ?assertEqual({ok, Key}, file:read_file(filename:join(keys(Cluster, B), "node.pub"))),
@@ -87,16 +87,16 @@ a_new_node_is_written_down_when_it_stays(Config) ->
     Written = fun() -> [true || #{written := true} <- barrel_p2p_dist_keys:list_pins()] =:= [true] end,
     true = cluster:await(A, Written, ?WAIT_MS),
     ?assertEqual([atom_to_list(B) ++ ".pub"], pin_files(Cluster, A)),
-    %% the identity and its incarnation go on
+    %% a restart keeps the key and raises the incarnation
     Incarnation = incarnation(B),
     B = cluster:restart(Cluster, B),
     ?assertEqual(Key, key(B)),
     ?assert(incarnation(B) > Incarnation),
     ?assertEqual(pong, cluster:ping(B, A)).
 
-a_node_without_the_application_is_written_down_after_a_minute(Config) ->
+a_node_without_the_application_is_persisted_after_a_minute(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B] = [cluster:start(Cluster, Name, #{fleeting => true}) || Name <- [a, b]],
+    [A, B] = [cluster:start(Cluster, Name, #{key_in_memory => true}) || Name <- [a, b]],
     ok = cluster:connect(B, A),
     File = filename:join(trusted(Cluster, A), atom_to_list(B) ++ ".pub"),
     true = cluster:await(A, {filelib, is_file, [File]}, 4 * ?WAIT_MS),
@@ -105,16 +105,16 @@ a_node_without_the_application_is_written_down_after_a_minute(Config) ->
 
 two_new_nodes_of_one_name_exclude_each_other(Config) ->
     Cluster = ?config(cluster, Config),
-    _ = cluster:start(Cluster, a, #{fleeting => true}),
-    {Status, Said} = cluster:boot_fails(Cluster, a, #{}),
+    _ = cluster:start(Cluster, a, #{key_in_memory => true}),
+    {Status, Output} = cluster:boot_fails(Cluster, a, #{}),
     ?assertNotEqual(0, Status),
-    ?assertNotEqual(nomatch, string:find(Said, "another node of this name runs on this machine"), Said).
+    ?assertNotEqual(nomatch, string:find(Output, "another node of this name runs on this machine"), Output).
 
 an_existing_key_directory_is_used_at_once(Config) ->
     Cluster = ?config(cluster, Config),
     Dir = filename:join(cluster:dir(Cluster), "mounted"),
     ok = file:make_dir(Dir),
-    A = cluster:start(Cluster, a, #{fleeting => true, env => [{auth_key_dir, Dir}]}),
+    A = cluster:start(Cluster, a, #{key_in_memory => true, env => [{auth_key_dir, Dir}]}),
     ?assertEqual({ok, key(A)}, file:read_file(filename:join(Dir, "node.pub"))).
 
 %%%===================================================================
@@ -123,11 +123,11 @@ an_existing_key_directory_is_used_at_once(Config) ->
 
 a_new_key_is_accepted_on_all_members(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B, C] = Nodes = joined(Cluster, [a, b, c]),
-    Key = begin_anew(Cluster, C, [A, B]),
+    [A, B, C] = Nodes = start_cluster(Cluster, [a, b, c]),
+    Key = restart_with_new_key(Cluster, C, [A, B]),
     File = filename:join(keys(Cluster, C), "node.pub"),
     {ok, Key} = barrel_p2p_cli_key:read(File),
-    %% one that stands still is named
+    %% a frozen member is listed under `no_answer'
     ok = cluster:signal(B, "STOP"),
     ?assertMatch({failed, #{accepted := [A], no_answer := [B], refused := []}}, command(A, "trust accept", [name(C), Key, #{all => true}], 2000)),
     ok = cluster:signal(B, "CONT"),
@@ -140,11 +140,11 @@ a_new_key_is_accepted_on_all_members(Config) ->
 
 a_refused_key_is_accepted_by_its_fingerprint(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B] = joined(Cluster, [a, b]),
-    Key = begin_anew(Cluster, B, [A]),
+    [A, B] = start_cluster(Cluster, [a, b]),
+    Key = restart_with_new_key(Cluster, B, [A]),
     Fingerprint = crypto:hash(sha256, Key),
     Hex = string:lowercase(binary:encode_hex(Key)),
-    %% as a key it would lock the node out
+    %% stored as a key, the fingerprint would lock the node out
     {error, Why} = command(A, "trust add", [name(B), Fingerprint]),
     ?assertNotEqual(nomatch, string:find(unicode:characters_to_binary(Why), Hex), Why),
     ?assertEqual({error, {is_fingerprint, Key}}, cluster:call(A, barrel_p2p_dist_keys, store_key, [B, Fingerprint])),
@@ -154,8 +154,8 @@ a_refused_key_is_accepted_by_its_fingerprint(Config) ->
     ?assertMatch({ok, #{fingerprint := _}}, command(A, "trust add", [name(B), Fingerprint, #{fingerprint => true}])),
     ?assertEqual(pong, cluster:ping(B, A)).
 
-%% Loses its keys and comes back under its name: the others refuse it. Answers its new key.
-begin_anew(Cluster, Node, Others) ->
+%% Restarts a node without its keys and checks that the others refuse it. Returns its new key.
+restart_with_new_key(Cluster, Node, Others) ->
     ok = cluster:kill(Node),
     [_ = cluster:await(Other, fun() -> not lists:member(Node, barrel_p2p:members()) end, ?WAIT_MS) || Other <- Others],
     ok = file:del_dir_r(keys(Cluster, Node)),
@@ -164,16 +164,16 @@ begin_anew(Cluster, Node, Others) ->
     key(Node).
 
 %%%===================================================================
-%%% The store
+%%% The trust store
 %%%===================================================================
 
 old_pins_are_pruned_and_others_stay(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, B] = joined(Cluster, [a, b]),
+    [A, B] = start_cluster(Cluster, [a, b]),
     [{Old, _}, {Placed, _}, {Recent, _}] = [cluster:call(A, barrel_p2p_dist_auth, generate_keypair, []) || _ <- [1, 2, 3]],
     ok = cluster:call(A, barrel_p2p_dist_keys, store_key, ['placed@h', Placed]),
-    [ok = pin(Cluster, A, Name, Key, Days) || {Name, Key, Days} <- [{"old@h", Old, 31}, {"recent@h", Recent, 29}]],
-    [ok = age(Cluster, A, Name, Days) || {Name, Days} <- [{atom_to_list(B), 40}]],
+    [ok = write_pin(Cluster, A, Name, Key, Days) || {Name, Key, Days} <- [{"old@h", Old, 31}, {"recent@h", Recent, 29}]],
+    [ok = set_pin_age(Cluster, A, Name, Days) || {Name, Days} <- [{atom_to_list(B), 40}]],
     {ok, Listed} = command(A, "trust list", []),
     ?assertEqual([<<"old@h">>, <<"recent@h">>], [Name || #{node := Name, origin := tofu} <- Listed, Name =/= name(B)]),
     ?assertMatch({ok, [#{node := <<"old@h">>, removed := false}]}, command(A, "trust prune", [#{dry_run => true}])),
@@ -183,17 +183,17 @@ old_pins_are_pruned_and_others_stay(Config) ->
     ?assertEqual(lists:sort([atom_to_list(B) ++ ".pub", "placed@h.pub"]), pin_files(Cluster, A)),
     ?assertEqual(pong, cluster:ping(A, B)).
 
-a_full_store_takes_new_nodes_in_place_of_old_ones(Config) ->
+a_full_trust_store_evicts_old_pins_for_new_nodes(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{start_app => true, env => [{max_pins, 1}]}),
     {Key, _} = cluster:call(A, barrel_p2p_dist_auth, generate_keypair, []),
-    ok = pin(Cluster, A, "old@h", Key, 31),
+    ok = write_pin(Cluster, A, "old@h", Key, 31),
     Findings = fun() -> [F || F = #{id := trust_store_full} <- barrel_p2p_doctor:findings(barrel_p2p_doctor:facts())] end,
     ?assertMatch([#{level := warning}], cluster:run(A, Findings)),
     B = cluster:start(Cluster, b, #{}),
     ?assertEqual(pong, cluster:ping(A, B)),
     ?assertEqual([atom_to_list(B) ++ ".pub"], pin_files(Cluster, A)),
-    _ = cluster:await_log(A, cluster:says(["made room", "old@h", atom_to_list(B)]), ?WAIT_MS),
+    _ = cluster:await_log(A, cluster:has_text(["made room", "old@h", atom_to_list(B)]), ?WAIT_MS),
     C = cluster:start(Cluster, c, #{}),
     ?assertEqual(pang, cluster:ping(A, C)).
 
@@ -201,12 +201,12 @@ a_full_store_takes_new_nodes_in_place_of_old_ones(Config) ->
 %%% Internal
 %%%===================================================================
 
-joined(Cluster, Names) ->
+start_cluster(Cluster, Names) ->
     Nodes = [First | Others] = [cluster:start(Cluster, Name, #{start_app => true}) || Name <- Names],
     [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Others],
     All = lists:sort(Nodes),
     [true = cluster:await(Node, fun() -> barrel_p2p:members() =:= All end, ?WAIT_MS) || Node <- Nodes],
-    %% everybody knows the key of everybody
+    %% make every node pin every other node
     [ok = cluster:connect(Node, Other) || Node <- Nodes, Other <- Nodes, Node =/= Other],
     Nodes.
 
@@ -240,15 +240,15 @@ listed(Dir) ->
     {ok, Names} = file:list_dir(Dir),
     lists:sort(Names).
 
-%% A pin of a first contact that was made, and its node last seen, so many days ago.
-pin(Cluster, Node, Name, Key, Days) ->
+%% Writes a first-use pin that was created and last seen `Days' days ago.
+write_pin(Cluster, Node, Name, Key, Days) ->
     File = filename:join(trusted(Cluster, Node), Name ++ ".pub"),
     ok = filelib:ensure_dir(File),
     ok = file:write_file(File, Key),
     ok = file:change_mode(filename:dirname(File), 8#700),
-    age(Cluster, Node, Name, Days).
+    set_pin_age(Cluster, Node, Name, Days).
 
-age(Cluster, Node, Name, Days) ->
+set_pin_age(Cluster, Node, Name, Days) ->
     File = filename:join(trusted(Cluster, Node), Name ++ ".pub"),
     At = erlang:system_time(second) - Days * 86400,
     ok = file:write_file_info(File, #file_info{mtime = At}, [{time, posix}]),

@@ -1,11 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Any member is addressed from any other, and nobody has configured where it is.
+%%% @doc Any member can be addressed from any other, without a configured address.
 %%%
-%%% Each node has a discovery directory of its own, so that no node finds another one on
-%%% this machine: all that a node is given is the address of the first one. Six nodes with
-%%% three neighbours each are more than any of them is linked to.
+%%% Each node has its own discovery directory, so local discovery finds nothing: a node is given only the address of
+%%% the first one. With six nodes and three neighbours each, no node has a link to all others.
 -module(on_demand_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -18,23 +17,23 @@
     every_member_is_called_by_name_from_every_other/1,
     a_message_to_a_pid_opens_the_channel/1,
     a_large_message_opens_the_channel/1,
-    links_and_monitors_reach_who_was_never_configured/1,
-    a_member_says_where_it_is_and_what_its_key_is/1,
-    a_name_that_nobody_knows_fails_at_once/1,
-    the_table_is_right_after_the_store_was_killed/1
+    links_and_monitors_reach_unconfigured_members/1,
+    member_info_has_the_address_and_the_key/1,
+    an_unknown_name_fails_at_once/1,
+    the_directory_recovers_after_the_gossip_process_is_killed/1
 ]).
 %% Members that change
 -export([
     a_member_restarted_on_another_port_is_found/1,
-    an_address_of_the_past_is_no_obstacle/1,
-    somebody_else_at_the_address_of_a_member_is_refused/1
+    a_stale_address_falls_back_to_discovery/1,
+    an_impostor_at_the_address_of_a_member_is_refused/1
 ]).
 %% On the nodes
--export([echo/0, knows/1, serves_anew/1, is_at/2, lookup/2]).
+-export([echo/0, has_members/1, gossip_restarted/1, is_at/2, lookup/2]).
 
-%% An event that must come; how long it takes is not what is tested.
+%% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 60000).
-%% A machine with much else to do may stand still while a connection is set up.
+%% A loaded machine may stall during a connection setup.
 -define(SETUP_S, 30).
 
 suite() ->
@@ -49,21 +48,21 @@ groups() ->
             every_member_is_called_by_name_from_every_other,
             a_message_to_a_pid_opens_the_channel,
             a_large_message_opens_the_channel,
-            links_and_monitors_reach_who_was_never_configured,
-            a_member_says_where_it_is_and_what_its_key_is,
-            a_name_that_nobody_knows_fails_at_once,
-            the_table_is_right_after_the_store_was_killed
+            links_and_monitors_reach_unconfigured_members,
+            member_info_has_the_address_and_the_key,
+            an_unknown_name_fails_at_once,
+            the_directory_recovers_after_the_gossip_process_is_killed
         ]},
         {changing, [], [
             a_member_restarted_on_another_port_is_found,
-            an_address_of_the_past_is_no_obstacle,
-            somebody_else_at_the_address_of_a_member_is_refused
+            a_stale_address_falls_back_to_discovery,
+            an_impostor_at_the_address_of_a_member_is_refused
         ]}
     ].
 
 init_per_group(six, Config) ->
     Cluster = cluster:new(Config),
-    Nodes = joined(Cluster, [a, b, c, d, e, f], []),
+    Nodes = start_cluster(Cluster, [a, b, c, d, e, f], []),
     [{cluster, Cluster}, {nodes, Nodes} | Config];
 init_per_group(changing, Config) ->
     Config.
@@ -78,7 +77,7 @@ init_per_testcase(_Case, Config) ->
         undefined ->
             [{of_case, cluster:new(Config)} | Config];
         Nodes ->
-            ok = apart(Nodes),
+            ok = disconnect_all(Nodes),
             Config
     end.
 
@@ -113,7 +112,7 @@ a_large_message_opens_the_channel(Config) ->
 
 a_message_to_a_pid_opens_the_channel(Config) ->
     [A | Others] = ?config(nodes, Config),
-    %% the pids come by the control channel of the test and connect nobody
+    %% the pids are fetched over the control channel, which opens no distribution channel
     Pids = [{Node, cluster:call(Node, erlang, whereis, [echo])} || Node <- Others],
     ?assertEqual([], cluster:call(A, erlang, nodes, [connected])),
     Answers = cluster:run(A, fun() ->
@@ -131,7 +130,7 @@ a_message_to_a_pid_opens_the_channel(Config) ->
     end),
     ?assertEqual(Others, Answers).
 
-links_and_monitors_reach_who_was_never_configured(Config) ->
+links_and_monitors_reach_unconfigured_members(Config) ->
     [A | Others] = ?config(nodes, Config),
     Ends = cluster:run(A, fun() ->
         process_flag(trap_exit, true),
@@ -154,7 +153,7 @@ links_and_monitors_reach_who_was_never_configured(Config) ->
     end),
     ?assertEqual([{the_end, the_end} || _ <- Others], Ends).
 
-a_member_says_where_it_is_and_what_its_key_is(Config) ->
+member_info_has_the_address_and_the_key(Config) ->
     [A | _] = Nodes = ?config(nodes, Config),
     [
         begin
@@ -172,18 +171,18 @@ a_member_says_where_it_is_and_what_its_key_is(Config) ->
         end
      || Node <- Nodes
     ],
-    ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p, member_info, ['nobody@nowhere'])).
+    ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p, member_info, ['absent@nowhere'])).
 
-a_name_that_nobody_knows_fails_at_once(Config) ->
+an_unknown_name_fails_at_once(Config) ->
     [A | _] = ?config(nodes, Config),
     [_, Host] = string:split(atom_to_list(A), "@"),
-    Names = [list_to_atom("nobody" ++ integer_to_list(N) ++ "@" ++ Host) || N <- lists:seq(1, 64)],
-    %% all of them within the time that one may take to be set up
+    Names = [list_to_atom("absent" ++ integer_to_list(N) ++ "@" ++ Host) || N <- lists:seq(1, 64)],
+    %% all 64 fail within a single net_setuptime
     Pongs = cluster:call(A, lists, map, [fun net_adm:ping/1, Names], ?SETUP_S * 1000),
     ?assertEqual([pang], lists:usort(Pongs)).
 
-%% Nobody is a contact of the first node: it joins those that it knew.
-the_table_is_right_after_the_store_was_killed(Config) ->
+%% The first node has no contacts, so it rejoins the members that it knew.
+the_directory_recovers_after_the_gossip_process_is_killed(Config) ->
     [A | Others] = Nodes = ?config(nodes, Config),
     Members = lists:sort(Nodes),
     Before = lists:sort(cluster:call(A, barrel_p2p_directory, rows, [])),
@@ -197,16 +196,16 @@ the_table_is_right_after_the_store_was_killed(Config) ->
         end
     end),
     ?assertEqual(killed, Reason),
-    true = cluster:await(A, {?MODULE, serves_anew, [Killed]}, ?SOON),
-    true = cluster:await(A, {?MODULE, knows, [Members]}, ?SOON),
+    true = cluster:await(A, {?MODULE, gossip_restarted, [Killed]}, ?SOON),
+    true = cluster:await(A, {?MODULE, has_members, [Members]}, ?SOON),
     ?assertEqual(Before, lists:sort(cluster:call(A, barrel_p2p_directory, rows, []))),
     ?assertMatch([_ | _], cluster:call(A, barrel_p2p, active_view, [])),
-    [true = cluster:await(Node, {?MODULE, knows, [Members]}, ?SOON) || Node <- Others],
-    %% and the new process is told what happens from now on
+    [true = cluster:await(Node, {?MODULE, has_members, [Members]}, ?SOON) || Node <- Others],
+    %% the new process receives later events
     [G] = start_members(?config(cluster, Config), [g], A),
-    true = cluster:await(A, {?MODULE, knows, [lists:sort([G | Nodes])]}, ?SOON),
+    true = cluster:await(A, {?MODULE, has_members, [lists:sort([G | Nodes])]}, ?SOON),
     ok = cluster:stop(G, init_stop),
-    true = cluster:await(A, {?MODULE, knows, [Members]}, ?SOON).
+    true = cluster:await(A, {?MODULE, has_members, [Members]}, ?SOON).
 
 %%%===================================================================
 %%% Members that change
@@ -214,7 +213,7 @@ the_table_is_right_after_the_store_was_killed(Config) ->
 
 a_member_restarted_on_another_port_is_found(Config) ->
     Cluster = ?config(of_case, Config),
-    [A, B, _C] = joined(Cluster, [a, b, c], []),
+    [A, B, _C] = start_cluster(Cluster, [a, b, c], []),
     {ok, #{incarnation := First}} = cluster:call(B, barrel_p2p, member_info, [A]),
     {ok, Old} = cluster:call(B, barrel_p2p_dist, listen_port, []),
     {ok, Contact} = cluster:call(A, barrel_p2p_dist, listen_port, []),
@@ -228,20 +227,20 @@ a_member_restarted_on_another_port_is_found(Config) ->
     {ok, #{incarnation := Still}} = cluster:call(B, barrel_p2p, member_info, [A]),
     ?assertEqual(First, Still).
 
-%% The directory of one node is a moment behind: old addresses, where nobody is, and one of them does not even say
-%% so. What discovery says is tried then.
-an_address_of_the_past_is_no_obstacle(Config) ->
+%% One node's directory is stale: one old address is closed and the other does not answer. The node then falls back to
+%% the discovery backends.
+a_stale_address_falls_back_to_discovery(Config) ->
     Cluster = ?config(of_case, Config),
-    [A, _B, C] = joined(Cluster, [a, b, c], [{idle_timeout_ms, 60000}]),
+    [A, _B, C] = start_cluster(Cluster, [a, b, c], [{idle_timeout_ms, 60000}]),
     {ok, Port} = cluster:call(C, barrel_p2p_dist, listen_port, []),
     {ok, Silent} = gen_udp:open(0, [{ip, {127, 0, 0, 1}}]),
     {ok, Mute} = inet:port(Silent),
-    Past = [{{127, 0, 0, 1}, Nobody} || Nobody <- [cluster:free_port(), Mute]],
-    %% who leaves forgets whom it knew
-    {ok, Card} = cluster:call(A, barrel_p2p_directory, lookup, [C]),
+    Stale = [{{127, 0, 0, 1}, DeadPort} || DeadPort <- [cluster:free_port(), Mute]],
+    %% read the record first: leaving clears the directory
+    {ok, MemberRecord} = cluster:call(A, barrel_p2p_directory, lookup, [C]),
     ok = without_link(A, C),
-    ok = cluster:call(A, barrel_p2p_directory, put, [C, Card#{addresses := Past}]),
-    %% one that is asked after the directory
+    ok = cluster:call(A, barrel_p2p_directory, put, [C, MemberRecord#{addresses := Stale}]),
+    %% a backend that is queried after the directory
     ok = cluster:call(A, application, set_env, [?MODULE, port, Port]),
     ok = cluster:call(A, application, set_env, [barrel_p2p, discovery_backends, [{?MODULE, #{}}]]),
     ?assertEqual(pong, cluster:ping(A, C)).
@@ -251,11 +250,11 @@ lookup(_Node, _Host) ->
     {ok, Port} = application:get_env(?MODULE, port),
     {ok, {{127, 0, 0, 1}, Port}}.
 
-%% It has the name and the cookie, and listens where the member did. This node has never
-%% met the member, so nothing is pinned: the record is what tells them apart.
-somebody_else_at_the_address_of_a_member_is_refused(Config) ->
+%% The impostor has the member's name, cookie and address. This node has no pin for the member, so only the key in the
+%% member record exposes the impostor.
+an_impostor_at_the_address_of_a_member_is_refused(Config) ->
     Cluster = ?config(of_case, Config),
-    [A, _B] = joined(Cluster, [a, b], []),
+    [A, _B] = start_cluster(Cluster, [a, b], []),
     Other = cluster:new(Config, "impostor"),
     [_, Host] = string:split(atom_to_list(A), "@"),
     Impostor = cluster:start(Other#{cookie := maps:get(cookie, Cluster)}, victim, #{start_app => true}),
@@ -270,7 +269,7 @@ somebody_else_at_the_address_of_a_member_is_refused(Config) ->
     ?assertMatch(#{<<"fingerprint">> := _, <<"address">> := _}, Fields),
     ?assertEqual(atom_to_binary(Victim), maps:get(<<"peer">>, Fields)),
     ?assertMatch({match, _}, re:run(maps:get(<<"cause">>, Fields), "store_key")),
-    %% nor was it pinned as a by-product
+    %% the impostor's key was not pinned
     {error, not_found} = cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Victim]),
     ok = cluster:call(A, barrel_p2p_directory, delete, [Victim]),
     cluster:stop(Other).
@@ -279,7 +278,7 @@ somebody_else_at_the_address_of_a_member_is_refused(Config) ->
 %%% On the nodes
 %%%===================================================================
 
-%% @doc A server that answers with its node.
+%% @doc Starts a server that replies with its node name.
 -spec echo() -> ok.
 echo() ->
     Parent = self(),
@@ -299,13 +298,13 @@ echo_loop() ->
             echo_loop()
     end.
 
--spec knows([node()]) -> boolean().
-knows(Members) ->
+-spec has_members([node()]) -> boolean().
+has_members(Members) ->
     barrel_p2p:members() =:= Members.
 
-%% @doc Another process is the store, and has begun.
--spec serves_anew(pid()) -> boolean().
-serves_anew(Old) ->
+%% @doc Whether `barrel_p2p_gossip' has been restarted and has finished its init.
+-spec gossip_restarted(pid()) -> boolean().
+gossip_restarted(Old) ->
     case whereis(barrel_p2p_gossip) of
         undefined -> false;
         Old -> false;
@@ -323,12 +322,12 @@ is_at(Node, Port) ->
 %%% Internal
 %%%===================================================================
 
-%% Nodes that all know each other; the first one is everybody's contact.
-joined(Cluster, [First | Names], Env) ->
+%% Starts a cluster and waits until all nodes see all members. The first node is the contact.
+start_cluster(Cluster, [First | Names], Env) ->
     A = start_node(Cluster, First, environment(Cluster, First, none, Env)),
     Nodes = [A | start_members(Cluster, Names, A, Env)],
     Members = lists:sort(Nodes),
-    _ = [true = cluster:await(Node, {?MODULE, knows, [Members]}, ?SOON) || Node <- Nodes],
+    _ = [true = cluster:await(Node, {?MODULE, has_members, [Members]}, ?SOON) || Node <- Nodes],
     Nodes.
 
 start_members(Cluster, Names, Contact) ->
@@ -343,7 +342,7 @@ start_node(Cluster, Name, Env) ->
     ok = cluster:call(Node, ?MODULE, echo, []),
     Node.
 
-%% A directory where no other node is, and one contact.
+%% A private discovery directory, and one contact.
 environment(Cluster, Name, Contact, More) ->
     Dir = filename:join(cluster:dir(Cluster), atom_to_list(Name) ++ ".d"),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
@@ -356,9 +355,9 @@ environment(Cluster, Name, Contact, More) ->
     Defaults = [{discovery_dir, Dir}, {active_size, 3}, {small_cluster_size, 0}] ++ Contacts,
     lists:ukeymerge(1, lists:ukeysort(1, More), lists:ukeysort(1, Defaults)).
 
-%% No distribution channels between them; what gossips stays.
-apart(Nodes) ->
-    _ = [cluster:introduced(Node, Other) || Node <- Nodes, Other <- cluster:call(Node, erlang, nodes, [connected])],
+%% Closes all distribution channels. The gossip links stay.
+disconnect_all(Nodes) ->
+    _ = [cluster:await_rpc_hello(Node, Other) || Node <- Nodes, Other <- cluster:call(Node, erlang, nodes, [connected])],
     _ = [
         cluster:call(Node, lists, foreach, [fun erlang:disconnect_node/1, cluster:call(Node, erlang, nodes, [connected])])
      || Node <- Nodes

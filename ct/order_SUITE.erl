@@ -1,11 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Signals from one process to another keep their order, whatever they are and however
-%%% they are addressed: nothing that tells of the end of a sender overtakes its last message.
+%%% @doc Signals from one process to another keep their order, for every kind of signal and address. No exit or `DOWN'
+%%% signal overtakes the last message of its sender.
 %%%
-%%% Every case plays many rounds of one kind between two nodes, by many pairs of processes at once
-%%% and in both directions. What a round is, is told in `order_node'.
+%%% Each case runs many rounds of one kind between two nodes, with many process pairs at once and in both directions.
+%%% `order_node' defines the rounds.
 -module(order_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -20,13 +20,13 @@
     messages_to_an_alias_come_before_the_down/1,
     messages_come_before_each_of_two_monitors/1,
     messages_come_before_the_exit_of_a_link/1,
-    a_link_taken_back_between_messages_tells_nothing/1,
+    an_unlink_between_messages_suppresses_the_exit/1,
     messages_come_before_an_exit_signal/1,
     fragmented_messages_and_reasons_keep_their_order/1,
     monitors_and_links_are_in_force_before_the_next_message/1,
     messages_come_before_a_kill/1,
     a_server_that_stops_has_answered/1,
-    the_connection_was_one_and_nothing_went_wrong/1,
+    the_connection_stayed_up_and_logged_no_error/1,
     the_path_lost_and_reordered_packets/1
 ]).
 
@@ -49,13 +49,13 @@ cases() ->
         messages_to_an_alias_come_before_the_down,
         messages_come_before_each_of_two_monitors,
         messages_come_before_the_exit_of_a_link,
-        a_link_taken_back_between_messages_tells_nothing,
+        an_unlink_between_messages_suppresses_the_exit,
         messages_come_before_an_exit_signal,
         fragmented_messages_and_reasons_keep_their_order,
         monitors_and_links_are_in_force_before_the_next_message,
         messages_come_before_a_kill,
         a_server_that_stops_has_answered,
-        the_connection_was_one_and_nothing_went_wrong
+        the_connection_stayed_up_and_logged_no_error
     ].
 
 init_per_group(loopback, Config) ->
@@ -68,7 +68,7 @@ init_per_group(impaired, Config) ->
             {skip, Why};
         false ->
             {Cluster, {A, B} = Nodes} = pair(Config),
-            %% This process ends before the first case. The one that watches a node does not.
+            %% This process exits before the first case, so the node's `peer' process owns the path.
             Path = impaired:between(A, B, #{owner => cluster:peer(A), settings => settings()}),
             ok = cluster:connect(A, B),
             [{cluster, Cluster}, {nodes, Nodes}, {path, Path}, {rounds, prove:rounds(300, 10000)} | Config]
@@ -96,30 +96,30 @@ end_per_group(_Group, Config) ->
 %%% Cases
 %%%===================================================================
 
-messages_to_a_pid_come_before_the_down(Config) -> play(pids, Config).
+messages_to_a_pid_come_before_the_down(Config) -> run_rounds(pids, Config).
 
-messages_to_a_name_come_before_the_down(Config) -> play(names, Config).
+messages_to_a_name_come_before_the_down(Config) -> run_rounds(names, Config).
 
-messages_to_an_alias_come_before_the_down(Config) -> play(aliases, Config).
+messages_to_an_alias_come_before_the_down(Config) -> run_rounds(aliases, Config).
 
-messages_come_before_each_of_two_monitors(Config) -> play(monitors, Config).
+messages_come_before_each_of_two_monitors(Config) -> run_rounds(monitors, Config).
 
-messages_come_before_the_exit_of_a_link(Config) -> play(links, Config).
+messages_come_before_the_exit_of_a_link(Config) -> run_rounds(links, Config).
 
-a_link_taken_back_between_messages_tells_nothing(Config) -> play(unlinks, Config).
+an_unlink_between_messages_suppresses_the_exit(Config) -> run_rounds(unlinks, Config).
 
-messages_come_before_an_exit_signal(Config) -> play(exits, Config).
+messages_come_before_an_exit_signal(Config) -> run_rounds(exits, Config).
 
-fragmented_messages_and_reasons_keep_their_order(Config) -> play(fragments, Config).
+fragmented_messages_and_reasons_keep_their_order(Config) -> run_rounds(fragments, Config).
 
-monitors_and_links_are_in_force_before_the_next_message(Config) -> play(requests, Config).
+monitors_and_links_are_in_force_before_the_next_message(Config) -> run_rounds(requests, Config).
 
-messages_come_before_a_kill(Config) -> play(kills, Config).
+messages_come_before_a_kill(Config) -> run_rounds(kills, Config).
 
-a_server_that_stops_has_answered(Config) -> play(calls, Config).
+a_server_that_stops_has_answered(Config) -> run_rounds(calls, Config).
 
-%% The last case of a group: all its rounds went over the connection that was made at first.
-the_connection_was_one_and_nothing_went_wrong(Config) ->
+%% Runs after the other cases of the group: all their rounds used the first connection.
+the_connection_stayed_up_and_logged_no_error(Config) ->
     {A, B} = ?config(nodes, Config),
     [
         begin
@@ -143,24 +143,24 @@ the_path_lost_and_reordered_packets(Config) ->
 %%%===================================================================
 
 %% Half of the rounds with the receivers on each node.
-play(Kind, Config) ->
+run_rounds(Kind, Config) ->
     {A, B} = ?config(nodes, Config),
     Rounds = ?config(rounds, Config),
     Half = Rounds div 2,
     Group = proplists:get_value(name, ?config(tc_group_properties, Config)),
     prove:check(lists:flatten(io_lib:format("order, ~ts, ~ts", [Group, Kind])), Rounds, fun() ->
-        both([
+        sum_failures([
             fun() -> cluster:call(On, order_node, run, [Kind, With, Count, ?PAIRS], infinity) end
          || {On, With, Count} <- [{A, B, Half}, {B, A, Rounds - Half}]
         ])
     end).
 
-both(Funs) ->
-    Running = [spawn_monitor(fun() -> exit({played, Fun()}) end) || Fun <- Funs],
+sum_failures(Funs) ->
+    Running = [spawn_monitor(fun() -> exit({done, Fun()}) end) || Fun <- Funs],
     lists:foldl(
         fun({Pid, Monitor}, {Count, Some}) ->
             receive
-                {'DOWN', Monitor, process, Pid, {played, {More, Others}}} -> {Count + More, Some ++ Others};
+                {'DOWN', Monitor, process, Pid, {done, {More, Others}}} -> {Count + More, Some ++ Others};
                 {'DOWN', Monitor, process, Pid, Reason} -> error(Reason)
             end
         end,

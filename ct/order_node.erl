@@ -3,18 +3,16 @@
 %%%
 %%% @doc The processes of `order_SUITE', on its nodes.
 %%%
-%%% {@link run/4} starts *receivers*, each with rounds of its own. In a round of the common
-%%% kinds a receiver plans some messages at random, starts a *sender* for them on the other
-%%% node, writes down all that comes, in the order in which it comes, and compares. The
-%%% sender sends the messages numbered, to the pid, the name or an alias of the receiver, and ends as
-%%% planned. Everything that tells of its end must come behind its last message.
+%%% {@link run/4} starts *receivers*, each with its own rounds. In a round of most kinds, a receiver plans some
+%%% messages at random and starts a *sender* on the other node. The sender sends the numbered messages to the pid, the
+%%% name or an alias of the receiver, and exits as planned. The receiver records what arrives and compares it with the
+%%% plan. Every exit and `DOWN' signal must come after the last message.
 %%%
-%%% Three kinds have other roles. In `requests' the receiver is who sends: what it asked for by a
-%%% monitor, a link or their contrary must be in force when a later message is read. In `kills' the
-%%% messages go to a victim that the last signal kills; a trace tells what had reached it. In `calls'
-%%% a server answers and stops.
+%%% Three kinds differ. In `requests' the receiver does the sending: its monitor, link, demonitor or unlink must be in
+%%% force when a later message is read. In `kills' the messages go to a victim that the last signal kills, and a trace
+%%% shows which ones reached it. In `calls' a server replies and stops.
 %%%
-%%% A message that arrives after its round has ended is found by a later one as a stray.
+%%% A message that arrives after its round has ended fails a later round as a stray.
 -module(order_node).
 -behaviour(gen_server).
 
@@ -29,7 +27,7 @@
 -type kind() ::
     pids | names | aliases | monitors | links | unlinks | exits | fragments | requests | kills | calls.
 
-%% All that one receiver needs to know.
+%% The state of one receiver.
 -record(pair, {
     kind :: kind(),
     other :: node(),
@@ -41,25 +39,25 @@
     source :: pid() | undefined
 }).
 
-%% What must come, and how long that takes is not what is tested.
+%% Deadline for an expected signal. The tests do not measure how long it takes.
 -define(SOON, 120000).
-%% A message above 64 KiB leaves in several packets.
+%% A message above 64 KiB is fragmented.
 -define(LARGE, 66000).
-%% Failures that are told in full.
--define(TOLD, 5).
+%% The number of failures that are reported in full.
+-define(MAX_REPORTED, 5).
 
-%% @doc Plays rounds of a kind with processes of the other node, by so many pairs at once.
+%% @doc Runs `Rounds' rounds of one kind against `Other', divided among `Pairs' concurrent process pairs.
 -spec run(kind(), Other :: node(), Rounds :: pos_integer(), Pairs :: pos_integer()) -> prove:failures().
 run(Kind, Other, Rounds, Pairs) ->
     Receivers = [
-        spawn_monitor(fun() -> exit({played, receiver(Kind, Other, Number, share(Rounds, Pairs, Number))}) end)
+        spawn_monitor(fun() -> exit({done, receiver(Kind, Other, Number, share(Rounds, Pairs, Number))}) end)
      || Number <- lists:seq(1, Pairs)
     ],
     lists:foldl(
         fun({Pid, Monitor}, {Count, Some}) ->
             receive
-                {'DOWN', Monitor, process, Pid, {played, Failures}} ->
-                    {Count + length(Failures), lists:sublist(Some ++ Failures, ?TOLD)};
+                {'DOWN', Monitor, process, Pid, {done, Failures}} ->
+                    {Count + length(Failures), lists:sublist(Some ++ Failures, ?MAX_REPORTED)};
                 {'DOWN', Monitor, process, Pid, Reason} ->
                     {Count + 1, [#{kind => Kind, on => node(), receiver_died => Reason} | Some]}
             end
@@ -87,7 +85,7 @@ receiver(Kind, Other, Number, Rounds) ->
         there = name("order_there_", Number),
         alias = alias()
     },
-    play(with_source(Pair), rand:seed_s(exsss, {erlang:phash2(Kind), Number, erlang:phash2(node())}), 1, Rounds, []).
+    run_rounds(with_source(Pair), rand:seed_s(exsss, {erlang:phash2(Kind), Number, erlang:phash2(node())}), 1, Rounds, []).
 
 name(Prefix, Number) ->
     list_to_atom(Prefix ++ integer_to_list(Number)).
@@ -97,35 +95,35 @@ with_source(#pair{kind = calls, other = Other, there = There} = Pair) ->
 with_source(Pair) ->
     Pair.
 
-play(_Pair, _Random, Round, Rounds, Failures) when Round > Rounds ->
+run_rounds(_Pair, _Random, Round, Rounds, Failures) when Round > Rounds ->
     lists:reverse(Failures);
-play(Pair, Random, Round, Rounds, Failures) ->
+run_rounds(Pair, Random, Round, Rounds, Failures) ->
     {Plan, Next} = plan(Pair#pair.kind, Round, Random),
     {First, Last} = expected(Pair#pair.kind, Plan),
-    Came = [short(Event) || Event <- round(Pair, Round, Plan)],
-    case came(Came, First, Last) of
-        true -> play(Pair, Next, Round + 1, Rounds, Failures);
-        false -> play(Pair, Next, Round + 1, Rounds, [failure(Pair, Round, Plan, Came, First, Last) | Failures])
+    Received = [short(Event) || Event <- round(Pair, Round, Plan)],
+    case matches_expected(Received, First, Last) of
+        true -> run_rounds(Pair, Next, Round + 1, Rounds, Failures);
+        false -> run_rounds(Pair, Next, Round + 1, Rounds, [failure(Pair, Round, Plan, Received, First, Last) | Failures])
     end.
 
-%% The messages in their order, then the signals; these have no order among themselves.
-came(Came, First, Last) ->
-    {Before, After} = lists:split(min(length(First), length(Came)), Came),
+%% Expects the messages in order, then the signals in any order.
+matches_expected(Received, First, Last) ->
+    {Before, After} = lists:split(min(length(First), length(Received)), Received),
     Before =:= First andalso lists:sort(After) =:= lists:sort(Last).
 
-failure(#pair{kind = Kind, number = Number}, Round, Plan, Came, First, Last) ->
+failure(#pair{kind = Kind, number = Number}, Round, Plan, Received, First, Last) ->
     #{
         kind => Kind,
         on => node(),
         pair => Number,
         round => Round,
         plan => maps:map(fun(_, Value) -> short(Value) end, Plan),
-        came => Came,
-        must_come => First,
-        and_then => Last
+        received => Received,
+        expected_first => First,
+        expected_last => Last
     }.
 
-%% Large binaries are told by size and hash.
+%% Replaces large binaries by their size and hash.
 short(Bytes) when is_binary(Bytes), byte_size(Bytes) > 64 -> {bytes, byte_size(Bytes), erlang:phash2(Bytes)};
 short(Tuple) when is_tuple(Tuple) -> list_to_tuple(short(tuple_to_list(Tuple)));
 short([Head | Tail]) -> [short(Head) | short(Tail)];
@@ -135,46 +133,46 @@ short(Term) -> Term.
 %%% Plans
 %%%===================================================================
 
-%% What the parties will do: the steps of who sends, and its end.
+%% Plans the steps of the sending process and how it exits.
 plan(Kind, Round, Random0) ->
     {Count, Random1} = between(0, 12, Random0),
     {Steps, Random2} = lists:mapfoldl(fun(I, R) -> step(Kind, I, R) end, Random1, lists:seq(1, Count)),
     {How, Random3} = pick(ends(Kind), Random2),
     {Also, Random4} = pick(also(Kind), Random3),
     {Where, Random5} = between(0, Count, Random4),
-    {#{steps => put_in(Also, Where, Steps), how => how(How, Round), also => Also}, Random5}.
+    {#{steps => insert_step(Also, Where, Steps), how => how(How, Round), also => Also}, Random5}.
 
 step(Kind, I, Random0) ->
     {Path, Random1} = pick(paths(Kind), Random0),
-    {Dice, Random2} = between(1, 1000, Random1),
-    {{send, I, Path, size(Kind, Dice)}, Random2}.
+    {Roll, Random2} = between(1, 1000, Random1),
+    {{send, I, Path, size(Kind, Roll)}, Random2}.
 
 paths(pids) -> [pid];
 paths(names) -> [name];
 paths(aliases) -> [alias];
 paths(_) -> [pid, name, alias].
 
-%% Bytes of a message beside its number.
-size(fragments, Dice) when Dice =< 150 -> ?LARGE;
-size(_, Dice) when Dice =< 3 -> ?LARGE;
-size(_, Dice) -> Dice rem 100.
+%% The payload size in bytes. `Roll' is a random number from 1 to 1000.
+size(fragments, Roll) when Roll =< 150 -> ?LARGE;
+size(_, Roll) when Roll =< 3 -> ?LARGE;
+size(_, Roll) -> Roll rem 100.
 
 ends(fragments) -> [normal, exit, kill, large];
 ends(exits) -> [normal, exit, exit, large];
 ends(calls) -> [stop, reply_stop, reply_kill];
 ends(_) -> [normal, exit, exit, kill].
 
-%% Something between the messages.
+%% The extra operation of a round.
 also(unlinks) -> [unlink];
 also(requests) -> [monitor, monitor_name, link, demonitor, demonitor_name, unlink];
 also(calls) -> [pid, name, request];
 also(_) -> [nothing].
 
-%% For `unlinks' a step of its own, at a random place.
-put_in(unlink, Where, Steps) ->
+%% An unlink is inserted as a step at a random position.
+insert_step(unlink, Where, Steps) ->
     {Before, After} = lists:split(Where, Steps),
     Before ++ [unlink | After];
-put_in(_, _, Steps) ->
+insert_step(_, _, Steps) ->
     Steps.
 
 how(exit, Round) -> {exit, {stopped, Round}};
@@ -190,21 +188,21 @@ pick(List, Random0) ->
     {lists:nth(N, List), Random}.
 
 %%%===================================================================
-%%% What must come
+%%% Expected results
 %%%===================================================================
 
 expected(calls, _Plan) ->
     {[replied], []};
 expected(requests, #{steps := Steps, also := Also}) ->
     Got = {got, [I || {send, I, _, _} <- Steps]},
-    {[], [{ended, Got} | [{told, Got} || lists:member(Also, [monitor, monitor_name, link])]]};
+    {[], [{ended, Got} | [{watched, Got} || lists:member(Also, [monitor, monitor_name, link])]]};
 expected(kills, #{steps := Steps}) ->
     {messages(Steps), [{ended, killed}]};
 expected(exits, #{steps := Steps, how := How}) ->
     {messages(Steps), [{exit, short(exit_reason(How))}]};
 expected(Kind, #{steps := Steps, how := How}) ->
     Reason = short(exit_reason(How)),
-    {messages(Steps), [{tells(Watch), Reason} || Watch <- watches(Kind), {Kind, Watch} =/= {unlinks, link}]}.
+    {messages(Steps), [{signal_kind(Watch), Reason} || Watch <- watches(Kind), {Kind, Watch} =/= {unlinks, link}]}.
 
 messages(Steps) ->
     [{message, I, Path, Size} || {send, I, Path, Size} <- Steps].
@@ -213,7 +211,7 @@ exit_reason(normal) -> normal;
 exit_reason(kill) -> killed;
 exit_reason({exit, Reason}) -> Reason.
 
-%% How the receiver will hear of the end of the sender.
+%% How the receiver observes the exit of the sender.
 watches(monitors) -> [monitor, monitor_name];
 watches(links) -> [link];
 watches(unlinks) -> [monitor, link];
@@ -221,8 +219,8 @@ watches(fragments) -> [monitor, link];
 watches(exits) -> [];
 watches(_) -> [monitor].
 
-tells(link) -> exit;
-tells(_) -> down.
+signal_kind(link) -> exit;
+signal_kind(_) -> down.
 
 %%%===================================================================
 %%% Rounds
@@ -243,7 +241,7 @@ messages(#pair{kind = Kind, other = Other, there = There} = Pair, Round, Plan) -
         round => Round,
         to => addresses(Pair),
         register => [There || ByName],
-        %% alive and waiting until this process has said go, where that is needed
+        %% the sender waits for `go' if the receiver must first link to it or monitor its name
         wait => ByName orelse Kind =:= links
     },
     Options = [Watch || Watch <- Watches, Watch =:= monitor orelse (Watch =:= link andalso Kind =/= links)],
@@ -262,7 +260,7 @@ messages(#pair{kind = Kind, other = Other, there = There} = Pair, Round, Plan) -
     {_, Last} = expected(Kind, Plan),
     collect(Round, length(Last), []).
 
-%% The sender of an exit signal ends by itself afterwards, unwatched.
+%% After sending the exit signal, the sender exits normally and unobserved.
 with_exit(exits, #{steps := Steps, how := How} = Plan) ->
     Plan#{steps => Steps ++ [{exit_receiver, exit_reason(How)}], how => normal};
 with_exit(_, Plan) ->
@@ -274,21 +272,21 @@ addresses(#pair{here = Here, alias = Alias}) ->
 pid_of({Pid, Monitor}) when is_reference(Monitor) -> Pid;
 pid_of(Pid) -> Pid.
 
-%% All that comes, until so many signals have come.
-collect(_Round, 0, Came) ->
-    lists:reverse(Came);
-collect(Round, Ends, Came) ->
+%% Collects everything that arrives, until `Ends' exit or `DOWN' signals have come.
+collect(_Round, 0, Received) ->
+    lists:reverse(Received);
+collect(Round, Ends, Received) ->
     receive
         {order, Round, I, Path, Bytes} ->
-            collect(Round, Ends, [message(I, Path, Bytes) | Came]);
+            collect(Round, Ends, [message(I, Path, Bytes) | Received]);
         {'DOWN', _, process, _, Reason} ->
-            collect(Round, Ends - 1, [{down, Reason} | Came]);
+            collect(Round, Ends - 1, [{down, Reason} | Received]);
         {'EXIT', _, Reason} ->
-            collect(Round, Ends - 1, [{exit, Reason} | Came]);
+            collect(Round, Ends - 1, [{exit, Reason} | Received]);
         Stray ->
-            collect(Round, Ends, [{stray, Stray} | Came])
+            collect(Round, Ends, [{stray, Stray} | Received])
     after ?SOON ->
-        lists:reverse([nothing_more | Came])
+        lists:reverse([nothing_more | Received])
     end.
 
 message(I, Path, Bytes) ->
@@ -331,7 +329,7 @@ finish(kill) ->
     end.
 
 %%--------------------------------------------------------------------
-%% Monitors and links, set and taken back by the sender itself
+%% Monitors and links that the sending process sets and removes
 
 requests(#pair{other = Other, there = There}, Round, #{steps := Steps, also := Also}) ->
     {Target, Ended} = spawn_opt(Other, ?MODULE, target, [self(), There], [monitor]),
@@ -341,15 +339,15 @@ requests(#pair{other = Other, there = There}, Round, #{steps := Steps, also := A
     Watch = watch(Also, Target, {There, Other}),
     To = #{pid => Target, name => {There, Other}, alias => Alias},
     _ = [act(Step, Round, To) || Step <- Steps],
-    Told = unwatch(Also, Watch, Target),
+    Signals = unwatch(Also, Watch, Target),
     Target ! finish,
-    requests_end(#{ended => Ended, told => Watch}, Target, Told, []).
+    requests_end(#{ended => Ended, watched => Watch}, Target, Signals, []).
 
 watch(How, Target, _Name) when How =:= monitor; How =:= demonitor -> monitor(process, Target);
 watch(How, _Target, Name) when How =:= monitor_name; How =:= demonitor_name -> monitor(process, Name);
 watch(_, Target, _Name) -> link(Target).
 
-%% How many signals are to come. Not flushed: one that was sent all the same is found.
+%% Returns the number of expected signals. Does not flush, so that an unexpected signal is detected.
 unwatch(How, Monitor, _Target) when How =:= demonitor; How =:= demonitor_name ->
     true = demonitor(Monitor),
     1;
@@ -359,19 +357,19 @@ unwatch(unlink, _, Target) ->
 unwatch(_, _, _) ->
     2.
 
-requests_end(_Watches, _Target, 0, Came) ->
-    lists:reverse(Came);
-requests_end(#{ended := Ended, told := Told} = Watches, Target, Left, Came) ->
+requests_end(_Watches, _Target, 0, Received) ->
+    lists:reverse(Received);
+requests_end(#{ended := Ended, watched := Watched} = Watches, Target, Left, Received) ->
     receive
-        {'DOWN', Ended, process, _, Reason} -> requests_end(Watches, Target, Left - 1, [{ended, Reason} | Came]);
-        {'DOWN', Told, process, _, Reason} -> requests_end(Watches, Target, Left - 1, [{told, Reason} | Came]);
-        {'EXIT', Target, Reason} -> requests_end(Watches, Target, Left - 1, [{told, Reason} | Came]);
-        Stray -> requests_end(Watches, Target, Left, [{stray, Stray} | Came])
+        {'DOWN', Ended, process, _, Reason} -> requests_end(Watches, Target, Left - 1, [{ended, Reason} | Received]);
+        {'DOWN', Watched, process, _, Reason} -> requests_end(Watches, Target, Left - 1, [{watched, Reason} | Received]);
+        {'EXIT', Target, Reason} -> requests_end(Watches, Target, Left - 1, [{watched, Reason} | Received]);
+        Stray -> requests_end(Watches, Target, Left, [{stray, Stray} | Received])
     after ?SOON ->
-        lists:reverse([nothing_more | Came])
+        lists:reverse([nothing_more | Received])
     end.
 
-%% @private On the other node. Its exit reason is what it got.
+%% @private Runs on the other node. Exits with the list of the messages that it received.
 target(Receiver, Name) ->
     true = register(Name, self()),
     Receiver ! {ready, self(), alias()},
@@ -391,8 +389,8 @@ target_loop(Got) ->
 %%--------------------------------------------------------------------
 %% A signal that kills
 
-%% A killed process cannot tell what it had got, and what it had not read is gone with it. A
-%% trace does: each message is told when it is taken from the queue of signals, before the kill.
+%% A killed process cannot report what it received, so a trace does: each message is traced when it leaves the signal
+%% queue, before the kill.
 kills(#pair{here = Here, other = Other} = Pair, Round, Plan) ->
     Self = self(),
     Victim = spawn(fun() ->
@@ -413,19 +411,19 @@ kills(#pair{here = Here, other = Other} = Pair, Round, Plan) ->
     _ = spawn(Other, ?MODULE, sender, [Start, Plan#{steps => Steps ++ [{exit_receiver, kill}], how => normal}, self()]),
     kills_end(Victim, Round, []).
 
-kills_end(Victim, Round, Came) ->
+kills_end(Victim, Round, Received) ->
     receive
         {trace, Victim, 'receive', {order, Round, I, Path, Bytes}} ->
-            kills_end(Victim, Round, [message(I, Path, Bytes) | Came]);
+            kills_end(Victim, Round, [message(I, Path, Bytes) | Received]);
         {trace, Victim, exit, Reason} ->
-            %% the name is free for the next victim
+            %% wait until the name is free for the next victim
             receive
-                {trace, Victim, unregister, _} -> lists:reverse([{ended, Reason} | Came])
+                {trace, Victim, unregister, _} -> lists:reverse([{ended, Reason} | Received])
             end;
         Stray ->
-            kills_end(Victim, Round, [{stray, Stray} | Came])
+            kills_end(Victim, Round, [{stray, Stray} | Received])
     after ?SOON ->
-        lists:reverse([nothing_more | Came])
+        lists:reverse([nothing_more | Received])
     end.
 
 %%--------------------------------------------------------------------
@@ -465,7 +463,7 @@ strays() ->
     after 0 -> []
     end.
 
-%% @private On the other node: starts one server after another. It ends with its receiver.
+%% @private Runs on the other node and starts one server after another. It is linked to its receiver.
 source(Receiver, Name) ->
     receive
         {start, Receiver, Round} ->

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The package, and an application outside the tree that depends on the library by git or in `_checkouts'. Two
-%%% nodes of its release boot in embedded mode and talk. Start scripts, shells and Elixir are tested by `make foreign'.
+%%% nodes of its release boot in embedded mode and connect. `make foreign' tests start scripts, shells and Elixir.
 -module(packaging_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,17 +13,17 @@
 -export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    the_package_holds_what_a_build_needs_and_nothing_built/1,
+    the_package_has_all_sources_and_no_build_output/1,
     the_checksum_of_the_package_is_that_of_hex/1,
-    the_stand_in_stays_out_of_the_sources/1,
+    the_stub_library_stays_out_of_the_sources/1,
     two_nodes_of_a_release_with_a_git_dependency_talk/1,
     a_release_from_the_package_holds_the_library/1,
     a_package_with_the_library_needs_no_rust/1
 ]).
 
--import(user_build, [bare_path/1, command/4, kill/1, link_tools/2, package/1, quote/1, read/1, says/2, text/3, unpack_package/1]).
+-import(user_build, [bare_path/1, command/4, kill/1, link_tools/2, package/1, quote/1, read/1, assert_contains/2, text/3, unpack_package/1]).
 
-%% Boot of a release, and everything it does until it says so.
+%% Time for a release to boot and print its next line.
 -define(BOOT_MS, 60000).
 
 suite() ->
@@ -31,9 +31,9 @@ suite() ->
 
 all() ->
     [
-        the_package_holds_what_a_build_needs_and_nothing_built,
+        the_package_has_all_sources_and_no_build_output,
         the_checksum_of_the_package_is_that_of_hex,
-        the_stand_in_stays_out_of_the_sources,
+        the_stub_library_stays_out_of_the_sources,
         two_nodes_of_a_release_with_a_git_dependency_talk,
         a_release_from_the_package_holds_the_library,
         a_package_with_the_library_needs_no_rust
@@ -49,7 +49,7 @@ end_per_testcase(_Case, Config) ->
 %%% The package
 %%%===================================================================
 
-the_package_holds_what_a_build_needs_and_nothing_built(Config) ->
+the_package_has_all_sources_and_no_build_output(Config) ->
     Dir = unpack_package(Config),
     Present = [
         "Cargo.toml",
@@ -76,7 +76,7 @@ the_package_holds_what_a_build_needs_and_nothing_built(Config) ->
     %% these serve tests and measurements only
     ToolsOnly = ["native/barrel_bench", "native/barrel_impair", "native/barrel_sim"],
     ?assertEqual([], [D || D <- ToolsOnly, filelib:is_file(filename:join(Dir, D))]),
-    %% every source of the boundary and of the crates that git knows
+    %% every source file of the library that git tracks is included
     case git(Config, "ls-files -- erlang_src native include c_src_stub" ++ lists:append([" ':!" ++ D ++ "'" || D <- ToolsOnly])) of
         {ok, Tracked} ->
             ?assertEqual(
@@ -109,7 +109,7 @@ the_checksum_of_the_package_is_that_of_hex(Config) ->
     ),
     ?assertEqual(read(File), read(package(Config))).
 
-the_stand_in_stays_out_of_the_sources(Config) ->
+the_stub_library_stays_out_of_the_sources(Config) ->
     Sources = unpack_package(Config),
     Bin = bare_path(Config),
     %% no Rust on this machine
@@ -148,7 +148,7 @@ two_nodes_of_a_release_with_a_git_dependency_talk(Config) ->
 
 a_release_from_the_package_holds_the_library(Config) ->
     Sources = unpack_package(Config),
-    %% as a package manager leaves them: written now, whatever the archive says
+    %% fresh modification times, as after an install by a package manager
     {0, _} = command(Config, Sources, "find . -type f -exec touch {} +", []),
     App = application(Config, checkouts),
     Checkout = filename:join([App, "_checkouts", "barrel_p2p"]),
@@ -177,7 +177,7 @@ two_nodes_talk(Config, Release) ->
         ?assert(is_integer(PortA)),
         %% the tool is part of a release
         {0, Status} = command(Config, Release, "lib/barrel_p2p-*/priv/bin/barrel_p2p status --node " ++ NameA, []),
-        says(Status, [NameA]),
+        assert_contains(Status, [NameA]),
         Script = fun(Arguments) -> command(Config, Release, "bin/downstream " ++ Arguments, node_environment(Config, NameA, "")) end,
         ?assertEqual({0, "42\n"}, Script("eval 'downstream:multiply(6, 7).'")),
         B = start_node(Config, Release, NameB, NameA),
@@ -185,7 +185,7 @@ two_nodes_talk(Config, Release) ->
             {ready, embedded, {ok, PortB}} = await_line(B, ready),
             ?assertNotEqual(PortA, PortB),
             ?assertEqual({talked, pong, 42, list_to_atom(NameA)}, await_line(B, talked)),
-            %% B stopped A by rpc and then itself, both in order
+            %% B has stopped A by rpc and then itself, both cleanly
             ?assertEqual(0, await_exit(A)),
             ?assertEqual(0, await_exit(B))
         after
@@ -252,9 +252,9 @@ application(Config, Source) ->
         "stop(_) -> ok.\n"
         "multiply(A, B) -> A * B.\n"
         "run() ->\n"
-        "    say({ready, code:get_mode(), barrel_p2p_dist:listen_port()}),\n"
+        "    report({ready, code:get_mode(), barrel_p2p_dist:listen_port()}),\n"
         "    case os:getenv(\"PEER_NODE\") of\n"
-        "        Nobody when Nobody =:= false; Nobody =:= \"\" -> ok;\n"
+        "        Unset when Unset =:= false; Unset =:= \"\" -> ok;\n"
         "        Name -> talk(list_to_atom(Name))\n"
         "    end,\n"
         "    receive never -> ok end.\n"
@@ -262,10 +262,10 @@ application(Config, Source) ->
         "    Pong = net_adm:ping(Peer),\n"
         "    Product = rpc:call(Peer, ?MODULE, multiply, [6, 7]),\n"
         "    Node = rpc:call(Peer, erlang, node, []),\n"
-        "    say({talked, Pong, Product, Node}),\n"
+        "    report({talked, Pong, Product, Node}),\n"
         "    ok = rpc:call(Peer, init, stop, []),\n"
         "    init:stop().\n"
-        "say(Term) -> io:format(\"~nSAID ~0p.~n\", [Term]).\n"
+        "report(Term) -> io:format(\"~nREPORT ~0p.~n\", [Term]).\n"
     ),
     Dir.
 
@@ -307,10 +307,10 @@ start_node(Config, Release, Name, Peer) ->
         binary
     ]).
 
-%% The next `SAID {Tag, ...}.' line of a node.
+%% Returns the term of the node's next `REPORT {Tag, ...}.' line.
 await_line(Port, Tag) ->
     receive
-        {Port, {data, {_, <<"SAID ", Text/binary>>}}} ->
+        {Port, {data, {_, <<"REPORT ", Text/binary>>}}} ->
             {ok, Tokens, _} = erl_scan:string(binary_to_list(Text)),
             {ok, Term} = erl_parse:parse_term(Tokens),
             case element(1, Term) of
@@ -344,15 +344,15 @@ await_exit(Port) ->
 rebar3(Config, Dir, Arguments, Environment) ->
     case command(Config, Dir, quote(os:find_executable("rebar3")) ++ " " ++ Arguments, Environment) of
         {0, _} -> ok;
-        {Status, Said} -> error({rebar3, Arguments, Status, Said})
+        {Status, Output} -> error({rebar3, Arguments, Status, Output})
     end.
 
 git(Config, Arguments) ->
     Root = ?config(root, Config),
     case filelib:is_file(filename:join(Root, ".git")) andalso command(Config, Root, "git " ++ Arguments, []) of
         false -> no_git;
-        {0, Said} -> {ok, Said};
-        {Status, Said} -> error({git, Arguments, Status, Said})
+        {0, Output} -> {ok, Output};
+        {Status, Output} -> error({git, Arguments, Status, Output})
     end.
 
 write(Dir, Name, Terms) ->

@@ -1,12 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes that talk over a bad path: what is lost is sent again, the size of
-%%% datagrams follows the path, an address may change, and silence ends a
-%%% connection only when it lasts.
+%%% Nodes on an impaired path: lost packets are retransmitted, the datagram size follows the path, addresses may
+%%% change, and only a long blackout ends the connection.
 %%%
-%%% Under each case a stream of numbered messages runs both ways. A message that is
-%%% missing, spoiled, or in the wrong place ends it, and so does a `nodedown'.
+%%% Most cases run a stream of numbered messages in both directions. A missing, corrupt or reordered message fails the
+%%% case, and so does a `nodedown'.
 -module(path_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -17,28 +16,28 @@
 -export([init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    messages_come_whole_and_in_order_through_loss_reordering_and_duplication/1,
+    messages_arrive_in_order_despite_loss_reordering_and_duplication/1,
     messages_come_through_bursts_of_loss/1,
     messages_come_through_delay_and_a_rate_limit/1,
     messages_come_through_a_mobile_network/1,
-    a_stream_that_fills_the_path_keeps_only_lower_ones_waiting/1,
+    a_stream_that_fills_the_path_delays_only_lower_priorities/1,
     datagrams_grow_to_8900_bytes_where_the_path_carries_them/1,
-    datagrams_stay_small_where_it_does_not/1,
-    a_path_that_swallows_large_datagrams_is_noticed_in_the_middle_of_traffic/1,
+    datagrams_stay_small_on_a_path_of_1500_bytes/1,
+    an_mtu_black_hole_is_detected_during_traffic/1,
     a_new_address_in_the_middle_of_traffic_loses_nothing/1,
-    ends_that_move_over_a_bad_path_lose_nothing/1,
-    a_dead_path_is_left_before_the_link_dies/1,
+    migrations_over_a_bad_path_lose_nothing/1,
+    a_link_migrates_off_a_dead_path_before_it_times_out/1,
     a_short_blackout_loses_nothing/1,
     a_long_blackout_is_nodedown_on_both_sides_and_they_connect_again/1,
     a_link_that_one_side_gave_up_is_not_reported_as_a_restart/1,
-    packets_of_a_tunnel_that_shrinks_in_the_middle_of_traffic/1,
+    a_smaller_tunnel_mtu_is_detected_during_traffic/1,
     a_host_that_moves_in_the_middle_of_traffic_loses_nothing/1
 ]).
 %% Run on the nodes
 -export([start_stream/1, sent/0, stop_stream/0, receive_stream/1, link_to/1]).
 
 -define(WAIT_MS, 30000).
-%% Messages without an answer. Enough to fill a path, few enough that a stream stops soon.
+%% Unacknowledged messages: enough to fill a path, few enough for a stream to stop quickly.
 -define(AHEAD, 400).
 -define(ANSWER_EACH, 50).
 
@@ -51,17 +50,17 @@ all() ->
 groups() ->
     [
         {udp, [], [
-            messages_come_whole_and_in_order_through_loss_reordering_and_duplication,
+            messages_arrive_in_order_despite_loss_reordering_and_duplication,
             messages_come_through_bursts_of_loss,
             messages_come_through_delay_and_a_rate_limit,
             messages_come_through_a_mobile_network,
-            a_stream_that_fills_the_path_keeps_only_lower_ones_waiting,
+            a_stream_that_fills_the_path_delays_only_lower_priorities,
             datagrams_grow_to_8900_bytes_where_the_path_carries_them,
-            datagrams_stay_small_where_it_does_not,
-            a_path_that_swallows_large_datagrams_is_noticed_in_the_middle_of_traffic,
+            datagrams_stay_small_on_a_path_of_1500_bytes,
+            an_mtu_black_hole_is_detected_during_traffic,
             a_new_address_in_the_middle_of_traffic_loses_nothing,
-            ends_that_move_over_a_bad_path_lose_nothing,
-            a_dead_path_is_left_before_the_link_dies,
+            migrations_over_a_bad_path_lose_nothing,
+            a_link_migrates_off_a_dead_path_before_it_times_out,
             a_short_blackout_loses_nothing,
             a_long_blackout_is_nodedown_on_both_sides_and_they_connect_again,
             a_link_that_one_side_gave_up_is_not_reported_as_a_restart
@@ -71,12 +70,12 @@ groups() ->
 
 tun() ->
     [
-        packets_of_a_tunnel_that_shrinks_in_the_middle_of_traffic,
+        a_smaller_tunnel_mtu_is_detected_during_traffic,
         a_host_that_moves_in_the_middle_of_traffic_loses_nothing
     ].
 
 init_per_suite(Config) ->
-    %% cargo may have everything to do
+    %% cargo may need a clean build
     ct:timetrap({minutes, 15}),
     case impaired:unavailable(udp) of
         false -> Config;
@@ -92,7 +91,7 @@ init_per_group(_Group, Config) ->
 end_per_group(_Group, _Config) ->
     ok.
 
-%% Each case is skipped, not the group: skipped cases are counted.
+%% Skips each case instead of the group, so that the skips are counted.
 init_per_testcase(Case, Config) ->
     case lists:member(Case, tun()) andalso impaired:unavailable(tun) of
         false -> [{cluster, cluster:new(Config)} | Config];
@@ -106,10 +105,10 @@ end_per_testcase(_Case, Config) ->
 %%% Loss, delay
 %%%===================================================================
 
-messages_come_whole_and_in_order_through_loss_reordering_and_duplication(Config) ->
+messages_arrive_in_order_despite_loss_reordering_and_duplication(Config) ->
     Settings = [{both, loss, 0.03}, {both, reorder, 0.03}, {both, duplicate, 0.03}, {both, delay, 1}, {both, hold, 5}],
-    joined(Config, #{settings => Settings}, [], fun(Path, Ends) ->
-        streams(Ends, fun() -> await_sent(Ends, 3000) end),
+    with_udp_path(Config, #{settings => Settings}, [], fun(Path, Ends) ->
+        with_streams(Ends, fun() -> await_sent(Ends, 3000) end),
         Stats = impaired:stats(Path),
         [
             ?assert(maps:get(Key, maps:get(Way, Stats)) > 0, {Key, Stats})
@@ -117,12 +116,13 @@ messages_come_whole_and_in_order_through_loss_reordering_and_duplication(Config)
         ]
     end).
 
-%% A burst counts packets, and who hears nothing sends ever fewer: about 20 in the usual idle timeout, and
-%% 40 in a minute. A burst of so many would rightly end the link, so they are short and the timeout is long.
+%% A burst is counted in packets, and a sender without acknowledgements backs off: it sends about 20 packets in the
+%% default idle timeout and 40 in a minute. A burst of that length would correctly end the link, so the bursts are
+%% short and the timeout is long.
 messages_come_through_bursts_of_loss(Config) ->
     Settings = [{both, loss, 0.05}, {both, burst, 3}, {both, delay, 1}],
-    joined(Config, #{settings => Settings}, [{idle_timeout_ms, 60000}], fun(Path, Ends) ->
-        streams(Ends, fun() -> await_sent(Ends, 2000) end),
+    with_udp_path(Config, #{settings => Settings}, [{idle_timeout_ms, 60000}], fun(Path, Ends) ->
+        with_streams(Ends, fun() -> await_sent(Ends, 2000) end),
         #{forward := #{lost := Lost}} = impaired:stats(Path),
         ?assert(Lost > 0)
     end).
@@ -130,9 +130,9 @@ messages_come_through_bursts_of_loss(Config) ->
 %% The queue holds 50 ms: a sender that did not slow down would lose most of what it sends.
 messages_come_through_delay_and_a_rate_limit(Config) ->
     Settings = [{both, delay, 20}, {both, rate, 20000000}, {both, queue, 125000}],
-    joined(Config, #{settings => Settings}, [], fun(Path, [A, B] = Ends) ->
-        streams(Ends, fun() -> await_sent(Ends, 2000) end),
-        #{rtt_us := Rtt} = linked(A, B),
+    with_udp_path(Config, #{settings => Settings}, [], fun(Path, [A, B] = Ends) ->
+        with_streams(Ends, fun() -> await_sent(Ends, 2000) end),
+        #{rtt_us := Rtt} = link_info(A, B),
         ?assert(Rtt >= 40000, Rtt),
         #{forward := #{delivered := Delivered, dropped := Dropped}} = Stats = impaired:stats(Path),
         ct:pal("~p", [Stats]),
@@ -142,25 +142,24 @@ messages_come_through_delay_and_a_rate_limit(Config) ->
 %% The smallest packets that IPv6 allows, some of them lost, and a delay that varies.
 messages_come_through_a_mobile_network(Config) ->
     Settings = [{both, mtu, 1280}, {both, loss, 0.02}, {both, delay, 30}, {both, jitter, 30}],
-    joined(Config, #{settings => Settings}, [], fun(Path, [A, B] = Ends) ->
-        streams(Ends, fun() -> await_sent(Ends, 1000) end),
+    with_udp_path(Config, #{settings => Settings}, [], fun(Path, [A, B] = Ends) ->
+        with_streams(Ends, fun() -> await_sent(Ends, 1000) end),
         [?assert(mtu(X, Y) =< 1252) || {X, Y} <- [{A, B}, {B, A}]],
         #{forward := #{lost := Lost}} = impaired:stats(Path),
         ?assert(Lost > 0)
     end).
 
-%% While the path is full in one direction, streams are opened, what comes the other way comes, and
-%% the channel is there.
-a_stream_that_fills_the_path_keeps_only_lower_ones_waiting(Config) ->
+%% While one direction is saturated, new streams open, data flows in the other direction, and the channel connects.
+a_stream_that_fills_the_path_delays_only_lower_priorities(Config) ->
     Settings = [{both, delay, 20}, {both, rate, 20000000}, {both, queue, 125000}],
-    joined(Config, #{settings => Settings}, [], fun(_Path, [#{node := A}, #{node := B}]) ->
+    with_udp_path(Config, #{settings => Settings}, [], fun(_Path, [#{node := A}, #{node := B}]) ->
         [{ok, _} = cluster:call(N, application, ensure_all_started, [barrel_p2p]) || N <- [A, B]],
         Tags = [High, Low, Download] = [<<"high">>, <<"low">>, <<"download">>],
         Much = binary:copy(<<7>>, 1_000_000),
         Acceptor = cluster:run(B, fun() -> spawn(fun() -> accept(Download, Much) end) end),
         [ok = cluster:call(B, barrel_p2p_streams, register_acceptor, [Tag, Acceptor]) || Tag <- Tags],
         Fill = fun(Tag, Priority) ->
-            %% enough to go on while the process stands still
+            %% enough to keep the path busy if the process is delayed
             cluster:run(A, fun() -> spawn(fun() -> fill(open(Tag, B, #{priority => Priority}), binary:copy(Much, 5)) end) end)
         end,
         Received = fun(Tag) ->
@@ -172,7 +171,7 @@ a_stream_that_fills_the_path_keeps_only_lower_ones_waiting(Config) ->
         _ = Fill(Low, 1),
         {ok, Downloaded} = cluster:run(A, fun() ->
             Stream = open(Download, B, #{active => false}),
-            %% this waits, and what comes does not
+            %% this send waits behind the higher priority; the download does not
             ok = barrel_p2p_streams:send(Stream, <<"more">>),
             barrel_p2p_streams:recv(Stream, byte_size(Much), ?WAIT_MS)
         end),
@@ -189,37 +188,37 @@ a_stream_that_fills_the_path_keeps_only_lower_ones_waiting(Config) ->
 %%%===================================================================
 
 datagrams_grow_to_8900_bytes_where_the_path_carries_them(Config) ->
-    joined(Config, #{}, [], fun(Path, Ends) ->
-        streams(Ends, fun() -> await_mtu(Ends, fun(Mtu) -> Mtu =:= 8900 end) end),
+    with_udp_path(Config, #{}, [], fun(Path, Ends) ->
+        with_streams(Ends, fun() -> await_mtu(Ends, fun(Mtu) -> Mtu =:= 8900 end) end),
         #{forward := #{largest := Largest}} = impaired:stats(Path),
         ?assert(Largest > 8900)
     end).
 
-datagrams_stay_small_where_it_does_not(Config) ->
-    joined(Config, #{settings => [{both, mtu, 1500}]}, [], fun(Path, [A, B] = Ends) ->
-        streams(Ends, fun() ->
+datagrams_stay_small_on_a_path_of_1500_bytes(Config) ->
+    with_udp_path(Config, #{settings => [{both, mtu, 1500}]}, [], fun(Path, [A, B] = Ends) ->
+        with_streams(Ends, fun() ->
             await_mtu(Ends, fun(Mtu) -> Mtu > 1400 end),
             await_sent(Ends, 1000)
         end),
         [?assert(mtu(X, Y) =< 1472) || {X, Y} <- [{A, B}, {B, A}]],
-        %% probes, and nothing but
+        %% only MTU probes were too large
         #{forward := #{too_large := TooLarge}} = Stats = impaired:stats(Path),
         ?assert(TooLarge < 50, Stats)
     end).
 
-a_path_that_swallows_large_datagrams_is_noticed_in_the_middle_of_traffic(Config) ->
-    joined(Config, #{}, [], fun(Path, Ends) ->
+an_mtu_black_hole_is_detected_during_traffic(Config) ->
+    with_udp_path(Config, #{}, [], fun(Path, Ends) ->
         black_hole(Path, Ends)
     end).
 
-packets_of_a_tunnel_that_shrinks_in_the_middle_of_traffic(Config) ->
-    tunnelled(Config, fun(Path, Ends) ->
+a_smaller_tunnel_mtu_is_detected_during_traffic(Config) ->
+    with_tunnel(Config, fun(Path, Ends) ->
         black_hole(Path, Ends)
     end).
 
-%% From large datagrams on, the path drops them and says nothing.
+%% Once the datagrams are large, the path starts to drop those above 1500 bytes without an ICMP error.
 black_hole(Path, [A, B] = Ends) ->
-    streams(Ends, fun() ->
+    with_streams(Ends, fun() ->
         await_mtu(Ends, fun(Mtu) -> Mtu > 8800 end),
         ok = impaired:set(Path, both, mtu, 1500),
         Begin = erlang:monotonic_time(millisecond),
@@ -235,17 +234,17 @@ black_hole(Path, [A, B] = Ends) ->
 %%%===================================================================
 
 a_new_address_in_the_middle_of_traffic_loses_nothing(Config) ->
-    joined(Config, #{settings => [{both, delay, 1}]}, [], fun(Path, Ends) ->
-        moves(Path, Ends)
+    with_udp_path(Config, #{settings => [{both, delay, 1}]}, [], fun(Path, Ends) ->
+        rebind_during_traffic(Path, Ends)
     end).
 
 a_host_that_moves_in_the_middle_of_traffic_loses_nothing(Config) ->
-    tunnelled(Config, fun(Path, Ends) ->
-        moves(Path, Ends)
+    with_tunnel(Config, fun(Path, Ends) ->
+        rebind_during_traffic(Path, Ends)
     end).
 
-moves(Path, Ends) ->
-    streams(Ends, fun() ->
+rebind_during_traffic(Path, Ends) ->
+    with_streams(Ends, fun() ->
         await_more(Ends, 500),
         [
             begin
@@ -256,16 +255,16 @@ moves(Path, Ends) ->
         ]
     end).
 
-%% Each end moves by itself, and its address is changed under way as well.
-ends_that_move_over_a_bad_path_lose_nothing(Config) ->
+%% Each end migrates, and the path also changes its address.
+migrations_over_a_bad_path_lose_nothing(Config) ->
     Settings = [{both, loss, 0.03}, {both, reorder, 0.03}, {both, delay, 2}, {both, hold, 5}],
-    joined(Config, #{settings => Settings}, [], fun(Path, [#{node := A}, #{node := B}] = Ends) ->
-        streams(Ends, fun() ->
+    with_udp_path(Config, #{settings => Settings}, [], fun(Path, [#{node := A}, #{node := B}] = Ends) ->
+        with_streams(Ends, fun() ->
             [
                 begin
                     Before = address(End, Other),
                     ok = cluster:call(End, barrel_p2p, migrate_peer, [Other, #{timeout => ?WAIT_MS}]),
-                    %% it may be back there for a moment
+                    %% the link may briefly return to the old address
                     await(fun() -> Before =/= address(End, Other) end),
                     [_ | _] = impaired:rebind(Path),
                     await_more(Ends, 500)
@@ -275,10 +274,10 @@ ends_that_move_over_a_bad_path_lose_nothing(Config) ->
         end)
     end).
 
-%% As when a router on the way forgets the connection: other ports are let through.
-a_dead_path_is_left_before_the_link_dies(Config) ->
-    joined(Config, #{}, [{path_watchdog_ms, 2000}, {idle_timeout_ms, 20000}], fun(Path, [#{node := A}, #{node := B}] = Ends) ->
-        streams(Ends, fun() ->
+%% Like a router that loses the connection's state: traffic between other ports still passes.
+a_link_migrates_off_a_dead_path_before_it_times_out(Config) ->
+    with_udp_path(Config, #{}, [{path_watchdog_ms, 2000}, {idle_timeout_ms, 20000}], fun(Path, [#{node := A}, #{node := B}] = Ends) ->
+        with_streams(Ends, fun() ->
             [
                 begin
                     await_more(Ends, 500),
@@ -301,11 +300,11 @@ address(Node, Other) ->
 %%%===================================================================
 
 a_short_blackout_loses_nothing(Config) ->
-    joined(Config, #{}, [{idle_timeout_ms, 20000}], fun(Path, Ends) ->
-        streams(Ends, fun() ->
+    with_udp_path(Config, #{}, [{idle_timeout_ms, 20000}], fun(Path, Ends) ->
+        with_streams(Ends, fun() ->
             await_more(Ends, 500),
             ok = impaired:blackout(Path, true),
-            %% each side has asked several times whether anybody is there
+            %% wait until each side has sent several probes
             [await_stat(Path, Way, blackout, 8) || Way <- [forward, backward]],
             ok = impaired:blackout(Path, false),
             await_more(Ends, 1000)
@@ -314,30 +313,30 @@ a_short_blackout_loses_nothing(Config) ->
 
 a_long_blackout_is_nodedown_on_both_sides_and_they_connect_again(Config) ->
     Env = [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}],
-    joined(Config, #{}, Env, fun(Path, [#{node := A}, #{node := B}] = Ends) ->
+    with_udp_path(Config, #{}, Env, fun(Path, [#{node := A}, #{node := B}] = Ends) ->
         [
             begin
                 ok = impaired:blackout(Path, true),
                 [?assertEqual(connection_closed, cluster:await_nodedown(X, Y, ?WAIT_MS)) || {X, Y} <- [{A, B}, {B, A}]],
                 ok = impaired:blackout(Path, false),
                 ok = cluster:connect(From, To),
-                streams(Ends, fun() -> await_sent(Ends, 500) end)
+                with_streams(Ends, fun() -> await_sent(Ends, 500) end)
             end
          || {From, To} <- [{A, B}, {B, A}]
         ]
     end).
 
-%% One direction is lost until the far side gives the link up. The near side has heard it all the time, and learns of it
-%% when its packets arrive again.
+%% One direction is dropped until the far side times out. The near side receives packets until then, and learns of the
+%% close when its own packets arrive again.
 a_link_that_one_side_gave_up_is_not_reported_as_a_restart(Config) ->
     Env = [{idle_timeout_ms, 3000}, {keep_alive_ms, 300}, {log_level, info}],
-    joined(Config, #{}, Env, fun(Path, [#{node := A}, #{node := B}]) ->
+    with_udp_path(Config, #{}, Env, fun(Path, [#{node := A}, #{node := B}]) ->
         ok = impaired:set(Path, forward, blackout, true),
         connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),
         ok = impaired:set(Path, forward, blackout, false),
         connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
         [
-            cluster:await_log(Node, cluster:says(["link down", atom_to_list(Peer), Reason]), ?WAIT_MS)
+            cluster:await_log(Node, cluster:has_text(["link down", atom_to_list(Peer), Reason]), ?WAIT_MS)
          || {Node, Peer, Reason} <- [
                 {B, A, "nothing heard for the idle timeout"},
                 {A, B, "the peer has no state for this link"}
@@ -349,8 +348,8 @@ a_link_that_one_side_gave_up_is_not_reported_as_a_restart(Config) ->
 %%% Nodes
 %%%===================================================================
 
-%% An end is a node and how it is called, because those in namespaces are of another kind.
-joined(Config, Opts, Env, Fun) ->
+%% An end is a node and a fun that calls it, because nodes in namespaces are called differently.
+with_udp_path(Config, Opts, Env, Fun) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{env => Env}) || Name <- [a, b]],
     Path = impaired:between(A, B, Opts),
@@ -359,7 +358,7 @@ joined(Config, Opts, Env, Fun) ->
     [cluster:stop(N, halt) || N <- [A, B]],
     ok = impaired:stop(Path).
 
-tunnelled(Config, Fun) ->
+with_tunnel(Config, Fun) ->
     Path = impaired:start(tun, #{}),
     {Near, Far} = impaired:places(Path),
     {_, A} = VmA = impaired:start_node(Config, Near, "a", []),
@@ -375,25 +374,25 @@ tunnelled(Config, Fun) ->
 call(#{call := Call}, Function, Arguments) ->
     Call(Function, Arguments).
 
-%% What the node knows of its link.
-linked(End, #{node := Other}) ->
+%% Returns the link information of `End' for its peer.
+link_info(End, #{node := Other}) ->
     call(End, link_to, [Other]).
 
 mtu(End, Other) ->
-    #{mtu := Mtu} = linked(End, Other),
+    #{mtu := Mtu} = link_info(End, Other),
     Mtu.
 
 %%%===================================================================
 %%% Steps
 %%%===================================================================
 
-%% While streams run both ways, something happens; then every message has come.
-streams([A, B] = Ends, Happens) ->
+%% Runs `Action' while streams run in both directions, then checks that every message arrived.
+with_streams([A, B] = Ends, Action) ->
     [ok = call(X, start_stream, [maps:get(node, Y)]) || {X, Y} <- [{A, B}, {B, A}]],
-    Happens(),
+    Action(),
     [?assertMatch({all, _}, call(End, stop_stream, [])) || End <- Ends].
 
-%% Both streams have come this far, as their receivers say.
+%% Waits until both receivers have acknowledged `Count' messages.
 await_sent(Ends, Count) ->
     [await(fun() -> reached(call(End, sent, []), Count) end) || End <- Ends].
 
@@ -404,7 +403,7 @@ await_more(Ends, Count) ->
 await_mtu([A, B], Condition) ->
     [
         await(fun() ->
-            %% a stream that has ended says so
+            %% crashes if the stream has ended
             _ = reached(call(X, sent, []), 0),
             Mtu = mtu(X, Y),
             Condition(Mtu) orelse Mtu
@@ -435,7 +434,7 @@ fill(Stream, Piece) ->
     ok = barrel_p2p_streams:send(Stream, Piece),
     fill(Stream, Piece).
 
-%% Takes whatever comes, and answers one tag.
+%% Discards all incoming data, and replies on streams with the tag `Tag'.
 accept(Tag, Answer) ->
     receive
         {barrel_p2p_stream, Stream, {opened, Tag, _}} ->
@@ -458,7 +457,7 @@ start_stream(To) ->
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
         true = register(?MODULE, self()),
-        %% it stays to tell how it ended
+        %% stay alive to report the exit reason
         _ = process_flag(trap_exit, true),
         true = monitor_node(To, true),
         Receiver = spawn_link(To, ?MODULE, receive_stream, [self()]),
@@ -473,11 +472,11 @@ start_stream(To) ->
             {error, Reason}
     end.
 
-%% How far the receiver has come.
+%% Returns the number of acknowledged messages.
 sent() ->
     ask(sent).
 
-%% Ends the stream, when the receiver has all of it.
+%% Ends the stream once the receiver has all messages.
 stop_stream() ->
     ask(stop).
 
@@ -492,28 +491,28 @@ ask(Question) ->
             {stream_ended, Reason}
     end.
 
-send_stream(Node, Receiver, Next, Come) ->
+send_stream(Node, Receiver, Next, Acked) ->
     Wait =
-        case Next - Come > ?AHEAD of
+        case Next - Acked > ?AHEAD of
             true -> infinity;
             false -> 0
         end,
     receive
-        {come, Number} ->
+        {ack, Number} ->
             send_stream(Node, Receiver, Next, Number);
         {sent, {From, Ref}} ->
-            From ! {Ref, Come},
-            send_stream(Node, Receiver, Next, Come);
+            From ! {Ref, Acked},
+            send_stream(Node, Receiver, Next, Acked);
         {stop, From} ->
             Receiver ! {last, Next - 1},
             end_stream(Node, Receiver, Next - 1, From);
         {nodedown, Node} ->
-            ended({nodedown, Node});
+            report_early_end({nodedown, Node});
         {'EXIT', Receiver, Reason} ->
-            ended(Reason)
+            report_early_end(Reason)
     after Wait ->
         Receiver ! {Next, payload(Next)},
-        send_stream(Node, Receiver, Next + 1, Come)
+        send_stream(Node, Receiver, Next + 1, Acked)
     end.
 
 end_stream(Node, Receiver, Last, {From, Ref}) ->
@@ -523,13 +522,13 @@ end_stream(Node, Receiver, Last, {From, Ref}) ->
         {'EXIT', Receiver, Reason} -> From ! {Ref, {stream_ended, Reason}}
     end.
 
-%% Before its time: so it says to whoever asks.
-ended(Reason) ->
+%% The stream ended early. Replies to every request with the reason.
+report_early_end(Reason) ->
     receive
         {_Question, {From, Ref}} -> From ! {Ref, {stream_ended, Reason}};
         _ -> ok
     end,
-    ended(Reason).
+    report_early_end(Reason).
 
 receive_stream(Sender) ->
     receive_stream(Sender, 1).
@@ -541,7 +540,7 @@ receive_stream(Sender, Next) ->
         {Next, Payload} ->
             Payload = payload(Next),
             case Next rem ?ANSWER_EACH of
-                0 -> Sender ! {come, Next};
+                0 -> Sender ! {ack, Next};
                 _ -> ok
             end,
             receive_stream(Sender, Next + 1);
@@ -549,6 +548,6 @@ receive_stream(Sender, Next) ->
             exit({expected, Next, element(1, Other)})
     end.
 
-%% Mostly small, and now and then one of many datagrams.
+%% Mostly small; every twentieth message spans many datagrams.
 payload(Number) when Number rem 20 =:= 0 -> binary:copy(<<Number:64>>, 4000);
 payload(Number) -> binary:copy(<<Number:64>>, 12).

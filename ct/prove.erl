@@ -1,21 +1,21 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc How many rounds a case plays: few of them in `make test', all in `make prove'.
+%%% @doc Selects the number of rounds of a case: reduced in `make test', full in `make prove'.
 %%%
-%%% The one place that reads `BARREL_P2P_PROVE' (`full', or not set). A case says both numbers
-%%% with {@link rounds/2} and has its failures counted with {@link check/3}, which also writes a
-%%% row for the table of `tools/prove.sh'. A suite that does so is proven when it is named there.
+%%% Only this module reads `BARREL_P2P_PROVE' (`full', or unset). A case passes both numbers to {@link rounds/2} and
+%%% counts its failures with {@link check/3}, which also writes a row for the table of `tools/prove.sh'. `make prove'
+%%% runs the suites that this script lists.
 -module(prove).
 
 -export([rounds/2, timetrap/2, check/3]).
 
 -export_type([failures/0]).
 
-%% How many rounds failed, and some of them, with all that is needed to understand them.
+%% The number of failed rounds, and the details of some of them.
 -type failures() :: {Count :: non_neg_integer(), Some :: [term()]}.
 
-%% The file that collects the rows.
+%% The environment variable that names the file for the rows.
 -define(TABLE, "BARREL_P2P_PROVE_TABLE").
 
 -spec rounds(Reduced :: pos_integer(), Full :: pos_integer()) -> pos_integer().
@@ -27,30 +27,30 @@ rounds(Reduced, Full) ->
         Other -> error({bad_value, 'BARREL_P2P_PROVE', Other})
     end.
 
-%% @doc The same in minutes, for a suite that says how long its cases may take.
+%% @doc Like {@link rounds/2}, for the timetrap of a suite, in minutes.
 -spec timetrap(Reduced :: pos_integer(), Full :: pos_integer()) -> {timetrap, {minutes, pos_integer()}}.
 timetrap(Reduced, Full) ->
     {timetrap, {minutes, rounds(Reduced, Full)}}.
 
-%% @doc Plays the rounds, writes the row, and fails with what the fun reports.
+%% @doc Runs the rounds and writes the row. Raises if the fun reports failures.
 -spec check(Kind :: string(), Rounds :: pos_integer(), fun(() -> failures())) -> ok.
-check(Kind, Rounds, Play) ->
-    Begin = erlang:monotonic_time(millisecond),
-    try Play() of
+check(Kind, Rounds, Run) ->
+    Start = erlang:monotonic_time(millisecond),
+    try Run() of
         {Count, Some} ->
-            row(Kind, Rounds, Count, Begin),
+            write_row(Kind, Rounds, Count, Start),
             case Count of
                 0 -> ok;
                 _ -> error({failed_rounds, Kind, Count, 'of', Rounds, Some})
             end
     catch
         Class:Reason:Stack ->
-            row(Kind, Rounds, Rounds, Begin),
+            write_row(Kind, Rounds, Rounds, Start),
             erlang:raise(Class, Reason, Stack)
     end.
 
-row(Kind, Rounds, Failed, Begin) ->
-    Seconds = (erlang:monotonic_time(millisecond) - Begin) / 1000,
+write_row(Kind, Rounds, Failed, Start) ->
+    Seconds = (erlang:monotonic_time(millisecond) - Start) / 1000,
     ct:pal("~ts: ~b rounds, ~b failed, ~.1f s", [Kind, Rounds, Failed, Seconds]),
     case os:getenv(?TABLE) of
         Unset when Unset =:= false; Unset =:= "" -> ok;

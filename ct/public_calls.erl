@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Calls the public functions of the library and records the shape of each answer, so that two versions
-%%% can be compared. {@link run/1} runs on a node that has joined another one.
+%%% Calls the public functions of the library and records the shape of each result, so that two versions can be
+%%% compared.
 -module(public_calls).
 
 -export([run/1, differences/2]).
@@ -12,7 +12,8 @@
 -define(WAIT_MS, 30000).
 -define(CALLS, {?MODULE, calls}).
 
-%% @doc Makes the calls on this node. `Other' is a member that runs nothing else. Answers the calls in their order.
+%% @doc Makes the calls on this node and returns them in order. `Other' is an otherwise idle node, which this one
+%% joins.
 run(Other) ->
     _ = put(?CALLS, []),
     lists:foreach(fun(Part) -> Part(Other) end, [
@@ -23,17 +24,17 @@ run(Other) ->
         fun replica/1,
         fun broadcasts/1,
         fun streams/1,
-        fun figures/1,
+        fun metrics/1,
         fun keys/1,
         fun identity/1,
-        fun goodbye/1,
+        fun leave/1,
         fun test_cluster/1
     ]),
     lists:reverse(erase(?CALLS)).
 
-%% @doc The calls whose answers have lost something: `New' may have more, such as further keys of a map.
+%% @doc Returns the calls whose result lacks something that `Old' has. `New' may have more, such as extra map keys.
 differences(Old, New) when length(Old) =:= length(New) ->
-    [{Call, OldShape, NewShape} || {{Call, OldShape}, {Call, NewShape}} <- lists:zip(Old, New), not keeps(OldShape, NewShape)].
+    [{Call, OldShape, NewShape} || {{Call, OldShape}, {Call, NewShape}} <- lists:zip(Old, New), not is_compatible(OldShape, NewShape)].
 
 %%%===================================================================
 %%% Calls by subject
@@ -61,7 +62,7 @@ members(Other) ->
     _ = call(barrel_p2p, passive_view, []),
     {ok, _} = call(barrel_p2p, member_info, [Other]),
     {ok, _} = call(barrel_p2p, member_info, [node()]),
-    {error, not_found} = call(barrel_p2p, member_info, [stranger@nowhere]),
+    {error, not_found} = call(barrel_p2p, member_info, [absent@nowhere]),
     ok = call(barrel_p2p, unsubscribe, []),
     ok = call(barrel_p2p, unsubscribe, [self()]),
     _ = call(barrel_p2p, info, []),
@@ -164,7 +165,7 @@ streams(Other) ->
     {error, bad_tag} = call(barrel_p2p_streams, register_acceptor, [<<>>, self()]),
     [_] = call(barrel_p2p_streams, list_acceptors, []),
     ok = call(barrel_p2p_streams, unregister_acceptor, [Tag]),
-    {error, _} = call(barrel_p2p_streams, open, [<<"unknown">>, stranger@nowhere]),
+    {error, _} = call(barrel_p2p_streams, open, [<<"unknown">>, absent@nowhere]),
     {ok, Passive} = call(barrel_p2p_streams, open, [Tag, Other, #{active => false, priority => 1}]),
     ok = call(barrel_p2p_streams, send, [Passive, <<"hello">>]),
     {ok, <<"hello">>} = call(barrel_p2p_streams, recv, [Passive, 5]),
@@ -191,18 +192,18 @@ echo() ->
     end,
     echo().
 
-figures(Other) ->
+metrics(Other) ->
     _ = call(barrel_p2p_metrics, catalogue, []),
     _ = call(barrel_p2p_metrics, samples, []),
     true = iolist_size(call(barrel_p2p_metrics, text, [])) > 0,
     {ok, _} = call(barrel_p2p_path_stats, summary, [Other]),
     {ok, _} = call(barrel_p2p_path_stats, srtt, [Other]),
-    {error, not_connected} = call(barrel_p2p_path_stats, srtt, [stranger@nowhere]),
+    {error, not_connected} = call(barrel_p2p_path_stats, srtt, [absent@nowhere]),
     ok = call(barrel_p2p_dist_gc, sweep_now, []),
     ok = call(barrel_p2p, set_log_level, [info]),
     {error, bad_level} = call(barrel_p2p, set_log_level, [loud]),
     ok = call(barrel_p2p, migrate_peer, [Other]),
-    _ = call(barrel_p2p, migrate_peer, [stranger@nowhere, #{}]).
+    _ = call(barrel_p2p, migrate_peer, [absent@nowhere, #{}]).
 
 keys(Other) ->
     {Key, _} = call(barrel_p2p_dist_auth, generate_keypair, []),
@@ -240,7 +241,7 @@ identity(_) ->
     {ok, _} = call(barrel_p2p_rotate, rotate_cert, []),
     _ = call(barrel_p2p_rotate, rotate_cert, [#{cert_dir => Dir}]).
 
-goodbye(_) ->
+leave(_) ->
     ok = call(barrel_p2p, leave, []).
 
 test_cluster(_) ->
@@ -306,7 +307,7 @@ message(Kind) ->
 record(What, Term) ->
     put(?CALLS, [{What, shape(Term)} | get(?CALLS)]).
 
-%% A term without what differs from run to run.
+%% Replaces the values that differ between runs by their type.
 shape(Term) when is_number(Term) -> number;
 shape(Term) when is_binary(Term) -> binary;
 shape(Term) when is_pid(Term) -> pid;
@@ -322,25 +323,25 @@ shape([_ | _] = Term) ->
     end;
 shape(Term) -> Term.
 
-%% Whether a shape is still there. What a map does not know yet is `undefined'.
-keeps(Same, Same) ->
+%% Whether `New' is compatible with `Old'. A map value of `undefined' matches any shape.
+is_compatible(Same, Same) ->
     true;
-keeps(Old, New) when is_map(Old), is_map(New) ->
+is_compatible(Old, New) when is_map(Old), is_map(New) ->
     lists:all(
         fun({Key, Value}) ->
             case New of
                 #{Key := undefined} -> true;
-                #{Key := Now} -> Value =:= undefined orelse keeps(Value, Now);
+                #{Key := Now} -> Value =:= undefined orelse is_compatible(Value, Now);
                 #{} -> false
             end
         end,
         maps:to_list(Old)
     );
-keeps([], {list, _}) ->
+is_compatible([], {list, _}) ->
     true;
-keeps({list, Old}, {list, New}) ->
-    lists:all(fun(Shape) -> lists:any(fun(Now) -> keeps(Shape, Now) end, New) end, Old);
-keeps(Old, New) when is_tuple(Old), tuple_size(Old) =:= tuple_size(New) ->
-    lists:all(fun({Was, Is}) -> keeps(Was, Is) end, lists:zip(tuple_to_list(Old), tuple_to_list(New)));
-keeps(_, _) ->
+is_compatible({list, Old}, {list, New}) ->
+    lists:all(fun(Shape) -> lists:any(fun(Now) -> is_compatible(Shape, Now) end, New) end, Old);
+is_compatible(Old, New) when is_tuple(Old), tuple_size(Old) =:= tuple_size(New) ->
+    lists:all(fun({Was, Is}) -> is_compatible(Was, Is) end, lists:zip(tuple_to_list(Old), tuple_to_list(New)));
+is_compatible(_, _) ->
     false.

@@ -1,12 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Connections that are made and lost at the worst moment. Whoever dials a living node is connected to it.
+%%% @doc Races between connects and disconnects. A connect to a running node must always succeed.
 %%%
-%%% A round begins at one moment on all its nodes, with a skew that differs by the round, so that
-%%% every step of one meets every step of the other. It fails when a connect answers `false', when
-%%% a connection is not there on both sides afterwards or does not work, or when one came or went
-%%% that had no reason to. The same races over `inet_tcp' are the proof that this asks for what OTP gives.
+%%% A round starts at the same time on all its nodes, with a skew that varies by round, so that the steps of the nodes
+%%% interleave in every order. A round fails if a connect returns `false', if a connection is then missing or broken on
+%%% either side, or on an unexpected `nodeup' or `nodedown'. The same races run over `inet_tcp', to show that the suite
+%%% demands no more than OTP provides.
 -module(races_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -19,12 +19,12 @@
     both_dial_at_once/1,
     both_dial_at_once_without_a_link/1,
     the_closer_dials_at_once/1,
-    the_other_side_dials_at_the_news/1,
+    the_other_side_dials_on_nodedown/1,
     both_dial_after_a_close/1,
     three_dial_each_other_at_once/1,
     a_third_joins_while_two_race/1
 ]).
-%% Again and again
+%% Restarts and leaks
 -export([
     a_node_restarted_on_its_old_port_is_reached_at_once/1,
     a_node_restarted_on_another_port_is_reached_at_once/1,
@@ -32,26 +32,25 @@
     new_links_leak_nothing/1
 ]).
 
-%% An event that must come; how long it takes is not what is tested.
+%% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 60000).
-%% On a new connection `rex' of one node asks that of the other one, and an answer behind a
-%% disconnect would connect again.
+%% On a new connection `rex' queries its peer. A reply after a disconnect would reconnect the nodes.
 -define(ONLY_WHEN_ASKED, [{dist_auto_connect, never}]).
 -define(NEVER_IDLE, [{idle_timeout_ms, 600000}]).
-%% Failed rounds that are told in full.
--define(TOLD, 5).
+%% The number of failed rounds that are reported in full.
+-define(MAX_REPORTED, 5).
 
 suite() ->
     [prove:timetrap(3, 60)].
 
 all() ->
-    [{group, races}, {group, races_over_tcp}, {group, again_and_again}].
+    [{group, races}, {group, races_over_tcp}, {group, repeated}].
 
 groups() ->
     Races = [
         both_dial_at_once,
         the_closer_dials_at_once,
-        the_other_side_dials_at_the_news,
+        the_other_side_dials_on_nodedown,
         both_dial_after_a_close,
         three_dial_each_other_at_once,
         a_third_joins_while_two_race
@@ -59,7 +58,7 @@ groups() ->
     [
         {races, [], Races ++ [both_dial_at_once_without_a_link]},
         {races_over_tcp, [], Races},
-        {again_and_again, [], [
+        {repeated, [], [
             a_node_restarted_on_its_old_port_is_reached_at_once,
             a_node_restarted_on_another_port_is_reached_at_once,
             connects_and_disconnects_leak_nothing,
@@ -71,7 +70,7 @@ init_per_group(races, Config) ->
     racers(barrel_p2p, prove:rounds(60, 500), Config);
 init_per_group(races_over_tcp, Config) ->
     racers(inet_tcp, prove:rounds(5, 500), Config);
-init_per_group(again_and_again, Config) ->
+init_per_group(repeated, Config) ->
     Config.
 
 racers(Carrier, Rounds, Config) ->
@@ -79,7 +78,7 @@ racers(Carrier, Rounds, Config) ->
     Nodes = [cluster:start(Cluster, Name, #{carrier => Carrier, kernel => ?ONLY_WHEN_ASKED}) || Name <- [a, b, c]],
     [{cluster, Cluster}, {nodes, Nodes}, {carrier, Carrier}, {rounds, Rounds} | Config].
 
-end_per_group(again_and_again, _Config) ->
+end_per_group(repeated, _Config) ->
     ok;
 end_per_group(_Group, Config) ->
     cluster:stop(?config(cluster, Config)).
@@ -102,36 +101,35 @@ end_per_testcase(_Case, Config) ->
 
 both_dial_at_once(Config) ->
     [A, B, _] = ?config(nodes, Config),
-    races("both dial at once", [A, B], apart, Config, fun(Round) ->
+    races("both dial at once", [A, B], disconnected, Config, fun(Round) ->
         [{A, 0, [{connect, B}]}, {B, skew(Round, 300), [{connect, A}]}]
     end).
 
-%% With the links of the carrier left over from the last round, only streams race. Here
-%% the links do.
+%% If the link of the previous round remains, only streams race. This case makes the links race.
 both_dial_at_once_without_a_link(Config) ->
     [A, B, _] = ?config(nodes, Config),
     races("both dial at once, no link", [A, B], no_link, Config, fun(Round) ->
         [{A, 0, [{connect, B}]}, {B, skew(Round, 700), [{connect, A}]}]
     end).
 
-%% The other side may not have heard of the end yet.
+%% The other side may not have seen the disconnect yet.
 the_closer_dials_at_once(Config) ->
     [A, B, _] = ?config(nodes, Config),
-    races("the closer dials", [A, B], together, Config, fun(Round) ->
+    races("the closer dials", [A, B], connected, Config, fun(Round) ->
         {Closer, Other} = turn(Round, A, B),
         [{Closer, 0, [{disconnect, Other}, {connect, Other}]}]
     end).
 
-the_other_side_dials_at_the_news(Config) ->
+the_other_side_dials_on_nodedown(Config) ->
     [A, B, _] = ?config(nodes, Config),
-    races("the other side dials", [A, B], together, Config, fun(Round) ->
+    races("the other side dials", [A, B], connected, Config, fun(Round) ->
         {Closer, Other} = turn(Round, A, B),
         [{Closer, skew(11, 300), [{disconnect, Other}]}, {Other, 0, [{await_end, Closer}, {connect, Closer}]}]
     end).
 
 both_dial_after_a_close(Config) ->
     [A, B, _] = ?config(nodes, Config),
-    races("both dial after a close", [A, B], together, Config, fun(Round) ->
+    races("both dial after a close", [A, B], connected, Config, fun(Round) ->
         {Closer, Other} = turn(Round, A, B),
         [
             {Closer, skew(11, 300), [{disconnect, Other}, {connect, Other}]},
@@ -141,7 +139,7 @@ both_dial_after_a_close(Config) ->
 
 three_dial_each_other_at_once(Config) ->
     Nodes = [A, B, C] = ?config(nodes, Config),
-    races("three dial each other", Nodes, apart, Config, fun(Round) ->
+    races("three dial each other", Nodes, disconnected, Config, fun(Round) ->
         [
             {A, 0, [{connect_all, [B, C]}]},
             {B, skew(Round, 300), [{connect_all, [C, A]}]},
@@ -151,7 +149,7 @@ three_dial_each_other_at_once(Config) ->
 
 a_third_joins_while_two_race(Config) ->
     Nodes = [A, B, C] = ?config(nodes, Config),
-    races("a third joins", Nodes, apart, Config, fun(Round) ->
+    races("a third joins", Nodes, disconnected, Config, fun(Round) ->
         [
             {A, 0, [{connect, B}]},
             {B, skew(Round, 300), [{connect, A}]},
@@ -159,7 +157,7 @@ a_third_joins_while_two_race(Config) ->
         ]
     end).
 
-%% Microseconds, from before to behind the others.
+%% Microseconds relative to the other nodes, from -10 to 10 steps.
 skew(Round, Step) ->
     (Round rem 21 - 10) * Step.
 
@@ -177,30 +175,30 @@ races(Kind, Nodes, Before, Config, Script) ->
             #{round => Round, skews => [{Node, Skew} || {Node, Skew, _} <- Script(Round)], failed => Failures}
          || Round <- lists:seq(1, Rounds), Failures <- [race(Nodes, Before, Script(Round))], Failures =/= []
         ],
-        {length(Failed), lists:sublist(Failed, ?TOLD)}
+        {length(Failed), lists:sublist(Failed, ?MAX_REPORTED)}
     end).
 
 race(Nodes, Before, Script) ->
     ok = prepare(Before, Nodes),
     Ready = [{Node, Skew, cluster:call(Node, races_node, ready, [Actions])} || {Node, Skew, Actions} <- Script],
-    %% long enough for the orders to be there
+    %% long enough for the calls to reach all nodes
     At = erlang:system_time(microsecond) + 15000,
     Failures = lists:append(
-        cluster:at_once([fun() -> cluster:call(Node, races_node, go, [Pid, At + Skew]) end || {Node, Skew, Pid} <- Ready])
+        cluster:parallel([fun() -> cluster:call(Node, races_node, go, [Pid, At + Skew]) end || {Node, Skew, Pid} <- Ready])
     ),
-    Failures ++ lists:append([works(From, To) || From <- Nodes, To <- Nodes, From =/= To]) ++
-        lists:append([events(Before, On, Of) || On <- Nodes, Of <- Nodes, On =/= Of]).
+    Failures ++ lists:append([check_connection(From, To) || From <- Nodes, To <- Nodes, From =/= To]) ++
+        lists:append([check_events(Before, On, Of) || On <- Nodes, Of <- Nodes, On =/= Of]).
 
-prepare(together, Nodes) ->
+prepare(connected, Nodes) ->
     ok = forget_events(Nodes),
-    Met = [
+    NewPairs = [
         Pair
      || From <- Nodes, To <- Nodes, From < To, not lists:member(To, cluster:call(From, erlang, nodes, [connected])),
         ok =:= cluster:connect(From, To), Pair <- [{From, To}, {To, From}]
     ],
-    _ = [ok = cluster:await_nodeup(On, Of, ?SOON) || {On, Of} <- Met],
+    _ = [ok = cluster:await_nodeup(On, Of, ?SOON) || {On, Of} <- NewPairs],
     forget_events(Nodes);
-prepare(apart, Nodes) ->
+prepare(disconnected, Nodes) ->
     ok = forget_events(Nodes),
     Parted = [
         Pair
@@ -209,7 +207,7 @@ prepare(apart, Nodes) ->
     _ = [cluster:await_nodedown(On, Of, ?SOON) || {On, Of} <- Parted],
     forget_events(Nodes);
 prepare(no_link, [A, _] = Nodes) ->
-    ok = prepare(apart, Nodes),
+    ok = prepare(disconnected, Nodes),
     ok = cluster:call(A, races_node, reopen, []),
     Names = [atom_to_binary(Node) || Node <- Nodes],
     No = fun() -> [Name || #{name := Name} <- barrel_p2p_endpoint:links(), lists:member(Name, Names)] =:= [] end,
@@ -220,9 +218,8 @@ forget_events(Nodes) ->
     [ok = cluster:forget_events(Node) || Node <- Nodes],
     ok.
 
-%% It must be there before anything is sent, which would connect. The side that was dialled
-%% may be the last to know.
-works(From, To) ->
+%% Waits for the connection before sending, because a send could create it. The acceptor may see it last.
+check_connection(From, To) ->
     Connected = {lists, member, [To, {erlang, nodes, [connected]}]},
     case cluster:call(From, cluster, poll, [Connected, ?SOON, 1]) of
         true ->
@@ -234,17 +231,17 @@ works(From, To) ->
             [{From, not_connected, To}]
     end.
 
-%% One connection came, and where there was one before, that one went.
-events(Before, On, Of) ->
-    Must =
+%% Expects exactly one `nodeup', after a `nodedown' if the nodes were connected before.
+check_events(Before, On, Of) ->
+    Expected =
         case Before of
-            together -> [nodedown, nodeup];
+            connected -> [nodedown, nodeup];
             _ -> [nodeup]
         end,
     case [Event || Event <- cluster:events(On), element(2, Event) =:= Of] of
-        Events when length(Events) =:= length(Must) ->
+        Events when length(Events) =:= length(Expected) ->
             case [Kind || {Kind, _, _} <- Events] of
-                Must -> [];
+                Expected -> [];
                 _ -> [{On, Events}]
             end;
         Events ->
@@ -266,14 +263,14 @@ a_node_restarted_on_its_old_port_is_reached_at_once(Config) ->
 a_node_restarted_on_another_port_is_reached_at_once(Config) ->
     restarts("restarts on another port", Config, fun(Cluster, A, Round) ->
         {ok, Port} = port(A),
-        %% Only a stop that is said: what is sent to a port that nobody has is not answered.
+        %% Only orderly stops: packets to the old port get no reply from the new process.
         cluster:stop(A, lists:nth(1 + Round rem 2, [halt, init_stop])),
         [Another | _] = [P || P <- cluster:free_ports(2), P =/= Port],
         A = cluster:restart(Cluster, A, #{env => [{listen_port, Another} | ?NEVER_IDLE]}),
         ?assertEqual({ok, Another}, port(A))
     end).
 
-%% Two old peers, which connect again each time.
+%% Two peers that stay up reconnect after each restart.
 restarts(Kind, Config, Restart) ->
     Cluster = ?config(cluster_of_case, Config),
     [A | Others] = [
@@ -289,17 +286,17 @@ restarts(Kind, Config, Restart) ->
             Failures <- [restart(Cluster, A, Others, Round, Restart)],
             Failures =/= []
         ],
-        {length(Failed), lists:sublist(Failed, ?TOLD)}
+        {length(Failed), lists:sublist(Failed, ?MAX_REPORTED)}
     end).
 
 restart(Cluster, A, Others, Round, Restart) ->
     _ = Restart(Cluster, A, Round),
     lists:append([reached_again(Other, A) || Other <- Others]).
 
-%% The other node hears of the end before its next dial, and that one succeeds.
+%% The peer sees `nodedown', and its next connect succeeds.
 reached_again(Other, Node) ->
-    %% after a kill this packet is the one that the new process answers with a reset
-    _ = cluster:call(Other, erlang, send, [{nobody, Node}, anything]),
+    %% after a kill, the new process answers this packet with a stateless reset
+    _ = cluster:call(Other, erlang, send, [{unregistered, Node}, anything]),
     case {cluster:await_nodedown(Other, Node, ?SOON), cluster:ping(Other, Node)} of
         {connection_closed, pong} -> [];
         Wrong -> [{Other, Wrong}]
@@ -309,7 +306,7 @@ reached_again(Other, Node) ->
 %%% Growth
 %%%===================================================================
 
-%% Streams on links that stay.
+%% New streams on one long-lived link.
 connects_and_disconnects_leak_nothing(Config) ->
     Nodes = [A, B] = two(Config),
     %% from both sides in turn
@@ -327,7 +324,7 @@ connects_and_disconnects_leak_nothing(Config) ->
     end,
     leak_nothing("connects and disconnects", Nodes, Cycles, prove:rounds(100, 2000), prove:rounds(300, 10000)).
 
-%% A connection, a link and an endpoint each time.
+%% A new endpoint, link and channel in each round.
 new_links_leak_nothing(Config) ->
     Nodes = [A, B] = two(Config),
     Cycles = fun(Count) ->
@@ -347,13 +344,13 @@ two(Config) ->
 
 leak_nothing(Kind, Nodes, Cycles, WarmUp, Count) ->
     _ = [ok = cluster:call(Node, growth, load_all_code, []) || Node <- Nodes],
-    %% looking for the first time loads the code of the tests
+    %% the first sample loads the test code
     _ = [resources(Node) || Node <- Nodes],
     ?assertEqual([], Cycles(WarmUp)),
     Before = [resources(Node) || Node <- Nodes],
     prove:check(Kind, Count, fun() ->
         Failed = Cycles(Count) ++ lists:append([grown(Node, Was, Count) || {Node, Was} <- lists:zip(Nodes, Before)]),
-        {length(Failed), lists:sublist(Failed, ?TOLD)}
+        {length(Failed), lists:sublist(Failed, ?MAX_REPORTED)}
     end).
 
 grown(Node, Before, Count) ->
@@ -363,7 +360,7 @@ grown(Node, Before, Count) ->
     [{Node, Grown} || Grown <- growth:since(Before, fun() -> resources(Node) end)].
 
 resources(Node) ->
-    %% the harness keeps what nobody awaits
+    %% the harness stores all unconsumed events
     ok = cluster:forget_events(Node),
     cluster:call(Node, growth, resources, []).
 

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What `races_SUITE' does on its nodes.
+%%% @doc The code that `races_SUITE' runs on its nodes.
 -module(races_node).
 
 -export([ready/1, go/2, cycle/2, reopen/0]).
@@ -10,10 +10,11 @@
 
 -type action() :: {connect, node()} | {connect_all, [node()]} | {disconnect, node()} | {await_end, node()}.
 
-%% An event that must come; how long it takes is not what is tested.
+%% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 60000).
 
-%% @doc A process that will do one thing after the other. It watches already, so it misses no end.
+%% @doc Spawns a process that performs the actions in order after {@link go/2}. Its node monitors are already set on
+%% return, so it misses no `nodedown'.
 -spec ready([action()]) -> pid().
 ready(Actions) ->
     Self = self(),
@@ -21,7 +22,7 @@ ready(Actions) ->
         _ = [erlang:monitor_node(Node, true) || {await_end, Node} <- Actions],
         Self ! {ready, self()},
         receive
-            {go, At} -> until(At)
+            {go, At} -> spin_until(At)
         end,
         exit({failed, lists:append([perform(Action) || Action <- Actions])})
     end),
@@ -29,7 +30,7 @@ ready(Actions) ->
         {ready, Pid} -> Pid
     end.
 
-%% @doc Has it begin at that system time, in microseconds. Answers what failed.
+%% @doc Starts the actions at system time `At', in microseconds. Returns the failures.
 -spec go(pid(), At :: integer()) -> [term()].
 go(Pid, At) ->
     Monitor = monitor(process, Pid),
@@ -38,11 +39,11 @@ go(Pid, At) ->
         {'DOWN', Monitor, process, Pid, {failed, Failed}} -> Failed
     end.
 
-%% The nodes are on one machine and share its clock.
-until(At) ->
+%% Busy-waits. The nodes are on one machine and share its clock.
+spin_until(At) ->
     case erlang:system_time(microsecond) >= At of
         true -> ok;
-        false -> until(At)
+        false -> spin_until(At)
     end.
 
 perform({connect, Node}) ->
@@ -69,7 +70,7 @@ perform({await_end, Node}) ->
     after ?SOON -> [{node(), no_end_of, Node}]
     end.
 
-%% @doc Connects and disconnects so many times; answers the rounds in which that failed.
+%% @doc Connects and disconnects `Count' times. Returns the failed rounds.
 -spec cycle(node(), Count :: non_neg_integer()) -> [term()].
 cycle(Node, Count) ->
     [{Round, Failed} || Round <- lists:seq(1, Count), Failed <- cycle_once(Node)].
@@ -80,7 +81,7 @@ cycle_once(Node) ->
         Failed -> [{node(), Node, Failed}]
     end.
 
-%% @doc A new endpoint, on another port: the old one says goodbye, and with it go all links.
+%% @doc Opens a new endpoint on another port. The old endpoint closes all its links.
 -spec reopen() -> ok.
 reopen() ->
     [_, Host] = string:split(atom_to_list(node()), "@"),

@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc A node that is reached through the relay of examples/relay and in no other way.
+%%% @doc A node that is reachable only through the relay of examples/relay.
 %%%
-%%% A new relay speaks to the node from other ports, as a router does that has forgotten its table of
-%%% translations. So this shows as well that a link follows the address of its peer.
+%%% A restarted relay sends to the node from other ports, like a router that has lost its NAT table. The suite
+%%% therefore also shows that a link follows the address of its peer.
 -module(relay_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,14 +13,14 @@
 -export([all/0, suite/0, init_per_suite/1, end_per_suite/1]).
 -export([
     a_member_is_reached_whose_own_address_is_silent/1,
-    the_node_behind_it_proves_its_own_key/1,
-    nobody_notices_that_it_was_started_again/1
+    the_node_behind_the_relay_proves_its_own_key/1,
+    a_restart_of_the_relay_keeps_the_connection/1
 ]).
 %% On the nodes
--export([count/2, numbers/1, know/2]).
+-export([count/2, numbers/1, put_member/2]).
 
 -define(SOON, 60000).
-%% Nobody gives up while the relay is away, on whatever machine this runs.
+%% The link must survive the relay's restart, even on a slow machine.
 -define(ENV, [{idle_timeout_ms, 60000}, {icmp_hints, false}]).
 
 suite() ->
@@ -29,8 +29,8 @@ suite() ->
 all() ->
     [
         a_member_is_reached_whose_own_address_is_silent,
-        the_node_behind_it_proves_its_own_key,
-        nobody_notices_that_it_was_started_again
+        the_node_behind_the_relay_proves_its_own_key,
+        a_restart_of_the_relay_keeps_the_connection
     ].
 
 init_per_suite(Config) ->
@@ -46,18 +46,18 @@ end_per_suite(Config) ->
     cluster:stop(?config(cluster, Config)),
     stop_relay(?config(relay, Config)).
 
-%% What a member says of itself is true where it is, and of no use from elsewhere.
+%% The address in a member's record may be unreachable from other networks.
 a_member_is_reached_whose_own_address_is_silent(Config) ->
     {A, B} = ?config(nodes, Config),
     {ok, Silent} = gen_udp:open(0, [{ip, {127, 0, 0, 1}}]),
     {ok, Address} = inet:sockname(Silent),
     {ok, Key} = cluster:call(B, barrel_p2p_dist_auth, get_public_key, []),
-    Card = #{key => Key, addresses => [Address], incarnation => 1, status => up},
-    ok = cluster:call(A, ?MODULE, know, [B, Card]),
+    Record = #{key => Key, addresses => [Address], incarnation => 1, status => up},
+    ok = cluster:call(A, ?MODULE, put_member, [B, Record]),
     ok = cluster:connect(A, B),
     ok = gen_udp:close(Silent).
 
-the_node_behind_it_proves_its_own_key(Config) ->
+the_node_behind_the_relay_proves_its_own_key(Config) ->
     {A, B} = ?config(nodes, Config),
     {_, Port} = ?config(relay, Config),
     ?assertEqual(pong, cluster:ping(A, B)),
@@ -65,7 +65,7 @@ the_node_behind_it_proves_its_own_key(Config) ->
     {ok, Key} = cluster:call(B, barrel_p2p_dist_auth, get_public_key, []),
     ?assertEqual({pinned, Key}, cluster:call(A, barrel_p2p_dist_keys, lookup_pin, [B])).
 
-nobody_notices_that_it_was_started_again(Config) ->
+a_restart_of_the_relay_keeps_the_connection(Config) ->
     {A, B} = ?config(nodes, Config),
     Relay = ?config(relay, Config),
     pong = cluster:ping(A, B),
@@ -75,7 +75,7 @@ nobody_notices_that_it_was_started_again(Config) ->
     Sink = cluster:run(B, fun() -> spawn(?MODULE, numbers, [0]) end),
     Source = cluster:run(A, fun() -> spawn(?MODULE, count, [Sink, 1]) end),
     true = cluster:await(B, fun() -> ask(Sink) > 100 end, ?SOON),
-    Relay = start_again(Relay, ?config(node_port, Config)),
+    Relay = restart_relay(Relay, ?config(node_port, Config)),
     Reached = cluster:call(B, erlang, apply, [fun ask/1, [Sink]]),
     true = cluster:await(B, fun() -> ask(Sink) > Reached + 100 end, ?SOON),
     true = cluster:call(A, erlang, exit, [Source, kill]),
@@ -86,12 +86,12 @@ nobody_notices_that_it_was_started_again(Config) ->
 %%% On the nodes
 %%%===================================================================
 
-%% @private The directory, which the application would have.
-know(Node, Card) ->
+%% @private Creates the directory table, as the application would, and stores a record in it.
+put_member(Node, Record) ->
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
         ok = barrel_p2p_directory:create_table(),
-        Caller ! {self(), barrel_p2p_directory:put(Node, Card)},
+        Caller ! {self(), barrel_p2p_directory:put(Node, Record)},
         receive after infinity -> ok end
     end),
     receive
@@ -102,14 +102,14 @@ know(Node, Card) ->
             error(Reason)
     end.
 
-%% @private Sends one number after the other, each when the one before has arrived.
+%% @private Sends consecutive numbers, each after the previous one is acknowledged.
 count(Sink, N) ->
     Sink ! {self(), N},
     receive
         N -> count(Sink, N + 1)
     end.
 
-%% @private Takes them in their order, and no other way.
+%% @private Accepts the numbers only in order.
 numbers(Last) ->
     receive
         {ask, From} ->
@@ -130,22 +130,22 @@ ask(Sink) ->
 %%% The relay
 %%%===================================================================
 
-%% A process of its own has it, because each case runs in another one.
+%% A separate process owns the relay, because each case runs in its own process.
 start_relay(NodePort) ->
     Caller = self(),
     Port = cluster:free_port(),
-    said(spawn(fun() -> hold_relay(Caller, Port, NodePort) end)).
+    await_holder(spawn(fun() -> hold_relay(Caller, Port, NodePort) end)).
 
-%% Another one, at the same port.
-start_again({Holder, Port}, NodePort) ->
+%% Restarts the relay on the same port.
+restart_relay({Holder, Port}, NodePort) ->
     Holder ! {again, self(), Port, NodePort},
-    said(Holder).
+    await_holder(Holder).
 
 stop_relay({Holder, _}) ->
     Holder ! {stop, self()},
-    said(Holder).
+    await_holder(Holder).
 
-said(Holder) ->
+await_holder(Holder) ->
     receive
         {Holder, Port} -> {Holder, Port}
     after ?SOON -> error(no_answer)

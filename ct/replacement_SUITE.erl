@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Nodes that start again without their data, contacts that are no members, members that do not come back.
+%%% Nodes that restart without their data, contacts that are not members, and members that never return.
 -module(replacement_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -18,7 +18,7 @@
     a_refused_contact_is_a_finding_and_its_remedy_works/1
 ]).
 %% On the nodes
--export([findings/0, has_finding/1, knows_nothing_of/1]).
+-export([findings/0, has_finding/1, is_forgotten/1]).
 
 -define(WAIT_MS, 60000).
 -define(FIRST, 'node01@127.0.0.1').
@@ -61,7 +61,7 @@ a_contact_with_a_new_key_is_found_when_the_key_is_accepted(Config) ->
     ?assertEqual([], barrel_p2p_test_cluster:call(Cluster, hd(Others), ?MODULE, findings, [])),
     ok = barrel_p2p_test_cluster:stop(Cluster).
 
-%% As a rolling deployment of containers without volumes.
+%% Like a rolling deployment of containers without volumes.
 all_nodes_are_replaced_without_their_data(Config) ->
     Cluster = start(Config, 4, [{auth_enabled, false}]),
     Nodes = barrel_p2p_test_cluster:nodes(Cluster),
@@ -78,19 +78,19 @@ all_nodes_are_replaced_without_their_data(Config) ->
 a_member_that_is_gone_is_forgotten_on_all_nodes(Config) ->
     Cluster = start(Config, 4, []),
     Nodes = barrel_p2p_test_cluster:nodes(Cluster),
-    {[First | _] = Living, [Gone]} = lists:split(3, Nodes),
+    {[First | _] = Running, [Gone]} = lists:split(3, Nodes),
     ok = barrel_p2p_test_cluster:await_members(Cluster, ?WAIT_MS),
     Forget = fun(Node) ->
         barrel_p2p_test_cluster:call(Cluster, First, barrel_p2p_admin_commands, run, ["forget", [atom_to_binary(Node)], 5000])
     end,
     ?assertMatch({error, _}, Forget(Gone)),
     ?assertMatch({error, _}, Forget(First)),
-    ?assertMatch({error, _}, Forget('nobody@127.0.0.1')),
+    ?assertMatch({error, _}, Forget('absent@127.0.0.1')),
     ok = barrel_p2p_test_cluster:kill_node(Cluster, Gone),
-    ok = barrel_p2p_test_cluster:await_members(Cluster, Living, ?WAIT_MS),
+    ok = barrel_p2p_test_cluster:await_members(Cluster, Running, ?WAIT_MS),
     ?assertMatch({ok, #{forgotten := Gone, pinned := <<_, _/binary>>}}, Forget(Gone)),
-    [await(Cluster, Node, {?MODULE, knows_nothing_of, [Gone]}) || Node <- Living],
-    %% it comes back all the same, with its data
+    [await(Cluster, Node, {?MODULE, is_forgotten, [Gone]}) || Node <- Running],
+    %% a forgotten node that still has its data can return
     ok = barrel_p2p_test_cluster:restart_node(Cluster, Gone),
     ok = barrel_p2p_test_cluster:await_members(Cluster, Nodes, ?WAIT_MS),
     ok = barrel_p2p_test_cluster:stop(Cluster).
@@ -123,7 +123,7 @@ start(Config, N, Env) ->
 env(Env) ->
     Env ++ [{probe_period_ms, 500}, {suspect_timeout_ms, 500}, {shuffle_period, 500}, {contact_retry_ms, 200}].
 
-%% The machine is thrown away.
+%% Simulates the loss of the machine.
 lose_data(Cluster, Node) ->
     ok = barrel_p2p_test_cluster:kill_node(Cluster, Node),
     file:del_dir_r(filename:join([barrel_p2p_test_cluster:dir(Cluster), "data", atom_to_list(Node)])).
@@ -142,8 +142,8 @@ has_finding(Id) ->
     Found = findings(),
     lists:member(Id, Found) orelse Found.
 
-knows_nothing_of(Node) ->
+is_forgotten(Node) ->
     case barrel_p2p_directory:lookup(Node) of
         {error, not_found} -> true;
-        {ok, Card} -> Card
+        {ok, Record} -> Record
     end.

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A state of an application on several nodes, with a merge of its own
-%%% (`replica_example').
+%%% Application state that is replicated with a custom merge (`replica_example').
 -module(replica_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -10,12 +9,12 @@
 
 -export([suite/0, all/0]).
 -export([
-    who_starts_late_gets_a_large_snapshot/1,
+    a_late_node_gets_a_large_snapshot/1,
     a_custom_merge_converges_after_a_partition/1,
-    a_node_that_goes_is_removed_once/1
+    a_departed_node_is_removed_once/1
 ]).
 %% On the nodes
--export([is/2, has_removed/2]).
+-export([has_state/2, has_removed/2]).
 
 -define(WAIT_MS, 60000).
 -define(MIB, 1048576).
@@ -25,28 +24,28 @@ suite() ->
 
 all() ->
     [
-        who_starts_late_gets_a_large_snapshot,
+        a_late_node_gets_a_large_snapshot,
         a_custom_merge_converges_after_a_partition,
-        a_node_that_goes_is_removed_once
+        a_departed_node_is_removed_once
     ].
 
-who_starts_late_gets_a_large_snapshot(Config) ->
+a_late_node_gets_a_large_snapshot(Config) ->
     Cluster = cluster(3, Config),
     [A, B, Late] = barrel_p2p_test_cluster:nodes(Cluster),
-    Begin = maps:from_list([{Key, {Key, rand:bytes(1024)}} || Key <- lists:seq(1, 1024)]),
-    ok = on(Cluster, A, start, [Begin]),
+    Initial = maps:from_list([{Key, {Key, rand:bytes(1024)}} || Key <- lists:seq(1, 1024)]),
+    ok = on(Cluster, A, start, [Initial]),
     ok = on(Cluster, B, start, [#{}]),
-    await(Cluster, B, Begin),
+    await(Cluster, B, Initial),
     ok = barrel_p2p_test_cluster:stop_node(Cluster, A),
     ok = on(Cluster, Late, start, [#{}]),
-    await(Cluster, Late, Begin),
+    await(Cluster, Late, Initial),
     ?assert(on(Cluster, Late, size, []) > ?MIB),
-    %% and then what changes
+    %% later changes arrive too
     ok = on(Cluster, B, set, [new, {1, value}]),
-    await(Cluster, Late, Begin#{new => {1, value}}),
+    await(Cluster, Late, Initial#{new => {1, value}}),
     ok = barrel_p2p_test_cluster:stop(Cluster).
 
-%% Both sides write the same keys; of each the greatest is left, wherever it was written.
+%% Both sides write the same keys. For each key the greatest value wins.
 a_custom_merge_converges_after_a_partition(Config) ->
     Cluster = cluster(4, Config),
     [A, B, C, D] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
@@ -65,7 +64,7 @@ a_custom_merge_converges_after_a_partition(Config) ->
     [await(Cluster, Node, #{common => 7, left => 1, right => 2}) || Node <- Nodes],
     ok = barrel_p2p_test_cluster:stop(Cluster).
 
-a_node_that_goes_is_removed_once(Config) ->
+a_departed_node_is_removed_once(Config) ->
     Cluster = cluster(4, Config),
     [A, B, Killed, Leaver] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
     [ok = on(Cluster, Node, start, [#{}]) || Node <- Nodes],
@@ -73,7 +72,7 @@ a_node_that_goes_is_removed_once(Config) ->
     ok = barrel_p2p_test_cluster:call(Cluster, Leaver, barrel_p2p, leave, []),
     Once = [{Killed, 1}, {Leaver, 1}],
     [ok = barrel_p2p_test_cluster:await(Cluster, Node, {?MODULE, has_removed, [state, Once]}, ?WAIT_MS) || Node <- [A, B]],
-    %% a second removal would have been there before this
+    %% a second removal would have arrived before this write
     ok = on(Cluster, A, set, [mark, 1]),
     [await(Cluster, Node, #{mark => 1}) || Node <- [A, B]],
     [?assertEqual(Once, lists:sort(on(Cluster, Node, removed, []))) || Node <- [A, B]],
@@ -83,7 +82,7 @@ a_node_that_goes_is_removed_once(Config) ->
 %%% Internal
 %%%===================================================================
 
-%% Comparisons are out of the way: what is asked for here must not wait for them.
+%% The anti-entropy period is longer than the case, so the results cannot depend on it.
 cluster(N, Config) ->
     Dir = filename:join(?config(priv_dir, Config), integer_to_list(erlang:unique_integer([positive]))),
     Env = [
@@ -100,9 +99,9 @@ on(Cluster, Node, Function, Args) ->
     barrel_p2p_test_cluster:call(Cluster, Node, replica_example, Function, [state | Args]).
 
 await(Cluster, Node, All) ->
-    ok = barrel_p2p_test_cluster:await(Cluster, Node, {?MODULE, is, [state, All]}, ?WAIT_MS).
+    ok = barrel_p2p_test_cluster:await(Cluster, Node, {?MODULE, has_state, [state, All]}, ?WAIT_MS).
 
-is(Name, All) ->
+has_state(Name, All) ->
     replica_example:all(Name) =:= All.
 
 has_removed(Name, Counts) ->

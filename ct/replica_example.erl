@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A replica with a merge of its own: for each key the greatest number wins, whoever wrote it
-%%% and whenever.
+%%% A replica with a custom merge: for each key the greatest number wins, regardless of writer and time.
 -module(replica_example).
 -behaviour(barrel_p2p_replica).
 
@@ -15,12 +14,12 @@
     replica_merge_custom/2
 ]).
 
-%% @doc Starts the state and its replica; the state begins with this map.
-start(Name, Begin) ->
+%% @doc Starts the replica with `Initial' as its state.
+start(Name, Initial) ->
     Parent = self(),
     _ = spawn(fun() ->
         Name = ets:new(Name, [named_table, public]),
-        true = ets:insert(Name, [{{value, Key}, Value} || {Key, Value} <- maps:to_list(Begin)]),
+        true = ets:insert(Name, [{{value, Key}, Value} || {Key, Value} <- maps:to_list(Initial)]),
         {ok, _} = barrel_p2p_replica:start_link(#{name => Name, callback => ?MODULE}),
         Parent ! {started, Name},
         receive
@@ -31,11 +30,11 @@ start(Name, Begin) ->
         {started, Name} -> ok
     end.
 
-%% @doc As an update: the entry brings a stamp, which this merge has no use for.
+%% @doc Writes through an update. This merge ignores the timestamp of the entry.
 set(Name, Key, Value) ->
     barrel_p2p_replica:broadcast_update(Name, {add, Key, Value}).
 
-%% @doc As a term of its own: what is sent to the others is merged here first.
+%% @doc Writes through a custom term, which is merged locally before it is broadcast.
 raise(Name, Key, Value) ->
     ok = replica_merge_custom(Name, {Key, Value}),
     barrel_p2p_replica:broadcast_custom(Name, {Key, Value}).
@@ -56,10 +55,10 @@ removed(Name) ->
 %%%===================================================================
 
 replica_merge_delta(Name, Delta) ->
-    maps:foreach(fun(Key, {put, Value, _Stamp, _Writer}) -> greatest(Name, Key, Value) end, Delta).
+    maps:foreach(fun(Key, {put, Value, _Stamp, _Writer}) -> keep_greatest(Name, Key, Value) end, Delta).
 
 replica_apply_full_sync(Name, Snapshot) ->
-    maps:foreach(fun(Key, Value) -> greatest(Name, Key, Value) end, Snapshot).
+    maps:foreach(fun(Key, Value) -> keep_greatest(Name, Key, Value) end, Snapshot).
 
 replica_full_sync_snapshot(Name) ->
     case all(Name) of
@@ -72,9 +71,9 @@ replica_remove_node(Name, Node) ->
     ok.
 
 replica_merge_custom(Name, {Key, Value}) ->
-    greatest(Name, Key, Value).
+    keep_greatest(Name, Key, Value).
 
-greatest(Name, Key, Value) ->
+keep_greatest(Name, Key, Value) ->
     case ets:lookup(Name, {value, Key}) of
         [{_, Known}] when Known >= Value -> ok;
         _ -> true = ets:insert(Name, {{value, Key}, Value})

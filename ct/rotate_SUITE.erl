@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% New keys for running nodes, and keys that are not trusted any more.
+%%% Key rotation on running nodes, and keys that are no longer trusted.
 -module(rotate_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,10 +13,10 @@
 -export([
     a_node_changes_its_key_and_stays_a_member/1,
     a_peer_that_was_away_follows_two_changes/1,
-    a_peer_that_was_away_too_long_shows_the_command_that_accepts/1,
-    strict_trust_follows_where_that_is_configured/1,
+    a_peer_that_missed_the_overlap_logs_a_working_command/1,
+    strict_trust_follows_a_rotation_only_if_configured/1,
     a_key_that_is_deleted_or_replaced_loses_its_links/1,
-    strict_trust_ends_links_to_strangers/1,
+    strict_trust_ends_links_to_unpinned_peers/1,
     a_new_certificate_ends_no_link/1,
     the_script_provisions_strict_trust/1
 ]).
@@ -30,10 +30,10 @@ all() ->
     [
         a_node_changes_its_key_and_stays_a_member,
         a_peer_that_was_away_follows_two_changes,
-        a_peer_that_was_away_too_long_shows_the_command_that_accepts,
-        strict_trust_follows_where_that_is_configured,
+        a_peer_that_missed_the_overlap_logs_a_working_command,
+        strict_trust_follows_a_rotation_only_if_configured,
         a_key_that_is_deleted_or_replaced_loses_its_links,
-        strict_trust_ends_links_to_strangers,
+        strict_trust_ends_links_to_unpinned_peers,
         a_new_certificate_ends_no_link,
         the_script_provisions_strict_trust
     ].
@@ -48,7 +48,7 @@ end_per_testcase(_Case, Config) ->
 %%% The identity
 %%%===================================================================
 
-%% B is connected to A, C knows it by the gossip and by an earlier connection.
+%% B has a channel to A. C knows A from the gossip and from an earlier link.
 a_node_changes_its_key_and_stays_a_member(Config) ->
     Cluster = ?config(cluster, Config),
     Nodes = [A, B, C] = [cluster:start(Cluster, Name, #{start_app => true}) || Name <- [a, b, c]],
@@ -56,7 +56,7 @@ a_node_changes_its_key_and_stays_a_member(Config) ->
     [await_members(Node, Nodes) || Node <- Nodes],
     ok = cluster:connect(B, A),
     Registered = cluster:call(A, erlang, whereis, [kernel_sup]),
-    ok = cluster:call(A, barrel_p2p, register_service, [door, Registered, #{}]),
+    ok = cluster:call(A, barrel_p2p, register_service, [service, Registered, #{}]),
     {ok, _} = cluster:call(A, barrel_p2p, new_map, [kept, #{persist => true}]),
     ok = cluster:call(A, barrel_p2p, map_put, [kept, key, before]),
     Old = key(A),
@@ -72,15 +72,15 @@ a_node_changes_its_key_and_stays_a_member(Config) ->
             await_members(Node, Nodes),
             ?assertEqual({Node, {pinned, New}}, {Node, pin(Node, A)}),
             ?assertEqual(pong, cluster:ping(Node, A)),
-            cluster:await(Node, fun() -> {ok, A, Registered} =:= barrel_p2p:whereis_service(door) end, ?WAIT_MS)
+            cluster:await(Node, fun() -> {ok, A, Registered} =:= barrel_p2p:whereis_service(service) end, ?WAIT_MS)
         end
      || Node <- [B, C]
     ],
     await_members(A, Nodes),
     ?assertEqual({ok, before}, cluster:call(A, barrel_p2p, map_get, [kept, key])),
     ok = cluster:call(A, barrel_p2p, map_put, [kept, key, behind]),
-    %% nobody had a doubt
-    ?assertEqual([], [Said || Node <- Nodes, Said <- complaints(Node)]).
+    %% no node logged a warning or an error
+    ?assertEqual([], [Warning || Node <- Nodes, Warning <- warnings(Node)]).
 
 %% The second change is made while the node is down, as in a planned restart.
 a_peer_that_was_away_follows_two_changes(Config) ->
@@ -97,7 +97,7 @@ a_peer_that_was_away_follows_two_changes(Config) ->
     ?assertEqual(pong, cluster:ping(B, A)),
     ?assertEqual({pinned, New}, pin(B, A)).
 
-a_peer_that_was_away_too_long_shows_the_command_that_accepts(Config) ->
+a_peer_that_missed_the_overlap_logs_a_working_command(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{env => [{rotation_overlap_ms, 1}]}) || Name <- [a, b]],
     ok = cluster:connect(A, B),
@@ -106,13 +106,13 @@ a_peer_that_was_away_too_long_shows_the_command_that_accepts(Config) ->
     connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),
     ?assertEqual([pang, pang], [cluster:ping(B, A), cluster:ping(A, B)]),
     Cause = refusal(B, <<"changed_key">>),
-    ?assertNotEqual(nomatch, string:find(Cause, print(Old))),
+    ?assertNotEqual(nomatch, string:find(Cause, fingerprint(Old))),
     {match, [Command]} = re:run(Cause, "barrel_p2p_dist_keys:.*>>\\)\\)", [{capture, first, list}]),
     ok = cluster:run(B, fun evaluate/1, [Command ++ "."]),
     ?assertEqual({pinned, New}, pin(B, A)),
     ?assertEqual(pong, cluster:ping(B, A)).
 
-strict_trust_follows_where_that_is_configured(Config) ->
+strict_trust_follows_a_rotation_only_if_configured(Config) ->
     Cluster = ?config(cluster, Config),
     A = cluster:start(Cluster, a, #{}),
     Strict = fun(Follows) -> #{env => [{auth_trust_mode, strict}, {strict_follows_rotation, Follows}]} end,
@@ -135,7 +135,7 @@ a_key_that_is_deleted_or_replaced_loses_its_links(Config) ->
     ok = cluster:call(A, barrel_p2p_dist_keys, delete_key, [B]),
     connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
     connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),
-    %% under tofu the next contact is a first one
+    %% under tofu the next connection pins the key again
     ?assertEqual(pong, cluster:ping(A, B)),
     ok = cluster:call(A, barrel_p2p_dist_keys, store_key, [B, key(C)]),
     connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
@@ -145,7 +145,7 @@ a_key_that_is_deleted_or_replaced_loses_its_links(Config) ->
     ?assertEqual([C], cluster:call(A, erlang, nodes, [])),
     ?assertEqual([], [Event || {nodedown, _, _} = Event <- cluster:events(C)]).
 
-strict_trust_ends_links_to_strangers(Config) ->
+strict_trust_ends_links_to_unpinned_peers(Config) ->
     Cluster = ?config(cluster, Config),
     Nodes = [A, B] = [cluster:start(Cluster, Name, #{start_app => true}) || Name <- [a, b]],
     Client = cluster:start(Cluster, remsh, #{dynamic => true}),
@@ -153,7 +153,7 @@ strict_trust_ends_links_to_strangers(Config) ->
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     [await_members(Node, Nodes) || Node <- Nodes],
     ok = cluster:connect(A, B),
-    %% the pin of B counts as placed; nobody has placed the key of the client
+    %% the pin of B stays trusted; the client's key was never provisioned
     ok = cluster:call(A, barrel_p2p_dist_keys, set_trust_mode, [strict]),
     connection_closed = cluster:await_nodedown(Client, A, ?WAIT_MS),
     true = cluster:await(A, {erlang, '=:=', [[B], {erlang, nodes, [connected]}]}, ?WAIT_MS),
@@ -199,15 +199,15 @@ the_script_provisions_strict_trust(Config) ->
     Provision = fun(Names) ->
         Nodes = [Name ++ "@127.0.0.1" || Name <- Names],
         Env = [{"ERL_LIBS", filename:dirname(code:lib_dir(barrel_p2p))}],
-        {0, Said} = elsewhere:command(["sh", Script, filename:join(cluster:dir(Cluster), "data") | Nodes], Env),
-        Said
+        {0, Output} = elsewhere:command(["sh", Script, filename:join(cluster:dir(Cluster), "data") | Nodes], Env),
+        Output
     end,
-    Said = Provision(["a", "b"]),
+    Output = Provision(["a", "b"]),
     Opts = #{longnames => true, env => [{auth_trust_mode, strict}]},
     [A, B] = [cluster:start(Cluster, Name, Opts) || Name <- [a, b]],
     ?assertEqual(pong, cluster:ping(A, B)),
-    ?assertNotEqual(nomatch, string:find(Said, print(key(A)))),
-    %% one more, while the others run
+    ?assertNotEqual(nomatch, string:find(Output, fingerprint(key(A)))),
+    %% add a node while the others run
     _ = Provision(["a", "b", "c"]),
     C = cluster:start(Cluster, c, Opts),
     ?assertEqual([pong, pong], [cluster:ping(C, A), cluster:ping(B, C)]).
@@ -229,7 +229,7 @@ pin(On, Of) ->
 keys(Cluster, Node) ->
     filename:join([cluster:dir(Cluster), "data", atom_to_list(Node), "keys"]).
 
-print(Key) ->
+fingerprint(Key) ->
     string:lowercase(binary_to_list(binary:encode_hex(crypto:hash(sha256, Key)))).
 
 await_members(Node, Members) ->
@@ -248,7 +248,7 @@ evaluate(Command) ->
     {value, Value, _} = erl_eval:exprs(Expressions, []),
     Value.
 
-%% Why a node refused a peer.
+%% Returns the cause that `Node' logged for a refusal with this code.
 refusal(Node, Code) ->
     Refused = fun
         (#{msg := {report, #{what := <<"a peer was refused">>, fields := #{<<"code">> := C}}}}) -> C =:= Code;
@@ -257,8 +257,8 @@ refusal(Node, Code) ->
     #{msg := {report, #{fields := #{<<"cause">> := Cause}}}} = cluster:await_log(Node, Refused, ?WAIT_MS),
     unicode:characters_to_list(Cause).
 
-%% What a node warned of, but that another one has a new key.
-complaints(Node) ->
+%% Returns the warnings and errors of a node, except the notice of a key rotation.
+warnings(Node) ->
     [
         {Node, Report}
      || #{level := Level, msg := {report, #{what := What} = Report}} <- cluster:logs(Node),

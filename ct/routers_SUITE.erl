@@ -13,9 +13,9 @@
 -export([
     a_router_that_rejects_packets_ends_no_link/1,
     a_host_that_rejects_packets_for_a_second_ends_no_link/1,
-    a_filter_of_the_own_host_ends_no_link/1,
+    a_local_packet_filter_ends_no_link/1,
     a_node_that_moves_to_another_network_keeps_its_channel/1,
-    a_killed_node_is_noticed_by_the_answers_of_its_host/1,
+    a_killed_node_is_noticed_by_icmp_from_its_host/1,
     a_machine_behind_a_translated_address_can_be_replaced/1,
     the_record_of_a_node_follows_its_network/1
 ]).
@@ -31,14 +31,14 @@ all() ->
     [
         a_router_that_rejects_packets_ends_no_link,
         a_host_that_rejects_packets_for_a_second_ends_no_link,
-        a_filter_of_the_own_host_ends_no_link,
+        a_local_packet_filter_ends_no_link,
         a_node_that_moves_to_another_network_keeps_its_channel,
-        a_killed_node_is_noticed_by_the_answers_of_its_host,
+        a_killed_node_is_noticed_by_icmp_from_its_host,
         a_machine_behind_a_translated_address_can_be_replaced,
         the_record_of_a_node_follows_its_network
     ].
 
-%% Without root each case is skipped, not the suite: skipped cases are counted.
+%% Without root each case is skipped instead of the suite, so that the skips are counted.
 init_per_suite(Config) ->
     Config.
 
@@ -55,8 +55,8 @@ init_per_testcase(_Case, Config) ->
             [{machines, Machines} | Config];
         false ->
             {skip, "needs nft"};
-        {error, Said} ->
-            {skip, Said}
+        {error, Output} ->
+            {skip, Output}
     end.
 
 end_per_testcase(_Case, Config) ->
@@ -66,29 +66,29 @@ end_per_testcase(_Case, Config) ->
 %%% Rejected packets
 %%%===================================================================
 
-%% As long as a link may be silent. TCP does not mind either.
+%% Packets are rejected for less than the idle timeout. TCP survives this too.
 a_router_that_rejects_packets_ends_no_link(Config) ->
-    rejected(Config, router, "forward", 3).
+    assert_call_survives_rejects(Config, router, "forward", 3).
 
-%% Its rules are loaded anew.
+%% As during a reload of the firewall rules.
 a_host_that_rejects_packets_for_a_second_ends_no_link(Config) ->
-    rejected(Config, b, "input", 1).
+    assert_call_survives_rejects(Config, b, "input", 1).
 
 %% The kernel answers each send with EPERM.
-a_filter_of_the_own_host_ends_no_link(Config) ->
-    rejected(Config, a, "output", 3).
+a_local_packet_filter_ends_no_link(Config) ->
+    assert_call_survives_rejects(Config, a, "output", 3).
 
-%% A call that is under way when packets begin to be rejected is answered.
-rejected(Config, Machine, Hook, Seconds) ->
+%% A call that is pending while packets are rejected is answered.
+assert_call_survives_rejects(Config, Machine, Hook, Seconds) ->
     Machines = ?config(machines, Config),
     with_nodes(Config, fun(A, {_, NodeB}) ->
-        ok = reject_none(Machines, Machine, Hook),
+        ok = install_reject_rule(Machines, Machine, Hook),
         Self = self(),
         Caller = spawn_link(fun() ->
             Self ! {self(), elsewhere:call(A, ?MODULE, work, [NodeB, 1000 * (Seconds + 1)])}
         end),
         true = elsewhere:call(A, net_kernel, connect_node, [NodeB]),
-        %% the kernel ends this in time, however busy the machine is
+        %% the kernel expires the element on time, even on a loaded machine
         ok = netns:rules(Machines, Machine, io_lib:format("add element inet filter rejected { 17 timeout ~bs }", [Seconds])),
         receive
             {Caller, Answer} -> ?assertEqual(worked, Answer)
@@ -96,8 +96,8 @@ rejected(Config, Machine, Hook, Seconds) ->
         end
     end).
 
-%% UDP is rejected while the set has its number.
-reject_none(Machines, Machine, Hook) ->
+%% Installs a rule that rejects the protocols in the set `assert_call_survives_rejects', which starts empty.
+install_reject_rule(Machines, Machine, Hook) ->
     lists:foreach(
         fun(Command) -> ok = netns:rules(Machines, Machine, Command) end,
         [
@@ -119,7 +119,7 @@ work(Node, Ms) ->
         ?WAIT_MS
     ).
 
-a_killed_node_is_noticed_by_the_answers_of_its_host(Config) ->
+a_killed_node_is_noticed_by_icmp_from_its_host(Config) ->
     with_nodes(Config, fun(A, {_, NodeB} = B) ->
         elsewhere:watch(A, NodeB),
         Pid = elsewhere:call(B, os, getpid, []),
@@ -136,8 +136,8 @@ a_killed_node_is_noticed_by_the_answers_of_its_host(Config) ->
 %%% Translated addresses
 %%%===================================================================
 
-%% The router passes what comes for its own address on to b, and after that to another machine. It remembers where
-%% datagrams from the port of a went, as long as more of them come, and b is silent.
+%% The router forwards its own address first to b, then to another machine. Its connection tracking keeps sending
+%% datagrams from the port of a to the silent b, for as long as they keep arriving.
 a_machine_behind_a_translated_address_can_be_replaced(Config) ->
     Machines = ?config(machines, Config),
     {ok, Others} = netns:create([c]),
@@ -153,7 +153,7 @@ a_machine_behind_a_translated_address_can_be_replaced(Config) ->
 replace(Config, Machines) ->
     Name = "b@10.91.1.1",
     Node = list_to_atom(Name),
-    %% each dial waits for two fifths of this
+    %% each dial waits for two fifths of this timeout
     A = netns:start_node(Config, Machines, a, "a@10.91.1.2", ["-barrel_p2p", "auth_handshake_timeout", "2500"]),
     try
         ok = translate(Machines, "10.91.2.2"),
@@ -206,7 +206,7 @@ a_node_that_moves_to_another_network_keeps_its_channel(Config) ->
         ?assertEqual(Before, Channel())
     end).
 
-%% It starts before there is any network. Then come bridges of containers, and after them the cable to the others.
+%% The node starts without a network. Container bridges appear first, then the cable to the other nodes.
 the_record_of_a_node_follows_its_network(Config) ->
     {ok, Others} = netns:create([late]),
     Machines = maps:merge(?config(machines, Config), Others),

@@ -3,8 +3,8 @@
 %%%
 %%% @doc Services between real nodes.
 %%%
-%%% On each node a process collects what subscribers are told. An await takes the first event
-%%% of a kind that was not taken before, and a case that asks for "once" looks at what is left.
+%%% On each node a process collects the service events. An await consumes the first matching event. To check that an
+%%% event came only once, a case asserts that no event is left.
 -module(services_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,28 +13,27 @@
 
 -export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
 -export([
-    each_node_is_told_once/1,
-    the_death_of_a_process_is_told_everywhere/1,
-    a_killed_node_hides_and_a_restarted_one_brings_nothing_back/1,
-    who_leaves_takes_its_services_along/1,
-    two_nodes_give_one_name/1,
-    names_of_behaviours_reach_across_nodes/1,
+    each_node_gets_each_event_once/1,
+    the_exit_of_a_process_is_reported_on_all_nodes/1,
+    services_of_a_killed_node_go_down_and_stay_gone/1,
+    services_of_a_node_that_leaves_go_down/1,
+    two_nodes_register_the_same_name/1,
+    via_names_work_across_nodes/1,
     any_term_is_a_name_everywhere/1,
     names_beyond_the_budget_of_atoms_stay_hidden/1,
     a_thousand_registrations_at_once/1,
-    a_name_that_still_travels_is_waited_for/1,
-    a_node_that_gets_another_name_tells_all_again/1,
-    a_name_taken_back_between_two_gossips_is_gone/1,
-    a_name_is_not_forgotten_with_its_dead_holder/1,
+    retries_wait_for_a_registration_in_transit/1,
+    a_renamed_node_registers_its_services_again/1,
+    an_unregistration_during_a_gossip_restart_takes_effect/1,
+    an_expiring_exit_note_does_not_remove_a_new_registration/1,
     a_broadcast_comes_to_each_subscriber_once/1
 ]).
 %% On the nodes
--export([collect/1, holder/2, knows_services/1, init/1, handle_call/3, handle_cast/2]).
+-export([collect/1, register_new_server/2, has_service_count/1, init/1, handle_call/3, handle_cast/2]).
 
-%% An event has so long to come. A machine with everything else on it needs many times what
-%% a quiet one needs.
+%% Deadline for an event; generous for a loaded machine.
 -define(WAIT_MS, 30000).
-%% A killed node: idle timeout, suspicion, a second, and three probes when no neighbour saw it.
+%% Time to detect a killed node: idle timeout, suspicion, a second, and three probes if no neighbour saw it.
 -define(DEATH_MS, 90000).
 
 suite() ->
@@ -42,19 +41,19 @@ suite() ->
 
 all() ->
     [
-        each_node_is_told_once,
-        the_death_of_a_process_is_told_everywhere,
-        a_killed_node_hides_and_a_restarted_one_brings_nothing_back,
-        who_leaves_takes_its_services_along,
-        two_nodes_give_one_name,
-        names_of_behaviours_reach_across_nodes,
+        each_node_gets_each_event_once,
+        the_exit_of_a_process_is_reported_on_all_nodes,
+        services_of_a_killed_node_go_down_and_stay_gone,
+        services_of_a_node_that_leaves_go_down,
+        two_nodes_register_the_same_name,
+        via_names_work_across_nodes,
         any_term_is_a_name_everywhere,
         names_beyond_the_budget_of_atoms_stay_hidden,
         a_thousand_registrations_at_once,
-        a_name_that_still_travels_is_waited_for,
-        a_node_that_gets_another_name_tells_all_again,
-        a_name_taken_back_between_two_gossips_is_gone,
-        a_name_is_not_forgotten_with_its_dead_holder,
+        retries_wait_for_a_registration_in_transit,
+        a_renamed_node_registers_its_services_again,
+        an_unregistration_during_a_gossip_restart_takes_effect,
+        an_expiring_exit_note_does_not_remove_a_new_registration,
         a_broadcast_comes_to_each_subscriber_once
     ].
 
@@ -68,9 +67,9 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-each_node_is_told_once(Config) ->
+each_node_gets_each_event_once(Config) ->
     [A | _] = Nodes = start(Config, [a, b, c]),
-    Pid = hold(A, name, #{v => 1}),
+    Pid = start_service(A, name, #{v => 1}),
     [await(N, {service_registered, name, A}) || N <- Nodes],
     [?assertEqual({ok, [entry(name, Pid, #{v => 1})]}, cluster:call(N, barrel_p2p, lookup, [name])) || N <- Nodes],
     ok = cluster:call(A, barrel_p2p, update_service, [name, #{v => 2}]),
@@ -79,28 +78,28 @@ each_node_is_told_once(Config) ->
     ok = cluster:call(A, barrel_p2p, unregister_service, [name]),
     [await(N, {service_unregistered, name, A}) || N <- Nodes],
     [?assertEqual([], cluster:call(N, barrel_p2p, list_services, [])) || N <- Nodes],
-    [?assertEqual([], left(N)) || N <- Nodes].
+    [?assertEqual([], unconsumed_events(N)) || N <- Nodes].
 
-the_death_of_a_process_is_told_everywhere(Config) ->
+the_exit_of_a_process_is_reported_on_all_nodes(Config) ->
     [A, B, C] = Nodes = start(Config, [a, b, c]),
-    [Mine, Other] = [hold(A, Name, #{}) || Name <- [killed, failed]],
+    [Mine, Other] = [start_service(A, Name, #{}) || Name <- [killed, failed]],
     [await(N, {service_registered, Name, A}) || N <- Nodes, Name <- [killed, failed]],
     true = cluster:call(A, erlang, exit, [Mine, kill]),
     true = cluster:call(A, erlang, exit, [Other, {bad, thing}]),
-    %% the node itself knows the reason
+    %% only the local node sees an arbitrary exit reason
     [await(N, {service_down, killed, A, killed}) || N <- Nodes],
     await(A, {service_down, failed, A, {bad, thing}}),
     [await(N, {service_down, failed, A, died}) || N <- [B, C]],
-    %% a name that is given again is new
-    _ = hold(A, failed, #{}),
+    %% registering the name again is a new registration
+    _ = start_service(A, failed, #{}),
     [await(N, {service_registered, failed, A}) || N <- Nodes],
-    [?assertEqual([], left(N)) || N <- Nodes].
+    [?assertEqual([], unconsumed_events(N)) || N <- Nodes].
 
-a_killed_node_hides_and_a_restarted_one_brings_nothing_back(Config) ->
+services_of_a_killed_node_go_down_and_stay_gone(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B, C] = Nodes = start(Config, [a, b, c]),
     Old = [{old, N} || N <- lists:seq(1, 20)],
-    _ = [hold(B, Name, #{}) || Name <- Old],
+    _ = [start_service(B, Name, #{}) || Name <- Old],
     [await(N, {service_registered, Name, B}) || N <- Nodes, Name <- Old],
     cluster:kill(B),
     [await(N, {service_down, Name, B, noconnection}, ?DEATH_MS) || N <- [A, C], Name <- Old],
@@ -108,24 +107,24 @@ a_killed_node_hides_and_a_restarted_one_brings_nothing_back(Config) ->
     [?assertEqual({error, not_found}, cluster:call(N, barrel_p2p, whereis_service, [hd(Old)])) || N <- [A, C]],
     B = cluster:restart(Cluster, B),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
-    _ = hold(B, new, #{}),
+    _ = start_service(B, new, #{}),
     [await(N, {service_registered, new, B}) || N <- [A, C]],
     [?assertEqual([new], cluster:call(N, barrel_p2p, list_services, [])) || N <- Nodes],
-    [?assertEqual([], left(N)) || N <- [A, C]].
+    [?assertEqual([], unconsumed_events(N)) || N <- [A, C]].
 
-who_leaves_takes_its_services_along(Config) ->
+services_of_a_node_that_leaves_go_down(Config) ->
     [A, B, C] = start(Config, [a, b, c]),
-    Pid = hold(B, name, #{}),
+    Pid = start_service(B, name, #{}),
     [await(N, {service_registered, name, B}) || N <- [A, B, C]],
     ok = cluster:call(B, barrel_p2p, leave, []),
     [await(N, {service_down, name, B, left}) || N <- [A, C]],
     ?assertEqual([Pid], cluster:call(B, barrel_p2p_services, pids, [name])),
-    [?assertEqual([], left(N)) || N <- [A, B, C]].
+    [?assertEqual([], unconsumed_events(N)) || N <- [A, B, C]].
 
-two_nodes_give_one_name(Config) ->
+two_nodes_register_the_same_name(Config) ->
     [A, B, C] = Nodes = start(Config, [a, b, c]),
-    OfA = hold(A, name, #{from => a}),
-    OfB = hold(B, name, #{from => b}),
+    OfA = start_service(A, name, #{from => a}),
+    OfB = start_service(B, name, #{from => b}),
     [await(N, {service_registered, name, Of}) || N <- Nodes, Of <- [A, B]],
     ?assertEqual({ok, OfA}, cluster:call(A, barrel_p2p, whereis_service, [name])),
     ?assertEqual({ok, OfB}, cluster:call(B, barrel_p2p, whereis_service, [name])),
@@ -134,7 +133,7 @@ two_nodes_give_one_name(Config) ->
         lists:sort([entry(name, OfA, #{from => a}), entry(name, OfB, #{from => b})]), lists:sort(Entries)
     ),
     ?assertEqual({error, not_found}, cluster:call(C, barrel_p2p, lookup_local, [name])),
-    %% both are chosen in the end
+    %% both are chosen eventually
     Random = cluster:run(C, fun() ->
         lists:usort([barrel_p2p:whereis_service(name, #{strategy => random}) || _ <- lists:seq(1, 200)])
     end),
@@ -145,17 +144,17 @@ two_nodes_give_one_name(Config) ->
     [await(N, {service_unregistered, name, A}) || N <- Nodes],
     [?assertEqual([OfB], cluster:call(N, barrel_p2p_services, pids, [name])) || N <- Nodes].
 
-names_of_behaviours_reach_across_nodes(Config) ->
+via_names_work_across_nodes(Config) ->
     [A, B] = Nodes = start(Config, [a, b]),
     {ok, Server} = cluster:call(A, gen_server, start, [{via, barrel_p2p, {server, 1}}, ?MODULE, [], []]),
     [await(N, {service_registered, {server, 1}, A}) || N <- Nodes],
     ?assertEqual(Server, cluster:call(B, barrel_p2p, whereis_name, [{server, 1}])),
     ?assertEqual({A, Server}, cluster:call(B, gen_server, call, [{via, barrel_p2p, {server, 1}}, who, ?WAIT_MS])),
     ?assertEqual(Server, cluster:call(B, barrel_p2p, send, [{server, 1}, ignored])),
-    %% a behaviour does not start beside one that it sees
+    %% a behaviour does not start if the name is visible on another node
     Started = cluster:call(B, gen_server, start, [{via, barrel_p2p, {server, 1}}, ?MODULE, [], []]),
     ?assertEqual({error, {already_started, Server}}, Started),
-    %% another node may give the name too, and calls its own process
+    %% a second node may register the name too; each node calls its own process
     {ok, Own} = cluster:call(B, gen_server, start, [?MODULE, [], []]),
     ?assertEqual(yes, cluster:call(B, barrel_p2p, register_name, [{server, 1}, Own])),
     ?assertEqual({B, Own}, cluster:call(B, gen_server, call, [{via, barrel_p2p, {server, 1}}, who, ?WAIT_MS])),
@@ -172,7 +171,7 @@ any_term_is_a_name_everywhere(Config) ->
             binary_to_atom(<<"an atom that only ", (atom_to_binary(node()))/binary, " has">>, utf8)
         ]
     end),
-    Pids = [hold(A, Name, #{name => Name}) || Name <- Names],
+    Pids = [start_service(A, Name, #{name => Name}) || Name <- Names],
     [await(B, {service_registered, Name, A}) || Name <- Names],
     [
         begin
@@ -190,14 +189,14 @@ names_beyond_the_budget_of_atoms_stay_hidden(Config) ->
     B = start_node(Cluster, b, #{env => [{max_remote_atoms, 5}]}),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     Texts = [iolist_to_binary(["service_of_a_", integer_to_list(N)]) || N <- lists:seq(1, 8)],
-    [hold(A, binary_to_atom(Text, utf8), #{}) || Text <- Texts],
+    [start_service(A, binary_to_atom(Text, utf8), #{}) || Text <- Texts],
     %% this one needs no atom
-    _ = hold(A, <<"no atom">>, #{}),
-    true = cluster:await(B, {?MODULE, knows_services, [9]}, ?WAIT_MS),
+    _ = start_service(A, <<"no atom">>, #{}),
+    true = cluster:await(B, {?MODULE, has_service_count, [9]}, ?WAIT_MS),
     ?assertEqual(6, length(cluster:call(B, barrel_p2p, list_services, []))),
     ?assertMatch(#{hidden := 3, refused := 0}, cluster:call(B, barrel_p2p_services, stats, [])),
-    _ = cluster:await_log(B, fun(#{msg := Msg}) -> says(Msg, "exceed max_remote_atoms") end, ?WAIT_MS),
-    %% one of the names becomes an atom there
+    _ = cluster:await_log(B, fun(#{msg := Msg}) -> report_contains(Msg, "exceed max_remote_atoms") end, ?WAIT_MS),
+    %% a lookup creates the atom of one hidden name
     [Text | _] = Texts -- [atom_to_binary(N, utf8) || N <- cluster:call(B, barrel_p2p, list_services, []), is_atom(N)],
     Name = binary_to_atom(Text, utf8),
     ?assertMatch({ok, A, _}, cluster:call(B, barrel_p2p, whereis_service, [Name, #{retries => 20}])),
@@ -224,20 +223,20 @@ a_thousand_registrations_at_once(Config) ->
     ?assertEqual(Names, cluster:call(A, barrel_p2p, list_services, [])),
     [await(B, {service_registered, Name, A}) || Name <- Names],
     ?assertEqual(Names, cluster:call(B, barrel_p2p, list_services, [])),
-    ?assertEqual([], left(B)).
+    ?assertEqual([], unconsumed_events(B)).
 
-a_name_that_still_travels_is_waited_for(Config) ->
+retries_wait_for_a_registration_in_transit(Config) ->
     [A, B] = start(Config, [a, b]),
-    Pid = hold(A, name, #{}),
+    Pid = start_service(A, name, #{}),
     ?assertEqual({ok, A, Pid}, cluster:call(B, barrel_p2p, whereis_service, [name, #{retries => 60}])).
 
-%% The endpoint goes and comes: another incarnation, and pids with another name of the node.
-a_node_that_gets_another_name_tells_all_again(Config) ->
+%% Starting the distribution opens a new endpoint: the incarnation and the node name in the pids change.
+a_renamed_node_registers_its_services_again(Config) ->
     Cluster = ?config(cluster, Config),
     [A] = start(Config, [a]),
     Ref = start_node(Cluster, b, #{nameless => true}),
     Names = [{service, N} || N <- lists:seq(1, 50)],
-    _ = [hold(Ref, Name, #{}) || Name <- Names],
+    _ = [start_service(Ref, Name, #{}) || Name <- Names],
     {ok, _} = cluster:call(Ref, net_kernel, start, [[b, shortnames]]),
     B = cluster:call(Ref, erlang, node, []),
     ok = cluster:call(Ref, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
@@ -246,8 +245,8 @@ a_node_that_gets_another_name_tells_all_again(Config) ->
     ?assertEqual(B, node(Pid)),
     ?assertEqual({B, Pid}, cluster:call(A, gen_server, call, [Pid, who, ?WAIT_MS])).
 
-%% The gossip that knew of it is gone before it hears that.
-a_name_taken_back_between_two_gossips_is_gone(Config) ->
+%% The gossip node that held the registration is replaced before it handles the unregistration.
+an_unregistration_during_a_gossip_restart_takes_effect(Config) ->
     [A] = start(Config, [a]),
     cluster:run(A, fun() ->
         ok = barrel_p2p:register_service(mine),
@@ -262,21 +261,21 @@ a_name_taken_back_between_two_gossips_is_gone(Config) ->
         ?assertEqual({error, not_found}, barrel_p2p:lookup(mine))
     end).
 
-%% Its successor comes in the moment when the obituary is to be removed.
-a_name_is_not_forgotten_with_its_dead_holder(Config) ->
+%% A new holder registers just when the exit note of the old one expires.
+an_expiring_exit_note_does_not_remove_a_new_registration(Config) ->
     [A] = start(Config, [a]),
-    Holder = hold(A, mine, #{}),
+    Holder = start_service(A, mine, #{}),
     true = cluster:call(A, erlang, exit, [Holder, kill]),
     await(A, {service_down, mine, A, killed}),
     cluster:run(A, fun() ->
         ok = sys:suspend(barrel_p2p_gossip),
         Register = gen_server:send_request(barrel_p2p_registry, {register, mine, self(), #{}}),
-        %% the number of the obituary: it was the second write
+        %% the exit note was the second write
         barrel_p2p_registry ! {forget_dead, mine, 2},
         _ = sys:get_state(barrel_p2p_registry),
         ok = sys:resume(barrel_p2p_gossip),
         {reply, ok} = gen_server:receive_response(Register, ?WAIT_MS),
-        %% behind whatever was asked of the gossip
+        %% returns after the gossip process has handled all earlier requests
         ok = barrel_p2p:register_service(other),
         ?assertEqual({ok, self()}, barrel_p2p_registry:lookup_local(mine))
     end).
@@ -289,7 +288,7 @@ a_broadcast_comes_to_each_subscriber_once(Config) ->
     [[await(N, {tag, Number}) || Number <- lists:seq(1, 100)] || N <- Nodes],
     ok = cluster:call(B, barrel_p2p_plumtree, broadcast, [last, x]),
     [await(N, {last, x}) || N <- Nodes],
-    [?assertEqual([], left(N)) || N <- Nodes],
+    [?assertEqual([], unconsumed_events(N)) || N <- Nodes],
     #{gossip_sent := Sent, broadcasts := Broadcasts} = cluster:call(A, barrel_p2p_plumtree, get_stats, []),
     ?assert(Broadcasts >= 101),
     ?assert(Sent >= 101),
@@ -302,9 +301,9 @@ a_broadcast_comes_to_each_subscriber_once(Config) ->
 
 start(Config, Names) ->
     Cluster = ?config(cluster, Config),
-    [First | Rest] = cluster:at_once([fun() -> start_node(Cluster, Name, #{}) end || Name <- Names]),
+    [First | Rest] = cluster:parallel([fun() -> start_node(Cluster, Name, #{}) end || Name <- Names]),
     [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Rest],
-    %% a broadcast is for who is a member when it is sent
+    %% a broadcast reaches only the nodes that are members when it is sent
     [
         true = cluster:await(Node, {erlang, '=:=', [length(Names), {erlang, length, [{barrel_p2p, members, []}]}]}, ?WAIT_MS)
      || Node <- [First | Rest]
@@ -316,11 +315,11 @@ start_node(Cluster, Name, Options) ->
     ok = cluster:call(Node, ?MODULE, collect, [start]),
     Node.
 
-%% A process on that node with that name.
-hold(Node, Name, Meta) ->
-    cluster:call(Node, ?MODULE, holder, [Name, Meta]).
+%% Starts a process on `Node' and registers it under `Name'.
+start_service(Node, Name, Meta) ->
+    cluster:call(Node, ?MODULE, register_new_server, [Name, Meta]).
 
-holder(Name, Meta) ->
+register_new_server(Name, Meta) ->
     {ok, Pid} = gen_server:start(?MODULE, [], []),
     ok = barrel_p2p:register_service(Name, Pid, Meta),
     Pid.
@@ -328,9 +327,9 @@ holder(Name, Meta) ->
 entry(Name, Pid, Meta) ->
     #service_entry{name = Name, pid = Pid, node = node(Pid), meta = Meta}.
 
-says({report, Report}, Text) ->
+report_contains({report, Report}, Text) ->
     nomatch =/= string:find(lists:flatten(io_lib:format("~p", [Report])), Text);
-says(_, _) ->
+report_contains(_, _) ->
     false.
 
 await(Node, Event) ->
@@ -339,10 +338,10 @@ await(Node, Event) ->
 await(Node, Event, Ms) ->
     case cluster:call(Node, ?MODULE, collect, [{take, Event, Ms}], Ms + ?WAIT_MS) of
         ok -> ok;
-        {late, Seen} -> error({not_told, Node, Event, Seen})
+        {late, Seen} -> error({missing_event, Node, Event, Seen})
     end.
 
-left(Node) ->
+unconsumed_events(Node) ->
     cluster:call(Node, ?MODULE, collect, [left]).
 
 whereis_collector(Node) ->
@@ -352,8 +351,8 @@ whereis_collector(Node) ->
 %%% On the nodes
 %%%===================================================================
 
-%% So many have arrived, shown or not.
-knows_services(Count) ->
+%% Whether `Count' services have arrived, visible or hidden.
+has_service_count(Count) ->
     #{names := Shown, hidden := Hidden} = barrel_p2p_services:stats(),
     Shown + Hidden =:= Count.
 
@@ -363,7 +362,7 @@ collect(start) ->
         true = register(?MODULE, self()),
         ok = barrel_p2p:subscribe_services(),
         Caller ! {self(), subscribed},
-        collected([], [])
+        collector_loop([], [])
     end),
     receive
         {Pid, subscribed} -> ok
@@ -379,46 +378,46 @@ collect(Question) ->
             error(Reason)
     end.
 
-%% Events wait for an await, oldest first, or an await for them.
-collected(Events, Waiting) ->
+%% `Events' are the unconsumed events, oldest first. `Waiting' are the pending awaits.
+collector_loop(Events, Waiting) ->
     receive
         {barrel_p2p_service_event, Event} ->
-            came(Event, Events, Waiting);
+            handle_event(Event, Events, Waiting);
         {plumtree_broadcast, Message} ->
-            came(Message, Events, Waiting);
+            handle_event(Message, Events, Waiting);
         {{take, Event, Ms}, From, Ref} ->
-            %% names that compare equal are different names
+            %% exact comparison: 1 and 1.0 are different names
             case lists:splitwith(fun(Other) -> Other =/= Event end, Events) of
                 {Before, [_ | After]} ->
                     From ! {Ref, ok},
-                    collected(Before ++ After, Waiting);
+                    collector_loop(Before ++ After, Waiting);
                 {_, []} ->
                     _ = erlang:send_after(Ms, self(), {late, Ref}),
-                    collected(Events, [{Event, From, Ref} | Waiting])
+                    collector_loop(Events, [{Event, From, Ref} | Waiting])
             end;
         {left, From, Ref} ->
             From ! {Ref, Events},
-            collected(Events, Waiting);
+            collector_loop(Events, Waiting);
         {late, Ref} ->
             case lists:keytake(Ref, 3, Waiting) of
                 {value, {_, From, Ref}, Still} ->
                     From ! {Ref, {late, Events}},
-                    collected(Events, Still);
+                    collector_loop(Events, Still);
                 false ->
-                    collected(Events, Waiting)
+                    collector_loop(Events, Waiting)
             end
     end.
 
-came(Event, Events, Waiting) ->
+handle_event(Event, Events, Waiting) ->
     case lists:partition(fun({Awaited, _, _}) -> Awaited =:= Event end, Waiting) of
         {[{_, From, Ref} | More], Others} ->
             From ! {Ref, ok},
-            collected(Events, More ++ Others);
+            collector_loop(Events, More ++ Others);
         {[], _} ->
-            collected(Events ++ [Event], Waiting)
+            collector_loop(Events ++ [Event], Waiting)
     end.
 
-%% gen_server: what has a name
+%% gen_server: the registered process
 
 init([]) ->
     {ok, []}.

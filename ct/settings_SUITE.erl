@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Settings that come after the VM has booted, as from `iex -S mix', `config/runtime.exs' and `rebar3 shell --config':
-%%% distribution is up, `application:set_env' follows, then the application starts.
+%%% Settings that are made after the VM has booted, as by `iex -S mix', `config/runtime.exs' and `rebar3 shell
+%%% --config': the distribution is up, then `application:set_env' is called, then the application starts.
 -module(settings_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,14 +14,14 @@
 -export([
     late_settings_are_in_effect_when_the_application_has_started/1,
     nodes_with_a_late_discovery_directory_find_each_other/1,
-    strict_that_comes_late_forgets_first_contacts_and_closes_their_links/1,
+    late_strict_trust_drops_first_use_pins_and_their_links/1,
     a_late_key_directory_is_used_though_a_node_is_connected/1,
     a_late_secret_closes_links_that_the_cookie_has_proven/1,
     while_a_node_is_connected_other_settings_wait/1,
     a_late_port_that_is_taken_is_a_warning/1,
     a_late_key_directory_that_cannot_be_used_stops_the_start/1,
     a_change_while_the_application_runs_is_a_finding/1,
-    a_tool_that_knows_the_secret_prints_its_answer_alone/1,
+    a_tool_that_knows_the_secret_prints_only_its_result/1,
     a_secret_is_changed_node_by_node/1,
     white_space_around_a_secret_does_not_count/1
 ]).
@@ -35,14 +35,14 @@ all() ->
     [
         late_settings_are_in_effect_when_the_application_has_started,
         nodes_with_a_late_discovery_directory_find_each_other,
-        strict_that_comes_late_forgets_first_contacts_and_closes_their_links,
+        late_strict_trust_drops_first_use_pins_and_their_links,
         a_late_key_directory_is_used_though_a_node_is_connected,
         a_late_secret_closes_links_that_the_cookie_has_proven,
         while_a_node_is_connected_other_settings_wait,
         a_late_port_that_is_taken_is_a_warning,
         a_late_key_directory_that_cannot_be_used_stops_the_start,
         a_change_while_the_application_runs_is_a_finding,
-        a_tool_that_knows_the_secret_prints_its_answer_alone,
+        a_tool_that_knows_the_secret_prints_only_its_result,
         a_secret_is_changed_node_by_node,
         white_space_around_a_secret_does_not_count
     ].
@@ -110,25 +110,25 @@ nodes_with_a_late_discovery_directory_find_each_other(Config) ->
 %%% Trust
 %%%===================================================================
 
-strict_that_comes_late_forgets_first_contacts_and_closes_their_links(Config) ->
+late_strict_trust_drops_first_use_pins_and_their_links(Config) ->
     Cluster = ?config(cluster, Config),
-    [A, Placed, Stranger] = [cluster:start(Cluster, Name, #{}) || Name <- [a, placed, stranger]],
-    {ok, Key} = cluster:call(Placed, barrel_p2p_endpoint, key, []),
-    %% by an operator, before the node boots
+    [A, Provisioned, Unprovisioned] = [cluster:start(Cluster, Name, #{}) || Name <- [a, provisioned, unprovisioned]],
+    {ok, Key} = cluster:call(Provisioned, barrel_p2p_endpoint, key, []),
+    %% provisioned by an operator before the node boots
     ok = cluster:stop(A, init_stop),
     Trusted = filename:join([cluster:dir(Cluster), "data", atom_to_list(A), "keys", "trusted"]),
     ok = filelib:ensure_dir(filename:join(Trusted, "x")),
-    ok = file:write_file(filename:join(Trusted, atom_to_list(Placed) ++ ".pub"), Key),
+    ok = file:write_file(filename:join(Trusted, atom_to_list(Provisioned) ++ ".pub"), Key),
     A = cluster:restart(Cluster, A),
-    [ok = cluster:connect(A, Node) || Node <- [Placed, Stranger]],
+    [ok = cluster:connect(A, Node) || Node <- [Provisioned, Unprovisioned]],
     ok = configure(A, [{auth_trust_mode, strict}]),
     ok = start_app(A),
-    _ = cluster:await_nodedown(A, Stranger, ?WAIT_MS),
-    ?assertEqual([Placed], cluster:call(A, erlang, nodes, [])),
-    ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Stranger])),
-    ?assertEqual({ok, Key}, cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Placed])),
-    ?assertEqual(pang, cluster:ping(A, Stranger)),
-    ?assertEqual(pang, cluster:ping(Stranger, A)),
+    _ = cluster:await_nodedown(A, Unprovisioned, ?WAIT_MS),
+    ?assertEqual([Provisioned], cluster:call(A, erlang, nodes, [])),
+    ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Unprovisioned])),
+    ?assertEqual({ok, Key}, cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Provisioned])),
+    ?assertEqual(pang, cluster:ping(A, Unprovisioned)),
+    ?assertEqual(pang, cluster:ping(Unprovisioned, A)),
     ?assertEqual([], findings(A)).
 
 a_late_key_directory_is_used_though_a_node_is_connected(Config) ->
@@ -155,7 +155,7 @@ a_late_secret_closes_links_that_the_cookie_has_proven(Config) ->
     ?assertEqual(pang, cluster:ping(B, A)),
     ok = configure(B, Secret),
     ?assertEqual(pong, cluster:ping(B, A)),
-    %% the links of now have proven it
+    %% a link that has proven the secret survives the next application start
     ok = cluster:call(A, application, stop, [barrel_p2p]),
     ok = start_app(A),
     ?assertEqual([B], cluster:call(A, erlang, nodes, [])).
@@ -174,7 +174,7 @@ while_a_node_is_connected_other_settings_wait(Config) ->
     ok = start_app(A),
     ?assertEqual([B], cluster:call(A, erlang, nodes, [])),
     ?assertEqual({ok, Old}, cluster:call(A, barrel_p2p_dist, listen_port, [])),
-    Warned = cluster:says(["not in effect", "listen_port", "idle_timeout_ms", "barrel_p2p_endpoint:renew()"]),
+    Warned = cluster:has_text(["not in effect", "listen_port", "idle_timeout_ms", "barrel_p2p_endpoint:renew()"]),
     ?assertMatch(#{level := warning}, cluster:await_log(A, Warned, ?WAIT_MS)),
     ?assertMatch(
         [
@@ -206,7 +206,7 @@ a_late_port_that_is_taken_is_a_warning(Config) ->
     ok = configure(A, [{listen_port, Taken}, {idle_timeout_ms, 9000}]),
     ok = start_app(A),
     ?assertEqual({ok, Old}, cluster:call(A, barrel_p2p_dist, listen_port, [])),
-    ?assertMatch(#{level := warning}, cluster:await_log(A, cluster:says(["not in effect", integer_to_list(Taken)]), ?WAIT_MS)),
+    ?assertMatch(#{level := warning}, cluster:await_log(A, cluster:has_text(["not in effect", integer_to_list(Taken)]), ?WAIT_MS)),
     ?assertMatch([#{details := #{settings := [#{key := listen_port, configured := Taken}]}}], findings(A)),
     ok = gen_udp:close(Socket),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
@@ -220,11 +220,11 @@ a_late_key_directory_that_cannot_be_used_stops_the_start(Config) ->
     ok = file:write_file(File, <<"no directory">>),
     ok = configure(A, [{auth_key_dir, File}]),
     ?assertMatch({error, {barrel_p2p, {{settings, _}, _}}}, cluster:call(A, application, ensure_all_started, [barrel_p2p])),
-    ?assertMatch(#{level := error}, cluster:await_log(A, cluster:says(["does not start", File]), ?WAIT_MS)),
+    ?assertMatch(#{level := error}, cluster:await_log(A, cluster:has_text(["does not start", File]), ?WAIT_MS)),
     ?assertEqual({error, closed}, cluster:call(A, barrel_p2p_endpoint, handle, [])),
     Keys = directory(Cluster, "keys"),
     ok = configure(A, [{auth_key_dir, Keys}]),
-    %% opening is tried again and again
+    %% the endpoint keeps trying to open
     {ok, _} = cluster:await(A, {barrel_p2p_endpoint, key, []}, ?WAIT_MS),
     ok = start_app(A),
     ?assertEqual(file:read_file(filename:join(Keys, "node.pub")), cluster:call(A, barrel_p2p_endpoint, key, [])).
@@ -242,7 +242,7 @@ a_change_while_the_application_runs_is_a_finding(Config) ->
     ),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     ?assertMatch([#{details := #{settings := [#{key := admin_socket}]}}], findings(A)),
-    %% the trust store outlives the endpoint while anything refers to it
+    %% the trust store may outlive the endpoint, and must still get the new limit
     ok = configure(A, [{max_pins, 78}]),
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     ?assertMatch({ok, #{max_pins := 78}}, cluster:call(A, barrel_p2p_dist_keys, counts, [])),
@@ -257,7 +257,7 @@ a_change_while_the_application_runs_is_a_finding(Config) ->
 %%%===================================================================
 
 %% `bin/app rpc' of an Elixir release, with the flags of docs/operations.md. Elixir has a lower log level.
-a_tool_that_knows_the_secret_prints_its_answer_alone(Config) ->
+a_tool_that_knows_the_secret_prints_only_its_result(Config) ->
     Cluster = ?config(cluster, Config),
     Secret = <<"the secret of this cluster">>,
     A = cluster:start(Cluster, a, #{start_app => true, env => [{cluster_secret, Secret}]}),
@@ -268,12 +268,12 @@ a_tool_that_knows_the_secret_prints_its_answer_alone(Config) ->
     ),
     Tool = #{hidden => true, listen => false, args => ["-config", File, "-eval", lists:flatten(Call)]},
     ?assertEqual({0, atom_to_list(A)}, cluster:boot_fails(Cluster, tool, Tool)),
-    %% it has left nothing
+    %% the tool left no pin and no directory
     ?assertEqual([], cluster:call(A, barrel_p2p_dist_keys, list_trusted, [])),
     ?assertNot(lists:member("tool", [hd(string:lexemes(Dir, "@")) || Dir <- list_dir(filename:join(cluster:dir(Cluster), "data"))])).
 
-%% The three steps of docs/configuration.md, from one secret to another and from the cookie to a secret. Nodes of
-%% neighbouring steps are in one cluster.
+%% The three steps of docs/configuration.md, from one secret to another and from the cookie to a secret. Nodes at
+%% adjacent steps can connect.
 a_secret_is_changed_node_by_node(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
@@ -282,11 +282,11 @@ a_secret_is_changed_node_by_node(Config) ->
         fun({Old, OldAccepted}) ->
             Steps = [{Old, []}, {Old, [New]}, {New, [OldAccepted]}, {New, []}],
             _ = [
-                ?assertEqual({Before, After, pong}, {Before, After, meet(One, Before, Other, After)})
+                ?assertEqual({Before, After, pong}, {Before, After, ping_with_secrets(One, Before, Other, After)})
              || {Before, After} <- lists:zip(lists:droplast(Steps), tl(Steps)),
                 {One, Other} <- [{A, B}, {B, A}]
             ],
-            ?assertEqual(pang, meet(A, hd(Steps), B, lists:last(Steps)))
+            ?assertEqual(pang, ping_with_secrets(A, hd(Steps), B, lists:last(Steps)))
         end,
         [{"the old secret of this cluster", <<"the old secret of this cluster">>}, {undefined, cookie}]
     ).
@@ -296,10 +296,10 @@ white_space_around_a_secret_does_not_count(Config) ->
     [A, B] = [cluster:start(Cluster, Name, #{}) || Name <- [a, b]],
     Plain = {<<"a secret that was read from a file">>, []},
     Spaced = {<<" \ta secret that was read from a file\r\n">>, []},
-    ?assertEqual([pong, pong, pong], [meet(A, One, B, Two) || {One, Two} <- [{Plain, Spaced}, {Spaced, Plain}, {Spaced, Spaced}]]).
+    ?assertEqual([pong, pong, pong], [ping_with_secrets(A, One, B, Two) || {One, Two} <- [{Plain, Spaced}, {Spaced, Plain}, {Spaced, Spaced}]]).
 
-%% The first node dials the second one, over a new link.
-meet(One, OneSecrets, Other, OtherSecrets) ->
+%% Configures the secrets of both nodes, and pings over a new link.
+ping_with_secrets(One, OneSecrets, Other, OtherSecrets) ->
     _ = [
         begin
             ok = configure(Node, [{cluster_secret, Secret}, {accepted_secrets, Accepted}]),

@@ -1,10 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Streams of applications between real nodes, which have no distribution channel.
+%%% @doc Application streams between real nodes that have no distribution channel.
 %%%
-%%% What belongs to one process of a node, owning a stream and hearing of it, is done by an
-%%% actor: a process there that does what the case tells it.
+%%% A stream belongs to one process, which receives its events. The cases use an actor for this: a process on the node
+%%% that runs the funs it is sent.
 -module(streams_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -14,24 +14,24 @@
 -export([
     a_question_is_answered_without_a_channel/1,
     a_passive_reader_takes_what_it_asks_for/1,
-    an_active_mode_says_how_much_is_told/1,
+    the_active_mode_limits_the_number_of_messages/1,
     a_hand_over_keeps_the_order/1,
-    a_reader_that_stands_still_stops_its_writer_and_nobody_else/1,
-    what_cannot_be_opened_says_why/1,
-    a_reset_tells_its_code/1,
+    a_stalled_reader_blocks_only_its_writer/1,
+    a_failed_open_reports_its_cause/1,
+    a_reset_delivers_its_code/1,
     a_stream_ends_with_its_owner/1,
-    what_nobody_read_is_not_reported_as_done/1,
+    unread_data_is_not_reported_as_delivered/1,
     a_thousand_streams_at_once/1,
-    streams_that_always_write_all_get_on/1,
-    a_peer_that_always_writes_stops_no_other/1,
-    a_channel_that_nobody_reads_stops_no_stream/1,
+    busy_streams_all_make_progress/1,
+    a_busy_peer_blocks_no_other_peer/1,
+    an_unread_channel_blocks_no_stream/1,
     an_acceptor_outlives_the_process_and_the_endpoint/1,
     a_node_that_dies_ends_its_streams/1
 ]).
 %% On the nodes
 -export([start_actor/0, ask/2, next/1]).
 
-%% An event that must come; how long it takes is not what is tested.
+%% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 60000).
 -define(TAG, <<"test">>).
 
@@ -41,23 +41,23 @@ suite() ->
 all() ->
     [{group, pair}].
 
-%% One pair of nodes for all; the last cases do it harm.
+%% All cases share one pair of nodes. The last cases are destructive.
 groups() ->
     [
         {pair, [], [
             a_question_is_answered_without_a_channel,
             a_passive_reader_takes_what_it_asks_for,
-            an_active_mode_says_how_much_is_told,
+            the_active_mode_limits_the_number_of_messages,
             a_hand_over_keeps_the_order,
-            a_reader_that_stands_still_stops_its_writer_and_nobody_else,
-            what_cannot_be_opened_says_why,
-            a_reset_tells_its_code,
+            a_stalled_reader_blocks_only_its_writer,
+            a_failed_open_reports_its_cause,
+            a_reset_delivers_its_code,
             a_stream_ends_with_its_owner,
-        what_nobody_read_is_not_reported_as_done,
+        unread_data_is_not_reported_as_delivered,
             a_thousand_streams_at_once,
-            streams_that_always_write_all_get_on,
-            a_peer_that_always_writes_stops_no_other,
-            a_channel_that_nobody_reads_stops_no_stream,
+            busy_streams_all_make_progress,
+            a_busy_peer_blocks_no_other_peer,
+            an_unread_channel_blocks_no_stream,
             an_acceptor_outlives_the_process_and_the_endpoint,
             a_node_that_dies_ends_its_streams
         ]}
@@ -65,7 +65,7 @@ groups() ->
 
 init_per_group(pair, Config) ->
     Cluster = cluster:new(Config),
-    [A, B] = cluster:at_once([fun() -> cluster:start(Cluster, Name, #{start_app => true}) end || Name <- [a, b]]),
+    [A, B] = cluster:parallel([fun() -> cluster:start(Cluster, Name, #{start_app => true}) end || Name <- [a, b]]),
     [{cluster, Cluster}, {nodes, {A, B}} | Config].
 
 end_per_group(pair, Config) ->
@@ -86,7 +86,7 @@ a_question_is_answered_without_a_channel(Config) ->
     ?assertEqual([{data, <<"answer">>}, fin, {closed, normal}], [element(2, next_event(Asker)) || _ <- [1, 2, 3]]),
     ?assertEqual({Other, {closed, normal}}, next_event(Answerer)),
     [?assertEqual([], cluster:call(N, erlang, nodes, [connected])) || N <- [A, B]],
-    [none_is_left(N) || N <- [A, B]].
+    [await_no_streams(N) || N <- [A, B]].
 
 a_passive_reader_takes_what_it_asks_for(Config) ->
     {{_, Writer}, {B, Reader}} = pair(Config, #{active => false}),
@@ -96,7 +96,7 @@ a_passive_reader_takes_what_it_asks_for(Config) ->
     ?assertEqual({error, timeout}, Recv(0, 0)),
     ok = in(Writer, fun() -> barrel_p2p_streams:send(Stream, <<"123456789">>) end),
     ?assertEqual({ok, <<"1234">>}, Recv(4, ?SOON)),
-    %% what was not enough is still there
+    %% after a timeout the partial data is still buffered
     ?assertEqual({error, timeout}, Recv(6, 1)),
     ?assertEqual({ok, <<"56789">>}, Recv(5, ?SOON)),
     %% more than any window
@@ -110,13 +110,13 @@ a_passive_reader_takes_what_it_asks_for(Config) ->
     ?assertEqual({error, closed}, Recv(0, ?SOON)),
     ?assertEqual({error, enomem}, Recv(16#4000001, 0)).
 
-an_active_mode_says_how_much_is_told(Config) ->
+the_active_mode_limits_the_number_of_messages(Config) ->
     {{_, Writer}, {B, Reader}} = pair(Config, #{active => once}),
     Stream = open(Writer, B),
     {Other, _} = next_event(Reader),
     Send = fun(Byte) ->
         ok = in(Writer, fun() -> barrel_p2p_streams:send(Stream, [Byte]) end),
-        %% one message each: what has arrived is told together
+        %% wait for each byte, because buffered bytes are delivered in one message
         cluster:await(B, fun() ->
             #{received_bytes := Received} = barrel_p2p_streams:info(Other),
             Received > Byte
@@ -164,11 +164,11 @@ a_hand_over_keeps_the_order(Config) ->
         First,
         lists:seq(1, 10)
     ),
-    Numbers = in(Last, fun() -> hand_on(Other, 1000) end),
+    Numbers = in(Last, fun() -> hand_over(Other, 1000) end),
     ?assert(Numbers =:= << <<N:32>> || N <- lists:seq(1, Count) >>),
     ?assertEqual(none, in(First, fun() -> next(0) end)).
 
-a_reader_that_stands_still_stops_its_writer_and_nobody_else(Config) ->
+a_stalled_reader_blocks_only_its_writer(Config) ->
     {{A, Writer}, {B, Reader}} = pair(Config, #{active => false}),
     Stream = open(Writer, B),
     {Other, _} = next_event(Reader),
@@ -182,7 +182,7 @@ a_reader_that_stands_still_stops_its_writer_and_nobody_else(Config) ->
     Sent = in(Writer, fun() -> Fill(0) end),
     Waiting = 65536,
     true = cluster:await(B, fun() -> Waiting =:= maps:get(waiting, barrel_p2p_streams:info(Other)) end, ?SOON),
-    %% nothing more is taken once so much waits
+    %% the writer blocks once the reader's window and its own queue are full
     ?assert(Sent =< Waiting + cluster:call(A, barrel_p2p_config, get, [pull_budget]) + byte_size(Piece)),
     ?assertMatch(#{queued := Queued} when Queued + Waiting =:= Sent, cluster:call(A, barrel_p2p_streams, info, [Stream])),
     %% another stream of the same link, and a channel
@@ -193,18 +193,18 @@ a_reader_that_stands_still_stops_its_writer_and_nobody_else(Config) ->
     ?assertEqual(ok, Read(Beside, 10_000_000)),
     ?assertEqual(pong, cluster:ping(A, B)),
     true = cluster:call(A, erlang, disconnect_node, [B]),
-    %% it reads on, and everything comes
+    %% the reader resumes and gets all data
     ?assertEqual(ok, Read(Other, Sent)).
 
-what_cannot_be_opened_says_why(Config) ->
+a_failed_open_reports_its_cause(Config) ->
     {{A, Opener}, {B, Acceptor}} = pair(Config, #{}),
     Open = fun(Tag, Node) -> in(Opener, fun() -> barrel_p2p_streams:open(Tag, Node) end) end,
-    ?assertEqual({error, no_acceptor}, Open(<<"nobody">>, B)),
+    ?assertEqual({error, no_acceptor}, Open(<<"unregistered">>, B)),
     ?assertEqual({error, bad_tag}, Open(<<"barrel_p2p:gossip">>, B)),
     ?assertEqual({error, bad_tag}, Open(<<>>, B)),
     ?assertEqual({error, {connect, self}}, Open(?TAG, A)),
     ?assertEqual({error, {connect, bad_name}}, Open(?TAG, b)),
-    ?assertMatch({error, {connect, _}}, Open(?TAG, nobody@nowhere)),
+    ?assertMatch({error, {connect, _}}, Open(?TAG, absent@nowhere)),
     {_, Pid} = Acceptor,
     Register = fun(Tag, By) -> cluster:call(B, barrel_p2p_streams, register_acceptor, [Tag, By]) end,
     {_, Another} = actor(B),
@@ -220,7 +220,7 @@ what_cannot_be_opened_says_why(Config) ->
     cluster:await(B, {erlang, '=:=', [[], {barrel_p2p_streams, list_acceptors, []}]}, ?SOON),
     ?assertEqual({error, no_acceptor}, Open(?TAG, B)).
 
-a_reset_tells_its_code(Config) ->
+a_reset_delivers_its_code(Config) ->
     {{_, Opener}, {B, Acceptor}} = pair(Config, #{}),
     Stream = open(Opener, B),
     {Other, _} = next_event(Acceptor),
@@ -237,7 +237,7 @@ a_stream_ends_with_its_owner(Config) ->
     true = cluster:call(A, erlang, exit, [Pid, kill]),
     ?assertEqual([{data, <<"last words">>}, fin, {closed, normal}], [element(2, next_event(Acceptor)) || _ <- [1, 2, 3]]).
 
-what_nobody_read_is_not_reported_as_done(Config) ->
+unread_data_is_not_reported_as_delivered(Config) ->
     {{_, Writer}, {B, {_, Pid} = Reader}} = pair(Config, #{active => false}),
     Stream = open(Writer, B),
     _ = next_event(Reader),
@@ -263,10 +263,10 @@ a_thousand_streams_at_once(Config) ->
         lists:sort(Answers)
     ),
     ok = in(Opener, fun() -> lists:foreach(fun barrel_p2p_streams:close/1, Streams) end),
-    [none_is_left(N) || N <- [A, B]].
+    [await_no_streams(N) || N <- [A, B]].
 
-%% Each of eight writers has always more to send. All get on, and a channel beside them does.
-streams_that_always_write_all_get_on(Config) ->
+%% Eight writers send continuously. All make progress, and so does a channel on the same link.
+busy_streams_all_make_progress(Config) ->
     {{A, Writer}, {B, Reader}} = pair(Config, #{}),
     Piece = binary:copy(<<7>>, 100_000),
     Write = fun Write(Stream) ->
@@ -291,8 +291,8 @@ streams_that_always_write_all_get_on(Config) ->
     true = cluster:call(A, erlang, disconnect_node, [B]),
     ok = in(Writer, fun() -> lists:foreach(fun barrel_p2p_streams:close/1, Streams) end).
 
-%% While one peer fills its link with eight streams, another one talks with the same node.
-a_peer_that_always_writes_stops_no_other(Config) ->
+%% While one peer saturates its link with eight streams, another peer exchanges messages with the same node.
+a_busy_peer_blocks_no_other_peer(Config) ->
     {{_, Writer}, {B, Reader}} = pair(Config, #{}),
     C = cluster:start(?config(cluster, Config), c, #{start_app => true}),
     {_, Echo} = Answerer = actor(B),
@@ -322,19 +322,19 @@ a_peer_that_always_writes_stops_no_other(Config) ->
             lists:seq(1, 1000)
         )
     end,
-    %% both go on
+    %% both make progress
     await(fun() -> ok = in(Asker, Talk), Received() > Before + 10_000_000 end, ?SOON),
     [true = cluster:call(N, erlang, exit, [Pid, kill]) || {N, Pid} <- [Writer, Reader, Answerer]],
     ok = cluster:stop(C, halt).
 
-a_channel_that_nobody_reads_stops_no_stream(Config) ->
+an_unread_channel_blocks_no_stream(Config) ->
     {{A, Writer}, {B, Reader}} = pair(Config, #{active => false}),
     pong = cluster:ping(A, B),
     {Holder, Inputs} = cluster:stop_reading(B),
     ?assertMatch([_], Inputs),
     Piece = binary:copy(<<7>>, 1_000_000),
-    %% the channel is full long before the stream has brought everything
-    Sender = in(Writer, fun() -> spawn(fun Send() -> {nobody, B} ! Piece, Send() end) end),
+    %% the channel is full long before the stream is complete
+    Sender = in(Writer, fun() -> spawn(fun Send() -> {unregistered, B} ! Piece, Send() end) end),
     Stream = open(Writer, B),
     {Other, _} = next_event(Reader),
     Count = 300,
@@ -381,11 +381,11 @@ a_node_that_dies_ends_its_streams(Config) ->
 %%% Actors
 %%%===================================================================
 
-%% An actor on each node; that of the second one accepts. Nothing is left of the case before.
+%% Cleans up after the previous case and starts an actor on each node. The second one is the acceptor.
 pair(Config, Options) ->
     {A, B} = ?config(nodes, Config),
     [cluster:run(N, fun() -> [exit(Owner, kill) || #{owner := Owner} <- barrel_p2p_streams:list()] end) || N <- [A, B]],
-    [none_is_left(N) || N <- [A, B]],
+    [await_no_streams(N) || N <- [A, B]],
     {_, Pid} = Acceptor = actor(B),
     Others = cluster:call(B, barrel_p2p_streams, list_acceptors, []),
     [ok = cluster:call(B, barrel_p2p_streams, unregister_acceptor, [Tag]) || {Tag, _} <- Others],
@@ -405,7 +405,7 @@ in({Node, Pid}, Fun) ->
 next_event(Actor) ->
     in(Actor, fun() -> next(?SOON) end).
 
-none_is_left(Node) ->
+await_no_streams(Node) ->
     true = cluster:await(Node, {erlang, '=:=', [[], {barrel_p2p_streams, list, []}]}, ?SOON).
 
 await(Condition, Ms) ->
@@ -419,7 +419,7 @@ await(Condition, Ms) ->
 start_actor() ->
     spawn(fun() -> act([]) end).
 
-%% It keeps what it answered: a stream that nobody on its node knows is no stream any more.
+%% Keeps all results, because a stream closes when its handle is garbage collected.
 act(Answers) ->
     receive
         {in, From, Ref, Fun} ->
@@ -428,14 +428,14 @@ act(Answers) ->
             act([Answer | Answers])
     end.
 
-%% The last one takes everything.
-hand_on(Stream, 0) ->
-    everything(Stream, []);
-hand_on(Stream, Times) ->
+%% Passes the stream through `Times' processes. The last one reads all data.
+hand_over(Stream, 0) ->
+    read_all(Stream, []);
+hand_over(Stream, Times) ->
     Former = self(),
     Next = spawn_link(fun() ->
         receive
-            {Former, yours} -> Former ! {self(), hand_on(Stream, Times - 1)}
+            {Former, yours} -> Former ! {self(), hand_over(Stream, Times - 1)}
         end
     end),
     ok = barrel_p2p_streams:controlling_process(Stream, Next),
@@ -444,7 +444,7 @@ hand_on(Stream, Times) ->
         {Next, Answer} -> Answer
     end.
 
-%% @private Has an actor do something.
+%% @private Runs `Fun' in an actor.
 ask(Pid, Fun) ->
     Ref = erlang:monitor(process, Pid),
     Pid ! {in, self(), Ref, Fun},
@@ -463,9 +463,9 @@ next(Ms) ->
     after Ms -> none
     end.
 
-everything(Stream, Read) ->
+read_all(Stream, Read) ->
     case next(?SOON) of
-        {Stream, {data, Data}} -> everything(Stream, [Read, Data]);
+        {Stream, {data, Data}} -> read_all(Stream, [Read, Data]);
         {Stream, fin} -> iolist_to_binary(Read)
     end.
 

@@ -1,11 +1,12 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% What only tests need of Rust: the library with the feature `faults', which fails on purpose
-%%% or speaks as another version would (`native/barrel_quic/src/util/faults.rs'), and the attacker. No
-%%% shipped library has that feature. Both are built by one command, as the Rust tests are,
-%%% which have built most of it already: with an example among what is built, cargo chooses
-%%% the features of all dependencies as for tests.
+%%% Builds the Rust artefacts that only tests need: the attacker, and the library with the feature `faults', which
+%%% injects failures or imitates another version (`native/barrel_quic/src/util/faults.rs'). Shipped libraries do not
+%%% have that feature.
+%%%
+%%% One cargo command builds both. Because it includes an example, cargo selects the same dependency features as for
+%%% the Rust tests and reuses their build.
 -module(test_build).
 
 -include_lib("common_test/include/ct.hrl").
@@ -15,19 +16,19 @@
 %% @doc For init_per_suite: the library, built unless BARREL_P2P_NIF_FAULTS names one.
 -spec init(Config :: list()) -> list() | {skip, string()}.
 init(Config) ->
-    part(library, "BARREL_P2P_NIF_FAULTS", "libbarrel_p2p_nif.so", Config).
+    add_artefact(library, "BARREL_P2P_NIF_FAULTS", "libbarrel_p2p_nif.so", Config).
 
-%% @doc The same for the attacker, and BARREL_P2P_ATTACKER.
+%% @doc Like {@link init/1}, for the attacker and BARREL_P2P_ATTACKER.
 -spec attacker(Config :: list()) -> list() | {skip, string()}.
 attacker(Config) ->
-    part(attacker, "BARREL_P2P_ATTACKER", "examples/attack", Config).
+    add_artefact(attacker, "BARREL_P2P_ATTACKER", "examples/attack", Config).
 
 %% @doc The environment of a node with this library and these variables.
 -spec env([{string(), string()}], Config :: list()) -> [{string(), string()}].
 env(Variables, Config) ->
     [{"BARREL_P2P_NIF", ?config(library, Config)} | Variables].
 
-part(Key, Variable, File, Config) ->
+add_artefact(Key, Variable, File, Config) ->
     case os:getenv(Variable) of
         false ->
             case build() of

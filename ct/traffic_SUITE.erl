@@ -44,7 +44,7 @@
     a_stopped_peer_suspends_senders_and_loses_nothing/1,
     small_messages_get_through_beside_bulk/1
 ]).
-%% Coming and going
+%% Connecting and disconnecting
 -export([
     first_messages_open_the_connection_and_all_arrive/1,
     last_messages_arrive_before_the_end/1
@@ -52,12 +52,12 @@
 %% gen_server, on the nodes
 -export([init/1, handle_call/3, handle_cast/2]).
 %% Entry points of remote processes
--export([echo/0, wait/0, add/2, fail/1, sleeper/1, say/2]).
+-export([echo/0, wait/0, add/2, fail/1, sleeper/1, print_and_read/2]).
 
-%% An event that must come; how long it takes is not what is tested.
+%% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 60000).
-%% What the whole way from a sender to an input that does not read may hold: the design's
-%% bound of 16 MiB, which the windows and budgets of the defaults add up to less than.
+%% The design's limit for the bytes between a sender and a receiver that does not read. The default windows and budgets
+%% add up to less.
 -define(IN_FLIGHT, 16 * 1024 * 1024).
 
 suite() ->
@@ -125,7 +125,7 @@ pair(Config, Opts) ->
     C = ?config(cluster, Config),
     [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
     ok = cluster:connect(A, B),
-    ok = cluster:introduced(A, B),
+    ok = cluster:await_rpc_hello(A, B),
     {A, B}.
 
 %%%===================================================================
@@ -155,7 +155,7 @@ terms_of_every_kind_arrive_equal(Config) ->
     {A, B} = pair(Config),
     Bad = cluster:run(A, fun() ->
         Echo = spawn_link(B, ?MODULE, echo, []),
-        [{Kind, ask(Echo, {say, Term})} || {Kind, Term} <- terms(Echo), ask(Echo, {say, Term}) =/= Term]
+        [{Kind, ask(Echo, {echo, Term})} || {Kind, Term} <- terms(Echo), ask(Echo, {echo, Term}) =/= Term]
     end),
     ?assertEqual([], Bad).
 
@@ -188,7 +188,7 @@ terms(Remote) ->
 closure(Held) ->
     fun(X) -> {Held, X} end.
 
-%% The cache of a channel has 2048 places. Each atom says in its name what it must be.
+%% The atom cache of a channel has 2048 entries. Each atom's name contains the number sent with it.
 more_atoms_than_the_cache_holds_keep_their_names(Config) ->
     {A, B} = pair(Config),
     Senders = 20,
@@ -230,7 +230,7 @@ two_hundred_pairs_talk_at_once(Config) ->
                     begin
                         Bytes = crypto:strong_rand_bytes((P * 37 + R * 131) rem 5000),
                         Term = {P, R, Bytes},
-                        Term = ask(Echo, {say, Term})
+                        Term = ask(Echo, {echo, Term})
                     end
                  || R <- lists:seq(1, Rounds)
                 ],
@@ -247,31 +247,31 @@ names_and_aliases_are_addresses(Config) ->
     cluster:run(A, fun() ->
         Echo = spawn_link(B, ?MODULE, echo, []),
         true = ask(Echo, {register, echo}),
-        here = ask({echo, B}, {say, here}),
-        %% to a name that nobody has: gone without a trace
-        {nobody_at_all, B} ! lost,
-        here = ask({echo, B}, {say, here}),
-        %% an answer through an alias comes once, with `reply'
+        here = ask({echo, B}, {echo, here}),
+        %% a message to an unregistered name is dropped
+        {unregistered, B} ! lost,
+        here = ask({echo, B}, {echo, here}),
+        %% an alias with `reply' accepts only one message
         Once = alias([reply]),
-        Echo ! {ask, {Once, 1}, {say, first}},
-        Echo ! {ask, {Once, 2}, {say, second}},
-        here = ask(Echo, {say, here}),
+        Echo ! {ask, {Once, 1}, {echo, first}},
+        Echo ! {ask, {Once, 2}, {echo, second}},
+        here = ask(Echo, {echo, here}),
         {1, first} = receive_one(),
         nothing = receive_none(),
         %% a cancelled alias takes no message
         Cancelled = alias(),
         true = unalias(Cancelled),
-        Echo ! {ask, {Cancelled, 3}, {say, third}},
-        here = ask(Echo, {say, here}),
+        Echo ! {ask, {Cancelled, 3}, {echo, third}},
+        here = ask(Echo, {echo, here}),
         nothing = receive_none(),
         %% a monitor that is an alias as well
         Monitor = monitor(process, Echo, [{alias, demonitor}]),
-        Echo ! {ask, {Monitor, 4}, {say, fourth}},
-        here = ask(Echo, {say, here}),
+        Echo ! {ask, {Monitor, 4}, {echo, fourth}},
+        here = ask(Echo, {echo, here}),
         {4, fourth} = receive_one(),
         true = demonitor(Monitor),
-        Echo ! {ask, {Monitor, 5}, {say, fifth}},
-        here = ask(Echo, {say, here}),
+        Echo ! {ask, {Monitor, 5}, {echo, fifth}},
+        here = ask(Echo, {echo, here}),
         nothing = receive_none()
     end).
 
@@ -287,7 +287,7 @@ links_carry_exits_both_ways(Config) ->
         Remote = spawn_link(B, ?MODULE, wait, []),
         exit(Remote, {shutdown, remote}),
         {'EXIT', Remote, {shutdown, remote}} = receive_one(),
-        %% the local end dies, and the remote one of it
+        %% the local end dies and takes the remote one with it
         Partner = spawn(B, ?MODULE, wait, []),
         Monitor = monitor(process, Partner),
         Linked = spawn(fun() ->
@@ -296,7 +296,7 @@ links_carry_exits_both_ways(Config) ->
         end),
         {'DOWN', Monitor, process, Partner, {shutdown, local}} = receive_one(),
         true = is_pid(Linked),
-        %% a normal end ends nobody, unlinking neither
+        %% neither a normal exit nor an exit after unlink ends the remote process
         Survivor = spawn(B, ?MODULE, echo, []),
         SurvivorMonitor = monitor(process, Survivor),
         {_, M1} = spawn_monitor(fun() -> link(Survivor) end),
@@ -307,10 +307,10 @@ links_carry_exits_both_ways(Config) ->
             exit(boom)
         end),
         {'DOWN', M2, process, _, boom} = receive_one(),
-        alive = ask(Survivor, {say, alive}),
+        alive = ask(Survivor, {echo, alive}),
         exit(Survivor, kill),
         {'DOWN', SurvivorMonitor, process, Survivor, killed} = receive_one(),
-        %% somebody who is dead already
+        %% a link to a dead process
         link(Survivor),
         {'EXIT', Survivor, noproc} = receive_one(),
         nothing = receive_none()
@@ -354,7 +354,7 @@ exit_reasons_of_megabytes_arrive_whole(Config) ->
                 Received = lists:sort([receive_one(), receive_one()]),
                 Expected = lists:sort([{'EXIT', Pid, Reason}, {'DOWN', Monitor, process, Pid, Reason}]),
                 {Size, true} = {Size, Expected =:= Received},
-                %% and the signal itself
+                %% the same reason in an exit signal
                 {Other, OtherMonitor} = spawn_monitor(B, ?MODULE, wait, []),
                 exit(Other, Reason),
                 {'DOWN', OtherMonitor, process, Other, Reason} = receive_one()
@@ -401,7 +401,7 @@ a_lost_node_ends_links_and_monitors(Config) ->
     ?assertEqual(Count + 1, length(Downs)),
     ?assertEqual(nodedown, Node),
     ?assertEqual({erpc, noconnection}, Answer),
-    %% new ones find nobody
+    %% new monitors fail too
     ?assertEqual(noconnection, cluster:run(A, fun() ->
         M = monitor(process, {init, B}),
         receive {'DOWN', M, process, _, Reason} -> Reason after ?SOON -> late end
@@ -412,25 +412,25 @@ processes_are_spawned_remotely_in_every_way(Config) ->
     cluster:run(A, fun() ->
         process_flag(trap_exit, true),
         Self = self(),
-        Tell = fun() -> Self ! {self(), node()} end,
-        B = from(spawn(B, Tell)),
-        B = from(spawn(B, erlang, apply, [Tell, []])),
-        Linked = spawn_link(B, Tell),
+        Report = fun() -> Self ! {self(), node()} end,
+        B = from(spawn(B, Report)),
+        B = from(spawn(B, erlang, apply, [Report, []])),
+        Linked = spawn_link(B, Report),
         B = from(Linked),
         {'EXIT', Linked, normal} = receive_one(),
         {Monitored, M} = spawn_monitor(B, ?MODULE, fail, [why]),
         {'DOWN', M, process, Monitored, {why, [_ | _]}} = receive_one(),
-        {Both, M2} = spawn_opt(B, Tell, [link, {monitor, [{tag, tagged}]}, {priority, high}]),
+        {Both, M2} = spawn_opt(B, Report, [link, {monitor, [{tag, tagged}]}, {priority, high}]),
         B = from(Both),
         Ends = lists:sort([receive_one(), receive_one()]),
         Ends = lists:sort([{'EXIT', Both, normal}, {tagged, M2, process, Both, normal}]),
-        %% requests: answered, refused, to nobody
-        R1 = spawn_request(B, Tell, [{reply_tag, started}]),
+        %% spawn requests: successful, invalid, and to an absent node
+        R1 = spawn_request(B, Report, [{reply_tag, started}]),
         {started, R1, ok, Requested} = receive_one(),
         B = from(Requested),
-        R2 = spawn_request(B, Tell, [{min_heap_size, -1}]),
+        R2 = spawn_request(B, Report, [{min_heap_size, -1}]),
         {spawn_reply, R2, error, badopt} = receive_one(),
-        R3 = spawn_request('nobody@127.0.0.1', Tell, []),
+        R3 = spawn_request('absent@127.0.0.1', Report, []),
         {spawn_reply, R3, error, noconnection} = receive_one(),
         R4 = spawn_request(B, ?MODULE, wait, [], [{reply, error_only}]),
         _ = spawn_request_abandon(R4),
@@ -455,8 +455,8 @@ rpc_and_erpc_answer_and_raise(Config) ->
         3 = rpc:call(B, ?MODULE, add, [1, 2]),
         {badrpc, {'EXIT', {why, _}}} = rpc:call(B, ?MODULE, fail, [why]),
         {badrpc, timeout} = rpc:call(B, ?MODULE, sleeper, [self()], 1),
-        {badrpc, nodedown} = rpc:call('nobody@127.0.0.1', erlang, node, []),
-        {[3, 3, 3], ['nobody@127.0.0.1']} = rpc:multicall([A, B, X, 'nobody@127.0.0.1'], ?MODULE, add, [1, 2]),
+        {badrpc, nodedown} = rpc:call('absent@127.0.0.1', erlang, node, []),
+        {[3, 3, 3], ['absent@127.0.0.1']} = rpc:multicall([A, B, X, 'absent@127.0.0.1'], ?MODULE, add, [1, 2]),
         Key = rpc:async_call(B, ?MODULE, add, [20, 22]),
         42 = rpc:yield(Key),
         [2, 4, 6] = rpc:parallel_eval([{?MODULE, add, [I, I]} || I <- [1, 2, 3]]),
@@ -464,11 +464,11 @@ rpc_and_erpc_answer_and_raise(Config) ->
         Self = self(),
         true = rpc:cast(B, erlang, send, [Self, cast]),
         cast = receive_one(),
-        abcast = rpc:abcast([A, B, X], nobody_here, lost),
+        abcast = rpc:abcast([A, B, X], no_such_name, lost),
         %% erpc
         3 = erpc:call(B, ?MODULE, add, [1, 2]),
         {exception, why, [_ | _]} = raised(fun() -> erpc:call(B, ?MODULE, fail, [why]) end),
-        {erpc, noconnection} = raised(fun() -> erpc:call('nobody@127.0.0.1', erlang, node, []) end),
+        {erpc, noconnection} = raised(fun() -> erpc:call('absent@127.0.0.1', erlang, node, []) end),
         {erpc, timeout} = raised(fun() -> erpc:call(B, ?MODULE, sleeper, [self()], 1) end),
         [{ok, A}, {ok, B}, {ok, X}] = erpc:multicall([A, B, X], erlang, node, []),
         ok = erpc:multicast([B, X], erlang, send, [Self, many]),
@@ -500,16 +500,16 @@ generic_servers_answer_across_nodes(Config) ->
         [{ok, OnB}, {ok, _}] = Servers,
         B = gen_server:call(OnB, who),
         X = gen_server:call({server, X}, who),
-        {Replies, Bad} = gen_server:multi_call([B, X, 'nobody@127.0.0.1'], server, who),
+        {Replies, Bad} = gen_server:multi_call([B, X, 'absent@127.0.0.1'], server, who),
         [{B, B}, {X, X}] = lists:sort(Replies),
-        ['nobody@127.0.0.1'] = Bad,
-        abcast = gen_server:abcast([B, X], server, {tell, self()}),
+        ['absent@127.0.0.1'] = Bad,
+        abcast = gen_server:abcast([B, X], server, {send_node, self()}),
         [B, X] = lists:sort([receive_one(), receive_one()]),
-        ok = gen_server:cast({server, B}, {tell, self()}),
+        ok = gen_server:cast({server, B}, {send_node, self()}),
         B = receive_one(),
         {timeout, _} = exited(fun() -> gen_server:call({server, B}, never, 1) end),
         {noproc, _} = exited(fun() -> gen_server:call({no_such_server, B}, who) end),
-        {{nodedown, 'nobody@127.0.0.1'}, _} = exited(fun() -> gen_server:call({server, 'nobody@127.0.0.1'}, who) end),
+        {{nodedown, 'absent@127.0.0.1'}, _} = exited(fun() -> gen_server:call({server, 'absent@127.0.0.1'}, who) end),
         Requests = [gen_server:send_request({server, B}, {echo, I}) || I <- lists:seq(1, 2000)],
         2000 = length([I || {I, R} <- lists:zip(lists:seq(1, 2000), Requests), {reply, I} =:= gen_server:wait_response(R, ?SOON)]),
         Callers = [spawn_monitor(fun() -> exit(gen_server:call({server, B}, {echo, I}, ?SOON)) end) || I <- lists:seq(1, 1000)],
@@ -534,7 +534,7 @@ handle_call({echo, Term}, _From, Node) -> {reply, Term, Node};
 handle_call(never, _From, Node) -> {noreply, Node};
 handle_call(die, _From, _Node) -> exit(boom).
 
-handle_cast({tell, Pid}, Node) ->
+handle_cast({send_node, Pid}, Node) ->
     Pid ! Node,
     {noreply, Node}.
 
@@ -549,7 +549,7 @@ code_is_loaded_across_nodes(Config) ->
         {module, Module} = rpc:call(B, code, load_binary, [Module, "from " ++ atom_to_list(A), First]),
         1 = rpc:call(B, Module, version, []),
         Fun = erpc:call(B, erlang, apply, [fun() -> Module:closure(7) end, []]),
-        %% the fun of a module that is not here can be held and sent, and called there
+        %% a fun whose module is not loaded here can be held, sent back and called there
         {1, 7} = erpc:call(B, Fun),
         %% a second version beside the first
         {module, Module} = rpc:call(B, code, load_binary, [Module, "again", module(Module, 2)]),
@@ -598,17 +598,17 @@ output_goes_to_a_remote_group_leader(Config) ->
         Self = self(),
         Leader = spawn_link(fun() -> group_leader_loop(Self, []) end),
         true = group_leader(Leader, self()),
-        %% inherited by what is spawned there
+        %% processes spawned remotely inherit the group leader
         Large = lists:duplicate(1000000, $x),
-        {Pid, Monitor} = spawn_monitor(B, ?MODULE, say, [self(), Large]),
+        {Pid, Monitor} = spawn_monitor(B, ?MODULE, print_and_read, [self(), Large]),
         {Pid, A, "line\n"} = receive_one(),
         {'DOWN', Monitor, process, Pid, normal} = receive_one(),
         Printed = ask(Leader, output),
         Expected = unicode:characters_to_binary(io_lib:format("on ~s~n~ts~nüß~n", [B, Large])),
         true = Printed =:= Expected,
-        %% and by the processes that rpc uses
+        %% so do the processes of rpc
         A = rpc:call(B, erlang, apply, [fun() -> node(group_leader()) end, []]),
-        %% given to a process that runs
+        %% set on a running remote process
         Echo = spawn(B, ?MODULE, echo, []),
         Other = spawn_link(fun() -> group_leader_loop(Self, []) end),
         true = group_leader(Other, Echo),
@@ -616,7 +616,7 @@ output_goes_to_a_remote_group_leader(Config) ->
         nothing = receive_none()
     end).
 
-%% As much of an I/O server as io:format/2 and io:get_line/1 need.
+%% A minimal I/O server for io:format/2 and io:get_line/1.
 group_leader_loop(Owner, Output) ->
     receive
         {io_request, From, Ref, {put_chars, unicode, Chars}} ->
@@ -637,7 +637,7 @@ processes_are_inspected_remotely(Config) ->
     {A, B} = pair(Config),
     cluster:run(A, fun() ->
         Echo = spawn(B, ?MODULE, echo, []),
-        runs = ask(Echo, {say, runs}),
+        runs = ask(Echo, {echo, runs}),
         [Echo ! {not_matched, I} || I <- lists:seq(1, 10)],
         true = rpc:call(B, erlang, is_process_alive, [Echo]),
         [{message_queue_len, 10}, {initial_call, {?MODULE, echo, 0}}] =
@@ -675,14 +675,14 @@ global_and_pg_agree_in_a_full_mesh(Config) ->
     OnX = cluster:run(X, fun() ->
         Pid = spawn(?MODULE, echo, []),
         ok = pg:join(scope, group, Pid),
-        pong = ask(global:whereis_name(shared), {say, pong}),
+        pong = ask(global:whereis_name(shared), {echo, pong}),
         Pid
     end),
     Members = lists:sort([Registered, OnX]),
     [true = cluster:await(N, fun() -> lists:sort(pg:get_members(scope, group)) =:= Members end, ?SOON) || N <- Nodes],
     %% one lock for all
     ?assertEqual(done, cluster:run(B, fun() -> global:trans({lock, self()}, fun() -> done end, [node() | nodes()]) end)),
-    %% a node goes, and what it held
+    %% the names and groups of a killed node are released
     ok = cluster:kill(A),
     [
         begin
@@ -698,9 +698,8 @@ global_and_pg_agree_in_a_full_mesh(Config) ->
 %%% Order and pressure
 %%%===================================================================
 
-%% Signals of one process to another keep their order whatever the address they are sent to,
-%% and its end comes after all of them. Some messages are large enough to be cut in fragments,
-%% between which those of others go.
+%% Signals from one process to another keep their order for every kind of address, and the `DOWN' comes last. Some
+%% messages are large enough to be fragmented, and interleave with those of other senders.
 order_is_kept_over_pid_name_and_alias(Config) ->
     {A, B} = pair(Config),
     Senders = 20,
@@ -783,8 +782,7 @@ ordered_loop(Last, Monitors, Count, Wrong) ->
             ordered_loop(Last, Left, Count, Wrong2)
     end.
 
-%% A receiver that is suspended stops nothing: its mailbox grows. What stops the channel is a
-%% controller that does not read.
+%% A suspended receiver causes no back-pressure: its mailbox grows. Only a controller that does not read does.
 a_receiver_that_does_not_read_suspends_senders(Config) ->
     {A, B} = pair(Config),
     {Holder, [_]} = cluster:stop_reading(B),
@@ -798,7 +796,7 @@ resume_reading(Node, Holder) ->
     ok.
 
 a_stopped_peer_suspends_senders_and_loses_nothing(Config) ->
-    %% longer than the case, so that silence is not taken for death
+    %% longer than the case, so that the stopped peer does not time out
     {A, B} = pair(Config, #{env => [{idle_timeout_ms, 120000}]}),
     pressure(A, B, fun
         (hold) -> cluster:signal(B, "STOP");
@@ -813,7 +811,7 @@ pressure(A, B, Hold) ->
     ok = Hold(hold),
     Before = resident(A),
     Count = cluster:run(A, fun() ->
-        %% the monitor of the system is a process of its own: it must live through the whole case
+        %% the system monitor is a separate process, because it must outlive this fun
         Sent = counters:new(1, [atomics]),
         Watcher = spawn(fun() -> busy_loop(sets:new(), []) end),
         _ = erlang:system_monitor(Watcher, [busy_dist_port]),
@@ -830,7 +828,7 @@ pressure(A, B, Hold) ->
             end)
          || _ <- lists:seq(1, Senders)
         ],
-        %% every sender is stopped, not only until more is taken, and each was named
+        %% wait until every sender is suspended, the channel stays busy, and the monitor has reported each sender
         true = poll(fun() ->
             lists:all(fun(P) -> erlang:process_info(P, status) =:= {status, suspended} end, Pids) andalso
                 nosuspend =:= erlang:send(Receiver, ignored, [nosuspend])
@@ -857,7 +855,7 @@ pressure(A, B, Hold) ->
         ok
     end).
 
-%% What one fun of a case leaves on a node for the next.
+%% Stores a term on the node for a later fun of the same case.
 keep(Term) ->
     persistent_term:put(?MODULE, Term).
 
@@ -895,7 +893,7 @@ count_loop(Last, Left, Size) ->
             count_loop(Last, Left, Size)
     end.
 
-%% Bulk flows for as long as the small ones need.
+%% The bulk transfer runs until all small messages are done.
 small_messages_get_through_beside_bulk(Config) ->
     {A, B} = pair(Config),
     Done = cluster:run(A, fun() ->
@@ -908,7 +906,7 @@ small_messages_get_through_beside_bulk(Config) ->
         ],
         {Longest, Total} = lists:foldl(
             fun(I, {Max, Sum}) ->
-                {Micros, I} = timer:tc(fun() -> ask(Echo, {say, I}) end),
+                {Micros, I} = timer:tc(fun() -> ask(Echo, {echo, I}) end),
                 {max(Max, Micros), Sum + Micros}
             end,
             {0, 0},
@@ -926,10 +924,10 @@ bulk_loop(Sink, Bytes) ->
     bulk_loop(Sink, Bytes).
 
 %%%===================================================================
-%%% Coming and going
+%%% Connecting and disconnecting
 %%%===================================================================
 
-%% Processes of both nodes send while nothing is connected: the first message of each dials.
+%% Processes on both nodes send without a connection, so both nodes dial.
 first_messages_open_the_connection_and_all_arrive(Config) ->
     C = ?config(cluster, Config),
     Nodes = [A, B] = [cluster:start(C, Name, #{}) || Name <- [a, b]],
@@ -950,7 +948,7 @@ first_messages_open_the_connection_and_all_arrive(Config) ->
                 cluster:run(N, fun() ->
                     [
                         spawn(fun() ->
-                            until(At),
+                            spin_until(At),
                             [{first, Other} ! {first, self(), I} || I <- lists:seq(1, Each)]
                         end)
                      || _ <- lists:seq(1, Senders)
@@ -961,7 +959,7 @@ first_messages_open_the_connection_and_all_arrive(Config) ->
             [?assertEqual(Senders, length(Pids)) || Pids <- Started],
             Results = [cluster:run(N, fun() -> ask(kept(), result) end) || N <- Nodes],
             ?assertEqual({Round, [ok, ok]}, {Round, Results}),
-            disconnected(A, B)
+            disconnect(A, B)
         end
      || Round <- lists:seq(1, 20)
     ].
@@ -982,8 +980,8 @@ first_loop(Last, Left) ->
         end
     end.
 
-%% What Rust took before an orderly end of the node arrives, also when the receiving VM is
-%% slow to take it: the end of a stream comes after what was sent on it.
+%% Data that the carrier accepted before an orderly stop arrives, even if the receiving VM reads slowly: the end of a
+%% stream is ordered after its data.
 last_messages_arrive_before_the_end(Config) ->
     C = ?config(cluster, Config),
     Count = 10,
@@ -1006,7 +1004,7 @@ last_messages_arrive_before_the_end(Config) ->
             ?assertEqual({How, Slow, Count}, {How, Slow, cluster:run(A, fun() -> ask(Receiver, count) end)}),
             B = cluster:restart(C, B),
             ok = cluster:connect(A, B),
-            ok = cluster:introduced(A, B)
+            ok = cluster:await_rpc_hello(A, B)
         end
      || How <- [halt, init_stop, sigterm], Slow <- [slow, fast, slow]
     ].
@@ -1017,23 +1015,23 @@ last_loop(Count) ->
         {ask, From, count} -> answer(From, Count)
     end.
 
-disconnected(A, B) ->
+disconnect(A, B) ->
     ok = cluster:await_nodeup(A, B, ?SOON),
     ok = cluster:await_nodeup(B, A, ?SOON),
-    ok = cluster:introduced(A, B),
+    ok = cluster:await_rpc_hello(A, B),
     true = cluster:call(A, erlang, disconnect_node, [B]),
     disconnect = cluster:await_nodedown(A, B, ?SOON),
     connection_closed = cluster:await_nodedown(B, A, ?SOON),
-    %% a connection too many would show here
+    %% an extra connection would show here
     [] = cluster:call(A, erlang, nodes, [connected]),
     [] = cluster:call(B, erlang, nodes, [connected]),
     ok.
 
 %% All nodes are on this machine and share its clock.
-until(Microseconds) ->
+spin_until(Microseconds) ->
     case erlang:system_time(microsecond) >= Microseconds of
         true -> ok;
-        false -> until(Microseconds)
+        false -> spin_until(Microseconds)
     end.
 
 %%%===================================================================
@@ -1042,7 +1040,7 @@ until(Microseconds) ->
 
 echo() ->
     receive
-        {ask, From, {say, Term}} -> answer(From, Term);
+        {ask, From, {echo, Term}} -> answer(From, Term);
         {ask, From, {hash, Bytes}} -> answer(From, {crypto:hash(sha256, Bytes), Bytes});
         {ask, From, {register, Name}} -> answer(From, register(Name, self()));
         {ask, From, group_leader} -> answer(From, group_leader());
@@ -1062,14 +1060,14 @@ add(A, B) ->
 fail(Reason) ->
     error(Reason).
 
-%% Longer than anybody waits; it ends with its caller.
+%% Blocks until `Caller' exits.
 sleeper(Caller) ->
     Monitor = monitor(process, Caller),
     receive
         {'DOWN', Monitor, process, _, _} -> ok
     end.
 
-say(Pid, Large) ->
+print_and_read(Pid, Large) ->
     io:format("on ~s~n", [node()]),
     io:put_chars([Large, $\n]),
     io:format("üß~n"),

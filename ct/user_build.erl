@@ -3,8 +3,8 @@
 %%%
 %%% @doc Builds the library as a user does: from a package, in another directory, without the variables of the test run.
 %%%
-%%% All builds share the cargo directory `target/packaging'. It is not that of the checkout, because cargo tells workspaces of
-%%% one name apart by time stamps only. The builds are not optimised.
+%%% All builds share the cargo directory `target/packaging'. It is separate from that of the checkout, because cargo
+%%% distinguishes workspaces of the same name only by time stamps. The builds are not optimised.
 %%%
 %%% Runs in the process of the test case.
 -module(user_build).
@@ -17,7 +17,7 @@
 %% Packages
 -export([package/1, unpack_package/1, unpack_package_with_library/1]).
 %% Commands
--export([command/4, environment/1, without_rust/2, bare_path/1, link_tools/2, kill/1, says/2, quote/1]).
+-export([command/4, environment/1, without_rust/2, bare_path/1, link_tools/2, kill/1, assert_contains/2, quote/1]).
 
 %% A cold build of all crates on a slow machine.
 -define(BUILD_MS, 900000).
@@ -83,7 +83,7 @@ unpack_package_with_library(Config) ->
 %%% Commands
 %%%===================================================================
 
-%% Output and exit status; the output goes to the log too.
+%% Returns the exit status and the output, and logs both.
 command(Config, Dir, Command, Environment) ->
     Target = [
         {"BARREL_P2P_TARGET_DIR", filename:join(?config(root, Config), "target/packaging")},
@@ -99,9 +99,9 @@ command(Config, Dir, Command, Environment) ->
         stderr_to_stdout,
         binary
     ]),
-    {Status, Said} = collect(Port, []),
-    ct:log("~ts~n~ts~nexit ~b", [Command, Said, Status]),
-    {Status, Said}.
+    {Status, Output} = collect(Port, []),
+    ct:log("~ts~n~ts~nexit ~b", [Command, Output, Status]),
+    {Status, Output}.
 
 collect(Port, Acc) ->
     receive
@@ -118,8 +118,7 @@ collect(Port, Acc) ->
         error({command_hangs, Acc})
     end.
 
-%% What the surrounding run set for itself must not reach a user's build, but
-%% for a prebuilt library, which stands for Rust where there is none.
+%% Clears the variables of the test run. BARREL_P2P_PREBUILT is kept: it replaces Rust on machines without a toolchain.
 environment(Given) ->
     Cleared = [
         "REBAR_BASE_DIR", "REBAR_PROFILE", "REBAR_BUILD_DIR", "REBAR_CONFIG", "ERL_LIBS", "ERL_FLAGS",
@@ -154,8 +153,8 @@ kill(Port) ->
         undefined -> ok
     end.
 
-says(Said, Parts) ->
-    [?assert(is_list(string:find(Said, Part)), {missing, Part, in, Said}) || Part <- Parts],
+assert_contains(Output, Parts) ->
+    [?assert(is_list(string:find(Output, Part)), {missing, Part, in, Output}) || Part <- Parts],
     ok.
 
 quote(Word) ->

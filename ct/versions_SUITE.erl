@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% What nodes of different versions say to each other. The other version is a test build
-%%% that poses as one; each case meets it from both sides.
+%%% Nodes with different protocol versions. The other version is a test build that imitates one. Each case connects in
+%%% both directions.
 -module(versions_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -10,9 +10,9 @@
 
 -export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
 -export([
-    another_version_of_the_hello_is_refused_and_both_are_named/1,
-    another_version_of_the_gossip_is_refused_and_both_are_named/1,
-    a_version_of_the_gossip_in_common_is_enough/1,
+    another_hello_version_is_refused_and_both_are_logged/1,
+    another_gossip_version_is_refused_and_both_are_logged/1,
+    a_common_gossip_version_is_enough/1,
     features_that_one_side_has_are_ignored/1
 ]).
 
@@ -23,9 +23,9 @@ suite() ->
 
 all() ->
     [
-        another_version_of_the_hello_is_refused_and_both_are_named,
-        another_version_of_the_gossip_is_refused_and_both_are_named,
-        a_version_of_the_gossip_in_common_is_enough,
+        another_hello_version_is_refused_and_both_are_logged,
+        another_gossip_version_is_refused_and_both_are_logged,
+        a_common_gossip_version_is_enough,
         features_that_one_side_has_are_ignored
     ].
 
@@ -45,37 +45,36 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-%% The acceptor reads a hello of another version and says so. The dialler hears the code, and
-%% knows its own version.
-another_version_of_the_hello_is_refused_and_both_are_named(Config) ->
+%% The acceptor logs both versions. The initiator receives only the close code.
+another_hello_version_is_refused_and_both_are_logged(Config) ->
     {Own, Other} = pair(Config, "hello:9"),
     ?assertEqual(pang, cluster:call(Own, net_adm, ping, [Other])),
-    _ = cluster:await_log(Other, cluster:says(["version 1 of the hello", "version 9"]), ?WAIT_MS),
-    _ = cluster:await_log(Own, cluster:says(["refused this node", "version"]), ?WAIT_MS),
+    _ = cluster:await_log(Other, cluster:has_text(["version 1 of the hello", "version 9"]), ?WAIT_MS),
+    _ = cluster:await_log(Own, cluster:has_text(["refused this node", "version"]), ?WAIT_MS),
     ?assertEqual(pang, cluster:call(Other, net_adm, ping, [Own])),
-    _ = cluster:await_log(Own, cluster:says(["version 9 of the hello", "version 1"]), ?WAIT_MS),
-    _ = cluster:await_log(Other, cluster:says(["refused this node", "version"]), ?WAIT_MS),
+    _ = cluster:await_log(Own, cluster:has_text(["version 9 of the hello", "version 1"]), ?WAIT_MS),
+    _ = cluster:await_log(Other, cluster:has_text(["refused this node", "version"]), ?WAIT_MS),
     ?assertMatch({error, _}, join(Own, Other)).
 
-%% The distribution has nothing to do with it.
-another_version_of_the_gossip_is_refused_and_both_are_named(Config) ->
+%% The distribution is unaffected.
+another_gossip_version_is_refused_and_both_are_logged(Config) ->
     {Own, Other} = pair(Config, "gossip:7-8"),
     ?assertEqual(pong, cluster:call(Own, net_adm, ping, [Other])),
     lists:foreach(
         fun({From, To}) -> ok = cluster:call(From, barrel_p2p, join, [To]) end,
         [{Own, Other}, {Other, Own}]
     ),
-    _ = cluster:await_log(Own, cluster:says(["no version of the gossip", "7-8", "1-1"]), ?WAIT_MS),
-    _ = cluster:await_log(Other, cluster:says(["no version of the gossip", "1-1", "7-8"]), ?WAIT_MS),
+    _ = cluster:await_log(Own, cluster:has_text(["no version of the gossip", "7-8", "1-1"]), ?WAIT_MS),
+    _ = cluster:await_log(Other, cluster:has_text(["no version of the gossip", "1-1", "7-8"]), ?WAIT_MS),
     ?assertEqual([Own], cluster:call(Own, barrel_p2p, members, [])),
     ?assertEqual([Other], cluster:call(Other, barrel_p2p, members, [])),
     ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Own])).
 
-a_version_of_the_gossip_in_common_is_enough(Config) ->
-    together(pair(Config, "gossip:1-3")).
+a_common_gossip_version_is_enough(Config) ->
+    assert_compatible(pair(Config, "gossip:1-3")).
 
 features_that_one_side_has_are_ignored(Config) ->
-    together(pair(Config, "features:8000000000000001")).
+    assert_compatible(pair(Config, "features:8000000000000001")).
 
 %%%===================================================================
 %%% Internal
@@ -86,8 +85,8 @@ pair(Config, Pose) ->
     Other = #{start_app => true, os_env => test_build:env([{"BARREL_P2P_POSE", Pose}], Config)},
     {cluster:start(Cluster, own, #{start_app => true}), cluster:start(Cluster, other, Other)}.
 
-%% Each is once the one that dials. Who has left comes back by a join of its own.
-together({Own, Other}) ->
+%% Each node is the initiator once. After a leave, only a join by the node itself brings it back.
+assert_compatible({Own, Other}) ->
     ?assertEqual(ok, join(Other, Own)),
     ?assertEqual(ok, cluster:call(Own, barrel_p2p, leave, [])),
     ?assertEqual(ok, join(Own, Other)),
