@@ -42,7 +42,7 @@ end_per_testcase(_Case, Config) ->
     after
         case ?config(network, Config) of
             undefined -> ok;
-            #{ns := Ns} -> elsewhere:delete_namespace(Ns)
+            #{ns := Ns} -> test_os:delete_namespace(Ns)
         end
     end.
 
@@ -100,7 +100,7 @@ start_node(Config, Name, Number, Ip) ->
     Cluster = ?config(cluster, Config),
     Address = address(Network, Number),
     cluster:start(Cluster, Name, #{
-        erl => elsewhere:erl_inside(Ns, cluster:dir(Cluster)),
+        erl => test_os:erl_inside(Ns, cluster:dir(Cluster)),
         longnames => true,
         host => Address,
         kernel => [{net_setuptime, 4}],
@@ -141,7 +141,7 @@ call_result(On, Pid) ->
 %%%===================================================================
 
 network() ->
-    case elsewhere:create_namespace("bpad") of
+    case test_os:create_namespace("bpad") of
         {ok, Ns} ->
             Network = #{ns => Ns, prefix => "10.92.7."},
             [add_address(Network, Number) || Number <- [1, 2, 3]],
@@ -160,4 +160,4 @@ remove_address(Network, Number) ->
     change("del", Network, Number).
 
 change(What, #{ns := Ns} = Network, Number) ->
-    "" = elsewhere:command(["ip", "-n", Ns, "addr", What, address(Network, Number) ++ "/32", "dev", "lo"]).
+    "" = test_os:command(["ip", "-n", Ns, "addr", What, address(Network, Number) ++ "/32", "dev", "lo"]).

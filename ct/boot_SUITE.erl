@@ -166,8 +166,8 @@ bad_libraries(Cluster) ->
     Text = filename:join(Dir, "text.so"),
     Stub = filename:join(Dir, "stub.so"),
     ok = file:write_file(Text, <<"not a library">>),
-    Script = filename:join([elsewhere:source_root(), "c_src_stub", "build.sh"]),
-    {0, _} = elsewhere:command(["sh", Script, Stub], []),
+    Script = filename:join([test_os:source_root(), "c_src_stub", "build.sh"]),
+    {0, _} = test_os:command(["sh", Script, Stub], []),
     [{Missing, "rebar3 compile"}, {Text, "operating system and processor"}, {Stub, "stand-in"}].
 
 nif_version() ->
@@ -314,9 +314,9 @@ an_unsafe_discovery_directory_is_refused_and_the_node_works(Config) ->
     Foreign = directory(Cluster, "foreign", 8#700),
     Cases =
         [{open, Open}, {linked, Linked}] ++
-            case elsewhere:is_root() of
+            case test_os:is_root() of
                 true ->
-                    "" = elsewhere:command(["chown", "65534", Foreign]),
+                    "" = test_os:command(["chown", "65534", Foreign]),
                     [{foreign, Foreign}];
                 %% only root can change the owner of a directory
                 false ->

@@ -614,13 +614,13 @@ unknown_names_are_not_reached(Config) ->
 %% Uses a network namespace if possible: outside of one, another program may bind or release the port at any time.
 auto_takes_the_well_known_port_when_it_is_free(Config) ->
     C = ?config(cluster, Config),
-    case elsewhere:create_namespace("bpca") of
+    case test_os:create_namespace("bpca") of
         {ok, Ns} ->
             try
-                [First, _] = two_on_auto(C, #{erl => elsewhere:erl_inside(Ns, cluster:dir(C))}),
+                [First, _] = two_on_auto(C, #{erl => test_os:erl_inside(Ns, cluster:dir(C))}),
                 ?assertEqual(9100, First)
             after
-                elsewhere:delete_namespace(Ns)
+                test_os:delete_namespace(Ns)
             end;
         {error, Why} ->
             ct:comment("the first port is not looked at: " ++ Why),

@@ -67,8 +67,8 @@ all() ->
 
 init_per_suite(Config) ->
     Tool = filename:join(?config(priv_dir, Config), "barrel_p2p"),
-    Maker = filename:join([elsewhere:source_root(), "tools", "cli.escript"]),
-    {0, _} = elsewhere:command(["escript", Maker, filename:dirname(code:which(barrel_p2p)), Tool], []),
+    Maker = filename:join([test_os:source_root(), "tools", "cli.escript"]),
+    {0, _} = test_os:command(["escript", Maker, filename:dirname(code:which(barrel_p2p)), Tool], []),
     [{tool, Tool} | Config].
 
 end_per_suite(_Config) ->
@@ -386,7 +386,7 @@ the_tool_runs_where_only_a_release_is_installed(Config) ->
     Library = filename:join([Release, "lib", "barrel_p2p-0.1.0"]),
     ok = filelib:ensure_path(Library),
     [
-        {0, _} = elsewhere:command(["cp", "-RL", filename:join(code:lib_dir(barrel_p2p), Part), Library], [])
+        {0, _} = test_os:command(["cp", "-RL", filename:join(code:lib_dir(barrel_p2p), Part), Library], [])
      || Part <- ["ebin", "priv"]
     ],
     Installed = filename:join([code:root_dir(), "erts-" ++ erlang:system_info(version), "bin"]),

@@ -77,7 +77,7 @@ released_data_opens_with_its_contents(Config) ->
     Cluster = ?config(cluster, Config),
     Archive = filename:join(?config(data_dir, Config), "data.tgz"),
     Unpacked = cluster:dir(Cluster),
-    {0, _} = elsewhere:command(["tar", "-xzf", Archive, "-C", Unpacked, "--strip-components=1"], []),
+    {0, _} = test_os:command(["tar", "-xzf", Archive, "-C", Unpacked, "--strip-components=1"], []),
     File = fun(Node, Name) ->
         {ok, Bytes} = file:read_file(filename:join([Unpacked, "data", Node, "keys", Name])),
         Bytes
@@ -313,7 +313,7 @@ each_tool_version_works_with_each_node_version(Config) ->
     %% each version packs its own modules; the library is in _build/default/lib of the sources
     OldSources = filename:join(lists:sublist(filename:split(Released), length(filename:split(Released)) - 4)),
     OldTool = tool(Config, "old", OldSources, filename:join(Released, "ebin")),
-    NewTool = tool(Config, "new", elsewhere:source_root(), filename:dirname(code:which(barrel_p2p))),
+    NewTool = tool(Config, "new", test_os:source_root(), filename:dirname(code:which(barrel_p2p))),
     [A, B] = [
         cluster:start(Cluster, Name, maps:merge(Base, Options))
      || {Name, Base} <- [{a, old(Config)}, {b, new()}]
@@ -326,7 +326,7 @@ each_tool_version_works_with_each_node_version(Config) ->
     Commands = ["status", "members", "views", "services", "maps", "streams", "trust list", "identity show"],
     Fields = fun(Tool, Node, Command) ->
         Words = string:lexemes(Command, " ") ++ ["--json", "--node", atom_to_list(Node)],
-        {0, Output} = elsewhere:command(["escript", Tool | Words], [{"XDG_RUNTIME_DIR", Runtime}]),
+        {0, Output} = test_os:command(["escript", Tool | Words], [{"XDG_RUNTIME_DIR", Runtime}]),
         case re:run(Output, "\"([a-z_]+)\":", [global, {capture, all_but_first, list}]) of
             {match, Found} -> lists:usort(lists:append(Found));
             nomatch -> []
@@ -351,7 +351,7 @@ new() ->
 tool(Config, Name, Sources, Ebin) ->
     Tool = filename:join(?config(priv_dir, Config), Name ++ "_tool"),
     Maker = filename:join([Sources, "tools", "cli.escript"]),
-    {0, _} = elsewhere:command(["escript", Maker, Ebin, Tool], []),
+    {0, _} = test_os:command(["escript", Maker, Ebin, Tool], []),
     Tool.
 
 await_members(Nodes) ->

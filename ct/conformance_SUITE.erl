@@ -108,7 +108,7 @@ results_are_recorded_per_case(Config) ->
 
 %% The modules of `make conformance' are not part of the library, so they are compiled here.
 compiled(Module) ->
-    Source = filename:join([elsewhere:source_root(), "tools", "conformance", atom_to_list(Module) ++ ".erl"]),
+    Source = filename:join([test_os:source_root(), "tools", "conformance", atom_to_list(Module) ++ ".erl"]),
     {ok, Module, Code} = compile:file(Source, [binary, return_errors]),
     {module, Module} = code:load_binary(Module, Source, Code),
     Module.

@@ -81,7 +81,7 @@ the_controller_is_the_configured_one_and_has_metrics(Config) ->
 %% The dump goes to a FIFO without a reader. No timeout is short enough to pass this case.
 a_crash_dump_that_never_ends_is_noticed(Config) ->
     Fifo = filename:join(cluster:dir(?config(cluster, Config)), "dump"),
-    {0, _} = elsewhere:command(["mkfifo", Fifo], []),
+    {0, _} = test_os:command(["mkfifo", Fifo], []),
     Options = #{start_app => true, env => [{idle_timeout_ms, 120000}], os_env => [{"ERL_CRASH_DUMP", Fifo}]},
     [A, B] = start(Config, [a, b], Options),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),

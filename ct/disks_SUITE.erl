@@ -40,7 +40,7 @@ init_per_testcase(_Case, Config) ->
     Cluster = cluster:new(Config),
     Disk = filename:join(cluster:dir(Cluster), "disk"),
     ok = file:make_dir(Disk),
-    case elsewhere:mount(Disk, "128k") of
+    case test_os:mount(Disk, "128k") of
         ok -> [{cluster, Cluster}, {disk, Disk} | Config];
         {error, Why} -> {skip, Why}
     end.
@@ -50,7 +50,7 @@ end_per_testcase(_Case, Config) ->
     try
         cluster:stop(?config(cluster, Config))
     after
-        elsewhere:command(["umount", ?config(disk, Config)])
+        test_os:command(["umount", ?config(disk, Config)])
     end.
 
 %%%===================================================================
@@ -161,7 +161,7 @@ keys_on(Disk) ->
     [{auth_key_dir, filename:join(Disk, "keys")}].
 
 fill(Disk) ->
-    {1, _} = elsewhere:command(["dd", "if=/dev/zero", "of=" ++ filler(Disk), "bs=4096"], []),
+    {1, _} = test_os:command(["dd", "if=/dev/zero", "of=" ++ filler(Disk), "bs=4096"], []),
     ok.
 
 make_room(Disk) ->
@@ -171,11 +171,11 @@ filler(Disk) ->
     filename:join(Disk, "filler").
 
 read_only(Disk) ->
-    "" = elsewhere:command(["mount", "-o", "remount,ro", Disk]),
+    "" = test_os:command(["mount", "-o", "remount,ro", Disk]),
     ok.
 
 writable(Disk) ->
-    "" = elsewhere:command(["mount", "-o", "remount,rw", Disk]),
+    "" = test_os:command(["mount", "-o", "remount,rw", Disk]),
     ok.
 
 pins(Disk) ->

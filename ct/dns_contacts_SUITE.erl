@@ -56,7 +56,7 @@ nodes_form_a_cluster_as_their_records_appear(Config) ->
     set_zone(Dns, #{{?NAME, a} => [ip(2)], {?NAME, aaaa} => [{16#fd91, 0, 0, 0, 0, 0, 0, 3}]}),
     netns:await_members([A, B, C]),
     await_findings(A, []),
-    ?assertEqual(pong, elsewhere:call(C, net_adm, ping, [element(2, A)])).
+    ?assertEqual(pong, test_os:call(C, net_adm, ping, [element(2, A)])).
 
 service_records_name_the_ports(Config) ->
     Dns = start_dns(Config, #{
@@ -68,7 +68,7 @@ service_records_name_the_ports(Config) ->
     await_findings(A, [{alone, notice}]),
     B = start(Config, Dns, b, []),
     await_ready(B, ok),
-    ?assertEqual([Node || {_, Node} <- [A, B]], elsewhere:call(B, barrel_p2p, members, [])).
+    ?assertEqual([Node || {_, Node} <- [A, B]], test_os:call(B, barrel_p2p, members, [])).
 
 a_node_that_is_refused_is_not_ready_until_its_secret_is_right(Config) ->
     Dns = start_dns(Config, #{{?NAME, a} => [ip(1)]}),
@@ -76,7 +76,7 @@ a_node_that_is_refused_is_not_ready_until_its_secret_is_right(Config) ->
     B = start(Config, Dns, b, [{cluster_secret, "the secret of another one"}]),
     await_ready(B, {error, [{dns, refused}]}),
     await_findings(B, [{alone, notice}, {contact_refused, warning}]),
-    ok = elsewhere:call(B, application, set_env, [barrel_p2p, cluster_secret, "the secret of this cluster"]),
+    ok = test_os:call(B, application, set_env, [barrel_p2p, cluster_secret, "the secret of this cluster"]),
     netns:await_members([A, B]),
     await_ready(B, ok).
 
@@ -85,10 +85,10 @@ a_node_that_left_stops_looking_for_contacts(Config) ->
     [A, B] = [start(Config, Dns, Machine, []) || Machine <- [a, b]],
     netns:await_members([A, B]),
     await_failed(B, fun(Failed) -> lists:keymember({ip(3), 9100}, 1, Failed) end),
-    ok = elsewhere:call(B, barrel_p2p, leave, []),
+    ok = test_os:call(B, barrel_p2p, leave, []),
     await_failed(B, fun(Failed) -> Failed =:= [] end),
     await_failed(A, fun(Failed) -> lists:member({{ip(2), 9100}, left}, Failed) end),
-    [?assertEqual([Node], elsewhere:call(Vm, barrel_p2p, members, [])) || {_, Node} = Vm <- [A, B]].
+    [?assertEqual([Node], test_os:call(Vm, barrel_p2p, members, [])) || {_, Node} = Vm <- [A, B]].
 
 %%%===================================================================
 %%% Steps
@@ -99,11 +99,11 @@ ip(N) ->
 
 start_dns(Config, Zone) ->
     Vm = netns:start_node(Config, ?config(machines, Config), dns, "dns@dns.test", ["-barrel_p2p", "listen_port", "0"]),
-    {Server, Address} = elsewhere:call(Vm, test_dns, start, [ip(4), Zone]),
+    {Server, Address} = test_os:call(Vm, test_dns, start, [ip(4), Zone]),
     {Vm, Server, Address}.
 
 set_zone({Vm, Server, _Address}, Zone) ->
-    ok = elsewhere:call(Vm, test_dns, set_zone, [Server, Zone]).
+    ok = test_os:call(Vm, test_dns, set_zone, [Server, Zone]).
 
 start(Config, {_Vm, _Server, Address}, Machine, Env) ->
     Defaults = [

@@ -149,13 +149,13 @@ a_full_disk_is_reported(Config) ->
     Cluster = ?config(cluster, Config),
     Disk = filename:join(cluster:dir(Cluster), "disk"),
     ok = file:make_dir(Disk),
-    case {elsewhere:is_root(), elsewhere:is_root() andalso mount(Disk)} of
+    case {test_os:is_root(), test_os:is_root() andalso mount(Disk)} of
         {false, _} ->
             {skip, "needs root"};
         {true, {0, _}} ->
             try
                 Filler = filename:join(Disk, "filler"),
-                _ = elsewhere:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
+                _ = test_os:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
                 Dir = filename:join(Disk, "keys"),
                 %% a new node needs the disk when its application starts
                 refuses_to_boot(Cluster, a, #{start_app => true, env => [{auth_key_dir, Dir}]}, [Disk, "space"]),
@@ -164,14 +164,14 @@ a_full_disk_is_reported(Config) ->
                 A = cluster:start(Cluster, a, #{env => [{auth_key_dir, Dir}]}),
                 cluster:stop(A, halt)
             after
-                elsewhere:command(["umount", Disk])
+                test_os:command(["umount", Disk])
             end;
         {true, {_, Output}} ->
             {skip, "no file system can be mounted here: " ++ Output}
     end.
 
 mount(Dir) ->
-    elsewhere:command(["mount", "-t", "tmpfs", "-o", "size=64k,mode=0700", "tmpfs", Dir], []).
+    test_os:command(["mount", "-t", "tmpfs", "-o", "size=64k,mode=0700", "tmpfs", Dir], []).
 
 %%%===================================================================
 %%% Trust on first use

@@ -334,7 +334,7 @@ await_delivered(Path, Received) ->
     Left.
 
 namespaces() ->
-    [hd(string:lexemes(Line, " ")) || Line <- string:lexemes(elsewhere:command(["ip", "netns", "list"]), "\n")].
+    [hd(string:lexemes(Line, " ")) || Line <- string:lexemes(test_os:command(["ip", "netns", "list"]), "\n")].
 
 v4() ->
     {10, 91, 0, 2}.

@@ -193,10 +193,10 @@ start_node(Config, #{ns := Ns, v4 := V4} = Place, Name, Arguments) ->
     ok = file:change_mode(Dir, 8#700),
     {Ip, Words} = inside(Place),
     Erl = filename:join([code:root_dir(), "bin", "erl"]),
-    elsewhere:start(#{
+    test_os:start(#{
         name => Name ++ "@" ++ V4,
         exec => {Ip, Words ++ ["sh", "-c", "cd \"$0\" && exec \"$@\"", Dir, Erl]},
-        env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", elsewhere:library()}],
+        env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", test_os:library()}],
         pa => filename:dirname(code:which(barrel_p2p)),
         args => ["-pa", filename:dirname(code:which(?MODULE)) | Arguments]
     }).

@@ -44,7 +44,7 @@ end_per_testcase(_Case, Config) ->
 differently_encoded_keys_are_found_replaced_and_removed(Config) ->
     Cluster = ?config(cluster, Config),
     Archive = filename:join(?config(data_dir, Config), "data-otp28.tgz"),
-    {0, _} = elsewhere:command(["tar", "-xzf", Archive, "-C", cluster:dir(Cluster), "--strip-components=1"], []),
+    {0, _} = test_os:command(["tar", "-xzf", Archive, "-C", cluster:dir(Cluster), "--strip-components=1"], []),
     Options = #{longnames => true, start_app => true, env => [{replicated_maps, [{nested, #{persist => true}}]}]},
     Keeper = cluster:start(Cluster, keeper28, Options),
     Entries = [{One, _}, {Two, _}, {Three, _}] = nested(),

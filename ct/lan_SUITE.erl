@@ -46,7 +46,7 @@ a_joining_node_receives_a_map_once(Config) ->
     Other = start(Config, c, 8, []),
     [netns:join(Vm, contact(Contact)) || Vm <- tl(Keepers) ++ [Other]],
     Fill = fun() -> [ok = barrel_p2p:map_put(m, Key, rand:bytes(1000)) || Key <- lists:seq(1, 2300)] end,
-    elsewhere:call(First, erlang, apply, [Fill, []]),
+    test_os:call(First, erlang, apply, [Fill, []]),
     HasAll = fun() -> length(barrel_p2p:map_keys(m)) =:= 2300 end,
     [netns:await(Vm, HasAll) || Vm <- Keepers],
     {OtherIn, OtherOut} = traffic(Other),
@@ -64,15 +64,15 @@ a_node_killed_right_after_a_join_returns_from_another_machine(Config) ->
     netns:join(Other, contact(Name)),
     netns:await_members([Killed, Other]),
     %% disk writes are ordered, so after this one the neighbour is stored too
-    {ok, _} = elsewhere:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
-    ok = elsewhere:call(Killed, barrel_p2p, map_put, [m, key, value]),
+    {ok, _} = test_os:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
+    ok = test_os:call(Killed, barrel_p2p, map_put, [m, key, value]),
     Monitor = erlang:monitor(process, Peer),
-    elsewhere:command(["kill", "-9", elsewhere:call(Killed, os, getpid, [])]),
+    test_os:command(["kill", "-9", test_os:call(Killed, os, getpid, [])]),
     receive
         {'DOWN', Monitor, process, Peer, _} -> ok
     end,
     netns:await_members([start(Config, c, 1, []), Other]),
-    ?assertEqual(pong, elsewhere:call(Other, net_adm, ping, [Name])).
+    ?assertEqual(pong, test_os:call(Other, net_adm, ping, [Name])).
 
 the_smallest_active_view_holds_machines_together(Config) ->
     [{_, Contact} | Others] = Vms = [start(Config, Machine, N, [{active_size, 1}]) || {N, Machine} <- lists:enumerate([a, b, c])],
@@ -93,5 +93,5 @@ contact(Node) ->
     {Node, {{10, 91, 0, 1}, 9100}}.
 
 traffic(Vm) ->
-    #{received_bytes := In, sent_bytes := Out} = elsewhere:call(Vm, barrel_p2p_endpoint, info, []),
+    #{received_bytes := In, sent_bytes := Out} = test_os:call(Vm, barrel_p2p_endpoint, info, []),
     {In, Out}.

@@ -70,13 +70,13 @@ a_map_with_an_unreadable_file_gets_its_entries_from_peers(Config) ->
     [#{level := error, what := What, remedy := Remedy}] = findings(A),
     ?assertMatch({match, _}, re:run(What, "own")),
     ?assertMatch({match, _}, re:run(Remedy, "chmod o-w")),
-    "" = elsewhere:command(["chmod", "o-w", Dir]),
+    "" = test_os:command(["chmod", "o-w", Dir]),
     assert_recovered(Cluster, A).
 
 a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
     ok = file:make_dir(Dir),
-    case elsewhere:mount(Dir, "8m") of
+    case test_os:mount(Dir, "8m") of
         {error, Why} ->
             {skip, Why};
         ok ->
@@ -88,7 +88,7 @@ a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
                 {ok, _} = file:copy(file(Dir), Away),
                 ok = file:delete(file(Dir)),
                 Filler = filename:join(Dir, "filler"),
-                {1, _} = elsewhere:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
+                {1, _} = test_os:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
                 A = cluster:restart(Cluster, A),
                 await_value(A, shared, kept, {ok, 1}),
                 {error, {disk, Text}} = call(A, map_get, [own, kept]),
@@ -104,7 +104,7 @@ a_map_on_a_full_disk_is_read_when_there_is_room(Config) ->
                 assert_recovered(Cluster, A)
             after
                 cluster:stop(Cluster),
-                elsewhere:command(["umount", Dir])
+                test_os:command(["umount", Dir])
             end
     end.
 
@@ -184,13 +184,13 @@ acknowledged_writes_survive_a_disk_that_turns_read_only(Config) ->
     {Cluster, Dir} = {?config(cluster, Config), ?config(dir, Config)},
     Image = filename:join(cluster:dir(Cluster), "image"),
     ok = file:make_dir(Dir),
-    case elsewhere:mount_image(Image, Dir) of
+    case test_os:mount_image(Image, Dir) of
         {error, Why} ->
             {skip, Why};
         ok ->
             try
                 {A, _B} = start_with_entries(Cluster, Dir),
-                "" = elsewhere:command(["mount", "-o", "remount,abort", Dir]),
+                "" = test_os:command(["mount", "-o", "remount,abort", Dir]),
                 {error, {disk, Text}} = call(A, map_put, [own, changed, later]),
                 ?assertMatch({match, _}, re:run(Text, "Read-only file system")),
                 ?assertMatch({error, {disk, _}}, call(A, map_remove, [own, removed])),
@@ -198,15 +198,15 @@ acknowledged_writes_survive_a_disk_that_turns_read_only(Config) ->
                 [#{level := error, remedy := Remedy}] = findings(A),
                 ?assertMatch({match, _}, re:run(Remedy, "writable")),
                 %% the node keeps the failed file system open, so mount a copy of the image
-                "" = elsewhere:command(["umount", "--lazy", Dir]),
+                "" = test_os:command(["umount", "--lazy", Dir]),
                 Repaired = filename:join(cluster:dir(Cluster), "repaired"),
                 {ok, _} = file:copy(Image, Repaired),
-                ok = elsewhere:mount_image(Repaired, Dir),
+                ok = test_os:mount_image(Repaired, Dir),
                 true = cluster:await(A, fun() -> findings() =:= [] end, ?WAIT_MS),
                 assert_recovered(Cluster, A)
             after
                 cluster:stop(Cluster),
-                elsewhere:command(["umount", Dir])
+                test_os:command(["umount", Dir])
             end
     end.
 

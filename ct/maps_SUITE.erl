@@ -383,7 +383,7 @@ findings() ->
 a_full_disk_is_an_error_to_the_caller(Config) ->
     Disk = filename:join(cluster:dir(?config(cluster, Config)), "disk"),
     ok = file:make_dir(Disk),
-    case elsewhere:mount(Disk, "3m") of
+    case test_os:mount(Disk, "3m") of
         {error, Why} ->
             {skip, Why};
         ok ->
@@ -391,7 +391,7 @@ a_full_disk_is_an_error_to_the_caller(Config) ->
                 on_a_full_disk(Config, Disk)
             after
                 cluster:stop(?config(cluster, Config)),
-                elsewhere:command(["umount", Disk])
+                test_os:command(["umount", Disk])
             end
     end.
 
@@ -400,7 +400,7 @@ on_a_full_disk(Config, Disk) ->
     [{ok, _} = call(Node, new_map, [m, #{persist => true}]) || Node <- [A, B]],
     ok = call(A, map_put, [m, before, 1]),
     Filler = filename:join(Disk, "filler"),
-    {1, _} = elsewhere:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
+    {1, _} = test_os:command(["dd", "if=/dev/zero", "of=" ++ Filler, "bs=4096"], []),
     Large = binary:copy(<<7>>, 50000),
     {error, {disk, Text}} = put_until_refused(A, Large, 1),
     ct:log("~ts", [Text]),

@@ -70,7 +70,7 @@ init_per_group(Group, Config) ->
     [{version, Version}, {root, Root}, {compiled, [compile_in(Dir) || {ok, Dir} <- [Root]]} | Config].
 
 end_per_group(_Group, Config) ->
-    _ = [elsewhere:command(["rm", "-rf", Dir]) || {_Outcome, Dir} <- ?config(compiled, Config)],
+    _ = [test_os:command(["rm", "-rf", Dir]) || {_Outcome, Dir} <- ?config(compiled, Config)],
     ok.
 
 init_per_testcase(_Case, Config) ->
@@ -80,8 +80,8 @@ init_per_testcase(_Case, Config) ->
     end.
 
 end_per_testcase(_Case, Config) ->
-    [elsewhere:stop(Vm) || Key <- [here, there], {_, Vm} <- [lists:keyfind(Key, 1, Config)]],
-    elsewhere:command(["rm", "-rf", ?config(shared, Config)]).
+    [test_os:stop(Vm) || Key <- [here, there], {_, Vm} <- [lists:keyfind(Key, 1, Config)]],
+    test_os:command(["rm", "-rf", ?config(shared, Config)]).
 
 %%%===================================================================
 %%% Cases
@@ -90,30 +90,30 @@ end_per_testcase(_Case, Config) ->
 the_releases_differ(Config) ->
     {Here, There} = both(Config),
     Version = ?config(version, Config),
-    ?assertEqual(Version, elsewhere:call(There, erlang, system_info, [otp_release])),
-    ?assertNotEqual(Version, elsewhere:call(Here, erlang, system_info, [otp_release])).
+    ?assertEqual(Version, test_os:call(There, erlang, system_info, [otp_release])),
+    ?assertNotEqual(Version, test_os:call(Here, erlang, system_info, [otp_release])).
 
 each_pings_the_other(Config) ->
-    [?assertEqual(pong, elsewhere:call(From, net_adm, ping, [To])) || {From, To} <- directions(Config)].
+    [?assertEqual(pong, test_os:call(From, net_adm, ping, [To])) || {From, To} <- directions(Config)].
 
 messages_arrive_in_order(Config) ->
-    [?assertEqual(ok, elsewhere:call(From, ?MODULE, in_order, [To, 20000])) || {From, To} <- directions(Config)].
+    [?assertEqual(ok, test_os:call(From, ?MODULE, in_order, [To, 20000])) || {From, To} <- directions(Config)].
 
 servers_answer_calls(Config) ->
-    [?assertEqual(ok, elsewhere:call(From, ?MODULE, call_servers, [To, 500])) || {From, To} <- directions(Config)].
+    [?assertEqual(ok, test_os:call(From, ?MODULE, call_servers, [To, 500])) || {From, To} <- directions(Config)].
 
 monitors_and_links_deliver_the_exit_reason(Config) ->
     [
         begin
-            ?assertEqual(on_purpose, elsewhere:call(From, ?MODULE, end_of_monitored, [To])),
-            ?assertEqual(on_purpose, elsewhere:call(From, ?MODULE, end_of_linked, [To]))
+            ?assertEqual(on_purpose, test_os:call(From, ?MODULE, end_of_monitored, [To])),
+            ?assertEqual(on_purpose, test_os:call(From, ?MODULE, end_of_linked, [To]))
         end
      || {From, To} <- directions(Config)
     ].
 
 big_binaries_come_back_whole(Config) ->
     [
-        ?assertEqual({Bytes, ok}, {Bytes, elsewhere:call(From, ?MODULE, echo_binary, [To, Bytes])})
+        ?assertEqual({Bytes, ok}, {Bytes, test_os:call(From, ?MODULE, echo_binary, [To, Bytes])})
      || Bytes <- [1, 65536, 1 bsl 20, 32 bsl 20], {From, To} <- directions(Config)
     ].
 
@@ -138,7 +138,7 @@ atoms_and_terms_of_every_kind_come_back_equal(Config) ->
     ],
     [
         [
-            ?assertEqual([], elsewhere:call(From, ?MODULE, round_trips, [To, Terms]))
+            ?assertEqual([], test_os:call(From, ?MODULE, round_trips, [To, Terms]))
          || {From, To} <- directions(Config)
         ]
      || _ <- [first, with_a_warm_atom_cache]
@@ -148,19 +148,19 @@ atoms_and_terms_of_every_kind_come_back_equal(Config) ->
 %% order in memory differs between releases.
 keys_of_every_kind_are_the_same_on_both(Config) ->
     {{_, HereNode} = Here, There} = both(Config),
-    _ = [{ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [Here, There]],
-    ok = elsewhere:call(There, barrel_p2p, join, [HereNode, #{await => ?WAIT_MS}]),
-    _ = [{ok, _} = elsewhere:call(Vm, barrel_p2p, new_map, [kinds]) || Vm <- [Here, There]],
+    _ = [{ok, _} = test_os:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [Here, There]],
+    ok = test_os:call(There, barrel_p2p, join, [HereNode, #{await => ?WAIT_MS}]),
+    _ = [{ok, _} = test_os:call(Vm, barrel_p2p, new_map, [kinds]) || Vm <- [Here, There]],
     _ = [
         begin
             {_, FromNode} = From,
-            ok = elsewhere:call(From, ?MODULE, register_all, [keys()]),
-            ?assertEqual([], elsewhere:call(To, ?MODULE, missing_services, [FromNode, keys()])),
+            ok = test_os:call(From, ?MODULE, register_all, [keys()]),
+            ?assertEqual([], test_os:call(To, ?MODULE, missing_services, [FromNode, keys()])),
             Pairs = [{Key, {FromNode, N}} || {N, Key} <- lists:enumerate(keys())],
-            _ = [ok = elsewhere:call(From, barrel_p2p, map_put, [kinds, Key, Value]) || {Key, Value} <- Pairs],
+            _ = [ok = test_os:call(From, barrel_p2p, map_put, [kinds, Key, Value]) || {Key, Value} <- Pairs],
             %% the second writer overwrites every key and creates no duplicate
             Holds = {?MODULE, holds, [Pairs]},
-            ?assertEqual(ok, elsewhere:call(To, barrel_p2p_test_node, await, [Holds, ?WAIT_MS]))
+            ?assertEqual(ok, test_os:call(To, barrel_p2p_test_node, await, [Holds, ?WAIT_MS]))
         end
      || {From, To} <- [{Here, There}, {There, Here}]
     ].
@@ -186,9 +186,9 @@ keys() ->
 
 a_killed_node_is_noticed(Config) ->
     {Here, {_, Node} = There} = both(Config),
-    elsewhere:watch(Here, Node),
-    elsewhere:command(["kill", "-9", elsewhere:call(There, os, getpid, [])]),
-    ?assertEqual(connection_closed, elsewhere:nodedown_reason(Here, ?WAIT_MS)).
+    test_os:watch(Here, Node),
+    test_os:command(["kill", "-9", test_os:call(There, os, getpid, [])]),
+    ?assertEqual(connection_closed, test_os:nodedown_reason(Here, ?WAIT_MS)).
 
 %%%===================================================================
 %%% Run on the nodes
@@ -310,16 +310,16 @@ start_two(Root, Config) ->
     ok = file:change_mode(filename:join(Shared, "d"), 8#700),
     [{{0, _}, Compiled}] = ?config(compiled, Config),
     [copy(Beam, filename:join(Shared, "ebin")) || Beam <- filelib:wildcard(filename:join(Compiled, "*.{beam,app}"))],
-    copy(elsewhere:library(), Shared),
+    copy(test_os:library(), Shared),
     Shell = fun(Dir) -> "cd '" ++ Dir ++ "' && exec erl \"$@\"" end,
-    Here = elsewhere:start(#{
+    Here = test_os:start(#{
         name => "here@127.0.0.1",
         exec => {"/bin/sh", ["-c", Shell(filename:join(Shared, "here")), "sh"]},
-        env => [{"BARREL_P2P_NIF", elsewhere:library()}],
+        env => [{"BARREL_P2P_NIF", test_os:library()}],
         pa => filename:dirname(code:which(barrel_p2p)),
         args => ["-pa", filename:dirname(code:which(?MODULE)) | environment(filename:join(Shared, "d"))]
     }),
-    There = elsewhere:start(#{
+    There = test_os:start(#{
         name => "there@127.0.0.1",
         exec => {chroot(), [Root, "/bin/sh", "-c", Shell(Inside ++ "/there"), "sh"]},
         env => [{"BARREL_P2P_NIF", Inside ++ "/barrel_p2p_nif.so"}, {"HOME", "/root"}, {"LANG", "C.UTF-8"}],
@@ -335,13 +335,13 @@ environment(Discovery) ->
 compile_in(Root) ->
     Inside = "/tmp/barrel_p2p_compiled" ++ os:getpid(),
     Dir = Root ++ Inside,
-    Source = elsewhere:source_root(),
+    Source = test_os:source_root(),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
     Files = [filelib:wildcard(filename:join(Source, Some)) || Some <- ["erlang_src/*.erl", "include/*.hrl"]],
-    Own = [filename:join([Source, "ct", atom_to_list(Module) ++ ".erl"]) || Module <- [?MODULE, elsewhere]],
+    Own = [filename:join([Source, "ct", atom_to_list(Module) ++ ".erl"]) || Module <- [?MODULE, test_os]],
     _ = [copy(File, Dir) || File <- lists:append(Files) ++ Own],
     copy(filename:join(filename:dirname(code:which(barrel_p2p)), "barrel_p2p.app"), Dir),
-    {elsewhere:command([chroot(), Root, "/bin/sh", "-c", "cd " ++ Inside ++ " && erlc -I . *.erl"], []), Dir}.
+    {test_os:command([chroot(), Root, "/bin/sh", "-c", "cd " ++ Inside ++ " && erlc -I . *.erl"], []), Dir}.
 
 copy(File, Dir) ->
     {ok, _} = file:copy(File, filename:join(Dir, filename:basename(File))),
@@ -354,13 +354,13 @@ chroot() ->
 %% Creates a missing chroot for OTP 27, which the project promises to support; that needs the network and several
 %% minutes. The chroot of any other release must exist already.
 root(Version) ->
-    case elsewhere:is_root() of
+    case test_os:is_root() of
         false ->
             {skip, "needs root"};
         true ->
-            Script = filename:join([elsewhere:source_root(), "tools", "otp_root.sh"]),
+            Script = filename:join([test_os:source_root(), "tools", "otp_root.sh"]),
             case Version =:= "27" orelse is_made(Version) of
-                true -> parse_root(Version, elsewhere:command(["bash", Script, Version, "--root"], []));
+                true -> parse_root(Version, test_os:command(["bash", Script, Version, "--root"], []));
                 false -> {skip, "there is no root with OTP " ++ Version ++ ": make otp" ++ Version ++ " makes it"}
             end
     end.

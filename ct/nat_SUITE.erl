@@ -121,7 +121,7 @@ dials_back(Config, Ports) ->
     await_outside(D, ?B, ?HOME),
     open_router(Config),
     ping(D, ?B),
-    Findings = elsewhere:call(B, barrel_p2p_doctor, findings, [elsewhere:call(B, barrel_p2p_doctor, facts, [])]),
+    Findings = test_os:call(B, barrel_p2p_doctor, findings, [test_os:call(B, barrel_p2p_doctor, facts, [])]),
     ?assertMatch([#{id := behind_nat, level := notice}], [F || #{id := Id} = F <- Findings, Id =:= behind_nat orelse Id =:= unreachable]).
 
 %% No address is translated, so the record of d does not show that it cannot be dialled.
@@ -145,7 +145,7 @@ two_nats(Config, Verdict) ->
     open_router(Config),
     ping(C, ?B),
     %% neither has dialled itself at the private address of the other
-    [?assertMatch(#{handshakes := [{accepted, _}]}, elsewhere:call(Vm, barrel_p2p_endpoint, info, [])) || Vm <- [B, C]].
+    [?assertMatch(#{handshakes := [{accepted, _}]}, test_os:call(Vm, barrel_p2p_endpoint, info, [])) || Vm <- [B, C]].
 
 %% The router drops what b sends from its main port, so that its third dial, from another port, makes the link.
 the_outside_address_of_another_port_is_not_announced(Config) ->
@@ -154,10 +154,10 @@ the_outside_address_of_another_port_is_not_announced(Config) ->
     A = start(Config, a, ?A, []),
     B = start(Config, b, ?B, [{auth_handshake_timeout, 2500}, {contact_nodes, [?A]}, {contact_retry_ms, 100}]),
     netns:await_members([A, B]),
-    ?assertEqual([], elsewhere:call(B, barrel_p2p_addresses, outside, [])),
+    ?assertEqual([], test_os:call(B, barrel_p2p_addresses, outside, [])),
     _D = start(Config, d, ?D, []),
     netns:join(B, ?D),
-    ?assertEqual([{?HOME, 9100}], elsewhere:call(B, barrel_p2p_addresses, outside, [])).
+    ?assertEqual([{?HOME, 9100}], test_os:call(B, barrel_p2p_addresses, outside, [])).
 
 %%%===================================================================
 %%% Steps
@@ -212,6 +212,6 @@ await_outside(Vm, Node, Ip) ->
     end).
 
 ping(Vm, Node) ->
-    {Us, Answer} = elsewhere:call(Vm, timer, tc, [net_adm, ping, [Node]]),
+    {Us, Answer} = test_os:call(Vm, timer, tc, [net_adm, ping, [Node]]),
     ct:log("~p after ~b ms", [Answer, Us div 1000]),
     ?assertEqual(pong, Answer).

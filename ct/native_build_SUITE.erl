@@ -114,7 +114,7 @@ the_library_uses_no_static_tls(_Config) ->
         false ->
             {skip, "needs readelf"};
         _ ->
-            Dynamic = elsewhere:command(["readelf", "-dW", elsewhere:library()]),
+            Dynamic = test_os:command(["readelf", "-dW", test_os:library()]),
             assert_contains(Dynamic, ["(FLAGS_1)"]),
             ?assertEqual(nomatch, string:find(Dynamic, "STATIC_TLS"))
     end.
@@ -157,7 +157,7 @@ a_packaged_library_is_used_only_with_matching_checksums(Config) ->
         Changes
     ),
     ?assertEqual({0, ""}, Build([])),
-    ?assert(read(elsewhere:library()) =:= read(Installed)).
+    ?assert(read(test_os:library()) =:= read(Installed)).
 
 features_never_reach_the_library_of_the_application(Config) ->
     {1, Printed} = native_build(Config, [{"BARREL_P2P_FEATURES", "faults"}, {"BARREL_P2P_NIF_OUT", false}]),

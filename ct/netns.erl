@@ -34,7 +34,7 @@ create(Names) ->
 create([], Machines) ->
     {ok, Machines};
 create([Name | Names], Machines) ->
-    case elsewhere:create_namespace("bp") of
+    case test_os:create_namespace("bp") of
         {ok, Ns} ->
             create(Names, Machines#{Name => Ns});
         {error, _} = Error ->
@@ -61,8 +61,8 @@ plug(Machines, Name, N) ->
 %% @doc Removes the machines with their cables, and stops the members that this process has started.
 -spec delete(machines()) -> ok.
 delete(Machines) ->
-    [elsewhere:stop(Vm) || {{?MODULE, Vm}, member} <- get()],
-    lists:foreach(fun elsewhere:delete_namespace/1, maps:values(Machines)).
+    [test_os:stop(Vm) || {{?MODULE, Vm}, member} <- get()],
+    lists:foreach(fun test_os:delete_namespace/1, maps:values(Machines)).
 
 %% @doc Like {@link connect/4}, with packets of up to 1500 bytes.
 -spec connect(machines(), {atom(), string() | [string()]}, {atom(), string() | [string()]}) -> ok.
@@ -73,7 +73,7 @@ connect(Machines, A, B) ->
 -spec connect(machines(), {atom(), string() | [string()]}, {atom(), string() | [string()]}, Mtu :: pos_integer()) -> ok.
 connect(Machines, {NameA, _} = A, {NameB, _} = B, Mtu) ->
     #{NameA := NsA, NameB := NsB} = Machines,
-    "" = elsewhere:command(
+    "" = test_os:command(
         ["ip", "link", "add", interface(NameB), "netns", NsA, "type", "veth", "peer", "name", interface(NameA), "netns", NsB]
     ),
     [
@@ -112,13 +112,13 @@ route(Machines, Routes) ->
 %% @doc Runs `ip' on a machine.
 -spec ip(machines(), atom(), [string()]) -> string().
 ip(Machines, Name, Words) ->
-    elsewhere:command(["ip", "-n", maps:get(Name, Machines) | Words]).
+    test_os:command(["ip", "-n", maps:get(Name, Machines) | Words]).
 
 %% @doc Sets a value below `net.ipv4'.
 -spec sysctl(machines(), atom(), Key :: string(), Value :: string()) -> ok.
 sysctl(Machines, Name, Key, Value) ->
     Set = "echo " ++ Value ++ " >/proc/sys/net/ipv4/" ++ Key,
-    "" = elsewhere:command(["ip", "netns", "exec", maps:get(Name, Machines), "sh", "-c", Set]),
+    "" = test_os:command(["ip", "netns", "exec", maps:get(Name, Machines), "sh", "-c", Set]),
     ok.
 
 %% @doc Whether machines can have packet filters and address translation.
@@ -129,7 +129,7 @@ has_rules() ->
 %% @doc Runs `nft' on a machine.
 -spec rules(machines(), atom(), string()) -> ok.
 rules(Machines, Name, Command) ->
-    "" = elsewhere:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", Command]),
+    "" = test_os:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", Command]),
     ok.
 
 %% @doc Starts a node with the default configuration on a machine. If the same case starts it again, on any machine, it
@@ -142,10 +142,10 @@ start_node(Config, Machines, Machine, Name, Args) ->
     ok = file:change_mode(Dir, 8#700),
     %% directories are relative to the current one, so each node has its own
     Erl = "cd '" ++ Dir ++ "' && exec erl \"$@\"",
-    elsewhere:start(#{
+    test_os:start(#{
         name => Name,
         exec => {os:find_executable("ip"), ["netns", "exec", maps:get(Machine, Machines), "sh", "-c", Erl, "sh"]},
-        env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", elsewhere:library()}],
+        env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", test_os:library()}],
         pa => filename:dirname(code:which(barrel_p2p)),
         args => ["-pa", filename:dirname(code:which(?MODULE)), filename:dirname(code:which(test_dns)) | Args]
     }).
@@ -156,18 +156,18 @@ start_member(Config, Machines, Machine, Name, Env) ->
     Args = [["-barrel_p2p", atom_to_list(Key), lists:flatten(io_lib:format("~0p", [Value]))] || {Key, Value} <- Env],
     Vm = start_node(Config, Machines, Machine, atom_to_list(Name), lists:append(Args)),
     put({?MODULE, Vm}, member),
-    {ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]),
+    {ok, _} = test_os:call(Vm, application, ensure_all_started, [barrel_p2p]),
     Vm.
 
 %% @doc Joins `Contact' and waits for the join to complete.
 -spec join({pid(), node()}, Contact :: term()) -> ok.
 join(Vm, Contact) ->
-    ok = elsewhere:call(Vm, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]).
+    ok = test_os:call(Vm, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]).
 
 %% @doc Waits until a condition holds on a node.
 -spec await({pid(), node()}, barrel_p2p_test_node:condition()) -> ok.
 await(Vm, Condition) ->
-    ok = elsewhere:call(Vm, barrel_p2p_test_node, await, [Condition, ?WAIT_MS]).
+    ok = test_os:call(Vm, barrel_p2p_test_node, await, [Condition, ?WAIT_MS]).
 
 %% @doc Waits until the members of each node are exactly the given nodes.
 -spec await_members([{pid(), node()}]) -> ok.

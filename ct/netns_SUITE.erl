@@ -75,7 +75,7 @@ nodes_named_by_ipv4_addresses_connect(Config) ->
         connect(A, B),
         exchange(A, B, 16 bsl 20),
         %% both use the default port
-        [?assertEqual({ok, 9100}, elsewhere:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
+        [?assertEqual({ok, 9100}, test_os:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
     end).
 
 nodes_named_by_ipv6_addresses_connect(Config) ->
@@ -86,11 +86,11 @@ nodes_named_by_ipv6_addresses_connect(Config) ->
 
 nodes_join_by_address_alone(Config) ->
     with_nodes(Config, v4, [], fun({_, Seed} = A, {_, Joiner} = B) ->
-        [{ok, _} = elsewhere:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [A, B]],
-        ?assertEqual(ok, elsewhere:call(B, barrel_p2p, join, [Seed, #{await => ?WAIT_MS}])),
+        [{ok, _} = test_os:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [A, B]],
+        ?assertEqual(ok, test_os:call(B, barrel_p2p, join, [Seed, #{await => ?WAIT_MS}])),
         Knows = {barrel_p2p_test_node, knows, [[Seed, Joiner]]},
-        [?assertEqual(ok, elsewhere:call(Vm, barrel_p2p_test_node, await, [Knows, ?WAIT_MS])) || Vm <- [A, B]],
-        [?assertEqual({ok, 9100}, elsewhere:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
+        [?assertEqual(ok, test_os:call(Vm, barrel_p2p_test_node, await, [Knows, ?WAIT_MS])) || Vm <- [A, B]],
+        [?assertEqual({ok, 9100}, test_os:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
     end).
 
 %% The local machine has no route to the first three addresses; the router has none to the other two. Without an ICMP
@@ -111,14 +111,14 @@ an_address_without_a_route_fails_at_once(Config) ->
             begin
                 Ip = {10, Second, Third, 1},
                 Node = list_to_atom("b@" ++ inet:ntoa(Ip)),
-                {Us, Result} = timer:tc(fun() -> elsewhere:call(A, barrel_p2p_streams, open, [<<"any">>, Node]) end),
+                {Us, Result} = timer:tc(fun() -> test_os:call(A, barrel_p2p_streams, open, [<<"any">>, Node]) end),
                 ?assertMatch({Node, {error, {connect, {no_route, {Ip, 9100}}}}}, {Node, Result}),
                 ?assert(Us < 2000000, {Node, Us})
             end
          || {Second, Third} <- [{92, 1}, {92, 2}, {92, 3}, {93, 1}, {93, 2}]
         ]
     after
-        elsewhere:stop(A)
+        test_os:stop(A)
     end.
 
 mtu_discovery_stops_at_a_cable_of_1500_bytes(Config) ->
@@ -148,7 +148,7 @@ a_cable_that_shrinks_does_not_end_the_connection(Config) ->
         set_link(Config, a, ["mtu", "1500"]),
         set_link(Config, b, ["mtu", "1500"]),
         exchange(A, B, 4 bsl 20),
-        Mtu = elsewhere:call(A, ?MODULE, measured_mtu, [NodeB]),
+        Mtu = test_os:call(A, ?MODULE, measured_mtu, [NodeB]),
         ct:pal("datagrams of ~b bytes after the cable shrank to 1500", [Mtu]),
         ?assert(Mtu =< 1472)
     end).
@@ -182,10 +182,10 @@ with_nodes(Config, Family, Args, Fun) ->
         try
             Fun(A, B)
         after
-            elsewhere:stop(B)
+            test_os:stop(B)
         end
     after
-        elsewhere:stop(A)
+        test_os:stop(A)
     end.
 
 start(Config, Machine, Family, Args) ->
@@ -201,10 +201,10 @@ other(a) -> b;
 other(b) -> a.
 
 connect(A, {_, NodeB}) ->
-    ?assertEqual(pong, elsewhere:call(A, net_adm, ping, [NodeB])).
+    ?assertEqual(pong, test_os:call(A, net_adm, ping, [NodeB])).
 
 exchange({_, NodeA} = A, {_, NodeB} = B, Bytes) ->
-    [?assertEqual(ok, elsewhere:call(From, ?MODULE, echo_binary, [To, Bytes])) || {From, To} <- [{A, NodeB}, {B, NodeA}]].
+    [?assertEqual(ok, test_os:call(From, ?MODULE, echo_binary, [To, Bytes])) || {From, To} <- [{A, NodeB}, {B, NodeA}]].
 
 %% Echoes data without a repeating pattern. It is generated on the node, because the control channel is slow.
 echo_binary(Node, Bytes) ->
@@ -216,11 +216,11 @@ echo_binary(Node, Bytes) ->
     end.
 
 watch(Vm, {_, Node}) ->
-    elsewhere:watch(Vm, Node),
+    test_os:watch(Vm, Node),
     {Vm, Node}.
 
 nodedown(Vm, Node, Reason) ->
-    ?assertEqual({Node, Reason}, {Node, elsewhere:nodedown_reason(Vm, ?WAIT_MS)}).
+    ?assertEqual({Node, Reason}, {Node, test_os:nodedown_reason(Vm, ?WAIT_MS)}).
 
 measured_mtu(Node) ->
     Name = atom_to_binary(Node),
@@ -232,12 +232,12 @@ await_mtu(A, B, AtLeast) ->
     await_mtu(A, B, AtLeast, erlang:monotonic_time(millisecond) + ?WAIT_MS).
 
 await_mtu(A, {_, NodeB} = B, AtLeast, Deadline) ->
-    case elsewhere:call(A, ?MODULE, measured_mtu, [NodeB]) of
+    case test_os:call(A, ?MODULE, measured_mtu, [NodeB]) of
         Mtu when Mtu >= AtLeast ->
             Mtu;
         Mtu ->
             ?assert(erlang:monotonic_time(millisecond) < Deadline, {stuck_at, Mtu}),
-            pong = elsewhere:call(A, net_adm, ping, [NodeB]),
+            pong = test_os:call(A, net_adm, ping, [NodeB]),
             await_mtu(A, B, AtLeast, Deadline)
     end.
 

@@ -165,7 +165,7 @@ a_package_with_the_library_needs_no_rust(Config) ->
     Bin = bare_path(Config),
     link_tools(Bin, ["rebar3", "erl", "escript", "env", "id", "ls", "readlink", "ln", "git", "find", "basename"]),
     ok = rebar3(Config, App, "compile", user_build:without_rust(Config, Bin)),
-    ?assert(read(elsewhere:library()) =:= read(filename:join(App, "_build/default/checkouts/barrel_p2p/priv/barrel_p2p_nif.so"))).
+    ?assert(read(test_os:library()) =:= read(filename:join(App, "_build/default/checkouts/barrel_p2p/priv/barrel_p2p_nif.so"))).
 
 two_nodes_talk(Config, Release) ->
     Suffix = integer_to_list(erlang:unique_integer([positive])) ++ "_" ++ os:getpid(),

@@ -363,12 +363,12 @@ with_tunnel(Config, Fun) ->
     {Near, Far} = impaired:places(Path),
     {_, A} = VmA = impaired:start_node(Config, Near, "a", []),
     {_, B} = VmB = impaired:start_node(Config, Far, "b", []),
-    pong = elsewhere:call(VmA, net_adm, ping, [B]),
+    pong = test_os:call(VmA, net_adm, ping, [B]),
     _ = Fun(Path, [
-        #{node => N, call => fun(F, As) -> elsewhere:call(Vm, ?MODULE, F, As) end}
+        #{node => N, call => fun(F, As) -> test_os:call(Vm, ?MODULE, F, As) end}
      || {N, Vm} <- [{A, VmA}, {B, VmB}]
     ]),
-    [ok = elsewhere:stop(Vm) || Vm <- [VmA, VmB]],
+    [ok = test_os:stop(Vm) || Vm <- [VmA, VmB]],
     ok = impaired:stop(Path).
 
 call(#{call := Call}, Function, Arguments) ->

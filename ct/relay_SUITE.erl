@@ -152,7 +152,7 @@ await_holder(Holder) ->
     end.
 
 hold_relay(Caller, Port, NodePort) ->
-    Script = filename:join([elsewhere:source_root(), "examples", "relay", "relay.escript"]),
+    Script = filename:join([test_os:source_root(), "examples", "relay", "relay.escript"]),
     Words = [Script, integer_to_list(Port), "127.0.0.1", integer_to_list(NodePort)],
     Relay = open_port({spawn_executable, os:find_executable("escript")}, [{args, Words}, {line, 200}, exit_status]),
     receive

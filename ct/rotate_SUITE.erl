@@ -195,11 +195,11 @@ a_new_certificate_ends_no_link(Config) ->
 
 the_script_provisions_strict_trust(Config) ->
     Cluster = ?config(cluster, Config),
-    Script = filename:join([elsewhere:source_root(), "examples", "strict", "provision.sh"]),
+    Script = filename:join([test_os:source_root(), "examples", "strict", "provision.sh"]),
     Provision = fun(Names) ->
         Nodes = [Name ++ "@127.0.0.1" || Name <- Names],
         Env = [{"ERL_LIBS", filename:dirname(code:lib_dir(barrel_p2p))}],
-        {0, Output} = elsewhere:command(["sh", Script, filename:join(cluster:dir(Cluster), "data") | Nodes], Env),
+        {0, Output} = test_os:command(["sh", Script, filename:join(cluster:dir(Cluster), "data") | Nodes], Env),
         Output
     end,
     Output = Provision(["a", "b"]),

@@ -85,9 +85,9 @@ assert_call_survives_rejects(Config, Machine, Hook, Seconds) ->
         ok = install_reject_rule(Machines, Machine, Hook),
         Self = self(),
         Caller = spawn_link(fun() ->
-            Self ! {self(), elsewhere:call(A, ?MODULE, work, [NodeB, 1000 * (Seconds + 1)])}
+            Self ! {self(), test_os:call(A, ?MODULE, work, [NodeB, 1000 * (Seconds + 1)])}
         end),
-        true = elsewhere:call(A, net_kernel, connect_node, [NodeB]),
+        true = test_os:call(A, net_kernel, connect_node, [NodeB]),
         %% the kernel expires the element on time, even on a loaded machine
         ok = netns:rules(Machines, Machine, io_lib:format("add element inet filter rejected { 17 timeout ~bs }", [Seconds])),
         receive
@@ -121,11 +121,11 @@ work(Node, Ms) ->
 
 a_killed_node_is_noticed_by_icmp_from_its_host(Config) ->
     with_nodes(Config, fun(A, {_, NodeB} = B) ->
-        elsewhere:watch(A, NodeB),
-        Pid = elsewhere:call(B, os, getpid, []),
+        test_os:watch(A, NodeB),
+        Pid = test_os:call(B, os, getpid, []),
         Begin = erlang:monotonic_time(millisecond),
-        elsewhere:command(["kill", "-9", Pid]),
-        ?assertEqual(connection_closed, elsewhere:nodedown_reason(A, ?WAIT_MS)),
+        test_os:command(["kill", "-9", Pid]),
+        ?assertEqual(connection_closed, test_os:nodedown_reason(A, ?WAIT_MS)),
         Ms = erlang:monotonic_time(millisecond) - Begin,
         ct:pal("noticed after ~b ms", [Ms]),
         %% the idle timeout is a minute
@@ -158,23 +158,23 @@ replace(Config, Machines) ->
     try
         ok = translate(Machines, "10.91.2.2"),
         B = netns:start_node(Config, Machines, b, Name, []),
-        ?assertEqual(pong, elsewhere:call(A, net_adm, ping, [Node])),
-        elsewhere:watch(A, Node),
+        ?assertEqual(pong, test_os:call(A, net_adm, ping, [Node])),
+        test_os:watch(A, Node),
         netns:ip(Machines, b, ["link", "set", netns:interface(router), "down"]),
         %% a fixed ARP entry keeps the router from reporting the host as unreachable
         Unused = ["lladdr", "02:00:00:00:00:99", "dev", netns:interface(b), "nud", "permanent"],
         netns:ip(Machines, router, ["neigh", "replace", "10.91.2.2" | Unused]),
-        ?assertEqual(connection_closed, elsewhere:nodedown_reason(A, ?WAIT_MS)),
-        elsewhere:stop(B),
+        ?assertEqual(connection_closed, test_os:nodedown_reason(A, ?WAIT_MS)),
+        test_os:stop(B),
         ok = translate(Machines, "10.91.3.2"),
         C = netns:start_node(Config, Machines, c, Name, []),
         try
-            ?assertEqual([pang, pang, pong], [elsewhere:call(A, net_adm, ping, [Node]) || _ <- lists:seq(1, 3)])
+            ?assertEqual([pang, pang, pong], [test_os:call(A, net_adm, ping, [Node]) || _ <- lists:seq(1, 3)])
         after
-            elsewhere:stop(C)
+            test_os:stop(C)
         end
     after
-        elsewhere:stop(A)
+        test_os:stop(A)
     end.
 
 translate(Machines, To) ->
@@ -196,8 +196,8 @@ a_node_that_moves_to_another_network_keeps_its_channel(Config) ->
     Machines = ?config(machines, Config),
     with_nodes(Config, fun(A, {_, NodeB}) ->
         Channel = fun() ->
-            NodeB = elsewhere:call(A, erpc, call, [NodeB, erlang, node, [], ?WAIT_MS]),
-            elsewhere:call(A, erlang, system_info, [dist_ctrl])
+            NodeB = test_os:call(A, erpc, call, [NodeB, erlang, node, [], ?WAIT_MS]),
+            test_os:call(A, erlang, system_info, [dist_ctrl])
         end,
         Before = Channel(),
         netns:ip(Machines, a, ["link", "delete", netns:interface(router)]),
@@ -212,7 +212,7 @@ the_record_of_a_node_follows_its_network(Config) ->
     Machines = maps:merge(?config(machines, Config), Others),
     Late = netns:start_node(Config, Machines, late, "late@late.test", []),
     try
-        {ok, _} = elsewhere:call(Late, application, ensure_all_started, [barrel_p2p]),
+        {ok, _} = test_os:call(Late, application, ensure_all_started, [barrel_p2p]),
         ok = await(Late, announces, [[{127, 0, 0, 1}, {0, 0, 0, 0, 0, 0, 0, 1}]]),
         Bridges = ["172.17.0.1", "172.18.0.1", "172.19.0.1", "172.20.0.1", "172.21.0.1"],
         [bridge(Machines, late, Ip) || Ip <- Bridges],
@@ -222,16 +222,16 @@ the_record_of_a_node_follows_its_network(Config) ->
         ok = netns:route(Machines, [{late, "10.91.4.1"}]),
         A = netns:start_node(Config, Machines, a, "a@10.91.1.2", []),
         try
-            {ok, _} = elsewhere:call(A, application, ensure_all_started, [barrel_p2p]),
-            ?assertEqual(ok, elsewhere:call(Late, barrel_p2p, join, ['a@10.91.1.2', #{await => ?WAIT_MS}])),
+            {ok, _} = test_os:call(A, application, ensure_all_started, [barrel_p2p]),
+            ?assertEqual(ok, test_os:call(Late, barrel_p2p, join, ['a@10.91.1.2', #{await => ?WAIT_MS}])),
             ok = await(A, is_first, ['late@late.test', {10, 91, 4, 2}]),
-            Left = elsewhere:call(Late, barrel_p2p_addresses, left_out, []),
+            Left = test_os:call(Late, barrel_p2p_addresses, left_out, []),
             ?assertEqual([{172, 20, 0, 1}, {172, 21, 0, 1}], [Ip || {Ip, _} <- Left])
         after
-            elsewhere:stop(A)
+            test_os:stop(A)
         end
     after
-        elsewhere:stop(Late),
+        test_os:stop(Late),
         netns:delete(Others)
     end.
 
@@ -277,8 +277,8 @@ with_nodes(Config, Fun) ->
         try
             Fun(A, B)
         after
-            elsewhere:stop(B)
+            test_os:stop(B)
         end
     after
-        elsewhere:stop(A)
+        test_os:stop(A)
     end.

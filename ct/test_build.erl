@@ -40,15 +40,15 @@ add_artefact(Key, Variable, File, Config) ->
     end.
 
 build() ->
-    Root = elsewhere:source_root(),
-    case elsewhere:command(["sh", filename:join([Root, "native", "build.sh"]), "--find-cargo"], []) of
+    Root = test_os:source_root(),
+    case test_os:command(["sh", filename:join([Root, "native", "build.sh"]), "--find-cargo"], []) of
         {0, Found} ->
             Target = os:getenv("CARGO_TARGET_DIR", filename:join(Root, "target")),
             Build = ["build", "--workspace", "--all-features", "--locked", "--quiet", "--lib", "--example", "attack"],
             Manifest = ["--manifest-path", filename:join(Root, "Cargo.toml"), "--target-dir", Target],
             Cargo = string:trim(Found),
             Path = filename:dirname(Cargo) ++ ":" ++ os:getenv("PATH", ""),
-            {0, _} = elsewhere:command([Cargo | Build ++ Manifest], [{"PATH", Path}]),
+            {0, _} = test_os:command([Cargo | Build ++ Manifest], [{"PATH", Path}]),
             {ok, filename:join(Target, "debug")};
         {_, _} ->
             none

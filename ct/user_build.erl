@@ -30,7 +30,7 @@
 make_dir(Case, Config) ->
     Dir = filename:join(?config(priv_dir, Config), Case),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
-    [{dir, Dir}, {root, elsewhere:source_root()} | Config].
+    [{dir, Dir}, {root, test_os:source_root()} | Config].
 
 delete_dir(Config) ->
     %% Releases with their own ERTS are large; the logs stay.
@@ -73,7 +73,7 @@ unpack_package(Config, Libraries) ->
 %% The package contains the native library of this test run.
 unpack_package_with_library(Config) ->
     Libraries = filename:join(?config(dir, Config), "libraries"),
-    Library = elsewhere:library(),
+    Library = test_os:library(),
     [Machine, _] = string:split(os:cmd("uname -m"), "\n"),
     Prepare = "sh tools/prebuilt.sh " ++ quote(Libraries) ++ " " ++ Machine ++ "-unknown-linux-gnu",
     {0, _} = command(Config, ?config(root, Config), Prepare, [{"BARREL_P2P_PREBUILT", Library}]),

@@ -5,7 +5,7 @@
 %%% are controlled by `peer' over standard input and output, so only the carrier under test connects them.
 %%%
 %%% Not a process: {@link start/1} links the peer to its caller.
--module(elsewhere).
+-module(test_os).
 
 -include_lib("stdlib/include/assert.hrl").
 
