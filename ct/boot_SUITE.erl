@@ -209,7 +209,7 @@ boot_script(Cluster) ->
     ]),
     Name.
 
-%% The boot script does not contain `cluster', which is the logger handler.
+%% The boot script does not contain `cluster_collector', which is the logger handler.
 without_logger(["-kernel", "logger", _ | Arguments]) -> Arguments;
 without_logger([Argument | Arguments]) -> [Argument | without_logger(Arguments)].
 

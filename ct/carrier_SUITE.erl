@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc What OTP requires of a carrier, on real nodes: ways to start, names and addresses, cookies, options, ports,
-%%% ticks and incarnations.
+%%% @doc What OTP requires of a carrier, on real nodes: ways to start, names, cookies and options.
 -module(carrier_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -11,8 +10,6 @@
 
 %% Common Test
 -export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
-%% On the nodes
--export([count_acceptor_monitors/0]).
 %% Ways to start
 -export([
     two_nodes_with_the_three_flags_connect/1,
@@ -45,27 +42,6 @@
     names_lists_only_running_nodes/1,
     unknown_names_are_not_reached/1
 ]).
-%% Ports and interfaces
--export([
-    auto_takes_the_well_known_port_when_it_is_free/1,
-    a_configured_port_is_used/1,
-    a_taken_port_stops_the_boot_and_is_named/1,
-    ports_stay_in_the_range_of_the_kernel_parameters/1,
-    the_interface_of_the_kernel_parameter_is_used/1,
-    ipv6_only_nodes_connect/1
-]).
-%% Liveness and restarts
--export([
-    idle_connections_stay_up_by_ticks/1,
-    a_stopped_process_is_a_closed_connection/1,
-    a_stopped_process_is_a_tick_timeout_when_quic_waits_longer/1,
-    a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives/1,
-    every_end_of_a_node_is_a_closed_connection/1,
-    a_message_sent_before_the_receivers_nodeup_arrives/1,
-    creations_have_32_bits_and_differ/1,
-    a_restarted_node_is_reached_at_once/1,
-    handed_over_streams_no_longer_monitor_the_acceptor/1
-]).
 
 %% Deadline for an expected event. The tests do not measure how long it takes.
 -define(SOON, 30000).
@@ -74,7 +50,7 @@ suite() ->
     [{timetrap, {minutes, 2}}].
 
 all() ->
-    [{group, start}, {group, permission}, {group, information}, {group, address}, {group, liveness}].
+    [{group, start}, {group, permission}, {group, information}].
 
 groups() ->
     [
@@ -106,25 +82,6 @@ groups() ->
             callbacks_reject_bad_names_without_raising,
             names_lists_only_running_nodes,
             unknown_names_are_not_reached
-        ]},
-        {address, [], [
-            auto_takes_the_well_known_port_when_it_is_free,
-            a_configured_port_is_used,
-            a_taken_port_stops_the_boot_and_is_named,
-            ports_stay_in_the_range_of_the_kernel_parameters,
-            the_interface_of_the_kernel_parameter_is_used,
-            ipv6_only_nodes_connect
-        ]},
-        {liveness, [], [
-            idle_connections_stay_up_by_ticks,
-            a_stopped_process_is_a_closed_connection,
-            a_stopped_process_is_a_tick_timeout_when_quic_waits_longer,
-            a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives,
-            every_end_of_a_node_is_a_closed_connection,
-            a_message_sent_before_the_receivers_nodeup_arrives,
-            creations_have_32_bits_and_differ,
-            a_restarted_node_is_reached_at_once,
-            handed_over_streams_no_longer_monitor_the_acceptor
         ]}
     ].
 
@@ -606,296 +563,6 @@ unknown_names_are_not_reached(Config) ->
     _ = cluster:await_nodedown(A, B, ?SOON),
     {Micros2, pang} = cluster:call(A, timer, tc, [net_adm, ping, [B]]),
     ct:log("a name that was left behind fails in ~b us", [Micros2]).
-
-%%%===================================================================
-%%% Ports and interfaces
-%%%===================================================================
-
-%% Uses a network namespace if possible: outside of one, another program may bind or release the port at any time.
-auto_takes_the_well_known_port_when_it_is_free(Config) ->
-    C = ?config(cluster, Config),
-    case test_os:create_namespace("bpca") of
-        {ok, Ns} ->
-            try
-                [First, _] = two_on_auto(C, #{erl => test_os:erl_inside(Ns, cluster:dir(C))}),
-                ?assertEqual(9100, First)
-            after
-                test_os:delete_namespace(Ns)
-            end;
-        {error, Why} ->
-            ct:comment("the first port is not looked at: " ++ Why),
-            two_on_auto(C, #{})
-    end.
-
-two_on_auto(C, Opts) ->
-    [A, B] = [cluster:start(C, Name, Opts#{env => [{listen_port, auto}]}) || Name <- [a, b]],
-    Ports = [port_of(N) || N <- [A, B]],
-    ?assertEqual(2, length(lists:usort(Ports))),
-    ok = cluster:connect(A, B),
-    Ports.
-
-a_configured_port_is_used(Config) ->
-    C = ?config(cluster, Config),
-    [P1, P2] = cluster:free_ports(2),
-    A = cluster:start(C, a, #{env => [{listen_port, P1}]}),
-    B = cluster:start(C, b, #{env => [], args => ["-barrel_p2p_dist_port", integer_to_list(P2)]}),
-    ?assertEqual([P1, P2], [port_of(N) || N <- [A, B]]),
-    ok = cluster:connect(A, B).
-
-a_taken_port_stops_the_boot_and_is_named(Config) ->
-    C = ?config(cluster, Config),
-    Port = cluster:free_port(),
-    {ok, Socket} = gen_udp:open(Port),
-    {Status, Output} = cluster:boot_fails(C, a, #{env => [{listen_port, Port}]}),
-    ok = gen_udp:close(Socket),
-    ?assertEqual(1, Status),
-    assert_contains(Output, integer_to_list(Port)),
-    %% the node boots once the port is free
-    A = cluster:start(C, a, #{env => [{listen_port, Port}]}),
-    ?assertEqual(Port, port_of(A)).
-
-ports_stay_in_the_range_of_the_kernel_parameters(Config) ->
-    C = ?config(cluster, Config),
-    [Min, _] = cluster:free_ports(2),
-    Opts = #{
-        env => [{listen_port, auto}],
-        kernel => [{inet_dist_listen_min, Min}, {inet_dist_listen_max, Min + 1}]
-    },
-    [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
-    ?assertEqual([Min, Min + 1], lists:sort([port_of(N) || N <- [A, B]])),
-    ok = cluster:connect(A, B),
-    {1, Output} = cluster:boot_fails(C, x, Opts),
-    assert_contains(Output, integer_to_list(Min + 1)).
-
-the_interface_of_the_kernel_parameter_is_used(Config) ->
-    C = ?config(cluster, Config),
-    Opts = #{kernel => [{inet_dist_use_interface, {127, 0, 0, 1}}]},
-    [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
-    Port = port_of(A),
-    ?assertMatch(#{address := {{127, 0, 0, 1}, Port}}, cluster:call(A, barrel_p2p_endpoint, info, [])),
-    %% another address of this machine is free
-    {ok, Socket} = gen_udp:open(Port, [{ip, {127, 0, 0, 2}}]),
-    ok = gen_udp:close(Socket),
-    ?assertEqual({error, eaddrinuse}, gen_udp:open(Port, [{ip, {127, 0, 0, 1}}])),
-    ok = cluster:connect(A, B),
-    ok = cluster:connect(B, A).
-
-ipv6_only_nodes_connect(Config) ->
-    case gen_udp:open(0, [inet6, {ip, {0, 0, 0, 0, 0, 0, 0, 1}}]) of
-        {error, Reason} ->
-            {skip, io_lib:format("needs IPv6: ~p", [Reason])};
-        {ok, Socket} ->
-            ok = gen_udp:close(Socket),
-            C = ?config(cluster, Config),
-            Opts = #{env => [{listen_ip, {0, 0, 0, 0, 0, 0, 0, 1}}]},
-            [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
-            Port = port_of(B),
-            ok = cluster:connect(A, B),
-            ?assertMatch([#{address := {{0, 0, 0, 0, 0, 0, 0, 1}, Port}}], cluster:call(A, barrel_p2p_endpoint, links, [])),
-            %% the host part is an IPv6 address, and discovery is static
-            D = cluster:start(C, d, #{
-                longnames => true,
-                host => "::1",
-                env => [{listen_ip, {0, 0, 0, 0, 0, 0, 0, 1}}, {discovery_backends, [barrel_p2p_discovery_static]}]
-            }),
-            ?assertEqual('d@::1', D),
-            E = cluster:start(C, e, #{
-                longnames => true,
-                host => "::1",
-                env => [
-                    {listen_ip, {0, 0, 0, 0, 0, 0, 0, 1}},
-                    {discovery_backends, [{barrel_p2p_discovery_static, #{nodes => [{D, {"::1", port_of(D)}}]}}]}
-                ]
-            }),
-            ok = cluster:connect(E, D),
-            ?assertEqual(D, cluster:call(E, erpc, call, [D, erlang, node, []]))
-    end.
-
-%%%===================================================================
-%%% Liveness and restarts
-%%%===================================================================
-
-%% Only ticks are sent, for at least four tick times. Includes a hidden node, for which OTP has a different tick rule.
-idle_connections_stay_up_by_ticks(Config) ->
-    C = ?config(cluster, Config),
-    Kernel = [{net_ticktime, 4}],
-    [A, B] = [cluster:start(C, Name, #{kernel => Kernel}) || Name <- [a, b]],
-    H = cluster:start(C, h, #{kernel => Kernel, hidden => true}),
-    [ok = cluster:connect(A, N) || N <- [B, H]],
-    Before = [{N, counters(A, N)} || N <- [B, H]] ++ [{A, counters(B, A)}],
-    Ticked = fun(On, Of) ->
-        {_, {In, Out}} = lists:keyfind(Of, 1, Before),
-        cluster:await(
-            On,
-            fun() ->
-                {ok, In2} = net_kernel:node_info(Of, in),
-                {ok, Out2} = net_kernel:node_info(Of, out),
-                In2 >= In + 16 andalso Out2 >= Out + 16
-            end,
-            60000
-        )
-    end,
-    [true = Ticked(On, Of) || {On, Of} <- [{A, B}, {A, H}, {B, A}]],
-    %% nothing went down meanwhile
-    ?assertEqual(lists:sort([B, H]), lists:sort(cluster:call(A, erlang, nodes, [connected]))),
-    [ok = cluster:await_nodeup(A, N, ?SOON) || N <- [B, H]],
-    ?assertError({no_nodedown, _, _, []}, cluster:await_nodedown(A, B, 1)).
-
-counters(On, Of) ->
-    {ok, In} = cluster:call(On, net_kernel, node_info, [Of, in]),
-    {ok, Out} = cluster:call(On, net_kernel, node_info, [Of, out]),
-    {In, Out}.
-
-a_stopped_process_is_a_closed_connection(Config) ->
-    C = ?config(cluster, Config),
-    [A, B] = [cluster:start(C, Name, #{}) || Name <- [a, b]],
-    ok = cluster:connect(A, B),
-    ok = cluster:signal(B, "STOP"),
-    ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?SOON)),
-    ok = cluster:signal(B, "CONT"),
-    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?SOON)),
-    ok = cluster:connect(A, B).
-
-a_stopped_process_is_a_tick_timeout_when_quic_waits_longer(Config) ->
-    C = ?config(cluster, Config),
-    Opts = #{kernel => [{net_ticktime, 4}], env => [{idle_timeout_ms, 60000}]},
-    [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
-    ok = cluster:connect(A, B),
-    ok = cluster:signal(B, "STOP"),
-    ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?SOON)),
-    ok = cluster:signal(B, "CONT"),
-    ?assert(lists:member(cluster:await_nodedown(B, A, ?SOON), [connection_closed, net_tick_timeout])),
-    ok = cluster:connect(A, B).
-
-%% The I/O thread still sends acknowledgements and keep-alives. They must not count as ticks.
-a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives(Config) ->
-    C = ?config(cluster, Config),
-    [A, B] = [cluster:start(C, Name, #{kernel => [{net_ticktime, 4}]}) || Name <- [a, b]],
-    ok = cluster:connect(A, B),
-    _ = cluster:call(B, erts_debug, set_internal_state, [available_internal_state, true]),
-    %% longer than it takes A to notice
-    ok = peer:cast(cluster:peer(B), erts_debug, set_internal_state, [block, 15000]),
-    ?assertEqual(net_tick_timeout, cluster:await_nodedown(A, B, ?SOON)),
-    ?assert(lists:member(cluster:await_nodedown(B, A, ?SOON), [connection_closed, net_tick_timeout])),
-    ok = cluster:connect(A, B).
-
-every_end_of_a_node_is_a_closed_connection(Config) ->
-    C = ?config(cluster, Config),
-    A = cluster:start(C, a, #{}),
-    B = cluster:start(C, b, #{start_app => true}),
-    [
-        begin
-            ok = cluster:connect(A, B),
-            ok = cluster:await_nodeup(A, B, ?SOON),
-            ok = cluster:stop(B, How),
-            ?assertEqual({How, connection_closed}, {How, cluster:await_nodedown(A, B, ?SOON)}),
-            B = cluster:restart(C, B)
-        end
-     || How <- [halt, init_stop, sigterm, sigkill, {mfa, erlang, halt, [0, [{flush, false}]]}]
-    ],
-    ok = cluster:connect(B, A).
-
-%% B completes its side of the handshake, sends a message and exits while A's net_kernel is suspended.
-a_message_sent_before_the_receivers_nodeup_arrives(Config) ->
-    C = ?config(cluster, Config),
-    [A, B] = [cluster:start(C, Name, #{}) || Name <- [a, b]],
-    {Sink, Holder} = cluster:run(A, fun() ->
-        Mailbox = spawn(fun() -> receive after infinity -> ok end end),
-        true = register(sink, Mailbox),
-        Held = spawn(fun() ->
-            Kernel = whereis(net_kernel),
-            1 = erlang:trace(Kernel, true, [send]),
-            receive {trace, Kernel, send, {Kernel, {accept_pending, ok}}, _} -> true = erlang:suspend_process(Kernel) end,
-            receive resume -> true = erlang:resume_process(Kernel) end
-        end),
-        {Mailbox, Held}
-    end),
-    ok = cluster:run(B, fun() -> {sink, A} ! last_message, ok end),
-    cluster:await(B, {erlang, '=:=', [[A], {erlang, nodes, []}]}, ?SOON),
-    ok = cluster:stop(B, init_stop),
-    cluster:await(A, {erlang, '=:=', [[], {barrel_p2p_endpoint, links, []}]}, ?SOON),
-    resume = cluster:call(A, erlang, send, [Holder, resume]),
-    cluster:await(A, {erlang, '=:=', [{messages, [last_message]}, {erlang, process_info, [Sink, messages]}]}, ?SOON).
-
-creations_have_32_bits_and_differ(Config) ->
-    C = ?config(cluster, Config),
-    A = cluster:start(C, a, #{}),
-    B = cluster:start(C, b, #{}),
-    Incarnation = fun() ->
-        ok = cluster:connect(A, B),
-        Creation = cluster:call(B, erlang, system_info, [creation]),
-        ?assert(Creation >= 4 andalso Creation =< 16#ffffffff, Creation),
-        %% pids contain the creation, in the 32-bit format
-        <<131, 88, 100, Length:16, Name:Length/binary, _Id:32, _Serial:32, Creation:32>> =
-            cluster:run(B, fun() -> term_to_binary(self(), [{minor_version, 1}]) end),
-        ?assertEqual(atom_to_binary(B), Name),
-        {Creation, cluster:call(A, erpc, call, [B, erlang, whereis, [init]])}
-    end,
-    Incarnations = [
-        begin
-            Sample = Incarnation(),
-            ok = cluster:stop(B, How),
-            _ = cluster:await_nodedown(A, B, ?SOON),
-            B = cluster:restart(C, B),
-            Sample
-        end
-     || How <- [halt, sigkill, init_stop, halt]
-    ],
-    {Creations, Pids} = lists:unzip(Incarnations ++ [Incarnation()]),
-    ?assertEqual(length(Creations), length(lists:usort(Creations))),
-    %% the same process number in another incarnation is a different pid
-    ?assertEqual(length(Pids), length(lists:usort(Pids))),
-    ?assert(lists:any(fun(Creation) -> Creation > 16#ffff end, Creations), Creations).
-
-a_restarted_node_is_reached_at_once(Config) ->
-    C = ?config(cluster, Config),
-    A = cluster:start(C, a, #{}),
-    B = cluster:start(C, b, #{}),
-    ok = cluster:connect(A, B),
-    ok = cluster:await_nodeup(A, B, ?SOON),
-    [
-        begin
-            ok = cluster:stop(B, How),
-            B = cluster:restart(C, B),
-            %% do not wait for nodedown: A may still consider the old connection alive
-            ok = cluster:connect(B, A),
-            connection_closed = cluster:await_nodedown(A, B, ?SOON),
-            ok = cluster:await_nodeup(A, B, ?SOON),
-            ?assertEqual(A, cluster:call(B, erpc, call, [A, erlang, node, []])),
-            ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []]))
-        end
-     || How <- [halt, sigkill, init_stop, sigkill, halt]
-    ],
-    %% in the other direction, immediately after the nodedown
-    [
-        begin
-            ok = cluster:stop(B, How),
-            B = cluster:restart(C, B),
-            connection_closed = cluster:await_nodedown(A, B, ?SOON),
-            ok = cluster:connect(A, B),
-            ok = cluster:await_nodeup(A, B, ?SOON),
-            ?assertEqual(B, cluster:call(A, erpc, call, [B, erlang, node, []]))
-        end
-     || How <- [halt, sigkill]
-    ].
-
-%% A resource's monitor stays in the `monitored_by' list of the process. The acceptor is long-lived, so the monitors of
-%% its streams must not accumulate.
-handed_over_streams_no_longer_monitor_the_acceptor(Config) ->
-    C = ?config(cluster, Config),
-    [A | Others] = [cluster:start(C, Name, #{}) || Name <- [a, b, c, d]],
-    Before = cluster:call(A, ?MODULE, count_acceptor_monitors, []),
-    _ = [ok = cluster:connect(Node, A) || Node <- Others],
-    ?assertEqual(3, length(cluster:call(A, erlang, nodes, []))),
-    ?assertEqual(Before, cluster:call(A, ?MODULE, count_acceptor_monitors, [])).
-
-%% Returns the number of resources that monitor the acceptor.
--spec count_acceptor_monitors() -> non_neg_integer().
-count_acceptor_monitors() ->
-    Accepting = {current_function, {barrel_p2p_dist, accept_next, 2}},
-    [Acceptor] = [Pid || Pid <- processes(), erlang:process_info(Pid, current_function) =:= Accepting],
-    {monitored_by, By} = erlang:process_info(Acceptor, monitored_by),
-    length([Resource || Resource <- By, is_reference(Resource)]).
 
 %%%===================================================================
 %%% Internal

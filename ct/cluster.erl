@@ -11,9 +11,9 @@
 %%% input and output, so {@link call/4} works whatever happens to the
 %%% distribution, and the test node itself may be `nonode@nohost'.
 %%%
-%%% Two processes run on every node from boot: one collects log events ({@link logs/1}, {@link await_log/3}), the other
-%%% `nodeup' and `nodedown' ({@link await_nodeup/3}, {@link await_nodedown/3}). The await functions also match events
-%%% that arrived before the call, so no event is missed.
+%%% From boot on, {@link cluster_collector} collects the log events of every node ({@link logs/1}, {@link await_log/3})
+%%% and its `nodeup' and `nodedown' ({@link await_nodeup/3}, {@link await_nodedown/3}). The await functions also match
+%%% events that arrived before the call, so no event is missed.
 %%%
 %%% The test VM keeps a table of nodes, keyed by node name and by the `peer' process. A node that boots without a name
 %%% has only the second key.
@@ -53,7 +53,7 @@
 %% The command line, for programs that a test starts itself
 -export([erl/1, arguments/3, in_directory/2]).
 %% Internal: run on the nodes
--export([adding_handler/1, log/2, request/2, poll/3, write_key/0]).
+-export([poll/3, write_key/0]).
 
 -export_type([cluster/0, node_ref/0, options/0]).
 
@@ -103,8 +103,6 @@
 -define(BOOT_MS, 60000).
 -define(CALL_MS, 120000).
 -define(END_MS, 30000).
--define(LOG, cluster_log).
--define(EVENTS, cluster_events).
 
 %%%===================================================================
 %%% Clusters
@@ -415,7 +413,7 @@ await_error(Ref, What, Ms) ->
 
 -spec await_nodeup(node_ref(), Other :: node(), Ms :: pos_integer()) -> ok.
 await_nodeup(Ref, Other, Ms) ->
-    case call(Ref, ?MODULE, request, [?EVENTS, {take, nodeup, Other, Ms}], Ms + ?CALL_MS) of
+    case call(Ref, cluster_collector, request_events, [{take, nodeup, Other, Ms}], Ms + ?CALL_MS) of
         {ok, _} -> ok;
         {late, Seen} -> error({no_nodeup, Ref, Other, Seen})
     end.
@@ -423,7 +421,7 @@ await_nodeup(Ref, Other, Ms) ->
 %% @doc Waits until `Ref' loses `Other'. Returns the `nodedown_reason'.
 -spec await_nodedown(node_ref(), Other :: node(), Ms :: pos_integer()) -> Reason :: term().
 await_nodedown(Ref, Other, Ms) ->
-    case call(Ref, ?MODULE, request, [?EVENTS, {take, nodedown, Other, Ms}], Ms + ?CALL_MS) of
+    case call(Ref, cluster_collector, request_events, [{take, nodedown, Other, Ms}], Ms + ?CALL_MS) of
         {ok, Info} -> proplists:get_value(nodedown_reason, Info);
         {late, Seen} -> error({no_nodedown, Ref, Other, Seen})
     end.
@@ -441,22 +439,22 @@ await_rpc_hello(A, B) ->
 %% @doc Returns the `nodeup' and `nodedown' events that no await has consumed, oldest first.
 -spec events(node_ref()) -> [{nodeup | nodedown, node(), list()}].
 events(Ref) ->
-    call(Ref, ?MODULE, request, [?EVENTS, all]).
+    call(Ref, cluster_collector, request_events, [all]).
 
 %% @doc Discards the events that no await has consumed.
 -spec forget_events(node_ref()) -> ok.
 forget_events(Ref) ->
-    call(Ref, ?MODULE, request, [?EVENTS, forget]).
+    call(Ref, cluster_collector, request_events, [forget]).
 
 %% @doc All log events of a node since its boot, oldest first.
 -spec logs(node_ref()) -> [logger:log_event()].
 logs(Ref) ->
-    call(Ref, ?MODULE, request, [?LOG, all]).
+    call(Ref, cluster_collector, request_log, [all]).
 
 %% @doc Returns the first log event, past or future, for which `Fun' returns `true'.
 -spec await_log(node_ref(), fun((logger:log_event()) -> boolean()), Ms :: pos_integer()) -> logger:log_event().
 await_log(Ref, Fun, Ms) ->
-    case call(Ref, ?MODULE, request, [?LOG, {first, Fun, Ms}], Ms + ?CALL_MS) of
+    case call(Ref, cluster_collector, request_log, [{first, Fun, Ms}], Ms + ?CALL_MS) of
         {ok, Event} -> Event;
         late -> error({no_such_log, Ref, [maps:get(msg, E) || E <- logs(Ref)]})
     end.
@@ -524,7 +522,7 @@ in_directory(Dir, Program) ->
 -spec arguments(cluster(), Name :: atom(), options()) -> [string()].
 arguments(#{data := Data} = Cluster, Name, Opts) ->
     File = filename:join(Data, atom_to_list(Name) ++ ".log"),
-    Handler = {handler, default, ?MODULE, #{config => #{file => File}}},
+    Handler = {handler, default, cluster_collector, #{config => #{file => File}}},
     plain_arguments(Cluster, Name, Opts#{kernel => [{logger, [Handler]} | maps:get(kernel, Opts, [])]}).
 
 plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
@@ -606,131 +604,8 @@ write_tls_options(Dir, File) ->
     ok = file:write_file(File, io_lib:format("~p.~n", [[{server, Side}, {client, Side}]])).
 
 %%%===================================================================
-%%% On the nodes: collectors
+%%% On the nodes: polling
 %%%===================================================================
-
-%% @doc Logger callback. As the default handler, this module also receives the events logged before it was added.
--spec adding_handler(logger:handler_config()) -> {ok, logger:handler_config()}.
-adding_handler(#{config := #{file := File}} = Config) ->
-    start_collector(?LOG, fun() -> log_loop(open_log(File), [], []) end),
-    start_collector(?EVENTS, fun() ->
-        ok = net_kernel:monitor_nodes(true, [{node_type, all}, nodedown_reason]),
-        event_loop([], [])
-    end),
-    {ok, Config}.
-
-%% @doc Callback of logger.
--spec log(logger:log_event(), logger:handler_config()) -> ok.
-log(Event, _Config) ->
-    ?LOG ! {log, Event},
-    ok.
-
-%% @doc Sends a request to a collector on this node and returns the reply.
--spec request(atom(), term()) -> term().
-request(Name, Request) ->
-    Monitor = erlang:monitor(process, Name),
-    Name ! {ask, {self(), Monitor}, Request},
-    receive
-        {Monitor, Answer} ->
-            true = erlang:demonitor(Monitor, [flush]),
-            Answer;
-        {'DOWN', Monitor, process, _, Reason} ->
-            error({Name, Reason})
-    end.
-
-start_collector(Name, Fun) ->
-    {_Pid, Monitor} = spawn_monitor(fun() -> collector(Name, Fun) end),
-    receive
-        {'DOWN', Monitor, process, _, Reason} -> normal = Reason
-    end.
-
-%% When this returns, the collector is registered. It has no links.
-collector(Name, Fun) ->
-    Parent = self(),
-    Pid = spawn(fun() ->
-        true = register(Name, self()),
-        Parent ! registered,
-        Fun()
-    end),
-    Monitor = erlang:monitor(process, Pid),
-    receive
-        registered -> ok;
-        {'DOWN', Monitor, process, Pid, Reason} -> exit(Reason)
-    end.
-
-%% The text log helps to debug a failed case. Uses prim_file because the file server does not run during early boot.
-open_log(File) ->
-    {ok, Fd} = prim_file:open(File, [append]),
-    Fd.
-
-log_loop(Fd, Events, Waiting) ->
-    receive
-        {log, Event} ->
-            ok = prim_file:write(Fd, unicode:characters_to_binary(logger_formatter:format(Event, #{}))),
-            {Matched, StillWaiting} = lists:partition(fun({_, Fun}) -> Fun(Event) end, Waiting),
-            _ = [reply(From, {ok, Event}) || {From, _} <- Matched],
-            log_loop(Fd, [Event | Events], StillWaiting);
-        {ask, From, all} ->
-            reply(From, lists:reverse(Events)),
-            log_loop(Fd, Events, Waiting);
-        {ask, From, {first, Fun, Ms}} ->
-            case lists:search(Fun, lists:reverse(Events)) of
-                {value, Event} ->
-                    reply(From, {ok, Event}),
-                    log_loop(Fd, Events, Waiting);
-                false ->
-                    _ = erlang:send_after(Ms, self(), {late, From}),
-                    log_loop(Fd, Events, [{From, Fun} | Waiting])
-            end;
-        {late, From} ->
-            case lists:keytake(From, 1, Waiting) of
-                {value, _, StillWaiting} ->
-                    reply(From, late),
-                    log_loop(Fd, Events, StillWaiting);
-                false ->
-                    log_loop(Fd, Events, Waiting)
-            end
-    end.
-
-%% `Events' are the unconsumed events and `Waiting' the pending awaits, both oldest first.
-event_loop(Events, Waiting) ->
-    receive
-        {Kind, Node, Info} when Kind =:= nodeup; Kind =:= nodedown ->
-            case lists:search(fun({_, K, N}) -> {K, N} =:= {Kind, Node} end, Waiting) of
-                {value, {From, _, _} = Waiter} ->
-                    reply(From, {ok, Info}),
-                    event_loop(Events, lists:delete(Waiter, Waiting));
-                false ->
-                    event_loop(Events ++ [{Kind, Node, Info}], Waiting)
-            end;
-        {ask, From, {take, Kind, Node, Ms}} ->
-            case lists:splitwith(fun({K, N, _}) -> {K, N} =/= {Kind, Node} end, Events) of
-                {Before, [{_, _, Info} | After]} ->
-                    reply(From, {ok, Info}),
-                    %% drop the earlier events of the same node
-                    event_loop([E || {_, N, _} = E <- Before, N =/= Node] ++ After, Waiting);
-                {_, []} ->
-                    _ = erlang:send_after(Ms, self(), {late, From}),
-                    event_loop(Events, Waiting ++ [{From, Kind, Node}])
-            end;
-        {ask, From, all} ->
-            reply(From, Events),
-            event_loop(Events, Waiting);
-        {ask, From, forget} ->
-            reply(From, ok),
-            event_loop([], Waiting);
-        {late, From} ->
-            case lists:keytake(From, 1, Waiting) of
-                {value, _, StillWaiting} ->
-                    reply(From, {late, Events}),
-                    event_loop(Events, StillWaiting);
-                false ->
-                    event_loop(Events, Waiting)
-            end
-    end.
-
-reply({Pid, Ref}, Answer) ->
-    Pid ! {Ref, Answer}.
 
 %% @doc Evaluates `Condition' every `Period' ms until it holds or `Ms' have passed.
 -spec poll(fun(() -> term()) | {module(), atom(), list()}, Ms :: integer(), Period :: pos_integer()) ->

@@ -1,0 +1,158 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Which UDP port and which address a node binds.
+-module(ports_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% Common Test
+-export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+%% Cases
+-export([
+    auto_takes_the_well_known_port_when_it_is_free/1,
+    a_configured_port_is_used/1,
+    a_taken_port_stops_the_boot_and_is_named/1,
+    ports_stay_in_the_range_of_the_kernel_parameters/1,
+    the_interface_of_the_kernel_parameter_is_used/1,
+    ipv6_only_nodes_connect/1
+]).
+
+suite() ->
+    [{timetrap, {minutes, 2}}].
+
+all() ->
+    [
+        auto_takes_the_well_known_port_when_it_is_free,
+        a_configured_port_is_used,
+        a_taken_port_stops_the_boot_and_is_named,
+        ports_stay_in_the_range_of_the_kernel_parameters,
+        the_interface_of_the_kernel_parameter_is_used,
+        ipv6_only_nodes_connect
+    ].
+
+init_per_testcase(_Case, Config) ->
+    [{cluster, cluster:new(Config)} | Config].
+
+end_per_testcase(_Case, Config) ->
+    try
+        cluster:stop(?config(cluster, Config))
+    catch
+        error:Reason -> {fail, Reason}
+    end.
+
+%%%===================================================================
+%%% Cases
+%%%===================================================================
+
+%% Uses a network namespace if possible: outside of one, another program may bind or release the port at any time.
+auto_takes_the_well_known_port_when_it_is_free(Config) ->
+    C = ?config(cluster, Config),
+    case test_os:create_namespace("bpca") of
+        {ok, Ns} ->
+            try
+                [First, _] = two_on_auto(C, #{erl => test_os:erl_inside(Ns, cluster:dir(C))}),
+                ?assertEqual(9100, First)
+            after
+                test_os:delete_namespace(Ns)
+            end;
+        {error, Why} ->
+            ct:comment("the first port is not looked at: " ++ Why),
+            two_on_auto(C, #{})
+    end.
+
+two_on_auto(C, Opts) ->
+    [A, B] = [cluster:start(C, Name, Opts#{env => [{listen_port, auto}]}) || Name <- [a, b]],
+    Ports = [port_of(N) || N <- [A, B]],
+    ?assertEqual(2, length(lists:usort(Ports))),
+    ok = cluster:connect(A, B),
+    Ports.
+
+a_configured_port_is_used(Config) ->
+    C = ?config(cluster, Config),
+    [P1, P2] = cluster:free_ports(2),
+    A = cluster:start(C, a, #{env => [{listen_port, P1}]}),
+    B = cluster:start(C, b, #{env => [], args => ["-barrel_p2p_dist_port", integer_to_list(P2)]}),
+    ?assertEqual([P1, P2], [port_of(N) || N <- [A, B]]),
+    ok = cluster:connect(A, B).
+
+a_taken_port_stops_the_boot_and_is_named(Config) ->
+    C = ?config(cluster, Config),
+    Port = cluster:free_port(),
+    {ok, Socket} = gen_udp:open(Port),
+    {Status, Output} = cluster:boot_fails(C, a, #{env => [{listen_port, Port}]}),
+    ok = gen_udp:close(Socket),
+    ?assertEqual(1, Status),
+    assert_contains(Output, integer_to_list(Port)),
+    %% the node boots once the port is free
+    A = cluster:start(C, a, #{env => [{listen_port, Port}]}),
+    ?assertEqual(Port, port_of(A)).
+
+ports_stay_in_the_range_of_the_kernel_parameters(Config) ->
+    C = ?config(cluster, Config),
+    [Min, _] = cluster:free_ports(2),
+    Opts = #{
+        env => [{listen_port, auto}],
+        kernel => [{inet_dist_listen_min, Min}, {inet_dist_listen_max, Min + 1}]
+    },
+    [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
+    ?assertEqual([Min, Min + 1], lists:sort([port_of(N) || N <- [A, B]])),
+    ok = cluster:connect(A, B),
+    {1, Output} = cluster:boot_fails(C, x, Opts),
+    assert_contains(Output, integer_to_list(Min + 1)).
+
+the_interface_of_the_kernel_parameter_is_used(Config) ->
+    C = ?config(cluster, Config),
+    Opts = #{kernel => [{inet_dist_use_interface, {127, 0, 0, 1}}]},
+    [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
+    Port = port_of(A),
+    ?assertMatch(#{address := {{127, 0, 0, 1}, Port}}, cluster:call(A, barrel_p2p_endpoint, info, [])),
+    %% another address of this machine is free
+    {ok, Socket} = gen_udp:open(Port, [{ip, {127, 0, 0, 2}}]),
+    ok = gen_udp:close(Socket),
+    ?assertEqual({error, eaddrinuse}, gen_udp:open(Port, [{ip, {127, 0, 0, 1}}])),
+    ok = cluster:connect(A, B),
+    ok = cluster:connect(B, A).
+
+ipv6_only_nodes_connect(Config) ->
+    case gen_udp:open(0, [inet6, {ip, {0, 0, 0, 0, 0, 0, 0, 1}}]) of
+        {error, Reason} ->
+            {skip, io_lib:format("needs IPv6: ~p", [Reason])};
+        {ok, Socket} ->
+            ok = gen_udp:close(Socket),
+            C = ?config(cluster, Config),
+            Opts = #{env => [{listen_ip, {0, 0, 0, 0, 0, 0, 0, 1}}]},
+            [A, B] = [cluster:start(C, Name, Opts) || Name <- [a, b]],
+            Port = port_of(B),
+            ok = cluster:connect(A, B),
+            ?assertMatch([#{address := {{0, 0, 0, 0, 0, 0, 0, 1}, Port}}], cluster:call(A, barrel_p2p_endpoint, links, [])),
+            %% the host part is an IPv6 address, and discovery is static
+            D = cluster:start(C, d, #{
+                longnames => true,
+                host => "::1",
+                env => [{listen_ip, {0, 0, 0, 0, 0, 0, 0, 1}}, {discovery_backends, [barrel_p2p_discovery_static]}]
+            }),
+            ?assertEqual('d@::1', D),
+            E = cluster:start(C, e, #{
+                longnames => true,
+                host => "::1",
+                env => [
+                    {listen_ip, {0, 0, 0, 0, 0, 0, 0, 1}},
+                    {discovery_backends, [{barrel_p2p_discovery_static, #{nodes => [{D, {"::1", port_of(D)}}]}}]}
+                ]
+            }),
+            ok = cluster:connect(E, D),
+            ?assertEqual(D, cluster:call(E, erpc, call, [D, erlang, node, []]))
+    end.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+port_of(Node) ->
+    {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
+    Port.
+
+assert_contains(Text, Part) ->
+    ?assert(string:find(Text, Part) =/= nomatch, {missing, Part, in, Text}).
