@@ -1,12 +1,12 @@
-//! Questions about addresses: those of this node, and which member is at one.
+//! Address queries: the addresses of this node, and the name of the member at an address.
 
 use rustler::{Binary, Encoder, Env, NifResult, ResourceArc, Term};
 
-use crate::endpoint::NodeHandle;
-use crate::gossip::Addresses;
+use crate::args::Addresses;
+use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms, build, text};
 
-/// Answers `{Used, Seen}`. Dirty, because it asks the system for routes.
+/// Returns `{Used, Seen}`. Dirty, because it looks up routes in the operating system.
 #[rustler::nif(schedule = "DirtyIo")]
 fn node_sources<'a>(
     env: Env<'a>,
@@ -24,7 +24,7 @@ fn node_sources<'a>(
     )
 }
 
-/// Answers the caller with `{barrel_p2p, Node, {identified, Tag, Result}}`.
+/// Replies with `{barrel_p2p, Node, {identified, Tag, Result}}`.
 #[rustler::nif]
 fn node_identify<'a>(
     env: Env<'a>,

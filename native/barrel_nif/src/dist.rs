@@ -15,53 +15,54 @@ use rustler::{
     Resource, ResourceArc, Term,
 };
 
-use crate::endpoint::{DIST_TAG, NodeHandle, field, millis};
-use crate::gossip::Addresses;
+use crate::args::{Addresses, field, millis};
+use crate::node_handle::{DIST_TAG, NodeHandle};
 use crate::port;
 use crate::raw::{self, driver::Process};
 use crate::signal::{self, atoms, build};
 
-/// Packets handed up by one call: keeps it well under a millisecond.
+/// Maximum number of packets that one `dist_recv` returns: keeps it well under a millisecond.
 const PACKETS_PER_CALL: usize = 1024;
 
-/// Bytes that wait for the VM before the link stops reading: less than a millisecond of its work.
-const INBOX: usize = 512 << 10;
+/// Maximum number of bytes that wait for the VM before the link stops reading. The VM handles
+/// them in less than a millisecond.
+const MAX_INBOX_BYTES: usize = 512 << 10;
 
-/// Handle of a dist stream.
-pub(crate) struct StreamHandle {
-    channel: Arc<Channel<DistBell>>,
+/// Handle of a distribution channel.
+pub(crate) struct ChannelHandle {
+    channel: Arc<Channel<ChannelNotifier>>,
 }
 
-/// Tells the owner processes of one stream.
-pub(crate) struct DistBell {
-    /// Guards who is told, and the handle that the messages carry.
+/// Notifies the owner processes of one channel.
+pub(crate) struct ChannelNotifier {
+    /// Guards the owner pids, and the handle that the messages carry.
     owners: Mutex<Owners>,
-    /// Set if a port is the controller. Only then a scheduler may ring.
+    /// Set if a port is the controller. Only then may a notification come from a scheduler.
     port_owner: OnceLock<Process>,
 }
 
 struct Owners {
     input: LocalPid,
     output: LocalPid,
-    /// Whose death is noticed: the owners, each once.
-    watched: Vec<(LocalPid, Monitor)>,
-    /// The handle keeps itself alive while the stream is open; owners that die
-    /// close it, so it does not stay for ever.
-    handle: Option<ResourceArc<StreamHandle>>,
+    /// One monitor for each distinct owner.
+    monitors: Vec<(LocalPid, Monitor)>,
+    /// Keeps the handle alive while the channel is open. The exit of an owner closes the channel
+    /// and breaks this reference cycle.
+    handle: Option<ResourceArc<ChannelHandle>>,
     peer: Option<Peer>,
 }
 
-impl Bell for DistBell {
+impl Bell for ChannelNotifier {
     fn readable(&self) {
-        self.tell(|owners| owners.input, atoms::readable());
+        self.notify_owner(|owners| owners.input, atoms::readable());
     }
 
     fn writable(&self) {
-        self.tell(|owners| owners.output, atoms::writable());
+        self.notify_owner(|owners| owners.output, atoms::writable());
     }
 
     fn closed(&self, end: &StreamEnd) {
-        self.tell_last(build(|env| closed(env, end)));
+        self.notify_final(build(|env| closed(env, end)));
     }
 }
 
@@ -70,87 +71,92 @@ fn closed<'a>(env: Env<'a>, end: &StreamEnd) -> Term<'a> {
 }
 
 impl Owners {
-    fn is(&self, pid: LocalPid) -> bool {
+    fn contains(&self, pid: LocalPid) -> bool {
         self.input == pid || self.output == pid
     }
 
-    fn watches(&self, pid: LocalPid) -> bool {
-        self.watched.iter().any(|(watched, _)| *watched == pid)
+    fn is_monitored(&self, pid: LocalPid) -> bool {
+        self.monitors.iter().any(|(owner, _)| *owner == pid)
     }
 
-    /// The monitors of those who own the stream no longer.
-    fn former(&mut self) -> Vec<Monitor> {
-        let (owners, former) = std::mem::take(&mut self.watched)
+    /// Removes and returns the monitors of processes that no longer own the channel.
+    fn take_stale_monitors(&mut self) -> Vec<Monitor> {
+        let (owners, former) = std::mem::take(&mut self.monitors)
             .into_iter()
-            .partition(|(pid, _)| self.is(*pid));
-        self.watched = owners;
+            .partition(|(pid, _)| self.contains(*pid));
+        self.monitors = owners;
         former.into_iter().map(|(_, monitor)| monitor).collect()
     }
 }
 
-impl DistBell {
-    /// `None` if the stream has a port already.
+impl ChannelNotifier {
+    /// Returns `None` if the channel already has a port.
     pub(crate) fn set_port_owner(&self, owner: Process) -> Option<()> {
         self.port_owner.set(owner).ok()
     }
 
-    fn tell(&self, who: impl Fn(&Owners) -> LocalPid, what: impl Encoder) {
-        if let Some(owner) = self.port_owner.get().filter(|_| !signal::on_own_thread()) {
+    fn notify_owner(&self, select_owner: impl Fn(&Owners) -> LocalPid, message: impl Encoder) {
+        if let Some(owner) = self
+            .port_owner
+            .get()
+            .filter(|_| !signal::on_native_thread())
+        {
             return port::wake_later(*owner);
         }
         let (to, handle) = {
             let owners = self.owners.lock();
-            (who(&owners), owners.handle.clone())
+            (select_owner(&owners), owners.handle.clone())
         };
         if let Some(handle) = handle {
-            signal::send(&to, handle, what);
+            signal::send(&to, handle, message);
         }
     }
 
-    /// Tells the output owner, and lets the handle go: nothing comes after.
-    fn tell_last(&self, what: impl Encoder) {
+    /// Sends the final signal to the output owner and releases the handle.
+    fn notify_final(&self, message: impl Encoder) {
         let (to, handle) = {
             let mut owners = self.owners.lock();
             (owners.output, owners.handle.take())
         };
         if let Some(handle) = handle {
-            signal::send(&to, handle, what);
+            signal::send(&to, handle, message);
         }
     }
 }
 
 #[rustler::resource_impl]
-impl Resource for StreamHandle {
+impl Resource for ChannelHandle {
     fn down<'a>(&'a self, _env: Env<'a>, pid: LocalPid, _monitor: Monitor) {
-        let owned = self.channel.bell().owners.lock().is(pid);
+        let owned = self.channel.bell().owners.lock().contains(pid);
         if owned {
             self.channel.close();
         }
     }
 }
 
-impl StreamHandle {
-    /// A stream without its QUIC stream yet, owned both ways by `owner`.
-    /// `None` when that process is dead.
+impl ChannelHandle {
+    /// Creates a channel that has no QUIC stream yet. `owner` owns both directions.
+    ///
+    /// Returns `None` if `owner` is dead.
     pub(crate) fn create(
         env: Option<Env<'_>>,
         owner: LocalPid,
         limits: Limits,
-    ) -> Option<(ResourceArc<Self>, Arc<Channel<DistBell>>)> {
+    ) -> Option<(ResourceArc<Self>, Arc<Channel<ChannelNotifier>>)> {
         let owners = Owners {
             input: owner,
             output: owner,
-            watched: Vec::new(),
+            monitors: Vec::new(),
             handle: None,
             peer: None,
         };
         let channel = Arc::new(Channel::new(
-            DistBell {
+            ChannelNotifier {
                 owners: Mutex::new(owners),
                 port_owner: OnceLock::new(),
             },
             Limits {
-                inbox: limits.inbox.min(INBOX),
+                inbox: limits.inbox.min(MAX_INBOX_BYTES),
                 ..limits
             },
         ));
@@ -160,20 +166,19 @@ impl StreamHandle {
         let monitor = handle.monitor(env, &owner)?;
         {
             let mut owners = channel.bell().owners.lock();
-            owners.watched.push((owner, monitor));
+            owners.monitors.push((owner, monitor));
             owners.handle = Some(handle.clone());
         }
         Some((handle, channel))
     }
 
-    /// The peer is known.
-    pub(crate) fn meet(channel: &Channel<DistBell>, peer: &Peer) {
+    pub(crate) fn set_peer(channel: &Channel<ChannelNotifier>, peer: &Peer) {
         channel.bell().owners.lock().peer = Some(peer.clone());
     }
 }
 
-/// To whom a stream is to be opened, and how: the options of `dist_open/3` and `stream_open/4`.
-pub(crate) struct Target {
+/// The peer to open a QUIC stream to: the options of `dist_open/3` and `stream_open/4`.
+pub(crate) struct OpenTarget {
     name: NodeName,
     key: Option<PublicKey>,
     addresses: Vec<SocketAddr>,
@@ -181,7 +186,7 @@ pub(crate) struct Target {
     timeout: Duration,
 }
 
-impl Target {
+impl OpenTarget {
     pub(crate) fn decode(name: &Binary<'_>, opts: Term<'_>) -> NifResult<Self> {
         let secret: Binary<'_> = field(opts, atoms::secret())?;
         Ok(Self {
@@ -193,7 +198,7 @@ impl Target {
         })
     }
 
-    pub(crate) fn request(self, tag: &[u8], events: Arc<dyn StreamEvents>) -> OpenRequest {
+    pub(crate) fn into_request(self, tag: &[u8], events: Arc<dyn StreamEvents>) -> OpenRequest {
         OpenRequest {
             name: self.name,
             key: self.key,
@@ -213,27 +218,27 @@ fn dist_open<'a>(
     name: Binary<'a>,
     opts: Term<'a>,
 ) -> NifResult<Term<'a>> {
-    let target = Target::decode(&name, opts)?;
+    let target = OpenTarget::decode(&name, opts)?;
     let Some(endpoint) = node.endpoint() else {
         return Ok((atoms::error(), atoms::closed()).encode(env));
     };
-    let Some((handle, channel)) = StreamHandle::create(Some(env), env.pid(), node.limits()) else {
+    let Some((handle, channel)) = ChannelHandle::create(Some(env), env.pid(), node.limits()) else {
         return Ok((atoms::error(), atoms::closed()).encode(env));
     };
-    let request = target.request(DIST_TAG, Arc::clone(&channel) as _);
+    let request = target.into_request(DIST_TAG, Arc::clone(&channel) as _);
     let failing = Arc::clone(&channel);
     endpoint.open(
         request,
         move |stream, peer| {
-            StreamHandle::meet(&channel, peer);
+            ChannelHandle::set_peer(&channel, peer);
             channel.attach(stream);
             let up = build(|env| (atoms::up(), signal::peer(env, peer)).encode(env));
-            channel.bell().tell(|owners| owners.output, up);
+            channel.bell().notify_owner(|owners| owners.output, up);
         },
         move |error| {
             let failed =
                 build(|env| (atoms::failed(), signal::open_error(env, &error)).encode(env));
-            failing.bell().tell_last(failed);
+            failing.bell().notify_final(failed);
         },
     );
     Ok(handle.encode(env))
@@ -252,7 +257,7 @@ fn public_key(term: Term<'_>) -> NifResult<Option<PublicKey>> {
 #[rustler::nif]
 fn dist_owner<'a>(
     env: Env<'a>,
-    stream: ResourceArc<StreamHandle>,
+    handle: ResourceArc<ChannelHandle>,
     direction: Atom,
     pid: LocalPid,
 ) -> NifResult<Term<'a>> {
@@ -264,8 +269,8 @@ fn dist_owner<'a>(
     if !input && !output {
         return Err(Error::BadArg);
     }
-    let watched = {
-        let mut owners = stream.channel.bell().owners.lock();
+    let is_monitored = {
+        let mut owners = handle.channel.bell().owners.lock();
         if owners.handle.is_none() {
             return Ok((atoms::error(), atoms::closed()).encode(env));
         }
@@ -275,48 +280,49 @@ fn dist_owner<'a>(
         if output {
             owners.output = pid;
         }
-        owners.watches(pid)
+        owners.is_monitored(pid)
     };
-    // only now: who dies between is an owner already
-    if !watched {
-        match stream.monitor(Some(env), &pid) {
+    // Monitor after the change of owner, so that `down` sees the process as an owner.
+    if !is_monitored {
+        match handle.monitor(Some(env), &pid) {
             Some(monitor) => {
-                let mut owners = stream.channel.bell().owners.lock();
-                owners.watched.push((pid, monitor));
+                let mut owners = handle.channel.bell().owners.lock();
+                owners.monitors.push((pid, monitor));
             }
-            // Dead already: the same as dying now.
-            None => stream.channel.close(),
+            // The new owner is already dead.
+            None => handle.channel.close(),
         }
     }
-    unwatch(env, &stream);
+    demonitor_former_owners(env, &handle);
     Ok(atoms::ok().encode(env))
 }
 
-/// Who hands a stream over lives on, and would be watched by every stream it ever had.
-fn unwatch(env: Env<'_>, stream: &ResourceArc<StreamHandle>) {
-    let former = stream.channel.bell().owners.lock().former();
+/// Removes the monitors of former owners. A long-lived process that hands channels over would
+/// otherwise collect one monitor per channel.
+fn demonitor_former_owners(env: Env<'_>, handle: &ResourceArc<ChannelHandle>) {
+    let former = handle.channel.bell().owners.lock().take_stale_monitors();
     for monitor in former {
-        stream.demonitor(Some(env), &monitor);
+        handle.demonitor(Some(env), &monitor);
     }
 }
 
 #[rustler::nif]
-fn dist_peer<'a>(env: Env<'a>, stream: ResourceArc<StreamHandle>) -> Term<'a> {
-    match &stream.channel.bell().owners.lock().peer {
+fn dist_peer<'a>(env: Env<'a>, handle: ResourceArc<ChannelHandle>) -> Term<'a> {
+    match &handle.channel.bell().owners.lock().peer {
         Some(peer) => signal::peer(env, peer),
         None => (atoms::error(), atoms::closed()).encode(env),
     }
 }
 
 #[rustler::nif]
-fn dist_port_token(stream: ResourceArc<StreamHandle>) -> u64 {
-    port::issue_token(&stream.channel)
+fn dist_port_token(handle: ResourceArc<ChannelHandle>) -> u64 {
+    port::issue_token(&handle.channel)
 }
 
 #[rustler::nif]
 fn dist_send<'a>(
     env: Env<'a>,
-    stream: ResourceArc<StreamHandle>,
+    handle: ResourceArc<ChannelHandle>,
     packets: ListIterator<'a>,
 ) -> NifResult<Term<'a>> {
     // Decoded before anything is queued: a bad argument leaves no half packet.
@@ -332,12 +338,12 @@ fn dist_send<'a>(
         }
         decoded.push((size, parts));
     }
-    let sent = stream.channel.send(|outbox| {
+    let sent = handle.channel.send(|outbox| {
         let count = decoded.len() as u64;
         for (size, parts) in decoded {
             outbox.start(size);
             for part in parts.decode::<ListIterator<'a>>().into_iter().flatten() {
-                put(outbox, part);
+                queue_binary(outbox, part);
             }
         }
         count
@@ -349,8 +355,8 @@ fn dist_send<'a>(
     })
 }
 
-/// Queues one binary: a small one is copied, a large one referred to.
-pub(crate) fn put(outbox: &mut Outbox, part: Term<'_>) {
+/// Queues one binary. A small one is copied, and a large one is kept by reference.
+pub(crate) fn queue_binary(outbox: &mut Outbox, part: Term<'_>) {
     let Ok(binary) = Binary::from_term(part) else {
         return; // checked by the caller
     };
@@ -362,11 +368,11 @@ pub(crate) fn put(outbox: &mut Outbox, part: Term<'_>) {
 }
 
 #[rustler::nif]
-fn dist_recv<'a>(env: Env<'a>, stream: ResourceArc<StreamHandle>, max: usize) -> Term<'a> {
+fn dist_recv<'a>(env: Env<'a>, handle: ResourceArc<ChannelHandle>, max: usize) -> Term<'a> {
     let mut packets: Vec<Term<'a>> = Vec::new();
-    let received = stream.channel.recv(max, PACKETS_PER_CALL, |len, reader| {
-        // A binary of exactly its size: part of a larger one would keep that
-        // alive for as long as a mailbox holds the message.
+    let received = handle.channel.recv(max, PACKETS_PER_CALL, |len, reader| {
+        // Allocate one binary per packet. A sub-binary would keep its parent alive for as long
+        // as a mailbox holds the message.
         let mut binary = NewBinary::new(env, len);
         reader.copy_to(binary.as_mut_slice());
         packets.push(binary.into());
@@ -378,19 +384,19 @@ fn dist_recv<'a>(env: Env<'a>, stream: ResourceArc<StreamHandle>, max: usize) ->
 }
 
 #[rustler::nif]
-fn dist_tick(stream: ResourceArc<StreamHandle>) -> Atom {
-    stream.channel.tick();
+fn dist_tick(handle: ResourceArc<ChannelHandle>) -> Atom {
+    handle.channel.tick();
     atoms::ok()
 }
 
 #[rustler::nif]
-fn dist_stat<'a>(env: Env<'a>, stream: ResourceArc<StreamHandle>) -> Term<'a> {
-    let stat = stream.channel.stat();
+fn dist_stat<'a>(env: Env<'a>, handle: ResourceArc<ChannelHandle>) -> Term<'a> {
+    let stat = handle.channel.stat();
     (atoms::ok(), stat.received, stat.sent, stat.queued).encode(env)
 }
 
 #[rustler::nif]
-fn dist_close(stream: ResourceArc<StreamHandle>) -> Atom {
-    stream.channel.close();
+fn dist_close(handle: ResourceArc<ChannelHandle>) -> Atom {
+    handle.channel.close();
     atoms::ok()
 }

@@ -1,4 +1,4 @@
-//! Events of the gossip as terms.
+//! Encodes gossip events as terms.
 
 use barrel_node::{Contact, Event, Gone, NotForgotten, WriteError};
 use barrel_quic::gossip::{Card, Refused, Told};
@@ -8,9 +8,9 @@ use rustler::{Atom, Encoder, Env, Term};
 
 use crate::signal::{self, atom, atoms, binary, text};
 
-/// What Erlang is told, as the type `told()` of `barrel_p2p_nif` has it.
-pub(crate) fn told<'a>(env: Env<'a>, told: &Told) -> Term<'a> {
-    match told {
+/// Encodes an event as one element of the list that `gossip_take/2` returns.
+pub(crate) fn encode<'a>(env: Env<'a>, item: &Told) -> Term<'a> {
+    match item {
         Told::Restarted => atoms::restarted().encode(env),
         Told::Event { event, name, error } => {
             self::event(env, event, name.as_deref(), error.as_ref())
@@ -19,11 +19,11 @@ pub(crate) fn told<'a>(env: Env<'a>, told: &Told) -> Term<'a> {
         Told::Written { id, result } => {
             let result = match result {
                 Ok(()) => atoms::ok().encode(env),
-                Err(refused) => (atoms::error(), self::refused(env, refused)).encode(env),
+                Err(refused) => (atoms::error(), self::request_error(env, refused)).encode(env),
             };
             (atoms::written(), id, result).encode(env)
         }
-        Told::Disk(state) => (atoms::disk(), disk(env, state)).encode(env),
+        Told::Disk(state) => (atoms::disk(), disk_state(env, state)).encode(env),
         Told::MapUnread { map, cause } => {
             (atoms::map_unread(), map.0, text(env, cause)).encode(env)
         }
@@ -42,12 +42,12 @@ pub(crate) fn told<'a>(env: Env<'a>, told: &Told) -> Term<'a> {
     }
 }
 
-fn disk<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
+fn disk_state<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
     let Err(error) = state else {
         return atoms::ok().encode(env);
     };
     let path = error.path().as_os_str().as_encoded_bytes();
-    let known = signal::map(
+    let details = signal::map(
         env,
         &[
             (atoms::text(), text(env, &error.to_string())),
@@ -55,10 +55,10 @@ fn disk<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
             (atoms::remedy(), text(env, error.remedy())),
         ],
     );
-    (atoms::error(), known).encode(env)
+    (atoms::error(), details).encode(env)
 }
 
-fn refused<'a>(env: Env<'a>, refused: &Refused) -> Term<'a> {
+fn request_error<'a>(env: Env<'a>, refused: &Refused) -> Term<'a> {
     match refused {
         Refused::Write(error) => write_error(env, *error).encode(env),
         Refused::Member(NotForgotten::Unknown) => atom(env, "not_found").encode(env),
@@ -80,7 +80,8 @@ fn write_error(env: Env<'_>, error: WriteError) -> Atom {
     )
 }
 
-/// Every event that Erlang acts on; the others are told as text, for the log.
+/// Encodes an event of the gossip node. Events that Erlang does not act on become `{info, Text}`
+/// for the log.
 fn event<'a>(
     env: Env<'a>,
     event: &Event,
@@ -127,7 +128,14 @@ fn event<'a>(
         }
         Event::ServiceDown { pair, gone, .. } => {
             let (key, value) = (binary(env, pair.key()), binary(env, pair.value()));
-            (atoms::service_down(), name, key, value, why(env, *gone)).encode(env)
+            (
+                atoms::service_down(),
+                name,
+                key,
+                value,
+                service_down_reason(env, *gone),
+            )
+                .encode(env)
         }
         Event::ServicesReset => atoms::services_reset().encode(env),
         Event::ServicesComplete => atoms::services_complete().encode(env),
@@ -144,7 +152,7 @@ fn event<'a>(
     }
 }
 
-/// What is known of a member, or that it is none any more.
+/// Encodes the directory entry of a member, or `{member_gone, Name}` if it has none.
 fn member<'a>(env: Env<'a>, name: &str, card: Option<&Card>) -> Term<'a> {
     let name = text(env, name);
     let Some(card) = card else {
@@ -154,7 +162,7 @@ fn member<'a>(env: Env<'a>, name: &str, card: Option<&Card>) -> Term<'a> {
     let addresses: Vec<Term<'a>> = addresses
         .map(|address| signal::socket_address(env, *address))
         .collect();
-    let known = signal::map(
+    let details = signal::map(
         env,
         &[
             (atoms::key(), binary(env, &card.key.0)),
@@ -164,10 +172,10 @@ fn member<'a>(env: Env<'a>, name: &str, card: Option<&Card>) -> Term<'a> {
             (atoms::hidden(), card.hidden.encode(env)),
         ],
     );
-    (atoms::member(), name, known).encode(env)
+    (atoms::member(), name, details).encode(env)
 }
 
-/// The words of the API for the end of a neighbourhood.
+/// Maps the reason why a neighbour was lost to the atom of the public API.
 fn down_reason(env: Env<'_>, reason: barrel_node::PeerDownReason) -> Atom {
     use barrel_node::PeerDownReason as Down;
     atom(
@@ -181,8 +189,8 @@ fn down_reason(env: Env<'_>, reason: barrel_node::PeerDownReason) -> Atom {
     )
 }
 
-/// Why an entry of the registry is no longer to be seen.
-fn why(env: Env<'_>, gone: Gone) -> Atom {
+/// Encodes the reason why a registry entry is no longer visible.
+fn service_down_reason(env: Env<'_>, gone: Gone) -> Atom {
     atom(
         env,
         match gone {

@@ -1,7 +1,7 @@
 //! Membership, services and broadcasts: the functions `gossip_*`.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
@@ -10,65 +10,68 @@ use barrel_quic::gossip::{Above, Announcement, Gossip, Settings, Way, WayAnswer,
 use barrel_quic::persist::StoreFile;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rustler::{Atom, Binary, Decoder, Encoder, Env, LocalPid, NifResult, ResourceArc, Term};
+use rustler::{Atom, Binary, Encoder, Env, LocalPid, NifResult, ResourceArc, Term};
 
-use crate::endpoint::{NodeHandle, Shared, directory, field, millis};
+use crate::args::{Addresses, directory, field, millis};
 use crate::events;
+use crate::node_handle::{NodeHandle, Shared};
 use crate::signal::{self, atoms, build, failure, text};
 
-/// Questions for the way to a node that Erlang has not answered yet.
-type Ways = (u64, BTreeMap<u64, WayAnswer>);
+/// The last request id, and the requests for a node's addresses and secret that Erlang has not
+/// answered yet.
+type PendingLookups = (u64, BTreeMap<u64, WayAnswer>);
 
-/// The layer above the gossip of one endpoint. It must not hold the gossip itself.
-struct Desk {
+/// Passes the callbacks of the gossip driver to Erlang. Holds the endpoint weakly, because a strong
+/// reference would form a cycle with the driver.
+struct GossipBridge {
     shared: Weak<Shared>,
-    /// Hears that events wait, and asks for ways.
+    /// The process that receives event notifications and lookup requests.
     pid: LocalPid,
-    ways: Arc<Mutex<Ways>>,
+    lookups: Arc<Mutex<PendingLookups>>,
 }
 
-/// What a node handle keeps of its gossip.
-pub(crate) struct Running {
+/// The gossip state of a node handle.
+pub(crate) struct RunningGossip {
     pub(crate) gossip: Gossip,
-    /// Guards the questions.
-    ways: Arc<Mutex<Ways>>,
+    /// Guards the pending lookups; shared with [`GossipBridge`].
+    lookups: Arc<Mutex<PendingLookups>>,
 }
 
-impl Desk {
-    fn tell(&self, signal: impl Encoder) {
+impl GossipBridge {
+    fn send_signal(&self, signal: impl Encoder) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.tell(&self.pid, signal);
+            shared.send_signal(&self.pid, signal);
         }
     }
 }
 
-impl Above for Desk {
+impl Above for GossipBridge {
     fn way(&self, request: WayRequest) {
         let id = {
-            let (next, asked) = &mut *self.ways.lock();
+            let (next, pending) = &mut *self.lookups.lock();
             *next += 1;
-            // answers that nobody waits for any more
-            asked.retain(|_, answer| !answer.is_closed());
-            asked.insert(*next, request.answer);
+            // Drop requests whose sender has stopped waiting.
+            pending.retain(|_, answer| !answer.is_closed());
+            pending.insert(*next, request.answer);
             *next
         };
         let name = request.name.to_string();
-        self.tell(build(|env| {
+        self.send_signal(build(|env| {
             (atoms::way(), id, text(env, &name)).encode(env)
         }));
     }
 
     fn bell(&self) {
-        self.tell(atoms::events());
+        self.send_signal(atoms::events());
     }
 
     fn addresses_changed(&self) {
-        self.tell(atoms::addresses());
+        self.send_signal(atoms::addresses());
     }
 }
 
-/// The settings of the node, from the map of the contract.
-fn config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
+/// Decodes the gossip node's settings from the options of `gossip_start/2`.
+fn decode_config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     let mut config = barrel_node::Config::default();
     let active: Term<'_> = opts.map_get(atoms::active_size())?;
     config.overlay.active_size = active.decode::<usize>().ok();
@@ -77,7 +80,7 @@ fn config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     config.overlay.arwl = field(opts, atoms::arwl())?;
     config.overlay.prwl = field(opts, atoms::prwl())?;
     config.overlay.shuffle_period = millis(opts, atoms::shuffle_period_ms())?;
-    // the sender, three of its neighbours, and the rest from its address book
+    // A shuffle holds the sender, up to three neighbours, and the rest from the passive view.
     let shuffle: usize = field(opts, atoms::shuffle_length())?;
     config.overlay.shuffle_active = shuffle.saturating_sub(1).min(3);
     config.overlay.shuffle_passive = shuffle.saturating_sub(4);
@@ -94,17 +97,6 @@ fn config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     Ok(config)
 }
 
-/// `[{Ip, Port}]`.
-pub(crate) struct Addresses(pub(crate) Vec<SocketAddr>);
-
-impl<'a> Decoder<'a> for Addresses {
-    fn decode(term: Term<'a>) -> NifResult<Self> {
-        let list: Vec<Term<'a>> = term.decode()?;
-        let addresses = list.into_iter().map(signal::parse_socket_address);
-        addresses.collect::<NifResult<_>>().map(Self)
-    }
-}
-
 #[rustler::nif(schedule = "DirtyIo")]
 fn gossip_start<'a>(
     env: Env<'a>,
@@ -114,38 +106,38 @@ fn gossip_start<'a>(
     let shared = node.shared();
     let endpoint = match node.endpoint() {
         Some(endpoint) => Some(Arc::downgrade(&endpoint)),
-        None => shared.own.alone.then(Weak::new),
+        None => shared.local_node.alone.then(Weak::new),
     };
-    let (Some(endpoint), Some(name)) = (endpoint, shared.own.name.member()) else {
+    let (Some(endpoint), Some(name)) = (endpoint, shared.local_node.name.member()) else {
         return Ok((atoms::error(), atoms::closed()).encode(env));
     };
     let Addresses(addresses) = field(opts, atoms::addresses())?;
-    let ways: Arc<Mutex<Ways>> = Arc::default();
-    let desk = Arc::new(Desk {
+    let lookups: Arc<Mutex<PendingLookups>> = Arc::default();
+    let bridge = Arc::new(GossipBridge {
         shared: Arc::downgrade(shared),
         pid: field(opts, atoms::owner())?,
-        ways: Arc::clone(&ways),
+        lookups: Arc::clone(&lookups),
     });
     let dir = directory(opts.map_get(atoms::data_dir())?)?;
-    // a gossip that this one replaces has the file open
+    // Stop the previous gossip node first: it has the store file open.
     drop(shared.gossip.lock().take());
     let settings = Settings {
-        node: config(opts)?,
-        identity: Arc::clone(&shared.own.identity),
+        node: decode_config(opts)?,
+        identity: Arc::clone(&shared.local_node.identity),
         name: name.clone(),
-        incarnation: shared.own.incarnation,
+        incarnation: shared.local_node.incarnation,
         addresses,
         hidden: field(opts, atoms::hidden())?,
-        trust: Arc::clone(&shared.own.trust),
+        trust: Arc::clone(&shared.local_node.trust),
         saved: None,
-        disk: disk(dir),
-        seed: rand_seed(),
+        disk: open_store_file(dir),
+        seed: random_seed(),
         dial_timeout: millis(opts, atoms::handshake_timeout_ms())?,
         drain_timeout: millis(opts, atoms::drain_timeout_ms())?,
     };
-    match Gossip::start(settings, endpoint, desk) {
+    match Gossip::start(settings, endpoint, bridge) {
         Ok(gossip) => {
-            let running = Running { gossip, ways };
+            let running = RunningGossip { gossip, lookups };
             *shared.gossip.lock() = Some(running);
             Ok(atoms::ok().encode(env))
         }
@@ -153,9 +145,8 @@ fn gossip_start<'a>(
     }
 }
 
-/// The file of the stores. A node whose disk is out of order runs without it until it can be
-/// used.
-fn disk(dir: Option<PathBuf>) -> Result<StoreFile, Arc<str>> {
+/// Opens the store file. If the disk fails, the node runs without the file until it is usable.
+fn open_store_file(dir: Option<PathBuf>) -> Result<StoreFile, Arc<str>> {
     let dir = dir.ok_or("this node has no barrel_p2p_map_data_dir")?;
     StoreFile::open_now_or_later(&dir).map_err(|error| {
         tracing::error!(cause = %error, remedy = error.remedy(), "stores have no file until the node starts again");
@@ -163,17 +154,19 @@ fn disk(dir: Option<PathBuf>) -> Result<StoreFile, Arc<str>> {
     })
 }
 
-/// Different at each start; what it feeds are dice, and no secrets.
-fn rand_seed() -> u64 {
+/// Returns a different seed at each start. Not suitable for secrets.
+fn random_seed() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     RandomState::new().hash_one(std::process::id())
 }
 
-/// Does something with the gossip of a node, or says that there is none.
-pub(crate) fn with<'a>(
+/// Calls `act` with the running gossip driver.
+///
+/// Returns `{error, closed}` if there is none, and `{error, busy}` if it refuses the request.
+pub(crate) fn with_gossip<'a>(
     env: Env<'a>,
     node: &NodeHandle,
-    act: impl FnOnce(&Running) -> Result<Term<'a>, barrel_quic::gossip::Busy>,
+    act: impl FnOnce(&RunningGossip) -> Result<Term<'a>, barrel_quic::gossip::Busy>,
 ) -> Term<'a> {
     match node.shared().gossip.lock().as_ref().map(act) {
         Some(Ok(answer)) => answer,
@@ -190,9 +183,9 @@ fn gossip_way<'a>(
     addresses: Addresses,
     secret: Binary<'a>,
 ) -> Term<'a> {
-    with(env, &node, |running| {
-        if let Some(answer) = running.ways.lock().1.remove(&id) {
-            // whoever asked may have given up
+    with_gossip(env, &node, |running| {
+        if let Some(answer) = running.lookups.lock().1.remove(&id) {
+            // The requester may have timed out.
             let _ = answer.send(Way {
                 addresses: addresses.0,
                 secret: secret.as_slice().to_vec(),
@@ -205,7 +198,7 @@ fn gossip_way<'a>(
 #[rustler::nif]
 fn gossip_join<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, name: Binary<'a>) -> Term<'a> {
     let seed = Bytes::copy_from_slice(name.as_slice());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         let join = move |node: &mut barrel_node::Node, now| node.join(now, Contact::Seed(seed));
         running.gossip.ask(join)?;
         Ok(atoms::ok().encode(env))
@@ -214,7 +207,7 @@ fn gossip_join<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, name: Binary<'a>
 
 #[rustler::nif]
 fn gossip_leave<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.ask(|node, now| node.leave(now))?;
         Ok(atoms::ok().encode(env))
     })
@@ -222,7 +215,7 @@ fn gossip_leave<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
 
 #[rustler::nif]
 fn gossip_forget<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64, name: &str) -> Term<'a> {
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.forget(id, name.into())?;
         Ok(atoms::ok().encode(env))
     })
@@ -241,7 +234,7 @@ fn gossip_addresses<'a>(
         outside: outside.0.first().copied(),
         hidden,
     };
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.announce(&announcement)?;
         Ok(atoms::ok().encode(env))
     })
@@ -255,7 +248,7 @@ fn gossip_broadcast<'a>(
     body: Binary<'a>,
 ) -> Term<'a> {
     let body = Bytes::copy_from_slice(body.as_slice());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.write(id, move |node, now| {
             node.broadcast(now, body)
                 .map(|_| ())
@@ -277,7 +270,7 @@ fn gossip_register<'a>(
     value: Binary<'a>,
 ) -> Term<'a> {
     let (key, value) = (key.as_slice().to_vec(), value.as_slice().to_vec());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running
             .gossip
             .write(id, move |node, now| node.register(now, &key, &value))?;
@@ -293,7 +286,7 @@ fn gossip_unregister<'a>(
     key: Binary<'a>,
 ) -> Term<'a> {
     let key = key.as_slice().to_vec();
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.write(id, move |node, now| {
             node.unregister(now, &key);
             Ok(())
@@ -302,11 +295,11 @@ fn gossip_unregister<'a>(
     })
 }
 
-/// Answers the caller with `{barrel_p2p, Node, {views, Ref, Active, Passive}}`.
+/// Replies with `{barrel_p2p, Node, {views, Ref, Active, Passive}}`.
 #[rustler::nif]
 fn gossip_views<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.ask(move |node, _| {
             let names = |ids: Vec<barrel_node::NodeId>| -> Vec<Arc<str>> {
                 ids.into_iter().filter_map(|id| node.name(id)).collect()
@@ -331,14 +324,14 @@ fn gossip_views<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Te
     })
 }
 
-/// Answers the caller with `{barrel_p2p, Node, {tree, Ref, Stats}}`.
+/// Replies with `{barrel_p2p, Node, {tree, Ref, Stats}}`.
 #[rustler::nif]
 fn gossip_tree<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.ask(move |node, _| {
             let stats = node.tree().stats();
-            let figures = [
+            let counters = [
                 (atoms::eager_peers(), stats.eager as u64),
                 (atoms::lazy_peers(), stats.lazy as u64),
                 (atoms::cached_messages(), stats.cached as u64),
@@ -359,8 +352,8 @@ fn gossip_tree<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Ter
                 &caller,
                 handle,
                 build(|env| {
-                    let figures = figures.map(|(name, figure)| (name, figure.encode(env)));
-                    (atoms::tree(), tag, signal::map(env, &figures)).encode(env)
+                    let counters = counters.map(|(name, value)| (name, value.encode(env)));
+                    (atoms::tree(), tag, signal::map(env, &counters)).encode(env)
                 }),
             );
         })?;
@@ -368,11 +361,11 @@ fn gossip_tree<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Ter
     })
 }
 
-/// Answers the caller with `{barrel_p2p, Node, {sync_lags, Ref, [{Store, Ms}]}}`.
+/// Replies with `{barrel_p2p, Node, {sync_lags, Ref, [{Store, Ms}]}}`.
 #[rustler::nif]
 fn gossip_sync_lags<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.ask(move |node, now| {
             let lags: Vec<(Atom, u64)> = node
                 .sync_lags(now)
@@ -396,10 +389,10 @@ fn texts<'a>(env: Env<'a>, texts: &[Arc<str>]) -> Vec<Term<'a>> {
 }
 
 #[rustler::nif]
-fn gossip_take<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, most: usize) -> Term<'a> {
-    with(env, &node, |running| {
-        let taken = running.gossip.take(most);
-        let terms: Vec<Term<'a>> = taken.iter().map(|one| events::told(env, one)).collect();
+fn gossip_take<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, max_events: usize) -> Term<'a> {
+    with_gossip(env, &node, |running| {
+        let taken = running.gossip.take(max_events);
+        let terms: Vec<Term<'a>> = taken.iter().map(|one| events::encode(env, one)).collect();
         Ok(terms.encode(env))
     })
 }

@@ -1,7 +1,7 @@
 //! The hybrid logical clock of this VM: the functions `hlc_*`.
 //!
-//! It needs no endpoint and no name, and lives as long as the library does. The stores stamp
-//! with a clock of their own, that of the node.
+//! It works without an endpoint or a node name, and lives as long as the library. The stores use
+//! a separate clock, which belongs to the gossip node.
 
 use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};

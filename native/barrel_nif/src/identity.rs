@@ -6,11 +6,11 @@ use barrel_quic::identity::Identity;
 use barrel_quic::identity::keydir::{self, KeyDirError};
 use rustler::{Binary, Encoder, Env, Error, NifResult, Term};
 
-use crate::endpoint::path;
+use crate::args::path;
 use crate::signal::{self, atoms, failure, text};
 use crate::trust::public_key;
 
-fn failed<'a>(env: Env<'a>, error: &KeyDirError) -> Term<'a> {
+fn key_dir_error<'a>(env: Env<'a>, error: &KeyDirError) -> Term<'a> {
     failure(env, error.code(), &error.to_string())
 }
 
@@ -33,7 +33,7 @@ fn load_keypair<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
             let public = signal::binary(env, &identity.public().0);
             (atoms::ok(), public, signal::binary(env, seed.as_slice())).encode(env)
         }
-        Err(error) => failed(env, &error),
+        Err(error) => key_dir_error(env, &error),
     })
 }
 
@@ -56,7 +56,7 @@ fn save_keypair<'a>(
     }
     Ok(match keydir::save(&path(dir)?, &identity) {
         Ok(()) => atoms::ok().encode(env),
-        Err(error) => failed(env, &error),
+        Err(error) => key_dir_error(env, &error),
     })
 }
 
@@ -64,7 +64,7 @@ fn save_keypair<'a>(
 fn ensure_keypair<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
     Ok(match keydir::load_or_generate(&path(dir)?) {
         Ok(identity) => (atoms::ok(), signal::binary(env, &identity.public().0)).encode(env),
-        Err(error) => failed(env, &error),
+        Err(error) => key_dir_error(env, &error),
     })
 }
 
@@ -77,7 +77,7 @@ fn rotate_keypair<'a>(env: Env<'a>, dir: Term<'a>, overlap_ms: u64) -> NifResult
                 let backup = text(env, &rotated.backup.to_string_lossy());
                 (atoms::ok(), signal::binary(env, &rotated.key.0), backup).encode(env)
             }
-            Err(error) => failed(env, &error),
+            Err(error) => key_dir_error(env, &error),
         },
     )
 }

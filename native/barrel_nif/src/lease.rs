@@ -5,7 +5,7 @@ use barrel_quic::lease::{self, Lease, LeaseError, Renewal};
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Resource, ResourceArc, Term};
 
-use crate::endpoint::path;
+use crate::args::path;
 use crate::signal::{atoms, failure, text};
 
 /// Handle of a published endpoint file.
@@ -17,7 +17,7 @@ pub(crate) struct LeaseHandle {
 #[rustler::resource_impl]
 impl Resource for LeaseHandle {}
 
-fn failed<'a>(env: Env<'a>, error: &LeaseError) -> Term<'a> {
+fn lease_error<'a>(env: Env<'a>, error: &LeaseError) -> Term<'a> {
     match error {
         LeaseError::DuplicateName { .. } => (atoms::error(), atoms::duplicate_name()).encode(env),
         LeaseError::NotFound => (atoms::error(), atoms::not_found()).encode(env),
@@ -44,7 +44,7 @@ fn lease_publish<'a>(
             }),
         )
             .encode(env),
-        Err(error) => failed(env, &error),
+        Err(error) => lease_error(env, &error),
     })
 }
 
@@ -53,7 +53,7 @@ fn lease_renew<'a>(env: Env<'a>, lease: ResourceArc<LeaseHandle>) -> Term<'a> {
     match lease.lease.lock().as_mut().map(Lease::renew) {
         Some(Ok(Renewal::Intact)) => (atoms::ok(), atoms::intact()).encode(env),
         Some(Ok(Renewal::Restored)) => (atoms::ok(), atoms::restored()).encode(env),
-        Some(Err(error)) => failed(env, &error),
+        Some(Err(error)) => lease_error(env, &error),
         None => (atoms::error(), atoms::released()).encode(env),
     }
 }
@@ -74,22 +74,22 @@ fn lease_lookup<'a>(env: Env<'a>, dir: Term<'a>, name: Binary<'a>) -> NifResult<
     };
     Ok(match lease::lookup(&path(dir)?, &name) {
         Ok((host, port)) => (atoms::ok(), text(env, &host), port).encode(env),
-        Err(error) => failed(env, &error),
+        Err(error) => lease_error(env, &error),
     })
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
 fn lease_list<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
     Ok(match lease::list(&path(dir)?) {
-        Ok(living) => {
-            let living: Vec<Term<'a>> = living
+        Ok(live_nodes) => {
+            let live_nodes: Vec<Term<'a>> = live_nodes
                 .iter()
                 .map(|one| {
                     (text(env, one.name.as_str()), text(env, &one.host), one.port).encode(env)
                 })
                 .collect();
-            (atoms::ok(), living).encode(env)
+            (atoms::ok(), live_nodes).encode(env)
         }
-        Err(error) => failed(env, &error),
+        Err(error) => lease_error(env, &error),
     })
 }

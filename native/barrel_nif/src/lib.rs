@@ -1,16 +1,17 @@
 //! The boundary between the BEAM and `barrel_quic`: a thin NIF library.
 //!
-//! `barrel_p2p_nif.erl` has the contract: every function with its spec, every
-//! message with its meaning. Here each file holds the functions of one noun.
+//! `barrel_p2p_nif.erl` documents every function and every message. Each file here holds the
+//! functions of one subject.
 //!
-//! * No function blocks: try-send, try-receive, short locks. Those that touch a
-//!   file or a socket are `DirtyIo`.
-//! * Messages go up from the I/O thread, as `{barrel_p2p, Handle, Signal}`; what a stream of
-//!   an application brings goes to its owner as `{barrel_p2p_stream, Handle, Event}`.
-//! * A handle has owner processes; they die, the stream or the endpoint closes.
-//! * `unsafe` lives in `raw`, and nowhere else.
+//! * Functions on normal schedulers do not block: they only take short locks. Functions that
+//!   touch a file or a socket are `DirtyIo`.
+//! * Native threads send `{barrel_p2p, Handle, Signal}` to Erlang. The events of an application
+//!   stream go to its owner as `{barrel_p2p_stream, Handle, Event}`.
+//! * A channel, stream or endpoint closes when a process that owns its handle exits.
+//! * All `unsafe` code is in `raw`.
 
 mod addresses;
+mod args;
 mod dist;
 mod endpoint;
 mod events;
@@ -22,9 +23,11 @@ mod lease;
 mod library;
 mod log;
 mod maps;
+mod node_handle;
 mod port;
 mod raw;
 mod signal;
+mod stats;
 mod stream;
 mod timing;
 mod trust;

@@ -1,4 +1,4 @@
-//! The library itself: loading, and what it is.
+//! Loading of the library, and its build information.
 
 use rustler::{Atom, Encoder, Env, Term};
 

@@ -1,9 +1,8 @@
-//! Log events on their way to Erlang: a bounded ring, and the bell.
+//! Passes `tracing` events to Erlang's logger through a bounded queue.
 //!
-//! Every `tracing` event of our crates that the level lets through becomes one
-//! entry; those of the libraries below only as warnings or errors. The ring
-//! holds [`RING`] entries; what does not fit is counted, and the count is the
-//! next entry.
+//! Events of this project's crates are filtered by the configured level. Events of dependencies
+//! pass only as warnings or errors. The queue holds [`MAX_ENTRIES`] entries. Further entries are
+//! dropped and counted, and the count is logged when the queue has been drained.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,11 +16,11 @@ use tracing_core::{Event, Interest, Level, LevelFilter, Metadata, Subscriber, ca
 
 use crate::signal::{self, atoms, text};
 
-/// Entries that wait for Erlang at most.
-const RING: usize = 512;
+/// Maximum number of entries that wait for Erlang.
+const MAX_ENTRIES: usize = 512;
 
-/// Entries that one call takes.
-const PER_CALL: usize = 64;
+/// Maximum number of entries that one `log_drain` call returns.
+const ENTRIES_PER_CALL: usize = 64;
 
 struct Entry {
     level: Level,
@@ -36,34 +35,34 @@ enum Value {
     Flag(bool),
 }
 
-struct Ring {
+struct LogQueue {
     entries: VecDeque<Entry>,
     lost: u64,
     pid: Option<LocalPid>,
     armed: bool,
 }
 
-/// Guards the entries and who is told about them.
-static WAITING: Mutex<Ring> = Mutex::new(Ring {
+/// Guards the queued entries and the process to notify.
+static QUEUE: Mutex<LogQueue> = Mutex::new(LogQueue {
     entries: VecDeque::new(),
     lost: 0,
     pid: None,
     armed: true,
 });
 
-/// The least severe level let through: 0 none, 1 error ... 5 debug.
+/// The least severe level that is logged: 0 none, 1 error ... 5 debug.
 static LEVEL: AtomicU8 = AtomicU8::new(3);
 
-/// Makes this the subscriber of the process.
+/// Installs the global `tracing` subscriber.
 pub(crate) fn install() {
-    // Fails when the library was loaded before; that subscriber serves on.
+    // Fails if the library was loaded before. The existing subscriber then stays in use.
     let _ = tracing::subscriber::set_global_default(Bridge);
 }
 
 struct Bridge;
 
-/// Rank of a level, as in [`LEVEL`]. `tracing` has no notice: its `info` is
-/// what Erlang calls notice in what it is for, and info in its name.
+/// Returns the rank of a level, as in [`LEVEL`]. `tracing` has no notice level, so no event has
+/// rank 3.
 fn rank(level: Level) -> u8 {
     match level {
         Level::ERROR => 1,
@@ -107,21 +106,21 @@ impl Subscriber for Bridge {
             fields: Vec::new(),
         };
         event.record(&mut entry);
-        let tell = {
-            let mut ring = WAITING.lock();
-            if ring.entries.len() >= RING {
-                ring.lost += 1;
+        let to_notify = {
+            let mut queue = QUEUE.lock();
+            if queue.entries.len() >= MAX_ENTRIES {
+                queue.lost += 1;
             } else {
-                ring.entries.push_back(entry);
+                queue.entries.push_back(entry);
             }
-            if ring.armed {
-                ring.pid.inspect(|_| ring.armed = false)
+            if queue.armed {
+                queue.pid.inspect(|_| queue.armed = false)
             } else {
                 None
             }
         };
-        if let Some(pid) = tell {
-            ring_bell(pid);
+        if let Some(pid) = to_notify {
+            notify_ready(pid);
         }
     }
 
@@ -135,11 +134,13 @@ impl Subscriber for Bridge {
     fn exit(&self, _span: &Id) {}
 }
 
-/// An event may come from a scheduler inside a NIF, which may not send without
-/// its environment: then a thread that lives for one message does it.
-fn ring_bell(pid: LocalPid) {
+/// Sends `ready` to the log process.
+///
+/// A scheduler inside a NIF may send only with the NIF's environment, which is not available
+/// here. In that case a short-lived thread sends the message.
+fn notify_ready(pid: LocalPid) {
     let send = move || signal::send(&pid, atoms::log(), atoms::ready());
-    if signal::on_own_thread() {
+    if signal::on_native_thread() {
         send();
     } else {
         std::thread::spawn(send);
@@ -210,13 +211,13 @@ impl Entry {
 #[rustler::nif]
 fn log_attach(env: Env<'_>, pid: LocalPid) -> Atom {
     let waiting = {
-        let mut ring = WAITING.lock();
-        ring.pid = Some(pid);
-        ring.armed = ring.entries.is_empty();
-        !ring.armed
+        let mut queue = QUEUE.lock();
+        queue.pid = Some(pid);
+        queue.armed = queue.entries.is_empty();
+        !queue.armed
     };
     if waiting {
-        // A dead receiver is replaced by the next attach.
+        // If the receiver is dead, the next `log_attach` replaces it.
         let _ = env.send(&pid, (atoms::barrel_p2p(), atoms::log(), atoms::ready()));
     }
     atoms::ok()
@@ -225,15 +226,15 @@ fn log_attach(env: Env<'_>, pid: LocalPid) -> Atom {
 #[rustler::nif]
 fn log_drain(env: Env<'_>) -> Vec<Term<'_>> {
     let (entries, lost) = {
-        let mut ring = WAITING.lock();
-        let count = ring.entries.len().min(PER_CALL);
-        let entries: Vec<Entry> = ring.entries.drain(..count).collect();
-        let lost = if ring.entries.is_empty() {
-            std::mem::take(&mut ring.lost)
+        let mut queue = QUEUE.lock();
+        let count = queue.entries.len().min(ENTRIES_PER_CALL);
+        let entries: Vec<Entry> = queue.entries.drain(..count).collect();
+        let lost = if queue.entries.is_empty() {
+            std::mem::take(&mut queue.lost)
         } else {
             0
         };
-        ring.armed = entries.is_empty() && lost == 0;
+        queue.armed = entries.is_empty() && lost == 0;
         (entries, lost)
     };
     let mut terms: Vec<Term<'_>> = entries.iter().map(|entry| entry.encode(env)).collect();

@@ -3,25 +3,26 @@
 use barrel_node::{LwwMap, MapConfig, Node, Now, Topic, WriteError};
 use rustler::{Atom, Binary, Encoder, Env, NifResult, ResourceArc, Term};
 
-use crate::endpoint::{NodeHandle, field, millis};
-use crate::gossip::with;
+use crate::args::{field, millis};
+use crate::gossip::with_gossip;
+use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms, build};
 
-/// Names of figures.
-mod figures {
+/// The atoms of the reply to `map_stats`.
+mod stat_atoms {
     rustler::atoms! {
         map_stats, values, max_values, value_bytes, max_value_bytes,
         removals, max_removals, removal_bytes, max_removal_bytes, forgotten,
     }
 }
 
-/// The number by which nodes name a map.
+/// Returns the id that identifies a map between nodes.
 #[rustler::nif]
 fn map_id(name: Binary<'_>) -> u64 {
     Topic::of_map(name.as_slice()).0
 }
 
-/// What numbers below are is not a map's.
+/// Converts a map id to its topic. Reserved topic numbers are `badarg`.
 fn topic(map: u64) -> NifResult<Topic> {
     let topic = Topic(map);
     topic
@@ -45,7 +46,7 @@ fn map_open<'a>(
         horizon: millis(opts, atoms::tombstone_ttl_ms())?,
         ..MapConfig::default()
     };
-    Ok(with(env, &node, |running| {
+    Ok(with_gossip(env, &node, |running| {
         running.gossip.open_map(id, map, config)?;
         Ok(atoms::ok().encode(env))
     }))
@@ -59,7 +60,7 @@ fn map_close<'a>(
     map: u64,
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
-    Ok(with(env, &node, |running| {
+    Ok(with_gossip(env, &node, |running| {
         running.gossip.close_map(id, map)?;
         Ok(atoms::ok().encode(env))
     }))
@@ -102,7 +103,7 @@ fn write<'a>(
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let (key, value) = (key.as_slice().to_vec(), value.as_slice().to_vec());
-    Ok(with(env, node, |running| {
+    Ok(with_gossip(env, node, |running| {
         running.gossip.write_map(id, map, move |node, now| {
             write(node, now, map, &key, &value)
         })?;
@@ -120,7 +121,7 @@ fn map_remove<'a>(
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let key = key.as_slice().to_vec();
-    Ok(with(env, &node, |running| {
+    Ok(with_gossip(env, &node, |running| {
         running.gossip.write_map(id, map, move |node, now| {
             node.map_remove(now, map, &key).map(|_| ())
         })?;
@@ -138,7 +139,7 @@ fn map_reject<'a>(
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let (key, value) = (key.as_slice().to_vec(), value.as_slice().to_vec());
-    Ok(with(env, &node, |running| {
+    Ok(with_gossip(env, &node, |running| {
         let reject = move |node: &mut Node, now| {
             node.map_reject(now, map, &key, &value);
         };
@@ -147,7 +148,7 @@ fn map_reject<'a>(
     }))
 }
 
-/// Tells what the map shows, from the key behind `after` on, a thousand entries at most.
+/// Reports up to 1000 visible entries of the map as events, starting after the key `after`.
 #[rustler::nif]
 fn map_show<'a>(
     env: Env<'a>,
@@ -158,7 +159,7 @@ fn map_show<'a>(
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let after = after.as_slice().into();
-    Ok(with(env, &node, |running| {
+    Ok(with_gossip(env, &node, |running| {
         running.gossip.show_map(id, map, after)?;
         Ok(atoms::ok().encode(env))
     }))
@@ -175,32 +176,32 @@ fn map_sort<'a>(
 ) -> NifResult<Term<'a>> {
     let map = topic(map)?;
     let keys = keys.iter().map(|key| key.as_slice().into()).collect();
-    Ok(with(env, &node, |running| {
+    Ok(with_gossip(env, &node, |running| {
         running.gossip.sort_keys(id, map, keys)?;
         Ok(atoms::ok().encode(env))
     }))
 }
 
-/// Answers the caller with `{barrel_p2p, Node, {map_stats, Tag, [{Map, Stats}]}}`.
+/// Replies with `{barrel_p2p, Node, {map_stats, Tag, [{Map, Stats}]}}`.
 #[rustler::nif]
 fn map_stats<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
-    with(env, &node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.ask(move |node, _| {
             let maps: Vec<_> = node
                 .maps()
-                .map(|(map, kept)| (map.0, figures_of(kept)))
+                .map(|(topic, map)| (topic.0, stats_of(map)))
                 .collect();
             signal::send(
                 &caller,
                 handle,
                 build(|env| {
-                    let maps = maps.iter().map(|(map, figures)| {
-                        let figures = figures.map(|(name, figure)| (name, figure.encode(env)));
-                        (*map, signal::map(env, &figures))
+                    let maps = maps.iter().map(|(map, stats)| {
+                        let stats = stats.map(|(name, value)| (name, value.encode(env)));
+                        (*map, signal::map(env, &stats))
                     });
                     let maps: Vec<_> = maps.collect();
-                    (figures::map_stats(), tag, maps).encode(env)
+                    (stat_atoms::map_stats(), tag, maps).encode(env)
                 }),
             );
         })?;
@@ -208,23 +209,26 @@ fn map_stats<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<
     })
 }
 
-fn figures_of(map: &LwwMap) -> [(Atom, u64); 9] {
+fn stats_of(map: &LwwMap) -> [(Atom, u64); 9] {
     let (stats, limits) = (map.stats(), map.config());
     [
-        (figures::values(), (stats.entries - stats.removals) as u64),
-        (figures::max_values(), limits.max_entries as u64),
         (
-            figures::value_bytes(),
+            stat_atoms::values(),
+            (stats.entries - stats.removals) as u64,
+        ),
+        (stat_atoms::max_values(), limits.max_entries as u64),
+        (
+            stat_atoms::value_bytes(),
             (stats.bytes - stats.removal_bytes) as u64,
         ),
-        (figures::max_value_bytes(), limits.max_bytes as u64),
-        (figures::removals(), stats.removals as u64),
-        (figures::max_removals(), limits.max_removals as u64),
-        (figures::removal_bytes(), stats.removal_bytes as u64),
+        (stat_atoms::max_value_bytes(), limits.max_bytes as u64),
+        (stat_atoms::removals(), stats.removals as u64),
+        (stat_atoms::max_removals(), limits.max_removals as u64),
+        (stat_atoms::removal_bytes(), stats.removal_bytes as u64),
         (
-            figures::max_removal_bytes(),
+            stat_atoms::max_removal_bytes(),
             limits.max_removal_bytes as u64,
         ),
-        (figures::forgotten(), stats.shed),
+        (stat_atoms::forgotten(), stats.shed),
     ]
 }

@@ -5,9 +5,9 @@
 //! socket ─► handle_input ─► turn of the link ─► channel ─► ERTS
 //! ```
 //!
-//! One port of a node at a time polls the socket. Only ERTS may run a port, so a thread that has
-//! packets or room for another port sends a message to its owner (`barrel_p2p_dist_port`), which
-//! answers with [`WAKE`].
+//! At most one port of a node polls the socket. Only ERTS may run a port. So a thread that has
+//! packets or queue space for another port sends a message to that port's owner
+//! (`barrel_p2p_dist_port`), which then issues the command [`WAKE`].
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use barrel_quic::stream::frame::{COPY_BELOW, Reader};
 use barrel_quic::stream::{Demand, Watch};
 use parking_lot::Mutex;
 
-use crate::dist::DistBell;
+use crate::dist::ChannelNotifier;
 use crate::raw::driver::{NewBinary, Packet, Port, Process, Selected};
 
 /// Commands of `port_control/3`; `barrel_p2p_dist_port` describes them.
@@ -29,15 +29,15 @@ const READ: u32 = 1;
 const PAUSE: u32 = 2;
 const HOLD: u32 = 3;
 const RELEASE: u32 = 4;
-const FIGURES: u32 = 5;
+const STATS: u32 = 5;
 const TAKE_ALL: u32 = 6;
 
-/// What one task hands to ERTS. The bytes take about 0.1 ms, and a packet up to 5 us if ERTS wakes
-/// another scheduler for it.
+/// Limits on what one task delivers to ERTS. The bytes take about 0.1 ms. A packet takes up to
+/// 5 us if ERTS wakes another scheduler for it.
 const TASK_BYTES: usize = 256 << 10;
 const TASK_PACKETS: usize = 64;
 
-type DistChannel = Channel<DistBell>;
+type DistChannel = Channel<ChannelNotifier>;
 
 /// Guards the latest token, and the channels whose port is being opened.
 static TOKENS: Mutex<(u64, BTreeMap<u64, Weak<DistChannel>>)> = Mutex::new((0, BTreeMap::new()));
@@ -47,7 +47,7 @@ thread_local! {
     static TO_WAKE: RefCell<Vec<Process>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Returns the number by which one port can be opened for a channel.
+/// Returns a single-use token for opening the port of a channel.
 pub(crate) fn issue_token(channel: &Arc<DistChannel>) -> u64 {
     let (latest, channels) = &mut *TOKENS.lock();
     channels.retain(|_, channel| channel.strong_count() > 0);
@@ -56,7 +56,7 @@ pub(crate) fn issue_token(channel: &Arc<DistChannel>) -> u64 {
     *latest
 }
 
-/// Has a port woken at the end of the callback that runs on this scheduler.
+/// Wakes a port when the callback that is running on this scheduler ends.
 pub(crate) fn wake_later(owner: Process) {
     TO_WAKE.with_borrow_mut(|owners| owners.push(owner));
 }
@@ -76,7 +76,7 @@ pub(crate) struct Controller {
     input: Input,
     /// The handshake is over, and the end of the stream is not reported yet.
     is_reading: bool,
-    /// ERTS must keep its packets, while the peer decides whether the channel ends.
+    /// ERTS must keep its packets while the peer decides whether to close the idle channel.
     is_held: bool,
     is_busy: bool,
     is_scheduled: bool,
@@ -122,7 +122,7 @@ impl Controller {
         })
     }
 
-    /// What was taken from ERTS is still sent.
+    /// Closes the channel. Packets already accepted from ERTS are still sent.
     pub(crate) fn stop(mut self, port: &Port) {
         self.release_watch(port);
         self.channel.close();
@@ -175,14 +175,14 @@ impl Controller {
         } else if let Some((_, watch)) = self.watch.as_ref().filter(|_| self.polling.is_active()) {
             watch.read(false);
         }
-        self.serve(port);
+        self.process_pending(port);
     }
 
     pub(crate) fn handle_input(&mut self, port: &Port) {
         if let Some((_, watch)) = &self.watch {
             watch.read(true);
         }
-        self.serve(port);
+        self.process_pending(port);
     }
 
     /// Returns the reply, or `None` for an unknown command.
@@ -199,15 +199,15 @@ impl Controller {
                 self.set_busy(port, true);
             }
             RELEASE => self.is_held = false,
-            FIGURES => {
+            STATS => {
                 let silent_ms = self.used_at.elapsed().as_millis() as u64;
-                let figures = [
+                let stats = [
                     self.input.received,
                     self.sent,
                     silent_ms,
                     self.is_busy.into(),
                 ];
-                return Some(figures.map(u64::to_be_bytes).concat());
+                return Some(stats.map(u64::to_be_bytes).concat());
             }
             TAKE_ALL => {
                 self.channel.restore_budget();
@@ -215,7 +215,7 @@ impl Controller {
             }
             _ => return None,
         }
-        // Not at once: the owner has a high priority, and receivers must get their share of time.
+        // Deferred to a task: the owner has high priority, and receivers must get their share of time.
         self.schedule(port);
         Some(Vec::new())
     }
@@ -234,7 +234,8 @@ impl Controller {
         }
     }
 
-    /// Wakes the other ports for which this thread has produced work. Returns whether it has produced any.
+    /// Wakes the other ports for which this thread has produced work. Returns true if it has
+    /// produced work for any port, including this one.
     fn wake_others(&self, port: &Port) -> bool {
         TO_WAKE.with_borrow_mut(|owners| {
             let has_work = !owners.is_empty();
@@ -246,7 +247,7 @@ impl Controller {
     }
 
     /// Acts on everything that a turn of the link may have changed.
-    fn serve(&mut self, port: &Port) {
+    fn process_pending(&mut self, port: &Port) {
         self.wake_others(port);
         let before = self.input.received;
         if self.is_reading {
@@ -318,9 +319,9 @@ impl Controller {
 }
 
 impl Input {
-    /// Hands whole packets to ERTS. Returns false if the limits of a task ended that.
+    /// Delivers whole packets to ERTS. Returns false if it stopped at the limits of a task.
     fn deliver(&mut self, port: &Port, owner: Process, reader: &mut Reader) -> bool {
-        let mut room = TASK_BYTES;
+        let mut budget = TASK_BYTES;
         for _ in 0..TASK_PACKETS {
             let mut binary = match self.partial.take() {
                 Some(binary) => binary,
@@ -333,9 +334,9 @@ impl Input {
                     Some(len) => NewBinary::allocate(len).expect("the VM has memory for a packet"),
                 },
             };
-            let len = binary.missing().min(room);
+            let len = binary.missing().min(budget);
             reader.for_each_part(len, |part| binary.append(part));
-            room -= len;
+            budget -= len;
             if binary.missing() > 0 {
                 self.partial = Some(binary);
                 break;
@@ -347,7 +348,7 @@ impl Input {
     }
 
     fn deliver_small(&mut self, port: &Port, owner: Process, packet: &[u8]) {
-        // A word of `barrel_p2p_dist_idle`. No packet of ERTS begins with a zero.
+        // A control packet of `barrel_p2p_dist_idle`. No ERTS packet begins with a zero byte.
         if let [0, word, a, b, c, d] = *packet {
             let number = u32::from_be_bytes([a, b, c, d]);
             return port.send(owner, c"word", Some((word.into(), number)));

@@ -1,4 +1,4 @@
-//! All `unsafe` of the project.
+//! All `unsafe` code of the project.
 
 pub(crate) mod allocator;
 pub(crate) mod driver;
@@ -11,8 +11,8 @@ use rustler::sys::{
 };
 use rustler::{Binary, Term};
 
-/// A binary of the BEAM kept alive outside of it. A large one is not copied:
-/// the environment holds a reference to it.
+/// Keeps a BEAM binary alive outside of a NIF call. A large binary is not copied: the
+/// environment holds a reference to it.
 struct Pinned {
     env: *mut ErlNifEnv,
     data: *const u8,
@@ -41,7 +41,7 @@ impl Drop for Pinned {
     }
 }
 
-/// The bytes of a large binary, by reference. Also pins what it is a part of.
+/// Returns the bytes of a large binary by reference. A sub-binary keeps its whole parent alive.
 pub(crate) fn pin(term: Term<'_>, binary: &Binary<'_>) -> Bytes {
     // SAFETY: a fresh environment; the copy and its inspection stay in it, and
     // the inspected pointers are kept no longer than it.
@@ -67,30 +67,31 @@ unsafe extern "C" {
     fn dlsym(handle: *mut c_void, symbol: *const c_char) -> *mut c_void;
 }
 
-/// `RTLD_DEFAULT`: all of the process. glibc and musl; macOS has another value.
+/// The `dlsym` handle that searches the whole process. Its value differs on macOS.
 #[cfg(not(target_os = "macos"))]
-const EVERYWHERE: *mut c_void = std::ptr::null_mut();
+const RTLD_DEFAULT: *mut c_void = std::ptr::null_mut();
 #[cfg(target_os = "macos")]
-const EVERYWHERE: *mut c_void = -2isize as *mut c_void;
+const RTLD_DEFAULT: *mut c_void = -2isize as *mut c_void;
 
 /// `ERL_NIF_OPT_ON_HALT` of erl_nif.h.
 const ON_HALT: c_int = 2;
 
 type SetOption = unsafe extern "C" fn(*mut ErlNifEnv, c_int, ...) -> c_int;
 
-/// Has `goodbye` called when the emulator halts: by `enif_set_option` where
-/// there is one (OTP 26), and by `atexit`, which serves every flavour of halt
-/// that runs exit handlers. `goodbye` must bear being called twice.
-pub(crate) fn at_halt(env: rustler::Env<'_>, goodbye: fn()) {
-    // The handlers take no argument.
-    GOODBYE.get_or_init(|| goodbye);
+/// Registers `handler` to run when the emulator halts. It may be called twice.
+///
+/// Uses `enif_set_option` where it exists (OTP 26 and later), and `atexit`, which covers every
+/// kind of halt that runs exit handlers.
+pub(crate) fn at_halt(env: rustler::Env<'_>, handler: fn()) {
+    // The C callbacks take no argument, so the handler is kept in a static.
+    HALT_HANDLER.get_or_init(|| handler);
     // SAFETY: the handler does not unwind, and the library is never unmapped
     // (build.rs links it with nodelete).
-    unsafe { atexit(run_goodbye) };
+    unsafe { atexit(run_halt_handler) };
     // SAFETY: the symbol, where it exists, is the variadic function of OTP 26
     // and later; on_halt may be set in a load callback, whose environment this is.
     unsafe {
-        let symbol = dlsym(EVERYWHERE, c"enif_set_option".as_ptr());
+        let symbol = dlsym(RTLD_DEFAULT, c"enif_set_option".as_ptr());
         if !symbol.is_null() {
             let set_option: SetOption = std::mem::transmute(symbol);
             set_option(
@@ -102,20 +103,20 @@ pub(crate) fn at_halt(env: rustler::Env<'_>, goodbye: fn()) {
     }
 }
 
-static GOODBYE: std::sync::OnceLock<fn()> = std::sync::OnceLock::new();
+static HALT_HANDLER: std::sync::OnceLock<fn()> = std::sync::OnceLock::new();
 
 extern "C" fn on_halt(_private: *mut c_void) {
-    run_goodbye();
+    run_halt_handler();
 }
 
-extern "C" fn run_goodbye() {
-    if let Some(goodbye) = GOODBYE.get() {
-        // A panic must not cross into C; at exit nobody could act on it.
-        let _ = std::panic::catch_unwind(goodbye);
+extern "C" fn run_halt_handler() {
+    if let Some(handler) = HALT_HANDLER.get() {
+        // A panic must not unwind into C, and cannot be handled at exit.
+        let _ = std::panic::catch_unwind(handler);
     }
 }
 
-/// The kind of this thread as `enif_thread_type` counts: 0 is none of ERTS.
+/// Returns `enif_thread_type()`, which is 0 for a thread that ERTS did not create.
 pub(crate) fn thread_type() -> c_int {
     // SAFETY: the function has no preconditions.
     unsafe { rustler::sys::enif_thread_type() }

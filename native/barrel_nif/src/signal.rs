@@ -1,4 +1,5 @@
-//! Messages to Erlang: `{barrel_p2p, Handle, Signal}`.
+//! Messages to Erlang, `{barrel_p2p, Handle, Signal}`, and conversions of common types to and
+//! from terms.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
@@ -13,10 +14,10 @@ pub(crate) mod atoms {
         ok, error, undefined, any, barrel_p2p, log,
         // signals
         identified, migrated, ready, readable, writable, closed, failed, down, up, incoming, secret,
-        // answers
+        // return values
         busy, not_found, no_secret, stale, duplicate_name, intact, restored, released, no_address, no_acceptor, timeout, connect, auth,
         refused, link, handshake, unreachable_ = "unreachable", endpoint,
-        // ends
+        // close reasons
         finished, unread, reset, local, protocol, panicked, peer_shutdown, idle_timeout, peer_restarted, transport,
         // map keys
         name, client, key, incarnation, address, dialled, port, kind, native, version, rustc, features,
@@ -26,7 +27,7 @@ pub(crate) mod atoms {
         congestion, patient, cubic, bbr,
         addresses, timeout_ms, small_buffer, links, fingerprint, added_at,
         input, output, both, tofu, strict, strict_vouched, off, new, replace,
-        // streams of applications
+        // application streams
         barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened, tag, active, priority,
         opened_here, queued, waiting, stream,
         // gossip
@@ -45,20 +46,21 @@ pub(crate) mod atoms {
 }
 
 thread_local! {
-    /// One message environment per I/O thread; cleared after each message.
-    static ENVELOPE: RefCell<OwnedEnv> = RefCell::new(OwnedEnv::new());
+    /// One message environment per native thread; cleared after each message.
+    static MESSAGE_ENV: RefCell<OwnedEnv> = RefCell::new(OwnedEnv::new());
 }
 
-/// Sends `{barrel_p2p, Handle, Signal}` from a thread of ours. A receiver that
-/// is gone hears nothing: its monitor does what must be done.
+/// Sends `{barrel_p2p, Handle, Signal}`. Must be called on a native thread, not on a scheduler.
+///
+/// A message to a dead process is dropped; the monitor on that process cleans up.
 pub(crate) fn send(to: &LocalPid, handle: impl Encoder, signal: impl Encoder) {
     send_as(atoms::barrel_p2p(), to, handle, signal);
 }
 
-/// The same with another first element.
+/// Like [`send`], with `name` as the first element of the tuple.
 pub(crate) fn send_as(name: Atom, to: &LocalPid, handle: impl Encoder, signal: impl Encoder) {
-    ENVELOPE.with_borrow_mut(|envelope| {
-        let _ = envelope.send_and_clear(to, |env| {
+    MESSAGE_ENV.with_borrow_mut(|message_env| {
+        let _ = message_env.send_and_clear(to, |env| {
             make_tuple(
                 env,
                 &[name.to_term(env), handle.encode(env), signal.encode(env)],
@@ -67,10 +69,10 @@ pub(crate) fn send_as(name: Atom, to: &LocalPid, handle: impl Encoder, signal: i
     });
 }
 
-/// A signal that is built in the environment of its message.
+/// A signal whose term is built by a closure, in the environment of its message.
 pub(crate) struct Build<F>(F);
 
-/// Makes a signal of a function that builds its term.
+/// Wraps a closure that builds a term as an [`Encoder`].
 pub(crate) fn build<F>(function: F) -> Build<F>
 where
     F: for<'a> Fn(Env<'a>) -> Term<'a>,
@@ -97,13 +99,13 @@ pub(crate) fn text<'a>(env: Env<'a>, text: &str) -> Term<'a> {
     binary(env, text.as_bytes())
 }
 
-/// `{error, {Kind, Text}}` for a failure whose text an operator will read.
+/// Builds `{error, {Kind, Text}}`, where `Text` is meant for an operator.
 pub(crate) fn failure<'a>(env: Env<'a>, kind: &str, cause: &str) -> Term<'a> {
     let kind = atom(env, kind);
     (atoms::error(), (kind, text(env, cause))).encode(env)
 }
 
-/// An atom of our own vocabulary. Never called with text from the network.
+/// Creates an atom. Atoms are never freed, so `name` must not come from the network.
 pub(crate) fn atom(env: Env<'_>, name: &str) -> Atom {
     Atom::from_str(env, name).unwrap_or_else(|_| atoms::error())
 }
@@ -117,8 +119,8 @@ pub(crate) fn ip<'a>(env: Env<'a>, ip: IpAddr) -> Term<'a> {
     make_tuple(env, &parts)
 }
 
-/// A socket address as `{inet:ip_address(), Port}`. An IPv4 address that a socket
-/// for both versions shows as IPv6 is an IPv4 address here.
+/// A socket address as `{inet:ip_address(), Port}`. An IPv4-mapped IPv6 address becomes an
+/// IPv4 address.
 pub(crate) fn socket_address<'a>(env: Env<'a>, address: SocketAddr) -> Term<'a> {
     (ip(env, address.ip().to_canonical()), address.port()).encode(env)
 }
@@ -152,7 +154,7 @@ pub(crate) fn parse_socket_address(term: Term<'_>) -> NifResult<SocketAddr> {
     Ok(SocketAddr::new(parse_ip(ip)?, port))
 }
 
-/// A peer as the type `peer()` of the contract.
+/// A peer as `barrel_p2p_nif:peer()`.
 pub(crate) fn peer<'a>(env: Env<'a>, peer: &Peer) -> Term<'a> {
     let name = match &peer.name {
         PeerName::Member(name) => name.as_str(),
@@ -176,7 +178,7 @@ pub(crate) fn peer<'a>(env: Env<'a>, peer: &Peer) -> Term<'a> {
 /// A map with atom keys.
 pub(crate) fn map<'a>(env: Env<'a>, pairs: &[(Atom, Term<'a>)]) -> Term<'a> {
     pairs.iter().fold(Term::map_new(env), |map, (key, value)| {
-        // Fails for a term that is no map only.
+        // Fails only if the term is not a map.
         map.map_put(*key, *value).unwrap_or(map)
     })
 }
@@ -249,7 +251,7 @@ fn code(env: Env<'_>, code: Code) -> Atom {
     atom(env, code.as_str())
 }
 
-/// Whether this thread is none of the emulator's.
-pub(crate) fn on_own_thread() -> bool {
+/// Returns true on a thread that ERTS did not create.
+pub(crate) fn on_native_thread() -> bool {
     crate::raw::thread_type() == 0
 }

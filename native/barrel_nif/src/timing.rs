@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use nix::time::ClockId;
 
-/// What ERTS allows a driver callback.
+/// The longest time that ERTS recommends for a driver callback.
 const LIMIT: Duration = Duration::from_millis(1);
 
 static IS_ON: AtomicBool = AtomicBool::new(false);

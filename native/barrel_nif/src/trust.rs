@@ -7,11 +7,11 @@ use barrel_quic::identity::name::{NodeName, PeerName};
 use barrel_quic::identity::trust::{Mode, Origin, PinError, TrustStore};
 use rustler::{Atom, Binary, Encoder, Env, Error, NifResult, Resource, ResourceArc, Term};
 
-use crate::endpoint::directory;
+use crate::args::directory;
 use crate::signal::{self, atoms, failure, text};
 
-/// What only the trust store says.
-mod words {
+/// Atoms that only this module uses.
+mod trust_atoms {
     rustler::atoms! { last_seen, origin, placed, refused_at, pins, max_pins, is_fingerprint }
 }
 
@@ -80,14 +80,14 @@ fn trust_mode(trust: ResourceArc<TrustHandle>) -> Atom {
     }
 }
 
-/// A name that cannot be one has no key.
-fn bad_name<'a>(env: Env<'a>, name: &Binary<'a>) -> Result<NodeName, Term<'a>> {
+/// Parses a node name, or returns the term `{error, {parse_name, Text}}`.
+fn parse_name<'a>(env: Env<'a>, name: &Binary<'a>) -> Result<NodeName, Term<'a>> {
     NodeName::parse(name.as_slice()).map_err(|error| failure(env, "bad_name", &error.to_string()))
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
 fn trust_lookup<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>, name: Binary<'a>) -> Term<'a> {
-    let node = match bad_name(env, &name) {
+    let node = match parse_name(env, &name) {
         Ok(node) => node,
         Err(error) => return error,
     };
@@ -107,7 +107,7 @@ fn trust_store<'a>(
     how: Atom,
 ) -> NifResult<Term<'a>> {
     let key = public_key(&key)?;
-    let node = match bad_name(env, &name) {
+    let node = match parse_name(env, &name) {
         Ok(node) => node,
         Err(error) => return Ok(error),
     };
@@ -123,7 +123,7 @@ fn trust_store<'a>(
         Err(PinError::Storage(fault)) => failure(env, fault.code(), &fault.to_string()),
         Err(PinError::Fingerprint { of }) => (
             atoms::error(),
-            (words::is_fingerprint(), signal::binary(env, &of.0)),
+            (trust_atoms::is_fingerprint(), signal::binary(env, &of.0)),
         )
             .encode(env),
         Err(error) => (atoms::error(), signal::atom(env, error.code())).encode(env),
@@ -132,7 +132,7 @@ fn trust_store<'a>(
 
 #[rustler::nif(schedule = "DirtyIo")]
 fn trust_delete<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>, name: Binary<'a>) -> Term<'a> {
-    let node = match bad_name(env, &name) {
+    let node = match parse_name(env, &name) {
         Ok(node) => node,
         Err(error) => return error,
     };
@@ -176,12 +176,15 @@ fn trust_list<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
                     (atoms::key(), signal::binary(env, &trusted.key.0)),
                     (atoms::fingerprint(), text(env, &trusted.key.fingerprint())),
                     (atoms::added_at(), trusted.added_at_secs.encode(env)),
-                    (words::last_seen(), optional(env, trusted.last_seen_secs)),
                     (
-                        words::origin(),
+                        trust_atoms::last_seen(),
+                        optional(env, trusted.last_seen_secs),
+                    ),
+                    (
+                        trust_atoms::origin(),
                         match trusted.origin {
                             Origin::Tofu => atoms::tofu().encode(env),
-                            Origin::Placed => words::placed().encode(env),
+                            Origin::Placed => trust_atoms::placed().encode(env),
                         },
                     ),
                     (atoms::written(), trusted.written.encode(env)),
@@ -209,7 +212,7 @@ fn trust_refused<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Vec<Term<
                 (atoms::name(), text(env, &refused.name.to_string())),
                 (atoms::client(), refused.name.is_client().encode(env)),
                 (atoms::key(), signal::binary(env, &refused.key.0)),
-                (words::refused_at(), refused.at_secs.encode(env)),
+                (trust_atoms::refused_at(), refused.at_secs.encode(env)),
             ],
         )
     };
@@ -221,9 +224,9 @@ fn trust_counts<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
     match trust.0.counts() {
         Ok(counts) => {
             let counts = [
-                (words::pins(), counts.pins.encode(env)),
+                (trust_atoms::pins(), counts.pins.encode(env)),
                 (atoms::held(), counts.held.encode(env)),
-                (words::max_pins(), counts.max_pins.encode(env)),
+                (trust_atoms::max_pins(), counts.max_pins.encode(env)),
             ];
             (atoms::ok(), signal::map(env, &counts)).encode(env)
         }
@@ -231,7 +234,7 @@ fn trust_counts<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
     }
 }
 
-/// Names that are none belong to no pin.
+/// Records that these nodes were seen now. Invalid names are ignored.
 #[rustler::nif(schedule = "DirtyIo")]
 fn trust_saw<'a>(
     env: Env<'a>,

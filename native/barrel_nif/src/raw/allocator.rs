@@ -30,7 +30,8 @@ const ONE_DAY_MS: c_long = 24 * 60 * 60 * 1000;
 /// Time between two purges. Each wakes a thread, also on an idle node.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Starts the thread, once; it ends with the VM. If the system refuses it, mimalloc keeps the work.
+/// Starts the purge thread once; it ends with the VM. If the thread cannot be spawned, mimalloc
+/// purges by itself.
 pub(crate) fn start_purging() {
     static STARTED: Once = Once::new();
     STARTED.call_once(|| {

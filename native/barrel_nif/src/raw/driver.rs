@@ -1,7 +1,7 @@
 //! The driver interface of ERTS (`erl_driver.h`, version 3.3), as safe types for [`crate::port`].
 //!
-//! The library adds its driver itself, so its file may have any name, and the driver is there
-//! before the file server is.
+//! The library adds the driver itself instead of using `erl_ddll`. So its file may have any name,
+//! and the driver is available before the file server starts.
 
 use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
@@ -13,7 +13,7 @@ use barrel_quic::util::panics::guarded;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{EVERYWHERE, dlsym};
+use super::{RTLD_DEFAULT, dlsym};
 use crate::port::Controller;
 use crate::timing;
 
@@ -48,7 +48,7 @@ macro_rules! erts_functions {
                 unsafe {
                     Some(Self {
                         $($name: std::mem::transmute::<Pointer, Option<unsafe extern "C" fn($($argument),*) $(-> $result)?>>(
-                            dlsym(EVERYWHERE, concat!(stringify!($name), "\0").as_ptr().cast()),
+                            dlsym(RTLD_DEFAULT, concat!(stringify!($name), "\0").as_ptr().cast()),
                         )?,)*
                     })
                 }
@@ -81,7 +81,7 @@ fn erts() -> &'static Functions {
     FUNCTIONS.get().expect("set before the driver is added")
 }
 
-/// `ErlDrvEntry`. The numbers stand for callbacks and fields that are not used.
+/// `ErlDrvEntry`. The `usize` fields are placeholders for unused callbacks and fields.
 #[repr(C)]
 struct Entry {
     init: usize,
@@ -137,7 +137,7 @@ pub(crate) fn install() {
 /// The data of one port.
 struct Instance {
     port: usize,
-    /// `None` for a port without a channel. ERTS runs one callback at a time, so the lock is taken
+    /// `None` for a port without a channel. ERTS runs one callback at a time, so the lock is contended
     /// only if a call into ERTS stops the port.
     controller: Mutex<Option<Controller>>,
 }
@@ -222,7 +222,7 @@ unsafe extern "C" fn control(
     _data: Pointer,
     _len: usize,
     reply: *mut *mut u8,
-    room: usize,
+    capacity: usize,
 ) -> isize {
     // SAFETY: called by ERTS.
     let answer = unsafe {
@@ -231,8 +231,8 @@ unsafe extern "C" fn control(
         })
     };
     match answer.flatten() {
-        Some(answer) if answer.len() <= room => {
-            // SAFETY: ERTS provides `room` bytes at `*reply`.
+        Some(answer) if answer.len() <= capacity => {
+            // SAFETY: ERTS provides `capacity` bytes at `*reply`.
             unsafe { (*reply).copy_from_nonoverlapping(answer.as_ptr(), answer.len()) };
             answer.len() as isize
         }
@@ -266,7 +266,7 @@ impl Port {
         Process(unsafe { (erts().driver_connected)(self.0) })
     }
 
-    /// Has [`Controller::handle_task`] called after the tasks that the port has now.
+    /// Schedules [`Controller::handle_task`] after the port's pending tasks.
     pub(crate) fn schedule_task(&self) {
         // SAFETY: see the type.
         unsafe { (erts().driver_set_timer)(self.0, 0) };
@@ -284,7 +284,7 @@ impl Port {
         unsafe { (erts().set_busy_port)(self.0, busy.into()) };
     }
 
-    /// Has [`Controller::handle_input`] called while the descriptor is readable.
+    /// Makes ERTS call [`Controller::handle_input`] while the descriptor is readable.
     pub(crate) fn select(&self, descriptor: OwnedFd) -> Option<Selected> {
         let raw = descriptor.into_raw_fd();
         // SAFETY: see the type. The descriptor stays open until `stop_select`.
@@ -297,7 +297,7 @@ impl Port {
         None
     }
 
-    /// Stops polling, and has the descriptor closed.
+    /// Stops polling. ERTS then closes the descriptor through `stop_select`.
     pub(crate) fn deselect(&self, Selected(raw): Selected) {
         // SAFETY: see the type.
         unsafe { (erts().driver_select)(self.0, raw as isize, READ_AND_USE, 0) };

@@ -1,0 +1,90 @@
+//! Statistics of the endpoint and its links: `node_info` and `node_links`.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rustler::{Atom, Encoder, Env, ResourceArc, Term};
+
+use crate::node_handle::NodeHandle;
+use crate::signal::{self, atoms};
+
+#[rustler::nif]
+fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
+    let Some(endpoint) = node.endpoint() else {
+        return (atoms::error(), atoms::closed()).encode(env);
+    };
+    let counters = endpoint.counters();
+    let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
+    let outcomes = endpoint.handshakes().into_iter();
+    let handshakes: Vec<(Atom, u64)> = outcomes
+        .map(|(outcome, count)| (signal::atom(env, outcome), count))
+        .collect();
+    let (moved, failed) = endpoint.migrations();
+    let migrations = [(atoms::moved(), moved), (atoms::failed(), failed)];
+    let small_buffer = match endpoint.small_buffer() {
+        Some(bytes) => bytes.encode(env),
+        None => atoms::undefined().encode(env),
+    };
+    signal::map(
+        env,
+        &[
+            (
+                atoms::address(),
+                signal::socket_address(env, endpoint.address()),
+            ),
+            (atoms::links(), endpoint.link_count().encode(env)),
+            (atoms::small_buffer(), small_buffer),
+            (atoms::handshakes(), handshakes.encode(env)),
+            (atoms::migrations(), migrations.encode(env)),
+            (atoms::sent_bytes(), read(&counters.sent_bytes).encode(env)),
+            (
+                atoms::received_bytes(),
+                read(&counters.received_bytes).encode(env),
+            ),
+        ],
+    )
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
+}
+
+/// Dirty, because it waits for the lock of each link.
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> {
+    let Some(endpoint) = node.endpoint() else {
+        return Vec::new();
+    };
+    let put = |map: Term<'a>, key: Atom, value: Term<'a>| map.map_put(key, value).unwrap_or(map);
+    let links = endpoint.links().into_iter().map(|link| {
+        [
+            (atoms::address(), signal::socket_address(env, link.remote)),
+            (atoms::local(), signal::socket_address(env, link.local)),
+            (atoms::streams(), link.streams.encode(env)),
+            (atoms::draining(), link.draining.encode(env)),
+            (atoms::rtt_us(), micros(link.rtt).encode(env)),
+            (
+                atoms::latest_rtt_us(),
+                micros(link.trips.latest).encode(env),
+            ),
+            (atoms::min_rtt_us(), micros(link.trips.shortest).encode(env)),
+            (
+                atoms::rtt_var_us(),
+                micros(link.trips.variation).encode(env),
+            ),
+            (atoms::in_flight(), link.trips.in_flight.encode(env)),
+            (atoms::mtu(), link.mtu.encode(env)),
+            (atoms::cwnd(), link.cwnd.encode(env)),
+            (atoms::sent_bytes(), link.sent_bytes.encode(env)),
+            (atoms::received_bytes(), link.received_bytes.encode(env)),
+            (atoms::sent_packets(), link.sent_packets.encode(env)),
+            (atoms::lost_packets(), link.lost_packets.encode(env)),
+            (atoms::doubts(), link.doubts.encode(env)),
+        ]
+        .into_iter()
+        .fold(signal::peer(env, &link.peer), |map, (key, value)| {
+            put(map, key, value)
+        })
+    });
+    links.collect()
+}
