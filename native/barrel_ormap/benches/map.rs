@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the map costs: 100 writers with 1,000 keys of 130 bytes each.
+//! Benchmarks the map with 100 writers of 1,000 entries of 130 bytes each.
 
-#![allow(clippy::print_stdout, reason = "a bench tells what it has measured")]
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
@@ -13,24 +13,24 @@ use barrel_ormap::map::Config;
 use barrel_ormap::{Clock, LwwMap, MapDelta, Now, OriginKey, Pair};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
-/// Counts the bytes asked for; what the allocator adds to each piece is not in it.
+/// Counts the requested bytes, without the allocator's own overhead.
 struct Counting;
 
-static HELD: AtomicIsize = AtomicIsize::new(0);
+static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
 
-// SAFETY: all is left to the system's allocator; counting touches no memory of it.
+// SAFETY: all calls are forwarded to the system allocator; counting touches none of its memory.
 unsafe impl GlobalAlloc for Counting {
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HELD.fetch_add(layout.size() as isize, Relaxed);
-        // SAFETY: passed on as it came.
+        ALLOCATED.fetch_add(layout.size() as isize, Relaxed);
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { System.alloc(layout) }
     }
 
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size() as isize, Relaxed);
-        // SAFETY: passed on as it came.
+        ALLOCATED.fetch_sub(layout.size() as isize, Relaxed);
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -71,7 +71,7 @@ fn deltas(map: &mut LwwMap) -> Vec<MapDelta> {
     std::iter::from_fn(|| map.commit()).collect()
 }
 
-/// With entries of its own, as from the wire.
+/// Copies the entries, as decoding from the wire would.
 fn copied(delta: &MapDelta) -> MapDelta {
     let mut delta = delta.clone();
     for add in &mut delta.delta.adds {
@@ -85,7 +85,7 @@ fn apply((map, clock): &mut (LwwMap, Clock), from: OriginKey, delta: MapDelta) {
     while map.poll_change().is_some() {}
 }
 
-/// A replica with everything.
+/// Returns a replica with the entries of all writers.
 fn full(me: u128) -> (LwwMap, Clock) {
     let mut replica = node(me);
     for number in 1..=WRITERS {
@@ -103,7 +103,7 @@ fn different(a: &LwwMap, b: &LwwMap) -> impl Iterator<Item = u8> + use<> {
     (0..=u8::MAX).filter(move |bucket| a[usize::from(*bucket)] != b[usize::from(*bucket)])
 }
 
-/// From nothing to everything; how long each call took, and the number of chunks.
+/// Syncs an empty replica. Returns it, the duration of each call, and the number of chunks.
 fn cold_sync(from: &LwwMap) -> (LwwMap, Vec<Duration>, usize) {
     let (mut replica, mut clock) = node(5_000);
     let (mut steps, mut chunks) = (Vec::new(), 0);
@@ -135,16 +135,16 @@ fn cold_sync(from: &LwwMap) -> (LwwMap, Vec<Duration>, usize) {
     (replica, steps, chunks)
 }
 
-fn figures(everything: &LwwMap) {
-    let before = HELD.load(Relaxed);
+fn print_costs(everything: &LwwMap) {
+    let before = ALLOCATED.load(Relaxed);
     let replica = full(4_000).0;
-    let held = HELD.load(Relaxed) - before;
+    let allocated = ALLOCATED.load(Relaxed) - before;
     let entries = replica.stats().entries as isize;
     println!(
         "memory: {} bytes per entry, payload of 130 included",
-        held / entries
+        allocated / entries
     );
-    // The same calls each time: the shortest run of each is the one nobody interrupted.
+    // Each run makes the same calls. The minimum per call excludes interruptions.
     let (_, mut steps, chunks) = cold_sync(everything);
     for _ in 0..9 {
         for (step, again) in steps.iter_mut().zip(cold_sync(everything).1) {
@@ -157,7 +157,7 @@ fn figures(everything: &LwwMap) {
     );
 }
 
-/// The shortest of ten runs, by piece.
+/// Returns the time per item in the fastest of ten runs.
 fn best<T>(
     setup: impl Fn() -> Vec<T>,
     mut run: impl FnMut(&mut (LwwMap, Clock), T),
@@ -175,7 +175,7 @@ fn best<T>(
 
 fn map(c: &mut Criterion) {
     let everything = full(2_000);
-    figures(&everything.0);
+    print_costs(&everything.0);
     let mut group = c.benchmark_group("map");
     group.throughput(Throughput::Elements(u64::from(KEYS)));
     group.bench_function("put 1,000 times", |b| {
@@ -200,7 +200,7 @@ fn map(c: &mut Criterion) {
             deltas(&mut writer.0)
         })
         .collect();
-    // Another life of the writer than the one whose values are there.
+    // Use a later incarnation of the writer than the one that the replica has.
     let one_by_one: Vec<MapDelta> = one_by_one
         .into_iter()
         .map(|mut delta| {

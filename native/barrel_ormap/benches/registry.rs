@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the registry costs: 100 owners with 1,000 entries of 130 bytes each.
+//! Benchmarks the registry with 100 origins of 1,000 entries of 130 bytes each.
 
-#![allow(clippy::print_stdout, reason = "a bench tells what it has measured")]
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
@@ -12,24 +12,24 @@ use std::time::{Duration, Instant};
 use barrel_ormap::{Config, Delta, Hlc, OriginKey, Registry};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
-/// Counts the bytes asked for; what the allocator adds to each piece is not in it.
+/// Counts the requested bytes, without the allocator's own overhead.
 struct Counting;
 
-static HELD: AtomicIsize = AtomicIsize::new(0);
+static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
 
-// SAFETY: all is left to the system's allocator; counting touches no memory of it.
+// SAFETY: all calls are forwarded to the system allocator; counting touches none of its memory.
 unsafe impl GlobalAlloc for Counting {
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HELD.fetch_add(layout.size() as isize, Relaxed);
-        // SAFETY: passed on as it came.
+        ALLOCATED.fetch_add(layout.size() as isize, Relaxed);
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { System.alloc(layout) }
     }
 
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size() as isize, Relaxed);
-        // SAFETY: passed on as it came.
+        ALLOCATED.fetch_sub(layout.size() as isize, Relaxed);
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -64,14 +64,14 @@ fn deltas(owner: &mut Registry) -> Vec<Delta> {
     std::iter::from_fn(|| owner.poll_delta()).collect()
 }
 
-/// A replica with everything.
+/// Returns a replica with the entries of all origins.
 fn full(me: u128) -> Registry {
     let mut replica = node(me);
     for number in 1..=OWNERS {
         let mut owner = node(number);
         (0..ENTRIES).for_each(|entry| write(&mut owner, entry, u64::from(entry)));
         for delta in deltas(&mut owner) {
-            // The entries are copied, as from the wire.
+            // Copy the entries, as decoding from the wire would.
             assert!(replica.apply(key(number), &copied(&delta)).is_ok());
         }
         while replica.poll_change().is_some() {}
@@ -87,7 +87,7 @@ fn copied(delta: &Delta) -> Delta {
     delta
 }
 
-/// From nothing to everything; how long each call took, and the number of chunks.
+/// Syncs an empty replica. Returns it, the duration of each call, and the number of chunks.
 fn cold_sync(from: &Registry, peer: OriginKey) -> (Registry, Vec<Duration>, usize) {
     let mut replica = node(5_000);
     let (mut steps, mut chunks) = (Vec::new(), 0);
@@ -120,24 +120,24 @@ fn cold_sync(from: &Registry, peer: OriginKey) -> (Registry, Vec<Duration>, usiz
     }
 }
 
-fn figures(everything: &Registry) {
-    let before = HELD.load(Relaxed);
+fn print_costs(everything: &Registry) {
+    let before = ALLOCATED.load(Relaxed);
     let replica = full(4_000);
-    let held = HELD.load(Relaxed) - before;
+    let allocated = ALLOCATED.load(Relaxed) - before;
     let entries = replica.stats().entries as isize;
     println!(
         "memory: {} bytes per entry, payload of 130 included",
-        held / entries
+        allocated / entries
     );
-    let before = HELD.load(Relaxed);
+    let before = ALLOCATED.load(Relaxed);
     let copies: Vec<Registry> = vec![replica.clone(); 100];
     println!(
         "a copy of it that shares: {} bytes",
-        (HELD.load(Relaxed) - before) / copies.len() as isize
+        (ALLOCATED.load(Relaxed) - before) / copies.len() as isize
     );
     drop(copies);
 
-    let before = HELD.load(Relaxed);
+    let before = ALLOCATED.load(Relaxed);
     let mut directory = node(3_000);
     for number in 0..10_000 {
         let mut owner = node(10_000 + number);
@@ -153,19 +153,19 @@ fn figures(everything: &Registry) {
     }
     println!(
         "directory: {} bytes per member, with a record of 170",
-        (HELD.load(Relaxed) - before) / 10_000
+        (ALLOCATED.load(Relaxed) - before) / 10_000
     );
-    let before = HELD.load(Relaxed);
+    let before = ALLOCATED.load(Relaxed);
     let mut empty = node(3_001);
     for number in 0..10_000 {
         assert_eq!(empty.begin(key(10_000 + number), 1), Ok(()));
     }
     println!(
         "context: {} bytes per origin without services",
-        (HELD.load(Relaxed) - before) / 10_000
+        (ALLOCATED.load(Relaxed) - before) / 10_000
     );
 
-    // The same calls each time: the shortest run of each is the one nobody interrupted.
+    // Each run makes the same calls. The minimum per call excludes interruptions.
     let (_, mut steps, chunks) = cold_sync(everything, key(2_000));
     for _ in 0..9 {
         let (_, again, _) = cold_sync(everything, key(2_000));
@@ -181,7 +181,7 @@ fn figures(everything: &Registry) {
 
 fn registry(c: &mut Criterion) {
     let everything = full(2_000);
-    figures(&everything);
+    print_costs(&everything);
 
     let mut owner = node(1);
     (0..ENTRIES).for_each(|entry| write(&mut owner, entry, u64::from(entry)));
@@ -204,7 +204,7 @@ fn registry(c: &mut Criterion) {
     let mut group = c.benchmark_group("registry");
     group.throughput(Throughput::Elements(u64::from(ENTRIES)));
     group.bench_function("apply 1,000 deltas", |b| {
-        // A copy of its own: the first write to a shared one would be measured.
+        // Use an unshared copy. Otherwise the copy on first write would be measured.
         let own = || Registry::restore(key(2_000), 2, Config::default(), &replica.snapshot());
         let apply = |replica: &mut Registry| {
             while replica.poll_change().is_some() {}

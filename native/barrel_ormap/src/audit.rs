@@ -1,20 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Hashes that can be added up.
+//! Additive set hashes.
 //!
-//! The hash of a set is the sum, modulo 2^128, of the hashes of its elements. So it
-//! follows a set at the cost of the change, in any order, and an element leaves as it
-//! came. It takes the place of Merkle trees: two replicas of a log that claim the same
-//! operations and differ in this sum have lost or damaged something.
+//! The hash of a set is the sum, modulo 2^128, of the hashes of its elements. Adding or removing
+//! an element updates it in constant time, in any order. It replaces a Merkle tree: if two
+//! replicas of a log have applied the same operations and differ in this sum, one is damaged.
 //!
 //! Elements are hashed with SipHash-1-3 (Aumasson and Bernstein, INDOCRYPT 2012) with
 //! 128 bits of result. Two sets that differ by accident agree with probability 2^-128.
-//! Against malice this proves little: the sum is no cryptographic set hash, who knows
-//! the key finds a set with a given sum by the generalised birthday attack (Wagner,
-//! CRYPTO 2002) in far less than 2^64 steps, and the default key is public. Who could
-//! gain by that is a member that writes such a set *in its own log*, and he can tell
-//! different nodes different things anyway. What a member may write is settled
-//! elsewhere, by signatures and trust.
+//!
+//! The sum is not a cryptographic set hash. An attacker who knows the key can find a set with a
+//! given sum in far fewer than 2^64 steps (generalised birthday attack; Wagner, CRYPTO 2002), and
+//! the default key is public. That would only help a member that writes such a set *into its own
+//! log*, and a member can send different data to different nodes anyway. Signatures and trust
+//! decide what a member may write.
 
 use crate::delta::Add;
 use crate::hlc::Hlc;
@@ -36,12 +35,12 @@ impl Default for AuditKey {
 }
 
 impl AuditKey {
-    /// The hash of an entry: of its dot, its time, its writer, its key and its value.
+    /// Hashes an entry: its dot, stamp, writer, key and value.
     pub fn entry(&self, add: &Add) -> u128 {
         self.parts(add.seq, add.hlc, add.writer, &add.pair)
     }
 
-    /// The same, of its parts.
+    /// Like [`AuditKey::entry`], given the fields of the entry.
     pub fn parts(&self, seq: u64, hlc: Hlc, writer: Option<OriginKey>, pair: &Pair) -> u128 {
         let mut sip = Sip::new(self);
         sip.word(seq);
@@ -63,8 +62,8 @@ impl AuditKey {
     }
 }
 
-/// SipHash-1-3-128 over words. Strings of bytes are filled up with zeros to whole
-/// words; their length is hashed before, or follows from the whole.
+/// SipHash-1-3-128 over 64-bit words. Byte strings are padded with zeros to whole words. Their
+/// length is either hashed before them or follows from the total length.
 struct Sip {
     v: [u64; 4],
     length: u64,
@@ -129,7 +128,7 @@ impl Sip {
     }
 
     fn finish(mut self) -> u128 {
-        // The paper puts the length into the top byte of the last word; all of it here.
+        // The paper puts only the low byte of the length into the last word; this uses all of it.
         self.compress(self.length);
         self.v[2] ^= 0xee;
         let low = self.half();

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Deltas made from what a replica has of a log.
+//! Builds deltas from a replica's copy of a log.
 //!
-//! A chunk is cut where it is full, and claims no operation beyond the cut.
+//! A chunk is cut when it is full, and claims no operation beyond the cut.
 
 use crate::delta::{
     Add, Delta, LiveSet, MAX_CHUNK, Removes, distance_len, header_len, removal_len,
@@ -13,18 +13,23 @@ use crate::origin::Slot;
 use crate::ranges::RangeSet;
 
 impl Slot {
-    /// What an asker lacks, in chunks to be applied in this order, of `budget` bytes
-    /// together or a little more. Each call makes at least one step. The last eighth is not
-    /// used, so that no chunk is small without need.
+    /// Returns what the requester lacks, as chunks to be applied in order.
+    ///
+    /// The chunks total about `budget` bytes, and each call makes progress. No chunk is started in
+    /// the last eighth of the budget, which avoids small chunks.
     pub(crate) fn answer(&self, want: &Want, budget: usize) -> Vec<Delta> {
         let mut chunks = Vec::new();
         let mut left = budget;
-        // An asker that knows an earlier life knows nothing of this one.
-        let anew = Want::after(self.origin, self.inc, 0);
-        let want = if want.inc == self.inc { want } else { &anew };
-        if self.heard_of() == 0 {
-            // A new life without a word: that it has begun is news enough.
-            return vec![self.beginning()];
+        // A requester that knows an earlier incarnation has nothing of this one.
+        let from_start = Want::after(self.origin, self.inc, 0);
+        let want = if want.inc == self.inc {
+            want
+        } else {
+            &from_start
+        };
+        if self.latest_known() == 0 {
+            // The incarnation has no operations yet: report only that it exists.
+            return vec![self.empty_delta()];
         }
         let (mut base, mut sweep) = (want.base, want.sweep);
         while base < self.base {
@@ -52,8 +57,8 @@ impl Slot {
         chunks
     }
 
-    /// Nothing but that there is this log.
-    pub(crate) fn beginning(&self) -> Delta {
+    /// Returns a delta that only announces this log's incarnation.
+    pub(crate) fn empty_delta(&self) -> Delta {
         let set = LiveSet {
             above: 0,
             until: 0,
@@ -74,7 +79,7 @@ impl Slot {
         }
     }
 
-    /// The operations `(from, to]`, if all are here and fit into one delta.
+    /// Returns the operations `(from, to]`, if all are applied and fit into one delta.
     pub(crate) fn delta(&self, from: u64, to: u64) -> Option<Delta> {
         if from >= to || !self.contains_all(from, to) {
             return None;
@@ -89,8 +94,8 @@ impl Slot {
         (chunk.from == from && chunk.to == to).then_some(chunk)
     }
 
-    /// The word of the origin itself about all entries after a dot.
-    pub(crate) fn whole(&self, above: u64, budget: usize) -> Delta {
+    /// Returns the origin's authoritative list of the live entries after the dot `above`.
+    pub(crate) fn repair_delta(&self, above: u64, budget: usize) -> Delta {
         let limit = budget.min(MAX_CHUNK);
         let mut size = header_len();
         let mut adds = Vec::new();
@@ -105,12 +110,12 @@ impl Slot {
             adds.push(add);
         }
         let until = until.max(above.min(self.base));
-        let mut set = self.statement(above.min(until), until, Vec::new());
+        let mut set = self.live_set(above.min(until), until, Vec::new());
         set.whole = true;
-        self.make(until, until, adds, Removes::LiveSet(set))
+        self.build_delta(until, until, adds, Removes::LiveSet(set))
     }
 
-    /// The next chunk for somebody who has everything up to `from`, none later than `to`.
+    /// Returns the next chunk of `(from, to]` for a replica that has everything up to `from`.
     fn chunk(&self, from: u64, to: u64, sweep: Sweep, budget: usize) -> Delta {
         if self.log_begin() <= from {
             self.log_chunk(from, to, budget)
@@ -148,7 +153,7 @@ impl Slot {
                 .map(|(seq, entry)| add(seq, entry));
             size +=
                 (list.len() - before) * removal_len() + entry.as_ref().map_or(0, Add::encoded_len);
-            // The first operation goes in any case: it came in one delta, and fits.
+            // Always include the first operation: it arrived in one delta, so it fits.
             if size > limit && (before > 0 || !adds.is_empty()) {
                 list.truncate(before);
                 cut = seq - 1;
@@ -156,11 +161,11 @@ impl Slot {
             }
             adds.extend(entry);
         }
-        self.make(from, cut, adds, Removes::List(list))
+        self.build_delta(from, cut, adds, Removes::List(list))
     }
 
-    /// For somebody who is further behind than the log reaches: first which entries up to
-    /// `from` are live, then the operations after it.
+    /// Returns a chunk for a replica that is further behind than the removal log reaches. It lists
+    /// the live dots up to `from`, then carries the entries after `from`.
     fn live_chunk(&self, from: u64, to: u64, sweep: Sweep, budget: usize) -> Delta {
         let limit = budget.min(MAX_CHUNK);
         let useful = sweep.as_of > from;
@@ -183,12 +188,12 @@ impl Slot {
                 None => live.push(seq),
             }
         }
-        let set = self.statement(above, to, live);
-        self.make(from, to, adds, Removes::LiveSet(set))
+        let set = self.live_set(above, to, live);
+        self.build_delta(from, to, adds, Removes::LiveSet(set))
     }
 
-    /// The chunk is full after the operation `until`. As long as it does not reach beyond
-    /// the asker's own base, it claims nothing.
+    /// Ends a full chunk after the operation `until`. The chunk claims nothing unless it reaches
+    /// beyond the requester's base.
     fn cut_live_chunk(
         &self,
         from: u64,
@@ -197,11 +202,11 @@ impl Slot {
         adds: Vec<Add>,
         live: Vec<u64>,
     ) -> Delta {
-        let set = self.statement(above, until, live);
-        self.make(from, until.max(from), adds, Removes::LiveSet(set))
+        let set = self.live_set(above, until, live);
+        self.build_delta(from, until.max(from), adds, Removes::LiveSet(set))
     }
 
-    fn statement(&self, above: u64, until: u64, live: Vec<u64>) -> LiveSet {
+    fn live_set(&self, above: u64, until: u64, live: Vec<u64>) -> LiveSet {
         LiveSet {
             above,
             until,
@@ -211,8 +216,8 @@ impl Slot {
         }
     }
 
-    fn make(&self, from: u64, to: u64, adds: Vec<Add>, removes: Removes) -> Delta {
-        let (origin, inc, as_of) = (self.origin, self.inc, self.heard_of());
+    fn build_delta(&self, from: u64, to: u64, adds: Vec<Add>, removes: Removes) -> Delta {
+        let (origin, inc, as_of) = (self.origin, self.inc, self.latest_known());
         Delta {
             origin,
             inc,
@@ -224,7 +229,8 @@ impl Slot {
         }
     }
 
-    /// What of the cloud the asker lacks and the log can tell, as intervals `(from, to]`.
+    /// Returns the intervals `(from, to]` of the cloud that the requester lacks and the removal log
+    /// still covers.
     fn cloud_missing(&self, want: &Want) -> Vec<(u64, u64)> {
         let mut have = RangeSet::new();
         for &(first, last) in want.have.iter().take(MAX_HAVE) {
@@ -247,7 +253,7 @@ impl Slot {
     }
 }
 
-/// How far the asker has heard what is live, after one more chunk.
+/// Returns the requester's progress through the live set after it has applied `chunk`.
 fn next_sweep(sweep: Sweep, chunk: &Delta) -> Sweep {
     let Removes::LiveSet(set) = &chunk.removes else {
         return sweep;

@@ -1,38 +1,36 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What travels: a piece of one origin's log.
+//! The unit of replication: a part of one origin's log.
 
 use crate::hlc::Hlc;
 use crate::key::OriginKey;
 use crate::pair::Pair;
 
-/// Bytes of a delta at most, by [`Delta::encoded_len`]: what one frame of the gossip
-/// stream carries, and little enough to apply without holding up others.
+/// Maximum [`Delta::encoded_len`]. A delta of this size fits one frame of the gossip stream, and
+/// is applied quickly enough not to delay other work.
 pub const MAX_CHUNK: usize = 64 * 1024;
 
-/// Bytes of a key and its value at most, together: the 60 KiB that applications are
-/// promised for the two, and 1 KiB for what the layer above puts beside them, which is the
-/// id of a process with the name of its node. With all that belongs to it, the largest
-/// still fits into one chunk.
+/// Maximum bytes of a key and its value together. Applications get 60 KiB. The other 1 KiB is
+/// for the pid and node name that the Erlang layer adds. The largest entry fits into one chunk.
 pub const MAX_PAIR: usize = 61 * 1024;
 
-/// Operations of one turn that a broadcast takes together.
+/// Maximum number of operations in one broadcast.
 pub const MAX_BATCH: u64 = 64;
 
-/// No log gets that long: at a million operations per second it takes 146,000 years.
-/// Numbers above are refused, so that adding two of them cannot overflow.
+/// The largest operation number. At a million operations per second, a log reaches it in 146,000
+/// years. Larger numbers are refused, so that the sum of two cannot overflow.
 pub const MAX_SEQ: u64 = 1 << 62;
 
-/// What a delta takes at most beside its entries and lists.
+/// Maximum encoded bytes of a delta, excluding its entries and lists.
 const HEADER: usize = 96;
 
-/// What an entry takes at most beside key and value.
+/// Maximum encoded bytes of an entry, excluding key and value.
 const PER_ADD: usize = 48;
 
-/// What a listed removal takes at most.
+/// Maximum encoded bytes of a listed removal.
 const PER_REMOVAL: usize = 20;
 
-// The largest entry of an operation that also removes one.
+// The largest entry must fit into a chunk together with one removal.
 const _: () = assert!(HEADER + largest_add() + PER_REMOVAL <= MAX_CHUNK);
 
 /// An entry with its dot, which is the operation that wrote it.
@@ -42,8 +40,8 @@ pub struct Add {
     pub seq: u64,
     /// When it was written.
     pub hlc: Hlc,
-    /// Who wrote it, if not the origin: in a map, the value of a departed writer goes on
-    /// in the log of another. Always empty in the registry.
+    /// The writer, if it is not the origin. In a map, the values of a departed writer move to
+    /// another node's log. Always `None` in the registry.
     pub writer: Option<OriginKey>,
     /// Key and value.
     pub pair: Pair,
@@ -58,54 +56,56 @@ pub struct Removal {
     pub seq: u64,
 }
 
-/// Of the operations in `(above, until]`, only those listed here or added by the same
-/// delta still have a live entry. As what is removed stays removed, this is true
-/// whenever it is heard, and safe to apply at once.
+/// Lists the live entries of the operations `(above, until]`.
 ///
-/// It stands for a list of removals where no log reaches back far enough. A delta that
-/// claims `(from, to]` needs it for all of `(0, to]`. In a big log that is more than a
-/// chunk; so `above` may be greater than zero, and then the claim counts only where the
-/// statement for `(0, above]` was heard before, by somebody who knew as much.
+/// Entries that are neither listed nor added by the same delta were removed. Removal is
+/// permanent, so a live set is safe to apply at any time.
+///
+/// It replaces the list of removals when the sender's removal log does not reach back far
+/// enough. A delta that claims `(from, to]` needs the live set for all of `(0, to]`. In a large
+/// log that exceeds one chunk, so `above` may be greater than zero. The claim then counts only if
+/// the receiver already has the live set for `(0, above]` from a sender that had applied `to`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LiveSet {
-    /// The statement is about later operations than this.
+    /// Exclusive lower bound of the operations described.
     pub above: u64,
-    /// And about none later than this.
+    /// Inclusive upper bound of the operations described.
     pub until: u64,
     /// All removals by operations up to this one are taken into account.
     pub complete: u64,
-    /// The live ones that the delta does not add, ascending.
+    /// The live dots that the delta does not add, in ascending order.
     pub live: Vec<u64>,
-    /// The origin itself says so, to repair a copy that differs: what is added counts
-    /// although its operation is applied. From anybody else this is not believed.
+    /// The delta repairs a damaged copy: its entries are added even if their operations are
+    /// already applied. The registry accepts this only from the origin.
     pub whole: bool,
 }
 
 /// What the operations of a delta removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Removes {
-    /// All that they removed, ascending. Operations that are not named removed nothing.
+    /// All their removals, in ascending order. Unlisted operations removed nothing.
     List(Vec<Removal>),
-    /// What they left.
+    /// The entries that remain.
     LiveSet(LiveSet),
 }
 
-/// The operations `(from, to]` of one log: all entries of theirs that are still live and
-/// *all* that the operations removed, before as well. So it can be applied by itself, in
-/// any order and more than once. With `from == to` it claims nothing and only states
-/// what is live.
+/// The operations `(from, to]` of one log: their entries that are still live, and *all* their
+/// removals, including removals of earlier entries.
+///
+/// Deltas can be applied in any order and more than once. A delta with `from == to` claims no
+/// operation and only carries a live set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delta {
-    /// Whose log.
+    /// The log's origin.
     pub origin: OriginKey,
-    /// Of which life of it.
+    /// The origin's incarnation.
     pub inc: u64,
     /// The operation before the first.
     pub from: u64,
     /// The last operation.
     pub to: u64,
-    /// Who made this has heard of no later operation. What an operation between `to` and
-    /// this one removed, may be left out.
+    /// The latest operation that the sender knows of. Entries removed by operations in
+    /// `(to, as_of]` may be omitted.
     pub as_of: u64,
     /// The live entries, by ascending operation.
     pub adds: Vec<Add>,
@@ -113,7 +113,7 @@ pub struct Delta {
     pub removes: Removes,
 }
 
-/// Why a delta cannot be an honest one.
+/// Why a delta is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
     /// The interval ends before it begins, or beyond [`MAX_SEQ`].
@@ -122,15 +122,15 @@ pub enum Malformed {
     Entry,
     /// A removal outside the interval, not in order, of a later entry, or of one added.
     Removal,
-    /// A statement about nothing, about too little, or not in order.
+    /// A live set with invalid bounds, too small a range, or dots out of order.
     Statement,
     /// More than [`MAX_CHUNK`].
     TooBig,
 }
 
 impl Delta {
-    /// Bytes that its encoding takes at most: numbers in at most ten bytes, live dots as
-    /// distances from the one before, seven bits to a byte.
+    /// Returns an upper bound on the encoded size in bytes. A number takes at most ten bytes. Live
+    /// dots are varints of the distance from the previous dot.
     pub fn encoded_len(&self) -> usize {
         let adds: usize = self.adds.iter().map(Add::encoded_len).sum();
         let removes = match &self.removes {
@@ -146,8 +146,8 @@ impl Delta {
         HEADER + adds + removes
     }
 
-    /// Whether it keeps the form that its fields describe. What comes from the network
-    /// is checked before anything looks at it.
+    /// Checks the constraints that the fields document. Call it before using a delta from the
+    /// network.
     pub fn validate(&self) -> Result<(), Malformed> {
         if self.from > self.to || self.to > self.as_of || self.as_of > MAX_SEQ {
             return Err(Malformed::Interval);
@@ -158,7 +158,7 @@ impl Delta {
                 (self.from, self.to)
             }
             Removes::LiveSet(set) => {
-                self.validate_statement(set)?;
+                self.validate_live_set(set)?;
                 if set.whole {
                     (set.above, set.until)
                 } else {
@@ -197,7 +197,7 @@ impl Delta {
         Ok(())
     }
 
-    fn validate_statement(&self, set: &LiveSet) -> Result<(), Malformed> {
+    fn validate_live_set(&self, set: &LiveSet) -> Result<(), Malformed> {
         let claims = self.from < self.to;
         let inside = |&dot: &u64| set.above < dot && dot <= set.until;
         if set.above > set.until
@@ -214,13 +214,13 @@ impl Delta {
 }
 
 impl Add {
-    /// Bytes that its encoding takes at most.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn encoded_len(&self) -> usize {
         PER_ADD + self.pair.bytes()
     }
 }
 
-/// Bytes of a live dot, after the one before.
+/// Returns the encoded size of a live dot that follows `previous`.
 pub(crate) fn distance_len(previous: u64, dot: u64) -> usize {
     let bits = u64::BITS - dot.saturating_sub(previous).leading_zeros();
     bits.div_ceil(7).max(1) as usize

@@ -1,38 +1,38 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! How two replicas find out where they differ.
+//! Digests with which two replicas find their differences.
 //!
-//! Each log has a [`Summary`] and that a hash. The sum of all the hashes is the *root*;
-//! sums by the first byte of the origin are the 256 *buckets*. Equal roots end a round
-//! after 16 bytes. Otherwise the buckets, 2 KiB, tell which summaries are worth sending,
-//! and the summaries tell which operations are [wanted](Want).
+//! Each log has a [`Summary`], and each summary has a hash. The sum of all hashes is the *root*.
+//! The sums by the first byte of the origin are the 256 *buckets*. Equal roots end a sync after
+//! 16 bytes. Otherwise the buckets (2 KiB) select the summaries to send, and the summaries
+//! determine which operations are [wanted](Want).
 
 use std::fmt;
 
 use crate::audit::AuditKey;
 use crate::key::OriginKey;
 
-/// What a replica has of one log.
+/// The state of one log at one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Whose log.
+    /// The log's origin.
     pub origin: OriginKey,
-    /// Of which life of it.
+    /// The origin's incarnation.
     pub inc: u64,
     /// All operations up to this one are applied.
     pub base: u64,
-    /// The hash of the ranges applied beyond; zero if there are none.
+    /// The hash of the ranges applied beyond `base`; zero if there are none.
     pub cloud: u64,
     /// The sum of the hashes of all live entries.
     pub audit: u128,
-    /// It has heard of nothing beyond `base`, not even through a removal. Two settled
-    /// copies with the same base have the same live entries, or one is damaged.
+    /// The replica knows of no operation beyond `base`, not even through a removal. Two settled
+    /// copies with the same base have the same live entries, unless one is damaged.
     pub settled: bool,
 }
 
 impl Summary {
-    /// Its part in the root. A log without operations has none: who has never heard of
-    /// it lacks nothing.
+    /// Returns this summary's contribution to the root. It is zero for a log without operations,
+    /// because a replica that does not know such a log lacks nothing.
     pub fn hash(&self, key: &AuditKey) -> u128 {
         if self.base == 0 && self.cloud == 0 {
             return 0;
@@ -44,41 +44,43 @@ impl Summary {
     }
 }
 
-/// How far somebody who catches up has heard what is live, where no log reaches back
-/// far enough: all of `(0, upto]`, from replicas that knew all operations up to `as_of`.
+/// Progress through a live set that spans several chunks.
+///
+/// The replica has received the live set for `(0, upto]`, from peers that had applied all
+/// operations up to `as_of`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Sweep {
-    /// The statement was heard up to this operation.
+    /// The live set was received up to this operation.
     pub upto: u64,
-    /// All removals by operations up to this one are in it.
+    /// The live set reflects all removals by operations up to this one.
     pub as_of: u64,
 }
 
-/// Ranges of a [`Want`] that are looked at: as many as an honest asker may have.
+/// Maximum number of ranges read from [`Want::have`]. An honest requester never has more.
 pub const MAX_HAVE: usize = 1024;
 
-/// What a replica asks of another: the rest of one log. It says all that the answer
-/// depends on, so that who answers keeps nothing in mind.
+/// A request for the missing part of one log. It contains everything that the answer depends on,
+/// so the responder keeps no state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Want {
-    /// Whose log.
+    /// The log's origin.
     pub origin: OriginKey,
-    /// Of which life of it.
+    /// The origin's incarnation.
     pub inc: u64,
-    /// The asker has all operations up to this one.
+    /// The requester has all operations up to this one.
     pub base: u64,
-    /// And these ranges beyond, each from a first to a last operation. Of more than
-    /// [`MAX_HAVE`] the others are as if they were not there.
+    /// Inclusive ranges beyond `base` that the requester also has. Ranges after the first
+    /// [`MAX_HAVE`] are ignored.
     pub have: Vec<(u64, u64)>,
-    /// How far it has heard what is live.
+    /// The requester's progress through a live set.
     pub sweep: Sweep,
-    /// It has a damaged copy, and asks the origin itself for all live entries above this
-    /// operation.
+    /// Set if the requester's copy is damaged: asks the origin itself for all live entries above
+    /// this operation.
     pub repair: Option<u64>,
 }
 
 impl Want {
-    /// All after an operation.
+    /// Creates a request for all operations after `base`.
     pub fn after(origin: OriginKey, inc: u64, base: u64) -> Self {
         Self {
             origin,
@@ -91,7 +93,7 @@ impl Want {
     }
 }
 
-/// The sums over all summaries, kept up to date.
+/// The sums of all summary hashes, maintained incrementally.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Digest {
     root: u128,
@@ -108,31 +110,31 @@ impl Default for Digest {
 }
 
 impl Digest {
-    /// A summary has come in, by its hash.
+    /// Adds the hash of a summary.
     pub fn add(&mut self, bucket: u8, hash: u128) {
         let sum = &mut self.buckets[usize::from(bucket)];
         *sum = sum.wrapping_add(hash as u64);
         self.root = self.root.wrapping_add(hash);
     }
 
-    /// A summary has gone.
-    pub fn take(&mut self, bucket: u8, hash: u128) {
+    /// Subtracts the hash of a summary.
+    pub fn remove(&mut self, bucket: u8, hash: u128) {
         let sum = &mut self.buckets[usize::from(bucket)];
         *sum = sum.wrapping_sub(hash as u64);
         self.root = self.root.wrapping_sub(hash);
     }
 
-    /// The sum of all.
+    /// Returns the sum of all hashes.
     pub fn root(&self) -> u128 {
         self.root
     }
 
-    /// The sums by the first byte of the origin, half as wide.
+    /// Returns the sums by the first byte of the origin, truncated to 64 bits.
     pub fn buckets(&self) -> &[u64; 256] {
         &self.buckets
     }
 
-    /// The buckets that are not the same as those of somebody else.
+    /// Returns the buckets that differ from `theirs`.
     pub fn different(&self, theirs: &[u64; 256]) -> impl Iterator<Item = u8> + use<> {
         let different =
             |&bucket: &u8| self.buckets[usize::from(bucket)] != theirs[usize::from(bucket)];

@@ -1,20 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! When did it happen: a hybrid logical clock.
+//! A hybrid logical clock (Kulkarni, Demirbas, Madappa, Avva and Leone 2014).
 //!
-//! Two nodes never agree on the time. A hybrid logical clock (Kulkarni, Demirbas,
-//! Madappa, Avva and Leone 2014) gives stamps that stay near the wall clock and still
-//! grow along every message: what was written after something was seen has the greater
-//! stamp, whatever the two wall clocks say. A stamp is one number, 48 bits of
-//! milliseconds above a counter of 16 bits, so comparing is comparing numbers.
+//! Stamps stay close to the wall clock and increase along every message. A write made after
+//! another write was seen has the greater stamp, whatever the two wall clocks show. A stamp is
+//! one `u64`: 48 bits of milliseconds above a 16-bit counter.
 //!
-//! A node that believed every stamp would follow the fastest clock of the cluster, or the
-//! first broken one. So a stamp too far in the future is refused and teaches nothing
-//! ([`Drift`]); what is done with the value that carried it, is the store's decision.
+//! A node that accepted every stamp would follow the fastest or most broken clock in the
+//! cluster. So a stamp too far in the future is refused and does not advance the clock
+//! ([`Drift`]). The store decides what happens to the value that carried it.
 //!
-//! The wall clock may step back, even across a restart; stamps may not. While the node
-//! runs, the clock remembers its latest stamp. Across a restart it begins at a *floor*
-//! that was made durable ahead of the stamps, see [`Clock::poll_floor`].
+//! Stamps must not go back when the wall clock does. A running clock remembers its latest stamp.
+//! After a restart it starts at a *floor* that was persisted ahead of the stamps; see
+//! [`Clock::poll_floor`].
 
 use std::fmt;
 use std::time::Duration;
@@ -25,15 +23,15 @@ const COUNTER: u32 = 16;
 /// The last millisecond that fits, in the year 10889.
 const LAST_MS: u64 = (1 << 48) - 1;
 
-/// The default of [`Clock::new`]: how far the stamp of another node may be ahead of our
-/// wall clock. A guess: hosts that run NTP are within tens of milliseconds.
+/// Default for how far another node's stamp may be ahead of the local wall clock. An estimate:
+/// hosts that run NTP are within tens of milliseconds.
 pub const MAX_DRIFT_MS: u64 = 500;
 
-/// The most that can be configured: one who is a minute off has a broken clock. A guess.
+/// The largest configurable drift. An estimate: a clock that is a minute off is broken.
 pub const DRIFT_CAP_MS: u64 = 60_000;
 
-/// How far the durable floor is ahead of the stamps. One write of the floor serves half
-/// of this time; the other half is for the disk.
+/// How far the durable floor is ahead of the stamps. A new floor is issued after half of this
+/// time, which leaves the other half for the disk write.
 const AHEAD_MS: u64 = 1_000;
 
 /// A stamp: milliseconds since 1970 and a counter within the millisecond.
@@ -41,10 +39,10 @@ const AHEAD_MS: u64 = 1_000;
 pub struct Hlc(u64);
 
 impl Hlc {
-    /// Before everything.
+    /// The smallest stamp.
     pub const ZERO: Self = Self(0);
 
-    /// The stamp of that millisecond and counter. A time after the last one is the last one.
+    /// Creates a stamp. `wall_ms` saturates at 48 bits.
     pub const fn new(wall_ms: u64, logical: u16) -> Self {
         let wall_ms = if wall_ms > LAST_MS { LAST_MS } else { wall_ms };
         Self(wall_ms << COUNTER | logical as u64)
@@ -60,12 +58,12 @@ impl Hlc {
         self.0 as u16
     }
 
-    /// The stamp as a number, in the same order.
+    /// Returns the stamp as a number. Numbers sort like stamps.
     pub const fn to_u64(self) -> u64 {
         self.0
     }
 
-    /// The stamp of a number. Every number is a stamp.
+    /// Converts a number to a stamp. Every number is valid.
     pub const fn from_u64(number: u64) -> Self {
         Self(number)
     }
@@ -75,12 +73,12 @@ impl Hlc {
         self.0.to_be_bytes()
     }
 
-    /// The stamp of these bytes. All bytes are a stamp.
+    /// Converts big-endian bytes to a stamp. All values are valid.
     pub const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(u64::from_be_bytes(bytes))
     }
 
-    /// The next stamp. A counter that is used up borrows the next millisecond.
+    /// Returns the next stamp. An overflow of the counter carries into the milliseconds.
     const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -92,11 +90,11 @@ impl fmt::Debug for Hlc {
     }
 }
 
-/// What the two clocks of a host show. Time that passes is measured on the first, which
-/// nobody sets; the second only ever becomes part of stamps.
+/// A reading of the host's two clocks. Durations are measured on the monotonic clock. The wall
+/// clock is used for stamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Now {
-    /// Since the node started.
+    /// Monotonic time since the node started.
     pub mono: Duration,
     /// Milliseconds since 1970.
     pub wall_ms: u64,
@@ -119,11 +117,11 @@ impl fmt::Display for Drift {
 
 impl std::error::Error for Drift {}
 
-/// What breaks the clock on purpose.
+/// A deliberate defect of the clock, to check that the tests detect it.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// Follows every stamp, however far ahead.
+    /// Accepts every stamp, however far ahead.
     AbsorbAll,
     /// Begins at the wall clock after a restart.
     ForgetFloor,
@@ -136,7 +134,7 @@ pub struct Clock {
     max_drift_ms: u64,
     /// Stamps before this millisecond are, or are about to be, covered by a durable floor.
     floor_ms: u64,
-    /// The floor has risen since it was last asked for.
+    /// The floor has risen since the last `poll_floor`.
     floor_rose: bool,
     rejected: u64,
     #[cfg(feature = "mutants")]
@@ -144,9 +142,9 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that takes stamps up to `max_drift_ms` ahead of the wall clock, at most
-    /// [`DRIFT_CAP_MS`]. `floor_ms` is the last floor that [`Clock::poll_floor`] gave and
-    /// that was made durable, or 0 on a new node.
+    /// Creates a clock that accepts stamps up to `max_drift_ms` ahead of the wall clock, capped at
+    /// [`DRIFT_CAP_MS`]. `floor_ms` is the last persisted result of [`Clock::poll_floor`], or 0 on
+    /// a new node.
     pub fn new(max_drift_ms: u64, floor_ms: u64) -> Self {
         Self {
             last: Hlc::new(floor_ms, 0),
@@ -159,30 +157,30 @@ impl Clock {
         }
     }
 
-    /// Breaks the clock.
+    /// Enables a deliberate defect.
     #[cfg(feature = "mutants")]
-    pub fn break_it(&mut self, mutant: Mutant) {
+    pub fn set_mutant(&mut self, mutant: Mutant) {
         self.mutant = Some(mutant);
         if mutant == Mutant::ForgetFloor {
             self.last = Hlc::ZERO;
         }
     }
 
-    /// A stamp for something that happens here now. It is greater than every stamp this
-    /// clock has given or taken.
+    /// Returns a stamp for a local event. It is greater than every stamp that this clock has
+    /// issued or accepted.
     #[must_use]
     pub fn now(&mut self, wall_ms: u64) -> Hlc {
-        self.step(Hlc::new(wall_ms, 0).max(self.last.next()))
+        self.advance(Hlc::new(wall_ms, 0).max(self.last.next()))
     }
 
-    /// Takes the stamp of a message and gives the stamp of its arrival, which is greater.
+    /// Accepts the stamp of a message and returns a greater stamp for its arrival.
     ///
-    /// A stamp that is not later than our own latest one teaches nothing and is never
-    /// refused: after a step back of our wall clock our own stamps are ahead of it.
+    /// A stamp that is not later than the clock's latest is never refused, because the node's own
+    /// stamps are ahead of a wall clock that has stepped back.
     ///
     /// # Errors
-    /// The stamp would bring this clock more than the permitted drift ahead of the wall
-    /// clock. Nothing has changed, but the count.
+    /// The stamp is more than the permitted drift ahead of the wall clock. Only the count of
+    /// rejected stamps has changed.
     pub fn receive(&mut self, wall_ms: u64, stamp: Hlc) -> Result<Hlc, Drift> {
         let next = Hlc::new(wall_ms, 0).max(self.last.next()).max(stamp.next());
         if !self.accepts(wall_ms, stamp) {
@@ -190,18 +188,19 @@ impl Clock {
             let ahead_ms = stamp.wall_time().saturating_sub(wall_ms);
             return Err(Drift { stamp, ahead_ms });
         }
-        Ok(self.step(next))
+        Ok(self.advance(next))
     }
 
-    /// A stamp for something that happens here now and replaces what has that stamp. Only
-    /// for a stamp that a store shows: it was near when it was taken, and a write that
-    /// stayed behind it would be lost.
+    /// Returns a stamp for a local write that replaces the value with `stamp`.
+    ///
+    /// There is no drift check, because a write with a lower stamp would be lost. Use it only for
+    /// the stamp of a visible value, which passed the check when it was applied.
     #[must_use]
-    pub fn above(&mut self, wall_ms: u64, stamp: Hlc) -> Hlc {
-        self.step(Hlc::new(wall_ms, 0).max(self.last.next()).max(stamp.next()))
+    pub fn now_after(&mut self, wall_ms: u64, stamp: Hlc) -> Hlc {
+        self.advance(Hlc::new(wall_ms, 0).max(self.last.next()).max(stamp.next()))
     }
 
-    /// Whether [`Clock::receive`] would take the stamp.
+    /// Returns true if [`Clock::receive`] would accept the stamp.
     pub fn accepts(&self, wall_ms: u64, stamp: Hlc) -> bool {
         #[cfg(feature = "mutants")]
         if self.mutant == Some(Mutant::AbsorbAll) {
@@ -211,12 +210,7 @@ impl Clock {
         stamp <= self.last || stamp.next().wall_time() <= near_ms
     }
 
-    /// When the wall clock shows this millisecond, the stamp is accepted.
-    pub fn accepted_at(&self, stamp: Hlc) -> u64 {
-        stamp.next().wall_time().saturating_sub(self.max_drift_ms)
-    }
-
-    /// Permits another drift from now on, at most [`DRIFT_CAP_MS`].
+    /// Sets the permitted drift, capped at [`DRIFT_CAP_MS`].
     pub fn set_max_drift_ms(&mut self, max_drift_ms: u64) {
         self.max_drift_ms = max_drift_ms.min(DRIFT_CAP_MS);
     }
@@ -226,25 +220,26 @@ impl Clock {
         self.max_drift_ms
     }
 
-    /// The latest stamp given or taken.
+    /// Returns the latest stamp issued or accepted.
     pub fn latest(&self) -> Hlc {
         self.last
     }
 
-    /// Stamps refused for being too far ahead.
+    /// Returns the number of stamps refused for being too far ahead.
     pub fn rejected(&self) -> u64 {
         self.rejected
     }
 
-    /// A new floor to make durable, once each. A write is acknowledged only after the
-    /// floors that were given before it are durable: then no stamp of an acknowledged
-    /// write is ever given again, wherever the wall clock stands after a restart.
+    /// Returns a new floor to persist, once per floor.
+    ///
+    /// Acknowledge a write only after all earlier floors are durable. Then the stamp of an
+    /// acknowledged write is never issued again, whatever the wall clock shows after a restart.
     #[must_use]
     pub fn poll_floor(&mut self) -> Option<u64> {
         std::mem::take(&mut self.floor_rose).then_some(self.floor_ms)
     }
 
-    /// What must hold at any time.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         let covered =
             self.last.wall_time() < self.floor_ms || self.last == Hlc::new(self.floor_ms, 0);
@@ -255,7 +250,7 @@ impl Clock {
         assert!(self.max_drift_ms <= DRIFT_CAP_MS);
     }
 
-    fn step(&mut self, next: Hlc) -> Hlc {
+    fn advance(&mut self, next: Hlc) -> Hlc {
         self.last = next;
         if next.wall_time() + AHEAD_MS / 2 >= self.floor_ms {
             self.floor_ms = next.wall_time() + AHEAD_MS;
@@ -280,7 +275,7 @@ mod tests {
     const START: u64 = 1_800_000_000_000;
 
     #[test]
-    fn a_stamp_is_its_parts_and_its_bytes() {
+    fn a_stamp_round_trips_through_parts_and_bytes() {
         let stamp = Hlc::new(START, 7);
         assert_eq!((stamp.wall_time(), stamp.logical()), (START, 7));
         assert_eq!(Hlc::from_bytes(stamp.to_bytes()), stamp);
@@ -289,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_used_up_counter_borrows_the_next_millisecond() {
+    fn counter_overflow_carries_into_the_next_millisecond() {
         let mut clock = Clock::default();
         let first = clock.now(START);
         for _ in 0..u16::MAX {
@@ -301,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_too_far_ahead_teaches_nothing() {
+    fn a_stamp_too_far_ahead_does_not_advance_the_clock() {
         let mut clock = Clock::default();
         let _ = clock.now(START);
         let before = clock.latest();
@@ -328,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_configure_more_than_the_cap() {
+    fn the_configured_drift_is_capped() {
         let mut clock = Clock::new(u64::MAX, 0);
         clock
             .receive(START, Hlc::new(START + DRIFT_CAP_MS + 1, 0))
@@ -336,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn another_drift_counts_from_the_next_stamp_on() {
+    fn a_changed_drift_applies_to_the_next_stamp() {
         let mut clock = Clock::default();
         let stamp = Hlc::new(START + MAX_DRIFT_MS + 1, 0);
         clock.receive(START, stamp).unwrap_err();
@@ -347,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_time_overflows_nothing() {
+    fn the_largest_time_does_not_overflow() {
         let mut clock = Clock::default();
         for _ in 0..3 {
             let _ = clock.now(u64::MAX);
@@ -363,18 +358,18 @@ mod tests {
         set.and_then(|number| number.parse().ok()).unwrap_or(2_000)
     }
 
-    /// What happens to a cluster of three.
+    /// An event in a cluster of three nodes.
     #[derive(Clone, Debug)]
     enum Step {
         Tick(usize),
         Send(usize, usize),
-        /// All clocks go on.
+        /// Time passes on all clocks.
         Pass(u64),
         /// One wall clock is set.
         Set(usize, i64),
         /// One node restarts with the floor that is durable.
         Restart(usize),
-        /// A stamp that no clock gave.
+        /// A node receives an arbitrary stamp.
         Forge(usize, u64),
     }
 
@@ -394,12 +389,12 @@ mod tests {
         clock: Clock,
         offset: i64,
         durable: u64,
-        given: Hlc,
-        /// How far ahead the node's own wall clock has been.
+        issued: Hlc,
+        /// The highest reading of the node's wall clock so far.
         highest: u64,
     }
 
-    /// Runs the steps and says what is wrong.
+    /// Runs the steps and returns the first violation.
     fn run(steps: &[Step], steady: bool, prepare: impl Fn(&mut Clock)) -> Result<(), String> {
         let mut time = START;
         let fresh = |floor| {
@@ -412,7 +407,7 @@ mod tests {
                 clock: fresh(0),
                 offset: 50 * n,
                 durable: 0,
-                given: Hlc::ZERO,
+                issued: Hlc::ZERO,
                 highest: 0,
             })
             .collect();
@@ -433,7 +428,7 @@ mod tests {
                     continue;
                 }
                 Step::Tick(node) => (node, None),
-                Step::Send(from, to) => (to, Some(nodes[from].given)),
+                Step::Send(from, to) => (to, Some(nodes[from].issued)),
                 Step::Forge(node, stamp) => (node, Some(Hlc::from_u64(stamp))),
             };
             let node = &mut nodes[at];
@@ -446,33 +441,33 @@ mod tests {
             if let Some(floor) = node.clock.poll_floor() {
                 node.durable = floor;
             }
-            let Ok(given) = result else {
+            let Ok(issued) = result else {
                 if steady && !matches!(step, Step::Forge(..)) {
                     return Err(format!("{step:?}: an honest stamp was refused"));
                 }
                 continue;
             };
-            if given <= node.given {
-                return Err(format!("{step:?}: {given:?} after {:?}", node.given));
+            if issued <= node.issued {
+                return Err(format!("{step:?}: {issued:?} after {:?}", node.issued));
             }
-            if stamp.is_some_and(|stamp| given <= stamp) {
+            if stamp.is_some_and(|stamp| issued <= stamp) {
                 return Err(format!(
-                    "{step:?}: {given:?} is not after what was received"
+                    "{step:?}: {issued:?} is not after what was received"
                 ));
             }
-            // The clock may be as far ahead as the wall clock has been, and the drift; and
-            // each restart begins at the floor.
+            // A stamp may exceed the highest wall clock reading by the drift, plus the floor's
+            // lead for each restart.
             let restarts = steps
                 .iter()
                 .filter(|step| matches!(step, Step::Restart(_)))
                 .count() as u64;
-            if given.wall_time() > node.highest + MAX_DRIFT_MS + AHEAD_MS * restarts {
+            if issued.wall_time() > node.highest + MAX_DRIFT_MS + AHEAD_MS * restarts {
                 return Err(format!(
-                    "{step:?}: {given:?} ran away from {}",
+                    "{step:?}: {issued:?} ran away from {}",
                     node.highest
                 ));
             }
-            node.given = given;
+            node.issued = issued;
         }
         Ok(())
     }
@@ -486,33 +481,33 @@ mod tests {
         }
 
         #[test]
-        fn clocks_that_nobody_sets_stay_near_and_refuse_nothing_honest(steps in prop::collection::vec(step(), 1..60)) {
+        fn steady_clocks_stay_close_and_refuse_no_honest_stamp(steps in prop::collection::vec(step(), 1..60)) {
             let steps: Vec<_> = steps.into_iter().filter(|step| !matches!(step, Step::Restart(_))).collect();
             prop_assert_eq!(run(&steps, true, |_| ()), Ok(()));
         }
     }
 
     #[cfg(feature = "mutants")]
-    fn kills(mutant: Mutant) -> bool {
+    fn is_detected(mutant: Mutant) -> bool {
         use proptest::strategy::ValueTree;
         use proptest::test_runner::TestRunner;
         let mut runner = TestRunner::deterministic();
         (0..2_000).any(|_| {
             let steps = prop::collection::vec(step(), 1..60).new_tree(&mut runner);
             let steps = steps.map(|tree| tree.current()).unwrap_or_default();
-            run(&steps, false, |clock| clock.break_it(mutant)).is_err()
+            run(&steps, false, |clock| clock.set_mutant(mutant)).is_err()
         })
     }
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn a_clock_that_follows_everybody_is_noticed() {
-        assert!(kills(Mutant::AbsorbAll));
+    fn a_clock_that_accepts_every_stamp_is_detected() {
+        assert!(is_detected(Mutant::AbsorbAll));
     }
 
     #[cfg(feature = "mutants")]
     #[test]
-    fn a_clock_that_forgets_its_floor_is_noticed() {
-        assert!(kills(Mutant::ForgetFloor));
+    fn a_clock_that_forgets_its_floor_is_detected() {
+        assert!(is_detected(Mutant::ForgetFloor));
     }
 }

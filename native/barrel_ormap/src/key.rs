@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who writes: the key of a node.
+//! The identifier of a writing node.
 
 use std::fmt;
 
-/// A node, as every store names it: the first 16 bytes of the SHA-256 of its public
-/// key. A second key with the same 16 bytes costs about 2^128 trials.
+/// Identifies a node in every store: the first 16 bytes of the SHA-256 of its public key.
+/// Finding a second key with the same 16 bytes takes about 2^128 trials.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct OriginKey(pub [u8; 16]);
 
 impl OriginKey {
-    /// The part of the digest this key belongs to.
+    /// Returns the digest bucket of this key.
     pub fn bucket(&self) -> u8 {
         self.0[0]
     }

@@ -1,60 +1,59 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What do we all agree on: replicated state as pure data.
+//! Replicated stores (CRDTs) without I/O.
 //!
-//! Every node of a cluster holds a copy of two kinds of tables: the *registry*, in which
-//! each node writes only what is its own (which service runs here), and *maps*, in which
-//! everybody writes everything. No node is in charge, messages are lost, doubled and out
-//! of order, nodes come and go; and still all copies shall become the same, soon, and
-//! with little traffic. Nothing here sends or waits: bytes, timers and links are the
-//! caller's, and so everything can be tested by exhausting random schedules.
+//! Every node holds a replica of two kinds of store. In the *registry*, each node writes only
+//! its own entries, such as the services that it runs. In a *map*, any node writes any key.
+//! There is no coordinator. Replicas converge although messages are lost, duplicated or
+//! reordered, and nodes join and leave. Encoding, timers and links belong to the caller, so
+//! the crate can be tested with random schedules.
 //!
-//! # Logs of origins
+//! # Origin logs
 //!
-//! Each writer, the *origin*, numbers its operations: 1, 2, 3. An operation adds an
-//! entry, or removes one, or replaces one. The number is the *dot* of the entry that it
-//! adds. A replica remembers which operations it has applied, almost always "all up to
-//! 4711", and the entries that are still live. That is enough (this is the idea of the
-//! optimized OR-set of Bieniusa et al. 2012, of delta-state CRDTs, Almeida et al. 2018,
-//! and of server-wide clocks, Goncalves et al. 2015):
+//! Each writer, the *origin*, numbers its operations from 1. An operation adds, removes or
+//! replaces an entry. Its number is the *dot* of the entry that it adds. A replica stores the
+//! live entries and the set of applied operations, which is almost always "all up to n". This
+//! follows the optimized OR-set (Bieniusa et al. 2012), delta-state CRDTs (Almeida et al. 2018)
+//! and server-wide clocks (Goncalves et al. 2015). As a result:
 //!
-//! - an entry that I have and you lack, while your copy has applied its dot, was removed:
-//!   *no tombstones*. Removals take a number too, so that a lost one leaves a gap;
-//! - to compare two copies of a log is to compare two numbers, and what one lacks is
-//!   exactly known;
-//! - what has been seen, and need not be broadcast again, is told by the same number.
+//! - There are *no tombstones*. If a replica has applied a dot and does not hold its entry,
+//!   the entry was removed. Removals are numbered too, so a lost removal leaves a gap.
+//! - Comparing two copies of a log means comparing two numbers, which also show exactly what
+//!   one copy lacks.
+//! - The same number identifies duplicates, which need not be broadcast again.
 //!
 //! # Safety rules
 //!
-//! Each of them was broken by some system before, and can be broken here on purpose, with
-//! the feature `mutants`, to see the tests fail.
+//! The feature `mutants` can break these rules on purpose, to check that the tests fail.
 //!
-//! 1. **A delta stands by itself.** Who claims the operations from 5 to 9 carries every
-//!    live entry *and every removal* of them. A delta that is cut in two claims less.
-//! 2. **Removals come before coverage.** An entry that is removed before it was seen is
-//!    *dead*; its operation is not thereby applied, for it may itself have removed others.
-//! 3. **A statement of what is live speaks of the holes too.** What it does not name, and
-//!    has not arrived yet, is dead as well, or it would come to life when it arrives.
-//! 4. **A new life begins with nothing.** A node that starts has a higher *incarnation*.
-//!    Deltas of a lower one are void, those of a higher one end the log before. A node that
-//!    hears of its own incarnation what it has not said, takes a higher one.
-//! 5. **Only deltas extend what is applied**, never a digest that somebody sends.
-//! 6. **Who is unreachable is hidden, not deleted.** That is a local filter; when he is
-//!    back nothing has to be sent.
+//! 1. **A delta is self-contained.** A delta that *claims* (covers) the operations 5 to 9
+//!    carries all their live entries *and all their removals*. A truncated delta claims less.
+//! 2. **Removals come before coverage.** An entry that is removed before it arrives is marked
+//!    *dead*. Its operation does not count as applied, because it may have removed other entries.
+//! 3. **A [live set](LiveSet) also applies to holes.** An entry that it omits is dead even if
+//!    it has not arrived yet. Otherwise the entry would become live on arrival.
+//! 4. **A new incarnation starts empty.** A node has a higher *incarnation* at each start.
+//!    Deltas of a lower one are refused, and those of a higher one replace the log. A node that
+//!    receives operations of its own incarnation that it did not write takes a higher one.
+//! 5. **Only deltas extend the applied operations.** A peer's digest never does.
+//! 6. **An unreachable origin is hidden, not deleted.** Hiding is a local filter, so nothing
+//!    has to be sent when the origin returns.
 //!
-//! Rules 4 and 6 are those of the registry, where an entry lives with its writer. In a map
-//! a value belongs to the map; see [`map`].
+//! Rules 4 and 6 apply to the registry, where an entry lives only as long as its writer. In a
+//! map, values outlive their writer; see [`map`].
 //!
-//! # How a copy becomes complete
+//! # Sync
 //!
-//! A write makes a [`Delta`], which is broadcast. What is lost on the way is found by
-//! comparison, now and then, with one peer at a time: equal [roots](Registry::root) end it
-//! after 16 bytes; if not, 256 [buckets](Registry::buckets) tell which
-//! [summaries](Registry::summaries) to compare, from these follow
-//! [wants](Registry::wants), and the [answers](Registry::answer) come in chunks of at most
-//! 64 KiB. Whoever answers keeps nothing in mind; whoever asks, asks again from where it is
-//! now. Each log also has an [audit hash](audit) over its live entries. Copies that claim
-//! the same and differ in it are damaged; they are counted, and made good by the origin.
+//! A write produces a [`Delta`], which is broadcast. Lost deltas are recovered by a periodic
+//! sync with one peer at a time. Equal [roots](Registry::root) end the sync after 16 bytes.
+//! Otherwise 256 [buckets](Registry::buckets) select the [summaries](Registry::summaries) to
+//! compare. These yield [wants](Registry::wants), which are [answered](Registry::answer) in
+//! chunks of at most 64 KiB. The responder keeps no state, and the requester asks again from its
+//! new position.
+//!
+//! Each log also has an [audit hash](audit) over its live entries. If two copies have applied the
+//! same operations and differ in this hash, one is damaged. The mismatch is counted, and the
+//! origin repairs the copy.
 //!
 //! ```
 //! use barrel_ormap::{Change, Config, Hlc, OriginKey, Registry};
@@ -69,7 +68,7 @@
 //! assert!(bob.apply(a, &delta)?.new);
 //! assert!(matches!(bob.poll_change(), Some(Change::Added { .. })));
 //!
-//! // ... or, where that was lost, by comparison.
+//! // ... or by sync, if the broadcast was lost.
 //! alice.remove(b"printer");
 //! let lost = alice.poll_delta();
 //! for bucket in bob.digest().different(&alice.buckets()) {

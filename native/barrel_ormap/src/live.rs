@@ -8,19 +8,19 @@ use std::ops::Bound::{Excluded, Included};
 use crate::hlc::Hlc;
 use crate::pair::Pair;
 
-/// So many entries are kept in a plain vector, where an entry takes 32 bytes. A tree has
-/// room for eleven at once and takes about 60 bytes for each.
+/// Up to this many entries are kept in a vector, at 32 bytes each. A B-tree allocates space for
+/// eleven at a time and takes about 60 bytes per entry.
 const FEW: usize = 32;
 
-/// An entry. Its dot is its place in [`Live`].
+/// An entry. Its dot is its key in [`Live`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) hlc: Hlc,
     pub(crate) pair: Pair,
 }
 
-/// Entries by their dot. Most logs of a directory have one entry, those of a registry
-/// up to thousands; each size has its shape.
+/// Entries by dot, in a representation that depends on their number. Most logs of the directory
+/// have one entry, and those of the service registry up to thousands.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Live {
     #[default]
@@ -74,7 +74,7 @@ impl Live {
                     None,
                 )
             }
-            // A tree panics at a range that ends before it begins.
+            // `BTreeMap::range` panics if the range ends before it begins.
             Self::Many(many) => {
                 let range = (Excluded(from), Included(to));
                 let part = (from < to).then(|| many.range(range).map(|(dot, entry)| (*dot, entry)));
@@ -90,7 +90,7 @@ impl Live {
         self.range(0, u64::MAX)
     }
 
-    /// Takes an entry in; what was at its place is given back.
+    /// Inserts an entry and returns the previous entry with that dot.
     pub(crate) fn insert(&mut self, seq: u64, entry: Entry) -> Option<Entry> {
         match self {
             Self::Empty => *self = Self::One(seq, entry),
@@ -112,7 +112,7 @@ impl Live {
         None
     }
 
-    /// Takes an entry out.
+    /// Removes and returns an entry.
     pub(crate) fn remove(&mut self, seq: u64) -> Option<Entry> {
         let entry = match self {
             Self::Empty => None,
@@ -141,7 +141,8 @@ impl Live {
         };
     }
 
-    /// Back to the smaller shape, at half its size, so that it does not swing.
+    /// Switches to a smaller representation. A tree shrinks only at half of `FEW`, to avoid
+    /// switching back and forth.
     fn shrink(&mut self) {
         *self = match std::mem::take(self) {
             Self::Few(few) if few.len() < 2 => match few.into_iter().next() {
@@ -167,16 +168,16 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_no_more_room_than_it_must() {
+    fn an_entry_has_the_expected_size() {
         if size_of::<usize>() == 8 {
             assert_eq!(size_of::<(u64, Entry)>(), 32);
-            assert!(size_of::<Live>() <= 40, "one entry and which shape it is");
+            assert!(size_of::<Live>() <= 40, "one entry plus the enum tag");
         }
     }
 
     proptest! {
         #[test]
-        fn every_shape_is_a_map(ops in prop::collection::vec((any::<bool>(), 1u64..100), 1..300)) {
+        fn every_representation_matches_a_btree_map(ops in prop::collection::vec((any::<bool>(), 1u64..100), 1..300)) {
             let (mut live, mut model) = (Live::default(), BTreeMap::new());
             for (number, (add, seq)) in ops.into_iter().enumerate() {
                 let entry = entry(number as u64);

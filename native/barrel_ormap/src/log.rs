@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the latest operations removed.
+//! The recent removals of one log.
 
 use std::collections::VecDeque;
 
 use crate::delta::Removal;
 
-/// The removals of one log's latest operations. From where on it is complete, the log of
-/// the origin knows: an applied operation later than that, which is not named here, has
-/// removed nothing. Who lacks more is told what is live instead.
+/// The removals made by the latest operations of one log.
+///
+/// The list is complete after the slot's `log_begin`: a later applied operation that is not
+/// listed removed nothing. A replica that is further behind gets a live set instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Removals(VecDeque<Removal>);
 
@@ -25,8 +26,7 @@ impl Removals {
         self.0.is_empty()
     }
 
-    /// Takes a removal in. Above the limit the oldest operation is forgotten, and
-    /// returned.
+    /// Records a removal. If that exceeds `limit`, forgets the oldest operation and returns it.
     pub(crate) fn push(&mut self, removal: Removal, limit: usize) -> Option<u64> {
         match self.0.back() {
             Some(last) if *last >= removal => {
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_arrival_leaves_no_trace() {
+    fn the_order_of_arrival_does_not_matter() {
         let (mut up, mut down) = (Removals::new(), Removals::new());
         (2..40).for_each(|by| _ = up.push(removal(by), 8));
         (2..40).rev().for_each(|by| _ = down.push(removal(by), 8));

@@ -1,53 +1,51 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The map that everybody writes.
+//! A replicated map that any node can write.
 //!
-//! # Who wins
+//! # Conflicts
 //!
-//! Each key has one value. Every write gets a *stamp*, the time of a hybrid logical clock
-//! and the writer, and the greatest stamp wins, on every replica and in whatever order
-//! the writes arrive. A removal is a write without a value. This is the last-writer-wins
-//! register of the literature on replicated data types, one per key; [`Mode`] says how a
-//! removal meets a value that was written at the same time.
+//! Each key is a last-writer-wins register. Every write gets a *stamp*, which consists of a
+//! hybrid logical clock time and the writer. The greatest stamp wins on every replica, whatever
+//! the order of arrival. A removal is a write without a value. [`Mode`] decides between a
+//! removal and a concurrent value.
 //!
-//! # How it spreads
+//! # Replication
 //!
-//! Each life of a writer has a log, and each write is one operation of it, numbered from
-//! 1: the *dot* of the value. A replica keeps which operations of each log it has applied
-//! and, of those, only the entries that are still live. What was replaced by a greater
-//! stamp is dropped without a trace; so a chunk of a log holds what is live in it, and
-//! applying it in any order, twice or in pieces gives the same map.
+//! Each incarnation of a writer has a log, and each write is one operation of it. Log and
+//! operation number are the *dot* of the value. A replica stores which operations of each log it
+//! has applied, and only those of their entries that are still live. A replaced value is simply
+//! dropped. So a chunk of a log carries only live entries, and chunks can be applied in any
+//! order, twice or in pieces.
 //!
-//! # Whose value is it
+//! # Values outlive their writer
 //!
-//! The map's, not the writer's. A writer that restarts opens a new log beside the old one,
-//! which keeps its values until they are replaced. A writer that is unreachable or leaves
-//! takes nothing with it. When it has been away for long, one of the living writes its
-//! values again, under their old stamps, into its own log ([`LwwMap::depart`]).
+//! A writer that restarts opens a new log. Its old log keeps its values until they are replaced.
+//! The values of an unreachable or departed writer stay too. After a long absence, another node
+//! *moves* them: it rewrites them into its own log with their old stamps ([`LwwMap::depart`]).
 //!
-//! # What is forgotten
+//! # Collecting removals
 //!
-//! A removal must be remembered, or the value that it removed comes back from a replica
-//! that has not heard of it. It is remembered for [`Config::horizon`], even if its key
-//! has a later value by then, and until the value that it removed has been applied here.
-//! Then it is collected, and the log remembers the last operation of which it can no
-//! longer tell what it removed.
+//! A removal must be remembered, or a replica that missed it would bring the value back. It is
+//! kept for [`Config::horizon`], even if its key has a later value by then, and at least until
+//! the value that it removed has been applied here. Then it is *collected*, and the log records
+//! the last operation whose removal it has lost.
 //!
-//! A replica that was away for longer, and lacks that operation, must not take the rest
-//! of the log as if nothing had happened. It is *reset*: for each log of which it holds
-//! values, it asks what is still live, drops the rest, and only then goes on. What it has
-//! written itself meanwhile, nobody has applied, so it stays.
+//! A replica that lacks that operation cannot simply apply the rest of the log. It needs a
+//! *reset*: for each log of which it holds values, it asks the peer for the live set, drops
+//! the other values, and only then continues. Its own new writes stay, because the peer has not
+//! applied them.
 //!
-//! What the horizon costs: a value that was written concurrently with a removal, under a
-//! lower stamp, and that arrives where the removal was collected, is shown, unless
-//! somebody still remembers the removal; he says it again. The same may happen to a
-//! value that was first replaced and then removed, and that a replica which was away for
-//! longer than the horizon brings to one that has heard of the removal alone.
+//! The horizon has a cost: a removed value can reappear in two cases.
 //!
-//! # A clock that is wrong
+//! - The value was written concurrently with the removal, has a lower stamp, and arrives after
+//!   the removal was collected. A replica that still has the removal then writes it again.
+//! - The value was replaced and then removed. A replica that was away for longer than the horizon
+//!   sends it to a replica that has only seen the removal.
 //!
-//! A value from too far in the future is applied like any other but *parked*: it is kept
-//! beside the value it will replace and counts when our clock has reached it.
+//! # Clock errors
+//!
+//! A value with a stamp too far in the future is applied but *parked*. It is kept beside the
+//! current value and takes effect when the local clock reaches its stamp.
 
 mod answer;
 mod apply;
@@ -55,16 +53,16 @@ mod check;
 mod config;
 mod delta;
 mod entry;
+mod expiry;
+mod index;
+mod limits;
 mod log;
 mod moving;
-mod place;
 mod record;
 mod rejoin;
 mod reset;
 mod restarts;
-mod room;
 mod sync;
-mod time;
 mod view;
 
 use std::borrow::Borrow;
@@ -89,32 +87,33 @@ pub use config::{Config, Mode};
 pub use delta::{Collected, MapDelta};
 pub use entry::{Birth, LogName};
 pub use record::{Corrupt, Record, RecordId};
-pub use rejoin::NotJoined;
+pub use rejoin::RejoinError;
 pub use view::{Change, Validator};
 
-/// Removals collected and values moved in one turn, at most, so that a turn is short.
+/// Maximum number of removals collected, or logs queried for a reset, in one call. Keeps calls
+/// short.
 const PER_TURN: usize = 1_000;
 
 /// Why a value was not written. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutError {
-    /// A value has at least one byte.
+    /// The value is empty.
     Empty,
     /// Key and value have more than [`MAX_PAIR`] bytes together.
     TooLarge,
-    /// The map has as many entries, or bytes, as it may have.
+    /// The limit on entries, bytes or logs is reached.
     Full,
 }
 
-/// What breaks the map on purpose.
+/// A deliberate defect of the map, to check that the tests detect it.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// Takes what comes after collected removals without a reset.
+    /// Applies operations after collected removals without a reset.
     NoReset,
     /// Drops the values of a writer that has restarted.
     NoSealedLog,
-    /// Takes an operation for applied although its entry did not come along.
+    /// Marks an operation as applied without adding its entry.
     ClaimTooMuch,
 }
 
@@ -127,33 +126,33 @@ pub struct Stats {
     pub removals: usize,
     /// Bytes of their keys.
     pub removal_bytes: usize,
-    /// Those of them that wait for the value that they removed.
+    /// Removals past the horizon that wait for the value that they removed.
     pub waiting: usize,
-    /// Entries whose time has not come.
+    /// Entries with a stamp too far in the future.
     pub parked: usize,
-    /// Bytes of keys and values of all of them.
+    /// Bytes of keys and values of all live entries.
     pub bytes: usize,
     /// Logs known.
     pub logs: usize,
     /// Ranges applied beyond the base, of all logs.
     pub holes: usize,
-    /// Logs of which a replica that has applied the same held something else.
+    /// Logs whose entries differed from those of a peer that had applied the same operations.
     pub audit_mismatches: u64,
-    /// Values taken from such a replica.
+    /// Values restored from such a peer.
     pub repaired: u64,
     /// Resets begun.
     pub resets: u64,
-    /// Entries dropped because another replica knew that they are dead.
+    /// Entries dropped because a peer's live set showed that they are dead.
     pub dropped: u64,
-    /// Values that were moved to the own log.
+    /// Values that were moved to this node's log.
     pub moved: u64,
-    /// Values from too far in the future.
+    /// Entries that were parked because their stamp was too far in the future.
     pub ahead: u64,
-    /// Removals forgotten before their time, because there were too many.
+    /// Removals forgotten before the horizon, because there were too many.
     pub shed: u64,
 }
 
-/// A live entry, in the order of keys.
+/// A live entry that is ordered by its key only.
 #[derive(Clone, Debug)]
 struct ByKey(Arc<Entry>);
 
@@ -183,38 +182,38 @@ impl PartialEq for ByKey {
 
 impl Eq for ByKey {}
 
-/// One replica.
+/// One replica of a last-writer-wins map.
 #[derive(Clone, Debug)]
 pub struct LwwMap {
     config: Config,
     me: LogName,
-    /// The last own operation, and the last one given to [`LwwMap::commit`].
+    /// This node's last operation, and the last one that [`LwwMap::commit`] has returned.
     seq: u64,
     published: u64,
-    /// Own operations up to this one were written by a replica of this life that is gone, and
-    /// come back from others.
+    /// A dropped replica of this incarnation wrote the operations up to this one. They are
+    /// fetched back from peers.
     lost: u64,
     logs: BTreeMap<LogName, Log>,
-    /// Logs up to this life that are not in `logs` are finished.
+    /// Logs up to this incarnation that are not in `logs` are closed.
     floors: BTreeMap<OriginKey, u64>,
-    /// The winner of each key, removals too, parked ones not.
+    /// The winning entry of each key. Includes removals and excludes parked entries.
     current: BTreeSet<ByKey>,
-    /// Live entries whose time has not come, the earliest first.
+    /// Live entries with a stamp too far in the future, earliest first.
     parked: BTreeMap<(Hlc, LogName, u64), Arc<Entry>>,
     /// Live removals, the oldest first.
     removals: BTreeSet<ByAge>,
-    /// Those that are old, but what they removed has not come here.
+    /// Removals that are due for collection, but whose value has not arrived yet.
     waiting: BTreeSet<ByAge>,
-    /// There were too many removals, and some of them are still to be forgotten.
-    sheds: bool,
-    /// When those are looked at again.
-    look_at: Duration,
-    /// Removals whose key has something later, the oldest first, and how many.
+    /// The limit on removals was exceeded, and shedding is not finished yet.
+    is_shedding: bool,
+    /// When `waiting` is checked again.
+    recheck_at: Duration,
+    /// Removals whose key has a later entry, oldest first, and their total number.
     replaced: BTreeMap<Box<[u8]>, VecDeque<Arc<Entry>>>,
-    kept: usize,
+    replaced_count: usize,
     /// Live entries that have moved, by birth and dot.
     moved: BTreeMap<(LogName, u64, LogName, u64), Arc<Entry>>,
-    /// Live entries, and bytes of their keys and values.
+    /// The number of live entries, and the bytes of their keys and values.
     entries: usize,
     bytes: usize,
     /// Bytes of the keys of removals.
@@ -222,19 +221,20 @@ pub struct LwwMap {
     /// See [`Collected`].
     epoch: u64,
     resets: Resets,
-    /// Peers on whose word something was forgotten, and when.
+    /// Peers whose collected removals this replica has taken over without having caught up with
+    /// them yet, and since when.
     unsure: BTreeMap<OriginKey, Duration>,
-    /// How far a log was compared that differs from a peer's. As many as there are logs.
+    /// The progress of the repair of each log that differs from a peer's copy.
     repaired: BTreeMap<LogName, u64>,
     view: view::View,
     departed: BTreeMap<OriginKey, Duration>,
-    /// Others have closed the log that this replica writes.
+    /// Peers have closed the log that this replica writes.
     disowned: bool,
-    /// The latest own life that others know otherwise than we do, until it is asked for.
+    /// The highest clashing incarnation of this node, until `poll_clash` returns it.
     clash: Option<u64>,
-    /// What was restored although there may be less.
-    restored: room::Restored,
-    /// Whether this node is the one that moves the values of the departed.
+    /// The sizes at restore, which may exceed the current limits.
+    restored: limits::Restored,
+    /// Whether this node moves the values of departed writers.
     lead: bool,
     digest: Digest,
     /// Logs that have changed since the digest was brought up to date.
@@ -248,8 +248,8 @@ pub struct LwwMap {
 }
 
 impl LwwMap {
-    /// An empty replica of a node in that life of it. No two lives may have one number,
-    /// see [`Refused::Clash`].
+    /// Creates an empty replica. The node must not have used `inc` before; see
+    /// [`Refused::Clash`].
     pub fn new(me: OriginKey, inc: u64, config: Config) -> Self {
         Self {
             config,
@@ -263,10 +263,10 @@ impl LwwMap {
             parked: BTreeMap::new(),
             removals: BTreeSet::new(),
             waiting: BTreeSet::new(),
-            sheds: false,
-            look_at: Duration::ZERO,
+            is_shedding: false,
+            recheck_at: Duration::ZERO,
             replaced: BTreeMap::new(),
-            kept: 0,
+            replaced_count: 0,
             moved: BTreeMap::new(),
             entries: 0,
             bytes: 0,
@@ -279,7 +279,7 @@ impl LwwMap {
             departed: BTreeMap::new(),
             disowned: false,
             clash: None,
-            restored: room::Restored::default(),
+            restored: limits::Restored::default(),
             lead: false,
             digest: Digest::default(),
             touched: BTreeSet::new(),
@@ -292,9 +292,11 @@ impl LwwMap {
         }
     }
 
-    /// An empty replica in place of one that was dropped in this very life, with what
-    /// [`LwwMap::written`] said of it. It takes its own operations from others. If it writes
-    /// before it has all of them, that is a [clash](LwwMap::poll_clash).
+    /// Creates an empty replica to replace one that was dropped in the same incarnation. `written`
+    /// is the result of [`LwwMap::written`] for the old replica.
+    ///
+    /// The new replica fetches its own operations from peers. A write before it has all of them
+    /// causes a [clash](LwwMap::poll_clash).
     pub fn again(me: OriginKey, inc: u64, written: u64, config: Config) -> Self {
         Self {
             lost: written,
@@ -302,28 +304,28 @@ impl LwwMap {
         }
     }
 
-    /// How many operations this life has written.
+    /// Returns the number of operations that this incarnation has written.
     pub fn written(&self) -> u64 {
         self.seq.max(self.lost)
     }
 
-    /// Breaks the map.
+    /// Enables a deliberate defect.
     #[cfg(feature = "mutants")]
-    pub fn break_it(&mut self, mutant: Mutant) {
+    pub fn set_mutant(&mut self, mutant: Mutant) {
         self.mutant = Some(mutant);
     }
 
-    /// Asks this of values that others wrote: those it refuses are kept and passed on, but
-    /// not shown here.
+    /// Sets the validator for values of other writers. Values that it rejects are stored and
+    /// forwarded, but not shown here.
     pub fn set_validator(&mut self, validator: impl Into<Option<Validator>>) {
         self.view.validator = validator.into();
     }
 
-    /// Writes a value. It wins against everything that is shown now. The operation waits
-    /// for [`LwwMap::commit`].
+    /// Writes a value with a stamp above that of the key's current entry. [`LwwMap::commit`]
+    /// returns the operation for broadcast.
     ///
     /// # Errors
-    /// Says why not. Nothing has changed.
+    /// See [`PutError`]. Nothing has changed.
     pub fn put(
         &mut self,
         now: Now,
@@ -331,20 +333,22 @@ impl LwwMap {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), PutError> {
-        self.admit(key, value)?;
-        self.see(now, clock);
+        self.check_put(key, value)?;
+        self.set_time(now, clock);
         let before = self.current.get(key).map_or(Hlc::ZERO, |old| old.0.hlc);
-        let hlc = clock.above(now.wall_ms, before);
+        let hlc = clock.now_after(now.wall_ms, before);
         self.write(Pair::new(key, value), hlc, None, Vec::new());
-        self.finish();
+        self.finish_update();
         Ok(())
     }
 
-    /// Writes a value that a reader still has of a replica that is gone. It loses against everything
-    /// that anybody knows of the key, also a removal; so nothing is written where one of them is here.
+    /// Restores a value that a reader has kept from a lost replica.
+    ///
+    /// It gets the lowest stamp, so it loses against any other write or removal of the key. Nothing
+    /// is written if the key already has an entry here.
     ///
     /// # Errors
-    /// Says why not. Nothing has changed.
+    /// See [`PutError`]. Nothing has changed.
     pub fn recall(
         &mut self,
         now: Now,
@@ -355,14 +359,14 @@ impl LwwMap {
         if self.current.contains(key) {
             return Ok(());
         }
-        self.admit(key, value)?;
-        self.see(now, clock);
+        self.check_put(key, value)?;
+        self.set_time(now, clock);
         self.write(Pair::new(key, value), Hlc::new(0, 1), None, Vec::new());
-        self.finish();
+        self.finish_update();
         Ok(())
     }
 
-    fn admit(&mut self, key: &[u8], value: &[u8]) -> Result<(), PutError> {
+    fn check_put(&mut self, key: &[u8], value: &[u8]) -> Result<(), PutError> {
         if value.is_empty() {
             Err(PutError::Empty)
         } else if key.len() + value.len() > MAX_PAIR {
@@ -376,18 +380,18 @@ impl LwwMap {
         }
     }
 
-    /// Removes a key, and says whether it had a value here. Nothing is noted of one that is
-    /// unknown: whoever removes what is not there would fill the map.
+    /// Removes a key and returns true if it had a value here. Removing an unknown key writes
+    /// nothing, so that such calls cannot fill the map.
     pub fn remove(&mut self, now: Now, clock: &mut Clock, key: &[u8]) -> bool {
         let Some(old) = self.current.get(key).map(|old| Arc::clone(&old.0)) else {
             return false;
         };
-        // A removal needs no room but its log's.
+        // A removal only needs room for this node's log.
         if old.is_removal() || !self.has_room_for_log(self.me) {
             return false;
         }
-        self.see(now, clock);
-        let above = clock.above(now.wall_ms, old.hlc);
+        self.set_time(now, clock);
+        let above = clock.now_after(now.wall_ms, old.hlc);
         let (hlc, writer) = match self.config.mode {
             Mode::LastWrite => (above, None),
             Mode::ObservedRemove => (old.hlc, Some(old.writer())),
@@ -397,12 +401,12 @@ impl LwwMap {
             ..old.birth()
         };
         self.write(Pair::new(key, &[]), hlc, writer, vec![birth]);
-        self.finish();
+        self.finish_update();
         true
     }
 
-    /// The own operations since the last call, for the broadcast: at most [`MAX_BATCH`] of
-    /// them. To be called until it gives nothing.
+    /// Returns this node's next operations to broadcast, at most [`MAX_BATCH`] of them. Call it
+    /// until it returns `None`.
     #[must_use]
     pub fn commit(&mut self) -> Option<MapDelta> {
         if self.published == self.seq {
@@ -414,14 +418,14 @@ impl LwwMap {
         Some(delta)
     }
 
-    /// The value that this replica shows.
+    /// Returns the visible value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let entry = &self.current.get(key)?.0;
         self.shows(entry).then(|| entry.pair.value())
     }
 
-    /// Those of the keys that have a value, the one with the newest value first. The order is that of the
-    /// stamps, so all replicas that have the same values give the same.
+    /// Returns those of `keys` that have a value, newest first. The order follows the stamps, so it
+    /// is the same on all replicas with the same values.
     pub fn newest_first<'a>(&self, keys: impl IntoIterator<Item = &'a [u8]>) -> Vec<&'a [u8]> {
         let entries = keys.into_iter().filter_map(|key| {
             let entry = &self.current.get(key)?.0;
@@ -432,21 +436,21 @@ impl LwwMap {
         entries.into_iter().map(|(_, key)| key).collect()
     }
 
-    /// Who has written here, and has a log.
+    /// Iterates over the origins of all logs, once per log.
     pub fn writers(&self) -> impl Iterator<Item = OriginKey> {
         self.logs.keys().map(|log| log.origin)
     }
 
-    /// All that this replica shows, by key.
+    /// Iterates over the visible entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Pair> {
         let shown = self.current.iter().filter(|entry| self.shows(&entry.0));
         shown.map(|entry| &entry.0.pair)
     }
 
-    /// What this replica shows of the keys behind this one, by key.
+    /// Iterates over the visible entries after `key`, in key order.
     pub fn iter_after(&self, key: &[u8]) -> impl Iterator<Item = &Pair> {
-        let behind = (Bound::Excluded(key), Bound::Unbounded);
-        let shown = self.current.range::<[u8], _>(behind);
+        let after = (Bound::Excluded(key), Bound::Unbounded);
+        let shown = self.current.range::<[u8], _>(after);
         shown
             .filter(|entry| self.shows(&entry.0))
             .map(|entry| &entry.0.pair)
@@ -477,18 +481,18 @@ impl LwwMap {
         self.me
     }
 
-    /// Time has passed: shows what was parked, collects old removals, moves the values of
-    /// the departed.
+    /// Activates parked entries that are due, collects old removals, and moves the values of
+    /// departed writers.
     pub fn handle_timeout(&mut self, now: Now, clock: &mut Clock) {
-        self.see(now, clock);
-        self.be_sure_again();
+        self.set_time(now, clock);
+        self.expire_unsure();
         self.unpark(clock);
         self.collect();
         self.move_values();
-        self.finish();
+        self.finish_update();
     }
 
-    /// When [`LwwMap::handle_timeout`] wants to be called.
+    /// Returns when [`LwwMap::handle_timeout`] should be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         let collect = self.removals.first();
@@ -498,16 +502,16 @@ impl LwwMap {
             let wait = wall_ms.saturating_sub(self.now.wall_ms.saturating_add(self.drift_ms));
             self.now.mono.saturating_add(Duration::from_millis(wait))
         });
-        let sure = self.unsure.values().min();
-        let sure = sure.map(|since| since.saturating_add(self.config.horizon));
-        let look = (!self.waiting.is_empty()).then_some(self.look_at);
-        [collect, look, sure, unpark, self.move_at()]
+        let unsure_until = self.unsure.values().min();
+        let unsure_until = unsure_until.map(|since| since.saturating_add(self.config.horizon));
+        let recheck = (!self.waiting.is_empty()).then_some(self.recheck_at);
+        [collect, recheck, unsure_until, unpark, self.move_at()]
             .into_iter()
             .flatten()
             .min()
     }
 
-    /// Another value for the key, by an own operation.
+    /// Appends a local operation that must win its key.
     fn write(&mut self, pair: Pair, hlc: Hlc, writer: Option<OriginKey>, births: Vec<Birth>) {
         let won = self.append(|log, seq, now| {
             let add = Add {
@@ -518,15 +522,16 @@ impl LwwMap {
             };
             Entry::new(log, add, births, now)
         });
-        debug_assert!(won, "an own write was lost");
+        debug_assert!(won, "a local write lost against the current entry");
     }
 
-    /// The next own operation, and whether it won. The caller has asked for room.
+    /// Appends a local operation and returns true if it won its key. The caller has checked the
+    /// limits.
     fn append(&mut self, entry: impl FnOnce(&Arc<LogName>, u64, Duration) -> Entry) -> bool {
         let now = self.now.mono;
         let seq = self.seq + 1;
         if seq <= self.lost {
-            // Others have something else under this number.
+            // Peers have a different operation with this number.
             self.clash = self.clash.max(Some(self.me.inc));
             self.lost = 0;
         }
@@ -534,22 +539,22 @@ impl LwwMap {
         let entry = entry(&log.name, seq, now);
         log.cover(seq - 1, seq);
         self.seq = seq;
-        self.note(RecordId::Log(self.me));
+        self.mark_unsaved(RecordId::Log(self.me));
         self.touched.insert(self.me);
-        self.settle(entry)
+        self.insert_entry(entry)
     }
 
-    /// What came along with a call.
-    fn see(&mut self, now: Now, clock: &Clock) {
+    /// Stores the time and drift limit of the current call.
+    fn set_time(&mut self, now: Now, clock: &Clock) {
         self.now = now;
         self.drift_ms = clock.max_drift_ms();
     }
 
-    /// The end of every verb that changes something.
-    fn finish(&mut self) {
-        self.shed();
+    /// Must be called at the end of every method that changes the map.
+    fn finish_update(&mut self) {
+        self.shed_removals();
         self.refresh_digest();
-        if cfg!(debug_assertions) && self.entries <= check::OFTEN {
+        if cfg!(debug_assertions) && self.entries <= check::MAX_CHECKED_ENTRIES {
             self.check();
         }
     }

@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! One origin's log, as one replica has it.
+//! One replica's copy of one origin's log.
 //!
-//! What a replica knows of a log are facts that only ever add up: operations are
-//! applied, entries are removed. An entry is live when its operation is applied and no
-//! removal of it is known. So whatever order the facts come in, replicas with the same
-//! facts have the same entries.
+//! Two sets only ever grow: the applied operations and the removed entries. An entry is live if
+//! its operation is applied and no removal of it is known. So replicas that received the same
+//! deltas have the same entries, whatever the order of arrival.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,50 +21,50 @@ use smallvec::SmallVec;
 
 mod merge;
 
-pub(crate) use merge::Terms;
+pub(crate) use merge::MergeContext;
 
-/// Takes so many bytes beside key and value, counted against the budgets.
+/// Bytes per entry that count against the budgets in addition to key and value.
 pub(crate) const ENTRY_OVERHEAD: usize = 100;
 
-/// One origin's log. Without entries this is all: 40 bytes.
+/// One origin's log. Without entries it takes 40 bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
     pub(crate) origin: OriginKey,
     pub(crate) inc: u64,
     /// All operations up to this one are applied.
     pub(crate) base: u64,
-    /// Copied on write: whole directories are shared between simulated nodes, and a
-    /// reader may still be told about the entries as they were.
+    /// Copied on write: simulated nodes share whole directories, and queued changes may refer to
+    /// an earlier state of the entries.
     body: Option<Arc<Body>>,
 }
 
-/// What only a log with entries needs, or one with operations missing.
+/// The part of a log that is allocated only if it has entries or missing operations.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Body {
     pub(crate) live: Live,
-    /// The sum of the hashes of `live`, in two halves for the sake of its alignment.
+    /// The sum of the hashes of `live`. Two halves avoid the alignment of `u128`.
     audit: [u64; 2],
-    /// Bytes of `live`, by the count of the budgets.
+    /// Bytes of `live`, as the budgets count them.
     bytes: usize,
     /// The record of removals is complete after this operation.
     log_begin: u64,
-    rare: Option<Box<Rare>>,
+    extra: Option<Box<Extra>>,
 }
 
-/// What only a log in motion needs.
+/// The part of a log that is allocated only if it has recent removals or missing operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Rare {
+struct Extra {
     /// Operations applied beyond `base`.
     cloud: RangeSet,
     /// The hash of the cloud; zero if it is empty.
     cloud_hash: u64,
     /// Entries known to be removed, whose own operation is not applied.
     dead: RangeSet,
-    /// What the latest operations removed.
+    /// The removals made by the latest operations.
     log: Removals,
-    /// How far a statement of what is live was heard.
+    /// Progress through a live set.
     sweep: Sweep,
-    /// The facts known may depend on operations up to this one.
+    /// The known removals may stem from operations up to this one.
     ahead: u64,
 }
 
@@ -74,10 +73,10 @@ static EMPTY: Body = Body {
     audit: [0, 0],
     bytes: 0,
     log_begin: 0,
-    rare: None,
+    extra: None,
 };
 
-static IDLE: Rare = Rare {
+static NO_EXTRA: Extra = Extra {
     cloud: RangeSet::new(),
     cloud_hash: 0,
     dead: RangeSet::new(),
@@ -86,16 +85,16 @@ static IDLE: Rare = Rare {
     ahead: 0,
 };
 
-/// What a change has done to the entries.
+/// The result of changing a log.
 #[derive(Debug, Default)]
 pub(crate) struct Effect {
-    /// Operations are applied that were not.
-    pub(crate) news: bool,
+    /// At least one operation was newly applied.
+    pub(crate) has_new_operations: bool,
     pub(crate) removed: SmallVec<[(u64, Entry); 2]>,
     pub(crate) added: SmallVec<[(u64, Entry); 2]>,
-    /// Operations are missing, or were: a key may have had two entries.
+    /// The log had holes before or after the change, so a key may have had two entries.
     pub(crate) gaps: bool,
-    /// The origin knows nothing of later operations that somebody has told us of.
+    /// The origin has denied later operations that a peer had reported.
     pub(crate) refuted: bool,
 }
 
@@ -113,7 +112,7 @@ impl Slot {
         self.body.as_deref().unwrap_or(&EMPTY)
     }
 
-    /// The entries as they are now, to be told about later.
+    /// Returns a snapshot of the entries, for changes that are reported later.
     pub(crate) fn share(&self) -> Option<Arc<Body>> {
         self.body.clone()
     }
@@ -127,26 +126,26 @@ impl Slot {
     }
 
     pub(crate) fn cloud(&self) -> &RangeSet {
-        &self.rare().cloud
+        &self.extra().cloud
     }
 
     pub(crate) fn dead(&self) -> &RangeSet {
-        &self.rare().dead
+        &self.extra().dead
     }
 
     pub(crate) fn log(&self) -> &Removals {
-        &self.rare().log
+        &self.extra().log
     }
 
-    /// The record of removals is complete after this operation. A log without a body has
-    /// no entries, and says that in one word instead.
+    /// Returns the operation after which the record of removals is complete. A log without a body
+    /// needs no record, because an empty live set describes it.
     pub(crate) fn log_begin(&self) -> u64 {
         self.body.as_ref().map_or(self.base, |body| body.log_begin)
     }
 
-    /// How far a statement of what is live was heard, if that still helps.
+    /// Returns the progress through a live set, or the default if the base has overtaken it.
     pub(crate) fn sweep(&self) -> Sweep {
-        let sweep = self.rare().sweep;
+        let sweep = self.extra().sweep;
         if sweep.as_of > self.base {
             sweep
         } else {
@@ -167,9 +166,9 @@ impl Slot {
         self.cloud().last().unwrap_or(self.base)
     }
 
-    /// The latest operation that what is known here may depend on.
-    pub(crate) fn heard_of(&self) -> u64 {
-        self.top().max(self.rare().ahead)
+    /// Returns the latest operation known to exist, applied or not.
+    pub(crate) fn latest_known(&self) -> u64 {
+        self.top().max(self.extra().ahead)
     }
 
     pub(crate) fn audit(&self) -> u128 {
@@ -178,30 +177,31 @@ impl Slot {
     }
 
     pub(crate) fn summary(&self) -> Summary {
-        let rare = self.rare();
+        let extra = self.extra();
         Summary {
             origin: self.origin,
             inc: self.inc,
             base: self.base,
-            cloud: rare.cloud_hash,
+            cloud: extra.cloud_hash,
             audit: self.audit(),
-            settled: rare.cloud.is_empty() && rare.ahead <= self.base,
+            settled: extra.cloud.is_empty() && extra.ahead <= self.base,
         }
     }
 
-    /// The origin itself has written no operations but these. Whoever told us that he has
-    /// heard of later ones lied, or has heard a lie: it counts no more, or no copy that
-    /// was told so would ever be compared again. Whether there was such a lie.
+    /// Records that the origin itself has written only `written` operations.
+    ///
+    /// Discards any report of later operations. Such a report is false, and would keep this copy
+    /// unsettled and out of audits for ever. Returns true if there was one.
     pub(crate) fn refute(&mut self, written: u64) -> bool {
-        if self.rare().ahead <= written {
+        if self.extra().ahead <= written {
             return false;
         }
-        self.rare_mut().ahead = written;
+        self.extra_mut().ahead = written;
         self.compact();
         true
     }
 
-    /// Applies an operation of the own log: an entry, or the removal of one, or both.
+    /// Applies a local operation, which adds an entry, removes one, or both.
     pub(crate) fn write(
         &mut self,
         entry: Option<Entry>,
@@ -211,23 +211,23 @@ impl Slot {
     ) -> Effect {
         let seq = self.base + 1;
         let mut effect = Effect {
-            news: true,
+            has_new_operations: true,
             ..Effect::default()
         };
         if let Some(old) = removed {
-            self.take(old, audit, &mut effect);
-            self.record(Removal { by: seq, seq: old }, max_log);
+            self.remove_entry(old, audit, &mut effect);
+            self.record_removal(Removal { by: seq, seq: old }, max_log);
         }
         if let Some(entry) = entry {
-            self.put(seq, entry, audit, &mut effect);
+            self.insert_entry(seq, entry, audit, &mut effect);
         }
         self.base = seq;
         effect
     }
 
-    fn record(&mut self, removal: Removal, max_log: usize) {
+    fn record_removal(&mut self, removal: Removal, max_log: usize) {
         if removal.by > self.log_begin()
-            && let Some(forgotten) = self.rare_mut().log.push(removal, max_log)
+            && let Some(forgotten) = self.extra_mut().log.push(removal, max_log)
         {
             let body = self.body_mut();
             body.log_begin = body.log_begin.max(forgotten);
@@ -237,12 +237,12 @@ impl Slot {
     fn forget_log(&mut self, seq: u64) {
         let body = self.body_mut();
         body.log_begin = body.log_begin.max(seq);
-        if let Some(rare) = &mut body.rare {
-            rare.log.forget(seq);
+        if let Some(extra) = &mut body.extra {
+            extra.log.forget(seq);
         }
     }
 
-    /// What is not applied of `(from, to]`.
+    /// Returns the operations of `(from, to]` that are not applied.
     fn missing(&self, from: u64, to: u64) -> Vec<(u64, u64)> {
         let first = from.max(self.base).saturating_add(1);
         if first > to {
@@ -252,7 +252,7 @@ impl Slot {
         }
     }
 
-    /// Removes what is live of `(from, to]` and not in the list, which is ascending.
+    /// Removes the live entries of `(from, to]` that are not in `keep`, which is ascending.
     fn keep_only(
         &mut self,
         from: u64,
@@ -270,20 +270,20 @@ impl Slot {
             }
         }
         for seq in gone {
-            self.take(seq, audit, effect);
+            self.remove_entry(seq, audit, effect);
         }
     }
 
-    fn put(&mut self, seq: u64, entry: Entry, audit: &AuditKey, effect: &mut Effect) {
+    fn insert_entry(&mut self, seq: u64, entry: Entry, audit: &AuditKey, effect: &mut Effect) {
         let hash = audit.parts(seq, entry.hlc, None, &entry.pair);
         effect.added.push((seq, entry.clone()));
         let body = self.body_mut();
         body.bytes += entry.pair.bytes() + ENTRY_OVERHEAD;
         body.live.insert(seq, entry);
-        body.shift(|sum| sum.wrapping_add(hash));
+        body.update_audit(|sum| sum.wrapping_add(hash));
     }
 
-    fn take(&mut self, seq: u64, audit: &AuditKey, effect: &mut Effect) {
+    fn remove_entry(&mut self, seq: u64, audit: &AuditKey, effect: &mut Effect) {
         if self.live().entry(seq).is_none() {
             return;
         }
@@ -291,13 +291,13 @@ impl Slot {
         if let Some(entry) = body.live.remove(seq) {
             let hash = audit.parts(seq, entry.hlc, None, &entry.pair);
             body.bytes -= entry.pair.bytes() + ENTRY_OVERHEAD;
-            body.shift(|sum| sum.wrapping_sub(hash));
+            body.update_audit(|sum| sum.wrapping_sub(hash));
             effect.removed.push((seq, entry));
         }
     }
 
-    fn rare(&self) -> &Rare {
-        self.body().rare.as_deref().unwrap_or(&IDLE)
+    fn extra(&self) -> &Extra {
+        self.body().extra.as_deref().unwrap_or(&NO_EXTRA)
     }
 
     fn body_mut(&mut self) -> &mut Body {
@@ -311,23 +311,23 @@ impl Slot {
         Arc::make_mut(self.body.get_or_insert_with(new))
     }
 
-    fn rare_mut(&mut self) -> &mut Rare {
-        self.body_mut().rare.get_or_insert_default()
+    fn extra_mut(&mut self) -> &mut Extra {
+        self.body_mut().extra.get_or_insert_default()
     }
 
-    /// Gives back what is not needed any more. A log with one entry or none needs no record
-    /// of removals either: what is live is said in one word.
+    /// Frees state that is no longer needed. A log with at most one entry drops its record of
+    /// removals, because its live set is just as small.
     fn compact(&mut self) {
         let base = self.base;
-        let Some(rare) = self.body().rare.as_deref() else {
+        let Some(extra) = self.body().extra.as_deref() else {
             return self.drop_empty();
         };
-        let moot = |seq: u64| seq != 0 && seq <= base;
-        if moot(rare.ahead) {
-            self.rare_mut().ahead = 0;
+        let is_reached = |seq: u64| seq != 0 && seq <= base;
+        if is_reached(extra.ahead) {
+            self.extra_mut().ahead = 0;
         }
-        if moot(self.rare().sweep.as_of) {
-            self.rare_mut().sweep = Sweep::default();
+        if is_reached(self.extra().sweep.as_of) {
+            self.extra_mut().sweep = Sweep::default();
         }
         if self.live().len() <= 1 && self.cloud().is_empty() && !self.log().is_empty() {
             self.forget_log(base);
@@ -336,19 +336,19 @@ impl Slot {
     }
 
     fn drop_empty(&mut self) {
-        if *self.rare() != IDLE {
+        if *self.extra() != NO_EXTRA {
             return;
         }
         if self.live().is_empty() {
             self.body = None;
-        } else if self.body().rare.is_some() {
-            self.body_mut().rare = None;
+        } else if self.body().extra.is_some() {
+            self.body_mut().extra = None;
         }
     }
 
-    /// Lists what must hold of it.
+    /// Panics if an invariant is violated.
     pub(crate) fn check(&self, audit: &AuditKey, limits: &Limits) {
-        let rare = self.rare();
+        let extra = self.extra();
         let live = self.live();
         let hash = |(seq, entry): (u64, &Entry)| audit.parts(seq, entry.hlc, None, &entry.pair);
         let sum = live.iter().map(hash).fold(0u128, u128::wrapping_add);
@@ -363,20 +363,21 @@ impl Slot {
             "what is live is applied"
         );
         assert!(
-            rare.cloud
+            extra
+                .cloud
                 .iter()
                 .next()
                 .is_none_or(|range| range.0 > self.base + 1),
             "the cloud is beyond the base"
         );
         assert_eq!(
-            rare.cloud_hash,
-            hash_of(&rare.cloud),
+            extra.cloud_hash,
+            cloud_hash_of(&extra.cloud),
             "the cloud's hash follows it"
         );
         let applied = |(first, last): (u64, u64)| self.missing(first - 1, last) != [(first, last)];
         assert!(
-            !rare.dead.iter().any(applied),
+            !extra.dead.iter().any(applied),
             "what is dead is not applied"
         );
         assert!(
@@ -385,16 +386,20 @@ impl Slot {
                 .all(|removal| self.contains(removal.by)),
             "the log is of applied operations"
         );
-        assert!(rare.cloud.len() <= limits.max_cloud && rare.dead.len() <= limits.max_dead);
-        assert!(rare.log.len() <= limits.max_log && live.len() <= limits.max_origin_entries);
+        assert!(extra.cloud.len() <= limits.max_cloud && extra.dead.len() <= limits.max_dead);
+        assert!(extra.log.len() <= limits.max_log && live.len() <= limits.max_origin_entries);
     }
 }
 
 impl Body {
-    /// The entries of which the key has a later one, ascending. Only where operations are
-    /// missing an honest origin's log has any.
+    /// Returns the dots of entries whose key has a later entry, in ascending order. An honest
+    /// origin's log has such entries only while operations are missing.
     pub(crate) fn superseded(&self) -> Vec<u64> {
-        if self.rare.as_ref().is_none_or(|rare| rare.cloud.is_empty()) {
+        if self
+            .extra
+            .as_ref()
+            .is_none_or(|extra| extra.cloud.is_empty())
+        {
             return Vec::new();
         }
         let mut latest = BTreeMap::new();
@@ -406,15 +411,15 @@ impl Body {
         superseded
     }
 
-    fn shift(&mut self, by: impl FnOnce(u128) -> u128) {
+    fn update_audit(&mut self, by: impl FnOnce(u128) -> u128) {
         let sum = by(u128::from(self.audit[1]) << 64 | u128::from(self.audit[0]));
         self.audit = [sum as u64, (sum >> 64) as u64];
     }
 }
 
-/// The hash of a cloud. It goes into digests, so all nodes need the same: the key of the
-/// audit is not needed here, because a cloud that only looks the same costs a round.
-fn hash_of(cloud: &RangeSet) -> u64 {
+/// Hashes a cloud for digests. Uses the default key on all nodes: a collision only costs a
+/// sync round.
+fn cloud_hash_of(cloud: &RangeSet) -> u64 {
     if cloud.is_empty() {
         return 0;
     }

@@ -7,18 +7,19 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-/// Bytes of the length of the key, in front of it.
+/// Size of the key length prefix in bytes.
 const HEAD: usize = 4;
 
-/// A key with its value: one piece of memory, copied once when it is made and shared
-/// from then on. It keeps nothing else alive, in particular not the message it came
-/// in. An empty value is a value too; the map takes it for a removed key.
+/// A key and its value in one shared allocation.
+///
+/// The bytes are copied once, so a pair does not keep the message that carried it alive. The
+/// value may be empty; a map uses that to mark a removed key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pair(Arc<[u8]>);
 
 impl Pair {
-    /// Both are copied. Together they have at most [`MAX_PAIR`](crate::delta::MAX_PAIR) bytes;
-    /// of a longer key this takes no more than 4 GiB.
+    /// Copies key and value. Together they should have at most
+    /// [`MAX_PAIR`](crate::delta::MAX_PAIR) bytes. A key longer than 4 GiB is truncated.
     pub fn new(key: &[u8], value: &[u8]) -> Self {
         let length = u32::try_from(key.len()).unwrap_or(u32::MAX);
         let key = &key[..key.len().min(length as usize)];
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_gives_back_both_parts() {
+    fn a_pair_returns_its_key_and_value() {
         for (key, value) in [("name", "pid"), ("", "pid"), ("name", ""), ("", "")] {
             let pair = Pair::new(key.as_bytes(), value.as_bytes());
             assert_eq!(pair.key(), key.as_bytes());

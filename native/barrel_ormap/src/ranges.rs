@@ -4,43 +4,44 @@
 
 use std::fmt;
 
-/// A set of numbers as sorted ranges that neither overlap nor touch. Its owner bounds
-/// it: ask [`RangeSet::len`] after an insertion into a copy, or use [`Coverage`].
+/// A set of numbers, stored as sorted ranges that neither overlap nor touch.
+///
+/// It has no size limit. Check [`RangeSet::len_with`] before inserting, or use [`Coverage`].
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct RangeSet(Vec<(u64, u64)>);
 
 impl RangeSet {
-    /// The empty set, which takes no memory.
+    /// Creates an empty set without allocating.
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// How many ranges.
+    /// Returns the number of ranges.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether nothing is in it.
+    /// Returns true if the set is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The ranges, ascending, each with its first and its last number.
+    /// Iterates over the ranges in ascending order, as inclusive `(first, last)`.
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.0.iter().copied()
     }
 
-    /// The greatest number.
+    /// Returns the greatest number.
     pub fn last(&self) -> Option<u64> {
         self.0.last().map(|range| range.1)
     }
 
-    /// Whether the number is in it.
+    /// Returns true if the set contains `number`.
     pub fn contains(&self, number: u64) -> bool {
         self.contains_all(number, number)
     }
 
-    /// Whether all numbers from `first` to `last` are in it.
+    /// Returns true if the set contains all of `first..=last`.
     pub fn contains_all(&self, first: u64, last: u64) -> bool {
         let at = self.0.partition_point(|range| range.1 < first);
         first > last
@@ -50,7 +51,7 @@ impl RangeSet {
                 .is_some_and(|range| range.0 <= first && last <= range.1)
     }
 
-    /// Adds the numbers from `first` to `last`.
+    /// Adds `first..=last`.
     pub fn insert(&mut self, mut first: u64, mut last: u64) {
         if first > last {
             return;
@@ -63,13 +64,13 @@ impl RangeSet {
         self.0.splice(from..to, [(first, last)]);
     }
 
-    /// How many ranges there would be after [`RangeSet::insert`].
+    /// Returns the number of ranges that the set would have after [`RangeSet::insert`].
     pub fn len_with(&self, first: u64, last: u64) -> usize {
         let (from, to) = self.touching(first, last);
         self.0.len() + 1 - (to - from)
     }
 
-    /// Takes out the numbers from `first` to `last`.
+    /// Removes `first..=last`.
     pub fn remove(&mut self, first: u64, last: u64) {
         let from = self.0.partition_point(|range| range.1 < first);
         let to = self.0.partition_point(|range| range.0 <= last);
@@ -85,7 +86,7 @@ impl RangeSet {
         }
     }
 
-    /// The ranges from `first` to `last` that are not in it, ascending.
+    /// Returns the parts of `first..=last` that are not in the set, in ascending order.
     pub fn missing(&self, first: u64, last: u64) -> Vec<(u64, u64)> {
         let mut holes = Vec::new();
         let mut next = first;
@@ -105,7 +106,7 @@ impl RangeSet {
         holes
     }
 
-    /// The ranges that overlap or touch the one from `first` to `last`.
+    /// Returns the index range of the ranges that overlap or touch `first..=last`.
     fn touching(&self, first: u64, last: u64) -> (usize, usize) {
         let from = self
             .0
@@ -124,17 +125,17 @@ impl fmt::Debug for RangeSet {
     }
 }
 
-/// There would be more ranges than the limit.
+/// The number of ranges would exceed the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooManyRanges;
 
-/// Which operations of one log are applied: all from 1 to `base`, and beyond it those
-/// of the `cloud`, because a broadcast keeps no order.
+/// The applied operations of one log: `1..=base`, plus the `cloud` of operations that arrived
+/// out of order.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Coverage {
     /// Every operation up to this one is applied.
     pub base: u64,
-    /// Operations applied beyond; never `base + 1`.
+    /// Operations applied beyond `base`. Never contains `base + 1`.
     pub cloud: RangeSet,
 }
 
@@ -149,12 +150,12 @@ impl Coverage {
         to <= self.base || self.cloud.contains_all(from.max(self.base) + 1, to)
     }
 
-    /// The greatest operation applied.
+    /// Returns the greatest applied operation.
     pub fn top(&self) -> u64 {
         self.cloud.last().unwrap_or(self.base)
     }
 
-    /// What is not applied of `(from, to]`, as ranges of a first and a last number.
+    /// Returns the operations of `(from, to]` that are not applied, as inclusive ranges.
     pub fn missing(&self, from: u64, to: u64) -> Vec<(u64, u64)> {
         let first = from.max(self.base).saturating_add(1);
         self.cloud.missing(first, to)
@@ -165,8 +166,10 @@ impl Coverage {
         from <= self.base || self.cloud.len_with(from + 1, to) <= limit.max(self.cloud.len())
     }
 
-    /// Takes the operations of `(from, to]` for applied. The cloud has at most `limit`
-    /// ranges: an error changes nothing, and means to stop and pull the holes first.
+    /// Marks the operations `(from, to]` as applied.
+    ///
+    /// Fails without a change if the cloud would exceed `limit` ranges. The caller should then
+    /// fetch the missing operations first.
     pub fn extend(&mut self, from: u64, to: u64, limit: usize) -> Result<(), TooManyRanges> {
         if from >= to || to <= self.base {
             return Ok(());
@@ -179,7 +182,7 @@ impl Coverage {
             return Ok(());
         }
         self.base = to;
-        // The cloud that the base has reached becomes part of it.
+        // Merge the cloud ranges that the base has reached into the base.
         let reached = |&(first, _): &(u64, u64)| first <= to + 1;
         if let Some((_, last)) = self.cloud.iter().take_while(reached).last() {
             self.base = to.max(last);
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ends_of_the_number_line_are_numbers() {
+    fn zero_and_u64_max_are_valid_members() {
         let mut set = RangeSet::new();
         set.insert(u64::MAX, u64::MAX);
         set.insert(0, 0);
@@ -230,7 +233,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_are_a_set(ops in prop::collection::vec((any::<bool>(), 1u64..60, 0u64..12), 1..40)) {
+        fn range_set_matches_a_btree_set(ops in prop::collection::vec((any::<bool>(), 1u64..60, 0u64..12), 1..40)) {
             let (mut set, mut model) = (RangeSet::new(), BTreeSet::new());
             for (add, first, length) in ops {
                 let last = first + length;
@@ -254,7 +257,7 @@ mod tests {
         }
 
         #[test]
-        fn coverage_is_a_set_with_a_base(ops in prop::collection::vec((0u64..60, 0u64..12), 1..40)) {
+        fn coverage_matches_a_btree_set(ops in prop::collection::vec((0u64..60, 0u64..12), 1..40)) {
             let (mut coverage, mut model) = (Coverage::default(), BTreeSet::new());
             for (from, length) in ops {
                 coverage.extend(from, from + length, 1000).unwrap();

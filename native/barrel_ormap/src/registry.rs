@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The registry: each origin writes its own log, and everybody has all.
+//! The registry: each origin writes its own log, and every replica holds all logs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,72 +34,72 @@ use changes::Changes;
 use departed::Departed;
 use liveness::Absence;
 use own::ByKey;
-use sync::Doubt;
+use sync::Repair;
 
-/// All that one node knows of what the nodes have registered.
+/// One node's replica of the entries that all nodes have registered.
 ///
-/// It is pure data: it sends nothing and knows no time but what [`Registry::hide`] and
-/// [`Registry::handle_timeout`] bring. A copy is cheap, and shares what neither writes to.
+/// It does no I/O and gets the time only from [`Registry::hide`] and
+/// [`Registry::handle_timeout`]. Cloning is cheap, because the logs are copied on write.
 #[derive(Clone, Debug)]
 pub struct Registry {
     me: OriginKey,
     config: Config,
     slots: Slots,
-    /// Over all slots but those that are about to be given up.
+    /// Covers the slots that are advertised to peers.
     digest: Digest,
-    /// Where the own entries are.
+    /// The dot of each of this node's entries, by key.
     own: BTreeMap<ByKey, u64>,
-    /// Own operations up to this one have been handed out.
+    /// `poll_delta` has returned this node's operations up to this one.
     announced: u64,
-    /// The highest incarnation of this node that somebody else has used.
+    /// The highest incarnation of this node for which a peer has operations unknown here.
     clash: Option<u64>,
-    /// Origins that are not shown.
+    /// Origins that are hidden from readers.
     absent: BTreeMap<OriginKey, Absence>,
-    /// Nothing is due about any of them before.
+    /// No timeout of an absent origin is due before this time.
     absent_at: Option<Duration>,
     departed: Departed,
-    doubts: BTreeMap<OriginKey, Doubt>,
+    repairs: BTreeMap<OriginKey, Repair>,
     changes: Changes,
     counters: Stats,
 }
 
-/// Figures for metrics. Counters begin at zero with the registry.
+/// Sizes and counters, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Origins known, with entries or without.
+    /// Known origins, with or without entries.
     pub origins: usize,
     /// Live entries.
     pub entries: usize,
     /// Their bytes, as [`Limits::max_bytes`] counts.
     pub bytes: usize,
-    /// Origins that are not shown.
+    /// Origins that are hidden from readers.
     pub hidden: usize,
-    /// Origins remembered as gone.
+    /// Origins remembered as departed.
     pub departed: usize,
-    /// Origins of which operations are missing before others.
+    /// Origins whose log has holes.
     pub with_holes: usize,
     /// Changes that wait for the reader.
     pub changes: usize,
-    /// Copies that differed although they claim the same: a bug, or damage.
+    /// Copies that differed although they had applied the same operations: a bug, or damage.
     pub mismatches: u64,
-    /// Copies made good by their origin.
+    /// Copies repaired by their origin.
     pub repaired: u64,
-    /// Deltas that brought something.
+    /// Deltas with new operations.
     pub applied: u64,
-    /// Deltas that brought nothing.
+    /// Deltas without new operations.
     pub duplicates: u64,
     /// Deltas refused because a budget was used up.
     pub full: u64,
-    /// Deltas refused because too much was missing before them.
+    /// Deltas refused because too many earlier operations were missing.
     pub too_many_holes: u64,
-    /// Deltas that no honest node makes.
+    /// Invalid deltas.
     pub malformed: u64,
-    /// Times the reader had to begin anew.
+    /// Number of [`Change::Reset`]s caused by a slow reader.
     pub resets: u64,
 }
 
 impl Registry {
-    /// An empty registry of the node `me`, which has never used that incarnation before.
+    /// Creates an empty registry for the node `me`, which must not have used `inc` before.
     pub fn new(me: OriginKey, inc: u64, config: Config) -> Self {
         let mut registry = Self {
             me,
@@ -112,7 +112,7 @@ impl Registry {
             absent: BTreeMap::new(),
             absent_at: None,
             departed: Departed::default(),
-            doubts: BTreeMap::new(),
+            repairs: BTreeMap::new(),
             changes: Changes::default(),
             counters: Stats::default(),
         };
@@ -120,12 +120,12 @@ impl Registry {
         registry
     }
 
-    /// The own incarnation.
+    /// Returns this node's incarnation.
     pub fn incarnation(&self) -> u64 {
         self.own_slot().inc
     }
 
-    /// Figures.
+    /// Returns sizes and counters.
     pub fn stats(&self) -> Stats {
         Stats {
             origins: self.slots.len(),
@@ -141,19 +141,19 @@ impl Registry {
         }
     }
 
-    /// Whether operations of that origin are missing before others.
+    /// Returns true if the origin's log has applied operations after missing ones.
     pub fn has_hole(&self, origin: OriginKey) -> bool {
         let slot = self.slots.slot(origin);
         slot.is_some_and(|slot| !slot.cloud().is_empty())
     }
 
-    /// What to tell the reader next.
+    /// Returns the next change for the reader.
     #[must_use]
     pub fn poll_change(&mut self) -> Option<Change> {
         self.changes.pop()
     }
 
-    /// The live entries of an origin, shown or not, by the order of their writing.
+    /// Iterates over an origin's live entries in write order, even if the origin is hidden.
     pub fn entries(&self, origin: OriginKey) -> impl Iterator<Item = (&Pair, Hlc)> {
         let live = self
             .slots
@@ -168,12 +168,12 @@ impl Registry {
         self.slots.slot(origin).map(|slot| (slot.inc, slot.base))
     }
 
-    /// Whether that life of the origin has left, as far as is remembered.
+    /// Returns true if this incarnation of the origin is remembered as departed or given up.
     pub fn has_left(&self, origin: OriginKey, inc: u64) -> bool {
         self.departed.covers(origin, inc)
     }
 
-    /// How many origins are known.
+    /// Returns the number of known origins.
     pub fn known(&self) -> usize {
         self.slots.len()
     }
@@ -183,7 +183,7 @@ impl Registry {
         self.slots.iter().map(|slot| slot.origin)
     }
 
-    /// Lists what must hold, over everything: for tests and simulations.
+    /// Panics if an invariant is violated. Checks all logs; for tests and simulations.
     pub fn check(&self) {
         let mut digest = Digest::default();
         let (mut entries, mut bytes) = (0, 0);
@@ -191,11 +191,11 @@ impl Registry {
             slot.check(&self.config.audit, &self.config.limits);
             assert!(
                 !self.departed.covers(slot.origin, slot.inc),
-                "who departed has no log"
+                "a departed origin has no log"
             );
             entries += slot.live().len();
             bytes += slot.bytes();
-            if self.speaks_of(slot.origin) {
+            if self.is_advertised(slot.origin) {
                 digest.add(
                     slot.origin.bucket(),
                     slot.summary().hash(&self.config.audit),
@@ -206,7 +206,7 @@ impl Registry {
         assert_eq!(
             (entries, bytes),
             (self.counters.entries, self.counters.bytes),
-            "all is counted"
+            "the counters match the logs"
         );
         let limits = &self.config.limits;
         assert!(
@@ -218,12 +218,12 @@ impl Registry {
             "entries are within their budget"
         );
         assert!(
-            self.departed.len() <= limits.max_departed && self.doubts.len() <= limits.max_doubts
+            self.departed.len() <= limits.max_departed && self.repairs.len() <= limits.max_repairs
         );
         assert!(self.absent.len() <= limits.max_origins);
         assert!(
             !self.absent.contains_key(&self.me),
-            "this node is always here"
+            "this node is never hidden"
         );
         self.check_own();
     }
@@ -231,7 +231,7 @@ impl Registry {
     fn own_slot(&self) -> &Slot {
         match self.slots.slot(self.me) {
             Some(slot) => slot,
-            None => unreachable!("the own log is there from the beginning"),
+            None => unreachable!("the local log is created with the registry"),
         }
     }
 
@@ -240,27 +240,27 @@ impl Registry {
         !self.absent.contains_key(&origin)
     }
 
-    /// Puts a slot in place, and takes the old one out of the sums.
+    /// Inserts a slot and updates the digest and counters. Returns the slot that it replaces.
     fn put_slot(&mut self, slot: Slot) -> Option<Slot> {
-        self.count(&slot);
+        self.add_to_totals(&slot);
         let old = self.slots.insert(slot);
         if let Some(old) = &old {
-            self.discount(old);
+            self.remove_from_totals(old);
         }
         old
     }
 
     fn remove_slot(&mut self, origin: OriginKey) -> Option<Slot> {
-        self.doubts.remove(&origin);
+        self.repairs.remove(&origin);
         let slot = self.slots.remove(origin)?;
-        self.discount(&slot);
+        self.remove_from_totals(&slot);
         Some(slot)
     }
 
-    fn count(&mut self, slot: &Slot) {
+    fn add_to_totals(&mut self, slot: &Slot) {
         self.counters.entries += slot.live().len();
         self.counters.bytes += slot.bytes();
-        if self.speaks_of(slot.origin) {
+        if self.is_advertised(slot.origin) {
             self.digest.add(
                 slot.origin.bucket(),
                 slot.summary().hash(&self.config.audit),
@@ -268,19 +268,19 @@ impl Registry {
         }
     }
 
-    fn discount(&mut self, slot: &Slot) {
+    fn remove_from_totals(&mut self, slot: &Slot) {
         self.counters.entries -= slot.live().len();
         self.counters.bytes -= slot.bytes();
-        if self.speaks_of(slot.origin) {
-            self.digest.take(
+        if self.is_advertised(slot.origin) {
+            self.digest.remove(
                 slot.origin.bucket(),
                 slot.summary().hash(&self.config.audit),
             );
         }
     }
 
-    /// Tells the reader what has come and gone. One who is too slow begins anew.
-    fn tell(&mut self, origin: OriginKey, effect: Effect) {
+    /// Queues the changes of `effect` for the reader, unless the origin is hidden.
+    fn queue_changes(&mut self, origin: OriginKey, effect: Effect) {
         if self.shows(origin) {
             let slot = self.slots.slot(origin).filter(|_| effect.gaps);
             self.changes
@@ -289,15 +289,15 @@ impl Registry {
         }
     }
 
-    /// Tells the reader of a log that is gone as a whole; [`Registry::bound_changes`] has to
-    /// follow.
-    fn tell_gone(&mut self, slot: &Slot, gone: Gone) {
+    /// Queues the removal of all entries of a log. Call [`Registry::bound_changes`] afterwards.
+    fn queue_log_removal(&mut self, slot: &Slot, gone: Gone) {
         if self.shows(slot.origin) {
             self.changes.push_all(slot.origin, slot.share(), Some(gone));
         }
     }
 
-    /// To be called when a change is complete: beginning anew tells all there is by then.
+    /// If the queue of changes is too long, replaces it with a reset and all visible entries. Call
+    /// it only when an update is complete, because it reads the current state.
     fn bound_changes(&mut self) {
         if self.changes.len() <= self.config.limits.max_changes {
             return;

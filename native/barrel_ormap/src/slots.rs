@@ -7,11 +7,12 @@ use std::sync::Arc;
 use crate::key::OriginKey;
 use crate::origin::Slot;
 
-/// All logs, by origin. The 256 parts are those of the digest, and are shared between
-/// copies until one is written to: in a simulation ten thousand nodes hold one directory
-/// of ten thousand members. A part is a sorted vector, because it takes 40 bytes for a log
-/// without entries, where a tree takes up to twice that; to insert into one that
-/// somebody has filled with 16,384 chosen keys still takes only microseconds.
+/// All logs by origin, in the 256 buckets of the digest.
+///
+/// Clones share a bucket until it is written to, so that 10,000 simulated nodes can hold one
+/// directory of 10,000 members. A bucket is a sorted vector: an empty log takes 40 bytes in it,
+/// and up to twice that in a tree. Even if an attacker fills one bucket with 16,384 chosen keys,
+/// an insertion takes only microseconds.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
     buckets: Box<[Arc<Vec<Slot>>]>,
@@ -37,21 +38,21 @@ impl Slots {
         Some(&bucket[at])
     }
 
-    /// The slot, to be written to: copied first where others share it.
+    /// Returns the slot for writing. Copies its bucket first if that is shared.
     pub(crate) fn slot_mut(&mut self, origin: OriginKey) -> Option<&mut Slot> {
         let bucket = &mut self.buckets[usize::from(origin.bucket())];
         let at = position(bucket, origin).ok()?;
         Some(&mut Arc::make_mut(bucket)[at])
     }
 
-    /// Puts a slot in; what was there for that origin is given back.
+    /// Inserts a slot and returns the previous slot of that origin.
     pub(crate) fn insert(&mut self, slot: Slot) -> Option<Slot> {
         let bucket = &mut self.buckets[usize::from(slot.origin.bucket())];
         match position(bucket, slot.origin) {
             Ok(at) => Some(std::mem::replace(&mut Arc::make_mut(bucket)[at], slot)),
             Err(at) => {
                 let bucket = Arc::make_mut(bucket);
-                // A little more, and not twice as much: parts are many and small.
+                // Grow by a little instead of doubling: there are many small buckets.
                 if bucket.len() == bucket.capacity() {
                     bucket.reserve_exact(1 + bucket.len() / 64);
                 }

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What others are told.
+//! Builds the deltas that answer a peer's requests.
 //!
-//! Three things can be said about a log: what is live in a range of operations, which is
-//! then taken for applied; which operations are live, so that the rest is known to be
-//! dead; and all that is live, for who has lost it.
+//! There are three kinds. A *chunk* carries the live entries of a range of operations, which the
+//! peer then marks as applied. A *live set* lists the live dots, so that the peer can drop the
+//! rest. A *repair* carries all live entries, for a peer that has lost some.
 
 use crate::delta::{Add, Delta, LiveSet, MAX_CHUNK, MAX_SEQ, Removes, distance_len};
 use crate::digest::{MAX_HAVE, Want};
@@ -17,8 +17,8 @@ use super::entry::{Birth, FIRST, LogName};
 use super::log::Log;
 
 impl LwwMap {
-    /// The answer to a want, the beginning of it in at most `budget` bytes, but at least
-    /// one delta. The asker comes back with what it has then.
+    /// Answers a request with about `budget` bytes, but at least one delta if there is any. If the
+    /// answer is partial, the requester asks again.
     pub fn answer(&self, want: &Want, budget: usize) -> Vec<MapDelta> {
         let name = LogName {
             origin: want.origin,
@@ -26,10 +26,10 @@ impl LwwMap {
         };
         let size = budget.min(MAX_CHUNK);
         if let Some(above) = want.repair {
-            return self.whole(name, above, size).into_iter().collect();
+            return self.repair_delta(name, above, size).into_iter().collect();
         }
         if want.base >= MAX_SEQ {
-            return vec![self.statement(name, want.sweep.upto, size)];
+            return vec![self.live_set_delta(name, want.sweep.upto, size)];
         }
         let Some(log) = self.logs.get(&name) else {
             return Vec::new();
@@ -64,8 +64,9 @@ impl LwwMap {
         deltas
     }
 
-    /// The operations `(from, to]` of one log, for somebody who missed the broadcast of
-    /// them. Nothing if they are not all applied here, if a removal among them was
+    /// Returns the operations `(from, to]` of one log, for a peer that missed their broadcast.
+    ///
+    /// Returns `None` if they are not all applied here, if a removal among them may have been
     /// collected, or if they do not fit into one chunk.
     pub fn delta(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> Option<MapDelta> {
         let name = LogName { origin, inc };
@@ -73,14 +74,14 @@ impl LwwMap {
         if from >= to || !log.applied.contains_all(from, to) {
             return None;
         }
-        // Of what has no entry and may have been a removal, nothing can be told. As
-        // entries are counted and not operations, this ends soon.
+        // Up to `collected`, an operation without an entry may be a collected removal. Counting
+        // entries instead of operations keeps this check fast.
         let forgotten = to.min(log.collected);
-        let told = forgotten <= from || {
+        let is_complete = forgotten <= from || {
             let live = log.live.range(from + 1..forgotten + 1).count();
             live as u64 == forgotten - from
         };
-        let delta = told.then(|| self.chunk(name, from, to, MAX_CHUNK))??;
+        let delta = is_complete.then(|| self.chunk(name, from, to, MAX_CHUNK))??;
         (delta.delta.to == to && delta.encoded_len() <= MAX_CHUNK).then_some(delta)
     }
 
@@ -91,14 +92,14 @@ impl LwwMap {
         log.is_some_and(|log| log.applied.contains(seq)) || self.is_closed(name)
     }
 
-    /// Whether the operations `(from, to]` of one log would bring nothing.
+    /// Returns true if the operations `(from, to]` of one log are applied, or the log is closed.
     pub fn covers_all(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> bool {
         let name = LogName { origin, inc };
         let log = self.logs.get(&name);
         log.is_some_and(|log| log.applied.contains_all(from, to)) || self.is_closed(name)
     }
 
-    /// What is live of `(from, until]`, up to about `size` bytes, but at least one operation.
+    /// Returns the live entries of `(from, until]`: about `size` bytes, but at least one operation.
     pub(super) fn chunk(
         &self,
         name: LogName,
@@ -119,12 +120,13 @@ impl LwwMap {
             births.extend(own.iter().map(|birth| (seq, *birth)));
         }
         let removes = Removes::List(Vec::new());
-        Some(self.wrap(log, (from, to), adds, births, removes))
+        Some(self.build_delta(log, (from, to), adds, births, removes))
     }
 
-    /// The live entries of `(from, until]`. A value that has moved to another log is among
-    /// them as it was at its birth: who takes the operation for applied must have the
-    /// value, or he would take its copy for dead.
+    /// Iterates over the live entries of `(from, until]`.
+    ///
+    /// A value that has moved to another log is included under its birth. A peer that applied the
+    /// operation without the value would treat the moved copy as dead.
     fn live_in<'a>(
         &'a self,
         log: &'a Log,
@@ -139,7 +141,7 @@ impl LwwMap {
             let seq = moved.peek().map(|((_, seq, ..), _)| *seq);
             match here.peek() {
                 Some((live, _)) if seq.is_none_or(|seq| **live <= seq) => {
-                    // A copy of what is still here says nothing new.
+                    // Skip a moved copy whose original is still in this log.
                     moved.next_if(|((_, seq, ..), _)| seq == *live);
                     let (seq, entry) = here.next()?;
                     Some((*seq, entry.add(), entry.births()))
@@ -156,8 +158,8 @@ impl LwwMap {
         })
     }
 
-    /// What is live above an operation: here, or born here and moved.
-    fn statement(&self, name: LogName, above: u64, size: usize) -> MapDelta {
+    /// Returns the live set above an operation, including values that have moved from this log.
+    fn live_set_delta(&self, name: LogName, above: u64, size: usize) -> MapDelta {
         let empty = Log::new(name);
         let log = self.logs.get(&name);
         let complete = match log {
@@ -199,38 +201,38 @@ impl LwwMap {
         unknown.retain(|range| range.0 <= until);
         let removes = Removes::LiveSet(set);
         let log = log.unwrap_or(&empty);
-        let mut statement = self.wrap(log, (0, 0), Vec::new(), Vec::new(), removes);
-        statement.unknown = unknown;
-        statement.delta.as_of = statement.delta.as_of.max(complete);
-        statement
+        let mut delta = self.build_delta(log, (0, 0), Vec::new(), Vec::new(), removes);
+        delta.unknown = unknown;
+        delta.delta.as_of = delta.delta.as_of.max(complete);
+        delta
     }
 
-    /// All live entries above an operation, as many as fit.
-    fn whole(&self, name: LogName, above: u64, size: usize) -> Option<MapDelta> {
+    /// Returns a repair with as many live entries above an operation as fit.
+    fn repair_delta(&self, name: LogName, above: u64, size: usize) -> Option<MapDelta> {
         let complete = self.logs.get(&name)?.applied.top();
         let above = above.min(complete);
-        let mut whole = self.chunk(name, above, complete, size)?;
+        let mut repair = self.chunk(name, above, complete, size)?;
         let set = LiveSet {
             above,
-            until: whole.delta.to,
+            until: repair.delta.to,
             live: Vec::new(),
             whole: true,
             complete,
         };
-        whole.delta.removes = Removes::LiveSet(set);
-        // What waits for its time here, elsewhere may have come and gone.
-        whole.delta.adds.retain(|add| {
+        repair.delta.removes = Removes::LiveSet(set);
+        // Omit keys with another parked entry: at the peer it may already have replaced this one.
+        repair.delta.adds.retain(|add| {
             let key = add.pair.key();
             let mut parked = self.parked.values();
             !parked.any(|parked| parked.key() == key && parked.seq_in(name) != Some(add.seq))
         });
-        let added = |seq: u64| whole.delta.adds.iter().any(|add| add.seq == seq);
-        whole.births.retain(|(seq, _)| added(*seq));
-        (whole.delta.from, whole.delta.to) = (0, 0);
-        Some(whole)
+        let added = |seq: u64| repair.delta.adds.iter().any(|add| add.seq == seq);
+        repair.births.retain(|(seq, _)| added(*seq));
+        (repair.delta.from, repair.delta.to) = (0, 0);
+        Some(repair)
     }
 
-    fn wrap(
+    fn build_delta(
         &self,
         log: &Log,
         (from, to): (u64, u64),
@@ -249,7 +251,7 @@ impl LwwMap {
         };
         let collected = Collected {
             upto: log.collected,
-            epoch: self.told_epoch(),
+            epoch: self.advertised_epoch(),
         };
         MapDelta {
             delta,

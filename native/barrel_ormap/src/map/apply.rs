@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Taking what others have.
+//! Applies the deltas of other nodes.
 
 use std::sync::Arc;
 
@@ -14,44 +14,44 @@ use super::entry::{Entry, LogName};
 use super::log::MAX_RANGES;
 use super::record::RecordId;
 
-/// What came of a delta.
+/// The result of applying a delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Applied {
-    /// Something of it was not known.
+    /// The delta contained something new.
     pub new: bool,
-    /// The latest stamp in it that our clock has taken.
+    /// The latest stamp in the delta that the clock has accepted.
     pub latest: Hlc,
 }
 
-/// Why a delta was not applied. Nothing has changed, but what each case says.
+/// Why a delta was not applied. Nothing has changed, unless the variant says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// The sender did not keep the form.
+    /// The delta is invalid. The sender is at fault.
     Malformed(Malformed),
-    /// Somebody has operations of this very life of ours that we did not write: there
-    /// are two of us, or this life had been lived before. [`LwwMap::reincarnate`].
+    /// A peer has operations of this incarnation that this replica did not write: the key or the
+    /// incarnation is used twice. Call [`LwwMap::reincarnate`].
     Clash,
-    /// The sender has forgotten removals that we have not seen. A reset has begun:
-    /// [`LwwMap::wants`] asks for what it needs.
+    /// The sender has collected removals that this replica has not seen. A reset has started, and
+    /// [`LwwMap::wants`] requests its live sets.
     NeedsReset,
-    /// The same, but its statements are still on their way, or nobody may rely on them now.
+    /// A reset is needed, but the sender's live sets are outstanding or currently unreliable.
     Unconfirmed,
-    /// Too many operations are missing before these: pull them first.
+    /// Too many earlier operations are missing. Fetch them first.
     TooManyHoles,
-    /// The writer has too many logs with values in them, or all writers have.
+    /// The limit on logs is reached, for this writer or for the map.
     TooManyLogs,
     /// The budget for entries or bytes is used up.
     Full,
-    /// Too many values from the future. What came before the first of them in the delta
-    /// was applied.
+    /// Too many entries are parked. The operations before the first entry that did not fit were
+    /// applied.
     TooFarAhead,
 }
 
 impl LwwMap {
-    /// Takes what a peer has answered. The clock takes the stamps.
+    /// Applies a peer's answer and advances the clock to its stamps.
     ///
     /// # Errors
-    /// Says why not, see there.
+    /// See [`Refused`].
     pub fn apply(
         &mut self,
         now: Now,
@@ -59,24 +59,24 @@ impl LwwMap {
         from: OriginKey,
         delta: MapDelta,
     ) -> Result<Applied, Refused> {
-        self.take_in(now, clock, Some(from), delta)
+        self.apply_from(now, clock, Some(from), delta)
     }
 
-    /// Takes a broadcast. What it says of collected removals is the word of somebody else
-    /// than the peer it came from.
+    /// Applies a broadcast delta. It never starts a reset, because its information on collected
+    /// removals does not come from the peer that forwarded it.
     ///
     /// # Errors
-    /// Says why not, see there. No reset begins.
+    /// See [`Refused`].
     pub fn hear(
         &mut self,
         now: Now,
         clock: &mut Clock,
         delta: MapDelta,
     ) -> Result<Applied, Refused> {
-        self.take_in(now, clock, None, delta)
+        self.apply_from(now, clock, None, delta)
     }
 
-    fn take_in(
+    fn apply_from(
         &mut self,
         now: Now,
         clock: &mut Clock,
@@ -95,30 +95,30 @@ impl LwwMap {
         if name == self.me && delta.delta.from > self.seq {
             return Err(Refused::TooManyHoles);
         }
-        self.see(now, clock);
+        self.set_time(now, clock);
         self.renew_resets();
         if let Some(from) = from {
-            self.resets.in_epoch(from, delta.collected.epoch);
+            self.resets.set_epoch(from, delta.collected.epoch);
         }
         let applied = match (&delta.delta.removes, from) {
             (Removes::LiveSet(set), Some(from)) if set.whole => {
-                Ok(self.on_whole(clock, from, name, &delta, set))
+                Ok(self.apply_repair(clock, from, name, &delta, set))
             }
-            (Removes::LiveSet(set), Some(from)) => Ok(self.on_statement(from, name, &delta, set)),
-            // nobody asked for it
+            (Removes::LiveSet(set), Some(from)) => Ok(self.apply_live_set(from, name, &delta, set)),
+            // Live sets are only valid as answers.
             (Removes::LiveSet(_), None) => Ok(Applied::default()),
-            (Removes::List(_), _) => self.on_claim(clock, from, name, delta),
+            (Removes::List(_), _) => self.apply_operations(clock, from, name, delta),
         };
         if name == self.me {
             self.seq = self.logs.get(&name).map_or(0, |log| log.applied.base);
             self.published = self.published.max(self.seq.min(self.lost));
         }
-        self.finish();
+        self.finish_update();
         applied
     }
 
-    /// A peer that has applied the same as we have, sends what it holds of a log.
-    fn on_whole(
+    /// Applies a repair from a peer that has applied the same operations as this replica.
+    fn apply_repair(
         &mut self,
         clock: &Clock,
         from: OriginKey,
@@ -129,30 +129,30 @@ impl LwwMap {
         let Some(log) = self.logs.get(&name) else {
             return Applied::default();
         };
-        let label = log.name.clone();
+        let log_name = log.name.clone();
         let lost = |add: &&Add| log.applied.contains(add.seq) && !log.live.contains_key(&add.seq);
         let lost: Vec<Add> = delta.delta.adds.iter().filter(lost).cloned().collect();
         let mut new = false;
         for add in lost {
             let one = [(add.pair.key(), Some(add.pair.bytes()), true)];
             let room = self.has_room(one.into_iter());
-            // What its time has not come for, is taken when it has.
-            let near = clock.accepts(self.now.wall_ms, add.hlc);
-            if !room || !near || add.pair.value().is_empty() {
+            // An entry too far in the future is left to a later repair.
+            let is_due = clock.accepts(self.now.wall_ms, add.hlc);
+            if !room || !is_due || add.pair.value().is_empty() {
                 continue;
             }
             let births = delta.births_of(add.seq);
-            let entry = Entry::new(&label, add, births, self.now.mono);
+            let entry = Entry::new(&log_name, add, births, self.now.mono);
             if let Some(removal) = self.removal_of(&entry) {
                 self.append(|log, seq, _| removal.moved(log, seq));
                 continue;
             }
             let birth = entry.birth().log;
-            if self.settle(entry) {
+            if self.insert_entry(entry) {
                 new = true;
                 self.stats.repaired += 1;
-                self.resets.came_from(Some(from), name);
-                self.resets.came_from(Some(from), birth);
+                self.resets.require_confirmation(Some(from), name);
+                self.resets.require_confirmation(Some(from), birth);
             }
         }
         if set.until < set.complete {
@@ -164,8 +164,8 @@ impl LwwMap {
         Applied { new, latest }
     }
 
-    /// The removal because of which the value is not live here. The peer shows the value,
-    /// so it has forgotten the removal and needs to hear of it again.
+    /// Returns the removal that beats this value here. The peer still shows the value, so it has
+    /// forgotten the removal and must receive it again.
     fn removal_of(&mut self, entry: &Entry) -> Option<Arc<Entry>> {
         let current = self.current.get(entry.key()).map(|current| &current.0);
         let removal = current.filter(|current| current.is_removal() && current.beats(entry))?;
@@ -173,7 +173,7 @@ impl LwwMap {
         self.has_room_for_log(self.me).then_some(removal)
     }
 
-    fn on_claim(
+    fn apply_operations(
         &mut self,
         clock: &mut Clock,
         peer: Option<OriginKey>,
@@ -188,8 +188,8 @@ impl LwwMap {
         if known.is_some_and(|log| !log.applied.admits(from, to, MAX_RANGES)) {
             return Err(Refused::TooManyHoles);
         }
-        self.demand_reset(peer, name, &delta)?;
-        if !self.has_room(self.unknown(clock, name, &delta)) {
+        self.check_reset(peer, name, &delta)?;
+        if !self.has_room(self.new_entries(clock, name, &delta)) {
             return Err(Refused::Full);
         }
         if !self.has_room_for_log(name) {
@@ -199,15 +199,15 @@ impl LwwMap {
         if until <= from {
             return Err(Refused::TooFarAhead);
         }
-        let latest = self.take(clock, peer, name, &delta, until);
+        let latest = self.add_entries(clock, peer, name, &delta, until);
         if until < to {
             return Err(Refused::TooFarAhead);
         }
         Ok(Applied { new: true, latest })
     }
 
-    /// The entries of the delta that are not applied, as [`LwwMap::has_room`] takes them.
-    fn unknown<'a>(
+    /// Iterates over the delta's new entries, in the form that [`LwwMap::has_room`] expects.
+    fn new_entries<'a>(
         &'a self,
         clock: &'a Clock,
         name: LogName,
@@ -227,7 +227,7 @@ impl LwwMap {
         })
     }
 
-    /// The last operation before a value from the future for which there is no room.
+    /// Returns the last operation before the first entry that would exceed the limits on parking.
     fn until_too_far(&self, clock: &Clock, name: LogName, delta: &MapDelta) -> u64 {
         let log = self.logs.get(&name);
         let parked = log.map_or(0, |log| log.parked);
@@ -240,8 +240,8 @@ impl LwwMap {
         ahead.nth(room).map_or(delta.delta.to, |add| add.seq - 1)
     }
 
-    /// Takes the operations up to `until`. All has been asked.
-    fn take(
+    /// Applies the operations up to `until`. The caller has checked all limits.
+    fn add_entries(
         &mut self,
         clock: &mut Clock,
         peer: Option<OriginKey>,
@@ -251,22 +251,22 @@ impl LwwMap {
     ) -> Hlc {
         let from = delta.delta.from;
         let log = self.open(name);
-        let label = log.name.clone();
+        let log_name = log.name.clone();
         let before = log.applied.clone();
         let dead = log.dead.clone();
         log.cover(from, until);
-        self.note(RecordId::Log(name));
+        self.mark_unsaved(RecordId::Log(name));
         self.touched.insert(name);
         let forgotten = until.min(delta.collected.upto);
         if from < forgotten && !before.contains_all(from, forgotten) {
             self.raise_collected(name, forgotten);
             self.raise_epoch();
-            peer.into_iter().for_each(|peer| self.be_unsure(peer));
+            peer.into_iter().for_each(|peer| self.mark_unsure(peer));
         }
         let (now, wall_ms) = (self.now.mono, self.now.wall_ms);
         let (mut latest, mut old) = (Hlc::ZERO, false);
         for add in delta.delta.adds.iter().take_while(|add| add.seq <= until) {
-            // A removal is never dead: what it removed may come from somebody else.
+            // Never skip a removal as dead: another node may still send the value that it removed.
             let value = !add.pair.value().is_empty();
             if before.contains(add.seq) || value && dead.contains(add.seq) {
                 continue;
@@ -275,45 +275,45 @@ impl LwwMap {
             if self.is(super::Mutant::ClaimTooMuch) && add.seq % 5 == 0 {
                 continue;
             }
-            let near = clock.accepts(wall_ms, add.hlc);
-            let entry = Entry::new(&label, add.clone(), delta.births_of(add.seq), now);
+            let is_due = clock.accepts(wall_ms, add.hlc);
+            let entry = Entry::new(&log_name, add.clone(), delta.births_of(add.seq), now);
             if self.is_dead(&entry) {
                 continue;
             }
             if self.may_be_dead(&entry) {
                 old = true;
                 if let Some(birth) = entry.moved_from() {
-                    self.resets.came_from(peer, birth.log);
+                    self.resets.require_confirmation(peer, birth.log);
                 }
             }
-            if near {
+            if is_due {
                 latest = latest.max(add.hlc);
-                self.settle(entry);
+                self.insert_entry(entry);
             } else {
                 self.park(entry);
             }
         }
         if old {
-            self.resets.came_from(peer, name);
+            self.resets.require_confirmation(peer, name);
         }
-        // Refused by nobody: each stamp was near.
+        // Cannot fail: the clock accepted each of these stamps.
         let taken = clock.receive(wall_ms, latest);
-        debug_assert!(taken.is_ok(), "{latest:?} was near");
+        debug_assert!(taken.is_ok(), "{latest:?} was accepted");
         latest
     }
 
-    /// Whether a value that has moved is known to be dead: we have applied its birth, and
-    /// do not hold it.
+    /// Returns true if the entry is a moved value whose birth is applied here, but which this replica
+    /// no longer holds.
     fn is_dead(&self, entry: &Entry) -> bool {
         let Some(birth) = entry.moved_from() else {
             return false;
         };
         let current = self.current.get(entry.key()).map(|current| &current.0);
-        let twin = current.is_some_and(|current| current.is_twin(entry))
+        let is_held = current.is_some_and(|current| current.is_same_write(entry))
             || self
                 .parked
                 .values()
-                .any(|other| other.key() == entry.key() && other.is_twin(entry));
-        self.knows(birth) && !twin
+                .any(|other| other.key() == entry.key() && other.is_same_write(entry));
+        self.has_applied_birth(birth) && !is_held
     }
 }

@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What must hold between two verbs.
+//! The invariants that hold between calls.
 
 use std::collections::VecDeque;
 
 use super::LwwMap;
-use super::log::weight;
+use super::log::audit_hash;
 use super::record::is_sound;
 
-/// A map with more entries is not checked after each verb.
-pub(super) const OFTEN: usize = 64;
+/// Debug builds check a map after each update only if it has at most this many entries.
+pub(super) const MAX_CHECKED_ENTRIES: usize = 64;
 
 impl LwwMap {
-    /// Panics if the map contradicts itself.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         self.check_logs();
         self.check_current();
@@ -27,7 +27,7 @@ impl LwwMap {
             "own operations"
         );
         let (limit, restored) = (self.config.max_logs, self.restored);
-        // One more for the own log, which always finds room.
+        // One more for this node's log, which is always allowed.
         assert!(self.logs.len() <= limit.max(restored.logs) + 1);
         assert!(self.floors.len() <= limit.max(restored.floors));
         assert!(self.touched.is_empty(), "the digest lags behind");
@@ -46,7 +46,7 @@ impl LwwMap {
                     log.applied.contains(*seq),
                     "{entry:?} is live and not applied"
                 );
-                audit = audit.wrapping_add(weight(entry, key));
+                audit = audit.wrapping_add(audit_hash(entry, key));
                 bytes += entry.pair.bytes();
                 let at = (entry.hlc, *name, *seq);
                 let parked = self.parked.contains_key(&at);
@@ -54,9 +54,11 @@ impl LwwMap {
                 moved += usize::from(entry.moved_from().is_some());
                 let current = self.current.get(entry.key());
                 let wins = current.is_some_and(|e| (*e.0.log, e.0.seq) == (*name, *seq));
-                let kept = self.replaced.get(entry.key()).into_iter().flatten();
-                let kept = kept.filter(|e| (*e.log, e.seq) == (*name, *seq)).count();
-                let places = usize::from(wins) + usize::from(parked) + kept;
+                let replaced = self.replaced.get(entry.key()).into_iter().flatten();
+                let replaced = replaced
+                    .filter(|e| (*e.log, e.seq) == (*name, *seq))
+                    .count();
+                let places = usize::from(wins) + usize::from(parked) + replaced;
                 assert_eq!(places, 1, "{entry:?}");
             }
             entries += log.live.len();
@@ -74,9 +76,9 @@ impl LwwMap {
             (self.removals.len() + self.waiting.len(), self.moved.len())
         );
         assert_eq!(root, self.digest.root());
-        let kept: usize = self.replaced.values().map(VecDeque::len).sum();
-        assert_eq!(kept, self.kept);
-        assert_eq!(entries, self.current.len() + self.parked.len() + kept);
+        let replaced: usize = self.replaced.values().map(VecDeque::len).sum();
+        assert_eq!(replaced, self.replaced_count);
+        assert_eq!(entries, self.current.len() + self.parked.len() + replaced);
     }
 
     fn check_current(&self) {

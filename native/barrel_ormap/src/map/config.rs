@@ -1,54 +1,53 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What can be chosen.
+//! The settings of a map.
 
 use std::time::Duration;
 
 use crate::audit::AuditKey;
 
-/// How a removal meets a value that was written at the same time.
+/// How a conflict between a removal and a concurrent value is resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Mode {
     /// A removal is a write like any other: the greater stamp wins.
     #[default]
     LastWrite,
-    /// A removal wins against the value that it saw, and what had lost against that value;
-    /// a later value that it did not see stays. (The observed-remove set of Shapiro,
-    /// Preguica, Baquero and Zawirski 2011, on top of a register.)
+    /// A removal wins against the value that it observed, and against values with lower stamps. A
+    /// later value that it did not observe stays. This is the observed-remove set (Shapiro,
+    /// Preguica, Baquero and Zawirski 2011) on top of a register.
     ObservedRemove,
 }
 
-/// The settings of one map, the same on all nodes but for `prune_on_peer_down`, `persist`
-/// and the budgets.
+/// The settings of one map. They must be equal on all nodes, except for `prune_on_peer_down`,
+/// `persist` and the budgets. The defaults are estimates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// How a removal meets a concurrent value.
+    /// How a conflict between a removal and a concurrent value is resolved.
     pub mode: Mode,
-    /// How long a removal is remembered, from when it came to be known. An hour: longer
-    /// than a restart or a failed switch. A guess.
+    /// How long a removal is remembered after it arrives. The default of an hour outlasts a restart
+    /// or a failed switch.
     pub horizon: Duration,
-    /// How long a writer has departed before its values are moved. A day: until then it
-    /// is more likely to return than not. A guess.
+    /// How long after a writer's departure its values are moved. The default is a day; until then
+    /// the writer is likely to return.
     pub departed_after: Duration,
     /// Hides the values of writers that are not reachable, on this node.
     pub prune_on_peer_down: bool,
-    /// Whether the records of [`LwwMap::poll_record`](super::LwwMap::poll_record) are wanted.
+    /// Whether to track changed records for [`LwwMap::poll_record`](super::LwwMap::poll_record).
     pub persist: bool,
-    /// Values at most, those included whose time has not come. A guess: 300 MB at 300 bytes.
+    /// Maximum number of values, including parked ones. The default is 300 MB at 300 bytes each.
     pub max_entries: usize,
-    /// Bytes of keys and values at most. A guess.
+    /// Maximum bytes of keys and values.
     pub max_bytes: usize,
-    /// Removals that are remembered, at most. Beyond it the oldest are forgotten before
-    /// [`horizon`](Self::horizon). A guess: 280 a second, for an hour.
+    /// Maximum number of remembered removals. Beyond it the oldest are forgotten before the
+    /// [`horizon`](Self::horizon). The default allows 280 per second for an hour.
     pub max_removals: usize,
-    /// Bytes of their keys at most. A guess.
+    /// Maximum bytes of the keys of removals.
     pub max_removal_bytes: usize,
-    /// Values from the future, kept at a time. A guess: a node whose clock is right sends
-    /// none.
+    /// Maximum number of parked entries. A node with a correct clock causes none.
     pub max_parked: usize,
-    /// The same for one log, so that one wrong clock does not use up all.
+    /// Maximum number of parked entries per log, so that one wrong clock cannot use up the total.
     pub max_parked_per_log: usize,
-    /// Logs at most: a cluster of 16,384 members, most of which have one.
+    /// Maximum number of logs. The default suits 16,384 members, most of which have one log.
     pub max_logs: usize,
     /// Logs of one writer above which its empty logs are closed. From half of this number on,
     /// the writer moves its old values to its current log. The hard limit is 16 times as high.

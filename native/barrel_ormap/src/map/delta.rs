@@ -1,63 +1,62 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What travels between replicas of a map.
+//! The deltas that replicas of a map exchange.
 
 use crate::delta::{Delta, LiveSet, MAX_CHUNK, Malformed, Removes};
 
 use super::entry::{Birth, MAX_BIRTHS};
 
-/// What a birth takes at most beside its entry.
+/// Maximum encoded bytes of a birth.
 const PER_BIRTH: usize = 56;
 
-/// What a range takes at most.
+/// Maximum encoded bytes of a range.
 const PER_RANGE: usize = 20;
 
-/// What [`Collected`] takes at most.
+/// Maximum encoded bytes of [`Collected`].
 const COLLECTED: usize = 20;
 
-// The largest value with all its births.
+// The largest value must fit into a chunk together with all its births.
 const _: () =
     assert!(overhead() + crate::delta::largest_add() + MAX_BIRTHS * PER_BIRTH <= MAX_CHUNK);
 
-/// What the sender no longer knows of the log.
+/// Which removals the sender has collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Collected {
     /// The last operation whose removal it has collected, or 0.
     pub upto: u64,
-    /// Changes whenever the sender has forgotten something of any log before its time, or on
-    /// the word of others. 0 if nobody may rely on what it says of that.
+    /// Changes whenever the sender forgets a removal of any log early, or drops entries because of
+    /// a peer. 0 means that the sender's live sets cannot confirm a reset.
     pub epoch: u64,
 }
 
-/// A piece of one log of a map. What the operations replaced is not listed: each entry
-/// replaces what has its key and a lower stamp, in whatever log.
+/// A part of one log of a map. Replaced entries are not listed: each entry replaces any entry
+/// with the same key and a lower stamp, in any log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MapDelta {
-    /// The operations, or a statement about what is live, as in the registry. A claim
-    /// has an empty list of removals. A statement claims nothing. It names what is live,
-    /// or, if it is `whole`, brings it along.
+    /// Either operations, with an empty list of removals, or a live set that claims no operation.
+    /// A live set lists the live dots or, if it is `whole`, carries their entries.
     pub delta: Delta,
-    /// The births that belong to what is added, by operation.
+    /// The births of the added entries, by operation.
     pub births: Vec<(u64, Birth)>,
-    /// Operations that a statement is not about, because the sender has not applied
-    /// them: ranges, ascending, each with its first and its last.
+    /// Operations that the live set does not describe, because the sender has not applied them.
+    /// Inclusive ranges in ascending order.
     pub unknown: Vec<(u64, u64)>,
-    /// What the sender no longer knows.
+    /// Which removals the sender has collected.
     pub collected: Collected,
 }
 
 impl MapDelta {
-    /// Bytes that its encoding takes at most.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn encoded_len(&self) -> usize {
         let births = self.births.len() * PER_BIRTH;
         let unknown = self.unknown.len() * PER_RANGE;
         self.delta.encoded_len() + births + unknown + COLLECTED
     }
 
-    /// Whether it keeps the form that its fields describe.
+    /// Checks the constraints that the fields document.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns the first violation.
     pub fn validate(&self) -> Result<(), Malformed> {
         self.delta.validate()?;
         match &self.delta.removes {
@@ -92,7 +91,7 @@ impl MapDelta {
         Ok(())
     }
 
-    /// Whether the statement is about this operation and does not name it.
+    /// Returns true if the live set describes this operation and does not list it.
     pub(super) fn declares_dead(&self, set: &LiveSet, seq: u64) -> bool {
         let at = self.unknown.partition_point(|range| range.1 < seq);
         let unknown = self.unknown.get(at).is_some_and(|range| range.0 <= seq);

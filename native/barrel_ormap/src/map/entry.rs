@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What one operation wrote.
+//! The entry that one operation wrote.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -13,65 +13,65 @@ use crate::hlc::Hlc;
 use crate::key::OriginKey;
 use crate::pair::Pair;
 
-/// Births of one entry at most. One is enough; more are allowed for later versions.
+/// Maximum number of births per entry. One is enough; more are allowed for later versions.
 pub(super) const MAX_BIRTHS: usize = 8;
 
-/// One life of one node: each writes a log of its own.
+/// Identifies a log: one incarnation of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogName {
-    /// Whose log.
+    /// The log's origin.
     pub origin: OriginKey,
-    /// Of which life of it.
+    /// The origin's incarnation.
     pub inc: u64,
 }
 
-/// Before all logs.
+/// The smallest log name, for range queries.
 pub(super) const FIRST: LogName = LogName {
     origin: OriginKey([0; 16]),
     inc: 0,
 };
 
-/// Where a value was first written. Of an entry, it concerns
+/// The dot under which a value was first written. Two kinds of entry have one:
 ///
-/// - the value itself, if it has moved to another log since;
-/// - the value that a removal removed. The removal is kept until that value has arrived:
-///   without it, the value would be taken for new.
+/// - A value that has moved to another log has its own birth.
+/// - A removal has the birth of the value that it removed. The removal is kept until that value
+///   has arrived, because the value would otherwise be applied as new.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Birth {
     /// The log.
     pub log: LogName,
     /// The operation.
     pub seq: u64,
-    /// How often the value, or the removal itself, has moved. The last move counts.
+    /// How often the value, or the removal itself, has moved. The copy with the most moves wins.
     pub moves: u32,
 }
 
-/// What few entries have.
+/// Fields that only removals and moved values need.
 #[derive(Clone, Debug)]
-struct Rare {
+struct Extra {
     writer: OriginKey,
-    /// A removal has one, as a rule.
+    /// A removal normally has one birth.
     births: SmallVec<[Birth; 1]>,
-    /// When a removal came to be known here, in milliseconds.
+    /// When a removal arrived here, in monotonic milliseconds.
     since_ms: u64,
 }
 
-/// A value with its key, or the removal of one, which has no value. The *dot*, log and
-/// operation, says where it is found; the *stamp*, time and writer, who wins.
+/// A key with its value, or a removal, whose value is empty. The *dot* (log and operation)
+/// identifies the entry. The *stamp* (time and writer) resolves conflicts.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) pair: Pair,
     pub(super) hlc: Hlc,
     pub(super) seq: u64,
     pub(super) log: Arc<LogName>,
-    rare: Option<Box<Rare>>,
+    extra: Option<Box<Extra>>,
 }
 
 impl Entry {
     pub(super) fn new(log: &Arc<LogName>, add: Add, births: Vec<Birth>, now: Duration) -> Self {
         let writer = add.writer.unwrap_or(log.origin);
         let plain = writer == log.origin && births.is_empty() && !add.pair.value().is_empty();
-        let rare = Rare {
+        let extra = Extra {
             writer,
             births: births.into_iter().collect(),
             since_ms: millis(now),
@@ -81,11 +81,11 @@ impl Entry {
             hlc: add.hlc,
             seq: add.seq,
             log: Arc::clone(log),
-            rare: (!plain).then(|| Box::new(rare)),
+            extra: (!plain).then(|| Box::new(extra)),
         }
     }
 
-    /// The same as a new operation of another log.
+    /// Returns a copy as a new operation of another log, with one more move.
     pub(super) fn moved(&self, log: &Arc<LogName>, seq: u64) -> Self {
         let moves = self.moves().saturating_add(1);
         let first = match self.births().iter().find(|birth| birth.moves > 0) {
@@ -97,15 +97,15 @@ impl Entry {
         let births = [Birth { moves, ..first }]
             .into_iter()
             .chain(others.copied());
-        self.again(log, seq, births.take(MAX_BIRTHS).collect())
+        self.copy_to(log, seq, births.take(MAX_BIRTHS).collect())
     }
 
-    /// The same as an operation of the next life of its writer.
+    /// Returns a copy as an operation of the writer's next incarnation.
     pub(super) fn rewritten(&self, log: &Arc<LogName>, seq: u64) -> Self {
-        self.again(log, seq, self.births().to_vec())
+        self.copy_to(log, seq, self.births().to_vec())
     }
 
-    fn again(&self, log: &Arc<LogName>, seq: u64, births: Vec<Birth>) -> Self {
+    fn copy_to(&self, log: &Arc<LogName>, seq: u64, births: Vec<Birth>) -> Self {
         let add = Add {
             seq,
             writer: Some(self.writer()),
@@ -123,35 +123,35 @@ impl Entry {
     }
 
     pub(super) fn writer(&self) -> OriginKey {
-        self.rare
+        self.extra
             .as_ref()
-            .map_or(self.log.origin, |rare| rare.writer)
+            .map_or(self.log.origin, |extra| extra.writer)
     }
 
     pub(super) fn since(&self) -> Duration {
-        let since_ms = self.rare.as_ref().map_or(0, |rare| rare.since_ms);
+        let since_ms = self.extra.as_ref().map_or(0, |extra| extra.since_ms);
         Duration::from_millis(since_ms)
     }
 
-    /// The same, if a removal, remembered from then on.
+    /// Restarts the horizon of a removal at `now`.
     pub(super) fn remembered_from(mut self, now: Duration) -> Self {
-        if let Some(rare) = &mut self.rare {
-            rare.since_ms = millis(now);
+        if let Some(extra) = &mut self.extra {
+            extra.since_ms = millis(now);
         }
         self
     }
 
-    /// The operation, if it is one of that log.
+    /// Returns the operation number if the entry is in `log`.
     pub(super) fn seq_in(&self, log: LogName) -> Option<u64> {
         (*self.log == log).then_some(self.seq)
     }
 
-    /// The births, as they travel.
+    /// Returns the births, as they are sent to peers.
     pub(super) fn births(&self) -> &[Birth] {
-        self.rare.as_ref().map_or(&[], |rare| &rare.births)
+        self.extra.as_ref().map_or(&[], |extra| &extra.births)
     }
 
-    /// The birth of a value, if it is not the dot.
+    /// Returns the birth of a value that has moved.
     pub(super) fn moved_from(&self) -> Option<Birth> {
         let moved = self.births().iter().find(|birth| birth.moves > 0);
         moved.copied().filter(|_| !self.is_removal())
@@ -167,13 +167,13 @@ impl Entry {
         self.moved_from().unwrap_or(here)
     }
 
-    /// Whether this is the same value at another place.
-    pub(super) fn is_twin(&self, other: &Self) -> bool {
+    /// Returns true if both entries are copies of the same write.
+    pub(super) fn is_same_write(&self, other: &Self) -> bool {
         (self.hlc, self.writer(), self.is_removal())
             == (other.hlc, other.writer(), other.is_removal())
     }
 
-    /// The entry as it travels.
+    /// Returns the entry as it is sent to peers.
     pub(super) fn add(&self) -> Add {
         let writer = self.writer();
         Add {
@@ -184,7 +184,7 @@ impl Entry {
         }
     }
 
-    /// The value as it was at its birth.
+    /// Returns the value under the dot of its birth.
     pub(super) fn add_at_birth(&self) -> Add {
         let (birth, writer) = (self.birth(), self.writer());
         Add {
@@ -194,9 +194,10 @@ impl Entry {
         }
     }
 
-    /// Who wins. The stamp decides. A removal wins against the value whose stamp it took
-    /// over, see [`Mode`](super::Mode). Of copies of one value, the one moved last wins,
-    /// and any fixed one of those that were moved at once.
+    /// Returns the sort key that resolves conflicts; the greatest wins.
+    ///
+    /// The stamp decides first. A removal wins against a value with the same stamp; see
+    /// [`Mode`](super::Mode). Among copies of one value, the most moves win, then the greatest dot.
     pub(super) fn rank(&self) -> (Hlc, OriginKey, bool, u32, LogName, u64) {
         let (writer, removal) = (self.writer(), self.is_removal());
         (self.hlc, writer, removal, self.moves(), *self.log, self.seq)
@@ -212,12 +213,12 @@ impl Entry {
     }
 }
 
-/// Removals are remembered for minutes: what is less than a millisecond does not count.
+/// Converts to milliseconds, which is precise enough for a horizon of minutes.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A live removal, in the order in which removals are forgotten.
+/// A live removal, ordered by its time of arrival.
 #[derive(Clone, Debug)]
 pub(super) struct ByAge(pub(super) Arc<Entry>);
 

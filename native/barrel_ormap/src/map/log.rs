@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The log of one life of one writer, as far as it is known here.
+//! The local copy of the log of one incarnation of one writer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,16 +11,15 @@ use crate::ranges::{Coverage, RangeSet};
 
 use super::entry::{Entry, LogName};
 
-/// Ranges beyond the base, and ranges of the dead, at most. As in the registry: after
-/// that many holes it is time to pull.
+/// Maximum number of ranges in the cloud, and in the dead set. As in the registry, further holes
+/// must be fetched first.
 pub(super) const MAX_RANGES: usize = 1024;
 
-/// In the `cloud` of a summary, the bits that say how far beyond the base the ranges
-/// reach, so that who has more sees that there is nothing to want. The others are a hash.
+/// The bits of a summary's `cloud` that hold how far the cloud reaches beyond the base. They let a
+/// replica that is further ahead see that it lacks nothing. The other bits are a hash.
 const REACH: u64 = u32::MAX as u64;
 
-/// Whether somebody with that summary has operations that the other lacks, as far as that
-/// can be seen.
+/// Returns true if, judging by the summaries, `theirs` may have operations that `ours` lacks.
 pub(super) fn has_more(theirs: &Summary, ours: &Summary) -> bool {
     let reach = theirs.cloud & REACH;
     let far = reach == REACH || theirs.base.saturating_add(reach) > ours.base;
@@ -36,15 +35,15 @@ pub(super) struct Log {
     /// Operations not applied whose entries are known to be dead.
     pub(super) dead: RangeSet,
     pub(super) live: BTreeMap<u64, Arc<Entry>>,
-    /// The last operation whose removal was collected: who lacks it, cannot learn from
-    /// this replica what it removed.
+    /// The last operation whose removal was collected. A peer that lacks it cannot learn from this
+    /// replica what it removed.
     pub(super) collected: u64,
     /// The sum of the hashes of all live values. Removals are not in it, because
     /// replicas collect them at different times.
     pub(super) audit: u128,
-    /// Live entries whose time has not come.
+    /// The number of parked entries.
     pub(super) parked: usize,
-    /// What the digest holds of this log.
+    /// The hash that this log currently contributes to the digest.
     pub(super) hash: Option<u128>,
 }
 
@@ -63,24 +62,24 @@ impl Log {
     }
 
     pub(super) fn link(&mut self, entry: &Arc<Entry>, key: &AuditKey) {
-        self.audit = self.audit.wrapping_add(weight(entry, key));
+        self.audit = self.audit.wrapping_add(audit_hash(entry, key));
         let before = self.live.insert(entry.seq, Arc::clone(entry));
-        debug_assert!(before.is_none(), "{entry:?} takes the place of {before:?}");
+        debug_assert!(before.is_none(), "{entry:?} has the same dot as {before:?}");
     }
 
     pub(super) fn unlink(&mut self, entry: &Entry, key: &AuditKey) {
         let gone = self.live.remove(&entry.seq);
         debug_assert!(gone.is_some(), "{entry:?} is not there");
-        self.audit = self.audit.wrapping_sub(weight(entry, key));
+        self.audit = self.audit.wrapping_sub(audit_hash(entry, key));
     }
 
-    /// Takes `(from, to]` for applied. The caller has asked [`Coverage::admits`].
+    /// Marks `(from, to]` as applied. The caller has checked [`Coverage::admits`].
     pub(super) fn cover(&mut self, from: u64, to: u64) {
         let taken = self.applied.extend(from, to, MAX_RANGES);
-        debug_assert!(taken.is_ok(), "the caller did not ask for room");
+        debug_assert!(taken.is_ok(), "the caller did not check `admits`");
         self.dead.remove(from.saturating_add(1), to);
         self.dead.remove(0, self.applied.base);
-        // One range may have become two. What does not fit is found by the audit.
+        // A dead range may have been split. The audit catches the effects of a dropped range.
         if self.dead.len() > MAX_RANGES
             && let Some((first, last)) = self.dead.iter().last()
         {
@@ -112,8 +111,8 @@ impl Log {
     }
 }
 
-/// The part of an entry in the audit.
-pub(super) fn weight(entry: &Entry, key: &AuditKey) -> u128 {
+/// Returns an entry's contribution to the audit hash.
+pub(super) fn audit_hash(entry: &Entry, key: &AuditKey) -> u128 {
     if entry.is_removal() {
         0
     } else {

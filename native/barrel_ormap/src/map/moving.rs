@@ -1,18 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Values that go on in the log of another.
+//! Moves values from old logs into this node's log.
 //!
-//! The log of a writer that does not return would be kept for ever. So one node, the
-//! *lead* (the caller says who: the living node with the lowest key), writes its values
-//! again, as operations of its own log, with their old stamps and the dot of their
-//! *birth*. On every replica such a copy replaces the original and nothing that readers
-//! see changes. Two leads, on two sides of a partition, do no harm: of copies of one
-//! value the one that has moved more often stays, or else any fixed one.
+//! The log of a writer that never returns would be kept for ever. So one node, the *lead*,
+//! rewrites its values as operations of its own log, with their old stamps and their original dot
+//! (the *birth*). The caller selects the lead: the live node with the lowest key. On every
+//! replica the copy replaces the original without a visible change. Two leads in a partition do
+//! no harm, because all replicas rank the copies of a value in the same way.
 //!
-//! A lead that has been away for long might move a value that the others have removed
-//! and whose removal they have collected. The birth tells: who has applied it and does
-//! not hold the value, knows that it is dead. And who may hold dead values without
-//! knowing, because a reset is under way, moves nothing.
+//! A lead that has been away for long might move a value whose removal the other nodes have
+//! already collected. A replica that has applied the birth and does not hold the value knows that
+//! the copy is dead. A replica moves nothing during a reset, because it may hold dead values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,46 +22,45 @@ use crate::key::OriginKey;
 use super::LwwMap;
 use super::entry::{Entry, LogName};
 
-/// A writer that moves its own old values waits this long for the next batch. A guess.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The interval between batches when a writer moves its own old values. An estimate.
+const MOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LwwMap {
-    /// The writer is gone. Its values stay; after [`Config::departed_after`](super::Config)
-    /// the lead moves them, unless [`LwwMap::show`] says that it has returned.
+    /// Marks a writer as departed. Its values stay. After [`Config::departed_after`](super::Config)
+    /// the lead moves them, unless [`LwwMap::show`] is called first.
     pub fn depart(&mut self, now: Now, origin: OriginKey) {
         self.now = now;
-        // As many as there may be logs.
+        // The set is bounded by the maximum number of logs.
         if origin != self.me.origin && self.departed.len() < self.config.max_logs {
             self.departed.entry(origin).or_insert(now.mono);
         }
         self.hide(origin);
     }
 
-    /// Whether this node moves the values of the departed. It must not while most of the
-    /// cluster seems to have departed.
+    /// Sets whether this node moves the values of departed writers. It must not be the lead while
+    /// most of the cluster seems to have departed.
     pub fn set_lead(&mut self, lead: bool) {
         self.lead = lead;
     }
 
-    /// Whether others take this life for finished, because it was away for long, and will
-    /// not take what it writes: [`LwwMap::reincarnate`].
+    /// Returns true if peers have closed this incarnation's log after a long absence. They then
+    /// ignore its writes until [`LwwMap::reincarnate`] is called.
     pub fn is_disowned(&self) -> bool {
         self.disowned
     }
 
-    /// The latest life of this node that others take for finished, or of which somebody
-    /// has what this replica has not written: time for [`LwwMap::reincarnate`] with a
-    /// higher one.
+    /// Returns the latest incarnation of this node that peers have closed, or of which a peer has
+    /// operations that this replica did not write. Call [`LwwMap::reincarnate`] with a higher one.
     #[must_use]
     pub fn poll_clash(&mut self) -> Option<u64> {
         self.clash.take().filter(|inc| *inc >= self.me.inc)
     }
 
-    /// Goes on as another life, after [`Refused::Clash`](super::Refused::Clash) or after the
-    /// node as a whole has taken a new one. What this life has written is written again,
-    /// because others may take its operations for something else.
+    /// Continues with a new incarnation, after [`Refused::Clash`](super::Refused::Clash) or after
+    /// the node has taken a new one. The live entries of the old incarnation are rewritten, because
+    /// peers may have different operations under their dots.
     pub fn reincarnate(&mut self, inc: u64) {
-        debug_assert!(inc > self.me.inc, "a life never comes again");
+        debug_assert!(inc > self.me.inc, "incarnations must increase");
         if inc <= self.me.inc {
             return;
         }
@@ -83,14 +80,14 @@ impl LwwMap {
                 self.drop_live(&entry);
             }
         }
-        // Others may hold something else under its dots: it is pulled like any other.
+        // Peers may have different entries under these dots, so fetch the old log like any other.
         self.forget_log(old);
-        self.finish();
+        self.finish_update();
     }
 
-    /// Moves a batch of values, if it is time.
+    /// Moves a batch of values if any are due.
     pub(super) fn move_values(&mut self) {
-        if self.resets.in_doubt() || !self.has_room_for_log(self.me) {
+        if self.resets.is_in_progress() || !self.has_room_for_log(self.me) {
             return;
         }
         let departed = self.to_move();
@@ -106,9 +103,9 @@ impl LwwMap {
         }
     }
 
-    /// When there is something to move.
+    /// Returns when values are next due to be moved.
     pub(super) fn move_at(&self) -> Option<Duration> {
-        if self.resets.in_doubt() {
+        if self.resets.is_in_progress() {
             return None;
         }
         let lead = self
@@ -123,7 +120,7 @@ impl LwwMap {
         let departed = departed.map(|(_, since)| since.saturating_add(self.config.departed_after));
         let own = self
             .own_to_move()
-            .map(|_| self.now.mono.saturating_add(PAUSE));
+            .map(|_| self.now.mono.saturating_add(MOVE_INTERVAL));
         departed.chain(own).min()
     }
 
@@ -139,7 +136,7 @@ impl LwwMap {
         due.map(|(origin, _)| *origin)
     }
 
-    /// The oldest own log with values, if there are many.
+    /// Returns this node's oldest log with values, if this node has too many logs.
     fn own_to_move(&self) -> Option<LogName> {
         let many = self.logs_of(self.me.origin).count() > self.config.max_logs_per_origin / 2;
         let mut old = self.logs_of(self.me.origin).filter(|log| *log != self.me);

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What makes a replica survive.
+//! Persistence of a replica as a set of records.
 //!
-//! A replica is a set of records, and every verb changes a few. [`LwwMap::poll_record`]
-//! gives those that have changed; all that are given until it gives nothing belong
-//! together and must become durable at once or not at all. A write may be acknowledged
-//! after that. [`LwwMap::restore`] makes a replica of the records: with a new life, beside
-//! whose log the old ones are kept.
+//! Each update changes a few records, which [`LwwMap::poll_record`] returns. All records that it
+//! returns before `None` must be persisted atomically. A write may be acknowledged after that.
+//! [`LwwMap::restore`] builds a replica from the records, with a new incarnation. The logs of
+//! earlier incarnations are kept.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,23 +19,23 @@ use crate::ranges::{Coverage, RangeSet};
 use super::LwwMap;
 use super::config::Config;
 use super::entry::{Birth, Entry, LogName};
+use super::limits::Restored;
 use super::log::{Log, MAX_RANGES};
-use super::room::Restored;
 
-/// Which record.
+/// The key of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RecordId {
     /// A live entry, by its dot.
     Entry(LogName, u64),
-    /// What is known of a log beside its entries.
+    /// The state of a log, without its entries.
     Log(LogName),
-    /// Up to which life the logs of a writer are finished.
+    /// The incarnation up to which a writer's logs are closed.
     Floor(OriginKey),
-    /// What concerns the map as a whole.
+    /// The state of the map as a whole.
     Map,
 }
 
-/// What a record says.
+/// The contents of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// A live entry.
@@ -45,23 +44,23 @@ pub enum Record {
         pair: Pair,
         /// The time of its stamp.
         hlc: Hlc,
-        /// Who wrote it, if not the origin of the log.
+        /// The writer, if it is not the origin of the log.
         writer: Option<OriginKey>,
-        /// What belongs to it.
+        /// The entry's births.
         births: Vec<Birth>,
-        /// Its time has not come.
+        /// Its stamp was too far in the future.
         parked: bool,
     },
     /// A log.
     Log {
         /// Which operations are applied.
         applied: Coverage,
-        /// Operations beyond that are known to be dead.
+        /// Operations that are not applied but known to be dead.
         dead: RangeSet,
         /// The last operation whose removal was collected.
         collected: u64,
     },
-    /// The last finished life.
+    /// The last closed incarnation.
     Floor(u64),
     /// The map.
     Map {
@@ -70,19 +69,19 @@ pub enum Record {
     },
 }
 
-/// Records that no replica has written.
+/// Why records cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Corrupt {
-    /// This record and its content do not belong together, or the log of an entry is not
-    /// there or has not applied it.
+    /// The record's contents are invalid or do not match its key, or an entry's log is missing or
+    /// has not applied it.
     Record(RecordId),
-    /// The life that was to begin has been lived: this one is the latest known.
-    Life(u64),
+    /// The requested incarnation is not new. This is the latest one in the records.
+    Incarnation(u64),
 }
 
 impl LwwMap {
-    /// The next record that has changed and what it says now, or nothing if it is to be
-    /// deleted. Only if the map is to persist.
+    /// Returns the next changed record with its contents, or with `None` if it is to be deleted.
+    /// Changes are tracked only if [`Config::persist`] is set.
     #[must_use]
     pub fn poll_record(&mut self) -> Option<(RecordId, Option<Record>)> {
         let id = self.unsaved.pop_first()?;
@@ -101,12 +100,14 @@ impl LwwMap {
         ids.filter_map(|id| Some((id, self.record(id)?)))
     }
 
-    /// A replica of these records, in any order, in a new life. All that is shown comes as
-    /// a change. Where the limits are lower than they were, all is kept, and what is new is
-    /// refused until there is room.
+    /// Builds a replica with a new incarnation from records in any order. All visible entries are
+    /// reported as changes.
+    ///
+    /// If the records exceed the limits, all are kept, and new entries are refused until there is
+    /// room.
     ///
     /// # Errors
-    /// The records contradict each other, or the life is not new.
+    /// The records are inconsistent, or the incarnation is not new.
     pub fn restore(
         me: OriginKey,
         inc: u64,
@@ -122,13 +123,13 @@ impl LwwMap {
                 (RecordId::Entry(..), record @ Record::Entry { .. }) => {
                     entries.insert(id, record);
                 }
-                (id, record) => map.restore_frame(id, record)?,
+                (id, record) => map.restore_metadata(id, record)?,
             }
         }
-        let lived = map.logs_of(me).last().map(|log| log.inc);
-        let lived = lived.max(map.floors.get(&me).copied());
-        if let Some(lived) = lived.filter(|lived| *lived >= inc) {
-            return Err(Corrupt::Life(lived));
+        let latest_inc = map.logs_of(me).last().map(|log| log.inc);
+        let latest_inc = latest_inc.max(map.floors.get(&me).copied());
+        if let Some(latest_inc) = latest_inc.filter(|latest_inc| *latest_inc >= inc) {
+            return Err(Corrupt::Incarnation(latest_inc));
         }
         for (id, record) in entries {
             map.restore_entry(id, record)?;
@@ -140,15 +141,15 @@ impl LwwMap {
         };
         if map.epoch == 0 && map.logs.values().any(|log| log.collected > 0) {
             map.raise_epoch();
-            map.be_unsure(me);
+            map.mark_unsure(me);
         }
         map.touched.extend(map.logs.keys());
         map.unsaved.clear();
-        map.finish();
+        map.finish_update();
         Ok(map)
     }
 
-    pub(super) fn note(&mut self, id: RecordId) {
+    pub(super) fn mark_unsaved(&mut self, id: RecordId) {
         if self.config.persist {
             self.unsaved.insert(id);
         }
@@ -177,12 +178,12 @@ impl LwwMap {
             }
             RecordId::Floor(origin) => Record::Floor(*self.floors.get(&origin)?),
             RecordId::Map => Record::Map {
-                epoch: self.told_epoch(),
+                epoch: self.advertised_epoch(),
             },
         })
     }
 
-    fn restore_frame(&mut self, id: RecordId, record: Record) -> Result<(), Corrupt> {
+    fn restore_metadata(&mut self, id: RecordId, record: Record) -> Result<(), Corrupt> {
         match (id, record) {
             (
                 RecordId::Log(name),
@@ -240,14 +241,14 @@ impl LwwMap {
         if parked {
             self.park(entry);
         } else {
-            self.settle(entry);
+            self.insert_entry(entry);
         }
         Ok(())
     }
 }
 
-/// Whether a log can be in this state: what is applied beyond its base is, nothing is both
-/// applied and dead, and no removal was collected that is not applied.
+/// Returns true if a log's state is valid: the cloud lies beyond the base, no operation is both
+/// applied and dead, and `collected` is not beyond the applied operations.
 pub(super) fn is_sound(applied: &Coverage, dead: &RangeSet, collected: u64) -> bool {
     let Coverage { base, cloud } = applied;
     let last = applied.top().max(dead.last().unwrap_or(0)).max(*base);

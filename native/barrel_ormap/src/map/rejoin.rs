@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Joining a replica with records that it, or an earlier life of its node, has written.
+//! Merges stored records into a running replica.
 //!
-//! [`LwwMap::restore`] begins with such records. A node whose disk could not be read at that
-//! time has begun without them, has taken in what others have, and has been written to. The
-//! records are a replica then like that of another node, only older: what it has applied and
-//! does not hold is dead, and the rest is taken in by the same exchange as from a peer.
+//! Normally [`LwwMap::restore`] loads the records at start. If the disk was unreadable then, the
+//! replica has started empty, synced with peers and accepted writes. The records are then treated
+//! as the replica of a peer that is behind, and are merged by the usual sync.
 
 use std::collections::BTreeSet;
 
@@ -21,43 +20,42 @@ use super::config::Config;
 use super::log::Log;
 use super::record::{Corrupt, Record, RecordId};
 
-/// Of the life that stands for the records: later than any that has written.
-const KEPT: u64 = u64::MAX;
+/// The incarnation of the temporary replica that holds the records. It is higher than any real one.
+const STORED_INCARNATION: u64 = u64::MAX;
 
-/// Bytes of one answer. A guess: few rounds, and little memory beside both replicas.
+/// Bytes per answer. An estimate that needs few rounds and little memory.
 const BUDGET: usize = 4 << 20;
 
-/// Rounds that bring nothing before the exchange is given up. A reset takes one more.
+/// Rounds without progress after which the sync stops. A reset needs one such round.
 const IDLE_ROUNDS: usize = 4;
 
-/// Rounds at most: many more than a map that is full takes.
+/// Maximum number of rounds; far more than a full map needs.
 const MAX_ROUNDS: usize = 10_000;
 
-/// Why records were not joined. The replica may have a part of them.
+/// Why records were not merged. The replica may contain a part of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotJoined {
-    /// No replica has written them.
+pub enum RejoinError {
+    /// The records are inconsistent.
     Corrupt(Corrupt),
-    /// The replica does not take all of them.
+    /// The replica has refused some of them.
     Refused,
 }
 
 impl LwwMap {
-    /// Takes in all that these records have. `removed` are keys that were removed here while
-    /// the records could not be read: a value that only the records have is removed too.
+    /// Merges the records into this replica. `removed` lists the keys that were removed here while
+    /// the records were unreadable; their stored values are removed too.
     ///
-    /// As with [`LwwMap::restore`], all is kept, and what is new is refused until there is
-    /// room where that is too much.
+    /// As in [`LwwMap::restore`], everything is kept even if it exceeds the limits.
     ///
     /// # Errors
-    /// Says why not, see there.
+    /// See [`RejoinError`].
     pub fn rejoin(
         &mut self,
         now: Now,
         clock: &mut Clock,
         records: impl IntoIterator<Item = (RecordId, Record)>,
         removed: &BTreeSet<Box<[u8]>>,
-    ) -> Result<(), NotJoined> {
+    ) -> Result<(), RejoinError> {
         let limits = self.config.clone();
         let config = Config {
             max_entries: usize::MAX / 2,
@@ -70,35 +68,41 @@ impl LwwMap {
             max_logs_per_origin: usize::MAX / 2,
             ..limits.clone()
         };
-        let mut kept = Self::restore(self.me.origin, KEPT, config.clone(), now, records)
-            .map_err(NotJoined::Corrupt)?;
-        // There is no other copy that it could still learn from: its statements count.
-        let unsure = !std::mem::take(&mut kept.unsure).is_empty();
-        let rewritten = self.overtaken(&kept);
+        let mut stored = Self::restore(
+            self.me.origin,
+            STORED_INCARNATION,
+            config.clone(),
+            now,
+            records,
+        )
+        .map_err(RejoinError::Corrupt)?;
+        // The stored replica has no peer to catch up with, so its live sets must count.
+        let unsure = !std::mem::take(&mut stored.unsure).is_empty();
+        let rewritten = self.writes_behind_stored(&stored);
         self.config = config;
-        let joined = self.exchange(now, clock, &mut kept);
-        // What others have written meanwhile, was written after this or without knowing of it.
+        let joined = self.sync_with_stored(now, clock, &mut stored);
+        // Redo local writes only if the stored entry won. A newer write of a peer stays.
         let removed = removed.iter().map(|key| (&**key, &[][..]));
         let rewritten = rewritten.iter().map(|pair| (pair.key(), pair.value()));
         for (key, value) in removed.chain(rewritten) {
-            if self.stamp(key) != kept.stamp(key) {
+            if self.stamp(key) != stored.stamp(key) {
                 continue;
             }
             if value.is_empty() {
                 self.remove(now, clock, key);
             } else {
-                // there is room
+                // The limits are lifted here.
                 let _ = self.put(now, clock, key, value);
             }
         }
         self.config = limits;
         if unsure {
-            self.be_unsure(self.me.origin);
+            self.mark_unsure(self.me.origin);
         }
         joined?;
-        let lived = kept.logs_of(self.me.origin).last().map(|log| log.inc);
-        if lived.is_some_and(|lived| lived > self.me.inc) {
-            self.clash = self.clash.max(lived);
+        let latest_inc = stored.logs_of(self.me.origin).last().map(|log| log.inc);
+        if latest_inc.is_some_and(|latest_inc| latest_inc > self.me.inc) {
+            self.clash = self.clash.max(latest_inc);
         }
         Ok(())
     }
@@ -108,15 +112,15 @@ impl LwwMap {
         Some((entry.hlc, entry.writer()))
     }
 
-    /// What this life has written under a stamp that is not later than that of an earlier life.
-    /// The clock has gone back then: the disk with its floor could not be read.
-    fn overtaken(&self, kept: &Self) -> Vec<Pair> {
+    /// Returns the writes of this incarnation whose stamp is not above the stored write of an
+    /// earlier one. This happens if the clock went back while its floor was unreadable.
+    fn writes_behind_stored(&self, stored: &Self) -> Vec<Pair> {
         let own = self.logs.get(&self.me);
         let own = own.into_iter().flat_map(|log| log.live.values());
         // A moved value keeps its old stamp: it is not a new write.
         let own = own.filter(|entry| entry.moved_from().is_none());
         let own = own.filter(|entry| {
-            let Some(old) = kept.current.get(entry.key()).map(|old| &old.0) else {
+            let Some(old) = stored.current.get(entry.key()).map(|old| &old.0) else {
                 return false;
             };
             let by_us = [entry.writer(), old.writer()] == [self.me.origin; 2];
@@ -127,33 +131,38 @@ impl LwwMap {
         own.map(|entry| entry.pair.clone()).collect()
     }
 
-    /// Takes what the other has.
-    fn exchange(&mut self, now: Now, clock: &mut Clock, kept: &mut Self) -> Result<(), NotJoined> {
-        self.take_all(now, clock, kept);
-        // An operation may have come here without the value that it wrote, because the value was
-        // replaced; and what replaced it may be lost. Two replicas find that when both have applied
-        // the same. What peers have to confirm to us, does not concern our own records.
+    /// Syncs this replica with the stored one.
+    fn sync_with_stored(
+        &mut self,
+        now: Now,
+        clock: &mut Clock,
+        stored: &mut Self,
+    ) -> Result<(), RejoinError> {
+        self.pull_from(now, clock, stored);
+        // An operation may have arrived without its value because the value was replaced, and the
+        // replacement may be lost. The audit finds that only if both replicas have applied the same,
+        // so sync in both directions. Pending confirmations of peers do not concern local records.
         let unsure = std::mem::take(&mut self.unsure);
-        kept.take_all(now, &mut clock.clone(), self);
+        stored.pull_from(now, &mut clock.clone(), self);
         self.unsure = unsure;
         for _ in 0..MAX_ROUNDS {
-            let wants = self.repairs(self.me.origin, kept.buckets(), &self.different(kept));
-            if !self.take_answers(now, clock, kept, &wants) {
+            let wants = self.repairs(self.me.origin, stored.buckets(), &self.different(stored));
+            if !self.apply_answers(now, clock, stored, &wants) {
                 break;
             }
         }
-        // no peer has the epoch 0: what this one has confirmed does not count any more
-        self.resets.in_epoch(self.me.origin, 0);
-        let mut logs = kept.logs.values();
+        // Discard the reset with the stored replica. A changed epoch does that.
+        self.resets.set_epoch(self.me.origin, 0);
+        let mut logs = stored.logs.values();
         let joined = logs.all(|log| self.has_applied(log));
-        joined.then_some(()).ok_or(NotJoined::Refused)
+        joined.then_some(()).ok_or(RejoinError::Refused)
     }
 
-    fn take_all(&mut self, now: Now, clock: &mut Clock, other: &Self) {
+    fn pull_from(&mut self, now: Now, clock: &mut Clock, other: &Self) {
         let mut idle = 0;
         for _ in 0..MAX_ROUNDS {
             let wants = self.wants(self.me.origin, &self.different(other));
-            let new = self.take_answers(now, clock, other, &wants);
+            let new = self.apply_answers(now, clock, other, &wants);
             idle = if new { 0 } else { idle + 1 };
             if wants.is_empty() || idle >= IDLE_ROUNDS {
                 break;
@@ -166,8 +175,8 @@ impl LwwMap {
         different.flat_map(|b| other.summaries(b)).collect()
     }
 
-    /// Whether the answers bring anything.
-    fn take_answers(&mut self, now: Now, clock: &mut Clock, other: &Self, wants: &[Want]) -> bool {
+    /// Applies the answers of `other`. Returns true if they contained anything new.
+    fn apply_answers(&mut self, now: Now, clock: &mut Clock, other: &Self, wants: &[Want]) -> bool {
         let mut new = false;
         for delta in wants.iter().flat_map(|want| other.answer(want, BUDGET)) {
             let applied = self.apply(now, clock, self.me.origin, delta);

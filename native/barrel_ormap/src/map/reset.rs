@@ -1,19 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Catching up with somebody who has forgotten removals that we never saw.
+//! Reset: catching up with a peer that has collected removals which this replica never saw.
 //!
-//! Such a peer cannot tell what those removals removed. But it can tell, log by log, what
-//! is still live, and whatever it has applied and does not hold is dead. Only when it
-//! has said so of every log of which we hold anything, do we take the operations whose
-//! removals it has forgotten for applied; until then they are refused, and
-//! [`LwwMap::wants`] asks for the statements.
+//! The peer no longer knows what those removals removed. But it can send the live set of each
+//! log: any entry that it has applied and does not hold is dead. Operations with collected
+//! removals are refused until the peer has *confirmed*, by its live set, every log of which this
+//! replica holds values. [`LwwMap::wants`] requests those live sets.
 //!
-//! A removal is collected when it has been known for the [horizon](super::Config::horizon).
-//! So a statement that is not half as old as that was made by somebody who had it; older ones
-//! are asked for again. What the peer forgets earlier, or on the word of others, changes its
-//! [epoch](super::Collected::epoch), and its statements do not count any more. An old entry
-//! that meanwhile comes from somebody else has to be confirmed as well. And who has caught
-//! up in part only, tells others so: it has the operations, but not yet all that they removed.
+//! A confirmation stops counting in three cases:
+//!
+//! - It is older than half the [horizon](super::Config::horizon). A newer one was made by a peer
+//!   that already had every removal that it has collected since.
+//! - The peer's [epoch](super::Collected::epoch) changes, because it has forgotten a removal early
+//!   or taken over another node's collection.
+//! - An old entry of the log arrives from a different node.
+//!
+//! A replica that has only partly caught up advertises epoch 0: it has applied operations, but
+//! not yet all their removals.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,68 +34,69 @@ use super::log::MAX_RANGES;
 use super::record::RecordId;
 use super::{LwwMap, PER_TURN};
 
-/// Resets under way at most; the oldest makes room. A replica catches up with few peers
-/// at a time.
+/// Maximum number of concurrent resets; the oldest is dropped. A replica catches up with few
+/// peers at a time.
 const MAX_RESETS: usize = 8;
 
-/// Peers of which we have forgotten something on their word, at most. As with resets, a
-/// replica catches up with few peers at a time.
+/// Maximum number of peers in `LwwMap::unsure`. A replica catches up with few peers at a time.
 const MAX_UNSURE: usize = 64;
 
 #[derive(Clone, Debug)]
 struct Reset {
     peer: OriginKey,
-    /// Of the peer; 0 until it has said one.
+    /// The peer's epoch; 0 until it is known.
     epoch: u64,
-    /// No statement is older, by either clock: that of the machine may stand still.
+    /// When the reset started. Both clocks are checked, because the monotonic one may stand still.
     since: Now,
-    /// Logs that the peer has not confirmed, each with how far it has.
-    left: BTreeMap<LogName, u64>,
+    /// Logs that the peer has not fully confirmed, each with the last confirmed operation.
+    pending: BTreeMap<LogName, u64>,
 }
 
-/// The resets under way and those that are finished and still count.
+/// The resets in progress, and finished resets that are still valid.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Resets(Vec<Reset>);
 
 impl Resets {
-    /// What is still to be confirmed by the peer.
-    pub(super) fn left(&self, peer: OriginKey) -> impl Iterator<Item = (LogName, u64)> + '_ {
+    /// Iterates over the logs that the peer has yet to confirm.
+    pub(super) fn unconfirmed(&self, peer: OriginKey) -> impl Iterator<Item = (LogName, u64)> + '_ {
         let reset = self.0.iter().find(|reset| reset.peer == peer);
-        let left = reset.map(|reset| reset.left.iter());
-        left.into_iter()
+        let pending = reset.map(|reset| reset.pending.iter());
+        pending
+            .into_iter()
             .flatten()
             .map(|(log, above)| (*log, *above))
     }
 
-    /// Whether anything here may be dead without our knowing.
-    pub(super) fn in_doubt(&self) -> bool {
-        self.0.iter().any(|reset| !reset.left.is_empty())
+    /// Returns true if a reset is in progress, so that some entries may be dead.
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.0.iter().any(|reset| !reset.pending.is_empty())
     }
 
-    /// Something old was applied that came from that peer, or from anybody.
-    pub(super) fn came_from(&mut self, peer: Option<OriginKey>, log: LogName) {
+    /// Makes every peer except `peer` confirm `log` again, because an old entry of it was applied.
+    pub(super) fn require_confirmation(&mut self, peer: Option<OriginKey>, log: LogName) {
         for reset in self.0.iter_mut().filter(|reset| Some(reset.peer) != peer) {
-            reset.left.insert(log, 0);
+            reset.pending.insert(log, 0);
         }
     }
 
-    /// The peer speaks of this epoch; what it said in another does not count any more.
-    pub(super) fn in_epoch(&mut self, peer: OriginKey, epoch: u64) {
-        if let Some(reset) = self.of(peer).filter(|reset| reset.epoch == 0) {
+    /// Records the peer's epoch. Discards its reset if that was for a different epoch.
+    pub(super) fn set_epoch(&mut self, peer: OriginKey, epoch: u64) {
+        if let Some(reset) = self.get_mut(peer).filter(|reset| reset.epoch == 0) {
             reset.epoch = epoch;
         }
         self.0
             .retain(|reset| reset.peer != peer || reset.epoch == epoch);
     }
 
-    fn of(&mut self, peer: OriginKey) -> Option<&mut Reset> {
+    fn get_mut(&mut self, peer: OriginKey) -> Option<&mut Reset> {
         self.0.iter_mut().find(|reset| reset.peer == peer)
     }
 }
 
 impl LwwMap {
-    /// Whether the operations may be taken for applied, as far as collected removals go.
-    pub(super) fn demand_reset(
+    /// Checks that no collected removal prevents applying the delta. Starts a reset if one is
+    /// needed.
+    pub(super) fn check_reset(
         &mut self,
         from: Option<OriginKey>,
         name: LogName,
@@ -114,12 +118,12 @@ impl LwwMap {
         let Some(from) = from.filter(|_| delta.collected.epoch > 0) else {
             return Err(Refused::Unconfirmed);
         };
-        let begins = self.resets.of(from).is_none();
+        let begins = self.resets.get_mut(from).is_none();
         if begins {
             self.begin_reset(from, delta.collected.epoch);
         }
-        match self.resets.of(from) {
-            Some(reset) if reset.left.is_empty() => Ok(()),
+        match self.resets.get_mut(from) {
+            Some(reset) if reset.pending.is_empty() => Ok(()),
             _ if begins => Err(Refused::NeedsReset),
             _ => Err(Refused::Unconfirmed),
         }
@@ -127,19 +131,19 @@ impl LwwMap {
 
     fn to_confirm(&self) -> BTreeMap<LogName, u64> {
         let logs = self.logs.values().filter(|log| log.has_values());
-        let mut left: BTreeMap<_, _> = logs.map(|log| (*log.name, 0)).collect();
-        // The peer may know the value under its first dot only.
-        left.extend(self.moved.keys().map(|(birth, ..)| (*birth, 0)));
-        left
+        let mut pending: BTreeMap<_, _> = logs.map(|log| (*log.name, 0)).collect();
+        // The peer may know a moved value only by its birth.
+        pending.extend(self.moved.keys().map(|(birth, ..)| (*birth, 0)));
+        pending
     }
 
-    /// Half of the time for which a removal is remembered, in our time: the rest is for what
-    /// was on its way.
+    /// Returns how long a confirmation is valid. The other half of the horizon is a margin for
+    /// messages in flight.
     fn trusted_for(&self) -> Duration {
         self.config.horizon / 2
     }
 
-    /// Resets of which the first statement is too old begin again, if they are not finished.
+    /// Restarts unfinished resets that are too old, and discards finished ones.
     pub(super) fn renew_resets(&mut self) {
         let (now, trusted) = (self.now, self.trusted_for());
         let passed = |since: &Now| {
@@ -152,22 +156,22 @@ impl LwwMap {
         }
         self.resets
             .0
-            .retain(|reset| !is_old(reset) || !reset.left.is_empty());
-        let left = self.to_confirm();
+            .retain(|reset| !is_old(reset) || !reset.pending.is_empty());
+        let pending = self.to_confirm();
         for reset in self.resets.0.iter_mut().filter(|reset| is_old(reset)) {
-            (reset.since, reset.left) = (now, left.clone());
+            (reset.since, reset.pending) = (now, pending.clone());
         }
     }
 
-    /// Whether somebody may have collected the removal of this value: it was written before.
+    /// Returns true if the entry is old enough that a peer may have collected its removal.
     pub(super) fn may_be_dead(&self, entry: &Entry) -> bool {
         let trusted = u64::try_from(self.trusted_for().as_millis()).unwrap_or(u64::MAX);
         entry.hlc.wall_time().saturating_add(trusted) <= self.now.wall_ms
     }
 
     fn begin_reset(&mut self, peer: OriginKey, epoch: u64) {
-        let left = self.to_confirm();
-        if !left.is_empty() {
+        let pending = self.to_confirm();
+        if !pending.is_empty() {
             self.stats.resets += 1;
         }
         if self.resets.0.len() >= MAX_RESETS {
@@ -178,23 +182,23 @@ impl LwwMap {
             peer,
             epoch,
             since,
-            left,
+            pending,
         });
     }
 
-    /// The peer has said what is live in a log: the rest of what it has applied is dead.
-    pub(super) fn on_statement(
+    /// Applies a peer's live set: drops the entries that the peer has applied and does not hold.
+    pub(super) fn apply_live_set(
         &mut self,
         from: OriginKey,
         name: LogName,
-        statement: &MapDelta,
+        delta: &MapDelta,
         set: &LiveSet,
     ) -> Applied {
-        let dead = self.dead_by(name, statement, set);
+        let dead = self.dead_by(name, delta, set);
         for entry in &dead {
             if entry.is_removal() {
                 self.forget(entry);
-                self.be_unsure(from);
+                self.mark_unsure(from);
             } else {
                 self.drop_live(entry);
             }
@@ -203,7 +207,7 @@ impl LwwMap {
         if !dead.is_empty() {
             self.raise_epoch();
         }
-        self.bury(name, statement, set);
+        self.mark_dead(name, delta, set);
         let confirmed = self.confirm(from, name, set);
         Applied {
             new: confirmed || !dead.is_empty(),
@@ -211,10 +215,10 @@ impl LwwMap {
         }
     }
 
-    /// The entries that the statement declares dead: those of the log, and those that were
-    /// born in it and have moved.
-    fn dead_by(&self, name: LogName, statement: &MapDelta, set: &LiveSet) -> Vec<Arc<Entry>> {
-        let dead = |seq: u64| statement.declares_dead(set, seq);
+    /// Returns the entries that the live set declares dead, including values that have moved from
+    /// this log.
+    fn dead_by(&self, name: LogName, delta: &MapDelta, set: &LiveSet) -> Vec<Arc<Entry>> {
+        let dead = |seq: u64| delta.declares_dead(set, seq);
         let log = self.logs.get(&name).map(|log| &log.live);
         let span = set.above + 1..set.until.max(set.above) + 1;
         let live = log.into_iter().flat_map(|live| live.range(span.clone()));
@@ -226,34 +230,34 @@ impl LwwMap {
         let moved = moved
             .filter(|((_, seq, ..), _)| dead(*seq))
             .map(|(_, entry)| entry);
-        let all = here.chain(moved).filter(|entry| !self.is_overtaken(entry));
+        let all = here
+            .chain(moved)
+            .filter(|entry| !self.is_superseded_by_parked(entry));
         all.cloned().collect()
     }
 
-    /// Whether the entry is only shown until the time of a parked one comes. Elsewhere
-    /// that time may have come.
-    fn is_overtaken(&self, entry: &Entry) -> bool {
+    /// Returns true if a parked entry will replace this one. At the peer it may already have.
+    fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
         let mut parked = self.parked.values();
         parked.any(|other| other.key() == entry.key() && other.beats(entry))
     }
 
-    /// Keeps in mind which operations are dead that we have not applied, so that a late
-    /// piece of the log does not bring them back.
-    fn bury(&mut self, name: LogName, statement: &MapDelta, set: &LiveSet) {
+    /// Marks dead operations that are not applied yet, so that a late chunk cannot revive them.
+    fn mark_dead(&mut self, name: LogName, delta: &MapDelta, set: &LiveSet) {
         let Some(log) = self.logs.get_mut(&name) else {
             return;
         };
-        let mut spared = RangeSet::new();
-        statement
+        let mut unknown = RangeSet::new();
+        delta
             .unknown
             .iter()
-            .for_each(|(first, last)| spared.insert(*first, *last));
+            .for_each(|(first, last)| unknown.insert(*first, *last));
         for (first, last) in log.applied.missing(set.above, set.until) {
-            for (mut first, last) in spared.missing(first, last) {
+            for (mut first, last) in unknown.missing(first, last) {
                 let from = set.live.partition_point(|seq| *seq < first);
                 let live = set.live[from..].iter().take_while(|seq| **seq <= last);
                 for &end in live.chain([&(last + 1)]) {
-                    // What does not fit is found by the audit.
+                    // The audit catches the effects of a range that does not fit.
                     if first < end && log.dead.len_with(first, end - 1) <= MAX_RANGES {
                         log.dead.insert(first, end - 1);
                     }
@@ -261,16 +265,16 @@ impl LwwMap {
                 }
             }
         }
-        self.note(RecordId::Log(name));
+        self.mark_unsaved(RecordId::Log(name));
     }
 
-    /// Whether that is a step on the way.
+    /// Records that the peer has confirmed a part of a log. Returns true if that is progress.
     fn confirm(&mut self, from: OriginKey, name: LogName, set: &LiveSet) -> bool {
-        let Some(reset) = self.resets.of(from) else {
+        let Some(reset) = self.resets.get_mut(from) else {
             return false;
         };
         let Some(above) = reset
-            .left
+            .pending
             .get_mut(&name)
             .filter(|above| **above >= set.above)
         else {
@@ -279,42 +283,42 @@ impl LwwMap {
         if set.until < set.complete {
             return std::mem::replace(above, set.until) < set.until;
         }
-        reset.left.remove(&name);
+        reset.pending.remove(&name);
         true
     }
 
-    /// The log can no longer tell what this operation removed.
+    /// Records that the log no longer knows what the operation `seq` removed.
     pub(super) fn raise_collected(&mut self, name: LogName, seq: u64) {
         if let Some(log) = self.logs.get_mut(&name) {
             log.collected = log.collected.max(seq);
-            self.note(RecordId::Log(name));
+            self.mark_unsaved(RecordId::Log(name));
         }
     }
 
-    /// This replica has forgotten something: whoever relies on what it said, asks again.
-    /// The wall clock makes it differ from that of a replica that was set back.
+    /// Changes the epoch, which invalidates this replica's confirmations at its peers. Using the wall
+    /// clock keeps epochs distinct if the replica is restored from older records.
     pub(super) fn raise_epoch(&mut self) {
         self.epoch = self.now.wall_ms.max(self.epoch.saturating_add(1));
-        self.note(RecordId::Map);
+        self.mark_unsaved(RecordId::Map);
     }
 
-    /// Something was forgotten on the word of a peer. Until we have applied all that the
-    /// peer has, we do not know what it is dead of, and nobody may take our word for it.
-    pub(super) fn be_unsure(&mut self, peer: OriginKey) {
+    /// Records that this replica has taken over collected removals from `peer`. Until it has caught
+    /// up with that peer, its own live sets are unreliable and it advertises epoch 0.
+    pub(super) fn mark_unsure(&mut self, peer: OriginKey) {
         if self.unsure.len() >= MAX_UNSURE {
             self.unsure.pop_first();
         }
         self.unsure.insert(peer, self.now.mono);
     }
 
-    /// We have applied all that the peer has. If it has confirmed all that we hold, we
-    /// know what it knows.
-    pub(super) fn has_caught_up(&mut self, peer: OriginKey) {
+    /// Called when this replica has applied all operations of the peer. Clears the unsure mark if
+    /// the peer has also confirmed all logs.
+    pub(super) fn handle_caught_up(&mut self, peer: OriginKey) {
         if !self.unsure.contains_key(&peer) {
             return;
         }
-        match self.resets.of(peer) {
-            Some(reset) if reset.left.is_empty() => {
+        match self.resets.get_mut(peer) {
+            Some(reset) if reset.pending.is_empty() => {
                 self.unsure.remove(&peer);
             }
             Some(_) => {}
@@ -322,14 +326,14 @@ impl LwwMap {
         }
     }
 
-    /// Peers that we did not catch up with are not waited for longer than the horizon.
-    pub(super) fn be_sure_again(&mut self) {
+    /// Clears unsure marks that are older than the horizon.
+    pub(super) fn expire_unsure(&mut self) {
         let (now, horizon) = (self.now.mono, self.config.horizon);
         self.unsure
             .retain(|_, since| since.saturating_add(horizon) > now);
     }
 
-    pub(super) fn told_epoch(&self) -> u64 {
+    pub(super) fn advertised_epoch(&self) -> u64 {
         if self.unsure.is_empty() {
             self.epoch
         } else {
@@ -337,8 +341,8 @@ impl LwwMap {
         }
     }
 
-    /// What is still to be confirmed by the peer, as far as one answer reaches.
+    /// Returns up to `PER_TURN` logs that the peer has yet to confirm.
     pub(super) fn unconfirmed(&self, peer: OriginKey) -> Vec<(LogName, u64)> {
-        self.resets.left(peer).take(PER_TURN).collect()
+        self.resets.unconfirmed(peer).take(PER_TURN).collect()
     }
 }

@@ -39,7 +39,7 @@ impl LwwMap {
     /// Returns whether that has closed the log.
     fn evict_log(&mut self, name: LogName) -> bool {
         // During a reset a value may be dead, and a copy would revive it.
-        if !self.resets.in_doubt() {
+        if !self.resets.is_in_progress() {
             let live = self.logs.get(&name).into_iter();
             let live = live.flat_map(|log| log.live.values());
             let batch: Vec<_> = live.take(MAX_BATCH as usize).cloned().collect();

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Comparing two replicas, and answering what one lacks.
+//! Sync between two replicas of a map.
 //!
-//! A round begins with the roots, as in [`digest`](crate::digest). When a replica has
-//! forgotten a log of which all was replaced, the others do so when they hear of it.
+//! A sync starts with the roots, as in [`digest`](crate::digest). When a replica has closed a log
+//! without live entries, its peers close the log too when they see that in its summaries.
 //!
-//! The audit of a log depends on more than the log, because operations of others replace
-//! its values. So it is compared only with a peer that has applied exactly the same, in
-//! all logs ([`LwwMap::repairs`]). If it differs then, one of the two lacks something: a
-//! node may have passed on that a value was replaced, and died before it passed on by
-//! what. The one who lacks it takes it from the other.
+//! The audit hash of a log also depends on other logs, whose operations replace its values. So it
+//! is compared only with a peer that has applied exactly the same operations in all logs
+//! ([`LwwMap::repairs`]). A difference then means that one replica has lost a value. For example,
+//! a node may have sent a log without a replaced value, and died before sending the replacement.
+//! The replica that lacks the value copies it from the other.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -22,29 +22,29 @@ use super::LwwMap;
 use super::entry::LogName;
 use super::log::{Log, has_more};
 
-/// In a summary, the base of all lives of a writer up to this one that are not listed:
-/// they are finished, nothing of them is live.
+/// A summary with this base means: the writer's logs up to this incarnation are closed, except
+/// for those that have a summary of their own.
 const CLOSED: u64 = u64::MAX;
 
 impl LwwMap {
-    /// The sum over all summaries. Replicas that have applied the same and hold the same
-    /// have the same.
+    /// Returns the sum over all summaries. It is equal on replicas with the same operations and
+    /// values.
     pub fn root(&self) -> u128 {
         self.digest.root()
     }
 
-    /// The same by the first byte of the writer.
+    /// Returns the sums by the first byte of the writer.
     pub fn buckets(&self) -> &[u64; 256] {
         self.digest.buckets()
     }
 
-    /// What this replica has of the writers of a bucket.
+    /// Returns the summaries of the logs in a bucket, including closed logs.
     pub fn summaries(&self, bucket: u8) -> Vec<Summary> {
-        let logs = self.logs.range(span(bucket));
+        let logs = self.logs.range(log_range(bucket));
         let logs = logs.map(|(_, log)| log.summary(&self.config.audit_key));
         let closed = self
             .floors
-            .range(bounds(bucket))
+            .range(writer_range(bucket))
             .map(|(origin, inc)| Summary {
                 origin: *origin,
                 inc: *inc,
@@ -56,13 +56,13 @@ impl LwwMap {
         logs.chain(closed).collect()
     }
 
-    /// What this replica lacks, given summaries of a peer, and what it has to ask that peer
-    /// for a reset. Whole buckets have to be given together.
+    /// Returns requests for what this replica lacks, and for the live sets that a reset with this
+    /// peer needs. `summaries` must consist of whole buckets.
     pub fn wants(&mut self, from: OriginKey, summaries: &[Summary]) -> Vec<Want> {
         self.renew_resets();
         let unconfirmed = self.unconfirmed(from).into_iter();
         let mut wants: Vec<Want> = unconfirmed
-            .map(|(name, above)| Self::question(name, above))
+            .map(|(name, above)| Self::live_set_request(name, above))
             .collect();
         for theirs in summaries {
             let name = LogName {
@@ -82,20 +82,22 @@ impl LwwMap {
                 let finished: Vec<_> = older.filter(|log| !listed(log)).collect();
                 for log in finished {
                     if !self.close_if_empty(log) {
-                        wants.push(Self::question(log, 0));
+                        wants.push(Self::live_set_request(log, 0));
                     }
                 }
             } else if !self.is_closed(name) {
                 wants.extend(self.want(name, theirs));
             }
         }
-        self.finish();
+        self.finish_update();
         wants
     }
 
-    /// The end of a round that found nothing to want: what this replica has lost, given a
-    /// peer's buckets and the summaries of *all* that are different (none if the roots are
-    /// equal). Nothing unless both have applied the same.
+    /// Ends a sync that produced no wants. Returns requests for values that this replica may have
+    /// lost, provided that both replicas have applied the same operations.
+    ///
+    /// `summaries` must cover *all* of the peer's `buckets` that differ. It is empty if the roots
+    /// are equal.
     pub fn repairs(
         &mut self,
         from: OriginKey,
@@ -117,7 +119,7 @@ impl LwwMap {
         {
             return Vec::new();
         }
-        self.has_caught_up(from);
+        self.handle_caught_up(from);
         let repairs = self.audit(buckets, summaries, open);
         self.close_surplus_logs(buckets);
         repairs
@@ -143,7 +145,7 @@ impl LwwMap {
         }
         let listed: BTreeSet<_> = summaries.iter().map(|s| (s.origin, s.inc)).collect();
         let buckets = self.digest.different(buckets);
-        let ours = buckets.flat_map(|bucket| self.logs.range(span(bucket)));
+        let ours = buckets.flat_map(|bucket| self.logs.range(log_range(bucket)));
         let mut unlisted = ours.filter(|(name, _)| !listed.contains(&(name.origin, name.inc)));
         if unlisted.next().is_some() {
             return Vec::new();
@@ -151,7 +153,7 @@ impl LwwMap {
         self.stats.audit_mismatches += different.len() as u64;
         let repair = |name: LogName| {
             let applied = &self.logs.get(&name)?.applied;
-            // What is applied is not lacking: nothing follows what is repaired.
+            // List the applied operations, so that the answer contains only the repair.
             Some(Want {
                 have: applied.cloud.iter().collect(),
                 repair: Some(self.repaired.get(&name).copied().unwrap_or(0)),
@@ -161,8 +163,8 @@ impl LwwMap {
         different.into_iter().filter_map(repair).collect()
     }
 
-    /// Asks what is live above an operation, and for no operations.
-    fn question(name: LogName, above: u64) -> Want {
+    /// Builds a request for the live set above an operation, without any entries.
+    fn live_set_request(name: LogName, above: u64) -> Want {
         let sweep = Sweep {
             upto: above,
             as_of: 0,
@@ -195,22 +197,22 @@ impl LwwMap {
             let bucket = name.origin.bucket();
             before
                 .into_iter()
-                .for_each(|hash| self.digest.take(bucket, hash));
+                .for_each(|hash| self.digest.remove(bucket, hash));
             self.digest.add(bucket, hash);
         }
     }
 }
 
-/// The writers of a bucket.
-fn bounds(bucket: u8) -> RangeInclusive<OriginKey> {
+/// Returns the range of the writers in a bucket.
+fn writer_range(bucket: u8) -> RangeInclusive<OriginKey> {
     let (mut first, mut last) = ([0; 16], [u8::MAX; 16]);
     (first[0], last[0]) = (bucket, bucket);
     OriginKey(first)..=OriginKey(last)
 }
 
-/// Their logs.
-fn span(bucket: u8) -> RangeInclusive<LogName> {
-    let (first, last) = bounds(bucket).into_inner();
+/// Returns the range of the log names in a bucket.
+fn log_range(bucket: u8) -> RangeInclusive<LogName> {
+    let (first, last) = writer_range(bucket).into_inner();
     let first = LogName {
         origin: first,
         inc: 0,

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What this node shows of the map, and what has changed in that.
+//! The entries that are visible on this node, and their changes.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -12,10 +12,10 @@ use crate::pair::Pair;
 use super::LwwMap;
 use super::entry::{Entry, FIRST, LogName};
 
-/// Whether a value of another node may be shown here, given its key.
+/// Returns true if a value of another node may be shown here.
 pub type Validator = fn(key: &[u8], value: &[u8]) -> bool;
 
-/// Something that readers see has changed.
+/// A change of the visible entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// The key has this value now.
@@ -27,7 +27,7 @@ pub enum Change {
     },
 }
 
-/// A pair that stands for its key.
+/// A pair that is ordered by its key only.
 #[derive(Clone, Debug)]
 struct Key(Pair);
 
@@ -57,7 +57,7 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
-/// What concerns this node only.
+/// Local state that is not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     pub(super) validator: Option<Validator>,
@@ -65,14 +65,13 @@ pub(super) struct View {
     hidden: BTreeSet<OriginKey>,
     /// Live entries that the validator refused.
     rejected: BTreeSet<(LogName, u64)>,
-    /// Keys that may have changed, with what the readers were told last. A key is in it
-    /// once, so it does not grow beyond the keys; whoever drives the map drains it after
-    /// each verb.
+    /// Keys that may have changed, each with the value last reported to readers. It holds each key
+    /// once, and the caller drains it after each update.
     changed: BTreeMap<Key, Option<Pair>>,
 }
 
 impl View {
-    /// The entry is not live any more.
+    /// Clears the rejection of an entry that is no longer live.
     pub(super) fn forget(&mut self, log: LogName, seq: u64) {
         self.rejected.remove(&(log, seq));
     }
@@ -83,13 +82,13 @@ impl View {
 }
 
 impl LwwMap {
-    /// The next change, each key once, by key. A key whose value was replaced by an equal
-    /// one has not changed.
+    /// Returns the next change, in key order and once per key. Replacing a value by an equal one is
+    /// not a change.
     #[must_use]
     pub fn poll_change(&mut self) -> Option<Change> {
-        while let Some((key, told)) = self.view.changed.pop_first() {
+        while let Some((key, reported)) = self.view.changed.pop_first() {
             let shown = self.shown(key.0.key());
-            if shown == told {
+            if shown == reported {
                 continue;
             }
             return Some(match shown {
@@ -102,42 +101,42 @@ impl LwwMap {
         None
     }
 
-    /// The writer is not reachable: with `prune_on_peer_down`, its values are not shown.
+    /// Marks a writer as unreachable. With `prune_on_peer_down`, its values are hidden.
     pub fn hide(&mut self, origin: OriginKey) {
-        // As many writers as there may be logs.
+        // The set is bounded by the maximum number of logs.
         let room = self.view.hidden.len() < self.config.max_logs;
         if room && !self.view.hidden.contains(&origin) {
-            self.remember_all_of(origin);
+            self.track_changes_of_writer(origin);
             self.view.hidden.insert(origin);
         }
-        self.finish();
+        self.finish_update();
     }
 
-    /// The writer is reachable again, or was never gone.
+    /// Marks a writer as reachable, and cancels its departure.
     pub fn show(&mut self, origin: OriginKey) {
         self.departed.remove(&origin);
         if self.view.hidden.contains(&origin) {
-            self.remember_all_of(origin);
+            self.track_changes_of_writer(origin);
             self.view.hidden.remove(&origin);
         }
-        self.finish();
+        self.finish_update();
     }
 
-    /// For a validator that cannot be asked at once: this value of another node is not to
-    /// be shown here. Nothing happens if the key has another value by now.
+    /// Hides this value of another node, for a validator that runs asynchronously. Does nothing if
+    /// the key has a different value by now.
     pub fn reject(&mut self, key: &[u8], value: &[u8]) {
         let Some(entry) = self.current.get(key).map(|entry| &entry.0) else {
             return;
         };
         if entry.pair.value() == value && entry.writer() != self.me.origin {
             let dot = (*entry.log, entry.seq);
-            self.remember(key);
+            self.track_change(key);
             self.view.rejected.insert(dot);
         }
-        self.finish();
+        self.finish_update();
     }
 
-    /// Whether readers see this entry, if it is the value of its key.
+    /// Returns true if the entry is visible when it is the current entry of its key.
     pub(super) fn shows(&self, entry: &Entry) -> bool {
         let view = &self.view;
         let hidden = self.config.prune_on_peer_down && view.hidden.contains(&entry.writer());
@@ -145,8 +144,8 @@ impl LwwMap {
         !(entry.is_removal() || hidden || rejected)
     }
 
-    /// Keeps in mind what is shown for the key, before that may change.
-    pub(super) fn remember(&mut self, key: &[u8]) {
+    /// Saves the visible value of a key before an update, so that `poll_change` can compare.
+    pub(super) fn track_change(&mut self, key: &[u8]) {
         if self.view.changed.contains_key(key) {
             return;
         }
@@ -158,8 +157,8 @@ impl LwwMap {
         self.view.changed.insert(Key(pair), shown);
     }
 
-    /// Asks the validator about an entry that has become live.
-    pub(super) fn judge(&mut self, entry: &Entry) {
+    /// Runs the validator on an entry that has become live.
+    pub(super) fn run_validator(&mut self, entry: &Entry) {
         let Some(validator) = self.view.validator else {
             return;
         };
@@ -174,7 +173,7 @@ impl LwwMap {
         self.shows(entry).then(|| entry.pair.clone())
     }
 
-    fn remember_all_of(&mut self, writer: OriginKey) {
+    fn track_changes_of_writer(&mut self, writer: OriginKey) {
         if !self.config.prune_on_peer_down {
             return;
         }
@@ -188,6 +187,6 @@ impl LwwMap {
         let moved = moved.take_while(|((birth, ..), _)| birth.origin == writer);
         let theirs = here.chain(moved.map(|(_, entry)| entry));
         let pairs: Vec<Pair> = theirs.map(|entry| entry.pair.clone()).collect();
-        pairs.iter().for_each(|pair| self.remember(pair.key()));
+        pairs.iter().for_each(|pair| self.track_change(pair.key()));
     }
 }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! How facts about a log are taken in.
+//! Merges a delta into a log.
 
-use super::{ENTRY_OVERHEAD, Effect, Slot, hash_of};
+use super::{ENTRY_OVERHEAD, Effect, Slot, cloud_hash_of};
 use crate::audit::AuditKey;
 use crate::delta::{Add, Delta, LiveSet, Removal, Removes};
 use crate::digest::Sweep;
@@ -12,14 +12,14 @@ use crate::ranges::Coverage;
 use crate::registry::Mutant;
 use crate::registry::{Budget, Limits, Refused};
 
-/// What a merge has to know beside the delta.
-pub(crate) struct Terms<'a> {
+/// The parameters of a merge other than the delta.
+pub(crate) struct MergeContext<'a> {
     pub(crate) limits: &'a Limits,
     pub(crate) audit: &'a AuditKey,
-    /// Entries and bytes that all logs together may still grow by.
+    /// Entries and bytes by which all logs together may still grow.
     pub(crate) room: (usize, usize),
     /// The delta comes from the origin itself.
-    pub(crate) first_hand: bool,
+    pub(crate) from_origin: bool,
     #[cfg(feature = "mutants")]
     pub(crate) mutant: Option<Mutant>,
 }
@@ -27,24 +27,24 @@ pub(crate) struct Terms<'a> {
 impl Slot {
     /// Applies a delta of this log and this incarnation.
     ///
-    /// The order matters: removals come before coverage, and mark as dead what is not
-    /// applied yet. To take it for applied instead would lose what *that* operation has
-    /// removed.
+    /// The order matters. Removals come before coverage, and a removed entry whose operation is not
+    /// applied yet is only marked dead. Marking it applied would lose the removals that *its*
+    /// operation made.
     ///
     /// # Errors
-    /// Nothing is claimed then. If a budget for entries is what failed, the removals are
-    /// applied: they are true all the same, and make room. The effect tells.
+    /// No operation is marked applied. If an entry budget was exceeded, the removals are still
+    /// applied, because they are valid and free space. The returned effect lists them.
     pub(crate) fn merge(
         &mut self,
         delta: &Delta,
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
     ) -> (Effect, Result<(), Refused>) {
         let gaps = !self.cloud().is_empty();
         let mut effect = Effect {
             gaps,
             ..Effect::default()
         };
-        let result = self.try_merge(delta, terms, &mut effect);
+        let result = self.try_merge(delta, context, &mut effect);
         effect.gaps |= !self.cloud().is_empty();
         self.compact();
         (effect, result)
@@ -53,48 +53,48 @@ impl Slot {
     fn try_merge(
         &mut self,
         delta: &Delta,
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
         effect: &mut Effect,
     ) -> Result<(), Refused> {
-        let claims = self.claims(delta);
-        if claims && !self.admits(delta.from, delta.to, terms.limits.max_cloud) {
+        let claims = self.is_claim_valid(delta);
+        if claims && !self.admits(delta.from, delta.to, context.limits.max_cloud) {
             return Err(Refused::TooManyHoles);
         }
-        // What is taken for applied may cut a range of dead ones in two.
+        // Marking operations as applied may split a dead range in two.
         let cuts = claims && self.dead().contains_all(delta.from, delta.to + 1);
-        self.admit_dead(usize::from(cuts), terms)?;
+        self.admit_dead(usize::from(cuts), context)?;
         match &delta.removes {
-            Removes::List(list) => self.apply_list(delta, list, terms, effect)?,
-            Removes::LiveSet(set) if set.whole => self.apply_whole(delta, set, terms, effect)?,
+            Removes::List(list) => self.apply_list(delta, list, context, effect)?,
+            Removes::LiveSet(set) if set.whole => self.apply_repair(delta, set, context, effect)?,
             Removes::LiveSet(set) => {
                 let claimed = if claims {
                     (delta.from, delta.to)
                 } else {
                     (0, 0)
                 };
-                self.apply_statement(delta, set, claimed, terms, effect)?;
+                self.apply_live_set(delta, set, claimed, context, effect)?;
             }
         }
         if claims && !self.contains_all(delta.from, delta.to) {
-            self.apply_adds(delta, terms, effect)?;
-            self.cover(delta, terms);
-            effect.news = true;
+            self.apply_adds(delta, context, effect)?;
+            self.cover(delta, context);
+            effect.has_new_operations = true;
         }
         self.note_progress(delta);
         Ok(())
     }
 
-    /// Whether the delta's claim counts here: it says all that is needed, or the rest was
-    /// heard before.
-    fn claims(&self, delta: &Delta) -> bool {
-        let heard = |set: &LiveSet| {
-            let sweep = self.rare().sweep;
+    /// Returns true if the delta's operations may be marked applied. A partial live set allows
+    /// that only if its earlier parts were received.
+    fn is_claim_valid(&self, delta: &Delta) -> bool {
+        let is_continuation = |set: &LiveSet| {
+            let sweep = self.extra().sweep;
             set.above == 0 || (sweep.upto >= set.above && sweep.as_of >= delta.to)
         };
         delta.from < delta.to
             && match &delta.removes {
                 Removes::List(_) => true,
-                Removes::LiveSet(set) => heard(set),
+                Removes::LiveSet(set) => is_continuation(set),
             }
     }
 
@@ -107,7 +107,7 @@ impl Slot {
         &mut self,
         delta: &Delta,
         list: &[Removal],
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
         effect: &mut Effect,
     ) -> Result<(), Refused> {
         let inside = |seq: u64| delta.from < seq && seq <= delta.to;
@@ -116,29 +116,29 @@ impl Slot {
         };
         if delta.from > self.base {
             let is_early = |removal: &&Removal| early(self, removal.seq);
-            self.admit_dead(1 + list.iter().filter(is_early).count(), terms)?;
+            self.admit_dead(1 + list.iter().filter(is_early).count(), context)?;
         }
         for removal in list {
             if self.contains(removal.seq) {
-                self.take(removal.seq, terms.audit, effect);
+                self.remove_entry(removal.seq, context.audit, effect);
             } else if early(self, removal.seq) {
-                self.bury(removal.seq, removal.seq, terms);
+                self.mark_dead(removal.seq, removal.seq, context);
             }
         }
-        // Who made the delta may have known later removals: what it does not add is dead.
+        // The sender may have known later removals: an entry that it does not add is dead.
         if delta.from < self.top() {
             let keep: Vec<u64> = delta.adds.iter().map(|add| add.seq).collect();
-            self.keep_only(delta.from, delta.to, &keep, terms.audit, effect);
+            self.keep_only(delta.from, delta.to, &keep, context.audit, effect);
         }
         Ok(())
     }
 
-    fn apply_statement(
+    fn apply_live_set(
         &mut self,
         delta: &Delta,
         set: &LiveSet,
         claimed: (u64, u64),
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
         effect: &mut Effect,
     ) -> Result<(), Refused> {
         let mut keep: Vec<u64> = set
@@ -149,18 +149,18 @@ impl Slot {
             .collect();
         keep.sort_unstable();
         let holes = without(&self.missing(set.above, set.until), &keep);
-        // What is claimed will be applied, and needs no mark.
+        // Claimed operations will be marked applied, so they need no dead mark.
         let holes = outside(&holes, claimed);
         if !holes.is_empty() {
-            self.admit_dead(1 + holes.len(), terms)?;
+            self.admit_dead(1 + holes.len(), context)?;
         }
-        self.keep_only(set.above, set.until, &keep, terms.audit, effect);
+        self.keep_only(set.above, set.until, &keep, context.audit, effect);
         for (first, last) in holes {
             #[cfg(feature = "mutants")]
-            if terms.mutant == Some(Mutant::ForgetHoles) {
+            if context.mutant == Some(Mutant::ForgetHoles) {
                 break;
             }
-            self.bury(first, last, terms);
+            self.mark_dead(first, last, context);
         }
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Slot {
     fn apply_adds(
         &mut self,
         delta: &Delta,
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
         effect: &mut Effect,
     ) -> Result<(), Refused> {
         let is_new = |slot: &Self, seq: u64| !slot.contains(seq) && !slot.dead().contains(seq);
@@ -177,34 +177,35 @@ impl Slot {
             entries += 1;
             bytes += add.pair.bytes() + ENTRY_OVERHEAD;
         }
-        self.admit_entries(entries, bytes, terms, effect)?;
+        self.admit_entries(entries, bytes, context, effect)?;
         for add in &delta.adds {
             if is_new(self, add.seq) {
                 let entry = Entry {
                     hlc: add.hlc,
                     pair: add.pair.clone(),
                 };
-                self.put(add.seq, entry, terms.audit, effect);
+                self.insert_entry(add.seq, entry, context.audit, effect);
             }
         }
         Ok(())
     }
 
-    /// Makes the entries those that the origin itself says are live. Only the origin knows
-    /// that an applied operation still has one, and it counts only while we know of
-    /// nothing later.
-    fn apply_whole(
+    /// Replaces the entries with those that the origin lists as live.
+    ///
+    /// Only the origin can restore the entry of an applied operation. Its list is ignored if this
+    /// replica knows of a later operation.
+    fn apply_repair(
         &mut self,
         delta: &Delta,
         set: &LiveSet,
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
         effect: &mut Effect,
     ) -> Result<(), Refused> {
-        if !terms.first_hand {
+        if !context.from_origin {
             return Ok(());
         }
         effect.refuted = self.refute(set.complete);
-        if self.heard_of() > set.complete {
+        if self.latest_known() > set.complete {
             return Ok(());
         }
         let same = |slot: &Self, add: &Add| {
@@ -219,42 +220,42 @@ impl Slot {
             .map(|add| add.seq)
             .collect();
         let wrong: Vec<Add> = delta.adds.iter().filter(wrong).cloned().collect();
-        self.keep_only(set.above, set.until, &keep, terms.audit, effect);
+        self.keep_only(set.above, set.until, &keep, context.audit, effect);
         let bytes = wrong
             .iter()
             .map(|add| add.pair.bytes() + ENTRY_OVERHEAD)
             .sum();
-        self.admit_entries(wrong.len(), bytes, terms, effect)?;
+        self.admit_entries(wrong.len(), bytes, context, effect)?;
         for add in wrong {
-            self.put(
+            self.insert_entry(
                 add.seq,
                 Entry {
                     hlc: add.hlc,
                     pair: add.pair,
                 },
-                terms.audit,
+                context.audit,
                 effect,
             );
         }
         Ok(())
     }
 
-    fn admit_dead(&self, more: usize, terms: &Terms<'_>) -> Result<(), Refused> {
-        if more > 0 && self.dead().len() + more > terms.limits.max_dead {
+    fn admit_dead(&self, more: usize, context: &MergeContext<'_>) -> Result<(), Refused> {
+        if more > 0 && self.dead().len() + more > context.limits.max_dead {
             return Err(Refused::TooManyHoles);
         }
         Ok(())
     }
 
-    /// What was just removed makes room, also in the sum over all logs.
+    /// Checks the budgets. Space freed by this merge counts as available, also in the totals.
     fn admit_entries(
         &self,
         entries: usize,
         bytes: usize,
-        terms: &Terms<'_>,
+        context: &MergeContext<'_>,
         effect: &Effect,
     ) -> Result<(), Refused> {
-        let limits = terms.limits;
+        let limits = context.limits;
         let freed: usize = effect
             .removed
             .iter()
@@ -266,23 +267,23 @@ impl Slot {
             Err(Refused::Full(Budget::OriginEntries))
         } else if self.bytes() + bytes > limits.max_origin_bytes {
             Err(Refused::Full(Budget::OriginBytes))
-        } else if entries > terms.room.0 + effect.removed.len() {
+        } else if entries > context.room.0 + effect.removed.len() {
             Err(Refused::Full(Budget::Entries))
-        } else if bytes > terms.room.1 + freed {
+        } else if bytes > context.room.1 + freed {
             Err(Refused::Full(Budget::Bytes))
         } else {
             Ok(())
         }
     }
 
-    /// Takes the claimed operations for applied.
-    fn cover(&mut self, delta: &Delta, terms: &Terms<'_>) {
+    /// Marks the claimed operations as applied.
+    fn cover(&mut self, delta: &Delta, context: &MergeContext<'_>) {
         let (from, to) = (delta.from, delta.to);
         match &delta.removes {
             Removes::List(list) => {
                 for removal in list {
                     if !self.contains(removal.by) {
-                        self.record(*removal, terms.limits.max_log);
+                        self.record_removal(*removal, context.limits.max_log);
                     }
                 }
             }
@@ -290,11 +291,11 @@ impl Slot {
         }
         self.extend(from, to);
         if !self.dead().is_empty() {
-            // A later base covers what was in the cloud as well.
+            // The new base also covers operations that were in the cloud.
             let base = self.base;
-            let rare = self.rare_mut();
-            rare.dead.remove(from + 1, to);
-            rare.dead.remove(0, base);
+            let extra = self.extra_mut();
+            extra.dead.remove(from + 1, to);
+            extra.dead.remove(0, base);
         }
     }
 
@@ -304,34 +305,34 @@ impl Slot {
             return;
         }
         let base = self.base;
-        let rare = self.rare_mut();
+        let extra = self.extra_mut();
         let mut coverage = Coverage {
             base,
-            cloud: std::mem::take(&mut rare.cloud),
+            cloud: std::mem::take(&mut extra.cloud),
         };
-        // Admitted before, so that no limit is needed here.
+        // `admits` has already checked the limit.
         let _ = coverage.extend(from, to, usize::MAX);
-        rare.cloud_hash = hash_of(&coverage.cloud);
-        rare.cloud = coverage.cloud;
+        extra.cloud_hash = cloud_hash_of(&coverage.cloud);
+        extra.cloud = coverage.cloud;
         self.base = coverage.base;
     }
 
-    /// Marks what is not applied as dead.
-    fn bury(&mut self, first: u64, last: u64, terms: &Terms<'_>) {
+    /// Marks operations that are not applied yet as dead.
+    fn mark_dead(&mut self, first: u64, last: u64, context: &MergeContext<'_>) {
         #[cfg(feature = "mutants")]
-        if terms.mutant == Some(Mutant::CoverTheDead) {
+        if context.mutant == Some(Mutant::ApplyDeadOperations) {
             self.extend(first - 1, last);
             return;
         }
-        let _ = terms;
-        self.rare_mut().dead.insert(first, last);
+        let _ = context;
+        self.extra_mut().dead.insert(first, last);
     }
 
-    /// Remembers how far the delta's maker was, and how far it told what is live.
+    /// Records the sender's latest operation, and the progress through its live set.
     fn note_progress(&mut self, delta: &Delta) {
         let base = self.base;
-        if delta.as_of > base && delta.as_of > self.rare().ahead {
-            self.rare_mut().ahead = delta.as_of;
+        if delta.as_of > base && delta.as_of > self.extra().ahead {
+            self.extra_mut().ahead = delta.as_of;
         }
         let Removes::LiveSet(set) = &delta.removes else {
             return;
@@ -339,8 +340,8 @@ impl Slot {
         if set.whole || set.complete <= base {
             return;
         }
-        let now = self.sweep();
-        let next = if now == Sweep::default() {
+        let current = self.sweep();
+        let next = if current == Sweep::default() {
             if set.above > 0 {
                 return;
             }
@@ -348,19 +349,19 @@ impl Slot {
                 upto: set.until,
                 as_of: set.complete,
             }
-        } else if set.above <= now.upto && set.until > now.upto {
+        } else if set.above <= current.upto && set.until > current.upto {
             Sweep {
                 upto: set.until,
-                as_of: now.as_of.min(set.complete),
+                as_of: current.as_of.min(set.complete),
             }
         } else {
             return;
         };
-        self.rare_mut().sweep = next;
+        self.extra_mut().sweep = next;
     }
 }
 
-/// What is in the ranges and not in the ascending list.
+/// Returns `ranges` without the numbers in `list`, which is ascending.
 fn without(ranges: &[(u64, u64)], list: &[u64]) -> Vec<(u64, u64)> {
     let mut left = Vec::new();
     for &(first, last) in ranges {
@@ -379,7 +380,7 @@ fn without(ranges: &[(u64, u64)], list: &[u64]) -> Vec<(u64, u64)> {
     left
 }
 
-/// The parts of the ranges that are not of the operations `(from, to]`.
+/// Returns the parts of `ranges` outside `(from, to]`.
 fn outside(ranges: &[(u64, u64)], (from, to): (u64, u64)) -> Vec<(u64, u64)> {
     let parts = |&(first, last): &(u64, u64)| [(first, last.min(from)), (first.max(to + 1), last)];
     let parts = ranges.iter().flat_map(parts);

@@ -1,31 +1,30 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What others write.
+//! Applies the deltas of other nodes.
 
 use super::{Budget, Config, Gone, Refused, Registry};
 use crate::delta::{Delta, Malformed, Removes};
 use crate::key::OriginKey;
 use crate::origin::{Effect, Slot};
 
-/// What a delta has brought.
+/// The result of applying a delta.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Operations that were not applied before: pass them on.
+    /// The delta had new operations and should be forwarded.
     pub new: bool,
-    /// Operations before these are missing, or later ones were heard of. If they do not
-    /// come by themselves soon, ask for them.
+    /// Operations of this log are known to be missing. Request them if they do not arrive soon.
     pub gap: bool,
 }
 
 impl Registry {
-    /// Takes in what `peer` has sent or passed on, in any order and as often as it comes.
+    /// Applies a delta that `peer` has sent or forwarded. Deltas may arrive in any order and more
+    /// than once.
     ///
-    /// The incarnation is believed: who calls this lets in only what a signed record of
-    /// the origin confirms.
+    /// The incarnation is trusted. The caller must check it against a signed record of the origin.
     ///
     /// # Errors
-    /// See [`Refused`]. Only where a budget for entries is used up, something may have
-    /// changed: removals that came along are applied.
+    /// See [`Refused`]. If an entry budget is used up, the delta's removals are still applied.
+    /// Otherwise nothing has changed.
     pub fn apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, Refused> {
         let result = self.try_apply(peer, delta);
         match result {
@@ -56,7 +55,7 @@ impl Registry {
             Some(inc) if delta.inc < inc => Err(Refused::Old),
             Some(inc) if delta.inc == inc => self.apply_known(peer, delta),
             #[cfg(feature = "mutants")]
-            Some(_) if self.config.mutant == Some(super::Mutant::KeepOldLife) => {
+            Some(_) if self.config.mutant == Some(super::Mutant::KeepOldIncarnation) => {
                 self.change_slot(origin, |slot, _| slot.inc = delta.inc);
                 self.apply_known(peer, delta)
             }
@@ -64,9 +63,9 @@ impl Registry {
         }
     }
 
-    /// Our own words come back, or those of somebody with our name.
+    /// Handles a delta with this node's key: an echo, or a clash.
     fn apply_own(&mut self, delta: &Delta) -> Result<Applied, Refused> {
-        if self.is_clash(delta.inc, delta.to) {
+        if self.detect_clash(delta.inc, delta.to) {
             Err(Refused::Clash(delta.inc))
         } else if delta.inc < self.incarnation() {
             Err(Refused::Old)
@@ -79,19 +78,19 @@ impl Registry {
         let origin = delta.origin;
         let room = self.room();
         let merge = |slot: &mut Slot, config: &Config| {
-            slot.merge(delta, &config.terms(room, peer == origin))
+            slot.merge(delta, &config.merge_context(room, peer == origin))
         };
         let (effect, result) = self.change_slot(origin, merge);
         let applied = self.applied(origin, &effect);
         let refuted = effect.refuted;
         let differed = !(effect.added.is_empty() && effect.removed.is_empty());
-        self.tell(origin, effect);
+        self.queue_changes(origin, effect);
         result?;
         self.note_repair(peer, delta, refuted, differed);
         Ok(applied)
     }
 
-    /// The first of a new origin, or of a new life: nothing of the old one remains.
+    /// Applies the first delta of a new origin or incarnation, replacing any older log.
     fn apply_new(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, Refused> {
         let origin = delta.origin;
         let old = self.slots.slot(origin);
@@ -102,28 +101,28 @@ impl Registry {
         let freed = old.map_or((0, 0), |slot| (slot.live().len(), slot.bytes()));
         let room = (entries + freed.0, bytes + freed.1);
         let mut slot = Slot::new(origin, delta.inc);
-        let terms = self.config.terms(room, peer == origin);
-        let (effect, result) = slot.merge(delta, &terms);
+        let context = self.config.merge_context(room, peer == origin);
+        let (effect, result) = slot.merge(delta, &context);
         result?;
-        self.doubts.remove(&origin);
-        self.begin_anew(origin);
+        self.repairs.remove(&origin);
+        self.resume_advertising(origin);
         if let Some(old) = self.put_slot(slot) {
-            self.tell_gone(&old, Gone::Reborn);
+            self.queue_log_removal(&old, Gone::Reborn);
         }
         let applied = self.applied(origin, &effect);
-        self.tell(origin, effect);
+        self.queue_changes(origin, effect);
         Ok(applied)
     }
 
     fn applied(&self, origin: OriginKey, effect: &Effect) -> Applied {
         let slot = self.slots.slot(origin);
         Applied {
-            new: effect.news,
-            gap: slot.is_some_and(|slot| slot.heard_of() > slot.base),
+            new: effect.has_new_operations,
+            gap: slot.is_some_and(|slot| slot.latest_known() > slot.base),
         }
     }
 
-    /// What all logs together may still grow by.
+    /// Returns the entries and bytes by which all logs together may still grow.
     fn room(&self) -> (usize, usize) {
         let limits = &self.config.limits;
         let entries = limits.max_entries.saturating_sub(self.counters.entries);
@@ -133,13 +132,13 @@ impl Registry {
         )
     }
 
-    /// Changes a log, and everything that follows from it.
+    /// Calls `change` on a log, and updates the digest and counters.
     pub(super) fn change_slot<T>(
         &mut self,
         origin: OriginKey,
         change: impl FnOnce(&mut Slot, &Config) -> T,
     ) -> T {
-        let speaks = self.speaks_of(origin);
+        let is_advertised = self.is_advertised(origin);
         let Self {
             slots,
             config,
@@ -148,7 +147,7 @@ impl Registry {
             ..
         } = self;
         let Some(slot) = slots.slot_mut(origin) else {
-            unreachable!("only logs that are there are changed");
+            unreachable!("only existing logs are changed");
         };
         let sums = |slot: &Slot| {
             (
@@ -160,8 +159,8 @@ impl Registry {
         let (hash, entries, bytes) = sums(slot);
         let result = change(slot, config);
         let (new_hash, new_entries, new_bytes) = sums(slot);
-        if speaks {
-            digest.take(origin.bucket(), hash);
+        if is_advertised {
+            digest.remove(origin.bucket(), hash);
             digest.add(origin.bucket(), new_hash);
         }
         counters.entries = counters.entries + new_entries - entries;
@@ -169,8 +168,8 @@ impl Registry {
         result
     }
 
-    /// A part of a damaged copy is made good. One that seemed only to lag behind was damaged
-    /// if the origin has refuted that, and differed.
+    /// Records the progress of a repair. A copy that only seemed to lag counts as a mismatch if the
+    /// origin denied the later operations and the entries differed.
     fn note_repair(&mut self, peer: OriginKey, delta: &Delta, refuted: bool, differed: bool) {
         let Removes::LiveSet(set) = &delta.removes else {
             return;
@@ -178,22 +177,22 @@ impl Registry {
         if !set.whole || peer != delta.origin {
             return;
         }
-        let Some(doubt) = self.doubts.get_mut(&delta.origin) else {
+        let Some(repair) = self.repairs.get_mut(&delta.origin) else {
             return;
         };
-        if doubt.good_to < set.above {
+        if repair.repaired_to < set.above {
             return;
         }
-        doubt.refuted |= refuted;
-        if doubt.refuted && differed && !doubt.counted {
-            doubt.counted = true;
+        repair.refuted |= refuted;
+        if repair.refuted && differed && !repair.counted {
+            repair.counted = true;
             self.counters.mismatches += 1;
         }
-        doubt.good_to = doubt.good_to.max(set.until);
-        doubt.asked = false;
-        if doubt.good_to >= set.complete {
-            self.counters.repaired += u64::from(doubt.counted);
-            self.doubts.remove(&delta.origin);
+        repair.repaired_to = repair.repaired_to.max(set.until);
+        repair.asked = false;
+        if repair.repaired_to >= set.complete {
+            self.counters.repaired += u64::from(repair.counted);
+            self.repairs.remove(&delta.origin);
         }
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a reader of the registry is told.
+//! The queue of changes for the reader of the registry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -11,75 +11,75 @@ use crate::live::{Entry, Live};
 use crate::origin::{Body, Effect};
 use crate::pair::Pair;
 
-/// What has changed for a reader, who sees the entries of origins that are shown. Each
-/// change is told once, in order.
+/// A change of the visible entries, which are those of origins that are not hidden. Each change
+/// is reported once, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// There is an entry.
+    /// An entry has become visible.
     Added {
-        /// Whose.
+        /// The entry's origin.
         origin: OriginKey,
         /// Key and value.
         pair: Pair,
         /// When it was written.
         hlc: Hlc,
     },
-    /// The entry of that key has another value.
+    /// An entry has a new value.
     Replaced {
-        /// Whose.
+        /// The entry's origin.
         origin: OriginKey,
         /// Key and new value.
         pair: Pair,
         /// When it was written.
         hlc: Hlc,
     },
-    /// There is no entry of that key any more.
+    /// An entry is no longer visible.
     Removed {
-        /// Whose.
+        /// The entry's origin.
         origin: OriginKey,
         /// Key and last value.
         pair: Pair,
-        /// Why.
+        /// The reason.
         gone: Gone,
     },
-    /// The reader is too slow: forget everything. What follows is all there is.
+    /// The reader was too slow and must discard its state. All visible entries follow.
     Reset,
-    /// All that there was at the [`Change::Reset`] has been told.
+    /// All entries that were visible at the [`Change::Reset`] have been reported.
     Complete,
 }
 
-/// Why there is no entry any more.
+/// Why an entry is no longer visible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Gone {
-    /// Its owner took it back.
+    /// Its origin removed it.
     Removed,
-    /// Its owner is unreachable. It is shown again when the owner is back.
+    /// Its origin is unreachable. The entry is shown again when the origin returns.
     Hidden,
-    /// Its owner has left for good.
+    /// Its origin has left the cluster.
     Departed,
-    /// Its owner has begun a new life.
+    /// Its origin has started a new incarnation.
     Reborn,
-    /// Its owner had to make room for another.
+    /// Its origin was forgotten to make room for another.
     Forgotten,
 }
 
-/// Changes that wait. Where all entries of an origin come or go at once, as when it
-/// becomes unreachable, that waits as one, and costs nothing until it is read.
+/// The queued changes. When all entries of an origin appear or disappear at once, they are queued
+/// as one item and expanded only when they are read.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Changes(VecDeque<Waiting>);
+pub(crate) struct Changes(VecDeque<Queued>);
 
 #[derive(Clone, Debug)]
-enum Waiting {
+enum Queued {
     One(Change),
     All {
         origin: OriginKey,
         body: Arc<Body>,
-        /// Those of which the key has a later one, ascending.
-        hidden: Vec<u64>,
-        /// Why they go; nothing when they come.
+        /// Dots to skip because their key has a later entry, in ascending order.
+        superseded: Vec<u64>,
+        /// Why the entries disappear; `None` if they appear.
         gone: Option<Gone>,
-        /// Those up to this dot are told.
-        told: u64,
+        /// Entries up to this dot have been reported.
+        reported: u64,
     },
 }
 
@@ -93,12 +93,13 @@ impl Changes {
     }
 
     pub(crate) fn push(&mut self, change: Change) {
-        self.0.push_back(Waiting::One(change));
+        self.0.push_back(Queued::One(change));
     }
 
-    /// Entries have come and gone. Where operations are missing, a key may have two entries
-    /// for a while, because its first removal has not come yet: the later one is shown. So
-    /// the other entries are given then.
+    /// Queues the changes that `effect` made.
+    ///
+    /// While operations are missing, a key may have two entries, and the later one is visible. In
+    /// that case `others` must hold all live entries of the origin.
     pub(crate) fn push_effect(&mut self, origin: OriginKey, effect: Effect, others: Option<&Live>) {
         let Effect {
             mut added, removed, ..
@@ -109,23 +110,23 @@ impl Changes {
             }
             return;
         }
-        let mut seen: BTreeMap<&[u8], Seen<'_>> = BTreeMap::new();
+        let mut visible: BTreeMap<&[u8], Visible<'_>> = BTreeMap::new();
         for (seq, entry) in &removed {
-            let seen = seen.entry(entry.pair.key()).or_default();
-            seen.before = later(seen.before, (*seq, entry));
+            let visible = visible.entry(entry.pair.key()).or_default();
+            visible.before = later(visible.before, (*seq, entry));
         }
         for (seq, entry) in &added {
-            let seen = seen.entry(entry.pair.key()).or_default();
-            seen.after = later(seen.after, (*seq, entry));
+            let visible = visible.entry(entry.pair.key()).or_default();
+            visible.after = later(visible.after, (*seq, entry));
         }
         let is_new = |seq: u64| added.iter().any(|new| new.0 == seq);
         for (seq, entry) in others.into_iter().flat_map(Live::iter) {
-            if let Some(seen) = seen.get_mut(entry.pair.key()).filter(|_| !is_new(seq)) {
-                seen.before = later(seen.before, (seq, entry));
-                seen.after = later(seen.after, (seq, entry));
+            if let Some(visible) = visible.get_mut(entry.pair.key()).filter(|_| !is_new(seq)) {
+                visible.before = later(visible.before, (seq, entry));
+                visible.after = later(visible.after, (seq, entry));
             }
         }
-        for Seen { before, after } in seen.into_values() {
+        for Visible { before, after } in visible.into_values() {
             let change = match (before, after) {
                 (before, after) if before == after => continue,
                 (Some((_, old)), None) => Change::Removed {
@@ -149,7 +150,7 @@ impl Changes {
         }
     }
 
-    /// All entries of an origin have come, or gone.
+    /// Queues the appearance of all entries of an origin, or with `gone` their removal.
     pub(crate) fn push_all(
         &mut self,
         origin: OriginKey,
@@ -157,32 +158,32 @@ impl Changes {
         gone: Option<Gone>,
     ) {
         if let Some(body) = body.filter(|body| !body.live.is_empty()) {
-            let (told, hidden) = (0, body.superseded());
-            self.0.push_back(Waiting::All {
+            let (reported, superseded) = (0, body.superseded());
+            self.0.push_back(Queued::All {
                 origin,
                 body,
-                hidden,
+                superseded,
                 gone,
-                told,
+                reported,
             });
         }
     }
 
     pub(crate) fn pop(&mut self) -> Option<Change> {
-        while let Waiting::All {
+        while let Queued::All {
             origin,
             body,
-            hidden,
+            superseded,
             gone,
-            told,
+            reported,
         } = self.0.front_mut()?
         {
-            let Some((seq, entry)) = body.live.range(*told, u64::MAX).next() else {
+            let Some((seq, entry)) = body.live.range(*reported, u64::MAX).next() else {
                 self.0.pop_front();
                 continue;
             };
-            *told = seq;
-            if hidden.binary_search(&seq).is_ok() {
+            *reported = seq;
+            if superseded.binary_search(&seq).is_ok() {
                 continue;
             }
             let (origin, Entry { hlc, pair }) = (*origin, entry.clone());
@@ -192,22 +193,25 @@ impl Changes {
             });
         }
         match self.0.pop_front() {
-            Some(Waiting::One(change)) => Some(change),
+            Some(Queued::One(change)) => Some(change),
             _ => None,
         }
     }
 }
 
-/// What a reader sees of one key.
+/// The visible entry of one key before and after an update.
 #[derive(Default)]
-struct Seen<'a> {
+struct Visible<'a> {
     before: Option<(u64, &'a Entry)>,
     after: Option<(u64, &'a Entry)>,
 }
 
-fn later<'a>(held: Option<(u64, &'a Entry)>, other: (u64, &'a Entry)) -> Option<(u64, &'a Entry)> {
-    match held {
-        Some(held) if held.0 > other.0 => Some(held),
+fn later<'a>(
+    current: Option<(u64, &'a Entry)>,
+    other: (u64, &'a Entry),
+) -> Option<(u64, &'a Entry)> {
+    match current {
+        Some(current) if current.0 > other.0 => Some(current),
         _ => Some(other),
     }
 }

@@ -1,41 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a registry may take, and what it says when that is too little.
+//! Limits, settings and errors of the registry.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::audit::AuditKey;
 use crate::delta::Malformed;
-use crate::origin::Terms;
+use crate::origin::MergeContext;
 
-/// The budgets. All defaults are guesses about what a cluster of Erlang nodes needs,
-/// with a wide margin. Memory is bounded by `max_bytes` + `max_origins` times the few
-/// kilobytes that the holes and the log of one origin may take.
+/// The budgets. The defaults are estimates for a cluster of Erlang nodes, with a wide margin.
+///
+/// Memory is bounded by `max_bytes`, plus a few kilobytes per origin for holes and removals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Origins, with entries or without: as many as there may be members.
+    /// Origins, with or without entries. Should equal the maximum number of members.
     pub max_origins: usize,
     /// Live entries of one origin.
     pub max_origin_entries: usize,
     /// Bytes of one origin's entries: of key and value, and 100 for each entry.
     pub max_origin_bytes: usize,
-    /// Live entries in all.
+    /// Live entries of all origins.
     pub max_entries: usize,
     /// Bytes of all entries, counted in the same way.
     pub max_bytes: usize,
-    /// Ranges applied beyond the base of one origin. With more, stop and pull.
+    /// Ranges applied beyond the base of one origin. Beyond it, the holes must be fetched first.
     pub max_cloud: usize,
-    /// Ranges of entries of one origin that are removed before they were seen.
+    /// Ranges of one origin's entries that were removed before they arrived.
     pub max_dead: usize,
-    /// Removals of one origin that are remembered in full. Who lacks more is told which
-    /// entries are live, at one or two bytes for each.
+    /// Removals remembered per origin. A replica that is further behind gets a live set, at one
+    /// or two bytes per entry.
     pub max_log: usize,
-    /// Origins that have left, or were given up, and must not come back unnoticed.
+    /// Origins remembered as departed or given up, so that stale copies cannot bring them back.
     pub max_departed: usize,
     /// Origins whose copy is damaged and waits for repair.
-    pub max_doubts: usize,
-    /// Changes that wait for a reader. With more, it is told to read everything anew.
+    pub max_repairs: usize,
+    /// Changes queued for the reader. Beyond it, the reader gets a reset and all entries again.
     pub max_changes: usize,
 }
 
@@ -51,23 +51,23 @@ impl Default for Limits {
             max_dead: 4096,
             max_log: 1024,
             max_departed: 4096,
-            max_doubts: 1024,
+            max_repairs: 1024,
             max_changes: 65_536,
         }
     }
 }
 
-/// How a registry is set up.
+/// The settings of a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The budgets.
     pub limits: Limits,
     /// The key of the audit hash, the same in the whole cluster.
     pub audit: AuditKey,
-    /// An origin that was unreachable for so long is given up. A day outlasts the
-    /// partitions and repairs of a night; a guess.
+    /// How long an origin may be unreachable before its log is dropped. The default of a day is an
+    /// estimate that outlasts an overnight partition.
     pub give_up_after: Duration,
-    /// The safety rule that is broken.
+    /// The safety rule to break.
     #[cfg(feature = "mutants")]
     pub mutant: Option<Mutant>,
 }
@@ -85,30 +85,34 @@ impl Default for Config {
 }
 
 impl Config {
-    pub(super) fn terms(&self, room: (usize, usize), first_hand: bool) -> Terms<'_> {
-        Terms {
+    pub(super) fn merge_context(
+        &self,
+        room: (usize, usize),
+        from_origin: bool,
+    ) -> MergeContext<'_> {
+        MergeContext {
             limits: &self.limits,
             audit: &self.audit,
             room,
-            first_hand,
+            from_origin,
             #[cfg(feature = "mutants")]
             mutant: self.mutant,
         }
     }
 }
 
-/// A safety rule broken on purpose, to see that the tests notice.
+/// A safety rule broken on purpose, to check that the tests detect it.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// A chunk claims all that was asked for, whatever it carries.
+    /// A chunk claims all requested operations, whatever it carries.
     OverClaim,
-    /// A removed entry that was not seen is taken for applied.
-    CoverTheDead,
-    /// A statement of what is live says nothing about what was not seen.
+    /// The operation of an entry that was removed before it arrived is marked applied.
+    ApplyDeadOperations,
+    /// A live set is not applied to operations that have not arrived.
     ForgetHoles,
-    /// A new life of an origin goes on where the old one ended.
-    KeepOldLife,
+    /// A new incarnation continues the log of the old one.
+    KeepOldIncarnation,
 }
 
 /// A budget that is used up.
@@ -126,22 +130,21 @@ pub enum Budget {
     Bytes,
 }
 
-/// Why something was not taken in. Unless said otherwise, nothing has changed.
+/// Why a delta or a write was refused. Nothing has changed, unless the variant says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It is no delta that an honest node makes. The culprit is who sent it.
+    /// The delta is invalid. The sender is at fault.
     Malformed(Malformed),
-    /// It is of an earlier life of its origin than the known one, or of one that has
-    /// departed. This happens: no reproach.
+    /// The delta is of an earlier or departed incarnation of its origin. This is normal, and the
+    /// sender is not at fault.
     Old,
-    /// Somebody has operations of our own log that we do not know, of this incarnation:
-    /// it was used twice. Go on with a higher one, see
-    /// [`Registry::restart`](crate::Registry::restart).
+    /// A peer has operations of this node's log that are unknown here, so the incarnation was used
+    /// twice. Call [`Registry::restart`](crate::Registry::restart) with a higher one.
     Clash(u64),
-    /// Too much is missing before it. Pull what is missing first.
+    /// Too many earlier operations are missing. Fetch them first.
     TooManyHoles,
-    /// A budget is used up: of the origin's, then the origin is the culprit, or of this
-    /// node's. Removals that came along are applied, the rest is not.
+    /// A budget is used up. If it is a per-origin budget, the origin is at fault. The delta's
+    /// removals are applied, and the rest is not.
     Full(Budget),
     /// The key or the value is too long.
     TooLong,
@@ -151,9 +154,9 @@ impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(what) => write!(f, "malformed delta: {what:?}"),
-            Self::Old => f.write_str("of an earlier life"),
+            Self::Old => f.write_str("delta of an earlier incarnation"),
             Self::Clash(inc) => write!(f, "incarnation {inc} of this node is used twice"),
-            Self::TooManyHoles => f.write_str("too much is missing before it"),
+            Self::TooManyHoles => f.write_str("too many earlier operations are missing"),
             Self::Full(budget) => write!(f, "budget used up: {budget:?}"),
             Self::TooLong => f.write_str("key or value too long"),
         }

@@ -1,25 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who must not come back unnoticed.
+//! The origins that have departed.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::key::OriginKey;
 
-/// The incarnations that have left or were given up. A copy of their entries may still be
-/// somewhere; it must not bring them back. Bounded: the longest gone is forgotten first.
+/// The incarnations that have left or were given up, so that stale copies of their entries are
+/// refused. The size is bounded, and the oldest departure is forgotten first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Departed {
-    known: BTreeMap<OriginKey, Gone>,
-    /// By age. An origin that departed again is in it twice, and the earlier is void.
+    known: BTreeMap<OriginKey, Departure>,
+    /// Departures, oldest first. If an origin appears twice, its earlier item is stale.
     order: VecDeque<(OriginKey, u64)>,
     next: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Gone {
+struct Departure {
     inc: u64,
-    /// It said so itself. Otherwise it was given up, and may show itself again.
+    /// The origin announced its departure. Otherwise it was given up, and may return.
     left: bool,
     number: u64,
 }
@@ -34,7 +34,7 @@ impl Departed {
         };
         let number = self.next;
         self.next += 1;
-        self.known.insert(origin, Gone { inc, left, number });
+        self.known.insert(origin, Departure { inc, left, number });
         self.order.push_back((origin, number));
         while self.known.len() > limit || self.order.len() > 2 * limit.max(1) {
             let Some((oldest, number)) = self.order.pop_front() else {
@@ -43,9 +43,9 @@ impl Departed {
             if self
                 .known
                 .get(&oldest)
-                .is_some_and(|gone| gone.number == number)
+                .is_some_and(|departure| departure.number == number)
             {
-                // Void entries only lengthen the line; this one is the longest gone.
+                // Stale items were just skipped; this is the oldest departure.
                 if self.known.len() > limit {
                     self.known.remove(&oldest);
                 } else {
@@ -55,23 +55,29 @@ impl Departed {
         }
     }
 
-    /// Whether that life of the origin is over.
+    /// Returns true if this incarnation of the origin has departed.
     pub(crate) fn covers(&self, origin: OriginKey, inc: u64) -> bool {
-        self.known.get(&origin).is_some_and(|gone| inc <= gone.inc)
+        self.known
+            .get(&origin)
+            .is_some_and(|departure| inc <= departure.inc)
     }
 
-    /// An origin that was given up has shown itself.
-    pub(crate) fn pardon(&mut self, origin: OriginKey) {
-        if self.known.get(&origin).is_some_and(|gone| !gone.left) {
+    /// Forgets the departure of an origin that was given up. One that left stays departed.
+    pub(crate) fn readmit(&mut self, origin: OriginKey) {
+        if self
+            .known
+            .get(&origin)
+            .is_some_and(|departure| !departure.left)
+        {
             self.known.remove(&origin);
         }
     }
 
-    /// Each origin with its last incarnation, and whether it said so itself.
+    /// Iterates over `(origin, last incarnation, left)`.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (OriginKey, u64, bool)> {
         self.known
             .iter()
-            .map(|(origin, gone)| (*origin, gone.inc, gone.left))
+            .map(|(origin, departure)| (*origin, departure.inc, departure.left))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -88,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_gone_is_forgotten_first() {
+    fn the_oldest_departure_is_forgotten_first() {
         let mut departed = Departed::default();
         for number in 0..4 {
             departed.insert(key(number), 1, true, 3);
@@ -101,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_departs_again_and_again_takes_one_place() {
+    fn repeated_departures_of_one_origin_take_one_slot() {
         let mut departed = Departed::default();
         departed.insert(key(7), 1, true, 3);
         for inc in 0..100 {
@@ -112,12 +118,12 @@ mod tests {
     }
 
     #[test]
-    fn only_one_that_was_given_up_is_pardoned() {
+    fn only_an_origin_that_was_given_up_is_readmitted() {
         let mut departed = Departed::default();
         departed.insert(key(1), 5, false, 3);
         departed.insert(key(2), 5, true, 3);
-        departed.pardon(key(1));
-        departed.pardon(key(2));
+        departed.readmit(key(1));
+        departed.readmit(key(2));
         assert!(!departed.covers(key(1), 5) && departed.covers(key(2), 5));
         assert!(departed.covers(key(2), 4) && !departed.covers(key(2), 6));
     }

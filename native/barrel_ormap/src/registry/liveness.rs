@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who is shown.
+//! Hiding and dropping the logs of unreachable or departed origins.
 //!
-//! That an origin is unreachable changes nothing in its log. It is a filter of this
-//! replica, for its own readers: when the origin is back, its entries are shown again
-//! and nothing has to be sent. Only after a long time is the log given up, in two steps
-//! as in Scuttlebutt's descendants: first nobody is told of it any more, and when all have
-//! stopped, it is dropped. In one step, a replica that has dropped it would get it back
-//! from one that has not.
+//! Hiding is a local filter for this replica's readers and does not change the log. When the
+//! origin returns, its entries are shown again without any traffic.
+//!
+//! After a long absence the log is given up in two steps, as in Scuttlebutt's descendants. First
+//! it is no longer advertised to peers. Later, when all replicas have stopped advertising it, it
+//! is dropped. With one step, a replica that had dropped the log would fetch it back from a peer.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::{Gone, Refused, Registry};
 use crate::key::OriginKey;
 use crate::origin::Slot;
 
-/// An origin that is not shown.
+/// The state of a hidden origin.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Absence {
     since: Duration,
@@ -24,16 +24,16 @@ pub(super) struct Absence {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Its log is kept and passed on.
+    /// Its log is kept and advertised.
     Hidden,
-    /// Its log is kept; others hear nothing of it.
+    /// Its log is kept but not advertised.
     Quiet,
     /// Its log is dropped.
     GivenUp,
 }
 
 impl Registry {
-    /// The origin is unreachable: its entries are not shown any more.
+    /// Hides the entries of an origin that has become unreachable.
     pub fn hide(&mut self, now: Duration, origin: OriginKey) {
         let full = self.absent.len() >= self.config.limits.max_origins;
         if origin == self.me || full || !self.shows(origin) {
@@ -44,22 +44,22 @@ impl Registry {
                 .push_all(origin, slot.share(), Some(Gone::Hidden));
         }
         let (since, phase) = (now, Phase::Hidden);
-        self.look_at(Absence { since, phase });
+        self.schedule_timeout(Absence { since, phase });
         self.absent.insert(origin, Absence { since, phase });
         self.bound_changes();
     }
 
-    /// The origin is reachable again: what it has is shown, and if it was given up, it may
-    /// be fetched again.
+    /// Shows the entries of an origin that is reachable again. If its log was given up, it may be
+    /// fetched again.
     pub fn show(&mut self, origin: OriginKey) {
         if self.shows(origin) {
             return;
         }
-        let spoke = self.speaks_of(origin);
+        let was_advertised = self.is_advertised(origin);
         self.absent.remove(&origin);
-        self.departed.pardon(origin);
+        self.departed.readmit(origin);
         if let Some(slot) = self.slots.slot(origin) {
-            if !spoke {
+            if !was_advertised {
                 self.digest
                     .add(origin.bucket(), slot.summary().hash(&self.config.audit));
             }
@@ -68,18 +68,18 @@ impl Registry {
         self.bound_changes();
     }
 
-    /// The origin has begun a new life, as its record says: what it wrote in an earlier one
-    /// is gone.
+    /// Starts a new incarnation of the origin, as announced by its signed record. The entries of
+    /// earlier incarnations are removed.
     ///
     /// # Errors
-    /// The log is [`Refused`] as if a delta had brought it.
+    /// The same as for an empty delta of that incarnation; see [`Refused`].
     pub fn begin(&mut self, origin: OriginKey, inc: u64) -> Result<(), Refused> {
-        let beginning = Slot::new(origin, inc).beginning();
-        self.apply(origin, &beginning).map(|_| ())
+        let delta = Slot::new(origin, inc).empty_delta();
+        self.apply(origin, &delta).map(|_| ())
     }
 
-    /// The origin has left for good in this incarnation, and said so: its entries are gone,
-    /// and will not come back.
+    /// Records that this incarnation of the origin has announced its departure. Its entries are
+    /// removed, and its deltas are refused from now on.
     pub fn depart(&mut self, origin: OriginKey, inc: u64) {
         if origin == self.me {
             return;
@@ -94,30 +94,30 @@ impl Registry {
         }
     }
 
-    /// Forgets the log of the origin without a trace. A peer may bring it back.
+    /// Drops the origin's log without recording a departure. A sync may bring it back.
     pub fn forget(&mut self, origin: OriginKey) {
         if origin == self.me {
             return;
         }
         self.drop_log(origin, Gone::Forgotten);
         self.absent.remove(&origin);
-        self.departed.pardon(origin);
+        self.departed.readmit(origin);
     }
 
-    /// Drops a log, and tells the reader what is not to be seen any more.
+    /// Drops a log and queues the removal of its entries.
     fn drop_log(&mut self, origin: OriginKey, gone: Gone) {
         if let Some(slot) = self.remove_slot(origin) {
-            self.tell_gone(&slot, gone);
+            self.queue_log_removal(&slot, gone);
             self.bound_changes();
         }
     }
 
-    /// Gives up who was unreachable for too long.
+    /// Gives up origins that have been unreachable for too long.
     pub fn handle_timeout(&mut self, now: Duration) {
         if self.absent_at.is_none_or(|at| now < at) {
             return;
         }
-        let (quiet_after, give_up_after) = self.patience();
+        let (quiet_after, give_up_after) = self.absence_timeouts();
         let due: Vec<(OriginKey, Phase, Duration)> = self
             .absent
             .iter()
@@ -125,7 +125,7 @@ impl Registry {
             .collect();
         for (origin, phase, absent_for) in due {
             if phase == Phase::Hidden && absent_for >= quiet_after {
-                self.fall_silent(origin);
+                self.stop_advertising(origin);
             }
             if phase != Phase::GivenUp && absent_for >= give_up_after {
                 self.give_up(origin);
@@ -135,15 +135,15 @@ impl Registry {
         self.absent_at = absent.filter_map(|absence| self.due_at(*absence)).min();
     }
 
-    /// When [`Registry::handle_timeout`] may have something to do. It is asked for after each
-    /// message, so nothing is searched for here.
+    /// Returns when [`Registry::handle_timeout`] should be called. The value is cached, because
+    /// the caller polls it after each message.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.absent_at
     }
 
     fn due_at(&self, absence: Absence) -> Option<Duration> {
-        let (quiet_after, give_up_after) = self.patience();
+        let (quiet_after, give_up_after) = self.absence_timeouts();
         match absence.phase {
             Phase::Hidden => Some(absence.since.saturating_add(quiet_after)),
             Phase::Quiet => Some(absence.since.saturating_add(give_up_after)),
@@ -151,42 +151,42 @@ impl Registry {
         }
     }
 
-    /// Something is to be done about this absence, sooner or later.
-    fn look_at(&mut self, absence: Absence) {
+    /// Brings the next timeout forward if this absence needs an earlier one.
+    fn schedule_timeout(&mut self, absence: Absence) {
         let due = [self.absent_at, self.due_at(absence)];
         self.absent_at = due.into_iter().flatten().min();
     }
 
-    /// Whether others are told of the origin's log.
-    pub(super) fn speaks_of(&self, origin: OriginKey) -> bool {
+    /// Returns true if the origin's log is included in digests and answers.
+    pub(super) fn is_advertised(&self, origin: OriginKey) -> bool {
         let absence = self.absent.get(&origin);
         absence.is_none_or(|absence| absence.phase == Phase::Hidden)
     }
 
-    /// One that was given up has begun a new life. It is told of again, though not shown
-    /// before somebody says that it is reachable.
-    pub(super) fn begin_anew(&mut self, origin: OriginKey) {
+    /// Advertises a given-up origin again after it has started a new incarnation. It stays hidden
+    /// until [`Registry::show`] is called.
+    pub(super) fn resume_advertising(&mut self, origin: OriginKey) {
         if let Some(absence) = self.absent.get_mut(&origin)
             && absence.phase == Phase::GivenUp
         {
-            let spoken_of = Absence {
+            let advertised = Absence {
                 phase: Phase::Hidden,
                 ..*absence
             };
-            *absence = spoken_of;
-            self.look_at(spoken_of);
+            *absence = advertised;
+            self.schedule_timeout(advertised);
         }
     }
 
-    fn patience(&self) -> (Duration, Duration) {
+    fn absence_timeouts(&self) -> (Duration, Duration) {
         let give_up_after = self.config.give_up_after;
         (give_up_after / 2, give_up_after)
     }
 
-    fn fall_silent(&mut self, origin: OriginKey) {
+    fn stop_advertising(&mut self, origin: OriginKey) {
         if let Some(slot) = self.slots.slot(origin) {
             self.digest
-                .take(origin.bucket(), slot.summary().hash(&self.config.audit));
+                .remove(origin.bucket(), slot.summary().hash(&self.config.audit));
         }
         self.set_phase(origin, Phase::Quiet);
     }

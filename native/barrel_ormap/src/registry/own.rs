@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What this node writes.
+//! Writes to this node's own log.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -13,7 +13,7 @@ use crate::live::Entry;
 use crate::origin::{ENTRY_OVERHEAD, Effect, Slot};
 use crate::pair::Pair;
 
-/// A pair in the order of its key.
+/// A pair that is ordered by its key only.
 #[derive(Clone, Debug)]
 pub(super) struct ByKey(Pair);
 
@@ -44,8 +44,8 @@ impl PartialEq for ByKey {
 impl Eq for ByKey {}
 
 impl Registry {
-    /// Writes an own entry, in the place of the one that has the key. It counts at once;
-    /// others hear of it by [`Registry::poll_delta`].
+    /// Inserts or replaces an entry of this node. It is visible locally at once;
+    /// [`Registry::poll_delta`] returns it for broadcast.
     ///
     /// # Errors
     /// A budget is used up, or key or value is too long. Nothing has changed.
@@ -61,13 +61,13 @@ impl Registry {
             pair: pair.clone(),
         };
         let seq = self.write(Some(entry), old);
-        // The key of an entry that is replaced would stay, and with it the old value.
+        // Remove first: `BTreeMap::insert` would keep the old key, which holds the old value.
         self.own.remove(key);
         self.own.insert(ByKey(pair), seq);
         Ok(())
     }
 
-    /// Removes an own entry. False if there is none of that key.
+    /// Removes an entry of this node. Returns false if there is none with that key.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let Some(old) = self.own.remove(key) else {
             return false;
@@ -76,16 +76,15 @@ impl Registry {
         true
     }
 
-    /// The own value of a key.
-    pub fn own(&self, key: &[u8]) -> Option<&[u8]> {
+    /// Returns this node's value for a key.
+    pub fn own_value(&self, key: &[u8]) -> Option<&[u8]> {
         let seq = self.own.get(key)?;
         let entry = self.own_slot().live().entry(*seq)?;
         Some(entry.pair.value())
     }
 
-    /// The registry of another node that knows exactly what this one knows, in the same
-    /// memory. For simulations, which begin with nodes that agree; `me` writes its log on
-    /// where it is, if it is of this incarnation.
+    /// Returns a copy of this registry for the node `me`, sharing its memory. For simulations that
+    /// start with converged nodes. If the log of `me` has the incarnation `inc`, it is continued.
     #[must_use]
     pub fn seen_by(&self, me: OriginKey, inc: u64) -> Self {
         let mut other = Self { me, ..self.clone() };
@@ -106,9 +105,8 @@ impl Registry {
         other
     }
 
-    /// The own operations that were not handed out yet, to be broadcast: all writes of one
-    /// turn together, up to 64 and up to 64 KiB at a time. What was written and removed
-    /// again in between is only counted.
+    /// Returns this node's next operations to broadcast, up to 64 operations and 64 KiB at a time.
+    /// An entry that was written and removed since the last call is claimed but not carried.
     #[must_use]
     pub fn poll_delta(&mut self) -> Option<Delta> {
         let slot = self.own_slot();
@@ -116,7 +114,7 @@ impl Registry {
         if from == slot.base {
             return None;
         }
-        // Where more was removed in one turn than the log holds, anti-entropy does it.
+        // Operations that have dropped out of the removal log are left to the next sync.
         let from = from.max(slot.log_begin());
         let to = slot.base.min(from + MAX_BATCH);
         let delta = slot.log_chunk(from, to, MAX_CHUNK);
@@ -124,8 +122,8 @@ impl Registry {
         (delta.from < delta.to).then_some(delta)
     }
 
-    /// Goes on with a new incarnation, which must be higher than the present one and than
-    /// that of [`Registry::poll_clash`]. The own entries stay and are handed out again.
+    /// Continues with a new incarnation, which must be higher than the current one and than the
+    /// result of [`Registry::poll_clash`]. This node's entries stay and are broadcast again.
     pub fn restart(&mut self, inc: u64) {
         if inc <= self.incarnation() {
             return;
@@ -134,22 +132,22 @@ impl Registry {
         self.announced = 0;
         self.own.clear();
         for (_, entry) in old.iter().flat_map(|slot| slot.live().iter()) {
-            // The reader has these entries: nothing to tell.
+            // The reader already has these entries.
             let (seq, _) = self.write_silently(Some(entry.clone()), None);
             self.own.insert(ByKey(entry.pair.clone()), seq);
         }
         self.check_touched(self.me);
     }
 
-    /// Somebody else uses this node's key and the incarnation returned, or one that this
-    /// node has forgotten: time for [`Registry::restart`] with a higher one.
+    /// Returns an incarnation that another node uses with this node's key, or that this node has
+    /// used and forgotten. Call [`Registry::restart`] with a higher one.
     #[must_use]
     pub fn poll_clash(&mut self) -> Option<u64> {
         self.clash.take()
     }
 
-    /// Whether the own log was seen further than it is.
-    pub(super) fn is_clash(&mut self, inc: u64, seq: u64) -> bool {
+    /// Records a clash and returns true if a peer has seen more of this node's log than it wrote.
+    pub(super) fn detect_clash(&mut self, inc: u64, seq: u64) -> bool {
         let slot = self.own_slot();
         let clash = inc > slot.inc || (inc == slot.inc && seq > slot.base);
         if clash {
@@ -163,7 +161,7 @@ impl Registry {
         let old = old.and_then(|seq| slot.live().entry(seq));
         let entries = usize::from(old.is_none());
         let freed = old.map_or(0, |entry| entry.pair.bytes() + ENTRY_OVERHEAD);
-        let within = |held: usize, limit: usize| held + bytes <= limit + freed;
+        let within = |used: usize, limit: usize| used + bytes <= limit + freed;
         if slot.live().len() + entries > limits.max_origin_entries {
             Err(Refused::Full(Budget::OriginEntries))
         } else if !within(slot.bytes(), limits.max_origin_bytes) {
@@ -179,7 +177,7 @@ impl Registry {
 
     fn write(&mut self, entry: Option<Entry>, removed: Option<u64>) -> u64 {
         let (seq, effect) = self.write_silently(entry, removed);
-        self.tell(self.me, effect);
+        self.queue_changes(self.me, effect);
         self.check_touched(self.me);
         seq
     }
@@ -191,7 +189,7 @@ impl Registry {
         })
     }
 
-    /// The own log is whole, and its index is right.
+    /// Panics unless this node's log is complete and its index is correct.
     pub(super) fn check_own(&self) {
         let slot = self.own_slot();
         assert!(
@@ -212,11 +210,11 @@ impl Registry {
         }
         assert!(
             self.announced <= slot.base,
-            "what was handed out was written"
+            "only written operations are announced"
         );
     }
 
-    /// In debug builds, checks what a verb has touched: the whole would take too long.
+    /// In debug builds, checks the log that an operation changed. Checking all would be too slow.
     pub(super) fn check_touched(&self, origin: OriginKey) {
         if cfg!(debug_assertions)
             && let Some(slot) = self.slots.slot(origin)

@@ -1,24 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What outlasts the process.
+//! Saving and restoring a registry.
 
 use super::{Config, Registry};
 use crate::delta::Delta;
 use crate::digest::Want;
 use crate::key::OriginKey;
 
-/// The contents of a registry, in the form in which they travel. Between two snapshots
-/// it is enough to keep the deltas that were applied since, and to apply them again.
+/// The contents of a registry as deltas. To recover a later state, restore the snapshot and apply
+/// the deltas received since.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
     /// All logs.
     pub deltas: Vec<Delta>,
-    /// Who has departed, in which incarnation, and whether it said so itself.
+    /// Each departed origin with its incarnation, and whether it announced its departure.
     pub departed: Vec<(OriginKey, u64, bool)>,
 }
 
 impl Registry {
-    /// The contents. What is hidden is in it; that it is hidden is not.
+    /// Returns the contents. Hidden origins are included, but are not marked as hidden.
     pub fn snapshot(&self) -> Snapshot {
         let everything = |slot: &crate::origin::Slot| {
             let want = Want::after(slot.origin, slot.inc, 0);
@@ -30,9 +30,10 @@ impl Registry {
         }
     }
 
-    /// A registry with those contents. Those of `me` are left out: they were of an earlier
-    /// life. So is what exceeds the budgets; it is counted, and comes back by comparison
-    /// with others. The reader is told of all entries.
+    /// Creates a registry from a snapshot. All entries are reported to the reader.
+    ///
+    /// The log of `me` is skipped, because it is of an earlier incarnation. Deltas that exceed the
+    /// budgets are counted and skipped; a later sync can fetch them.
     pub fn restore(me: OriginKey, inc: u64, config: Config, snapshot: &Snapshot) -> Self {
         let mut registry = Self::new(me, inc, config);
         let limit = registry.config.limits.max_departed;
@@ -42,7 +43,7 @@ impl Registry {
             }
         }
         for delta in snapshot.deltas.iter().filter(|delta| delta.origin != me) {
-            // What is refused is counted.
+            // `apply` counts refused deltas.
             let _ = registry.apply(me, delta);
         }
         registry

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! How replicas compare and catch up.
+//! Sync between two replicas of the registry.
 //!
-//! Two replicas compare roots, then buckets, then the summaries of the buckets that
-//! differ; each asks for what it lacks, and asks again with its new base after every
-//! answer, until it lacks nothing. Who answers keeps nothing in mind.
+//! The replicas compare roots, then buckets, then the summaries of the buckets that differ. Each
+//! requests what it lacks, and repeats the request from its new base after every answer. The
+//! responder keeps no state.
 
 use super::Registry;
 use crate::delta::{Delta, MAX_CHUNK};
@@ -12,22 +12,22 @@ use crate::digest::{Digest, Summary, Want};
 use crate::key::OriginKey;
 use crate::origin::Slot;
 
-/// A log whose copy here differs from another that claims the same. One of the two is
-/// damaged; which, only the origin can tell.
+/// A log that differs from a peer's copy although both have applied the same operations. One
+/// copy is damaged, and only the origin can decide which.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Doubt {
+pub(super) struct Repair {
     /// The origin has confirmed or corrected the entries up to this dot.
-    pub(super) good_to: u64,
-    /// The origin was asked for the next.
+    pub(super) repaired_to: u64,
+    /// The next part has been requested from the origin.
     pub(super) asked: bool,
-    /// The origin has not written what we were told of, and waited for.
+    /// The origin has denied later operations that this replica was waiting for.
     pub(super) refuted: bool,
-    /// It is a difference for certain, and counted as one.
+    /// The mismatch is certain and has been counted.
     pub(super) counted: bool,
 }
 
 impl Registry {
-    /// The sum over all logs. Equal roots: equal registries.
+    /// Returns the sum over all logs. Registries with equal roots are equal.
     pub fn root(&self) -> u128 {
         self.digest.root()
     }
@@ -37,21 +37,21 @@ impl Registry {
         *self.digest.buckets()
     }
 
-    /// The whole digest.
+    /// Returns the digest.
     pub fn digest(&self) -> &Digest {
         &self.digest
     }
 
-    /// What is here of the logs of a bucket.
+    /// Returns the summaries of the advertised logs in a bucket.
     pub fn summaries(&self, bucket: u8) -> Vec<Summary> {
         let slots = self.slots.bucket(bucket).iter();
         slots
-            .filter(|slot| self.speaks_of(slot.origin))
+            .filter(|slot| self.is_advertised(slot.origin))
             .map(Slot::summary)
             .collect()
     }
 
-    /// What is lacking here, compared with what `peer` has.
+    /// Returns requests for what this replica lacks, given the summaries of `peer`.
     pub fn wants(&mut self, peer: OriginKey, summaries: &[Summary]) -> Vec<Want> {
         summaries
             .iter()
@@ -59,33 +59,33 @@ impl Registry {
             .collect()
     }
 
-    /// A request for the origin itself, to repair a copy that differs from another. It goes
-    /// to nobody else: between two copies, nobody knows which is right.
+    /// Returns a request to repair a log that differs from a peer's copy. Send it only to the log's
+    /// origin: no other node knows which copy is correct.
     #[must_use]
     pub fn poll_doubt(&mut self) -> Option<Want> {
-        let (origin, doubt) = self.doubts.iter_mut().find(|(_, doubt)| !doubt.asked)?;
-        doubt.asked = true;
+        let (origin, repair) = self.repairs.iter_mut().find(|(_, repair)| !repair.asked)?;
+        repair.asked = true;
         let slot = self.slots.slot(*origin)?;
         Some(Want {
-            repair: Some(doubt.good_to),
+            repair: Some(repair.repaired_to),
             ..want_of(slot)
         })
     }
 
-    /// The answer, in chunks to be applied in this order: `budget` bytes together, or one
-    /// chunk if that is more. It may be a part; the asker asks again.
+    /// Answers a request with chunks to be applied in order. They total about `budget` bytes, but
+    /// there is at least one chunk. If the answer is partial, the requester asks again.
     pub fn answer(&self, want: &Want, budget: usize) -> Vec<Delta> {
         let Some(slot) = self
             .slots
             .slot(want.origin)
-            .filter(|slot| self.speaks_of(slot.origin))
+            .filter(|slot| self.is_advertised(slot.origin))
         else {
             return Vec::new();
         };
         match want.repair {
             _ if want.inc > slot.inc => Vec::new(),
             Some(above) if want.inc == slot.inc && want.origin == self.me => {
-                vec![slot.whole(above, budget)]
+                vec![slot.repair_delta(above, budget)]
             }
             Some(_) => Vec::new(),
             #[cfg(feature = "mutants")]
@@ -96,16 +96,15 @@ impl Registry {
         }
     }
 
-    /// The operations `(from, to]` of one log, for somebody who missed the broadcast of
-    /// them. None where they are not all here, or what they removed is not known any more
-    /// in so few words.
+    /// Returns the operations `(from, to]` of one log, for a peer that missed their broadcast.
+    /// Returns `None` if they are not all applied here or do not fit into one delta.
     pub fn delta(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> Option<Delta> {
         let slot = self.slots.slot(origin).filter(|slot| slot.inc == inc)?;
         let delta = slot.delta(from, to)?;
         (delta.encoded_len() <= MAX_CHUNK).then_some(delta)
     }
 
-    /// Whether the operations `(from, to]` of one log would bring nothing.
+    /// Returns true if the operations `(from, to]` of one log are applied or obsolete.
     pub fn covers(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> bool {
         self.departed.covers(origin, inc)
             || self
@@ -120,11 +119,11 @@ impl Registry {
     fn want(&mut self, peer: OriginKey, theirs: &Summary) -> Option<Want> {
         let origin = theirs.origin;
         if origin == self.me {
-            self.is_clash(theirs.inc, theirs.base);
+            self.detect_clash(theirs.inc, theirs.base);
             return None;
         }
         if self.departed.covers(origin, theirs.inc)
-            || !self.speaks_of(origin) && self.slots.slot(origin).is_some()
+            || !self.is_advertised(origin) && self.slots.slot(origin).is_some()
         {
             return None;
         }
@@ -135,7 +134,7 @@ impl Registry {
         else {
             return Some(Want::after(origin, theirs.inc, 0));
         };
-        if peer == origin && slot.inc == theirs.inc && slot.heard_of() > theirs.base {
+        if peer == origin && slot.inc == theirs.inc && slot.latest_known() > theirs.base {
             self.change_slot(origin, |slot, _| slot.refute(theirs.base));
         }
         let slot = self.slots.slot(origin)?;
@@ -150,32 +149,34 @@ impl Registry {
         let same = ours.cloud == 0 && theirs.settled && ours.base == theirs.base;
         if same && ours.audit != theirs.audit {
             let want = want_of(slot);
-            return self.doubt(peer, want, ours.settled);
+            return self.start_repair(peer, want, ours.settled);
         }
         None
     }
 
-    /// The copy here and the one of `peer` differ and should not; `certain` is that only if
-    /// nobody has told us of later operations, of which we may know what they removed. The
-    /// origin can tell. If it is the peer, ask it at once.
-    fn doubt(&mut self, peer: OriginKey, want: Want, certain: bool) -> Option<Want> {
+    /// Starts the repair of a log whose audit hash differs from that of `peer`. Returns the request
+    /// if `peer` is the origin.
+    ///
+    /// The mismatch is `certain` only if no later operation is known, because this replica may
+    /// already have applied the removals of such an operation.
+    fn start_repair(&mut self, peer: OriginKey, want: Want, certain: bool) -> Option<Want> {
         self.counters.mismatches += u64::from(certain);
-        if self.doubts.len() >= self.config.limits.max_doubts
-            && !self.doubts.contains_key(&want.origin)
+        if self.repairs.len() >= self.config.limits.max_repairs
+            && !self.repairs.contains_key(&want.origin)
         {
             return None;
         }
-        let doubt = self.doubts.entry(want.origin).or_default();
-        doubt.counted |= certain;
-        doubt.asked = peer == want.origin;
-        doubt.asked.then_some(Want {
-            repair: Some(doubt.good_to),
+        let repair = self.repairs.entry(want.origin).or_default();
+        repair.counted |= certain;
+        repair.asked = peer == want.origin;
+        repair.asked.then_some(Want {
+            repair: Some(repair.repaired_to),
             ..want
         })
     }
 }
 
-/// What is lacking of a log.
+/// Builds the request for the missing part of a log.
 fn want_of(slot: &Slot) -> Want {
     Want {
         have: slot.cloud().iter().collect(),

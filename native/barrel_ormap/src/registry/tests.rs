@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Rules by script, laws by random schedules.
+//! Tests of the registry: scripted cases for each rule, and properties on random schedules.
 
 mod budgets;
-mod dice;
 mod laws;
+mod rng;
 mod rules;
 mod schedules;
 mod world;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A few replicas, the messages between them, and what must be true of them.
+//! A few replicas, the deltas in flight between them, and checks against a model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use proptest::test_runner::RngSeed;
 pub(crate) const START: u64 = 1_800_000_000_000;
 pub(crate) const NODES: usize = 4;
 
-/// Schedules per property: the same ones each time, or as many new ones as asked for.
+/// Runs 2,000 fixed schedules per property, or `BARREL_SCHEDULES` random ones.
 pub(crate) fn schedules() -> ProptestConfig {
     let asked = std::env::var("BARREL_SCHEDULES").ok();
     let asked = asked.and_then(|number| number.parse().ok());
@@ -30,7 +30,7 @@ pub(crate) fn schedules() -> ProptestConfig {
     }
 }
 
-/// One thing that happens.
+/// One step of a schedule.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Put(usize, u8),
@@ -39,31 +39,31 @@ pub(crate) enum Step {
     Deliver(usize),
     Duplicate(usize),
     Lose(usize),
-    /// The first pulls from the second: everything, or so many answers.
+    /// The first node pulls from the second: everything, or a limited number of deltas.
     Sync(usize, usize),
     Pull(usize, usize, usize),
-    /// Who has its bit set cannot reach who has not.
+    /// Partitions the nodes by their bit in the mask.
     Split(u8),
     Heal,
-    /// Time goes on, in milliseconds.
+    /// Advances time by this many milliseconds.
     Pass(u64),
-    /// The wall clock of one is off by so much.
+    /// Sets the offset of a node's wall clock in milliseconds.
     Skew(usize, i64),
-    /// What is written so far becomes durable.
+    /// Persists a node's changed records.
     Flush(usize),
-    /// Begins a new life, with what is durable or with nothing.
+    /// Starts a new incarnation from the disk (`Restart`) or empty (`Forget`).
     Restart(usize),
     Forget(usize),
-    /// Begins a new life without its disk, which can be read again later.
+    /// Starts a new incarnation with an unreadable disk. `Plug` makes the disk readable again.
     Unplug(usize),
     Plug(usize),
-    /// Goes on as another life, with all that it has.
+    /// Continues with a new incarnation and keeps all state.
     Reincarnate(usize),
-    /// The second is gone for the first, who may move its values.
+    /// The first node marks the second as departed and becomes the lead.
     Depart(usize, usize),
 }
 
-/// A write that somebody made.
+/// A write in the model.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) node: usize,
@@ -73,7 +73,7 @@ pub(crate) struct Write {
     pub(crate) durable: bool,
     /// The node has restarted without it.
     pub(crate) lost: bool,
-    /// It is certain that somebody has it, or something later.
+    /// Some node certainly has this write or a later one.
     pub(crate) counts: bool,
     /// Of a removal: the stamp and the value that it removed. A stamp alone can repeat after a
     /// restart without the disk.
@@ -92,16 +92,16 @@ pub(crate) struct Node {
     side: bool,
 }
 
-/// When and by whom.
+/// The time and the writer.
 type Stamp = (Hlc, OriginKey);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) writes: Vec<Write>,
-    wire: Vec<(usize, usize, MapDelta)>,
+    in_flight: Vec<(usize, usize, MapDelta)>,
     config: Config,
     time: u64,
-    lives: u64,
+    incarnations: u64,
     values: u32,
     prepare: fn(&mut LwwMap),
 }
@@ -111,7 +111,7 @@ pub(crate) fn key_of(node: usize) -> OriginKey {
     OriginKey::from(((node as u128 % 2) << 120) + node as u128 + 1)
 }
 
-/// Live entries by dot, with what they say.
+/// Returns the live values by dot.
 pub(crate) fn values(map: &LwwMap) -> BTreeMap<(LogName, u64), (Vec<u8>, Vec<u8>)> {
     let entries = map.snapshot().filter_map(|record| match record {
         (RecordId::Entry(log, seq), Record::Entry { pair, .. }) if !pair.value().is_empty() => {
@@ -122,7 +122,7 @@ pub(crate) fn values(map: &LwwMap) -> BTreeMap<(LogName, u64), (Vec<u8>, Vec<u8>
     entries.collect()
 }
 
-/// Live entries of a key by stamp; removals have an empty value.
+/// Returns key, stamp and value of each live entry. Removals have an empty value.
 fn stamps(records: impl Iterator<Item = (RecordId, Record)>) -> Vec<(Vec<u8>, Stamp, Vec<u8>)> {
     let entries = records.filter_map(|record| match record {
         (
@@ -139,7 +139,7 @@ fn stamps(records: impl Iterator<Item = (RecordId, Record)>) -> Vec<(Vec<u8>, St
     entries.collect()
 }
 
-/// The value that a key shows, and its stamp.
+/// Returns the visible value of a key with its stamp.
 pub(crate) fn shown_write(map: &LwwMap, key: &[u8]) -> Option<(Stamp, Vec<u8>)> {
     let shown = map.get(key)?;
     let entries = stamps(map.snapshot()).into_iter();
@@ -165,16 +165,16 @@ impl Cluster {
         let mut cluster = Self {
             nodes: Vec::new(),
             writes: Vec::new(),
-            wire: Vec::new(),
+            in_flight: Vec::new(),
             config,
             time: 0,
-            lives: 0,
+            incarnations: 0,
             values: 0,
             prepare,
         };
         for node in 0..NODES {
-            cluster.lives += 1;
-            let mut map = LwwMap::new(key_of(node), cluster.lives, cluster.config.clone());
+            cluster.incarnations += 1;
+            let mut map = LwwMap::new(key_of(node), cluster.incarnations, cluster.config.clone());
             prepare(&mut map);
             cluster.nodes.push(Node {
                 map,
@@ -195,7 +195,7 @@ impl Cluster {
         Now { mono, wall_ms }
     }
 
-    fn split(&self, a: usize, b: usize) -> bool {
+    fn is_partitioned(&self, a: usize, b: usize) -> bool {
         self.nodes[a].side != self.nodes[b].side
     }
 
@@ -206,8 +206,8 @@ impl Cluster {
             Step::Deliver(at) => self.deliver(at, true),
             Step::Duplicate(at) => self.deliver(at, false),
             Step::Lose(at) => {
-                if !self.wire.is_empty() {
-                    self.wire.swap_remove(at % self.wire.len());
+                if !self.in_flight.is_empty() {
+                    self.in_flight.swap_remove(at % self.in_flight.len());
                 }
             }
             Step::Sync(to, from) => self.pull(to, from, usize::MAX),
@@ -235,8 +235,8 @@ impl Cluster {
             Step::Unplug(node) => self.unplug(node),
             Step::Plug(node) => self.plug(node),
             Step::Reincarnate(node) => {
-                self.lives += 1;
-                self.nodes[node].map.reincarnate(self.lives);
+                self.incarnations += 1;
+                self.nodes[node].map.reincarnate(self.incarnations);
                 self.publish(node);
             }
             Step::Depart(node, other) => {
@@ -255,7 +255,7 @@ impl Cluster {
         let written = map.put(now, clock, &[key], &value);
         assert_eq!(written, Ok(()));
         assert_eq!(map.get(&[key]), Some(&value[..]), "a put is seen at once");
-        self.wrote(node, key, value, None);
+        self.record_write(node, key, value, None);
     }
 
     fn remove(&mut self, node: usize, key: u8) {
@@ -264,11 +264,11 @@ impl Cluster {
         let before = shown_write(map, &[key]);
         if map.remove(now, clock, &[key]) {
             assert_eq!(map.get(&[key]), None, "a removal is seen at once");
-            self.wrote(node, key, Vec::new(), before);
+            self.record_write(node, key, Vec::new(), before);
         }
     }
 
-    /// Writes a value of each of so many keys, and sends nothing.
+    /// Writes `keys` keys without broadcasting.
     pub(crate) fn fill(&mut self, node: usize, keys: u64) {
         let now = self.now(node);
         let Node { map, clock, .. } = &mut self.nodes[node];
@@ -278,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// Removes them, and sends nothing.
+    /// Removes the keys of `fill` without broadcasting.
     pub(crate) fn clear(&mut self, node: usize, keys: u64) {
         let now = self.now(node);
         let Node { map, clock, .. } = &mut self.nodes[node];
@@ -287,7 +287,13 @@ impl Cluster {
         }
     }
 
-    fn wrote(&mut self, node: usize, key: u8, value: Vec<u8>, removed: Option<(Stamp, Vec<u8>)>) {
+    fn record_write(
+        &mut self,
+        node: usize,
+        key: u8,
+        value: Vec<u8>,
+        removed: Option<(Stamp, Vec<u8>)>,
+    ) {
         self.writes.push(Write {
             node,
             key: vec![key],
@@ -305,26 +311,26 @@ impl Cluster {
         while let Some(delta) = self.nodes[node].map.commit() {
             assert!(delta.encoded_len() <= barrel_ormap::delta::MAX_CHUNK);
             for to in (0..NODES).filter(|to| *to != node) {
-                self.wire.push((node, to, delta.clone()));
+                self.in_flight.push((node, to, delta.clone()));
             }
         }
     }
 
     fn deliver(&mut self, at: usize, once: bool) {
-        if self.wire.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let at = at % self.wire.len();
-        let (from, to, delta) = self.wire[at].clone();
+        let at = at % self.in_flight.len();
+        let (from, to, delta) = self.in_flight[at].clone();
         if once {
-            self.wire.swap_remove(at);
+            self.in_flight.swap_remove(at);
         }
-        if !self.split(from, to) {
+        if !self.is_partitioned(from, to) {
             self.apply(to, None, delta);
         }
     }
 
-    /// What somebody has answered, or a broadcast.
+    /// Applies an answer of the node `from`, or a broadcast if that is `None`.
     fn apply(&mut self, to: usize, from: Option<usize>, delta: MapDelta) {
         let now = self.now(to);
         let Node { map, clock, .. } = &mut self.nodes[to];
@@ -338,9 +344,9 @@ impl Cluster {
         }
     }
 
-    /// One pulls from the other, at most so many answers.
+    /// Syncs `to` from `from`, applying at most `answers` deltas.
     pub(crate) fn pull(&mut self, to: usize, from: usize, mut answers: usize) {
-        if to == from || self.split(to, from) {
+        if to == from || self.is_partitioned(to, from) {
             return;
         }
         // A reset takes one round more.
@@ -390,20 +396,20 @@ impl Cluster {
     }
 
     fn restart(&mut self, node: usize, durable: bool) {
-        self.lives += 1;
+        self.incarnations += 1;
         let now = self.now(node);
-        let (inc, config) = (self.lives, self.config.clone());
+        let (inc, config) = (self.incarnations, self.config.clone());
         let state = &mut self.nodes[node];
         if durable {
             let disk = state.disk.clone();
             let map = LwwMap::restore(key_of(node), inc, config, now, disk);
-            state.map = map.expect("what was written can be read");
+            state.map = map.expect("the persisted records are consistent");
         } else {
             state.map = LwwMap::new(key_of(node), inc, config);
             state.disk.clear();
         }
         (self.prepare)(&mut state.map);
-        // Without a disk there is no floor either; then the wall clock has to do.
+        // Without a disk there is no floor, so the clock starts at the wall clock.
         let floor = if durable { state.floor } else { 0 };
         state.clock = Clock::new(barrel_ormap::hlc::MAX_DRIFT_MS, floor);
         let writes = self.writes.iter_mut();
@@ -414,13 +420,13 @@ impl Cluster {
         self.recount();
     }
 
-    /// Begins a new life with nothing, although there are records.
+    /// Starts an empty incarnation and sets the node's records aside.
     fn unplug(&mut self, node: usize) {
-        self.lives += 1;
+        self.incarnations += 1;
         let state = &mut self.nodes[node];
         let disk = std::mem::take(&mut state.disk);
         state.unplugged.get_or_insert(disk);
-        state.map = LwwMap::new(key_of(node), self.lives, self.config.clone());
+        state.map = LwwMap::new(key_of(node), self.incarnations, self.config.clone());
         (self.prepare)(&mut state.map);
         state.clock = Clock::default();
         for write in self.writes.iter_mut().filter(|write| !write.durable) {
@@ -430,7 +436,7 @@ impl Cluster {
         self.recount();
     }
 
-    /// The records can be read again.
+    /// Merges the records that `unplug` set aside.
     fn plug(&mut self, node: usize) {
         let now = self.now(node);
         let state = &mut self.nodes[node];
@@ -442,7 +448,7 @@ impl Cluster {
         assert_eq!(joined, Ok(()));
         while map.poll_record().is_some() {}
         state.disk = state.map.snapshot().collect();
-        // What was written under the stamp of an earlier life may have a later one.
+        // `rejoin` gives a later stamp to writes that were behind an earlier incarnation's.
         let held = stamps(state.map.snapshot());
         let new = |write: &&mut Write| write.node == node && !write.durable;
         for write in self.writes.iter_mut().filter(new) {
@@ -457,7 +463,7 @@ impl Cluster {
         self.flush(node);
     }
 
-    /// A write that may be lost counts again if somebody has it or something later.
+    /// A write that may have been lost counts again if some node has it or a later one.
     fn recount(&mut self) {
         let held: Vec<_> = self
             .nodes
@@ -475,7 +481,7 @@ impl Cluster {
         }
     }
 
-    /// No faults any more: everybody pulls from everybody, until nothing changes.
+    /// Stops the faults and syncs all pairs until the roots are equal.
     pub(crate) fn settle(&mut self) {
         (0..NODES).for_each(|node| self.plug(node));
         self.run(&Step::Heal);
@@ -495,7 +501,7 @@ impl Cluster {
         self.nodes.iter().for_each(|node| node.map.check());
     }
 
-    /// Says what is wrong if the replicas do not agree.
+    /// Describes how the replicas differ, if they do.
     pub(crate) fn disagreement(&self) -> Option<String> {
         for node in &self.nodes[1..] {
             let (first, other) = (&self.nodes[0].map, &node.map);
@@ -515,7 +521,7 @@ impl Cluster {
         None
     }
 
-    /// Says which write was lost or came back, if each key must have its last write.
+    /// Describes a key that does not have its last write, if there is one.
     pub(crate) fn wrong_winner(&self) -> Option<String> {
         let keys: BTreeSet<_> = self.writes.iter().map(|write| &write.key).collect();
         for key in keys {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Each promise by example.
+//! One example for each guarantee of the map.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn a_value_outlives_the_restart_of_its_writer_without_a_disk() {
 }
 
 #[test]
-fn readers_hear_of_each_visible_change_once() {
+fn each_visible_change_is_reported_once() {
     let [mut a, mut b, _] = three();
     a.put("key", "one");
     a.put("key", "two");
@@ -77,21 +77,21 @@ fn keys_are_sorted_by_the_time_of_their_writes_in_whatever_order_they_arrive() {
 }
 
 #[test]
-fn a_batch_of_writes_makes_one_delta_and_none_is_given_twice() {
+fn writes_are_committed_once_in_batches() {
     let [mut a, mut b, _] = three();
     (0..70).for_each(|n| a.put(&format!("key {n}"), "value"));
-    let first = a.map.commit().expect("there is something");
+    let first = a.map.commit().expect("a first batch");
     let second = a.map.commit().expect("64 operations are a batch");
     assert_eq!(a.map.commit(), None);
     assert_eq!((first.delta.to, second.delta.to), (64, 70));
-    assert_eq!(b.take(&a, second), Ok(true));
-    assert_eq!(b.take(&a, first.clone()), Ok(true));
-    assert_eq!(b.take(&a, first), Ok(false));
+    assert_eq!(b.apply_from(&a, second), Ok(true));
+    assert_eq!(b.apply_from(&a, first.clone()), Ok(true));
+    assert_eq!(b.apply_from(&a, first), Ok(false));
     assert_eq!(a.map.root(), b.map.root());
 }
 
 #[test]
-fn a_value_from_the_future_waits_beside_the_one_it_will_replace() {
+fn a_value_from_the_future_is_parked_until_it_is_due() {
     let [mut a, mut b, _] = three();
     a.put("key", "now");
     b.pull(&a);
@@ -100,10 +100,10 @@ fn a_value_from_the_future_waits_beside_the_one_it_will_replace() {
     b.pull(&a);
     assert_eq!((b.get("key"), b.map.stats().parked), (Some("now"), 1));
     assert_eq!(b.clock.latest().wall_time(), START);
-    // Who is right may go on writing meanwhile.
+    // A node with a correct clock can still write the key.
     b.put("key", "mine");
     assert_eq!(b.get("key"), Some("mine"));
-    let due = b.map.poll_timeout().expect("it waits");
+    let due = b.map.poll_timeout().expect("an entry is parked");
     assert!(due > Duration::from_secs(9) && due < Duration::from_secs(10));
     b.pass(9);
     assert_eq!(b.get("key"), Some("mine"));
@@ -142,7 +142,7 @@ fn a_rejected_value_is_passed_on_but_not_shown() {
 }
 
 #[test]
-fn values_of_unreachable_writers_are_hidden_only_where_that_is_asked_for() {
+fn values_of_unreachable_writers_are_hidden_only_with_prune_on_peer_down() {
     let prune = Config {
         prune_on_peer_down: true,
         ..config()
@@ -168,7 +168,7 @@ fn values_of_unreachable_writers_are_hidden_only_where_that_is_asked_for() {
 }
 
 #[test]
-fn the_values_of_the_departed_move_and_readers_do_not_notice() {
+fn values_of_a_departed_writer_move_without_a_visible_change() {
     let [mut a, mut b, mut c] = three();
     (0..100).for_each(|n| a.put(&format!("{n}"), "value"));
     a.remove("5");
@@ -194,11 +194,11 @@ fn the_values_of_the_departed_move_and_readers_do_not_notice() {
             .keys()
             .all(|(log, _)| log.origin == key_of(2))
     );
-    // A newcomer that hears of the old log first does not take the values for dead.
+    // A new node that receives the old log first does not treat the moved values as dead.
     let mut d = node(4, 4, config());
     d.pull(&c);
     assert_eq!(shown(&d.map), shown(&b.map));
-    // Its writer still decides by its stamps.
+    // A later write of the original writer still wins.
     a.put("7", "later");
     c.pull(&a);
     assert_eq!(c.get("7"), Some("later"));
@@ -210,13 +210,13 @@ fn a_lead_that_was_away_does_not_bring_back_what_was_removed() {
     a.put("key", "value");
     b.pull(&a);
     c.pull(&a);
-    // The others remove it and forget that.
+    // A and B remove the value and collect the removal.
     a.remove("key");
     b.pull(&a);
     a.pass(60);
     b.pass(60);
     assert_eq!(b.map.stats().removals, 0);
-    // Alone, it takes the writer for departed and moves the value.
+    // C is isolated, marks the writer as departed and moves the value.
     c.map.set_lead(true);
     c.map.depart(c.now, key_of(1));
     c.pass(60);
@@ -229,7 +229,7 @@ fn a_lead_that_was_away_does_not_bring_back_what_was_removed() {
 }
 
 #[test]
-fn who_was_away_for_longer_than_the_horizon_keeps_what_it_wrote_itself() {
+fn a_reset_keeps_the_writes_of_the_replica_itself() {
     let [mut a, mut b, mut c] = three();
     for key in ["gone", "stays"] {
         a.put(key, "old");
@@ -255,7 +255,7 @@ fn who_was_away_for_longer_than_the_horizon_keeps_what_it_wrote_itself() {
 }
 
 #[test]
-fn what_is_recalled_loses_against_all_that_anybody_knows() {
+fn a_recalled_value_loses_against_any_other_write() {
     let [mut a, mut b, _] = three();
     a.put("changed", "new");
     a.put("gone", "old");
@@ -265,7 +265,7 @@ fn what_is_recalled_loses_against_all_that_anybody_knows() {
         let recalled = b.map.recall(b.now, clock, key.as_bytes(), b"old");
         assert_eq!((recalled, b.get(key)), (Ok(()), Some("old")));
     }
-    // and its removal wins like any other
+    // The removal of a recalled value wins like any other removal.
     a.put("removed", "old");
     a.pass(1);
     b.pass(1);
@@ -284,24 +284,24 @@ fn what_is_recalled_loses_against_all_that_anybody_knows() {
 }
 
 #[test]
-fn a_removal_waits_for_what_it_removed() {
+fn a_removal_is_kept_until_its_value_has_arrived() {
     let [mut a, mut b, mut c] = three();
     a.put("key", "value");
     let value = a.map.commit().expect("a write");
     b.pull(&a);
     b.remove("key");
     let removal = b.map.commit().expect("a removal");
-    assert_eq!(c.take(&b, removal), Ok(true));
+    assert_eq!(c.apply_from(&b, removal), Ok(true));
     c.pass(600);
     assert_eq!((c.map.stats().removals, c.map.stats().waiting), (1, 1));
-    assert_eq!(c.take(&a, value), Ok(true));
+    assert_eq!(c.apply_from(&a, value), Ok(true));
     assert_eq!(c.get("key"), None);
     c.pass(600);
     assert_eq!(c.map.stats().removals, 0);
 }
 
 #[test]
-fn a_concurrent_value_outlives_a_removal_only_where_removals_are_of_what_was_seen() {
+fn a_concurrent_value_survives_a_removal_only_with_observed_remove() {
     for (mode, kept) in [(Mode::LastWrite, None), (Mode::ObservedRemove, Some("new"))] {
         let config = Config { mode, ..config() };
         let [mut a, mut b] = [1, 2].map(|n| node(n, n as u64, config.clone()));
@@ -319,18 +319,18 @@ fn a_concurrent_value_outlives_a_removal_only_where_removals_are_of_what_was_see
 }
 
 #[test]
-fn a_life_that_was_lived_before_is_noticed_and_nothing_is_lost() {
+fn a_reused_incarnation_is_detected_and_loses_nothing() {
     let [mut a, mut b, _] = three();
     a.put("before", "value");
     let old = a.map.commit().expect("a write");
-    assert_eq!(b.take(&a, old.clone()), Ok(true));
-    // The same life again, empty: its clock was set back.
+    assert_eq!(b.apply_from(&a, old.clone()), Ok(true));
+    // The same incarnation starts again, empty, because its clock was set back.
     let mut a = node(1, 1, config());
     assert_eq!(a.map.poll_clash(), None);
-    assert_eq!(a.take(&b, old), Err(Refused::Clash));
+    assert_eq!(a.apply_from(&b, old), Err(Refused::Clash));
     a.put("after", "value");
     assert_eq!(a.map.poll_clash(), Some(1));
-    assert_eq!(a.map.poll_clash(), None, "it is told once");
+    assert_eq!(a.map.poll_clash(), None, "a clash is reported once");
     a.map.reincarnate(2);
     a.pull(&b);
     b.pull(&a);
@@ -342,12 +342,12 @@ fn a_life_that_was_lived_before_is_noticed_and_nothing_is_lost() {
 }
 
 #[test]
-fn what_is_lost_is_taken_from_who_has_applied_the_same() {
+fn a_lost_value_is_repaired_from_a_peer_with_the_same_operations() {
     let [mut a, mut b, mut c] = three();
     a.put("key", "first");
     b.pull(&a);
     b.put("key", "second");
-    // C hears that the first value was replaced, and not by what; then B is lost.
+    // C gets A's log without the replaced value, but not B's replacement. Then B is lost.
     let summaries = difference(&b.map, &c.map);
     let wants = c.map.wants(key_of(2), &summaries);
     let first = wants
@@ -355,7 +355,7 @@ fn what_is_lost_is_taken_from_who_has_applied_the_same() {
         .find(|want| want.origin == key_of(1))
         .expect("its log");
     for delta in b.map.answer(first, usize::MAX) {
-        assert_eq!(c.take(&b, delta), Ok(true));
+        assert_eq!(c.apply_from(&b, delta), Ok(true));
     }
     assert_eq!(c.get("key"), None);
     c.pull(&a);
@@ -364,7 +364,7 @@ fn what_is_lost_is_taken_from_who_has_applied_the_same() {
 }
 
 #[test]
-fn budgets_are_errors_that_change_nothing() {
+fn a_write_beyond_a_budget_fails_and_changes_nothing() {
     let small = Config {
         max_entries: 2,
         max_bytes: 20,
@@ -389,7 +389,7 @@ fn budgets_are_errors_that_change_nothing() {
 }
 
 #[test]
-fn a_replica_is_restored_from_what_was_polled() {
+fn a_replica_is_restored_from_its_polled_records() {
     let [mut a, mut b, _] = three();
     let mut disk = std::collections::BTreeMap::new();
     for round in 0..20 {
@@ -410,21 +410,21 @@ fn a_replica_is_restored_from_what_was_polled() {
             .filter(|(id, _)| disk.contains_key(id) || *id != RecordId::Map);
         assert!(all.eq(disk.clone()), "round {round}");
         let restored = LwwMap::restore(key_of(1), 100, config(), a.now, disk.clone());
-        let restored = restored.expect("it is whole");
+        let restored = restored.expect("the records are consistent");
         assert_eq!(
             (shown(&restored), restored.root()),
             (shown(&a.map), a.map.root())
         );
     }
     let again = LwwMap::restore(key_of(1), 1, config(), a.now, disk);
-    assert_eq!(again.map(|_| ()), Err(Corrupt::Life(1)));
+    assert_eq!(again.map(|_| ()), Err(Corrupt::Incarnation(1)));
 }
 
 #[test]
-fn what_was_saved_under_higher_limits_stays_and_new_values_are_refused() {
+fn records_saved_under_higher_limits_stay_and_new_values_are_refused() {
     let mut a = node(1, 1, config());
     for key in 0..5 {
-        a.put(&format!("{key}"), "of an earlier life");
+        a.put(&format!("{key}"), "of an earlier boot");
     }
     for number in 2..8 {
         let mut other = node(number, 1, config());
@@ -444,49 +444,53 @@ fn what_was_saved_under_higher_limits_stays_and_new_values_are_refused() {
         ..config()
     };
     let saved: Vec<_> = a.map.snapshot().collect();
-    let map = LwwMap::restore(key_of(1), 2, lower, a.now, saved).expect("it is whole");
+    let map =
+        LwwMap::restore(key_of(1), 2, lower, a.now, saved).expect("the records are consistent");
     let mut again = Node { map, ..a.clone() };
     again.map.check();
     assert_eq!(shown(&again.map), shown(&a.map));
     let Node { map, clock, now } = &mut again;
     assert_eq!(map.put(*now, clock, b"6", b"value"), Err(PutError::Full));
     assert_eq!(map.put(*now, clock, b"1", b"value"), Err(PutError::Full));
-    let mut stranger = node(9, 1, config());
-    stranger.put("of 9", "value");
-    let delta = stranger.map.commit().expect("a write");
-    assert_eq!(again.take(&stranger, delta), Err(Refused::Full));
-    // what goes, makes room
+    let mut newcomer = node(9, 1, config());
+    newcomer.put("of 9", "value");
+    let delta = newcomer.map.commit().expect("a write");
+    assert_eq!(again.apply_from(&newcomer, delta), Err(Refused::Full));
+    // Removals free space.
     for key in 0..5 {
         assert!(again.remove(&format!("{key}")));
         again.map.check();
     }
     again.pass(120);
     again.map.check();
-    assert_eq!(again.map.stats().parked, 0, "their time has come");
+    assert_eq!(again.map.stats().parked, 0, "the parked entries are due");
     assert_eq!(shown(&again.map).len(), 12);
 }
 
 #[test]
-fn operations_written_together_are_told_together() {
+fn a_range_is_resent_only_if_it_is_complete_and_fits() {
     let [mut a, mut b, mut c] = three();
     a.put("one", "1");
     a.put("two", "2");
     a.put("one", "3");
     a.remove("two");
     let whole = a.map.commit().expect("four writes");
-    assert_eq!(b.take(&a, whole.clone()), Ok(true));
+    assert_eq!(b.apply_from(&a, whole.clone()), Ok(true));
     let range = |node: &Node, from, to| node.map.delta(key_of(1), 1, from, to);
     assert_eq!(range(&b, 0, 4), Some(whole));
-    assert_eq!(range(&b, 0, 5), None, "it is not all here");
+    assert_eq!(range(&b, 0, 5), None, "operation 5 is not applied");
     assert_eq!((range(&b, 2, 2), range(&b, 3, 2)), (None, None));
-    let part = range(&b, 1, 4).expect("it is all here");
-    assert_eq!(c.take(&b, part), Ok(true));
+    let part = range(&b, 1, 4).expect("the range is applied");
+    assert_eq!(c.apply_from(&b, part), Ok(true));
     assert_eq!((c.get("one"), c.get("two")), (Some("3"), None));
-    // the removal is forgotten: who lacks it cannot be told any more
+    // After the removal is collected, its range can no longer be sent.
     b.pass(100);
     assert_eq!(b.map.stats().removals, 0);
     assert_eq!(range(&b, 1, 4), None);
-    assert!(range(&b, 2, 3).is_some(), "of this nothing is forgotten");
+    assert!(
+        range(&b, 2, 3).is_some(),
+        "this range has no collected removal"
+    );
     let large = "x".repeat(MAX_PAIR - 10);
     a.put("large 1", &large);
     a.put("large 2", &large);
@@ -496,7 +500,7 @@ fn operations_written_together_are_told_together() {
 }
 
 #[test]
-fn who_was_away_until_its_log_was_closed_hears_of_it() {
+fn a_writer_detects_that_peers_have_closed_its_log() {
     let small = Config {
         max_logs: 2,
         ..config()

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Whatever is sent, nothing panics and nothing grows beyond its budget.
+//! Checks that no input causes a panic or exceeds a budget.
 
 use std::time::Duration;
 
@@ -111,7 +111,7 @@ fn delta() -> impl Strategy<Value = MapDelta> {
     )
 }
 
-fn within(map: &LwwMap) {
+fn assert_within_budgets(map: &LwwMap) {
     let (stats, config) = (map.stats(), config());
     assert!(stats.removals <= config.max_removals, "{stats:?}");
     assert!(stats.removal_bytes <= config.max_removal_bytes, "{stats:?}");
@@ -132,7 +132,7 @@ proptest! {
     #![proptest_config(schedules())]
 
     #[test]
-    fn nothing_that_is_sent_panics_or_grows_beyond_its_budget(
+    fn arbitrary_deltas_neither_panic_nor_exceed_a_budget(
         deltas in prop::collection::vec((delta(), 0usize..5, 0u64..40_000), 1..40),
         wants in prop::collection::vec((log(), number(), prop::option::of(number()), number()), 0..6),
     ) {
@@ -147,7 +147,7 @@ proptest! {
             map.depart(now, key_of(from));
             map.set_lead(true);
             map.handle_timeout(now, &mut clock);
-            within(&map);
+            assert_within_budgets(&map);
             while map.commit().is_some() {}
             while map.poll_change().is_some() {}
             while map.poll_record().is_some() {}
@@ -171,12 +171,12 @@ proptest! {
             };
             let _ = map.wants(log.origin, &[summary]);
             let _ = map.repairs(log.origin, &[0; 256], &[summary]);
-            within(&map);
+            assert_within_budgets(&map);
         }
     }
 
     #[test]
-    fn what_the_disk_holds_is_an_error_or_a_map(
+    fn arbitrary_records_give_an_error_or_a_valid_map(
         logs in prop::collection::vec((log(), number(), number()), 0..4),
         adds in prop::collection::vec((log(), add(), birth(), any::<bool>()), 0..6),
     ) {
@@ -200,8 +200,8 @@ proptest! {
     }
 }
 
-/// A claim of one operation per stamp.
-fn claim(origin: OriginKey, from: u64, stamps: &[u64]) -> MapDelta {
+/// Builds a delta with one operation per stamp.
+fn delta_with_stamps(origin: OriginKey, from: u64, stamps: &[u64]) -> MapDelta {
     let adds = stamps.iter().zip(from + 1..).map(|(ms, seq)| Add {
         seq,
         hlc: Hlc::new(*ms, 0),
@@ -228,14 +228,14 @@ fn claim(origin: OriginKey, from: u64, stamps: &[u64]) -> MapDelta {
 }
 
 #[test]
-fn a_flood_from_the_future_stops_at_its_budget_and_only_its_log() {
+fn a_flood_of_future_stamps_blocks_only_its_own_log() {
     let mut map = LwwMap::new(key_of(0), 1, config());
     let mut clock = Clock::default();
     let now = Now {
         mono: Duration::ZERO,
         wall_ms: START,
     };
-    let flood = claim(
+    let flood = delta_with_stamps(
         key_of(1),
         0,
         &[START, 1 << 47, 1 << 47, 1 << 47, 1 << 47, START],
@@ -244,14 +244,14 @@ fn a_flood_from_the_future_stops_at_its_budget_and_only_its_log() {
     assert_eq!(applied, Err(Refused::TooFarAhead));
     assert_eq!(map.stats().parked, 3);
     assert!(map.covers(key_of(1), 1, 4) && !map.covers(key_of(1), 1, 5));
-    let honest = claim(key_of(2), 0, &[START + 100]);
+    let honest = delta_with_stamps(key_of(2), 0, &[START + 100]);
     assert!(map.apply(now, &mut clock, key_of(2), honest).is_ok());
     assert_eq!(clock.latest().wall_time(), START + 100);
-    within(&map);
+    assert_within_budgets(&map);
 }
 
 #[test]
-fn holes_without_end_are_refused() {
+fn too_many_holes_are_refused() {
     let mut map = LwwMap::new(key_of(0), 1, Config::default());
     let mut clock = Clock::default();
     let now = Now {
@@ -259,7 +259,7 @@ fn holes_without_end_are_refused() {
         wall_ms: START,
     };
     let refused = (1..2_000u64).find_map(|n| {
-        let delta = claim(key_of(1), 2 * n, &[START]);
+        let delta = delta_with_stamps(key_of(1), 2 * n, &[START]);
         map.apply(now, &mut clock, key_of(1), delta).err()
     });
     assert_eq!(refused, Some(Refused::TooManyHoles));

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Joining replicas is like joining sets, as long as nothing is collected.
+//! Merging replicas is commutative, associative and idempotent while nothing is collected.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,8 @@ const NOW: Now = Now {
     wall_ms: START + 10_000,
 };
 
-/// All of a replica but what it owes, which says when removals may go.
-fn whole(map: &LwwMap) -> BTreeMap<RecordId, Record> {
+/// Returns a replica's records without the epoch and the births, which only affect collection.
+fn state(map: &LwwMap) -> BTreeMap<RecordId, Record> {
     let records = map.snapshot().filter(|(id, _)| *id != RecordId::Map);
     let plain = records.map(|(id, record)| match record {
         Record::Entry {
@@ -46,7 +46,7 @@ fn apply(map: &mut LwwMap, from: OriginKey, delta: MapDelta) {
     assert!(applied.is_ok(), "{applied:?}");
 }
 
-/// The first with all that the second has.
+/// Returns `a` after it has pulled everything from `b`.
 fn join(a: &LwwMap, b: &LwwMap) -> LwwMap {
     let mut joined = a.clone();
     let from = b.me().origin;
@@ -92,15 +92,15 @@ proptest! {
         let maps = replicas(&steps);
         let (a, b, c) = (&maps[0], &maps[1], &maps[2]);
         let ab = join(a, b);
-        prop_assert_eq!(whole(&ab), whole(&join(b, a)));
+        prop_assert_eq!(state(&ab), state(&join(b, a)));
         prop_assert_eq!(ab.root(), join(b, a).root());
-        prop_assert_eq!(whole(&join(&ab, c)), whole(&join(a, &join(b, c))));
-        prop_assert_eq!(whole(&join(&ab, b)), whole(&ab));
-        prop_assert_eq!(whole(&join(a, a)), whole(a));
+        prop_assert_eq!(state(&join(&ab, c)), state(&join(a, &join(b, c))));
+        prop_assert_eq!(state(&join(&ab, b)), state(&ab));
+        prop_assert_eq!(state(&join(a, a)), state(a));
     }
 
     #[test]
-    fn chunks_in_any_order_and_twice_are_the_whole(
+    fn chunks_in_any_order_and_duplicated_give_the_same_state(
         steps in steps(),
         order in prop::collection::vec(any::<usize>(), 0..64),
         budget in 1usize..400,
@@ -112,7 +112,7 @@ proptest! {
             let mut deltas = Vec::new();
             for want in copy.wants(map.me().origin, &difference(map, &copy)) {
                 let mut want = want;
-                // Piece by piece, as an asker would that applies each.
+                // Request piece by piece, like a replica that applies each answer.
                 loop {
                     let answer = map.answer(&want, budget);
                     let Some(last) = answer.last() else { break };
@@ -131,18 +131,18 @@ proptest! {
                 }
             }
             deltas.into_iter().for_each(|delta| apply(&mut copy, map.me().origin, delta));
-            prop_assert_eq!(whole(&copy), whole(&join(&empty(), map)));
-            prop_assert_eq!(whole(&copy), whole(map));
+            prop_assert_eq!(state(&copy), state(&join(&empty(), map)));
+            prop_assert_eq!(state(&copy), state(map));
         }
     }
 
     #[test]
-    fn what_is_restored_is_what_was(steps in steps()) {
+    fn restoring_a_snapshot_gives_the_same_state(steps in steps()) {
         for map in replicas(&steps) {
-            let life = map.me().inc + 100;
-            let restored = LwwMap::restore(map.me().origin, life, Config::default(), NOW, map.snapshot());
-            let restored = restored.expect("a snapshot is whole");
-            prop_assert_eq!(whole(&restored), whole(&map));
+            let inc = map.me().inc + 100;
+            let restored = LwwMap::restore(map.me().origin, inc, Config::default(), NOW, map.snapshot());
+            let restored = restored.expect("a snapshot is consistent");
+            prop_assert_eq!(state(&restored), state(&map));
             prop_assert_eq!(restored.root(), map.root());
         }
     }

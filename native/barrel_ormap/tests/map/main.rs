@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the map promises, on random schedules and by example.
+//! Tests of the map's guarantees, on random schedules and by example.
 //!
 //! `BARREL_SCHEDULES` is the number of schedules per property.
 

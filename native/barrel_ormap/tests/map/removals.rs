@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! How many removals a map remembers, and what happens beyond that.
+//! The limits on remembered removals, and what happens beyond them.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use barrel_ormap::{Clock, LwwMap, Now};
 use proptest::prelude::*;
 
 use crate::cluster::{Cluster, NODES, START, Step, key_of, schedules};
-use crate::schedules::{beyond, long};
+use crate::schedules::{check_beyond_horizon, long_partitions};
 
 fn at(ms: u64) -> Now {
     Now {
@@ -23,7 +23,7 @@ fn map(config: Config) -> (LwwMap, Clock) {
 }
 
 #[test]
-fn removals_take_no_room_of_values() {
+fn removals_do_not_count_against_the_limits_on_values() {
     let (mut map, mut clock) = map(Config {
         max_entries: 3,
         max_bytes: 60,
@@ -45,17 +45,17 @@ fn removals_take_no_room_of_values() {
     map.check();
 }
 
-/// Others begin their resets anew when the epoch changes. So it does not change with each
-/// removal that is forgotten.
+/// Peers restart their resets when the epoch changes, so it must not change with each forgotten
+/// removal.
 #[test]
-fn beyond_their_limit_removals_go_by_the_oldest_and_the_epoch_changes_rarely() {
+fn excess_removals_are_forgotten_oldest_first_and_the_epoch_changes_rarely() {
     let (mut map, mut clock) = map(Config {
         max_removals: 1600,
         ..Config::default()
     });
     let mut epochs = Vec::new();
     for number in 0..8000_u64 {
-        // a hundred keys that come and go, and one of its own
+        // One of a hundred recurring keys, and one unique key.
         for key in [number % 100, 1000 + number] {
             let key = key.to_be_bytes();
             map.put(at(number), &mut clock, &key, b"value")
@@ -76,7 +76,7 @@ fn beyond_their_limit_removals_go_by_the_oldest_and_the_epoch_changes_rarely() {
 }
 
 #[test]
-fn what_was_removed_does_not_come_back_after_its_removal_was_forgotten() {
+fn a_value_does_not_return_after_its_removal_was_forgotten() {
     let mut cluster = Cluster::new(
         Config {
             max_removals: 16,
@@ -95,7 +95,7 @@ fn what_was_removed_does_not_come_back_after_its_removal_was_forgotten() {
     }
 }
 
-fn few(mode: Mode) -> Config {
+fn few_removals(mode: Mode) -> Config {
     Config {
         mode,
         max_removals: 3,
@@ -107,12 +107,12 @@ proptest! {
     #![proptest_config(schedules())]
 
     #[test]
-    fn removals_may_be_forgotten_early(steps in long()) {
-        prop_assert_eq!(beyond(&steps, few(Mode::LastWrite), |_| ()), Ok(()));
+    fn removals_may_be_forgotten_early(steps in long_partitions()) {
+        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::LastWrite), |_| ()), Ok(()));
     }
 
     #[test]
-    fn the_same_when_removals_are_of_what_was_seen(steps in long()) {
-        prop_assert_eq!(beyond(&steps, few(Mode::ObservedRemove), |_| ()), Ok(()));
+    fn removals_may_be_forgotten_early_with_observed_remove(steps in long_partitions()) {
+        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::ObservedRemove), |_| ()), Ok(()));
     }
 }

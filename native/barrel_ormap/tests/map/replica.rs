@@ -59,14 +59,14 @@ impl Node {
             .and_then(|value| str::from_utf8(value).ok())
     }
 
-    pub(crate) fn take(&mut self, from: &Self, delta: MapDelta) -> Result<bool, Refused> {
+    pub(crate) fn apply_from(&mut self, from: &Self, delta: MapDelta) -> Result<bool, Refused> {
         let applied = self
             .map
             .apply(self.now, &mut self.clock, from.map.me().origin, delta);
         applied.map(|applied| applied.new)
     }
 
-    /// Pulls all that the other has, as in one round after the other.
+    /// Syncs from the other replica, in five rounds.
     pub(crate) fn pull(&mut self, from: &Self) {
         for _ in 0..5 {
             let summaries = difference(&from.map, &self.map);
@@ -77,7 +77,7 @@ impl Node {
             );
             for want in wants {
                 for delta in from.map.answer(&want, usize::MAX) {
-                    let _ = self.take(from, delta);
+                    let _ = self.apply_from(from, delta);
                 }
             }
         }

@@ -41,10 +41,10 @@ fn restart_beside(peer: &mut Node) {
 #[test]
 fn a_writer_that_restarts_often_keeps_few_logs() {
     let [_, mut b, mut c] = three();
-    for life in 10..60 {
-        let mut a = node(1, life, config());
+    for inc in 10..60 {
+        let mut a = node(1, inc, config());
         a.pull(&b);
-        a.put(&format!("{life}"), "value");
+        a.put(&format!("{inc}"), "value");
         a.pass(1);
         b.pull(&a);
         assert!(
@@ -92,7 +92,7 @@ fn a_write_that_only_reached_the_disk_survives_many_restarts() {
     a.map = LwwMap::restore(key_of(1), 51, config(), a.now, a.map.snapshot()).unwrap();
     a.put("first", "value");
     let delta = a.map.commit().expect("a write");
-    assert_eq!(b.take(&a, delta), Ok(true));
+    assert_eq!(b.apply_from(&a, delta), Ok(true));
     b.pull(&a);
     assert_eq!(b.get("unsent"), Some("value"));
 }
@@ -105,7 +105,7 @@ fn a_writer_that_crashes_before_each_sync_loses_no_value() {
         write_and_remove(&mut writer);
         let delta = writer.map.commit().expect("writes");
         for peer in &mut peers {
-            assert_eq!(peer.take(&writer, delta.clone()), Ok(true));
+            assert_eq!(peer.apply_from(&writer, delta.clone()), Ok(true));
             // One more log holds the values that the peer has moved.
             assert!(peer.map.stats().logs <= HARD_LIMIT + 1);
         }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Random schedules.
+//! Properties of the map on random schedules.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn write() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn travel() -> impl Strategy<Value = Step> {
+fn network() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => any::<usize>().prop_map(Step::Deliver),
         1 => any::<usize>().prop_map(Step::Duplicate),
@@ -36,11 +36,11 @@ fn travel() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Nothing is forgotten: nodes keep what is durable.
+/// Schedules in which nodes restart from their disks.
 fn durable() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => write(),
-        12 => travel(),
+        12 => network(),
         2 => (node(), node(), 0..6usize).prop_map(|(to, from, n)| Step::Pull(to, from, n)),
         1 => (node(), -3_600_000i64..3_600_000).prop_map(|(node, by)| Step::Skew(node, by)),
         1 => (node(), -400i64..400).prop_map(|(node, by)| Step::Skew(node, by)),
@@ -51,11 +51,11 @@ fn durable() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-/// Disks that cannot be read for some time.
+/// Schedules in which disks are temporarily unreadable.
 fn unplugged() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => write(),
-        12 => travel(),
+        12 => network(),
         1 => (node(), -400i64..400).prop_map(|(node, by)| Step::Skew(node, by)),
         3 => node().prop_map(Step::Flush),
         1 => node().prop_map(Step::Restart),
@@ -65,11 +65,11 @@ fn unplugged() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-/// Nodes have no disk.
+/// Schedules in which nodes have no disk.
 fn volatile() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => write(),
-        12 => travel(),
+        12 => network(),
         1 => (node(), -400i64..400).prop_map(|(node, by)| Step::Skew(node, by)),
         2 => (node(), node(), 0..6usize).prop_map(|(to, from, n)| Step::Pull(to, from, n)),
         1 => node().prop_map(Step::Forget),
@@ -78,11 +78,11 @@ fn volatile() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..80)
 }
 
-/// Partitions last longer than removals are remembered, and values are moved.
-pub(crate) fn long() -> impl Strategy<Value = Vec<Step>> {
+/// Schedules in which partitions outlast the horizon and values are moved.
+pub(crate) fn long_partitions() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         8 => write(),
-        12 => travel(),
+        12 => network(),
         2 => (0u64..90_000).prop_map(Step::Pass),
         1 => any::<u8>().prop_map(Step::Split),
         1 => (node(), node(), 0..6usize).prop_map(|(to, from, n)| Step::Pull(to, from, n)),
@@ -114,19 +114,18 @@ pub(crate) fn long_config(mode: Mode) -> Config {
 fn run(steps: &[Step], config: Config, prepare: fn(&mut LwwMap)) -> Cluster {
     let mut cluster = Cluster::new(config, prepare);
     for step in steps {
-        // Who has no disk, or whose disk is in question elsewhere, writes through.
         cluster.run(step);
     }
-    // The clocks that were ahead become right, and what was parked is due.
+    // Correct the clocks, converge, and activate parked entries that are due.
     cluster.settle();
     cluster.run(&Step::Pass(1));
     cluster
 }
 
-/// Last write wins: all that was acknowledged is there, nothing comes back.
-fn exact(steps: &[Step], prepare: fn(&mut LwwMap)) -> Result<(), String> {
+/// Checks that each key has its last acknowledged write, and that no removed value returns.
+fn check_last_write_wins(steps: &[Step], prepare: fn(&mut LwwMap)) -> Result<(), String> {
     let mut cluster = run(steps, config(Mode::LastWrite), prepare);
-    // Skews of an hour: values from the future count after that hour, removals do not go.
+    // With skews of an hour, parked values need up to that long. Advance time in steps.
     cluster.nodes.iter_mut().for_each(|node| {
         node.map.check();
     });
@@ -141,21 +140,21 @@ fn exact(steps: &[Step], prepare: fn(&mut LwwMap)) -> Result<(), String> {
         }
     }
     cluster.settle();
-    let wrong = cluster.disagreement().or_else(|| cluster.wrong_winner());
-    wrong.map_or(Ok(()), Err)
+    let violation = cluster.disagreement().or_else(|| cluster.wrong_winner());
+    violation.map_or(Ok(()), Err)
 }
 
-/// Beyond the horizon: agreement, no value is lost that nobody removed, and what was
-/// removed by somebody who saw it does not come back.
-pub(crate) fn beyond(
+/// Checks the guarantees that hold beyond the horizon: the replicas agree, no value is lost unless
+/// it was removed, and a value that a removal observed does not return.
+pub(crate) fn check_beyond_horizon(
     steps: &[Step],
     config: Config,
     prepare: fn(&mut LwwMap),
 ) -> Result<(), String> {
-    let mut through: Vec<Step> = Vec::new();
+    let mut durable_steps: Vec<Step> = Vec::new();
     let mut unplugged = BTreeSet::new();
     for step in steps {
-        // What is written without a disk ends with that life.
+        // Skip restarts of a node whose disk is unreadable: they would lose its writes.
         let ends = match step {
             Step::Restart(node) => unplugged.contains(node),
             Step::Unplug(node) => !unplugged.insert(*node),
@@ -165,23 +164,23 @@ pub(crate) fn beyond(
         if ends {
             continue;
         }
-        through.push(step.clone());
+        durable_steps.push(step.clone());
         // Every write is durable at once, so that every write counts.
         if let Step::Put(node, _) | Step::Remove(node, _) = step {
-            through.push(Step::Flush(*node));
+            durable_steps.push(Step::Flush(*node));
         }
     }
-    let mut cluster = run(&through, config, prepare);
-    // A node that restarts often is ahead by a second each time.
+    let mut cluster = run(&durable_steps, config, prepare);
+    // Each restart puts a node's clock up to a second ahead.
     cluster.run(&Step::Pass(1_000 * steps.len() as u64));
     cluster.settle();
     if cluster.disagreement().is_some() {
-        // Who relied on a node that had caught up in part only, waits for a horizon.
+        // A replica that relied on a partly caught-up peer stays unsure for one horizon.
         cluster.run(&Step::Pass(HORIZON.as_millis() as u64));
         cluster.settle();
     }
-    if let Some(wrong) = cluster.disagreement() {
-        return Err(wrong);
+    if let Some(violation) = cluster.disagreement() {
+        return Err(violation);
     }
     let map = &cluster.nodes[0].map;
     for write in &cluster.writes {
@@ -200,7 +199,7 @@ pub(crate) fn beyond(
         if alone && !write.value.is_empty() && shown != Some(&write.value) {
             return Err(format!("{write:?} is lost: {shown:?}"));
         }
-        // A key that nobody ever removed has its last value.
+        // A key that was never removed has its last value.
         let never = own.clone().all(|other| !other.value.is_empty());
         let last = own.max_by_key(|other| other.stamp);
         if never && shown != last.map(|last| &last.value[..]) {
@@ -215,27 +214,27 @@ proptest! {
 
     #[test]
     fn no_acknowledged_write_is_lost_and_none_comes_back(steps in durable()) {
-        prop_assert_eq!(exact(&steps, |_| ()), Ok(()));
+        prop_assert_eq!(check_last_write_wins(&steps, |_| ()), Ok(()));
     }
 
     #[test]
-    fn nor_where_disks_are_read_late(steps in unplugged()) {
-        prop_assert_eq!(exact(&steps, |_| ()), Ok(()));
+    fn no_acknowledged_write_is_lost_when_disks_are_read_late(steps in unplugged()) {
+        prop_assert_eq!(check_last_write_wins(&steps, |_| ()), Ok(()));
     }
 
     #[test]
-    fn what_anybody_still_holds_survives_restarts_without_a_disk(steps in volatile()) {
-        prop_assert_eq!(exact(&steps, |_| ()), Ok(()));
+    fn a_value_that_any_node_holds_survives_restarts_without_a_disk(steps in volatile()) {
+        prop_assert_eq!(check_last_write_wins(&steps, |_| ()), Ok(()));
     }
 
     #[test]
-    fn removals_outlive_their_horizon_by_resets(steps in long()) {
-        prop_assert_eq!(beyond(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
+    fn resets_keep_removals_effective_beyond_the_horizon(steps in long_partitions()) {
+        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
     }
 
     #[test]
-    fn the_same_when_removals_are_of_what_was_seen(steps in long()) {
-        prop_assert_eq!(beyond(&steps, long_config(Mode::ObservedRemove), |_| ()), Ok(()));
+    fn resets_keep_observed_removals_effective_beyond_the_horizon(steps in long_partitions()) {
+        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::ObservedRemove), |_| ()), Ok(()));
     }
 
     #[test]
@@ -261,8 +260,8 @@ mod mutants {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
 
-    /// Whether one of the schedules notices.
-    fn kills(
+    /// Returns true if the property fails on one of 2,000 schedules.
+    fn is_detected(
         steps: impl Strategy<Value = Vec<Step>>,
         property: impl Fn(&[Step]) -> Result<(), String>,
     ) -> bool {
@@ -274,31 +273,34 @@ mod mutants {
     }
 
     #[test]
-    fn a_map_without_resets_is_noticed() {
-        let prepare = |map: &mut LwwMap| map.break_it(Mutant::NoReset);
-        assert!(kills(long(), |steps| beyond(
-            steps,
-            long_config(Mode::LastWrite),
-            prepare
+    fn a_map_without_resets_is_detected() {
+        let prepare = |map: &mut LwwMap| map.set_mutant(Mutant::NoReset);
+        assert!(is_detected(
+            long_partitions(),
+            |steps| check_beyond_horizon(steps, long_config(Mode::LastWrite), prepare)
+        ));
+    }
+
+    #[test]
+    fn a_map_that_drops_the_values_of_a_restarted_writer_is_detected() {
+        let prepare = |map: &mut LwwMap| map.set_mutant(Mutant::NoSealedLog);
+        assert!(is_detected(durable(), |steps| check_last_write_wins(
+            steps, prepare
         )));
     }
 
     #[test]
-    fn a_map_that_drops_what_a_writer_wrote_before_its_restart_is_noticed() {
-        let prepare = |map: &mut LwwMap| map.break_it(Mutant::NoSealedLog);
-        assert!(kills(durable(), |steps| exact(steps, prepare)));
-    }
-
-    #[test]
-    fn a_map_that_claims_too_much_is_noticed() {
-        let prepare = |map: &mut LwwMap| map.break_it(Mutant::ClaimTooMuch);
-        assert!(kills(durable(), |steps| exact(steps, prepare)));
+    fn a_map_that_claims_too_much_is_detected() {
+        let prepare = |map: &mut LwwMap| map.set_mutant(Mutant::ClaimTooMuch);
+        assert!(is_detected(durable(), |steps| check_last_write_wins(
+            steps, prepare
+        )));
     }
 }
 
-/// An operation that was known to be dead is applied before those below it.
+/// An operation that is marked dead is applied before the operations below it.
 #[test]
-fn what_was_dead_and_then_came_can_be_restored() {
+fn a_log_is_restorable_after_a_dead_operation_was_applied() {
     use Step::{Deliver, Depart, Duplicate, Pass, Pull, Put, Remove, Restart, Sync};
     let steps = [
         Put(1, 103),
@@ -323,7 +325,10 @@ fn what_was_dead_and_then_came_can_be_restored() {
         Remove(2, 0),
         Restart(2),
     ];
-    assert_eq!(beyond(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
+    assert_eq!(
+        check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()),
+        Ok(())
+    );
 }
 
 /// Node 0 fetches its old value from node 2 and moves it, while its disk has the later write.
@@ -343,6 +348,9 @@ fn a_moved_value_does_not_override_a_later_write_on_the_disk() {
             Sync(0, 2),
             Pass(60_000),
         ];
-        assert_eq!(beyond(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
+        assert_eq!(
+            check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()),
+            Ok(())
+        );
     }
 }

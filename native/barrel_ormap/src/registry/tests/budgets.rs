@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a stranger cannot make us keep.
+//! Checks that no input makes a registry exceed its budgets.
 
 use std::time::Duration;
 
-use super::dice::Dice;
+use super::rng::Rng;
 use super::rules::{key, put};
 use crate::registry::{Budget, Change, Config, Limits, Refused, Registry};
 use crate::{Add, Delta, Hlc, LiveSet, OriginKey, Pair, Removal, Removes, Summary};
@@ -20,7 +20,7 @@ fn tight() -> Config {
         max_dead: 4,
         max_log: 4,
         max_departed: 3,
-        max_doubts: 2,
+        max_repairs: 2,
         max_changes: 30,
     };
     Config {
@@ -29,13 +29,13 @@ fn tight() -> Config {
     }
 }
 
-/// A delta that keeps the form and means nothing.
-fn noise(dice: &mut Dice) -> Delta {
-    let from = dice.below(60) as u64;
-    let to = from + dice.below(6) as u64;
-    let as_of = to + dice.below(20) as u64;
+/// Returns a well-formed delta with random contents.
+fn random_delta(rng: &mut Rng) -> Delta {
+    let from = rng.below(60) as u64;
+    let to = from + rng.below(6) as u64;
+    let as_of = to + rng.below(20) as u64;
     let adds = (from + 1..=to)
-        .filter(|_| dice.percent(60))
+        .filter(|_| rng.percent(60))
         .collect::<Vec<_>>();
     let adds: Vec<Add> = adds
         .into_iter()
@@ -43,14 +43,14 @@ fn noise(dice: &mut Dice) -> Delta {
             seq,
             hlc: Hlc::from_u64(seq),
             writer: None,
-            pair: Pair::new(&[dice.below(9) as u8], &vec![0; dice.below(300)]),
+            pair: Pair::new(&[rng.below(9) as u8], &vec![0; rng.below(300)]),
         })
         .collect();
-    let removes = if from == to || dice.percent(40) {
-        let above = dice.below(3) as u64 * 5;
-        let until = (to + dice.below(5) as u64).max(above).min(as_of.max(above));
-        let live = (above + 1..=until).filter(|_| dice.percent(50)).collect();
-        let whole = from == to && dice.percent(30);
+    let removes = if from == to || rng.percent(40) {
+        let above = rng.below(3) as u64 * 5;
+        let until = (to + rng.below(5) as u64).max(above).min(as_of.max(above));
+        let live = (above + 1..=until).filter(|_| rng.percent(50)).collect();
+        let whole = from == to && rng.percent(30);
         Removes::LiveSet(LiveSet {
             above,
             until,
@@ -62,13 +62,13 @@ fn noise(dice: &mut Dice) -> Delta {
         let mut list: Vec<Removal> = (from + 2..=to)
             .map(|by| Removal {
                 by,
-                seq: 1 + dice.below(by as usize - 1) as u64,
+                seq: 1 + rng.below(by as usize - 1) as u64,
             })
             .collect();
         list.retain(|removal| adds.iter().all(|add| add.seq != removal.seq));
         Removes::List(list)
     };
-    let (origin, inc) = (key(dice.below(9) as u8), 1 + dice.below(2) as u64);
+    let (origin, inc) = (key(rng.below(9) as u8), 1 + rng.below(2) as u64);
     Delta {
         origin,
         inc,
@@ -81,33 +81,33 @@ fn noise(dice: &mut Dice) -> Delta {
 }
 
 #[test]
-fn noise_stays_within_the_budgets() {
+fn random_deltas_stay_within_the_budgets() {
     for seed in 0..200 {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut registry = Registry::new(key(0), 1, tight());
         for step in 0..100u64 {
-            let delta = noise(&mut dice);
-            let _ = registry.apply(key(dice.below(9) as u8), &delta);
+            let delta = random_delta(&mut rng);
+            let _ = registry.apply(key(rng.below(9) as u8), &delta);
             let summary = Summary {
-                origin: key(dice.below(12) as u8),
+                origin: key(rng.below(12) as u8),
                 inc: 1,
-                base: dice.below(60) as u64,
+                base: rng.below(60) as u64,
                 cloud: 0,
                 audit: 0,
                 settled: true,
             };
             let _ = registry.wants(key(1), &[summary]);
-            match dice.below(20) {
-                0 => registry.depart(key(dice.below(200) as u8), 1),
-                1 => registry.hide(Duration::from_secs(step), key(dice.below(200) as u8)),
-                2 => registry.show(key(dice.below(9) as u8)),
+            match rng.below(20) {
+                0 => registry.depart(key(rng.below(200) as u8), 1),
+                1 => registry.hide(Duration::from_secs(step), key(rng.below(200) as u8)),
+                2 => registry.show(key(rng.below(9) as u8)),
                 3 => registry.handle_timeout(Duration::from_secs(step * 3_600)),
                 _ => {}
             }
             registry.check();
             assert!(
                 registry.stats().changes <= 30 + 10,
-                "changes wait within bounds"
+                "the queue of changes is bounded"
             );
         }
     }
@@ -209,7 +209,7 @@ fn too_many_holes_stop_the_log_until_it_is_pulled() {
 }
 
 #[test]
-fn a_reader_that_is_too_slow_begins_anew_and_misses_nothing() {
+fn a_slow_reader_gets_a_reset_and_misses_nothing() {
     let mut registry = Registry::new(key(1), 1, tight());
     for n in 0..40u8 {
         registry.insert(&[n % 8], &[n], Hlc::ZERO).unwrap();
@@ -217,7 +217,7 @@ fn a_reader_that_is_too_slow_begins_anew_and_misses_nothing() {
     let changes: Vec<Change> = std::iter::from_fn(|| registry.poll_change()).collect();
     assert_eq!(changes[0], Change::Reset);
     let complete = changes.iter().filter(|change| **change == Change::Complete);
-    assert_eq!(complete.count(), 1, "its end is told once");
+    assert_eq!(complete.count(), 1, "the end of the reset is reported once");
     let mut seen = std::collections::BTreeMap::new();
     for change in changes {
         if let Change::Added { pair, .. } | Change::Replaced { pair, .. } = change {

@@ -1,25 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Laws on whole states: what is applied, what is live, and what is dead before it was
-//! seen. Not in them is the record of removals, which depends on what was told by lists
-//! and what by statements; the schedules see that it is true. Nor are the later chunks
-//! of a statement, which count only after the earlier ones.
+//! Algebraic properties of a log's state: its applied operations, live entries and dead set.
+//!
+//! The removal log is not compared, because it depends on whether removals arrived as lists or as
+//! live sets; the random schedules check it. Live sets that span several chunks are not covered,
+//! because their order matters.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::dice::schedules;
+use super::rng::schedules;
 use super::rules::key;
 use crate::registry::{Config, Limits, Registry};
 use crate::{Delta, Hlc, RangeSet, Want};
 
-/// What an owner does, and what is overheard of it.
+/// A write of the origin, or a delta taken from it.
 #[derive(Clone, Debug)]
 enum Act {
     Put(u8),
     Remove(u8),
     Announce,
-    /// What was missed, told again later.
+    /// A range of earlier operations, requested again.
     Repeat(Index, u64),
     /// Everything after an operation.
     Answer(Index),
@@ -35,8 +36,8 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// The deltas of one life; the last is all of it.
-fn life(acts: &[Act], max_log: usize) -> Vec<Delta> {
+/// Returns the deltas of one incarnation. The last one covers the whole log.
+fn deltas_of(acts: &[Act], max_log: usize) -> Vec<Delta> {
     let limits = Limits {
         max_log,
         ..Limits::default()
@@ -80,7 +81,7 @@ fn state(registry: &Registry) -> Option<State> {
         .map(|(seq, entry)| (seq, entry.pair.key().to_vec()));
     Some((
         slot.base,
-        slot.heard_of(),
+        slot.latest_known(),
         slot.cloud().clone(),
         slot.dead().clone(),
         live.collect(),
@@ -102,14 +103,14 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(schedules() as u32) })]
 
     #[test]
-    fn order_and_repetition_leave_no_trace(
+    fn order_and_duplicates_do_not_change_the_state(
         acts in prop::collection::vec(act(), 1..40),
         max_log in 1usize..6,
         order in any::<prop::sample::Index>(),
         twice in prop::collection::vec(any::<Index>(), 0..5),
     ) {
-        let mut deltas = life(&acts, max_log);
-        // All of it would hide what the others do.
+        let mut deltas = deltas_of(&acts, max_log);
+        // Drop the complete delta: it would mask the effects of the others.
         deltas.pop();
         let forwards: Vec<&Delta> = deltas.iter().collect();
         let mut mixed = forwards.clone();
@@ -123,12 +124,12 @@ proptest! {
     }
 
     #[test]
-    fn pieces_in_any_order_are_the_whole(
+    fn pieces_in_any_order_equal_the_complete_delta(
         acts in prop::collection::vec(act(), 1..40),
         max_log in 1usize..6,
         order in any::<Index>(),
     ) {
-        let deltas = life(&acts, max_log);
+        let deltas = deltas_of(&acts, max_log);
         let mut pieces: Vec<&Delta> = deltas.iter().collect();
         pieces.reverse();
         let middle = order.index(pieces.len());
@@ -138,12 +139,12 @@ proptest! {
     }
 
     #[test]
-    fn what_two_replicas_know_is_the_same_either_way(
+    fn merging_two_sets_of_deltas_is_commutative(
         acts in prop::collection::vec(act(), 1..40),
         max_log in 1usize..6,
         cut in any::<Index>(),
     ) {
-        let mut deltas = life(&acts, max_log);
+        let mut deltas = deltas_of(&acts, max_log);
         deltas.pop();
         let (left, right) = deltas.split_at(cut.index(deltas.len() + 1));
         let (left, right): (Vec<_>, Vec<_>) = (left.iter().collect(), right.iter().collect());

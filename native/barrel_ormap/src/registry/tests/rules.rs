@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Each rule by a script.
+//! Scripted tests of each rule of the registry.
 
 use std::time::Duration;
 
@@ -59,14 +59,14 @@ fn changes(registry: &mut Registry) -> Vec<String> {
         .collect()
 }
 
-/// Fetches from the other until nothing is lacking.
-pub(super) fn catch_up(asker: &mut Registry, other: &Registry, budget: usize) -> usize {
+/// Syncs `requester` from `other` until it lacks nothing. Returns the number of chunks.
+pub(super) fn catch_up(requester: &mut Registry, other: &Registry, budget: usize) -> usize {
     let mut chunks = 0;
     loop {
         let summaries: Vec<_> = (0..=255)
             .flat_map(|bucket| other.summaries(bucket))
             .collect();
-        let wants = asker.wants(other.me, &summaries);
+        let wants = requester.wants(other.me, &summaries);
         let answers: Vec<_> = wants
             .iter()
             .flat_map(|want| other.answer(want, budget))
@@ -76,7 +76,7 @@ pub(super) fn catch_up(asker: &mut Registry, other: &Registry, budget: usize) ->
         }
         chunks += answers.len();
         for delta in answers {
-            asker.apply(other.me, &delta).unwrap();
+            requester.apply(other.me, &delta).unwrap();
         }
     }
 }
@@ -102,10 +102,10 @@ fn a_removal_that_comes_first_is_remembered() {
     assert_eq!(other.context(key(1)), Some((1, 2)));
 }
 
-/// The second operation both replaces an entry and is replaced. Taken for applied before
-/// it came, its own removal would be lost.
+/// The second operation replaces an entry and is itself replaced. If it were marked applied
+/// before it arrived, its removal would be lost.
 #[test]
-fn what_is_dead_still_removes_others() {
+fn a_dead_operation_still_applies_its_removals() {
     let (mut owner, mut other) = (node(1), node(2));
     let first = put(&mut owner, "a", "1");
     let second = put(&mut owner, "a", "2");
@@ -121,9 +121,9 @@ fn what_is_dead_still_removes_others() {
     assert!(other.slots.slot(key(1)).unwrap().dead().is_empty());
 }
 
-/// A replica that has missed the first operation hears by a statement, of one that has
-/// forgotten what each operation removed, that nothing is left of it.
-fn hole_below_a_statement(other: &mut Registry) {
+/// A replica that has missed the first operation receives a live set that omits it, and then the
+/// operation itself.
+fn apply_live_set_over_a_hole(other: &mut Registry) {
     let mut owner = node(1);
     let late = put(&mut owner, "a", "1");
     put(&mut owner, "b", "2");
@@ -132,32 +132,32 @@ fn hole_below_a_statement(other: &mut Registry) {
         put(&mut owner, "b", "3");
     }
     let (inc, base) = owner.context(key(1)).unwrap();
-    let statement = owner.delta(key(1), inc, 1, base).unwrap();
-    assert!(matches!(statement.removes, Removes::LiveSet(_)));
-    other.apply(key(1), &statement).unwrap();
+    let live_set = owner.delta(key(1), inc, 1, base).unwrap();
+    assert!(matches!(live_set.removes, Removes::LiveSet(_)));
+    other.apply(key(1), &live_set).unwrap();
     assert_eq!(other.context(key(1)), Some((inc, 0)));
     other.apply(key(1), &late).unwrap();
     assert_eq!(other.context(key(1)), Some((inc, base)));
 }
 
 #[test]
-fn a_hole_below_a_statement_is_dead() {
+fn a_missing_operation_that_a_live_set_omits_is_dead() {
     let mut other = node(2);
-    hole_below_a_statement(&mut other);
+    apply_live_set_over_a_hole(&mut other);
     assert_eq!(names(&other, 1), ["a", "b"]);
 }
 
 #[cfg(feature = "mutants")]
 #[test]
-fn a_forgotten_hole_comes_back_to_life() {
+fn without_the_dead_set_a_removed_entry_returns() {
     let mutant = Some(crate::registry::Mutant::ForgetHoles);
     let mut other = Registry::new(key(2), 1, Config { mutant, ..config() });
-    hole_below_a_statement(&mut other);
+    apply_live_set_over_a_hole(&mut other);
     assert_eq!(names(&other, 1), ["a", "a", "b"]);
 }
 
 #[test]
-fn a_new_life_ends_the_old_one_at_once_and_for_ever() {
+fn a_new_incarnation_replaces_the_old_log_permanently() {
     let (mut old, mut other) = (node(1), node(2));
     let past = put(&mut old, "a", "1");
     other.apply(key(1), &past).unwrap();
@@ -171,7 +171,7 @@ fn a_new_life_ends_the_old_one_at_once_and_for_ever() {
 }
 
 #[test]
-fn a_new_life_without_a_word_ends_the_old_one_too() {
+fn a_new_incarnation_without_operations_replaces_the_old_log() {
     let (mut old, mut other, mut third) = (node(1), node(2), node(3));
     let past = put(&mut old, "a", "1");
     other.apply(key(1), &past).unwrap();
@@ -186,7 +186,7 @@ fn a_new_life_without_a_word_ends_the_old_one_too() {
 }
 
 #[test]
-fn a_name_used_twice_is_noticed_and_left_behind() {
+fn an_incarnation_used_twice_is_detected_and_replaced() {
     let (mut one, mut two, mut other) = (node(1), node(1), node(2));
     put(&mut one, "a", "1");
     put(&mut one, "b", "1");
@@ -204,7 +204,7 @@ fn a_name_used_twice_is_noticed_and_left_behind() {
     other.apply(key(1), &again).unwrap();
     assert_eq!(names(&other, 1), ["a", "b"]);
     assert_eq!(two.apply(key(1), &again), Err(Refused::Clash(2)));
-    assert_eq!(one.own(b"a"), Some(&b"1"[..]));
+    assert_eq!(one.own_value(b"a"), Some(&b"1"[..]));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn a_summary_ahead_of_our_own_log_is_a_clash_too() {
 }
 
 #[test]
-fn all_writes_of_a_turn_go_together_but_not_too_many() {
+fn writes_are_batched_up_to_the_limit() {
     let mut owner = node(1);
     for n in 0..100u8 {
         owner.insert(&[n], b"v", Hlc::ZERO).unwrap();
@@ -228,7 +228,7 @@ fn all_writes_of_a_turn_go_together_but_not_too_many() {
 }
 
 #[test]
-fn big_writes_of_a_turn_go_in_chunks() {
+fn large_writes_are_split_into_chunks() {
     let mut owner = node(1);
     for n in 0..10u8 {
         owner.insert(&[n], &[0; 30_000], Hlc::ZERO).unwrap();
@@ -243,7 +243,7 @@ fn big_writes_of_a_turn_go_in_chunks() {
 }
 
 #[test]
-fn who_is_far_behind_is_told_what_is_live() {
+fn a_replica_far_behind_gets_a_live_set() {
     let (mut owner, mut other) = (node(1), node(2));
     for n in 0..200u8 {
         let delta = put(&mut owner, &n.to_string(), "v");
@@ -253,7 +253,7 @@ fn who_is_far_behind_is_told_what_is_live() {
         del(&mut owner, &n.to_string());
     }
     put(&mut owner, "last", "v");
-    // So little at a time that the statement itself takes several chunks.
+    // The budget is so small that the live set takes several chunks.
     assert!(catch_up(&mut other, &owner, 110) > 3);
     assert_eq!(names(&other, 1), names(&owner, 1));
     assert_eq!((other.root(), other.stats().with_holes), (owner.root(), 0));
@@ -261,7 +261,7 @@ fn who_is_far_behind_is_told_what_is_live() {
 }
 
 #[test]
-fn an_operation_nobody_has_any_more_holds_up_only_itself() {
+fn a_lost_operation_does_not_block_later_ones() {
     let (mut owner, mut one, mut two) = (node(1), node(2), node(3));
     let first = put(&mut owner, "a", "1");
     put(&mut owner, "lost", "1");
@@ -275,7 +275,7 @@ fn an_operation_nobody_has_any_more_holds_up_only_itself() {
 }
 
 #[test]
-fn who_answers_keeps_nothing_in_mind() {
+fn answering_does_not_change_the_responder() {
     let mut owner = node(1);
     put(&mut owner, "a", "1");
     let before = owner.clone();
@@ -285,7 +285,7 @@ fn who_answers_keeps_nothing_in_mind() {
 }
 
 #[test]
-fn who_is_unreachable_is_hidden_and_comes_back_without_traffic() {
+fn an_unreachable_origin_is_hidden_and_returns_without_traffic() {
     let (mut owner, mut other) = (node(1), node(2));
     let first = put(&mut owner, "a", "1");
     other.apply(key(1), &first).unwrap();
@@ -302,7 +302,7 @@ fn who_is_unreachable_is_hidden_and_comes_back_without_traffic() {
 }
 
 #[test]
-fn who_is_forgotten_leaves_no_trace_and_may_come_again() {
+fn a_forgotten_origin_leaves_no_state_and_may_return() {
     let (mut owner, mut other) = (node(1), node(2));
     let delta = put(&mut owner, "a", "1");
     let before = (other.root(), other.known());
@@ -317,7 +317,7 @@ fn who_is_forgotten_leaves_no_trace_and_may_come_again() {
         assert_eq!((other.root(), other.known()), before);
     }
     other.forget(key(2));
-    assert_eq!(other.known(), 1, "nobody forgets himself");
+    assert_eq!(other.known(), 1, "a node does not forget its own log");
     assert_eq!(
         changes(&mut other),
         ["+a = 1", "-a = 1", "+a = 1", "-a = 1"]
@@ -325,7 +325,7 @@ fn who_is_forgotten_leaves_no_trace_and_may_come_again() {
 }
 
 #[test]
-fn who_is_away_for_too_long_is_first_kept_quiet_and_then_given_up() {
+fn a_long_absent_origin_is_first_not_advertised_and_then_dropped() {
     let hours = |n: u64| Duration::from_secs(n * 3600);
     let (mut owner, mut other, mut third) = (node(1), node(2), node(3));
     let delta = put(&mut owner, "a", "1");
@@ -342,16 +342,16 @@ fn who_is_away_for_too_long_is_first_kept_quiet_and_then_given_up() {
     other.handle_timeout(hours(25));
     other.check();
     assert_eq!((names(&other, 1).len(), other.poll_timeout()), (0, None));
-    // A copy that somebody still has does not bring it back.
+    // A stale copy at a peer does not bring it back.
     assert_eq!(catch_up(&mut other, &third, 1000), 1);
     assert_eq!(names(&other, 1).len(), 0);
     assert_eq!(other.apply(key(1), &delta), Err(Refused::Old));
-    // Who forgets it knows nothing against it.
+    // `forget` also clears the departure, so the stale copy is accepted.
     let mut forgetful = other.clone();
     forgetful.forget(key(1));
     assert_eq!(catch_up(&mut forgetful, &third, 1000), 1);
     assert_eq!(names(&forgetful, 1), ["a"]);
-    // It comes back itself.
+    // The origin itself returns.
     other.show(key(1));
     catch_up(&mut other, &owner, 1000);
     assert_eq!(names(&other, 1), ["a"]);
@@ -359,7 +359,7 @@ fn who_is_away_for_too_long_is_first_kept_quiet_and_then_given_up() {
 }
 
 #[test]
-fn who_was_given_up_is_told_of_again_in_a_new_life() {
+fn a_dropped_origin_is_advertised_again_in_a_new_incarnation() {
     let mut other = node(2);
     let delta = put(&mut node(1), "a", "1");
     other.apply(key(1), &delta).unwrap();
@@ -376,7 +376,7 @@ fn who_was_given_up_is_told_of_again_in_a_new_life() {
 }
 
 #[test]
-fn who_has_left_is_gone_until_it_lives_again() {
+fn a_departed_origin_is_refused_until_its_next_incarnation() {
     let (mut owner, mut other) = (node(1), node(2));
     let delta = put(&mut owner, "a", "1");
     other.apply(key(1), &delta).unwrap();
@@ -391,7 +391,7 @@ fn who_has_left_is_gone_until_it_lives_again() {
     assert_eq!(names(&other, 1), ["a"]);
 }
 
-/// A copy that has lost an entry, has one too many and has changed another.
+/// Damages the copy: loses one entry, adds one and changes another.
 fn damage(registry: &mut Registry) {
     let config = registry.config.clone();
     registry.change_slot(key(1), |slot, _| {
@@ -424,14 +424,14 @@ fn damage(registry: &mut Registry) {
             adds,
             removes: Removes::LiveSet(set),
         };
-        let terms = config.terms((100, 100_000), true);
-        let (_, result) = slot.merge(&delta, &terms);
+        let context = config.merge_context((100, 100_000), true);
+        let (_, result) = slot.merge(&delta, &context);
         assert_eq!(result, Ok(()));
     });
 }
 
 #[test]
-fn a_damaged_copy_is_noticed_and_made_good_by_the_origin_alone() {
+fn a_damaged_copy_is_detected_and_repaired_only_by_the_origin() {
     let (mut owner, mut one, mut two) = (node(1), node(2), node(3));
     let deltas = [
         put(&mut owner, "a", "1"),
@@ -450,7 +450,7 @@ fn a_damaged_copy_is_noticed_and_made_good_by_the_origin_alone() {
     let want = one.poll_doubt().unwrap();
     assert_eq!(one.poll_doubt(), None);
     assert!(two.answer(&want, 1000).is_empty());
-    // So little at a time that the origin has to be asked twice.
+    // The budget is so small that the repair takes two requests.
     for delta in owner.answer(&want, 1) {
         assert_eq!(delta.validate(), Ok(()));
         one.apply(key(1), &delta).unwrap();
@@ -468,7 +468,7 @@ fn a_damaged_copy_is_noticed_and_made_good_by_the_origin_alone() {
 }
 
 #[test]
-fn damage_is_found_although_somebody_lies_about_later_operations() {
+fn damage_is_detected_despite_a_false_report_of_later_operations() {
     let (mut owner, mut one, mut two) = (node(1), node(2), node(3));
     let deltas = [put(&mut owner, "a", "1"), put(&mut owner, "b", "1")];
     for delta in &deltas {
@@ -483,7 +483,7 @@ fn damage_is_found_although_somebody_lies_about_later_operations() {
     damage(&mut one);
     one.apply(key(9), &lie).unwrap();
     assert!(!is_settled(&one));
-    // it may be true, so nothing is counted; but the origin is asked
+    // The report may be true, so no mismatch is counted, but the origin is asked.
     assert!(one.wants(key(3), &two.summaries(1)).is_empty());
     assert_eq!(one.stats().mismatches, 0);
     let want = one.poll_doubt().unwrap();
@@ -491,7 +491,7 @@ fn damage_is_found_although_somebody_lies_about_later_operations() {
     assert_eq!(names(&one, 1), ["a", "b"]);
     assert_eq!((one.stats().mismatches, one.stats().repaired), (1, 1));
     assert!(is_settled(&one));
-    // what the origin says of itself in any comparison is enough
+    // A summary from the origin itself is enough to refute the report.
     one.apply(key(9), &lie).unwrap();
     assert!(one.wants(key(3), &owner.summaries(1)).is_empty() && !is_settled(&one));
     assert!(one.wants(key(1), &owner.summaries(1)).is_empty() && is_settled(&one));
@@ -499,7 +499,7 @@ fn damage_is_found_although_somebody_lies_about_later_operations() {
 }
 
 #[test]
-fn who_knows_of_later_removals_is_not_taken_for_damaged() {
+fn a_copy_with_later_removals_is_not_counted_as_damaged() {
     let (mut owner, mut one, mut two, mut three) = (node(1), node(2), node(3), node(4));
     let deltas = [
         put(&mut owner, "a", "1"),
@@ -512,26 +512,26 @@ fn who_knows_of_later_removals_is_not_taken_for_damaged() {
     for delta in &deltas[..2] {
         three.apply(key(1), delta).unwrap();
     }
-    let part = two.delta(key(1), 1, 0, 2).expect("it is all there");
+    let part = two.delta(key(1), 1, 0, 2).expect("the range is applied");
     one.apply(key(3), &part).unwrap();
     assert!(one.wants(key(4), &three.summaries(1)).is_empty());
-    let want = one.poll_doubt().expect("only the origin knows");
+    let want = one.poll_doubt().expect("a repair request for the origin");
     one.apply(key(1), &owner.answer(&want, 1000)[0]).unwrap();
     assert_eq!((one.stats().mismatches, one.stats().repaired), (0, 0));
     assert_eq!(names(&one, 1), ["b"]);
 }
 
 #[test]
-fn the_word_of_the_origin_counts_only_from_the_origin_and_while_it_is_new() {
+fn a_repair_is_ignored_if_it_is_stale_or_not_from_the_origin() {
     let (mut owner, mut one) = (node(1), node(2));
     one.apply(key(1), &put(&mut owner, "a", "1")).unwrap();
     let want = Want {
         repair: Some(0),
         ..Want::after(key(1), 1, 1)
     };
-    let word = owner.answer(&want, 1000).remove(0);
+    let repair = owner.answer(&want, 1000).remove(0);
     one.apply(key(1), &del(&mut owner, "a")).unwrap();
-    one.apply(key(1), &word).unwrap();
+    one.apply(key(1), &repair).unwrap();
     assert!(names(&one, 1).is_empty());
     damage(&mut one);
     one.apply(key(3), &owner.answer(&want, 1000)[0]).unwrap();
@@ -539,7 +539,7 @@ fn the_word_of_the_origin_counts_only_from_the_origin_and_while_it_is_new() {
 }
 
 #[test]
-fn a_restored_registry_has_everything_but_its_own_past() {
+fn a_restored_registry_has_all_logs_except_its_own() {
     let (mut owner, mut one) = (node(1), node(2));
     for n in 0..30 {
         one.apply(key(1), &put(&mut owner, &format!("{}", n % 10), "v"))
@@ -555,7 +555,7 @@ fn a_restored_registry_has_everything_but_its_own_past() {
 }
 
 #[test]
-fn what_no_honest_node_sends_changes_nothing() {
+fn malformed_deltas_change_nothing() {
     let mut other = node(2);
     let good = put(&mut node(1), "a", "1");
     let set = |above, until, complete, live| {
@@ -677,7 +677,7 @@ fn what_no_honest_node_sends_changes_nothing() {
 }
 
 #[test]
-fn a_want_may_ask_for_anything() {
+fn extreme_wants_get_valid_answers() {
     let mut owner = node(1);
     for n in 0..40 {
         put(&mut owner, &(n % 4).to_string(), "v");

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Many random schedules, and what they find when a rule is broken.
+//! Runs random schedules, and checks that they detect each broken safety rule.
 
-use super::dice::schedules;
+use super::rng::schedules;
 use super::world::World;
 use crate::registry::Config;
 
 const STEPS: usize = 120;
 
-/// Runs schedules until one fails, and tells its seed.
+/// Runs schedules until one fails, and returns its seed and violation.
 fn first_failure(count: u64, adjust: impl Fn(&mut Config)) -> Option<String> {
     let one = std::env::var("BARREL_SEED")
         .ok()
@@ -20,19 +20,19 @@ fn first_failure(count: u64, adjust: impl Fn(&mut Config)) -> Option<String> {
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(run));
         match result {
             Ok(Ok(())) => None,
-            Ok(Err(wrong)) => Some(format!("BARREL_SEED={seed}: {wrong}")),
+            Ok(Err(violation)) => Some(format!("BARREL_SEED={seed}: {violation}")),
             Err(_) => Some(format!("BARREL_SEED={seed}: panics")),
         }
     })
 }
 
 #[test]
-fn replicas_agree_with_the_owners_whatever_happens() {
+fn replicas_converge_to_the_origins_under_any_schedule() {
     assert_eq!(first_failure(schedules(), |_| ()), None);
 }
 
 #[test]
-fn replicas_agree_also_where_little_is_kept() {
+fn replicas_converge_with_small_limits() {
     let failure = first_failure(schedules() / 4, |config| {
         config.limits.max_log = 2;
         config.limits.max_cloud = 2;
@@ -47,35 +47,35 @@ mod mutants {
     use super::*;
     use crate::registry::Mutant;
 
-    /// So many schedules are enough to find the rarest of them several times.
-    const ENOUGH: u64 = 20_000;
+    /// Enough schedules to detect the rarest mutant several times.
+    const MUTANT_SCHEDULES: u64 = 20_000;
 
-    fn is_found(mutant: Mutant) -> bool {
+    fn is_detected(mutant: Mutant) -> bool {
         let broken = |config: &mut Config| {
             config.mutant = Some(mutant);
-            // So little that statements take the place of lists more often.
+            // A short removal log makes live sets more frequent.
             config.limits.max_log = 1;
         };
-        first_failure(ENOUGH, broken).is_some()
+        first_failure(MUTANT_SCHEDULES, broken).is_some()
     }
 
     #[test]
-    fn chunks_that_claim_too_much_are_found() {
-        assert!(is_found(Mutant::OverClaim));
+    fn chunks_that_claim_too_much_are_detected() {
+        assert!(is_detected(Mutant::OverClaim));
     }
 
     #[test]
-    fn covering_the_dead_is_found() {
-        assert!(is_found(Mutant::CoverTheDead));
+    fn marking_dead_operations_as_applied_is_detected() {
+        assert!(is_detected(Mutant::ApplyDeadOperations));
     }
 
     #[test]
-    fn forgetting_the_holes_is_found() {
-        assert!(is_found(Mutant::ForgetHoles));
+    fn ignoring_holes_in_a_live_set_is_detected() {
+        assert!(is_detected(Mutant::ForgetHoles));
     }
 
     #[test]
-    fn keeping_the_old_life_is_found() {
-        assert!(is_found(Mutant::KeepOldLife));
+    fn keeping_the_old_incarnation_is_detected() {
+        assert!(is_detected(Mutant::KeepOldIncarnation));
     }
 }

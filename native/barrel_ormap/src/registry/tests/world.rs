@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A few replicas, what is under way between them, and what really happened.
+//! A few replicas, the deltas in flight between them, and a model of what each origin wrote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::dice::Dice;
+use super::rng::Rng;
 use crate::registry::{Change, Config, Limits, Registry};
 use crate::{Delta, Hlc, OriginKey};
 
-/// What the owner did in one life.
+/// What an origin wrote in one incarnation.
 #[derive(Default)]
-struct Life {
+struct History {
     seq: u64,
     /// Every entry ever written, by its dot.
     written: BTreeMap<u64, (Vec<u8>, Vec<u8>)>,
@@ -20,17 +20,17 @@ struct Life {
     keys: BTreeMap<Vec<u8>, u64>,
 }
 
-/// The entries of one reader, as the changes have told them.
-type Picture = BTreeMap<(OriginKey, Vec<u8>), Vec<u8>>;
+/// The entries that a reader has built from the reported changes.
+type ReaderView = BTreeMap<(OriginKey, Vec<u8>), Vec<u8>>;
 
 pub(super) struct World {
-    dice: Dice,
+    rng: Rng,
     config: Config,
     nodes: Vec<Registry>,
-    pictures: Vec<Picture>,
-    lives: BTreeMap<(OriginKey, u64), Life>,
-    wire: Vec<(usize, usize, Delta)>,
-    /// Nodes of different sides do not hear each other.
+    views: Vec<ReaderView>,
+    histories: BTreeMap<(OriginKey, u64), History>,
+    in_flight: Vec<(usize, usize, Delta)>,
+    /// The partition of each node. Nodes on different sides cannot reach each other.
     sides: Vec<bool>,
     loss: usize,
     inc: u64,
@@ -43,7 +43,7 @@ pub(super) fn key(node: usize) -> OriginKey {
 
 impl World {
     pub(super) fn new(seed: u64, loss: usize, adjust: impl FnOnce(&mut Config)) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let limits = Limits {
             max_log: 8,
             ..Limits::default()
@@ -53,46 +53,47 @@ impl World {
             ..Config::default()
         };
         adjust(&mut config);
-        let count = 2 + dice.below(4);
+        let count = 2 + rng.below(4);
         let mut world = Self {
-            dice,
+            rng,
             config,
             nodes: Vec::new(),
-            pictures: vec![Picture::new(); count],
-            lives: BTreeMap::new(),
-            wire: Vec::new(),
+            views: vec![ReaderView::new(); count],
+            histories: BTreeMap::new(),
+            in_flight: Vec::new(),
             sides: vec![false; count],
             loss,
             inc: 0,
         };
         for node in 0..count {
-            let registry = world.born(node);
+            let registry = world.new_incarnation(node);
             world.nodes.push(registry);
         }
         world
     }
 
-    /// Steps at random, then peace; the first thing that is wrong, in words.
+    /// Runs random steps, then lets the replicas converge. Returns the first violation.
     pub(super) fn run(&mut self, steps: usize) -> Result<(), String> {
         for step in 0..steps {
             let touched = self.step();
-            self.examine(touched)
-                .map_err(|wrong| format!("after step {step}: {wrong}"))?;
+            self.check_invariants(touched)
+                .map_err(|violation| format!("after step {step}: {violation}"))?;
         }
-        self.settle()
+        self.converge()
     }
 
-    fn born(&mut self, node: usize) -> Registry {
+    fn new_incarnation(&mut self, node: usize) -> Registry {
         self.inc += 1;
-        self.lives.insert((key(node), self.inc), Life::default());
+        self.histories
+            .insert((key(node), self.inc), History::default());
         Registry::new(key(node), self.inc, self.config.clone())
     }
 
-    /// Something happens; to which node.
+    /// Runs one random step and returns the node that it affected.
     fn step(&mut self) -> usize {
-        let mut node = self.dice.below(self.nodes.len());
-        let other = self.dice.below(self.nodes.len());
-        match self.dice.below(100) {
+        let mut node = self.rng.below(self.nodes.len());
+        let other = self.rng.below(self.nodes.len());
+        match self.rng.below(100) {
             0..30 => self.write(node),
             30..45 => self.announce(node),
             45..70 => node = self.deliver().unwrap_or(node),
@@ -106,31 +107,31 @@ impl World {
         node
     }
 
-    /// A write, or a few in one turn.
+    /// Makes one to three writes.
     fn write(&mut self, node: usize) {
-        for _ in 0..=self.dice.below(3) {
-            let name = vec![b'a' + self.dice.below(6) as u8];
+        for _ in 0..=self.rng.below(3) {
+            let name = vec![b'a' + self.rng.below(6) as u8];
             let registry = &mut self.nodes[node];
-            let Some(life) = self.lives.get_mut(&(key(node), registry.incarnation())) else {
+            let Some(history) = self.histories.get_mut(&(key(node), registry.incarnation())) else {
                 return;
             };
-            let old = life.keys.get(&name).copied();
-            if self.dice.percent(60) {
-                life.seq += 1;
-                let value = life.seq.to_string().into_bytes();
+            let old = history.keys.get(&name).copied();
+            if self.rng.percent(60) {
+                history.seq += 1;
+                let value = history.seq.to_string().into_bytes();
                 assert_eq!(
-                    registry.insert(&name, &value, Hlc::from_u64(life.seq)),
+                    registry.insert(&name, &value, Hlc::from_u64(history.seq)),
                     Ok(())
                 );
-                life.written.insert(life.seq, (name.clone(), value));
-                life.keys.insert(name, life.seq);
+                history.written.insert(history.seq, (name.clone(), value));
+                history.keys.insert(name, history.seq);
             } else {
                 assert_eq!(registry.remove(&name), old.is_some());
-                life.seq += u64::from(old.is_some());
-                life.keys.remove(&name);
+                history.seq += u64::from(old.is_some());
+                history.keys.remove(&name);
             }
             if let Some(old) = old {
-                life.removed.insert(old, life.seq);
+                history.removed.insert(old, history.seq);
             }
         }
     }
@@ -147,100 +148,100 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, delta: Delta) {
-        if self.sides[from] == self.sides[to] && !self.dice.percent(self.loss) {
-            self.wire.push((from, to, delta));
+        if self.sides[from] == self.sides[to] && !self.rng.percent(self.loss) {
+            self.in_flight.push((from, to, delta));
         }
     }
 
-    /// Something under way arrives, and perhaps will again. News are passed on.
+    /// Delivers a delta in flight, and may leave a duplicate. A new delta may be forwarded.
     fn deliver(&mut self) -> Option<usize> {
-        if self.wire.is_empty() {
+        if self.in_flight.is_empty() {
             return None;
         }
-        let at = self.dice.below(self.wire.len());
-        let (from, to, delta) = match self.dice.percent(20) {
-            true => self.wire[at].clone(),
-            false => self.wire.swap_remove(at),
+        let at = self.rng.below(self.in_flight.len());
+        let (from, to, delta) = match self.rng.percent(20) {
+            true => self.in_flight[at].clone(),
+            false => self.in_flight.swap_remove(at),
         };
         let result = self.nodes[to].apply(key(from), &delta);
-        if result.is_ok_and(|applied| applied.new) && self.dice.percent(30) {
-            let other = self.dice.below(self.nodes.len());
+        if result.is_ok_and(|applied| applied.new) && self.rng.percent(30) {
+            let other = self.rng.below(self.nodes.len());
             self.send(to, other, delta);
         }
         Some(to)
     }
 
-    /// One compares itself with another. The answer comes in small chunks and any of them
-    /// may be lost, or be late and out of order.
-    fn sync(&mut self, asker: usize, other: usize) {
-        if self.sides[asker] != self.sides[other] {
+    /// Syncs `requester` from `other`. The answer comes in small chunks, each of which may be lost,
+    /// delayed or reordered.
+    fn sync(&mut self, requester: usize, other: usize) {
+        if self.sides[requester] != self.sides[other] {
             return;
         }
-        for want in self.wants(asker, other) {
-            let budget = 100 + self.dice.below(400);
+        for want in self.wants(requester, other) {
+            let budget = 100 + self.rng.below(400);
             for delta in self.nodes[other].answer(&want, budget) {
                 assert_eq!(delta.validate(), Ok(()));
-                match self.dice.below(100) {
-                    0..10 => self.send(other, asker, delta),
+                match self.rng.below(100) {
+                    0..10 => self.send(other, requester, delta),
                     10..20 => {}
-                    _ => _ = self.nodes[asker].apply(key(other), &delta),
+                    _ => _ = self.nodes[requester].apply(key(other), &delta),
                 }
             }
         }
     }
 
-    fn wants(&mut self, asker: usize, other: usize) -> Vec<crate::Want> {
-        if self.nodes[asker].root() == self.nodes[other].root() {
+    fn wants(&mut self, requester: usize, other: usize) -> Vec<crate::Want> {
+        if self.nodes[requester].root() == self.nodes[other].root() {
             return Vec::new();
         }
         let buckets = self.nodes[other].buckets();
-        let different: Vec<u8> = self.nodes[asker].digest().different(&buckets).collect();
+        let different: Vec<u8> = self.nodes[requester].digest().different(&buckets).collect();
         let summaries: Vec<_> = different
             .into_iter()
             .flat_map(|bucket| self.nodes[other].summaries(bucket))
             .collect();
-        self.nodes[asker].wants(key(other), &summaries)
+        self.nodes[requester].wants(key(other), &summaries)
     }
 
-    /// One asks another for some operations of somebody.
-    fn graft(&mut self, asker: usize, other: usize) {
-        let owner = key(self.dice.below(self.nodes.len()));
+    /// Requests a random range of a random log from `other`.
+    fn graft(&mut self, requester: usize, other: usize) {
+        let owner = key(self.rng.below(self.nodes.len()));
         let Some((inc, base)) = self.nodes[other].context(owner) else {
             return;
         };
-        let from = self.dice.below(base as usize + 1) as u64;
-        let to = from + 1 + self.dice.below(3) as u64;
+        let from = self.rng.below(base as usize + 1) as u64;
+        let to = from + 1 + self.rng.below(3) as u64;
         if let Some(delta) = self.nodes[other].delta(owner, inc, from, to) {
             assert_eq!(delta.validate(), Ok(()));
             assert_eq!((delta.from, delta.to), (from, to));
-            self.send(other, asker, delta);
+            self.send(other, requester, delta);
         }
     }
 
-    /// The node forgets all, or all but what others wrote, and lives again.
+    /// Restarts the node, either empty or from a snapshot.
     fn restart(&mut self, node: usize) {
         let old = self.nodes[node].snapshot();
-        let new = self.born(node);
-        self.nodes[node] = match self.dice.percent(50) {
+        let new = self.new_incarnation(node);
+        self.nodes[node] = match self.rng.percent(50) {
             true => new,
             false => Registry::restore(key(node), self.inc, self.config.clone(), &old),
         };
-        self.pictures[node].clear();
+        self.views[node].clear();
     }
 
-    /// Faults stop. Everybody compares with everybody, once more than there are nodes.
-    fn settle(&mut self) -> Result<(), String> {
-        self.wire.clear();
+    /// Stops the faults and syncs all pairs, for at most one more round than there are nodes.
+    fn converge(&mut self) -> Result<(), String> {
+        self.in_flight.clear();
         let count = self.nodes.len();
         for _ in 0..=count {
             let root = self.nodes[0].root();
             if self.nodes.iter().all(|node| node.root() == root) {
                 break;
             }
-            for (asker, other) in (0..count * count).map(|n| (n / count, n % count)) {
-                // As often as it brings something: each answer is a part.
+            for (requester, other) in (0..count * count).map(|n| (n / count, n % count)) {
+                // Each answer is partial, so repeat until there is none.
                 for _ in 0..200 {
-                    let wants = self.wants(asker, other);
+                    let wants = self.wants(requester, other);
                     let answers: Vec<Delta> = wants
                         .iter()
                         .flat_map(|want| self.nodes[other].answer(want, 300))
@@ -249,7 +250,7 @@ impl World {
                         break;
                     }
                     for delta in answers {
-                        _ = self.nodes[asker].apply(key(other), &delta);
+                        _ = self.nodes[requester].apply(key(other), &delta);
                     }
                 }
             }
@@ -258,8 +259,8 @@ impl World {
             self.nodes[node].show(key(owner));
         }
         for node in 0..count {
-            self.examine(node)?;
-            self.is_complete(node)?;
+            self.check_invariants(node)?;
+            self.check_complete(node)?;
         }
         let root = self.nodes[0].root();
         match self.nodes.iter().all(|node| node.root() == root) {
@@ -268,26 +269,26 @@ impl World {
         }
     }
 
-    /// Nothing is missing, and nothing is left over.
-    fn is_complete(&self, node: usize) -> Result<(), String> {
+    /// Checks that the node has exactly the entries of the model.
+    fn check_complete(&self, node: usize) -> Result<(), String> {
         let registry = &self.nodes[node];
         for (owner, other) in self.nodes.iter().enumerate() {
-            let life = &self.lives[&(key(owner), other.incarnation())];
+            let history = &self.histories[&(key(owner), other.incarnation())];
             let entries = registry.entries(key(owner));
             let entries: BTreeMap<Vec<u8>, u64> = entries
                 .map(|(pair, hlc)| (pair.key().to_vec(), hlc.to_u64()))
                 .collect();
-            if entries != life.keys {
+            if entries != history.keys {
                 return Err(format!(
                     "node {node} has {entries:?} of {owner}, not {:?}",
-                    life.keys
+                    history.keys
                 ));
             }
             let slot = registry.slots.slot(key(owner));
             let whole = slot.is_none_or(|slot| {
-                slot.base == life.seq && slot.cloud().is_empty() && slot.dead().is_empty()
+                slot.base == history.seq && slot.cloud().is_empty() && slot.dead().is_empty()
             });
-            if !whole || (slot.is_none() && life.seq > 0) {
+            if !whole || (slot.is_none() && history.seq > 0) {
                 return Err(format!("node {node} is not done with {owner}: {slot:?}"));
             }
         }
@@ -297,14 +298,14 @@ impl World {
         Ok(())
     }
 
-    /// What must hold at any time.
-    fn examine(&mut self, node: usize) -> Result<(), String> {
-        if self.dice.percent(10) {
+    /// Checks the invariants that hold after every step.
+    fn check_invariants(&mut self, node: usize) -> Result<(), String> {
+        if self.rng.percent(10) {
             self.nodes[node].check();
         }
-        self.read(node)?;
-        self.is_true(node)
-            .map_err(|wrong| format!("node {node}: {wrong}"))?;
+        self.check_reader(node)?;
+        self.check_against_model(node)
+            .map_err(|violation| format!("node {node}: {violation}"))?;
         let examined = &self.nodes[node];
         let alike =
             |other: &&Registry| !std::ptr::eq(*other, examined) && other.root() == examined.root();
@@ -319,22 +320,26 @@ impl World {
         }
     }
 
-    /// Every log is a part of what its owner did.
-    fn is_true(&self, node: usize) -> Result<(), String> {
+    /// Checks that every log is consistent with what its origin wrote.
+    fn check_against_model(&self, node: usize) -> Result<(), String> {
         let known = |owner| self.nodes[node].slots.slot(key(owner));
         for slot in (0..self.nodes.len()).filter_map(known) {
-            let life = &self.lives[&(slot.origin, slot.inc)];
+            let history = &self.histories[&(slot.origin, slot.inc)];
             for (seq, entry) in slot.live().iter() {
                 let pair = (entry.pair.key().to_vec(), entry.pair.value().to_vec());
-                if life.written.get(&seq) != Some(&pair) {
+                if history.written.get(&seq) != Some(&pair) {
                     return Err(format!("{seq} was never written: {pair:?}"));
                 }
-                if life.removed.get(&seq).is_some_and(|by| slot.contains(*by)) {
-                    return Err(format!("{seq} is back from the dead"));
+                if history
+                    .removed
+                    .get(&seq)
+                    .is_some_and(|by| slot.contains(*by))
+                {
+                    return Err(format!("{seq} was removed and is live again"));
                 }
             }
-            for seq in life.written.keys().filter(|seq| slot.contains(**seq)) {
-                if slot.live().entry(*seq).is_none() && !life.removed.contains_key(seq) {
+            for seq in history.written.keys().filter(|seq| slot.contains(**seq)) {
+                if slot.live().entry(*seq).is_none() && !history.removed.contains_key(seq) {
                     return Err(format!("{seq} is lost"));
                 }
             }
@@ -343,33 +348,33 @@ impl World {
                 .iter_after(slot.log_begin())
                 .map(|r| (r.seq, r.by))
                 .collect();
-            let due = life.removed.iter().map(|(seq, by)| (*seq, *by));
+            let due = history.removed.iter().map(|(seq, by)| (*seq, *by));
             let due: BTreeSet<_> = due
                 .filter(|(_, by)| *by > slot.log_begin() && slot.contains(*by))
                 .collect();
             if logged != due {
-                return Err(format!("the log tells {logged:?}, not {due:?}"));
+                return Err(format!("the removal log has {logged:?}, not {due:?}"));
             }
         }
         Ok(())
     }
 
-    /// The reader follows the changes and sees what is there.
-    fn read(&mut self, node: usize) -> Result<(), String> {
-        let picture = &mut self.pictures[node];
+    /// Applies the pending changes to the reader's view, and compares it with the visible entries.
+    fn check_reader(&mut self, node: usize) -> Result<(), String> {
+        let view = &mut self.views[node];
         while let Some(change) = self.nodes[node].poll_change() {
             let fits = match change.clone() {
-                Change::Added { origin, pair, .. } => picture
+                Change::Added { origin, pair, .. } => view
                     .insert((origin, pair.key().to_vec()), pair.value().to_vec())
                     .is_none(),
-                Change::Replaced { origin, pair, .. } => picture
+                Change::Replaced { origin, pair, .. } => view
                     .insert((origin, pair.key().to_vec()), pair.value().to_vec())
                     .is_some(),
                 Change::Removed { origin, pair, .. } => {
-                    picture.remove(&(origin, pair.key().to_vec())).as_deref() == Some(pair.value())
+                    view.remove(&(origin, pair.key().to_vec())).as_deref() == Some(pair.value())
                 }
                 Change::Reset => {
-                    picture.clear();
+                    view.clear();
                     true
                 }
                 Change::Complete => true,
@@ -381,18 +386,16 @@ impl World {
         let registry = &self.nodes[node];
         let owners = (0..self.nodes.len()).map(key);
         let shown = owners.filter(|origin| registry.shows(*origin));
-        // In the order of the dots, so that the latest of a key is seen.
-        let shown: Picture = shown
+        // Entries come in dot order, so the latest entry of a key wins.
+        let shown: ReaderView = shown
             .flat_map(|origin| {
                 registry
                     .entries(origin)
                     .map(move |(pair, _)| ((origin, pair.key().to_vec()), pair.value().to_vec()))
             })
             .collect();
-        if *picture != shown {
-            return Err(format!(
-                "the reader of {node} sees {picture:?}, not {shown:?}"
-            ));
+        if *view != shown {
+            return Err(format!("the reader of {node} sees {view:?}, not {shown:?}"));
         }
         Ok(())
     }

@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Which entries are live, and where each is entered.
+//! Inserts and removes live entries, and maintains their indexes.
 //!
-//! A live entry is in its log and in one of three places: the current one of its key,
-//! parked until its time comes, or replaced. What is replaced is dropped at once if it
-//! is a value. A removal is kept until it is old enough: what it removed may still come
-//! back from somebody who has neither the removal nor what replaced it.
+//! A live entry is in its log and in exactly one of `current`, `parked` and `replaced`. A
+//! replaced value is dropped at once. A replaced removal is kept until it is collected, because a
+//! peer that has neither the removal nor its replacement may still send the removed value.
 
 use std::sync::Arc;
 
@@ -14,24 +13,24 @@ use super::record::RecordId;
 use super::{ByKey, LwwMap};
 
 impl LwwMap {
-    /// Makes the entry the current one of its key, unless there is a better one. Whether it
-    /// won.
-    pub(super) fn settle(&mut self, entry: Entry) -> bool {
+    /// Makes the entry the current one of its key, unless the current one beats it. Returns true if
+    /// it won.
+    pub(super) fn insert_entry(&mut self, entry: Entry) -> bool {
         let old = self.current.get(entry.key());
         if old.is_some_and(|old| !entry.beats(&old.0)) {
             if entry.is_removal() {
                 let entry = Arc::new(entry);
                 self.link(&entry);
-                self.keep(entry);
+                self.keep_replaced(entry);
             }
             return false;
         }
-        self.remember(entry.key());
+        self.track_change(entry.key());
         let entry = Arc::new(entry);
         self.link(&entry);
         if let Some(ByKey(old)) = self.current.replace(ByKey(entry)) {
             if old.is_removal() {
-                self.keep(old);
+                self.keep_replaced(old);
             } else {
                 self.unlink(&old);
             }
@@ -40,19 +39,19 @@ impl LwwMap {
     }
 
     /// Keeps a removal that has been replaced.
-    fn keep(&mut self, entry: Arc<Entry>) {
-        let kept = self.replaced.entry(entry.key().into()).or_default();
-        kept.push_back(entry);
-        self.kept += 1;
+    fn keep_replaced(&mut self, entry: Arc<Entry>) {
+        let removals = self.replaced.entry(entry.key().into()).or_default();
+        removals.push_back(entry);
+        self.replaced_count += 1;
     }
 
-    /// Forgets a removal: the log cannot tell any more what it removed.
+    /// Drops a removal and records in its log that it was collected.
     pub(super) fn forget(&mut self, removal: &Arc<Entry>) {
         self.drop_live(removal);
         self.raise_collected(*removal.log, removal.seq);
     }
 
-    /// Drops a live entry for good, wherever it is. What is shown changes with it.
+    /// Drops a live entry from all indexes and updates the visible value.
     pub(super) fn drop_live(&mut self, entry: &Arc<Entry>) {
         let at = (entry.hlc, *entry.log, entry.seq);
         if self.unpark_one(at).is_some() {
@@ -61,45 +60,45 @@ impl LwwMap {
         let is_it = |other: &Arc<Entry>| other.seq == entry.seq && other.log == entry.log;
         let current = self.current.get(entry.key());
         if current.is_some_and(|current| is_it(&current.0)) {
-            self.remember(entry.key());
+            self.track_change(entry.key());
             self.current.remove(entry.key());
             self.promote(entry.key());
-        } else if let Some(kept) = self.replaced.get_mut(entry.key()) {
-            // as a rule the first: the oldest is forgotten first
-            if let Some(at) = kept.iter().position(is_it) {
-                kept.remove(at);
-                self.kept -= 1;
+        } else if let Some(removals) = self.replaced.get_mut(entry.key()) {
+            // Usually the first, because the oldest removal is collected first.
+            if let Some(at) = removals.iter().position(is_it) {
+                removals.remove(at);
+                self.replaced_count -= 1;
             }
-            if kept.is_empty() {
+            if removals.is_empty() {
                 self.replaced.remove(entry.key());
             }
         }
         self.unlink(entry);
     }
 
-    /// The best of what was replaced becomes the current one.
+    /// Makes the highest-ranked replaced removal of the key its current entry.
     fn promote(&mut self, key: &[u8]) {
-        let Some(kept) = self.replaced.get_mut(key) else {
+        let Some(removals) = self.replaced.get_mut(key) else {
             return;
         };
-        let best = (1..kept.len()).fold(0, |best, at| {
-            if kept[at].beats(&kept[best]) {
+        let best = (1..removals.len()).fold(0, |best, at| {
+            if removals[at].beats(&removals[best]) {
                 at
             } else {
                 best
             }
         });
-        let best = kept.remove(best);
-        if kept.is_empty() {
+        let best = removals.remove(best);
+        if removals.is_empty() {
             self.replaced.remove(key);
         }
         if let Some(best) = best {
-            self.kept -= 1;
+            self.replaced_count -= 1;
             self.current.insert(ByKey(best));
         }
     }
 
-    /// Enters a live entry into its log and all that counts.
+    /// Adds a live entry to its log, the counters and the secondary indexes.
     pub(super) fn link(&mut self, entry: &Arc<Entry>) {
         let name = *entry.log;
         if let Some(log) = self.logs.get_mut(&name) {
@@ -116,8 +115,8 @@ impl LwwMap {
             let at = (birth.log, birth.seq, name, entry.seq);
             self.moved.insert(at, Arc::clone(entry));
         }
-        self.judge(entry);
-        self.note(RecordId::Entry(name, entry.seq));
+        self.run_validator(entry);
+        self.mark_unsaved(RecordId::Entry(name, entry.seq));
         self.touched.insert(name);
     }
 
@@ -136,7 +135,7 @@ impl LwwMap {
             self.moved.remove(&(birth.log, birth.seq, name, entry.seq));
         }
         self.view.forget(name, entry.seq);
-        self.note(RecordId::Entry(name, entry.seq));
+        self.mark_unsaved(RecordId::Entry(name, entry.seq));
         self.touched.insert(name);
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Budgets, and which logs there are.
+//! Enforces the limits on entries and logs, and opens and closes logs.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use super::entry::LogName;
 use super::log::Log;
 use super::record::RecordId;
 
-/// How much was restored. Limits may have been lowered since it was saved; then all of it
-/// stays, and what is new is refused.
+/// The sizes at restore. If the limits were lowered since the records were saved, everything is
+/// kept and only new items are refused.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Restored {
     pub(super) logs: usize,
@@ -21,9 +21,10 @@ pub(super) struct Restored {
 }
 
 impl LwwMap {
-    /// Whether these entries fit: each with its key, the bytes of a value, and whether it
-    /// counts at once, and so takes the place of a value of its key. Removals always do, see
-    /// [`LwwMap::shed`].
+    /// Returns true if these entries fit within the limits.
+    ///
+    /// Each item is the key, the size (`None` for a removal), and whether the entry replaces the
+    /// key's current value at once. Removals always fit; see [`LwwMap::shed_removals`].
     pub(super) fn has_room<'a>(
         &self,
         new: impl Iterator<Item = (&'a [u8], Option<usize>, bool)> + Clone,
@@ -34,7 +35,7 @@ impl LwwMap {
             entries += 1;
             bytes += size;
         }
-        // Only a map that is nearly full needs to look what would make room.
+        // Count the replaced values only if the map is nearly full.
         if entries > self.config.max_entries || bytes > self.config.max_bytes {
             let mut seen = BTreeSet::new();
             for (key, ..) in new.filter(|(key, _, counts)| *counts && seen.insert(*key)) {
@@ -57,17 +58,17 @@ impl LwwMap {
         if self.logs.len() >= self.config.max_logs {
             self.close_departed();
         }
-        // The own log always finds room: without it not even a removal could be written.
+        // This node's log is always allowed: without it, not even a removal could be written.
         writer_fits && self.logs.len() < self.config.max_logs || name == self.me
     }
 
-    /// The log, a new one if there is none. An older life of the same writer is sealed by
-    /// that: nothing is added to it but what somebody has of it and we have not.
+    /// Returns the log, creating it if needed. That seals the writer's older logs: they get no new
+    /// operations, except those that this replica has missed.
     pub(super) fn open(&mut self, name: LogName) -> &mut Log {
         if !self.logs.contains_key(&name) {
             #[cfg(feature = "mutants")]
             if self.is(super::Mutant::NoSealedLog) {
-                self.kill_older(name);
+                self.drop_older_logs(name);
             }
         }
         self.logs.entry(name).or_insert_with(|| Log::new(name))
@@ -83,13 +84,13 @@ impl LwwMap {
         self.logs.range(first..=last).map(|(name, _)| *name)
     }
 
-    /// Whether the log is finished: all of it was applied here and nothing of it is live.
+    /// Returns true if the log is closed: it is fully applied and has no live entries.
     pub(super) fn is_closed(&self, name: LogName) -> bool {
         let floor = self.floors.get(&name.origin);
         floor.is_some_and(|floor| name.inc <= *floor) && !self.logs.contains_key(&name)
     }
 
-    /// Forgets the logs of departed writers that have nothing live.
+    /// Closes the empty logs of departed writers.
     fn close_departed(&mut self) {
         let departed: Vec<_> = self.departed.keys().copied().collect();
         for origin in departed {
@@ -100,7 +101,7 @@ impl LwwMap {
         }
     }
 
-    /// Forgets a log to which nothing will be added, if nothing of it is live.
+    /// Closes a sealed log if it has no live entries. Returns true if it was closed.
     pub(super) fn close_if_empty(&mut self, name: LogName) -> bool {
         let newest = self.logs_of(name.origin).last() == Some(name);
         let sealed = !newest || self.departed.contains_key(&name.origin);
@@ -112,35 +113,35 @@ impl LwwMap {
         closes
     }
 
-    /// Takes a log out that has nothing live.
+    /// Removes an empty log without marking it as closed.
     pub(super) fn forget_log(&mut self, name: LogName) {
         if let Some(log) = self.logs.remove(&name) {
             if let Some(hash) = log.hash {
-                self.digest.take(name.origin.bucket(), hash);
+                self.digest.remove(name.origin.bucket(), hash);
             }
             self.touched.remove(&name);
             self.repaired.remove(&name);
-            self.note(RecordId::Log(name));
+            self.mark_unsaved(RecordId::Log(name));
         }
     }
 
     fn close(&mut self, name: LogName) {
         self.forget_log(name);
-        // As many as there may be logs; the first to go is any.
+        // The floors are bounded by the maximum number of logs. Evict an arbitrary one.
         let known = self.floors.contains_key(&name.origin);
         if !known
             && self.floors.len() >= self.config.max_logs
             && let Some((origin, _)) = self.floors.pop_first()
         {
-            self.note(RecordId::Floor(origin));
+            self.mark_unsaved(RecordId::Floor(origin));
         }
         let floor = self.floors.entry(name.origin).or_default();
         *floor = name.inc.max(*floor);
-        self.note(RecordId::Floor(name.origin));
+        self.mark_unsaved(RecordId::Floor(name.origin));
     }
 
     #[cfg(feature = "mutants")]
-    fn kill_older(&mut self, name: LogName) {
+    fn drop_older_logs(&mut self, name: LogName) {
         let logs = self.logs_of(name.origin).filter(|log| *log < name);
         let logs: Vec<_> = logs.collect();
         for log in logs {

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Chance that can be repeated.
+//! A seeded random number generator for the tests.
 
 /// SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
-pub(super) struct Dice(u64);
+pub(super) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     pub(super) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
@@ -17,12 +17,12 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// A number below `sides`, which is not zero.
-    pub(super) fn below(&mut self, sides: usize) -> usize {
-        (self.next() % sides as u64) as usize
+    /// Returns a number below `bound`, which must not be zero.
+    pub(super) fn below(&mut self, bound: usize) -> usize {
+        (self.next() % bound as u64) as usize
     }
 
-    /// True in so many of a hundred cases.
+    /// Returns true with a probability of `chance` percent.
     pub(super) fn percent(&mut self, chance: usize) -> bool {
         self.below(100) < chance
     }
@@ -30,8 +30,8 @@ impl Dice {
 
 /// How many random schedules a test runs: 2,000, or BARREL_SCHEDULES.
 pub(super) fn schedules() -> u64 {
-    let wished = std::env::var("BARREL_SCHEDULES");
-    wished
+    let configured = std::env::var("BARREL_SCHEDULES");
+    configured
         .ok()
         .and_then(|number| number.parse().ok())
         .unwrap_or(2_000)

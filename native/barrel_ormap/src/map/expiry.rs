@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What only time does: values whose time comes, and removals that are old enough.
+//! Time-driven work: activating parked entries and collecting old removals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,25 +10,25 @@ use crate::hlc::{Clock, Hlc};
 use super::entry::{Birth, ByAge, Entry, LogName};
 use super::{LwwMap, PER_TURN};
 
-/// Removals that wait are not looked at more often than this. A guess.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The minimum interval between checks of the waiting removals. An estimate.
+const MIN_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LwwMap {
-    /// Keeps the entry beside the value of its key, until its time comes.
+    /// Parks an entry until the clock reaches its stamp.
     pub(super) fn park(&mut self, entry: Entry) {
         let entry = Arc::new(entry);
         self.link(&entry);
         if let Some(log) = self.logs.get_mut(&*entry.log) {
             log.parked += 1;
         }
-        // A removal that has removed nothing yet is not collected.
+        // A parked removal has not taken effect yet, so it must not be collected.
         self.drop_removal(&entry);
         let at = (entry.hlc, *entry.log, entry.seq);
         self.parked.insert(at, entry);
         self.stats.ahead += 1;
     }
 
-    /// The entry is no removal any more that is to be forgotten, if it was one.
+    /// Takes the entry out of the collection queues, if it is in one.
     pub(super) fn drop_removal(&mut self, entry: &Arc<Entry>) {
         let removal = ByAge(Arc::clone(entry));
         if self.removals.remove(&removal) || self.waiting.remove(&removal) {
@@ -36,7 +36,7 @@ impl LwwMap {
         }
     }
 
-    /// Takes the parked entry out and forgets it.
+    /// Removes a parked entry from all indexes and returns it.
     pub(super) fn unpark_one(&mut self, at: (Hlc, LogName, u64)) -> Option<Arc<Entry>> {
         let entry = self.parked.remove(&at)?;
         self.unlink(&entry);
@@ -46,7 +46,7 @@ impl LwwMap {
         Some(entry)
     }
 
-    /// Settles what was parked until now.
+    /// Activates the parked entries whose stamps the clock now accepts.
     pub(super) fn unpark(&mut self, clock: &mut Clock) {
         while let Some((&at, _)) = self.parked.first_key_value() {
             if clock.receive(self.now.wall_ms, at.0).is_err() {
@@ -54,18 +54,18 @@ impl LwwMap {
             }
             if let Some(entry) = self.unpark_one(at) {
                 let entry = Arc::unwrap_or_clone(entry);
-                self.settle(entry.remembered_from(self.now.mono));
+                self.insert_entry(entry.remembered_from(self.now.mono));
             }
         }
     }
 
-    /// Forgets removals that are older than the horizon. One that came here before what it
-    /// removed has to wait: nobody could tell from us that the value is dead.
+    /// Collects removals that are older than the horizon. A removal whose value has not arrived yet
+    /// must wait, because this replica's live set could not declare that value dead.
     pub(super) fn collect(&mut self) {
-        if self.look_at <= self.now.mono {
+        if self.recheck_at <= self.now.mono {
             self.removals.append(&mut self.waiting);
-            let pause = (self.config.horizon / 4).max(PAUSE);
-            self.look_at = self.now.mono.saturating_add(pause);
+            let pause = (self.config.horizon / 4).max(MIN_RECHECK_INTERVAL);
+            self.recheck_at = self.now.mono.saturating_add(pause);
         }
         for _ in 0..PER_TURN {
             let Some(ByAge(entry)) = self.removals.first().cloned() else {
@@ -84,41 +84,43 @@ impl LwwMap {
         }
     }
 
-    /// Whether what it removed has not come here. Then it is put aside.
+    /// Returns true, and moves the removal to `waiting`, if the value that it removed has not arrived.
     fn awaits_value(&mut self, removal: &Arc<Entry>) -> bool {
-        let awaits = removal.births().iter().any(|birth| !self.knows(*birth));
+        let awaits = removal
+            .births()
+            .iter()
+            .any(|birth| !self.has_applied_birth(*birth));
         if awaits && let Some(removal) = self.removals.take(&ByAge(Arc::clone(removal))) {
             self.waiting.insert(removal);
         }
         awaits
     }
 
-    /// Forgets the oldest removals before their time, where there are more than the map may
-    /// remember.
+    /// Forgets the oldest removals early if there are more than the limits allow.
     ///
-    /// A replica that lacks one of them takes a reset, so what it removed does not come back.
-    /// Only a value that was written at the same time by a node that was cut off may. To refuse
-    /// removals, or values instead, would harm each writer.
+    /// A replica that lacks such a removal does a reset, so the removed value does not return. Only
+    /// a concurrent value from a partitioned node may. Refusing removals or values instead would
+    /// affect every writer.
     ///
-    /// It forgets a sixteenth of them, in several turns: the epoch, which makes others begin
-    /// their resets anew, changes once for all of these. A statement that somebody relies on
-    /// was made after that, or in view of the removals that are forgotten.
-    pub(super) fn shed(&mut self) {
+    /// A sixteenth of the limit is freed, over several calls. The epoch, which restarts the resets
+    /// of peers, changes only once for all of them. Any live set that a peer then relies on was
+    /// made after that change, and so reflects these removals.
+    pub(super) fn shed_removals(&mut self) {
         let (count, bytes) = (self.config.max_removals, self.config.max_removal_bytes);
-        let most = (count, bytes);
-        let least = (count - count / 16, bytes - bytes / 16);
-        if self.exceeds(most) && !std::mem::replace(&mut self.sheds, true) {
+        let limit = (count, bytes);
+        let target = (count - count / 16, bytes - bytes / 16);
+        if self.exceeds(limit) && !std::mem::replace(&mut self.is_shedding, true) {
             self.raise_epoch();
         }
         for turn in 0.. {
-            if !self.sheds || turn >= PER_TURN && !self.exceeds(most) {
+            if !self.is_shedding || turn >= PER_TURN && !self.exceeds(limit) {
                 return;
             }
             let next = self.removals.first().map(|removal| (removal, false));
             let next = next.or_else(|| Some((self.waiting.first()?, true)));
             let next = next.map(|(ByAge(removal), waits)| (Arc::clone(removal), waits));
-            let Some((removal, waits)) = next.filter(|_| self.exceeds(least)) else {
-                self.sheds = false;
+            let Some((removal, waits)) = next.filter(|_| self.exceeds(target)) else {
+                self.is_shedding = false;
                 return;
             };
             if waits || !self.awaits_value(&removal) {
@@ -128,18 +130,18 @@ impl LwwMap {
         }
     }
 
-    /// Removals that are remembered.
+    /// Returns the number of remembered removals.
     pub(super) fn removal_count(&self) -> usize {
         self.removals.len() + self.waiting.len()
     }
 
-    /// Whether there are more removals, or more bytes of their keys.
+    /// Returns true if the removals exceed this count or these key bytes.
     fn exceeds(&self, (count, bytes): (usize, usize)) -> bool {
         self.removal_count() > count || self.removal_bytes > bytes
     }
 
-    /// Whether the value has arrived here, under the dot of its birth.
-    pub(super) fn knows(&self, birth: Birth) -> bool {
+    /// Returns true if the operation of this birth is applied here.
+    pub(super) fn has_applied_birth(&self, birth: Birth) -> bool {
         let log = self.logs.get(&birth.log);
         log.is_some_and(|log| log.applied.contains(birth.seq)) || self.is_closed(birth.log)
     }
