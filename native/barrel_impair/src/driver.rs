@@ -1,6 +1,6 @@
-//! The one loop around a path: waits for packets, lines and due times.
+//! The event loop of a path: waits for packets, command lines and timeouts.
 //!
-//! One thread does it all, so nothing is shared and no lock is needed.
+//! It runs on a single thread, so no locks are needed.
 
 use std::io::{self, Write};
 use std::os::fd::BorrowedFd;
@@ -10,52 +10,52 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::path::{Command, Path};
 
-/// Packets taken from one descriptor before the others, and those that are
-/// due, get their turn.
+/// Maximum number of packets read from one descriptor before the loop serves the others and sends
+/// the packets that are due.
 const BATCH: usize = 32;
 
-/// Longest line of a command.
+/// Maximum length of a command line.
 const MAX_LINE: usize = 4096;
 
-/// A kind of path: where packets come from and where they go.
+/// The source and destination of a path's packets: a UDP relay or a tunnel.
 pub trait Carrier {
-    /// A packet on its way.
+    /// A packet in flight.
     type Packet: Clone;
 
-    /// The path itself.
+    /// Returns the path.
     fn path(&mut self) -> &mut Path<Self::Packet>;
 
-    /// What to wait for, in an order that stays until the next [`Self::rebind`] or
+    /// Returns the descriptors to poll. Their order is stable until the next [`Self::rebind`] or
     /// [`Self::receive`].
     fn descriptors(&self) -> Vec<BorrowedFd<'_>>;
 
-    /// Takes one packet from the descriptor with this index. `false`: there was none.
+    /// Reads one packet from the descriptor with this index. Returns false if there was none.
     ///
     /// # Errors
-    /// Nothing will ever come from there again.
+    /// The descriptor has failed permanently.
     fn receive(&mut self, now: Duration, index: usize) -> io::Result<bool>;
 
-    /// Sends what is due.
+    /// Sends the packets that are due.
     fn deliver(&mut self, now: Duration);
 
-    /// Gives the near side another address; answers what it is now.
+    /// Gives the near side a new address and returns it.
     ///
     /// # Errors
-    /// Why it cannot be.
+    /// A new address is not available.
     fn rebind(&mut self) -> Result<String, String>;
 
-    /// Lets nothing pass any more between ports that have sent through it. Others pass: so a path
-    /// dies whose router has lost its memory.
+    /// Drops all further packets of the existing flows, like a NAT that has lost its table. New flows
+    /// still work.
     ///
     /// # Errors
-    /// Why it cannot.
+    /// The carrier has no flows.
     fn strand(&mut self) -> Result<String, String>;
 
-    /// Counts of its own, as ` key=value`.
+    /// Returns the carrier's own counters, each as ` key=value`.
     fn more_stats(&self) -> String;
 }
 
-/// Answers one line; `None` is the end.
+/// Executes one command line and returns the reply, or `None` for `quit`.
 pub fn answer<C: Carrier>(carrier: &mut C, line: &str) -> Option<String> {
     let done = match line.parse() {
         Ok(Command::Set {
@@ -70,22 +70,21 @@ pub fn answer<C: Carrier>(carrier: &mut C, line: &str) -> Option<String> {
         Ok(Command::Strand) => carrier.strand(),
         Ok(Command::Stats) => Ok(carrier.path().stats() + &carrier.more_stats()),
         Ok(Command::Quit) => return None,
-        Err(said) => Err(said),
+        Err(text) => Err(text),
     };
     Some(match done {
-        Ok(said) if said.is_empty() => "ok".into(),
-        Ok(said) => format!("ok {said}"),
-        Err(said) => format!("error {said}"),
+        Ok(text) if text.is_empty() => "ok".into(),
+        Ok(text) => format!("ok {text}"),
+        Err(text) => format!("error {text}"),
     })
 }
 
-/// Runs until standard input ends, or says `quit`.
+/// Runs until standard input is closed or the command `quit` arrives.
 ///
 /// # Errors
-/// What the system says when it cannot wait, read lines or write answers, or when
-/// the path has broken.
+/// Polling, reading a command or writing a reply has failed, or the carrier has failed.
 pub fn run<C: Carrier>(carrier: &mut C) -> io::Result<()> {
-    be_punctual();
+    reduce_timer_latency();
     let start = Instant::now();
     let stdin = rustix::stdio::stdin();
     let mut lines = Lines::default();
@@ -119,7 +118,7 @@ pub fn run<C: Carrier>(carrier: &mut C) -> io::Result<()> {
     }
 }
 
-/// The indexes of those that have something to read; that of standard input is 0.
+/// Returns the indexes of the readable descriptors. Standard input has index 0.
 fn wait(
     stdin: BorrowedFd<'_>,
     others: &[BorrowedFd<'_>],
@@ -147,13 +146,13 @@ fn timespec(duration: Duration) -> Timespec {
     }
 }
 
-/// A late path is a wrong one. Linux wakes a thread up to 50 us late to save power, unless it is
-/// told not to; and what is tested takes all the processor that it can get, so
-/// this goes first, as the hardware of a real path does not compete at all.
+/// Makes delays as exact as possible. Disables the timer slack, by which Linux wakes a thread up
+/// to 50 us late. Requests real-time priority, because the system under test uses all the CPU that
+/// it can get, and real network hardware does not compete with it.
 #[cfg(target_os = "linux")]
-fn be_punctual() {
-    // Without either the delays are less exact, as the counts of lateness show. The second
-    // needs root; Linux leaves others a part of the processor in any case.
+fn reduce_timer_latency() {
+    // Both are best effort; the `late_*` counters show the effect. `chrt` needs root. Linux
+    // still reserves some CPU time for other processes.
     let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1));
     let _ = std::process::Command::new("chrt")
         .args(["--fifo", "--pid", "1", &std::process::id().to_string()])
@@ -162,16 +161,16 @@ fn be_punctual() {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn be_punctual() {}
+fn reduce_timer_latency() {}
 
-/// Whole lines out of what was read.
+/// Splits the input into lines.
 #[derive(Default)]
 struct Lines {
     bytes: Vec<u8>,
 }
 
 impl Lines {
-    /// Reads once; answers how many bytes.
+    /// Reads once and returns the number of bytes.
     fn read(&mut self, from: BorrowedFd<'_>) -> io::Result<usize> {
         let mut chunk = [0; 1024];
         let count = rustix::io::retry_on_intr(|| rustix::io::read(from, &mut chunk))?;

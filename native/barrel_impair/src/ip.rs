@@ -1,8 +1,6 @@
-//! What must be known of IP packets: addresses that change, and answers to
-//! packets that are too large. Pure.
+//! IP packet handling without I/O: rewriting addresses, and ICMP errors for oversized packets.
 //!
-//! Checksums are mended, not computed anew (RFC 1624), so a packet that was spoiled
-//! stays spoiled.
+//! Checksums are updated incrementally (RFC 1624), so a corrupt packet stays corrupt.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,31 +12,31 @@ const ICMPV6: u8 = 58;
 const V4_HEADER: usize = 20;
 const V6_HEADER: usize = 40;
 
-/// Bytes of a refused packet that the answer repeats: with its own headers an answer may have
-/// 576 bytes in IPv4, and 1280 in IPv6 (RFC 1812, RFC 4443).
-const REPEATED_V4: usize = 548;
-const REPEATED_V6: usize = 1232;
+/// Bytes of the rejected packet that an ICMP error quotes. Including its own headers, the error
+/// may have 576 bytes in IPv4 and 1280 in IPv6 (RFC 1812, RFC 4443).
+const QUOTED_V4: usize = 548;
+const QUOTED_V6: usize = 1232;
 
-/// Which address of a packet.
+/// Selects one of a packet's two addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// Whom it is from.
+    /// The source address.
     Source,
-    /// Whom it is for.
+    /// The destination address.
     Destination,
 }
 
-/// The address of a packet; `None` when it is no IP packet.
+/// Returns an address of a packet, or `None` if it is not an IP packet.
 pub fn address(packet: &[u8], end: End) -> Option<IpAddr> {
-    let place = place(packet, end)?;
-    let bytes = packet.get(place..)?;
+    let offset = address_offset(packet, end)?;
+    let bytes = packet.get(offset..)?;
     match packet[0] >> 4 {
         4 => Some(Ipv4Addr::from(*bytes.first_chunk::<4>()?).into()),
         _ => Some(Ipv6Addr::from(*bytes.first_chunk::<16>()?).into()),
     }
 }
 
-fn place(packet: &[u8], end: End) -> Option<usize> {
+fn address_offset(packet: &[u8], end: End) -> Option<usize> {
     let (header, source, length) = match packet.first()? >> 4 {
         4 => (V4_HEADER, 12, 4),
         6 => (V6_HEADER, 8, 16),
@@ -50,10 +48,11 @@ fn place(packet: &[u8], end: End) -> Option<usize> {
     })
 }
 
-/// Puts another address of the same version into a packet and mends the checksums that cover
-/// it. An ICMP error repeats a packet that came from where the error goes to; when
-/// that destination changes, the repeated source changes with it. Answers
-/// whether the packet could be changed.
+/// Replaces an address with one of the same IP version and updates the checksums. Returns false
+/// if the packet could not be changed.
+///
+/// If the packet is an ICMP error and its destination changes, the source of the quoted packet
+/// changes too.
 pub fn readdress(packet: &mut [u8], end: End, to: IpAddr) -> bool {
     let Some(from) = address(packet, end) else {
         return false;
@@ -63,27 +62,27 @@ pub fn readdress(packet: &mut [u8], end: End, to: IpAddr) -> bool {
     }
     let (old, new) = (octets(from), octets(to));
     if end == End::Destination {
-        readdress_repeated(packet, from, to);
+        readdress_quoted(packet, from, to);
     }
-    let Some(place) = place(packet, end) else {
+    let Some(offset) = address_offset(packet, end) else {
         return false;
     };
-    packet[place..place + new.len()].copy_from_slice(&new);
+    packet[offset..offset + new.len()].copy_from_slice(&new);
     if to.is_ipv4() {
-        mend(packet, 10, &old, &new);
+        update_checksum(packet, 10, &old, &new);
     }
-    if let Some(place) = transport_checksum(packet) {
-        mend(packet, place, &old, &new);
-        present(packet, place);
+    if let Some(offset) = transport_checksum(packet) {
+        update_checksum(packet, offset, &old, &new);
+        avoid_zero_udp_checksum(packet, offset);
     }
     true
 }
 
-/// A sum of zero means that UDP has none: its other form, all ones, stands for it (RFC 768).
-fn present(packet: &mut [u8], place: usize) {
+/// Replaces a UDP checksum of zero with all ones, because zero means "no checksum" (RFC 768).
+fn avoid_zero_udp_checksum(packet: &mut [u8], offset: usize) {
     let is_udp = transport(packet).is_some_and(|(_, protocol)| protocol == UDP);
-    if is_udp && packet[place..place + 2] == [0, 0] {
-        packet[place..place + 2].fill(0xff);
+    if is_udp && packet[offset..offset + 2] == [0, 0] {
+        packet[offset..offset + 2].fill(0xff);
     }
 }
 
@@ -94,8 +93,8 @@ fn octets(address: IpAddr) -> Vec<u8> {
     }
 }
 
-/// Where what IP carries begins, and which protocol it is. `None` for later fragments
-/// and for IPv6 with extension headers.
+/// Returns the offset and protocol of the IP payload, or `None` for a later IPv4 fragment. IPv6
+/// extension headers are not skipped.
 fn transport(packet: &[u8]) -> Option<(usize, u8)> {
     match packet[0] >> 4 {
         4 => {
@@ -106,21 +105,21 @@ fn transport(packet: &[u8]) -> Option<(usize, u8)> {
     }
 }
 
-/// The checksum that covers the addresses by way of the pseudo header.
+/// Returns the offset of the transport checksum, if it covers the addresses (pseudo header).
 fn transport_checksum(packet: &[u8]) -> Option<usize> {
     let (start, protocol) = transport(packet)?;
-    let place = match (protocol, packet[0] >> 4) {
+    let offset = match (protocol, packet[0] >> 4) {
         (TCP, _) => start + 16,
         (UDP, _) => start + 6,
         (ICMPV6, 6) => start + 2,
         _ => return None,
     };
-    let present = packet.get(place..place + 2)?;
+    let stored = packet.get(offset..offset + 2)?;
     // UDP without a checksum
-    (protocol != UDP || present != [0, 0]).then_some(place)
+    (protocol != UDP || stored != [0, 0]).then_some(offset)
 }
 
-fn readdress_repeated(packet: &mut [u8], from: IpAddr, to: IpAddr) {
+fn readdress_quoted(packet: &mut [u8], from: IpAddr, to: IpAddr) {
     let Some((start, protocol)) = transport(packet) else {
         return;
     };
@@ -134,26 +133,27 @@ fn readdress_repeated(packet: &mut [u8], from: IpAddr, to: IpAddr) {
         return;
     }
     let (old, new) = (octets(from), octets(to));
-    let Some(place) = place(&packet[inner..], End::Source).map(|place| inner + place) else {
+    let Some(offset) = address_offset(&packet[inner..], End::Source).map(|offset| inner + offset)
+    else {
         return;
     };
-    packet[place..place + new.len()].copy_from_slice(&new);
-    mend(packet, start + 2, &old, &new);
+    packet[offset..offset + new.len()].copy_from_slice(&new);
+    update_checksum(packet, start + 2, &old, &new);
 }
 
-/// Mends the checksum at `place` after `old` became `new`.
-fn mend(packet: &mut [u8], place: usize, old: &[u8], new: &[u8]) {
+/// Updates the checksum at `offset` after `old` was replaced by `new`.
+fn update_checksum(packet: &mut [u8], offset: usize, old: &[u8], new: &[u8]) {
     let words = |bytes: &[u8]| -> Vec<u16> {
         bytes
             .chunks(2)
             .map(|c| u16::from_be_bytes([c[0], c[1]]))
             .collect()
     };
-    let before = !u16::from_be_bytes([packet[place], packet[place + 1]]);
+    let before = !u16::from_be_bytes([packet[offset], packet[offset + 1]]);
     let out = words(old).into_iter().map(|word| u32::from(!word));
     let sum =
         u32::from(before) + out.sum::<u32>() + words(new).into_iter().map(u32::from).sum::<u32>();
-    packet[place..place + 2].copy_from_slice(&(!fold(sum)).to_be_bytes());
+    packet[offset..offset + 2].copy_from_slice(&(!fold(sum)).to_be_bytes());
 }
 
 fn fold(mut sum: u32) -> u16 {
@@ -171,8 +171,8 @@ fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> [u8; 2] {
     (!fold(sum)).to_be_bytes()
 }
 
-/// What a router says to the sender of a packet that is larger than `mtu`. IPv4 packets that may
-/// be fragmented get no answer; they are not fragmented either.
+/// Builds a router's ICMP error for a packet that exceeds `mtu`. An IPv4 packet without the DF bit
+/// gets no error, and is not fragmented either.
 pub fn too_large(packet: &[u8], mtu: usize, router: (Ipv4Addr, Ipv6Addr)) -> Option<Vec<u8>> {
     match address(packet, End::Source)? {
         IpAddr::V4(sender) => {
@@ -185,10 +185,10 @@ pub fn too_large(packet: &[u8], mtu: usize, router: (Ipv4Addr, Ipv6Addr)) -> Opt
 
 /// Destination unreachable, fragmentation needed (RFC 1191).
 fn too_large_v4(packet: &[u8], sender: Ipv4Addr, mtu: usize, router: Ipv4Addr) -> Vec<u8> {
-    let repeated = &packet[..packet.len().min(REPEATED_V4)];
+    let quoted = &packet[..packet.len().min(QUOTED_V4)];
     let mut icmp = vec![3, 4, 0, 0, 0, 0];
     icmp.extend(u16::try_from(mtu).unwrap_or(u16::MAX).to_be_bytes());
-    icmp.extend(repeated);
+    icmp.extend(quoted);
     let sum = checksum([icmp.as_slice()]);
     icmp[2..4].copy_from_slice(&sum);
     let length = (V4_HEADER + icmp.len()) as u16;
@@ -205,10 +205,10 @@ fn too_large_v4(packet: &[u8], sender: Ipv4Addr, mtu: usize, router: Ipv4Addr) -
 
 /// Packet too big (RFC 4443).
 fn too_large_v6(packet: &[u8], sender: Ipv6Addr, mtu: usize, router: Ipv6Addr) -> Vec<u8> {
-    let repeated = &packet[..packet.len().min(REPEATED_V6)];
+    let quoted = &packet[..packet.len().min(QUOTED_V6)];
     let mut icmp = vec![2, 0, 0, 0];
     icmp.extend((mtu as u32).to_be_bytes());
-    icmp.extend(repeated);
+    icmp.extend(quoted);
     let length = icmp.len() as u16;
     let pseudo = [
         0,
@@ -248,7 +248,7 @@ mod tests {
         IpAddr::V6(Ipv6Addr::new(0xfd91, 0, 0, 0, 0, 0, 1, 1)),
     ];
 
-    /// A packet with right checksums.
+    /// Builds a packet with valid checksums.
     fn packet(from: IpAddr, to: IpAddr, protocol: u8, body: &[u8]) -> Vec<u8> {
         let mut packet = match from {
             IpAddr::V4(_) => {
@@ -269,16 +269,16 @@ mod tests {
             let sum = checksum([&packet[..V4_HEADER]]);
             packet[10..12].copy_from_slice(&sum);
         }
-        if let Some(place) = checksum_place(&packet) {
-            packet[place..place + 2].fill(0);
+        if let Some(offset) = checksum_offset(&packet) {
+            packet[offset..offset + 2].fill(0);
             let sum = sum_of_transport(&packet);
-            packet[place..place + 2].copy_from_slice(&sum);
-            present(&mut packet, place);
+            packet[offset..offset + 2].copy_from_slice(&sum);
+            avoid_zero_udp_checksum(&mut packet, offset);
         }
         packet
     }
 
-    fn checksum_place(packet: &[u8]) -> Option<usize> {
+    fn checksum_offset(packet: &[u8]) -> Option<usize> {
         let (start, protocol) = transport(packet).unwrap();
         match protocol {
             TCP => Some(start + 16),
@@ -288,7 +288,7 @@ mod tests {
         }
     }
 
-    /// Over all of it: zero when a checksum in it is right.
+    /// Sums the transport segment. The result is zero if its checksum is valid.
     fn sum_of_transport(packet: &[u8]) -> [u8; 2] {
         let (start, protocol) = transport(packet).unwrap();
         let body = &packet[start..];
@@ -308,30 +308,30 @@ mod tests {
         ])
     }
 
-    fn is_right(packet: &[u8]) -> bool {
+    fn has_valid_checksums(packet: &[u8]) -> bool {
         let header = packet[0] >> 4 == 6 || checksum([&packet[..V4_HEADER]]) == [0, 0];
-        header && (checksum_place(packet).is_none() || sum_of_transport(packet) == [0, 0])
+        header && (checksum_offset(packet).is_none() || sum_of_transport(packet) == [0, 0])
     }
 
     proptest! {
         #[test]
-        fn another_address_keeps_every_checksum_right(
+        fn readdressing_keeps_all_checksums_valid(
             v6: bool, source: bool, protocol in prop::sample::select(vec![TCP, UDP, ICMP, ICMPV6, 99]),
             body in prop::collection::vec(any::<u8>(), 32..200),
         ) {
             let all = if v6 { V6 } else { V4 };
-            // each belongs to one version
+            // ICMP belongs to IPv4, and ICMPv6 to IPv6.
             prop_assume!(!(v6 && protocol == ICMP || !v6 && protocol == ICMPV6));
             let mut changed = packet(all[0], all[1], protocol, &body);
-            prop_assert!(is_right(&changed));
+            prop_assert!(has_valid_checksums(&changed));
             let end = if source { End::Source } else { End::Destination };
             prop_assert!(readdress(&mut changed, end, all[2]));
             prop_assert_eq!(address(&changed, end), Some(all[2]));
-            prop_assert!(is_right(&changed));
+            prop_assert!(has_valid_checksums(&changed));
         }
 
         #[test]
-        fn garbage_is_left_alone_or_changed_but_never_a_panic(
+        fn garbage_never_causes_a_panic(
             mut bytes in prop::collection::vec(any::<u8>(), 0..100), v6: bool, source: bool,
         ) {
             let all = if v6 { V6 } else { V4 };
@@ -350,19 +350,19 @@ mod tests {
 
     #[test]
     fn a_packet_that_is_too_large_is_answered_with_the_size_that_fits() {
-        for (all, kind, place) in [(V4, [3, 4], 20), (V6, [2, 0], 40)] {
+        for (all, kind, offset) in [(V4, [3, 4], 20), (V6, [2, 0], 40)] {
             let refused = packet(all[0], all[1], UDP, &[7; 3000]);
             let answer = too_large(&refused, 1400, router()).unwrap();
-            assert!(is_right(&answer));
+            assert!(has_valid_checksums(&answer));
             assert_eq!(address(&answer, End::Destination), Some(all[0]));
-            assert_eq!(answer[place..place + 2], kind);
-            assert_eq!(answer[place + 6..place + 8], 1400u16.to_be_bytes());
-            assert_eq!(answer[place + 8..], refused[..answer.len() - place - 8]);
+            assert_eq!(answer[offset..offset + 2], kind);
+            assert_eq!(answer[offset + 6..offset + 8], 1400u16.to_be_bytes());
+            assert_eq!(answer[offset + 8..], refused[..answer.len() - offset - 8]);
         }
     }
 
     #[test]
-    fn who_allows_fragments_gets_no_answer() {
+    fn a_packet_without_the_df_bit_gets_no_icmp_error() {
         let mut refused = packet(V4[0], V4[1], UDP, &[7; 3000]);
         refused[6] = 0;
         assert_eq!(too_large(&refused, 1400, router()), None);
@@ -370,23 +370,26 @@ mod tests {
 
     #[test]
     fn an_error_about_a_readdressed_packet_reaches_its_sender_with_the_address_it_knows() {
-        for (all, place) in [(V4, 28), (V6, 48)] {
+        for (all, offset) in [(V4, 28), (V6, 48)] {
             let refused = packet(all[2], all[1], UDP, &[7; 3000]);
             let mut answer = too_large(&refused, 1400, router()).unwrap();
             assert!(readdress(&mut answer, End::Destination, all[0]));
-            assert!(is_right(&answer));
-            assert_eq!(address(&answer[place..], End::Source), Some(all[0]));
+            assert!(has_valid_checksums(&answer));
+            assert_eq!(address(&answer[offset..], End::Source), Some(all[0]));
         }
     }
 
     #[test]
-    fn a_checksum_of_zero_is_not_taken_for_none() {
-        // one of these makes the sum zero before the change, another one after it
+    fn a_udp_checksum_never_becomes_zero() {
+        // One value makes the checksum zero before the change, and another one after it.
         for word in 0..=u16::MAX {
             let body = [&[0; 8][..], &word.to_be_bytes()].concat();
             let mut changed = packet(V4[0], V4[1], UDP, &body);
             assert!(readdress(&mut changed, End::Source, V4[2]));
-            assert!(is_right(&changed) && changed[26..28] != [0, 0], "{word}");
+            assert!(
+                has_valid_checksums(&changed) && changed[26..28] != [0, 0],
+                "{word}"
+            );
         }
     }
 

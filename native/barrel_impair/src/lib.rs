@@ -1,11 +1,9 @@
-//! A path between two hosts that is worse than the one there is: it delays,
-//! loses, duplicates, reorders and swallows packets, holds them to a rate and a size, and
-//! changes the address of one side. For tests and measurements; nothing that runs in
-//! production uses it.
+//! A network emulator for tests and benchmarks. It delays, loses, duplicates and reorders packets,
+//! limits their rate and size, and changes the address of one side. It is not used in production.
 //!
-//! [`queue`] decides, in virtual time, what happens to a packet. [`path`] is two of them
-//! and the lines that change them. [`udp`] relays datagrams and [`tun`] moves IP packets
-//! between network namespaces; [`driver`] runs either.
+//! [`queue`] decides, in virtual time, what happens to a packet. [`path`] combines two queues and
+//! parses the commands that configure them. [`udp`] relays datagrams, and [`tun`] moves IP packets
+//! between network namespaces. [`driver`] runs either of the two.
 
 #![forbid(unsafe_code)]
 
@@ -19,5 +17,5 @@ pub mod tun;
 pub mod udp;
 
 pub use path::{Direction, Path};
-pub use queue::{Fate, Queue, Stats};
+pub use queue::{Outcome, Queue, Stats};
 pub use settings::Settings;

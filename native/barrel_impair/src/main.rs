@@ -29,22 +29,22 @@ Then lines on standard input are answered, until it ends:
   set forward|backward|both KEY VALUE, blackout on|off, rebind, strand, stats, quit";
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    match start(&words) {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    match start(&args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Usage(said)) => {
-            say(&format!("barrel_impair: {said}\n{USAGE}"));
+        Err(Failure::Usage(message)) => {
+            print_error(&format!("barrel_impair: {message}\n{USAGE}"));
             ExitCode::from(2)
         }
-        Err(Failure::System(said)) => {
-            say(&format!("barrel_impair: {said}"));
+        Err(Failure::System(message)) => {
+            print_error(&format!("barrel_impair: {message}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Nobody is left to tell when standard error is closed.
-fn say(text: &str) {
+/// Writes to standard error. A failure to write cannot be reported and is ignored.
+fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
@@ -59,8 +59,8 @@ impl From<io::Error> for Failure {
     }
 }
 
-fn start(words: &[String]) -> Result<(), Failure> {
-    match words.split_first() {
+fn start(args: &[String]) -> Result<(), Failure> {
+    match args.split_first() {
         Some((mode, options)) if mode == "udp" => udp(options),
         Some((mode, options)) if mode == "tun" => tun(options),
         Some((mode, _)) => Err(Failure::Usage(format!("unknown mode {mode:?}"))),
@@ -68,10 +68,10 @@ fn start(words: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// What both modes take.
+/// The options of both modes.
 struct Common {
     seed: u64,
-    /// Lines that are answered before anything else.
+    /// Commands to execute before the loop starts.
     lines: Vec<String>,
 }
 
@@ -83,8 +83,8 @@ impl Common {
         }
     }
 
-    /// Takes an option that is not of one mode only.
-    fn take(&mut self, option: &str, value: &str) -> Result<(), Failure> {
+    /// Handles an option that both modes accept.
+    fn set_option(&mut self, option: &str, value: &str) -> Result<(), Failure> {
         match option {
             "--seed" => self.seed = parse(option, value)?,
             "--set" => self.lines.push(format!("set {value}")),
@@ -94,17 +94,17 @@ impl Common {
     }
 }
 
-fn udp(words: &[String]) -> Result<(), Failure> {
+fn udp(args: &[String]) -> Result<(), Failure> {
     let mut common = Common::new();
     let mut limits = Limits::default();
     let mut mappings = Vec::new();
-    for (option, value) in pairs(words)? {
+    for (option, value) in pairs(args)? {
         match option {
             "--forward" => mappings.push(mapping(Direction::Forward, value)?),
             "--backward" => mappings.push(mapping(Direction::Backward, value)?),
             "--flows" => limits.flows = parse(option, value)?,
             "--idle" => limits.idle = Duration::from_secs(parse(option, value)?),
-            _ => common.take(option, value)?,
+            _ => common.set_option(option, value)?,
         }
     }
     if mappings.is_empty() {
@@ -118,16 +118,16 @@ fn udp(words: &[String]) -> Result<(), Failure> {
 }
 
 #[cfg(target_os = "linux")]
-fn tun(words: &[String]) -> Result<(), Failure> {
+fn tun(args: &[String]) -> Result<(), Failure> {
     let mut common = Common::new();
     let (mut near, mut far, mut mtu, mut create) = (None, None, 9000, false);
-    for (option, value) in pairs(words)? {
+    for (option, value) in pairs(args)? {
         match option {
             "--near" => near = Some(value.to_string()),
             "--far" => far = Some(value.to_string()),
             "--mtu" => mtu = parse(option, value)?,
             "--create" => create = value == "yes",
-            _ => common.take(option, value)?,
+            _ => common.set_option(option, value)?,
         }
     }
     let (Some(near), Some(far)) = (near, far) else {
@@ -148,14 +148,14 @@ fn tun(_words: &[String]) -> Result<(), Failure> {
     Err(Failure::System("tun needs Linux; use udp".into()))
 }
 
-/// Says that it is ready only when packets do pass, in the way that was asked for.
+/// Applies the initial settings, prints `ready`, and runs the loop.
 fn run<C: Carrier>(carrier: &mut C, common: &Common, ready: &str) -> Result<(), Failure> {
     for line in &common.lines {
-        if let Some(said) = driver::answer(carrier, line)
+        if let Some(message) = driver::answer(carrier, line)
             .as_deref()
             .and_then(|answer| answer.strip_prefix("error "))
         {
-            return Err(Failure::Usage(said.into()));
+            return Err(Failure::Usage(message.into()));
         }
     }
     writeln!(io::stdout(), "ready {ready}")?;
@@ -163,8 +163,8 @@ fn run<C: Carrier>(carrier: &mut C, common: &Common, ready: &str) -> Result<(), 
     Ok(driver::run(carrier)?)
 }
 
-fn pairs(words: &[String]) -> Result<Vec<(&str, &str)>, Failure> {
-    let chunks = words.chunks(2).map(|chunk| match chunk {
+fn pairs(args: &[String]) -> Result<Vec<(&str, &str)>, Failure> {
+    let chunks = args.chunks(2).map(|chunk| match chunk {
         [option, value] => Ok((option.as_str(), value.as_str())),
         _ => Err(Failure::Usage(format!("{:?} has no value", chunk[0]))),
     });

@@ -1,15 +1,15 @@
-//! Both directions of a path, and the lines that change them.
+//! Both directions of a path, and the commands that configure them.
 //!
 //! | line | |
 //! |---|---|
 //! | `set forward\|backward\|both KEY VALUE` | one of the settings |
 //! | `blackout on\|off` | short for `set both blackout` |
 //! | `rebind` | the near side gets another address |
-//! | `strand` | nothing passes any more between ports that have sent; others pass |
-//! | `stats` | counts, since the start |
-//! | `quit` | the end, as that of standard input |
+//! | `strand` | existing flows drop all packets; new flows work |
+//! | `stats` | the counters since the start |
+//! | `quit` | exit, as when standard input is closed |
 //!
-//! A line is answered by one line that begins with `ok` or `error`, `quit` by nothing.
+//! Each command except `quit` is answered by one line that begins with `ok` or `error`.
 
 use std::fmt::Write;
 use std::str::FromStr;
@@ -28,7 +28,7 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// The other one.
+    /// Returns the opposite direction.
     #[must_use]
     pub fn reversed(self) -> Self {
         match self {
@@ -38,10 +38,10 @@ impl Direction {
     }
 }
 
-/// What a line asks for.
+/// A parsed command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A setting changes, in these directions.
+    /// Changes a setting.
     Set {
         /// One or both.
         directions: Vec<Direction>,
@@ -50,13 +50,13 @@ pub enum Command {
         /// See [`crate::Settings`].
         value: String,
     },
-    /// The near side gets another address.
+    /// Gives the near side a new address.
     Rebind,
-    /// The flows that there are lead nowhere.
+    /// Drops all further packets of the existing flows.
     Strand,
-    /// The counts.
+    /// Reports the counters.
     Stats,
-    /// The end.
+    /// Exits.
     Quit,
 }
 
@@ -97,14 +97,14 @@ fn directions(word: &str) -> Result<Vec<Direction>, String> {
     }
 }
 
-/// Both directions.
+/// The queues of both directions.
 pub struct Path<P> {
     forward: Queue<P>,
     backward: Queue<P>,
 }
 
 impl<P: Clone> Path<P> {
-    /// A path that lets everything pass.
+    /// Creates a path without impairments.
     pub fn new(seed: u64) -> Self {
         Self {
             forward: Queue::new(seed, 0),
@@ -112,7 +112,7 @@ impl<P: Clone> Path<P> {
         }
     }
 
-    /// One direction.
+    /// Returns the queue of one direction.
     pub fn queue(&mut self, direction: Direction) -> &mut Queue<P> {
         match direction {
             Direction::Forward => &mut self.forward,
@@ -120,14 +120,14 @@ impl<P: Clone> Path<P> {
         }
     }
 
-    /// When the next packet leaves.
+    /// Returns when the next packet is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         let both = [self.forward.poll_timeout(), self.backward.poll_timeout()];
         both.into_iter().flatten().min()
     }
 
-    /// The next packet that is due, and where it goes. Ask until there is none.
+    /// Returns the next packet that is due, with its direction. Call it until it returns `None`.
     #[must_use]
     pub fn poll_output(&mut self, now: Duration) -> Option<(Direction, P)> {
         let forward = self.forward.poll_output(now);
@@ -139,10 +139,10 @@ impl<P: Clone> Path<P> {
             })
     }
 
-    /// Changes a setting; in both directions or, after an error, in none.
+    /// Changes a setting in all given directions.
     ///
     /// # Errors
-    /// What is wrong with the setting.
+    /// The setting is invalid for one of them. Nothing has changed.
     pub fn set(&mut self, directions: &[Direction], key: &str, value: &str) -> Result<(), String> {
         for &direction in directions {
             let mut tried = self.queue(direction).settings().clone();
@@ -155,7 +155,7 @@ impl<P: Clone> Path<P> {
         Ok(())
     }
 
-    /// The counts of both directions as one line.
+    /// Returns the counters of both directions as one line.
     pub fn stats(&self) -> String {
         let mut line = String::new();
         for (name, queue) in [("forward", &self.forward), ("backward", &self.backward)] {
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_understood() {
+    fn command_lines_are_parsed() {
         assert_eq!("  stats ".parse(), Ok(Command::Stats));
         assert_eq!("rebind".parse(), Ok(Command::Rebind));
         assert_eq!(
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_not_understood_is_repeated_in_the_answer() {
+    fn an_invalid_line_is_quoted_in_the_error() {
         for line in [
             "",
             "set",
@@ -217,10 +217,10 @@ mod tests {
             "stats now",
             "blackout",
         ] {
-            let said = line.parse::<Command>().unwrap_err();
+            let message = line.parse::<Command>().unwrap_err();
             assert!(
-                said.contains(line.split(' ').nth(1).unwrap_or(line)),
-                "{said}"
+                message.contains(line.split(' ').nth(1).unwrap_or(line)),
+                "{message}"
             );
         }
     }
@@ -235,16 +235,16 @@ mod tests {
     }
 
     #[test]
-    fn the_directions_decide_independently_and_count_apart() {
+    fn the_directions_have_independent_randomness_and_counters() {
         let mut path = Path::new(7);
         path.set(&[Direction::Forward, Direction::Backward], "loss", "0.5")
             .unwrap();
-        let mut fates = |direction| -> Vec<_> {
+        let mut outcomes = |direction| -> Vec<_> {
             (0..64)
                 .map(|n| path.queue(direction).handle_packet(Duration::ZERO, 100, n))
                 .collect()
         };
-        assert_ne!(fates(Direction::Forward), fates(Direction::Backward));
+        assert_ne!(outcomes(Direction::Forward), outcomes(Direction::Backward));
         let stats = path.stats();
         assert!(stats.starts_with("forward.received=64 "), "{stats}");
         assert!(stats.contains(" backward.received=64 "), "{stats}");

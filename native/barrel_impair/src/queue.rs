@@ -6,13 +6,12 @@
 //! blackout -> mtu -> loss -> duplication -> line (rate, queue) -> delay, jitter, hold
 //! ```
 //!
-//! Time is a [`Duration`] since the start and never goes back. What is decided
-//! for a packet is decided when it arrives: a changed setting counts for
-//! packets that arrive after it.
+//! Time is a monotonic [`Duration`] since the start. All decisions about a packet are made when
+//! it arrives, so a changed setting affects only later packets.
 //!
-//! Every arrival draws the same count of random numbers, whatever is set. So
-//! which packets are lost depends on the seed, the loss and the count of
-//! packets before, and stays when, say, jitter is switched on.
+//! Every arrival draws the same number of random values, whatever the settings. So the lost
+//! packets depend only on the seed, the loss settings and the packet count. Enabling jitter, for
+//! example, does not change them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,70 +21,70 @@ use rand_core::{Rng, SeedableRng};
 
 use crate::settings::Settings;
 
-/// Bytes on the way in one direction, at most: a second at 1 Gbit/s. It keeps
-/// a sender that knows no limit from taking all memory.
+/// Maximum bytes in flight in one direction: one second at 1 Gbit/s. It keeps an unlimited sender
+/// from using all memory.
 pub const MAX_HELD: usize = 128 << 20;
 
 /// What happened to a packet that arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    /// It is on its way, once or twice.
-    Taken,
+pub enum Outcome {
+    /// It was queued for delivery, once or twice.
+    Queued,
     /// Lost at random.
     Lost,
-    /// The line had no room.
+    /// The queue was full.
     Dropped,
-    /// Larger than the path carries.
+    /// It exceeded the MTU.
     TooLarge,
-    /// Nothing passes.
+    /// It was dropped by a blackout.
     Blackout,
 }
 
-/// Counts of packets, but for the last four.
+/// Counters. All but the last four count packets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Arrived.
     pub received: u64,
-    /// Left, duplicates among them.
+    /// Delivered, including duplicates.
     pub delivered: u64,
     /// Lost at random.
     pub lost: u64,
     /// Sent a second time.
     pub duplicated: u64,
-    /// Held back. How many others overtook it depends on the traffic.
+    /// Held back. Whether other packets overtook them depends on the traffic.
     pub reordered: u64,
-    /// Found the line full.
+    /// Dropped because the queue was full.
     pub dropped: u64,
-    /// Were too large.
+    /// Dropped because they exceeded the MTU.
     pub too_large: u64,
-    /// Came in a blackout.
+    /// Dropped by a blackout.
     pub blackout: u64,
-    /// On their way now.
+    /// Currently in flight.
     pub held: u64,
-    /// Bytes that left.
+    /// Bytes delivered.
     pub bytes: u64,
     /// Bytes of the largest packet that arrived.
     pub largest: u64,
-    /// Microseconds by which the latest of all left too late: the driver had no processor.
+    /// The longest time in microseconds by which a delivery was late, for lack of CPU.
     pub late_max_us: u64,
-    /// The mean of that over all that left.
+    /// The mean lateness of all deliveries in microseconds.
     pub late_mean_us: u64,
 }
 
-/// One direction.
+/// One direction of a path.
 pub struct Queue<P> {
     settings: Settings,
     rng: ChaCha8Rng,
-    /// The state of losses in bursts: whether the one before was lost.
+    /// Whether the previous packet was lost; the state of the burst model.
     in_burst: bool,
     line: Line,
-    /// A packet in order leaves no earlier than this.
+    /// The earliest delivery time for the next packet that is not reordered.
     latest: Duration,
     /// By due time, then by arrival.
     waiting: BTreeMap<(Duration, u64), (usize, P)>,
     arrivals: u64,
     held_bytes: usize,
-    /// Of all packets together.
+    /// The total lateness of all deliveries.
     late: Duration,
     stats: Stats,
 }
@@ -99,8 +98,8 @@ struct Draws {
 }
 
 impl<P: Clone> Queue<P> {
-    /// An empty one that lets everything pass. Directions with one seed and
-    /// different numbers decide independently.
+    /// Creates a queue without impairments. Queues with the same seed and different numbers draw
+    /// independent random values.
     pub fn new(seed: u64, number: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream(number);
@@ -118,17 +117,17 @@ impl<P: Clone> Queue<P> {
         }
     }
 
-    /// What is set.
+    /// Returns the settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// To change what is set.
+    /// Returns the settings for modification.
     pub fn settings_mut(&mut self) -> &mut Settings {
         &mut self.settings
     }
 
-    /// What happened so far.
+    /// Returns the counters.
     pub fn stats(&self) -> Stats {
         Stats {
             held: self.waiting.len() as u64,
@@ -137,40 +136,40 @@ impl<P: Clone> Queue<P> {
         }
     }
 
-    /// A packet arrives. `size` is that of the IP packet.
-    pub fn handle_packet(&mut self, now: Duration, size: usize, packet: P) -> Fate {
+    /// Handles an arriving packet. `size` includes the IP header.
+    pub fn handle_packet(&mut self, now: Duration, size: usize, packet: P) -> Outcome {
         let draws = self.draw();
         self.stats.received += 1;
         self.stats.largest = self.stats.largest.max(size as u64);
         let lost = self.is_lost(draws.loss);
         if self.settings.blackout {
             self.stats.blackout += 1;
-            return Fate::Blackout;
+            return Outcome::Blackout;
         }
         if self.settings.mtu.is_some_and(|mtu| size > mtu) {
             self.stats.too_large += 1;
-            return Fate::TooLarge;
+            return Outcome::TooLarge;
         }
         if lost {
             self.stats.lost += 1;
-            return Fate::Lost;
+            return Outcome::Lost;
         }
         if draws.duplicate < self.settings.duplicate {
             self.stats.duplicated += 1;
-            let first = self.enter(now, size, packet.clone(), draws.reorder[0], draws.jitter[0]);
-            let _ = self.enter(now, size, packet, draws.reorder[1], draws.jitter[1]);
+            let first = self.enqueue(now, size, packet.clone(), draws.reorder[0], draws.jitter[0]);
+            let _ = self.enqueue(now, size, packet, draws.reorder[1], draws.jitter[1]);
             return first;
         }
-        self.enter(now, size, packet, draws.reorder[0], draws.jitter[0])
+        self.enqueue(now, size, packet, draws.reorder[0], draws.jitter[0])
     }
 
-    /// When the next packet leaves.
+    /// Returns when the next packet is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         self.waiting.first_key_value().map(|((due, _), _)| *due)
     }
 
-    /// The next packet that is due. Ask until there is none.
+    /// Returns the next packet that is due. Call it until it returns `None`.
     #[must_use]
     pub fn poll_output(&mut self, now: Duration) -> Option<P> {
         let entry = self.waiting.first_entry().filter(|e| e.key().0 <= now)?;
@@ -194,9 +193,10 @@ impl<P: Clone> Queue<P> {
         }
     }
 
-    /// Independent, or the two states of Gilbert: everything is lost in the
-    /// one, nothing in the other. A burst ends with probability 1 / `burst`, so
-    /// that is its mean length; it begins as often as gives `loss` overall.
+    /// Decides whether a packet is lost: independently, or by the two-state Gilbert model.
+    ///
+    /// In a burst all packets are lost. A burst ends with probability `1 / burst`, so `burst` is its
+    /// mean length. Bursts start at the rate that makes the overall loss equal to `loss`.
     fn is_lost(&mut self, draw: f64) -> bool {
         let loss = self.settings.loss;
         self.in_burst = match self.settings.burst {
@@ -208,17 +208,24 @@ impl<P: Clone> Queue<P> {
         self.in_burst
     }
 
-    fn enter(&mut self, now: Duration, size: usize, packet: P, reorder: f64, jitter: f64) -> Fate {
+    fn enqueue(
+        &mut self,
+        now: Duration,
+        size: usize,
+        packet: P,
+        reorder: f64,
+        jitter: f64,
+    ) -> Outcome {
         if self.held_bytes + size > MAX_HELD {
             self.stats.dropped += 1;
-            return Fate::Dropped;
+            return Outcome::Dropped;
         }
         let Some(sent) = self
             .line
             .send(now, size, self.settings.rate, self.settings.queue)
         else {
             self.stats.dropped += 1;
-            return Fate::Dropped;
+            return Outcome::Dropped;
         };
         let due = sent + self.settings.delay + self.settings.jitter.mul_f64(jitter);
         let due = if reorder < self.settings.reorder {
@@ -231,29 +238,29 @@ impl<P: Clone> Queue<P> {
         self.waiting.insert((due, self.arrivals), (size, packet));
         self.arrivals += 1;
         self.held_bytes += size;
-        Fate::Taken
+        Outcome::Queued
     }
 }
 
-/// What has a rate: packets pass one after the other.
+/// A rate-limited line that sends one packet at a time.
 #[derive(Default)]
 struct Line {
-    /// Until when it is busy.
+    /// When the line becomes idle.
     free_at: Duration,
-    /// When each packet that waits, or is being sent, has passed, and its size.
+    /// The finish time and size of each packet that is waiting or being sent.
     passing: VecDeque<(Duration, usize)>,
     waiting: usize,
 }
 
 impl Line {
-    /// When the packet has passed; `None` when it found no room. A packet on
-    /// an idle line always has room.
+    /// Returns when the packet will have been sent, or `None` if the queue is full. An idle line
+    /// accepts a packet of any size.
     fn send(
         &mut self,
         now: Duration,
         size: usize,
         rate: Option<u64>,
-        room: usize,
+        capacity: usize,
     ) -> Option<Duration> {
         while let Some(&(end, size)) = self.passing.front()
             && end <= now
@@ -264,7 +271,7 @@ impl Line {
         let Some(rate) = rate else {
             return Some(now);
         };
-        if !self.passing.is_empty() && self.waiting + size > room {
+        if !self.passing.is_empty() && self.waiting + size > capacity {
             return None;
         }
         let nanos = size as u64 * 8 * 1_000_000_000 / rate;

@@ -1,23 +1,21 @@
-//! What one direction of the path does to packets, and how it is written.
+//! The settings of one direction of a path, and their parser.
 //!
-//! A setting is a key and a value. The same text is taken on the command line
-//! and while the tool runs.
+//! A setting is a key and a value. The syntax is the same on the command line and at run time.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Longest delay, jitter or hold: with more a typing error looks like a
-/// blackout.
+/// Maximum delay, jitter or hold. A larger value is probably a typing error, and would look like
+/// a blackout.
 const MAX_DELAY_MS: f64 = 60_000.0;
 
-/// What one direction does. The default lets everything pass at once.
+/// The impairments of one direction. The default has none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// Every packet is late by this.
+    /// The fixed delay of every packet.
     pub delay: Duration,
-    /// On top of the delay, uniform between nothing and this, drawn for each
-    /// packet. It never reorders: a packet that would overtake the one before
-    /// it leaves together with that one.
+    /// An additional delay per packet, uniform between zero and this. It never reorders: a packet
+    /// that would overtake the previous one is delivered together with it.
     pub jitter: Duration,
     /// Fraction of the packets that are lost.
     pub loss: f64,
@@ -29,9 +27,9 @@ pub struct Settings {
     pub reorder: f64,
     /// How long a packet that is to be overtaken is held back.
     pub hold: Duration,
-    /// Bits a second that the line carries; `None` is no limit.
+    /// The rate of the line in bits per second; `None` is no limit.
     pub rate: Option<u64>,
-    /// Bytes that may wait for the line; what comes beyond is dropped.
+    /// Bytes that may wait for the line. Further packets are dropped.
     pub queue: usize,
     /// Largest IP packet; larger ones are dropped. `None` is no limit.
     pub mtu: Option<usize>,
@@ -52,7 +50,7 @@ impl Default for Settings {
             reorder: 0.0,
             hold: Duration::from_millis(10),
             rate: None,
-            // a guess: 50 ms at 40 Mbit/s, what cheap routers have
+            // An estimate for cheap routers: 50 ms at 40 Mbit/s.
             queue: 256 << 10,
             mtu: None,
             icmp: false,
@@ -61,7 +59,7 @@ impl Default for Settings {
     }
 }
 
-/// Why a setting was not taken; nothing has changed.
+/// Why a setting was rejected. Nothing has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadSetting(String);
 
@@ -101,15 +99,14 @@ impl Settings {
                 )));
             }
         }
-        new.consistent()?;
+        new.check_consistency()?;
         *self = new;
         Ok(())
     }
 
-    /// Runs of losses need room between them: with a mean of `burst` losses
-    /// in a row, and at least one packet between two runs, no more than
-    /// `burst / (burst + 1)` of all can be lost.
-    fn consistent(&self) -> Result<(), BadSetting> {
+    /// Checks that `loss` is possible with `burst`. Bursts are separated by at least one packet, so
+    /// at most `burst / (burst + 1)` of all packets can be lost.
+    fn check_consistency(&self) -> Result<(), BadSetting> {
         match self.burst {
             Some(burst) if self.loss > burst / (burst + 1.0) => Err(BadSetting(format!(
                 "loss {} does not go with burst {burst}; at most {:.3} does, or set burst off",
@@ -180,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_is_taken() {
+    fn every_key_is_accepted() {
         let mut settings = Settings::default();
         for (key, value) in [
             ("delay", "20"),
@@ -237,8 +234,8 @@ mod tests {
             ("blackout", "yes"),
             ("burst", "0.5"),
         ] {
-            let said = settings.set(key, value).unwrap_err().to_string();
-            assert!(said.contains(value), "{said}");
+            let message = settings.set(key, value).unwrap_err().to_string();
+            assert!(message.contains(value), "{message}");
         }
         assert!(
             settings
@@ -251,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn more_loss_than_its_bursts_leave_room_for_is_refused() {
+    fn a_loss_that_the_burst_length_cannot_reach_is_refused() {
         let mut settings = Settings::default();
         settings.set("burst", "2").unwrap();
         assert!(settings.set("loss", "0.7").is_err());

@@ -5,12 +5,11 @@
 //!   10.91.0.1, fd91::1  [tun] <-- path --> [tun]  10.91.0.2, fd91::2
 //! ```
 //!
-//! The devices have no offload, so each packet is one that would go over a wire.
-//! Nothing else is in the namespaces, so the addresses are always the same.
+//! The devices have no offload, so each packet is the size that it would have on a wire. The
+//! namespaces contain nothing else, so the addresses are fixed.
 //!
-//! Rebinding is a NAT in front of the near side: from then on the far side
-//! hears it as 10.91.0.101 and fd91::1:1, then .102, and so on. What is sent to the
-//! addresses before vanishes.
+//! Rebinding puts a NAT in front of the near side. The far side then sees it as 10.91.0.101 and
+//! fd91::1:1, after the next rebinding as .102, and so on. Packets to earlier addresses are dropped.
 
 use std::fs::File;
 use std::io;
@@ -26,17 +25,17 @@ use tun_rs::{DeviceBuilder, SyncDevice};
 use crate::driver::Carrier;
 use crate::ip::{self, End};
 use crate::path::{Direction, Path};
-use crate::queue::Fate;
+use crate::queue::Outcome;
 
-/// Packets that wait in a device for this process, which is to be the only one that drops.
+/// The queue length of a device. It is long so that only this process drops packets.
 const DEVICE_QUEUE: usize = 10_000;
 
-/// Rebindings before the addresses come again.
+/// The number of rebindings after which the addresses repeat.
 const ALIASES: u16 = 100;
 
 const DEVICE: &str = "impaired";
 
-/// Who answers packets that are too large.
+/// The source address of ICMP errors for oversized packets.
 const ROUTER: (Ipv4Addr, Ipv6Addr) = (
     Ipv4Addr::new(10, 91, 0, 254),
     Ipv6Addr::new(0xfd91, 0, 0, 0, 0, 0, 0, 0xfe),
@@ -52,22 +51,22 @@ const FAR: (Ipv4Addr, Ipv6Addr) = (
     Ipv6Addr::new(0xfd91, 0, 0, 0, 0, 0, 0, 2),
 );
 
-/// What to make.
+/// The options of a tunnel.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The namespace of the near side.
     pub near: String,
-    /// That of the far side.
+    /// The namespace of the far side.
     pub far: String,
-    /// Largest packet that the devices take.
+    /// The MTU of the devices.
     pub mtu: usize,
-    /// Makes the namespaces, and removes them at the end.
+    /// Creates the namespaces, and removes them at the end.
     pub create: bool,
-    /// Of the random decisions.
+    /// The seed of the random decisions.
     pub seed: u64,
 }
 
-/// Both devices and what is between them. Dropping it removes what was made.
+/// Two TUN devices and the path between them. Dropping it removes everything that it created.
 pub struct Tunnel {
     path: Path<Rc<[u8]>>,
     near: Side,
@@ -78,17 +77,17 @@ pub struct Tunnel {
     buffer: Vec<u8>,
 }
 
-/// A namespace and its device; the device goes first.
+/// A namespace and its device. The field order drops the device first.
 struct Side {
     device: SyncDevice,
     namespace: Namespace,
 }
 
 impl Tunnel {
-    /// Makes the devices, gives them addresses and switches them on.
+    /// Creates the devices, assigns their addresses and brings them up.
     ///
     /// # Errors
-    /// What is missing, and what to do. What was made until then is removed.
+    /// The message names the cause and the remedy. Everything created so far is removed.
     pub fn new(options: &Options) -> io::Result<Self> {
         let namespaces = [
             Namespace::new(&options.near, options.create)?,
@@ -106,7 +105,7 @@ impl Tunnel {
         })
     }
 
-    /// From where packets of this direction come.
+    /// Returns the side that sends in this direction.
     fn side(&self, direction: Direction) -> &Side {
         match direction {
             Direction::Forward => &self.near,
@@ -114,15 +113,15 @@ impl Tunnel {
         }
     }
 
-    fn enter(&mut self, now: Duration, direction: Direction, count: usize) {
+    fn enqueue(&mut self, now: Duration, direction: Direction, count: usize) {
         if direction == Direction::Forward {
             self.nat.outward(&mut self.buffer[..count]);
         }
         let packet: Rc<[u8]> = Rc::from(&self.buffer[..count]);
         let queue = self.path.queue(direction);
-        let fate = queue.handle_packet(now, count, Rc::clone(&packet));
+        let outcome = queue.handle_packet(now, count, Rc::clone(&packet));
         let (icmp, mtu) = (queue.settings().icmp, queue.settings().mtu);
-        if let (Fate::TooLarge, true, Some(mtu)) = (fate, icmp, mtu)
+        if let (Outcome::TooLarge, true, Some(mtu)) = (outcome, icmp, mtu)
             && let Some(answer) = ip::too_large(&packet, mtu, ROUTER)
         {
             self.send(direction.reversed(), &answer);
@@ -133,16 +132,16 @@ impl Tunnel {
         if direction == Direction::Backward && self.nat.rebindings > 0 {
             let mut packet = packet.to_vec();
             if self.nat.inward(&mut packet) {
-                self.put(direction, &packet);
+                self.write_to_device(direction, &packet);
             } else {
                 self.astray += 1;
             }
         } else {
-            self.put(direction, packet);
+            self.write_to_device(direction, packet);
         }
     }
 
-    fn put(&mut self, direction: Direction, packet: &[u8]) {
+    fn write_to_device(&mut self, direction: Direction, packet: &[u8]) {
         if self.side(direction.reversed()).device.send(packet).is_err() {
             self.unsent += 1;
         }
@@ -170,11 +169,11 @@ impl Carrier for Tunnel {
             Direction::Backward => &self.far,
         };
         match side.device.recv(&mut self.buffer) {
-            Ok(count) => self.enter(now, direction, count),
+            Ok(count) => self.enqueue(now, direction, count),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
             Err(error) => {
                 let namespace = &side.namespace.name;
-                return Err(explained(
+                return Err(with_context(
                     &error,
                     format!("the device in {namespace} is gone"),
                 ));
@@ -204,7 +203,7 @@ impl Carrier for Tunnel {
     }
 }
 
-/// Which addresses the far side sees instead of those of the near one.
+/// Translates the near side's addresses to those that the far side sees.
 #[derive(Default)]
 struct Nat {
     rebindings: u16,
@@ -235,7 +234,7 @@ impl Nat {
         }
     }
 
-    /// Answers whether it is for the near side as it is seen now.
+    /// Translates the destination back. Returns false if it is not the near side's current address.
     fn inward(&self, packet: &mut [u8]) -> bool {
         let (v4, v6) = self.seen_as();
         match ip::address(packet, End::Destination) {
@@ -250,10 +249,10 @@ impl Nat {
     }
 }
 
-/// A network namespace as `ip netns` knows it. Removed when dropped, if it was made here.
+/// A network namespace of `ip netns`. It is removed on drop if it was created here.
 struct Namespace {
     name: String,
-    made: bool,
+    created: bool,
 }
 
 impl Namespace {
@@ -263,21 +262,21 @@ impl Namespace {
         }
         let namespace = Self {
             name: name.into(),
-            made: create,
+            created: create,
         };
         namespace.ip(&["link", "set", "lo", "up"])?;
         Ok(namespace)
     }
 
-    fn ip(&self, words: &[&str]) -> io::Result<()> {
-        ip(&[&["-n", &self.name], words].concat())
+    fn ip(&self, args: &[&str]) -> io::Result<()> {
+        ip(&[&["-n", &self.name], args].concat())
     }
 
     /// Runs a function on a thread within the namespace.
     fn run<T: Send>(&self, inside: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
         let path = format!("/run/netns/{}", self.name);
         let handle = File::open(&path).map_err(|error| {
-            explained(
+            with_context(
                 &error,
                 format!(
                     "no network namespace {path}; make it with `ip netns add {}`, or give --create",
@@ -289,7 +288,7 @@ impl Namespace {
             let thread = scope.spawn(|| {
                 move_into_link_name_space(handle.as_fd(), Some(LinkNameSpaceType::Network))
                     .map_err(|error| {
-                        explained(&error.into(), format!("cannot enter {path}; run as root"))
+                        with_context(&error.into(), format!("cannot enter {path}; run as root"))
                     })?;
                 inside()
             });
@@ -302,8 +301,8 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        if self.made {
-            // Nobody is left to tell.
+        if self.created {
+            // An error cannot be reported from `drop`.
             let _ = ip(&["netns", "delete", &self.name]);
         }
     }
@@ -317,7 +316,7 @@ impl Side {
                 .offload(false)
                 .build_sync();
             device.map_err(|error| {
-                explained(
+                with_context(
                     &error,
                     "cannot make a TUN device; run as root, with /dev/net/tun (modprobe tun)"
                         .into(),
@@ -343,36 +342,36 @@ impl Side {
     }
 }
 
-fn explained(error: &io::Error, said: String) -> io::Error {
-    io::Error::new(error.kind(), format!("{said} ({error})"))
+fn with_context(error: &io::Error, message: String) -> io::Error {
+    io::Error::new(error.kind(), format!("{message} ({error})"))
 }
 
-/// Runs `ip`; what it says is part of the error.
-fn ip(words: &[&str]) -> io::Result<()> {
-    // who is not root has no sbin in PATH, and is to hear that root is needed
-    let places = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+/// Runs `ip`. If it fails, the error includes its output.
+fn ip(args: &[&str]) -> io::Result<()> {
+    // A normal user has no sbin in PATH, and should get the error that root is needed.
+    let search_path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
     let output = Command::new("ip")
-        .args(words)
-        .env("PATH", places)
+        .args(args)
+        .env("PATH", search_path)
         .output()
-        .map_err(|error| explained(&error, "cannot run `ip`; install iproute2".into()))?;
+        .map_err(|error| with_context(&error, "cannot run `ip`; install iproute2".into()))?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let message = String::from_utf8_lossy(&output.stderr);
     let forbidden = ["Operation not permitted", "Permission denied"];
-    let remedy = if forbidden.iter().any(|no| said.contains(no)) {
+    let remedy = if forbidden.iter().any(|no| message.contains(no)) {
         "; run as root"
-    } else if said.contains("Cannot open network namespace") {
+    } else if message.contains("Cannot open network namespace") {
         "; make it with `ip netns add`, or give --create"
-    } else if said.contains("File exists") {
+    } else if message.contains("File exists") {
         "; choose another name, or remove it with `ip netns delete`"
     } else {
         ""
     };
     Err(io::Error::other(format!(
         "ip {}: {}{remedy}",
-        words.join(" "),
-        said.trim()
+        args.join(" "),
+        message.trim()
     )))
 }

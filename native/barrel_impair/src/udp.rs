@@ -1,11 +1,11 @@
-//! A path between UDP ports: a relay, for which nobody needs to be root.
+//! A UDP relay, which does not need root.
 //!
-//! A *mapping* listens on an address of its own and stands for a target. Each
-//! client of it gets a *flow*: a socket from which the target hears it, as a
-//! NAT would give it a port. Rebinding gives every flow another socket.
+//! A *mapping* listens on its own address and forwards to a target. Each client gets a *flow*: a
+//! socket from which its datagrams are sent to the target, like a port of a NAT. Rebinding gives
+//! every flow a new socket.
 //!
-//! Sizes are those of the IP packets that the datagrams would be, so that a
-//! limit means the same here as between two machines. ECN marks do not pass.
+//! Sizes include the IP and UDP headers, so that limits mean the same as on a real network. ECN
+//! marks are not forwarded.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,40 +19,39 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use crate::driver::Carrier;
 use crate::path::{Direction, Path};
 
-/// Asked of the system for each socket; the default holds a tenth of a burst of QUIC.
-const BUFFER: usize = 4 << 20;
+/// The buffer size requested for each socket. The default holds only a tenth of a QUIC burst.
+const SOCKET_BUFFER: usize = 4 << 20;
 
-/// Former sockets of a flow that stay open, so that what is sent to a lost
-/// address vanishes instead of being answered by an ICMP error. Old ones beyond
-/// that are closed.
-const FORMER: usize = 8;
+/// The number of former sockets per flow that stay open, so that datagrams to an old address are
+/// dropped silently instead of causing an ICMP error.
+const MAX_FORMER_SOCKETS: usize = 8;
 
-/// A port that stands for another.
+/// A listening address that forwards to a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mapping {
     /// Which way the datagrams of clients go. Clients of a `Forward` mapping are on the near side.
     pub clients: Direction,
-    /// Where clients send to; port 0 lets the system choose.
+    /// The address that clients send to; port 0 lets the system choose.
     pub listen: SocketAddr,
-    /// Where their datagrams go.
+    /// The address that their datagrams are forwarded to.
     pub target: SocketAddr,
 }
 
-/// Bounds of the relay.
+/// The limits of the relay.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Flows at one time. Datagrams of further clients are dropped.
+    /// Maximum number of flows. Datagrams of further clients are dropped.
     pub flows: usize,
-    /// A flow without datagrams for so long is forgotten; its client gets a new one.
+    /// A flow that is idle for this long expires; its client then gets a new one.
     pub idle: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            // two nodes need two; a storm of connects by many processes some hundred
+            // Two nodes need two flows; many processes that connect at once need a few hundred.
             flows: 512,
-            // what many home routers give UDP that was answered
+            // The timeout of many home routers for UDP flows that were answered.
             idle: Duration::from_secs(180),
         }
     }
@@ -70,7 +69,7 @@ pub struct Relay {
     buffer: Vec<u8>,
 }
 
-/// A mapping at work.
+/// A mapping with its bound socket.
 struct Port {
     mapping: Mapping,
     socket: UdpSocket,
@@ -82,11 +81,11 @@ struct Flow {
     socket: UdpSocket,
     former: Vec<UdpSocket>,
     used: Duration,
-    /// Nothing passes any more.
+    /// All datagrams of this flow are dropped.
     stranded: bool,
 }
 
-/// On its way.
+/// A datagram in flight.
 #[derive(Clone)]
 pub struct Datagram {
     flow: u64,
@@ -97,7 +96,7 @@ impl Relay {
     /// Binds the ports of all mappings.
     ///
     /// # Errors
-    /// The address that cannot be bound, and why.
+    /// An address cannot be bound. The message names it.
     pub fn new(mappings: &[Mapping], limits: Limits, seed: u64) -> io::Result<Self> {
         let ports = mappings.iter().map(|&mapping| {
             let socket = bind(mapping.listen).map_err(|error| {
@@ -123,10 +122,10 @@ impl Relay {
         })
     }
 
-    /// The addresses of the mappings, in their order.
+    /// Returns the bound addresses, in the order of the mappings.
     ///
     /// # Errors
-    /// What the system says.
+    /// The system cannot report the address of a socket.
     pub fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
         self.ports
             .iter()
@@ -141,7 +140,7 @@ impl Relay {
             return Ok(());
         };
         let direction = self.ports[index].mapping.clients;
-        self.enter(now, direction, flow, count);
+        self.enqueue(now, direction, flow, count);
         Ok(())
     }
 
@@ -152,21 +151,21 @@ impl Relay {
         let count = flow.socket.recv(&mut self.buffer)?;
         flow.used = now;
         let direction = self.ports[flow.port].mapping.clients.reversed();
-        self.enter(now, direction, id, count);
+        self.enqueue(now, direction, id, count);
         Ok(())
     }
 
-    fn enter(&mut self, now: Duration, direction: Direction, flow: u64, count: usize) {
+    fn enqueue(&mut self, now: Duration, direction: Direction, flow: u64, count: usize) {
         let bytes = Rc::from(&self.buffer[..count]);
-        let size = count + self.headers(flow);
+        let size = count + self.header_size(flow);
         let _ = self
             .path
             .queue(direction)
             .handle_packet(now, size, Datagram { flow, bytes });
     }
 
-    /// Bytes of the headers of IP and UDP.
-    fn headers(&self, flow: u64) -> usize {
+    /// Returns the size of the IP and UDP headers.
+    fn header_size(&self, flow: u64) -> usize {
         match self.flows.get(&flow).map(|flow| flow.client) {
             Some(SocketAddr::V6(_)) => 48,
             _ => 28,
@@ -185,7 +184,8 @@ impl Relay {
             flow.used = now;
             return Some(id);
         }
-        // Closed when the new one has a port: a client that returns gets another than before.
+        // Expired sockets stay open until the new one is bound, so that a returning client gets a
+        // different port.
         let (known, _expired): (BTreeMap<_, _>, BTreeMap<_, _>) = std::mem::take(&mut self.flows)
             .into_iter()
             .partition(|(_, flow)| now.saturating_sub(flow.used) < idle);
@@ -193,7 +193,7 @@ impl Relay {
         if self.flows.len() >= self.limits.flows {
             return None;
         }
-        let socket = outward(self.ports[port].mapping.target).ok()?;
+        let socket = connect_to(self.ports[port].mapping.target).ok()?;
         let id = self.next_flow;
         self.next_flow += 1;
         let flow = Flow {
@@ -211,12 +211,12 @@ impl Relay {
     fn send(&self, direction: Direction, datagram: &Datagram) -> io::Result<usize> {
         let flow = self.flows.get(&datagram.flow);
         let Some(flow) = flow.filter(|flow| !flow.stranded) else {
-            // or forgotten while this was on its way
+            // The flow is stranded, or has expired while the datagram was in flight.
             return Ok(0);
         };
         let port = &self.ports[flow.port];
         if direction == port.mapping.clients {
-            // A socket tells the ICMP error of an earlier datagram instead of sending the next.
+            // A socket reports the ICMP error of an earlier datagram instead of sending, so retry.
             match flow.socket.send(&datagram.bytes) {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     flow.socket.send(&datagram.bytes)
@@ -251,8 +251,8 @@ impl Carrier for Relay {
                 None => return Ok(false),
             },
         };
-        // Any other error is an ICMP one about an earlier datagram, and told once: the
-        // target is not there now.
+        // Any other error is an ICMP error for an earlier datagram. It is reported once, and only
+        // means that the target is not listening now.
         Ok(!received.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock))
     }
 
@@ -269,10 +269,10 @@ impl Carrier for Relay {
         for flow in self.flows.values_mut() {
             let target = self.ports[flow.port].mapping.target;
             let new =
-                outward(target).map_err(|error| format!("cannot bind another port: {error}"))?;
+                connect_to(target).map_err(|error| format!("cannot bind another port: {error}"))?;
             let address = new.local_addr().map_err(|error| error.to_string())?;
             addresses.push(address.to_string());
-            if flow.former.len() == FORMER {
+            if flow.former.len() == MAX_FORMER_SOCKETS {
                 flow.former.remove(0);
             }
             flow.former.push(std::mem::replace(&mut flow.socket, new));
@@ -305,15 +305,15 @@ fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
     )?;
     socket.set_nonblocking(true)?;
     let reference = SockRef::from(&socket);
-    // A smaller one loses bursts; nothing better can be had.
-    let _ = reference.set_recv_buffer_size(BUFFER);
-    let _ = reference.set_send_buffer_size(BUFFER);
+    // Best effort: smaller buffers only lose bursts.
+    let _ = reference.set_recv_buffer_size(SOCKET_BUFFER);
+    let _ = reference.set_send_buffer_size(SOCKET_BUFFER);
     socket.bind(&address.into())?;
     Ok(socket.into())
 }
 
-/// A socket from which the target hears a client.
-fn outward(target: SocketAddr) -> io::Result<UdpSocket> {
+/// Binds a socket that is connected to the target.
+fn connect_to(target: SocketAddr) -> io::Result<UdpSocket> {
     let any = match target {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),

@@ -1,11 +1,11 @@
-//! Laws of one direction: on seeded runs that are long enough to count, and on
-//! random settings and arrivals.
+//! Properties of one direction: statistics of long seeded runs, and invariants under random
+//! settings and arrivals.
 
 #![allow(clippy::unwrap_used)] // a test may panic
 
 use std::time::Duration;
 
-use barrel_impair::{Fate, Queue, Settings};
+use barrel_impair::{Outcome, Queue, Settings};
 use proptest::prelude::*;
 
 const MS: Duration = Duration::from_millis(1);
@@ -22,7 +22,7 @@ fn seeded(seed: u64, settings: &[(&str, &str)]) -> Queue<u64> {
     queue
 }
 
-/// Packets of 1000 bytes, numbered, one each `gap`; what came out, and when.
+/// Sends numbered packets of 1000 bytes, one per `gap`. Returns the deliveries with their times.
 fn run(queue: &mut Queue<u64>, count: u64, gap: Duration) -> Vec<(Duration, u64)> {
     let mut out = Vec::new();
     for n in 0..count {
@@ -34,7 +34,7 @@ fn run(queue: &mut Queue<u64>, count: u64, gap: Duration) -> Vec<(Duration, u64)
     out
 }
 
-/// As the driver does, but exactly on time.
+/// Delivers packets as the driver does, but exactly on time.
 fn drain(queue: &mut Queue<u64>, until: Duration, out: &mut Vec<(Duration, u64)>) {
     while let Some(due) = queue.poll_timeout().filter(|due| *due <= until) {
         out.push((due, queue.poll_output(due).unwrap()));
@@ -61,7 +61,7 @@ fn a_delay_is_exact_for_every_packet() {
 
 #[test]
 fn jitter_spreads_over_its_whole_range() {
-    // far enough apart that nobody waits for the one before
+    // The gap is long enough that no packet waits for the previous one.
     let out = run(
         &mut queue(&[("delay", "5"), ("jitter", "10")]),
         10_000,
@@ -159,7 +159,7 @@ fn a_packet_held_back_is_overtaken_and_no_other_is() {
 }
 
 #[test]
-fn the_line_carries_its_rate_and_drops_what_finds_no_room() {
+fn the_line_limits_the_rate_and_drops_packets_when_full() {
     // one packet of 1000 bytes takes 1 ms; twice as many arrive
     let mut queue = queue(&[("rate", "8e6"), ("queue", "10000")]);
     let out = run(&mut queue, 10_000, MS / 2);
@@ -179,9 +179,15 @@ fn the_line_carries_its_rate_and_drops_what_finds_no_room() {
 #[test]
 fn an_idle_line_takes_a_packet_that_is_larger_than_its_queue() {
     let mut queue = queue(&[("rate", "8e6"), ("queue", "10")]);
-    assert_eq!(queue.handle_packet(Duration::ZERO, 1000, 1), Fate::Taken);
-    assert_eq!(queue.handle_packet(Duration::ZERO, 1000, 2), Fate::Dropped);
-    assert_eq!(queue.handle_packet(MS, 1000, 3), Fate::Taken);
+    assert_eq!(
+        queue.handle_packet(Duration::ZERO, 1000, 1),
+        Outcome::Queued
+    );
+    assert_eq!(
+        queue.handle_packet(Duration::ZERO, 1000, 2),
+        Outcome::Dropped
+    );
+    assert_eq!(queue.handle_packet(MS, 1000, 3), Outcome::Queued);
 }
 
 #[test]
@@ -196,12 +202,21 @@ fn a_lower_rate_counts_for_later_packets_and_a_lifted_one_keeps_the_order() {
 }
 
 #[test]
-fn too_large_and_blackout_have_fates_of_their_own() {
+fn too_large_and_blackout_are_distinct_outcomes() {
     let mut queue = queue(&[("mtu", "1500")]);
-    assert_eq!(queue.handle_packet(Duration::ZERO, 1501, 1), Fate::TooLarge);
-    assert_eq!(queue.handle_packet(Duration::ZERO, 1500, 2), Fate::Taken);
+    assert_eq!(
+        queue.handle_packet(Duration::ZERO, 1501, 1),
+        Outcome::TooLarge
+    );
+    assert_eq!(
+        queue.handle_packet(Duration::ZERO, 1500, 2),
+        Outcome::Queued
+    );
     queue.settings_mut().set("blackout", "on").unwrap();
-    assert_eq!(queue.handle_packet(Duration::ZERO, 1500, 3), Fate::Blackout);
+    assert_eq!(
+        queue.handle_packet(Duration::ZERO, 1500, 3),
+        Outcome::Blackout
+    );
     assert_eq!(
         queue.poll_output(Duration::ZERO),
         Some(2),
@@ -215,10 +230,11 @@ fn too_large_and_blackout_have_fates_of_their_own() {
 }
 
 #[test]
-fn what_is_on_its_way_is_bounded() {
+fn the_bytes_in_flight_are_bounded() {
     let mut queue = queue(&[("delay", "60000")]);
     let size = 1 << 20;
-    let taken = (0..200).filter(|&n| queue.handle_packet(Duration::ZERO, size, n) == Fate::Taken);
+    let taken =
+        (0..200).filter(|&n| queue.handle_packet(Duration::ZERO, size, n) == Outcome::Queued);
     assert_eq!(taken.count(), barrel_impair::queue::MAX_HELD / size);
     assert_eq!(queue.stats().dropped, 200 - 128);
 }
@@ -228,7 +244,7 @@ fn other_settings_do_not_change_which_packets_are_lost() {
     let lost = |settings: &[(&str, &str)]| -> Vec<bool> {
         let mut queue = queue(&[&[("loss", "0.2")], settings].concat());
         (0..1000)
-            .map(|n| queue.handle_packet(MS * n, 1000, 0) == Fate::Lost)
+            .map(|n| queue.handle_packet(MS * n, 1000, 0) == Outcome::Lost)
             .collect()
     };
     let alone = lost(&[]);
@@ -276,18 +292,18 @@ fn arrivals() -> impl Strategy<Value = Vec<(u64, usize)>> {
     prop::collection::vec((0..5000u64, 20..2000usize), 1..200)
 }
 
-/// Fates, and what left when.
-type Trace = (Vec<Fate>, Vec<(Duration, u64)>);
+/// The outcome of each arrival, and the deliveries with their times.
+type Trace = (Vec<Outcome>, Vec<(Duration, u64)>);
 
 fn trace(queue: &mut Queue<u64>, arrivals: &[(u64, usize)]) -> Trace {
-    let (mut now, mut fates, mut out) = (Duration::ZERO, Vec::new(), Vec::new());
+    let (mut now, mut outcomes, mut out) = (Duration::ZERO, Vec::new(), Vec::new());
     for (n, &(gap, size)) in arrivals.iter().enumerate() {
         now += Duration::from_micros(gap);
         drain(queue, now, &mut out);
-        fates.push(queue.handle_packet(now, size, n as u64));
+        outcomes.push(queue.handle_packet(now, size, n as u64));
     }
     drain(queue, Duration::MAX, &mut out);
-    (fates, out)
+    (outcomes, out)
 }
 
 proptest! {
@@ -303,7 +319,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_leaves_early_nor_twice_without_need(
+    fn no_packet_is_delivered_early_or_more_than_twice(
         settings in settings(), arrivals in arrivals(), seed: u64,
     ) {
         let mut queue = Queue::new(seed, 0);

@@ -1,4 +1,4 @@
-//! The program in UDP mode, driven as a test suite in another language drives it.
+//! Tests the program in UDP mode through standard input and output, as the Erlang suites use it.
 
 #![allow(clippy::unwrap_used)] // a test may panic
 
@@ -45,13 +45,13 @@ impl Tool {
         line.trim_end().to_string()
     }
 
-    fn ask(&mut self, line: &str) -> String {
+    fn command(&mut self, line: &str) -> String {
         writeln!(self.input.as_ref().unwrap(), "{line}").unwrap();
         self.line()
     }
 
     fn stat(&mut self, key: &str) -> u64 {
-        let stats = self.ask("stats");
+        let stats = self.command("stats");
         let value = stats
             .split(' ')
             .find_map(|w| w.strip_prefix(&format!("{key}=")));
@@ -78,7 +78,7 @@ fn receive(socket: &UdpSocket) -> (Vec<u8>, SocketAddr) {
     (buffer[..count].to_vec(), from)
 }
 
-/// A tool with one forward mapping, and both ends.
+/// Starts the tool with one forward mapping. Returns it with a client and a server socket.
 fn relay(arguments: &[&str]) -> (Tool, UdpSocket, UdpSocket) {
     let (client, server) = (socket(), socket());
     let mapping = format!("127.0.0.1:0={}", server.local_addr().unwrap());
@@ -122,7 +122,7 @@ fn each_client_has_a_port_of_its_own_up_to_the_limit() {
 }
 
 #[test]
-fn a_silent_client_gets_another_port_and_frees_its_place() {
+fn an_idle_flow_expires_and_its_client_gets_a_new_port() {
     let (mut tool, client, server) = relay(&["--flows", "1", "--idle", "0"]);
     client.send(b"1").unwrap();
     let first = receive(&server).1;
@@ -132,15 +132,15 @@ fn a_silent_client_gets_another_port_and_frees_its_place() {
 }
 
 #[test]
-fn rebinding_changes_the_port_and_the_old_one_leads_nowhere() {
+fn rebinding_changes_the_port_and_the_old_one_drops_datagrams() {
     let (mut tool, client, server) = relay(&[]);
     client.send(b"1").unwrap();
     let old = receive(&server).1;
-    let said = tool.ask("rebind");
+    let message = tool.command("rebind");
     client.send(b"2").unwrap();
     let new = receive(&server).1;
     assert_ne!(old, new);
-    assert!(said.ends_with(&format!(":{}", new.port())), "{said}");
+    assert!(message.ends_with(&format!(":{}", new.port())), "{message}");
     server.send_to(b"to the old one", old).unwrap();
     server.send_to(b"to the new one", new).unwrap();
     assert_eq!(receive(&client).0, b"to the new one");
@@ -148,7 +148,7 @@ fn rebinding_changes_the_port_and_the_old_one_leads_nowhere() {
 }
 
 #[test]
-fn a_delay_holds_both_ways_and_a_blackout_swallows() {
+fn a_delay_applies_both_ways_and_a_blackout_drops_datagrams() {
     let (mut tool, client, server) = relay(&["--set", "both delay 30"]);
     let start = Instant::now();
     client.send(b"1").unwrap();
@@ -157,10 +157,10 @@ fn a_delay_holds_both_ways_and_a_blackout_swallows() {
     server.send_to(b"1", from).unwrap();
     let _ = receive(&client);
     assert!(start.elapsed() >= Duration::from_millis(60));
-    assert_eq!(tool.ask("blackout on"), "ok");
+    assert_eq!(tool.command("blackout on"), "ok");
     client.send(b"2").unwrap();
     while tool.stat("forward.blackout") == 0 {}
-    assert_eq!(tool.ask("blackout off"), "ok");
+    assert_eq!(tool.command("blackout off"), "ok");
     client.send(b"3").unwrap();
     assert_eq!(receive(&server).0, b"3");
 }
@@ -194,17 +194,17 @@ fn a_target_that_is_not_there_does_not_stop_the_relay() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn errors_name_their_cause() {
     let (mut tool, ..) = relay(&[]);
     assert!(
-        tool.ask("set both loss 7")
+        tool.command("set both loss 7")
             .starts_with("error \"7\" is not a fraction")
     );
     assert!(
-        tool.ask("dance")
+        tool.command("dance")
             .starts_with("error cannot understand \"dance\"")
     );
-    assert_eq!(tool.ask("set both loss 0.5"), "ok");
+    assert_eq!(tool.command("set both loss 0.5"), "ok");
     for (arguments, cause) in [
         (vec!["udp"], "no mapping"),
         (vec!["udp", "--forward", "here"], "LISTEN=TARGET"),
@@ -231,8 +231,8 @@ fn mistakes_are_named() {
             .stdin(Stdio::null())
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(said.contains(cause), "{arguments:?}: {said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(message.contains(cause), "{arguments:?}: {message}");
         assert_eq!(output.status.code(), Some(2));
     }
     let holder = socket();
