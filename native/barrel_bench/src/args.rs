@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use barrel_quic::endpoint::Congestion;
 
-/// What to do, and with whom.
+/// The command and its address.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Command {
     Listen(IpAddr),
@@ -16,7 +16,7 @@ pub(crate) enum Command {
     Links(SocketAddr),
 }
 
-/// How to do it; see the crate's documentation.
+/// The options; see the crate's documentation.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Options {
     pub(crate) size: usize,
@@ -42,20 +42,20 @@ impl Default for Options {
     }
 }
 
-/// Reads a command line without the name of the program.
+/// Parses the command line, without the program name.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The message names the invalid or missing argument.
 pub(crate) fn parse(args: impl IntoIterator<Item = String>) -> Result<(Command, Options), String> {
     let mut args = args.into_iter();
     let verb = args.next().ok_or("a command is missing")?;
-    let place = args.next().ok_or("an address is missing")?;
+    let address = args.next().ok_or("an address is missing")?;
     let command = match verb.as_str() {
-        "listen" => Command::Listen(number(&place, "listen")?),
-        "rtt" => Command::Rtt(number(&place, "rtt")?),
-        "bulk" => Command::Bulk(number(&place, "bulk")?),
-        "rtt_under_bulk" => Command::RttUnderBulk(number(&place, "rtt_under_bulk")?),
-        "links" => Command::Links(number(&place, "links")?),
+        "listen" => Command::Listen(number(&address, "listen")?),
+        "rtt" => Command::Rtt(number(&address, "rtt")?),
+        "bulk" => Command::Bulk(number(&address, "bulk")?),
+        "rtt_under_bulk" => Command::RttUnderBulk(number(&address, "rtt_under_bulk")?),
+        "links" => Command::Links(number(&address, "links")?),
         other => return Err(format!("no such command: {other}")),
     };
     let mut options = Options::default();
@@ -100,7 +100,7 @@ fn congestion(text: &str) -> Result<Congestion, String> {
 mod tests {
     use super::*;
 
-    fn of(line: &str) -> Result<(Command, Options), String> {
+    fn parse_line(line: &str) -> Result<(Command, Options), String> {
         parse(line.split_whitespace().map(str::to_owned))
     }
 
@@ -108,13 +108,13 @@ mod tests {
     fn a_command_without_options_has_the_defaults() {
         let address = "127.0.0.1:9".parse().expect("an address");
         assert_eq!(
-            of("rtt 127.0.0.1:9"),
+            parse_line("rtt 127.0.0.1:9"),
             Ok((Command::Rtt(address), Options::default()))
         );
     }
 
     #[test]
-    fn every_option_is_understood() {
+    fn every_option_is_parsed() {
         let line = "listen ::1 --size 1 --streams 2 --count 3 --warm-ms 4 --run-ms 5 \
                     --max-datagram 1452 --congestion bbr";
         let options = Options {
@@ -127,11 +127,11 @@ mod tests {
             congestion: Congestion::Bbr,
         };
         let ip = "::1".parse().expect("an address");
-        assert_eq!(of(line), Ok((Command::Listen(ip), options)));
+        assert_eq!(parse_line(line), Ok((Command::Listen(ip), options)));
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_the_invalid_argument() {
         for (line, names) in [
             ("", "command"),
             ("fly 127.0.0.1:9", "fly"),
@@ -142,8 +142,8 @@ mod tests {
             ("rtt 127.0.0.1:9 --speed 1", "--speed"),
             ("rtt 127.0.0.1:9 --congestion reno", "reno"),
         ] {
-            let said = of(line).expect_err(line);
-            assert!(said.contains(names), "{line}: {said}");
+            let message = parse_line(line).expect_err(line);
+            assert!(message.contains(names), "{line}: {message}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What streams do: send, count, ask, answer. All of it on the I/O thread.
+//! The stream handlers: sink, source, echo and requester. Their callbacks run on the I/O thread.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -11,19 +11,19 @@ use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
 use crate::Failure;
-use crate::node::Above;
+use crate::node::StreamHandler;
 
 /// Bytes of a round trip, each way: about what a small message between two
 /// processes takes in a dist channel.
 pub(crate) const PING: usize = 64;
 
-/// Longest wait for one answer; longer ones mean that nothing flows any more.
+/// Maximum wait for one response. A longer one means that the link has stalled.
 const STALL: Duration = Duration::from_secs(120);
 
 /// More than ever arrives at once, so that reading never stops.
 const WANT: usize = 1 << 30;
 
-/// Counts what arrives, and drops it.
+/// Counts received bytes and drops them.
 pub(crate) struct Sink(pub(crate) std::sync::Arc<AtomicU64>);
 
 impl StreamEvents for Sink {
@@ -42,7 +42,7 @@ impl StreamEvents for Sink {
     fn closed(&self, _end: StreamEnd) {}
 }
 
-/// Sends one message again and again from its start to its stop.
+/// Sends the same message repeatedly between `start` and `stop`.
 pub(crate) struct Source {
     message: Bytes,
     running: AtomicBool,
@@ -70,9 +70,9 @@ impl Source {
     }
 }
 
-impl Above for Source {
+impl StreamHandler for Source {
     fn attach(&self, stream: Stream) {
-        // There is one only.
+        // Called once per stream.
         let _ = self.stream.set(stream);
     }
 }
@@ -95,7 +95,7 @@ impl StreamEvents for Source {
     fn closed(&self, _end: StreamEnd) {}
 }
 
-/// Answers what arrives with what `answer` makes of it.
+/// Replies to received bytes with the result of `answer`.
 pub(crate) struct Echo<F> {
     answer: F,
     /// Guards the answers that were not sent yet.
@@ -136,28 +136,28 @@ impl<F: Fn(Bytes) -> Bytes + Send + Sync + 'static> StreamEvents for Echo<F> {
     fn closed(&self, _end: StreamEnd) {}
 }
 
-/// Asks and waits for the answer, as often as it is told to.
-pub(crate) struct Asker {
-    /// Guards the question under way, and what is known of its answer.
-    state: Mutex<Asking>,
+/// Sends requests one at a time and waits for their responses.
+pub(crate) struct Requester {
+    /// Guards the current request and its partial response.
+    state: Mutex<RequestState>,
     answered: Condvar,
     stream: OnceLock<Stream>,
 }
 
 #[derive(Default)]
-struct Asking {
-    question: Option<Bytes>,
+struct RequestState {
+    request: Option<Bytes>,
     /// Bytes of the answer still to come.
     missing: usize,
     answer: Vec<u8>,
-    /// Questions that follow the one under way until then, without a thread in between.
+    /// Until this time, the I/O thread sends the next request itself after each response.
     until: Option<Instant>,
-    asked: Option<Instant>,
+    sent_at: Option<Instant>,
     times: Vec<Duration>,
     closed: bool,
 }
 
-impl Asker {
+impl Requester {
     pub(crate) fn new() -> Self {
         Self {
             state: Mutex::default(),
@@ -166,36 +166,36 @@ impl Asker {
         }
     }
 
-    /// One question, and its answer of `len` bytes.
+    /// Sends one request and returns its response of `len` bytes.
     ///
     /// # Errors
-    /// There is none.
-    pub(crate) fn ask(&self, len: usize) -> Result<Vec<u8>, Failure> {
-        self.begin(None, len);
+    /// The stream has ended or stalled.
+    pub(crate) fn request(&self, len: usize) -> Result<Vec<u8>, Failure> {
+        self.start_requests(None, len);
         self.wait().map(|(answer, _)| answer)
     }
 
-    /// Round trips one after the other for some time; the last one counts in full.
+    /// Runs round trips for the duration `run` and returns their times. The last one is completed.
     ///
     /// # Errors
-    /// One of them was not answered.
+    /// The stream has ended or stalled.
     pub(crate) fn round_trips(&self, run: Duration) -> Result<Vec<Duration>, Failure> {
-        self.begin(Some(Instant::now() + run), PING);
+        self.start_requests(Some(Instant::now() + run), PING);
         self.wait().map(|(_, times)| times)
     }
 
-    fn begin(&self, until: Option<Instant>, len: usize) {
+    fn start_requests(&self, until: Option<Instant>, len: usize) {
         let mut state = self.state.lock();
         state.until = until;
         state.times.clear();
-        state.put_question(len);
+        state.queue_request(len);
         drop(state);
         self.poke();
     }
 
     fn wait(&self) -> Result<(Vec<u8>, Vec<Duration>), Failure> {
         let mut state = self.state.lock();
-        while state.asked.is_some() {
+        while state.sent_at.is_some() {
             if state.closed {
                 return Err("the stream has ended".into());
             }
@@ -218,36 +218,36 @@ impl Asker {
     }
 }
 
-impl Asking {
-    fn put_question(&mut self, len: usize) {
-        self.question = Some(Bytes::from_static(&[b'p'; PING]));
+impl RequestState {
+    fn queue_request(&mut self, len: usize) {
+        self.request = Some(Bytes::from_static(&[b'p'; PING]));
         self.missing = len;
         self.answer.clear();
-        self.asked = Some(Instant::now());
+        self.sent_at = Some(Instant::now());
     }
 
-    /// Answers whether another question is to be sent.
-    fn on_answer(&mut self) -> bool {
+    /// Records the round trip. Returns true if another request was queued.
+    fn handle_response(&mut self) -> bool {
         let now = Instant::now();
-        if let Some(asked) = self.asked.take() {
-            self.times.push(now - asked);
+        if let Some(sent_at) = self.sent_at.take() {
+            self.times.push(now - sent_at);
         }
         let more = self.until.is_some_and(|until| now < until);
         if more {
-            self.put_question(PING);
+            self.queue_request(PING);
         }
         more
     }
 }
 
-impl Above for Asker {
+impl StreamHandler for Requester {
     fn attach(&self, stream: Stream) {
-        // There is one only.
+        // Called once per stream.
         let _ = self.stream.set(stream);
     }
 }
 
-impl StreamEvents for Asker {
+impl StreamEvents for Requester {
     fn want(&self) -> usize {
         WANT
     }
@@ -256,10 +256,10 @@ impl StreamEvents for Asker {
         let mut state = self.state.lock();
         state.answer.extend_from_slice(&bytes);
         state.missing = state.missing.saturating_sub(bytes.len());
-        if state.missing > 0 || state.asked.is_none() {
+        if state.missing > 0 || state.sent_at.is_none() {
             return;
         }
-        if state.on_answer() {
+        if state.handle_response() {
             drop(state);
             self.poke();
         } else {
@@ -270,8 +270,8 @@ impl StreamEvents for Asker {
     fn flush(&self) {}
 
     fn write(&self, offer: &mut Offer) {
-        if let Some(question) = self.state.lock().question.take() {
-            offer.put(question);
+        if let Some(request) = self.state.lock().request.take() {
+            offer.put(request);
         }
     }
 
@@ -302,29 +302,29 @@ mod tests {
     }
 
     #[test]
-    fn an_asker_counts_round_trips_until_its_time_is_over() {
-        let asker = Asker::new();
-        asker.begin(Some(Instant::now() + Duration::from_secs(3600)), PING);
+    fn a_requester_counts_round_trips_until_its_deadline() {
+        let requester = Requester::new();
+        requester.start_requests(Some(Instant::now() + Duration::from_secs(3600)), PING);
         for answered in 1..=3 {
             let mut offer = Offer::new(1000);
-            asker.write(&mut offer);
+            requester.write(&mut offer);
             assert_eq!(offer.chunks_mut()[0].len(), PING);
-            // in two parts, as a network may bring it
-            asker.data(Bytes::from_static(&[0; PING - 1]));
-            assert_eq!(asker.state.lock().times.len(), answered - 1);
-            asker.data(Bytes::from_static(&[0]));
-            assert_eq!(asker.state.lock().times.len(), answered);
+            // The network may deliver the response in two parts.
+            requester.data(Bytes::from_static(&[0; PING - 1]));
+            assert_eq!(requester.state.lock().times.len(), answered - 1);
+            requester.data(Bytes::from_static(&[0]));
+            assert_eq!(requester.state.lock().times.len(), answered);
         }
-        asker.state.lock().until = Some(Instant::now());
-        asker.data(Bytes::from_static(&[0; PING]));
-        assert_eq!(asker.wait().expect("answered").1.len(), 4);
+        requester.state.lock().until = Some(Instant::now());
+        requester.data(Bytes::from_static(&[0; PING]));
+        assert_eq!(requester.wait().expect("answered").1.len(), 4);
     }
 
     #[test]
-    fn an_asker_hears_that_its_stream_has_ended() {
-        let asker = Asker::new();
-        asker.begin(None, 1);
-        asker.closed(StreamEnd::Finished);
-        assert!(asker.wait().is_err());
+    fn a_requester_fails_when_its_stream_has_ended() {
+        let requester = Requester::new();
+        requester.start_requests(None, 1);
+        requester.closed(StreamEnd::Finished);
+        assert!(requester.wait().is_err());
     }
 }

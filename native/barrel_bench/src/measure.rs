@@ -1,4 +1,4 @@
-//! The measurements of the dialling process.
+//! The measurements, which run in the initiating process.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,44 +10,44 @@ use barrel_quic::stream::Stream;
 
 use crate::Failure;
 use crate::args::Options;
-use crate::far::{BULK, ECHO, LOOK, LOOK_SIZE, Look};
-use crate::flow::{Asker, Source};
+use crate::flow::{Requester, Source};
+use crate::listener::{BULK, ECHO, SAMPLE, SAMPLE_SIZE, Sample};
 use crate::node::{Node, SECRET};
 use crate::usage;
 
 /// Names and values, in the order in which they are printed.
-pub(crate) type Figures = Vec<(&'static str, u64)>;
+pub(crate) type Results = Vec<(&'static str, u64)>;
 
-/// Time for allocators and acknowledgements to come to rest before memory is looked at.
+/// Time for allocators and acknowledgements to settle before memory is measured.
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// Round trips on an idle link.
 ///
 /// # Errors
 /// The listener was not reached, or is gone.
-pub(crate) fn rtt(to: SocketAddr, options: &Options) -> Result<Figures, Failure> {
-    let near = Near::start(to, "near", options)?;
-    let echo = near.asker(ECHO)?;
+pub(crate) fn rtt(to: SocketAddr, options: &Options) -> Result<Results, Failure> {
+    let initiator = Initiator::start(to, "near", options)?;
+    let echo = initiator.requester(ECHO)?;
     echo.round_trips(options.warm)?;
-    let figures = times(echo.round_trips(options.run)?);
-    near.node.close();
-    Ok(figures)
+    let results = quantiles(echo.round_trips(options.run)?);
+    initiator.node.close();
+    Ok(results)
 }
 
 /// Bytes in one direction, as the listener counts them.
 ///
 /// # Errors
 /// The listener was not reached, or is gone.
-pub(crate) fn bulk(to: SocketAddr, options: &Options) -> Result<Figures, Failure> {
-    let near = Near::start(to, "near", options)?;
-    let looking = near.asker(LOOK)?;
-    let sources = near.sources(options)?;
+pub(crate) fn bulk(to: SocketAddr, options: &Options) -> Result<Results, Failure> {
+    let initiator = Initiator::start(to, "near", options)?;
+    let sampler = initiator.requester(SAMPLE)?;
+    let sources = initiator.sources(options)?;
     std::thread::sleep(options.warm);
-    let first = (looked(&looking)?, usage::cpu_micros());
+    let first = (fetch_sample(&sampler)?, usage::cpu_micros());
     std::thread::sleep(options.run);
-    let last = (looked(&looking)?, usage::cpu_micros());
+    let last = (fetch_sample(&sampler)?, usage::cpu_micros());
     sources.iter().for_each(|source| source.stop());
-    let mut figures = vec![
+    let mut results = vec![
         ("bytes", last.0.received - first.0.received),
         ("micros", (last.0.clock - first.0.clock).as_micros() as u64),
         (
@@ -55,46 +55,48 @@ pub(crate) fn bulk(to: SocketAddr, options: &Options) -> Result<Figures, Failure
             last.0.cpu_micros - first.0.cpu_micros + last.1 - first.1,
         ),
     ];
-    figures.extend(near.path());
-    near.node.close();
-    Ok(figures)
+    results.extend(initiator.link_stats());
+    initiator.node.close();
+    Ok(results)
 }
 
 /// Round trips on a stream of their own while others carry bulk.
 ///
 /// # Errors
 /// The listener was not reached, or is gone.
-pub(crate) fn rtt_under_bulk(to: SocketAddr, options: &Options) -> Result<Figures, Failure> {
-    let near = Near::start(to, "near", options)?;
-    let echo = near.asker(ECHO)?;
-    let sources = near.sources(options)?;
+pub(crate) fn rtt_under_bulk(to: SocketAddr, options: &Options) -> Result<Results, Failure> {
+    let initiator = Initiator::start(to, "near", options)?;
+    let echo = initiator.requester(ECHO)?;
+    let sources = initiator.sources(options)?;
     std::thread::sleep(options.warm);
-    let mut figures = times(echo.round_trips(options.run)?);
+    let mut results = quantiles(echo.round_trips(options.run)?);
     sources.iter().for_each(|source| source.stop());
-    figures.extend(near.path());
-    near.node.close();
-    Ok(figures)
+    results.extend(initiator.link_stats());
+    initiator.node.close();
+    Ok(results)
 }
 
-/// Memory of the listener before and after so many more links, each with a stream.
+/// The listener's memory before and after `options.count` more links, each with one stream.
 ///
 /// # Errors
 /// The listener was not reached, or is gone.
-pub(crate) fn links(to: SocketAddr, options: &Options) -> Result<Figures, Failure> {
-    let first = Near::start(to, "near", options)?;
-    let looking = first.asker(LOOK)?;
+pub(crate) fn links(to: SocketAddr, options: &Options) -> Result<Results, Failure> {
+    let first = Initiator::start(to, "near", options)?;
+    let sampler = first.requester(SAMPLE)?;
     std::thread::sleep(SETTLE);
-    let before = looked(&looking)?;
+    let before = fetch_sample(&sampler)?;
     let others = (0..options.count)
         .map(|n| {
-            let near = Near::start(to, &format!("near{n}"), options)?;
-            let stream = near.asker(ECHO)?;
-            Ok((near, stream))
+            let initiator = Initiator::start(to, &format!("near{n}"), options)?;
+            let stream = initiator.requester(ECHO)?;
+            Ok((initiator, stream))
         })
         .collect::<Result<Vec<_>, Failure>>()?;
     std::thread::sleep(SETTLE);
-    let after = looked(&looking)?;
-    others.iter().for_each(|(near, _)| near.node.close());
+    let after = fetch_sample(&sampler)?;
+    others
+        .iter()
+        .for_each(|(initiator, _)| initiator.node.close());
     first.node.close();
     Ok(vec![
         ("links", others.len() as u64),
@@ -103,13 +105,13 @@ pub(crate) fn links(to: SocketAddr, options: &Options) -> Result<Figures, Failur
     ])
 }
 
-fn looked(looking: &Asker) -> Result<Look, Failure> {
-    let answer = looking.ask(LOOK_SIZE)?;
-    Look::decode(&answer).ok_or_else(|| "the listener sent something else".into())
+fn fetch_sample(sampler: &Requester) -> Result<Sample, Failure> {
+    let answer = sampler.request(SAMPLE_SIZE)?;
+    Sample::decode(&answer).ok_or_else(|| "the listener sent something else".into())
 }
 
-/// Quantiles in nanoseconds, as the benchmark takes them of a node's round trips.
-fn times(mut times: Vec<Duration>) -> Figures {
+/// Returns quantiles in nanoseconds, computed as in the benchmark of a node's round trips.
+fn quantiles(mut times: Vec<Duration>) -> Results {
     times.sort_unstable();
     let quantile = |thousandths: usize| {
         let rank = (times.len() * thousandths).div_ceil(1000).max(1);
@@ -123,28 +125,28 @@ fn times(mut times: Vec<Duration>) -> Figures {
     ]
 }
 
-/// The dialling end: it accepts nothing.
-struct Near {
+/// The initiating endpoint. It accepts no streams.
+struct Initiator {
     node: Node,
     to: SocketAddr,
 }
 
-impl Near {
+impl Initiator {
     fn start(to: SocketAddr, name: &str, options: &Options) -> Result<Self, Failure> {
         let any = match to {
             SocketAddr::V4(_) => "0.0.0.0:0".parse()?,
             SocketAddr::V6(_) => "[::]:0".parse()?,
         };
-        // Of its own: the listener pins a key to each name.
+        // The name must be unique, because the listener pins a key to each name.
         let name = format!("{name}_{}", std::process::id());
-        let node = Node::start(&any, &name, options, Arc::new(Nobody))?;
+        let node = Node::start(&any, &name, options, Arc::new(RefuseStreams))?;
         Ok(Self { node, to })
     }
 
-    fn asker(&self, tag: &'static [u8]) -> Result<Arc<Asker>, Failure> {
-        let asker = Arc::new(Asker::new());
-        self.node.open(self.to, tag, &asker)?;
-        Ok(asker)
+    fn requester(&self, tag: &'static [u8]) -> Result<Arc<Requester>, Failure> {
+        let requester = Arc::new(Requester::new());
+        self.node.open(self.to, tag, &requester)?;
+        Ok(requester)
     }
 
     fn sources(&self, options: &Options) -> Result<Vec<Arc<Source>>, Failure> {
@@ -155,13 +157,13 @@ impl Near {
                 Ok(source)
             })
             .collect::<Result<Vec<_>, Failure>>()?;
-        // Not before all are open: bulk that flows leaves a new stream little room.
+        // Start only when all are open: running bulk transfers would delay the opening.
         sources.iter().for_each(|source| source.start());
         Ok(sources)
     }
 
-    /// What the path was like at the end.
-    fn path(&self) -> Figures {
+    /// Returns the link's MTU and packet counters.
+    fn link_stats(&self) -> Results {
         let Some(link) = self.node.link() else {
             return Vec::new();
         };
@@ -173,11 +175,11 @@ impl Near {
     }
 }
 
-struct Nobody;
+struct RefuseStreams;
 
-impl Upper for Nobody {
+impl Upper for RefuseStreams {
     fn secret(&self, request: SecretRequest) {
-        // Nobody waits for it when the handshake has ended.
+        // The receiver is gone if the handshake has ended.
         let _ = request
             .answer
             .send(Secret::new(SECRET).into_iter().collect());
@@ -203,14 +205,14 @@ impl Upper for Nobody {
 mod tests {
     use super::*;
 
-    fn of(micros: impl IntoIterator<Item = u64>) -> Figures {
-        times(micros.into_iter().map(Duration::from_micros).collect())
+    fn quantiles_of(micros: impl IntoIterator<Item = u64>) -> Results {
+        quantiles(micros.into_iter().map(Duration::from_micros).collect())
     }
 
     #[test]
     fn quantiles_are_times_that_were_measured() {
         assert_eq!(
-            of((1..=200).rev()),
+            quantiles_of((1..=200).rev()),
             [
                 ("p50_ns", 100_000),
                 ("p99_ns", 198_000),
@@ -219,7 +221,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            of([7]),
+            quantiles_of([7]),
             [
                 ("p50_ns", 7000),
                 ("p99_ns", 7000),
@@ -227,6 +229,6 @@ mod tests {
                 ("count", 1)
             ]
         );
-        assert_eq!(of([])[3], ("count", 0));
+        assert_eq!(quantiles_of([])[3], ("count", 0));
     }
 }

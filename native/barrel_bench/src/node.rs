@@ -1,4 +1,4 @@
-//! An endpoint as a node has it, with identity, certificate and pins in memory.
+//! An endpoint configured like a node's, with its key, certificate and pins in memory.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
@@ -18,7 +18,7 @@ use crate::args::Options;
 /// The secret that all processes of a run share.
 pub(crate) const SECRET: &[u8] = b"barrel_bare measures barrel_quic";
 
-/// The windows and times of a node's default configuration.
+/// The windows and timeouts of a node's default configuration.
 const SEND_WINDOW: u64 = 1 << 20;
 const RECEIVE_WINDOW: u32 = 2 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
@@ -30,9 +30,9 @@ pub(crate) struct Node {
     endpoint: Endpoint,
 }
 
-/// A layer above that is told its stream when there is one.
-pub(crate) trait Above: StreamEvents {
-    /// The stream is open; nothing was delivered yet.
+/// A stream handler that needs its stream once that is open.
+pub(crate) trait StreamHandler: StreamEvents {
+    /// Called when the stream is open, before any data is delivered.
     fn attach(&self, stream: Stream);
 }
 
@@ -78,24 +78,24 @@ impl Node {
         Ok(Self { endpoint })
     }
 
-    /// Where it is reached.
+    /// Returns the local address.
     pub(crate) fn address(&self) -> SocketAddr {
         self.endpoint.address()
     }
 
-    /// Opens a stream to the listener at an address, and waits until it is there.
+    /// Opens a stream to the listener at an address, and waits until it is open.
     ///
     /// # Errors
-    /// Why there is none.
-    pub(crate) fn open<A: Above>(
+    /// The stream could not be opened.
+    pub(crate) fn open<A: StreamHandler>(
         &self,
         to: SocketAddr,
         tag: &'static [u8],
-        above: &Arc<A>,
+        handler: &Arc<A>,
     ) -> Result<(), Failure> {
         let (opened, answer) = mpsc::channel();
         let failed = opened.clone();
-        let attached = Arc::clone(above);
+        let attached = Arc::clone(handler);
         let request = OpenRequest {
             name: node_name("bare", &to)?,
             key: None,
@@ -103,13 +103,13 @@ impl Node {
             secret: SECRET.to_vec(),
             tag: tag.to_vec(),
             timeout: HANDSHAKE_TIMEOUT,
-            events: Arc::clone(above) as _,
+            events: Arc::clone(handler) as _,
         };
         self.endpoint.open(
             request,
             move |stream, _peer| {
                 attached.attach(stream);
-                // The receiver waits for one of these.
+                // `open` waits for exactly one of the two results.
                 let _ = opened.send(Ok(()));
             },
             move |error| {
@@ -121,12 +121,12 @@ impl Node {
             .map_err(|error| format!("no stream to {to}: {error}").into())
     }
 
-    /// Figures of the one link.
+    /// Returns the statistics of the only link.
     pub(crate) fn link(&self) -> Option<LinkStats> {
         self.endpoint.links().into_iter().next()
     }
 
-    /// Says goodbye to the peers.
+    /// Closes all links gracefully.
     pub(crate) fn close(&self) {
         self.endpoint.shut_down(Duration::from_millis(200));
     }

@@ -1,5 +1,4 @@
-//! What this process uses, as the kernel tells it: Linux only, and zero where
-//! the kernel says nothing.
+//! The resource usage of this process, from `/proc`. Values are zero where that is unavailable.
 
 use std::fs;
 
@@ -10,7 +9,7 @@ pub(crate) fn cpu_micros() -> u64 {
     parse_cpu(&stat).unwrap_or(0)
 }
 
-/// Memory that is in RAM and no part of a file, in KiB.
+/// Returns the resident anonymous memory in KiB.
 pub(crate) fn private_kib() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     parse_private(&status).unwrap_or(0)
@@ -49,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_uses_something() {
+    fn this_process_has_resident_memory() {
         assert!(private_kib() > 0);
     }
 }

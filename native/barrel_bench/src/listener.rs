@@ -1,4 +1,4 @@
-//! The listener: what it does with each stream that a peer opens, by its tag.
+//! The listening process. The tag of an incoming stream selects how it is handled.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,20 +13,20 @@ use crate::flow::{Echo, Sink};
 use crate::node::SECRET;
 use crate::usage;
 
-/// What arrives is counted.
+/// Received bytes are counted.
 pub(crate) const BULK: &[u8] = b"barrel_p2p:bare bulk";
-/// What arrives is sent back.
+/// Received bytes are sent back.
 pub(crate) const ECHO: &[u8] = b"barrel_p2p:bare echo";
-/// Whatever arrives is answered with a [`Look`].
-pub(crate) const LOOK: &[u8] = b"barrel_p2p:bare look";
+/// Each request is answered with a [`Sample`].
+pub(crate) const SAMPLE: &[u8] = b"barrel_p2p:bare look";
 
-/// The layer above of the listener.
-pub(crate) struct Far {
+/// The listener's handler for the endpoint's callbacks.
+pub(crate) struct Listener {
     began: Instant,
     received: Arc<AtomicU64>,
 }
 
-impl Far {
+impl Listener {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             began: Instant::now(),
@@ -35,9 +35,9 @@ impl Far {
     }
 }
 
-impl Upper for Far {
+impl Upper for Listener {
     fn secret(&self, request: SecretRequest) {
-        // Nobody waits for it when the handshake has ended.
+        // The receiver is gone if the handshake has ended.
         let _ = request
             .answer
             .send(Secret::new(SECRET).into_iter().collect());
@@ -49,8 +49,8 @@ impl Upper for Far {
         match tag {
             BULK => Some(Arc::new(Sink(received))),
             ECHO => Some(Arc::new(Echo::new(stream, |bytes| bytes))),
-            LOOK => Some(Arc::new(Echo::new(stream, move |_| {
-                Look::now(began, &received).encode()
+            SAMPLE => Some(Arc::new(Echo::new(stream, move |_| {
+                Sample::now(began, &received).encode()
             }))),
             _ => None,
         }
@@ -63,28 +63,28 @@ impl Upper for Far {
     fn failed(&self, _reason: &str) {}
 }
 
-/// What the listener knows at one moment, by its own clock.
+/// The listener's counters at one moment, with its own clock.
 ///
 /// ```text
 /// | clock: u64 ns | received: u64 bytes | cpu: u64 us | memory: u64 KiB |   little endian
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Look {
+pub(crate) struct Sample {
     pub(crate) clock: Duration,
     pub(crate) received: u64,
     pub(crate) cpu_micros: u64,
     pub(crate) private_kib: u64,
 }
 
-/// Bytes of a [`Look`].
-pub(crate) const LOOK_SIZE: usize = 32;
+/// Bytes of a [`Sample`].
+pub(crate) const SAMPLE_SIZE: usize = 32;
 
-impl Look {
+impl Sample {
     fn now(began: Instant, received: &AtomicU64) -> Self {
         Self {
             cpu_micros: usage::cpu_micros(),
             private_kib: usage::private_kib(),
-            // These two last and together: they make the rate.
+            // Read these two last and together, because the rate is computed from them.
             clock: began.elapsed(),
             received: received.load(Ordering::Relaxed),
         }
@@ -97,7 +97,7 @@ impl Look {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let words: &[u8; LOOK_SIZE] = bytes.try_into().ok()?;
+        let words: &[u8; SAMPLE_SIZE] = bytes.try_into().ok()?;
         let word = |n: usize| u64::from_le_bytes(std::array::from_fn(|i| words[n * 8 + i]));
         Some(Self {
             clock: Duration::from_nanos(word(0)),
@@ -113,16 +113,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_survives_the_wire() {
-        let look = Look {
+    fn a_sample_round_trips_through_its_encoding() {
+        let sample = Sample {
             clock: Duration::from_nanos(1_234_567_890),
             received: u64::MAX,
             cpu_micros: 3,
             private_kib: 4,
         };
-        let bytes = look.encode();
-        assert_eq!(bytes.len(), LOOK_SIZE);
-        assert_eq!(Look::decode(&bytes), Some(look));
-        assert_eq!(Look::decode(&bytes[1..]), None);
+        let bytes = sample.encode();
+        assert_eq!(bytes.len(), SAMPLE_SIZE);
+        assert_eq!(Sample::decode(&bytes), Some(sample));
+        assert_eq!(Sample::decode(&bytes[1..]), None);
     }
 }
