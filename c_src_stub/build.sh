@@ -17,7 +17,7 @@ elif [ -n "${REBAR_BUILD_DIR:-}" ]; then
     # rebar3 links priv to the sources, and the stub must not be written there.
     if [ -L "$private" ]; then rm "$private"; fi
     mkdir -p "$private"
-    echo "This priv directory holds the C stand-in, not the Rust core." > "$private/STUB"
+    echo "This priv directory holds the C stub, not the Rust core." > "$private/STUB"
     output="$private/barrel_p2p_nif.so"
 else
     echo "usage: $0 FILE" >&2

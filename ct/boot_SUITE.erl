@@ -168,7 +168,7 @@ bad_libraries(Cluster) ->
     ok = file:write_file(Text, <<"not a library">>),
     Script = filename:join([test_os:source_root(), "c_src_stub", "build.sh"]),
     {0, _} = test_os:command(["sh", Script, Stub], []),
-    [{Missing, "rebar3 compile"}, {Text, "operating system and processor"}, {Stub, "stand-in"}].
+    [{Missing, "rebar3 compile"}, {Text, "operating system and processor"}, {Stub, "C stub"}].
 
 nif_version() ->
     "NIF version " ++ erlang:system_info(nif_version).

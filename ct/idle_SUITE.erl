@@ -131,7 +131,7 @@ a_scope_of_pg_keeps_the_channel(Config) ->
     ok = cluster:call(B, pg, join, [pg_of_two, group, Member]),
     true = cluster:await_equal(A, {pg, get_members, [pg_of_two, group]}, [Member], ?SOON),
     ok = await_both_old(A, B),
-    ?assertEqual([[B], [A]], [cluster:call(Asker, barrel_p2p_dist_look, held, [[Peer]]) || {Asker, Peer} <- [{A, B}, {B, A}]]),
+    ?assertEqual([[B], [A]], [cluster:call(Asker, barrel_p2p_dist_usage, nodes_in_use, [[Peer]]) || {Asker, Peer} <- [{A, B}, {B, A}]]),
     [ok = cluster:call(Node, barrel_p2p_dist_gc, sweep_now, []) || Node <- Nodes ++ Nodes],
     ?assertEqual([Member], cluster:call(A, pg, get_members, [pg_of_two, group])),
     ?assertEqual([], [Event || {nodedown, _, _} = Event <- cluster:events(A)]),
@@ -143,17 +143,17 @@ assert_kept_while_held(Config, From, To, How) ->
     [A, B] = ?config(nodes, Config),
     Holder = cluster:call(From, ?MODULE, hold, [How, To]),
     ok = await_both_old(A, B),
-    ?assertEqual([To], cluster:call(From, barrel_p2p_dist_look, held, [[To]])),
+    ?assertEqual([To], cluster:call(From, barrel_p2p_dist_usage, nodes_in_use, [[To]])),
     ok = cluster:call(From, barrel_p2p_dist_gc, sweep_now, []),
     %% a link is seen from both sides
-    case cluster:call(To, barrel_p2p_dist_look, held, [[From]]) of
+    case cluster:call(To, barrel_p2p_dist_usage, nodes_in_use, [[From]]) of
         [From] when How =:= link -> ok = cluster:call(To, barrel_p2p_dist_gc, sweep_now, []);
         [] -> ok = request_close(To, From)
     end,
     ?assertEqual([], [E || {nodedown, _, _} = E <- cluster:events(A) ++ cluster:events(B)]),
     true = cluster:call(From, erlang, exit, [Holder, kill]),
-    true = cluster:await(From, fun() -> barrel_p2p_dist_look:held([To]) =:= [] end, ?SOON),
-    true = cluster:await(To, fun() -> barrel_p2p_dist_look:held([From]) =:= [] end, ?SOON),
+    true = cluster:await(From, fun() -> barrel_p2p_dist_usage:nodes_in_use([To]) =:= [] end, ?SOON),
+    true = cluster:await(To, fun() -> barrel_p2p_dist_usage:nodes_in_use([From]) =:= [] end, ?SOON),
     ok = await_both_old(A, B),
     ok = cluster:call(B, barrel_p2p_dist_gc, sweep_now, []),
     ?assertEqual(idle, cluster:await_nodedown(A, B, ?SOON)),

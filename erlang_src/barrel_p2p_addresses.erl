@@ -13,7 +13,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, look/0, announced/0, left_out/0, outside/0, initial/0]).
+-export([start_link/0, request_refresh/0, announced/0, left_out/0, outside/0, initial/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 %% Internal, exported for tests
@@ -70,8 +70,8 @@ start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
 %% @doc Schedules a refresh after a change of interfaces, links or the endpoint. Asynchronous.
--spec look() -> ok.
-look() ->
+-spec request_refresh() -> ok.
+request_refresh() ->
     gen_server:cast(?MODULE, refresh).
 
 %% @doc Returns the announced addresses, best first, or `[]' if the endpoint is closed.

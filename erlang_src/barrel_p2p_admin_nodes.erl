@@ -81,7 +81,7 @@ remsh([Name], Timeout) ->
             {ok, #{
                 node => Node,
                 long_names => net_kernel:longnames(),
-                host => unicode:characters_to_binary(barrel_p2p_discovery:host_of(node())),
+                host => unicode:characters_to_binary(barrel_p2p_host:host_of(node())),
                 ebin => unicode:characters_to_binary(filename:absname(filename:dirname(code:which(barrel_p2p)))),
                 cookie => atom_to_binary(erlang:get_cookie(Node)),
                 environment => [

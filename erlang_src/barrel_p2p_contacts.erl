@@ -24,5 +24,5 @@ names() ->
 dns() ->
     [host_and_port(Entry) || {dns, Entry} <- barrel_p2p_config:get(contact_nodes)].
 
-host_and_port({Host, Port}) -> {barrel_p2p_discovery:text(Host), Port};
-host_and_port(Host) -> {barrel_p2p_discovery:text(Host), undefined}.
+host_and_port({Host, Port}) -> {barrel_p2p_host:text(Host), Port};
+host_and_port(Host) -> {barrel_p2p_host:text(Host), undefined}.

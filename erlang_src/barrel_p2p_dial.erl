@@ -11,7 +11,7 @@
 -module(barrel_p2p_dial).
 
 %% API
--export([open/3, answer_gossip/4]).
+-export([open/3, reply_to_gossip/4]).
 
 %% Time limit for DNS when other addresses are already known.
 -define(NAME_MS, 1000).
@@ -40,15 +40,15 @@ open(Node, Open, Time) ->
 
 %% @doc Replies to the signal `{way, Id, Name}' with the secret for that node and addresses to dial besides those of its
 %% record. `Contact' is the address that was passed to `join'. May block on DNS.
--spec answer_gossip(barrel_p2p_nif:node_handle(), Id :: non_neg_integer(), Name :: binary(), Contact) -> ok when
+-spec reply_to_gossip(barrel_p2p_nif:node_handle(), Id :: non_neg_integer(), Name :: binary(), Contact) -> ok when
     Contact :: {ok, {inet:hostname() | inet:ip_address(), inet:port_number()}} | error.
-answer_gossip(Handle, Id, Name, Contact) ->
+reply_to_gossip(Handle, Id, Name, Contact) ->
     {Addresses, Secret} =
         case barrel_p2p_secret:find_secret(Name) of
             {ok, Found} -> {gossip_addresses(Name, Contact), Found};
             {error, no_secret} -> {[], <<>>}
         end,
-    _ = barrel_p2p_secret:hand_over(fun() -> barrel_p2p_nif:gossip_way(Handle, Id, Addresses, Secret) end),
+    _ = barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:gossip_way(Handle, Id, Addresses, Secret) end),
     ok.
 
 %%%===================================================================

@@ -23,7 +23,6 @@
 -export([init/1, lookup/2, register/3, list_nodes/1]).
 %% For backends
 -export([default_port/0]).
--export([host_of/1, text/1]).
 
 -export_type([address/0, endpoint/0, context/0, answer/0, details/0]).
 
@@ -345,12 +344,6 @@ default_port() ->
 %%%===================================================================
 %%% Names
 %%%===================================================================
-
--spec host_of(node() | binary()) -> string().
-host_of(Node) -> barrel_p2p_host:host_of(Node).
-
--spec text(inet:ip_address() | string() | binary() | atom()) -> string().
-text(Text) -> barrel_p2p_host:text(Text).
 
 to_binary(Node) when is_atom(Node) -> atom_to_binary(Node, utf8);
 to_binary(Node) when is_binary(Node) -> Node.

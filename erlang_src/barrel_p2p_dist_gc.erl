@@ -10,7 +10,7 @@
 %%% <li>Every `dist_gc_sweep_period_ms' this server sweeps. It selects the channels that have carried no message in
 %%% either direction for `dist_gc_min_age_ms'. Ticks do not count.</li>
 %%% <li>It skips a channel if a local process links to or monitors a process on the peer
-%%% ({@link barrel_p2p_dist_look}).</li>
+%%% ({@link barrel_p2p_dist_usage}).</li>
 %%% <li>The channel's output process asks the peer ({@link barrel_p2p_dist_idle}). This server on the peer makes the same
 %%% two checks, with its own settings.</li>
 %%% <li>If the peer agrees and no message has passed meanwhile, the output processes exit. Both nodes get `nodedown'
@@ -124,7 +124,7 @@ check_channels(Sweep, Requests) ->
     PeerRequests = maps:to_list(Requests),
     Swept = [Channel || Sweep, Channel <- Idle],
     Nodes = [Node || #{node := Node} <- Swept] ++ [Node || {_, {Node, _}} <- PeerRequests],
-    InUse = barrel_p2p_dist_look:held(lists:usort(Nodes)),
+    InUse = barrel_p2p_dist_usage:nodes_in_use(lists:usort(Nodes)),
     %% A peer's request succeeds only if the channel is idle by this node's `dist_gc_min_age_ms' too.
     Closable = [Output || #{output := Output, node := Node} <- Idle, not lists:member(Node, InUse)],
     lists:foreach(

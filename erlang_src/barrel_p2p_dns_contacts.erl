@@ -160,11 +160,11 @@ join_node(Node) ->
 identify(Address) ->
     Dial = fun(Handle, Tag) ->
         case barrel_p2p_secret:find_secret(node()) of
-            {ok, Secret} -> barrel_p2p_secret:hand_over(fun() -> barrel_p2p_nif:node_identify(Handle, Tag, Address, Secret) end);
+            {ok, Secret} -> barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:node_identify(Handle, Tag, Address, Secret) end);
             {error, no_secret} -> {error, {auth, no_secret}}
         end
     end,
-    case barrel_p2p_endpoint:ask(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?REPLY_MARGIN_MS) of
+    case barrel_p2p_endpoint:request(Dial, barrel_p2p_config:get(auth_handshake_timeout) + ?REPLY_MARGIN_MS) of
         {ok, {identified, _, Result}} -> Result;
         {error, _} = Error -> Error
     end.

@@ -44,7 +44,7 @@ drain(Options) when is_map(Options) ->
             {error, not_started};
         _ ->
             persistent_term:put(?DRAINING, true),
-            ok = barrel_p2p_streams:tell_tags(),
+            ok = barrel_p2p_streams:publish_tags(),
             ok = barrel_p2p_registry:withdraw(time_left(Deadline)),
             wait(Deadline, ?FIRST_PAUSE_MS)
     end.
@@ -56,7 +56,7 @@ cancel() ->
         true ->
             ok = barrel_p2p_registry:announce(),
             ok = reset(),
-            barrel_p2p_streams:tell_tags();
+            barrel_p2p_streams:publish_tags();
         false ->
             ok
     end.

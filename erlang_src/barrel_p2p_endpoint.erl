@@ -34,7 +34,7 @@
     opened_with/0,
     info/0,
     links/0,
-    ask/2
+    request/2
 ]).
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
@@ -216,14 +216,14 @@ links() ->
 
 %% @doc Calls an asynchronous NIF and waits up to `Ms' milliseconds for its reply. `Request(Handle, Tag)' must call a NIF
 %% that replies with `{barrel_p2p, Handle, {_, Tag, ...}}'.
--spec ask(fun((barrel_p2p_nif:node_handle(), Tag :: pos_integer()) -> ok | {error, Reason}), Ms :: pos_integer()) ->
+-spec request(fun((barrel_p2p_nif:node_handle(), Tag :: pos_integer()) -> ok | {error, Reason}), Ms :: pos_integer()) ->
     {ok, Answer :: tuple()} | {error, closed | timeout | Reason}.
-ask(Request, Ms) ->
+request(Request, Ms) ->
     case handle() of
         {ok, Handle} ->
             %% A separate process, so that a late reply does not end up in the caller's mailbox.
             Caller = self(),
-            {Pid, Monitor} = spawn_monitor(fun() -> Caller ! {self(), ask(Handle, Request, Ms)} end),
+            {Pid, Monitor} = spawn_monitor(fun() -> Caller ! {self(), request(Handle, Request, Ms)} end),
             receive
                 {Pid, Answer} ->
                     true = erlang:demonitor(Monitor, [flush]),
@@ -236,7 +236,7 @@ ask(Request, Ms) ->
     end.
 
 %% The reply comes from a native thread, which cannot be monitored.
-ask(Handle, Request, Ms) ->
+request(Handle, Request, Ms) ->
     Tag = erlang:unique_integer([positive]),
     case Request(Handle, Tag) of
         ok ->

@@ -159,7 +159,7 @@ views() ->
 %% @doc Like {@link views/0}, but returns an error if the gossip node does not reply.
 -spec find_views() -> {ok, {Active :: [node()], Passive :: [node()]}} | {error, busy | closed | timeout}.
 find_views() ->
-    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_views/2, ?REPLY_TIMEOUT_MS) of
+    case barrel_p2p_endpoint:request(fun barrel_p2p_nif:gossip_views/2, ?REPLY_TIMEOUT_MS) of
         {ok, {views, _, Active, Passive}} -> {ok, {nodes_of(Active), nodes_of(Passive)}};
         {error, _} = Error -> Error
     end.
@@ -168,7 +168,7 @@ find_views() ->
 %% it is the maximum over all maps. A store that was never found equal is omitted.
 -spec sync_lags() -> #{members | services | maps => Ms :: non_neg_integer()}.
 sync_lags() ->
-    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_sync_lags/2, ?REPLY_TIMEOUT_MS) of
+    case barrel_p2p_endpoint:request(fun barrel_p2p_nif:gossip_sync_lags/2, ?REPLY_TIMEOUT_MS) of
         {ok, {sync_lags, _, Lags}} -> maps:from_list(lists:sort(Lags));
         {error, _} -> #{}
     end.
@@ -300,10 +300,10 @@ handle_info(drain, State) ->
     {noreply, drain(State)};
 handle_info({barrel_p2p, Handle, {way, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
     %% discovery may block on DNS
-    _ = spawn(fun() -> barrel_p2p_dial:answer_gossip(Handle, Id, Name, maps:find(Name, Contacts)) end),
+    _ = spawn(fun() -> barrel_p2p_dial:reply_to_gossip(Handle, Id, Name, maps:find(Name, Contacts)) end),
     {noreply, State};
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
-    ok = barrel_p2p_addresses:look(),
+    ok = barrel_p2p_addresses:request_refresh(),
     {noreply, State};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
     {noreply, expire_unconfirmed(handle_event(services_complete, State#state{unconfirmed = undefined}))};
@@ -329,7 +329,7 @@ start_gossip({ok, Handle}, #state{standalone = true, handle = Standalone} = Stat
 start_gossip({ok, Handle}, State) ->
     case barrel_p2p_nif:gossip_start(Handle, gossip_options(member)) of
         ok ->
-            ok = barrel_p2p_addresses:look(),
+            ok = barrel_p2p_addresses:request_refresh(),
             rejoin(set_handle(Handle, State));
         %% a client is not a member
         {error, closed} ->

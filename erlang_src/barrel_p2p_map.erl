@@ -237,7 +237,7 @@ run_validator({Module, Function}, Value) -> Module:Function(Value);
 run_validator(Fun, Value) -> Fun(Value).
 
 %% @private Sends an event of the gossip node to its map's process. `map_behind' means that later events are dropped.
--spec forward_event(barrel_p2p_nif:told() | {map_behind, Map :: non_neg_integer()}) -> ok.
+-spec forward_event(barrel_p2p_nif:gossip_event() | {map_behind, Map :: non_neg_integer()}) -> ok.
 forward_event(Event) ->
     case barrel_p2p_map_sup:find_pid(element(2, Event)) of
         {ok, Pid} ->

@@ -34,7 +34,7 @@ all() ->
     end.
 
 fetch_stats(Names) ->
-    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:map_stats/2, ?REPLY_TIMEOUT_MS) of
+    case barrel_p2p_endpoint:request(fun barrel_p2p_nif:map_stats/2, ?REPLY_TIMEOUT_MS) of
         {ok, {map_stats, _, AllStats}} ->
             ById = maps:from_list(AllStats),
             Id = fun(Name) -> barrel_p2p_nif:map_id(atom_to_binary(Name, utf8)) end,

@@ -42,7 +42,7 @@ migrate_peer(Node, Options) ->
     Migrate = fun(Handle, Tag) ->
         barrel_p2p_nif:node_migrate(Handle, Tag, atom_to_binary(Node), Local, Timeout)
     end,
-    case barrel_p2p_endpoint:ask(Migrate, Timeout + ?MARGIN_MS) of
+    case barrel_p2p_endpoint:request(Migrate, Timeout + ?MARGIN_MS) of
         {ok, {migrated, _, Result}} -> Result;
         {error, closed} -> {error, not_connected};
         {error, timeout} = Error -> Error

@@ -93,7 +93,7 @@ format_error({incomplete, File, Missing}) ->
     Names = lists:join(", ", [io_lib:format("~s/~b", [F, A]) || {F, A} <- Missing]),
     message(File, ["it lacks ", Names], remedy(rebuild));
 format_error({stub, File}) ->
-    message(File, "it is the C stand-in, which does nothing", remedy(rebuild));
+    message(File, "it is the C stub, which does nothing", remedy(rebuild));
 format_error({_Kind, File, Text} = Reason) ->
     message(File, Text, remedy(Reason)).
 

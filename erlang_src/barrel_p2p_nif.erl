@@ -139,7 +139,7 @@
 -export_type([
     gossip_opts/0,
     map_opts/0,
-    told/0,
+    gossip_event/0,
     write_error/0,
     node_handle/0, stream/0, pipe/0, dial/0, active/0, trust/0, trust_mode/0, lease/0, public_key/0, peer/0, open_opts/0,
     trusted/0, refused_key/0, trust_counts/0, log_entry/0
@@ -242,7 +242,7 @@
     tombstone_ttl_ms := pos_integer()
 }.
 %% Node names are binaries. Code that converts them must count them against the atom budget.
--type told() ::
+-type gossip_event() ::
     %% The gossip node failed and restarted with empty stores. Later events come from the new one.
     restarted
     | joined
@@ -603,7 +603,7 @@ gossip_unregister(_Node, _Id, _Key) -> not_loaded().
 gossip_broadcast(_Node, _Id, _Body) -> not_loaded().
 
 %% @doc Returns at most `Most' events, oldest first. `[]' re-arms the `events' signal.
--spec gossip_take(node_handle(), Most :: pos_integer()) -> [told()] | {error, closed}.
+-spec gossip_take(node_handle(), Most :: pos_integer()) -> [gossip_event()] | {error, closed}.
 gossip_take(_Node, _Most) -> not_loaded().
 
 %%%===================================================================

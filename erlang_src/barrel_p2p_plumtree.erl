@@ -125,7 +125,7 @@ stat_keys() ->
 %% @private Returns the gossip node's statistics, or an error if it does not reply.
 -spec find_stats() -> {ok, #{atom() => non_neg_integer()}} | {error, busy | closed | timeout}.
 find_stats() ->
-    case barrel_p2p_endpoint:ask(fun barrel_p2p_nif:gossip_tree/2, ?STATS_MS) of
+    case barrel_p2p_endpoint:request(fun barrel_p2p_nif:gossip_tree/2, ?STATS_MS) of
         {ok, {tree, _, Stats}} -> {ok, Stats};
         {error, _} = Error -> Error
     end.

@@ -17,7 +17,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, secret_for/1, find_secret/1, accepted/1, hand_over/1]).
+-export([start_link/0, secret_for/1, find_secret/1, accepted/1, call_redacted/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -75,8 +75,8 @@ accepted_one(Secret, _Peer) -> [Secret].
 
 %% @doc Calls `Fun', which passes a secret to a NIF. `badarg' is raised again without the original stack trace, which
 %% contains the arguments and would put the secret into crash reports.
--spec hand_over(fun(() -> Answer)) -> Answer.
-hand_over(Fun) ->
+-spec call_redacted(fun(() -> Answer)) -> Answer.
+call_redacted(Fun) ->
     try
         Fun()
     catch
@@ -103,7 +103,7 @@ handle_cast(_Message, State) ->
 handle_info({barrel_p2p, Endpoint, {secret, Id, Name}}, State) ->
     case accepted(Name) of
         [] -> report_no_secret(Name);
-        Secrets -> ok = hand_over(fun() -> barrel_p2p_nif:node_secret(Endpoint, Id, Secrets) end)
+        Secrets -> ok = call_redacted(fun() -> barrel_p2p_nif:node_secret(Endpoint, Id, Secrets) end)
     end,
     {noreply, State};
 handle_info(_Message, State) ->

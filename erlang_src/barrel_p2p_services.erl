@@ -133,7 +133,7 @@ select_row(Name) ->
 %%%===================================================================
 
 %% @doc Applies a service event of the gossip node and returns the changes for subscribers.
--spec apply_event(barrel_p2p_nif:told()) -> [change()].
+-spec apply_event(barrel_p2p_nif:gossip_event()) -> [change()].
 apply_event({service_up, NodeName, Key, Value}) ->
     service_up(node_of(NodeName), Key, Value);
 apply_event({service_down, <<>>, Key, Value, Why}) ->

@@ -47,7 +47,7 @@
     list/1
 ]).
 %% Internal
--export([start_link/0, opened/0, tell_tags/0, create_table/0]).
+-export([start_link/0, opened/0, publish_tags/0, create_table/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -305,9 +305,9 @@ opened() ->
     gen_server:cast(?MODULE, opened).
 
 %% @private Updates the tags that the endpoint accepts. It accepts none while this node drains.
--spec tell_tags() -> ok.
-tell_tags() ->
-    gen_server:call(?MODULE, tell_tags, infinity).
+-spec publish_tags() -> ok.
+publish_tags() ->
+    gen_server:call(?MODULE, publish_tags, infinity).
 
 %% @private Called by the supervisor, which owns the table.
 -spec create_table() -> ok.
@@ -342,7 +342,7 @@ handle_call({register, Tag, Pid, Active}, _From, State) ->
 handle_call({unregister, Tag}, _From, State) ->
     remove_acceptor(Tag),
     {reply, ok, demonitor_tag(Tag, State)};
-handle_call(tell_tags, _From, State) ->
+handle_call(publish_tags, _From, State) ->
     publish_all_tags(),
     {reply, ok, State};
 handle_call(_Request, _From, State) ->

@@ -64,7 +64,7 @@ the_stub_is_refused(Stub) ->
     with_vm([{"BARREL_P2P_NIF", Stub}], fun(Vm) ->
         {error, Reason} = test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []),
         ?assertEqual({stub, Stub}, Reason),
-        assert_text(Reason, [Stub, "C stand-in"]),
+        assert_text(Reason, [Stub, "C stub"]),
         ?assertEqual({error, Reason}, test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []))
     end).
 

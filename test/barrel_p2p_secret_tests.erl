@@ -80,7 +80,7 @@ a_native_function_that_fails_does_not_show_the_secret_test() ->
     Secrets = [<<"precious">>],
     Shown =
         try
-            barrel_p2p_secret:hand_over(fun() -> barrel_p2p_nif:node_secret(no_endpoint, 1, Secrets) end)
+            barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:node_secret(no_endpoint, 1, Secrets) end)
         catch
             error:badarg:Stack -> lists:flatten(io_lib:format("~tp", [Stack]))
         end,

@@ -10,16 +10,16 @@
 %%% The scan runs in the calling process, which should have low priority. `process_info/2' sends one signal per process
 %%% and takes no global lock. The scan does not read `monitored_by': if that list contains a NIF resource that is being
 %%% freed (a file, a socket, a stream of this library), the emulator returns a reference to freed memory (seen on OTP 25).
--module(barrel_p2p_dist_look).
+-module(barrel_p2p_dist_usage).
 
--export([held/1]).
+-export([nodes_in_use/1]).
 
 %% Number of processes to inspect before yielding.
 -define(BATCH, 50).
 
 %% @doc Returns those of `Nodes' that a local process has a link or monitor to.
--spec held([node()]) -> [node()].
-held(Nodes) ->
+-spec nodes_in_use([node()]) -> [node()].
+nodes_in_use(Nodes) ->
     scan(erlang:processes(), ?BATCH, maps:from_keys(Nodes, free), []).
 
 scan(_Pids, _Left, Wanted, InUse) when map_size(Wanted) =:= 0 ->
