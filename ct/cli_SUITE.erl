@@ -116,7 +116,7 @@ every_command_has_text_and_json_output(Config) ->
         {["ping", "absent@127.0.0.1"], ?NO, "absent@127.0.0.1 is not reached", "is not reached"},
         {["migrate", NameB], ?DONE, "local +\\S+:\\d+", "\"remote\":\"127.0.0.1:\\d+\""},
         {["migrate", "absent@127.0.0.1"], ?NO, "there is none", "there is none"},
-        {["forget", "absent@127.0.0.1"], ?NO, "is no member", "is no member"},
+        {["forget", "absent@127.0.0.1"], ?NO, "is not a member", "is not a member"},
         {["reachability"], ?DONE, NameB ++ " +\\d+", "\"from\":\"" ++ NameB ++ "\""},
         {["reachability", NameB], ?DONE, NameA ++ " +\\d+", "\"from\":\"" ++ NameA ++ "\""},
         {["trust", "add", "c@host", Key], ?DONE, "fingerprint +[0-9a-f]{64}", "\"node\":\"c@host\""},
@@ -156,7 +156,7 @@ every_command_has_text_and_json_output(Config) ->
     assert_command(Config, ["ping"], ?USAGE, "NODE is missing"),
     assert_command(Config, ["ping", "--help"], ?DONE, "ping NODE"),
     assert_command(Config, ["ping", NameB, "--all"], ?USAGE, "ping has no option --all"),
-    assert_command(Config, ["trust", "prune", "--days", "soon"], ?USAGE, "--days wants a number").
+    assert_command(Config, ["trust", "prune", "--days", "soon"], ?USAGE, "--days needs a number").
 
 events_are_printed_as_they_happen(Config) ->
     A = start(Config, a, #{}),
@@ -230,7 +230,7 @@ a_shell_opens_on_another_node_and_shows_no_cookie(Config) ->
     true = port_command(Port, "q\r"),
     ?assertEqual(?DONE, await_end(Port)),
     ?assertEqual([], filelib:wildcard(filename:join([?config(runtime, Config), "barrel_p2p", "tool-*"]))),
-    assert_command(Config, ["--node", "a", "remsh", atom_to_list(B)], ?USAGE, "wants a terminal").
+    assert_command(Config, ["--node", "a", "remsh", atom_to_list(B)], ?USAGE, "needs a terminal").
 
 the_doctor_names_what_is_wrong_and_its_remedy(Config) ->
     A = start(Config, a, #{kernel => [{connect_all, true}]}),

@@ -271,7 +271,7 @@ an_expiring_exit_note_does_not_remove_a_new_registration(Config) ->
         ok = sys:suspend(barrel_p2p_gossip),
         Register = gen_server:send_request(barrel_p2p_registry, {register, mine, self(), #{}}),
         %% the exit note was the second write
-        barrel_p2p_registry ! {forget_dead, mine, 2},
+        barrel_p2p_registry ! {expire_exit_note, mine, 2},
         _ = sys:get_state(barrel_p2p_registry),
         ok = sys:resume(barrel_p2p_gossip),
         {reply, ok} = gen_server:receive_response(Register, ?WAIT_MS),

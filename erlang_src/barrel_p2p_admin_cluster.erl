@@ -45,7 +45,7 @@ forget([Name], _) ->
         {error, up} ->
             {error, [Name, " can be reached: stop it first, or run leave there"]};
         {error, not_found} ->
-            {error, [Name, " is no member: the command members lists them"]};
+            {error, [Name, " is not a member: the command members lists them"]};
         {error, Reason} ->
             {error, io_lib:format("~ts was not forgotten: ~0tp", [Name, Reason])}
     end.

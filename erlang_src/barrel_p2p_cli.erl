@@ -162,7 +162,7 @@ parse(["--key-dir", Dir | Words], Positional, Own, Options) ->
 parse(["--timeout", Seconds | Words], Positional, Own, Options) ->
     case number(Seconds, 1, 86400) of
         {ok, Number} -> parse(Words, Positional, Own, Options#{timeout := Number * 1000});
-        error -> {usage_error, "--timeout wants a number of seconds"}
+        error -> {usage_error, "--timeout needs a number of seconds"}
     end;
 parse(["--" ++ _ = Option | Words], Positional, Own, Options) ->
     Known = [Spec || {_, Specs, _, _, _} <- barrel_p2p_admin_commands:table(), Spec <- Specs, option(Spec) =:= Option],
@@ -172,7 +172,7 @@ parse(["--" ++ _ = Option | Words], Positional, Own, Options) ->
         {[{number, Key} | _], [Text | Rest]} ->
             case number(Text, 0, 1000000) of
                 {ok, Number} -> parse(Rest, Positional, Own#{Key => Number}, Options);
-                error -> {usage_error, [Option, " wants a number"]}
+                error -> {usage_error, [Option, " needs a number"]}
             end;
         _ ->
             {usage_error, ["there is no option ", Option, ", or it lacks its value"]}

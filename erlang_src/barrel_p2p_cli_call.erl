@@ -58,7 +58,7 @@ parse([Flag, Node | Words], Call) when Flag =:= "-name"; Flag =:= "-sname"; Flag
 parse(["-timeout", Seconds | Words], Call) ->
     case string:to_integer(Seconds) of
         {Number, ""} when is_integer(Number), Number > 0 -> parse(Words, Call#{timeout := Number * 1000});
-        _ -> {error, "-timeout wants a number of seconds"}
+        _ -> {error, "-timeout needs a number of seconds"}
     end;
 %% cookie and address are not needed
 parse([Flag, _ | Words], Call) when Flag =:= "-c"; Flag =:= "-address" ->

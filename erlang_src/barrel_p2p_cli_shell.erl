@@ -13,7 +13,7 @@
 
 %% Disables terminal signals, so that Ctrl-C goes to the remote shell and does not kill the tool.
 -define(SCRIPT,
-    "[ -t 0 ] || { echo 'barrel_p2p: remsh wants a terminal; rpc does not' >&2; exit 2; }; "
+    "[ -t 0 ] || { echo 'barrel_p2p: remsh needs a terminal; rpc does not' >&2; exit 2; }; "
     %% if the terminal is closed, only this trap can remove the secrets
     "trap 'rm -rf -- \"$BARREL_P2P_SHELL\"' EXIT; trap 'exit 129' HUP; trap 'exit 143' TERM; "
     "saved=$(stty -g); stty -isig; \"$@\"; code=$?; stty \"$saved\"; exit $code"

@@ -27,7 +27,7 @@
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
--export([check/2, complete/1, forward_event/1, gossip_started/1, is_valid/2]).
+-export([check/2, with_defaults/1, forward_event/1, gossip_started/1, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
 
@@ -80,7 +80,7 @@ new(Name) ->
 -spec new(name(), options()) -> {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
     case check(Name, Options) of
-        ok -> barrel_p2p_map_sup:start_map(Name, complete(Options));
+        ok -> barrel_p2p_map_sup:start_map(Name, with_defaults(Options));
         {error, _} = Error -> Error
     end.
 
@@ -211,8 +211,8 @@ is_option(scan_ms, _) -> true;
 is_option(_, _) -> false.
 
 %% @private Adds the defaults of missing options.
--spec complete(options()) -> options().
-complete(Options) ->
+-spec with_defaults(options()) -> options().
+with_defaults(Options) ->
     Defaults = #{
         tombstone_ttl_ms => barrel_p2p_config:get(barrel_p2p_map_tombstone_ttl_ms),
         prune_on_peer_down => false,

@@ -233,7 +233,7 @@ hidden() ->
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
     ?MAPS = ets:new(?MAPS, [named_table, public, {read_concurrency, true}]),
-    Configured = [child(Name, barrel_p2p_map:complete(Options)) || {Name, Options} <- barrel_p2p_config:get(replicated_maps)],
+    Configured = [child(Name, barrel_p2p_map:with_defaults(Options)) || {Name, Options} <- barrel_p2p_config:get(replicated_maps)],
     {ok, {#{strategy => one_for_one, intensity => 20, period => 10}, Configured}}.
 
 child(Name, Options) ->

@@ -376,7 +376,7 @@ handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Wait
         _ ->
             State
     end;
-handle_other_info({forget_dead, Name, Id}, #state{exit_notes = Notes, own = Own} = State) ->
+handle_other_info({expire_exit_note, Name, Id}, #state{exit_notes = Notes, own = Own} = State) ->
     case Notes of
         #{Name := Id} when is_map_key(Name, Own) ->
             %% a new registration is in flight; keep the note in case it is refused
@@ -547,7 +547,7 @@ finish_op(_Result, #op{action = Action, name = Name}, #state{own = Own} = State)
     State.
 
 schedule_note_expiry(Name, Id) ->
-    _ = erlang:send_after(?EXIT_NOTE_TTL_MS, self(), {forget_dead, Name, Id}),
+    _ = erlang:send_after(?EXIT_NOTE_TTL_MS, self(), {expire_exit_note, Name, Id}),
     ok.
 
 reply(#op{from = none}, _Result) ->
