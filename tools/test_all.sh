@@ -156,7 +156,7 @@ eunit() {
 # Common Test waits most of the time, so it runs in four parts side by side, three of them in build
 # directories of their own. Their suites are named here; all others are the first part.
 beside_ct=(
-    " carrier clusters deaths disks frozen map_files maps newcomers races replica services "
+    " carrier clusters deaths disks frozen liveness map_files maps newcomers ports races replica services "
     " boot cli identity lifecycle membership metrics on_demand packaging relay replacement rotate streams "
     " controller dns_contacts epmd lan mesh nat native_build netns path routers "
 )
