@@ -19,7 +19,6 @@
 }.
 -opaque vm() :: #{peer := pid(), name := node(), os_pid := string()}.
 
--define(BOOT_MS, 120000).
 %% Linux's values.
 -define(IPPROTO_TCP, 6).
 -define(TCP_CONGESTION, 13).
@@ -52,13 +51,11 @@ command(#{enter := [Enter | Words]}, Program) ->
 boot(#{host := Host, tag := Tag} = Place, Carrier, Role, Flags) ->
     Short = Role ++ "_" ++ atom_to_list(Carrier),
     Log = io_lib:format("[{handler,default,logger_std_h,#{config=>#{file=>\"~s_~s.log\"}}}]", [Short, Tag]),
-    {ok, Peer, Name} = peer:start(#{
+    {ok, Peer, Name} = peer:start(test_vm:options(#{
         name => Short,
         host => Host,
         longnames => true,
         exec => exec(command(Place, os:getenv("BARREL_P2P_BENCH_ERL"))),
-        connection => standard_io,
-        wait_boot => ?BOOT_MS,
         args =>
             carrier_flags(Carrier) ++ tcp_flags(Tag, Carrier) ++ Flags ++
             string:lexemes(os:getenv("BARREL_P2P_BENCH_FLAGS", ""), " ") ++
@@ -72,7 +69,7 @@ boot(#{host := Host, tag := Tag} = Place, Carrier, Role, Flags) ->
                 "+Bi",
                 "-pa", os:getenv("BARREL_P2P_BENCH_EBIN"), filename:absname("ebin")
             ]
-    }),
+    })),
     {module, _} = peer:call(Peer, code, ensure_loaded, [barrel_p2p_bench_node]),
     #{peer => Peer, name => Name, os_pid => peer:call(Peer, os, getpid, [])}.
 

@@ -134,5 +134,5 @@ environment=(
     "BARREL_P2P_BENCH_BARE=$bare"
     "BARREL_P2P_IMPAIR=$impair"
 )
-compile_erl "$here"/*.erl "$root/ct/impaired.erl"
+compile_erl "$here"/*.erl "$root/ct/impaired.erl" "$root/test/test_vm.erl"
 run_erl -s "$main" main

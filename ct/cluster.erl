@@ -183,13 +183,11 @@ discovery_dir(#{discovery := Dir}) ->
 -spec start(cluster(), Name :: atom(), options()) -> node_ref().
 start(#{data := Data} = Cluster, Name, Opts) ->
     {Shell, Before} = in_directory(Data, erl(Opts)),
-    {ok, Peer, Node} = peer:start(#{
-        connection => standard_io,
+    {ok, Peer, Node} = peer:start(test_vm:options(#{
         exec => {Shell, Before},
         args => arguments(Cluster, Name, Opts),
-        env => maps:get(os_env, Opts, []),
-        wait_boot => ?BOOT_MS
-    }),
+        env => maps:get(os_env, Opts, [])
+    })),
     Ref =
         case Node of
             'nonode@nohost' -> Peer;

@@ -161,7 +161,8 @@ a_map_on_one_node_survives_a_restart_of_the_gossip_node(Config) ->
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, fun() -> barrel_p2p:map_remove(m, {key, 1}) =:= ok end, ?WAIT_MS),
     %% trigger the timeout that otherwise fires after 30 seconds
-    _ = cluster:run(A, fun() -> Map ! {confirmed, element(3, sys:get_state(Map))} end),
+    Epoch = test_state:get(barrel_p2p_map_server, epoch, cluster:call(A, sys, get_state, [Map])),
+    _ = cluster:run(A, fun() -> Map ! {confirmed, Epoch} end),
     {ok, _} = call(B, new_map, [m]),
     [await_all(Node, m, tl(All)) || Node <- [B, A]].
 

@@ -17,7 +17,6 @@
 %% Internal: run on the nodes, which need this module in their code path
 -export([start_watcher/1, ask_watcher/0]).
 
--define(BOOT_MS, 60000).
 -define(CALL_MS, 60000).
 
 %% Opts: `name' (including the host), `exec' (a command and arguments that end in an `erl'), `args' (extra flags),
@@ -27,13 +26,11 @@ start(#{name := Name, pa := Pa} = Opts) ->
         ["-name", Name, "-setcookie", cookie(), "-proto_dist", "barrel_p2p"] ++
             ["-epmd_module", "barrel_p2p_epmd", "-start_epmd", "false", "-kernel", "connect_all", "false"] ++
             ["-pa", Pa | maps:get(args, Opts, [])],
-    {ok, Peer, _} = peer:start_link(#{
-        connection => standard_io,
+    {ok, Peer, _} = peer:start_link(test_vm:options(#{
         exec => maps:get(exec, Opts),
         args => Args,
-        env => maps:get(env, Opts, []),
-        wait_boot => ?BOOT_MS
-    }),
+        env => maps:get(env, Opts, [])
+    })),
     Node = list_to_atom(Name),
     ?assertEqual(Node, test_vm:call(Peer, erlang, node, [])),
     {Peer, Node}.

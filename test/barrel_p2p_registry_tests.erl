@@ -451,13 +451,10 @@ normalized({service_down, Name, Node, noproc}) -> {service_down, Name, Node, kil
 normalized(Event) -> Event.
 
 handle() ->
-    element(2, sys:get_state(barrel_p2p_gossip)).
+    test_state:get(barrel_p2p_gossip, handle).
 
 is_waiting(Name) ->
-    lists:any(
-        fun(Field) -> is_map(Field) andalso is_map_key(Name, Field) end,
-        tuple_to_list(sys:get_state(barrel_p2p_registry))
-    ) andalso not lists:member(Name, barrel_p2p:list_services()).
+    is_map_key(Name, test_state:get(barrel_p2p_registry, waiting)).
 
 await(Condition) ->
     true = poll(Condition, erlang:monotonic_time(millisecond) + ?WAIT_MS).

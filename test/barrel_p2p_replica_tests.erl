@@ -136,13 +136,14 @@ write_callback(Dir) ->
 %% Fakes a pull in progress and returns its process.
 fake_pull(Replica) ->
     State = sys:replace_state(Replica, fun(State) ->
-        undefined = element(4, State),
-        setelement(4, State, spawn_monitor(fun() -> receive never -> ok end end))
+        undefined = test_state:get(barrel_p2p_replica, pull, State),
+        test_state:set(barrel_p2p_replica, pull, spawn_monitor(fun() -> receive never -> ok end end), State)
     end),
-    element(1, element(4, State)).
+    {Pid, _Monitor} = test_state:get(barrel_p2p_replica, pull, State),
+    Pid.
 
 new_nodes(Replica) ->
-    element(5, sys:get_state(Replica)).
+    test_state:get(barrel_p2p_replica, new_nodes, sys:get_state(Replica)).
 
 key() ->
     barrel_p2p_term:encode({barrel_p2p_replica, replica}).

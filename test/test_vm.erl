@@ -1,13 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Helpers for tests that need their own VM. Boots and calls have a timeout of 50 seconds, because OTP's five seconds
+%%% @doc Helpers for tests that need their own VM. Boots and calls have long timeouts, because OTP's five seconds
 %%% are too short on a busy machine.
 -module(test_vm).
 
 -export([test/2, run/2, options/1, call/4]).
 
 -define(WAIT_MS, 50000).
+-define(BOOT_MS, 120000).
 
 %% @doc Wraps {@link run/2} as an EUnit test with a timeout.
 -spec test(Arguments :: [string()], fun((Vm :: pid()) -> term())) -> {timeout, pos_integer(), fun(() -> term())}.
@@ -27,10 +28,10 @@ run(Options, Fun) ->
         peer:stop(Vm)
     end.
 
-%% @doc Adds the `peer' options that all test VMs share.
+%% @doc Adds the `peer' options that all VMs of tests and benchmarks share.
 -spec options(peer:start_options()) -> peer:start_options().
 options(Options) ->
-    Options#{connection => standard_io, wait_boot => ?WAIT_MS}.
+    Options#{connection => standard_io, wait_boot => ?BOOT_MS}.
 
 -spec call(Vm :: pid(), module(), Function :: atom(), Arguments :: list()) -> term().
 call(Vm, Module, Function, Arguments) ->
