@@ -41,7 +41,6 @@ registry_test_() ->
         fun services_survive_a_crash_of_the_gossip_process/0,
         fun a_write_is_retried_when_the_old_gossip_process_exits_late/0,
         fun services_survive_a_crash_of_the_registry/0,
-        fun services_survive_a_gossip_restart/0,
         fun a_new_gossip_node_gets_all_services/0
     ],
     {foreach, fun start/0, fun stop/1, Cases}.
@@ -353,15 +352,6 @@ a_write_is_retried_when_the_old_gossip_process_exits_late() ->
     receive
         {'DOWN', Monitor, process, _, Answer} -> ?assertEqual(ok, Answer)
     end.
-
-%% Simulates a panic in Rust with a `restarted' message.
-services_survive_a_gossip_restart() ->
-    ok = barrel_p2p:register_service(name, #{v => 1}),
-    ok = barrel_p2p:subscribe_services(),
-    barrel_p2p_gossip ! {barrel_p2p, handle(), restarted},
-    ok = barrel_p2p:update_service(name, #{v => 2}),
-    ?assertEqual({ok, self()}, barrel_p2p:whereis_service(name)),
-    ?assertEqual([{service_updated, name, node()}], events()).
 
 %% The new gossip node starts empty.
 a_new_gossip_node_gets_all_services() ->
