@@ -164,7 +164,7 @@ member_info_has_the_address_and_the_key(Config) ->
             end, ?SOON),
             {ok, Port} = cluster:call(Node, barrel_p2p_dist, listen_port, []),
             {ok, Key} = cluster:call(Node, barrel_p2p_endpoint, key, []),
-            ?assertMatch(#{node := Node, key := Key, status := up, addresses := [{_, Port} | _]}, Info),
+            ?assertMatch(#{node := Node, key := Key, status := up, hidden := false, addresses := [{_, Port} | _]}, Info),
             #{active := Active, connected := Connected, rtt_us := Rtt} = Info,
             ?assert(Connected orelse not Active),
             ?assertEqual(Connected, is_integer(Rtt))

@@ -65,6 +65,8 @@
     addresses := [barrel_p2p_discovery:address()],
     incarnation := non_neg_integer(),
     status := up | unreachable,
+    %% other nodes do not connect to a hidden member automatically
+    hidden := boolean(),
     %% an authenticated link to it is up
     connected := boolean(),
     %% the round-trip time of that link, in microseconds
@@ -171,7 +173,11 @@ member_info(Node) when Node =:= node() ->
     case barrel_p2p_endpoint:info() of
         #{mode := member, key := Key, incarnation := Incarnation} ->
             Record = #{
-                key => Key, addresses => barrel_p2p_addresses:announced(), incarnation => Incarnation, status => up
+                key => Key,
+                addresses => barrel_p2p_addresses:announced(),
+                incarnation => Incarnation,
+                hidden => barrel_p2p_flags:is_hidden(),
+                status => up
             },
             {ok, Record#{node => Node, connected => false, rtt_us => undefined, active => false, distribution => false}};
         _ ->
