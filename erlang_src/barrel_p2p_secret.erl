@@ -17,7 +17,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, secret_for/1, find_secret/1, accepted/1, call_redacted/1]).
+-export([start_link/0, find_secret/1, accepted/1, call_redacted/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -28,15 +28,6 @@
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
-
-%% @doc Returns the secret shared with a node. Raises `no_secret' if there is none, which cannot happen while the
-%% distribution runs.
--spec secret_for(node() | binary()) -> binary().
-secret_for(Node) ->
-    case find_secret(Node) of
-        {ok, Secret} -> Secret;
-        {error, Reason} -> error(Reason)
-    end.
 
 %% @doc Returns the secret shared with a peer, given its node name or, for a client, its host. `cluster_secret' is
 %% returned untrimmed: Rust proves it without leading and trailing white space, but with it to an older node.

@@ -71,8 +71,7 @@ the_name_of_an_unauthenticated_peer_does_not_become_an_atom_test_() ->
 without_a_secret_no_peer_is_admitted_test_() ->
     with_unnamed_vm(fun(Vm) ->
         ?assertEqual({error, no_secret}, find(Vm, <<"a@b">>)),
-        ?assertEqual({error, no_secret}, find(Vm, 'a@b')),
-        ?assertError(no_secret, test_vm:call(Vm, barrel_p2p_secret, secret_for, ['a@b']))
+        ?assertEqual({error, no_secret}, find(Vm, 'a@b'))
     end).
 
 a_native_function_that_fails_does_not_show_the_secret_test() ->
