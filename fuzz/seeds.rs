@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::{env, fs, io};
 
-use barrel_node::fuzzing::{self, Fire};
+use barrel_node::fuzzing::{self, Harness};
 use barrel_quic::stream::frame::Outbox;
 use barrel_quic::identity::hello::{Hello, Role, Secret};
 use barrel_quic::identity::Identity;
@@ -32,7 +32,7 @@ fn main() -> io::Result<()> {
         [samples.log_pieces, samples.map_pieces].concat(),
     )?;
     write(dir, "node_claim", samples.claims)?;
-    write(dir, "node_kept", vec![shelf(&samples.kept)])
+    write(dir, "node_kept", vec![shelf(&samples.persisted)])
 }
 
 fn write(dir: &Path, target: &str, seeds: Vec<Vec<u8>>) -> io::Result<()> {
@@ -146,9 +146,9 @@ fn preambles() -> Vec<Vec<u8>> {
 fn conversations(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = frames
         .iter()
-        .map(|frame| Fire::words(std::slice::from_ref(frame)))
+        .map(|frame| Harness::encode_input(std::slice::from_ref(frame)))
         .collect();
-    let all = Fire::words(frames);
+    let all = Harness::encode_input(frames);
     seeds.push([&all[..], &[2, 0x20, 0, 3, 0, 1], &all].concat());
     seeds
 }

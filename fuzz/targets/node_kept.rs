@@ -2,7 +2,7 @@
 //! and a map is made of it or refuses it.
 #![no_main]
 
-use barrel_node::fuzzing::{self, Fire};
+use barrel_node::fuzzing::{self, Harness};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
@@ -13,7 +13,7 @@ fuzz_target!(|input: &[u8]| {
         let (key, rest) = rest.split_at(rest.len().min(usize::from(*key)));
         let len = usize::from(u16::from_be_bytes([*high, *low]));
         let (value, rest) = rest.split_at(rest.len().min(len));
-        if let Some(again) = fuzzing::kept(key, value) {
+        if let Some(again) = fuzzing::persisted(key, value) {
             assert_eq!(
                 again,
                 (key.to_vec(), value.to_vec()),
@@ -23,5 +23,5 @@ fuzz_target!(|input: &[u8]| {
         }
         left = rest;
     }
-    Fire::new().restore(records);
+    Harness::new().restore(records);
 });

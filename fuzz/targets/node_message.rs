@@ -2,7 +2,7 @@
 //! stays sound, and holds no more than it may.
 #![no_main]
 
-use barrel_node::fuzzing::Fire;
+use barrel_node::fuzzing::Harness;
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|input: &[u8]| Fire::new().feed(input));
+fuzz_target!(|input: &[u8]| Harness::new().feed(input));

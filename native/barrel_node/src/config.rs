@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What can be set.
+//! The settings of a node.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use crate::wire;
 
-/// What a node says of the wire format that it speaks.
+/// The wire format versions and features that a node announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dialect {
     /// Oldest and newest version.
     pub versions: (u16, u16),
-    /// One bit for each feature; those that only one side has are not used.
+    /// One bit per feature. A feature is used only if both ends have it.
     pub features: u64,
 }
 
@@ -27,46 +27,43 @@ impl Default for Dialect {
     }
 }
 
-/// The settings of a node: those of its parts, and what joins them.
+/// The settings of a node and of its parts.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The overlay.
     pub overlay: barrel_hyparview::Config,
     /// The broadcast tree.
     pub tree: barrel_plumtree::Config,
-    /// The members.
+    /// Membership and liveness.
     pub members: barrel_members::Config,
-    /// The registry and, with the same budgets, the directory.
+    /// The registry. The directory's limits are derived from these.
     pub registry: barrel_ormap::Config,
-    /// Broadcasts that no store remembers.
+    /// The cache of broadcasts that belong to no local store.
     pub cache: CacheConfig,
-    /// Keep the records of all members. Without it there is no liveness either: what
-    /// simulations of the overlay alone need.
+    /// Whether to store the records of all members. Without the directory there is no liveness
+    /// tracking either. Off only in simulations of the overlay alone.
     pub directory: bool,
-    /// The overlay's messages carry the signed records of the nodes they name, where the
-    /// receiver may not have them; a node without a record is not dialled. Off, the driver
-    /// has to know the way to any id: in simulations of the overlay alone, where half of
-    /// the time would go into records.
+    /// Whether overlay messages carry the signed records of the nodes that they name, if the
+    /// receiver may lack them. A node without a known record is then not dialled. If off, the
+    /// driver must be able to dial any id. Off only in simulations of the overlay alone, which
+    /// would spend half of their time on records.
     pub carry_records: bool,
-    /// Each node compares its stores with somebody so often, give or take a quarter. The
-    /// middle of the 10 to 30 s that others use; it bounds how long a lost broadcast
-    /// stays unnoticed.
+    /// The interval between periodic syncs, with 25 % jitter. It bounds how long a lost
+    /// broadcast goes unnoticed. Comparable systems use 10 to 30 s.
     pub compare_period: Duration,
-    /// A visit's link is kept for so long after the last word, in case there is another.
-    /// A guess: a few round trips.
+    /// How long an idle link to a non-neighbour stays open. An estimate: a few round trips.
     pub linger: Duration,
     /// The first wait before a contact that did not answer is dialled again.
     pub contact_retry: Duration,
-    /// Names of contacts that are dialled about once a minute while they are no members, also by a node that is
-    /// not alone.
+    /// Names of contacts that are dialled about once a minute while they are not members, even
+    /// if this node has neighbours.
     pub lasting_contacts: Vec<Bytes>,
-    /// How far ahead a remote stamp may be, in milliseconds.
+    /// How far a remote timestamp may be ahead of the local clock, in milliseconds.
     pub max_drift_ms: u64,
-    /// Broadcasts are refused while more than this waits on the links together, in
-    /// bytes: two of the largest to each of four neighbours.
+    /// Broadcasts are refused while all links together have more bytes queued than this. The
+    /// default allows two of the largest broadcasts for each of four neighbours.
     pub busy_above: usize,
-    /// What this code speaks; another one only in tests of what two versions say to each
-    /// other.
+    /// The announced versions and features. Only compatibility tests change them.
     pub dialect: Dialect,
 }
 
@@ -76,7 +73,7 @@ impl Default for Config {
             overlay: barrel_hyparview::Config::default(),
             tree: barrel_plumtree::Config::default(),
             members: barrel_members::Config {
-                // what the driver's transport takes for the end of a link
+                // The idle timeout of the driver's transport.
                 link_timeout: Duration::from_secs(5),
                 ..barrel_members::Config::default()
             },

@@ -1,24 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The contacts of a node: names that an operator gave, and when each is dialled next.
+//! The contacts of a node, and when each is dialled next.
 //!
-//! A node without neighbours dials all of them. A node with neighbours dials only the configured ones, and of
-//! these only those that are no member of its cluster: a contact may have started again without its data, or
-//! two parts of a cluster may have started apart, and then nothing else leads from one part to the other.
+//! A node without neighbours dials all contacts. A node with neighbours dials only configured
+//! contacts that are not members. Such a contact may have restarted without its data, or two parts
+//! of a cluster may have started separately. Nothing else would connect them.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rand::{Rng, RngExt};
 
-/// The longest time between two attempts, and the time between two looks whether a configured contact is a
-/// member: a cluster that comes up, or was split, is found within it.
-const LONGEST: Duration = Duration::from_secs(60);
+/// The longest interval between dials, and the interval between checks whether a configured contact
+/// is a member. A cluster that starts later, or was split, is found within this time.
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// With a shorter first wait than that of production, the longest one is shorter, too.
+/// The longest interval is also at most this multiple of the first.
 const GROWTH: u32 = 12;
 
-/// The most contacts: more than an operator writes down.
+/// The most contacts; more than an operator configures.
 const MAX_CONTACTS: usize = 64;
 
 /// The contacts and when each is dialled next.
@@ -35,25 +35,25 @@ struct Seed {
     address: Bytes,
     dialling: bool,
     configured: bool,
-    /// The time between the attempts of now.
+    /// The current backoff.
     wait: Duration,
     /// When a node without neighbours dials it.
-    again_at: Duration,
-    /// When a node with neighbours looks whether it is a member.
-    look_at: Duration,
+    retry_at: Duration,
+    /// When a node with neighbours checks whether it is a member.
+    check_at: Duration,
 }
 
 impl Contacts {
     pub(crate) fn new(first_wait: Duration, configured: Vec<Bytes>) -> Self {
         Self {
             first_wait,
-            longest: LONGEST.min(first_wait * GROWTH),
+            longest: MAX_WAIT.min(first_wait * GROWTH),
             configured,
             known: Vec::new(),
         }
     }
 
-    /// Adds a contact; whether to dial it now.
+    /// Adds a contact. Returns whether to dial it now.
     pub(crate) fn add(&mut self, now: Duration, address: Bytes) -> bool {
         if let Some(seed) = self.find(&address) {
             return !std::mem::replace(&mut seed.dialling, true);
@@ -67,25 +67,25 @@ impl Contacts {
             address,
             dialling: true,
             wait: self.first_wait,
-            again_at: now,
-            look_at: now,
+            retry_at: now,
+            check_at: now,
         });
         true
     }
 
-    /// The contact has answered and was asked to become a neighbour. In a crowd of newcomers it refuses and names
-    /// others. This node is alone until one of them has answered, and asks the contact less and less often.
+    /// Records that the contact has answered. The backoff still grows: when many nodes join at
+    /// once, the contact refuses and names other nodes, and this node stays alone until one answers.
     pub(crate) fn on_up(&mut self, now: Duration, address: &Bytes, rng: &mut impl Rng) {
         let longest = self.longest;
         if let Some(seed) = self.find(address) {
             seed.dialling = false;
-            seed.again_at = now + seed.wait;
-            seed.look_at = now + about(longest, rng);
+            seed.retry_at = now + seed.wait;
+            seed.check_at = now + jitter(longest, rng);
             seed.wait = (seed.wait * 2).min(longest);
         }
     }
 
-    /// This node was alone and has a neighbour.
+    /// Resets the backoff when this node gets its first neighbour.
     pub(crate) fn on_first_neighbor(&mut self) {
         for seed in &mut self.known {
             seed.wait = self.first_wait;
@@ -97,14 +97,14 @@ impl Contacts {
         let longest = self.longest;
         if let Some(seed) = self.find(address) {
             seed.dialling = false;
-            seed.again_at = now + seed.wait;
-            seed.look_at = seed.again_at;
+            seed.retry_at = now + seed.wait;
+            seed.check_at = seed.retry_at;
             seed.wait = (seed.wait * 2).min(longest);
         }
     }
 
-    /// The contacts to dial now. `alone`: this node has no neighbour. A configured contact that `is_member`
-    /// costs no dial.
+    /// Returns the contacts to dial now. `alone`: this node has no neighbour. Otherwise a contact
+    /// for which `is_member` holds is not dialled.
     pub(crate) fn due(
         &mut self,
         now: Duration,
@@ -119,7 +119,7 @@ impl Contacts {
             }
             if !alone && is_member(&seed.address) {
                 seed.wait = self.first_wait;
-                seed.look_at = now + about(self.longest, rng);
+                seed.check_at = now + jitter(self.longest, rng);
                 continue;
             }
             seed.dialling = true;
@@ -153,14 +153,14 @@ impl Seed {
     fn due_at(&self, alone: bool) -> Option<Duration> {
         match (self.dialling, alone) {
             (true, _) => None,
-            (false, true) => Some(self.again_at),
-            (false, false) => self.configured.then_some(self.look_at),
+            (false, true) => Some(self.retry_at),
+            (false, false) => self.configured.then_some(self.check_at),
         }
     }
 }
 
-/// Up to a quarter shorter or longer: many nodes with the same contact do not dial it at once.
-fn about(time: Duration, rng: &mut impl Rng) -> Duration {
+/// Adds up to 25 % jitter, so that nodes with the same contact do not dial it at the same time.
+fn jitter(time: Duration, rng: &mut impl Rng) -> Duration {
     time * rng.random_range(750..=1_250) / 1_000
 }
 
@@ -187,7 +187,11 @@ mod tests {
         assert!(contacts.add(at(1), seed.clone()));
         contacts.on_up(at(2), &seed, &mut rng);
         assert_eq!(contacts.due_at(true), Some(at(7)));
-        assert_eq!(contacts.due_at(false), None, "it was given once");
+        assert_eq!(
+            contacts.due_at(false),
+            None,
+            "it is not a configured contact"
+        );
         assert!(contacts.due(at(6), true, |_| false, &mut rng).is_empty());
         assert_eq!(
             contacts.due(at(7), true, |_| false, &mut rng),
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_contact_that_does_not_answer_is_asked_less_and_less_often() {
+    fn a_contact_that_does_not_answer_is_dialled_with_backoff() {
         let (seed, mut rng) = (Bytes::from_static(b"a@host"), rng());
         let mut contacts = Contacts::new(WAIT, vec![seed.clone()]);
         assert!(contacts.add(at(0), seed.clone()));
@@ -222,7 +226,10 @@ mod tests {
         let other = Bytes::from_static(b"b@host");
         assert!(contacts.add(now, other.clone()));
         contacts.on_failed(now, &other);
-        assert!(contacts.due_at(false).is_none(), "it was given once");
+        assert!(
+            contacts.due_at(false).is_none(),
+            "it is not a configured contact"
+        );
         assert!(contacts.due_at(true).is_some());
     }
 
@@ -244,13 +251,13 @@ mod tests {
         let mut contacts = Contacts::new(WAIT, vec![seed.clone()]);
         assert!(contacts.add(at(0), seed.clone()));
         contacts.on_up(at(0), &seed, &mut rng);
-        let (mut dials, mut looks) = ([0, 0], 0);
+        let (mut dials, mut checks) = ([0, 0], 0);
         for hour in 0..2 {
             while let Some(now) = contacts
                 .due_at(false)
                 .filter(|now| *now < at(3600 * (hour + 1)))
             {
-                looks += 1;
+                checks += 1;
                 let due = contacts.due(now, false, |_| hour == 0, &mut rng);
                 dials[hour as usize] += due.len();
                 due.iter()
@@ -259,6 +266,6 @@ mod tests {
         }
         assert_eq!(dials[0], 0, "a member costs no dial");
         assert!((50..=70).contains(&dials[1]), "{dials:?}");
-        assert!((100..=140).contains(&looks));
+        assert!((100..=140).contains(&checks));
     }
 }

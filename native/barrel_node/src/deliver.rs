@@ -1,29 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a broadcast or a chunk changes here.
+//! Validates and applies the broadcasts and sync chunks that a node receives.
 
 use barrel_members::{Card, Claim, Heard, MAX_BEAT};
 use barrel_ormap::delta::{Add, Delta, MAX_CHUNK};
 use barrel_plumtree::Verdict;
 use bytes::Bytes;
 
-use crate::event::{Event, Misdeed};
+use crate::event::{Event, Violation};
 use crate::keys::Standing;
 use crate::node::Node;
 use crate::pump::claim_id;
 use crate::queue::Class;
 use crate::record::BadRecord;
-use crate::stores::{Piece, Refused, Way};
+use crate::stores::{Arrival, Piece, PieceError};
 use crate::topic::{MessageId, Topic};
 use crate::wire::{self, Frame};
 use crate::{NodeId, Now};
 
-/// A peer may tell so many times the share of one, before it is blamed: it passes on what
-/// its own neighbours tell it. More neighbours than that are not usual. A guess.
-const PASSED_ON: u32 = 8;
+/// A peer is reported only above this multiple of the per-peer claim rate, because it forwards
+/// the claims of its own neighbours. An estimate: nodes rarely have more neighbours.
+const RELAY_FACTOR: u32 = 8;
 
 impl Node {
-    /// Takes in what the tree brought, and says whether to spread it.
+    /// Applies a broadcast. The result tells the tree whether to forward it.
     pub(crate) fn deliver(
         &mut self,
         now: Now,
@@ -37,24 +37,24 @@ impl Node {
                 if !self.stores.cache.insert(now.mono, id, body.clone()) {
                     return Verdict::Duplicate;
                 }
-                self.tell(Event::Broadcast { id, body });
+                self.emit(Event::Broadcast { id, body });
                 Verdict::New
             }
             Topic::DIAL_BACK => self.deliver_dial_back(now, id, body),
-            topic if self.stores.is_kept(topic) => self.deliver_piece(now, from, &id, body),
+            topic if self.stores.is_replicated(topic) => self.deliver_piece(now, from, &id, body),
             topic if topic.is_map() => self.relay_piece(now, from, id, body),
-            // of a newer version: passed on, not looked into
+            // A topic of a newer version is forwarded without decoding.
             _ if body.len() > MAX_CHUNK => Verdict::Rejected,
             _ if self.stores.cache.insert(now.mono, id, body) => Verdict::New,
             _ => Verdict::Duplicate,
         }
     }
 
-    /// A piece of a map that is not kept here is passed on. Its form is looked at all the
-    /// same: who keeps the map would blame us for what we have passed on.
+    /// Forwards a piece of a map that is not open here. The piece is validated first, because the
+    /// replicas would report this node for forwarding a malformed one.
     fn relay_piece(&mut self, now: Now, from: NodeId, id: MessageId, body: Bytes) -> Verdict {
         if read_piece(&id, body.clone()).is_none() {
-            self.accuse(now, from, Misdeed::Malformed);
+            self.report_violation(now, from, Violation::Malformed);
             return Verdict::Rejected;
         }
         match self.stores.cache.insert(now.mono, id, body) {
@@ -64,9 +64,9 @@ impl Node {
     }
 
     fn deliver_claim(&mut self, now: Now, from: NodeId, id: &MessageId, body: Bytes) -> Verdict {
-        let named = |claim: &Claim<NodeId>| claim_id(claim) == *id && claim.beat <= MAX_BEAT;
-        let Some(claim) = wire::decode_claim(body).ok().filter(named) else {
-            self.accuse(now, from, Misdeed::Malformed);
+        let matches_id = |claim: &Claim<NodeId>| claim_id(claim) == *id && claim.beat <= MAX_BEAT;
+        let Some(claim) = wire::decode_claim(body).ok().filter(matches_id) else {
+            self.report_violation(now, from, Violation::Malformed);
             return Verdict::Rejected;
         };
         match self.members.handle_claim(now.mono, from, claim) {
@@ -80,144 +80,145 @@ impl Node {
         }
     }
 
-    /// A peer has told more claims than its share. One that only passes on what others
-    /// told it may do so: each of its neighbours can fill that share. It does not tell
-    /// more than all of them could.
+    /// Handles a claim above the per-peer rate. That is a violation only if the peer sends more
+    /// than all its neighbours together could make it forward.
     pub(crate) fn on_refused_claim(&mut self, now: Now, from: NodeId) {
         let rate = self
             .config
             .members
             .claims_per_second
-            .saturating_mul(PASSED_ON);
+            .saturating_mul(RELAY_FACTOR);
         if self
             .links
             .up_mut(from)
             .is_some_and(|up| !up.claims.admit(now.mono, rate))
         {
-            self.accuse(now, from, Misdeed::Claims);
+            self.report_violation(now, from, Violation::Claims);
         }
     }
 
     fn deliver_piece(&mut self, now: Now, from: NodeId, id: &MessageId, body: Bytes) -> Verdict {
         let Some(piece) = read_piece(id, body) else {
-            self.accuse(now, from, Misdeed::Malformed);
+            self.report_violation(now, from, Violation::Malformed);
             return Verdict::Rejected;
         };
-        match self.take(now, from, id.topic, piece, Way::Broadcast) {
+        match self.apply_piece(now, from, id.topic, piece, Arrival::Broadcast) {
             Ok(true) => {
                 if self.stores.has_hole(id.topic, id.origin) {
-                    self.mend_later(now);
+                    self.repair_later(now);
                 }
                 Verdict::New
             }
             Ok(false) => Verdict::Duplicate,
-            Err(Refused::NotNow | Refused::Behind) => {
-                // what announces its life, or fills the gap before it, may come next
-                self.mend_later(now);
+            Err(PieceError::NotNow | PieceError::NeedsReset) => {
+                // The missing record or the earlier operations may still arrive.
+                self.repair_later(now);
                 Verdict::Unwanted
             }
-            Err(Refused::Forged) => {
-                self.accuse(now, from, Misdeed::Forged);
+            Err(PieceError::Forged) => {
+                self.report_violation(now, from, Violation::Forged);
                 Verdict::Rejected
             }
-            Err(Refused::Store) => {
-                self.accuse(now, from, Misdeed::Store);
+            Err(PieceError::Store) => {
+                self.report_violation(now, from, Violation::Store);
                 Verdict::Rejected
             }
         }
     }
 
-    /// Applies a piece of a log; whether it said anything new. A directory's records are
-    /// verified before anything is stored or spread, and the other logs are believed to be
-    /// of lives that a record speaks of.
-    pub(crate) fn take(
+    /// Applies a piece and returns whether it contained anything new. Records are verified before
+    /// they are stored or forwarded. Pieces of other stores need a known incarnation.
+    pub(crate) fn apply_piece(
         &mut self,
         now: Now,
         from: NodeId,
         topic: Topic,
         piece: Piece,
-        way: Way,
-    ) -> Result<bool, Refused> {
+        arrival: Arrival,
+    ) -> Result<bool, PieceError> {
         let delta = piece.delta();
         if topic == Topic::DIRECTORY {
-            self.vouch(delta)?;
-            if !self.has_place(now, from, delta) {
-                return Err(Refused::NotNow);
+            self.verify_directory_delta(delta)?;
+            if !self.admits_record(now, from, delta) {
+                return Err(PieceError::NotNow);
             }
             if delta.origin == self.id() && delta.inc > self.members.incarnation() {
-                // signed with our own key
+                // The record is signed with this node's key.
                 self.members.handle_clash(now.mono, delta.inc);
             }
-        } else if !self.stores.believes(topic, delta.origin, delta.inc, way) {
-            return Err(Refused::NotNow);
+        } else if !self
+            .stores
+            .is_known_incarnation(topic, delta.origin, delta.inc, arrival)
+        {
+            return Err(PieceError::NotNow);
         }
         let first_hand = from == delta.origin;
         let ahead = |add: &&Add| !self.clock.accepts(now.wall_ms, add.hlc);
         let latest = delta.adds.iter().filter(ahead).map(|add| add.hlc).max();
         if let Some(latest) = latest.filter(|_| first_hand) {
             let ahead_ms = latest.wall_time().saturating_sub(now.wall_ms);
-            self.tell_wrong_clock(now, from, ahead_ms);
+            self.report_wrong_clock(now, from, ahead_ms);
         }
         self.stores
-            .apply(now, &mut self.clock, from, topic, piece, way)
+            .apply(now, &mut self.clock, from, topic, piece, arrival)
     }
 
-    /// Whose clock is wrong is named once for each link, and not held against it. It is
-    /// told itself, as nobody else can set it right.
-    fn tell_wrong_clock(&mut self, now: Now, peer: NodeId, ahead_ms: u64) {
-        let told = self
+    /// Reports a peer's wrong clock, once per link, locally and to the peer, which alone can
+    /// correct it. This does not count towards a ban.
+    fn report_wrong_clock(&mut self, now: Now, peer: NodeId, ahead_ms: u64) {
+        let was_reported = self
             .links
             .up_mut(peer)
-            .map(|up| std::mem::replace(&mut up.clock_told, true));
-        if told == Some(false) {
-            self.tell(Event::Misbehaved {
+            .map(|up| std::mem::replace(&mut up.clock_reported, true));
+        if was_reported == Some(false) {
+            self.emit(Event::Misbehaved {
                 peer,
-                what: Misdeed::Clock,
+                what: Violation::Clock,
             });
             self.send(now, peer, Class::Control, &Frame::Clock { ahead_ms });
         }
     }
 
-    /// Whether a delta of the directory says no more than the records in it, which are
-    /// signed by the node whose log it is, for the life it is of.
+    /// Checks that a directory delta claims no more than its records prove. Each record must be
+    /// signed by the delta's origin, for the delta's incarnation.
     ///
-    /// A log of the directory has one entry, the newest record, and it was written by the
-    /// last operation. So a delta that claims operations brings the record of the last of
-    /// them, and a number in the record says how many there can be. What brings no record
-    /// proves nothing: it may be true, as an answer that came too late, and is let lie.
-    fn vouch(&self, delta: &Delta) -> Result<(), Refused> {
+    /// A directory log has one live entry, the newest record, written by the last operation. So a
+    /// delta must contain the record of its last operation, and the record's `seq` bounds the
+    /// number of operations. A delta without a record may be a late but honest answer, so it is
+    /// ignored and not reported.
+    fn verify_directory_delta(&self, delta: &Delta) -> Result<(), PieceError> {
         for add in &delta.adds {
-            self.vouch_for(delta, add)?;
+            self.verify_directory_entry(delta, add)?;
         }
         let proven = delta.adds.last().map_or(0, |add| add.seq);
         if proven == 0 || delta.from < delta.to && delta.to != proven {
-            return Err(Refused::NotNow);
+            return Err(PieceError::NotNow);
         }
         Ok(())
     }
 
-    fn vouch_for(&self, delta: &Delta, add: &Add) -> Result<(), Refused> {
+    fn verify_directory_entry(&self, delta: &Delta, add: &Add) -> Result<(), PieceError> {
         let bytes = Bytes::copy_from_slice(add.pair.value());
-        let (claims, _) = wire::decode_record(&bytes).ok_or(Refused::Forged)?;
+        let (claims, _) = wire::decode_record(&bytes).ok_or(PieceError::Forged)?;
         let fits = self.keys.id(&claims.key) == delta.origin
             && claims.incarnation == delta.inc
             && claims.name.as_bytes() == add.pair.key()
             && add.seq <= claims.seq.saturating_add(1);
         if !fits {
-            return Err(Refused::Forged);
+            return Err(PieceError::Forged);
         }
         if self.stores.has_record(delta.origin, &bytes) {
             return Ok(());
         }
         match self.check_record(delta.origin, bytes) {
             Ok(_) => Ok(()),
-            // by our operator: others need not know that
-            Err(BadRecord::Untrusted) => Err(Refused::NotNow),
-            Err(BadRecord::Forged | BadRecord::Malformed) => Err(Refused::Forged),
+            // The sender need not know the local trust settings.
+            Err(BadRecord::Untrusted) => Err(PieceError::NotNow),
+            Err(BadRecord::Forged | BadRecord::Malformed) => Err(PieceError::Forged),
         }
     }
 
-    /// The directory has a record it did not have.
+    /// Handles a record that is new in the directory.
     pub(crate) fn on_record(&mut self, now: Now, bytes: &[u8]) {
         let Some((claims, _)) = wire::decode_record(&Bytes::copy_from_slice(bytes)) else {
             return;
@@ -230,11 +231,11 @@ impl Node {
             pinned: self.keys.standing(&claims.name, &claims.key) == Standing::Placed,
         };
         let (id, incarnation) = (self.keys.id(&claims.key), card.incarnation);
-        // the book is asked first, and must not know an older one
-        if self.book.find(id).is_some()
+        // Lookups try the cache first, so it must not hold an older record.
+        if self.record_cache.find(id).is_some()
             && let Some(record) = self.stores.find_record(id, &*self.keys)
         {
-            self.book.file(record);
+            self.record_cache.insert(record);
         }
         let (name, known) = (card.name.clone(), self.members.card(id).cloned());
         let is_newer = known.is_some_and(|known| {
@@ -247,17 +248,17 @@ impl Node {
         match self.members.handle_record(now.mono, id, card) {
             Ok(()) => {
                 if is_newer {
-                    // of a new incarnation its rise tells
-                    self.tell(Event::Member { node: id, name });
+                    // A new incarnation is reported with `NodeUp` instead.
+                    self.emit(Event::Member { node: id, name });
                 }
                 self.newcomers.add(now.mono, id);
                 self.stores.begin(id, incarnation);
             }
-            // its name is that of a member, whose services nobody else has
+            // A member has this name, so the services of this node must stay hidden.
             Err(barrel_members::Refused::NameTaken { .. }) if self.members.card(id).is_none() => {
                 self.stores.hide(now, id);
             }
-            // told by the members' own events, where somebody has to know
+            // `members` emits its own events for the other refusals.
             Err(_) => {}
         }
         self.overlay
@@ -265,13 +266,13 @@ impl Node {
     }
 }
 
-/// The piece that a broadcast of this name brings.
+/// Decodes the body of a broadcast and checks that it matches the id.
 fn read_piece(id: &MessageId, body: Bytes) -> Option<Piece> {
     let piece = wire::decode_piece(id.topic, body).ok()?;
     let delta = piece.delta();
-    let named = delta.origin == id.origin
+    let matches_id = delta.origin == id.origin
         && delta.inc == id.incarnation
         && delta.to == id.seq
         && delta.to - delta.from == u64::from(id.span);
-    named.then_some(piece)
+    matches_id.then_some(piece)
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Requests to dial back, for members that a NAT or a firewall keeps from being dialled.
+//! Dial-back requests, for members that cannot be dialled because of a NAT or a firewall.
 //!
-//! A request is a broadcast whose body is the id of the member. So it arrives over the links that the
-//! member has, also where the two have no common neighbour, and older versions pass it on.
+//! A request is a broadcast whose body is the member's id. It therefore arrives over the member's
+//! existing links, even without a common neighbour, and older versions forward it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use barrel_plumtree::Verdict;
 use bytes::Bytes;
 
-use crate::links::Allowance;
+use crate::links::RateLimiter;
 use crate::node::Node;
 use crate::topic::{MessageId, Topic};
 use crate::{NodeId, Now};
@@ -44,8 +44,8 @@ pub enum DialPurpose {
 pub(crate) struct DialBacks {
     /// The end of [`QUIET`], at most one for each member.
     quiet_until: BTreeMap<NodeId, Duration>,
-    gossip: Allowance,
-    application: Allowance,
+    gossip: RateLimiter,
+    application: RateLimiter,
 }
 
 impl DialBacks {
@@ -63,7 +63,7 @@ impl DialBacks {
             DialPurpose::Application => self.application.admit(now, APPLICATION_RATE),
             DialPurpose::Gossip => {
                 let interval = GOSSIP_INTERVAL * u32::try_from(members).unwrap_or(u32::MAX);
-                self.gossip.within(now, interval, GOSSIP_BURST)
+                self.gossip.admit_every(now, interval, GOSSIP_BURST)
             }
         }
     }

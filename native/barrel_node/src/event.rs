@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the node wants done, and what it has to tell.
+//! The outputs of a node: commands for the driver, and events.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,47 +12,48 @@ use crate::record::Record;
 use crate::topic::{MessageId, Topic};
 use crate::{Link, NodeId};
 
-/// Somebody to dial.
+/// The target of a dial.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contact {
-    /// A node we know by its key.
+    /// A node whose key is known.
     Peer(NodeId),
-    /// An address that an operator gave; who answers there is known after the handshake.
+    /// An address from the operator. The node behind it is known only after the handshake.
     Seed(Bytes),
 }
 
-/// What the driver is to do.
+/// A command for the driver, or an event.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Open a link. Ends in `handle_link_up` or `handle_dial_failed`, always.
+    /// Open a link. The driver must report the outcome, with `handle_link_up`,
+    /// `handle_dial_failed` or `handle_dial_answered`.
     Dial {
-        /// Whom.
+        /// The node to dial.
         contact: Contact,
-        /// Its record, where `contact` is a peer and we have one.
+        /// The peer's record, if `contact` is a peer and its record is known.
         record: Option<Record>,
     },
-    /// Something waits for this link: take it with `poll_send` until there is nothing.
-    /// Said once; said again after `poll_send` gave nothing.
+    /// The link has frames to send: call `poll_send` until it returns `None`. Not emitted again
+    /// for this link before that.
     Ready(Link),
-    /// The gossip has no more use for this link.
+    /// The gossip node no longer uses this link.
     Close {
-        /// Which.
+        /// The link to close.
         link: Link,
-        /// Why.
+        /// The reason.
         reason: CloseReason,
     },
-    /// Make this durable, in this order, then say `handle_persisted`.
+    /// Write a batch to disk, in order, then call `handle_persisted`.
     Persist {
-        /// Named in `handle_persisted`; they rise.
+        /// The argument for `handle_persisted`. Tokens ascend.
         token: u64,
-        /// What to write; `None` deletes.
+        /// The writes.
         batch: Vec<Write>,
     },
-    /// For whoever listens.
+    /// An event for the application or the log.
     Event(Event),
 }
 
-/// One change of what is kept over a restart.
+/// One change to the persistent state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// The table.
@@ -63,7 +64,7 @@ pub struct Write {
     pub value: Option<Bytes>,
 }
 
-/// What is kept over a restart.
+/// A table of the persistent state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Table {
     /// Incarnation and clock.
@@ -74,201 +75,202 @@ pub enum Table {
     Map(Topic),
 }
 
-/// Why a link is given back.
+/// Why the node closes a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    /// A visit is over.
+    /// The link is idle and does not lead to a neighbour, or the peer is not usable.
     Unneeded,
-    /// The peer does not keep to the protocol.
+    /// The peer has violated the protocol.
     Misbehaved,
-    /// The peer takes nothing.
+    /// The peer does not read.
     TooSlow,
     /// No common version of the wire format.
     Version,
 }
 
-/// What the node has to tell.
+/// An event for the application or the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The first neighbour is up.
     Joined,
     /// The views are empty because this node left.
     Left,
-    /// The members and the services that a contact knew when it was joined are applied here. The
-    /// name under which it was joined.
+    /// The members and services that a contact knew at the join have been applied. Holds the
+    /// name that was passed to `join`.
     ContactJoined(Bytes),
     /// A contact did not answer, or its link was lost during the first exchange.
     JoinFailed(Contact),
-    /// A contact answered that it has left the cluster: it takes nobody in.
+    /// A contact refused the join because it has left the cluster.
     ContactLeft(NodeId),
     /// The active view gained a peer.
     PeerUp(NodeId),
     /// The active view lost a peer.
     PeerDown {
-        /// Which.
+        /// The former neighbour.
         peer: NodeId,
-        /// Its name, if it was known: it may be forgotten with it.
+        /// Its name, if known. The node may have forgotten the name when the event is read.
         name: Option<Arc<str>>,
-        /// Why.
+        /// The reason.
         reason: barrel_hyparview::DownReason,
     },
-    /// A member lives.
+    /// A member is up.
     NodeUp {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// Its name.
         name: Arc<str>,
     },
-    /// A member does not, or not where we can see it.
+    /// A member has stopped or is unreachable.
     NodeDown {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// Its name.
         name: Arc<str>,
-        /// It said good-bye.
+        /// Whether it left deliberately.
         left: bool,
     },
-    /// What is known of a member has changed: its record, how it fares, or that it is no
-    /// member any more. [`Node::member`](crate::Node::member) says what holds now.
+    /// A member's record or status has changed, or it is no longer a member.
+    /// [`Node::member`](crate::Node::member) returns the current state.
     Member {
-        /// Who.
+        /// The member.
         node: NodeId,
         /// Its name.
         name: Arc<str>,
     },
-    /// Most members went at once: more likely it is we who are cut off.
+    /// `true`: most members became unreachable at once, so this node is probably cut off.
+    /// `false`: that partition has healed.
     Partitioned(bool),
-    /// Two keys claim one name; the first is the one that keeps it.
+    /// Two keys claim the same name.
     NameClash {
         /// The name.
         name: Arc<str>,
-        /// Who keeps it.
+        /// The node that keeps the name.
         keeps: NodeId,
-        /// Who does not.
+        /// The node that is refused.
         refused: NodeId,
     },
-    /// Another node has the name of this one, which has left its cluster for that.
+    /// Another node has won this node's name, so this node has left its cluster.
     NameLost {
         /// The node that keeps the name.
         to: NodeId,
     },
-    /// An entry of the registry is to be seen, or its value changed.
+    /// A registry entry became visible, or its value changed.
     ServiceUp {
-        /// Whose.
+        /// The node that registered it.
         origin: NodeId,
         /// Its key and value.
         pair: Pair,
     },
-    /// An entry of the registry is no longer to be seen.
+    /// A registry entry is no longer visible.
     ServiceDown {
-        /// Whose.
+        /// The node that registered it.
         origin: NodeId,
         /// Its key and last value.
         pair: Pair,
-        /// Why.
+        /// The reason.
         gone: Gone,
     },
-    /// Too many changes waited: what follows is the registry from the beginning.
+    /// Too many changes were pending. The following events replay the whole registry.
     ServicesReset,
-    /// All services there are have been told: after a [`ServicesReset`](Self::ServicesReset),
-    /// and after the first agreement with somebody.
+    /// All known services have been reported. Emitted at the end of the replay that follows
+    /// [`ServicesReset`](Self::ServicesReset), and after the first sync of the registry.
     ServicesComplete,
-    /// A map shows a value it did not show before.
+    /// A key of a map has a new value.
     MapPut {
-        /// Which.
+        /// The map.
         map: Topic,
         /// Key and value.
         pair: Pair,
     },
-    /// A map shows no value for this key any more.
+    /// A key of a map no longer has a value.
     MapRemoved {
-        /// Which.
+        /// The map.
         map: Topic,
         /// The key.
         key: Box<[u8]>,
     },
-    /// A map that was opened has what others kept of it: writes may be acknowledged.
+    /// The first sync of an opened map is over, so writes may be acknowledged.
     MapReady(Topic),
     /// A broadcast of an application.
     Broadcast {
-        /// Its name.
+        /// The message id.
         id: MessageId,
-        /// What it says.
+        /// The payload.
         body: Bytes,
     },
-    /// All that was written up to this token is durable.
+    /// All batches up to this token are durable.
     Durable(u64),
-    /// A peer does not keep to the protocol.
+    /// A peer has violated the protocol.
     Misbehaved {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// What it did.
-        what: Misdeed,
+        /// The violation.
+        what: Violation,
     },
-    /// A peer speaks no version of the wire format that we speak.
+    /// A peer has no wire format version in common with this node.
     Incompatible {
-        /// Who.
+        /// The peer.
         peer: NodeId,
-        /// Oldest and newest it speaks.
+        /// The peer's oldest and newest version.
         theirs: (u16, u16),
-        /// Oldest and newest we speak.
+        /// This node's oldest and newest version.
         ours: (u16, u16),
     },
-    /// A peer has stamps of this node that are so far in the future of its clock, that it
-    /// does not take them yet: one of the two clocks is wrong.
+    /// A peer reports that this node's timestamps are too far ahead of its clock to be accepted
+    /// yet. One of the two clocks is wrong.
     ClockAhead {
-        /// Who says so.
+        /// The reporting peer.
         peer: NodeId,
-        /// How far, in milliseconds.
+        /// The difference, in milliseconds.
         ahead_ms: u64,
     },
-    /// Something the overlay reports, for logs and metrics.
+    /// An event of the overlay, for logs and metrics.
     Overlay(barrel_hyparview::Event<NodeId>),
-    /// A broadcast could not be fetched from anybody; the next comparison brings it.
+    /// No peer delivered an announced broadcast. If it belongs to a store, a sync fetches it.
     Lost(MessageId),
-    /// Somebody lives under our key, or we lived before and forgot it. We go on by an
-    /// incarnation above theirs.
+    /// Another node uses this node's key, or this node has lost its saved incarnation. It
+    /// continues with a higher incarnation.
     Clash {
-        /// Theirs.
+        /// The incarnation that was seen in the cluster.
         incarnation: u64,
     },
 }
 
-/// How a peer broke the protocol.
+/// How a peer violated the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Misdeed {
-    /// A frame that cannot be read.
+pub enum Violation {
+    /// A frame that cannot be decoded.
     Malformed,
-    /// A word before the greeting, or a second greeting.
+    /// A frame before the greeting, or a second greeting.
     Ungreeted,
-    /// A record whose signature is not by its key, or that is not the sender's own.
+    /// A record with an invalid signature, or a greeting with another node's record.
     Forged,
-    /// A message that the overlay's rules forbid, or too many.
+    /// A forbidden overlay message, or too many.
     Overlay,
-    /// A message that the tree's rules forbid, or too many.
+    /// A forbidden tree message, or too many.
     Tree,
     /// A delta that its store refused.
     Store,
     /// A timestamp too far in the future.
     Clock,
-    /// Liveness claims that the rules forbid, or too many.
+    /// Forbidden liveness claims, or too many.
     Claims,
-    /// Answers nobody asked for.
+    /// A sync chunk that this node did not request.
     Unasked,
 }
 
-impl fmt::Display for Misdeed {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Malformed => "a frame that cannot be read",
-            Self::Ungreeted => "a word before the greeting",
+            Self::Ungreeted => "a frame before the greeting, or a second greeting",
             Self::Forged => "a record that is not by its key",
             Self::Overlay => "a forbidden or too frequent overlay message",
             Self::Tree => "a forbidden or too frequent broadcast message",
             Self::Store => "a delta that the store refused",
             Self::Clock => "a timestamp from the future",
             Self::Claims => "forbidden or too frequent liveness claims",
-            Self::Unasked => "an answer nobody asked for",
+            Self::Unasked => "an answer that was not requested",
         })
     }
 }

@@ -2,10 +2,10 @@
 
 //! The first exchange with a contact.
 //!
-//! A node that joins reports when it knows the members and the services that its contact knew. A contact that
-//! becomes a neighbour compares its stores with this node anyway. With one that does not, because it has too many
-//! neighbours or is one already, this node begins the comparison. A timer keeps the link to a slow contact open, and
-//! restarts a comparison that has ended without a result.
+//! A joining node reports when it has the members and services that its contact knew. A contact
+//! that becomes a neighbour syncs with this node anyway. If the contact has no room for a neighbour
+//! or is one already, this node starts the sync. A timer keeps the link to a slow contact open, and
+//! restarts a sync that has ended without a result.
 
 use std::time::Duration;
 
@@ -16,17 +16,17 @@ use crate::node::Node;
 use crate::topic::Topic;
 use crate::{NodeId, Now};
 
-/// Comparisons of one store in an exchange. In a busy cluster two nodes are never equal: each comparison brings
-/// what was written since the one before.
+/// The most sync rounds per store in an exchange. In a busy cluster two nodes are never equal,
+/// because each round brings the writes since the previous one.
 const MAX_ROUNDS: u8 = 4;
 
-/// Time between two checks of an exchange; less than an unused link is kept.
+/// The interval between checks of an exchange; shorter than the idle timeout of a link.
 const CHECK: Duration = Duration::from_secs(1);
 
-/// Comparisons in a row without a result before the join fails. Each waits 10 s for an answer.
+/// Consecutive syncs without a result before the join fails. Each waits 10 s for an answer.
 const MAX_RESTARTS: u8 = 3;
 
-/// Exchanges at the same time: as many as there can be contacts.
+/// The most concurrent exchanges; equal to the limit on contacts.
 const MAX_OPEN: usize = 64;
 
 /// The exchanges that have not ended.
@@ -35,18 +35,18 @@ pub(crate) struct Exchanges(Vec<Exchange>);
 
 #[derive(Clone, Debug)]
 struct Exchange {
-    /// The name under which it was joined.
+    /// The name that was passed to `join`.
     contact: Bytes,
     peer: NodeId,
     /// The records of members are applied.
     has_members: bool,
-    /// The services are applied, as far as they are of members that were known.
+    /// The services of the members known at that time are applied.
     has_services: bool,
-    /// Comparisons of the store that is compared now.
+    /// Sync rounds of the current store.
     rounds: u8,
-    /// Its link was lost before, and the contact was dialled again.
+    /// The link was lost once, and the contact was dialled again.
     was_lost: bool,
-    /// Comparisons that the timer has started since the last result.
+    /// Syncs that the timer has started since the last result.
     restarts: u8,
     check_at: Duration,
 }
@@ -80,7 +80,7 @@ impl Exchanges {
 }
 
 impl Node {
-    /// A contact has answered, and was asked to become a neighbour.
+    /// Starts an exchange with a contact that has answered the dial.
     pub(crate) fn begin_exchange(&mut self, now: Now, contact: Bytes, peer: NodeId) {
         let before = self.exchanges.take(&contact);
         let (was_lost, restarts) = before.map_or((false, 0), |old| (old.was_lost, old.restarts));
@@ -98,7 +98,7 @@ impl Node {
             check_at: now.mono + CHECK,
         });
         if self.overlay.is_active(peer) {
-            self.compare_all(now, peer);
+            self.sync_all(now, peer);
         }
     }
 
@@ -117,14 +117,14 @@ impl Node {
             } else {
                 Topic::DIRECTORY
             };
-            self.links.used(now.mono, peer);
-            // without a link the contact is being dialled again
+            self.links.touch(now.mono, peer);
+            // Without a link, the contact is being dialled again.
             if !self.links.is_up(peer) || self.rounds.runs_until(peer, topic) > Some(now.mono) {
                 continue;
             }
             if exchange.restarts < MAX_RESTARTS {
                 exchange.restarts += 1;
-                self.compare(now, peer, topic);
+                self.start_sync(now, peer, topic);
             } else {
                 let contact = exchange.contact.clone();
                 self.fail_exchange(contact);
@@ -134,18 +134,19 @@ impl Node {
 
     fn fail_exchange(&mut self, contact: Bytes) {
         self.exchanges.remove(&contact);
-        self.tell(Event::JoinFailed(Contact::Seed(contact)));
+        self.emit(Event::JoinFailed(Contact::Seed(contact)));
     }
 
-    /// The contact has refused to become a neighbour.
-    pub(crate) fn exchange_with_stranger(&mut self, now: Now, peer: NodeId) {
+    /// Starts the sync with a contact that has refused to become a neighbour.
+    pub(crate) fn on_contact_refused(&mut self, now: Now, peer: NodeId) {
         if self.exchanges.find(peer).is_some() && !self.overlay.is_active(peer) {
-            self.compare_all(now, peer);
+            self.sync_all(now, peer);
         }
     }
 
-    /// A comparison of a store with a peer has ended. `is_new`: it has brought something, so another one follows.
-    pub(crate) fn on_compared(&mut self, now: Now, peer: NodeId, topic: Topic, is_new: bool) {
+    /// Advances an exchange after a sync round. `is_new`: the round brought new data, so another
+    /// one follows.
+    pub(crate) fn on_sync_finished(&mut self, now: Now, peer: NodeId, topic: Topic, is_new: bool) {
         let Some(exchange) = self.exchanges.find(peer) else {
             return;
         };
@@ -165,20 +166,20 @@ impl Node {
         exchange.rounds = 0;
         if topic == Topic::DIRECTORY {
             exchange.has_members = true;
-            // services of members that were not known then were not applied
+            // The registry sync skipped the services of members that were unknown then.
             if std::mem::take(&mut exchange.has_services) {
-                self.compare(now, peer, Topic::REGISTRY);
+                self.start_sync(now, peer, Topic::REGISTRY);
             }
         } else if exchange.has_members {
             let contact = exchange.contact.clone();
             self.exchanges.remove(&contact);
-            self.tell(Event::ContactJoined(contact));
+            self.emit(Event::ContactJoined(contact));
         } else {
             exchange.has_services = true;
         }
     }
 
-    /// The link to a peer is gone. It may have been replaced by another one, so the contact is dialled again, once.
+    /// Dials the contact again, once, after its link is lost: the link may only have been replaced.
     pub(crate) fn on_exchange_lost(&mut self, now: Now, peer: NodeId) {
         let Some(exchange) = self.exchanges.find(peer) else {
             return;

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a peer says.
+//! Dispatches incoming frames, and handles the records that greetings and overlay messages carry.
 
 use barrel_hyparview::{Message as Overlay, Parting};
 use bytes::Bytes;
 
-use crate::event::{CloseReason, Event, Misdeed};
+use crate::event::{CloseReason, Event, Violation};
 use crate::group::group_of;
 use crate::node::Node;
 use crate::queue::Class;
@@ -14,8 +14,8 @@ use crate::topic::MessageId;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Link, NodeId, Now};
 
-/// Requests per second of one peer for what is not here, or beyond what it may get. As
-/// many as an honest one can ask at all: 64 at a time, every 20 ms, and some more.
+/// The most unanswerable grafts (unknown message, or over the limit) per peer and second.
+/// Slightly more than an honest peer can send: 64 every 20 ms.
 const MAX_UNANSWERED: u32 = 4000;
 
 impl Node {
@@ -23,15 +23,15 @@ impl Node {
         let greeted = self.links.up(peer).is_some_and(|up| up.greeted);
         match frame {
             Frame::Greeting(greeting) if !greeted => self.on_greeting(now, peer, link, &greeting),
-            _ if !greeted => self.accuse(now, peer, Misdeed::Ungreeted),
-            Frame::Greeting(_) => self.accuse(now, peer, Misdeed::Ungreeted),
+            _ if !greeted => self.report_violation(now, peer, Violation::Ungreeted),
+            Frame::Greeting(_) => self.report_violation(now, peer, Violation::Ungreeted),
             Frame::Overlay { msg, records } => {
                 self.on_overlay_message(now, peer, link, msg, records)
             }
-            // that crossed our good-bye: what it says is no business of ours any more
+            // The frame was in flight when this node left.
             Frame::Tree(_) | Frame::Members(_) | Frame::Sync(_) if self.members.has_left() => {}
             Frame::Tree(msg) => {
-                // an old neighbour's word that crossed our good-bye, or a stranger's
+                // The sender is not a neighbour, or has not seen this node's disconnect yet.
                 if !self.overlay.is_active(peer) {
                     let parting = Overlay::Disconnect {
                         parting: Parting::Unwanted,
@@ -51,7 +51,7 @@ impl Node {
             }
             Frame::Members(msg) => {
                 if self.members.handle_message(now.mono, peer, msg).is_err() {
-                    self.accuse(now, peer, Misdeed::Claims);
+                    self.report_violation(now, peer, Violation::Claims);
                 }
             }
             Frame::Sync(msg) => self.on_sync(now, peer, msg),
@@ -71,36 +71,36 @@ impl Node {
             stats.graft_refused + stats.graft_unknown
         };
         let before = unanswered(&self.tree);
-        let library = self.stores.library(&self.members);
-        let heard = self.tree.handle_message(now.mono, peer, msg, &library);
-        // to ask for what is not here happens, but not often
+        let seen_index = self.stores.seen_index(&self.members);
+        let result = self.tree.handle_message(now.mono, peer, msg, &seen_index);
+        // An unanswerable graft is normal, but not at a high rate.
         let asks_too_much = unanswered(&self.tree) > before
             && self
                 .links
                 .up_mut(peer)
                 .is_some_and(|up| !up.grafts.admit(now.mono, MAX_UNANSWERED));
-        if heard.is_err() || asks_too_much {
-            self.accuse(now, peer, Misdeed::Tree);
+        if result.is_err() || asks_too_much {
+            self.report_violation(now, peer, Violation::Tree);
         }
     }
 
     fn on_greeting(&mut self, now: Now, peer: NodeId, link: Link, greeting: &Greeting) {
         let (ours, theirs) = (self.config.dialect.versions, greeting.versions);
         if theirs.1 < ours.0 || ours.1 < theirs.0 {
-            self.tell(Event::Incompatible { peer, theirs, ours });
+            self.emit(Event::Incompatible { peer, theirs, ours });
             self.close(now, link, CloseReason::Version);
             return;
         }
         match self.check_record(peer, greeting.record.clone()) {
-            Ok(record) if record.id() == peer => self.file(now, record),
+            Ok(record) if record.id() == peer => self.cache_record(now, record),
             Err(BadRecord::Untrusted) => {
-                // our operator's decision, and no fault of the peer
+                // A local trust decision, not a violation by the peer.
                 self.close(now, link, CloseReason::Unneeded);
                 return;
             }
             _ => {
-                self.accuse(now, peer, Misdeed::Forged);
-                self.expel(now, peer, link);
+                self.report_violation(now, peer, Violation::Forged);
+                self.ban_peer(now, peer, link);
                 return;
             }
         }
@@ -110,14 +110,14 @@ impl Node {
         }
     }
 
-    /// Said once for each link, as whoever says it may be wrong itself.
+    /// Reports at most once per link, because the peer's clock may be the wrong one.
     fn on_wrong_clock(&mut self, peer: NodeId, ahead_ms: u64) {
-        let heard = self
+        let was_received = self
             .links
             .up_mut(peer)
-            .map(|up| std::mem::replace(&mut up.clock_heard, true));
-        if heard == Some(false) {
-            self.tell(Event::ClockAhead { peer, ahead_ms });
+            .map(|up| std::mem::replace(&mut up.clock_report_received, true));
+        if was_received == Some(false) {
+            self.emit(Event::ClockAhead { peer, ahead_ms });
         }
     }
 
@@ -132,7 +132,7 @@ impl Node {
         let mut forged = false;
         for bytes in records {
             match self.read_record(bytes) {
-                Ok(Some(record)) => self.file(now, record),
+                Ok(Some(record)) => self.cache_record(now, record),
                 Ok(None) | Err(BadRecord::Untrusted) => {}
                 Err(BadRecord::Malformed | BadRecord::Forged) => {
                     forged = true;
@@ -140,7 +140,7 @@ impl Node {
                 }
             }
         }
-        self.leave_out_strangers(&mut msg);
+        self.retain_dialable(&mut msg);
         let is_refused = matches!(
             msg,
             Overlay::NeighborReply {
@@ -149,28 +149,27 @@ impl Node {
             }
         );
         if forged {
-            self.accuse(now, peer, Misdeed::Forged);
+            self.report_violation(now, peer, Violation::Forged);
         } else if self
             .overlay
             .handle_message(now.mono, peer, link, msg)
             .is_err()
         {
-            self.accuse(now, peer, Misdeed::Overlay);
+            self.report_violation(now, peer, Violation::Overlay);
         } else if is_refused {
-            self.exchange_with_stranger(now, peer);
+            self.on_contact_refused(now, peer);
         }
-        self.thin_book();
+        self.prune_record_cache();
     }
 
-    fn file(&mut self, now: Now, record: Record) {
+    fn cache_record(&mut self, now: Now, record: Record) {
         if let Some(group) = group_of(&record.claims().addresses) {
             self.overlay.handle_group(now.mono, record.id(), group);
         }
-        self.book.file(record);
+        self.record_cache.insert(record);
     }
 
-    /// A record that came with a message; nothing, when it is known. Known bytes need no
-    /// second look at their signature.
+    /// Verifies a record from an overlay message. Returns `None` if it is known already.
     fn read_record(&self, bytes: Bytes) -> Result<Option<Record>, BadRecord> {
         let id = self
             .keys
@@ -182,8 +181,8 @@ impl Node {
         }
     }
 
-    /// Checks what is said to be a record of node `id`. The same record arrives with a walk, with each
-    /// link and with the directory; its signature is checked the first time only.
+    /// Checks a record that should belong to `id`. The same record arrives with random walks, each
+    /// link and the directory, so its signature is verified only the first time.
     pub(crate) fn check_record(&self, id: NodeId, bytes: Bytes) -> Result<Record, BadRecord> {
         if self.holds_record(id, &bytes) {
             Record::reread(bytes, &*self.keys)
@@ -193,12 +192,12 @@ impl Node {
     }
 
     fn holds_record(&self, id: NodeId, bytes: &Bytes) -> bool {
-        let filed = self.book.find(id);
-        filed.is_some_and(|known| known.bytes() == bytes) || self.stores.has_record(id, bytes)
+        let cached = self.record_cache.find(id);
+        cached.is_some_and(|known| known.bytes() == bytes) || self.stores.has_record(id, bytes)
     }
 
-    /// Takes out of a list of ids those that nobody could dial.
-    fn leave_out_strangers(&self, msg: &mut Overlay<NodeId>) {
+    /// Removes the ids that have no known record, because they cannot be dialled.
+    fn retain_dialable(&self, msg: &mut Overlay<NodeId>) {
         if !self.config.carry_records {
             return;
         }
@@ -211,13 +210,12 @@ impl Node {
     }
 
     fn knows(&self, id: NodeId) -> bool {
-        id == self.id() || self.book.find(id).is_some() || self.stores.knows(id)
+        id == self.id() || self.record_cache.find(id).is_some() || self.stores.knows(id)
     }
 
-    /// The records of the nodes that a message names, as far as we have them, and as far as
-    /// the receiver may lack them: what has been in the directory for a while, has been
-    /// broadcast, and compared.
-    pub(crate) fn attach(&self, now: Now, msg: &Overlay<NodeId>) -> Vec<Bytes> {
+    /// The known records of the nodes that `msg` names, if the receiver may lack them. A record
+    /// that has been in the directory for a while has reached all nodes by broadcast or sync.
+    pub(crate) fn records_to_attach(&self, now: Now, msg: &Overlay<NodeId>) -> Vec<Bytes> {
         if !self.config.carry_records {
             return Vec::new();
         }
@@ -241,11 +239,11 @@ impl Node {
         };
         named.sort_unstable();
         named.dedup();
-        let unheard =
+        let is_recent =
             |id: &NodeId| !self.stores.knows(*id) || self.newcomers.contains(now.mono, *id);
         named
             .into_iter()
-            .filter(unheard)
+            .filter(is_recent)
             .filter_map(|id| self.record_bytes(id))
             .collect()
     }
@@ -254,15 +252,15 @@ impl Node {
         if id == self.id() {
             return Some(self.record.bytes().clone());
         }
-        self.book
+        self.record_cache
             .find(id)
             .map(|record| record.bytes().clone())
             .or_else(|| self.stores.record_bytes(id))
     }
 
-    /// Forgets records that nobody here needs any more.
-    fn thin_book(&mut self) {
-        if !self.book.is_thick() {
+    /// Drops the cached records that are no longer in use.
+    fn prune_record_cache(&mut self) {
+        if !self.record_cache.needs_pruning() {
             return;
         }
         let overlay = &self.overlay;
@@ -274,6 +272,6 @@ impl Node {
             .chain(self.links.peers())
             .chain(self.links.dialled())
             .collect();
-        self.book.clear_out(&in_use);
+        self.record_cache.prune(&in_use);
     }
 }

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The decoders, and a node that is told whatever somebody likes.
+//! The decoders and a node harness, for the targets in `fuzz/` and for tests. Never shipped.
 //!
-//! For the targets in `fuzz/` and for tests, and never in a shipped library. Each decoder
-//! gives back what it understood, written again: what differs from what came was
-//! understood in a way in which nobody writes it.
+//! Each function decodes its input and encodes the result again. A difference from the input
+//! means that the decoder has accepted a non-canonical encoding.
 
-mod fire;
+mod harness;
 mod samples;
 
 use bytes::Bytes;
@@ -14,14 +13,14 @@ use bytes::Bytes;
 use crate::topic::Topic;
 use crate::wire::{self, Frame};
 
-pub use fire::Fire;
+pub use harness::Harness;
 pub use samples::{Samples, samples};
 
-/// The map that [`map_piece`] is of, and that [`Fire`] keeps.
+/// The map that [`map_piece`] decodes for and that [`Harness`] has open.
 pub const MAP: Topic = Topic(Topic::RESERVED);
 
-/// A frame. Of a greeting, what newer versions add to it is not kept; of a frame that
-/// only newer versions know, nothing is.
+/// A frame. Unknown trailing fields of a greeting are dropped. An unknown optional frame is
+/// returned unchanged.
 pub fn frame(bytes: &[u8]) -> Option<Vec<u8>> {
     match wire::decode(Bytes::copy_from_slice(bytes)).ok()? {
         Frame::Optional => Some(bytes.to_vec()),
@@ -29,7 +28,7 @@ pub fn frame(bytes: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// A signed record, the signature not looked at.
+/// A signed record. The signature is not verified.
 pub fn record(bytes: &[u8]) -> Option<Vec<u8>> {
     let (claims, signature) = wire::decode_record(&Bytes::copy_from_slice(bytes))?;
     Some([&wire::encode_claims(&claims)[..], &signature].concat())
@@ -57,9 +56,9 @@ pub fn claim(bytes: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// A record of a persistent map: its key and its value.
-pub fn kept(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+pub fn persisted(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (id, record) =
-        wire::decode_kept(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))?;
-    let (key, value) = wire::encode_kept(&id, Some(&record));
+        wire::decode_persisted(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))?;
+    let (key, value) = wire::encode_persisted(&id, Some(&record));
     Some((key.to_vec(), value?.to_vec()))
 }

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who shares what it may force upon us.
+//! Groups peers by address prefix, for the overlay's limit on forced evictions.
 //!
-//! Keys are free: who has one machine can have a thousand of them. Public addresses are
-//! not, so peers whose address has the same prefix count as one where the overlay bounds
-//! forced evictions: 24 bits of IPv4, the smallest block that is routed, and 48 of IPv6,
-//! what one customer gets. Private addresses and names say nothing about who owns them;
-//! there each peer counts for itself.
+//! One machine can create any number of keys, but not of public addresses. So peers with the same
+//! prefix share one limit: /24 for IPv4 (the smallest routed block) and /48 for IPv6 (what one
+//! customer gets). Private addresses and host names do not identify an owner, so each such peer
+//! has a limit of its own.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -42,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_on_the_internet_are_one_group() {
+    fn public_addresses_with_the_same_prefix_are_one_group() {
         assert!(group("203.0.113.7:9100").is_some());
         assert_eq!(group("203.0.113.7:9100"), group("203.0.113.200:1"));
         assert_ne!(group("203.0.113.7:9100"), group("203.0.114.7:9100"));
@@ -58,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_about_its_owner_is_no_group() {
+    fn private_addresses_and_names_have_no_group() {
         for address in [
             "127.0.0.1:9100",
             "10.1.2.3:9100",

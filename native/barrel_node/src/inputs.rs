@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the driver brings.
+//! The driver's interface: link events, frames and timers in; frames and outputs out.
 
 use std::time::Duration;
 
 use barrel_hyparview::LinkDown;
 use bytes::Bytes;
 
-use crate::event::{CloseReason, Contact, Event, Misdeed, Output};
+use crate::event::{CloseReason, Contact, Event, Output, Violation};
 use crate::keys::Standing;
 use crate::links::Sent;
 use crate::node::Node;
@@ -16,14 +16,14 @@ use crate::wire::{self, Frame, Greeting};
 use crate::{Link, NodeId, Now};
 
 impl Node {
-    /// An authenticated link to `peer` is there; `dialled` says which [`Output::Dial`] it
-    /// answers, if any. An older link to the same peer is taken for gone.
+    /// Reports an authenticated link to `peer`. `dialled` is the contact of the [`Output::Dial`]
+    /// that it answers, if any. The link replaces an older link to the same peer.
     pub fn handle_link_up(&mut self, now: Now, peer: NodeId, link: Link, dialled: Option<Contact>) {
         if peer == self.id() {
             self.close(now, link, CloseReason::Unneeded);
             return;
         }
-        if self.links.is_shunned(now.mono, peer) {
+        if self.links.is_banned(now.mono, peer) {
             self.outputs.push_back(Output::Close {
                 link,
                 reason: CloseReason::Misbehaved,
@@ -38,7 +38,7 @@ impl Node {
                 self.on_link_gone(now, older, LinkDown::Local);
             }
             let waiting = self.links.on_up(now.mono, peer, link, dialled.is_some());
-            self.greet(now, peer);
+            self.send_greeting(now, peer);
             for (class, frame) in waiting {
                 self.send_bytes(now, peer, class, frame);
             }
@@ -46,7 +46,7 @@ impl Node {
         }
         if let Some(Contact::Seed(seed)) = dialled {
             self.contacts.on_up(now.mono, &seed, &mut self.rng);
-            // or this node has left meanwhile
+            // This node may have left while the dial was in progress.
             if !self.members.has_left() {
                 self.overlay.join(now.mono, peer);
                 self.begin_exchange(now, seed, peer);
@@ -55,17 +55,17 @@ impl Node {
         self.pump(now);
     }
 
-    /// A link is gone. One that this node closed need not be reported.
+    /// Reports that a link is down. Optional for links that this node closed.
     pub fn handle_link_down(&mut self, now: Now, link: Link, reason: LinkDown) {
         self.on_link_gone(now, link, reason);
         self.pump(now);
     }
 
-    /// An [`Output::Dial`] came to nothing.
+    /// Reports that an [`Output::Dial`] has failed.
     pub fn handle_dial_failed(&mut self, now: Now, contact: Contact) {
         match contact {
             Contact::Peer(peer) => {
-                // a link may have come from the other side meanwhile; then nothing waits
+                // If the peer has opened a link meanwhile, no dial is pending.
                 if self.links.on_dial_failed(peer) {
                     self.on_unreachable(now, peer);
                 }
@@ -73,14 +73,14 @@ impl Node {
             Contact::Seed(seed) => {
                 self.contacts.on_failed(now.mono, &seed);
                 self.exchanges.remove(&seed);
-                self.tell(Event::JoinFailed(Contact::Seed(seed)));
+                self.emit(Event::JoinFailed(Contact::Seed(seed)));
             }
         }
         self.pump(now);
     }
 
-    /// An [`Output::Dial`] reached the peer, and there can be no link to it: another node of its
-    /// name has one.
+    /// Reports that an [`Output::Dial`] reached the peer but gave no link, because another node
+    /// with the same name has one.
     pub fn handle_dial_answered(&mut self, now: Now, peer: NodeId) {
         if self.links.on_dial_failed(peer) {
             self.overlay.handle_dial_failed(now.mono, peer);
@@ -89,22 +89,22 @@ impl Node {
         self.pump(now);
     }
 
-    /// A frame came over a link. Whatever it holds, this ends well: who breaks the
-    /// protocol is named in an [`Event::Misbehaved`], and loses the link in the end.
+    /// Handles a frame from a link. Any bytes are safe: a protocol violation is reported as
+    /// [`Event::Misbehaved`], and repeated violations close the link.
     pub fn handle_message(&mut self, now: Now, link: Link, bytes: Bytes) {
         let Some(peer) = self.links.peer(link) else {
-            return; // of a link that is gone
+            return; // The link is already down.
         };
-        self.links.used(now.mono, peer);
+        self.links.touch(now.mono, peer);
         match wire::decode(bytes) {
             Ok(frame) => self.on_frame(now, peer, link, frame),
-            Err(_) => self.accuse(now, peer, Misdeed::Malformed),
+            Err(_) => self.report_violation(now, peer, Violation::Malformed),
         }
         self.pump(now);
     }
 
-    /// The next frame for a link, after [`Output::Ready`] until there is none. Control
-    /// goes before repair, repair before payload.
+    /// Returns the next frame for a link: control first, then repair, then payload. After
+    /// [`Output::Ready`], call it until it returns `None`.
     #[must_use]
     pub fn poll_send(&mut self, link: Link) -> Option<Bytes> {
         let peer = self.links.peer(link)?;
@@ -121,13 +121,13 @@ impl Node {
         frame
     }
 
-    /// All that [`Output::Persist`] asked for with this token, and before, is durable.
+    /// Reports that all [`Output::Persist`] batches up to `token` are durable.
     pub fn handle_persisted(&mut self, token: u64) {
-        self.tell(Event::Durable(token));
+        self.emit(Event::Durable(token));
     }
 
-    /// The smoothed round trip to a peer, from the transport: when its link is up, and as it
-    /// changes. Without it the tree's timers stay at their longest.
+    /// Reports the smoothed round-trip time to a peer. Call it when the link comes up and when
+    /// the time changes; otherwise the tree uses its longest timeouts.
     pub fn handle_rtt(&mut self, peer: NodeId, rtt: Duration) {
         if let Some(up) = self.links.up_mut(peer) {
             up.rtt = Some(rtt);
@@ -135,8 +135,8 @@ impl Node {
         self.tree.handle_rtt(peer, rtt);
     }
 
-    /// The trust store has changed, for one name or for all. Members whose keys it refuses now
-    /// are forgotten: out of every view and book. Closing their links is the driver's.
+    /// Reports a change of the trust store, for one name or for all. Members whose keys are now
+    /// refused are removed from all views and caches. The driver must close their links.
     pub fn judge_members(&mut self, now: Now, name: Option<&str>) {
         let members = self.members.iter();
         let meant = members.filter(|(_, card)| name.is_none_or(|name| *card.name == *name));
@@ -148,15 +148,15 @@ impl Node {
         let refused: Vec<NodeId> = meant.map(|(id, _)| id).filter(is_refused).collect();
         for member in refused {
             self.overlay.handle_forget(now.mono, member);
-            // while its name is known
+            // Emit `PeerDown` while the member's name is still known.
             self.pump(now);
-            self.book.remove(member);
+            self.record_cache.remove(member);
             self.forget_member(now, member);
         }
         self.pump(now);
     }
 
-    /// Does what is due.
+    /// Runs the expired timers.
     pub fn handle_timeout(&mut self, now: Now) {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.mono);
         self.commit(now);
@@ -166,16 +166,16 @@ impl Node {
         }
         if is_due(self.tree.poll_timeout()) {
             self.tree
-                .handle_timeout(now.mono, &self.stores.library(&self.members));
+                .handle_timeout(now.mono, &self.stores.seen_index(&self.members));
             self.pump(now);
         }
         if is_due(self.members.poll_timeout()) {
             self.members.handle_timeout(now.mono);
         }
-        self.settle_leads();
-        self.open_late_maps(now);
+        self.update_map_leads();
+        self.expire_opening_maps(now);
         self.stores.handle_timeout(now, &mut self.clock);
-        self.compare_when_due(now);
+        self.sync_when_due(now);
         self.check_exchanges(now);
         for link in self.links.stalled(now.mono) {
             self.close(now, link, CloseReason::TooSlow);
@@ -201,7 +201,7 @@ impl Node {
             }));
     }
 
-    /// When [`Node::handle_timeout`] is to be called next.
+    /// The time at which to call [`Node::handle_timeout`] next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         [
@@ -210,8 +210,8 @@ impl Node {
             self.members.poll_timeout(),
             self.stores.poll_timeout(),
             self.links.unneeded_at(self.config.linger),
-            Some(self.compare_at),
-            self.mend_at,
+            Some(self.sync_at),
+            self.repair_at,
             self.catch_up_at(),
             self.exchanges.check_at(),
             self.contacts.due_at(self.is_alone()),
@@ -221,36 +221,36 @@ impl Node {
         .min()
     }
 
-    /// What the driver is to do next; to be asked until `None` after each other verb.
+    /// Returns the next output. After each input, call it until it returns `None`.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Sends a frame; dials when there is no link.
+    /// Queues a frame for a peer, and dials the peer if there is no link.
     pub(crate) fn send(&mut self, now: Now, to: NodeId, class: Class, frame: &Frame) {
         self.send_bytes(now, to, class, wire::encode(frame));
     }
 
     pub(crate) fn send_bytes(&mut self, now: Now, to: NodeId, class: Class, frame: Bytes) {
         match self.links.send(now.mono, to, class, frame) {
-            Sent::Waits => {}
-            Sent::Ring(link) => self.outputs.push_back(Output::Ready(link)),
+            Sent::Queued => {}
+            Sent::Notify(link) => self.outputs.push_back(Output::Ready(link)),
             Sent::Dial => self.dial(now, to),
             Sent::Dropped(Some(link)) if class == Class::Control => {
                 self.close(now, link, CloseReason::TooSlow)
             }
-            // `behind.rs` asks for room first
+            // Not reached for repair and payload: `sync/backlog.rs` checks for room first.
             Sent::Dropped(Some(_)) => {}
             Sent::Dropped(None) => self.on_unreachable(now, to),
         }
     }
 
-    /// Asks for a link to a peer whose address we know.
+    /// Asks the driver to dial a peer. Fails at once if the peer is banned or has no record.
     pub(crate) fn dial(&mut self, now: Now, peer: NodeId) {
-        let shunned = self.links.is_shunned(now.mono, peer);
+        let banned = self.links.is_banned(now.mono, peer);
         let record = self.find_record(peer);
-        if shunned || (record.is_none() && self.config.carry_records) {
+        if banned || (record.is_none() && self.config.carry_records) {
             self.links.on_dial_failed(peer);
             self.on_unreachable(now, peer);
         } else {
@@ -261,7 +261,7 @@ impl Node {
         }
     }
 
-    fn greet(&mut self, now: Now, peer: NodeId) {
+    fn send_greeting(&mut self, now: Now, peer: NodeId) {
         let greeting = Greeting {
             versions: self.config.dialect.versions,
             features: self.config.dialect.features,
@@ -290,22 +290,21 @@ impl Node {
         self.outputs.push_back(Output::Close { link, reason });
     }
 
-    /// Notes an offence, names the culprit, and ends the link of one that goes on; it gets
-    /// no other for a while.
-    pub(crate) fn accuse(&mut self, now: Now, peer: NodeId, what: Misdeed) {
-        self.tell(Event::Misbehaved { peer, what });
+    /// Reports a protocol violation, and bans the peer after too many.
+    pub(crate) fn report_violation(&mut self, now: Now, peer: NodeId, what: Violation) {
+        self.emit(Event::Misbehaved { peer, what });
         let Some(up) = self.links.up_mut(peer) else {
             return;
         };
-        if up.offences.add(now.mono) {
+        if up.violations.add(now.mono) {
             let link = up.link;
-            self.expel(now, peer, link);
+            self.ban_peer(now, peer, link);
         }
     }
 
-    /// Ends the link of a peer for what it did.
-    pub(crate) fn expel(&mut self, now: Now, peer: NodeId, link: Link) {
-        self.links.shun(now.mono, peer);
+    /// Closes a peer's link and refuses new links from and to it for a while.
+    pub(crate) fn ban_peer(&mut self, now: Now, peer: NodeId, link: Link) {
+        self.links.ban(now.mono, peer);
         self.close(now, link, CloseReason::Misbehaved);
     }
 

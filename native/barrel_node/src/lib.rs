@@ -1,55 +1,52 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The whole gossip node, without a socket.
+//! The gossip node: a sans-IO state machine that holds members, services and maps.
 //!
-//! # The parts
+//! # Parts
 //!
-//! - The **overlay** ([`barrel_hyparview`]) gives each node a handful of neighbours.
-//! - The **tree** ([`barrel_plumtree`]) brings a message from one node to all, over links
+//! - The **overlay** ([`barrel_hyparview`]) gives each node a few neighbours.
+//! - The **tree** ([`barrel_plumtree`]) broadcasts a message to all nodes over the links
 //!   between neighbours.
-//! - The **stores** ([`barrel_ormap`]) hold what all nodes agree on: the directory of
-//!   members, the registry of services, replicated maps. What one node writes is
-//!   broadcast; what a broadcast did not bring is found by comparing stores with
-//!   somebody now and then.
-//! - The **members** ([`barrel_members`]) are those in the directory, and how they fare.
+//! - The **stores** ([`barrel_ormap`]) hold the replicated state: the member directory, the
+//!   service registry and the maps. Each write is broadcast. A periodic sync with another
+//!   node repairs what the broadcasts missed.
+//! - **Membership** ([`barrel_members`]) tracks the liveness of the nodes in the directory.
 //!
-//! None of the four knows another. This crate joins them in one place, `pump.rs`, and is
-//! the only one that knows bytes, in `wire.rs`.
+//! The four parts do not depend on each other. `pump.rs` connects them, and `wire.rs` encodes
+//! their messages. `services.rs` describes the path of a registration from node to node.
 //!
-//! # The contract
+//! # Driving a node
 //!
-//! [`Node`] has no socket, no clock and no thread. The driver
+//! [`Node`] has no socket, clock or thread. The driver repeats these steps:
 //!
 //! ```text
-//! 1. brings what happened:      handle_link_up, handle_link_down, handle_dial_failed,
-//!                               handle_message, handle_persisted, handle_timeout,
-//!                               or what an application asks: join, leave, register, ...
-//! 2. does what it is told:      poll_output until None
-//! 3. sends what waits:          after Output::Ready, poll_send of that link until None
-//! 4. and comes back in time:    poll_timeout
+//! 1. pass an input:     handle_link_up, handle_link_down, handle_dial_failed,
+//!                       handle_message, handle_persisted, handle_timeout,
+//!                       or an application request: join, leave, register, ...
+//! 2. execute outputs:   poll_output until None
+//! 3. send frames:       after Output::Ready, poll_send for that link until None
+//! 4. set the timer:     poll_timeout
 //! ```
 //!
-//! A [`Link`] is an authenticated, reliable, ordered channel of frames to one peer, whose
-//! key the driver has proven. Links are numbered by the driver, rising; a peer has at
-//! most one, and a newer one takes the place of an older.
+//! A [`Link`] carries frames to one peer, reliably and in order. The driver has authenticated
+//! the peer's key, and numbers links in ascending order. A peer has at most one link; a newer
+//! link replaces an older one.
 //!
-//! Time is [`Now`]: a duration since the node started, which never jumps, for all that
-//! waits, and the wall clock for the stamps of what is written. All dice come from one
-//! seed. Two nodes with the same seed that are told the same do the same.
+//! [`Now`] holds the monotonic time since the node started, for timers, and the wall clock, for
+//! the timestamps of writes. All random numbers come from one seed, so the same seed and the
+//! same inputs produce the same outputs.
 //!
-//! # What peers can do
+//! # Hostile peers
 //!
-//! Any bytes from a peer are survived. A peer that breaks the protocol is named in
-//! [`Event::Misbehaved`] and loses its link in the end, for a minute; what it can make this node hold,
-//! send or compute is bounded by constants and settings that stand beside each container.
-//! Members are authenticated, and trusted not to lie about other members' services; what
-//! a record says of a node is signed by that node.
+//! No input from a peer causes a panic. A protocol violation is reported as
+//! [`Event::Misbehaved`]; after repeated violations the peer is banned for a minute. The memory,
+//! traffic and computation that a peer can cause are bounded (see [`Usage`]).
+//! Members are authenticated, and are trusted not to forge the services of other members.
+//! A node's record is signed by that node.
 
 #![forbid(unsafe_code)]
 
-mod behind;
-mod book;
-mod compare;
+mod admission;
 mod config;
 mod contacts;
 mod deliver;
@@ -61,16 +58,15 @@ mod frames;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
-mod held;
 mod inputs;
 mod keys;
 mod links;
 mod maps;
 mod node;
-mod places;
 mod pump;
 mod queue;
 mod record;
+mod record_cache;
 mod saved;
 mod services;
 mod simulated;
@@ -78,6 +74,7 @@ mod stores;
 mod sync;
 mod topic;
 mod unread;
+mod usage;
 mod wire;
 
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
@@ -86,8 +83,7 @@ pub use barrel_ormap::map::Config as MapConfig;
 pub use barrel_ormap::{Gone, LwwMap, Now, Pair, hlc};
 pub use config::{Config, Dialect};
 pub use dial_back::DialPurpose;
-pub use event::{CloseReason, Contact, Event, Misdeed, Output, Table, Write};
-pub use held::Held;
+pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
 pub use keys::{Keys, PublicKey, Signature, Standing};
 pub use maps::CorruptMap;
 pub use node::{Identity, Node, NotForgotten, NotSent};
@@ -96,7 +92,8 @@ pub use saved::Saved;
 pub use simulated::Pool;
 pub use stores::WriteError;
 pub use topic::{MessageId, Topic};
+pub use usage::Usage;
 pub use wire::{FEATURES, MAX_BODY, MAX_FRAME, VERSIONS};
 
-/// A node: the first 16 bytes of the SHA-256 of its Ed25519 public key.
+/// Identifies a node: the first 16 bytes of the SHA-256 of its Ed25519 public key.
 pub type NodeId = barrel_ormap::OriginKey;

@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The links this node has, the ones it is dialling, and who needs them.
+//! The state of each link and pending dial, and the list of banned peers.
 //!
-//! A link is dialled for whoever wants to send, and given back when nobody has used it
-//! for a while: the reply to a shuffle, a probe, a comparison of stores are short
-//! visits. Only a link between neighbours stays. The end that dialled gives it back, so
-//! that the two ends do not close a link under each other's first word.
+//! A link is dialled on demand and closed after it has been idle for a while. Shuffle replies,
+//! probes and syncs use such temporary links; only links between neighbours stay open. Only the
+//! initiator closes an idle link, so that the acceptor cannot close it before the first message.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,133 +14,131 @@ use bytes::Bytes;
 use crate::queue::{Class, Full, SendQueue};
 use crate::{Link, NodeId};
 
-/// At most this many links are dialled at once; beyond it a dial fails at once, and the
-/// protocol that wanted it takes its next candidate. Far above what one node's protocols
-/// ask for together (a handful each).
+/// The most concurrent dials. A further dial fails immediately, and the protocol tries its next
+/// candidate. Each protocol normally needs only a few.
 pub(crate) const MAX_DIALS: usize = 64;
 
-/// At most this many frames wait for one dial: a visit begins with one or two.
+/// The most frames queued for one dial. One or two are usual.
 const MAX_WAITING: usize = 32;
 
-/// And at most so many bytes, but always one frame: an answer to a shuffle with the
-/// records of a whole address book. Whom we dial may be what a peer has made up.
+/// The most bytes queued for one dial; the first frame is always accepted. Enough for a shuffle
+/// reply with the records of a whole passive view. Bounded because a peer can invent dial targets.
 pub(crate) const MAX_WAITING_BYTES: usize = 64 << 10;
 
-/// A link that is full and takes nothing for so long is given up: what waits on it counts
-/// against what we may send to others. As long as a dead link lives. A guess.
-const STALLED: Duration = Duration::from_secs(10);
+/// A link with a large queue that sends nothing for this long is closed, because its queue counts
+/// against `busy_above`. An estimate: the time until a dead link times out.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// So much must wait for that: after a pause of this whole process, the links that have
-/// nearly nothing to take are not blamed for it.
-const MUCH: usize = 256 << 10;
+/// Only a link with this many queued bytes can be stalled, so that a pause of this process does
+/// not close links with small queues.
+const STALL_MIN_BYTES: usize = 256 << 10;
 
-/// After so many offences on one link it is closed. An honest peer commits none; a few
-/// are forgiven, in case one of us has a bug.
-const MAX_OFFENCES: u32 = 16;
+/// A link is closed after this many violations. An honest peer commits none; a few are tolerated
+/// in case of a bug.
+const MAX_VIOLATIONS: u32 = 16;
 
-/// One offence is forgotten in so long: a message that is out of date or was damaged by a
-/// bug now and then must not add up, over weeks, to the end of a link that serves. Who
-/// offends more often is stopped, if not at once. A guess.
+/// One violation is forgiven per interval, so that rare stale or damaged messages do not add up
+/// over weeks and close a working link. A higher rate closes it eventually. An estimate.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 
-/// Who has lost its link for what it did gets no other for so long, from either side:
-/// long enough that its next offences cost nothing to speak of. A guess.
-const SHUN_FOR: Duration = Duration::from_secs(60);
+/// How long links from and to a banned peer are refused. An estimate: long enough to make the cost
+/// of its violations negligible.
+const BAN_DURATION: Duration = Duration::from_secs(60);
 
-/// At most so many are remembered; beyond it the one whose time ends first is forgiven.
-/// Each is a key that was let into the cluster.
-const MAX_SHUNNED: usize = 256;
+/// The most banned peers. Beyond it, the ban that ends first is lifted. Each entry needs a key that
+/// was admitted to the cluster.
+const MAX_BANNED: usize = 256;
 
 /// All links of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links {
-    up: BTreeMap<NodeId, Up>,
+    up: BTreeMap<NodeId, LinkState>,
     peers: BTreeMap<Link, NodeId>,
     dials: BTreeMap<NodeId, Vec<(Class, Bytes)>>,
-    /// Who gets no link, and until when.
-    shunned: BTreeMap<NodeId, Duration>,
+    /// Banned peers, and when each ban ends.
+    banned: BTreeMap<NodeId, Duration>,
 }
 
 /// One link.
 #[derive(Clone, Debug)]
-pub(crate) struct Up {
+pub(crate) struct LinkState {
     pub(crate) link: Link,
     pub(crate) queue: SendQueue,
-    /// The peer's first frame has come.
+    /// The peer's greeting has arrived.
     pub(crate) greeted: bool,
     /// The peer's feature bits.
     pub(crate) features: u64,
-    /// The overlay has the peer as a neighbour.
+    /// The peer is a neighbour.
     pub(crate) neighbor: bool,
-    /// The smoothed round trip, once the driver has told it.
+    /// The smoothed round-trip time, once the driver has reported it.
     pub(crate) rtt: Option<Duration>,
-    /// We dialled, so we give it back.
-    ours: bool,
-    /// The driver has been told that something waits.
-    rung: bool,
-    /// Since when it has taken nothing, although much waits.
+    /// This node dialled the link, so it closes the link when idle.
+    is_initiator: bool,
+    /// `Output::Ready` has been emitted, and the driver has not drained the queue since.
+    notified: bool,
+    /// Set while the queue is large and no frame leaves it.
     stall: Option<Stall>,
-    /// Frames that it took.
+    /// Frames that the driver has taken.
     taken: u64,
     last_use: Duration,
-    /// What the peer has done against the protocol.
-    pub(crate) offences: Offences,
-    /// It was told that the peer's clock is wrong, here and to the peer.
-    pub(crate) clock_told: bool,
-    /// The peer said that ours is.
-    pub(crate) clock_heard: bool,
-    /// We have asked the peer for something that it is to answer in chunks.
+    /// The peer's protocol violations.
+    pub(crate) violations: Violations,
+    /// The peer's wrong clock has been reported, locally and to the peer.
+    pub(crate) clock_reported: bool,
+    /// The peer has reported this node's clock as wrong.
+    pub(crate) clock_report_received: bool,
+    /// This node has sent wants on this link.
     pub(crate) asked: bool,
-    /// Claims of the peer beyond its share.
-    pub(crate) claims: Allowance,
-    /// Requests of the peer for what is not here, or for too much.
-    pub(crate) grafts: Allowance,
-    /// Members that we did not know, whom the peer has told us of.
-    pub(crate) introduced: Allowance,
+    /// Limits the peer's claims above its share.
+    pub(crate) claims: RateLimiter,
+    /// Limits the peer's unanswerable grafts.
+    pub(crate) grafts: RateLimiter,
+    /// Limits the unknown nodes that the peer introduces.
+    pub(crate) introduced: RateLimiter,
 }
 
-/// How a link stood.
+/// The start of a period without progress.
 #[derive(Clone, Copy, Debug)]
 struct Stall {
     since: Duration,
-    /// [`Up::taken`] then.
+    /// [`LinkState::taken`] at that time.
     taken: u64,
 }
 
-/// So many in a time, and what comes in some of it at once.
+/// A rate limiter that allows bursts (GCRA).
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Allowance {
-    /// When all that was admitted is paid for.
+pub(crate) struct RateLimiter {
+    /// The time at which all admitted events are paid off.
     paid: Duration,
 }
 
-/// Offences on one link, of which one is forgotten in each [`FORGIVEN_AFTER`].
+/// The violations on one link. One is forgiven per [`FORGIVEN_AFTER`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Offences(Allowance);
+pub(crate) struct Violations(RateLimiter);
 
-/// What became of a frame.
+/// The result of [`Links::send`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Sent {
-    /// It waits on a link; the driver must be told.
-    Ring(Link),
-    /// It waits on a link that was rung before, or for a dial under way.
-    Waits,
-    /// Somebody has to dial.
+    /// Queued on a link; the caller must notify the driver.
+    Notify(Link),
+    /// Queued on a link whose driver is notified already, or for a pending dial.
+    Queued,
+    /// Queued for a new dial, which the caller must start.
     Dial,
-    /// There was no room for it.
+    /// There was no room.
     Dropped(Option<Link>),
 }
 
 impl Links {
-    /// Puts a frame on its way, or asks for a dial and keeps the frame for it.
+    /// Queues a frame on the peer's link, or for a dial if there is no link.
     pub(crate) fn send(&mut self, now: Duration, to: NodeId, class: Class, frame: Bytes) -> Sent {
         if let Some(up) = self.up.get_mut(&to) {
             up.last_use = now;
             return match up.queue.push(class, frame) {
-                Ok(()) if up.rung => Sent::Waits,
+                Ok(()) if up.notified => Sent::Queued,
                 Ok(()) => {
-                    up.rung = true;
-                    Sent::Ring(up.link)
+                    up.notified = true;
+                    Sent::Notify(up.link)
                 }
                 Err(Full) => Sent::Dropped(Some(up.link)),
             };
@@ -153,7 +150,7 @@ impl Links {
                 return Sent::Dropped(None);
             }
             waiting.push((class, frame));
-            return Sent::Waits;
+            return Sent::Queued;
         }
         if self.dials.len() >= MAX_DIALS {
             return Sent::Dropped(None);
@@ -162,8 +159,8 @@ impl Links {
         Sent::Dial
     }
 
-    /// A dial without a word to say: to see whether somebody is there.
-    pub(crate) fn visit(&mut self, to: NodeId) -> bool {
+    /// Registers a dial without a frame, for a probe. Returns `false` if there are too many.
+    pub(crate) fn add_dial(&mut self, to: NodeId) -> bool {
         if self.dials.len() >= MAX_DIALS {
             return false;
         }
@@ -171,13 +168,13 @@ impl Links {
         true
     }
 
-    /// A link is there; gives back what waited for it.
+    /// Adds a link. Returns the frames that were queued for its dial.
     pub(crate) fn on_up(
         &mut self,
         now: Duration,
         peer: NodeId,
         link: Link,
-        ours: bool,
+        is_initiator: bool,
     ) -> Vec<(Class, Bytes)> {
         debug_assert!(
             !self.up.contains_key(&peer),
@@ -186,69 +183,69 @@ impl Links {
         self.peers.insert(link, peer);
         self.up.insert(
             peer,
-            Up {
+            LinkState {
                 link,
                 queue: SendQueue::default(),
                 greeted: false,
                 features: 0,
                 neighbor: false,
                 rtt: None,
-                ours,
-                rung: false,
+                is_initiator,
+                notified: false,
                 stall: None,
                 taken: 0,
                 last_use: now,
-                offences: Offences::default(),
-                clock_told: false,
-                clock_heard: false,
+                violations: Violations::default(),
+                clock_reported: false,
+                clock_report_received: false,
                 asked: false,
-                claims: Allowance::default(),
-                grafts: Allowance::default(),
-                introduced: Allowance::default(),
+                claims: RateLimiter::default(),
+                grafts: RateLimiter::default(),
+                introduced: RateLimiter::default(),
             },
         );
         self.dials.remove(&peer).unwrap_or_default()
     }
 
-    /// A link is gone; whose it was.
+    /// Removes a link. Returns its peer.
     pub(crate) fn on_down(&mut self, link: Link) -> Option<NodeId> {
         let peer = self.peers.remove(&link)?;
         self.up.remove(&peer);
         Some(peer)
     }
 
-    /// A dial came to nothing; whether there was one.
+    /// Removes a failed dial. Returns whether it was pending.
     pub(crate) fn on_dial_failed(&mut self, peer: NodeId) -> bool {
         self.dials.remove(&peer).is_some()
     }
 
-    /// This peer gets no link for a while.
-    pub(crate) fn shun(&mut self, now: Duration, peer: NodeId) {
-        self.shunned.retain(|_, until| *until > now);
-        self.shunned.insert(peer, now + SHUN_FOR);
-        if self.shunned.len() > MAX_SHUNNED {
+    /// Bans a peer for [`BAN_DURATION`].
+    pub(crate) fn ban(&mut self, now: Duration, peer: NodeId) {
+        self.banned.retain(|_, until| *until > now);
+        self.banned.insert(peer, now + BAN_DURATION);
+        if self.banned.len() > MAX_BANNED {
             let first = self
-                .shunned
+                .banned
                 .iter()
                 .min_by_key(|(_, until)| **until)
                 .map(|(peer, _)| *peer);
-            first.and_then(|peer| self.shunned.remove(&peer));
+            first.and_then(|peer| self.banned.remove(&peer));
         }
     }
 
-    pub(crate) fn is_shunned(&self, now: Duration, peer: NodeId) -> bool {
-        self.shunned.get(&peer).is_some_and(|until| *until > now)
+    pub(crate) fn is_banned(&self, now: Duration, peer: NodeId) -> bool {
+        self.banned.get(&peer).is_some_and(|until| *until > now)
     }
 
     pub(crate) fn peer(&self, link: Link) -> Option<NodeId> {
         self.peers.get(&link).copied()
     }
 
-    pub(crate) fn up(&self, peer: NodeId) -> Option<&Up> {
+    pub(crate) fn up(&self, peer: NodeId) -> Option<&LinkState> {
         self.up.get(&peer)
     }
 
-    pub(crate) fn up_mut(&mut self, peer: NodeId) -> Option<&mut Up> {
+    pub(crate) fn up_mut(&mut self, peer: NodeId) -> Option<&mut LinkState> {
         self.up.get_mut(&peer)
     }
 
@@ -264,21 +261,23 @@ impl Links {
         self.up.keys().copied()
     }
 
-    /// Dials under way.
+    /// The targets of the pending dials.
     pub(crate) fn dialled(&self) -> impl Iterator<Item = NodeId> {
         self.dials.keys().copied()
     }
 
-    /// Notes that a peer said something.
-    pub(crate) fn used(&mut self, now: Duration, peer: NodeId) {
+    /// Restarts the idle timer of the peer's link.
+    pub(crate) fn touch(&mut self, now: Duration, peer: NodeId) {
         if let Some(up) = self.up.get_mut(&peer) {
             up.last_use = now;
         }
     }
 
-    /// What waits anywhere is sent before anything that comes.
-    pub(crate) fn hasten(&mut self) {
-        self.up.values_mut().for_each(|up| up.queue.hasten());
+    /// Makes all links send their queued frames before any later frame.
+    pub(crate) fn promote_queued(&mut self) {
+        self.up
+            .values_mut()
+            .for_each(|up| up.queue.promote_queued());
     }
 
     /// The next frame of a link, of this class or a more urgent one.
@@ -289,42 +288,43 @@ impl Links {
         frame
     }
 
-    /// Nothing waits for the link any more: the next frame rings again.
+    /// Records that the queue is empty, so that the next frame notifies the driver again.
     pub(crate) fn drained(&mut self, link: Link) {
         if let Some(up) = self.peers.get(&link).and_then(|peer| self.up.get_mut(peer)) {
-            up.rung = false;
+            up.notified = false;
         }
     }
 
-    /// Something that is not in the queue waits for the link; whether to tell the driver.
-    pub(crate) fn ring(&mut self, peer: NodeId) -> Option<Link> {
+    /// Marks a link as ready for frames that are built on demand. Returns the link if the driver
+    /// must be notified.
+    pub(crate) fn mark_ready(&mut self, peer: NodeId) -> Option<Link> {
         let up = self.up.get_mut(&peer)?;
-        (!std::mem::replace(&mut up.rung, true)).then_some(up.link)
+        (!std::mem::replace(&mut up.notified, true)).then_some(up.link)
     }
 
-    /// Links on which much waits, and that have taken nothing for too long.
+    /// The links with a large queue that have sent nothing for [`STALL_TIMEOUT`].
     pub(crate) fn stalled(&mut self, now: Duration) -> Vec<Link> {
         let mut stalled = Vec::new();
         for up in self.up.values_mut() {
             let taken = up.taken;
             let stall = up.stall.get_or_insert(Stall { since: now, taken });
-            if up.queue.len() < MUCH || stall.taken != taken {
+            if up.queue.len() < STALL_MIN_BYTES || stall.taken != taken {
                 up.stall = None;
-            } else if stall.since + STALLED <= now {
+            } else if stall.since + STALL_TIMEOUT <= now {
                 stalled.push(up.link);
             }
         }
         stalled
     }
 
-    /// The overlay has the peer as a neighbour: the link stays.
-    pub(crate) fn claim(&mut self, peer: NodeId) {
+    /// Keeps the link open, because the peer is a neighbour.
+    pub(crate) fn mark_neighbor(&mut self, peer: NodeId) {
         if let Some(up) = self.up.get_mut(&peer) {
             up.neighbor = true;
         }
     }
 
-    /// It has not any more.
+    /// Lets the link idle out, because the peer is no longer a neighbour.
     pub(crate) fn release(&mut self, now: Duration, peer: NodeId) {
         if let Some(up) = self.up.get_mut(&peer) {
             up.neighbor = false;
@@ -332,25 +332,25 @@ impl Links {
         }
     }
 
-    /// Links we dialled, that nobody has used for `linger` and no neighbour needs.
+    /// The temporary links that this node dialled and that have been idle for `linger`.
     pub(crate) fn unneeded(&self, now: Duration, linger: Duration) -> Vec<Link> {
         self.up
             .values()
-            .filter(|up| up.is_visit() && up.last_use + linger <= now)
+            .filter(|up| up.is_temporary() && up.last_use + linger <= now)
             .map(|up| up.link)
             .collect()
     }
 
-    /// When [`Links::unneeded`] has something to say next.
+    /// When the next temporary link will have been idle for `linger`.
     pub(crate) fn unneeded_at(&self, linger: Duration) -> Option<Duration> {
         self.up
             .values()
-            .filter(|up| up.is_visit())
+            .filter(|up| up.is_temporary())
             .map(|up| up.last_use + linger)
             .min()
     }
 
-    /// Bytes that wait for dials.
+    /// Bytes queued for pending dials.
     pub(crate) fn waiting(&self) -> usize {
         self.dials
             .values()
@@ -359,47 +359,51 @@ impl Links {
             .sum()
     }
 
-    /// Whether a frame of so many bytes can wait for this peer.
+    /// Whether the peer's queue has room for a frame of `len` bytes.
     pub(crate) fn has_room(&self, peer: NodeId, class: Class, len: usize) -> bool {
         let up = self.up.get(&peer);
         up.is_none_or(|up| up.queue.has_room(class, len))
     }
 
-    /// Bytes that wait on all links.
+    /// Bytes queued on all links.
     pub(crate) fn queued(&self) -> usize {
         self.up.values().map(|up| up.queue.len()).sum()
     }
 }
 
-impl Up {
-    fn is_visit(&self) -> bool {
-        self.ours && !self.neighbor && self.queue.is_empty()
+impl LinkState {
+    fn is_temporary(&self) -> bool {
+        self.is_initiator && !self.neighbor && self.queue.is_empty()
     }
 }
 
-impl Allowance {
-    /// Whether one more is within the rate, where what comes in ten seconds may come at
-    /// once.
+impl RateLimiter {
+    /// Admits one event at a rate of `per_second`, with a burst of ten seconds' worth.
     pub(crate) fn admit(&mut self, now: Duration, per_second: u32) -> bool {
-        const AT_ONCE: Duration = Duration::from_secs(10);
-        self.within(now, Duration::from_secs(1) / per_second.max(1), AT_ONCE)
+        const BURST: Duration = Duration::from_secs(10);
+        self.admit_every(now, Duration::from_secs(1) / per_second.max(1), BURST)
     }
 
-    /// The same for one in each so long.
-    pub(crate) fn within(&mut self, now: Duration, each: Duration, at_once: Duration) -> bool {
-        let within = self.paid <= now.saturating_add(at_once);
+    /// Admits one event per `interval`, with a burst of `burst / interval` events.
+    pub(crate) fn admit_every(
+        &mut self,
+        now: Duration,
+        interval: Duration,
+        burst: Duration,
+    ) -> bool {
+        let within = self.paid <= now.saturating_add(burst);
         if within {
-            self.paid = self.paid.max(now).saturating_add(each);
+            self.paid = self.paid.max(now).saturating_add(interval);
         }
         within
     }
 }
 
-impl Offences {
-    /// Notes one more; whether it was one too many.
+impl Violations {
+    /// Counts a violation. Returns whether the limit is exceeded.
     pub(crate) fn add(&mut self, now: Duration) -> bool {
-        let at_once = FORGIVEN_AFTER * (MAX_OFFENCES - 2);
-        !self.0.within(now, FORGIVEN_AFTER, at_once)
+        let burst = FORGIVEN_AFTER * (MAX_VIOLATIONS - 2);
+        !self.0.admit_every(now, FORGIVEN_AFTER, burst)
     }
 }
 
@@ -408,25 +412,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offences_in_a_row_are_too_many_and_rare_ones_never() {
+    fn frequent_violations_exceed_the_limit_and_rare_ones_do_not() {
         let at = |n: u32, every: u64| Duration::from_secs(u64::from(n) * every);
         for every in [0, 1, 3] {
-            let mut offences = Offences::default();
+            let mut violations = Violations::default();
             let mut good = 0;
-            while !offences.add(at(good, every)) {
+            while !violations.add(at(good, every)) {
                 good += 1;
             }
-            assert_eq!(good, MAX_OFFENCES - 1, "one in {every} s");
+            assert_eq!(good, MAX_VIOLATIONS - 1, "one in {every} s");
         }
-        let mut offences = Offences::default();
-        assert!(!(0..10_000).any(|n| offences.add(at(n, 60))));
-        let later = at(10_000, 60) + FORGIVEN_AFTER * MAX_OFFENCES;
-        assert_eq!((0..99).take_while(|_| !offences.add(later)).count(), 15);
+        let mut violations = Violations::default();
+        assert!(!(0..10_000).any(|n| violations.add(at(n, 60))));
+        let later = at(10_000, 60) + FORGIVEN_AFTER * MAX_VIOLATIONS;
+        assert_eq!((0..99).take_while(|_| !violations.add(later)).count(), 15);
     }
 
     #[test]
-    fn an_allowance_is_used_up_and_comes_back() {
-        let mut allowance = Allowance::default();
+    fn a_rate_limiter_is_exhausted_and_refills() {
+        let mut allowance = RateLimiter::default();
         let mut admitted = |at: u64| {
             (0..1000)
                 .filter(|_| allowance.admit(Duration::from_secs(at), 10))
@@ -438,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_are_shunned_and_not_for_ever() {
+    fn bans_are_limited_in_number_and_expire() {
         let mut links = Links::default();
         let peer = |number: u16| {
             let mut id = [0; 16];
@@ -446,14 +450,14 @@ mod tests {
             barrel_ormap::OriginKey(id)
         };
         let at = |ms: u16| Duration::from_millis(ms.into());
-        (0..1000).for_each(|number| links.shun(at(number), peer(number)));
-        assert_eq!(links.shunned.len(), MAX_SHUNNED);
-        assert!(links.is_shunned(at(1000), peer(999)) && !links.is_shunned(at(1000), peer(0)));
-        assert!(!links.is_shunned(at(1000) + SHUN_FOR, peer(999)));
+        (0..1000).for_each(|number| links.ban(at(number), peer(number)));
+        assert_eq!(links.banned.len(), MAX_BANNED);
+        assert!(links.is_banned(at(1000), peer(999)) && !links.is_banned(at(1000), peer(0)));
+        assert!(!links.is_banned(at(1000) + BAN_DURATION, peer(999)));
     }
 
     #[test]
-    fn what_waits_for_a_dial_is_bounded_in_bytes() {
+    fn the_queue_of_a_dial_is_bounded_in_bytes() {
         let mut links = Links::default();
         let to = barrel_ormap::OriginKey([1; 16]);
         let frame = Bytes::from(vec![7; MAX_WAITING_BYTES / 3]);
@@ -461,7 +465,7 @@ mod tests {
         assert_eq!(sent(), Sent::Dial);
         assert_eq!(
             (sent(), sent(), sent()),
-            (Sent::Waits, Sent::Waits, Sent::Dropped(None))
+            (Sent::Queued, Sent::Queued, Sent::Dropped(None))
         );
         assert!(links.waiting() <= MAX_WAITING_BYTES);
     }

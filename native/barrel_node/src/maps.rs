@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Replicated maps: which are kept here, and who else keeps them.
+//! Replicated maps: opening, writing and persisting them, and tracking their replicas.
 //!
-//! A map is kept by those nodes that opened it, and nobody else. Each of them says so in
-//! the registry, under a key that no service can have; so everybody knows whom to compare
-//! a map with, and who takes over the values of a writer that has gone.
+//! Only nodes that have opened a map replicate it. Each replica announces itself in the registry
+//! under a reserved key. So every node knows its sync partners for a map, and which replica
+//! adopts the values of a departed writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,73 +18,71 @@ use rand::seq::IteratorRandom;
 
 use crate::event::{Event, Output, Table, Write};
 use crate::node::Node;
-use crate::stores::{Change, WriteError};
+use crate::stores::WriteError;
 use crate::topic::Topic;
 use crate::wire;
 use crate::{NodeId, Now};
 
-/// The first byte of keys in the registry that are not services'.
+/// The first byte of the registry keys that are not services.
 pub(crate) const RESERVED: u8 = 0;
 
-/// A writer that starts again gets back what it wrote before, from the others, before
-/// its first write is acknowledged; but it waits for them no longer than this. A few
-/// round trips and a dial; a guess.
+/// How long an opened map waits for its first sync. A restarted node should recover its earlier
+/// writes before it acknowledges new ones. An estimate: a dial and a few round trips.
 const SYNC_WAIT: Duration = Duration::from_secs(2);
 
-/// A map that nobody has been compared with is compared with so many of those that are
-/// heard of, at a time: one would do, but may be the one that does not answer.
-const ASKED_FIRST: usize = 3;
+/// Concurrent first syncs of a map. One would be enough, but that replica may not answer.
+const MAX_FIRST_SYNCS: usize = 3;
 
-/// Maps one node is believed to keep, at most: more than anybody opens.
-const MAX_MAPS_OF_ONE: usize = 1024;
+/// The most maps that are tracked per node; more than any application opens.
+const MAX_MAPS_PER_NODE: usize = 1024;
 
-/// Who keeps which map.
+/// The nodes that replicate each map.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Hosts {
+pub(crate) struct Replicas {
     by_map: BTreeMap<Topic, BTreeSet<NodeId>>,
     by_node: BTreeMap<NodeId, usize>,
 }
 
-/// What a change of the registry has been.
+/// The meaning of a registry change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Noted {
-    /// One that is not about maps.
+pub(crate) enum RegistryChange {
+    /// It concerns services.
     Service,
-    /// Somebody says for the first time that he keeps a map.
-    Keeper { map: Topic, host: NodeId },
-    /// One about maps that nobody has to hear of.
+    /// A node has announced that it replicates a map.
+    NewReplica { map: Topic, replica: NodeId },
+    /// It concerns a reserved key and needs no further action.
     Nothing,
 }
 
-/// The records of a map are not what this crate wrote. The file is to be kept aside, and
-/// the map opened without it: the other nodes have its entries.
+/// The persisted records of a map are invalid. The caller should set the file aside and open the
+/// map empty; the other replicas have its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorruptMap;
 
 impl Node {
-    /// Keeps a map here. `kept` is what [`Output::Persist`] wrote to its table before, if
-    /// it is to persist. Does nothing when it is open already.
+    /// Opens a map. `persisted` holds the rows that [`Output::Persist`] wrote to its table, if
+    /// any. Does nothing if the map is open.
     ///
     /// # Errors
-    /// Nothing was opened.
+    /// If the rows are invalid. The map was not opened.
     pub fn open_map(
         &mut self,
         now: Now,
         map: Topic,
         config: map::Config,
-        kept: impl IntoIterator<Item = (Bytes, Bytes)>,
+        persisted: impl IntoIterator<Item = (Bytes, Bytes)>,
     ) -> Result<(), CorruptMap> {
         debug_assert!(map.is_map());
         if self.stores.maps.contains_key(&map) {
             return Ok(());
         }
         let (me, incarnation) = (self.id(), self.members.incarnation());
-        let records = kept
+        let records = persisted
             .into_iter()
-            .map(|(key, value)| wire::decode_kept(key, value));
+            .map(|(key, value)| wire::decode_persisted(key, value));
         let records = records.collect::<Option<Vec<_>>>().ok_or(CorruptMap)?;
-        let written = self.stores.dropped.remove(&map);
-        let written = written.filter(|(life, _)| *life == incarnation);
+        let written = self.stores.closed.remove(&map);
+        let written = written.filter(|(inc, _)| *inc == incarnation);
         let store = if records.is_empty() {
             let written = written.map_or(0, |(_, written)| written);
             LwwMap::again(me, incarnation, written, config)
@@ -102,76 +100,77 @@ impl Node {
             }
         }
         let stamp = self.clock.now(now.wall_ms);
-        // the registry is full of other things: then others do not know that we keep it
-        let _ = self.stores.registry.insert(&host_key(map), &[], stamp);
+        // If the registry is full, other nodes do not learn of this replica.
+        let _ = self.stores.registry.insert(&replica_key(map), &[], stamp);
         self.stores.opening.insert(map, now.mono + SYNC_WAIT);
-        self.stores.lone.insert(map);
+        self.stores.unsynced.insert(map);
         self.pump(now);
         let others: Vec<NodeId> = self
             .stores
-            .hosts
+            .replicas
             .of(map)
-            .filter(|host| *host != me)
+            .filter(|replica| *replica != me)
             .collect();
         for peer in &others {
-            self.compare(now, *peer, map);
+            self.start_sync(now, *peer, map);
         }
-        // nobody else has any of it, as far as those know whom we have asked
-        if others.is_empty() && (self.settled || !self.joined && self.contacts.is_empty()) {
-            self.on_map_agreed(map);
+        // There is no other replica, and no first sync is pending that could reveal one.
+        if others.is_empty() && (self.initial_sync_done || !self.joined && self.contacts.is_empty())
+        {
+            self.mark_map_ready(map);
         }
         self.pump(now);
         Ok(())
     }
 
-    /// Somebody keeps a map. One that was opened before this node had joined has had nobody
-    /// to be compared with.
-    pub(crate) fn on_keeper(&mut self, now: Now, map: Topic, host: NodeId) {
-        let asks = self.stores.lone.contains(&map) && self.rounds.about(map) < ASKED_FIRST;
-        if asks && host != self.id() {
-            self.compare(now, host, map);
+    /// Syncs with a newly announced replica if the map has not been synced yet, as happens when
+    /// it was opened before the join.
+    pub(crate) fn on_new_replica(&mut self, now: Now, map: Topic, replica: NodeId) {
+        let should_sync =
+            self.stores.unsynced.contains(&map) && self.rounds.count_for(map) < MAX_FIRST_SYNCS;
+        if should_sync && replica != self.id() {
+            self.start_sync(now, replica, map);
         }
     }
 
-    /// The map has agreed with somebody who keeps it, or there is nobody: what this node
-    /// wrote in an earlier life, and the others still have, is here.
-    pub(crate) fn on_map_agreed(&mut self, map: Topic) {
+    /// Emits [`Event::MapReady`] if the map was waiting for its first sync.
+    pub(crate) fn mark_map_ready(&mut self, map: Topic) {
         if self.stores.opening.remove(&map).is_some() {
-            self.tell(Event::MapReady(map));
+            self.emit(Event::MapReady(map));
         }
     }
 
-    /// Who keeps a map does not answer in time; writes need not wait any longer.
-    pub(crate) fn open_late_maps(&mut self, now: Now) {
+    /// Marks maps as ready whose first sync has not finished within [`SYNC_WAIT`].
+    pub(crate) fn expire_opening_maps(&mut self, now: Now) {
         let late = self
             .stores
             .opening
             .iter()
             .filter(|(_, until)| **until <= now.mono);
         for map in late.map(|(map, _)| *map).collect::<Vec<_>>() {
-            self.on_map_agreed(map);
+            self.mark_map_ready(map);
         }
     }
 
-    /// Keeps a map here no longer. The entries stay on the other nodes.
+    /// Closes a map. Its entries stay on the other replicas.
     pub fn close_map(&mut self, now: Now, map: Topic) {
-        self.agreed.remove(&map);
+        self.synced_at.remove(&map);
         self.stores.unread.remove(&map);
         if let Some(store) = self.stores.maps.remove(&map) {
             let written = (store.me().inc, store.written());
-            self.stores.dropped.insert(map, written);
-            self.stores.registry.remove(&host_key(map));
+            self.stores.closed.insert(map, written);
+            self.stores.registry.remove(&replica_key(map));
             self.stores.opening.remove(&map);
-            self.stores.lone.remove(&map);
+            self.stores.unsynced.remove(&map);
             self.rounds.drop_topic(map);
         }
         self.pump(now);
     }
 
-    /// Writes a value. It wins against everything this node knows of.
+    /// Writes a value. It supersedes all values of the key that this node knows.
     ///
     /// # Errors
-    /// Nothing has changed then.
+    /// See [`WriteError`]. Nothing has changed.
     pub fn map_put(
         &mut self,
         now: Now,
@@ -182,12 +181,12 @@ impl Node {
         self.write_map(now, map, |store, clock| store.put(now, clock, key, value))
     }
 
-    /// Writes a value that a reader still has from before this node began anew. Everything
-    /// that anybody knows of the key wins against it. With `alone` it is not written where
-    /// something of others has come since: what they do not have, is gone.
+    /// Restores a value that a reader has kept from before the gossip node restarted. Any other
+    /// write of the key supersedes it. With `alone`, nothing is written once the map has data
+    /// from other writers: a key that they lack counts as removed.
     ///
     /// # Errors
-    /// Nothing has changed then.
+    /// See [`WriteError`]. Nothing has changed.
     pub fn map_recall(
         &mut self,
         now: Now,
@@ -225,10 +224,10 @@ impl Node {
         Ok(())
     }
 
-    /// Removes a key; whether it had a value.
+    /// Removes a key. Returns whether it had a value.
     ///
     /// # Errors
-    /// The map is not kept here.
+    /// If the map is not open, or is unread and has too many pending removals.
     pub fn map_remove(&mut self, now: Now, map: Topic, key: &[u8]) -> Result<bool, WriteError> {
         let store = self
             .stores
@@ -243,8 +242,8 @@ impl Node {
         Ok(had)
     }
 
-    /// This value of another node is not to be shown here: the application's own check
-    /// refuses it. It is kept and passed on all the same.
+    /// Hides a remote value that the application's validator has refused. The value is still
+    /// stored and replicated.
     pub fn map_reject(&mut self, now: Now, map: Topic, key: &[u8], value: &[u8]) {
         if let Some(store) = self.stores.maps.get_mut(&map) {
             store.reject(key, value);
@@ -252,34 +251,34 @@ impl Node {
         self.pump(now);
     }
 
-    /// A map that is kept here, to read.
+    /// Returns an open map.
     #[must_use]
     pub fn map(&self, map: Topic) -> Option<&LwwMap> {
         self.stores.maps.get(&map)
     }
 
-    /// All maps that are kept here.
+    /// All open maps.
     pub fn maps(&self) -> impl Iterator<Item = (Topic, &LwwMap)> {
         self.stores.maps.iter().map(|(topic, map)| (*topic, map))
     }
 
-    /// Whether a map is kept here and [`Event::MapReady`] has been told.
+    /// Whether the map is open and [`Event::MapReady`] has been emitted.
     #[must_use]
     pub fn is_map_ready(&self, map: Topic) -> bool {
         self.stores.maps.contains_key(&map) && !self.stores.opening.contains_key(&map)
     }
 
-    /// Who keeps a map, as far as we know.
-    pub fn hosts(&self, map: Topic) -> impl Iterator<Item = NodeId> {
-        self.stores.hosts.of(map)
+    /// The nodes that are known to replicate a map.
+    pub fn replicas(&self, map: Topic) -> impl Iterator<Item = NodeId> {
+        self.stores.replicas.of(map)
     }
 
-    /// Asks for the changes of persistent maps to be written down.
-    pub(crate) fn keep(&mut self) {
+    /// Emits the pending changes of the persistent state as one [`Output::Persist`].
+    pub(crate) fn emit_persist_batch(&mut self) {
         let mut batch = std::mem::take(&mut self.unsaved);
         for (topic, map) in &mut self.stores.maps {
             while let Some((id, record)) = map.poll_record() {
-                let (key, value) = wire::encode_kept(&id, record.as_ref());
+                let (key, value) = wire::encode_persisted(&id, record.as_ref());
                 batch.push(Write {
                     table: Table::Map(*topic),
                     key,
@@ -295,65 +294,71 @@ impl Node {
             });
         }
         if !batch.is_empty() {
-            self.written += 1;
+            self.persist_token += 1;
             self.outputs.push_back(Output::Persist {
-                token: self.written,
+                token: self.persist_token,
                 batch,
             });
         }
     }
 
-    /// Of the living that keep a map, the one with the smallest id takes over the values
-    /// of those that have gone; nobody, while most members are out of sight.
-    pub(crate) fn settle_leads(&mut self) {
+    /// Decides for each map whether this node adopts the values of departed writers. The live
+    /// replica with the smallest id does, except while most members are unreachable.
+    pub(crate) fn update_map_leads(&mut self) {
         let (me, cut_off) = (self.id(), self.members.is_partitioned());
         for (topic, map) in &mut self.stores.maps {
-            let alive = |host: &NodeId| *host == me || self.members.is_up(*host);
-            let first = self.stores.hosts.of(*topic).find(alive);
+            let alive = |replica: &NodeId| *replica == me || self.members.is_up(*replica);
+            let first = self.stores.replicas.of(*topic).find(alive);
             map.set_lead(!cut_off && first.is_none_or(|first| first == me));
         }
     }
 }
 
-impl Hosts {
-    /// Takes note of a change of the registry, if it is one for us.
-    pub(crate) fn on_change(&mut self, change: &Change) -> Noted {
-        match change {
-            Change::ServiceUp { origin, pair } => self.note(*origin, pair, true),
-            Change::ServiceDown { origin, pair, .. } => self.note(*origin, pair, false),
-            Change::ServicesReset => {
+impl Replicas {
+    /// Classifies a registry event, and updates the replicas if it concerns a map.
+    pub(crate) fn on_event(&mut self, event: &Event) -> RegistryChange {
+        match event {
+            Event::ServiceUp { origin, pair } => self.update(*origin, pair, true),
+            Event::ServiceDown { origin, pair, .. } => self.update(*origin, pair, false),
+            Event::ServicesReset => {
                 *self = Self::default();
-                Noted::Service
+                RegistryChange::Service
             }
-            _ => Noted::Service,
+            _ => RegistryChange::Service,
         }
     }
 
-    fn note(&mut self, origin: NodeId, pair: &Pair, keeps: bool) -> Noted {
+    fn update(&mut self, origin: NodeId, pair: &Pair, is_open: bool) -> RegistryChange {
         let Some((&RESERVED, name)) = pair.key().split_first() else {
-            return Noted::Service;
+            return RegistryChange::Service;
         };
         let Ok(name) = name.try_into() else {
-            return Noted::Nothing;
+            return RegistryChange::Nothing;
         };
         let map = Topic(u64::from_be_bytes(name));
         let count = self.by_node.entry(origin).or_default();
-        if keeps && *count < MAX_MAPS_OF_ONE && self.by_map.entry(map).or_default().insert(origin) {
+        if is_open
+            && *count < MAX_MAPS_PER_NODE
+            && self.by_map.entry(map).or_default().insert(origin)
+        {
             *count += 1;
-            return Noted::Keeper { map, host: origin };
-        } else if !keeps
+            return RegistryChange::NewReplica {
+                map,
+                replica: origin,
+            };
+        } else if !is_open
             && self
                 .by_map
                 .get_mut(&map)
-                .is_some_and(|hosts| hosts.remove(&origin))
+                .is_some_and(|replicas| replicas.remove(&origin))
         {
             *count -= 1;
         }
-        self.tidy(map, origin);
-        Noted::Nothing
+        self.remove_empty(map, origin);
+        RegistryChange::Nothing
     }
 
-    fn tidy(&mut self, map: Topic, origin: NodeId) {
+    fn remove_empty(&mut self, map: Topic, origin: NodeId) {
         if self.by_map.get(&map).is_some_and(BTreeSet::is_empty) {
             self.by_map.remove(&map);
         }
@@ -362,18 +367,18 @@ impl Hosts {
         }
     }
 
-    /// Those who keep a map, by id.
+    /// The replicas of a map, ordered by id.
     pub(crate) fn of(&self, map: Topic) -> impl Iterator<Item = NodeId> {
         self.by_map.get(&map).into_iter().flatten().copied()
     }
 
-    /// Somebody to compare a map with.
+    /// Chooses a random sync partner for a map.
     pub(crate) fn partner(&self, map: Topic, me: NodeId, rng: &mut impl Rng) -> Option<NodeId> {
-        self.of(map).filter(|host| *host != me).choose(rng)
+        self.of(map).filter(|replica| *replica != me).choose(rng)
     }
 }
 
-fn host_key(map: Topic) -> [u8; 9] {
+fn replica_key(map: Topic) -> [u8; 9] {
     let mut key = [RESERVED; 9];
     key[1..].copy_from_slice(&map.0.to_be_bytes());
     key

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The node: its parts, and what applications ask of it.
+//! The state of a [`Node`], and the application requests that concern membership and broadcasts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::book::{Book, Newcomers};
 use crate::config::Config;
 use crate::contacts::Contacts;
 use crate::dial_back::DialBacks;
@@ -24,6 +23,7 @@ use crate::keys::{Keys, PublicKey};
 use crate::links::Links;
 use crate::queue::Class;
 use crate::record::{Claims, Record};
+use crate::record_cache::{Newcomers, RecordCache};
 use crate::saved::Saved;
 use crate::stores::Stores;
 use crate::sync::Rounds;
@@ -31,21 +31,21 @@ use crate::topic::{MessageId, Topic};
 use crate::wire;
 use crate::{NodeId, Now};
 
-/// Who this node is.
+/// The identity of this node.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Its public key; [`Keys`] signs with the private one.
+    /// The public key; [`Keys`] signs with the private key.
     pub key: PublicKey,
-    /// Its name, `name@host`.
+    /// The node name, `name@host`.
     pub name: Arc<str>,
-    /// Where it can be dialled, most useful first.
+    /// The addresses at which the node can be dialled, most useful first.
     pub addresses: Vec<Bytes>,
-    /// Higher than at any start before: the larger of the saved one plus 1 and the wall
-    /// clock's milliseconds.
+    /// Higher than at any earlier start: the maximum of the saved incarnation plus 1 and the
+    /// wall clock in milliseconds.
     pub incarnation: u64,
 }
 
-/// A gossip node without a socket; see the crate's documentation for its contract.
+/// The gossip node. The crate documentation describes how to drive it.
 #[derive(Clone)]
 pub struct Node {
     pub(crate) config: Config,
@@ -58,45 +58,45 @@ pub struct Node {
     pub(crate) stores: Stores,
     pub(crate) clock: Clock,
     pub(crate) links: Links,
-    pub(crate) book: Book,
+    pub(crate) record_cache: RecordCache,
     pub(crate) newcomers: Newcomers,
     pub(crate) contacts: Contacts,
-    /// With contacts that were joined.
+    /// The first exchanges with contacts that are in progress.
     pub(crate) exchanges: Exchanges,
     pub(crate) dial_backs: DialBacks,
     pub(crate) rounds: Rounds,
     pub(crate) rng: ChaCha8Rng,
-    /// When stores are compared with somebody next.
-    pub(crate) compare_at: Duration,
-    /// When a hole that nobody has announced is looked after.
-    pub(crate) mend_at: Option<Duration>,
-    /// How often that was done since there were no holes.
-    pub(crate) mends: u32,
-    /// Own broadcasts so far.
-    pub(crate) said: u64,
-    /// Told that we are in.
+    /// The time of the next periodic sync.
+    pub(crate) sync_at: Duration,
+    /// The time of the next sync that repairs missing operations.
+    pub(crate) repair_at: Option<Duration>,
+    /// Repair syncs since the logs last had no holes.
+    pub(crate) repair_attempts: u32,
+    /// The sequence number of the last broadcast that belongs to no store.
+    pub(crate) broadcast_seq: u64,
+    /// [`Event::Joined`] has been emitted.
     pub(crate) joined: bool,
-    /// When stores were last found equal to somebody's.
-    pub(crate) agreed: BTreeMap<Topic, Duration>,
-    /// Has agreed with somebody once since it joined.
-    pub(crate) settled: bool,
-    /// Has agreed with somebody on the services once since it joined, and said so.
-    pub(crate) complete: bool,
-    /// The node that has the name of this one by the rules.
+    /// When each store was last found equal to a peer's.
+    pub(crate) synced_at: BTreeMap<Topic, Duration>,
+    /// A sync of the directory (or, without one, of the registry) has completed since the join.
+    pub(crate) initial_sync_done: bool,
+    /// A sync of the registry has completed since the join, and `ServicesComplete` was emitted.
+    pub(crate) services_complete: bool,
+    /// The node that has won this node's name. This node leaves at the end of `pump`.
     pub(crate) yields_to: Option<NodeId>,
-    /// Writes that wait for the next batch.
+    /// Writes for the next [`Output::Persist`].
     pub(crate) unsaved: Vec<Write>,
-    /// Batches handed out to be made durable.
-    pub(crate) written: u64,
+    /// The token of the last [`Output::Persist`].
+    pub(crate) persist_token: u64,
     pub(crate) outputs: VecDeque<Output>,
 }
 
-/// Why a broadcast was not taken. Nothing was sent.
+/// Why a broadcast was refused. Nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotSent {
-    /// More than [`wire::MAX_BODY`] bytes.
+    /// The body is longer than [`wire::MAX_BODY`].
     TooLarge,
-    /// Too much waits on the links already; try again.
+    /// The send queues are full. Try again later.
     Busy,
 }
 
@@ -105,16 +105,16 @@ pub enum NotSent {
 pub enum NotForgotten {
     /// No member has that name.
     Unknown,
-    /// It can be reached, or is this node.
+    /// The member is up, or is this node.
     Up,
 }
 
 impl Node {
-    /// A node alone. `seed` feeds all its dice; `saved` is what an earlier life left.
+    /// Creates a node without peers. `seed` seeds all its random numbers; `saved` is the state
+    /// from the previous incarnation.
     ///
     /// # Panics
-    /// When the name or the addresses break the limits of a record ([`crate::MAX_NAME`]):
-    /// they are the caller's own.
+    /// If the name or the addresses exceed the limits of a record ([`crate::MAX_NAME`]).
     #[must_use]
     pub fn new(
         config: Config,
@@ -128,46 +128,46 @@ impl Node {
         let me = record.id();
         let saved = saved.unwrap_or_default();
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut dice = || rand::Rng::next_u64(&mut rng);
-        let mut overlay = HyParView::new(me, config.overlay.clone(), dice());
-        // milliseconds: more than the shuffle periods of any life
+        let mut next_seed = || rand::Rng::next_u64(&mut rng);
+        let mut overlay = HyParView::new(me, config.overlay.clone(), next_seed());
+        // The incarnation counts milliseconds, so it exceeds the shuffle count of earlier runs.
         overlay.count_from(identity.incarnation);
         overlay.restore(now.mono, saved.peers.clone());
-        let tree = Plumtree::new(config.tree.clone(), dice());
+        let tree = Plumtree::new(config.tree.clone(), next_seed());
         let members = Members::new(
             me,
             identity.name.clone(),
             identity.incarnation,
             config.members.clone(),
-            dice(),
+            next_seed(),
         );
         let mut clock = Clock::new(config.max_drift_ms, saved.clock_floor_ms);
         let stamp = clock.now(now.wall_ms);
-        let mut book = Book::default();
+        let mut record_cache = RecordCache::default();
         saved
             .records
             .iter()
             .cloned()
-            .for_each(|record| book.file(record));
+            .for_each(|record| record_cache.insert(record));
         let mut node = Self {
             stores: Stores::new(me, identity.incarnation, &config),
-            compare_at: now.mono,
+            sync_at: now.mono,
             contacts: Contacts::new(config.contact_retry, config.lasting_contacts.clone()),
             exchanges: Exchanges::default(),
             dial_backs: DialBacks::default(),
             newcomers: Newcomers::default(),
-            mend_at: None,
-            mends: 0,
+            repair_at: None,
+            repair_attempts: 0,
             links: Links::default(),
             rounds: Rounds::default(),
-            agreed: BTreeMap::new(),
-            said: 0,
+            synced_at: BTreeMap::new(),
+            broadcast_seq: 0,
             joined: false,
-            settled: false,
-            complete: false,
+            initial_sync_done: false,
+            services_complete: false,
             yields_to: None,
             unsaved: Vec::new(),
-            written: 0,
+            persist_token: 0,
             outputs: VecDeque::new(),
             config,
             keys,
@@ -177,23 +177,24 @@ impl Node {
             tree,
             members,
             clock,
-            book,
+            record_cache,
             rng,
         };
-        node.compare_at = node.next_comparison(now.mono);
+        node.sync_at = node.next_sync_at(now.mono);
         node.stores.publish(&node.record, stamp);
         node.commit(now);
         node
     }
 
-    /// Joins the cluster that this contact is in. The outcome is an event; a seed that
-    /// does not answer is asked again for as long as the node is alone, and one of
-    /// [`Config::lasting_contacts`] for as long as it is no member.
+    /// Joins the cluster of `contact`. The outcome is reported as an event.
+    ///
+    /// A seed that does not answer is dialled again while this node has no neighbour. One of
+    /// [`Config::lasting_contacts`] is dialled again while it is not a member.
     pub fn join(&mut self, now: Now, contact: Contact) {
         if self.members.has_left() {
             self.members.rejoin(now.mono);
-            // what was written here meanwhile, nobody has been told
-            self.stores.lone.extend(self.stores.maps.keys());
+            // No peer has the map writes that were made since the leave.
+            self.stores.unsynced.extend(self.stores.maps.keys());
         }
         match contact {
             Contact::Peer(peer) => self.overlay.join(now.mono, peer),
@@ -209,31 +210,29 @@ impl Node {
         self.pump(now);
     }
 
-    /// Says good-bye: to the members, so that what this node registered is dropped
-    /// everywhere at once, and to the neighbours. It is the only member of its cluster then,
-    /// with its own services and its maps. Nothing is joined again but by [`Node::join`].
+    /// Leaves the cluster. Notifies the neighbours and the members, which drop this node's
+    /// services immediately. The node keeps its own services and its maps, and stays alone until
+    /// [`Node::join`] is called.
     pub fn leave(&mut self, now: Now) {
         self.contacts.clear();
         self.exchanges.clear();
-        // What was written in maps stays with the others. Nobody reads what comes after the
-        // last words.
+        // Peers ignore frames that follow the leave claim, so pending map writes must go first.
         self.commit(now);
-        self.links.hasten();
+        self.links.promote_queued();
         self.members.leave(now.mono);
-        // the good-bye goes out over the links that are given up then
+        // Send the leave claim before the overlay releases its links.
         self.pump(now);
-        self.say_goodbye(now);
+        self.announce_leave(now);
         self.overlay.leave(now.mono);
         self.joined = false;
-        self.settled = false;
-        self.complete = false;
+        self.initial_sync_done = false;
+        self.services_complete = false;
         self.pump(now);
         self.forget_all(now);
         self.outputs.push_back(Output::Event(Event::Left));
     }
 
-    /// Nobody is a member but this node: what it holds of others grows old from here on.
-    /// Who joins again hears of them anew.
+    /// Forgets all other members, whose state would go stale. A later join fetches them again.
     fn forget_all(&mut self, now: Now) {
         let me = self.id();
         let others = self.members.iter().map(|(id, _)| id);
@@ -245,12 +244,11 @@ impl Node {
         self.pump(now);
     }
 
-    /// Ends the life of a member that will not come back, on all members: its record, its
-    /// services and its place among the members go. What it wrote into maps stays. If it does
-    /// come back, it begins a new life.
+    /// Removes an unreachable member on all nodes: its record, its services and its membership.
+    /// Its map entries stay. If the member returns, it does so with a new incarnation.
     ///
     /// # Errors
-    /// Nothing has changed.
+    /// If the member is unknown or up. Nothing has changed.
     pub fn forget(&mut self, now: Now, name: &str) -> Result<(), NotForgotten> {
         let member = self.members.by_name(name).ok_or(NotForgotten::Unknown)?;
         if self.members.is_up(member) {
@@ -261,25 +259,25 @@ impl Node {
         Ok(())
     }
 
-    /// Nothing is held of the member any more. Its record may bring it back.
+    /// Drops all local state of a member. Receiving its record again makes it a member again.
     pub(crate) fn forget_member(&mut self, now: Now, member: NodeId) {
         let name = self.name(member);
         self.members.handle_record_gone(now.mono, member);
         self.pump(now);
         self.stores.forget(member);
-        self.tell_gone(member, name);
+        self.emit_member_removed(member, name);
     }
 
-    /// Sends a message to everybody who is a member now. Delivered at most once to each;
-    /// not to who joins later.
+    /// Sends a message to all current members. Each receives it at most once. Nodes that join
+    /// later do not receive it.
     ///
     /// # Errors
-    /// Nothing was sent then.
+    /// If the body is too large or the queues are full. Nothing was sent.
     pub fn broadcast(&mut self, now: Now, body: Bytes) -> Result<MessageId, NotSent> {
         if body.len() > wire::MAX_BODY {
             return Err(NotSent::TooLarge);
         }
-        // Nobody would hear of what no neighbour's queue takes. One that takes nothing is passed round.
+        // Refuse only if no eager peer has room. The tree routes around a single full link.
         let len = body.len() + wire::MAX_FRAME - wire::MAX_BODY;
         let takes = |peer| self.links.has_room(peer, Class::Payload, len);
         let full = self.tree.eager().next().is_some() && !self.tree.eager().any(takes);
@@ -289,14 +287,14 @@ impl Node {
         Ok(self.start_broadcast(now, Topic::BROADCAST, body))
     }
 
-    /// Sends a message that belongs to no store.
+    /// Broadcasts a message that belongs to no store.
     pub(crate) fn start_broadcast(&mut self, now: Now, topic: Topic, body: Bytes) -> MessageId {
-        self.said += 1;
+        self.broadcast_seq += 1;
         let id = MessageId {
             topic,
             origin: self.id(),
             incarnation: self.members.incarnation(),
-            seq: self.said,
+            seq: self.broadcast_seq,
             span: 1,
         };
         self.stores.cache.insert(now.mono, id, body.clone());
@@ -305,10 +303,10 @@ impl Node {
         id
     }
 
-    /// Knows all members that `other` knows, in the same memory. For simulations that
-    /// begin with nodes that agree; the clocks of both must be one, and this node must be
-    /// among the members.
-    pub fn agree_with(&mut self, other: &Self) {
+    /// Adopts the members of `other` and shares their memory, for simulations that start from a
+    /// converged cluster. Both nodes must use the same clock, and this node must be among the
+    /// members.
+    pub fn adopt_members_of(&mut self, other: &Self) {
         let (me, incarnation) = (self.id(), self.members.incarnation());
         if let Some(directory) = &other.stores.directory {
             self.stores.directory = Some(directory.seen_by(me, incarnation));
@@ -321,22 +319,22 @@ impl Node {
             rand::Rng::next_u64(&mut self.rng),
             other.members.directory(),
         );
-        self.settled = true;
+        self.initial_sync_done = true;
     }
 
-    /// This node.
+    /// The id of this node.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.record.id()
     }
 
-    /// Its record, as it is told to others.
+    /// The signed record of this node.
     #[must_use]
     pub fn record(&self) -> &Record {
         &self.record
     }
 
-    /// The membership of the overlay, for status and metrics.
+    /// The overlay, for status and metrics.
     #[must_use]
     pub fn overlay(&self) -> &HyParView<NodeId> {
         &self.overlay
@@ -348,19 +346,19 @@ impl Node {
         &self.tree
     }
 
-    /// The members and how they fare.
+    /// The members and their liveness.
     #[must_use]
     pub fn members(&self) -> &Members<NodeId> {
         &self.members
     }
 
-    /// The clock that stamps what this node writes.
+    /// The hybrid logical clock that timestamps this node's writes.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
 
-    /// What should outlive a restart, besides the maps.
+    /// The state to save for the next incarnation, apart from the maps.
     #[must_use]
     pub fn saved(&self, now: Now) -> Saved {
         let peers = self.overlay.saved(now.mono);
@@ -388,12 +386,11 @@ impl Node {
         card.or_else(|| Some(Arc::clone(&self.find_record(node)?.claims().name)))
     }
 
-    /// What is held of a member other than this one: what its record says, and how it
-    /// fares. None for who is no member.
+    /// The record and the liveness status of a member. `None` for this node and for non-members.
     #[must_use]
     pub fn member(&self, member: NodeId) -> Option<(Claims, Status)> {
         let state = self.members.state(member).filter(|_| member != self.id())?;
-        // records come into the store verified
+        // The record was verified before it was stored.
         let (claims, _) = wire::decode_record(&self.stores.record_bytes(member)?)?;
         let status = if self.members.is_up(member) {
             state.status.min(Status::Suspect)
@@ -403,21 +400,21 @@ impl Node {
         Some((claims, status))
     }
 
-    /// The newest record of a node that we have.
+    /// The newest known record of a node.
     pub(crate) fn find_record(&self, id: NodeId) -> Option<Record> {
         if id == self.id() {
             return Some(self.record.clone());
         }
-        self.book
+        self.record_cache
             .find(id)
             .cloned()
             .or_else(|| self.stores.find_record(id, &*self.keys))
     }
 
-    /// From now on this node is reached there, most useful first.
+    /// Publishes new addresses for this node, most useful first.
     ///
     /// # Panics
-    /// As [`Node::new`].
+    /// Like [`Node::new`].
     pub fn set_addresses(&mut self, now: Now, addresses: Vec<Bytes>) {
         if self.identity.addresses != addresses {
             self.identity.addresses = addresses;
@@ -425,7 +422,7 @@ impl Node {
         }
     }
 
-    /// Signs the own record anew, as something in it has changed or its time runs out.
+    /// Signs and publishes a new record, because its content has changed or it expires soon.
     pub(crate) fn renew_record(&mut self, now: Now) {
         let seq = self.record.claims().seq + 1;
         self.identity.incarnation = self.members.incarnation();
@@ -435,7 +432,7 @@ impl Node {
         self.commit(now);
     }
 
-    pub(crate) fn tell(&mut self, event: Event) {
+    pub(crate) fn emit(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The one place where what one protocol says reaches another.
+//! Routes the outputs of each protocol to the inputs of the others.
 //!
 //! ```text
 //!            up, down                 deliver                 changed
@@ -12,9 +12,8 @@
 //!                                                     └─────> stores
 //! ```
 //!
-//! Each verb of the node ends here, and here it ends: a loop over all outputs until no
-//! part has any. The tree goes first, because it waits for a verdict on what it
-//! delivered before it may be asked anything else.
+//! Every input of the node ends with `pump`, which loops until no part has an output left.
+//! The tree is polled first, because it needs the result of a delivery before any other call.
 
 use std::sync::Arc;
 
@@ -22,20 +21,19 @@ use barrel_hyparview::{Event as OverlayEvent, Output as OverlayOutput};
 use barrel_members::{Claim, DownReason, Event as MembersEvent, Output as MembersOutput, Status};
 use barrel_plumtree::{Event as TreeEvent, Message as TreeMessage, Output as TreeOutput};
 
-use crate::event::{Event, Misdeed, Table, Write};
+use crate::event::{Event, Table, Violation, Write};
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
 
 use crate::node::Node;
 use crate::queue::Class;
-use crate::stores::{Change, Piece};
+use crate::stores::{Piece, StoreOutput};
 use crate::topic::{MessageId, Topic};
 use crate::wire::{self, Frame};
 use crate::{NodeId, Now};
 
-/// How far above ours an incarnation is believed that nobody has signed: 70 years of
-/// milliseconds, as far as a clock that stood at 1970 can be off. So nobody can use up
-/// the numbers there are.
+/// How far an incarnation without a signature may be above this node's, so that a peer
+/// cannot exhaust the number space. 70 years in milliseconds: the error of a clock set to 1970.
 const MAX_JUMP: u64 = 1 << 41;
 
 impl Node {
@@ -47,28 +45,28 @@ impl Node {
                 self.on_overlay(now, output);
             } else if let Some(output) = self.members.poll_output() {
                 self.on_members(now, output);
-            } else if let Some(change) = self.stores.poll_change() {
-                self.on_change(now, change);
+            } else if let Some(output) = self.stores.poll_output() {
+                self.on_stores(now, output);
             } else {
                 break;
             }
         }
-        self.keep();
+        self.emit_persist_batch();
         if let Some(to) = self.yields_to.take().filter(|_| !self.members.has_left()) {
             self.leave(now);
-            self.tell(Event::NameLost { to });
+            self.emit(Event::NameLost { to });
         }
     }
 
     fn on_overlay(&mut self, now: Now, output: OverlayOutput<NodeId>) {
         match output {
             OverlayOutput::Send { to, msg } => {
-                let records = self.attach(now, &msg);
+                let records = self.records_to_attach(now, &msg);
                 self.send(now, to, Class::Control, &Frame::Overlay { msg, records });
             }
             OverlayOutput::Release { peer } => self.links.release(now.mono, peer),
             OverlayOutput::Up { peer, .. } => {
-                self.links.claim(peer);
+                self.links.mark_neighbor(peer);
                 if self.overlay.active().nth(1).is_none() {
                     self.contacts.on_first_neighbor();
                 }
@@ -76,39 +74,37 @@ impl Node {
                 if let Some(rtt) = self.links.up(peer).and_then(|up| up.rtt) {
                     self.tree.handle_rtt(peer, rtt);
                 }
-                self.tell(Event::PeerUp(peer));
+                self.emit(Event::PeerUp(peer));
                 if !std::mem::replace(&mut self.joined, true) {
-                    self.tell(Event::Joined);
+                    self.emit(Event::Joined);
                 }
-                self.compare_with_neighbor(now, peer);
+                self.sync_with_neighbor(now, peer);
             }
             OverlayOutput::Down { peer, reason } => {
                 self.links.release(now.mono, peer);
                 self.tree.handle_neighbor_down(now.mono, peer);
                 let name = self.name(peer);
-                self.tell(Event::PeerDown { peer, name, reason });
+                self.emit(Event::PeerDown { peer, name, reason });
             }
             OverlayOutput::Event(event) => {
                 if matches!(event, OverlayEvent::UnderFilled { active: 0, .. }) {
-                    self.join_anybody(now);
+                    self.join_random_member(now);
                 }
                 match event {
                     OverlayEvent::ContactLeft { contact } => {
                         self.exchanges.remove_peer(contact);
-                        self.tell(Event::ContactLeft(contact));
+                        self.emit(Event::ContactLeft(contact));
                     }
-                    OverlayEvent::JoinFailed { contact } => {
-                        self.exchange_with_stranger(now, contact)
-                    }
+                    OverlayEvent::JoinFailed { contact } => self.on_contact_refused(now, contact),
                     _ => {}
                 }
-                self.tell(Event::Overlay(event));
+                self.emit(Event::Overlay(event));
             }
         }
     }
 
-    /// The address book is used up; the directory knows more.
-    fn join_anybody(&mut self, now: Now) {
+    /// Joins a random live member, because the overlay has no candidates left.
+    fn join_random_member(&mut self, now: Now) {
         let others = self
             .members
             .iter()
@@ -126,21 +122,21 @@ impl Node {
                 to,
                 msg: TreeMessage::Gossip { id, round, body },
             } if id.topic != Topic::CLAIMS => self.send_payload(now, to, (id, round), body),
-            // also a good-bye: it must not come after the end of the neighbourhood
+            // Claims are sent as control too: a leave claim must not arrive after the disconnect.
             TreeOutput::Send { to, msg } => self.send(now, to, Class::Control, &Frame::Tree(msg)),
             TreeOutput::Deliver { from, id, body, .. } => {
                 let verdict = self.deliver(now, from, id, body);
                 self.tree.handle_verdict(now.mono, from, id, verdict);
             }
             TreeOutput::Event(TreeEvent::Lost { id, .. }) => {
-                self.tell(Event::Lost(id));
+                self.emit(Event::Lost(id));
                 if self.stores.maps.contains_key(&id.topic) {
-                    self.stores.torn.insert(id.topic);
+                    self.stores.incomplete.insert(id.topic);
                 }
-                self.mend_soon(now);
+                self.repair_soon(now);
             }
             TreeOutput::Event(TreeEvent::Flooding { peer }) => {
-                self.accuse(now, peer, Misdeed::Tree)
+                self.report_violation(now, peer, Violation::Tree)
             }
             TreeOutput::Event(_) => {}
         }
@@ -160,22 +156,22 @@ impl Node {
             MembersOutput::Forget(member) => {
                 let name = self.name(member);
                 self.stores.forget(member);
-                self.tell_gone(member, name);
+                self.emit_member_removed(member, name);
             }
             MembersOutput::Show(member) => self.stores.show(member),
             MembersOutput::Depart {
                 member,
                 incarnation,
             } => {
-                // unless it is back already, in another life
+                // The member has left, unless it is back with a new incarnation.
                 let left = self.members.card(member).is_none();
                 let name = self.name(member);
                 if left && !self.overlay.is_active(member) {
-                    // a neighbour goes when its end is told, which needs its name
+                    // A neighbour is removed later, on `NodeDown`: `PeerDown` needs its name.
                     self.overlay.handle_left(now.mono, member);
                 }
                 self.stores.depart(now, member, incarnation, left);
-                self.tell_gone(member, name);
+                self.emit_member_removed(member, name);
             }
             MembersOutput::Reconsider(member) => {
                 if let Some(bytes) = self.stores.record_bytes(member) {
@@ -203,11 +199,11 @@ impl Node {
             MembersEvent::NodeUp { member, name, .. } => {
                 self.overlay
                     .handle_cluster_size(now.mono, self.members.up());
-                self.tell(Event::Member {
+                self.emit(Event::Member {
                     node: member,
                     name: Arc::clone(&name),
                 });
-                self.tell(Event::NodeUp { node: member, name });
+                self.emit(Event::NodeUp { node: member, name });
             }
             MembersEvent::NodeDown {
                 member,
@@ -221,60 +217,53 @@ impl Node {
                 if left {
                     self.overlay.handle_left(now.mono, member);
                 }
-                self.tell(Event::Member {
+                self.emit(Event::Member {
                     node: member,
                     name: Arc::clone(&name),
                 });
-                self.tell(Event::NodeDown {
+                self.emit(Event::NodeDown {
                     node: member,
                     name,
                     left,
                 });
             }
-            MembersEvent::Partitioned { .. } => self.tell(Event::Partitioned(true)),
-            MembersEvent::Healed => self.tell(Event::Partitioned(false)),
+            MembersEvent::Partitioned { .. } => self.emit(Event::Partitioned(true)),
+            MembersEvent::Healed => self.emit(Event::Partitioned(false)),
             MembersEvent::NameClash {
                 name,
                 kept,
                 refused,
             } => {
-                self.tell(Event::NameClash {
+                self.emit(Event::NameClash {
                     name,
                     keeps: kept,
                     refused,
                 });
             }
             MembersEvent::IdentityClash { theirs } => {
-                self.tell(Event::Clash {
+                self.emit(Event::Clash {
                     incarnation: theirs,
                 });
             }
-            // who goes too far is named where its claims are refused
+            // The violation is reported where the peer's claims are refused.
             MembersEvent::Misbehaves { .. } => {}
         }
     }
 
-    /// Nothing is held of this member any more, unless another life of it has begun.
-    pub(crate) fn tell_gone(&mut self, member: NodeId, name: Option<Arc<str>>) {
+    /// Emits [`Event::Member`] for a removed member, unless a new incarnation has replaced it.
+    pub(crate) fn emit_member_removed(&mut self, member: NodeId, name: Option<Arc<str>>) {
         if let Some(name) = name.filter(|_| self.members.card(member).is_none()) {
-            self.tell(Event::Member { node: member, name });
+            self.emit(Event::Member { node: member, name });
         }
     }
 
-    fn on_change(&mut self, now: Now, change: Change) {
-        match change {
-            Change::Record(pair) => self.on_record(now, pair.value()),
-            Change::ServiceUp { origin, pair } => self.tell(Event::ServiceUp { origin, pair }),
-            Change::ServiceDown { origin, pair, gone } => {
-                self.tell(Event::ServiceDown { origin, pair, gone });
-            }
-            Change::ServicesReset => self.tell(Event::ServicesReset),
-            Change::ServicesComplete => self.tell(Event::ServicesComplete),
-            Change::MapPut { map, pair } => self.tell(Event::MapPut { map, pair }),
-            Change::MapRemoved { map, key } => self.tell(Event::MapRemoved { map, key }),
-            Change::Keeper { map, host } => self.on_keeper(now, map, host),
-            Change::Clash(theirs) => {
-                // Nobody has signed that. So it lifts us by no more than a claim can.
+    fn on_stores(&mut self, now: Now, output: StoreOutput) {
+        match output {
+            StoreOutput::Event(event) => self.emit(event),
+            StoreOutput::Record(pair) => self.on_record(now, pair.value()),
+            StoreOutput::NewReplica { map, replica } => self.on_new_replica(now, map, replica),
+            StoreOutput::Clash(theirs) => {
+                // No signature covers this incarnation, so it is bounded like one in a claim.
                 if theirs.saturating_sub(self.members.incarnation()) <= MAX_JUMP {
                     self.members.handle_clash(now.mono, theirs);
                 }
@@ -286,8 +275,8 @@ impl Node {
         if self.links.is_up(peer) {
             self.members.handle_link_up(now.mono, peer);
         } else if self.links.is_dialled(peer) {
-            // its outcome answers this too
-        } else if self.links.visit(peer) {
+            // The outcome of the pending dial answers the probe.
+        } else if self.links.add_dial(peer) {
             self.dial(now, peer);
         } else {
             self.members.handle_dial_failed(now.mono, peer);
@@ -295,7 +284,7 @@ impl Node {
     }
 }
 
-/// The name of a claim's broadcast: the claim itself.
+/// The message id of a claim's broadcast. It encodes the whole claim.
 pub(crate) fn claim_id(claim: &Claim<NodeId>) -> MessageId {
     MessageId {
         topic: Topic::CLAIMS,
@@ -306,8 +295,8 @@ pub(crate) fn claim_id(claim: &Claim<NodeId>) -> MessageId {
     }
 }
 
-/// The name of a piece's broadcast; nothing for one that claims no operations, or more
-/// than a name can say.
+/// The message id of a piece's broadcast. `None` if the piece covers no operations, or more than
+/// `span` can hold.
 pub(crate) fn piece_id(topic: Topic, piece: &Piece) -> Option<MessageId> {
     let delta = piece.delta();
     let span = u16::try_from(delta.to - delta.from)
@@ -331,7 +320,7 @@ fn status_number(status: Status) -> u64 {
     }
 }
 
-/// The claim that a broadcast's name says.
+/// The inverse of [`claim_id`].
 pub(crate) fn claim_of(id: &MessageId) -> Option<Claim<NodeId>> {
     let status = match id.seq & 3 {
         0 => Status::Alive,

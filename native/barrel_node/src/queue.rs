@@ -1,36 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What waits to be sent on one link.
+//! The send queue of one link.
 //!
-//! Three classes, the first always before the second, the second before the third.
-//! Nothing grows: what does not fit is refused. `behind.rs` remembers what the peer lacks then,
-//! and a link without room for control is closed.
+//! Frames have three classes with strict priority. Each class is bounded and refuses frames that
+//! do not fit. `sync/backlog.rs` recovers refused repair and payload frames. A link without room
+//! for a control frame is closed.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// How urgent a frame is.
+/// The priority of a frame, highest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Class {
-    /// Views, the tree, liveness: small, and nothing works without it.
+    /// Overlay, tree and liveness messages: small and essential.
     Control,
-    /// Anti-entropy: asked for, and asked for again when it does not come.
+    /// Sync messages. A lost one is requested again.
     Repair,
-    /// Broadcast bodies: what is not sent is compared or announced later.
+    /// Broadcast bodies. A dropped one is synced or announced later.
     Payload,
 }
 
-/// The most bytes that wait in each class of one link: a peer that takes nothing costs
-/// at most their sum. Control is small and a peer that leaves 256 KiB of it unread is
-/// dead; a repair answer is at most 256 KiB and two may cross; payload holds four of
-/// the largest broadcasts (1 MiB each). Guesses, all of them.
+/// The capacity of each class in bytes; all are estimates. A peer that leaves 256 KiB of control
+/// unread is dead. A repair answer has at most 256 KiB, and two may cross. Payload holds four of
+/// the largest broadcasts (1 MiB each).
 const LIMITS: [usize; 3] = [256 << 10, 1 << 20, 4 << 20];
 
-/// What a link that nobody reads holds at most.
+/// The capacity of the whole queue.
 pub(crate) const QUEUE_BYTES: usize = LIMITS[0] + LIMITS[1] + LIMITS[2];
 
-/// A frame costs this much besides its bytes, so that a million empty ones are not free.
+/// Bytes charged per frame in addition to its length, so that empty frames are bounded too.
 const FRAME_OVERHEAD: usize = 48;
 
 /// The queue of one link.
@@ -38,10 +37,10 @@ const FRAME_OVERHEAD: usize = 48;
 pub(crate) struct SendQueue {
     waiting: [VecDeque<Bytes>; 3],
     bytes: [usize; 3],
-    /// Goes before all of it.
-    hastened: VecDeque<Bytes>,
-    hastened_bytes: usize,
-    /// Payload frames that left it.
+    /// Frames that are sent before all classes.
+    promoted: VecDeque<Bytes>,
+    promoted_bytes: usize,
+    /// Payload frames that have left the queue.
     sent_payloads: u64,
 }
 
@@ -50,7 +49,7 @@ pub(crate) struct SendQueue {
 pub(crate) struct Full;
 
 impl SendQueue {
-    /// Whether a frame of so many bytes would be taken.
+    /// Whether a frame of `len` bytes fits.
     pub(crate) fn has_room(&self, class: Class, len: usize) -> bool {
         let at = class as usize;
         self.bytes[at] + len + FRAME_OVERHEAD <= LIMITS[at]
@@ -67,20 +66,20 @@ impl SendQueue {
         Ok(())
     }
 
-    /// What waits is sent before anything that comes.
-    pub(crate) fn hasten(&mut self) {
-        self.hastened_bytes += self.bytes.iter().sum::<usize>();
+    /// Moves all queued frames ahead of any later frame.
+    pub(crate) fn promote_queued(&mut self) {
+        self.promoted_bytes += self.bytes.iter().sum::<usize>();
         self.bytes = [0; 3];
         self.sent_payloads += self.waiting[Class::Payload as usize].len() as u64;
         for frames in &mut self.waiting {
-            self.hastened.append(frames);
+            self.promoted.append(frames);
         }
     }
 
     /// The next frame to send, of this class or a more urgent one.
     pub(crate) fn pop(&mut self, at_most: Class) -> Option<Bytes> {
-        if let Some(frame) = self.hastened.pop_front() {
-            self.hastened_bytes -= frame.len() + FRAME_OVERHEAD;
+        if let Some(frame) = self.promoted.pop_front() {
+            self.promoted_bytes -= frame.len() + FRAME_OVERHEAD;
             return Some(frame);
         }
         let urgent = &self.waiting[..=at_most as usize];
@@ -91,7 +90,7 @@ impl SendQueue {
         Some(frame)
     }
 
-    /// Payload frames so far, those that wait included.
+    /// The number of payload frames so far, sent or queued.
     pub(crate) fn payloads(&self) -> u64 {
         self.sent_payloads + self.waiting[Class::Payload as usize].len() as u64
     }
@@ -102,12 +101,12 @@ impl SendQueue {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.hastened.is_empty() && self.waiting.iter().all(VecDeque::is_empty)
+        self.promoted.is_empty() && self.waiting.iter().all(VecDeque::is_empty)
     }
 
-    /// Bytes that wait, of all classes.
+    /// Queued bytes of all classes.
     pub(crate) fn len(&self) -> usize {
-        self.bytes.iter().sum::<usize>() + self.hastened_bytes
+        self.bytes.iter().sum::<usize>() + self.promoted_bytes
     }
 }
 
@@ -136,17 +135,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_hastened_goes_before_what_comes() {
+    fn promoted_frames_go_before_later_frames() {
         let mut queue = SendQueue::default();
-        let words = |queue: &mut SendQueue, class, text: &'static str| {
+        let push = |queue: &mut SendQueue, class, text: &'static str| {
             queue
                 .push(class, Bytes::from_static(text.as_bytes()))
                 .unwrap();
         };
-        words(&mut queue, Class::Payload, "p1");
-        words(&mut queue, Class::Control, "c1");
-        queue.hasten();
-        words(&mut queue, Class::Control, "c2");
+        push(&mut queue, Class::Payload, "p1");
+        push(&mut queue, Class::Control, "c1");
+        queue.promote_queued();
+        push(&mut queue, Class::Control, "c2");
         let len = queue.len();
         assert_eq!(len, 3 * (2 + FRAME_OVERHEAD));
         let sent: Vec<Bytes> = std::iter::from_fn(|| queue.pop(Class::Control)).collect();
@@ -169,13 +168,13 @@ mod tests {
             assert!(queue.pop(Class::Payload).is_some());
             assert_eq!(queue.has_sent(mark), sent);
         }
-        queue.hasten();
+        queue.promote_queued();
         assert!(queue.has_sent(3) && queue.pop(Class::Control).is_some());
         assert_eq!(queue.payloads(), 3);
     }
 
     #[test]
-    fn what_is_less_urgent_can_be_left_waiting() {
+    fn pop_skips_classes_of_lower_priority() {
         let mut queue = SendQueue::default();
         queue
             .push(Class::Payload, Bytes::from_static(b"p"))

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who a node says it is, signed by its key.
+//! The record in which a node publishes its name and addresses, signed with its key.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,40 +12,39 @@ use crate::NodeId;
 use crate::keys::{Keys, PublicKey, Standing};
 use crate::wire;
 
-/// The longest node name, as OTP's distribution has it.
+/// The longest node name, as in OTP's distribution.
 pub const MAX_NAME: usize = 255;
 
-/// The most addresses of one node, and the longest of them (`host:port` with a DNS name
-/// of 253 bytes, rounded up): a record fits in a datagram's worth of bytes on purpose.
+/// The most addresses in a record. The limits keep a record at about the size of a datagram.
 pub const MAX_ADDRESSES: usize = 4;
-/// See [`MAX_ADDRESSES`].
+/// The longest address: `host:port` with a DNS name of 253 bytes, rounded up.
 pub const MAX_ADDRESS: usize = 260;
 
 /// The most bytes of [`Claims::vouchers`].
 pub const MAX_VOUCHERS: usize = 312;
 
-/// What a record says.
+/// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
-    /// The Ed25519 key whose holder says all this.
+    /// The Ed25519 key that signs the record.
     pub key: PublicKey,
     /// The node's name, `name@host`.
     pub name: Arc<str>,
-    /// Where it can be dialled, most useful first; text that the driver understands.
+    /// The node's addresses, most useful first, in a text format that the driver defines.
     pub addresses: Vec<Bytes>,
-    /// Rises with every start of the node.
+    /// Increases with every start of the node.
     pub incarnation: u64,
-    /// Rises with every record of one incarnation.
+    /// Increases with every record of one incarnation.
     pub seq: u64,
-    /// How long the record is good, counted from the moment a node first sees it.
+    /// How long the record is valid, from the moment a node first sees it.
     pub ttl: Duration,
     /// Oldest and newest version of the wire format that the node speaks.
     pub versions: (u16, u16),
-    /// What earlier keys of the node say of this one, as [`Keys`] understand it.
+    /// Vouchers of the node's earlier keys for this key, in a format that [`Keys`] defines.
     pub vouchers: Bytes,
 }
 
-/// A signed record: the bytes as they were signed, and what they say.
+/// A signed record, both encoded and decoded.
 ///
 /// Its bytes have passed [`Record::sign`] or [`Record::verify`].
 #[derive(Clone, PartialEq, Eq)]
@@ -55,12 +54,12 @@ pub struct Record {
     claims: Arc<Claims>,
 }
 
-/// Why a record was not taken.
+/// Why a record was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadRecord {
-    /// The bytes are none.
+    /// The bytes cannot be decoded.
     Malformed,
-    /// The signature is not by the key in it.
+    /// The signature does not match the record's key.
     Forged,
     /// The operator placed another key for this name, or trusts placed keys only.
     Untrusted,
@@ -79,7 +78,7 @@ impl fmt::Display for BadRecord {
 impl std::error::Error for BadRecord {}
 
 impl Record {
-    /// A record of this node.
+    /// Signs a record of this node.
     #[must_use]
     pub fn sign(claims: Claims, keys: &dyn Keys) -> Self {
         let mut bytes = wire::encode_claims(&claims);
@@ -92,10 +91,10 @@ impl Record {
         }
     }
 
-    /// A record that somebody sent.
+    /// Decodes a received record and checks its signature and the trust in its key.
     ///
     /// # Errors
-    /// [`BadRecord`], and nothing is known about the node then.
+    /// See [`BadRecord`].
     pub fn verify(bytes: Bytes, keys: &dyn Keys) -> Result<Self, BadRecord> {
         let (claims, signature) = wire::decode_record(&bytes).ok_or(BadRecord::Malformed)?;
         let signed = wire::signed_bytes(&bytes[..bytes.len() - signature.len()]);
@@ -105,8 +104,8 @@ impl Record {
         Self::check_trust(claims, bytes, keys)
     }
 
-    /// Like [`Record::verify`], for bytes whose signature this node has checked before. Trust may have
-    /// changed since.
+    /// Like [`Record::verify`], for bytes whose signature this node has checked before. Trust is
+    /// checked again, because it may have changed.
     pub(crate) fn reread(bytes: Bytes, keys: &dyn Keys) -> Result<Self, BadRecord> {
         let (claims, _) = wire::decode_record(&bytes).ok_or(BadRecord::Malformed)?;
         Self::check_trust(claims, bytes, keys)
@@ -126,25 +125,25 @@ impl Record {
         })
     }
 
-    /// Whose record it is.
+    /// The id of the node.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// As it is sent, the signature at its end.
+    /// The encoded record, ending with the signature.
     #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
-    /// What it says.
+    /// The content.
     #[must_use]
     pub fn claims(&self) -> &Claims {
         &self.claims
     }
 
-    /// Whether it says more than `other` of the same node.
+    /// Whether it supersedes `other`, a record of the same node.
     #[must_use]
     pub fn is_newer_than(&self, other: &Self) -> bool {
         (self.claims.incarnation, self.claims.seq) > (other.claims.incarnation, other.claims.seq)

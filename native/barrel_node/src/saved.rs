@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a node keeps over a restart.
+//! The state that a node saves across restarts.
 
 use barrel_hyparview::Saved as SavedPeers;
 
 use crate::NodeId;
 use crate::record::Record;
 
-/// What an earlier life of this node left, besides the entries of its maps.
+/// The state from the previous incarnation, apart from the map entries.
 #[derive(Clone, Debug, Default)]
 pub struct Saved {
-    /// The incarnation of that life; the next one is higher.
+    /// The previous incarnation. The next one must be higher.
     pub incarnation: u64,
-    /// The clock does not go back behind this.
+    /// The lowest wall time that the clock may use.
     pub clock_floor_ms: u64,
     /// Peers lost to failure, and seeds.
     pub peers: SavedPeers<NodeId>,

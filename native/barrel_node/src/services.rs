@@ -1,6 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What applications write.
+//! Registering services.
+//!
+//! # How a registration reaches another node
+//!
+//! On the node that registers:
+//!
+//! 1. `barrel_p2p_registry` passes the name and the pid through `barrel_nif` and the driver
+//!    (`barrel_quic::gossip`) to [`Node::register`]. It appends a numbered operation to this
+//!    node's log in the registry and emits `Event::ServiceUp` locally.
+//! 2. At the end of its turn the driver calls [`Node::commit`]. It encodes the new operations as
+//!    a delta (`wire/store.rs`) and hands the delta to the broadcast tree (`barrel_plumtree`).
+//! 3. The tree sends the delta to its eager neighbours and only the message id to the others.
+//!    `pump.rs` and `sync/backlog.rs` put the frames into each link's queue (`queue.rs`). The
+//!    driver takes them with [`Node::poll_send`] and writes them to the link's gossip stream.
+//!
+//! On every other node:
+//!
+//! 4. The driver calls [`Node::handle_message`] (`inputs.rs`). `frames.rs` passes the message to
+//!    the tree, which drops a duplicate and delivers anything else.
+//! 5. `deliver.rs` applies the delta to the registry (`stores.rs`), if the directory has a record
+//!    of that incarnation of the origin. If the delta was new, the tree forwards it as in step 3.
+//! 6. `stores/output.rs` turns the change into `Event::ServiceUp`. `barrel_p2p_gossip` receives
+//!    the event and writes the ETS table that `whereis_service` reads.
+//!
+//! A node that sees only the id requests the delta from the neighbour that announced it. A node
+//! that missed both, or joins later, gets the operation by a sync (`sync.rs`): with each new
+//! neighbour, after it finds a hole in a log, and periodically (every 15 s by default).
 
 use barrel_ormap::{Refused, Registry};
 
@@ -12,11 +38,12 @@ use crate::stores::WriteError;
 use crate::wire;
 
 impl Node {
-    /// Registers a service of this node, or changes its value. The change shows as an
-    /// event at once and goes out with the next [`Node::commit`].
+    /// Registers a service of this node, or changes its value. The event is emitted immediately;
+    /// the change is broadcast by the next [`Node::commit`].
     ///
     /// # Errors
-    /// Nothing has changed then.
+    /// If the key is reserved, the entry is too large or the registry is full. Nothing has
+    /// changed.
     pub fn register(&mut self, now: Now, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
         let stamp = self.clock.now(now.wall_ms);
         if key.first() == Some(&RESERVED) {
@@ -33,16 +60,15 @@ impl Node {
         Ok(())
     }
 
-    /// Takes a service of this node back; whether it was registered.
+    /// Unregisters a service of this node. Returns whether it was registered.
     pub fn unregister(&mut self, now: Now, key: &[u8]) -> bool {
         let was = key.first() != Some(&RESERVED) && self.stores.registry.remove(key);
         self.pump(now);
         was
     }
 
-    /// Sends out what was written since the last time. The driver calls it at the end of
-    /// a turn in which an application wrote, so that many writes make few messages;
-    /// [`Node::handle_timeout`] does it too.
+    /// Broadcasts the writes since the last commit. The driver calls it at the end of each turn
+    /// with writes, so that many writes share a message. [`Node::handle_timeout`] also calls it.
     pub fn commit(&mut self, now: Now) {
         while let Some((topic, piece)) = self.stores.poll_delta() {
             if let Some(id) = piece_id(topic, &piece) {
@@ -53,7 +79,7 @@ impl Node {
         self.pump(now);
     }
 
-    /// The registry, with what is hidden and what is not a service's.
+    /// The registry, including hidden entries and entries with reserved keys.
     #[must_use]
     pub fn registry(&self) -> &Registry {
         &self.stores.registry

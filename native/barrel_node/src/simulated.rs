@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Shortcuts for simulations, which begin where a real cluster gets to in an hour, and hold
-//! a thousand nodes in the memory of one machine.
+//! Shortcuts for simulations: start from a converged cluster, and fit a thousand nodes into the
+//! memory of one machine.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,24 +10,24 @@ use barrel_ormap::delta::MAX_CHUNK;
 use barrel_ormap::{Delta, Pair, Want};
 
 use crate::node::Node;
-use crate::stores::{Piece, Way};
+use crate::stores::{Arrival, Piece};
 use crate::topic::Topic;
 use crate::wire;
 use crate::{NodeId, Now};
 
-/// The entries of one life of a node, by operation.
+/// The entries of one incarnation of a node, by sequence number.
 type Log = BTreeMap<u64, Pair>;
 
-/// One copy of equal entries for all nodes that share it: a thousand replicas of a hundred
-/// thousand entries do not fit into one machine otherwise. It forgets nothing.
+/// Shares one copy of each entry between nodes, so that 1,000 replicas of 100,000 entries fit into
+/// memory. Entries are never removed.
 #[derive(Debug, Default)]
 pub struct Pool {
-    // guards the copies; nothing waits under it
+    // Guards the shared entries. Nothing blocks under this lock.
     logs: Mutex<BTreeMap<(NodeId, u64), Log>>,
 }
 
 impl Pool {
-    /// Replaces what others have already by their copy.
+    /// Replaces the entries of `delta` with the shared copies, where they are equal.
     pub(crate) fn share(&self, delta: &mut Delta) {
         let mut logs = self.logs.lock().unwrap_or_else(PoisonError::into_inner);
         let log = logs.entry((delta.origin, delta.inc)).or_default();
@@ -41,14 +41,14 @@ impl Pool {
 }
 
 impl Node {
-    /// From now on the entries that come from others are kept in this pool.
+    /// Stores the entries from other nodes in `pool` from now on.
     pub fn share_entries(&mut self, pool: Arc<Pool>) {
         self.stores.pool = Some(pool);
     }
 
-    /// Takes in the record of another node, verified and in memory of its own, as if it
-    /// had come by a link. Nothing when one of the two has no directory.
-    pub fn meet(&mut self, now: Now, other: &Self) {
+    /// Verifies and stores a copy of another node's record, as if it had arrived over a link. Does
+    /// nothing if either node has no directory.
+    pub fn import_record(&mut self, now: Now, other: &Self) {
         let Some(directory) = &other.stores.directory else {
             return;
         };
@@ -56,8 +56,9 @@ impl Node {
         for delta in directory.answer(&want, MAX_CHUNK) {
             let bytes = wire::encode_piece(&Piece::Log(delta));
             if let Ok(piece) = wire::decode_piece(Topic::DIRECTORY, bytes) {
-                let taken = self.take(now, other.id(), Topic::DIRECTORY, piece, Way::Answer);
-                debug_assert!(taken.is_ok(), "an honest record: {taken:?}");
+                let applied =
+                    self.apply_piece(now, other.id(), Topic::DIRECTORY, piece, Arrival::Answer);
+                debug_assert!(applied.is_ok(), "an honest record: {applied:?}");
             }
         }
         self.pump(now);
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_entries_are_kept_once_and_others_as_they_came() {
+    fn only_equal_entries_are_shared() {
         let me = OriginKey::from(1);
         let delta = |value: &[u8]| {
             let mut owner = Registry::new(me, 1, Config::default());

@@ -1,139 +1,108 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The stores, by topic: the directory, the registry, and the maps that are kept here.
+//! The stores, addressed by topic: the directory, the registry and the open maps.
+//!
+//! `stores/output.rs` reports their changes. `stores/seen.rs` answers the tree's queries.
+
+mod output;
+mod seen;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_members::{Members, Status};
 use barrel_ormap::delta::MAX_CHUNK;
 use barrel_ormap::digest::MAX_HAVE;
-use barrel_ormap::{
-    Clock, Delta, Gone, Hlc, LwwMap, MapDelta, Pair, Registry, Removes, Summary, Want,
-};
-use barrel_plumtree::{IdCache, Seen};
+use barrel_ormap::{Clock, Delta, Hlc, LwwMap, MapDelta, Pair, Registry, Removes, Summary, Want};
+use barrel_plumtree::IdCache;
 use bytes::Bytes;
 
+use crate::admission::max_records;
 use crate::config::Config;
 use crate::keys::Keys;
-use crate::maps::{Hosts, Noted};
-use crate::places::max_records;
-use crate::pump::claim_of;
+use crate::maps::Replicas;
 use crate::record::Record;
 use crate::simulated::Pool;
-use crate::sync::Told;
+use crate::sync::RemoteState;
 use crate::topic::{MessageId, Topic};
 use crate::unread::Unread;
-use crate::wire;
 use crate::{NodeId, Now};
 
-/// Writers without a record in one map, at most: members that have gone. A guess.
-const MAX_STRANGERS: usize = 4096;
+pub(crate) use output::StoreOutput;
 
-/// Removals of one log that the directory remembers. A log there has one live entry, which
-/// is said in as many bytes as one removal; the few bridge records that arrive out of order.
+/// The most writers without a record (departed members) in one map. An estimate.
+const MAX_DEPARTED_WRITERS: usize = 4096;
+
+/// Removals that the directory remembers per log. Such a log has one live entry, and listing it
+/// costs as much as one removal. The few removals cover records that arrive out of order.
 const DIRECTORY_LOG: usize = 4;
 
-/// All that is replicated.
+/// All replicated state.
 #[derive(Clone, Debug)]
 pub(crate) struct Stores {
     pub(crate) directory: Option<Registry>,
     pub(crate) registry: Registry,
     pub(crate) maps: BTreeMap<Topic, LwwMap>,
     pub(crate) unread: Unread,
-    /// Who keeps which map.
-    pub(crate) hosts: Hosts,
-    /// Broadcasts of applications, and of maps that are not kept here.
+    /// The nodes that replicate each map.
+    pub(crate) replicas: Replicas,
+    /// Application broadcasts, and deltas of maps that are not open here.
     pub(crate) cache: IdCache<MessageId>,
-    /// Maps that wait for the first comparison with another host, and until when.
+    /// Maps that wait for their first sync before `MapReady`, each with its deadline.
     pub(crate) opening: BTreeMap<Topic, Duration>,
-    /// Maps kept here that no comparison with another host has ended for.
-    pub(crate) lone: BTreeSet<Topic>,
-    /// Maps kept here of which something did not arrive: they are compared when holes are
-    /// looked after.
-    pub(crate) torn: BTreeSet<Topic>,
-    /// Maps that are not kept here any more: the life that wrote last, and how much. As many
-    /// as the application has names for.
-    pub(crate) dropped: BTreeMap<Topic, (u64, u64)>,
-    /// Only in simulations: where equal entries of all nodes are kept once.
+    /// Open maps that have not completed a sync with another replica.
+    pub(crate) unsynced: BTreeSet<Topic>,
+    /// Open maps that have missed a delta. The next repair syncs them.
+    pub(crate) incomplete: BTreeSet<Topic>,
+    /// For each closed map, the incarnation that wrote last and its number of operations.
+    /// Bounded by the map names that the application uses.
+    pub(crate) closed: BTreeMap<Topic, (u64, u64)>,
+    /// Only in simulations: shares equal entries between nodes.
     pub(crate) pool: Option<Arc<Pool>>,
 }
 
-/// A piece of a log, of either kind of store.
+/// A delta (a range of one origin's log) for either kind of store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
     Log(Delta),
     Map(MapDelta),
 }
 
-/// What others must be told of a change here.
-#[derive(Clone, Debug)]
-pub(crate) enum Change {
-    Record(Pair),
-    ServiceUp {
-        origin: NodeId,
-        pair: Pair,
-    },
-    ServiceDown {
-        origin: NodeId,
-        pair: Pair,
-        gone: Gone,
-    },
-    ServicesReset,
-    ServicesComplete,
-    MapPut {
-        map: Topic,
-        pair: Pair,
-    },
-    MapRemoved {
-        map: Topic,
-        key: Box<[u8]>,
-    },
-    /// Somebody has lived under our key, up to this incarnation.
-    Clash(u64),
-    /// Somebody says for the first time that he keeps a map.
-    Keeper {
-        map: Topic,
-        host: NodeId,
-    },
-}
-
-/// Why a piece of a log was not taken.
+/// Why a piece was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
-    /// A record in it is not signed by the node it is about.
+pub(crate) enum PieceError {
+    /// It contains a record that is not signed by the node it describes.
     Forged,
-    /// It is no piece that an honest node makes.
+    /// A correct node never produces such a piece.
     Store,
-    /// Nobody is to blame: it is of a life that is over, or that no record has announced
-    /// yet, or there is no room for it, or too much is missing before it.
+    /// Not the sender's fault: the incarnation is over or has no record yet, the store is full,
+    /// or too many earlier operations are missing.
     NotNow,
-    /// The peer has forgotten removals that this node never saw. It has begun to find out
-    /// what they removed.
-    Behind,
+    /// The peer has discarded removals that this node never saw. The map has started to find
+    /// out which entries they removed.
+    NeedsReset,
 }
 
-/// How a piece of a log came.
+/// How a piece arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    /// Along the tree; somebody else may have made it.
+pub(crate) enum Arrival {
+    /// By the tree. The sender may only have forwarded it.
     Broadcast,
-    /// In a comparison, made by the peer.
+    /// In a sync. The sender produced it.
     Answer,
 }
 
-/// Why an application's write was not taken. Nothing has changed.
+/// Why a write was refused. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteError {
     /// Key and value together are too long.
     TooLarge,
-    /// A budget is used up.
+    /// A limit of the store is reached.
     Full,
-    /// A key that begins with a zero byte, which this crate keeps for itself, or an
-    /// empty value in a map, which means that there is none.
+    /// A service key starts with a zero byte, which is reserved for this crate, or a map value
+    /// is empty, which encodes a removal.
     Reserved,
-    /// The map is not kept on this node.
+    /// The map is not open on this node.
     NoSuchMap,
 }
 
@@ -145,17 +114,17 @@ impl Stores {
             registry: registry(config.registry.clone()),
             maps: BTreeMap::new(),
             unread: Unread::new(),
-            hosts: Hosts::default(),
+            replicas: Replicas::default(),
             cache: IdCache::new(config.cache.clone()),
             opening: BTreeMap::new(),
-            lone: BTreeSet::new(),
-            torn: BTreeSet::new(),
-            dropped: BTreeMap::new(),
+            unsynced: BTreeSet::new(),
+            incomplete: BTreeSet::new(),
+            closed: BTreeMap::new(),
             pool: None,
         }
     }
 
-    /// All that is compared with others, the directory first: what follows needs it.
+    /// The topics that every node syncs. The directory is first because the others depend on it.
     pub(crate) fn topics(&self) -> Vec<Topic> {
         let directory = self.directory.is_some();
         let first = [Topic::DIRECTORY, Topic::CLAIMS]
@@ -180,7 +149,7 @@ impl Stores {
         }
     }
 
-    pub(crate) fn is_kept(&self, topic: Topic) -> bool {
+    pub(crate) fn is_replicated(&self, topic: Topic) -> bool {
         self.log(topic).is_some() || self.maps.contains_key(&topic)
     }
 
@@ -225,24 +194,32 @@ impl Stores {
             .unwrap_or_default()
     }
 
-    /// A comparison of a map is over, and nothing was lacking: what was lost here although
-    /// it is applied. `told` is what the peer has where the two differ.
-    pub(crate) fn repairs(&mut self, topic: Topic, peer: NodeId, told: &Told) -> Vec<Want> {
+    /// Requests entries that were applied here but have been lost. Called when the sync of a map
+    /// found no missing operations. `remote` describes the peer's differing buckets.
+    pub(crate) fn repairs(
+        &mut self,
+        topic: Topic,
+        peer: NodeId,
+        remote: &RemoteState,
+    ) -> Vec<Want> {
         let map = self.maps.get_mut(&topic);
-        map.map(|map| map.repairs(peer, &told.buckets, &told.summaries))
+        map.map(|map| map.repairs(peer, &remote.buckets, &remote.summaries))
             .unwrap_or_default()
     }
 
-    /// A peer has the same root: there is nothing that it has and we lack.
-    pub(crate) fn agree(&mut self, topic: Topic, peer: NodeId) {
+    /// Records that a peer has the same root, so no entries are missing here.
+    pub(crate) fn on_equal_root(&mut self, topic: Topic, peer: NodeId) {
         if let Some(map) = self.maps.get_mut(&topic) {
             let buckets = *map.buckets();
             let wants = map.repairs(peer, &buckets, &[]);
-            debug_assert!(wants.is_empty(), "equal and yet not: {wants:?}");
+            debug_assert!(
+                wants.is_empty(),
+                "equal roots but entries to repair: {wants:?}"
+            );
         }
     }
 
-    /// The next piece of what a peer wants; the want moves on behind it.
+    /// Returns the next piece that answers `want`, and advances `want` past it.
     pub(crate) fn answer(&self, topic: Topic, want: &mut Want) -> Option<Piece> {
         let piece = if let Some(log) = self.log(topic) {
             Piece::Log(log.answer(want, MAX_CHUNK).into_iter().next()?)
@@ -255,10 +232,10 @@ impl Stores {
                     .next()?,
             )
         };
-        move_on(want, piece.delta()).then_some(piece)
+        advance_want(want, piece.delta()).then_some(piece)
     }
 
-    /// Applies a piece; whether it said anything new.
+    /// Applies a piece. Returns whether it contained anything new.
     pub(crate) fn apply(
         &mut self,
         now: Now,
@@ -266,19 +243,19 @@ impl Stores {
         from: NodeId,
         topic: Topic,
         piece: Piece,
-        way: Way,
-    ) -> Result<bool, Refused> {
+        arrival: Arrival,
+    ) -> Result<bool, PieceError> {
         match piece {
             Piece::Log(mut delta) => {
                 if let Some(pool) = &self.pool {
                     pool.share(&mut delta);
                 }
                 let Some(log) = self.log_mut(topic) else {
-                    return Err(Refused::Store);
+                    return Err(PieceError::Store);
                 };
                 let latest = delta.adds.iter().map(|add| add.hlc).max();
-                let applied = log.apply(from, &delta).map_err(refusal);
-                // a stamp from the future moves nothing; no order depends on it here
+                let applied = log.apply(from, &delta).map_err(registry_error);
+                // A timestamp from the future is ignored: these stores do not order by time.
                 if let (Ok(_), Some(latest)) = (applied, latest) {
                     let _ = clock.receive(now.wall_ms, latest);
                 }
@@ -286,29 +263,29 @@ impl Stores {
             }
             Piece::Map(delta) => {
                 let Some(map) = self.maps.get_mut(&topic) else {
-                    return Err(Refused::Store);
+                    return Err(PieceError::Store);
                 };
-                let applied = match way {
-                    Way::Broadcast => map.hear(now, clock, delta),
-                    Way::Answer => map.apply(now, clock, from, delta),
+                let applied = match arrival {
+                    Arrival::Broadcast => map.hear(now, clock, delta),
+                    Arrival::Answer => map.apply(now, clock, from, delta),
                 };
-                if way == Way::Broadcast && applied.is_err() {
-                    self.torn.insert(topic);
+                if arrival == Arrival::Broadcast && applied.is_err() {
+                    self.incomplete.insert(topic);
                 }
-                applied.map(|applied| applied.new).map_err(map_refusal)
+                applied.map(|applied| applied.new).map_err(map_error)
             }
         }
     }
 
-    /// Whether a log is of a life that a record speaks of. Without a directory all are
-    /// believed. What members wrote into maps outlives their records; so an answer about a
-    /// map may be of somebody who has none.
-    pub(crate) fn believes(
+    /// Whether a record confirms this incarnation of `origin`. Always true without a directory.
+    /// Map entries outlive the records of their writers, so the sync of a map may also bring
+    /// origins without a record.
+    pub(crate) fn is_known_incarnation(
         &self,
         topic: Topic,
         origin: NodeId,
         incarnation: u64,
-        way: Way,
+        arrival: Arrival,
     ) -> bool {
         let Some(directory) = &self.directory else {
             return true;
@@ -318,17 +295,17 @@ impl Stores {
             Some((known, _)) => incarnation <= known,
             None if topic == Topic::REGISTRY => false,
             None if directory.has_left(origin, incarnation) => true,
-            None if way == Way::Broadcast => false,
+            None if arrival == Arrival::Broadcast => false,
             None => self.maps.get(&topic).is_some_and(|map| {
-                let strange = |writer: &NodeId| directory.context(*writer).is_none();
-                let strangers = map.writers().filter(strange).take(MAX_STRANGERS);
-                let strangers: Vec<_> = strangers.collect();
-                strangers.len() < MAX_STRANGERS || strangers.contains(&origin)
+                let is_departed = |writer: &NodeId| directory.context(*writer).is_none();
+                let departed = map.writers().filter(is_departed).take(MAX_DEPARTED_WRITERS);
+                let departed: Vec<_> = departed.collect();
+                departed.len() < MAX_DEPARTED_WRITERS || departed.contains(&origin)
             }),
         }
     }
 
-    /// Own writes that were not sent out yet.
+    /// The next delta of local writes that has not been broadcast.
     pub(crate) fn poll_delta(&mut self) -> Option<(Topic, Piece)> {
         if let Some(delta) = self.directory.as_mut().and_then(Registry::poll_delta) {
             return Some((Topic::DIRECTORY, Piece::Log(delta)));
@@ -341,7 +318,7 @@ impl Stores {
             .find_map(|(topic, map)| Some((*topic, Piece::Map(map.commit()?))))
     }
 
-    /// Puts the own record into the directory.
+    /// Puts this node's record into the directory.
     pub(crate) fn publish(&mut self, record: &Record, stamp: Hlc) {
         if let Some(directory) = &mut self.directory {
             let written = directory.insert(record.claims().name.as_bytes(), record.bytes(), stamp);
@@ -380,13 +357,13 @@ impl Stores {
             .last()
     }
 
-    /// Records in the directory of nodes that are no members.
-    pub(crate) fn strays(&self, members: usize) -> usize {
+    /// The number of records in the directory that belong to non-members.
+    pub(crate) fn non_member_records(&self, members: usize) -> usize {
         let records = self.directory.as_ref().map_or(0, Registry::known);
         records.saturating_sub(members)
     }
 
-    /// A member has made room for another.
+    /// Drops a member's record and services.
     pub(crate) fn forget(&mut self, member: NodeId) {
         if let Some(directory) = &mut self.directory {
             directory.forget(member);
@@ -408,27 +385,27 @@ impl Stores {
         }
     }
 
-    /// A member's record speaks of this life of it: what it registered in an earlier one is
-    /// gone, also if it registers nothing in this one.
+    /// Starts a new incarnation of a member. Drops the services of earlier incarnations, even if
+    /// the new one registers none.
     pub(crate) fn begin(&mut self, member: NodeId, incarnation: u64) {
         if self
             .registry
             .context(member)
             .is_some_and(|(known, _)| known < incarnation)
         {
-            // the log of a life that a record speaks of is not refused
+            // Cannot fail for an incarnation that has a record.
             let _ = self.registry.begin(member, incarnation);
         }
     }
 
-    /// A copy of a log here differs from another that claims the same: the question to the
-    /// origin itself, the only one who knows.
+    /// Returns a request for the origin of a log whose copy here differs from a peer's although
+    /// both cover the same operations. Only the origin knows which copy is right.
     pub(crate) fn poll_doubt(&mut self, topic: Topic) -> Option<Want> {
         self.log_mut(topic)?.poll_doubt()
     }
 
-    /// A life of a member is over: what it registered goes, what it wrote into maps stays.
-    /// `left`: it has no other life, and its record goes too.
+    /// Ends an incarnation of a member. Its services are dropped; its map entries stay. `left`
+    /// means that there is no newer incarnation, so its record is dropped too.
     pub(crate) fn depart(&mut self, now: Now, member: NodeId, incarnation: u64, left: bool) {
         self.registry.depart(member, incarnation);
         if left {
@@ -441,7 +418,7 @@ impl Stores {
         }
     }
 
-    /// Goes on with a new life of this node, which has all that the old one wrote.
+    /// Continues under a new incarnation of this node, with all entries of the old one.
     pub(crate) fn restart(&mut self, incarnation: u64) {
         if let Some(directory) = &mut self.directory {
             directory.restart(incarnation);
@@ -467,7 +444,7 @@ impl Stores {
             .min()
     }
 
-    /// Whether operations of that origin are missing before others of it.
+    /// Whether the log of `origin` has a hole. For a map, whether any log has one.
     pub(crate) fn has_hole(&self, topic: Topic, origin: NodeId) -> bool {
         match topic {
             Topic::DIRECTORY => self
@@ -479,7 +456,7 @@ impl Stores {
         }
     }
 
-    /// Whether operations of anybody are missing before others.
+    /// Whether any log has a hole.
     pub(crate) fn has_holes(&self) -> bool {
         let log = |log: &Registry| log.stats().with_holes > 0;
         self.directory.as_ref().is_some_and(log)
@@ -487,89 +464,13 @@ impl Stores {
             || self.maps.values().any(|map| map.stats().holes > 0)
     }
 
-    /// The maps of which something is missing.
-    pub(crate) fn take_torn(&mut self) -> BTreeSet<Topic> {
-        let mut torn = std::mem::take(&mut self.torn);
-        torn.retain(|map| self.maps.contains_key(map));
+    /// Returns the maps that have missed a delta or have a hole, and clears the first mark.
+    pub(crate) fn take_incomplete(&mut self) -> BTreeSet<Topic> {
+        let mut incomplete = std::mem::take(&mut self.incomplete);
+        incomplete.retain(|map| self.maps.contains_key(map));
         let holes = self.maps.iter().filter(|(_, map)| map.stats().holes > 0);
-        torn.extend(holes.map(|(topic, _)| *topic));
-        torn
-    }
-
-    pub(crate) fn poll_change(&mut self) -> Option<Change> {
-        self.poll_directory()
-            .or_else(|| self.poll_registry())
-            .or_else(|| self.poll_maps())
-    }
-
-    fn poll_directory(&mut self) -> Option<Change> {
-        let directory = self.directory.as_mut()?;
-        if let Some(theirs) = directory.poll_clash() {
-            return Some(Change::Clash(theirs));
-        }
-        loop {
-            match directory.poll_change()? {
-                barrel_ormap::Change::Added { origin, pair, .. }
-                | barrel_ormap::Change::Replaced { origin, pair, .. } => {
-                    let _ = origin;
-                    return Some(Change::Record(pair));
-                }
-                // the members decide who is gone, not the store
-                barrel_ormap::Change::Removed { .. }
-                | barrel_ormap::Change::Reset
-                | barrel_ormap::Change::Complete => {}
-            }
-        }
-    }
-
-    fn poll_registry(&mut self) -> Option<Change> {
-        if let Some(theirs) = self.registry.poll_clash() {
-            return Some(Change::Clash(theirs));
-        }
-        loop {
-            let change = match self.registry.poll_change()? {
-                barrel_ormap::Change::Added { origin, pair, .. }
-                | barrel_ormap::Change::Replaced { origin, pair, .. } => {
-                    Change::ServiceUp { origin, pair }
-                }
-                barrel_ormap::Change::Removed { origin, pair, gone } => {
-                    Change::ServiceDown { origin, pair, gone }
-                }
-                barrel_ormap::Change::Reset => Change::ServicesReset,
-                barrel_ormap::Change::Complete => Change::ServicesComplete,
-            };
-            match self.hosts.on_change(&change) {
-                Noted::Service => return Some(change),
-                Noted::Keeper { map, host } => return Some(Change::Keeper { map, host }),
-                Noted::Nothing => {}
-            }
-        }
-    }
-
-    fn poll_maps(&mut self) -> Option<Change> {
-        if let Some(theirs) = self.maps.values_mut().find_map(LwwMap::poll_clash) {
-            return Some(Change::Clash(theirs));
-        }
-        self.maps.iter_mut().find_map(|(topic, map)| {
-            let map_name = *topic;
-            Some(match map.poll_change()? {
-                barrel_ormap::map::Change::Put(pair) => Change::MapPut {
-                    map: map_name,
-                    pair,
-                },
-                barrel_ormap::map::Change::Removed { key } => {
-                    Change::MapRemoved { map: map_name, key }
-                }
-            })
-        })
-    }
-
-    /// What has been seen, for the tree.
-    pub(crate) fn library<'a>(&'a self, members: &'a Members<NodeId>) -> Library<'a> {
-        Library {
-            stores: self,
-            members,
-        }
+        incomplete.extend(holes.map(|(topic, _)| *topic));
+        incomplete
     }
 }
 
@@ -582,8 +483,8 @@ impl Piece {
     }
 }
 
-/// The budgets of the directory: those of the registry, but for what one entry in each log
-/// makes needless, and as many logs as there may be members, and strays.
+/// The directory's settings: those of the registry, but with a short removal log, and with one
+/// log for each possible member and non-member.
 fn directory_config(config: &Config) -> barrel_ormap::Config {
     let max_origins = max_records(config);
     let mut config = config.registry.clone();
@@ -592,14 +493,14 @@ fn directory_config(config: &Config) -> barrel_ormap::Config {
     config
 }
 
-/// Moves a want on behind a piece of its answer; false when that brought it no further.
-/// What cannot be told from here, the asker tells when it asks again.
-fn move_on(want: &mut Want, delta: &Delta) -> bool {
-    let standing = |want: &Want| {
+/// Advances `want` past a piece of its answer. Returns `false` if that made no progress. The
+/// peer requests any remainder in its next round.
+fn advance_want(want: &mut Want, delta: &Delta) -> bool {
+    let progress = |want: &Want| {
         let beyond = (want.have.len(), want.have.last().copied());
         (want.base, want.sweep.upto, want.repair, beyond)
     };
-    let before = standing(want);
+    let before = progress(want);
     if let Removes::LiveSet(set) = &delta.removes {
         if let Some(above) = want.repair {
             want.repair = (set.until < delta.as_of && set.until > above).then_some(set.until);
@@ -613,78 +514,32 @@ fn move_on(want: &mut Want, delta: &Delta) -> bool {
     if delta.from <= want.base {
         want.base = want.base.max(delta.to);
     } else if delta.from < delta.to {
-        // behind a hole that we have as well; nobody may be able to fill it
+        // The delta follows a hole in the local log, which may be permanent.
         let ranges = want.have.len();
         match want.have.last_mut() {
             Some((_, last)) if *last == delta.from => *last = delta.to,
             _ if ranges < MAX_HAVE => want.have.push((delta.from + 1, delta.to)),
-            // the answer would not see it, and begin with this piece again
+            // `answer` would ignore a further range and return this piece again.
             _ => {}
         }
     }
-    standing(want) != before
+    progress(want) != before
 }
 
-fn refusal(refused: barrel_ormap::Refused) -> Refused {
+fn registry_error(refused: barrel_ormap::Refused) -> PieceError {
     match refused {
-        barrel_ormap::Refused::Malformed(_) | barrel_ormap::Refused::TooLong => Refused::Store,
+        barrel_ormap::Refused::Malformed(_) | barrel_ormap::Refused::TooLong => PieceError::Store,
         barrel_ormap::Refused::Old
         | barrel_ormap::Refused::Clash(_)
         | barrel_ormap::Refused::TooManyHoles
-        | barrel_ormap::Refused::Full(_) => Refused::NotNow,
+        | barrel_ormap::Refused::Full(_) => PieceError::NotNow,
     }
 }
 
-fn map_refusal(refused: barrel_ormap::map::Refused) -> Refused {
+fn map_error(refused: barrel_ormap::map::Refused) -> PieceError {
     match refused {
-        barrel_ormap::map::Refused::Malformed(_) => Refused::Store,
-        barrel_ormap::map::Refused::NeedsReset => Refused::Behind,
-        _ => Refused::NotNow,
-    }
-}
-
-/// What has been seen, and what a neighbour that missed it can be given.
-pub(crate) struct Library<'a> {
-    stores: &'a Stores,
-    members: &'a Members<NodeId>,
-}
-
-impl Seen<MessageId> for Library<'_> {
-    fn seen(&self, id: &MessageId) -> bool {
-        let from = id.seq.saturating_sub(u64::from(id.span));
-        if id.topic == Topic::CLAIMS && self.stores.directory.is_some() {
-            return claim_of(id).is_some_and(|claim| self.members.covers(&claim));
-        }
-        if let Some(log) = self.stores.log(id.topic) {
-            return log.covers(id.origin, id.incarnation, from, id.seq);
-        }
-        match self.stores.maps.get(&id.topic) {
-            Some(map) => map.covers_all(id.origin, id.incarnation, from, id.seq),
-            None => self.stores.cache.seen(id),
-        }
-    }
-
-    /// That a member is gone, or has left: a death tears the tree that is to tell it.
-    fn is_urgent(&self, id: &MessageId) -> bool {
-        let status = || claim_of(id).map(|claim| claim.status);
-        id.topic == Topic::CLAIMS && status().is_some_and(|status| status >= Status::Unreachable)
-    }
-
-    fn body(&self, id: &MessageId) -> Option<Bytes> {
-        let from = id.seq.saturating_sub(u64::from(id.span));
-        if id.topic == Topic::CLAIMS && self.stores.directory.is_some() {
-            return claim_of(id).map(|claim| wire::encode_claim(&claim));
-        }
-        if let Some(log) = self.stores.log(id.topic) {
-            return log
-                .delta(id.origin, id.incarnation, from, id.seq)
-                .map(|delta| wire::encode_piece(&Piece::Log(delta)));
-        }
-        match self.stores.maps.get(&id.topic) {
-            Some(map) => map
-                .delta(id.origin, id.incarnation, from, id.seq)
-                .map(|delta| wire::encode_piece(&Piece::Map(delta))),
-            None => self.stores.cache.body(id),
-        }
+        barrel_ormap::map::Refused::Malformed(_) => PieceError::Store,
+        barrel_ormap::map::Refused::NeedsReset => PieceError::NeedsReset,
+        _ => PieceError::NotNow,
     }
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Anti-entropy: two replicas find out where they differ, and each takes what it lacks.
+//! Sync (anti-entropy): two replicas find their differences, and each fetches what it lacks.
 //!
 //! ```text
-//! asker                                   other
+//! initiator                               responder
 //!   | root -------------------------------> |
 //!   | <------------------------------ equal |   most rounds end here, after 34 bytes
 //!   |                                       |
@@ -11,19 +11,24 @@
 //!   | summaries of the differing buckets -> |
 //!   | <------------- summaries, as answer   |   now both know what they lack
 //!   | wants ------------------------------> |
-//!   | <-------------------------- chunks ...|   made one by one as the link takes them
+//!   | <-------------------------- chunks ...|   built one at a time, when the link can send
 //!   | <------------------------------- done |
-//!   | root ...                              |   again, as long as it brought something
+//!   | root ...                              |   repeated while a round brings new data
 //! ```
 //!
-//! Of a map, the asker keeps what it was told until it has all of it. If it then wants
-//! nothing, the two have applied the same, and if they do not hold the same, the asker
-//! takes what it has lost.
+//! The responder sends its own wants in the same round, so one round updates both nodes. A want
+//! contains everything that its answer depends on, and each chunk can be applied alone. A broken
+//! link therefore loses only the rest of the answer.
 //!
-//! The other side asks for what *it* lacks by its own wants, in the middle of this; so
-//! one round trip serves both. What is asked says all that the answer depends on, and
-//! each chunk stands for itself: a link that breaks costs the rest of the answer and
-//! nothing else.
+//! For a map, the initiator keeps the responder's buckets and summaries until they are complete.
+//! If it then wants nothing, both have applied the same operations. If their entries still
+//! differ, the initiator fetches the entries that it has lost.
+//!
+//! This file has the messages and the state of the rounds. `sync/handler.rs` schedules syncs and
+//! handles the messages. `sync/backlog.rs` catches up peers whose send queue was full.
+
+mod backlog;
+mod handler;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,9 +38,10 @@ use barrel_ormap::delta::MAX_SEQ;
 use barrel_ormap::{Summary, Want};
 
 use crate::NodeId;
-use crate::behind::Behind;
 use crate::stores::Piece;
 use crate::topic::Topic;
+
+pub(crate) use backlog::Backlog;
 
 /// Summaries in one message: 48 to 64 bytes each, so that a message is at most 64 KiB.
 pub(crate) const MAX_SUMMARIES: usize = 1000;
@@ -50,23 +56,22 @@ pub(crate) const MAX_CLAIMS: usize = 1000;
 /// Ranges of all wants of one message together: 20 bytes each, 40 KiB.
 pub(crate) const MAX_WANT_RANGES: usize = 2000;
 
-/// Wants that one peer may have open here. Ten messages' worth: all logs of a large
-/// cluster. What is more is not served; the peer asks again.
+/// The most pending wants of one peer: enough for all logs of a large cluster. Further wants are
+/// dropped, and the peer requests them again.
 pub(crate) const MAX_SERVED: usize = 16 * MAX_WANTS;
 
-/// Ranges that these wants may have together, for the same reason.
+/// The most ranges in the pending wants of one peer.
 pub(crate) const MAX_SERVED_RANGES: usize = 16 * MAX_WANT_RANGES;
 
-/// Summaries that are kept of one round of a map, to look at its end whether two replicas
-/// that have applied the same hold the same. All logs of a large cluster; where there are
-/// more, the round does without that look.
-pub(crate) const MAX_KEPT: usize = 16 * MAX_SUMMARIES;
+/// The most summaries kept per round of a map, for the check for lost entries. Enough for all logs
+/// of a large cluster. A round with more skips the check.
+pub(crate) const MAX_COLLECTED: usize = 16 * MAX_SUMMARIES;
 
-/// A round that takes longer than this without a word from the other side is over: it
-/// was dropped somewhere. Longer than any round trip; a guess.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// A round expires after this time without a message from the peer. An estimate: longer than any
+/// round trip.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the two sides say.
+/// The messages of a sync.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum SyncMessage {
     Root {
@@ -98,7 +103,7 @@ pub(crate) enum SyncMessage {
     Done {
         topic: Topic,
     },
-    /// Of [`Topic::CLAIMS`]: all that is not plain alive, at once.
+    /// For [`Topic::CLAIMS`]: all claims that differ from the default, alive.
     Claims {
         answer: bool,
         claims: Vec<Claim<NodeId>>,
@@ -119,8 +124,8 @@ impl SyncMessage {
         }
     }
 
-    /// Whether the side that began the comparison says it.
-    pub(crate) fn is_of_asker(&self) -> bool {
+    /// Whether the initiator of the sync sends this message.
+    pub(crate) fn is_from_initiator(&self) -> bool {
         match self {
             Self::Root { .. } | Self::Wants { .. } => true,
             Self::Summaries { answer, .. } | Self::Claims { answer, .. } => !answer,
@@ -131,104 +136,104 @@ impl SyncMessage {
     }
 }
 
-/// Who is asked what, and who is answered what.
+/// The running sync rounds, and the wants that peers have pending.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rounds {
-    asked: BTreeMap<(NodeId, Topic), Round>,
-    served: BTreeMap<NodeId, BTreeMap<Question, Want>>,
-    /// What is to be compared as soon as there is room.
-    pub(crate) behind: Behind,
+    running: BTreeMap<(NodeId, Topic), Round>,
+    served: BTreeMap<NodeId, BTreeMap<WantKey, Want>>,
+    /// Syncs and announcements that wait for room on a link.
+    pub(crate) backlog: Backlog,
 }
 
-/// What a want is about: a life of a node in a store, and whether it asks for operations
-/// or for what is live. That is answered first: operations may be refused without it.
-type Question = (Topic, bool, NodeId, u64);
+/// Identifies a want: store, whether it requests operations, origin and incarnation. A want for
+/// the live set (`false`) sorts first, because operations may be refused without the live set.
+type WantKey = (Topic, bool, NodeId, u64);
 
-fn question(topic: Topic, want: &Want) -> Question {
+fn want_key(topic: Topic, want: &Want) -> WantKey {
     (topic, want.base < MAX_SEQ, want.origin, want.inc)
 }
 
-/// What a peer has told of a map in this round.
+/// The peer's digest of a map, as received in this round.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct RemoteState {
     pub(crate) buckets: Box<[u64; 256]>,
-    /// Of all buckets that differ.
+    /// The summaries of all differing buckets.
     pub(crate) summaries: Vec<Summary>,
 }
 
-/// One comparison under way, seen from either side.
+/// One running sync, on either side.
 #[derive(Clone, Debug, Default)]
 struct Round {
-    /// Wants are out.
+    /// Wants have been sent.
     wanting: bool,
-    /// What these wants are about, of a map; at most [`MAX_SERVED`].
-    questions: BTreeSet<Question>,
-    /// A chunk has changed something here.
-    fruitful: bool,
+    /// For a map, the keys of these wants; at most [`MAX_SERVED`].
+    requested: BTreeSet<WantKey>,
+    /// A chunk has changed the local store.
+    has_new_data: bool,
     until: Duration,
-    told: Option<Told>,
+    remote: Option<RemoteState>,
 }
 
 impl Rounds {
-    /// Whether a comparison with this peer may begin; notes that it does.
+    /// Starts a round. Returns `false` if one is running with this peer for this topic.
     pub(crate) fn begin(&mut self, now: Duration, peer: NodeId, topic: Topic) -> bool {
         let running = self
-            .asked
+            .running
             .get(&(peer, topic))
             .is_some_and(|round| round.until > now);
         if running {
             return false;
         }
         let round = Round {
-            until: now + PATIENCE,
+            until: now + ROUND_TIMEOUT,
             ..Round::default()
         };
-        self.asked.insert((peer, topic), round);
+        self.running.insert((peer, topic), round);
         true
     }
 
-    /// A word of a round that we began; whether there is one.
-    pub(crate) fn goes_on(&mut self, now: Duration, peer: NodeId, topic: Topic) -> bool {
-        match self.asked.get_mut(&(peer, topic)) {
+    /// Extends the timeout of a round. Returns `false` if there is no such round.
+    pub(crate) fn extend_timeout(&mut self, now: Duration, peer: NodeId, topic: Topic) -> bool {
+        match self.running.get_mut(&(peer, topic)) {
             Some(round) => {
-                round.until = now + PATIENCE;
+                round.until = now + ROUND_TIMEOUT;
                 true
             }
             None => false,
         }
     }
 
-    /// The peer has told its buckets; the summaries will be kept until they are complete.
-    pub(crate) fn keep_buckets(&mut self, peer: NodeId, topic: Topic, buckets: Box<[u64; 256]>) {
-        if let Some(round) = self.asked.get_mut(&(peer, topic)) {
+    /// Stores the peer's buckets, and starts to collect its summaries.
+    pub(crate) fn store_buckets(&mut self, peer: NodeId, topic: Topic, buckets: Box<[u64; 256]>) {
+        if let Some(round) = self.running.get_mut(&(peer, topic)) {
             let summaries = Vec::new();
-            round.told = Some(Told { buckets, summaries });
+            round.remote = Some(RemoteState { buckets, summaries });
         }
     }
 
-    /// The peer has told some of its summaries.
-    pub(crate) fn keep_summaries(&mut self, peer: NodeId, topic: Topic, more: &[Summary]) {
-        if let Some(round) = self.asked.get_mut(&(peer, topic))
-            && let Some(told) = &mut round.told
+    /// Adds to the collected summaries of the peer.
+    pub(crate) fn store_summaries(&mut self, peer: NodeId, topic: Topic, more: &[Summary]) {
+        if let Some(round) = self.running.get_mut(&(peer, topic))
+            && let Some(remote) = &mut round.remote
         {
-            if told.summaries.len() + more.len() > MAX_KEPT {
-                round.told = None;
+            if remote.summaries.len() + more.len() > MAX_COLLECTED {
+                round.remote = None;
             } else {
-                told.summaries.extend_from_slice(more);
+                remote.summaries.extend_from_slice(more);
             }
         }
     }
 
-    /// All that the peer has told of a map in this round.
-    pub(crate) fn told(&mut self, peer: NodeId, topic: Topic) -> Option<Told> {
-        self.asked.get_mut(&(peer, topic))?.told.take()
+    /// Takes the buckets and summaries that were collected in this round.
+    pub(crate) fn take_remote_state(&mut self, peer: NodeId, topic: Topic) -> Option<RemoteState> {
+        self.running.get_mut(&(peer, topic))?.remote.take()
     }
 
-    /// Wants go out to this peer.
-    pub(crate) fn wants(&mut self, now: Duration, peer: NodeId, topic: Topic) {
-        let round = self.asked.entry((peer, topic)).or_default();
+    /// Records that wants are sent to this peer.
+    pub(crate) fn start_fetch(&mut self, now: Duration, peer: NodeId, topic: Topic) {
+        let round = self.running.entry((peer, topic)).or_default();
         round.wanting = true;
-        round.until = now + PATIENCE;
+        round.until = now + ROUND_TIMEOUT;
     }
 
     /// Removes the wants that the peer is answering already, and notes the others. Two nodes that
@@ -240,80 +245,80 @@ impl Rounds {
         topic: Topic,
         wants: &mut Vec<Want>,
     ) {
-        let round = self.asked.entry((peer, topic)).or_default();
+        let round = self.running.entry((peer, topic)).or_default();
         if round.until <= now {
-            round.questions.clear();
+            round.requested.clear();
         }
-        wants.retain(|want| !round.questions.contains(&question(topic, want)));
-        let room = MAX_SERVED - round.questions.len();
+        wants.retain(|want| !round.requested.contains(&want_key(topic, want)));
+        let room = MAX_SERVED - round.requested.len();
         round
-            .questions
-            .extend(wants.iter().take(room).map(|want| question(topic, want)));
+            .requested
+            .extend(wants.iter().take(room).map(|want| want_key(topic, want)));
     }
 
     /// Whether chunks are expected from this peer.
     pub(crate) fn is_wanting(&self, peer: NodeId, topic: Topic) -> bool {
-        self.asked
+        self.running
             .get(&(peer, topic))
             .is_some_and(|round| round.wanting)
     }
 
-    /// A chunk that was asked for has come.
-    pub(crate) fn on_chunk(&mut self, now: Duration, peer: NodeId, topic: Topic, news: bool) {
-        if let Some(round) = self.asked.get_mut(&(peer, topic)) {
-            round.fruitful |= news;
-            round.until = now + PATIENCE;
+    /// Records the arrival of a requested chunk.
+    pub(crate) fn on_chunk(&mut self, now: Duration, peer: NodeId, topic: Topic, is_new: bool) {
+        if let Some(round) = self.running.get_mut(&(peer, topic)) {
+            round.has_new_data |= is_new;
+            round.until = now + ROUND_TIMEOUT;
         }
     }
 
-    /// A round is over; whether to begin another, because this one brought something.
+    /// Ends a round. Returns whether it brought new data, in which case another should follow.
     pub(crate) fn end(&mut self, peer: NodeId, topic: Topic) -> bool {
-        self.asked
+        self.running
             .remove(&(peer, topic))
-            .is_some_and(|round| round.fruitful)
+            .is_some_and(|round| round.has_new_data)
     }
 
-    /// Until when the comparison of a store with this peer runs, if there is one.
+    /// The deadline of the round with this peer, if one is running.
     pub(crate) fn runs_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        self.asked.get(&(peer, topic)).map(|round| round.until)
+        self.running.get(&(peer, topic)).map(|round| round.until)
     }
 
-    /// Until when another peer is expected to send chunks of this map, if one is. Whatever this
-    /// peer has may be among them.
+    /// The latest deadline of a fetch of this map from a node other than `peer`. That fetch may
+    /// bring everything that `peer` has.
     pub(crate) fn fetched_until(&self, peer: NodeId, topic: Topic) -> Option<Duration> {
-        let others = self.asked.iter().filter(|((asked, about), round)| {
-            topic.is_map() && *about == topic && *asked != peer && round.wanting
+        let others = self.running.iter().filter(|((other, of_topic), round)| {
+            topic.is_map() && *of_topic == topic && *other != peer && round.wanting
         });
         others.map(|(_, round)| round.until).max()
     }
 
     /// Forgets a peer whose link is gone.
     pub(crate) fn drop_peer(&mut self, peer: NodeId) {
-        self.asked.retain(|(asked, _), _| *asked != peer);
+        self.running.retain(|(other, _), _| *other != peer);
         self.served.remove(&peer);
-        self.behind.drop_peer(peer);
+        self.backlog.drop_peer(peer);
     }
 
     /// Forgets a store that is gone.
     pub(crate) fn drop_topic(&mut self, topic: Topic) {
-        self.asked.retain(|(_, about), _| *about != topic);
+        self.running.retain(|(_, of_topic), _| *of_topic != topic);
         for queue in self.served.values_mut() {
-            queue.retain(|(about, ..), _| *about != topic);
+            queue.retain(|(of_topic, ..), _| *of_topic != topic);
         }
-        self.behind.drop_topic(topic);
+        self.backlog.drop_topic(topic);
     }
 
-    /// Forgets rounds in which nothing has been said for too long.
+    /// Drops the rounds that have timed out.
     pub(crate) fn expire(&mut self, now: Duration) {
-        self.asked.retain(|_, round| round.until > now);
+        self.running.retain(|_, round| round.until > now);
     }
 
-    /// A peer asks; what it asked before about the same logs is answered by the newer.
+    /// Queues a peer's wants. A want replaces an earlier one for the same log.
     pub(crate) fn serve(&mut self, peer: NodeId, topic: Topic, wants: Vec<Want>) {
         let open = self.served.entry(peer).or_default();
         let mut ranges = ranges_of(open);
         for want in wants {
-            let key = question(topic, &want);
+            let key = want_key(topic, &want);
             let (known, replaced) = open.get(&key).map_or((0, 0), |old| (1, old.have.len()));
             let after = ranges - replaced + want.have.len();
             if open.len() - known < MAX_SERVED && after <= MAX_SERVED_RANGES {
@@ -326,14 +331,15 @@ impl Rounds {
         }
     }
 
-    /// What is to be answered next on the link to this peer.
-    pub(crate) fn served(&mut self, peer: NodeId) -> Option<(Topic, &mut Want)> {
+    /// The next want of this peer to answer.
+    pub(crate) fn next_served(&mut self, peer: NodeId) -> Option<(Topic, &mut Want)> {
         let ((topic, ..), want) = self.served.get_mut(&peer)?.iter_mut().next()?;
         Some((*topic, want))
     }
 
-    /// The first of what was to be answered is; its topic, when it was the last of it.
-    pub(crate) fn served_one(&mut self, peer: NodeId) -> Option<Topic> {
+    /// Removes the first want, which is fully answered. Returns its topic if it was the last want
+    /// for that topic.
+    pub(crate) fn finish_served(&mut self, peer: NodeId) -> Option<Topic> {
         let open = self.served.get_mut(&peer)?;
         let ((topic, ..), _) = open.pop_first()?;
         let next = open.first_key_value().map(|((topic, ..), _)| *topic);
@@ -348,58 +354,61 @@ impl Rounds {
         let first = (topic, false, NodeId::default(), 0);
         let open = self.served.get(&peer);
         let next = open.and_then(|open| open.range(first..).next());
-        next.is_some_and(|((about, ..), _)| *about == topic)
+        next.is_some_and(|((of_topic, ..), _)| *of_topic == topic)
     }
 
-    /// Logs that others ask for.
+    /// The number of pending wants of all peers.
     pub(crate) fn served_wants(&self) -> usize {
         self.served.values().map(BTreeMap::len).sum()
     }
 
-    /// Ranges in what they ask.
+    /// The number of ranges in these wants.
     pub(crate) fn served_ranges(&self) -> usize {
         self.served.values().map(ranges_of).sum()
     }
 
-    /// Summaries that are kept to the end of their round.
-    pub(crate) fn kept(&self) -> usize {
-        let told = self.asked.values().filter_map(|round| round.told.as_ref());
-        told.map(|told| told.summaries.len()).sum()
+    /// The number of collected summaries in all rounds.
+    pub(crate) fn collected_summaries(&self) -> usize {
+        let remote = self
+            .running
+            .values()
+            .filter_map(|round| round.remote.as_ref());
+        remote.map(|remote| remote.summaries.len()).sum()
     }
 
-    /// Rounds about this under way.
-    pub(crate) fn about(&self, topic: Topic) -> usize {
-        self.asked
+    /// The number of running rounds for a topic.
+    pub(crate) fn count_for(&self, topic: Topic) -> usize {
+        self.running
             .keys()
-            .filter(|(_, about)| *about == topic)
+            .filter(|(_, of_topic)| *of_topic == topic)
             .count()
     }
 
-    /// Rounds under way.
+    /// The number of running rounds.
     pub(crate) fn len(&self) -> usize {
-        self.asked.len()
+        self.running.len()
     }
 }
 
-fn ranges_of(open: &BTreeMap<Question, Want>) -> usize {
+fn ranges_of(open: &BTreeMap<WantKey, Want>) -> usize {
     open.values().map(|want| want.have.len()).sum()
 }
 
-/// Wants in messages of a bounded size.
-pub(crate) fn portions(wants: Vec<Want>) -> Vec<Vec<Want>> {
-    let mut portions: Vec<Vec<Want>> = Vec::new();
+/// Splits wants into batches that each fit into a message.
+pub(crate) fn batch_wants(wants: Vec<Want>) -> Vec<Vec<Want>> {
+    let mut batches: Vec<Vec<Want>> = Vec::new();
     let mut ranges = 0;
     for want in wants {
-        let full = portions.last().is_none_or(|last| last.len() >= MAX_WANTS)
+        let full = batches.last().is_none_or(|last| last.len() >= MAX_WANTS)
             || ranges + want.have.len() > MAX_WANT_RANGES;
         if full {
-            portions.push(Vec::new());
+            batches.push(Vec::new());
             ranges = 0;
         }
         ranges += want.have.len();
-        if let Some(last) = portions.last_mut() {
+        if let Some(last) = batches.last_mut() {
             last.push(want);
         }
     }
-    portions
+    batches
 }

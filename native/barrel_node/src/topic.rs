@@ -1,22 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a broadcast or a comparison is about.
+//! Topics and message ids.
 
 use std::fmt;
 
 use crate::NodeId;
 
-/// A store, or one of the streams of messages that belong to none.
+/// Identifies a store, or a kind of broadcast that belongs to no store.
 ///
-/// The first [`Topic::RESERVED`] numbers are this crate's; a replicated map takes one
-/// from its name, so that nodes agree without asking each other.
+/// The first [`Topic::RESERVED`] numbers belong to this crate. A map derives its topic from its
+/// name, so nodes need no negotiation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Topic(pub u64);
 
 impl Topic {
     /// Signed records of all members.
     pub const DIRECTORY: Self = Self(0);
-    /// Who is suspected, unreachable, back, or gone.
+    /// Liveness claims: a member is alive, suspect, unreachable or has left.
     pub const CLAIMS: Self = Self(1);
     /// Services.
     pub const REGISTRY: Self = Self(2);
@@ -24,12 +24,11 @@ impl Topic {
     pub const BROADCAST: Self = Self(3);
     /// Requests to a member to dial the origin.
     pub const DIAL_BACK: Self = Self(4);
-    /// Maps begin here.
+    /// The first topic of a map.
     pub const RESERVED: u64 = 16;
 
-    /// The topic of a replicated map: FNV-1a of its name, 64 bits. Two maps of one
-    /// cluster would have to be named on purpose to meet, by somebody who could as well
-    /// write into either.
+    /// The topic of a map: the 64-bit FNV-1a hash of its name. A collision needs deliberately
+    /// chosen names, and a member that can choose them can already write to both maps.
     #[must_use]
     pub fn of_map(name: &[u8]) -> Self {
         let hash = name.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -42,7 +41,7 @@ impl Topic {
         })
     }
 
-    /// Whether it is a map's.
+    /// Whether this is the topic of a map.
     #[must_use]
     pub fn is_map(self) -> bool {
         self.0 >= Self::RESERVED
@@ -62,21 +61,21 @@ impl fmt::Display for Topic {
     }
 }
 
-/// The name of one broadcast, the same on every node and given out once.
+/// The unique id of a broadcast, the same on every node.
 ///
-/// For a store it names the operations `seq - span + 1 ..= seq` of one origin's
-/// incarnation, so that whether it was seen is a question to the store and costs no
-/// memory; a claim's `seq` holds its beat and status.
+/// For a store it names the operations `seq - span + 1 ..= seq` of one incarnation of `origin`.
+/// The store therefore knows whether the message was seen, without extra memory. For a claim,
+/// `seq` encodes its `beat` and `status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
-    /// What it is about.
+    /// The store or kind of message.
     pub topic: Topic,
-    /// Who said it first; for a claim, about whom.
+    /// The node that started the broadcast. For a claim, the member that it is about.
     pub origin: NodeId,
     /// The origin's incarnation.
     pub incarnation: u64,
-    /// Rises within the incarnation.
+    /// Ascends within an incarnation.
     pub seq: u64,
-    /// How many operations it holds.
+    /// The number of operations.
     pub span: u16,
 }

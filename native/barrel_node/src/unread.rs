@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Maps whose entries on the disk could not be read when they were opened.
+//! Maps whose persisted entries could not be read when they were opened.
 //!
-//! Such a map has what others keep, and what is written here. When the disk can be read
-//! again, [`Node::join_map`] takes in what it has. The same brings a disk up to date that has
+//! Such a map holds the entries of other replicas and new local writes. When the disk is readable
+//! again, [`Node::join_map`] merges the persisted entries. The same call updates a disk that has
 //! missed writes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,30 +18,30 @@ use crate::stores::WriteError;
 use crate::topic::Topic;
 use crate::{NodeId, Now, wire};
 
-/// Keys that are removed although nothing is known of them, at most for each map.
+/// The most removals of keys without a value that an unread map remembers.
 const MAX_REMOVED: usize = 100_000;
 
-/// For each map that is not read: keys that were removed and may have a value on the disk.
+/// For each unread map, the removed keys that may have a value on the disk.
 pub(crate) type Unread = BTreeMap<Topic, BTreeSet<Box<[u8]>>>;
 
 impl Node {
-    /// Keeps a map here whose records cannot be read now. Until [`Node::join_map`] a removal is
-    /// also noted of keys that have no value.
+    /// Opens a map whose persisted records cannot be read now. Until [`Node::join_map`], removals
+    /// of keys without a value are remembered too.
     pub fn open_unread_map(&mut self, now: Now, map: Topic, config: map::Config) {
         if self.map(map).is_none() {
             self.stores.unread.insert(map, BTreeSet::new());
             let opened = self.open_map(now, map, config, []);
-            debug_assert_eq!(opened, Ok(()), "nothing is not corrupt");
+            debug_assert_eq!(opened, Ok(()), "an empty table cannot be corrupt");
         }
     }
 
-    /// Whether the map was opened without its records, and has not got them since.
+    /// Whether the map was opened without its records, and they have not been merged yet.
     #[must_use]
     pub fn is_map_unread(&self, map: Topic) -> bool {
         self.stores.unread.contains_key(&map)
     }
 
-    /// Notes the removal of a key that has no value here, if its map has not been read.
+    /// Remembers the removal of a key without a value, if the map is unread.
     pub(crate) fn note_removed(&mut self, map: Topic, key: &[u8]) -> Result<(), WriteError> {
         match self.stores.unread.get_mut(&map) {
             Some(removed) if removed.len() >= MAX_REMOVED => Err(WriteError::Full),
@@ -53,57 +53,60 @@ impl Node {
         }
     }
 
-    /// Takes the records of an open map in, as those of another replica: the later value of each
-    /// key wins, and what was removed stays removed. Returns what is to be written so that the
-    /// disk has what the map has. Changes of the map that were not persisted before are among it.
+    /// Merges persisted records into an open map as if they came from another replica: the later
+    /// value of each key wins, and removed keys stay removed. Returns the writes that bring the
+    /// disk up to date, including all changes that were not persisted before.
     ///
     /// # Errors
-    /// No replica has written these records, or the map does not take them. It goes on with
-    /// what it has.
+    /// If the records are invalid or the map refuses them. The map stays open with its entries.
     pub fn join_map(
         &mut self,
         now: Now,
         map: Topic,
-        kept: Vec<(Bytes, Bytes)>,
+        persisted: Vec<(Bytes, Bytes)>,
     ) -> Result<Vec<Write>, CorruptMap> {
         let removed = self.stores.unread.remove(&map).unwrap_or_default();
         let Some(store) = self.stores.maps.get_mut(&map) else {
             return Ok(Vec::new());
         };
-        let records = kept.iter();
-        let records = records.map(|(key, value)| wire::decode_kept(key.clone(), value.clone()));
+        let records = persisted.iter();
+        let records =
+            records.map(|(key, value)| wire::decode_persisted(key.clone(), value.clone()));
         let records = records.collect::<Option<Vec<_>>>().ok_or(CorruptMap)?;
         if !records.is_empty() {
             let joined = store.rejoin(now, &mut self.clock, records, &removed);
             joined.map_err(|_| CorruptMap)?;
         }
-        let batch = self.missing_records(map, kept);
+        let batch = self.missing_records(map, persisted);
         self.pump(now);
         let me = self.id();
-        let others: Vec<NodeId> = self.hosts(map).filter(|host| *host != me).collect();
+        let others: Vec<NodeId> = self
+            .replicas(map)
+            .filter(|replica| *replica != me)
+            .collect();
         for peer in others {
-            self.compare(now, peer, map);
+            self.start_sync(now, peer, map);
         }
         self.pump(now);
         Ok(batch)
     }
 
-    /// What makes these records those of the map.
-    fn missing_records(&mut self, map: Topic, kept: Vec<(Bytes, Bytes)>) -> Vec<Write> {
+    /// The writes that turn `persisted` into the current state of the map.
+    fn missing_records(&mut self, map: Topic, persisted: Vec<(Bytes, Bytes)>) -> Vec<Write> {
         let Some(store) = self.stores.maps.get_mut(&map) else {
             return Vec::new();
         };
-        // the snapshot has them
+        // The snapshot includes the pending changes.
         while store.poll_record().is_some() {}
         let write = |key, value| Write {
             table: Table::Map(map),
             key,
             value,
         };
-        let mut left: BTreeMap<Bytes, Bytes> = kept.into_iter().collect();
+        let mut left: BTreeMap<Bytes, Bytes> = persisted.into_iter().collect();
         let mut batch = Vec::new();
         for (id, record) in store.snapshot() {
-            let (key, value) = wire::encode_kept(&id, Some(&record));
+            let (key, value) = wire::encode_persisted(&id, Some(&record));
             if left.remove(&key) != value {
                 batch.push(write(key, value));
             }

@@ -1,18 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The bytes of the gossip, and nowhere else.
+//! The wire format of the gossip. No other module encodes or decodes it.
 //!
-//! A link carries frames; the driver keeps them apart and in order. A frame is one byte
-//! of kind, then what the kind says, to its end. Numbers are big endian, varints have
-//! seven bits in a byte, least significant first, in their only shortest form.
+//! A link carries frames, which the driver delimits and keeps in order. A frame is one kind byte
+//! followed by the fields of that kind. Fixed-size numbers are big endian. Varints have seven bits
+//! per byte, least significant first, and only the shortest form is valid.
 //!
 //! ```text
 //! kind 1        greeting, the first frame on a link, from both ends
 //! kind 16..=28  overlay        wire/overlay.rs
 //! kind 32..=35  tree           wire/tree.rs
 //! kind 48..=50  members        wire/members.rs
-//! kind 64..=71  comparison of stores, wire/sync.rs
-//! kind 128..    optional: who does not know one, ignores it
+//! kind 64..=71  sync           wire/sync.rs
+//! kind 128..    optional: ignored if unknown
 //!
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
 //!
@@ -20,18 +20,17 @@
 //!               length varint + record, and what newer versions add
 //! ```
 //!
-//! Both ends speak the newest version both know. A feature bit that we do not know is
-//! ignored; an unknown kind below 128 is an error, because whoever sends it counts
-//! on our understanding it.
+//! Both ends use the newest version that both know. An unknown feature bit is ignored. An unknown
+//! kind below 128 is an error, because the sender relies on it being understood.
 //!
-//! Decoding is total: any bytes give a frame or [`Malformed`], in memory bounded by the
-//! bytes. Encoding asserts the sizes that decoding checks.
+//! Decoding never panics: it returns a frame or [`Malformed`], and allocates in proportion to the
+//! input. Encoding asserts the limits that decoding checks.
 
 use bytes::Bytes;
 
-mod kept;
 mod members;
 mod overlay;
+mod persisted;
 mod reader;
 mod record;
 #[cfg(test)]
@@ -49,9 +48,9 @@ use crate::topic::MessageId;
 use reader::{Malformed, Read, Reader};
 use writer::Writer;
 
-pub(crate) use kept::{decode_kept, encode_kept};
 pub(crate) use members::{decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
+pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub(crate) use store::{decode_piece, encode_piece};
 
 /// Oldest and newest version of this format that this code speaks.
@@ -70,7 +69,7 @@ pub const MAX_FRAME: usize = MAX_BODY + 128;
 pub(crate) const MAX_RECORD: usize =
     32 + 3 * 10 + 4 + 2 + 255 + 1 + 4 * 262 + 64 + 2 + MAX_VOUCHERS;
 
-/// What makes a link of something else fail at its first frame.
+/// Makes a link that carries another protocol fail at its first frame.
 const MAGIC: [u8; 4] = *b"bp2p";
 
 /// The first frame on a link.
@@ -92,15 +91,15 @@ pub(crate) enum Frame {
     Tree(barrel_plumtree::Message<MessageId>),
     Members(barrel_members::Message<NodeId>),
     Sync(SyncMessage),
-    /// A stamp of the receiver came from the future, by so much.
+    /// A timestamp of the receiver was ahead of the sender's clock.
     Clock {
         ahead_ms: u64,
     },
-    /// A kind that newer versions know and do not insist on.
+    /// An unknown kind that may be ignored.
     Optional,
 }
 
-/// The bytes of a frame.
+/// Encodes a frame.
 pub(crate) fn encode(frame: &Frame) -> Bytes {
     let mut out = Writer::default();
     match frame {
@@ -128,7 +127,7 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
     bytes
 }
 
-/// The frame of some bytes.
+/// Decodes a frame.
 pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
     if bytes.len() > MAX_FRAME {
         return Err(Malformed);
@@ -161,7 +160,7 @@ fn read_greeting(from: &mut Reader) -> Read<Greeting> {
     let versions = (from.u16()?, from.u16()?);
     let features = from.u64()?;
     let record = from.blob(MAX_RECORD)?;
-    // a newer version may add to it
+    // A newer version may append fields.
     from.rest();
     if versions.0 > versions.1 {
         return Err(Malformed);
@@ -173,22 +172,22 @@ fn read_greeting(from: &mut Reader) -> Read<Greeting> {
     })
 }
 
-/// The signed part of a record, without its label.
+/// Encodes the content of a record, without label and signature.
 pub(crate) fn encode_claims(claims: &Claims) -> Vec<u8> {
     record::write(claims)
 }
 
-/// What of a record is signed.
+/// The bytes that a record's signature covers.
 pub(crate) fn signed_bytes(body: &[u8]) -> Vec<u8> {
     record::signed_bytes(body)
 }
 
-/// Whose record it is, if it is one.
+/// The public key at the start of an encoded record.
 pub(crate) fn record_key(bytes: &Bytes) -> Option<PublicKey> {
     bytes.first_chunk().copied()
 }
 
-/// What a record says, not yet believed.
+/// Decodes a record without verifying it.
 pub(crate) fn decode_record(bytes: &Bytes) -> Option<(Claims, Signature)> {
     if bytes.len() > MAX_RECORD {
         return None;
@@ -218,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_unknown_kinds_are_no_frames() {
+    fn empty_frames_and_unknown_kinds_are_malformed() {
         assert_eq!(decode(Bytes::new()), Err(Malformed));
         for kind in [0, 2, 15, 29, 31, 36, 47, 51, 63, 72, 127] {
             assert_eq!(
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_newer_versions_add_is_let_pass() {
+    fn unknown_optional_kinds_are_accepted() {
         for kind in 129..=u8::MAX {
             assert_eq!(
                 decode(Bytes::from(vec![kind, 1, 2, 3])),
@@ -250,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn something_else_that_speaks_is_noticed_at_its_first_frame() {
+    fn a_greeting_with_the_wrong_magic_is_refused() {
         let record = Bytes::from_static(b"record");
         let frame = Frame::Greeting(Greeting {
             versions: VERSIONS,
@@ -263,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_that_end_before_they_begin_are_none() {
+    fn a_reversed_version_range_is_refused() {
         let record = Bytes::from_static(b"record");
         let frame = Frame::Greeting(Greeting {
             versions: (3, 2),
@@ -275,12 +274,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_word_about_a_clock_comes_back(ahead_ms in any::<u64>()) {
-            frame_comes_back(&Frame::Clock { ahead_ms });
+        fn a_clock_frame_round_trips(ahead_ms in any::<u64>()) {
+            assert_frame_round_trips(&Frame::Clock { ahead_ms });
         }
 
         #[test]
-        fn a_greeting_comes_back_with_whatever_follows_it(greeting in greeting(), more in body()) {
+        fn a_greeting_round_trips_with_any_trailing_bytes(greeting in greeting(), more in body()) {
             let frame = Frame::Greeting(greeting);
             let bytes = encode(&frame);
             for until in 0..bytes.len() {
@@ -291,8 +290,8 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_frame_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..2000)) {
-            is_written_as_it_came(&bytes);
+        fn any_bytes_are_a_canonical_frame_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..2000)) {
+            assert_canonical(&bytes);
         }
     }
 }

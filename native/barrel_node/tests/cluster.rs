@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A few whole nodes: what one does, the others see.
+//! Small clusters of complete nodes: membership, services, broadcasts and maps.
 
 mod net;
 
@@ -18,7 +18,7 @@ fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// Services that a node sees: whose, and the key.
+/// The services that a node sees according to its events, as origin and key.
 fn seen(net: &Net, who: NodeId) -> Vec<(NodeId, String)> {
     let mut seen = std::collections::BTreeSet::new();
     for event in &net.events[&who] {
@@ -28,7 +28,10 @@ fn seen(net: &Net, who: NodeId) -> Vec<(NodeId, String)> {
             }
             Event::ServiceDown { origin, pair, .. } => {
                 let entry = (*origin, String::from_utf8_lossy(pair.key()).into_owned());
-                assert!(seen.remove(&entry), "{entry:?} goes only after it came");
+                assert!(
+                    seen.remove(&entry),
+                    "{entry:?} is down without having been up"
+                );
             }
             _ => {}
         }
@@ -37,7 +40,7 @@ fn seen(net: &Net, who: NodeId) -> Vec<(NodeId, String)> {
 }
 
 #[test]
-fn two_nodes_find_each_other_and_say_so_once() {
+fn two_nodes_join_and_report_it_once() {
     let mut net = Net::default();
     let ids = net.cluster(2, &Config::default());
     net.run(seconds(1));
@@ -53,7 +56,7 @@ fn two_nodes_find_each_other_and_say_so_once() {
 }
 
 #[test]
-fn everybody_hears_where_a_node_is_reached_now() {
+fn new_addresses_reach_all_nodes() {
     let mut net = Net::default();
     let ids = net.cluster(12, &Config::default());
     net.run(seconds(5));
@@ -66,7 +69,7 @@ fn everybody_hears_where_a_node_is_reached_now() {
     for id in ids.iter().filter(|id| **id != ids[3]) {
         let (claims, _) = net.nodes[id].member(ids[3]).expect("a member");
         assert_eq!((&claims.addresses, claims.seq), (&there, seq));
-        // and dials it there
+        // The saved record, which is used for dialling, has the new address too.
         let saved = net.nodes[id].saved(now).records;
         let mut known = saved.iter().filter(|record| record.id() == ids[3]);
         assert!(known.all(|record| record.claims().addresses == there));
@@ -74,7 +77,7 @@ fn everybody_hears_where_a_node_is_reached_now() {
 }
 
 #[test]
-fn everybody_sees_what_one_registers_and_what_it_takes_back() {
+fn all_nodes_see_a_registration_and_its_removal() {
     let mut net = Net::default();
     let ids = net.cluster(12, &Config::default());
     net.run(seconds(5));
@@ -95,7 +98,7 @@ fn everybody_sees_what_one_registers_and_what_it_takes_back() {
 }
 
 #[test]
-fn who_joins_late_is_told_all_there_is() {
+fn a_late_joiner_gets_all_services() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     for service in 0..200 {
@@ -118,7 +121,7 @@ fn who_joins_late_is_told_all_there_is() {
 }
 
 #[test]
-fn a_killed_node_is_told_once_and_its_services_are_hidden() {
+fn a_killed_node_is_reported_once_and_its_services_are_hidden() {
     let mut net = Net::default();
     let ids = net.cluster(8, &Config::default());
     net.run(seconds(5));
@@ -152,12 +155,12 @@ fn a_restarted_node_does_not_bring_its_old_services_back() {
 }
 
 #[test]
-fn who_does_not_get_its_name_has_no_services_under_it() {
+fn the_services_of_a_node_whose_name_is_taken_are_hidden() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(1));
     net.register(ids[1], "s", "of the first");
-    // under the name of the second, with a key of its own
+    // The name of the second node, with a different key.
     let other = net.start_as(9, "n2@host", 1, Config::default());
     net.register(other, "s", "of the other");
     net.register(other, "t", "of the other");
@@ -171,15 +174,14 @@ fn who_does_not_get_its_name_has_no_services_under_it() {
     }
 }
 
-/// The keys of a node that had another one before, and whose operator may change his mind
-/// about the second node.
-struct Changed {
+/// Keys with an optional predecessor, and with a switch that revokes the trust in the second node.
+struct RotatedKeys {
     now: ToyKeys,
     before: Option<PublicKey>,
     refuses: AtomicBool,
 }
 
-impl Keys for Changed {
+impl Keys for RotatedKeys {
     fn sign(&self, bytes: &[u8]) -> Signature {
         self.now.sign(bytes)
     }
@@ -209,8 +211,8 @@ impl Keys for Changed {
     }
 }
 
-fn changed(number: u8, before: Option<u8>) -> Arc<Changed> {
-    Arc::new(Changed {
+fn rotated_keys(number: u8, before: Option<u8>) -> Arc<RotatedKeys> {
+    Arc::new(RotatedKeys {
         now: ToyKeys(key_of(number)),
         before: before.map(key_of),
         refuses: AtomicBool::new(false),
@@ -224,51 +226,51 @@ fn a_node_with_a_new_key_keeps_its_name_and_is_one_member() {
     net.run(seconds(1));
     net.register(ids[1], "s", "of the old key");
     net.kill(ids[1]);
-    let heir = net.start_with(9, "n2@host", 2, Config::default(), changed(9, Some(2)));
-    net.register(heir, "s", "of the new key");
-    net.join(heir, ids[0]);
+    let successor = net.start_with(9, "n2@host", 2, Config::default(), rotated_keys(9, Some(2)));
+    net.register(successor, "s", "of the new key");
+    net.join(successor, ids[0]);
     net.run(seconds(5));
     let late = net.start(7, Config::default());
     net.join(late, ids[2]);
     net.run(seconds(60));
-    for id in [ids[0], ids[2], ids[3], heir, late] {
+    for id in [ids[0], ids[2], ids[3], successor, late] {
         let clash = |event: &Event| matches!(event, Event::NameClash { .. });
         assert_eq!(net.count(id, clash), 0, "{id:?}");
         assert_eq!(net.nodes[&id].members().up(), 5);
         assert!(net.nodes[&id].member(ids[1]).is_none());
-        assert_eq!(seen(&net, id), [(heir, "s".to_owned())]);
+        assert_eq!(seen(&net, id), [(successor, "s".to_owned())]);
     }
 }
 
 #[test]
-fn a_member_whose_key_is_refused_now_is_forgotten_until_it_is_not() {
+fn a_member_is_forgotten_while_its_key_is_refused() {
     let mut net = Net::default();
-    let keys = changed(1, None);
-    let judge = net.start_with(1, "n1@host", 1, Config::default(), Arc::clone(&keys) as _);
+    let keys = rotated_keys(1, None);
+    let observer = net.start_with(1, "n1@host", 1, Config::default(), Arc::clone(&keys) as _);
     let (refused, other) = (
         net.start(2, Config::default()),
         net.start(3, Config::default()),
     );
-    net.join(refused, judge);
-    net.join(other, judge);
+    net.join(refused, observer);
+    net.join(other, observer);
     net.run(seconds(1));
-    assert_eq!(net.nodes[&judge].members().up(), 3);
+    assert_eq!(net.nodes[&observer].members().up(), 3);
     let now = net.now;
     keys.refuses.store(true, Ordering::Relaxed);
-    net.act(judge, |node| node.judge_members(now, None));
+    net.act(observer, |node| node.judge_members(now, None));
     let lost = |event: &Event| matches!(event, Event::PeerDown { peer, name: Some(_), .. } if *peer == refused);
-    assert_eq!(net.count(judge, lost), 1, "its name is told, too");
+    assert_eq!(net.count(observer, lost), 1, "the event has its name");
     net.run(seconds(60));
-    assert_eq!(net.nodes[&judge].members().up(), 2);
-    assert!(!net.nodes[&judge].overlay().is_active(refused));
+    assert_eq!(net.nodes[&observer].members().up(), 2);
+    assert!(!net.nodes[&observer].overlay().is_active(refused));
     assert_eq!(net.nodes[&other].members().up(), 3);
     keys.refuses.store(false, Ordering::Relaxed);
     net.run(seconds(60));
-    assert_eq!(net.nodes[&judge].members().up(), 3);
+    assert_eq!(net.nodes[&observer].members().up(), 3);
 }
 
 #[test]
-fn a_good_bye_removes_the_services_at_once_and_everywhere() {
+fn a_leave_removes_the_services_immediately_on_all_nodes() {
     let mut net = Net::default();
     let ids = net.cluster(10, &Config::default());
     net.run(seconds(5));
@@ -288,7 +290,7 @@ fn a_good_bye_removes_the_services_at_once_and_everywhere() {
     net.run(seconds(5));
     for id in &ids {
         assert_eq!(net.nodes[id].members().up(), 10, "{id:?}");
-        // the life that said good-bye was its own
+        // A node's own leave claim must not look like an identity clash.
         assert_eq!(
             net.count(*id, |event| matches!(event, Event::Clash { .. })),
             0
@@ -297,7 +299,7 @@ fn a_good_bye_removes_the_services_at_once_and_everywhere() {
 }
 
 #[test]
-fn who_has_left_is_alone_and_hears_of_all_again_when_it_comes_back() {
+fn a_node_that_left_is_alone_and_learns_all_members_when_it_rejoins() {
     let mut net = Net::default();
     let ids = net.cluster(6, &Config::default());
     net.run(seconds(5));
@@ -316,7 +318,7 @@ fn who_has_left_is_alone_and_hears_of_all_again_when_it_comes_back() {
     assert_eq!(net.nodes[&ids[2]].members().len(), 1);
     assert_eq!(seen(&net, ids[2]), [(ids[2], "own".to_owned())]);
 
-    // it does not go on to ask, and a good-bye is the end of what it is told
+    // After the leave it neither dials nor learns of members.
     net.run(seconds(60));
     assert_eq!(net.nodes[&ids[2]].members().len(), 1);
     assert_eq!(net.count(ids[2], up), 5);
@@ -333,7 +335,7 @@ fn who_has_left_is_alone_and_hears_of_all_again_when_it_comes_back() {
 }
 
 #[test]
-fn nobody_joins_through_a_node_that_has_left_and_is_told_so() {
+fn a_join_through_a_node_that_has_left_is_refused_and_reported() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(5));
@@ -367,9 +369,9 @@ fn halves_of_a_partition_agree_again_when_it_heals() {
     }
 }
 
-/// Only configured contacts lead the halves to each other then.
+/// Only the configured contacts can reconnect the halves.
 #[test]
-fn halves_agree_again_after_a_partition_that_outlasted_their_memory() {
+fn halves_merge_after_they_have_forgotten_each_other() {
     let mut net = Net::default();
     let contact = Bytes::from_static(b"n1@host");
     let mut config = Config {
@@ -403,7 +405,7 @@ fn halves_agree_again_after_a_partition_that_outlasted_their_memory() {
 }
 
 #[test]
-fn a_broadcast_reaches_everybody_once() {
+fn a_broadcast_reaches_every_node_once() {
     let mut net = Net::default();
     let ids = net.cluster(20, &Config::default());
     net.run(seconds(5));
@@ -424,7 +426,7 @@ fn a_broadcast_reaches_everybody_once() {
 }
 
 #[test]
-fn a_map_has_the_same_value_on_all_that_keep_it_and_none_elsewhere() {
+fn a_map_value_reaches_all_replicas_and_no_other_node() {
     let mut net = Net::default();
     let map = Topic::of_map(b"colours");
     let ids = net.cluster(6, &Config::default());
@@ -433,7 +435,7 @@ fn a_map_has_the_same_value_on_all_that_keep_it_and_none_elsewhere() {
     for id in &ids[..4] {
         net.act(*id, |node| {
             node.open_map(now, map, barrel_ormap::map::Config::default(), [])
-                .expect("nothing kept");
+                .expect("no records");
             node.commit(now);
         });
     }
@@ -454,13 +456,13 @@ fn a_map_has_the_same_value_on_all_that_keep_it_and_none_elsewhere() {
         assert!(net.nodes[id].map(map).is_none());
     }
 
-    // the writer goes; its value is the map's
+    // The value outlives its writer.
     net.kill(ids[0]);
     net.run(seconds(20));
     let now = net.now;
     net.act(ids[5], |node| {
         node.open_map(now, map, barrel_ormap::map::Config::default(), [])
-            .expect("nothing kept");
+            .expect("no records");
     });
     net.run(seconds(2));
     assert_eq!(
@@ -470,7 +472,7 @@ fn a_map_has_the_same_value_on_all_that_keep_it_and_none_elsewhere() {
 }
 
 #[test]
-fn a_contact_that_does_not_answer_is_told_and_asked_again() {
+fn a_contact_that_does_not_answer_is_reported_and_dialled_again() {
     let mut net = Net::default();
     let alone = net.start(1, Config::default());
     let missing = net::id_of(&net::key_of(2));
@@ -484,7 +486,7 @@ fn a_contact_that_does_not_answer_is_told_and_asked_again() {
     assert_eq!(net.count(alone, |event| matches!(event, Event::Joined)), 1);
 }
 
-/// While one site could not reach the other.
+/// The two sites cannot reach each other when they start.
 #[test]
 fn clusters_that_began_apart_become_one() {
     let mut net = Net::default();
@@ -515,7 +517,7 @@ fn clusters_that_began_apart_become_one() {
 }
 
 #[test]
-fn a_contact_that_answers_after_a_good_bye_undoes_nothing() {
+fn a_contact_that_answers_after_a_leave_is_not_joined() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(5));
@@ -529,9 +531,9 @@ fn a_contact_that_answers_after_a_good_bye_undoes_nothing() {
     assert_eq!(net.count(ids[2], joined), 1);
 }
 
-/// Others joined through it, so it has no contact of its own; and it may be killed.
+/// The first node has no contact of its own, and must find the cluster again after a kill.
 #[test]
-fn a_node_keeps_its_neighbours_for_its_next_life() {
+fn a_node_saves_its_neighbours_for_its_next_start() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(5));
@@ -542,9 +544,9 @@ fn a_node_keeps_its_neighbours_for_its_next_life() {
     }
 }
 
-/// The good-bye itself has not been exchanged for long.
+/// The nodes have long stopped exchanging the leave claim.
 #[test]
-fn who_joins_long_after_a_good_bye_hears_nothing_of_who_left() {
+fn a_late_joiner_does_not_keep_a_member_that_left_long_ago() {
     let mut net = Net::default();
     let ids = net.cluster(5, &Config::default());
     net.run(seconds(5));
@@ -562,7 +564,7 @@ fn who_joins_long_after_a_good_bye_hears_nothing_of_who_left() {
         assert_eq!(net.count(late, up), net.count(late, down));
         assert!(net.nodes[&late].members().card(ids[4]).is_none());
     }
-    // nothing of it is left anywhere
+    // No node has any state of it left.
     for id in ids[..4].iter() {
         assert_eq!(net.nodes[id].members().len(), 6);
         let records = net.nodes[id].directory().map(|directory| directory.known());
@@ -570,10 +572,10 @@ fn who_joins_long_after_a_good_bye_hears_nothing_of_who_left() {
     }
 }
 
-/// The neighbour that would have passed the good-bye on does not.
+/// The only eager neighbour is unreachable, so the tree cannot forward the leave claim.
 #[test]
-fn a_good_bye_reaches_everybody_although_a_neighbour_has_just_died() {
-    let mut met = 0;
+fn a_leave_reaches_all_nodes_although_a_neighbour_has_just_died() {
+    let mut cases = 0;
     for seed in 0..20 {
         let mut net = Net::default();
         let ids = net.cluster(4, &Config::default());
@@ -589,7 +591,7 @@ fn a_good_bye_reaches_everybody_although_a_neighbour_has_just_died() {
         for leaver in &ids {
             let eager: Vec<NodeId> = net.nodes[leaver].tree().eager().collect();
             let [only] = eager[..] else { continue };
-            met += 1;
+            cases += 1;
             net.partition(&[only]);
             let now = net.now;
             net.act(*leaver, |node| node.leave(now));
@@ -600,5 +602,5 @@ fn a_good_bye_reaches_everybody_although_a_neighbour_has_just_died() {
             break;
         }
     }
-    assert!(met > 0);
+    assert!(cases > 0);
 }

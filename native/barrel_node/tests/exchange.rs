@@ -28,7 +28,7 @@ fn known_when_joined(net: &Net, who: NodeId, contact: NodeId) -> Option<(usize, 
 
 #[test]
 fn a_node_that_has_joined_knows_what_the_contact_knew() {
-    // 40 members: the contact has no place for another neighbour, and may refuse one
+    // With 40 members the contact's active view is full, so it may refuse a neighbour.
     for (count, config) in [
         (1, Config::default()),
         (4, Config::default()),
@@ -41,7 +41,7 @@ fn a_node_that_has_joined_knows_what_the_contact_knew() {
             net.register(*id, "service", &"x".repeat(2000));
         }
         net.run(seconds(2));
-        // ids of both kinds: smaller and greater than that of the contact
+        // These ids are both smaller and greater than the contact's.
         for (joined, number) in (100..112).enumerate() {
             let late = net.start(number, config.clone());
             let contact = ids[joined % ids.len()];
@@ -90,8 +90,8 @@ fn a_contact_that_is_lost_during_the_exchange_was_not_joined() {
     let mut net = Net::default();
     let ids = net.cluster(2, &Config::default());
     let late = net.start(9, Config::default());
-    // the contact says nothing
-    net.deaf.insert(ids[0]);
+    // The contact does not read, so it never answers.
+    net.not_reading.insert(ids[0]);
     net.join(late, ids[0]);
     assert_eq!(known_when_joined(&net, late, ids[0]), None);
     let is_failed = |event: &Event| matches!(event, Event::JoinFailed(_));
@@ -102,7 +102,7 @@ fn a_contact_that_is_lost_during_the_exchange_was_not_joined() {
 }
 
 #[test]
-fn every_join_of_a_crowd_ends_well_however_slowly_the_contact_answers() {
+fn concurrent_joins_succeed_with_a_slow_contact() {
     for delay_ms in [5, 300, 1200] {
         let mut net = Net::default();
         net.delay = Duration::from_millis(delay_ms);
@@ -124,7 +124,7 @@ fn every_join_of_a_crowd_ends_well_however_slowly_the_contact_answers() {
 #[test]
 fn a_join_fails_when_the_contact_keeps_its_link_and_never_answers() {
     let mut net = Net::default();
-    let (node, silent) = (net.start(1, Config::default()), net.haunt(2));
+    let (node, silent) = (net.start(1, Config::default()), net.add_fake_peer(2));
     net.join(node, silent);
     net.run(seconds(40));
     assert!(net.count(node, |event| matches!(event, Event::JoinFailed(_))) > 0);

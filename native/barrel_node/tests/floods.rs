@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A peer that says too much, asks too much, or reads nothing.
+//! A peer that sends too much, requests too much, or does not read.
 
 mod net;
 
 use std::time::Duration;
 
-use barrel_node::{CloseReason, Config, Event, Misdeed, NodeId, NotSent};
+use barrel_node::{CloseReason, Config, Event, NodeId, NotSent, Violation};
 use bytes::Bytes;
-use net::siege::Siege;
-use net::words::{
-    self, BROADCAST, Claim, DIRECTORY, LEFT, Name, REGISTRY, Record, SUSPECT, UNREACHABLE,
+use net::attack::Attack;
+use net::frames::{
+    self, BROADCAST, BroadcastId, Claim, DIRECTORY, LEFT, REGISTRY, Record, SUSPECT, UNREACHABLE,
 };
 
 fn millis(n: u64) -> Duration {
@@ -21,18 +21,18 @@ fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// An id of nobody.
-fn nobody(number: u64) -> NodeId {
+/// An id that no node has.
+fn unknown_id(number: u64) -> NodeId {
     let mut id = [0xee; 16];
     id[..8].copy_from_slice(&number.to_be_bytes());
     barrel_ormap::OriginKey(id)
 }
 
-/// The name of a broadcast that was never sent.
-fn unsent(number: u64) -> Name {
-    Name {
+/// The id of a broadcast that was never sent.
+fn unsent(number: u64) -> BroadcastId {
+    BroadcastId {
         topic: BROADCAST,
-        origin: nobody(1),
+        origin: unknown_id(1),
         incarnation: 1,
         seq: number + 1,
         span: 1,
@@ -40,37 +40,37 @@ fn unsent(number: u64) -> Name {
 }
 
 #[test]
-fn announcements_of_nothing_are_kept_up_to_a_limit_and_named() {
-    // fewer than by default: a debug build looks at all of them after each word
+fn announcements_of_nonexistent_messages_are_bounded_and_reported() {
+    // Fewer than the default, because a debug build checks all of them after each message.
     let mut config = Config::default();
     config.tree.outstanding = 256;
-    let mut siege = Siege::with(4, &config);
+    let mut attack = Attack::with(4, &config);
     let mut next = 0;
     let mut rounds = 0;
-    while siege.is_neighbor() && rounds < 40 {
+    while attack.is_neighbor() && rounds < 40 {
         for _ in 0..2 {
-            let names: Vec<Name> = (next..next + 256).map(unsent).collect();
+            let names: Vec<BroadcastId> = (next..next + 256).map(unsent).collect();
             next += 256;
-            siege.say(words::ihave(&names));
+            attack.send(frames::ihave(&names));
         }
-        let held = siege.net.nodes[&siege.honest[0]].held();
-        assert!(held.missing <= 256, "{}", held.missing);
-        siege.keeps_limits();
-        siege.net.run(seconds(10));
+        let usage = attack.net.nodes[&attack.honest[0]].usage();
+        assert!(usage.missing <= 256, "{}", usage.missing);
+        attack.assert_within_limits();
+        attack.net.run(seconds(10));
         rounds += 1;
     }
-    assert_eq!(siege.named(), [Misdeed::Tree]);
-    assert_eq!(siege.closed().last(), Some(&CloseReason::Misbehaved));
-    // sixteen offences, and two of the three minutes in which they were said are forgiven
+    assert_eq!(attack.violations(), [Violation::Tree]);
+    assert_eq!(attack.closed().last(), Some(&CloseReason::Misbehaved));
+    // The limit is 16 violations, and two more are forgiven during these three minutes.
     assert_eq!(rounds, 18);
-    siege.ends_well();
+    attack.assert_recovers();
 }
 
 #[test]
 fn announcements_of_more_operations_than_there_are_cost_little() {
-    let mut siege = Siege::of(3);
-    let log = siege.honest[1];
-    let name = |topic, seq, span| Name {
+    let mut attack = Attack::of(3);
+    let log = attack.honest[1];
+    let name = |topic, seq, span| BroadcastId {
         topic,
         origin: log,
         incarnation: 1,
@@ -79,117 +79,117 @@ fn announcements_of_more_operations_than_there_are_cost_little() {
     };
     for topic in [DIRECTORY, REGISTRY, 1 << 40] {
         let names = vec![name(topic, 1 << 62, 65_535); 1024];
-        siege.say(words::ihave(&names));
-        siege.say(words::graft(name(topic, 1 << 62, 65_535)));
+        attack.send(frames::ihave(&names));
+        attack.send(frames::graft(name(topic, 1 << 62, 65_535)));
     }
-    siege.say(words::ihave(&[name(REGISTRY, u64::MAX, 0)]));
-    siege.say(words::ihave(&[name(REGISTRY, 3, 4)]));
-    assert_eq!(siege.named(), [Misdeed::Malformed]);
-    siege.keeps_limits();
-    siege.ends_well();
+    attack.send(frames::ihave(&[name(REGISTRY, u64::MAX, 0)]));
+    attack.send(frames::ihave(&[name(REGISTRY, 3, 4)]));
+    assert_eq!(attack.violations(), [Violation::Malformed]);
+    attack.assert_within_limits();
+    attack.assert_recovers();
 }
 
 #[test]
-fn requests_without_end_are_not_answered_without_end_and_named() {
-    let mut siege = Siege::of(3);
-    let now = siege.net.now;
-    let first = siege.honest[0];
+fn a_flood_of_grafts_is_limited_and_reported() {
+    let mut attack = Attack::of(3);
+    let now = attack.net.now;
+    let first = attack.honest[0];
     let body = Bytes::from(vec![7; 1 << 20]);
-    let id = siege
+    let id = attack
         .net
         .act(first, |node| node.broadcast(now, body).expect("room"));
-    let name = Name {
+    let name = BroadcastId {
         seq: id.seq,
         origin: id.origin,
         ..unsent(0)
     };
-    let before = siege.net.heard(first, siege.ghost).count();
-    let said = siege.insist(100_000, |_| words::graft(name));
-    let got: usize = siege
+    let before = attack.net.frames_between(first, attack.attacker).count();
+    let sent = attack.send_repeatedly(100_000, |_| frames::graft(name));
+    let got: usize = attack
         .net
-        .heard(first, siege.ghost)
+        .frames_between(first, attack.attacker)
         .skip(before)
         .map(Bytes::len)
         .sum();
-    assert!(got <= 40 << 20, "{got} bytes for {said} requests");
-    assert!(said < 100_000);
-    assert_eq!(siege.named(), [Misdeed::Tree]);
-    siege.ends_well();
+    assert!(got <= 40 << 20, "{got} bytes for {sent} requests");
+    assert!(sent < 100_000);
+    assert_eq!(attack.violations(), [Violation::Tree]);
+    attack.assert_recovers();
 }
 
 #[test]
-fn who_insists_on_joining_is_named_and_evicts_few() {
-    for frame in [words::join(&[]), words::neighbor_high()] {
-        let mut siege = Siege::of(4);
-        let said = siege.insist(1000, |_| frame.clone());
-        assert!(said <= 22, "{said}");
-        assert_eq!(siege.named(), [Misdeed::Overlay]);
-        let overlay = siege.net.nodes[&siege.honest[0]].overlay();
+fn a_flood_of_joins_is_reported_and_evicts_few_neighbours() {
+    for frame in [frames::join(&[]), frames::neighbor_high()] {
+        let mut attack = Attack::of(4);
+        let sent = attack.send_repeatedly(1000, |_| frame.clone());
+        assert!(sent <= 22, "{sent}");
+        assert_eq!(attack.violations(), [Violation::Overlay]);
+        let overlay = attack.net.nodes[&attack.honest[0]].overlay();
         assert!(
-            siege.honest[1..]
+            attack.honest[1..]
                 .iter()
                 .filter(|id| overlay.is_active(**id))
                 .count()
                 >= 2
         );
-        siege.ends_well();
+        attack.assert_recovers();
     }
 }
 
 #[test]
-fn shuffles_without_end_are_named_and_who_passed_them_on_is_not() {
+fn a_flood_of_shuffles_is_reported_for_its_sender_only() {
     for ttl in [0, 3, 16] {
-        let mut siege = Siege::of(4);
-        let ghost = siege.ghost;
-        let liar = |n: u64| {
+        let mut attack = Attack::of(4);
+        let attacker = attack.attacker;
+        let forged_record = |n: u64| {
             let mut key = [9; 32];
             key[..8].copy_from_slice(&n.to_be_bytes());
             Record::of(key, &format!("s{n}@host"))
         };
-        let said = siege.insist(5000, |at| {
-            let records: Vec<Record> = (0..8).map(|n| liar(at as u64 * 8 + n)).collect();
+        let sent = attack.send_repeatedly(5000, |at| {
+            let records: Vec<Record> = (0..8).map(|n| forged_record(at as u64 * 8 + n)).collect();
             let peers: Vec<NodeId> = records.iter().map(Record::id).collect();
             let records: Vec<Vec<u8>> = records.iter().map(Record::bytes).collect();
-            let origin = if at % 2 == 0 { ghost } else { peers[0] };
-            words::shuffle(origin, ttl, &peers, &records)
+            let origin = if at % 2 == 0 { attacker } else { peers[0] };
+            frames::shuffle(origin, ttl, &peers, &records)
         });
-        assert!(said <= 1100, "{said}");
-        siege.keeps_limits();
-        assert_eq!(siege.named(), [Misdeed::Overlay], "ttl {ttl}");
-        siege.ends_well();
+        assert!(sent <= 1100, "{sent}");
+        attack.assert_within_limits();
+        assert_eq!(attack.violations(), [Violation::Overlay], "ttl {ttl}");
+        attack.assert_recovers();
     }
 }
 
 #[test]
-fn walks_at_the_allowed_rate_do_not_set_honest_nodes_against_each_other() {
-    let mut siege = Siege::of(3);
-    let first = siege.honest[0];
-    let origin = siege.ghost;
+fn walks_at_the_allowed_rate_get_no_honest_node_reported() {
+    let mut attack = Attack::of(3);
+    let first = attack.honest[0];
+    let origin = attack.attacker;
     let mut steps = 0;
-    while siege.is_neighbor() && steps < 1500 {
-        // fifty in a second is what one peer may say
+    while attack.is_neighbor() && steps < 1500 {
+        // One peer may send 50 per second.
         for _ in 0..5 {
-            siege
+            attack
                 .net
-                .say(origin, first, words::shuffle(origin, 16, &[], &[]));
+                .inject(origin, first, frames::shuffle(origin, 16, &[], &[]));
         }
-        siege.net.run(millis(100));
+        attack.net.run(millis(100));
         steps += 1;
     }
-    siege.ends_well();
+    attack.assert_recovers();
 }
 
 #[test]
-fn claims_about_everybody_are_named_and_nobody_stays_hidden() {
+fn a_flood_of_claims_is_reported_and_no_member_stays_hidden() {
     for status in [SUSPECT, UNREACHABLE, LEFT] {
-        let mut siege = Siege::of(4);
-        let members = siege.honest.clone();
+        let mut attack = Attack::of(4);
+        let members = attack.honest.clone();
         for round in 0..100u64 {
             for at in 0..200 {
                 let member = members[at as usize % members.len()];
                 let beat = round * 50 + at / members.len() as u64;
-                let incarnation = siege.net.nodes[&member].members().incarnation();
-                if !siege.say(
+                let incarnation = attack.net.nodes[&member].members().incarnation();
+                if !attack.send(
                     Claim {
                         member,
                         incarnation,
@@ -201,145 +201,145 @@ fn claims_about_everybody_are_named_and_nobody_stays_hidden() {
                     break;
                 }
             }
-            siege.net.run(millis(100));
+            attack.net.run(millis(100));
         }
-        let named = siege.named();
+        let named = attack.violations();
         assert!(
-            named.iter().all(|what| *what == Misdeed::Claims),
+            named.iter().all(|what| *what == Violation::Claims),
             "{named:?}"
         );
         assert!(
-            status == LEFT || named == [Misdeed::Claims],
-            "a life ends once, and needs no flood"
+            status == LEFT || named == [Violation::Claims],
+            "only a flood of leave claims may go unreported"
         );
-        siege.ends_well();
+        attack.assert_recovers();
     }
 }
 
 #[test]
-fn what_a_peer_asks_for_is_bounded_while_it_reads_nothing() {
-    let mut siege = Siege::of(3);
-    siege.net.deaf.insert(siege.ghost);
+fn the_wants_of_a_peer_that_does_not_read_are_bounded() {
+    let mut attack = Attack::of(3);
+    attack.net.not_reading.insert(attack.attacker);
     for at in 0..40 {
-        let logs: Vec<NodeId> = (0..1000).map(|n| nobody(at * 1000 + n)).collect();
-        siege.say(words::wants(REGISTRY, &logs, 2));
-        siege.say(words::wants(DIRECTORY, &[nobody(at)], 1000));
-        siege.say(words::root(REGISTRY));
+        let logs: Vec<NodeId> = (0..1000).map(|n| unknown_id(at * 1000 + n)).collect();
+        attack.send(frames::wants(REGISTRY, &logs, 2));
+        attack.send(frames::wants(DIRECTORY, &[unknown_id(at)], 1000));
+        attack.send(frames::root(REGISTRY));
         let all: Vec<u8> = (0..=u8::MAX).collect();
-        siege.say(words::summaries(REGISTRY, &logs, 1, 1 << 62, &all));
-        siege.keeps_limits();
+        attack.send(frames::summaries(REGISTRY, &logs, 1, 1 << 62, &all));
+        attack.assert_within_limits();
     }
-    let held = siege.net.nodes[&siege.honest[0]].held();
-    // nobody else asks for anything here
-    assert!((10_000..=16_000).contains(&held.wants), "{held:?}");
-    assert!((10_000..=32_000).contains(&held.want_ranges), "{held:?}");
-    siege.ends_well();
+    let usage = attack.net.nodes[&attack.honest[0]].usage();
+    // No other peer has pending wants.
+    assert!((10_000..=16_000).contains(&usage.wants), "{usage:?}");
+    assert!((10_000..=32_000).contains(&usage.want_ranges), "{usage:?}");
+    attack.assert_recovers();
 }
 
 #[test]
-fn summaries_without_end_are_asked_about_and_nothing_is_kept() {
-    let mut siege = Siege::of(3);
+fn a_flood_of_summaries_creates_no_logs() {
+    let mut attack = Attack::of(3);
     for at in 0..50 {
-        let logs: Vec<NodeId> = (0..1000).map(|n| nobody(at * 1000 + n)).collect();
-        siege.say(words::summaries(DIRECTORY, &logs, u64::MAX, 1 << 62, &[]));
-        siege.say(words::summaries(REGISTRY, &logs, u64::MAX, 1 << 62, &[]));
-        siege.keeps_limits();
+        let logs: Vec<NodeId> = (0..1000).map(|n| unknown_id(at * 1000 + n)).collect();
+        attack.send(frames::summaries(DIRECTORY, &logs, u64::MAX, 1 << 62, &[]));
+        attack.send(frames::summaries(REGISTRY, &logs, u64::MAX, 1 << 62, &[]));
+        attack.assert_within_limits();
     }
-    for honest in &siege.honest {
-        let held = siege.net.nodes[honest].held();
-        assert!(held.logs <= 8, "{held:?}");
+    for honest in &attack.honest {
+        let usage = attack.net.nodes[honest].usage();
+        assert!(usage.logs <= 8, "{usage:?}");
     }
-    siege.ends_well();
+    attack.assert_recovers();
 }
 
 #[test]
-fn who_reads_nothing_costs_a_queue_and_then_its_link() {
-    let mut siege = Siege::of(4);
-    siege.net.deaf.insert(siege.ghost);
-    let sender = siege.honest[1];
+fn a_peer_that_does_not_read_fills_one_queue_and_loses_its_link() {
+    let mut attack = Attack::of(4);
+    attack.net.not_reading.insert(attack.attacker);
+    let sender = attack.honest[1];
     for _ in 0..40 {
-        let now = siege.net.now;
+        let now = attack.net.now;
         let body = Bytes::from(vec![7; 1 << 18]);
-        siege
+        attack
             .net
             .act(sender, |node| node.broadcast(now, body).expect("room"));
-        siege.net.run(millis(200));
-        siege.keeps_limits();
+        attack.net.run(millis(200));
+        attack.assert_within_limits();
     }
-    let queued = siege.net.nodes[&siege.honest[0]].held().queued;
+    let queued = attack.net.nodes[&attack.honest[0]].usage().queued;
     assert!(queued > 3 << 20, "{queued}");
-    let heard = |event: &Event| matches!(event, Event::Broadcast { .. });
-    for id in siege.honest.iter().filter(|id| **id != sender) {
-        assert_eq!(siege.net.count(*id, heard), 40);
+    let is_broadcast = |event: &Event| matches!(event, Event::Broadcast { .. });
+    for id in attack.honest.iter().filter(|id| **id != sender) {
+        assert_eq!(attack.net.count(*id, is_broadcast), 40);
     }
-    siege.net.run(seconds(40));
-    assert_eq!(siege.closed().first(), Some(&CloseReason::TooSlow));
-    assert!(siege.net.nodes[&siege.honest[0]].held().queued < 10_000);
-    siege.ends_well();
+    attack.net.run(seconds(40));
+    assert_eq!(attack.closed().first(), Some(&CloseReason::TooSlow));
+    assert!(attack.net.nodes[&attack.honest[0]].usage().queued < 10_000);
+    attack.assert_recovers();
 }
 
 #[test]
-fn neighbours_that_read_nothing_do_not_silence_a_node_for_long() {
-    let mut siege = Siege::of(2);
-    let first = siege.honest[0];
+fn neighbours_that_do_not_read_block_broadcasts_only_briefly() {
+    let mut attack = Attack::of(2);
+    let first = attack.honest[0];
     for number in 201..204 {
-        let other = siege.net.haunt(number);
-        siege.net.link(other, first);
-        siege.net.say(
+        let other = attack.net.add_fake_peer(number);
+        attack.net.link(other, first);
+        attack.net.inject(
             other,
             first,
-            words::greeting(&Record::of(net::key_of(number), "deaf@host").bytes()),
+            frames::greeting(&Record::of(net::key_of(number), "deaf@host").bytes()),
         );
-        siege.net.say(other, first, words::join(&[]));
-        siege.net.say(other, first, words::graft_link());
-        siege.net.deaf.insert(other);
+        attack.net.inject(other, first, frames::join(&[]));
+        attack.net.inject(other, first, frames::graft_link());
+        attack.net.not_reading.insert(other);
     }
-    let say = |siege: &mut Siege| {
-        let now = siege.net.now;
-        siege.net.act(first, |node| {
+    let broadcast = |attack: &mut Attack| {
+        let now = attack.net.now;
+        attack.net.act(first, |node| {
             node.broadcast(now, Bytes::from(vec![7; 1 << 20]))
         })
     };
-    let busy = (0..100).any(|_| say(&mut siege) == Err(NotSent::Busy));
-    assert!(busy, "so much is not taken in");
-    siege.net.run(seconds(40));
-    assert!(say(&mut siege).is_ok());
-    siege.ends_well();
+    let busy = (0..100).any(|_| broadcast(&mut attack) == Err(NotSent::Busy));
+    assert!(busy, "the queues must fill up");
+    attack.net.run(seconds(40));
+    assert!(broadcast(&mut attack).is_ok());
+    attack.assert_recovers();
 }
 
 #[test]
 fn a_node_with_one_neighbour_is_busy_before_anything_is_lost() {
-    let mut siege = Siege::of(1);
-    siege.say(words::graft_link());
-    siege.net.deaf.insert(siege.ghost);
-    let (first, now) = (siege.honest[0], siege.net.now);
+    let mut attack = Attack::of(1);
+    attack.send(frames::graft_link());
+    attack.net.not_reading.insert(attack.attacker);
+    let (first, now) = (attack.honest[0], attack.net.now);
     let body = Bytes::from(vec![7; 1 << 20]);
-    let mut say = || {
-        siege
+    let mut broadcast = || {
+        attack
             .net
             .act(first, |node| node.broadcast(now, body.clone()))
     };
-    let taken = (0..100).take_while(|_| say().is_ok()).count();
-    let queued = siege.net.nodes[&first].held().queued;
+    let accepted = (0..100).take_while(|_| broadcast().is_ok()).count();
+    let queued = attack.net.nodes[&first].usage().queued;
     assert!(
-        (1..100).contains(&taken) && queued >= taken << 20,
-        "{taken}, {queued}"
+        (1..100).contains(&accepted) && queued >= accepted << 20,
+        "{accepted}, {queued}"
     );
 }
 
 #[test]
-fn who_reads_nothing_and_makes_us_answer_loses_its_link() {
-    let mut siege = Siege::of(3);
-    siege.net.deaf.insert(siege.ghost);
+fn a_peer_that_does_not_read_its_answers_loses_its_link() {
+    let mut attack = Attack::of(3);
+    attack.net.not_reading.insert(attack.attacker);
     let name = unsent(0);
-    let first = siege.honest[0];
-    let mut said = 0;
-    while siege.closed().is_empty() && said < 10_000 {
-        siege
+    let first = attack.honest[0];
+    let mut sent = 0;
+    while attack.closed().is_empty() && sent < 10_000 {
+        attack
             .net
-            .say(siege.ghost, first, words::gossip(name, b"again"));
-        said += 1;
+            .inject(attack.attacker, first, frames::gossip(name, b"again"));
+        sent += 1;
     }
-    assert_eq!(siege.closed()[0], CloseReason::TooSlow);
-    siege.ends_well();
+    assert_eq!(attack.closed()[0], CloseReason::TooSlow);
+    attack.assert_recovers();
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Whose value is it: what happens to the entries of a map when its writers come and go.
+//! The entries of a map when its writers join, leave and restart.
 
 mod net;
 
@@ -11,8 +11,8 @@ use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::map;
 use bytes::Bytes;
 use net::Net;
-use net::siege::Siege;
-use net::words::{self, Delta, Name, Words};
+use net::attack::Attack;
+use net::frames::{self, BroadcastId, Builder, Delta};
 
 fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
@@ -22,17 +22,17 @@ fn colours() -> Topic {
     Topic::of_map(b"colours")
 }
 
-fn open(net: &mut Net, who: NodeId, config: map::Config, kept: Vec<(Bytes, Bytes)>) {
+fn open(net: &mut Net, who: NodeId, config: map::Config, persisted: Vec<(Bytes, Bytes)>) {
     let now = net.now;
     net.act(who, |node| {
-        node.open_map(now, colours(), config, kept)
-            .expect("sound records");
+        node.open_map(now, colours(), config, persisted)
+            .expect("valid records");
         node.commit(now);
     });
 }
 
-/// Nodes that know each other and all keep the map.
-fn keepers(count: u8, config: &map::Config) -> (Net, Vec<NodeId>) {
+/// A converged cluster in which every node has the map open.
+fn replicas(count: u8, config: &map::Config) -> (Net, Vec<NodeId>) {
     let mut net = Net::default();
     let ids = net.cluster(count, &Config::default());
     net.run(seconds(5));
@@ -61,7 +61,7 @@ fn is_ready(event: &Event) -> bool {
     *event == Event::MapReady(colours())
 }
 
-fn is_misdeed(event: &Event) -> bool {
+fn is_violation(event: &Event) -> bool {
     matches!(event, Event::Misbehaved { .. })
 }
 
@@ -74,7 +74,7 @@ fn persistent() -> map::Config {
 
 #[test]
 fn a_writer_that_restarts_empty_gets_its_own_values_back_before_it_may_acknowledge() {
-    let (mut net, ids) = keepers(4, &map::Config::default());
+    let (mut net, ids) = replicas(4, &map::Config::default());
     put(&mut net, ids[3], "sky", "blue");
     net.run(seconds(1));
     net.kill(ids[3]);
@@ -95,7 +95,7 @@ fn a_writer_that_restarts_empty_gets_its_own_values_back_before_it_may_acknowled
 
 #[test]
 fn a_map_that_is_opened_before_its_node_joins_has_what_the_others_have_at_once() {
-    let (mut net, ids) = keepers(4, &map::Config::default());
+    let (mut net, ids) = replicas(4, &map::Config::default());
     put(&mut net, ids[3], "sky", "blue");
     net.run(seconds(1));
     net.kill(ids[3]);
@@ -106,7 +106,7 @@ fn a_map_that_is_opened_before_its_node_joins_has_what_the_others_have_at_once()
     net.act(again, |node| {
         node.join(now, contact);
         node.open_map(now, colours(), map::Config::default(), Vec::new())
-            .expect("nothing was kept");
+            .expect("no records");
         node.commit(now);
         assert!(!node.is_map_ready(colours()));
     });
@@ -115,8 +115,8 @@ fn a_map_that_is_opened_before_its_node_joins_has_what_the_others_have_at_once()
 }
 
 #[test]
-fn what_a_reader_recalls_alone_is_not_written_beside_others() {
-    let (mut net, ids) = keepers(2, &map::Config::default());
+fn a_recall_with_alone_is_skipped_once_others_have_written() {
+    let (mut net, ids) = replicas(2, &map::Config::default());
     net.run(seconds(30));
     for (key, alone, shown) in [
         ("moon", true, Some("old")),
@@ -163,7 +163,7 @@ fn the_largest_values_travel_and_larger_ones_are_refused() {
         let mut pairs = entries.filter(|(pair, _)| pair.key() == key);
         pairs.any(|(pair, _)| pair.value() == last)
     };
-    // who was there hears it, and who comes later is told when it compares
+    // Existing nodes get the value by broadcast, and later ones by sync.
     let later = net.start(9, Config::default());
     net.join(later, ids[2]);
     open(&mut net, later, map::Config::default(), Vec::new());
@@ -176,12 +176,12 @@ fn the_largest_values_travel_and_larger_ones_are_refused() {
         assert_eq!(map.get(&key), Some(&last[..]));
     }
     for who in ids {
-        assert_eq!(net.count(who, is_misdeed), 0);
+        assert_eq!(net.count(who, is_violation), 0);
     }
 }
 
 #[test]
-fn what_one_replica_has_lost_it_takes_from_another_and_counts() {
+fn a_replica_repairs_lost_entries_and_counts_them() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(2));
@@ -199,45 +199,45 @@ fn what_one_replica_has_lost_it_takes_from_another_and_counts() {
     }
     net.run(seconds(1));
     net.kill(ids[2]);
-    // its disk has lost what is of use in two of the records, and not the logs
-    let of_use = |value: &Bytes| {
+    // Its disk has lost two entries, but not the log records.
+    let is_lost = |value: &Bytes| {
         let is = |text: &[u8]| value.windows(text.len()).any(|part| part == text);
         is(b"value 3") || is(b"value 7")
     };
     let disk = net.disks[&ids[2]].clone();
-    let kept: Vec<_> = disk
+    let persisted: Vec<_> = disk
         .into_iter()
-        .filter(|((table, _), value)| *table == Table::Map(colours()) && !of_use(value))
+        .filter(|((table, _), value)| *table == Table::Map(colours()) && !is_lost(value))
         .map(|((_, key), value)| (key, value))
         .collect();
     net.start_as(3, "n3@host", 2, Config::default());
-    open(&mut net, ids[2], persistent(), kept);
+    open(&mut net, ids[2], persistent(), persisted);
     assert_eq!(value(&net, ids[2], "key 3"), None);
     assert_eq!(value(&net, ids[2], "key 4").as_deref(), Some("value 4"));
     net.join(ids[2], ids[0]);
     net.run(seconds(60));
     for number in 0..10 {
-        let mended = value(&net, ids[2], &format!("key {number}"));
-        assert_eq!(mended, Some(format!("value {number}")));
+        let repaired = value(&net, ids[2], &format!("key {number}"));
+        assert_eq!(repaired, Some(format!("value {number}")));
     }
     let stats = |id| net.nodes[&id].map(colours()).expect("it is open").stats();
     assert_eq!(stats(ids[2]).repaired, 2);
     assert!(stats(ids[2]).audit_mismatches >= 1);
     assert_eq!((stats(ids[0]).repaired, stats(ids[1]).repaired), (0, 0));
     for id in &ids {
-        assert_eq!(net.count(*id, is_misdeed), 0);
+        assert_eq!(net.count(*id, is_violation), 0);
     }
 }
 
 #[test]
-fn a_life_that_was_lived_before_ends_and_loses_nothing() {
-    let (mut net, ids) = keepers(3, &map::Config::default());
+fn a_reused_incarnation_is_raised_without_losing_values() {
+    let (mut net, ids) = replicas(3, &map::Config::default());
     put(&mut net, ids[2], "sky", "blue");
     put(&mut net, ids[2], "sea", "green");
     net.run(seconds(1));
     net.kill(ids[2]);
-    // the same life again, as from a copy of its disk: as far as the registry and the
-    // directory go it has said the same, and in the map less
+    // Restart with the same incarnation, as from a copied disk. The registry and the directory
+    // have the same operations as before, but the map has fewer.
     let is_clash = |event: &Event| matches!(event, Event::Clash { .. });
     let again = net.start_as(3, "n3@host", 1, Config::default());
     net.events.insert(again, Vec::new());
@@ -255,13 +255,13 @@ fn a_life_that_was_lived_before_ends_and_loses_nothing() {
         assert_eq!(value(&net, id, "sky").as_deref(), Some("red"));
         assert_eq!(value(&net, id, "sea").as_deref(), Some("green"));
         assert_eq!(value(&net, id, "land").as_deref(), Some("brown"));
-        assert_eq!(net.count(id, is_misdeed), 0);
+        assert_eq!(net.count(id, is_violation), 0);
     }
 }
 
 #[test]
-fn what_was_written_just_before_a_good_bye_stays_with_the_others() {
-    let (mut net, ids) = keepers(3, &map::Config::default());
+fn a_write_just_before_a_leave_reaches_the_others() {
+    let (mut net, ids) = replicas(3, &map::Config::default());
     net.run(seconds(1));
     let now = net.now;
     net.act(ids[2], |node| {
@@ -282,7 +282,7 @@ fn a_map_alone_is_ready_at_once() {
 }
 
 #[test]
-fn what_was_made_durable_survives_the_restart_of_all() {
+fn durable_writes_survive_a_restart_of_all_nodes() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(2));
@@ -304,17 +304,17 @@ fn what_was_made_durable_survives_the_restart_of_all() {
     }
     for (number, id) in (1..).zip(&ids) {
         net.start_as(number, &format!("n{number}@host"), 2, Config::default());
-        let kept = net.disks[id]
+        let persisted = net.disks[id]
             .iter()
             .filter(|((table, _), _)| *table == Table::Map(colours()));
-        let kept = kept
+        let persisted = persisted
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect();
-        open(&mut net, *id, persistent(), kept);
+        open(&mut net, *id, persistent(), persisted);
         assert_eq!(
             value(&net, *id, "key 0").as_deref(),
             Some("value 0"),
-            "before anybody was asked"
+            "before any sync"
         );
     }
     net.join(ids[1], ids[0]);
@@ -329,20 +329,23 @@ fn what_was_made_durable_survives_the_restart_of_all() {
 }
 
 #[test]
-fn records_that_nobody_wrote_open_no_map() {
+fn corrupt_records_do_not_open_a_map() {
     let mut net = Net::default();
     let id = net.start(1, Config::default());
     let now = net.now;
-    let kept = [(Bytes::from_static(b"\x09"), Bytes::from_static(b"nonsense"))];
+    let persisted = [(Bytes::from_static(b"\x09"), Bytes::from_static(b"nonsense"))];
     net.act(id, |node| {
-        assert!(node.open_map(now, colours(), persistent(), kept).is_err());
+        assert!(
+            node.open_map(now, colours(), persistent(), persisted)
+                .is_err()
+        );
         assert!(node.map(colours()).is_none());
     });
 }
 
 #[test]
-fn a_writer_that_says_good_bye_leaves_its_values_behind() {
-    let (mut net, ids) = keepers(4, &map::Config::default());
+fn values_stay_when_their_writer_leaves() {
+    let (mut net, ids) = replicas(4, &map::Config::default());
     put(&mut net, ids[1], "sky", "blue");
     net.run(seconds(1));
     let now = net.now;
@@ -350,13 +353,13 @@ fn a_writer_that_says_good_bye_leaves_its_values_behind() {
     net.run(seconds(30));
     for id in [ids[0], ids[2], ids[3]] {
         assert_eq!(value(&net, id, "sky").as_deref(), Some("blue"));
-        assert_eq!(net.nodes[&id].hosts(colours()).count(), 3);
+        assert_eq!(net.nodes[&id].replicas(colours()).count(), 3);
     }
 }
 
 #[test]
 fn both_sides_of_a_partition_write_and_agree_afterwards() {
-    let (mut net, ids) = keepers(6, &map::Config::default());
+    let (mut net, ids) = replicas(6, &map::Config::default());
     put(&mut net, ids[0], "both", "before");
     net.run(seconds(1));
     net.partition(&ids[..3]);
@@ -376,8 +379,8 @@ fn both_sides_of_a_partition_write_and_agree_afterwards() {
 }
 
 #[test]
-fn who_comes_after_a_good_bye_gets_the_values_of_the_one_that_left() {
-    let (mut net, ids) = keepers(4, &map::Config::default());
+fn a_late_joiner_gets_the_values_of_a_writer_that_left() {
+    let (mut net, ids) = replicas(4, &map::Config::default());
     put(&mut net, ids[3], "sky", "blue");
     net.run(seconds(1));
     let now = net.now;
@@ -393,8 +396,8 @@ fn who_comes_after_a_good_bye_gets_the_values_of_the_one_that_left() {
 }
 
 #[test]
-fn what_was_written_after_a_good_bye_is_told_at_the_return_and_not_at_the_next_comparison() {
-    let (mut net, ids) = keepers(6, &map::Config::default());
+fn writes_after_a_leave_spread_at_the_rejoin_before_the_periodic_sync() {
+    let (mut net, ids) = replicas(6, &map::Config::default());
     let now = net.now;
     net.act(ids[3], |node| node.leave(now));
     net.run(seconds(5));
@@ -409,56 +412,56 @@ fn what_was_written_after_a_good_bye_is_told_at_the_return_and_not_at_the_next_c
     }
 }
 
-/// Who dies before anybody has its first operation, leaves a hole that nobody can fill.
+/// A writer that dies before any node has its first operation leaves a permanent hole.
 #[test]
-fn what_lies_behind_holes_that_nobody_can_fill_goes_on_to_who_comes_later() {
-    let mut siege = Siege::of(3);
-    for id in siege.honest.clone() {
-        open(&mut siege.net, id, map::Config::default(), Vec::new());
+fn entries_after_permanent_holes_reach_a_late_joiner() {
+    let mut attack = Attack::of(3);
+    for id in attack.honest.clone() {
+        open(&mut attack.net, id, map::Config::default(), Vec::new());
     }
-    let (writer, map) = (siege.ghost, colours().0);
+    let (writer, map) = (attack.attacker, colours().0);
     for (seq, key) in [(2, "sky"), (3, "sea"), (7, "sand"), (9, "snow")] {
         let piece = Delta::of(writer, 1, seq - 1, seq);
-        let piece = piece.add(seq, siege.stamp(), key.as_bytes(), b"seen");
-        let name = Name {
+        let piece = piece.add(seq, attack.stamp(), key.as_bytes(), b"seen");
+        let name = BroadcastId {
             topic: map,
             origin: writer,
             incarnation: 1,
             seq,
             span: 1,
         };
-        let body = Words(piece.body()).n(0).n(0).n(0).n(0).done();
-        siege.say(words::gossip(name, &body));
+        let body = Builder(piece.body()).n(0).n(0).n(0).n(0).done();
+        attack.send(frames::gossip(name, &body));
     }
-    siege.net.run(seconds(2));
-    let late = siege.net.start(9, Config::default());
-    siege.net.join(late, siege.honest[0]);
-    open(&mut siege.net, late, map::Config::default(), Vec::new());
-    siege.net.run(seconds(60));
+    attack.net.run(seconds(2));
+    let late = attack.net.start(9, Config::default());
+    attack.net.join(late, attack.honest[0]);
+    open(&mut attack.net, late, map::Config::default(), Vec::new());
+    attack.net.run(seconds(60));
     for key in ["sky", "sea", "sand", "snow"] {
-        for id in siege.honest.iter().chain([&late]) {
+        for id in attack.honest.iter().chain([&late]) {
             assert_eq!(
-                value(&siege.net, *id, key).as_deref(),
+                value(&attack.net, *id, key).as_deref(),
                 Some("seen"),
                 "{id:?} {key}"
             );
         }
     }
-    assert_eq!(siege.named(), []);
+    assert_eq!(attack.violations(), []);
 }
 
 #[test]
-fn who_comes_after_many_lives_of_a_writer_gets_what_it_wrote_in_each() {
-    let (mut net, ids) = keepers(4, &map::Config::default());
+fn a_late_joiner_gets_the_values_of_all_incarnations_of_a_writer() {
+    let (mut net, ids) = replicas(4, &map::Config::default());
     put(&mut net, ids[3], "first", "blue");
-    for life in 2..=40 {
-        put(&mut net, ids[3], "sky", &format!("{life}"));
-        if life % 5 == 0 {
-            put(&mut net, ids[3], &format!("kept {life}"), "red");
+    for incarnation in 2..=40 {
+        put(&mut net, ids[3], "sky", &format!("{incarnation}"));
+        if incarnation % 5 == 0 {
+            put(&mut net, ids[3], &format!("kept {incarnation}"), "red");
         }
         net.run(seconds(30));
         net.kill(ids[3]);
-        let again = net.start_as(4, "n4@host", life, Config::default());
+        let again = net.start_as(4, "n4@host", incarnation, Config::default());
         assert_eq!(again, ids[3]);
         net.join(again, ids[0]);
         open(&mut net, again, map::Config::default(), Vec::new());
@@ -481,7 +484,7 @@ fn who_comes_after_many_lives_of_a_writer_gets_what_it_wrote_in_each() {
 }
 
 #[test]
-fn values_of_a_writer_that_left_are_hidden_where_that_is_wanted() {
+fn prune_on_peer_down_hides_the_values_of_a_writer_that_left() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(seconds(5));
@@ -505,10 +508,10 @@ fn values_of_a_writer_that_left_are_hidden_where_that_is_wanted() {
     assert_eq!(value(&net, ids[0], "sky").as_deref(), Some("blue"));
 }
 
-/// What others still have of this node is what it wrote itself.
+/// The other replicas return this node's own earlier writes.
 #[test]
-fn a_map_that_is_given_up_and_kept_again_is_no_second_node_under_one_key() {
-    let (mut net, ids) = keepers(3, &map::Config::default());
+fn closing_and_reopening_a_map_causes_no_identity_clash() {
+    let (mut net, ids) = replicas(3, &map::Config::default());
     put(&mut net, ids[2], "sky", "blue");
     net.run(seconds(1));
     let now = net.now;
@@ -527,14 +530,14 @@ fn a_map_that_is_given_up_and_kept_again_is_no_second_node_under_one_key() {
     }
 }
 
-/// The others have forgotten removals that it never saw, and go on to write and to forget.
+/// The other replicas have discarded removals that the node never saw, and keep discarding more.
 #[test]
-fn who_was_away_for_long_catches_up_while_the_map_is_in_use() {
+fn a_long_partitioned_replica_catches_up_while_the_map_is_in_use() {
     let config = map::Config {
         horizon: seconds(20),
         ..map::Config::default()
     };
-    let (mut net, ids) = keepers(5, &config);
+    let (mut net, ids) = replicas(5, &config);
     let write = |net: &mut Net, round: usize| {
         let who = ids[round % 4];
         put(net, who, &format!("kept {round}"), "value");
@@ -561,15 +564,15 @@ fn who_was_away_for_long_catches_up_while_the_map_is_in_use() {
     assert_eq!(missing(ids[4]), 0);
 }
 
-/// Nobody has a record of it any more, and its value lives on in the log of somebody else.
+/// No node has the writer's record any more, and another replica has adopted its value.
 #[test]
-fn who_was_away_for_long_catches_up_on_what_a_departed_writer_left() {
+fn a_long_partitioned_replica_gets_the_values_of_a_departed_writer() {
     let config = map::Config {
         horizon: seconds(20),
         departed_after: seconds(60),
         ..map::Config::default()
     };
-    let (mut net, ids) = keepers(5, &config);
+    let (mut net, ids) = replicas(5, &config);
     put(&mut net, ids[3], "sky", "blue");
     put(&mut net, ids[0], "sea", "green");
     net.run(seconds(1));

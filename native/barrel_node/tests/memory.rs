@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a decoder takes while it reads is a small multiple of what has come.
+//! A decoder allocates at most a small multiple of its input size.
 
 mod net;
 
@@ -8,44 +8,44 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use barrel_node::{NodeId, fuzzing};
-use net::words::{self, Delta, Name, REGISTRY, Words};
+use net::frames::{self, BroadcastId, Builder, Delta, REGISTRY};
 
-/// Bytes in memory for each byte that came: numbers of one byte become eight, pairs of
-/// them sixteen, and a list that grows has up to twice its size for a moment.
-const TIMES: usize = 32;
+/// Allocated bytes per input byte. A one-byte number grows to 8 bytes, a pair to 16, and a growing
+/// list briefly needs up to twice its size.
+const FACTOR: usize = 32;
 
-/// And so much in any case.
-const ALWAYS: usize = 4096;
+/// Bytes that are allowed regardless of the input.
+const BASE: usize = 4096;
 
-/// Counts what the thread asks for; what the allocator adds to each piece is not in it.
+/// Counts the bytes that each thread requests, without the allocator's overhead.
 struct Counting;
 
 thread_local! {
-    static HELD: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
+    static ALLOCATED: Cell<(usize, usize)> = const { Cell::new((0, 0)) };
 }
 
 fn count(change: impl Fn(usize) -> usize) {
-    // the thread may be at its end
-    let _ = HELD.try_with(|held| {
-        let (now, most) = held.get();
+    // The thread-local may already be destroyed.
+    let _ = ALLOCATED.try_with(|usage| {
+        let (now, most) = usage.get();
         let now = change(now);
-        held.set((now, most.max(now)));
+        usage.set((now, most.max(now)));
     });
 }
 
-// SAFETY: all is left to the system's allocator; counting touches no memory of it.
+// SAFETY: every call is forwarded to the system allocator; counting does not touch its memory.
 unsafe impl GlobalAlloc for Counting {
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(|now| now + layout.size());
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { System.alloc(layout) }
     }
 
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(|now| now.saturating_sub(layout.size()));
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { System.dealloc(pointer, layout) }
     }
 }
@@ -53,21 +53,21 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// The most that the thread had more than before while it did this.
+/// The peak of this thread's additional memory during `work`.
 fn peak<T>(work: impl FnOnce() -> T) -> usize {
-    let (before, _) = HELD.get();
-    HELD.set((before, before));
+    let (before, _) = ALLOCATED.get();
+    ALLOCATED.set((before, before));
     drop(work());
-    HELD.get().1 - before
+    ALLOCATED.get().1 - before
 }
 
-fn stays_small(what: &str, bytes: &[u8], decode: impl Fn(&[u8]) -> bool) {
-    let mut understood = false;
-    let peak = peak(|| understood = decode(bytes));
-    let limit = TIMES * bytes.len() + ALWAYS;
+fn assert_bounded(what: &str, bytes: &[u8], decode: impl Fn(&[u8]) -> bool) {
+    let mut decoded = false;
+    let peak = peak(|| decoded = decode(bytes));
+    let limit = FACTOR * bytes.len() + BASE;
     assert!(
         peak <= limit,
-        "{what}: {peak} bytes for {}, understood: {understood}",
+        "{what}: {peak} bytes for {}, decoded: {decoded}",
         bytes.len()
     );
 }
@@ -76,7 +76,7 @@ fn frame(bytes: &[u8]) -> bool {
     fuzzing::frame(bytes).is_some()
 }
 
-fn nobody() -> NodeId {
+fn zero_id() -> NodeId {
     barrel_ormap::OriginKey([0; 16])
 }
 
@@ -88,7 +88,7 @@ fn a_removal_takes_less_than_three_hundred_bytes() {
     let replica = |number: u128| LwwMap::new(number.into(), 1, Config::default());
     let (mut here, mut there) = (replica(1), replica(2));
     let (mut clock, mut now) = (Clock::default(), Now::default());
-    let (before, _) = HELD.get();
+    let (before, _) = ALLOCATED.get();
     for key in 0..REMOVALS {
         let key = (key as u64).to_be_bytes();
         now.wall_ms += 1;
@@ -100,28 +100,28 @@ fn a_removal_takes_less_than_three_hundred_bytes() {
         while here.poll_change().is_some() || there.poll_change().is_some() {}
     }
     assert_eq!(here.stats().removals + there.stats().removals, 2 * REMOVALS);
-    // the two share the key
-    let each = (HELD.get().0 - before) / REMOVALS / 2;
+    // The two replicas share the key.
+    let each = (ALLOCATED.get().0 - before) / REMOVALS / 2;
     assert!((150..300).contains(&each), "{each} bytes");
 }
 
 #[test]
-fn small_things_in_great_numbers_take_no_more_than_they_are_worth() {
-    let name = Name {
+fn long_lists_of_small_items_allocate_in_proportion() {
+    let name = BroadcastId {
         topic: 0,
-        origin: nobody(),
+        origin: zero_id(),
         incarnation: 0,
         seq: 0,
         span: 0,
     };
-    let many = |n| vec![nobody(); n];
+    let many = |n| vec![zero_id(); n];
     let removes: Vec<(u64, u64)> = (0..3000).map(|n| (n + 2, 1)).collect();
-    let mut adds = Delta::of(nobody(), 0, 0, 1300);
+    let mut adds = Delta::of(zero_id(), 0, 0, 1300);
     for seq in 1..=1300 {
         adds = adds.add(seq, 0, b"", b"");
     }
-    let live = Words::default()
-        .id(nobody())
+    let live = Builder::default()
+        .id(zero_id())
         .n(0)
         .n(0)
         .n(0)
@@ -136,46 +136,46 @@ fn small_things_in_great_numbers_take_no_more_than_they_are_worth() {
         .each(&[1; 60_000], |out, step| out.n(*step))
         .done();
     for (what, bytes) in [
-        ("names", words::ihave(&vec![name; 1024])),
-        ("wants", words::wants(REGISTRY, &many(1000), 0)),
-        ("ranges", words::wants(REGISTRY, &many(1), 1024)),
+        ("names", frames::ihave(&vec![name; 1024])),
+        ("wants", frames::wants(REGISTRY, &many(1000), 0)),
+        ("ranges", frames::wants(REGISTRY, &many(1), 1024)),
         (
             "summaries",
-            words::summaries(REGISTRY, &many(1000), 0, 0, &[]),
+            frames::summaries(REGISTRY, &many(1000), 0, 0, &[]),
         ),
         (
             "removals",
             Delta {
                 removes,
-                ..Delta::of(nobody(), 0, 0, 4000)
+                ..Delta::of(zero_id(), 0, 0, 4000)
             }
             .chunk(REGISTRY),
         ),
         ("entries", adds.chunk(REGISTRY)),
         (
             "what is live",
-            Words::kind(69).n(REGISTRY).raw(&live).done(),
+            Builder::kind(69).n(REGISTRY).raw(&live).done(),
         ),
-        ("empty records", words::join(&vec![Vec::new(); 66])),
+        ("empty records", frames::join(&vec![Vec::new(); 66])),
     ] {
-        stays_small(what, &bytes, frame);
-        assert!(frame(&bytes), "{what} of an honest number are understood");
+        assert_bounded(what, &bytes, frame);
+        assert!(frame(&bytes), "{what} within the limits must decode");
     }
 }
 
 #[test]
-fn a_count_without_its_things_takes_nothing() {
+fn a_count_without_its_items_allocates_little() {
     for kind in 0..=127u8 {
         for count in [1, 66, 1000, 1024, 65_536, 1 << 40, u64::MAX] {
             for zeroes in [0, 40, 2000, 60_000] {
                 let head = [
-                    Words::kind(kind),
-                    Words::kind(kind).n(2),
-                    Words::kind(kind).n(2).u8(0).u8(0).n(0),
+                    Builder::kind(kind),
+                    Builder::kind(kind).n(2),
+                    Builder::kind(kind).n(2).u8(0).u8(0).n(0),
                 ];
                 for head in head {
                     let bytes = head.n(count).raw(&vec![0; zeroes]).done();
-                    stays_small("a count", &bytes, frame);
+                    assert_bounded("a count", &bytes, frame);
                 }
             }
         }
@@ -190,30 +190,30 @@ fn samples_and_their_parts_stay_small() {
         .iter()
         .flat_map(|all| (0..=all.len()).map(|until| &all[..until]))
     {
-        stays_small("a frame", sample, frame);
+        assert_bounded("a frame", sample, frame);
     }
     for sample in &samples.records {
-        stays_small("a record", sample, |bytes| fuzzing::record(bytes).is_some());
+        assert_bounded("a record", sample, |bytes| fuzzing::record(bytes).is_some());
     }
-    for (key, value) in &samples.kept {
-        stays_small("a record of a map", value, |value| {
-            fuzzing::kept(key, value).is_some()
+    for (key, value) in &samples.persisted {
+        assert_bounded("a record of a map", value, |value| {
+            fuzzing::persisted(key, value).is_some()
         });
     }
 }
 
 #[test]
-fn ranges_on_the_disk_take_what_they_are_worth() {
+fn persisted_ranges_allocate_in_proportion() {
     let key = [&[1][..], &[7; 24]].concat();
     let ranges: Vec<u64> = (0..60_000).map(|at| 2 + 2 * at).collect();
-    let value = Words::kind(1)
+    let value = Builder::kind(1)
         .n(0)
         .n(0)
         .each(&ranges, |out, at| out.n(*at).n(*at))
         .n(0)
         .done();
-    stays_small("ranges", &value, |value| {
-        fuzzing::kept(&key, value).is_some()
+    assert_bounded("ranges", &value, |value| {
+        fuzzing::persisted(&key, value).is_some()
     });
-    assert!(fuzzing::kept(&key, &value).is_some());
+    assert!(fuzzing::persisted(&key, &value).is_some());
 }

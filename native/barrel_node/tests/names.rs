@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Nodes that start again without their data: a new key under an old name.
+//! Nodes that restart without their data, so that a new key claims an old name.
 
 mod net;
 
@@ -15,7 +15,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// The keys of a node that does not check those of others.
+/// The keys of a node that does not check other nodes' keys.
 struct Unchecked(ToyKeys);
 
 impl Keys for Unchecked {
@@ -44,7 +44,7 @@ fn name(number: u8) -> Bytes {
     format!("n{number}@host").into()
 }
 
-/// All nodes have the same contacts, as one configuration file for all would have.
+/// All nodes have the same contacts, as with a shared configuration file.
 fn config(contacts: &[u8]) -> Config {
     Config {
         lasting_contacts: contacts.iter().map(|number| name(*number)).collect(),
@@ -52,7 +52,7 @@ fn config(contacts: &[u8]) -> Config {
     }
 }
 
-/// Starts a node with this key under the name of that number, and joins its contacts.
+/// Starts node `number` with key `key`, and joins its contacts.
 fn start(net: &mut Net, key: u8, number: u8, checks: bool, contacts: &[u8]) -> NodeId {
     let keys = ToyKeys(key_of(key));
     let keys: Arc<dyn Keys> = if checks {
@@ -68,7 +68,7 @@ fn start(net: &mut Net, key: u8, number: u8, checks: bool, contacts: &[u8]) -> N
     id
 }
 
-fn assert_whole(net: &Net, ids: &[NodeId]) {
+fn assert_converged(net: &Net, ids: &[NodeId]) {
     for id in ids {
         let node = &net.nodes[id];
         assert_eq!(node.members().up(), ids.len(), "{:?}", node.record());
@@ -85,13 +85,13 @@ fn a_contact_that_lost_its_data_is_found_again_by_those_that_are_configured_with
             .map(|number| start(&mut net, number, number, checks, &[1]))
             .collect();
         net.run(seconds(30));
-        assert_whole(&net, &ids);
+        assert_converged(&net, &ids);
         net.kill(ids[0]);
-        // it has no contact but itself, and a new node joins through it
-        let heir = start(&mut net, 9, 1, checks, &[1]);
+        // Its only contact is itself, and a new node joins through it.
+        let successor = start(&mut net, 9, 1, checks, &[1]);
         let late = start(&mut net, 10, 4, checks, &[1]);
         net.run(seconds(180));
-        assert_whole(&net, &[heir, ids[1], ids[2], late]);
+        assert_converged(&net, &[successor, ids[1], ids[2], late]);
     }
 }
 
@@ -105,20 +105,20 @@ fn a_cluster_whose_nodes_all_start_again_without_their_data_stays_one() {
             .map(|number| start(&mut net, *number, *number, checks, &contacts))
             .collect();
         net.run(seconds(30));
-        assert_whole(&net, &ids);
+        assert_converged(&net, &ids);
         for round in 1..=2 {
             for number in contacts {
                 let at = usize::from(number) - 1;
                 net.kill(ids[at]);
                 ids[at] = start(&mut net, number + 10 * round, number, checks, &contacts);
                 net.run(seconds(30));
-                assert_whole(&net, &ids);
+                assert_converged(&net, &ids);
             }
         }
     }
 }
 
-/// The name was taken while its holder was in the other part of the network.
+/// The second node takes the name while the first is on the other side of a partition.
 #[test]
 fn of_two_living_nodes_of_one_name_the_one_that_was_started_first_leaves() {
     let mut net = Net::default();
@@ -134,7 +134,7 @@ fn of_two_living_nodes_of_one_name_the_one_that_was_started_first_leaves() {
     assert!(net.nodes[&ids[5]].members().is_up(first));
     net.heal();
     net.run(seconds(180));
-    assert_whole(&net, &ids);
+    assert_converged(&net, &ids);
     let lost = |event: &Event| matches!(event, Event::NameLost { to } if *to == second);
     assert_eq!(net.count(first, lost), 1);
     assert!(net.nodes[&first].members().has_left());
@@ -181,9 +181,9 @@ fn a_member_is_forgotten_by_all_and_returns_as_a_new_one() {
         assert_eq!(node.directory().map(|directory| directory.known()), Some(4));
         assert!(!node.overlay().lost().any(|lost| lost == ids[4]));
     }
-    // it was cut off, and its neighbours were not
+    // The forgotten member was only partitioned, and joins again.
     net.heal();
     net.join(ids[4], ids[1]);
     net.run(seconds(60));
-    assert_whole(&net, &ids);
+    assert_converged(&net, &ids);
 }

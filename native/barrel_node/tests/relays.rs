@@ -1,25 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who passes on in good faith what somebody else made up is not blamed for it.
+//! An honest node is not reported for forwarding another peer's invalid data.
 
 mod net;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_node::{Config, Keys, Misdeed, NodeId, PublicKey, Signature, Standing, Topic};
-use net::siege::Siege;
-use net::words::{self, BROADCAST, DIRECTORY, Delta, Name, REGISTRY, Record};
+use barrel_node::{Config, Keys, NodeId, PublicKey, Signature, Standing, Topic, Violation};
+use net::attack::Attack;
+use net::frames::{self, BROADCAST, BroadcastId, DIRECTORY, Delta, REGISTRY, Record};
 use net::{Net, ToyKeys, key_of};
 
 fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// The keys of an operator who trusts nobody with that name.
-struct Suspicious(ToyKeys, &'static str);
+/// Keys that refuse every key for the given name.
+struct RefusingKeys(ToyKeys, &'static str);
 
-impl Keys for Suspicious {
+impl Keys for RefusingKeys {
     fn sign(&self, bytes: &[u8]) -> Signature {
         self.0.sign(bytes)
     }
@@ -42,51 +42,51 @@ impl Keys for Suspicious {
 }
 
 #[test]
-fn a_broken_piece_of_a_map_is_stopped_by_who_does_not_even_keep_the_map() {
-    let mut siege = Siege::of(3);
+fn a_node_without_the_map_stops_a_malformed_piece() {
+    let mut attack = Attack::of(3);
     let map = Topic::of_map(b"colours");
-    let now = siege.net.now;
-    for id in &siege.honest[1..] {
-        siege.net.act(*id, |node| {
+    let now = attack.net.now;
+    for id in &attack.honest[1..] {
+        attack.net.act(*id, |node| {
             node.open_map(now, map, barrel_ormap::map::Config::default(), [])
-                .expect("nothing kept");
+                .expect("no records");
             node.commit(now);
         });
     }
-    let name = Name {
+    let name = BroadcastId {
         topic: map.0,
-        origin: siege.ghost,
+        origin: attack.attacker,
         incarnation: 1,
         seq: 1,
         span: 1,
     };
-    siege.say(words::gossip(name, b"no piece of anything"));
-    // a piece of a log is none of a map
-    let piece = Delta::of(siege.ghost, 1, 0, 1).add(1, siege.stamp(), b"k", b"v");
-    siege.say(piece.gossip(map.0));
-    // and one that is, but goes by another name
-    let of_map = words::Words(piece.body()).n(0).n(0).n(0).n(0).done();
-    siege.say(words::gossip(Name { seq: 2, ..name }, &of_map));
-    assert_eq!(siege.named(), [Misdeed::Malformed]);
-    siege.say(words::gossip(name, &of_map));
-    siege.net.run(seconds(2));
-    for id in &siege.honest[1..] {
+    attack.send(frames::gossip(name, b"no piece of anything"));
+    // A registry piece is not a valid map piece.
+    let piece = Delta::of(attack.attacker, 1, 0, 1).add(1, attack.stamp(), b"k", b"v");
+    attack.send(piece.gossip(map.0));
+    // A valid map piece under the wrong message id.
+    let of_map = frames::Builder(piece.body()).n(0).n(0).n(0).n(0).done();
+    attack.send(frames::gossip(BroadcastId { seq: 2, ..name }, &of_map));
+    assert_eq!(attack.violations(), [Violation::Malformed]);
+    attack.send(frames::gossip(name, &of_map));
+    attack.net.run(seconds(2));
+    for id in &attack.honest[1..] {
         assert_eq!(
-            siege.net.nodes[id].map(map).and_then(|map| map.get(b"k")),
+            attack.net.nodes[id].map(map).and_then(|map| map.get(b"k")),
             Some(&b"v"[..])
         );
     }
-    siege.ends_well();
+    attack.assert_recovers();
 }
 
 #[test]
-fn a_record_that_only_our_operator_refuses_is_nobody_elses_fault() {
+fn a_locally_untrusted_record_is_not_a_violation() {
     let mut net = Net::default();
     let mut honest = net.cluster(3, &Config::default());
-    let keys = Suspicious(ToyKeys(key_of(4)), "disliked@host");
+    let keys = RefusingKeys(ToyKeys(key_of(4)), "disliked@host");
     honest.push(net.start_with(4, "n4@host", 1, Config::default(), Arc::new(keys)));
     net.join(honest[3], honest[0]);
-    let mut siege = Siege::around(net, honest);
+    let mut attack = Attack::around(net, honest);
     let disliked = Record::of(key_of(210), "disliked@host");
     for seq in 1..=40 {
         let record = Record {
@@ -95,82 +95,82 @@ fn a_record_that_only_our_operator_refuses_is_nobody_elses_fault() {
         };
         let delta = Delta::of(record.id(), 1, seq - 1, seq).add(
             seq,
-            siege.stamp(),
+            attack.stamp(),
             record.name.as_bytes(),
             &record.bytes(),
         );
-        siege.say(delta.gossip(DIRECTORY));
-        siege.net.run(seconds(1));
+        attack.send(delta.gossip(DIRECTORY));
+        attack.net.run(seconds(1));
     }
-    let knows = |siege: &Siege, at: usize| {
-        siege.net.nodes[&siege.honest[at]]
+    let knows = |attack: &Attack, at: usize| {
+        attack.net.nodes[&attack.honest[at]]
             .members()
             .card(disliked.id())
             .is_some()
     };
-    assert!(knows(&siege, 1) && !knows(&siege, 3));
-    assert_eq!(siege.named(), []);
+    assert!(knows(&attack, 1) && !knows(&attack, 3));
+    assert_eq!(attack.violations(), []);
     for at in 0..3 {
-        let (who, other) = (siege.honest[3], siege.honest[at]);
+        let (who, other) = (attack.honest[3], attack.honest[at]);
         assert!(
-            siege.net.link_between(who, other).is_some(),
+            attack.net.link_between(who, other).is_some(),
             "the links are still there"
         );
     }
-    siege.ends_well();
+    attack.assert_recovers();
 }
 
 #[test]
 fn a_piece_that_the_registry_refuses_is_not_passed_on() {
-    let mut siege = Siege::of(3);
-    siege.say(words::ghostwritten(
-        siege.ghost,
-        siege.honest[1],
-        siege.stamp(),
+    let mut attack = Attack::of(3);
+    attack.send(frames::entry_of_another_writer(
+        attack.attacker,
+        attack.honest[1],
+        attack.stamp(),
     ));
-    assert_eq!(siege.named(), [Misdeed::Store]);
-    siege.ends_well();
+    assert_eq!(attack.violations(), [Violation::Store]);
+    attack.assert_recovers();
 }
 
 #[test]
-fn what_is_of_nobody_or_of_another_life_is_let_lie() {
-    let mut siege = Siege::of(3);
-    let nobody = barrel_ormap::OriginKey([0xee; 16]);
-    for (origin, inc) in [(nobody, 1), (siege.ghost, 7), (siege.honest[1], 0)] {
-        siege.say(
+fn deltas_of_unknown_origins_or_other_incarnations_are_ignored() {
+    let mut attack = Attack::of(3);
+    let unknown = barrel_ormap::OriginKey([0xee; 16]);
+    for (origin, inc) in [(unknown, 1), (attack.attacker, 7), (attack.honest[1], 0)] {
+        attack.send(
             Delta::of(origin, inc, 0, 1)
-                .add(1, siege.stamp(), b"k", b"v")
+                .add(1, attack.stamp(), b"k", b"v")
                 .gossip(REGISTRY),
         );
     }
-    siege.net.run(seconds(1));
-    for id in &siege.honest {
-        let registry = siege.net.nodes[id].registry();
-        assert_eq!(registry.context(nobody), None);
+    attack.net.run(seconds(1));
+    for id in &attack.honest {
+        let registry = attack.net.nodes[id].registry();
+        assert_eq!(registry.context(unknown), None);
         assert!(
             registry
-                .context(siege.ghost)
+                .context(attack.attacker)
                 .is_none_or(|(inc, _)| inc == 1)
         );
     }
-    assert_eq!(siege.named(), []);
-    siege.ends_well();
+    assert_eq!(attack.violations(), []);
+    attack.assert_recovers();
 }
 
 #[test]
-fn a_broadcast_in_the_name_of_nobody_blames_nobody() {
-    let mut siege = Siege::of(4);
+fn a_broadcast_with_an_unknown_origin_is_not_a_violation() {
+    let mut attack = Attack::of(4);
     for seq in 1..=100 {
         let origin = barrel_ormap::OriginKey([0xee; 16]);
-        let name = Name {
+        let name = BroadcastId {
             topic: BROADCAST,
             origin,
             incarnation: u64::MAX,
             seq,
             span: 1,
         };
-        siege.say(words::gossip(name, b"boo"));
+        attack.send(frames::gossip(name, b"boo"));
     }
-    assert_eq!(siege.named(), []);
-    siege.ends_well();
+    assert_eq!(attack.violations(), []);
+    attack.assert_recovers();
 }

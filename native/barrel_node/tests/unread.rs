@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Maps whose records cannot be read when they are opened, and can be later.
+//! Maps whose records are unreadable when they are opened, and readable later.
 
 mod net;
 
@@ -65,19 +65,21 @@ fn rows(net: &Net, who: NodeId) -> Rows {
         .collect()
 }
 
-fn join(net: &mut Net, who: NodeId, kept: Rows) -> Vec<Write> {
+fn join(net: &mut Net, who: NodeId, persisted: Rows) -> Vec<Write> {
     let now = net.now;
     let mut batch = Vec::new();
     net.act(who, |node| {
-        batch = node.join_map(now, colours(), kept).expect("sound records");
+        batch = node
+            .join_map(now, colours(), persisted)
+            .expect("valid records");
         node.commit(now);
     });
     batch
 }
 
-/// What the disk has after the batch.
-fn written(kept: Rows, batch: Vec<Write>) -> Rows {
-    let mut rows: std::collections::BTreeMap<_, _> = kept.into_iter().collect();
+/// The rows on the disk after the batch is applied.
+fn written(persisted: Rows, batch: Vec<Write>) -> Rows {
+    let mut rows: std::collections::BTreeMap<_, _> = persisted.into_iter().collect();
     for write in batch {
         match write.value {
             Some(value) => rows.insert(write.key, value),
@@ -88,19 +90,19 @@ fn written(kept: Rows, batch: Vec<Write>) -> Rows {
 }
 
 #[test]
-fn a_map_that_is_read_late_loses_nothing_newer_and_brings_nothing_removed_back() {
+fn a_late_merge_keeps_newer_values_and_removals() {
     let mut net = Net::default();
     let id = net.start(1, Config::default());
     let now = net.now;
     net.act(id, |node| {
         node.open_map(now, colours(), persistent(), [])
-            .expect("nothing is sound")
+            .expect("no records")
     });
     for key in ["old", "changed", "removed", "gone"] {
         put(&mut net, id, key, "before");
     }
     remove(&mut net, id, "gone");
-    let kept = rows(&net, id);
+    let persisted = rows(&net, id);
     net.kill(id);
     net.run(Duration::from_secs(1));
 
@@ -115,27 +117,27 @@ fn a_map_that_is_read_late_loses_nothing_newer_and_brings_nothing_removed_back()
     remove(&mut net, id, "removed");
     remove(&mut net, id, "passing");
     assert!(net.nodes[&id].is_map_unread(colours()));
-    let batch = join(&mut net, id, kept.clone());
+    let batch = join(&mut net, id, persisted.clone());
     assert!(!net.nodes[&id].is_map_unread(colours()));
     let all = pairs(&[("changed", "after"), ("new", "after"), ("old", "before")]);
     assert_eq!(values(&net, id), all);
 
-    // the disk has it all, and a second look at it finds nothing to do
-    let kept = written(kept, batch);
-    assert_eq!(join(&mut net, id, kept.clone()), []);
+    // The disk is up to date, so a second merge writes nothing.
+    let persisted = written(persisted, batch);
+    assert_eq!(join(&mut net, id, persisted.clone()), []);
     net.kill(id);
     net.run(Duration::from_secs(1));
     net.start_as(1, "n1@host", 3, Config::default());
     let now = net.now;
     net.act(id, |node| {
-        node.open_map(now, colours(), persistent(), kept)
-            .expect("sound records")
+        node.open_map(now, colours(), persistent(), persisted)
+            .expect("valid records")
     });
     assert_eq!(values(&net, id), all);
 }
 
 #[test]
-fn what_only_the_late_disk_had_reaches_the_others_and_what_they_removed_stays_removed() {
+fn a_late_merge_spreads_its_values_and_respects_remote_removals() {
     let mut net = Net::default();
     let ids = net.cluster(2, &Config::default());
     net.run(Duration::from_secs(2));
@@ -143,27 +145,27 @@ fn what_only_the_late_disk_had_reaches_the_others_and_what_they_removed_stays_re
     for id in &ids {
         net.act(*id, |node| {
             node.open_map(now, colours(), persistent(), [])
-                .expect("sound")
+                .expect("valid records")
         });
     }
     net.run(Duration::from_secs(1));
     put(&mut net, ids[1], "removed", "before");
     put(&mut net, ids[1], "changed", "before");
     net.run(Duration::from_secs(1));
-    let mut kept = rows(&net, ids[1]);
+    let mut persisted = rows(&net, ids[1]);
     net.kill(ids[1]);
     remove(&mut net, ids[0], "removed");
     put(&mut net, ids[0], "changed", "after");
 
-    // written while it was alone
+    // Write one value while the node is alone.
     net.start_as(2, "n2@host", 2, Config::default());
     let now = net.now;
     net.act(ids[1], |node| {
-        node.open_map(now, colours(), persistent(), kept.clone())
-            .expect("sound")
+        node.open_map(now, colours(), persistent(), persisted.clone())
+            .expect("valid records")
     });
     put(&mut net, ids[1], "alone", "before");
-    kept = rows(&net, ids[1]);
+    persisted = rows(&net, ids[1]);
     net.kill(ids[1]);
 
     net.start_as(2, "n2@host", 3, Config::default());
@@ -174,7 +176,7 @@ fn what_only_the_late_disk_had_reaches_the_others_and_what_they_removed_stays_re
     net.join(ids[1], ids[0]);
     net.run(Duration::from_secs(5));
     assert_eq!(values(&net, ids[1]), pairs(&[("changed", "after")]));
-    join(&mut net, ids[1], kept);
+    join(&mut net, ids[1], persisted);
     net.run(Duration::from_secs(5));
     for id in &ids {
         assert_eq!(

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! One of each: what a search for bad input begins with.
+//! The fuzzer's seed inputs: one of each kind of message.
 
 use barrel_hyparview::{Component, Message as Overlay, Parting, Priority};
 use barrel_members::{Claim, Message as Liveness, Status};
-use barrel_ormap::map::{Birth, Collected, LogName, Record as Kept, RecordId};
+use barrel_ormap::map::{Birth, Collected, LogName, Record as Persisted, RecordId};
 use barrel_ormap::{
     Add, Coverage, Delta, Hlc, LiveSet, MapDelta, Pair, RangeSet, Removal, Removes, Summary, Sweep,
     Want,
@@ -13,7 +13,7 @@ use barrel_plumtree::Message as Tree;
 use bytes::Bytes;
 
 use super::MAP;
-use super::fire::{Peer, record_of};
+use super::harness::{Peer, record_of};
 use crate::NodeId;
 use crate::pump::{claim_id, piece_id};
 use crate::stores::Piece;
@@ -34,17 +34,17 @@ pub struct Samples {
     /// Claims.
     pub claims: Vec<Vec<u8>>,
     /// Keys and values of the records of a persistent map.
-    pub kept: Vec<(Vec<u8>, Vec<u8>)>,
+    pub persisted: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// Samples that mean something to a [`Fire`](super::Fire): they speak of its peers.
+/// Returns samples that refer to the peers of a [`Harness`](super::Harness).
 pub fn samples() -> Samples {
     Samples {
         frames: frames()
             .iter()
             .map(|frame| wire::encode(frame).to_vec())
             .collect(),
-        records: [Peer::A, Peer::B, Peer::Stranger]
+        records: [Peer::A, Peer::B, Peer::Outsider]
             .map(|peer| record_of(peer).bytes().to_vec())
             .into(),
         log_pieces: pieces(Topic::REGISTRY)
@@ -59,7 +59,7 @@ pub fn samples() -> Samples {
             .iter()
             .map(|claim| wire::encode_claim(claim).to_vec())
             .collect(),
-        kept: kept(),
+        persisted: persisted(),
     }
 }
 
@@ -74,7 +74,7 @@ fn frames() -> Vec<Frame> {
     };
     let mut frames = vec![Frame::Greeting(greeting), clock, Frame::Optional];
     frames.extend(overlay().into_iter().map(|msg| {
-        let records = vec![record_of(Peer::Stranger).bytes().clone()];
+        let records = vec![record_of(Peer::Outsider).bytes().clone()];
         Frame::Overlay { msg, records }
     }));
     frames.extend(tree().into_iter().map(Frame::Tree));
@@ -99,18 +99,18 @@ fn frames() -> Vec<Frame> {
 }
 
 fn overlay() -> Vec<Overlay<NodeId>> {
-    let (a, b, me, stranger) = (
+    let (a, b, me, outsider) = (
         Peer::A.id(),
         Peer::B.id(),
         Peer::Me.id(),
-        Peer::Stranger.id(),
+        Peer::Outsider.id(),
     );
     let component = Some(Component { min: me, epoch: 7 });
-    let peers = vec![b, stranger];
+    let peers = vec![b, outsider];
     vec![
         Overlay::Join,
         Overlay::ForwardJoin {
-            joiner: stranger,
+            joiner: outsider,
             ttl: 3,
         },
         Overlay::Neighbor {
@@ -141,7 +141,7 @@ fn overlay() -> Vec<Overlay<NodeId>> {
         Overlay::ProbeReply { component },
         Overlay::SwitchAsk { old: b },
         Overlay::SwitchReplace {
-            initiator: stranger,
+            initiator: outsider,
             old: b,
         },
         Overlay::SwitchRefuse,
@@ -150,7 +150,7 @@ fn overlay() -> Vec<Overlay<NodeId>> {
 }
 
 fn tree() -> Vec<Tree<MessageId>> {
-    let said = MessageId {
+    let broadcast = MessageId {
         topic: Topic::BROADCAST,
         origin: Peer::A.id(),
         incarnation: 1,
@@ -159,14 +159,14 @@ fn tree() -> Vec<Tree<MessageId>> {
     };
     let mut messages = vec![
         Tree::Gossip {
-            id: said,
+            id: broadcast,
             round: 0,
             body: Bytes::from_static(b"said"),
         },
         Tree::Graft { id: None, round: 2 },
         Tree::Prune,
     ];
-    let mut ids = vec![(said, 1)];
+    let mut ids = vec![(broadcast, 1)];
     for topic in [Topic::DIRECTORY, Topic::REGISTRY, MAP] {
         for piece in pieces(topic) {
             let Some(id) = piece_id(topic, &piece) else {
@@ -275,7 +275,7 @@ fn sync(topic: Topic) -> Vec<SyncMessage> {
     messages
 }
 
-/// A claim with an entry and a removal, and a statement about what is live.
+/// A delta with an entry and a removal, and a delta with a live set.
 fn pieces(topic: Topic) -> Vec<Piece> {
     let origin = Peer::B.id();
     let record = record_of(Peer::B);
@@ -301,7 +301,7 @@ fn pieces(topic: Topic) -> Vec<Piece> {
         live: vec![2, 4],
         whole: false,
     };
-    let claimed = Delta {
+    let with_operations = Delta {
         origin,
         inc: 1,
         from: 0,
@@ -311,16 +311,16 @@ fn pieces(topic: Topic) -> Vec<Piece> {
         removes: Removes::List(list),
     };
     let removes = Removes::LiveSet(set);
-    let stated = Delta {
+    let with_live_set = Delta {
         from: 0,
         to: 0,
         as_of: 4,
         adds: Vec::new(),
         removes,
-        ..claimed.clone()
+        ..with_operations.clone()
     };
     if !topic.is_map() {
-        return vec![Piece::Log(claimed), Piece::Log(stated)];
+        return vec![Piece::Log(with_operations), Piece::Log(with_live_set)];
     }
     let birth = Birth {
         log: LogName {
@@ -339,12 +339,12 @@ fn pieces(topic: Topic) -> Vec<Piece> {
         })
     };
     vec![
-        of_map(claimed, vec![(2, birth)], Vec::new()),
-        of_map(stated, Vec::new(), vec![(3, 3)]),
+        of_map(with_operations, vec![(2, birth)], Vec::new()),
+        of_map(with_live_set, Vec::new(), vec![(3, 3)]),
     ]
 }
 
-fn kept() -> Vec<(Vec<u8>, Vec<u8>)> {
+fn persisted() -> Vec<(Vec<u8>, Vec<u8>)> {
     let log = LogName {
         origin: Peer::A.id(),
         inc: 1,
@@ -365,7 +365,7 @@ fn kept() -> Vec<(Vec<u8>, Vec<u8>)> {
     let records = [
         (
             RecordId::Log(log),
-            Kept::Log {
+            Persisted::Log {
                 applied,
                 dead: cloud,
                 collected: 1,
@@ -373,7 +373,7 @@ fn kept() -> Vec<(Vec<u8>, Vec<u8>)> {
         ),
         (
             RecordId::Entry(log, 2),
-            Kept::Entry {
+            Persisted::Entry {
                 pair,
                 hlc,
                 writer,
@@ -381,12 +381,12 @@ fn kept() -> Vec<(Vec<u8>, Vec<u8>)> {
                 parked: false,
             },
         ),
-        (RecordId::Floor(Peer::B.id()), Kept::Floor(3)),
-        (RecordId::Map, Kept::Map { epoch: 2 }),
+        (RecordId::Floor(Peer::B.id()), Persisted::Floor(3)),
+        (RecordId::Map, Persisted::Map { epoch: 2 }),
     ];
     let written = records
         .iter()
-        .map(|(id, record)| wire::encode_kept(id, Some(record)));
+        .map(|(id, record)| wire::encode_persisted(id, Some(record)));
     written
         .map(|(key, value)| (key.to_vec(), value.unwrap_or_default().to_vec()))
         .collect()

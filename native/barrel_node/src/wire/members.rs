@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Liveness.
+//! The liveness messages.
 //!
 //! ```text
 //! claim  member 16 bytes, incarnation varint, beat varint,
@@ -49,14 +49,14 @@ pub(super) fn read(kind: u8, from: &mut Reader) -> Read<Message<NodeId>> {
     })
 }
 
-/// The body of a claim's broadcast.
+/// Encodes a claim as the body of a broadcast.
 pub(crate) fn encode_claim(claim: &Claim<NodeId>) -> Bytes {
     let mut out = Writer::default();
     write_claim(&mut out, claim);
     out.finish()
 }
 
-/// The claim of some bytes.
+/// Decodes the body of a claim's broadcast.
 pub(crate) fn decode_claim(bytes: Bytes) -> Read<Claim<NodeId>> {
     let mut from = Reader::new(bytes);
     let claim = read_claim(&mut from)?;
@@ -128,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn a_beat_beyond_its_number_is_refused() {
+    fn a_claim_counter_above_32_bits_is_refused() {
         let mut out = Writer::default();
         out.raw(&[7; 16]).varint(1).varint(1 << 32).u8(0);
         assert_eq!(decode_claim(out.finish()), Err(Malformed));
     }
 
     #[test]
-    fn a_claim_takes_no_more_than_a_broadcast_allows() {
+    fn the_largest_claims_fit_into_a_frame() {
         let member = barrel_ormap::OriginKey([0xff; 16]);
         let claim = Claim {
             member,
@@ -150,28 +150,28 @@ mod tests {
             claims,
         });
         assert!(encode(&frame).len() <= MAX_FRAME / 16);
-        frame_comes_back(&frame);
+        assert_frame_round_trips(&frame);
     }
 
     proptest! {
         #[test]
-        fn a_claim_comes_back(claim in claim()) {
-            comes_back_whole(&claim, &encode_claim(&claim), decode_claim);
+        fn a_claim_round_trips(claim in claim()) {
+            assert_round_trips(&claim, &encode_claim(&claim), decode_claim);
         }
 
         #[test]
-        fn each_message_comes_back(msg in message()) {
-            frame_comes_back(&Frame::Members(msg));
+        fn each_message_round_trips(msg in message()) {
+            assert_frame_round_trips(&Frame::Members(msg));
         }
 
         #[test]
-        fn claims_come_back(claims in proptest::collection::vec(claim(), 0..20), answer: bool) {
-            frame_comes_back(&Frame::Sync(SyncMessage::Claims { answer, claims }));
+        fn a_list_of_claims_round_trips(claims in proptest::collection::vec(claim(), 0..20), answer: bool) {
+            assert_frame_round_trips(&Frame::Sync(SyncMessage::Claims { answer, claims }));
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_none(bytes in noise(KINDS)) {
-            is_written_as_it_came(&bytes);
+        fn any_bytes_are_a_canonical_message_or_refused(bytes in noise(KINDS)) {
+            assert_canonical(&bytes);
         }
     }
 }

@@ -34,7 +34,7 @@ use crate::NodeId;
 /// Kinds of this protocol.
 pub(super) const KINDS: std::ops::RangeInclusive<u8> = 16..=28;
 
-/// Every node a message can name: a list, and two beside it.
+/// The most nodes that a message can name: a list and two more.
 pub(crate) const MAX_RECORDS: usize = MAX_PEERS + 2;
 
 pub(super) fn write(out: &mut Writer, msg: &Message<NodeId>, records: &[Bytes]) {
@@ -218,7 +218,7 @@ mod tests {
         vec(node(), 0..=MAX_PEERS)
     }
 
-    fn talk() -> impl Strategy<Value = Message<NodeId>> {
+    fn view_messages() -> impl Strategy<Value = Message<NodeId>> {
         let priority = select(vec![Priority::Low, Priority::High]);
         let partings = [
             Parting::Evicted,
@@ -293,7 +293,7 @@ mod tests {
     fn the_largest_message_fits_into_a_frame() {
         let largest = shuffle(MAX_PEERS, MAX_RECORDS);
         assert!(encode(&largest).len() <= MAX_FRAME / 8);
-        frame_comes_back(&largest);
+        assert_frame_round_trips(&largest);
     }
 
     #[test]
@@ -307,16 +307,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_message_comes_back(
-            msg in prop_oneof![talk(), probes_and_switches()],
+        fn each_message_round_trips(
+            msg in prop_oneof![view_messages(), probes_and_switches()],
             records in records(),
         ) {
-            frame_comes_back(&Frame::Overlay { msg, records });
+            assert_frame_round_trips(&Frame::Overlay { msg, records });
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_none(bytes in noise(KINDS)) {
-            is_written_as_it_came(&bytes);
+        fn any_bytes_are_a_canonical_message_or_refused(bytes in noise(KINDS)) {
+            assert_canonical(&bytes);
         }
     }
 }

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Bytes that somebody sent, taken apart piece by piece; never a panic, never more
-//! memory than the bytes are worth.
+//! Decoding primitives for untrusted input. They never panic, and allocate in proportion to the
+//! input.
 
 use bytes::Bytes;
 
-/// The bytes are not what the format says.
+/// The bytes do not follow the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
 pub(crate) type Read<T> = Result<T, Malformed>;
 
-/// A cursor over a frame. What it gives out shares the frame's memory.
+/// A cursor over a frame. The slices that it returns share the frame's memory.
 #[derive(Debug)]
 pub(crate) struct Reader {
     rest: Bytes,
@@ -60,7 +60,7 @@ impl Reader {
         }
     }
 
-    /// Seven bits in a byte, least significant first; one encoding for each number.
+    /// Seven bits per byte, least significant first. Only the shortest form is valid.
     pub(crate) fn varint(&mut self) -> Read<u64> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -78,7 +78,7 @@ impl Reader {
         Err(Malformed)
     }
 
-    /// A length that was written before what it counts.
+    /// A length prefix.
     pub(crate) fn len(&mut self, at_most: usize) -> Read<usize> {
         let len = usize::try_from(self.varint()?).map_err(|_| Malformed)?;
         if len > at_most {
@@ -88,13 +88,13 @@ impl Reader {
         }
     }
 
-    /// Bytes behind their length.
+    /// Length-prefixed bytes.
     pub(crate) fn blob(&mut self, at_most: usize) -> Read<Bytes> {
         let len = self.len(at_most)?;
         self.bytes(len)
     }
 
-    /// Text behind its length.
+    /// Length-prefixed UTF-8.
     pub(crate) fn text(&mut self, at_most: usize) -> Read<String> {
         let bytes = self.blob(at_most)?;
         std::str::from_utf8(&bytes)
@@ -102,8 +102,8 @@ impl Reader {
             .map_err(|_| Malformed)
     }
 
-    /// Items behind their count. An item has at least one byte, so a count that the
-    /// rest cannot hold is refused; and no more memory is set aside than the rest has.
+    /// A count followed by that many items. Each item has at least one byte, so a count above the
+    /// remaining bytes is refused. The initial allocation is no larger than the remaining bytes.
     pub(crate) fn list<T>(
         &mut self,
         at_most: usize,
@@ -117,17 +117,17 @@ impl Reader {
         Ok(items)
     }
 
-    /// All that is left.
+    /// Takes the remaining bytes.
     pub(crate) fn rest(&mut self) -> Bytes {
         std::mem::take(&mut self.rest)
     }
 
-    /// How much is left.
+    /// The number of remaining bytes.
     pub(crate) fn left(&self) -> usize {
         self.rest.len()
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes remain.
     pub(crate) fn end(&self) -> Read<()> {
         if self.rest.is_empty() {
             Ok(())
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_beyond_the_bytes_is_refused_before_memory_is_taken() {
+    fn a_count_beyond_the_input_is_refused_before_allocating() {
         let mut claim = Writer::default();
         claim.varint(1 << 40);
         assert_eq!(
@@ -167,7 +167,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_comes_back(n: u64) {
+        fn every_number_round_trips(n: u64) {
             let mut out = Writer::default();
             out.varint(n);
             let mut read = Reader::new(out.finish());

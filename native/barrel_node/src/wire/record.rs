@@ -24,14 +24,14 @@ use super::writer::Writer;
 use crate::keys::Signature;
 use crate::record::{Claims, MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS};
 
-/// No other signature of the same key can be taken for a record's.
+/// Separates record signatures from all other signatures of the same key.
 const LABEL: &[u8] = b"barrel_p2p node record 1\0";
 
-/// The longest time to live: a week. A record is renewed long before; this only bounds
-/// what a broken clock can write.
+/// The longest time to live: a week. Records are renewed much earlier; this only bounds the effect
+/// of a broken clock.
 const MAX_TTL_SECONDS: u64 = 7 * 24 * 3600;
 
-/// What is signed, the label first.
+/// The bytes that the signature covers.
 pub(super) fn signed_bytes(body: &[u8]) -> Vec<u8> {
     [LABEL, body].concat()
 }
@@ -61,7 +61,7 @@ pub(super) fn write(claims: &Claims) -> Vec<u8> {
     out.into_vec()
 }
 
-/// The claims and where the signed part ends.
+/// Decodes the content and the signature.
 pub(super) fn read(bytes: &Bytes) -> Read<(Claims, Signature)> {
     let signed = bytes.len().checked_sub(64).ok_or(Malformed)?;
     let mut from = Reader::new(bytes.slice(..signed));
@@ -84,10 +84,10 @@ pub(super) fn read(bytes: &Bytes) -> Read<(Claims, Signature)> {
         },
     };
     from.end()?;
-    let sound = !claims.name.is_empty()
+    let is_valid = !claims.name.is_empty()
         && claims.versions.0 <= claims.versions.1
         && claims.addresses.iter().all(|address| !address.is_empty());
-    if !sound {
+    if !is_valid {
         return Err(Malformed);
     }
     let mut signature = [0; 64];
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_says_of_itself_is_refused() {
+    fn an_empty_name_or_address_or_reversed_versions_are_refused() {
         let nameless = Claims {
             name: "".into(),
             ..largest()
@@ -161,11 +161,11 @@ mod tests {
             versions: (2, 1),
             ..largest()
         };
-        let nowhere = Claims {
+        let empty_address = Claims {
             addresses: vec![Bytes::new()],
             ..largest()
         };
-        for bad in [nameless, backwards, nowhere] {
+        for bad in [nameless, backwards, empty_address] {
             let mut out = Writer::default();
             out.raw(&bad.key)
                 .varint(1)
@@ -183,21 +183,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_signed_begins_with_the_label() {
+    fn the_signed_bytes_begin_with_the_label() {
         assert_eq!(signed_bytes(b"body"), b"barrel_p2p node record 1\0body");
     }
 
     proptest! {
         #[test]
-        fn a_record_comes_back(claims in claims()) {
+        fn a_record_round_trips(claims in claims()) {
             let bytes = signed(&claims);
             prop_assert!(bytes.len() <= MAX_RECORD);
-            comes_back_whole(&(claims, [9; 64]), &bytes, |bytes| read(&bytes));
+            assert_round_trips(&(claims, [9; 64]), &bytes, |bytes| read(&bytes));
         }
 
-        /// Cut where the vouchers begin, it has the form of a record that nobody has signed.
+        /// No truncation check: cut at the vouchers, a record is well-formed but wrongly signed.
         #[test]
-        fn vouchers_come_back(claims in claims(), vouchers in vec(any::<u8>(), 1..=MAX_VOUCHERS)) {
+        fn vouchers_round_trip(claims in claims(), vouchers in vec(any::<u8>(), 1..=MAX_VOUCHERS)) {
             let claims = Claims { vouchers: vouchers.into(), ..claims };
             let bytes = signed(&claims);
             prop_assert!(bytes.len() <= MAX_RECORD);
@@ -205,7 +205,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_record_or_none(bytes in vec(any::<u8>(), 0..400)) {
+        fn any_bytes_are_a_canonical_record_or_refused(bytes in vec(any::<u8>(), 0..400)) {
             if let Ok((claims, signature)) = read(&bytes.clone().into()) {
                 prop_assert_eq!([&write(&claims)[..], &signature].concat(), bytes);
             }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Messages by chance for the tests of the codecs, and the laws that each codec keeps.
+//! Proptest strategies and shared assertions for the codec tests.
 
 use std::fmt::Debug;
 
@@ -16,14 +16,14 @@ use super::{Frame, MAX_FRAME, decode, encode};
 use crate::NodeId;
 use crate::topic::Topic;
 
-/// What is written comes back, and no part of it is taken for a whole.
-pub(super) fn comes_back_whole<T: Debug + PartialEq, E: Debug>(
+/// Asserts that `bytes` decode to `sent`, and that truncated or extended bytes are refused.
+pub(super) fn assert_round_trips<T: Debug + PartialEq, E: Debug>(
     sent: &T,
     bytes: &Bytes,
     decode: impl Fn(Bytes) -> Result<T, E>,
 ) {
     assert_eq!(&decode(bytes.clone()).expect("what was encoded"), sent);
-    // all prefixes of a short one, and of a long one those near its ends and some between
+    // All prefixes of a short input. For a long one, those near its ends and a sample.
     let step = 1 + bytes.len() / 512;
     let ends = (0..bytes.len().min(64)).chain(bytes.len().saturating_sub(64)..bytes.len());
     for until in ends.chain((0..bytes.len()).step_by(step)) {
@@ -37,24 +37,24 @@ pub(super) fn comes_back_whole<T: Debug + PartialEq, E: Debug>(
     assert!(decode(more).is_err(), "a byte too many");
 }
 
-/// The same for a frame, which also keeps to the size of a frame.
-pub(super) fn frame_comes_back(frame: &Frame) {
+/// Like [`assert_round_trips`] for a frame. Also asserts the size limit.
+pub(super) fn assert_frame_round_trips(frame: &Frame) {
     let bytes = encode(frame);
     assert!(bytes.len() <= MAX_FRAME);
-    comes_back_whole(frame, &bytes, decode);
+    assert_round_trips(frame, &bytes, decode);
 }
 
-/// Whatever is understood is understood in one way: it is written as it came.
-pub(super) fn is_written_as_it_came(bytes: &[u8]) {
+/// Asserts that `bytes` are either refused or the only encoding of their frame.
+pub(super) fn assert_canonical(bytes: &[u8]) {
     match decode(Bytes::copy_from_slice(bytes)) {
         Err(_) => {}
-        // What newer versions add to these is not kept.
+        // Decoding drops the fields that newer versions add.
         Ok(Frame::Greeting(_) | Frame::Optional) => {}
         Ok(frame) => assert_eq!(encode(&frame), bytes, "two ways to write {frame:?}"),
     }
 }
 
-/// A frame of these kinds with any content, or with a right content somewhat changed.
+/// One of `kinds`, followed by random boundary bytes.
 pub(super) fn noise(kinds: std::ops::RangeInclusive<u8>) -> impl Strategy<Value = Vec<u8>> {
     (
         kinds,
@@ -70,7 +70,7 @@ pub(super) fn node() -> impl Strategy<Value = NodeId> {
     any::<[u8; 16]>().prop_map(barrel_ormap::OriginKey)
 }
 
-/// Small ones, any, and those at the edges of their encodings.
+/// Small numbers, arbitrary numbers, and the boundaries of the varint encoding.
 pub(super) fn number() -> impl Strategy<Value = u64> {
     let edges = [
         0,
@@ -120,7 +120,7 @@ fn adds(seqs: Vec<u64>) -> impl Strategy<Value = Vec<Add>> {
     seqs.into_iter().map(add).collect::<Vec<_>>()
 }
 
-/// Operations after `from`: all of a claim that may hold `some` of them as entries.
+/// A range of 200 operations: its start, fewer than `some` sequence numbers in it, and `as_of`.
 fn interval(some: usize) -> impl Strategy<Value = (u64, Vec<u64>, u64)> {
     let from = prop_oneof![0..100u64, 0..(1u64 << 61)];
     (from, btree_set(1..200u64, 0..some), 0..1000u64).prop_map(|(from, steps, later)| {
@@ -129,7 +129,7 @@ fn interval(some: usize) -> impl Strategy<Value = (u64, Vec<u64>, u64)> {
     })
 }
 
-fn claim_delta() -> impl Strategy<Value = Delta> {
+fn operations_delta() -> impl Strategy<Value = Delta> {
     (node(), number(), interval(8)).prop_flat_map(|(origin, inc, (from, seqs, as_of))| {
         let to = from + 200;
         let removes = btree_set((from + 1..=to, 1..=from + 200), 0..6).prop_map({
@@ -155,7 +155,7 @@ fn claim_delta() -> impl Strategy<Value = Delta> {
     })
 }
 
-fn statement_delta() -> impl Strategy<Value = Delta> {
+fn live_set_delta() -> impl Strategy<Value = Delta> {
     (node(), number(), interval(8), any::<bool>()).prop_flat_map(
         |(origin, inc, (above, seqs, as_of), whole)| {
             let until = above + 200;
@@ -187,12 +187,12 @@ fn statement_delta() -> impl Strategy<Value = Delta> {
     )
 }
 
-/// A piece of a log, as some honest node could make it.
+/// A valid delta.
 pub(super) fn delta() -> impl Strategy<Value = Delta> {
-    prop_oneof![claim_delta(), statement_delta()]
+    prop_oneof![operations_delta(), live_set_delta()]
 }
 
-/// A piece of a map's log.
+/// A valid map delta.
 pub(super) fn map_delta() -> impl Strategy<Value = MapDelta> {
     let ranges = btree_set(number(), 0..8).prop_map(|ends| {
         let ends: Vec<u64> = ends.into_iter().collect();

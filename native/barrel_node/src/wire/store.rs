@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A delta: the body of a store's broadcast, and what a comparison sends.
+//! A delta: the body of a store's broadcast, or a chunk of a sync.
 //!
 //! ```text
 //! delta     origin 16 bytes, inc varint, from varint, to - from varint, as_of varint,
@@ -13,7 +13,7 @@
 //!             above varint, until - above varint, complete varint, whole u8,
 //!             dots: count varint, then each after the one before (the first: above) varint
 //! map delta  delta, births: count varint, then each seq varint and the birth as in
-//!            wire/kept.rs; unknown: count varint, then first varint +
+//!            wire/persisted.rs; unknown: count varint, then first varint +
 //!            last varint each; collected upto varint + epoch varint
 //! ```
 
@@ -23,16 +23,16 @@ use barrel_ormap::{Add, Delta, Hlc, LiveSet, MapDelta, Pair, Removal, Removes};
 use bytes::Bytes;
 
 use super::id;
-use super::kept::{read_birth, write_birth};
+use super::persisted::{read_birth, write_birth};
 use super::reader::{Malformed, Read, Reader};
 use super::writer::Writer;
 use crate::stores::Piece;
 use crate::topic::Topic;
 
-/// More than a piece can hold of anything.
+/// An upper bound for the length of any list in a piece.
 const MAX_ITEMS: usize = MAX_CHUNK;
 
-/// The bytes of a piece of a log.
+/// Encodes a piece.
 pub(crate) fn encode_piece(piece: &Piece) -> Bytes {
     let mut out = Writer::default();
     write_piece(&mut out, piece);
@@ -41,8 +41,7 @@ pub(crate) fn encode_piece(piece: &Piece) -> Bytes {
     bytes
 }
 
-/// The piece of some bytes, for a store of this topic; it keeps to the rules of
-/// [`Delta::validate`].
+/// Decodes a piece for the store of `topic`. The result has passed [`Delta::validate`].
 pub(crate) fn decode_piece(topic: Topic, bytes: Bytes) -> Read<Piece> {
     if bytes.len() > MAX_CHUNK {
         return Err(Malformed);
@@ -206,7 +205,7 @@ fn read_live_set(from: &mut Reader) -> Read<LiveSet> {
     })
 }
 
-/// A number that was written as its distance from another.
+/// Reads a number that is encoded as its distance from `before`.
 fn after(before: u64, from: &mut Reader) -> Read<u64> {
     before.checked_add(from.varint()?).ok_or(Malformed)
 }
@@ -224,7 +223,7 @@ mod tests {
 
     const MAP: Topic = Topic(Topic::RESERVED);
 
-    /// As written, whatever the rules say of it.
+    /// Encodes a delta without validating it.
     fn raw(delta: &Delta) -> Bytes {
         let mut out = Writer::default();
         write(&mut out, delta);
@@ -258,17 +257,17 @@ mod tests {
             decode_piece(Topic::REGISTRY, raw(&plain())),
             Ok(Piece::Log(plain()))
         );
-        let no_end = Delta {
+        let seq_too_high = Delta {
             to: (1 << 62) + 1,
             as_of: (1 << 62) + 1,
             ..plain()
         };
         let outside = Delta { from: 2, ..plain() };
-        let unheard = Delta {
+        let as_of_too_low = Delta {
             as_of: 2,
             ..plain()
         };
-        for bad in [no_end, outside, unheard] {
+        for bad in [seq_too_high, outside, as_of_too_low] {
             assert_eq!(
                 decode_piece(Topic::REGISTRY, raw(&bad)),
                 Err(Malformed),
@@ -278,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_do_not_run_over() {
+    fn an_overflowing_sequence_number_is_refused() {
         let mut out = Writer::default();
         out.raw(&[1; 16]).varint(1).varint(u64::MAX).varint(1);
         assert_eq!(decode_piece(Topic::REGISTRY, out.finish()), Err(Malformed));
@@ -295,7 +294,7 @@ mod tests {
         assert_eq!(super::super::decode(chunk.into()), Err(Malformed));
     }
 
-    /// One entry of so many bytes, which took the place of another.
+    /// A delta with one entry of `bytes` bytes that replaces another entry.
     fn large(bytes: usize) -> Delta {
         let (key, value) = (vec![1; bytes / 2], vec![2; bytes - bytes / 2]);
         let seq = barrel_ormap::delta::MAX_SEQ;
@@ -352,48 +351,48 @@ mod tests {
         ] {
             let bytes = encode_piece(&piece);
             assert_eq!(decode_piece(topic, bytes), Ok(piece.clone()));
-            frame_comes_back(&Frame::Sync(SyncMessage::Chunk { topic, piece }));
+            assert_frame_round_trips(&Frame::Sync(SyncMessage::Chunk { topic, piece }));
             assert_eq!(decode_piece(topic, encode_piece(&larger)), Err(Malformed));
         }
     }
 
     #[test]
-    fn a_piece_of_a_log_is_none_of_a_map() {
+    fn a_registry_piece_is_not_a_valid_map_piece() {
         let bytes = encode_piece(&Piece::Log(plain()));
         assert_eq!(decode_piece(MAP, bytes), Err(Malformed));
     }
 
     proptest! {
         #[test]
-        fn a_piece_of_a_log_comes_back(delta in delta()) {
+        fn a_piece_of_a_log_round_trips(delta in delta()) {
             let piece = Piece::Log(delta);
             let bytes = encode_piece(&piece);
             prop_assert!(bytes.len() <= piece.delta().encoded_len());
-            comes_back_whole(&piece, &bytes, |bytes| decode_piece(Topic::REGISTRY, bytes));
+            assert_round_trips(&piece, &bytes, |bytes| decode_piece(Topic::REGISTRY, bytes));
         }
 
         #[test]
-        fn a_piece_of_a_map_comes_back(delta in map_delta()) {
+        fn a_piece_of_a_map_round_trips(delta in map_delta()) {
             prop_assert_eq!(delta.validate(), Ok(()));
             let limit = delta.encoded_len();
             let piece = Piece::Map(delta);
             let bytes = encode_piece(&piece);
             prop_assert!(bytes.len() <= limit);
-            comes_back_whole(&piece, &bytes, |bytes| decode_piece(MAP, bytes));
+            assert_round_trips(&piece, &bytes, |bytes| decode_piece(MAP, bytes));
         }
 
         #[test]
-        fn a_chunk_comes_back(log in delta(), map in map_delta()) {
+        fn a_chunk_round_trips(log in delta(), map in map_delta()) {
             let pieces = [(Topic::DIRECTORY, Piece::Log(log)), (MAP, Piece::Map(map))];
             for (topic, piece) in pieces {
                 let frame = Frame::Sync(SyncMessage::Chunk { topic, piece });
                 prop_assert!(encode(&frame).len() <= MAX_FRAME / 8);
-                frame_comes_back(&frame);
+                assert_frame_round_trips(&frame);
             }
         }
 
         #[test]
-        fn any_bytes_are_a_piece_or_none(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn any_bytes_are_a_canonical_piece_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             for topic in [Topic::REGISTRY, MAP] {
                 if let Ok(piece) = decode_piece(topic, Bytes::copy_from_slice(&bytes)) {
                     prop_assert_eq!(&encode_piece(&piece)[..], &bytes[..]);

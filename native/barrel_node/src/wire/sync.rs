@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The comparison of two replicas of a store.
+//! The sync messages.
 //!
 //! ```text
 //! 64 root       topic varint, root u128
@@ -33,7 +33,7 @@ use crate::topic::Topic;
 /// Kinds of this protocol.
 pub(super) const KINDS: std::ops::RangeInclusive<u8> = 64..=71;
 
-/// More ranges than a store keeps.
+/// More than the ranges of any log.
 const MAX_RANGES: usize = 1024;
 
 pub(super) fn write(out: &mut Writer, msg: &SyncMessage) {
@@ -125,7 +125,7 @@ pub(super) fn read(kind: u8, from: &mut Reader) -> Read<SyncMessage> {
     })
 }
 
-/// Each bucket once: an answer is not longer than all there is.
+/// Requires strictly ascending buckets, so that an answer is never larger than the whole store.
 fn read_buckets(from: &mut Reader) -> Read<Vec<u8>> {
     let buckets = from.blob(256)?.to_vec();
     if buckets.is_sorted_by(|a, b| a < b) {
@@ -338,7 +338,7 @@ mod tests {
             wants(MAX_WANTS, MAX_WANT_RANGES / MAX_WANTS),
         ] {
             assert!(encode(&largest).len() <= MAX_FRAME / 8);
-            frame_comes_back(&largest);
+            assert_frame_round_trips(&largest);
         }
     }
 
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_is_asked_for_once() {
+    fn repeated_or_unsorted_buckets_are_refused() {
         let ask = |buckets: &[u8]| {
             let buckets = buckets.to_vec();
             let summaries = Vec::new();
@@ -369,20 +369,20 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_of_their_own_topic() {
+    fn claims_are_refused_under_another_topic() {
         assert_eq!(decode(vec![71, 2, 0, 0].into()), Err(Malformed));
         assert!(decode(vec![71, 1, 0, 0].into()).is_ok());
     }
 
     proptest! {
         #[test]
-        fn each_message_comes_back(msg in message()) {
-            frame_comes_back(&Frame::Sync(msg));
+        fn each_message_round_trips(msg in message()) {
+            assert_frame_round_trips(&Frame::Sync(msg));
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_none(bytes in noise(KINDS)) {
-            is_written_as_it_came(&bytes);
+        fn any_bytes_are_a_canonical_message_or_refused(bytes in noise(KINDS)) {
+            assert_canonical(&bytes);
         }
     }
 }

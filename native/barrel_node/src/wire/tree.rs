@@ -23,7 +23,7 @@ use crate::topic::{MessageId, Topic};
 /// Kinds of this protocol.
 pub(super) const KINDS: std::ops::RangeInclusive<u8> = 32..=35;
 
-/// Most ids in one announcement; the tree's own limit is not above it.
+/// The most ids in one announcement; at least the tree's own limit.
 const MAX_IDS: usize = 1024;
 
 pub(super) fn write(out: &mut Writer, msg: &Message<MessageId>) {
@@ -94,7 +94,7 @@ fn read_message_id(from: &mut Reader) -> Read<MessageId> {
         seq: from.varint()?,
         span: read_u16(from)?,
     };
-    // so that nobody has to fear an overflow when counting from one end to the other
+    // Later arithmetic on `seq` and `span` relies on this not to overflow.
     let possible = id.seq <= MAX_SEQ && u64::from(id.span) <= id.seq;
     if possible { Ok(id) } else { Err(Malformed) }
 }
@@ -160,11 +160,11 @@ mod tests {
             ids: vec![(id, round); MAX_IDS],
         });
         assert!(encode(&ihave).len() <= MAX_FRAME / 16);
-        frame_comes_back(&ihave);
+        assert_frame_round_trips(&ihave);
     }
 
     #[test]
-    fn a_name_of_operations_that_nobody_can_have_is_refused() {
+    fn an_id_with_an_impossible_range_is_refused() {
         let good = MessageId {
             seq: 5,
             span: 5,
@@ -184,12 +184,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_message_comes_back(msg in message()) {
-            frame_comes_back(&Frame::Tree(msg));
+        fn each_message_round_trips(msg in message()) {
+            assert_frame_round_trips(&Frame::Tree(msg));
         }
 
         #[test]
-        fn a_gossip_comes_back_with_its_body(id in message_id(), round: u16, body in body()) {
+        fn a_gossip_message_round_trips_with_its_body(id in message_id(), round: u16, body in body()) {
             let frame = Frame::Tree(Message::Gossip { id, round, body: body.clone() });
             let bytes = encode(&frame);
             let head = bytes.len() - body.len();
@@ -200,8 +200,8 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_message_or_none(bytes in noise(KINDS)) {
-            is_written_as_it_came(&bytes);
+        fn any_bytes_are_a_canonical_message_or_refused(bytes in noise(KINDS)) {
+            assert_canonical(&bytes);
         }
     }
 }

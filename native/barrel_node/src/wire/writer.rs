@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The other side of the reader.
+//! Encoding primitives; the counterpart of `reader.rs`.
 
 use bytes::Bytes;
 

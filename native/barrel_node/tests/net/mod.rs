@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A few nodes with an instant network between them: frames arrive in order at once,
-//! time moves only when a test says so.
+//! An in-memory network of a few nodes. Frames arrive in order, by default without delay. Time
+//! advances only in [`Net::run`].
 
 #![allow(dead_code, unreachable_pub)]
 
-pub mod siege;
-pub mod words;
+pub mod attack;
+pub mod frames;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use barrel_node::{
 };
 use bytes::Bytes;
 
-/// Signs with the public key: good enough where nobody but the tests forges.
+/// Signs with the public key, which is enough because only the tests forge signatures.
 pub struct ToyKeys(pub PublicKey);
 
 impl Keys for ToyKeys {
@@ -72,35 +72,35 @@ pub fn id_of(key: &PublicKey) -> NodeId {
 
 pub fn key_of(number: u8) -> PublicKey {
     let mut key = [number; 32];
-    // spread over the buckets of a digest
+    // Spread the ids over the buckets of a digest.
     key[0] = number.wrapping_mul(37);
     key
 }
 
-/// The nodes, the links between them, and what they have told.
+/// The nodes, the links between them, and their events.
 pub struct Net {
     pub nodes: BTreeMap<NodeId, Node>,
     pub events: BTreeMap<NodeId, Vec<Event>>,
-    /// Which end of which link is whose: (node, its number of the link) -> the other end.
+    /// Maps each end of a link (a node and its link number) to the other end.
     ends: BTreeMap<(NodeId, Link), (NodeId, Link)>,
     pub cut: BTreeSet<NodeId>,
     next_link: u64,
     pub now: Now,
     ready: VecDeque<(NodeId, Link)>,
-    /// Peers that are no nodes: tests speak for them. See [`Net::haunt`].
-    pub ghosts: BTreeSet<NodeId>,
-    /// Peers that take nothing, see [`Net::hear_again`].
-    pub deaf: BTreeSet<NodeId>,
-    /// Links that a node closed: who, to whom, why.
+    /// Peers without a node, whose frames the test writes. See [`Net::add_fake_peer`].
+    pub fake_peers: BTreeSet<NodeId>,
+    /// Peers that do not read. See [`Net::resume_reading`].
+    pub not_reading: BTreeSet<NodeId>,
+    /// Closed links: the closing node, its peer and the reason.
     pub closed: Vec<(NodeId, NodeId, CloseReason)>,
-    /// What each node has asked to be made durable.
+    /// The persisted state of each node.
     pub disks: BTreeMap<NodeId, BTreeMap<(Table, Bytes), Bytes>>,
-    /// All frames that went over links, to be looked at or told again.
+    /// All frames that were sent, with sender and receiver.
     pub frames: Vec<(NodeId, NodeId, Bytes)>,
-    /// How long a frame travels. Without a delay it arrives before time moves on.
+    /// The one-way delay. With zero, frames arrive before time advances.
     pub delay: Duration,
-    /// Frames under way, with the time when they arrive, in this order.
-    travelling: VecDeque<(Duration, NodeId, Link, Bytes)>,
+    /// Frames in flight, ordered by arrival time.
+    in_flight: VecDeque<(Duration, NodeId, Link, Bytes)>,
 }
 
 impl Default for Net {
@@ -116,13 +116,13 @@ impl Default for Net {
                 wall_ms: 1_700_000_000_000,
             },
             ready: VecDeque::new(),
-            ghosts: BTreeSet::new(),
-            deaf: BTreeSet::new(),
+            fake_peers: BTreeSet::new(),
+            not_reading: BTreeSet::new(),
             closed: Vec::new(),
             disks: BTreeMap::new(),
             frames: Vec::new(),
             delay: Duration::ZERO,
-            travelling: VecDeque::new(),
+            in_flight: VecDeque::new(),
         }
     }
 }
@@ -166,7 +166,7 @@ impl Net {
         id
     }
 
-    /// A cluster of so many, all joined through the first.
+    /// Starts `count` nodes that join through the first.
     pub fn cluster(&mut self, count: u8, config: &Config) -> Vec<NodeId> {
         let ids: Vec<NodeId> = (1..=count)
             .map(|number| self.start(number, config.clone()))
@@ -177,43 +177,43 @@ impl Net {
         ids
     }
 
-    /// Joins by the address of the contact, as an operator would.
-    pub fn join(&mut self, who: NodeId, contact: NodeId) {
+    /// Joins a contact by its address.
+    pub fn join(&mut self, node_id: NodeId, contact: NodeId) {
         let now = self.now;
-        self.act(who, |node| {
+        self.act(node_id, |node| {
             node.join(now, Contact::Seed(Bytes::copy_from_slice(&contact.0)))
         });
     }
 
-    /// Joins a contact that is known by its name.
-    pub fn join_by_name(&mut self, who: NodeId, name: &Bytes) {
+    /// Joins a contact by its name.
+    pub fn join_by_name(&mut self, node_id: NodeId, name: &Bytes) {
         let now = self.now;
-        self.act(who, |node| node.join(now, Contact::Seed(name.clone())));
+        self.act(node_id, |node| node.join(now, Contact::Seed(name.clone())));
     }
 
-    /// Registers a service and sends it.
-    pub fn register(&mut self, who: NodeId, key: &str, value: &str) {
+    /// Registers a service and commits.
+    pub fn register(&mut self, node_id: NodeId, key: &str, value: &str) {
         let now = self.now;
-        self.act(who, |node| {
+        self.act(node_id, |node| {
             node.register(now, key.as_bytes(), value.as_bytes())
                 .expect("room for a service");
             node.commit(now);
         });
     }
 
-    /// Lets a node do something, and the network carry all that follows.
-    pub fn act<T>(&mut self, who: NodeId, what: impl FnOnce(&mut Node) -> T) -> T {
-        let result = what(self.nodes.get_mut(&who).expect("a node of this net"));
+    /// Calls a node, then delivers all resulting frames.
+    pub fn act<T>(&mut self, node_id: NodeId, what: impl FnOnce(&mut Node) -> T) -> T {
+        let result = what(self.nodes.get_mut(&node_id).expect("a node of this net"));
         self.settle();
         result
     }
 
-    /// Moves time on, in steps of at most a tenth of a second.
+    /// Advances time from deadline to deadline, in steps of at least a millisecond.
     pub fn run(&mut self, time: Duration) {
         let end = self.now.mono + time;
         while self.now.mono < end {
             let due = self.nodes.values().filter_map(Node::poll_timeout);
-            let arrives = self.travelling.front().map(|(at, ..)| *at);
+            let arrives = self.in_flight.front().map(|(at, ..)| *at);
             let step = due
                 .chain(arrives)
                 .min()
@@ -223,7 +223,7 @@ impl Net {
             self.now.wall_ms += (step - self.now.mono).as_millis() as u64;
             self.now.mono = step;
             let now = self.now;
-            self.arrive();
+            self.deliver_due();
             let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
             for id in ids {
                 if self.nodes[&id]
@@ -236,13 +236,13 @@ impl Net {
         }
     }
 
-    /// Ends a node without a word; its peers see their links fail.
-    pub fn kill(&mut self, who: NodeId) {
-        self.nodes.remove(&who);
-        self.fail_links(|a, b| a == who || b == who);
+    /// Stops a node without a leave. Its peers see their links fail.
+    pub fn kill(&mut self, node_id: NodeId) {
+        self.nodes.remove(&node_id);
+        self.fail_links(|a, b| a == node_id || b == node_id);
     }
 
-    /// Nobody of `some` reaches anybody else, or is reached.
+    /// Cuts `some` off from the other nodes, in both directions.
     pub fn partition(&mut self, some: &[NodeId]) {
         self.cut = some.iter().copied().collect();
         let cut = self.cut.clone();
@@ -282,7 +282,7 @@ impl Net {
             }
             while let Some((from, link)) = self.ready.pop_front() {
                 quiet = false;
-                self.carry(from, link);
+                self.transmit(from, link);
             }
             if quiet {
                 return;
@@ -290,15 +290,15 @@ impl Net {
         }
     }
 
-    /// Delivers what has travelled for long enough, unless its link is gone.
-    fn arrive(&mut self) {
+    /// Delivers the frames that are due, unless their link is down.
+    fn deliver_due(&mut self) {
         let now = self.now;
         while self
-            .travelling
+            .in_flight
             .front()
             .is_some_and(|(at, ..)| *at <= now.mono)
         {
-            let Some((_, to, link, frame)) = self.travelling.pop_front() else {
+            let Some((_, to, link, frame)) = self.in_flight.pop_front() else {
                 return;
             };
             if self.ends.contains_key(&(to, link)) && self.nodes.contains_key(&to) {
@@ -307,12 +307,12 @@ impl Net {
         }
     }
 
-    fn carry(&mut self, from: NodeId, link: Link) {
+    fn transmit(&mut self, from: NodeId, link: Link) {
         let now = self.now;
         if self
             .ends
             .get(&(from, link))
-            .is_some_and(|(to, _)| self.deaf.contains(to))
+            .is_some_and(|(to, _)| self.not_reading.contains(to))
         {
             return;
         }
@@ -327,7 +327,7 @@ impl Net {
             self.frames.push((from, to, frame.clone()));
             if !self.delay.is_zero() {
                 let at = now.mono + self.delay;
-                self.travelling.push_back((at, to, theirs, frame));
+                self.in_flight.push_back((at, to, theirs, frame));
             } else if let Some(node) = self.nodes.get_mut(&to) {
                 node.handle_message(now, theirs, frame);
             }
@@ -341,7 +341,7 @@ impl Net {
             }
             Output::Ready(link) => self.ready.push_back((id, link)),
             Output::Close { link, reason } => {
-                self.carry(id, link);
+                self.transmit(id, link);
                 if let Some((peer, theirs)) = self.ends.remove(&(id, link)) {
                     self.closed.push((id, peer, reason));
                     self.ends.remove(&(peer, theirs));
@@ -381,8 +381,8 @@ impl Net {
         };
         let now = self.now;
         let apart = self.cut.contains(&from) != self.cut.contains(&to);
-        if apart || !self.is_there(to) || from == to {
-            let node = self.nodes.get_mut(&from).expect("who dials");
+        if apart || !self.exists(to) || from == to {
+            let node = self.nodes.get_mut(&from).expect("the dialling node");
             node.handle_dial_failed(now, contact);
             return;
         }
@@ -392,7 +392,7 @@ impl Net {
             .find(|((a, _), (b, _))| *a == from && *b == to)
             .map(|((_, link), _)| *link);
         if let Some(link) = known {
-            let node = self.nodes.get_mut(&from).expect("who dials");
+            let node = self.nodes.get_mut(&from).expect("the dialling node");
             node.handle_link_up(now, to, link, Some(contact));
             return;
         }
@@ -405,11 +405,11 @@ impl Net {
         }
         self.nodes
             .get_mut(&from)
-            .expect("who dials")
+            .expect("the dialling node")
             .handle_link_up(now, to, ours, Some(contact));
     }
 
-    /// The node of that key, or the latest one of that name.
+    /// The node with this id, or the newest node with this name.
     fn find_seed(&self, address: &Bytes) -> NodeId {
         if let Ok(key) = <[u8; 16]>::try_from(&address[..]) {
             return barrel_ormap::OriginKey(key);
@@ -423,35 +423,37 @@ impl Net {
         latest.map_or(barrel_ormap::OriginKey([0; 16]), Node::id)
     }
 
-    fn is_there(&self, who: NodeId) -> bool {
-        self.nodes.contains_key(&who) || self.ghosts.contains(&who)
+    fn exists(&self, node_id: NodeId) -> bool {
+        self.nodes.contains_key(&node_id) || self.fake_peers.contains(&node_id)
     }
 
-    /// Adds a peer that has a key and can be dialled, and says only what the test says.
-    pub fn haunt(&mut self, number: u8) -> NodeId {
+    /// Adds a peer that can be dialled and sends only what the test passes to [`Net::inject`].
+    pub fn add_fake_peer(&mut self, number: u8) -> NodeId {
         let id = id_of(&key_of(number));
-        self.ghosts.insert(id);
+        self.fake_peers.insert(id);
         id
     }
 
-    /// Opens a link from a ghost to a node, in the place of one that is there.
-    pub fn link(&mut self, ghost: NodeId, node: NodeId) {
+    /// Opens a link from a fake peer to a node, replacing any existing link.
+    pub fn link(&mut self, fake_peer: NodeId, node: NodeId) {
         self.ends.retain(|(from, _), (to, _)| {
             let ends = [*from, *to];
-            !(ends.contains(&ghost) && ends.contains(&node))
+            !(ends.contains(&fake_peer) && ends.contains(&node))
         });
         let (ours, theirs) = (Link(self.next_link), Link(self.next_link + 1));
         self.next_link += 2;
-        self.ends.insert((ghost, ours), (node, theirs));
-        self.ends.insert((node, theirs), (ghost, ours));
+        self.ends.insert((fake_peer, ours), (node, theirs));
+        self.ends.insert((node, theirs), (fake_peer, ours));
         let now = self.now;
-        self.act(node, |node| node.handle_link_up(now, ghost, theirs, None));
+        self.act(node, |node| {
+            node.handle_link_up(now, fake_peer, theirs, None)
+        });
     }
 
-    /// A ghost says something to a node; whether there still was a link.
-    pub fn say(&mut self, ghost: NodeId, node: NodeId, frame: impl Into<Bytes>) -> bool {
+    /// Sends a frame from a fake peer to a node. Returns `false` if there is no link.
+    pub fn inject(&mut self, fake_peer: NodeId, node: NodeId, frame: impl Into<Bytes>) -> bool {
         let (now, frame) = (self.now, frame.into());
-        match self.link_between(node, ghost) {
+        match self.link_between(node, fake_peer) {
             Some(link) => {
                 self.act(node, |node| node.handle_message(now, link, frame));
                 true
@@ -460,33 +462,39 @@ impl Net {
         }
     }
 
-    /// A node takes what its peers send again, after it was in `deaf`.
-    pub fn hear_again(&mut self, who: NodeId) {
-        self.deaf.remove(&who);
-        let to_it = self.ends.iter().filter(|(_, (to, _))| *to == who);
+    /// Removes a node from `not_reading` and delivers the queued frames.
+    pub fn resume_reading(&mut self, node_id: NodeId) {
+        self.not_reading.remove(&node_id);
+        let to_it = self.ends.iter().filter(|(_, (to, _))| *to == node_id);
         self.ready.extend(to_it.map(|(end, _)| *end));
         self.settle();
     }
 
-    /// Links that a node has.
-    pub fn links_of(&self, who: NodeId) -> usize {
-        self.ends.keys().filter(|(node, _)| *node == who).count()
+    /// The number of links of a node.
+    pub fn links_of(&self, node_id: NodeId) -> usize {
+        self.ends
+            .keys()
+            .filter(|(node, _)| *node == node_id)
+            .count()
     }
 
-    /// What one said to another.
-    pub fn heard(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &Bytes> {
+    /// The frames that one node has sent to another.
+    pub fn frames_between(&self, from: NodeId, to: NodeId) -> impl Iterator<Item = &Bytes> {
         self.frames
             .iter()
             .filter(move |(a, b, _)| (*a, *b) == (from, to))
             .map(|(.., frame)| frame)
     }
 
-    /// How often a node has told something.
-    pub fn count(&self, who: NodeId, what: impl Fn(&Event) -> bool) -> usize {
-        self.events[&who].iter().filter(|event| what(event)).count()
+    /// The number of a node's events that match.
+    pub fn count(&self, node_id: NodeId, what: impl Fn(&Event) -> bool) -> usize {
+        self.events[&node_id]
+            .iter()
+            .filter(|event| what(event))
+            .count()
     }
 
-    /// The other end of some link of a node, for tests that speak for themselves.
+    /// The number that `a` has for its link to `b`.
     pub fn link_between(&self, a: NodeId, b: NodeId) -> Option<Link> {
         self.ends
             .iter()

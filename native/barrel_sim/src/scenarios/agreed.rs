@@ -92,7 +92,7 @@ impl Cluster {
             let other = self.world.machine(other).cloned();
             self.world.act(0, |machine, now| {
                 let others = other.iter().map(SimNode::node);
-                others.for_each(|other| machine.node_mut().meet(theirs(now), other));
+                others.for_each(|other| machine.node_mut().import_record(theirs(now), other));
             });
             self.world.take_happened();
         }
@@ -115,7 +115,7 @@ impl Cluster {
         for node in self.world.running().into_iter().skip(1) {
             self.world.act(node, |machine, _| {
                 let first = first.iter().map(SimNode::node);
-                first.for_each(|first| machine.node_mut().agree_with(first));
+                first.for_each(|first| machine.node_mut().adopt_members_of(first));
             });
         }
     }

@@ -111,7 +111,7 @@ fn nodes(cluster: &Cluster, each: f64, context: f64, findings: &mut Findings) {
         part(&sample, |one| one.tree().clone()),
         Limit::Shown,
     );
-    let books: usize = sample.iter().map(|one| one.held().records).sum();
+    let books: usize = sample.iter().map(|one| one.usage().records).sum();
     findings.note(
         "-",
         "records of others outside of the directory",

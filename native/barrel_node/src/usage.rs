@@ -1,83 +1,82 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a node holds because of others, and how much that can be.
+//! The current and the maximum size of every container that peers can grow.
 //!
-//! The one place where all budgets stand together. Each container keeps its own; a
-//! hostile peer can fill those that are counted per link, and its share of the others:
+//! Each container enforces its own limit; this file lists them all. A hostile peer can fill the
+//! per-link containers and its share of the others:
 //!
-//! | container | per link | for all |
+//! | container | per link | in total |
 //! |---|---|---|
-//! | frames that wait to be sent | 5.25 MiB | |
-//! | stores and messages that it lacks | 512 and one for each store | |
-//! | wants that it may have open | 16,000 of about 150 B | |
+//! | queued frames | 5.25 MiB | |
+//! | backlog of stores and messages | 512 and one for each store | |
+//! | pending wants | 16,000 of about 150 B | |
 //! | ranges in these wants | 33,000 of 16 B | |
 //! | announced messages that are missing | 4,096 of about 200 B | |
-//! | summaries of a map, while it is compared | 16,000 of 72 B for each map | |
+//! | summaries of a map, during a sync | 16,000 of 72 B for each map | |
 //! | frames that wait for a dial | | 64 dials of 64 KiB |
-//! | records of nodes in our views | | views, links and dials, and 130, of at most 1.5 KiB |
+//! | cached records | | views, links and dials, and 130, of at most 1.5 KiB |
 //! | broadcasts of applications | | 32,768 ids, 8 MiB of bodies |
-//! | messages that passed lately | | 4,096 of about 100 B |
-//! | peers that get no link | | 256 of about 50 B |
+//! | recent messages of the tree | | 4,096 of about 100 B |
+//! | banned peers | | 256 of about 50 B |
 //! | claims about nodes without a record | 128 | 1,024 |
 //! | members | | 16,384 |
 //! | entries of the registry | | 16,384 logs, 2^20 entries, 512 MiB |
 //! | entries of the directory | | 18,432 logs, 2^20 entries, 512 MiB |
 //! | entries of each map | | 2^20 entries, 256 MiB |
 //!
-//! The last four are what the cluster holds together and every node has: who is a member
-//! may write there, up to the budgets of one origin. A map counts against its own
-//! settings, which are not the node's, and so it is not counted here.
+//! The last four are replicated state, to which each member can write up to the per-origin limits.
+//! A map has settings of its own, so [`Usage`] does not count its entries.
 
 use barrel_ormap::digest::MAX_HAVE;
 
-use crate::behind::Behind;
-use crate::book::SLACK;
+use crate::admission::max_records;
 use crate::config::Config;
 use crate::links::{MAX_DIALS, MAX_WAITING_BYTES};
 use crate::node::Node;
-use crate::places::max_records;
 use crate::queue::QUEUE_BYTES;
-use crate::sync::{MAX_KEPT, MAX_SERVED, MAX_SERVED_RANGES};
+use crate::record_cache::SLACK;
+use crate::sync::Backlog;
+use crate::sync::{MAX_COLLECTED, MAX_SERVED, MAX_SERVED_RANGES};
 use crate::wire::MAX_RECORDS;
 
-/// Comparisons that this node began on its own, with whomever, before the first of them
-/// runs out: one in a period, one for each hole that is mended.
+/// The most rounds per topic that this node starts by itself before the first times out: one per
+/// period and one per repair.
 const OWN_ROUNDS: usize = 16;
 
-/// Sizes of all containers that grow by what others say.
+/// The sizes of all containers that peers can grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct Usage {
     /// Links.
     pub links: usize,
-    /// Bytes that wait to be sent.
+    /// Bytes in send queues.
     pub queued: usize,
-    /// Dials under way.
+    /// Pending dials.
     pub dials: usize,
-    /// Bytes that wait for them.
+    /// Bytes queued for pending dials.
     pub dial_bytes: usize,
-    /// Comparisons of a store with somebody.
+    /// Running sync rounds.
     pub rounds: usize,
-    /// Summaries of maps that are being compared.
+    /// Summaries collected in syncs of maps.
     pub summaries: usize,
-    /// Stores and messages that peers lack, because their links were full.
-    pub behind: usize,
-    /// Logs of which others have asked for the rest.
+    /// Stores and messages that peers lack because their send queues were full.
+    pub backlog: usize,
+    /// Pending wants of peers.
     pub wants: usize,
-    /// Ranges in what they ask.
+    /// Ranges in these wants.
     pub want_ranges: usize,
-    /// Records of nodes in our views.
+    /// Cached records.
     pub records: usize,
-    /// Messages that were announced and have not come.
+    /// Messages that were announced and have not arrived.
     pub missing: usize,
-    /// Messages that passed lately.
-    pub passed: usize,
-    /// Broadcasts of applications that are known.
+    /// Recent messages that the tree remembers.
+    pub recent: usize,
+    /// Ids of cached broadcasts.
     pub broadcasts: usize,
-    /// Bytes of those that are kept.
+    /// Bytes of their bodies.
     pub broadcast_bytes: usize,
     /// Neighbours.
     pub active: usize,
-    /// The address book.
+    /// Nodes in the passive view.
     pub passive: usize,
     /// Members.
     pub members: usize,
@@ -85,12 +84,12 @@ pub struct Held {
     pub logs: usize,
     /// Their entries.
     pub entries: usize,
-    /// Bytes of these.
+    /// Bytes of these entries.
     pub entry_bytes: usize,
 }
 
-impl Held {
-    /// The first container that holds more than in `limit`.
+impl Usage {
+    /// The name of the first container that is larger than in `limit`.
     #[must_use]
     pub fn exceeds(&self, limit: &Self) -> Option<&'static str> {
         let pairs = [
@@ -100,12 +99,12 @@ impl Held {
             ("dial_bytes", self.dial_bytes, limit.dial_bytes),
             ("rounds", self.rounds, limit.rounds),
             ("summaries", self.summaries, limit.summaries),
-            ("behind", self.behind, limit.behind),
+            ("backlog", self.backlog, limit.backlog),
             ("wants", self.wants, limit.wants),
             ("want_ranges", self.want_ranges, limit.want_ranges),
             ("records", self.records, limit.records),
             ("missing", self.missing, limit.missing),
-            ("passed", self.passed, limit.passed),
+            ("recent", self.recent, limit.recent),
             ("broadcasts", self.broadcasts, limit.broadcasts),
             (
                 "broadcast_bytes",
@@ -121,31 +120,31 @@ impl Held {
         ];
         pairs
             .into_iter()
-            .find(|(_, held, limit)| held > limit)
+            .find(|(_, usage, limit)| usage > limit)
             .map(|(name, ..)| name)
     }
 }
 
 impl Node {
-    /// What this node holds now.
+    /// The current sizes.
     #[must_use]
-    pub fn held(&self) -> Held {
+    pub fn usage(&self) -> Usage {
         let logs = [self.stores.directory.as_ref(), Some(&self.stores.registry)];
         let logs: Vec<_> = logs.into_iter().flatten().map(|log| log.stats()).collect();
         let tree = self.tree.stats();
-        Held {
+        Usage {
             links: self.links.peers().count(),
             queued: self.links.queued(),
             dials: self.links.dialled().count(),
             dial_bytes: self.links.waiting(),
             rounds: self.rounds.len(),
-            summaries: self.rounds.kept(),
-            behind: self.rounds.behind.len(),
+            summaries: self.rounds.collected_summaries(),
+            backlog: self.rounds.backlog.len(),
             wants: self.rounds.served_wants(),
             want_ranges: self.rounds.served_ranges(),
-            records: self.book.len(),
+            records: self.record_cache.len(),
             missing: tree.pending,
-            passed: tree.cached,
+            recent: tree.cached,
             broadcasts: self.stores.cache.len(),
             broadcast_bytes: self.stores.cache.bytes(),
             active: self.overlay.active().count(),
@@ -157,9 +156,9 @@ impl Node {
         }
     }
 
-    /// What this node holds at most while it has so many links.
+    /// The maximum sizes for a node with `links` links.
     #[must_use]
-    pub fn limit(&self, links: usize) -> Held {
+    pub fn max_usage(&self, links: usize) -> Usage {
         let Config {
             overlay,
             tree,
@@ -175,23 +174,23 @@ impl Node {
         let lost = overlay
             .lost_book
             .as_ref()
-            .map_or(0, |book| book.size + book.seeds);
+            .map_or(0, |lost| lost.size + lost.seeds);
         let maps = self.stores.maps.len();
         let topics = self.stores.topics().len() + maps;
-        Held {
+        Usage {
             links,
             queued: links * QUEUE_BYTES,
             dials: MAX_DIALS,
             dial_bytes: MAX_DIALS * MAX_WAITING_BYTES,
             rounds: (links + OWN_ROUNDS) * topics,
-            summaries: (links + OWN_ROUNDS) * maps * MAX_KEPT,
-            behind: Behind::limit(links, topics),
+            summaries: (links + OWN_ROUNDS) * maps * MAX_COLLECTED,
+            backlog: Backlog::limit(links, topics),
             wants: links * MAX_SERVED,
-            // the one that is being answered has grown behind its pieces
+            // The want being answered gains up to `MAX_HAVE` ranges.
             want_ranges: links * (MAX_SERVED_RANGES + MAX_HAVE),
             records: active + overlay.passive_size + lost + links + MAX_DIALS + SLACK + MAX_RECORDS,
             missing: links * tree.outstanding,
-            passed: tree.remembered,
+            recent: tree.remembered,
             broadcasts: cache.ids,
             broadcast_bytes: cache.bytes,
             active,

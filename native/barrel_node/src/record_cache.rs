@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The records of the nodes in our views.
+//! A cache of the records of the nodes in the overlay's views.
 //!
-//! The overlay speaks of ids; whoever is to dial one needs its record. Those of the
-//! members stand in the directory. This book holds the others: of nodes that just
-//! joined, and of all when the directory is switched off.
+//! The overlay names nodes by id, but a dial needs the record. The directory has the records of
+//! members. This cache also covers nodes that have just joined, and all nodes if the directory is
+//! switched off.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,18 +12,16 @@ use std::time::Duration;
 use crate::NodeId;
 use crate::record::Record;
 
-/// Records beyond those in use that are kept before the book is cleared out: the ids of
-/// a few shuffles.
+/// Unused records that may accumulate before the cache is pruned: those of a few shuffles.
 pub(crate) const SLACK: usize = 64;
 
-/// A record is taken to be known everywhere so long after it came here: two comparisons
-/// with the longest wait between them.
+/// After this time a record is assumed to be known on all nodes: two of the longest sync periods.
 const NEW_FOR: Duration = Duration::from_secs(60);
 
-/// So many newcomers are remembered; in a rush the earlier ones are found by comparison.
+/// The most newcomers that are remembered. Peers get the records of earlier ones by sync.
 const MAX_NEWCOMERS: usize = 256;
 
-/// Members whose record has only just come.
+/// Members whose record has arrived recently.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Newcomers {
     since: VecDeque<(Duration, NodeId)>,
@@ -51,14 +49,14 @@ impl Newcomers {
 
 /// Records by node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct RecordCache {
     records: BTreeMap<NodeId, Record>,
-    cleared_to: usize,
+    len_after_prune: usize,
 }
 
-impl Book {
-    /// Keeps a record, if it is the newest of its node.
-    pub(crate) fn file(&mut self, record: Record) {
+impl RecordCache {
+    /// Stores a record, unless it is no newer than the cached one.
+    pub(crate) fn insert(&mut self, record: Record) {
         let newer = self
             .records
             .get(&record.id())
@@ -80,14 +78,14 @@ impl Book {
         self.records.len()
     }
 
-    /// Whether it is time for [`Book::clear_out`].
-    pub(crate) fn is_thick(&self) -> bool {
-        self.records.len() > self.cleared_to + SLACK
+    /// Whether it is time to call [`RecordCache::prune`].
+    pub(crate) fn needs_pruning(&self) -> bool {
+        self.records.len() > self.len_after_prune + SLACK
     }
 
-    /// Forgets all records but those of `in_use`.
-    pub(crate) fn clear_out(&mut self, in_use: &BTreeSet<NodeId>) {
+    /// Drops all records except those of `in_use`.
+    pub(crate) fn prune(&mut self, in_use: &BTreeSet<NodeId>) {
         self.records.retain(|id, _| in_use.contains(id));
-        self.cleared_to = self.records.len();
+        self.len_after_prune = self.records.len();
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A link that takes nothing for a while, and more is written than its queue holds.
+//! A peer stops reading for a while, and more is written than its send queue holds.
 
 mod net;
 
@@ -24,12 +24,12 @@ fn open(net: &mut Net, who: NodeId) {
     let now = net.now;
     net.act(who, |node| {
         node.open_map(now, colours(), map::Config::default(), [])
-            .expect("nothing was kept");
+            .expect("no records");
         node.commit(now);
     });
 }
 
-/// Writes values of one size, a few at a time.
+/// Writes [`WRITTEN`] bytes in values of one size, a few per commit. Returns their number.
 fn write(net: &mut Net, who: NodeId, size: usize) -> usize {
     let (now, count) = (net.now, WRITTEN / size);
     for number in 0..count {
@@ -53,48 +53,48 @@ fn entries(net: &Net, who: NodeId) -> usize {
         .count()
 }
 
-/// Bytes that a node was sent since `from`.
-fn taken(net: &Net, who: NodeId, from: usize) -> usize {
+/// Bytes that a node has received since frame number `from`.
+fn received(net: &Net, who: NodeId, from: usize) -> usize {
     let frames = net.frames[from..].iter().filter(|(_, to, _)| *to == who);
     frames.map(|(.., frame)| frame.len()).sum()
 }
 
 #[test]
-fn a_keeper_has_all_within_a_second_of_its_link_having_room_again() {
-    for (keepers, size) in [(2, 60_000), (2, 1000), (5, 60_000)] {
+fn a_replica_catches_up_within_a_second_of_reading_again() {
+    for (replicas, size) in [(2, 60_000), (2, 1000), (5, 60_000)] {
         let mut net = Net::default();
-        let ids = net.cluster(keepers, &Config::default());
+        let ids = net.cluster(replicas, &Config::default());
         net.run(5 * SECOND);
         ids.iter().for_each(|id| open(&mut net, *id));
-        // any message shapes the tree, and the first comparisons end
+        // Let the tree form and the first syncs finish.
         net.run(20 * SECOND);
         let slow = ids[1];
-        net.deaf.insert(slow);
+        net.not_reading.insert(slow);
         let before = net.frames.len();
         let count = write(&mut net, ids[0], size);
         net.run(3 * SECOND / 2);
         assert!(entries(&net, slow) < count);
         for id in &ids {
             let node = &net.nodes[id];
-            let limit = node.limit(net.links_of(*id));
-            assert_eq!(node.held().exceeds(&limit), None);
+            let limit = node.max_usage(net.links_of(*id));
+            assert_eq!(node.usage().exceeds(&limit), None);
         }
-        net.hear_again(slow);
+        net.resume_reading(slow);
         net.run(SECOND);
         for id in &ids {
-            assert_eq!(entries(&net, *id), count, "{keepers} keepers");
+            assert_eq!(entries(&net, *id), count, "{replicas} replicas");
         }
-        let taken = taken(&net, slow, before);
+        let received = received(&net, slow, before);
         let most = WRITTEN * 13 / 10;
         assert!(
-            taken < most,
-            "{taken} bytes for one copy, {keepers} keepers"
+            received < most,
+            "{received} bytes for one copy, {replicas} replicas"
         );
     }
 }
 
 #[test]
-fn a_node_that_joins_takes_a_map_once() {
+fn a_node_that_joins_fetches_a_map_once() {
     let mut net = Net::default();
     let ids = net.cluster(7, &Config::default());
     net.run(5 * SECOND);
@@ -108,19 +108,22 @@ fn a_node_that_joins_takes_a_map_once() {
     net.run(SECOND);
     assert_eq!(entries(&net, late), count);
     net.run(20 * SECOND);
-    let taken = taken(&net, late, before);
-    assert!(taken < WRITTEN * 13 / 10, "{taken} bytes for one copy");
+    let received = received(&net, late, before);
+    assert!(
+        received < WRITTEN * 13 / 10,
+        "{received} bytes for one copy"
+    );
 }
 
-/// Bytes that a node sent since `from`.
+/// Bytes that a node has sent since frame number `from`.
 fn sent(net: &Net, who: NodeId, from: usize) -> usize {
     let frames = net.frames[from..].iter().filter(|(by, ..)| *by == who);
     frames.map(|(.., frame)| frame.len()).sum()
 }
 
-/// Seven nodes keep a map, the last node does not; frames travel for 20 ms. Answers the keepers, the other
-/// node, and the bytes of the map.
-fn keepers_and_a_relay(net: &mut Net) -> (Vec<NodeId>, NodeId, usize) {
+/// Seven replicas and one node without the map, with a delay of 20 ms. Returns the replicas, that
+/// node, and the bytes to write.
+fn replicas_and_a_relay(net: &mut Net) -> (Vec<NodeId>, NodeId, usize) {
     net.delay = Duration::from_millis(20);
     let mut ids = net.cluster(8, &Config::default());
     net.run(20 * SECOND);
@@ -148,19 +151,19 @@ fn write_some(net: &mut Net, who: NodeId, bytes: usize) {
 }
 
 #[test]
-fn a_map_of_small_values_comes_once_and_from_keepers_to_keepers_alone() {
+fn a_map_of_small_values_is_sent_once_and_only_between_replicas() {
     let mut net = Net::default();
-    let (keepers, relay, size) = keepers_and_a_relay(&mut net);
-    write_some(&mut net, keepers[0], size);
-    let count = entries(&net, keepers[0]);
+    let (replicas, relay, size) = replicas_and_a_relay(&mut net);
+    write_some(&mut net, replicas[0], size);
+    let count = entries(&net, replicas[0]);
     let before = net.frames.len();
     let late = net.start(9, Config::default());
     open(&mut net, late);
-    net.join(late, keepers[0]);
+    net.join(late, replicas[0]);
     net.run(3 * SECOND);
     assert_eq!(entries(&net, late), count);
     net.run(30 * SECOND);
-    let bytes = [late, relay].map(|id| (taken(&net, id, before), sent(&net, id, before)));
+    let bytes = [late, relay].map(|id| (received(&net, id, before), sent(&net, id, before)));
     assert!(bytes[0].0 < size * 13 / 10, "{bytes:?}");
     assert!(
         bytes[0].1.max(bytes[1].0).max(bytes[1].1) < size / 10,
@@ -169,18 +172,18 @@ fn a_map_of_small_values_comes_once_and_from_keepers_to_keepers_alone() {
 }
 
 #[test]
-fn a_keeper_that_was_cut_off_takes_what_it_missed_once_and_relays_take_nothing() {
+fn a_partitioned_replica_fetches_missed_values_once_and_relays_fetch_nothing() {
     let mut net = Net::default();
-    let (keepers, relay, size) = keepers_and_a_relay(&mut net);
-    let away = keepers[6];
+    let (replicas, relay, size) = replicas_and_a_relay(&mut net);
+    let away = replicas[6];
     net.partition(&[away]);
-    write_some(&mut net, keepers[0], size);
-    let count = entries(&net, keepers[0]);
+    write_some(&mut net, replicas[0], size);
+    let count = entries(&net, replicas[0]);
     let before = net.frames.len();
     net.heal();
     net.run(60 * SECOND);
     assert_eq!(entries(&net, away), count);
-    let bytes = [away, relay].map(|id| (taken(&net, id, before), sent(&net, id, before)));
+    let bytes = [away, relay].map(|id| (received(&net, id, before), sent(&net, id, before)));
     assert!(bytes[0].0 < size * 13 / 10, "{bytes:?}");
     assert!(
         bytes[0].1.max(bytes[1].0).max(bytes[1].1) < size / 10,
@@ -189,11 +192,11 @@ fn a_keeper_that_was_cut_off_takes_what_it_missed_once_and_relays_take_nothing()
 }
 
 #[test]
-fn services_are_compared_when_the_link_has_room_again() {
+fn services_are_synced_when_the_link_has_room_again() {
     let mut net = Net::default();
     let ids = net.cluster(2, &Config::default());
     net.run(20 * SECOND);
-    net.deaf.insert(ids[1]);
+    net.not_reading.insert(ids[1]);
     let now = net.now;
     for number in 0..200_u32 {
         net.act(ids[0], |node| {
@@ -203,14 +206,14 @@ fn services_are_compared_when_the_link_has_room_again() {
             node.commit(now);
         });
     }
-    net.hear_again(ids[1]);
+    net.resume_reading(ids[1]);
     net.run(SECOND);
     assert_eq!(net.nodes[&ids[1]].registry().entries(ids[0]).count(), 200);
 }
 
-/// Keepers that are no neighbours, with relays between them that take nothing for a while.
+/// The replicas are not neighbours, and the relays between them stop reading for a while.
 #[test]
-fn what_relays_had_no_room_for_reaches_the_keeper_behind_them() {
+fn writes_reach_a_replica_behind_stalled_relays() {
     let mut net = Net::default();
     let ids = net.cluster(12, &Config::default());
     net.run(20 * SECOND);
@@ -221,9 +224,9 @@ fn what_relays_had_no_room_for_reaches_the_keeper_behind_them() {
     open(&mut net, writer);
     open(&mut net, far);
     net.run(20 * SECOND);
-    net.deaf.extend(near.iter().copied());
+    net.not_reading.extend(near.iter().copied());
     let count = write(&mut net, writer, 60_000);
-    near.iter().for_each(|id| net.hear_again(*id));
+    near.iter().for_each(|id| net.resume_reading(*id));
     net.run(3 * SECOND);
     assert_eq!(entries(&net, far), count);
 }
@@ -233,17 +236,17 @@ fn a_broadcast_that_a_link_had_no_room_for_is_announced_later() {
     let mut net = Net::default();
     let ids = net.cluster(3, &Config::default());
     net.run(20 * SECOND);
-    net.deaf.insert(ids[1]);
+    net.not_reading.insert(ids[1]);
     let now = net.now;
     for number in 0..7 {
         let body = Bytes::from(vec![number; 1 << 20]);
         let sent = net.act(ids[0], |node| node.broadcast(now, body));
         assert!(sent.is_ok(), "{number}: {sent:?}");
     }
-    net.hear_again(ids[1]);
+    net.resume_reading(ids[1]);
     net.run(3 * SECOND);
     for id in &ids[1..] {
-        let heard = net.count(*id, |event| matches!(event, Event::Broadcast { .. }));
-        assert_eq!(heard, 7);
+        let delivered = net.count(*id, |event| matches!(event, Event::Broadcast { .. }));
+        assert_eq!(delivered, 7);
     }
 }

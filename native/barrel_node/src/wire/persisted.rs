@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The records of a persistent map, as they stand on the disk. The first byte of each
-//! value is the version of this layout.
+//! The on-disk records of a persistent map. The first byte of each value is the layout version.
 //!
 //! ```text
 //! keys
@@ -9,7 +8,7 @@
 //!   1 log    origin 16 bytes, inc u64
 //!   2 floor  origin 16 bytes
 //!   3 map
-//! values, behind the version 1
+//! values, after the version byte 1
 //!   entry  hlc u64, parked u8, 0 or 1 + writer 16 bytes,
 //!          births: count varint, then origin 16 bytes, inc varint, seq varint,
 //!          moves varint each,
@@ -31,14 +30,14 @@ use super::writer::Writer;
 
 const VERSION: u8 = 1;
 
-/// More births than an entry has.
+/// More than the births of any entry.
 const MAX_BIRTHS: usize = 64;
 
-/// More ranges than a log keeps.
+/// More than the ranges of any log.
 const MAX_RANGES: usize = 1 << 16;
 
-/// The key of a record, and its value if there still is one.
-pub(crate) fn encode_kept(id: &RecordId, record: Option<&Record>) -> (Bytes, Option<Bytes>) {
+/// Encodes the key of a record, and its value unless the record is deleted.
+pub(crate) fn encode_persisted(id: &RecordId, record: Option<&Record>) -> (Bytes, Option<Bytes>) {
     let mut key = Writer::default();
     match id {
         RecordId::Entry(log, seq) => key.u8(0).raw(&log.origin.0).u64(log.inc).u64(*seq),
@@ -49,8 +48,8 @@ pub(crate) fn encode_kept(id: &RecordId, record: Option<&Record>) -> (Bytes, Opt
     (key.finish(), record.map(encode_record))
 }
 
-/// A record from its key and value; nothing, if nobody has written them.
-pub(crate) fn decode_kept(key: Bytes, value: Bytes) -> Option<(RecordId, Record)> {
+/// Decodes a record. Returns `None` if the key or the value is malformed.
+pub(crate) fn decode_persisted(key: Bytes, value: Bytes) -> Option<(RecordId, Record)> {
     let id = read_key(Reader::new(key)).ok()?;
     let record = read_value(&id, Reader::new(value)).ok()?;
     Some((id, record))
@@ -263,23 +262,23 @@ mod tests {
 
     #[test]
     fn a_deleted_record_has_a_key_and_no_value() {
-        let (key, value) = encode_kept(&RecordId::Map, None);
+        let (key, value) = encode_persisted(&RecordId::Map, None);
         assert_eq!((&key[..], value), (&[3][..], None));
     }
 
     #[test]
     fn another_version_of_the_layout_is_not_read() {
-        let read = |version| decode_kept(Bytes::from_static(&[3]), vec![version, 0].into());
+        let read = |version| decode_persisted(Bytes::from_static(&[3]), vec![version, 0].into());
         assert!(read(VERSION).is_some());
         assert!(read(VERSION + 1).is_none());
     }
 
     #[test]
-    fn a_range_set_is_written_in_one_way() {
+    fn a_range_set_has_one_encoding() {
         let log = |ranges: &[u8]| {
             let key = [&[1][..], &[7; 24]].concat();
             let value = [&[VERSION, 0, 0], ranges, &[0]].concat();
-            decode_kept(key.into(), value.into())
+            decode_persisted(key.into(), value.into())
         };
         assert!(log(&[2, 1, 2, 4, 4]).is_some());
         for bad in [
@@ -294,30 +293,30 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_comes_back((id, record) in record()) {
-            let (key, value) = encode_kept(&id, Some(&record));
+        fn a_record_round_trips((id, record) in record()) {
+            let (key, value) = encode_persisted(&id, Some(&record));
             let value = value.expect("there is a record");
-            prop_assert_eq!(decode_kept(key.clone(), value.clone()), Some((id, record.clone())));
+            prop_assert_eq!(decode_persisted(key.clone(), value.clone()), Some((id, record.clone())));
             for until in 0..key.len() {
-                prop_assert_eq!(decode_kept(key.slice(..until), value.clone()), None);
+                prop_assert_eq!(decode_persisted(key.slice(..until), value.clone()), None);
             }
-            // the value of an entry goes to the end
+            // An entry's value has no length prefix, so truncating it is not detected.
             let open = if let Record::Entry { pair, .. } = &record { pair.value().len() } else { 0 };
             for until in 0..value.len() - open {
-                prop_assert_eq!(decode_kept(key.clone(), value.slice(..until)), None);
+                prop_assert_eq!(decode_persisted(key.clone(), value.slice(..until)), None);
             }
         }
 
         #[test]
-        fn any_bytes_are_a_record_or_none(
+        fn any_bytes_are_a_canonical_record_or_refused(
             kind in 0..5u8,
             name in vec(any::<u8>(), 0..40),
             value in vec(any::<u8>(), 0..200),
         ) {
             let key = Bytes::from([&[kind][..], &name].concat());
             let value = Bytes::from([&[VERSION][..], &value].concat());
-            if let Some((id, record)) = decode_kept(key.clone(), value.clone()) {
-                prop_assert_eq!(encode_kept(&id, Some(&record)), (key, Some(value)));
+            if let Some((id, record)) = decode_persisted(key.clone(), value.clone()) {
+                prop_assert_eq!(encode_persisted(&id, Some(&record)), (key, Some(value)));
             }
         }
     }

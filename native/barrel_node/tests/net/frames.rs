@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Frames written by hand, from the drawings of the format and not with its code: what
-//! no honest node says cannot be said with that.
+//! Frames built by hand from the format's description. The crate's encoder cannot produce invalid
+//! frames.
 
 use barrel_node::{NodeId, PublicKey};
 
@@ -17,11 +17,11 @@ pub const SUSPECT: u8 = 1;
 pub const UNREACHABLE: u8 = 2;
 pub const LEFT: u8 = 3;
 
-/// Bytes being put together.
+/// A builder for the bytes of a frame.
 #[derive(Clone, Default)]
-pub struct Words(pub Vec<u8>);
+pub struct Builder(pub Vec<u8>);
 
-impl Words {
+impl Builder {
     pub fn kind(kind: u8) -> Self {
         Self(vec![kind])
     }
@@ -69,7 +69,7 @@ impl Words {
     }
 }
 
-/// A record, and what could be wrong with it.
+/// A record, possibly signed with the wrong key.
 #[derive(Clone)]
 pub struct Record {
     pub key: PublicKey,
@@ -91,7 +91,7 @@ impl Record {
     }
 
     pub fn bytes(&self) -> Vec<u8> {
-        let body = Words::default()
+        let body = Builder::default()
             .raw(&self.key)
             .n(self.incarnation)
             .n(self.seq)
@@ -113,7 +113,7 @@ impl Record {
 }
 
 pub fn greeting(record: &[u8]) -> Vec<u8> {
-    Words::kind(1)
+    Builder::kind(1)
         .raw(b"bp2p")
         .u16(1)
         .u16(1)
@@ -123,17 +123,17 @@ pub fn greeting(record: &[u8]) -> Vec<u8> {
 }
 
 pub fn join(records: &[Vec<u8>]) -> Vec<u8> {
-    Words::kind(16)
+    Builder::kind(16)
         .each(records, |out, record| out.blob(record))
         .done()
 }
 
 pub fn neighbor_high() -> Vec<u8> {
-    Words::kind(18).u8(1).u8(0).n(0).done()
+    Builder::kind(18).u8(1).u8(0).n(0).done()
 }
 
 pub fn shuffle(origin: NodeId, ttl: u8, peers: &[NodeId], records: &[Vec<u8>]) -> Vec<u8> {
-    let out = Words::kind(21)
+    let out = Builder::kind(21)
         .id(origin)
         .u8(ttl)
         .each(peers, |out, id| out.id(*id))
@@ -141,9 +141,9 @@ pub fn shuffle(origin: NodeId, ttl: u8, peers: &[NodeId], records: &[Vec<u8>]) -
     out.each(records, |out, record| out.blob(record)).done()
 }
 
-/// The name of a broadcast.
+/// The id of a broadcast.
 #[derive(Clone, Copy)]
-pub struct Name {
+pub struct BroadcastId {
     pub topic: u64,
     pub origin: NodeId,
     pub incarnation: u64,
@@ -151,8 +151,8 @@ pub struct Name {
     pub span: u64,
 }
 
-impl Name {
-    fn on(self, out: Words) -> Words {
+impl BroadcastId {
+    fn append_to(self, out: Builder) -> Builder {
         out.n(self.topic)
             .id(self.origin)
             .n(self.incarnation)
@@ -161,26 +161,26 @@ impl Name {
     }
 }
 
-pub fn gossip(name: Name, body: &[u8]) -> Vec<u8> {
-    name.on(Words::kind(32)).n(0).raw(body).done()
+pub fn gossip(id: BroadcastId, body: &[u8]) -> Vec<u8> {
+    id.append_to(Builder::kind(32)).n(0).raw(body).done()
 }
 
-pub fn ihave(names: &[Name]) -> Vec<u8> {
-    Words::kind(33)
-        .each(names, |out, name| name.on(out).n(1))
+pub fn ihave(ids: &[BroadcastId]) -> Vec<u8> {
+    Builder::kind(33)
+        .each(ids, |out, id| id.append_to(out).n(1))
         .done()
 }
 
-pub fn graft(name: Name) -> Vec<u8> {
-    name.on(Words::kind(34).u8(1)).n(1).done()
+pub fn graft(id: BroadcastId) -> Vec<u8> {
+    id.append_to(Builder::kind(34).u8(1)).n(1).done()
 }
 
-/// From now on all, whole.
+/// A graft without an id, which makes the link eager.
 pub fn graft_link() -> Vec<u8> {
-    Words::kind(34).u8(0).n(0).done()
+    Builder::kind(34).u8(0).n(0).done()
 }
 
-/// About a member.
+/// A liveness claim.
 #[derive(Clone, Copy)]
 pub struct Claim {
     pub member: NodeId,
@@ -190,47 +190,47 @@ pub struct Claim {
 }
 
 impl Claim {
-    fn on(self, out: Words) -> Words {
+    fn append_to(self, out: Builder) -> Builder {
         out.id(self.member)
             .n(self.incarnation)
             .n(self.beat)
             .u8(self.status)
     }
 
-    /// As a broadcast.
+    /// Encodes the claim as a broadcast.
     pub fn gossip(self) -> Vec<u8> {
         let seq = self.beat << 2 | u64::from(self.status);
         let (origin, incarnation) = (self.member, self.incarnation);
-        let name = Name {
+        let id = BroadcastId {
             topic: CLAIMS,
             origin,
             incarnation,
             seq,
             span: 0,
         };
-        gossip(name, &self.on(Words::default()).done())
+        gossip(id, &self.append_to(Builder::default()).done())
     }
 }
 
 pub fn claims(claims: &[Claim]) -> Vec<u8> {
-    Words::kind(71)
+    Builder::kind(71)
         .n(CLAIMS)
         .u8(1)
-        .each(claims, |out, claim| claim.on(out))
+        .each(claims, |out, claim| claim.append_to(out))
         .done()
 }
 
-/// A piece of a log with a list of removals.
+/// A delta of a log.
 #[derive(Clone)]
 pub struct Delta {
     pub origin: NodeId,
     pub inc: u64,
     pub from: u64,
     pub to: u64,
-    /// Operation, stamp, key, value.
+    /// Sequence number, timestamp, key and value.
     pub adds: Vec<(u64, u64, Vec<u8>, Vec<u8>)>,
     pub removes: Vec<(u64, u64)>,
-    /// In place of removals: of the operations up to this one only those above are live.
+    /// If set, replaces `removes` with an empty live set that covers the operations up to this one.
     pub nothing_until: Option<u64>,
 }
 
@@ -253,7 +253,7 @@ impl Delta {
     }
 
     pub fn body(&self) -> Vec<u8> {
-        let out = Words::default()
+        let out = Builder::default()
             .id(self.origin)
             .n(self.inc)
             .n(self.from)
@@ -276,24 +276,24 @@ impl Delta {
 
     pub fn gossip(&self, topic: u64) -> Vec<u8> {
         let (origin, incarnation) = (self.origin, self.inc);
-        let name = Name {
+        let id = BroadcastId {
             topic,
             origin,
             incarnation,
             seq: self.to,
             span: self.to - self.from,
         };
-        gossip(name, &self.body())
+        gossip(id, &self.body())
     }
 
     pub fn chunk(&self, topic: u64) -> Vec<u8> {
-        Words::kind(69).n(topic).raw(&self.body()).done()
+        Builder::kind(69).n(topic).raw(&self.body()).done()
     }
 }
 
-/// A chunk with one entry that says to be by another writer.
-pub fn ghostwritten(origin: NodeId, writer: NodeId, hlc: u64) -> Vec<u8> {
-    let body = Words::default().id(origin).n(1).n(0).n(1).n(1).n(1);
+/// A registry broadcast whose only entry names another writer.
+pub fn entry_of_another_writer(origin: NodeId, writer: NodeId, hlc: u64) -> Vec<u8> {
+    let body = Builder::default().id(origin).n(1).n(0).n(1).n(1).n(1);
     let body = body
         .n(1)
         .u64(hlc)
@@ -305,7 +305,7 @@ pub fn ghostwritten(origin: NodeId, writer: NodeId, hlc: u64) -> Vec<u8> {
         .n(0)
         .done();
     gossip(
-        Name {
+        BroadcastId {
             topic: REGISTRY,
             origin,
             incarnation: 1,
@@ -317,22 +317,22 @@ pub fn ghostwritten(origin: NodeId, writer: NodeId, hlc: u64) -> Vec<u8> {
 }
 
 pub fn root(topic: u64) -> Vec<u8> {
-    Words::kind(64).n(topic).raw(&[0xa5; 16]).done()
+    Builder::kind(64).n(topic).raw(&[0xa5; 16]).done()
 }
 
-/// Summaries of these logs, all with that incarnation and so many operations.
+/// Summaries of `logs`, each with incarnation `inc` and `base` operations.
 pub fn summaries(topic: u64, logs: &[NodeId], inc: u64, base: u64, ask: &[u8]) -> Vec<u8> {
-    let out = Words::kind(67).n(topic).u8(0).u8(1).blob(ask);
+    let out = Builder::kind(67).n(topic).u8(0).u8(1).blob(ask);
     out.each(logs, |out, log| {
         out.id(*log).n(inc).n(base).u64(7).raw(&[3; 16]).u8(1)
     })
     .done()
 }
 
-/// Wants of these logs from the beginning, each with so many ranges that are there.
+/// Wants for `logs` from their start, each listing `ranges` ranges as present.
 pub fn wants(topic: u64, logs: &[NodeId], ranges: u64) -> Vec<u8> {
     let have: Vec<u64> = (0..ranges).map(|at| 2 + 2 * at).collect();
-    let out = Words::kind(68).n(topic);
+    let out = Builder::kind(68).n(topic);
     out.each(logs, |out, log| {
         out.id(*log)
             .n(1)

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A node under fire.
+//! A node that is fed arbitrary input.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -16,49 +16,48 @@ use crate::topic::Topic;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Config, Link, LinkDown, NodeId, Now};
 
-/// What one frame may make a node send, at most: the whole of a queue, and then a part
-/// of it again where what is answered is made while it is sent.
-const MOST_FRAMES: usize = 100_000;
+/// The most frames that one input may make the node send: a full queue, plus the chunks that are
+/// built on demand.
+const MAX_FRAMES: usize = 100_000;
 
-/// The map that is made of records that were kept.
+/// The map that is opened from persisted records.
 const RESTORED: Topic = Topic(Topic::RESERVED + 1);
 
-/// Who there is.
+/// The nodes of the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Peer {
     Me = 1,
     A,
     B,
-    Stranger,
+    Outsider,
 }
 
-/// A node with two neighbours, services, and a map, which is told anything by either.
+/// A node with two neighbours, some services and a map. Either neighbour can send it any frame.
 ///
-/// A signature is right when it is all zeroes: what is under it is what is searched, not
-/// the mathematics above it.
+/// A signature is valid if it is all zeroes, so that the fuzzer reaches the code behind the check.
 #[derive(Clone)]
-pub struct Fire {
+pub struct Harness {
     node: Node,
     now: Now,
     links: [Link; 2],
     next: u64,
 }
 
-/// No link. It comes again when time passes.
+/// Marks a closed link. It is reopened when time advances.
 const NONE: Link = Link(0);
 
-/// The node as it is before the first word, made once.
-static BEFORE: LazyLock<Fire> = LazyLock::new(Fire::prepare);
+/// The initial state, built once.
+static INITIAL: LazyLock<Harness> = LazyLock::new(Harness::prepare);
 
-impl Fire {
-    /// A node to tell things to.
+impl Harness {
+    /// Returns a harness in its initial state.
     #[allow(clippy::new_without_default)]
     pub fn new() -> Self {
-        BEFORE.clone()
+        INITIAL.clone()
     }
 
-    /// Words for [`Fire::feed`]: each frame said by one of the two.
-    pub fn words(frames: &[Vec<u8>]) -> Vec<u8> {
+    /// Encodes frames as input for [`Harness::feed`], alternating between the two neighbours.
+    pub fn encode_input(frames: &[Vec<u8>]) -> Vec<u8> {
         let mut input = Vec::new();
         for (at, frame) in frames.iter().enumerate() {
             let len = u16::try_from(frame.len()).unwrap_or(u16::MAX);
@@ -69,11 +68,11 @@ impl Fire {
         input
     }
 
-    /// Tells the node all that the input says: what somebody said (0 or 1 of four), that
-    /// time passed (2), that a link was lost and came again (3); each with a length.
+    /// Runs a sequence of operations, each an opcode byte and a 16-bit length. Opcode modulo 4:
+    /// 0 and 1 send a frame from that neighbour, 2 advances time, 3 drops and reopens a link.
     ///
     /// # Panics
-    /// When the node holds more than it may, or a part of it is not sound any more.
+    /// If the node exceeds a limit or violates an invariant.
     pub fn feed(&mut self, mut input: &[u8]) {
         while let Some(([op, high, low], rest)) = input.split_first_chunk() {
             let len = usize::from(u16::from_be_bytes([*high, *low]));
@@ -90,13 +89,13 @@ impl Fire {
                         .handle_message(self.now, link, Bytes::copy_from_slice(frame));
                 }
                 2 => {
-                    self.pass(Duration::from_millis(len as u64));
+                    self.advance(Duration::from_millis(len as u64));
                     for side in (0..2)
                         .filter(|side| self.links[*side] == NONE)
                         .collect::<Vec<_>>()
                     {
                         self.connect(side);
-                        self.settle();
+                        self.run_outputs();
                     }
                 }
                 _ => {
@@ -111,28 +110,31 @@ impl Fire {
                     self.connect(side);
                 }
             }
-            self.settle();
+            self.run_outputs();
         }
         self.check();
     }
 
-    /// Opens another map of records that were kept, or not, if they belong together in
-    /// no way.
+    /// Opens another map from persisted records. The node may refuse inconsistent records.
     ///
     /// # Panics
-    /// When a part of the node is not sound any more.
-    pub fn restore(&mut self, kept: Vec<(Vec<u8>, Vec<u8>)>) {
-        let kept = kept
+    /// If the node violates an invariant.
+    pub fn restore(&mut self, persisted: Vec<(Vec<u8>, Vec<u8>)>) {
+        let persisted = persisted
             .into_iter()
             .map(|(key, value)| (Bytes::from(key), Bytes::from(value)));
         let config = barrel_ormap::map::Config {
             persist: true,
             ..Default::default()
         };
-        if self.node.open_map(self.now, RESTORED, config, kept).is_ok() {
-            self.settle();
-            self.pass(Duration::from_secs(5));
-            self.settle();
+        if self
+            .node
+            .open_map(self.now, RESTORED, config, persisted)
+            .is_ok()
+        {
+            self.run_outputs();
+            self.advance(Duration::from_secs(5));
+            self.run_outputs();
         }
         self.check();
     }
@@ -161,39 +163,43 @@ impl Fire {
             now,
             None,
         );
-        let mut fire = Self {
+        let mut harness = Self {
             node,
             now,
             links: [NONE; 2],
             next: 1,
         };
-        fire.connect(0);
-        fire.connect(1);
+        harness.connect(0);
+        harness.connect(1);
         for side in 0..2 {
             let join = Frame::Overlay {
                 msg: barrel_hyparview::Message::Join,
                 records: Vec::new(),
             };
-            fire.node
-                .handle_message(now, fire.links[side], wire::encode(&join));
+            harness
+                .node
+                .handle_message(now, harness.links[side], wire::encode(&join));
         }
         for service in 0..8 {
             let written =
-                fire.node
+                harness
+                    .node
                     .register(now, format!("service {service}").as_bytes(), &[7; 100]);
             debug_assert!(written.is_ok());
         }
-        let _ = fire.node.unregister(now, b"service 3");
-        let opened = fire
+        let _ = harness.node.unregister(now, b"service 3");
+        let opened = harness
             .node
             .open_map(now, MAP, barrel_ormap::map::Config::default(), []);
         debug_assert!(opened.is_ok());
-        fire.settle();
-        fire.pass(Duration::from_secs(3));
-        let put = fire.node.map_put(fire.now, MAP, b"key", b"other value");
+        harness.run_outputs();
+        harness.advance(Duration::from_secs(3));
+        let put = harness
+            .node
+            .map_put(harness.now, MAP, b"key", b"other value");
         debug_assert!(put.is_ok());
-        fire.settle();
-        fire
+        harness.run_outputs();
+        harness
     }
 
     fn connect(&mut self, side: usize) {
@@ -212,14 +218,14 @@ impl Fire {
             .handle_message(self.now, self.links[side], wire::encode(&greeting));
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         self.now.mono += time;
         self.now.wall_ms += u64::try_from(time.as_millis()).unwrap_or(0);
         self.node.handle_timeout(self.now);
     }
 
-    /// Does what the node asks for; nobody but the two is there.
-    fn settle(&mut self) {
+    /// Executes the node's outputs. Only the two neighbours can be dialled.
+    fn run_outputs(&mut self) {
         let mut sent = 0;
         while let Some(output) = self.node.poll_output() {
             match output {
@@ -240,7 +246,7 @@ impl Fire {
                     while let Some(frame) = self.node.poll_send(link) {
                         assert!(frame.len() <= wire::MAX_FRAME);
                         sent += 1;
-                        assert!(sent <= MOST_FRAMES, "a node that does not stop talking");
+                        assert!(sent <= MAX_FRAMES, "the node does not stop sending");
                     }
                 }
                 Output::Close { link, .. } => {
@@ -255,8 +261,8 @@ impl Fire {
     }
 
     fn check(&self) {
-        let (held, limit) = (self.node.held(), self.node.limit(2));
-        assert_eq!(held.exceeds(&limit), None, "{held:?}");
+        let (usage, limit) = (self.node.usage(), self.node.max_usage(2));
+        assert_eq!(usage.exceeds(&limit), None, "{usage:?}");
         assert_eq!(self.node.overlay.check(), Ok(()));
         assert_eq!(self.node.tree.check(), Ok(()));
         self.node.members.check();
@@ -274,7 +280,7 @@ impl Fire {
 impl Peer {
     fn key(self) -> PublicKey {
         let mut key = [self as u8; 32];
-        // in different buckets
+        // Spread the ids over different buckets.
         key[0] = (self as u8).wrapping_mul(37);
         key
     }
@@ -335,19 +341,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_node_has_two_neighbours_and_something_to_lose() {
-        let fire = Fire::new();
-        assert_eq!(fire.node.overlay().active().count(), 2);
-        assert_eq!(fire.node.registry().entries(Peer::Me.id()).count(), 8);
+    fn the_node_starts_with_two_neighbours_services_and_a_map() {
+        let harness = Harness::new();
+        assert_eq!(harness.node.overlay().active().count(), 2);
+        assert_eq!(harness.node.registry().entries(Peer::Me.id()).count(), 8);
         assert!(
-            fire.node
+            harness
+                .node
                 .map(MAP)
                 .is_some_and(|map| map.get(b"key").is_some())
         );
     }
 
     #[test]
-    fn the_samples_are_understood_by_their_decoders() {
+    fn all_samples_round_trip() {
         let samples = samples();
         for frame in &samples.frames {
             assert_eq!(super::super::frame(frame).as_ref(), Some(frame));
@@ -361,20 +368,20 @@ mod tests {
         assert!(all(super::super::log_piece, &samples.log_pieces));
         assert!(all(super::super::map_piece, &samples.map_pieces));
         assert!(all(super::super::claim, &samples.claims));
-        for (key, value) in samples.kept {
-            assert_eq!(super::super::kept(&key, &value), Some((key, value)));
+        for (key, value) in samples.persisted {
+            assert_eq!(super::super::persisted(&key, &value), Some((key, value)));
         }
     }
 
     #[test]
-    fn everything_there_is_to_say_is_survived_alone_and_together() {
+    fn the_node_survives_all_samples_alone_and_together() {
         let frames = samples().frames;
         for frame in &frames {
-            Fire::new().feed(&Fire::words(std::slice::from_ref(frame)));
+            Harness::new().feed(&Harness::encode_input(std::slice::from_ref(frame)));
         }
-        let mut together = Fire::words(&frames);
+        let mut together = Harness::encode_input(&frames);
         together.extend([2, 0x20, 0]);
-        together.extend(Fire::words(&frames));
-        Fire::new().feed(&together);
+        together.extend(Harness::encode_input(&frames));
+        Harness::new().feed(&together);
     }
 }

@@ -1,28 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A few honest nodes, and one peer among them that says what it likes.
+//! A cluster of honest nodes with one hostile peer, whose frames the test writes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use barrel_node::{CloseReason, Config, Event, Misdeed, NodeId};
+use barrel_node::{CloseReason, Config, Event, NodeId, Violation};
 use bytes::Bytes;
 
-use super::words::{self, DIRECTORY, Delta, Record};
+use super::frames::{self, DIRECTORY, Delta, Record};
 use super::{Net, key_of};
 
 /// The number of the hostile peer.
-const GHOST: u8 = 200;
+const ATTACKER: u8 = 200;
 
-/// Honest nodes, and a member and neighbour of the first of them that is not.
-pub struct Siege {
+/// Honest nodes, and an attacker that is a member and a neighbour of the first of them.
+pub struct Attack {
     pub net: Net,
     pub honest: Vec<NodeId>,
-    pub ghost: NodeId,
+    pub attacker: NodeId,
 }
 
-impl Siege {
-    /// So many honest nodes, each with a service.
+impl Attack {
+    /// Starts `count` honest nodes, each with a service.
     pub fn of(count: u8) -> Self {
         Self::with(count, &Config::default())
     }
@@ -33,69 +33,73 @@ impl Siege {
         Self::around(net, honest)
     }
 
-    /// The same with nodes that are there.
+    /// Adds the attacker to existing nodes.
     pub fn around(mut net: Net, honest: Vec<NodeId>) -> Self {
         net.run(Duration::from_secs(5));
-        let ghost = net.haunt(GHOST);
-        let mut siege = Self { net, honest, ghost };
-        for id in siege.honest.clone() {
-            siege.register(id, &format!("before {id:?}"));
+        let attacker = net.add_fake_peer(ATTACKER);
+        let mut attack = Self {
+            net,
+            honest,
+            attacker,
+        };
+        for id in attack.honest.clone() {
+            attack.register(id, &format!("before {id:?}"));
         }
-        siege.enter();
-        let record = siege.record();
-        let delta = Delta::of(siege.ghost, 1, 0, 1).add(
+        attack.connect();
+        let record = attack.record();
+        let delta = Delta::of(attack.attacker, 1, 0, 1).add(
             1,
-            siege.stamp(),
+            attack.stamp(),
             record.name.as_bytes(),
             &record.bytes(),
         );
-        siege.say(delta.gossip(DIRECTORY));
-        siege.net.run(Duration::from_secs(1));
+        attack.send(delta.gossip(DIRECTORY));
+        attack.net.run(Duration::from_secs(1));
         assert!(
-            siege.accusations().is_empty(),
+            attack.all_violations().is_empty(),
             "a member like any other so far"
         );
-        for id in &siege.honest {
-            assert!(siege.net.nodes[id].members().is_up(siege.ghost));
+        for id in &attack.honest {
+            assert!(attack.net.nodes[id].members().is_up(attack.attacker));
         }
-        siege
+        attack
     }
 
     pub fn record(&self) -> Record {
-        Record::of(key_of(GHOST), "ghost@host")
+        Record::of(key_of(ATTACKER), "ghost@host")
     }
 
-    /// A stamp of now.
+    /// A timestamp of the current time.
     pub fn stamp(&self) -> u64 {
         self.net.now.wall_ms << 16
     }
 
-    /// Becomes a neighbour of the first, over a new link.
-    pub fn enter(&mut self) {
+    /// Opens a new link to the first node and becomes its neighbour.
+    pub fn connect(&mut self) {
         let first = self.honest[0];
-        self.net.link(self.ghost, first);
-        self.say(words::greeting(&self.record().bytes()));
-        self.say(words::join(&[]));
+        self.net.link(self.attacker, first);
+        self.send(frames::greeting(&self.record().bytes()));
+        self.send(frames::join(&[]));
     }
 
-    /// Says something to the first; whether there still was a link.
-    pub fn say(&mut self, frame: impl Into<Bytes>) -> bool {
-        self.net.say(self.ghost, self.honest[0], frame)
+    /// Sends a frame to the first node. Returns `false` if there is no link.
+    pub fn send(&mut self, frame: impl Into<Bytes>) -> bool {
+        self.net.inject(self.attacker, self.honest[0], frame)
     }
 
-    /// Says it until the link is closed, at most so often; how often.
-    pub fn insist(&mut self, times: usize, frame: impl Fn(usize) -> Vec<u8>) -> usize {
-        (0..times).take_while(|at| self.say(frame(*at))).count()
+    /// Sends up to `times` frames, until the link is closed. Returns how many were sent.
+    pub fn send_repeatedly(&mut self, times: usize, frame: impl Fn(usize) -> Vec<u8>) -> usize {
+        (0..times).take_while(|at| self.send(frame(*at))).count()
     }
 
     pub fn is_neighbor(&self) -> bool {
         self.net.nodes[&self.honest[0]]
             .overlay()
-            .is_active(self.ghost)
+            .is_active(self.attacker)
     }
 
-    /// Whom the nodes have named, and why.
-    pub fn accusations(&self) -> BTreeSet<(NodeId, Misdeed)> {
+    /// All reported violations, with their peers.
+    pub fn all_violations(&self) -> BTreeSet<(NodeId, Violation)> {
         let all = self.net.events.values().flatten();
         all.filter_map(|event| match event {
             Event::Misbehaved { peer, what } => Some((*peer, *what)),
@@ -104,18 +108,22 @@ impl Siege {
         .collect()
     }
 
-    /// What the hostile peer was named for; nobody else was.
-    pub fn named(&self) -> Vec<Misdeed> {
-        let all = self.accusations();
-        assert!(all.iter().all(|(peer, _)| *peer == self.ghost), "{all:?}");
+    /// The attacker's reported violations. Asserts that no other node was reported.
+    pub fn violations(&self) -> Vec<Violation> {
+        let all = self.all_violations();
+        assert!(
+            all.iter().all(|(peer, _)| *peer == self.attacker),
+            "{all:?}"
+        );
         all.into_iter().map(|(_, what)| what).collect()
     }
 
-    /// Why the first has closed its links to the hostile peer.
+    /// The reasons for which the first node has closed links to the attacker.
     pub fn closed(&self) -> Vec<CloseReason> {
         let first = self.honest[0];
-        let of =
-            |(who, peer, _): &&(NodeId, NodeId, CloseReason)| (*who, *peer) == (first, self.ghost);
+        let of = |(who, peer, _): &&(NodeId, NodeId, CloseReason)| {
+            (*who, *peer) == (first, self.attacker)
+        };
         self.net
             .closed
             .iter()
@@ -133,7 +141,7 @@ impl Siege {
         });
     }
 
-    /// Who sees a service of that key, or a prefix of it.
+    /// Whether `who` has exactly one service of `owner` with this key.
     fn sees(&self, who: NodeId, owner: NodeId, key: &str) -> bool {
         let entries = self.net.nodes[&who].registry().entries(owner);
         entries
@@ -142,18 +150,18 @@ impl Siege {
             == 1
     }
 
-    /// All honest nodes keep their limits.
-    pub fn keeps_limits(&self) {
+    /// Asserts that all honest nodes are within their limits.
+    pub fn assert_within_limits(&self) {
         for (id, node) in &self.net.nodes {
-            let (held, limit) = (node.held(), node.limit(self.net.links_of(*id)));
-            assert_eq!(held.exceeds(&limit), None, "{id:?} {held:?}");
+            let (usage, limit) = (node.usage(), node.max_usage(self.net.links_of(*id)));
+            assert_eq!(usage.exceeds(&limit), None, "{id:?} {usage:?}");
         }
     }
 
-    /// The honest ones, and nobody else, agree on everything, hear each other, and none of
-    /// them was blamed or given up.
-    pub fn ends_well(&mut self) {
-        self.keeps_limits();
+    /// Asserts that the honest nodes converge, receive broadcasts, consider each other up, and
+    /// have not reported each other.
+    pub fn assert_recovers(&mut self) {
+        self.assert_within_limits();
         self.net.run(Duration::from_secs(60));
         let (first, last) = (self.honest[0], self.honest[self.honest.len() - 1]);
         self.register(last, "after");
@@ -163,9 +171,9 @@ impl Siege {
                 .expect("room")
         });
         self.net.run(Duration::from_secs(20));
-        self.named();
-        self.keeps_limits();
-        let said =
+        self.violations();
+        self.assert_within_limits();
+        let is_broadcast =
             |event: &Event| matches!(event, Event::Broadcast { body, .. } if body == "after");
         for id in &self.honest {
             assert!(
@@ -173,9 +181,9 @@ impl Siege {
                 "{id:?} sees what was registered after"
             );
             assert_eq!(
-                self.net.count(*id, said),
+                self.net.count(*id, is_broadcast),
                 usize::from(*id != first),
-                "{id:?} hears a broadcast"
+                "{id:?} receives a broadcast"
             );
             for other in &self.honest {
                 assert!(
@@ -184,7 +192,7 @@ impl Siege {
                 );
                 assert!(
                     self.net.nodes[id].members().is_up(*other),
-                    "{id:?} believes {other:?} to live"
+                    "{id:?} considers {other:?} up"
                 );
             }
             let overlay = self.net.nodes[id].overlay();

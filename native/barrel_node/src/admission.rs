@@ -1,0 +1,72 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Limits on the records that the directory admits.
+//!
+//! Keys are free, so an admitted peer can sign records for any number of fake nodes. The operator
+//! has not placed their keys, but in most clusters that is true of the real nodes too. Three
+//! limits bound such an attack:
+//!
+//! - the number of members with unplaced keys, among which unreachable ones are evicted first
+//!   (see [`barrel_members`]);
+//! - the rate at which one peer may introduce unknown nodes;
+//! - the number of records of nodes that are not members because their name is taken.
+
+use std::time::Duration;
+
+use barrel_ormap::Delta;
+use bytes::Bytes;
+
+use crate::config::Config;
+use crate::keys::Standing;
+use crate::node::Node;
+use crate::wire;
+use crate::{NodeId, Now};
+
+/// Per window, and in one burst, a peer may introduce half of `max_unknown` nodes, so that no
+/// single peer fills all slots. A new node learns most members from its contact and the rest from
+/// its other neighbours. The length is an estimate.
+const INTRODUCTION_WINDOW: Duration = Duration::from_secs(60 * 60);
+
+/// The most records of non-members; more than a cluster has honest name conflicts.
+const MAX_NON_MEMBERS: usize = 1024;
+
+/// The capacity of the directory. Non-members with placed keys have a quota of their own, so that
+/// the others cannot crowd them out.
+pub(crate) fn max_records(config: &Config) -> usize {
+    config.members.max_members.max(1) + 2 * MAX_NON_MEMBERS
+}
+
+impl Node {
+    /// Whether the limits admit the record in `delta`, which has been verified.
+    pub(crate) fn admits_record(&mut self, now: Now, from: NodeId, delta: &Delta) -> bool {
+        if self.stores.knows(delta.origin) {
+            return true;
+        }
+        let Some(add) = delta.adds.last() else {
+            return false;
+        };
+        let bytes = Bytes::copy_from_slice(add.pair.value());
+        let Some((claims, _)) = wire::decode_record(&bytes) else {
+            return false;
+        };
+        let placed = self.keys.standing(&claims.name, &claims.key) == Standing::Placed;
+        if !self.members.has_place(placed) {
+            return false;
+        }
+        let non_members = self.stores.non_member_records(self.members.len());
+        placed
+            || non_members < MAX_NON_MEMBERS
+                && (from == delta.origin || self.may_introduce(now, from))
+    }
+
+    /// Whether a peer may introduce one more unknown node. Its own record does not count.
+    fn may_introduce(&mut self, now: Now, from: NodeId) -> bool {
+        let share = u32::try_from(self.config.members.max_unknown / 2).unwrap_or(u32::MAX);
+        let each = INTRODUCTION_WINDOW / share.max(1);
+        let up = self.links.up_mut(from);
+        up.is_none_or(|up| {
+            up.introduced
+                .admit_every(now.mono, each, INTRODUCTION_WINDOW)
+        })
+    }
+}

@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Turns the changes of the stores into events, and into inputs for the other parts.
+
+use barrel_ormap::{LwwMap, Pair};
+
+use super::Stores;
+use crate::NodeId;
+use crate::event::Event;
+use crate::maps::RegistryChange;
+use crate::topic::Topic;
+
+/// A change of a store.
+#[derive(Clone, Debug)]
+pub(crate) enum StoreOutput {
+    /// A service or a map entry has changed.
+    Event(Event),
+    /// The directory has a new record.
+    Record(Pair),
+    /// A peer has operations under this node's key, of this incarnation, that this node lacks.
+    Clash(u64),
+    /// A node has announced that it replicates a map.
+    NewReplica { map: Topic, replica: NodeId },
+}
+
+impl Stores {
+    /// The next change: first of the directory, then of the registry, then of the maps.
+    pub(crate) fn poll_output(&mut self) -> Option<StoreOutput> {
+        self.poll_directory()
+            .or_else(|| self.poll_registry())
+            .or_else(|| self.poll_maps())
+    }
+
+    fn poll_directory(&mut self) -> Option<StoreOutput> {
+        let directory = self.directory.as_mut()?;
+        if let Some(theirs) = directory.poll_clash() {
+            return Some(StoreOutput::Clash(theirs));
+        }
+        loop {
+            match directory.poll_change()? {
+                barrel_ormap::Change::Added { pair, .. }
+                | barrel_ormap::Change::Replaced { pair, .. } => {
+                    return Some(StoreOutput::Record(pair));
+                }
+                // Membership decides when a member is gone, not the store.
+                barrel_ormap::Change::Removed { .. }
+                | barrel_ormap::Change::Reset
+                | barrel_ormap::Change::Complete => {}
+            }
+        }
+    }
+
+    fn poll_registry(&mut self) -> Option<StoreOutput> {
+        if let Some(theirs) = self.registry.poll_clash() {
+            return Some(StoreOutput::Clash(theirs));
+        }
+        loop {
+            let event = match self.registry.poll_change()? {
+                barrel_ormap::Change::Added { origin, pair, .. }
+                | barrel_ormap::Change::Replaced { origin, pair, .. } => {
+                    Event::ServiceUp { origin, pair }
+                }
+                barrel_ormap::Change::Removed { origin, pair, gone } => {
+                    Event::ServiceDown { origin, pair, gone }
+                }
+                barrel_ormap::Change::Reset => Event::ServicesReset,
+                barrel_ormap::Change::Complete => Event::ServicesComplete,
+            };
+            match self.replicas.on_event(&event) {
+                RegistryChange::Service => return Some(StoreOutput::Event(event)),
+                RegistryChange::NewReplica { map, replica } => {
+                    return Some(StoreOutput::NewReplica { map, replica });
+                }
+                RegistryChange::Nothing => {}
+            }
+        }
+    }
+
+    fn poll_maps(&mut self) -> Option<StoreOutput> {
+        if let Some(theirs) = self.maps.values_mut().find_map(LwwMap::poll_clash) {
+            return Some(StoreOutput::Clash(theirs));
+        }
+        self.maps.iter_mut().find_map(|(&map, store)| {
+            Some(StoreOutput::Event(match store.poll_change()? {
+                barrel_ormap::map::Change::Put(pair) => Event::MapPut { map, pair },
+                barrel_ormap::map::Change::Removed { key } => Event::MapRemoved { map, key },
+            }))
+        })
+    }
+}
