@@ -1,7 +1,7 @@
-//! The real node as a machine.
+//! The complete gossip node as a [`Machine`].
 //!
-//! Keys are numbers here, and so are addresses: what [`SimKeys`] signs only they can verify, in a few
-//! nanoseconds and with a count of how often. Everything else is the code that ships.
+//! Keys and addresses are derived from the node number, and [`SimKeys`] signs with a cheap hash.
+//! Everything else is the production code.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,31 +13,31 @@ use barrel_node::{
 use bytes::Bytes;
 
 use crate::kernel::{KINDS, Link, LinkDown, LogHash, Machine, NodeNo, Now, Output, mix, unmix};
-use crate::subject::{Heard, Profile, Subject, TreeCounts};
+use crate::subject::{Delivered, Profile, Subject, TreeCounts};
 
-/// A node of the world with all that ships.
+/// A whole node.
 #[derive(Clone, Debug)]
 pub struct SimNode {
     node: Node,
 }
 
-/// What a restart needs to know.
+/// The parameters of a node's start.
 #[derive(Clone, Debug)]
-pub struct Birth {
-    /// Which node.
+pub struct StartParams {
+    /// The node number.
     pub node: NodeNo,
     /// Its settings.
     pub config: node::Config,
-    /// Of its dice.
+    /// The seed of its random numbers.
     pub seed: u64,
     /// Larger at each start.
     pub incarnation: u64,
-    /// What it kept.
+    /// The state from its previous incarnation.
     pub saved: Option<node::Saved>,
 }
 
-impl Birth {
-    /// Of a node as it ships, which remembers nothing.
+impl StartParams {
+    /// A node with default settings and no saved state.
     #[must_use]
     pub fn shipped(node: NodeNo, seed: u64, now: Now) -> Self {
         Self {
@@ -53,48 +53,55 @@ impl Birth {
 impl SimNode {
     /// Starts a node.
     #[must_use]
-    pub fn start(birth: Birth, now: Now) -> Self {
-        let keys = Arc::new(SimKeys::new(birth.node));
-        Self::start_with(birth, keys, now)
+    pub fn start(params: StartParams, now: Now) -> Self {
+        let keys = Arc::new(SimKeys::new(params.node));
+        Self::start_with(params, keys, now)
     }
 
-    /// Starts a node with the keys of somebody who signs for all.
+    /// Starts a node with the given keys.
     #[must_use]
-    pub fn start_with(birth: Birth, keys: Arc<dyn Keys>, now: Now) -> Self {
+    pub fn start_with(params: StartParams, keys: Arc<dyn Keys>, now: Now) -> Self {
         let identity = Identity {
-            key: key(birth.node),
-            name: format!("n{}@sim", birth.node).into(),
-            addresses: vec![address(birth.node)],
-            incarnation: birth.incarnation,
+            key: key(params.node),
+            name: format!("n{}@sim", params.node).into(),
+            addresses: vec![address(params.node)],
+            incarnation: params.incarnation,
         };
-        let seed = mix(birth.seed) ^ mix(u64::from(birth.node) + birth.incarnation);
+        let seed = mix(params.seed) ^ mix(u64::from(params.node) + params.incarnation);
         Self {
-            node: Node::new(birth.config, identity, keys, seed, theirs(now), birth.saved),
+            node: Node::new(
+                params.config,
+                identity,
+                keys,
+                seed,
+                node_now(now),
+                params.saved,
+            ),
         }
     }
 
-    /// The node, to ask it.
+    /// The gossip node.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// The node, to tell it something.
+    /// The gossip node, mutably.
     pub fn node_mut(&mut self) -> &mut Node {
         &mut self.node
     }
 }
 
-/// The clocks as the node has them.
+/// Converts the kernel's clocks to the node's type.
 #[must_use]
-pub fn theirs(now: Now) -> node::Now {
+pub fn node_now(now: Now) -> node::Now {
     node::Now {
         mono: now.mono,
         wall_ms: now.wall_ms,
     }
 }
 
-/// Where a node listens.
+/// The address of a node.
 fn address(node: NodeNo) -> Bytes {
     format!("sim:{node}").into()
 }
@@ -112,10 +119,10 @@ pub(crate) fn key(node: NodeNo) -> PublicKey {
 /// The id of a node.
 #[must_use]
 pub fn id(node: NodeNo) -> NodeId {
-    short(&key(node))
+    id_of_key(&key(node))
 }
 
-/// Which node has this id, if it is one that the simulator made.
+/// The inverse of [`id`]. `None` if the simulator did not generate this id.
 #[must_use]
 pub fn number(id: NodeId) -> Option<NodeNo> {
     let first = u64::from_le_bytes(*id.0.first_chunk()?);
@@ -123,14 +130,14 @@ pub fn number(id: NodeId) -> Option<NodeNo> {
     (self::id(node) == id).then_some(node)
 }
 
-pub(crate) fn short(key: &PublicKey) -> NodeId {
+pub(crate) fn id_of_key(key: &PublicKey) -> NodeId {
     let mut id = [0; 16];
     id.copy_from_slice(&key[..16]);
-    // an alias has no constructor of its own
+    // A type alias cannot be used as a tuple constructor.
     NodeId { 0: id }
 }
 
-/// Keys that sign by a hash over key and text.
+/// Keys whose signature is a hash of the key and the message.
 #[derive(Debug)]
 pub struct SimKeys {
     own: PublicKey,
@@ -145,7 +152,7 @@ impl SimKeys {
         }
     }
 
-    /// Signatures that were looked at.
+    /// The number of verified signatures.
     pub fn verified(&self) -> u64 {
         self.verified.load(Ordering::Relaxed)
     }
@@ -174,7 +181,7 @@ impl Keys for SimKeys {
     }
 
     fn id(&self, key: &PublicKey) -> NodeId {
-        short(key)
+        id_of_key(key)
     }
 
     fn standing(&self, _name: &str, _key: &PublicKey) -> Standing {
@@ -188,7 +195,7 @@ impl Machine for SimNode {
     type Event = node::Event;
     type Batch = Vec<node::Write>;
 
-    fn place(&self, contact: &Contact) -> Option<NodeNo> {
+    fn resolve(&self, contact: &Contact) -> Option<NodeNo> {
         match contact {
             Contact::Peer(peer) => number(*peer),
             Contact::Seed(text) => std::str::from_utf8(text)
@@ -201,7 +208,7 @@ impl Machine for SimNode {
 
     fn handle_link_up(&mut self, now: Now, peer: NodeNo, link: Link, dialled: Option<Contact>) {
         self.node
-            .handle_link_up(theirs(now), id(peer), node::Link(link.0), dialled);
+            .handle_link_up(node_now(now), id(peer), node::Link(link.0), dialled);
     }
 
     fn handle_rtt(&mut self, peer: NodeNo, rtt: Duration) {
@@ -214,16 +221,16 @@ impl Machine for SimNode {
             LinkDown::Closed => node::LinkDown::Closed,
         };
         self.node
-            .handle_link_down(theirs(now), node::Link(link.0), reason);
+            .handle_link_down(node_now(now), node::Link(link.0), reason);
     }
 
     fn handle_dial_failed(&mut self, now: Now, contact: Contact) {
-        self.node.handle_dial_failed(theirs(now), contact);
+        self.node.handle_dial_failed(node_now(now), contact);
     }
 
     fn handle_message(&mut self, now: Now, link: Link, message: Bytes) {
         self.node
-            .handle_message(theirs(now), node::Link(link.0), message);
+            .handle_message(node_now(now), node::Link(link.0), message);
     }
 
     fn poll_send(&mut self, link: Link) -> Option<Bytes> {
@@ -235,7 +242,7 @@ impl Machine for SimNode {
     }
 
     fn handle_timeout(&mut self, now: Now) {
-        self.node.handle_timeout(theirs(now));
+        self.node.handle_timeout(node_now(now));
     }
 
     fn poll_timeout(&self) -> Option<Duration> {
@@ -252,7 +259,7 @@ impl Machine for SimNode {
         })
     }
 
-    /// The first byte of a frame says what it is.
+    /// The first byte of a frame is its kind.
     fn kind(message: &Bytes) -> usize {
         message
             .first()
@@ -268,33 +275,35 @@ impl Machine for SimNode {
     }
 
     fn digest(event: &node::Event) -> u64 {
-        let about = |parts: &[&[u8]]| {
+        let hash_of = |parts: &[&[u8]]| {
             let mut hash = LogHash::default();
             parts.iter().for_each(|part| hash.bytes(part));
             hash.value() as u64
         };
         match event {
             node::Event::Broadcast { id, .. } => mix(id.seq),
-            // the most frequent of all, by far
+            // By far the most frequent event.
             node::Event::ServiceUp { origin, pair } => {
-                about(&[&origin.0, pair.key(), pair.value()])
+                hash_of(&[&origin.0, pair.key(), pair.value()])
             }
-            // these come often enough for their text to be slow
+            // These are too frequent to be hashed through their `Debug` text.
             node::Event::ServiceDown { origin, pair, .. } => {
-                about(&[b"gone", &origin.0, pair.key()])
+                hash_of(&[b"gone", &origin.0, pair.key()])
             }
-            node::Event::PeerUp(peer) => about(&[b"+", &peer.0]),
-            node::Event::PeerDown { peer, reason, .. } => about(&[b"-", &peer.0, &[*reason as u8]]),
-            node::Event::NodeUp { node, .. } => about(&[b"up", &node.0]),
+            node::Event::PeerUp(peer) => hash_of(&[b"+", &peer.0]),
+            node::Event::PeerDown { peer, reason, .. } => {
+                hash_of(&[b"-", &peer.0, &[*reason as u8]])
+            }
+            node::Event::NodeUp { node, .. } => hash_of(&[b"up", &node.0]),
             node::Event::NodeDown { node, left, .. } => {
-                about(&[b"down", &node.0, &[u8::from(*left)]])
+                hash_of(&[b"down", &node.0, &[u8::from(*left)]])
             }
-            other => about(&[format!("{other:?}").as_bytes()]),
+            other => hash_of(&[format!("{other:?}").as_bytes()]),
         }
     }
 }
 
-/// What the profile means for a whole node.
+/// The settings of a whole node for a profile.
 #[must_use]
 pub fn config(profile: Profile) -> node::Config {
     node::Config {
@@ -311,21 +320,22 @@ pub fn config(profile: Profile) -> node::Config {
 }
 
 impl Subject for SimNode {
-    /// Without a directory: ten thousand of them know a hundred million records.
-    fn born(node: NodeNo, profile: Profile, seed: u64, now: Now) -> Self {
-        let birth = Birth {
+    /// Without a directory, because 10,000 nodes would hold 100 million records.
+    fn create(node: NodeNo, profile: Profile, seed: u64, now: Now) -> Self {
+        let params = StartParams {
             config: node::Config {
                 directory: false,
                 carry_records: false,
                 ..config(profile)
             },
-            ..Birth::shipped(node, seed, now)
+            ..StartParams::shipped(node, seed, now)
         };
-        Self::start(birth, now)
+        Self::start(params, now)
     }
 
     fn join(&mut self, now: Now, contact: NodeNo) {
-        self.node.join(theirs(now), Contact::Seed(address(contact)));
+        self.node
+            .join(node_now(now), Contact::Seed(address(contact)));
     }
 
     fn neighbours(&self) -> Vec<NodeNo> {
@@ -336,16 +346,16 @@ impl Subject for SimNode {
         self.node.overlay().passive().filter_map(number).collect()
     }
 
-    fn say(&mut self, now: Now, number: u64) {
+    fn broadcast(&mut self, now: Now, number: u64) {
         let sent = self
             .node
-            .broadcast(theirs(now), Bytes::copy_from_slice(&number.to_le_bytes()));
-        debug_assert!(sent.is_ok(), "one small broadcast was not taken: {sent:?}");
+            .broadcast(node_now(now), Bytes::copy_from_slice(&number.to_le_bytes()));
+        debug_assert!(sent.is_ok(), "one small broadcast was refused: {sent:?}");
     }
 
-    fn heard(event: &node::Event) -> Option<Heard> {
+    fn delivered(event: &node::Event) -> Option<Delivered> {
         match event {
-            node::Event::Broadcast { body, .. } => Some(Heard {
+            node::Event::Broadcast { body, .. } => Some(Delivered {
                 number: u64::from_le_bytes(*body.first_chunk()?),
             }),
             _ => None,
@@ -373,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_names_its_node_and_a_forged_one_nobody() {
+    fn an_id_maps_to_its_node_and_a_forged_id_to_none() {
         for node in (0..1000).chain([NodeNo::MAX]) {
             assert_eq!(number(id(node)), Some(node));
         }

@@ -5,24 +5,24 @@ use std::path::PathBuf;
 use crate::run::Job;
 use crate::scenarios::{self, FEW_WHOLE, Kind, Plan, Scenario};
 
-/// How it is used.
+/// The usage text.
 pub const USAGE: &str = "\
-usage: barrel_sim --scenario NAME [--nodes N] [--seed S] [--seeds K]    one family of questions
+usage: barrel_sim --scenario NAME [--nodes N] [--seed S] [--seeds K]    one scenario
        barrel_sim --table [--reduced] [--seeds K] [--rows H1,H2]        the acceptance table
   --nodes N      nodes of the world (as in the table)
   --seed S       the first seed (1)
-  --seeds K      so many seeds (1, and 3 for the table)
+  --seeds K      number of seeds (1, and 3 for the table)
   --reduced      small worlds
-  --whole        nodes with all that ships (up to 300 nodes they are)
-  --bare         views and tree alone
-  --rows LIST    only families that answer one of these rows
-  --threads N    runs at one time (2)
-  --json FILE    the figures for programs
-  --csv FILE     the same as lines
-  --svg DIR      the curves
+  --whole        complete nodes (the default up to 300 nodes)
+  --bare         nodes with only the overlay and the tree
+  --rows LIST    only the scenarios that measure one of these rows
+  --threads N    concurrent runs (2)
+  --json FILE    write the figures as JSON
+  --csv FILE     write the figures as CSV
+  --svg DIR      write the charts
 Exit 1 when a row fails.";
 
-/// What was asked for.
+/// The parsed command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     scenario: Option<String>,
@@ -34,42 +34,42 @@ pub struct Request {
     seeds: Option<u64>,
     rows: Vec<String>,
     threads: Option<usize>,
-    /// Where the figures go, for programs.
+    /// The file for the figures as JSON.
     pub json: Option<PathBuf>,
-    /// The same as lines.
+    /// The file for the figures as CSV.
     pub csv: Option<PathBuf>,
-    /// Where the curves go.
+    /// The directory for the charts.
     pub svg: Option<PathBuf>,
 }
 
-/// More is no world that fits into a computer.
+/// A larger world does not fit into memory.
 const MAX_NODES: u32 = 200_000;
 
 impl Request {
-    /// Reads the words behind the name of the program.
+    /// Parses the arguments after the program name.
     ///
     /// # Errors
-    /// What is wrong with them.
-    pub fn parse(words: &[String]) -> Result<Self, String> {
+    /// A message that describes the invalid argument.
+    pub fn parse(args: &[String]) -> Result<Self, String> {
         let mut request = Self::default();
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
-            match word.as_str() {
+        let mut args = args.iter();
+        while let Some(arg) = args.next() {
+            let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
+            match arg.as_str() {
                 "--scenario" => request.scenario = Some(value()?.clone()),
                 "--table" => request.table = true,
                 "--reduced" => request.reduced = true,
                 "--whole" => request.kind = Some(Kind::Whole),
                 "--bare" => request.kind = Some(Kind::Bare),
-                "--nodes" => request.nodes = Some(number(word, value()?)?),
-                "--seed" => request.seed = Some(number(word, value()?)?),
-                "--seeds" => request.seeds = Some(number(word, value()?)?),
-                "--threads" => request.threads = Some(number(word, value()?)?),
+                "--nodes" => request.nodes = Some(number(arg, value()?)?),
+                "--seed" => request.seed = Some(number(arg, value()?)?),
+                "--seeds" => request.seeds = Some(number(arg, value()?)?),
+                "--threads" => request.threads = Some(number(arg, value()?)?),
                 "--rows" => request.rows = value()?.split(',').map(String::from).collect(),
                 "--json" => request.json = Some(value()?.into()),
                 "--csv" => request.csv = Some(value()?.into()),
                 "--svg" => request.svg = Some(value()?.into()),
-                _ => return Err(format!("unknown option {word}")),
+                _ => return Err(format!("unknown option {arg}")),
             }
         }
         request.check()
@@ -109,13 +109,13 @@ impl Request {
         Ok(self)
     }
 
-    /// Runs at one time.
+    /// The number of concurrent runs.
     #[must_use]
     pub fn threads(&self) -> usize {
         self.threads.unwrap_or(2).max(1)
     }
 
-    /// What is to be run.
+    /// The runs that the arguments select.
     #[must_use]
     pub fn jobs(&self) -> Vec<Job> {
         let is_wanted = |one: &&Scenario| match &self.scenario {
@@ -144,7 +144,7 @@ impl Request {
                 jobs.push(Job { scenario, plan });
             };
             (first..first + seeds).for_each(|seed| job(nodes(seed), seed, kind));
-            // the bare ones speak for the whole ones only if those do the same
+            // Also run whole nodes, to check that the bare ones are representative.
             if self.table && kind == Kind::Bare && self.kind.is_none() {
                 let whole = if self.reduced {
                     FEW_WHOLE
@@ -158,10 +158,10 @@ impl Request {
     }
 }
 
-fn number<T: std::str::FromStr>(word: &str, value: &str) -> Result<T, String> {
+fn number<T: std::str::FromStr>(arg: &str, value: &str) -> Result<T, String> {
     value
         .parse()
-        .map_err(|_| format!("{word} takes a number, not {value}"))
+        .map_err(|_| format!("{arg} takes a number, not {value}"))
 }
 
 #[cfg(test)]
@@ -204,12 +204,12 @@ mod tests {
                 .collect();
             assert_eq!(seeds, [1, 2, 3], "{}", scenario.name);
             let whole = of_it.filter(|job| job.plan.kind == Kind::Whole).count();
-            assert!(whole > 0, "{} is not asked of whole nodes", scenario.name);
+            assert!(whole > 0, "{} does not run with whole nodes", scenario.name);
         }
     }
 
     #[test]
-    fn rows_choose_their_families() {
+    fn rows_select_their_scenarios() {
         let jobs = parse("--table --seeds 1 --rows H4,P7")
             .map(|request| request.jobs())
             .expect("a good line");
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
+    fn invalid_arguments_are_reported() {
         for (line, part) in [
             ("", "--scenario or --table?"),
             ("--scenario", "needs a value"),
@@ -228,7 +228,10 @@ mod tests {
             ("--table --nodes 3", "--nodes is"),
             ("--tabel", "--tabel"),
         ] {
-            assert!(parse(line).is_err_and(|said| said.contains(part)), "{line}");
+            assert!(
+                parse(line).is_err_and(|error| error.contains(part)),
+                "{line}"
+            );
         }
     }
 }

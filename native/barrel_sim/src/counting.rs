@@ -1,49 +1,48 @@
-//! An allocator that counts.
+//! A counting allocator, to measure the memory of a node.
 //!
-//! The only unsafe code of the simulator, and of its program alone: a measured figure for the memory of a node
-//! needs somebody who sees each allocation. All work is mimalloc's, which is quicker than the system's
-//! where ten thousand nodes allocate small pieces.
+//! This is the simulator's only unsafe code, and it is in the binary only. It forwards to mimalloc,
+//! which is faster than the system allocator for many small allocations.
 
-#![allow(unsafe_code, reason = "an allocator cannot be written without")]
+#![allow(unsafe_code, reason = "an allocator needs unsafe code")]
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use barrel_sim::measure::heap::note;
 use mimalloc::MiMalloc;
 
-/// Reports the bytes asked for; what the allocator adds to each piece is not in it.
+/// Reports the requested bytes, without the allocator's overhead.
 struct Counting;
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-// SAFETY: all is left to mimalloc; counting touches no memory of it and allocates nothing.
+// SAFETY: every call is forwarded to mimalloc; counting neither allocates nor touches its memory.
 unsafe impl GlobalAlloc for Counting {
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size() as isize);
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { MiMalloc.alloc(layout) }
     }
 
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         note(layout.size() as isize);
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { MiMalloc.alloc_zeroed(layout) }
     }
 
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         note(size as isize - layout.size() as isize);
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { MiMalloc.realloc(pointer, layout, size) }
     }
 
-    // SAFETY: as the trait demands of the caller.
+    // SAFETY: the caller upholds the contract of `GlobalAlloc`.
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         note(-(layout.size() as isize));
-        // SAFETY: passed on as it came.
+        // SAFETY: the arguments are forwarded unchanged.
         unsafe { MiMalloc.dealloc(pointer, layout) }
     }
 }

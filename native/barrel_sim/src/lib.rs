@@ -1,26 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Ten thousand nodes in a thread.
+//! A deterministic simulator for the gossip node.
 //!
-//! The gossip node has no socket, no clock and no dice of its own: all of these are brought
-//! to it. Here they are brought by a simulator, so that the very code that ships runs
-//! ten thousand times side by side, in virtual time, under one seed.
+//! The gossip node gets its network, clock and random seed from outside. The simulator supplies
+//! them, so that up to ten thousand instances of the production code run in one thread, in virtual
+//! time, from one seed.
 //!
-//! [`kernel`] knows nothing of gossip. It moves bytes between machines over links that are
-//! ordered and reliable while they are up, as QUIC connections are, and that take time to open and
-//! to be noticed as dead. [`adapter`] makes a machine of the real node. [`measure`] looks at a world from
-//! outside: how the overlay is knit, how far a broadcast came. [`scenarios`] has one file
-//! for each family of questions, [`report`] writes the answers down.
+//! - [`kernel`] is independent of the gossip. It carries messages between machines over links that,
+//!   like QUIC connections, are ordered and reliable while up, and take time to open and to fail.
+//! - [`adapter`] wraps the complete node as a machine (a *whole* node). [`overlay`] wraps only the
+//!   overlay and the tree (a *bare* node).
+//! - [`measure`] inspects a world: the shape of the overlay, the reach of a broadcast.
+//! - [`scenarios`] has the experiments, and [`report`] formats their results.
 //!
-//! # What is promised
-//! The same seed gives the same events in the same order on every platform, and the running
-//! hash over them proves it ([`kernel::World::hash`]). Whatever decides is an integer; floating point
-//! numbers appear in printed averages only. A world is `Clone`: many
-//! experiments start from one converged overlay.
+//! # Guarantees
+//! The same seed produces the same events in the same order on every platform;
+//! [`kernel::World::hash`] checks this. All decisions use integers, and floating point appears only
+//! in reported figures. A world is `Clone`, so experiments can share one converged overlay.
 //!
-//! A node that missed a message is *explained* only by the simulator's own link log: it was
-//! down, or no path of usable links led to it in time ([`kernel::LinkLog`]). What is not
-//! explained is a fault of the protocol.
+//! A missed message counts as *explained* only if the simulator's [`kernel::LinkLog`] shows that
+//! the node was down or that no path of usable links reached it in time. Any other miss is a fault
+//! of the protocol.
 
 #![forbid(unsafe_code)]
 
@@ -28,10 +28,10 @@ pub mod adapter;
 pub mod cli;
 pub mod kernel;
 pub mod measure;
-pub mod notary;
 pub mod overlay;
 mod overlay_fold;
 pub mod report;
 pub mod run;
 pub mod scenarios;
+pub mod signature_cache;
 pub mod subject;

@@ -16,36 +16,36 @@ use barrel_sim::run::{Job, run};
 use barrel_sim::scenarios::Kind;
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let request = match Request::parse(&words) {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let request = match Request::parse(&args) {
         Ok(request) => request,
-        Err(said) => {
-            complain(&format!("barrel_sim: {said}\n{USAGE}"));
+        Err(error) => {
+            print_error(&format!("barrel_sim: {error}\n{USAGE}"));
             return ExitCode::from(2);
         }
     };
-    match answer(&request) {
+    match execute(&request) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            complain(&format!("barrel_sim: {error}"));
+            print_error(&format!("barrel_sim: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
-/// Nobody is left to tell when standard error is closed.
-fn complain(text: &str) {
+/// Ignores errors, because there is no other place to report them.
+fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// Whether all rows pass.
-fn answer(request: &Request) -> io::Result<bool> {
+/// Runs the request and writes the reports. Returns whether all rows pass.
+fn execute(request: &Request) -> io::Result<bool> {
     let begun = Instant::now();
     let jobs = request.jobs();
     let found = run(&jobs, request.threads(), |job, findings| {
         let (name, plan, seconds) = (job.scenario.name, job.plan, begun.elapsed().as_secs_f64());
-        complain(&format!(
+        print_error(&format!(
             "{seconds:7.1} s  {name} of {} {} nodes, seed {}: {} events, history {:032x}",
             plan.nodes,
             plan.kind.name(),
@@ -71,12 +71,13 @@ fn answer(request: &Request) -> io::Result<bool> {
         fs::write(file, csv(&rows))?;
     }
     if let Some(folder) = &request.svg {
-        draw(folder, found)?;
+        write_charts(folder, found)?;
     }
     Ok(failed == 0)
 }
 
-/// Rows of one family together, the families in the order of their runs, and a run that each row is of.
+/// Merges the runs of each scenario into rows, in the order of the runs. Also returns a job for
+/// each row, to reproduce it.
 fn rows(found: &[(Job, Findings)]) -> (Vec<Row>, Vec<Job>) {
     let (mut rows, mut jobs) = (Vec::new(), Vec::new());
     let world = |job: &Job| (job.scenario.name, job.plan.nodes, job.plan.kind.name());
@@ -97,7 +98,7 @@ fn rows(found: &[(Job, Findings)]) -> (Vec<Row>, Vec<Job>) {
     (rows, jobs)
 }
 
-/// What repeats a figure.
+/// The command that reproduces a figure.
 fn command(job: &Job, seed: u64) -> String {
     let (scenario, plan) = (job.scenario.name, job.plan);
     format!(
@@ -107,7 +108,7 @@ fn command(job: &Job, seed: u64) -> String {
     )
 }
 
-fn draw(folder: &Path, found: Vec<(Job, Findings)>) -> io::Result<()> {
+fn write_charts(folder: &Path, found: Vec<(Job, Findings)>) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     let charts = found
         .into_iter()

@@ -1,8 +1,7 @@
-//! Views and tree alone, without stores and bytes.
+//! A bare node: only the overlay and the tree, without stores or encoding.
 //!
-//! The rows about views and broadcasts ask nothing of directory and stores, which would
-//! cost memory and time in proportion to the square of the nodes. This machine feeds the outputs of
-//! one protocol to the other and to the links, and does nothing else.
+//! The overlay and broadcast scenarios do not need the directory and the stores, whose memory and
+//! time grow with the square of the number of nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,24 +12,24 @@ use bytes::Bytes;
 
 use crate::kernel::{Link, LinkDown, LogHash, Machine, NodeNo, Now, Output, mix, unmix};
 use crate::overlay_fold::{fold_tree, fold_views};
-use crate::subject::{Heard, Profile, Subject, TreeCounts};
+use crate::subject::{Delivered, Profile, Subject, TreeCounts};
 
-/// The id of a node. Ids must not be in the order in which the nodes joined.
+/// The id of a node. Scrambled, so that the order of ids differs from the order of joins.
 type Id = u64;
 
-/// Messages for a peer that is still dialled, at most. A node asks a peer a handful of things.
+/// The most messages queued for a pending dial. A few are usual.
 const MAX_WAITING: usize = 64;
 
-/// What goes over a link.
+/// A message between bare nodes.
 #[derive(Clone, Debug)]
-pub enum Talk {
-    /// About neighbours.
+pub enum BareMessage {
+    /// An overlay message.
     Views(views::Message<Id>),
-    /// About broadcasts.
+    /// A tree message.
     Tree(tree::Message<u64>),
 }
 
-/// A node with views and a tree.
+/// A bare node.
 #[derive(Clone, Debug)]
 pub struct Overlay {
     views: HyParView<Id>,
@@ -38,11 +37,11 @@ pub struct Overlay {
     seen: IdCache<u64>,
     links: BTreeMap<Id, Link>,
     peers: BTreeMap<Link, Id>,
-    trips: BTreeMap<Id, Duration>,
-    waiting: BTreeMap<Id, VecDeque<Talk>>,
-    /// Peers whose link is not needed once what waits is sent.
+    rtts: BTreeMap<Id, Duration>,
+    waiting: BTreeMap<Id, VecDeque<BareMessage>>,
+    /// Peers whose link is to be closed once the queued messages are sent.
     released: BTreeSet<Id>,
-    ready: BTreeMap<Link, VecDeque<Talk>>,
+    ready: BTreeMap<Link, VecDeque<BareMessage>>,
     outputs: VecDeque<Output<Self>>,
 }
 
@@ -66,32 +65,32 @@ fn settings(profile: Profile) -> views::Config {
 }
 
 impl Overlay {
-    /// The views, for measures.
+    /// The overlay, for measurements.
     #[must_use]
     pub fn views(&self) -> &HyParView<Id> {
         &self.views
     }
 
-    /// Where one protocol's output feeds the other and the links.
+    /// Routes the outputs of each protocol to the other and to the links.
     fn pump(&mut self, now: Duration) {
         loop {
             if let Some(output) = self.views.poll_output() {
-                self.do_views(now, output);
+                self.on_views(now, output);
             } else if let Some(output) = self.tree.poll_output() {
-                self.do_tree(now, output);
+                self.on_tree(now, output);
             } else {
                 return;
             }
         }
     }
 
-    fn do_views(&mut self, now: Duration, output: views::Output<Id>) {
+    fn on_views(&mut self, now: Duration, output: views::Output<Id>) {
         match output {
-            views::Output::Send { to, msg } => self.send(to, Talk::Views(msg)),
+            views::Output::Send { to, msg } => self.send(to, BareMessage::Views(msg)),
             views::Output::Release { peer } => self.release(peer),
             views::Output::Up { peer, .. } => {
                 self.tree.handle_neighbor_up(now, peer);
-                if let Some(rtt) = self.trips.get(&peer) {
+                if let Some(rtt) = self.rtts.get(&peer) {
                     self.tree.handle_rtt(peer, *rtt);
                 }
             }
@@ -100,11 +99,11 @@ impl Overlay {
         }
     }
 
-    fn do_tree(&mut self, now: Duration, output: tree::Output<Id, u64>) {
+    fn on_tree(&mut self, now: Duration, output: tree::Output<Id, u64>) {
         match output {
             tree::Output::Send { to, msg } => {
                 if let Some(link) = self.links.get(&to).copied() {
-                    self.queue(link, Talk::Tree(msg));
+                    self.queue(link, BareMessage::Tree(msg));
                 }
             }
             tree::Output::Deliver { from, id, body, .. } => {
@@ -113,16 +112,17 @@ impl Overlay {
                     false => Verdict::Duplicate,
                 };
                 self.tree.handle_verdict(now, from, id, verdict);
-                self.outputs.push_back(Output::Event(Heard { number: id }));
+                self.outputs
+                    .push_back(Output::Event(Delivered { number: id }));
             }
             tree::Output::Event(_) => {}
         }
     }
 
-    fn send(&mut self, to: Id, talk: Talk) {
+    fn send(&mut self, to: Id, message: BareMessage) {
         if let Some(link) = self.links.get(&to).copied() {
             self.released.remove(&to);
-            self.queue(link, talk);
+            self.queue(link, message);
             return;
         }
         if !self.waiting.contains_key(&to) {
@@ -131,12 +131,12 @@ impl Overlay {
         self.released.remove(&to);
         let waiting = self.waiting.entry(to).or_default();
         if waiting.len() < MAX_WAITING {
-            waiting.push_back(talk);
+            waiting.push_back(message);
         }
     }
 
-    fn queue(&mut self, link: Link, talk: Talk) {
-        self.ready.entry(link).or_default().push_back(talk);
+    fn queue(&mut self, link: Link, message: BareMessage) {
+        self.ready.entry(link).or_default().push_back(message);
         self.outputs.push_back(Output::Ready(link));
     }
 
@@ -152,16 +152,16 @@ impl Overlay {
 
 impl Machine for Overlay {
     type Contact = Id;
-    type Message = Talk;
-    type Event = Heard;
+    type Message = BareMessage;
+    type Event = Delivered;
     type Batch = ();
 
-    fn place(&self, contact: &Id) -> Option<NodeNo> {
+    fn resolve(&self, contact: &Id) -> Option<NodeNo> {
         node(*contact)
     }
 
     fn handle_rtt(&mut self, peer: NodeNo, rtt: Duration) {
-        self.trips.insert(id(peer), rtt);
+        self.rtts.insert(id(peer), rtt);
         self.tree.handle_rtt(id(peer), rtt);
     }
 
@@ -169,8 +169,8 @@ impl Machine for Overlay {
         let peer = id(peer);
         self.links.insert(peer, link);
         self.peers.insert(link, peer);
-        for talk in self.waiting.remove(&peer).into_iter().flatten() {
-            self.queue(link, talk);
+        for message in self.waiting.remove(&peer).into_iter().flatten() {
+            self.queue(link, message);
         }
         if self.released.remove(&peer) {
             self.release(peer);
@@ -183,7 +183,7 @@ impl Machine for Overlay {
         let Some(peer) = self.peers.remove(&link) else {
             return;
         };
-        self.trips.remove(&peer);
+        self.rtts.remove(&peer);
         self.links.remove(&peer);
         let reason = match reason {
             LinkDown::Failed => views::LinkDown::Failed,
@@ -201,30 +201,32 @@ impl Machine for Overlay {
         self.pump(now.mono);
     }
 
-    fn handle_message(&mut self, now: Now, link: Link, message: Talk) {
+    fn handle_message(&mut self, now: Now, link: Link, message: BareMessage) {
         let Some(from) = self.peers.get(&link).copied() else {
             return;
         };
         match message {
-            Talk::Views(msg) => {
-                let heard = self
+            BareMessage::Views(msg) => {
+                let result = self
                     .views
                     .handle_message(now.mono, from, views::Link(link.0), msg);
-                debug_assert!(heard.is_ok(), "an honest node misbehaved: {heard:?}");
+                debug_assert!(result.is_ok(), "an honest node misbehaved: {result:?}");
             }
-            // a message that crossed the end of the neighbourhood is no offence
-            Talk::Tree(msg) => drop(self.tree.handle_message(now.mono, from, msg, &self.seen)),
+            // A message that crossed a disconnect is not a violation.
+            BareMessage::Tree(msg) => {
+                let _ = self.tree.handle_message(now.mono, from, msg, &self.seen);
+            }
         }
         self.pump(now.mono);
     }
 
-    fn poll_send(&mut self, link: Link) -> Option<Talk> {
+    fn poll_send(&mut self, link: Link) -> Option<BareMessage> {
         let queue = self.ready.get_mut(&link)?;
-        let talk = queue.pop_front();
-        if talk.is_none() {
+        let message = queue.pop_front();
+        if message.is_none() {
             self.ready.remove(&link);
         }
-        talk
+        message
     }
 
     fn handle_persisted(&mut self, _now: Now, _token: u64) {}
@@ -250,9 +252,9 @@ impl Machine for Overlay {
         self.outputs.pop_front()
     }
 
-    fn kind(message: &Talk) -> usize {
+    fn kind(message: &BareMessage) -> usize {
         match message {
-            Talk::Views(msg) => match msg {
+            BareMessage::Views(msg) => match msg {
                 views::Message::Join => 0,
                 views::Message::ForwardJoin { .. } => 1,
                 views::Message::Neighbor { .. } => 2,
@@ -263,7 +265,7 @@ impl Machine for Overlay {
                 views::Message::Probe { .. } | views::Message::ProbeReply { .. } => 7,
                 _ => 8,
             },
-            Talk::Tree(msg) => match msg {
+            BareMessage::Tree(msg) => match msg {
                 tree::Message::Gossip { .. } => 9,
                 tree::Message::IHave { .. } => 10,
                 tree::Message::Graft { .. } => 11,
@@ -272,33 +274,33 @@ impl Machine for Overlay {
         }
     }
 
-    /// As an estimate: 16 bytes for each id and a few for the rest.
-    fn length(message: &Talk) -> usize {
+    /// An estimate: 16 bytes per id plus a fixed overhead.
+    fn length(message: &BareMessage) -> usize {
         match message {
-            Talk::Views(
+            BareMessage::Views(
                 views::Message::Shuffle { peers, .. } | views::Message::ShuffleReply { peers, .. },
             ) => 40 + 16 * peers.len(),
-            Talk::Views(_) => 40,
-            Talk::Tree(tree::Message::Gossip { body, .. }) => 40 + body.len(),
-            Talk::Tree(tree::Message::IHave { ids }) => 8 + 34 * ids.len(),
-            Talk::Tree(_) => 40,
+            BareMessage::Views(_) => 40,
+            BareMessage::Tree(tree::Message::Gossip { body, .. }) => 40 + body.len(),
+            BareMessage::Tree(tree::Message::IHave { ids }) => 8 + 34 * ids.len(),
+            BareMessage::Tree(_) => 40,
         }
     }
 
-    fn fold(message: &Talk, hash: &mut LogHash) {
+    fn fold(message: &BareMessage, hash: &mut LogHash) {
         match message {
-            Talk::Views(msg) => fold_views(msg, hash),
-            Talk::Tree(msg) => fold_tree(msg, hash),
+            BareMessage::Views(msg) => fold_views(msg, hash),
+            BareMessage::Tree(msg) => fold_tree(msg, hash),
         }
     }
 
-    fn digest(event: &Heard) -> u64 {
+    fn digest(event: &Delivered) -> u64 {
         mix(event.number)
     }
 }
 
 impl Subject for Overlay {
-    fn born(node: NodeNo, profile: Profile, seed: u64, _now: Now) -> Self {
+    fn create(node: NodeNo, profile: Profile, seed: u64, _now: Now) -> Self {
         let seed = mix(seed) ^ mix(u64::from(node));
         Self {
             views: HyParView::new(id(node), settings(profile), mix(seed)),
@@ -306,7 +308,7 @@ impl Subject for Overlay {
             seen: IdCache::new(CacheConfig::default()),
             links: BTreeMap::new(),
             peers: BTreeMap::new(),
-            trips: BTreeMap::new(),
+            rtts: BTreeMap::new(),
             waiting: BTreeMap::new(),
             released: BTreeSet::new(),
             ready: BTreeMap::new(),
@@ -327,14 +329,14 @@ impl Subject for Overlay {
         self.views.passive().filter_map(node).collect()
     }
 
-    fn say(&mut self, now: Now, number: u64) {
+    fn broadcast(&mut self, now: Now, number: u64) {
         let body = Bytes::from_static(&[7; 64]);
         self.seen.insert(now.mono, number, body.clone());
         self.tree.broadcast(now.mono, number, body);
         self.pump(now.mono);
     }
 
-    fn heard(event: &Heard) -> Option<Heard> {
+    fn delivered(event: &Delivered) -> Option<Delivered> {
         Some(*event)
     }
 

@@ -1,11 +1,11 @@
-//! What the messages of views and tree add to the log hash.
+//! Adds the messages of bare nodes to the history hash.
 
 use barrel_hyparview::{Component, Message as Views};
 use barrel_plumtree::Message as Tree;
 
 use crate::kernel::LogHash;
 
-/// All that a message about neighbours says.
+/// Hashes all fields of an overlay message.
 pub(crate) fn fold_views(message: &Views<u64>, hash: &mut LogHash) {
     match message {
         Views::Join => all(hash, &[1]),
@@ -60,7 +60,7 @@ pub(crate) fn fold_views(message: &Views<u64>, hash: &mut LogHash) {
     }
 }
 
-/// All that a message about broadcasts says.
+/// Hashes all fields of a tree message.
 pub(crate) fn fold_tree(message: &Tree<u64>, hash: &mut LogHash) {
     match message {
         Tree::Gossip { id, round, body } => {

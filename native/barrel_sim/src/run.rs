@@ -1,4 +1,4 @@
-//! Runs side by side.
+//! Runs jobs in parallel.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,14 +10,14 @@ use crate::scenarios::{Plan, Scenario, Shared};
 /// One run.
 #[derive(Clone, Copy, Debug)]
 pub struct Job {
-    /// What is asked.
+    /// The scenario.
     pub scenario: &'static Scenario,
-    /// Of which world.
+    /// Its parameters.
     pub plan: Plan,
 }
 
-/// Runs all jobs on so many threads. The answers are in the order of the jobs, whichever ended first;
-/// `done` hears of each when it ends.
+/// Runs all jobs on `threads` threads and calls `done` as each finishes. The results are in the
+/// order of the jobs.
 pub fn run(
     jobs: &[Job],
     threads: usize,
@@ -25,7 +25,7 @@ pub fn run(
 ) -> Vec<(Job, Findings)> {
     let next = AtomicUsize::new(0);
     let shared = Shared::default();
-    // guards what the threads found so far; nothing is computed under it
+    // Guards the results so far. Nothing is computed under this lock.
     let found = Mutex::new(Vec::with_capacity(jobs.len()));
     thread::scope(|scope| {
         for _ in 0..threads {
@@ -41,10 +41,10 @@ pub fn run(
         }
     });
     let mut found = found.into_inner().unwrap_or_default();
-    let place = |job: &Job| {
+    let position = |job: &Job| {
         jobs.iter()
             .position(|one| one.plan == job.plan && one.scenario.name == job.scenario.name)
     };
-    found.sort_by_key(|(job, _)| place(job));
+    found.sort_by_key(|(job, _)| position(job));
     found
 }

@@ -1,20 +1,20 @@
-//! What can be measured: a machine with views and a tree.
+//! The interface that scenarios use for both whole and bare nodes.
 
 use crate::kernel::{Machine, NodeNo, Now};
 
-/// How the nodes of a world are set.
+/// The overlay settings of all nodes in a world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Profile {
-    /// The paper's numbers and nothing beside the paper.
+    /// The HyParView paper's parameters, without extensions.
     Paper,
-    /// All additions and an address book of 128.
+    /// All extensions and a passive view of 128.
     Large,
-    /// What we ship.
+    /// The library's defaults.
     Shipped,
 }
 
 impl Profile {
-    /// As it is written in tables.
+    /// The name in tables.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -25,25 +25,25 @@ impl Profile {
     }
 }
 
-/// A broadcast came.
+/// A node has received a broadcast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard {
-    /// Which one.
+pub struct Delivered {
+    /// The number of the broadcast.
     pub number: u64,
 }
 
-/// What the tree did since the node started.
+/// The tree's counters since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeCounts {
-    /// Broadcasts passed on, whole.
+    /// Payloads sent.
     pub payload: u64,
     /// Ids announced.
     pub announced: u64,
-    /// Broadcasts asked for.
+    /// Grafts sent.
     pub grafts: u64,
-    /// Neighbours that were told to announce only.
+    /// Prunes sent.
     pub prunes: u64,
-    /// Broadcasts that nobody gave.
+    /// Announced broadcasts that no peer delivered.
     pub lost: u64,
 }
 
@@ -71,22 +71,22 @@ impl std::ops::Sub for TreeCounts {
     }
 }
 
-/// A machine that a scenario can ask for more than the kernel does.
+/// A machine with an overlay and a broadcast tree.
 pub trait Subject: Machine + Send + Sync {
-    /// A node that knows nobody.
-    fn born(node: NodeNo, profile: Profile, seed: u64, now: Now) -> Self;
-    /// Joins through that node.
+    /// Creates a node without peers.
+    fn create(node: NodeNo, profile: Profile, seed: u64, now: Now) -> Self;
+    /// Joins through `contact`.
     fn join(&mut self, now: Now, contact: NodeNo);
-    /// Its neighbours.
+    /// The active view.
     fn neighbours(&self) -> Vec<NodeNo>;
-    /// Its address book.
+    /// The passive view.
     fn passive(&self) -> Vec<NodeNo>;
-    /// Says something to all.
-    fn say(&mut self, now: Now, number: u64);
-    /// What an event says of a broadcast.
-    fn heard(event: &Self::Event) -> Option<Heard>;
-    /// What its tree did.
+    /// Broadcasts a number.
+    fn broadcast(&mut self, now: Now, number: u64);
+    /// The broadcast that an event delivers, if any.
+    fn delivered(event: &Self::Event) -> Option<Delivered>;
+    /// The tree's counters.
     fn tree(&self) -> TreeCounts;
-    /// Neighbours that it gave up for others.
+    /// The number of neighbours evicted to make room for others.
     fn evictions(&self) -> u64;
 }

@@ -1,4 +1,4 @@
-//! What a world is like.
+//! The settings of a world.
 
 use std::time::Duration;
 
@@ -7,40 +7,39 @@ use super::latency::Latency;
 /// How the death of a process is noticed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detection {
-    /// Its links are reset, and dials are refused, one latency later: the host lives and answers.
+    /// The host still answers: links are reset and dials are refused after one latency.
     Reset,
-    /// Nothing answers any more: links end with the idle timeout, dials with theirs.
+    /// The host is silent: links and dials time out.
     Silence,
 }
 
-/// What a world is like.
+/// The settings of a world.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Of everything random in the world; the machines have seeds of their own.
+    /// Seeds the world's random numbers. The machines have seeds of their own.
     pub seed: u64,
-    /// The way between two nodes.
+    /// The latency between nodes.
     pub latency: Latency,
-    /// Every message is late by up to this on top. Order is kept.
+    /// The most additional random delay of a message. Order is preserved.
     pub jitter: Duration,
-    /// A link whose other end is silent for so long has failed. 5 s: a guess for a local network with
-    /// keep-alives, far below the 30 s that QUIC implementations use by default.
+    /// A link fails after this much silence. 5 s is an estimate for a local network with
+    /// keep-alives, far below the usual QUIC default of 30 s.
     pub idle_timeout: Duration,
-    /// Each end says something at least so often, and the silence of a dead one counts from its last word: up to
-    /// so much earlier than its death. Zero, as if that word came in the moment of death, unless a scenario
-    /// looks at deaths.
+    /// The keep-alive interval. The idle timeout counts from a node's last packet, which is up to
+    /// this long before its death. Zero unless a scenario measures failure detection.
     pub keep_alive: Duration,
-    /// A dial that nobody answered for so long has failed. 5 s, as the idle timeout.
+    /// An unanswered dial fails after this time. 5 s, like the idle timeout.
     pub dial_timeout: Duration,
     /// How deaths are noticed.
     pub detection: Detection,
-    /// How long a write to the disk takes. 1 ms: a guess, a flash disk with its cache.
+    /// The duration of a disk write. 1 ms is an estimate for a flash disk with a cache.
     pub disk: Duration,
-    /// What the wall clocks show when the world begins.
+    /// The wall clock at the start of the world.
     pub wall_ms: u64,
 }
 
 impl Config {
-    /// Links of 10 ms and nothing unusual.
+    /// The defaults: links of 10 ms, no jitter.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self {
@@ -52,7 +51,7 @@ impl Config {
             dial_timeout: Duration::from_secs(5),
             detection: Detection::Silence,
             disk: Duration::from_millis(1),
-            // a round number in 2025
+            // A round number in 2025.
             wall_ms: 1_750_000_000_000,
         }
     }

@@ -2,35 +2,35 @@
 
 use std::collections::VecDeque;
 
-use super::linklog::Life;
+use super::linklog::Incarnation;
 use super::machine::{Link, Machine};
 use super::time::Time;
 
-/// Links at one time, at most: the bits of a link number that name its place.
-const PLACE_BITS: u32 = 24;
+/// The low bits of a link number hold its slab index. This bounds the number of concurrent links.
+const INDEX_BITS: u32 = 24;
 
-/// Which link. A number is never used twice.
+/// A reference to a link. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnRef {
-    place: u32,
+    index: u32,
     serial: u64,
 }
 
 impl ConnRef {
-    /// The number that machines know. It rises with the serial number.
+    /// The link number for the machines. It ascends with the serial number.
     pub(crate) fn link(self) -> Link {
-        Link(self.serial << PLACE_BITS | u64::from(self.place))
+        Link(self.serial << INDEX_BITS | u64::from(self.index))
     }
 
     pub(crate) fn of(link: Link) -> Self {
         Self {
-            place: (link.0 & ((1 << PLACE_BITS) - 1)) as u32,
-            serial: link.0 >> PLACE_BITS,
+            index: (link.0 & ((1 << INDEX_BITS) - 1)) as u32,
+            serial: link.0 >> INDEX_BITS,
         }
     }
 }
 
-/// What an end knows of its link.
+/// The state of one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     /// The dial is under way.
@@ -42,18 +42,18 @@ pub(crate) enum Phase {
 /// One end and the direction in which it sends.
 #[derive(Clone, Debug)]
 pub(crate) struct End<M: Machine> {
-    pub(crate) who: Life,
+    pub(crate) who: Incarnation,
     pub(crate) phase: Phase,
-    /// Nothing that it sends may arrive before: what it sent earlier arrives then.
+    /// The arrival time of its last message; later ones must not arrive earlier.
     pub(crate) not_before: Time,
-    /// Since when nothing that it sends arrives.
+    /// Since when this direction has been blocked.
     pub(crate) blocked: Option<Time>,
-    /// What it sent since.
+    /// The messages sent while blocked.
     pub(crate) held: VecDeque<M::Message>,
 }
 
 impl<M: Machine> End<M> {
-    fn new(who: Life) -> Self {
+    fn new(who: Incarnation) -> Self {
         Self {
             who,
             phase: Phase::Opening,
@@ -65,7 +65,7 @@ impl<M: Machine> End<M> {
 }
 
 /// The end that dialled.
-pub(crate) const DIALLER: usize = 0;
+pub(crate) const INITIATOR: usize = 0;
 /// The other end.
 pub(crate) const ACCEPTOR: usize = 1;
 
@@ -83,27 +83,27 @@ impl<M: Machine> Conn<M> {
         contact: M::Contact,
         started: Time,
         latency: u64,
-        dialler: Life,
-        acceptor: Life,
+        initiator: Incarnation,
+        acceptor: Incarnation,
     ) -> Self {
         Self {
             contact,
             started,
             latency,
-            ends: [End::new(dialler), End::new(acceptor)],
+            ends: [End::new(initiator), End::new(acceptor)],
         }
     }
 
-    /// Which end this node is at.
+    /// The index of the end at `node`.
     pub(crate) fn end_of(&self, node: u32) -> usize {
-        usize::from(self.ends[DIALLER].who.node != node)
+        usize::from(self.ends[INITIATOR].who.node != node)
     }
 }
 
 /// A slab of links.
 #[derive(Clone, Debug)]
 pub(crate) struct Conns<M: Machine> {
-    places: Vec<Option<(u64, Conn<M>)>>,
+    slots: Vec<Option<(u64, Conn<M>)>>,
     free: Vec<u32>,
     serial: u64,
 }
@@ -111,7 +111,7 @@ pub(crate) struct Conns<M: Machine> {
 impl<M: Machine> Conns<M> {
     pub(crate) fn new() -> Self {
         Self {
-            places: Vec::new(),
+            slots: Vec::new(),
             free: Vec::new(),
             serial: 0,
         }
@@ -120,48 +120,48 @@ impl<M: Machine> Conns<M> {
     pub(crate) fn insert(&mut self, conn: Conn<M>) -> ConnRef {
         self.serial += 1;
         let serial = self.serial;
-        let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.free.pop().unwrap_or_else(|| {
             assert!(
-                self.places.len() < 1 << PLACE_BITS,
+                self.slots.len() < 1 << INDEX_BITS,
                 "too many links at one time"
             );
-            self.places.push(None);
-            (self.places.len() - 1) as u32
+            self.slots.push(None);
+            (self.slots.len() - 1) as u32
         });
-        self.places[place as usize] = Some((serial, conn));
-        ConnRef { place, serial }
+        self.slots[index as usize] = Some((serial, conn));
+        ConnRef { index, serial }
     }
 
     pub(crate) fn find(&self, which: ConnRef) -> Option<&Conn<M>> {
-        match self.places.get(which.place as usize) {
+        match self.slots.get(which.index as usize) {
             Some(Some((serial, conn))) if *serial == which.serial => Some(conn),
             _ => None,
         }
     }
 
     pub(crate) fn find_mut(&mut self, which: ConnRef) -> Option<&mut Conn<M>> {
-        match self.places.get_mut(which.place as usize) {
+        match self.slots.get_mut(which.index as usize) {
             Some(Some((serial, conn))) if *serial == which.serial => Some(conn),
             _ => None,
         }
     }
 
-    /// Forgets a link that neither end knows any more.
+    /// Frees a link if both ends are down.
     pub(crate) fn sweep(&mut self, which: ConnRef) {
         let is_over = |conn: &Conn<M>| conn.ends.iter().all(|end| end.phase == Phase::Down);
         if self.find(which).is_some_and(is_over) {
-            self.places[which.place as usize] = None;
-            self.free.push(which.place);
+            self.slots[which.index as usize] = None;
+            self.free.push(which.index);
         }
     }
 
-    /// All of them, in order of their places.
+    /// All links, in slab order.
     pub(crate) fn refs(&self) -> Vec<ConnRef> {
-        let places = self.places.iter().zip(0..);
-        places
-            .filter_map(|(held, place)| {
+        let slots = self.slots.iter().zip(0..);
+        slots
+            .filter_map(|(held, index)| {
                 held.as_ref().map(|(serial, _)| ConnRef {
-                    place,
+                    index,
                     serial: *serial,
                 })
             })

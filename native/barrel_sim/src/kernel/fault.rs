@@ -1,27 +1,27 @@
-//! Faults of single messages, as rules.
+//! Rules that inject faults into single messages.
 //!
-//! A link is ordered and reliable while it is up, so what goes wrong with a packet shows as a reset
-//! of the link. Loss, duplication and reordering of whole messages cannot happen to a real node, and are
-//! here to see what an attacker in the peer's place could do.
+//! A link is ordered and reliable while it is up, so packet faults appear only as delays and
+//! resets. Loss, duplication and reordering of whole messages cannot happen to a real node. They
+//! model what a hostile peer could do.
 
 use std::time::Duration;
 
-use super::dice::Dice;
 use super::machine::NodeNo;
+use super::rng::SimRng;
 
-/// A million: probabilities are counted in parts of it.
+/// Probabilities are given in parts per million.
 pub const PPM: u32 = 1_000_000;
 
-/// Whose messages.
+/// A set of nodes.
 #[derive(Clone, Debug)]
-pub enum Whom {
+pub enum NodeSet {
     /// All nodes.
     All,
     /// These, in ascending order.
     These(Vec<NodeNo>),
 }
 
-impl Whom {
+impl NodeSet {
     fn has(&self, node: NodeNo) -> bool {
         match self {
             Self::All => true,
@@ -30,43 +30,43 @@ impl Whom {
     }
 }
 
-/// What a rule does to a message that it hits.
+/// The fault that a rule injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
-    /// The link fails, and the message with it.
+pub enum Fault {
+    /// The link fails and the message is lost.
     Reset,
-    /// Lost, while the link lives on.
+    /// The message is lost and the link stays up.
     Drop,
-    /// Comes twice.
+    /// The message arrives twice.
     Duplicate,
-    /// Comes later by this, and what is sent behind it waits: a packet was lost and sent again.
+    /// The message and all later ones are delayed, as by a retransmission.
     Late(Duration),
-    /// Comes later by this, and others may overtake it.
+    /// The message is delayed, and later ones may overtake it.
     Deliver(Duration),
 }
 
-/// A fault that hits some messages.
+/// Injects a fault into some of the matching messages.
 #[derive(Clone, Debug)]
 pub struct Rule {
-    /// Messages that these send ...
-    pub from: Whom,
-    /// ... to those ...
-    pub to: Whom,
-    /// ... of this kind, or of any ...
+    /// The senders.
+    pub from: NodeSet,
+    /// The receivers.
+    pub to: NodeSet,
+    /// The message kind, or `None` for all.
     pub kind: Option<usize>,
-    /// ... so many of a million ...
+    /// The probability, per million.
     pub ppm: u32,
-    /// ... meet this.
-    pub act: Act,
+    /// The fault.
+    pub act: Fault,
 }
 
 impl Rule {
-    /// A rule for everybody.
+    /// A rule for all messages.
     #[must_use]
-    pub fn everywhere(ppm: u32, act: Act) -> Self {
+    pub fn everywhere(ppm: u32, act: Fault) -> Self {
         Self {
-            from: Whom::All,
-            to: Whom::All,
+            from: NodeSet::All,
+            to: NodeSet::All,
             kind: None,
             ppm,
             act,
@@ -74,30 +74,30 @@ impl Rule {
     }
 }
 
-/// What happens to a message.
+/// The result of applying the rules to a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Nothing unusual.
+pub enum RuleOutcome {
+    /// No fault.
     Pass,
-    /// The first rule that hit it.
-    Hit(Act),
+    /// The fault of the first rule that hit.
+    Hit(Fault),
 }
 
-pub(crate) fn judge(
+pub(crate) fn apply_rules(
     rules: &[Rule],
-    dice: &mut Dice,
+    rng: &mut SimRng,
     from: NodeNo,
     to: NodeNo,
     kind: usize,
-) -> Verdict {
+) -> RuleOutcome {
     for rule in rules {
-        let meant =
+        let matches =
             rule.from.has(from) && rule.to.has(to) && rule.kind.is_none_or(|one| one == kind);
-        if meant && dice.happens(rule.ppm) {
-            return Verdict::Hit(rule.act);
+        if matches && rng.happens(rule.ppm) {
+            return RuleOutcome::Hit(rule.act);
         }
     }
-    Verdict::Pass
+    RuleOutcome::Pass
 }
 
 #[cfg(test)]
@@ -108,27 +108,27 @@ mod tests {
     fn the_first_rule_that_hits_decides() {
         let rules = [
             Rule {
-                from: Whom::These(vec![1, 3]),
-                ..Rule::everywhere(PPM, Act::Drop)
+                from: NodeSet::These(vec![1, 3]),
+                ..Rule::everywhere(PPM, Fault::Drop)
             },
             Rule {
                 kind: Some(7),
-                ..Rule::everywhere(PPM, Act::Reset)
+                ..Rule::everywhere(PPM, Fault::Reset)
             },
         ];
-        let mut dice = Dice::new(1);
-        let mut judge = |from, kind| judge(&rules, &mut dice, from, 2, kind);
-        assert_eq!(judge(3, 7), Verdict::Hit(Act::Drop));
-        assert_eq!(judge(2, 7), Verdict::Hit(Act::Reset));
-        assert_eq!(judge(2, 6), Verdict::Pass);
+        let mut rng = SimRng::new(1);
+        let mut outcome = |from, kind| apply_rules(&rules, &mut rng, from, 2, kind);
+        assert_eq!(outcome(3, 7), RuleOutcome::Hit(Fault::Drop));
+        assert_eq!(outcome(2, 7), RuleOutcome::Hit(Fault::Reset));
+        assert_eq!(outcome(2, 6), RuleOutcome::Pass);
     }
 
     #[test]
-    fn a_rule_hits_its_part() {
-        let rules = [Rule::everywhere(PPM / 50, Act::Drop)];
-        let mut dice = Dice::new(1);
+    fn a_rule_hits_with_its_probability() {
+        let rules = [Rule::everywhere(PPM / 50, Fault::Drop)];
+        let mut rng = SimRng::new(1);
         let hit = (0..100_000)
-            .filter(|_| judge(&rules, &mut dice, 0, 1, 0) != Verdict::Pass)
+            .filter(|_| apply_rules(&rules, &mut rng, 0, 1, 0) != RuleOutcome::Pass)
             .count();
         assert!(
             (1_900..2_100).contains(&hit),

@@ -1,9 +1,9 @@
-//! A running hash over everything that happens.
+//! The history hash.
 
 use std::fmt;
 
-/// Two lanes of 64 bits. It is no defence against anybody: it tells two runs apart that differ
-/// somewhere, and is cheap enough to be always on.
+/// A running hash with two lanes of 64 bits. It is not cryptographic: it only distinguishes runs,
+/// and is cheap enough to be always on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogHash {
     left: u64,
@@ -24,14 +24,14 @@ impl Default for LogHash {
 }
 
 impl LogHash {
-    /// One more number. The order counts.
+    /// Adds a number. The order matters.
     pub fn number(&mut self, value: u64) {
         self.left = (self.left ^ value).wrapping_mul(LEFT).rotate_left(29);
         self.right = (self.right.rotate_left(37) ^ value).wrapping_mul(RIGHT);
         self.right ^= self.right >> 31;
     }
 
-    /// Bytes and how many they are.
+    /// Adds bytes and their length.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         let (words, rest) = bytes.as_chunks::<8>();
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_value_is_the_same_everywhere() {
-        // computed once; another platform must come to the same
+        // Every platform must produce this value.
         let mut hash = LogHash::default();
         hash.bytes(b"the same on every platform");
         assert_eq!(hash.to_string(), "2b2185886d647ef74efc2149e2e48d95");

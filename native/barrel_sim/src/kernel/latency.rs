@@ -1,32 +1,32 @@
-//! How long a message is on its way.
+//! Latency models.
 
 use std::time::Duration;
 
-use super::dice::mix;
 use super::machine::NodeNo;
+use super::rng::mix;
 use super::time::nanos;
 
-/// The one-way time between two nodes: the same both ways and at all times.
+/// The one-way delay between two nodes. It is symmetric and constant.
 #[derive(Clone, Debug)]
 pub enum Latency {
-    /// Alike everywhere.
+    /// The same for all pairs.
     Fixed(Duration),
-    /// Drawn for each pair of nodes, and then kept.
+    /// Random, but fixed for each pair.
     Random {
         /// The shortest.
         least: Duration,
         /// The longest.
         most: Duration,
-        /// Which draw.
+        /// Seeds the choice.
         seed: u64,
     },
-    /// Node `n` lives in region `n % regions`; the matrix has a row for each region. The upper half
-    /// of it counts.
+    /// Node `n` is in region `n % regions`. The matrix has a row per region; only its upper
+    /// triangle is used.
     Regions(Vec<Vec<Duration>>),
 }
 
 impl Latency {
-    /// Links of a wide area: 10 to 100 ms.
+    /// Wide-area links of 10 to 100 ms.
     #[must_use]
     pub fn wide(seed: u64) -> Self {
         Self::Random {
@@ -36,7 +36,7 @@ impl Latency {
         }
     }
 
-    /// Nanoseconds from one to the other.
+    /// The one-way delay in nanoseconds.
     #[must_use]
     pub fn between(&self, a: NodeNo, b: NodeNo) -> u64 {
         let (low, high) = (a.min(b), a.max(b));
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_is_as_far_apart_both_ways() {
+    fn latency_is_symmetric() {
         let latency = Latency::wide(1);
         for a in 0..50 {
             for b in 0..50 {

@@ -1,75 +1,74 @@
-//! What the simulator can run: the verbs of the gossip node.
+//! The interface between the kernel and a simulated node.
 
 use std::fmt::Debug;
 use std::time::Duration;
 
 use super::hash::LogHash;
 
-/// A node of the world, by number.
+/// The number of a node in the world.
 pub type NodeNo = u32;
 
-/// One connection, as its ends number it. Later links have larger numbers.
+/// The number of a link, the same at both ends. Later links have larger numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link(pub u64);
 
 /// The clocks of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Since this node started. It never jumps.
+    /// Monotonic time since this node started.
     pub mono: Duration,
-    /// What its wall clock shows: skewed and stepped as the scenario wants.
+    /// Its wall clock, which a scenario can skew.
     pub wall_ms: u64,
 }
 
 /// Why a link is gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkDown {
-    /// The other side was silent for too long, or a reset came.
+    /// The idle timeout expired, or the link was reset.
     Failed,
-    /// The other side closed it, or a newer link between the two took its place.
+    /// The peer closed it, or a newer link has replaced it.
     Closed,
 }
 
-/// Kinds of messages that are counted apart, at most.
+/// The most message kinds that are counted separately.
 pub const KINDS: usize = 32;
 
-/// What a machine wants.
+/// A command or an event from a machine.
 #[derive(Clone, Debug)]
 pub enum Output<M: Machine> {
-    /// A link to there. It is answered by `handle_link_up` with the same contact or by
-    /// `handle_dial_failed`.
+    /// Open a link. Answered by `handle_link_up` with the same contact, or by `handle_dial_failed`.
     Dial(M::Contact),
-    /// There is something to send: `poll_send` is called until it has nothing more.
+    /// The link has messages. The kernel calls `poll_send` until it returns `None`.
     Ready(Link),
-    /// An end of this link, once what was sent is on its way.
+    /// Close the link, after the messages that were sent.
     Close(Link),
-    /// Bytes for the disk; `handle_persisted` says when they are there.
+    /// Write to the disk. Answered by `handle_persisted`.
     Persist {
-        /// What to keep.
+        /// The data to write.
         batch: M::Batch,
-        /// Comes back.
+        /// The argument for `handle_persisted`.
         token: u64,
     },
-    /// Something for those who watch.
+    /// An event for the scenario.
     Event(M::Event),
 }
 
-/// A node without a socket.
+/// A sans-IO node that the kernel can run.
 pub trait Machine: Clone + Debug {
-    /// Where to dial.
+    /// The target of a dial.
     type Contact: Clone + Debug + PartialEq;
-    /// What goes over a link.
+    /// A message on a link.
     type Message: Clone + Debug;
-    /// What those who watch see.
+    /// An event for the scenario.
     type Event: Clone + Debug;
-    /// What is written to the disk.
+    /// A write to the disk.
     type Batch: Clone + Debug;
 
-    /// Which node listens there, if any.
-    fn place(&self, contact: &Self::Contact) -> Option<NodeNo>;
-    /// A link is there. `dialled` is what this node had asked for, if it had.
+    /// The node that a contact refers to, if any.
+    fn resolve(&self, contact: &Self::Contact) -> Option<NodeNo>;
+    /// A link is up. `dialled` is the contact of the dial that it answers, if any.
     ///
-    /// A dial to a peer to whom there is a link already is answered by naming that link again.
+    /// A dial to a peer that already has a link is answered with that link.
     fn handle_link_up(
         &mut self,
         now: Now,
@@ -81,29 +80,29 @@ pub trait Machine: Clone + Debug {
     fn handle_rtt(&mut self, peer: NodeNo, rtt: Duration) {
         let _ = (peer, rtt);
     }
-    /// A link is gone, and nothing more comes over it. It is not said of a link that this node closed itself.
+    /// A link is down and delivers nothing more. Not called for a link that this node closed.
     fn handle_link_down(&mut self, now: Now, link: Link, reason: LinkDown);
-    /// Nobody answered there.
+    /// A dial has failed.
     fn handle_dial_failed(&mut self, now: Now, contact: Self::Contact);
-    /// A message came.
+    /// A message has arrived.
     fn handle_message(&mut self, now: Now, link: Link, message: Self::Message);
     /// The next message for this link.
     fn poll_send(&mut self, link: Link) -> Option<Self::Message>;
     /// This batch is on the disk.
     fn handle_persisted(&mut self, now: Now, token: u64);
-    /// The time named by `poll_timeout` has come.
+    /// The deadline from `poll_timeout` has passed.
     fn handle_timeout(&mut self, now: Now);
     /// When to call `handle_timeout`, as a time since this node started.
     fn poll_timeout(&self) -> Option<Duration>;
-    /// The next wish.
+    /// The next output.
     fn poll_output(&mut self) -> Option<Output<Self>>;
 
-    /// Sorts messages for the counts: below [`KINDS`].
+    /// The kind of a message for the counters, below [`KINDS`].
     fn kind(message: &Self::Message) -> usize;
-    /// How many bytes it has on the wire.
+    /// The size of a message on the wire, in bytes.
     fn length(message: &Self::Message) -> usize;
-    /// Puts all that a message says into the log hash.
+    /// Adds the whole message to the history hash.
     fn fold(message: &Self::Message, hash: &mut LogHash);
-    /// A number for the log hash.
+    /// The digest of an event for the history hash.
     fn digest(event: &Self::Event) -> u64;
 }

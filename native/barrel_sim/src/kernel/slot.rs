@@ -1,14 +1,14 @@
-//! What the world keeps for each node.
+//! The kernel's state for each node.
 
 use std::collections::BTreeMap;
 
 use super::conn::ConnRef;
-use super::linklog::Life;
+use super::linklog::Incarnation;
 use super::machine::{KINDS, Machine, NodeNo, Now};
 use super::time::Time;
 use super::world::Event;
 
-/// What a node did, over all its lives.
+/// The traffic of a node, over all its incarnations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Messages that it sent, by kind.
@@ -24,17 +24,17 @@ pub struct Counts {
 #[derive(Clone, Debug)]
 pub(crate) struct Slot<M: Machine> {
     pub(crate) machine: Option<M>,
-    pub(crate) who: Life,
-    pub(crate) born: Time,
+    pub(crate) who: Incarnation,
+    pub(crate) started: Time,
     /// Added to the wall clock.
     pub(crate) skew_ms: i64,
-    /// The one timer event that counts.
+    /// The time of the current timer event. Other timer events are stale.
     pub(crate) timer: Option<Time>,
-    /// When it last fired, and how often at that moment.
+    /// When the timer last fired, and how often at that instant.
     pub(crate) fired: (Time, u32),
-    /// The link to each peer: dialled and not yet there, or up.
+    /// The link to each peer, opening or up.
     pub(crate) links: BTreeMap<NodeNo, ConnRef>,
-    /// What happened to it while it was frozen.
+    /// Events that were deferred while the node was frozen.
     pub(crate) deferred: Vec<Event<M>>,
     pub(crate) disk: Vec<M::Batch>,
     pub(crate) counts: Counts,
@@ -44,8 +44,11 @@ impl<M: Machine> Slot<M> {
     pub(crate) fn new(node: NodeNo) -> Self {
         Self {
             machine: None,
-            who: Life { node, life: 0 },
-            born: Time::ZERO,
+            who: Incarnation {
+                node,
+                incarnation: 0,
+            },
+            started: Time::ZERO,
             skew_ms: 0,
             timer: None,
             fired: (Time::ZERO, 0),
@@ -58,7 +61,7 @@ impl<M: Machine> Slot<M> {
 
     pub(crate) fn now(&self, now: Time, wall_ms: u64) -> Now {
         Now {
-            mono: now.since(self.born),
+            mono: now.since(self.started),
             wall_ms: (wall_ms + now.as_millis()).saturating_add_signed(self.skew_ms),
         }
     }

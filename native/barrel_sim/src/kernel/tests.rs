@@ -20,13 +20,13 @@ fn linked(a: NodeNo, b: NodeNo, config: Config) -> World<Toy> {
     let mut world = world(a.max(b) + 1, config);
     world.act(a, |toy, _| toy.dial(b));
     world.run_until(MS(100));
-    world.take_happened();
+    world.take_events();
     world
 }
 
-/// What one node saw, with milliseconds.
+/// The events of one node, with their times in milliseconds.
 fn seen(world: &mut World<Toy>, node: NodeNo) -> Vec<(u64, Seen)> {
-    let all = world.take_happened();
+    let all = world.take_events();
     all.into_iter()
         .filter(|one| one.node == node)
         .map(|one| (one.at.as_millis(), one.event))
@@ -39,7 +39,7 @@ fn a_dial_takes_one_and_a_half_round_trips() {
     world.act(0, |toy, _| toy.dial(1));
     world.run_until(MS(100));
     let all: Vec<_> = world
-        .take_happened()
+        .take_events()
         .into_iter()
         .map(|one| (one.at.as_millis(), one.node, one.event))
         .collect();
@@ -60,7 +60,7 @@ fn of_two_dials_at_once_one_link_stays_and_answers_both() {
         world.run_until(MS(10_000));
         assert!(world.is_linked(0, 1));
         let ups: Vec<_> = world
-            .take_happened()
+            .take_events()
             .into_iter()
             .map(|one| (one.node, one.event))
             .collect();
@@ -73,7 +73,7 @@ fn of_two_dials_at_once_one_link_stays_and_answers_both() {
 }
 
 #[test]
-fn a_dial_to_a_linked_peer_names_the_link_again() {
+fn a_dial_to_a_linked_peer_returns_the_existing_link() {
     let mut world = linked(0, 1, Config::new(1));
     world.act(0, |toy, _| toy.dial(1));
     world.run_until(MS(10_000));
@@ -88,28 +88,28 @@ fn messages_of_one_link_keep_their_order_in_spite_of_jitter() {
     };
     let mut world = linked(0, 1, config);
     for number in 0..200 {
-        world.act(0, |toy, _| toy.say(number));
+        world.act(0, |toy, _| toy.broadcast(number));
     }
     world.run_until(MS(1000));
-    let heard: Vec<_> = seen(&mut world, 1)
+    let received: Vec<_> = seen(&mut world, 1)
         .into_iter()
         .map(|(_, event)| event)
         .collect();
-    assert_eq!(heard, (0..200).map(Seen::Heard).collect::<Vec<_>>());
+    assert_eq!(received, (0..200).map(Seen::Received).collect::<Vec<_>>());
 }
 
 #[test]
-fn a_close_is_heard_behind_what_was_sent() {
+fn a_close_arrives_after_earlier_messages() {
     let mut world = linked(0, 1, Config::new(1));
     world.act(0, |toy, _| {
-        toy.say(7);
+        toy.broadcast(7);
     });
     world.act(0, |toy, _| toy.close(1));
     world.run_until(MS(1000));
     assert_eq!(
         seen(&mut world, 1),
         [
-            (110, Seen::Heard(7)),
+            (110, Seen::Received(7)),
             (110, Seen::Down(0, LinkDown::Closed))
         ]
     );
@@ -128,7 +128,7 @@ fn a_silent_death_is_noticed_after_the_idle_timeout() {
 }
 
 #[test]
-fn the_silence_of_a_dead_node_counts_from_its_last_word() {
+fn the_idle_timeout_counts_from_the_last_keep_alive() {
     let config = Config {
         keep_alive: Duration::from_secs(2),
         ..Config::new(1)
@@ -160,7 +160,7 @@ fn links_that_are_reset_fail_at_both_ends() {
     world.reset_links(PPM);
     world.run_until(MS(300));
     assert!(!world.is_linked(0, 1));
-    let all = world.take_happened();
+    let all = world.take_events();
     let down: Vec<NodeNo> = all.iter().map(|one| one.node).collect();
     assert_eq!(down, [0, 1]);
 }
@@ -193,7 +193,7 @@ fn a_dial_into_silence_fails_with_its_timeout() {
 }
 
 #[test]
-fn a_node_that_is_back_replaces_the_link_of_its_former_life() {
+fn a_restarted_node_replaces_its_old_link() {
     let mut world = linked(0, 1, Config::new(1));
     world.crash(1);
     world.start(1, |_| Toy::default());
@@ -213,13 +213,13 @@ fn a_node_that_is_back_replaces_the_link_of_its_former_life() {
 fn a_short_partition_delays_and_a_long_one_ends_the_link() {
     let mut world = linked(0, 1, Config::new(1));
     world.partition(&[vec![1]]);
-    world.act(0, |toy, _| toy.say(1));
+    world.act(0, |toy, _| toy.broadcast(1));
     world.run_until(MS(4000));
     world.heal();
     world.run_until(MS(20_000));
-    assert_eq!(seen(&mut world, 1), [(4010, Seen::Heard(1))]);
+    assert_eq!(seen(&mut world, 1), [(4010, Seen::Received(1))]);
     world.partition(&[vec![1]]);
-    world.act(0, |toy, _| toy.say(2));
+    world.act(0, |toy, _| toy.broadcast(2));
     world.run_until(MS(60_000));
     assert_eq!(
         seen(&mut world, 1),
@@ -231,13 +231,13 @@ fn a_short_partition_delays_and_a_long_one_ends_the_link() {
 }
 
 #[test]
-fn behind_a_one_way_wall_the_deaf_side_gives_up_first() {
+fn in_a_one_way_partition_the_receiver_times_out_first() {
     let mut world = linked(0, 1, Config::new(1));
     world.assign(&[1], 1);
     world.cut(0, 1);
     world.run_until(MS(60_000));
     let all: Vec<_> = world
-        .take_happened()
+        .take_events()
         .into_iter()
         .map(|one| (one.at.as_millis(), one.node, one.event))
         .collect();
@@ -255,14 +255,14 @@ fn a_short_freeze_is_not_noticed_and_a_long_one_is() {
     let mut world = linked(0, 1, Config::new(1));
     world.act(1, |toy, now| toy.tick_every(now, Duration::from_secs(1)));
     world.freeze(1, Duration::from_secs(4));
-    world.act(0, |toy, _| toy.say(1));
+    world.act(0, |toy, _| toy.broadcast(1));
     world.run_until(MS(60_000));
     assert_eq!(seen(&mut world, 0), [(4120, Seen::Repeated(1))]);
     let mut again = linked(0, 1, Config::new(1));
     again.freeze(1, Duration::from_secs(30));
     again.run_until(MS(60_000));
     let all: Vec<_> = again
-        .take_happened()
+        .take_events()
         .into_iter()
         .map(|one| (one.at.as_millis(), one.node, one.event))
         .collect();
@@ -276,23 +276,23 @@ fn a_short_freeze_is_not_noticed_and_a_long_one_is() {
 }
 
 #[test]
-fn what_waited_for_a_frozen_node_meets_it_when_it_thaws() {
+fn a_thawed_node_gets_its_deferred_inputs() {
     let mut world = linked(0, 1, Config::new(1));
     world.act(1, |toy, now| {
         toy.tick_every(now, Duration::from_millis(500))
     });
-    world.act(0, |toy, _| toy.say(1));
+    world.act(0, |toy, _| toy.broadcast(1));
     world.freeze(1, Duration::from_secs(4));
-    world.act(0, |toy, _| toy.say(2));
+    world.act(0, |toy, _| toy.broadcast(2));
     world.run_until(MS(4300));
     let all = seen(&mut world, 1);
     assert!(all.iter().all(|(at, _)| *at >= 4100), "{all:?}");
-    let heard: Vec<_> = all
+    let received: Vec<_> = all
         .iter()
         .filter(|(_, event)| *event != Seen::Ticked)
         .map(|(_, event)| event.clone())
         .collect();
-    assert_eq!(heard, [Seen::Heard(1), Seen::Heard(2)]);
+    assert_eq!(received, [Seen::Received(1), Seen::Received(2)]);
     assert!(all.len() > 2, "the clock of a thawed node goes on");
 }
 
@@ -316,7 +316,7 @@ fn a_timer_fires_at_its_time() {
 }
 
 #[test]
-fn a_crash_loses_what_was_not_yet_on_the_disk() {
+fn a_crash_loses_pending_writes() {
     let mut world = world(1, Config::new(1));
     world.act(0, |toy, _| toy.save(1));
     world.run_until(MS(10));
@@ -338,37 +338,37 @@ fn a_wall_clock_can_be_skewed_and_the_other_clock_not() {
 }
 
 #[test]
-fn hostile_rules_do_what_they_say() {
+fn each_fault_rule_has_its_effect() {
     let faulty = |act| {
         let mut world = linked(0, 1, Config::new(1));
         world.set_rules(vec![Rule::everywhere(PPM, act)]);
-        world.act(0, |toy, _| toy.say(1));
+        world.act(0, |toy, _| toy.broadcast(1));
         world.set_rules(Vec::new());
-        world.act(0, |toy, _| toy.say(2));
+        world.act(0, |toy, _| toy.broadcast(2));
         world.run_until(MS(1000));
         seen(&mut world, 1)
             .into_iter()
             .map(|(_, event)| event)
             .collect::<Vec<_>>()
     };
-    assert_eq!(faulty(Act::Drop), [Seen::Heard(2)]);
+    assert_eq!(faulty(Fault::Drop), [Seen::Received(2)]);
     assert_eq!(
-        faulty(Act::Duplicate),
-        [Seen::Heard(1), Seen::Repeated(1), Seen::Heard(2)]
+        faulty(Fault::Duplicate),
+        [Seen::Received(1), Seen::Repeated(1), Seen::Received(2)]
     );
     assert_eq!(
-        faulty(Act::Deliver(Duration::from_millis(5))),
-        [Seen::Heard(2), Seen::Heard(1)]
+        faulty(Fault::Deliver(Duration::from_millis(5))),
+        [Seen::Received(2), Seen::Received(1)]
     );
     assert_eq!(
-        faulty(Act::Late(Duration::from_millis(5))),
-        [Seen::Heard(1), Seen::Heard(2)]
+        faulty(Fault::Late(Duration::from_millis(5))),
+        [Seen::Received(1), Seen::Received(2)]
     );
-    assert_eq!(faulty(Act::Reset), [Seen::Down(0, LinkDown::Failed)]);
+    assert_eq!(faulty(Fault::Reset), [Seen::Down(0, LinkDown::Failed)]);
 }
 
-/// A random world with everything that can go wrong.
-fn turmoil(seed: u64) -> World<Toy> {
+/// A world after random operations and all kinds of faults.
+fn chaos(seed: u64) -> World<Toy> {
     const NODES: u64 = 20;
     let config = Config {
         latency: Latency::wide(seed),
@@ -382,16 +382,16 @@ fn turmoil(seed: u64) -> World<Toy> {
     };
     let mut world = world(NODES as u32, config);
     world.begin_link_log();
-    world.set_rules(vec![Rule::everywhere(PPM / 200, Act::Reset)]);
-    let mut dice = Dice::new(mix(seed));
+    world.set_rules(vec![Rule::everywhere(PPM / 200, Fault::Reset)]);
+    let mut rng = SimRng::new(mix(seed));
     for round in 0..150u64 {
-        let (a, b) = (dice.below(NODES) as u32, dice.below(NODES) as u32);
-        match dice.below(12) {
+        let (a, b) = (rng.below(NODES) as u32, rng.below(NODES) as u32);
+        match rng.below(12) {
             0..=4 => {
                 world.act(a, |toy, _| toy.dial(b));
             }
             5..=6 => {
-                world.act(a, |toy, _| toy.say(round));
+                world.act(a, |toy, _| toy.broadcast(round));
             }
             7 => {
                 world.act(a, |toy, _| toy.close(b));
@@ -402,8 +402,8 @@ fn turmoil(seed: u64) -> World<Toy> {
                     world.start(a, |_| Toy::default());
                 }
             }
-            10 => world.freeze(a, Duration::from_millis(dice.below(8000))),
-            _ => match dice.below(3) {
+            10 => world.freeze(a, Duration::from_millis(rng.below(8000))),
+            _ => match rng.below(3) {
                 0 => world.partition(&[(0..b).collect()]),
                 1 => {
                     world.assign(&[a], 1);
@@ -412,7 +412,7 @@ fn turmoil(seed: u64) -> World<Toy> {
                 _ => world.heal(),
             },
         }
-        let at = world.now().after(Duration::from_millis(dice.below(1500)));
+        let at = world.now().after(Duration::from_millis(rng.below(1500)));
         world.run_until(at);
     }
     world
@@ -421,23 +421,23 @@ fn turmoil(seed: u64) -> World<Toy> {
 #[test]
 fn the_same_seed_gives_the_same_history() {
     for seed in 0..20 {
-        assert_eq!(turmoil(seed).hash(), turmoil(seed).hash());
-        assert_ne!(turmoil(seed).hash(), turmoil(seed + 1).hash());
+        assert_eq!(chaos(seed).hash(), chaos(seed).hash());
+        assert_ne!(chaos(seed).hash(), chaos(seed + 1).hash());
     }
 }
 
 #[test]
 fn the_history_is_the_same_on_every_platform() {
-    // what this came to on 64-bit Linux
+    // The value on 64-bit Linux.
     assert_eq!(
-        turmoil(1).hash().to_string(),
+        chaos(1).hash().to_string(),
         "d7fbcb34d2e7448e85a1d68023f96c60"
     );
 }
 
 #[test]
-fn a_clone_goes_the_same_way() {
-    let mut one = turmoil(3);
+fn a_clone_has_the_same_history() {
+    let mut one = chaos(3);
     let mut other = one.clone();
     for world in [&mut one, &mut other] {
         world.heal();
@@ -451,7 +451,7 @@ fn a_clone_goes_the_same_way() {
 #[test]
 fn when_all_is_quiet_again_both_ends_agree_about_every_link() {
     for seed in 0..100 {
-        let mut world = turmoil(seed);
+        let mut world = chaos(seed);
         world.heal();
         world.set_rules(Vec::new());
         let at = world.now().after(Duration::from_secs(60));
@@ -468,33 +468,37 @@ fn when_all_is_quiet_again_both_ends_agree_about_every_link() {
                 );
             }
         }
-        assert_eq!(world.pending(), 0, "seed {seed}: something is due for ever");
+        assert_eq!(
+            world.pending(),
+            0,
+            "seed {seed}: the event queue never drains"
+        );
     }
 }
 
 #[test]
-fn a_number_that_was_heard_could_have_been_heard() {
+fn every_delivery_has_a_path_in_the_link_log() {
     for seed in 0..50 {
-        let mut world = turmoil(seed);
+        let mut world = chaos(seed);
         let from = match world.running().first() {
             Some(node) => *node,
             None => continue,
         };
-        let (sent, life) = (world.now(), world.life(from));
-        world.act(from, |toy, _| toy.say(1 << 40));
+        let (sent, incarnation) = (world.now(), world.incarnation(from));
+        world.act(from, |toy, _| toy.broadcast(1 << 40));
         let until = sent.after(Duration::from_secs(30));
-        world.take_happened();
+        world.take_events();
         world.run_until(until);
         let reached = world
             .link_log()
-            .map(|log| log.reach(life, sent, until))
+            .map(|log| log.reach(incarnation, sent, until))
             .unwrap_or_default();
-        for one in world.take_happened() {
-            if one.event == Seen::Heard(1 << 40) {
-                let who = world.life(one.node);
+        for one in world.take_events() {
+            if one.event == Seen::Received(1 << 40) {
+                let who = world.incarnation(one.node);
                 assert!(
                     reached.contains_key(&who),
-                    "seed {seed}: {who:?} heard what could not reach it"
+                    "seed {seed}: {who:?} received a number that could not reach it"
                 );
             }
         }

@@ -1,4 +1,4 @@
-//! A machine to test the kernel with: it dials whom it is told to and floods numbers.
+//! A machine for the kernel's tests. It dials on request and floods numbers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,7 +11,7 @@ pub(crate) enum Seen {
     Up(NodeNo, bool),
     Down(NodeNo, LinkDown),
     DialFailed(NodeNo),
-    Heard(u64),
+    Received(u64),
     Repeated(u64),
     Saved(u64),
     Ticked,
@@ -20,7 +20,7 @@ pub(crate) enum Seen {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Toy {
     pub(crate) links: BTreeMap<NodeNo, Link>,
-    heard: BTreeSet<u64>,
+    received: BTreeSet<u64>,
     outputs: VecDeque<Output<Toy>>,
     outbox: BTreeMap<Link, VecDeque<u64>>,
     tick: Option<(Duration, Duration)>,
@@ -38,8 +38,8 @@ impl Toy {
         }
     }
 
-    pub(crate) fn say(&mut self, number: u64) {
-        self.heard.insert(number);
+    pub(crate) fn broadcast(&mut self, number: u64) {
+        self.received.insert(number);
         for link in self.links.values() {
             self.outbox.entry(*link).or_default().push_back(number);
             self.outputs.push_back(Output::Ready(*link));
@@ -57,7 +57,7 @@ impl Toy {
         self.tick = Some((now.mono + span, span));
     }
 
-    fn tell(&mut self, seen: Seen) {
+    fn emit(&mut self, seen: Seen) {
         self.outputs.push_back(Output::Event(seen));
     }
 
@@ -75,7 +75,7 @@ impl Machine for Toy {
     type Event = Seen;
     type Batch = u64;
 
-    fn place(&self, contact: &NodeNo) -> Option<NodeNo> {
+    fn resolve(&self, contact: &NodeNo) -> Option<NodeNo> {
         Some(*contact)
     }
 
@@ -89,18 +89,18 @@ impl Machine for Toy {
             before.is_none_or(|before| before == link),
             "the older link did not go first"
         );
-        self.tell(Seen::Up(peer, dialled.is_some()));
+        self.emit(Seen::Up(peer, dialled.is_some()));
     }
 
     fn handle_link_down(&mut self, _now: Now, link: Link, reason: LinkDown) {
         let peer = self.peer(link).expect("a link that is known");
         self.links.remove(&peer);
         self.outbox.remove(&link);
-        self.tell(Seen::Down(peer, reason));
+        self.emit(Seen::Down(peer, reason));
     }
 
     fn handle_dial_failed(&mut self, _now: Now, contact: NodeNo) {
-        self.tell(Seen::DialFailed(contact));
+        self.emit(Seen::DialFailed(contact));
     }
 
     fn handle_message(&mut self, now: Now, link: Link, number: u64) {
@@ -109,11 +109,11 @@ impl Machine for Toy {
             self.peer(link).is_some(),
             "a message over a link that is not known"
         );
-        if self.heard.contains(&number) {
-            self.tell(Seen::Repeated(number));
+        if self.received.contains(&number) {
+            self.emit(Seen::Repeated(number));
         } else {
-            self.tell(Seen::Heard(number));
-            self.say(number);
+            self.emit(Seen::Received(number));
+            self.broadcast(number);
         }
     }
 
@@ -122,13 +122,13 @@ impl Machine for Toy {
     }
 
     fn handle_persisted(&mut self, _now: Now, token: u64) {
-        self.tell(Seen::Saved(token));
+        self.emit(Seen::Saved(token));
     }
 
     fn handle_timeout(&mut self, now: Now) {
         if let Some((at, span)) = self.tick.as_mut().filter(|(at, _)| *at <= now.mono) {
             *at += *span;
-            self.tell(Seen::Ticked);
+            self.emit(Seen::Ticked);
         }
     }
 
@@ -154,7 +154,7 @@ impl Machine for Toy {
 
     fn digest(event: &Seen) -> u64 {
         match event {
-            Seen::Heard(number) => *number,
+            Seen::Received(number) => *number,
             _ => 0,
         }
     }

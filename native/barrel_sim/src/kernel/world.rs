@@ -1,67 +1,67 @@
-//! The world: nodes, time and what comes next.
+//! The world: its nodes, its clock and its event loop.
 
 use super::config::Config;
-use super::conn::{ConnRef, Conns, DIALLER};
-use super::dice::Dice;
+use super::conn::{ConnRef, Conns, INITIATOR};
 use super::fault::Rule;
 use super::hash::LogHash;
-use super::linklog::{Life, LinkLog};
+use super::linklog::{Incarnation, LinkLog};
 use super::machine::{Link, LinkDown, Machine, NodeNo, Now, Output};
+use super::partitions::Partitions;
 use super::queue::Queue;
+use super::rng::SimRng;
 use super::slot::Slot;
 use super::time::Time;
-use super::walls::Walls;
 
-/// So often a timer may fire at one moment. A node has a handful of things to do.
+/// The most timeouts of one node at one instant. A few are normal.
 const MAX_FIRES: u32 = 1000;
 
-/// What a node said, and when.
+/// An event that a node emitted.
 #[derive(Clone, Debug)]
-pub struct Happened<E> {
-    /// When.
+pub struct NodeEvent<E> {
+    /// The time.
     pub at: Time,
-    /// Which node.
+    /// The node.
     pub node: NodeNo,
-    /// What.
+    /// The event.
     pub event: E,
 }
 
-/// What is due.
+/// A scheduled event of the kernel.
 #[derive(Clone, Debug)]
 pub(crate) enum Event<M: Machine> {
-    Timer(Life),
-    Dial(Life, M::Contact),
-    DialFailed(Life, M::Contact),
+    Timer(Incarnation),
+    Dial(Incarnation, M::Contact),
+    DialFailed(Incarnation, M::Contact),
     /// A dial reaches its target.
     Accept(ConnRef),
-    /// The answer reaches the one who dialled.
+    /// The answer reaches the initiator.
     Establish(ConnRef),
-    /// A dial to a peer with a link: it is named again.
-    Again(ConnRef, Life, M::Contact),
-    /// For this end.
+    /// Answers a dial with the link that already exists.
+    ExistingLink(ConnRef, Incarnation, M::Contact),
+    /// A message arrives at this end.
     Arrive(ConnRef, usize, M::Message),
     /// This end loses the link.
     Down(ConnRef, usize, LinkDown),
-    /// Nothing that this end sends has arrived since then.
+    /// This end has been blocked since the given time, for the whole idle timeout.
     Stalled(ConnRef, usize, Time),
-    Persisted(Life, u64, M::Batch),
-    Thaw(Life),
+    Persisted(Incarnation, u64, M::Batch),
+    Thaw(Incarnation),
 }
 
-/// Nodes, links, faults and virtual time. A clone goes its own way from here on.
+/// Nodes, links, faults and virtual time. A clone is independent of the original.
 #[derive(Clone, Debug)]
 pub struct World<M: Machine> {
     pub(crate) now: Time,
     pub(crate) config: Config,
-    pub(crate) dice: Dice,
+    pub(crate) rng: SimRng,
     pub(crate) queue: Queue<Event<M>>,
     pub(crate) nodes: Vec<Slot<M>>,
     pub(crate) conns: Conns<M>,
     pub(crate) rules: Vec<Rule>,
-    pub(crate) walls: Walls,
+    pub(crate) partitions: Partitions,
     pub(crate) log: Option<LinkLog>,
     pub(crate) hash: LogHash,
-    pub(crate) happened: Vec<Happened<M::Event>>,
+    pub(crate) events: Vec<NodeEvent<M::Event>>,
     pub(crate) steps: u64,
 }
 
@@ -71,21 +71,21 @@ impl<M: Machine> World<M> {
     pub fn new(config: Config) -> Self {
         Self {
             now: Time::ZERO,
-            dice: Dice::new(config.seed),
+            rng: SimRng::new(config.seed),
             config,
             queue: Queue::new(),
             nodes: Vec::new(),
             conns: Conns::new(),
             rules: Vec::new(),
-            walls: Walls::default(),
+            partitions: Partitions::default(),
             log: None,
             hash: LogHash::default(),
-            happened: Vec::new(),
+            events: Vec::new(),
             steps: 0,
         }
     }
 
-    /// A place for one more node, which is down. Its number.
+    /// Adds a node that is down, and returns its number.
     pub fn add(&mut self) -> NodeNo {
         let node = self.nodes.len() as NodeNo;
         self.nodes.push(Slot::new(node));
@@ -95,28 +95,28 @@ impl<M: Machine> World<M> {
     /// Starts a node that is down.
     ///
     /// # Panics
-    /// When it is not down: a mistake of the scenario.
+    /// If the node is running.
     pub fn start(&mut self, node: NodeNo, make: impl FnOnce(Now) -> M) {
         let config_wall = self.config.wall_ms;
         let slot = &mut self.nodes[node as usize];
         assert!(slot.machine.is_none(), "node {node} runs already");
-        slot.who.life += 1;
-        slot.born = self.now;
+        slot.who.incarnation += 1;
+        slot.started = self.now;
         slot.timer = None;
         slot.machine = Some(make(slot.now(self.now, config_wall)));
         self.hash.number(u64::from(node) << 8 | 1);
-        self.settle(node);
+        self.run_outputs(node);
     }
 
-    /// Asks something of a running node, as its owner would. `None` when it is down.
-    pub fn act<T>(&mut self, node: NodeNo, ask: impl FnOnce(&mut M, Now) -> T) -> Option<T> {
+    /// Calls a running node and executes its outputs. Returns `None` if the node is down.
+    pub fn act<T>(&mut self, node: NodeNo, call: impl FnOnce(&mut M, Now) -> T) -> Option<T> {
         let now = self.clock(node);
-        let answer = ask(self.nodes[node as usize].machine.as_mut()?, now);
-        self.settle(node);
+        let answer = call(self.nodes[node as usize].machine.as_mut()?, now);
+        self.run_outputs(node);
         Some(answer)
     }
 
-    /// What happens next happens. `false` when nothing is due.
+    /// Executes the next event. Returns `false` if there is none.
     pub fn step(&mut self) -> bool {
         let Some((at, event)) = self.queue.pop() else {
             return false;
@@ -127,7 +127,7 @@ impl<M: Machine> World<M> {
         true
     }
 
-    /// Lets everything happen that is due until then.
+    /// Executes all events up to `until`.
     pub fn run_until(&mut self, until: Time) {
         while self.queue.next_at().is_some_and(|at| at <= until) {
             self.step();
@@ -145,26 +145,28 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Events that a frozen node meets when it thaws.
+    /// Dispatches an event for a node, or defers it while the node is frozen.
     fn dispatch_to_node(&mut self, event: Event<M>) {
         let who = match &event {
-            Event::Dial(who, _) | Event::DialFailed(who, _) | Event::Again(_, who, _) => Some(*who),
+            Event::Dial(who, _) | Event::DialFailed(who, _) | Event::ExistingLink(_, who, _) => {
+                Some(*who)
+            }
             Event::Persisted(who, _, _) => Some(*who),
-            Event::Establish(which) => self.end(*which, DIALLER),
+            Event::Establish(which) => self.end(*which, INITIATOR),
             Event::Arrive(which, end, _) | Event::Down(which, end, _) => self.end(*which, *end),
             Event::Timer(_) | Event::Accept(_) | Event::Thaw(_) | Event::Stalled(..) => None,
         };
-        let Some(who) = who.filter(|who| self.lives(*who)) else {
+        let Some(who) = who.filter(|who| self.is_running(*who)) else {
             return;
         };
-        if self.walls.is_frozen(who.node) {
+        if self.partitions.is_frozen(who.node) {
             self.nodes[who.node as usize].deferred.push(event);
             return;
         }
         match event {
             Event::Dial(who, contact) => self.dial(who, contact),
             Event::DialFailed(who, contact) => self.on_dial_failed(who, contact),
-            Event::Again(which, who, contact) => self.on_again(which, who, contact),
+            Event::ExistingLink(which, who, contact) => self.on_existing_link(which, who, contact),
             Event::Persisted(who, token, batch) => self.on_persisted(who, token, batch),
             Event::Establish(which) => self.on_establish(which),
             Event::Arrive(which, end, message) => self.on_arrive(which, end, message),
@@ -173,26 +175,26 @@ impl<M: Machine> World<M> {
         }
     }
 
-    fn end(&self, which: ConnRef, end: usize) -> Option<Life> {
+    fn end(&self, which: ConnRef, end: usize) -> Option<Incarnation> {
         self.conns.find(which).map(|conn| conn.ends[end].who)
     }
 
-    pub(crate) fn lives(&self, who: Life) -> bool {
+    pub(crate) fn is_running(&self, who: Incarnation) -> bool {
         let slot = &self.nodes[who.node as usize];
         slot.who == who && slot.machine.is_some()
     }
 
-    fn on_timer(&mut self, who: Life) {
+    fn on_timer(&mut self, who: Incarnation) {
         let slot = &mut self.nodes[who.node as usize];
         if slot.who != who || slot.timer != Some(self.now) {
             return;
         }
-        if self.walls.is_frozen(who.node) {
+        if self.partitions.is_frozen(who.node) {
             slot.deferred.push(Event::Timer(who));
             return;
         }
         slot.timer = None;
-        let due = |span| slot.born.after(span) <= self.now;
+        let due = |span| slot.started.after(span) <= self.now;
         if slot
             .machine
             .as_ref()
@@ -200,13 +202,13 @@ impl<M: Machine> World<M> {
             .is_some_and(due)
         {
             self.guard_timer(who.node);
-            self.tell(who.node, 2, 0, |machine, now| machine.handle_timeout(now));
+            self.input_to(who.node, 2, 0, |machine, now| machine.handle_timeout(now));
         } else {
             self.set_timer(who.node);
         }
     }
 
-    /// A timer that is due again and again at one moment stops the world.
+    /// Panics if a node's timer keeps firing without time advancing.
     fn guard_timer(&mut self, node: NodeNo) {
         let slot = &mut self.nodes[node as usize];
         slot.fired = match slot.fired {
@@ -215,26 +217,26 @@ impl<M: Machine> World<M> {
         };
         assert!(
             slot.fired.1 < MAX_FIRES,
-            "node {node} has always something to do at {}: {:?}",
+            "node {node} keeps timing out at {}: {:?}",
             self.now,
             slot.machine
         );
     }
 
-    fn on_persisted(&mut self, who: Life, token: u64, batch: M::Batch) {
+    fn on_persisted(&mut self, who: Incarnation, token: u64, batch: M::Batch) {
         self.nodes[who.node as usize].disk.push(batch);
-        self.tell(who.node, 3, token, |machine, now| {
+        self.input_to(who.node, 3, token, |machine, now| {
             machine.handle_persisted(now, token)
         });
     }
 
-    /// The one way in which something reaches a machine: it is hashed, told and followed up.
-    pub(crate) fn tell(
+    /// Passes an input to a machine, adds it to the history hash, and executes the outputs.
+    pub(crate) fn input_to(
         &mut self,
         node: NodeNo,
         kind: u8,
         what: u64,
-        say: impl FnOnce(&mut M, Now),
+        input: impl FnOnce(&mut M, Now),
     ) {
         let now = self.clock(node);
         let Some(machine) = self.nodes[node as usize].machine.as_mut() else {
@@ -243,12 +245,12 @@ impl<M: Machine> World<M> {
         self.hash.number(self.now.0);
         self.hash.number(u64::from(node) << 8 | u64::from(kind));
         self.hash.number(what);
-        say(machine, now);
-        self.settle(node);
+        input(machine, now);
+        self.run_outputs(node);
     }
 
-    /// Does what a node wants, until it wants nothing more.
-    fn settle(&mut self, node: NodeNo) {
+    /// Executes all outputs of a node and sets its timer.
+    fn run_outputs(&mut self, node: NodeNo) {
         let who = self.nodes[node as usize].who;
         while let Some(output) = self.poll(node) {
             match output {
@@ -261,7 +263,7 @@ impl<M: Machine> World<M> {
                 }
                 Output::Event(event) => {
                     self.hash.number(M::digest(&event));
-                    self.happened.push(Happened {
+                    self.events.push(NodeEvent {
                         at: self.now,
                         node,
                         event,
@@ -286,13 +288,13 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Only a timer earlier than the one there is needs an event; a later one is found out when that comes.
+    /// Schedules an event only for an earlier deadline. A later one is found when the timer fires.
     fn set_timer(&mut self, node: NodeNo) {
         let slot = &mut self.nodes[node as usize];
         let Some(span) = slot.machine.as_ref().and_then(M::poll_timeout) else {
             return;
         };
-        let at = slot.born.after(span).max(self.now);
+        let at = slot.started.after(span).max(self.now);
         if at < Time(u64::MAX) && slot.timer.is_none_or(|there| at < there) {
             slot.timer = Some(at);
             self.queue.push(at, Event::Timer(slot.who));

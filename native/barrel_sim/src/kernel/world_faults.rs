@@ -1,17 +1,17 @@
-//! What can go wrong: crashes, freezes, partitions, clocks.
+//! Fault injection: crashes, freezes, partitions and clock steps.
 
 use std::time::Duration;
 
 use super::config::Detection;
 use super::conn::{ACCEPTOR, Conn, ConnRef, Phase};
 use super::fault::Rule;
-use super::linklog::{Life, LinkLog};
+use super::linklog::{Incarnation, LinkLog};
 use super::machine::{LinkDown, Machine, NodeNo};
 use super::time::{Time, nanos};
 use super::world::{Event, World};
 
 impl<M: Machine> World<M> {
-    /// A node dies without a word. What it had on the disk stays.
+    /// Kills a node without notice to its peers. Its disk is kept.
     pub fn crash(&mut self, node: NodeNo) {
         let slot = &mut self.nodes[node as usize];
         if slot.machine.take().is_none() {
@@ -21,16 +21,16 @@ impl<M: Machine> World<M> {
         slot.timer = None;
         let links: Vec<ConnRef> = slot.links.values().copied().collect();
         for which in links {
-            self.orphan(which, node);
+            self.fail_link_of_dead_node(which, node);
         }
-        if self.walls.is_frozen(node) {
-            self.walls.thaw(node);
-            self.review_walls();
+        if self.partitions.is_frozen(node) {
+            self.partitions.thaw(node);
+            self.update_all_blocked();
         }
     }
 
-    /// The other end of a link finds out that this one is dead.
-    fn orphan(&mut self, which: ConnRef, node: NodeNo) {
+    /// Schedules the failure of a dead node's link at the other end.
+    fn fail_link_of_dead_node(&mut self, which: ConnRef, node: NodeNo) {
         let silence = self.end_of_silence();
         let Some(conn) = self.conns.find(which) else {
             return;
@@ -54,7 +54,7 @@ impl<M: Machine> World<M> {
                     .push(at, Event::Down(which, 1 - end, LinkDown::Failed));
             }
             Phase::Opening => {
-                // the dial of a dead node arrives nowhere
+                // The dial of a dead node never arrives.
                 if let Some(conn) = self.conns.find_mut(which) {
                     conn.ends[1 - end].phase = Phase::Down;
                 }
@@ -64,11 +64,11 @@ impl<M: Machine> World<M> {
         self.drop_end(which, end);
     }
 
-    /// When a link fails whose other end has gone silent now.
+    /// The time at which a link fails if its other end goes silent now.
     fn end_of_silence(&mut self) -> Time {
         let before = match nanos(self.config.keep_alive) {
             0 => 0,
-            most => self.dice.below(most + 1),
+            most => self.rng.below(most + 1),
         };
         let left = self
             .config
@@ -82,23 +82,23 @@ impl<M: Machine> World<M> {
         self.nodes[node as usize].disk.clear();
     }
 
-    /// A node does nothing and hears nothing for a while; then it meets at once what had waited for it. Its links end
-    /// when that takes longer than the idle timeout.
+    /// Suspends a node for `span`, after which it gets all deferred inputs at once. Its links fail
+    /// if `span` exceeds the idle timeout.
     pub fn freeze(&mut self, node: NodeNo, span: Duration) {
         let who = self.nodes[node as usize].who;
-        if self.lives(who) && !self.walls.is_frozen(node) {
-            self.walls.freeze(node);
-            self.review_walls();
+        if self.is_running(who) && !self.partitions.is_frozen(node) {
+            self.partitions.freeze(node);
+            self.update_all_blocked();
             self.queue.push(self.now.after(span), Event::Thaw(who));
         }
     }
 
-    pub(crate) fn on_thaw(&mut self, who: Life) {
-        if !self.lives(who) || !self.walls.is_frozen(who.node) {
+    pub(crate) fn on_thaw(&mut self, who: Incarnation) {
+        if !self.is_running(who) || !self.partitions.is_frozen(who.node) {
             return;
         }
-        self.walls.thaw(who.node);
-        self.review_walls();
+        self.partitions.thaw(who.node);
+        self.update_all_blocked();
         let slot = &mut self.nodes[who.node as usize];
         let deferred = std::mem::take(&mut slot.deferred);
         slot.timer = None;
@@ -111,58 +111,58 @@ impl<M: Machine> World<M> {
     }
 
     fn set_timer_again(&mut self, node: NodeNo) {
-        // nothing is asked of it, but its timer is looked at
+        // An empty call makes the kernel poll the node's timeout.
         let _ = self.act(node, |_, _| ());
     }
 
     /// Puts nodes into a group. All others are in group 0.
     pub fn assign(&mut self, nodes: &[NodeNo], group: u8) {
-        self.walls.assign(nodes, group);
-        self.review_walls();
+        self.partitions.assign(nodes, group);
+        self.update_all_blocked();
     }
 
-    /// From now on nothing passes from one group to another. The other way is another cut.
+    /// Blocks all traffic from one group to another, in that direction only.
     pub fn cut(&mut self, from: u8, to: u8) {
-        self.walls.cut(from, to);
-        self.review_walls();
+        self.partitions.cut(from, to);
+        self.update_all_blocked();
     }
 
-    /// Nothing passes between these groups and the rest, either way.
+    /// Blocks all traffic between these groups and the remaining nodes, in both directions.
     pub fn partition(&mut self, groups: &[Vec<NodeNo>]) {
         for (nodes, group) in groups.iter().zip(1..) {
-            self.walls.assign(nodes, group);
+            self.partitions.assign(nodes, group);
         }
         let count = groups.len() as u8;
         for from in 0..=count {
             for to in (0..=count).filter(|&to| to != from) {
-                self.walls.cut(from, to);
+                self.partitions.cut(from, to);
             }
         }
-        self.review_walls();
+        self.update_all_blocked();
     }
 
-    /// Everybody can reach everybody again.
+    /// Removes all partitions.
     pub fn heal(&mut self) {
-        self.walls.open_all();
-        self.review_walls();
+        self.partitions.open_all();
+        self.update_all_blocked();
     }
 
-    /// The faults of single messages from now on.
+    /// Replaces the rules for faults of single messages.
     pub fn set_rules(&mut self, rules: Vec<Rule>) {
         self.rules = rules;
     }
 
-    /// So many of a million links fail at once, with all that is on its way.
+    /// Resets each link with a probability of `ppm` per million. Messages in flight are lost.
     pub fn reset_links(&mut self, ppm: u32) {
         for which in self.conns.refs() {
-            if self.dice.happens(ppm) {
+            if self.rng.happens(ppm) {
                 self.reset(which);
             }
         }
     }
 
-    /// Moves the nodes to other places: links that are there take the new latencies and their ends measure the new
-    /// round trip; what is on its way is not changed.
+    /// Changes the latencies, also of existing links, whose ends get the new round-trip time.
+    /// Messages in flight are not affected.
     pub fn set_latency(&mut self, latency: super::latency::Latency) {
         self.config.latency = latency;
         for which in self.conns.refs() {
@@ -173,7 +173,7 @@ impl<M: Machine> World<M> {
             conn.latency = self.config.latency.between(ends[0].0.node, ends[1].0.node);
             let round_trip = Duration::from_nanos(2 * conn.latency);
             for (at, (who, phase)) in ends.into_iter().enumerate() {
-                if phase == Phase::Up && self.lives(who) {
+                if phase == Phase::Up && self.is_running(who) {
                     let machine = self.nodes[who.node as usize].machine.as_mut();
                     let peer = ends[1 - at].0.node;
                     machine
@@ -184,26 +184,26 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Moves the wall clock of a node, forth or back.
+    /// Steps the wall clock of a node forward or back.
     pub fn step_clock(&mut self, node: NodeNo, by_ms: i64) {
         self.nodes[node as usize].skew_ms += by_ms;
     }
 
-    /// Begins the link log with the links that are there.
+    /// Starts the link log with the existing links.
     pub fn begin_link_log(&mut self) {
         self.log = Some(LinkLog::default());
         for which in self.conns.refs() {
-            self.relog(which);
+            self.update_link_log(which);
         }
     }
 
-    /// The link log, if it was begun.
+    /// The link log, if it was started.
     #[must_use]
     pub fn link_log(&self) -> Option<&LinkLog> {
         self.log.as_ref()
     }
 
-    pub(crate) fn relog(&mut self, which: ConnRef) {
+    pub(crate) fn update_link_log(&mut self, which: ConnRef) {
         let (Some(log), Some(conn)) = (self.log.as_mut(), self.conns.find(which)) else {
             return;
         };
@@ -220,22 +220,22 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Walls have moved: some links stop carrying, others go on.
-    fn review_walls(&mut self) {
+    /// Blocks or unblocks each direction of each link after the partitions have changed.
+    fn update_all_blocked(&mut self) {
         for which in self.conns.refs() {
             for end in [0, 1] {
-                self.review(which, end);
+                self.update_blocked(which, end);
             }
         }
     }
 
-    fn review(&mut self, which: ConnRef, end: usize) {
+    fn update_blocked(&mut self, which: ConnRef, end: usize) {
         let Some(conn) = self.conns.find_mut(which) else {
             return;
         };
         let is_blocked = self
-            .walls
-            .block(conn.ends[end].who.node, conn.ends[1 - end].who.node);
+            .partitions
+            .is_blocked(conn.ends[end].who.node, conn.ends[1 - end].who.node);
         if is_blocked == conn.ends[end].blocked.is_some() {
             return;
         }
@@ -249,15 +249,15 @@ impl<M: Machine> World<M> {
                 self.send(which, end, message);
             }
         }
-        self.relog(which);
+        self.update_link_log(which);
     }
 
-    /// Nothing came from this end for the idle timeout: the other end gives up.
+    /// Fails the link at the other end if this end is still blocked after the idle timeout.
     pub(crate) fn on_stalled(&mut self, which: ConnRef, end: usize, since: Time) {
-        let is_so = |conn: &Conn<M>| {
+        let is_stalled = |conn: &Conn<M>| {
             conn.ends[end].blocked == Some(since) && conn.ends[1 - end].phase == Phase::Up
         };
-        if self.conns.find(which).is_some_and(is_so) {
+        if self.conns.find(which).is_some_and(is_stalled) {
             self.queue
                 .push(self.now, Event::Down(which, 1 - end, LinkDown::Failed));
         }

@@ -1,7 +1,7 @@
-//! How links carry and end.
+//! How links carry messages and close.
 
-use super::conn::{ACCEPTOR, ConnRef, DIALLER, Phase};
-use super::fault::{Act, Verdict, judge};
+use super::conn::{ACCEPTOR, ConnRef, INITIATOR, Phase};
+use super::fault::{Fault, RuleOutcome, apply_rules};
 use super::machine::{Link, LinkDown, Machine, NodeNo};
 use super::time::{Time, nanos};
 use super::world::{Event, World};
@@ -27,26 +27,26 @@ impl<M: Machine> World<M> {
             return;
         }
         let to = conn.ends[1 - end].who.node;
-        match judge(&self.rules, &mut self.dice, node, to, kind) {
-            Verdict::Pass => self.send(which, end, message),
-            Verdict::Hit(Act::Drop) => {}
-            Verdict::Hit(Act::Reset) => self.reset(which),
-            Verdict::Hit(Act::Duplicate) => {
+        match apply_rules(&self.rules, &mut self.rng, node, to, kind) {
+            RuleOutcome::Pass => self.send(which, end, message),
+            RuleOutcome::Hit(Fault::Drop) => {}
+            RuleOutcome::Hit(Fault::Reset) => self.reset(which),
+            RuleOutcome::Hit(Fault::Duplicate) => {
                 self.send(which, end, message.clone());
                 self.send(which, end, message);
             }
-            Verdict::Hit(Act::Late(by)) => {
+            RuleOutcome::Hit(Fault::Late(by)) => {
                 let at = self.arrival(which, end).after(by);
                 self.send_at(at, which, end, message);
             }
-            Verdict::Hit(Act::Deliver(after)) => {
+            RuleOutcome::Hit(Fault::Deliver(after)) => {
                 let at = self.arrival(which, end).after(after);
                 self.queue.push(at, Event::Arrive(which, 1 - end, message));
             }
         }
     }
 
-    /// In order behind what was sent before.
+    /// Schedules a message after all earlier ones in this direction.
     pub(crate) fn send(&mut self, which: ConnRef, end: usize, message: M::Message) {
         let at = self.arrival(which, end);
         self.send_at(at, which, end, message);
@@ -62,7 +62,7 @@ impl<M: Machine> World<M> {
     fn arrival(&mut self, which: ConnRef, end: usize) -> Time {
         let jitter = match nanos(self.config.jitter) {
             0 => 0,
-            most => self.dice.below(most + 1),
+            most => self.rng.below(most + 1),
         };
         let conn = self.conns.find(which);
         conn.map_or(self.now, |conn| {
@@ -82,7 +82,7 @@ impl<M: Machine> World<M> {
         };
         let node = conn.ends[end].who.node;
         M::fold(&message, &mut self.hash);
-        self.tell(node, 6, which.link().0, |machine, now| {
+        self.input_to(node, 6, which.link().0, |machine, now| {
             machine.handle_message(now, which.link(), message);
         });
     }
@@ -99,19 +99,20 @@ impl<M: Machine> World<M> {
         self.abandon(which, end);
     }
 
-    /// An end goes in good order: the other hears of it behind what was sent, or by silence.
+    /// Closes an end gracefully. The peer notices after the messages in flight, or by timeout if
+    /// the direction is blocked.
     pub(crate) fn abandon(&mut self, which: ConnRef, end: usize) {
         let Some(conn) = self.conns.find(which) else {
             return;
         };
-        let is_heard = conn.ends[end].blocked.is_none();
+        let is_deliverable = conn.ends[end].blocked.is_none();
         if conn.ends[1 - end].phase != Phase::Down {
-            if conn.ends[1 - end].phase == Phase::Opening && end == DIALLER {
-                // nobody has heard of this dial
+            if conn.ends[1 - end].phase == Phase::Opening && end == INITIATOR {
+                // The acceptor has not seen this dial yet.
                 if let Some(conn) = self.conns.find_mut(which) {
                     conn.ends[ACCEPTOR].phase = Phase::Down;
                 }
-            } else if is_heard {
+            } else if is_deliverable {
                 let at = self.arrival(which, end);
                 self.queue
                     .push(at, Event::Down(which, 1 - end, LinkDown::Closed));
@@ -124,7 +125,7 @@ impl<M: Machine> World<M> {
         self.drop_end(which, end);
     }
 
-    /// An end forgets its link; nobody is told.
+    /// Marks an end as down without notifying either machine.
     pub(crate) fn drop_end(&mut self, which: ConnRef, end: usize) {
         let Some(conn) = self.conns.find_mut(which) else {
             return;
@@ -136,11 +137,11 @@ impl<M: Machine> World<M> {
         if links.get(&peer) == Some(&which) {
             links.remove(&peer);
         }
-        self.relog(which);
+        self.update_link_log(which);
         self.conns.sweep(which);
     }
 
-    /// A node loses a link that it knows, and is told.
+    /// Takes a link down at `node` and notifies that node.
     pub(crate) fn lose(&mut self, which: ConnRef, node: NodeNo, reason: LinkDown) {
         if let Some(end) = self.conns.find(which).map(|conn| conn.end_of(node)) {
             self.on_down(which, end, reason);
@@ -163,13 +164,13 @@ impl<M: Machine> World<M> {
             return;
         }
         if conn.ends[1 - end].phase != Phase::Down {
-            // it went silently: the other one finds out by itself
+            // The other end is not notified and runs into its idle timeout.
             let at = self.now.after(self.config.idle_timeout);
             self.queue
                 .push(at, Event::Down(which, 1 - end, LinkDown::Failed));
         }
         self.drop_end(which, end);
-        self.tell(
+        self.input_to(
             who.node,
             7 + reason as u8,
             which.link().0,
@@ -179,9 +180,9 @@ impl<M: Machine> World<M> {
         );
     }
 
-    /// Both ends lose the link, the message that was to be sent, and all that is on its way.
+    /// Fails the link at both ends. All messages in flight are lost.
     pub(crate) fn reset(&mut self, which: ConnRef) {
-        for end in [DIALLER, ACCEPTOR] {
+        for end in [INITIATOR, ACCEPTOR] {
             self.queue
                 .push(self.now, Event::Down(which, end, LinkDown::Failed));
         }

@@ -1,48 +1,48 @@
-//! What can be seen of a world from outside.
+//! Inspecting a world.
 
 use super::conn::Phase;
 use super::hash::LogHash;
-use super::linklog::Life;
+use super::linklog::Incarnation;
 use super::machine::{Machine, NodeNo, Now};
 use super::slot::Counts;
 use super::time::Time;
-use super::world::{Happened, World};
+use super::world::{NodeEvent, World};
 
 impl<M: Machine> World<M> {
-    /// The moment of what happened last.
+    /// The current virtual time.
     #[must_use]
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// How many nodes there are, with those that are down.
+    /// The number of nodes, including those that are down.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Whether there are none.
+    /// Whether the world has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// A node that runs.
+    /// The machine of a node, if it is running.
     #[must_use]
     pub fn machine(&self, node: NodeNo) -> Option<&M> {
         self.nodes.get(node as usize)?.machine.as_ref()
     }
 
-    /// The numbers of all nodes that run.
+    /// The numbers of all running nodes.
     #[must_use]
     pub fn running(&self) -> Vec<NodeNo> {
         let slots = self.nodes.iter().filter(|slot| slot.machine.is_some());
         slots.map(|slot| slot.who.node).collect()
     }
 
-    /// The present or last life of a node.
+    /// The current or last incarnation of a node.
     #[must_use]
-    pub fn life(&self, node: NodeNo) -> Life {
+    pub fn incarnation(&self, node: NodeNo) -> Incarnation {
         self.nodes[node as usize].who
     }
 
@@ -52,7 +52,7 @@ impl<M: Machine> World<M> {
         self.nodes[node as usize].now(self.now, self.config.wall_ms)
     }
 
-    /// What a node did.
+    /// The traffic counters of a node.
     #[must_use]
     pub fn counts(&self, node: NodeNo) -> &Counts {
         &self.nodes[node as usize].counts
@@ -65,36 +65,36 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// What is on the disk of a node, in the order in which it got there.
+    /// The batches on a node's disk, oldest first.
     #[must_use]
     pub fn disk(&self, node: NodeNo) -> &[M::Batch] {
         &self.nodes[node as usize].disk
     }
 
-    /// What the nodes said since this was last asked.
-    pub fn take_happened(&mut self) -> Vec<Happened<M::Event>> {
-        std::mem::take(&mut self.happened)
+    /// Takes the events that the nodes have emitted since the last call.
+    pub fn take_events(&mut self) -> Vec<NodeEvent<M::Event>> {
+        std::mem::take(&mut self.events)
     }
 
-    /// The running hash over everything that happened.
+    /// The history hash: a running hash over all inputs and events.
     #[must_use]
     pub fn hash(&self) -> LogHash {
         self.hash
     }
 
-    /// How many things have happened.
+    /// The number of executed events.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.steps
     }
 
-    /// How many things are due.
+    /// The number of scheduled events.
     #[must_use]
     pub fn pending(&self) -> usize {
         self.queue.len()
     }
 
-    /// Whether there is a link between two nodes that both know.
+    /// Whether both nodes have the same link up.
     #[must_use]
     pub fn is_linked(&self, a: NodeNo, b: NodeNo) -> bool {
         let knows = |from: NodeNo, to: NodeNo| {

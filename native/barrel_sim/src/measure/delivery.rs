@@ -1,4 +1,4 @@
-//! How far a broadcast came, when, and at what cost.
+//! The reach, latency and cost of a broadcast.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,23 +6,23 @@ use std::time::Duration;
 use crate::kernel::{NodeNo, Time, World};
 use crate::subject::{Subject, TreeCounts};
 
-/// One broadcast.
+/// The result of one broadcast.
 #[derive(Clone, Debug, Default)]
 pub struct Delivery {
-    /// Nodes that ran when it was sent and still did when it was measured, with the sender.
+    /// Nodes that ran during the whole measurement, including the sender.
     pub living: usize,
-    /// Milliseconds after which each of the others heard it, in order.
+    /// The delay to each receiver in milliseconds, ascending.
     pub times_ms: Vec<u64>,
-    /// What all trees did together meanwhile.
+    /// The tree counters of all nodes during the measurement.
     pub cost: TreeCounts,
-    /// The most payloads that one node passed on.
+    /// The most payloads that one node sent.
     pub most_forwards: u64,
-    /// Who of the living did not hear it.
+    /// The running nodes that did not receive it.
     pub missed: Vec<NodeNo>,
 }
 
 impl Delivery {
-    /// The part of the living that have it, in percent.
+    /// The percentage of running nodes that have it.
     #[must_use]
     pub fn reliability(&self) -> f64 {
         100.0 * (self.living - self.missed.len()) as f64 / self.living.max(1) as f64
@@ -35,7 +35,7 @@ impl Delivery {
         self.cost.payload as f64 / receivers - 1.0
     }
 
-    /// When so many of a hundred of those that heard it had done so, in milliseconds.
+    /// A percentile of the delay to the receivers, in milliseconds.
     #[must_use]
     pub fn percentile_ms(&self, percent: usize) -> u64 {
         let last = self.times_ms.len().saturating_sub(1);
@@ -45,14 +45,14 @@ impl Delivery {
             .unwrap_or(0)
     }
 
-    /// The same, for each living node.
+    /// Divides `count` by the number of running nodes.
     #[must_use]
     pub fn per_node(&self, count: u64) -> f64 {
         count as f64 / self.living.max(1) as f64
     }
 }
 
-/// Lets a node say something and watches for as long as told.
+/// Broadcasts from a node and measures for the duration `watch`.
 pub fn broadcast<S: Subject>(
     world: &mut World<S>,
     from: NodeNo,
@@ -61,20 +61,20 @@ pub fn broadcast<S: Subject>(
 ) -> Delivery {
     let nodes = world.running();
     let before: Vec<TreeCounts> = counts(world, &nodes);
-    world.take_happened();
+    world.take_events();
     let sent = world.now();
-    world.act(from, |node, now| node.say(now, number));
+    world.act(from, |node, now| node.broadcast(now, number));
     world.run_until(sent.after(watch));
     let mut delivery = Delivery::default();
     let mut have = BTreeSet::from([from]);
-    for one in world.take_happened() {
-        if S::heard(&one.event).is_some_and(|heard| heard.number == number) {
+    for one in world.take_events() {
+        if S::delivered(&one.event).is_some_and(|delivered| delivered.number == number) {
             have.insert(one.node);
             delivery.times_ms.push(since_ms(one.at, sent));
         }
     }
     for (before, after) in before.into_iter().zip(counts(world, &nodes)) {
-        // a node that died meanwhile counts from zero again
+        // The counters of a node that crashed meanwhile are zero.
         if after.payload >= before.payload {
             delivery.cost += after - before;
             delivery.most_forwards = delivery.most_forwards.max(after.payload - before.payload);
@@ -83,8 +83,8 @@ pub fn broadcast<S: Subject>(
     let living = nodes
         .into_iter()
         .filter(|node| world.machine(*node).is_some());
-    let (heard, missed): (Vec<_>, Vec<_>) = living.partition(|node| have.contains(node));
-    delivery.living = heard.len() + missed.len();
+    let (reached, missed): (Vec<_>, Vec<_>) = living.partition(|node| have.contains(node));
+    delivery.living = reached.len() + missed.len();
     delivery.missed = missed;
     delivery
 }

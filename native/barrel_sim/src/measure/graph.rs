@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::kernel::{Dice, NodeNo, World};
+use crate::kernel::{NodeNo, SimRng, World};
 use crate::measure::Spread;
 use crate::subject::Subject;
 
-/// Who is whose neighbour, among the nodes that run.
+/// The neighbour relation among the running nodes.
 #[derive(Clone, Debug)]
 pub struct Graph {
-    /// For each node of the graph those it has, in ascending order, both ways.
-    ways: Vec<Vec<u32>>,
-    /// Neighbours that do not have the one who has them.
+    /// For each node, the positions of its mutual neighbours, ascending.
+    adjacent: Vec<Vec<u32>>,
+    /// Active view entries that are not mutual.
     asymmetric: usize,
     names: Vec<NodeNo>,
 }
@@ -19,11 +19,11 @@ pub struct Graph {
 /// The lengths of shortest paths from some nodes to all.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Paths {
-    /// Nodes the paths begin at.
+    /// The number of source nodes.
     pub sources: usize,
     /// Their average length.
     pub mean: f64,
-    /// The average of the longest of each node.
+    /// The mean over the sources of their longest path.
     pub mean_longest: f64,
     /// The longest.
     pub longest: u32,
@@ -45,40 +45,40 @@ impl Graph {
 
     fn of_views(views: BTreeMap<NodeNo, Vec<NodeNo>>) -> Self {
         let names: Vec<NodeNo> = views.keys().copied().collect();
-        let mut ways = vec![Vec::new(); names.len()];
+        let mut adjacent = vec![Vec::new(); names.len()];
         let mut asymmetric = 0;
-        for (place, (node, neighbours)) in views.iter().enumerate() {
+        for (index, (node, neighbours)) in views.iter().enumerate() {
             for neighbour in neighbours {
                 let is_mutual = views
                     .get(neighbour)
                     .is_some_and(|theirs| theirs.contains(node));
                 match names.binary_search(neighbour) {
-                    Ok(there) if is_mutual => ways[place].push(there as u32),
+                    Ok(there) if is_mutual => adjacent[index].push(there as u32),
                     _ => asymmetric += 1,
                 }
             }
-            ways[place].sort_unstable();
+            adjacent[index].sort_unstable();
         }
         Self {
-            ways,
+            adjacent,
             asymmetric,
             names,
         }
     }
 
-    /// Nodes.
+    /// The number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.ways.len()
+        self.adjacent.len()
     }
 
-    /// Whether there are none.
+    /// Whether the graph has no nodes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.ways.is_empty()
+        self.adjacent.is_empty()
     }
 
-    /// Neighbours that do not have the one who has them, or do not run.
+    /// Active view entries that are not mutual, or whose node is down.
     #[must_use]
     pub fn asymmetric(&self) -> usize {
         self.asymmetric
@@ -87,7 +87,10 @@ impl Graph {
     /// How many neighbours the nodes have.
     #[must_use]
     pub fn degrees(&self) -> Vec<u64> {
-        self.ways.iter().map(|ways| ways.len() as u64).collect()
+        self.adjacent
+            .iter()
+            .map(|adjacent| adjacent.len() as u64)
+            .collect()
     }
 
     /// The nodes of the largest component.
@@ -104,9 +107,9 @@ impl Graph {
             let mut next = 0;
             while let Some(&node) = component.get(next) {
                 next += 1;
-                for &way in &self.ways[node as usize] {
-                    if !std::mem::replace(&mut known[way as usize], true) {
-                        component.push(way);
+                for &other_end in &self.adjacent[node as usize] {
+                    if !std::mem::replace(&mut known[other_end as usize], true) {
+                        component.push(other_end);
                     }
                 }
             }
@@ -116,22 +119,22 @@ impl Graph {
         }
         largest
             .iter()
-            .map(|place| self.names[*place as usize])
+            .map(|index| self.names[*index as usize])
             .collect()
     }
 
-    /// The part of the nodes that the largest component has, in percent.
+    /// The percentage of nodes in the largest component.
     #[must_use]
     pub fn giant_percent(&self) -> f64 {
         100.0 * self.giant().len() as f64 / self.len().max(1) as f64
     }
 
-    /// Shortest paths from so many nodes, or from all when there are fewer.
+    /// Measures the shortest paths from up to `sources` random nodes.
     #[must_use]
-    pub fn paths(&self, sources: usize, dice: &mut Dice) -> Paths {
+    pub fn paths(&self, sources: usize, rng: &mut SimRng) -> Paths {
         let mut starts: Vec<usize> = (0..self.len()).collect();
         if sources < starts.len() {
-            dice.shuffle(&mut starts);
+            rng.shuffle(&mut starts);
             starts.truncate(sources);
         }
         let (mut sum, mut count, mut longest, mut longest_sum) = (0u64, 0u64, 0, 0u64);
@@ -158,25 +161,25 @@ impl Graph {
         let mut next = VecDeque::from([start as u32]);
         while let Some(node) = next.pop_front() {
             let further = hops[node as usize] + 1;
-            for &way in &self.ways[node as usize] {
-                if hops[way as usize] == u32::MAX {
-                    hops[way as usize] = further;
-                    next.push_back(way);
+            for &other_end in &self.adjacent[node as usize] {
+                if hops[other_end as usize] == u32::MAX {
+                    hops[other_end as usize] = further;
+                    next.push_back(other_end);
                 }
             }
         }
         hops
     }
 
-    /// The average over all nodes of the part of their pairs of neighbours that are neighbours.
+    /// The mean local clustering coefficient.
     #[must_use]
     pub fn clustering(&self) -> f64 {
-        let local = self.ways.iter().map(|ways| {
-            let pairs = ways.len() * ways.len().saturating_sub(1) / 2;
+        let local = self.adjacent.iter().map(|adjacent| {
+            let pairs = adjacent.len() * adjacent.len().saturating_sub(1) / 2;
             let known =
-                |one: &u32, other: &u32| self.ways[*one as usize].binary_search(other).is_ok();
-            let closed = ways.iter().enumerate().map(|(at, one)| {
-                ways[at + 1..]
+                |one: &u32, other: &u32| self.adjacent[*one as usize].binary_search(other).is_ok();
+            let closed = adjacent.iter().enumerate().map(|(at, one)| {
+                adjacent[at + 1..]
                     .iter()
                     .filter(|other| known(one, other))
                     .count()
@@ -190,19 +193,20 @@ impl Graph {
     #[must_use]
     pub fn links_across(&self, is_here: impl Fn(NodeNo) -> bool) -> usize {
         let ends = self
-            .ways
+            .adjacent
             .iter()
             .enumerate()
-            .filter(|(place, _)| is_here(self.names[*place]));
-        ends.map(|(_, ways)| {
-            ways.iter()
-                .filter(|way| !is_here(self.names[**way as usize]))
+            .filter(|(index, _)| is_here(self.names[*index]));
+        ends.map(|(_, adjacent)| {
+            adjacent
+                .iter()
+                .filter(|other_end| !is_here(self.names[**other_end as usize]))
                 .count()
         })
         .sum()
     }
 
-    /// In how many address books each running node is.
+    /// The number of passive views that contain each running node.
     #[must_use]
     pub fn passive_in_degrees<S: Subject>(world: &World<S>) -> Spread {
         let mut known: BTreeMap<NodeNo, u64> =
@@ -238,7 +242,7 @@ mod tests {
             .collect();
         let views: Vec<(NodeNo, &[NodeNo])> = (0..).zip(ring.iter().map(Vec::as_slice)).collect();
         let ring = graph(&views);
-        let paths = ring.paths(100, &mut Dice::new(1));
+        let paths = ring.paths(100, &mut SimRng::new(1));
         assert_eq!(
             (paths.sources, paths.longest, ring.asymmetric()),
             (10, 5, 0)
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_one_side_knows_is_no_link() {
+    fn a_one_sided_neighbour_is_not_a_link() {
         let graph = graph(&[(1, &[2, 7]), (2, &[])]);
         assert_eq!(graph.asymmetric(), 2);
         assert_eq!(graph.giant().len(), 1);

@@ -1,40 +1,40 @@
-//! How much memory a thread has asked for.
+//! Counts the bytes that each thread has allocated.
 //!
-//! A library does not choose the allocator: the program that runs the simulator installs one that reports
-//! here. Without it nothing is counted, and [`is_counted`] says so.
+//! The binary installs an allocator that reports here. Without one nothing is counted, and
+//! [`is_counted`] returns `false`.
 
 use std::cell::Cell;
 
 thread_local! {
-    static HELD: Cell<isize> = const { Cell::new(0) };
-    static EVER: Cell<bool> = const { Cell::new(false) };
+    static ALLOCATED: Cell<isize> = const { Cell::new(0) };
+    static IS_COUNTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Of the allocator: this thread took so many bytes, or gave them back. It allocates nothing itself. At the
-/// very end of a thread, when its counts are gone, nothing is counted.
+/// Records an allocation (positive) or a deallocation (negative). Does not allocate. Does nothing
+/// once the thread's locals are destroyed.
 pub fn note(bytes: isize) {
-    let _ = EVER.try_with(|ever| ever.set(true));
-    let _ = HELD.try_with(|held| held.set(held.get().wrapping_add(bytes)));
+    let _ = IS_COUNTED.try_with(|ever| ever.set(true));
+    let _ = ALLOCATED.try_with(|allocated| allocated.set(allocated.get().wrapping_add(bytes)));
 }
 
-/// Whether anybody counts.
+/// Whether a counting allocator is installed.
 #[must_use]
 pub fn is_counted() -> bool {
-    EVER.with(Cell::get)
+    IS_COUNTED.with(Cell::get)
 }
 
-/// What this thread has taken and not given back. What it took may have been given back by another; so only
-/// differences over work done in one thread say something.
+/// The bytes that this thread has allocated minus those that it has freed. Another thread may free
+/// them, so only differences over single-threaded work are meaningful.
 #[must_use]
-pub fn held() -> isize {
-    HELD.with(Cell::get)
+pub fn allocated() -> isize {
+    ALLOCATED.with(Cell::get)
 }
 
-/// Makes something, and says how many bytes it holds. `None` when nobody counts.
+/// Calls `make` and returns its result with the net bytes allocated, or `None` if nothing counts.
 pub fn of<T>(make: impl FnOnce() -> T) -> (T, Option<f64>) {
-    let before = held();
+    let before = allocated();
     let made = make();
-    let bytes = is_counted().then(|| (held() - before) as f64);
+    let bytes = is_counted().then(|| (allocated() - before) as f64);
     (made, bytes)
 }
 
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_noted_is_held() {
+    fn allocations_and_frees_are_summed() {
         let ((), bytes) = of(|| {
             note(100);
             note(-30);

@@ -1,4 +1,4 @@
-//! A world seen from outside.
+//! Measurements of a world: broadcast delivery, the overlay graph and memory.
 
 mod delivery;
 mod graph;

@@ -1,17 +1,17 @@
-//! How numbers are spread.
+//! Summary statistics.
 
-/// The usual figures of some numbers. Averages are for printing only.
+/// Summary statistics of a sample. The floating-point values are for reports only.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Spread {
-    /// How many.
+    /// The sample size.
     pub count: usize,
     /// The smallest.
     pub least: u64,
     /// The largest.
     pub most: u64,
-    /// Half are at most this.
+    /// The median.
     pub median: u64,
-    /// 99 of 100 are at most this.
+    /// The 99th percentile.
     pub p99: u64,
     /// The average.
     pub mean: f64,
@@ -20,7 +20,7 @@ pub struct Spread {
 }
 
 impl Spread {
-    /// Of these numbers; all zero when there are none.
+    /// Computes the statistics. All are zero for an empty sample.
     #[must_use]
     pub fn of(mut all: Vec<u64>) -> Self {
         all.sort_unstable();
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_no_figures() {
+    fn an_empty_sample_gives_zeroes() {
         assert_eq!(Spread::of(Vec::new()), Spread::default());
     }
 }

@@ -1,27 +1,27 @@
-//! Curves, as SVG.
+//! Line charts as SVG.
 
 use std::fmt::Write;
 
 /// A line of points.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Series {
-    /// In the legend.
+    /// The label in the legend.
     pub name: String,
-    /// Ascending in the first number.
+    /// Points as (x, y), ascending in x.
     pub points: Vec<(f64, f64)>,
 }
 
 /// Some lines over one pair of axes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Chart {
-    /// The name of the file, without the ending.
+    /// The file name, without the extension.
     pub file: String,
-    /// Above it.
+    /// The title.
     pub title: String,
-    /// Below it.
-    pub across: String,
-    /// Beside it.
-    pub up: String,
+    /// The label of the x axis.
+    pub x_label: String,
+    /// The label of the y axis.
+    pub y_label: String,
     /// The lines.
     pub series: Vec<Series>,
 }
@@ -33,15 +33,15 @@ const RIGHT: f64 = 20.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 60.0;
 const LEGEND: f64 = 18.0;
-/// Marks on an axis, at most.
+/// The most ticks on an axis.
 const MARKS: f64 = 8.0;
-/// Told apart by people who see red and green alike (Okabe and Ito 2008).
+/// A palette that is safe for colour-blind readers (Okabe and Ito 2008).
 const COLOURS: [&str; 7] = [
     "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000",
 ];
 
 impl Chart {
-    /// Puts the lines of charts of the same file into one.
+    /// Merges the series of charts that have the same file name.
     #[must_use]
     pub fn merge(all: Vec<Self>) -> Vec<Self> {
         let mut merged: Vec<Self> = Vec::new();
@@ -54,15 +54,15 @@ impl Chart {
         merged
     }
 
-    /// A picture that needs nothing else.
+    /// Renders a self-contained SVG image.
     #[must_use]
     pub fn svg(&self) -> String {
-        let across = Axis::over(
+        let x_axis = Axis::over(
             self.series
                 .iter()
                 .flat_map(|line| line.points.iter().map(|point| point.0)),
         );
-        let up = Axis::over(
+        let y_axis = Axis::over(
             self.series
                 .iter()
                 .flat_map(|line| line.points.iter().map(|point| point.1)),
@@ -78,17 +78,23 @@ impl Chart {
             "<rect width=\"{WIDTH}\" height=\"{height}\" fill=\"white\"/>"
         );
         label(&mut svg, WIDTH / 2.0, 22.0, "middle", &self.title);
-        label(&mut svg, WIDTH / 2.0, HEIGHT - 18.0, "middle", &self.across);
+        label(
+            &mut svg,
+            WIDTH / 2.0,
+            HEIGHT - 18.0,
+            "middle",
+            &self.x_label,
+        );
         let _ = writeln!(svg, "<g transform=\"rotate(-90 16 {0})\">", HEIGHT / 2.0);
-        label(&mut svg, 16.0, HEIGHT / 2.0, "middle", &self.up);
+        label(&mut svg, 16.0, HEIGHT / 2.0, "middle", &self.y_label);
         svg.push_str("</g>\n");
-        self.grid(&mut svg, &across, &up);
+        self.grid(&mut svg, &x_axis, &y_axis);
         for (index, line) in self.series.iter().enumerate() {
             let colour = COLOURS[index % COLOURS.len()];
             let points: Vec<String> = line
                 .points
                 .iter()
-                .map(|point| format!("{:.1},{:.1}", x(&across, point.0), y(&up, point.1)))
+                .map(|point| format!("{:.1},{:.1}", x(&x_axis, point.0), y(&y_axis, point.1)))
                 .collect();
             let _ = writeln!(
                 svg,
@@ -107,29 +113,35 @@ impl Chart {
         svg
     }
 
-    fn grid(&self, svg: &mut String, across: &Axis, up: &Axis) {
-        for mark in across.marks() {
-            let at = x(across, mark);
+    fn grid(&self, svg: &mut String, x_axis: &Axis, y_axis: &Axis) {
+        for mark in x_axis.marks() {
+            let at = x(x_axis, mark);
             let _ = writeln!(
                 svg,
                 "<line x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{}\" stroke=\"#ddd\"/>",
                 HEIGHT - BOTTOM
             );
-            label(svg, at, HEIGHT - BOTTOM + 16.0, "middle", &written(mark));
+            label(
+                svg,
+                at,
+                HEIGHT - BOTTOM + 16.0,
+                "middle",
+                &format_tick(mark),
+            );
         }
-        for mark in up.marks() {
-            let at = y(up, mark);
+        for mark in y_axis.marks() {
+            let at = y(y_axis, mark);
             let _ = writeln!(
                 svg,
                 "<line x1=\"{LEFT}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\" stroke=\"#ddd\"/>",
                 WIDTH - RIGHT
             );
-            label(svg, LEFT - 6.0, at + 4.0, "end", &written(mark));
+            label(svg, LEFT - 6.0, at + 4.0, "end", &format_tick(mark));
         }
     }
 }
 
-/// From the first mark to the last.
+/// The range and the ticks of an axis.
 struct Axis {
     least: f64,
     step: f64,
@@ -162,7 +174,7 @@ impl Axis {
         (0..=self.count).map(|index| self.least + self.step * index as f64)
     }
 
-    /// From 0 at the first mark to 1 at the last.
+    /// Maps a value to 0 at the first tick and 1 at the last.
     fn part(&self, value: f64) -> f64 {
         (value - self.least) / (self.step * self.count as f64)
     }
@@ -176,7 +188,7 @@ fn y(axis: &Axis, value: f64) -> f64 {
     HEIGHT - BOTTOM - axis.part(value) * (HEIGHT - BOTTOM - TOP)
 }
 
-fn written(value: f64) -> String {
+fn format_tick(value: f64) -> String {
     let rounded = format!("{value:.4}");
     rounded
         .trim_end_matches('0')
@@ -232,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chart_without_points_is_empty_and_not_endless() {
+    fn degenerate_charts_are_rendered() {
         assert!(chart(&[]).svg().ends_with("</svg>\n"));
         assert!(chart(&[(3.0, 3.0)]).svg().ends_with("</svg>\n"));
         assert!(chart(&[(3.0, f64::NAN)]).svg().contains("polyline"));

@@ -1,22 +1,22 @@
-//! One figure, and what it has to be.
+//! Measured figures and their targets.
 
 use std::fmt;
 
 use super::chart::Chart;
 
-/// What a figure has to be.
+/// The target for a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Limit {
-    /// No more.
+    /// An inclusive upper bound.
     AtMost(f64),
-    /// No less.
+    /// An inclusive lower bound.
     AtLeast(f64),
-    /// It is shown, and nothing is asked of it.
+    /// No target; the figure is only reported.
     Shown,
 }
 
 impl Limit {
-    /// Whether a figure is good.
+    /// Whether a figure meets the target.
     #[must_use]
     pub fn allows(self, value: f64) -> bool {
         match self {
@@ -26,7 +26,7 @@ impl Limit {
         }
     }
 
-    /// The worse of two figures. A figure that is no number is the worst.
+    /// The worse of two figures. NaN is the worst.
     #[must_use]
     pub fn worse(self, one: f64, other: f64) -> f64 {
         match self {
@@ -54,27 +54,27 @@ pub struct Finding {
     pub row: &'static str,
     /// What was measured.
     pub what: String,
-    /// How much it was.
+    /// The measured value.
     pub value: f64,
-    /// What it has to be.
+    /// The target.
     pub limit: Limit,
 }
 
-/// All that one run found.
+/// The results of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// The figures.
     pub figures: Vec<Finding>,
-    /// The curves.
+    /// The charts.
     pub charts: Vec<Chart>,
-    /// The hash of the histories of all worlds of the run.
+    /// The combined history hash of all worlds of the run.
     pub hash: u128,
-    /// Things that happened in them.
+    /// The number of events in these worlds.
     pub steps: u64,
 }
 
 impl Findings {
-    /// One more figure.
+    /// Adds a figure.
     pub fn note(&mut self, row: &'static str, what: impl Into<String>, value: f64, limit: Limit) {
         self.figures.push(Finding {
             row,
@@ -84,33 +84,33 @@ impl Findings {
         });
     }
 
-    /// Something that has to be so.
-    pub fn must(&mut self, row: &'static str, what: impl Into<String>, is_so: bool) {
-        self.note(row, what, f64::from(u8::from(is_so)), Limit::AtLeast(1.0));
+    /// Adds a condition that must hold, as a figure of 1 or 0.
+    pub fn require(&mut self, row: &'static str, what: impl Into<String>, holds: bool) {
+        self.note(row, what, f64::from(u8::from(holds)), Limit::AtLeast(1.0));
     }
 
-    /// The history of one world, which is over.
-    pub fn seal(&mut self, hash: u128, steps: u64) {
+    /// Adds the history hash and the event count of a finished world.
+    pub fn add_history(&mut self, hash: u128, steps: u64) {
         self.hash = self.hash.rotate_left(1) ^ hash;
         self.steps += steps;
     }
 
-    /// What another part of the same run found.
+    /// Adds the results of another part of the same run.
     pub fn append(&mut self, mut other: Self) {
         self.figures.append(&mut other.figures);
         self.charts.append(&mut other.charts);
-        self.seal(other.hash, other.steps);
+        self.add_history(other.hash, other.steps);
     }
 }
 
-/// The same figure of all seeds.
+/// One figure across all seeds.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
     /// The row of the acceptance table.
     pub row: &'static str,
     /// What was measured.
     pub what: String,
-    /// What it has to be.
+    /// The target.
     pub limit: Limit,
     /// Seed and figure.
     pub values: Vec<(u64, f64)>,
@@ -147,7 +147,7 @@ impl Row {
             .unwrap_or(f64::NAN)
     }
 
-    /// Whether all figures are good.
+    /// Whether all figures meet the target.
     #[must_use]
     pub fn passes(&self) -> bool {
         self.values
@@ -155,7 +155,7 @@ impl Row {
             .all(|(_, value)| self.limit.allows(*value))
     }
 
-    /// The seeds whose figure is not good.
+    /// The seeds whose figure misses the target.
     #[must_use]
     pub fn failed_seeds(&self) -> Vec<u64> {
         let failed = self
@@ -183,14 +183,14 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_seed_spoils_a_row() {
+    fn one_bad_seed_fails_a_row() {
         let row = found(&[5.0, 4.0, 5.5], Limit::AtLeast(4.5));
         assert_eq!((row.worst(), row.passes()), (4.0, false));
         assert_eq!(row.failed_seeds(), [2]);
     }
 
     #[test]
-    fn a_figure_that_is_no_number_passes_nothing() {
+    fn nan_fails_every_limit() {
         assert!(!found(&[f64::NAN], Limit::AtMost(1.0)).passes());
         assert!(!found(&[f64::NAN], Limit::AtLeast(1.0)).passes());
         assert!(found(&[1.0, f64::NAN], Limit::AtMost(1.0)).worst().is_nan());

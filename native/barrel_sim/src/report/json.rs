@@ -1,4 +1,4 @@
-//! The same for programs.
+//! The acceptance table as JSON and CSV.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! What came out, for people and for programs.
+//! The results of runs, as a table, JSON, CSV and charts.
 
 mod chart;
 mod finding;

@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use super::finding::{Limit, Row};
 
-/// One line for each row, and for each that failed what reproduces it: asked for by the index of the row.
+/// Formats one line per row, followed by a command for each failure. `reproduce` builds that
+/// command from the row's index and the seed.
 #[must_use]
 pub fn table(rows: &[Row], reproduce: impl Fn(usize, u64) -> String) -> String {
     let cells: Vec<[String; 5]> = rows.iter().map(cells).collect();
@@ -54,7 +55,7 @@ fn cells(row: &Row) -> [String; 5] {
     ]
 }
 
-/// As many digits as matter.
+/// Formats a value with a precision that suits its magnitude.
 fn figure(value: f64) -> String {
     if value.is_nan() {
         return "none".into();

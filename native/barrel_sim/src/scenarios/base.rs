@@ -1,15 +1,15 @@
-//! A cluster that has come to rest.
+//! Helpers that build and run a world of either kind of node.
 
 use std::time::Duration;
 
 use crate::kernel::{Config, Detection, NodeNo, Time, World};
 use crate::subject::{Profile, Subject};
 
-/// Time between two shuffles of a node, as the views have it by default. Cycles are counted in it.
+/// The default shuffle period, which is the length of a cycle.
 pub(super) const CYCLE: Duration = Duration::from_secs(10);
 
-/// Nodes join one after the other, so far apart: a walk of six steps over links of 10 ms that must be dialled takes
-/// a quarter of a second, so some twenty walks are under way at a time.
+/// The interval between joins. A walk of six hops over 10 ms links that must be dialled takes a
+/// quarter of a second, so about twenty walks overlap.
 const BETWEEN_JOINS: Duration = Duration::from_millis(50);
 
 /// Cycles in which the overlay settles, as in the experiments of the paper.
@@ -23,7 +23,7 @@ pub(super) fn world<S: Subject>(seed: u64) -> World<S> {
     })
 }
 
-/// Nodes that joined one by one through node 0, right after the last of them.
+/// A world whose nodes have just joined one by one through node 0.
 pub(super) fn joined<S: Subject>(nodes: u32, seed: u64, profile: Profile) -> World<S> {
     let mut world = world(seed);
     for number in 0..nodes {
@@ -34,15 +34,15 @@ pub(super) fn joined<S: Subject>(nodes: u32, seed: u64, profile: Profile) -> Wor
             world.run_until(next);
         }
     }
-    // the last walks end
+    // Let the last walks finish.
     run(&mut world, Duration::from_secs(1));
     world
 }
 
-/// One more node, which runs and knows nobody.
+/// Adds and starts a node without peers.
 pub(super) fn add<S: Subject>(world: &mut World<S>, seed: u64, profile: Profile) -> NodeNo {
     let node = world.add();
-    world.start(node, |now| S::born(node, profile, seed, now));
+    world.start(node, |now| S::create(node, profile, seed, now));
     node
 }
 
@@ -50,10 +50,9 @@ pub(super) fn join<S: Subject>(world: &mut World<S>, node: NodeNo, contact: Node
     world.act(node, |machine, now| machine.join(now, contact));
 }
 
-/// Lets a world go on for a while.
+/// Runs a world for `span` and discards its events.
 pub(super) fn run<S: Subject>(world: &mut World<S>, span: Duration) {
     let until: Time = world.now().after(span);
     world.run_until(until);
-    // nobody asks what was said meanwhile
-    world.take_happened();
+    world.take_events();
 }

@@ -1,4 +1,4 @@
-//! What a broadcast costs, and how long it takes (P1 to P4, P7).
+//! The cost and latency of broadcasts (P1 to P4, P7).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,21 +6,21 @@ use std::time::Duration;
 use super::Plan;
 use super::limits::Limits;
 use super::worlds::Worlds;
-use crate::kernel::{Dice, Latency, NodeNo, World, mix};
+use crate::kernel::{Latency, NodeNo, SimRng, World, mix};
 use crate::measure::{Delivery, broadcast};
 use crate::report::{Chart, Findings, Limit, Series};
 use crate::subject::{Profile, Subject, TreeCounts};
 
-/// Broadcasts until the tree stands.
+/// Broadcasts that build the tree.
 const WARM_UP: u64 = 10;
 
 /// Broadcasts that are measured.
 const MEASURED: u64 = 20;
 
-/// How long each is watched: the longest T1 twice.
+/// How long each is measured: twice the longest T1.
 const WATCH: Duration = Duration::from_secs(2);
 
-/// Who sends.
+/// One fixed sender, or a random sender for each broadcast.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Senders {
     One,
@@ -53,10 +53,10 @@ fn steady<S: Subject>(
     findings: &mut Findings,
 ) {
     let nodes = world.running();
-    let mut dice = Dice::new(mix(plan.seed ^ 77));
+    let mut rng = SimRng::new(mix(plan.seed ^ 77));
     let mut sender = || match senders {
         Senders::One => nodes[0],
-        Senders::Many => nodes[dice.index(nodes.len())],
+        Senders::Many => nodes[rng.index(nodes.len())],
     };
     let mut all = Vec::new();
     for number in 0..WARM_UP + MEASURED {
@@ -77,7 +77,7 @@ fn steady<S: Subject>(
     findings
         .charts
         .push(curve(&all, &format!("{links}, {who}"), plan));
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
 }
 
 fn report(all: &[Delivery], plan: Plan, name: &str, senders: Senders, findings: &mut Findings) {
@@ -111,11 +111,11 @@ fn report(all: &[Delivery], plan: Plan, name: &str, senders: Senders, findings: 
             .map(|delivery| delivery.percentile_ms(100) as f64)
     };
     let most = lasts().fold(0.0, f64::max);
-    // every link takes ten milliseconds
+    // Every hop takes 10 ms, so the delay gives the hop count.
     if !is_wide {
         findings.note(
             "P2",
-            what("hops of the longest way"),
+            what("hops of the longest path"),
             most / 10.0,
             Limit::AtMost(hops),
         );
@@ -162,7 +162,7 @@ fn report(all: &[Delivery], plan: Plan, name: &str, senders: Senders, findings: 
     );
 }
 
-/// The last of the broadcasts over time.
+/// Charts the delivery of the last broadcast over time.
 fn curve(all: &[Delivery], name: &str, plan: Plan) -> Chart {
     let times = all
         .last()
@@ -176,9 +176,9 @@ fn curve(all: &[Delivery], name: &str, plan: Plan) -> Chart {
         .filter(|(rank, _)| rank % every == 0 || rank + 1 == times.len());
     Chart {
         file: "delivery".into(),
-        title: format!("Who has a broadcast, {} nodes", plan.nodes),
-        across: "milliseconds".into(),
-        up: "nodes, %".into(),
+        title: format!("Delivery of a broadcast, {} nodes", plan.nodes),
+        x_label: "milliseconds".into(),
+        y_label: "nodes, %".into(),
         series: vec![Series {
             name: format!("{name}, seed {}", plan.seed),
             points: points.map(|(rank, ms)| (*ms as f64, part(rank))).collect(),
@@ -186,7 +186,7 @@ fn curve(all: &[Delivery], name: &str, plan: Plan) -> Chart {
     }
 }
 
-/// Every node says one thing within a second.
+/// Every node broadcasts once within a second.
 pub(super) fn burst<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
     let mut findings = Findings::default();
     let mut world = worlds.settled(plan, Profile::Paper);
@@ -198,18 +198,18 @@ pub(super) fn burst<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
     let begun = world.now();
     for node in &nodes {
         world.act(*node, |machine, now| {
-            machine.say(now, 1 << 32 | u64::from(*node))
+            machine.broadcast(now, 1 << 32 | u64::from(*node))
         });
         world.run_until(begun.after(Duration::from_secs(1) / plan.nodes * (*node + 1)));
     }
     world.run_until(begun.after(WATCH * 4));
-    let mut heard: BTreeMap<u64, usize> = BTreeMap::new();
-    for one in world.take_happened() {
-        if let Some(heard_of) = S::heard(&one.event) {
-            *heard.entry(heard_of.number).or_default() += 1;
+    let mut received: BTreeMap<u64, usize> = BTreeMap::new();
+    for one in world.take_events() {
+        if let Some(delivered) = S::delivered(&one.event) {
+            *received.entry(delivered.number).or_default() += 1;
         }
     }
-    let deliveries: usize = heard.values().sum();
+    let deliveries: usize = received.values().sum();
     let wanted = nodes.len() * (nodes.len() - 1);
     let cost = total(&world, &nodes) - before;
     findings.note(
@@ -224,7 +224,7 @@ pub(super) fn burst<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
         cost.payload as f64 / deliveries.max(1) as f64 - 1.0,
         Limit::AtMost(0.05),
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
     findings
 }
 

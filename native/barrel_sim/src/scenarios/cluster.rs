@@ -1,27 +1,27 @@
-//! Whole nodes that know each other.
+//! Helpers for a cluster of whole nodes that grows by real joins.
 
 use std::time::Duration;
 
-use crate::adapter::{Birth, SimNode, config, theirs};
+use crate::adapter::{SimNode, StartParams, config, node_now};
 use crate::kernel::{Config, NodeNo, Now, World};
 use crate::subject::{Profile, Subject};
 
-/// Nodes join so far apart.
+/// The interval between joins.
 const BETWEEN_JOINS: Duration = Duration::from_millis(50);
 
-/// Until everybody has heard of everybody: several comparisons.
+/// The time for all nodes to learn of each other: several sync periods.
 const SETTLE: Duration = Duration::from_secs(90);
 
-/// What a service is worth.
+/// The value of every service.
 const VALUE: &[u8] = &[9; 24];
 
-/// A node with a directory, at its first start or a later one.
+/// Starts or restarts a node with a directory.
 pub(super) fn start(world: &mut World<SimNode>, node: NodeNo, seed: u64) {
-    let make = |now: Now| SimNode::start(Birth::shipped(node, seed, now), now);
+    let make = |now: Now| SimNode::start(StartParams::shipped(node, seed, now), now);
     world.start(node, make);
 }
 
-/// A cluster in which deaths are noticed by silence, after joins one by one.
+/// A converged cluster whose nodes joined one by one. Deaths are detected by timeout.
 pub(super) fn grown(nodes: u32, seed: u64) -> World<SimNode> {
     let mut world = World::new(Config {
         idle_timeout: config(Profile::Shipped).members.link_timeout,
@@ -39,20 +39,20 @@ pub(super) fn grown(nodes: u32, seed: u64) -> World<SimNode> {
     world
 }
 
-/// Goes on for a while; nobody asks what was said.
+/// Runs a world for `span` and discards its events.
 pub(super) fn run(world: &mut World<SimNode>, span: Duration) {
     let until = world.now().after(span);
     world.run_until(until);
-    world.take_happened();
+    world.take_events();
 }
 
 /// Registers a service at a node.
 pub(super) fn register(world: &mut World<SimNode>, node: NodeNo, key: &str) {
     world.act(node, |machine, now| {
-        let taken = machine
+        let result = machine
             .node_mut()
-            .register(theirs(now), key.as_bytes(), VALUE);
-        assert!(taken.is_ok(), "node {node} does not take {key}: {taken:?}");
-        machine.node_mut().commit(theirs(now));
+            .register(node_now(now), key.as_bytes(), VALUE);
+        assert!(result.is_ok(), "node {node} refuses {key}: {result:?}");
+        machine.node_mut().commit(node_now(now));
     });
 }

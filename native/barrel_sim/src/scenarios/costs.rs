@@ -1,7 +1,7 @@
-//! What the registry costs, with a hundred thousand entries of a hundred owners (C2).
+//! The time and memory of a registry with 100,000 entries of 100 owners (C2).
 //!
-//! The only figures that come from a real clock. The machine does other things too, so each is the shortest of
-//! several rounds of the same work.
+//! These are the only figures from a real clock. Each is the fastest of several rounds, to exclude
+//! other load on the machine.
 
 use std::time::{Duration, Instant};
 
@@ -17,16 +17,16 @@ use crate::report::{Findings, Limit};
 /// Entries of each owner; there are as many owners as nodes.
 const ENTRIES: u32 = 1000;
 
-/// Rounds of which the shortest counts.
+/// Rounds per measurement.
 const ROUNDS: usize = 5;
 
-/// Bytes of one answer: what fits into a frame.
+/// The most bytes of one chunk.
 const CHUNK: usize = 64 * 1024;
 
-/// A name and a process id with a few words: about 130 bytes with what the wire adds.
+/// A pid and some metadata. With its key and the wire overhead, an entry has about 130 bytes.
 const VALUE: [u8; 80] = [7; 80];
 
-/// The replicas, beyond the owners.
+/// The node numbers of the two replicas that are not owners.
 const FULL: NodeNo = 1_000_000;
 const EMPTY: NodeNo = 1_000_001;
 
@@ -59,16 +59,16 @@ fn owner(node: NodeNo) -> Registry {
 fn write(owner: &mut Registry, entry: u32, time: u64) {
     let name = format!("a_registered_service_{entry:06}");
     let written = owner.insert(name.as_bytes(), &VALUE, Hlc::from_u64(time));
-    debug_assert!(written.is_ok(), "an entry is not taken: {written:?}");
-    read(owner);
+    debug_assert!(written.is_ok(), "an entry is refused: {written:?}");
+    drain_changes(owner);
 }
 
-/// Somebody reads what changed.
-fn read(registry: &mut Registry) {
+/// Drains the pending changes.
+fn drain_changes(registry: &mut Registry) {
     while registry.poll_change().is_some() {}
 }
 
-/// The log of an owner, in as many pieces as broadcasts take.
+/// The whole log of an owner, as the deltas that it would broadcast.
 fn all_of(owner: &Registry) -> Vec<Delta> {
     let mut owner = owner.clone();
     std::iter::from_fn(|| owner.poll_delta()).collect()
@@ -79,12 +79,12 @@ fn replica(me: NodeNo, answers: &[Vec<Delta>]) -> Registry {
     for delta in answers.iter().flatten() {
         let applied = replica.apply(delta.origin, &received(delta));
         debug_assert!(applied.is_ok(), "a delta is refused: {applied:?}");
-        read(&mut replica);
+        drain_changes(&mut replica);
     }
     replica
 }
 
-/// As it comes from the wire: in memory of its own.
+/// A copy that shares no memory, like a delta from the wire.
 fn received(delta: &Delta) -> Delta {
     let mut delta = delta.clone();
     for add in &mut delta.adds {
@@ -93,7 +93,7 @@ fn received(delta: &Delta) -> Delta {
     delta
 }
 
-/// One entry after the other is replaced, and each is one delta.
+/// Measures applying deltas that each replace one entry.
 fn apply(owner: &Registry, everything: &Registry, findings: &mut Findings) {
     let mut owner = owner.clone();
     while owner.poll_delta().is_some() {}
@@ -109,14 +109,14 @@ fn apply(owner: &Registry, everything: &Registry, findings: &mut Findings) {
         .collect();
     let round = || {
         let mut replica = everything.clone();
-        // the first write copies what is shared with the other replica
+        // The first write copies the memory that is shared with the other replica.
         let (first, others) = deltas.split_first()?;
         replica.apply(first.origin, first).ok()?;
-        read(&mut replica);
+        drain_changes(&mut replica);
         let begun = now();
         for delta in others {
             replica.apply(delta.origin, delta).ok()?;
-            read(&mut replica);
+            drain_changes(&mut replica);
         }
         Some(begun.elapsed() / others.len() as u32)
     };
@@ -129,17 +129,17 @@ fn apply(owner: &Registry, everything: &Registry, findings: &mut Findings) {
     );
 }
 
-/// Two equal replicas find that out: by their roots, and, were these not there, log by log.
+/// Measures comparing two equal replicas, by their roots and log by log.
 fn compare(everything: &Registry, findings: &mut Findings) {
     let mut same = everything.seen_by(id(EMPTY), 1);
     let mut other = everything.clone();
-    // the same logs on both sides
+    // Give both sides the same set of logs.
     for registry in [&mut same, &mut other] {
         for node in [FULL, EMPTY] {
             let _known = registry.begin(id(node), 1);
         }
     }
-    findings.must("-", "the replicas are equal", same.root() == other.root());
+    findings.require("-", "the replicas are equal", same.root() == other.root());
     let by_root = best(|| usize::from(same.root() == other.root()));
     findings.note(
         "C2",
@@ -169,10 +169,10 @@ fn best(mut work: impl FnMut() -> usize) -> Option<Duration> {
     (0..ROUNDS * 20).map(round).min()
 }
 
-/// From nothing to everything. The steps are the same in each round.
+/// Measures the sync of an empty replica. Every round has the same steps.
 fn cold_sync(everything: &Registry, findings: &mut Findings) {
     let (replica, mut steps) = sync(everything, id(FULL));
-    findings.must(
+    findings.require(
         "-",
         "a cold sync brings everything",
         replica.stats().entries == everything.stats().entries,
@@ -208,7 +208,7 @@ fn sync(from: &Registry, peer: NodeId) -> (Registry, Vec<Duration>) {
         let wants = replica.wants(peer, &from.summaries(bucket));
         steps.push(begun.elapsed());
         for mut want in wants {
-            // asked again behind each piece, as the link takes it
+            // Request one piece at a time, as a link does.
             loop {
                 let begun = now();
                 let answer = from.answer(&want, CHUNK);
@@ -220,7 +220,7 @@ fn sync(from: &Registry, peer: NodeId) -> (Registry, Vec<Duration>) {
                 let delta = received(delta);
                 let begun = now();
                 let applied = replica.apply(peer, &delta);
-                read(&mut replica);
+                drain_changes(&mut replica);
                 steps.push(begun.elapsed());
                 debug_assert!(applied.is_ok(), "a chunk is refused: {applied:?}");
             }
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cold_sync_brings_what_there_is() {
+    fn a_cold_sync_copies_all_entries() {
         let answers: Vec<Vec<Delta>> = [owner(1), owner(2)].iter().map(all_of).collect();
         let everything = replica(FULL, &answers);
         assert_eq!(everything.stats().entries, 2 * ENTRIES as usize);

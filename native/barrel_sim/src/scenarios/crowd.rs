@@ -1,4 +1,4 @@
-//! All nodes of a new cluster join at once through one contact, as after a deployment: what that costs (H14).
+//! The cost when all nodes join at once through one contact, as after a deployment (H14).
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use crate::kernel::{Config, World};
 use crate::report::{Findings, Limit};
 use crate::subject::{Profile, Subject};
 
-/// How long it is watched. The clusters are complete long before.
+/// The duration of the measurement. The clusters are complete much earlier.
 const WATCHED: Duration = Duration::from_secs(30);
 
-/// Dials of a node in that time, whatever the size of the cluster. Five neighbours take two and a half of them,
-/// shuffles and probes another four. The rest is the search for free places.
+/// The target for a node's dials in that time, for any cluster size. Five neighbours take two and
+/// a half, and shuffles and probes another four. The rest is the search for free slots.
 const MOST_DIALS: f64 = 16.0;
 
 /// Seconds until every node knows all members, whatever the size of the cluster. Unlike those of `make cluster`,
@@ -50,7 +50,7 @@ pub(super) fn run(plan: Plan) -> Findings {
         );
         cluster::run(&mut world, WATCHED - elapsed);
         note(&world, nodes, &mut findings);
-        findings.seal(world.hash().value(), world.steps());
+        findings.add_history(world.hash().value(), world.steps());
     }
     findings
 }
@@ -62,12 +62,12 @@ fn fewest_members(world: &World<SimNode>) -> usize {
     known.min().unwrap_or(0)
 }
 
-/// A dial is a handshake at both ends: most of what a node does that has just started.
+/// Reports the dials, because their handshakes are most of the work of a starting node.
 fn note(world: &World<SimNode>, nodes: u32, findings: &mut Findings) {
     let running = world.running();
     findings.note(
         "H14",
-        format!("crowd of {nodes}: members that everybody knows"),
+        format!("crowd of {nodes}: members that every node knows"),
         fewest_members(world) as f64,
         Limit::AtLeast(f64::from(nodes)),
     );

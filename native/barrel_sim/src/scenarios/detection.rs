@@ -1,4 +1,4 @@
-//! Who is dead, who is not, and who lives again.
+//! Failure detection: deaths, false suspicions and restarts (M2).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,63 +6,63 @@ use std::time::Duration;
 use barrel_node::Event;
 
 use super::Plan;
-use super::agreed::{Cluster, link_timeout, rules, theirs};
-use crate::adapter::{config, id, number};
-use crate::kernel::{Act, Dice, Latency, NodeNo, PPM, Rule, Time, mix};
+use super::converged::{Cluster, link_timeout, members_config};
+use crate::adapter::{config, id, node_now, number};
+use crate::kernel::{Fault, Latency, NodeNo, PPM, Rule, SimRng, Time, mix};
 use crate::report::{Findings, Limit};
 use crate::subject::Profile;
 
-/// Every link takes so long, one way.
+/// The one-way latency of every link.
 const HOP: Duration = Duration::from_millis(10);
 
-/// Broadcasts before anybody dies, so that there is a tree.
+/// Broadcasts that build the tree before any node dies.
 const WARM_UP: u32 = 20;
 const WARM_UP_SPAN: Duration = Duration::from_secs(10);
 
-/// Deaths of which each is measured.
+/// The number of measured deaths.
 const DEATHS: usize = 5;
 
 /// Nodes that die together with all their neighbours.
-const LONELY: usize = 3;
+const DEATHS_WITH_NEIGHBOURS: usize = 3;
 
-/// What detection may take beyond the two timeouts, and beyond that where no neighbour survives.
-const BEYOND: Duration = Duration::from_secs(1);
+/// The allowance beyond the link timeout and the suspect timeout.
+const MARGIN: Duration = Duration::from_secs(1);
 
-/// Probe periods that a death without witnesses may take more.
+/// Additional probe periods for a death that no neighbour survives.
 const PERIODS: u32 = 3;
 
-/// How long is watched when all is known.
+/// How long to watch for false reports after all deaths are known.
 const AFTERMATH: Duration = Duration::from_secs(3);
 
-/// Of a hundred living nodes, so many have to know.
-const KNOWING: usize = 99;
+/// The percentage of running nodes that must know of a death.
+const PERCENT_INFORMED: usize = 99;
 
 /// How long messages are lost.
 const LOSSY: Duration = Duration::from_secs(120);
 
-/// Of a million messages or links so many are hit.
-const PART: u32 = PPM / 20;
+/// The affected messages or links, per million.
+const FAULT_PPM: u32 = PPM / 20;
 
 /// Seconds in which links fail.
 const RESETS: u32 = 20;
 
-/// How long the cluster is in two parts.
+/// The duration of the partition.
 const APART: Duration = Duration::from_secs(60);
 
-/// In how long all are shown again.
-const REUNION: Duration = Duration::from_secs(60);
+/// The target for the time until all members are up again after the partition.
+const HEAL_TARGET: Duration = Duration::from_secs(60);
 
-/// Deaths, among ten thousand.
+/// Measures the detection of real deaths.
 pub(super) fn run(plan: Plan) -> Findings {
     let mut findings = Findings::default();
     let mut cluster = begin(plan, &mut findings);
     deaths(&mut cluster, plan, &mut findings);
-    lonely(&mut cluster, plan, &mut findings);
+    deaths_with_neighbours(&mut cluster, plan, &mut findings);
     cluster.close(&mut findings);
     findings
 }
 
-/// Who seemed dead and is not, and who begins a new life.
+/// Measures faults that must not be reported as deaths, restarts and a partition.
 pub(super) fn returns(plan: Plan) -> Findings {
     let mut findings = Findings::default();
     let mut cluster = begin(plan, &mut findings);
@@ -76,9 +76,9 @@ pub(super) fn returns(plan: Plan) -> Findings {
 }
 
 fn begin(plan: Plan, findings: &mut Findings) -> Cluster {
-    let mut cluster = Cluster::agreed(plan.nodes, plan.seed, Latency::Fixed(HOP));
+    let mut cluster = Cluster::converged(plan.nodes, plan.seed, Latency::Fixed(HOP));
     cluster.warm(WARM_UP, WARM_UP_SPAN);
-    findings.must("M2", "all know all", cluster.is_whole());
+    findings.require("M2", "all know all", cluster.is_converged());
     findings.note(
         "-",
         "largest component of the overlay, %",
@@ -88,31 +88,31 @@ fn begin(plan: Plan, findings: &mut Findings) -> Cluster {
     cluster
 }
 
-/// Some die, and their neighbours live.
+/// Some nodes die and their neighbours survive.
 fn deaths(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
-    let mut dice = Dice::new(mix(plan.seed ^ 0xdead));
+    let mut rng = SimRng::new(mix(plan.seed ^ 0xdead));
     let mut living = cluster.world.running();
-    dice.shuffle(&mut living);
+    rng.shuffle(&mut living);
     living.truncate(DEATHS);
-    let bound = link_timeout() + cluster.suspect_timeout() + BEYOND;
-    let reports = watch_deaths(cluster, &living, bound + BEYOND * 5);
+    let bound = link_timeout() + cluster.suspect_timeout() + MARGIN;
+    let reports = watch_deaths(cluster, &living, bound + MARGIN * 5);
     findings.note(
         "-",
         "time a suspect has, s",
         cluster.suspect_timeout().as_secs_f64(),
         Limit::Shown,
     );
-    reports.tell(&living, "a neighbour survives", bound, findings);
+    reports.add_findings(&living, "a neighbour survives", bound, findings);
 }
 
-/// Some die with all their neighbours; only those in the middle are measured.
-fn lonely(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
-    let mut dice = Dice::new(mix(plan.seed ^ 0x10_4e1));
+/// Some nodes die with all their neighbours. Only the former are measured.
+fn deaths_with_neighbours(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
+    let mut rng = SimRng::new(mix(plan.seed ^ 0x10_4e1));
     let living = cluster.world.running();
     let mut centres = Vec::new();
     let mut victims = Vec::new();
-    while centres.len() < LONELY {
-        let centre = living[dice.index(living.len())];
+    while centres.len() < DEATHS_WITH_NEIGHBOURS {
+        let centre = living[rng.index(living.len())];
         if !victims.contains(&centre) {
             let neighbours = cluster
                 .node(centre)
@@ -125,13 +125,15 @@ fn lonely(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
     }
     victims.sort_unstable();
     victims.dedup();
-    let bound =
-        link_timeout() + cluster.suspect_timeout() + BEYOND + rules().probe_period * PERIODS;
-    let reports = watch_deaths(cluster, &victims, bound + BEYOND * 5);
-    reports.tell(&centres, "no neighbour survives", bound, findings);
+    let bound = link_timeout()
+        + cluster.suspect_timeout()
+        + MARGIN
+        + members_config().probe_period * PERIODS;
+    let reports = watch_deaths(cluster, &victims, bound + MARGIN * 5);
+    reports.add_findings(&centres, "no neighbour survives", bound, findings);
 }
 
-/// Who was reported when, and how often the living were.
+/// The times at which each death was reported, and the number of false reports.
 struct Reports {
     died: Time,
     living: usize,
@@ -140,7 +142,7 @@ struct Reports {
 }
 
 fn watch_deaths(cluster: &mut Cluster, victims: &[NodeNo], span: Duration) -> Reports {
-    cluster.world.take_happened();
+    cluster.world.take_events();
     victims
         .iter()
         .for_each(|victim| cluster.world.crash(*victim));
@@ -152,11 +154,11 @@ fn watch_deaths(cluster: &mut Cluster, victims: &[NodeNo], span: Duration) -> Re
         wrong: 0,
     };
     let end = died.after(span);
-    // who is reported wrongly is so soon after
+    // False reports come soon after the deaths, so stop `AFTERMATH` after the last true one.
     let mut until = end;
     while cluster.world.now() < until {
-        let next = cluster.world.now().after(BEYOND).min(until);
-        cluster.watch(next, BEYOND, |at, _, event| {
+        let next = cluster.world.now().after(MARGIN).min(until);
+        cluster.watch(next, MARGIN, |at, _, event| {
             if let Some(member) = down(event) {
                 match reports.of.get_mut(&member) {
                     Some(times) => times.push(at),
@@ -172,14 +174,20 @@ fn watch_deaths(cluster: &mut Cluster, victims: &[NodeNo], span: Duration) -> Re
 }
 
 impl Reports {
-    /// Whether all the living know of all deaths.
+    /// Whether all running nodes know of all deaths.
     fn are_complete(&self) -> bool {
         self.of.values().all(|times| times.len() >= self.living)
     }
 
-    /// The slowest death among these.
-    fn tell(&self, victims: &[NodeNo], what: &str, bound: Duration, findings: &mut Findings) {
-        let needed = (self.living * KNOWING).div_ceil(100);
+    /// Reports the slowest detection among `victims`, and the false reports.
+    fn add_findings(
+        &self,
+        victims: &[NodeNo],
+        what: &str,
+        bound: Duration,
+        findings: &mut Findings,
+    ) {
+        let needed = (self.living * PERCENT_INFORMED).div_ceil(100);
         let times = victims.iter().filter_map(|victim| self.of.get(victim));
         let known = times.map(|times| {
             let mut times = times.clone();
@@ -190,7 +198,7 @@ impl Reports {
         findings.note(
             "M2",
             format!(
-                "{what}: {KNOWING} % know of the slowest of {} deaths after, s",
+                "{what}: {PERCENT_INFORMED} % know of the slowest of {} deaths after, s",
                 victims.len()
             ),
             known.fold(0.0, f64::max),
@@ -205,37 +213,37 @@ impl Reports {
     }
 }
 
-/// Nodes that stand still for almost the link timeout.
+/// Some nodes freeze for almost the link timeout.
 fn frozen(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
-    let mut dice = Dice::new(mix(plan.seed ^ 0xf0));
+    let mut rng = SimRng::new(mix(plan.seed ^ 0xf0));
     let mut nodes = cluster.world.running();
-    dice.shuffle(&mut nodes);
-    cluster.world.take_happened();
+    rng.shuffle(&mut nodes);
+    cluster.world.take_events();
     for node in &nodes[..DEATHS] {
-        cluster.world.freeze(*node, link_timeout() - BEYOND);
+        cluster.world.freeze(*node, link_timeout() - MARGIN);
     }
     let reported = reported(cluster, link_timeout() * 4);
     findings.note(
         "M2",
         format!(
             "{DEATHS} nodes frozen for {} s: reports of a death",
-            (link_timeout() - BEYOND).as_secs()
+            (link_timeout() - MARGIN).as_secs()
         ),
         reported as f64,
         Limit::AtMost(0.0),
     );
 }
 
-/// Messages are lost while their links live on.
+/// Messages are lost while their links stay up.
 fn losses(cluster: &mut Cluster, findings: &mut Findings) {
     cluster
         .world
-        .set_rules(vec![Rule::everywhere(PART, Act::Drop)]);
+        .set_rules(vec![Rule::everywhere(FAULT_PPM, Fault::Drop)]);
     let before = suspicions(cluster);
     let reported = reported(cluster, LOSSY);
     cluster.world.set_rules(Vec::new());
     let raised = suspicions(cluster) - before;
-    innocent(
+    check_no_false_reports(
         cluster,
         "5 % of the messages are lost",
         reported,
@@ -249,11 +257,11 @@ fn resets(cluster: &mut Cluster, findings: &mut Findings) {
     let before = suspicions(cluster);
     let mut reported = 0;
     for _ in 0..RESETS {
-        cluster.world.reset_links(PART);
-        reported += self::reported(cluster, BEYOND);
+        cluster.world.reset_links(FAULT_PPM);
+        reported += self::reported(cluster, MARGIN);
     }
     let raised = suspicions(cluster) - before;
-    innocent(
+    check_no_false_reports(
         cluster,
         "5 % of the links fail in each second",
         reported,
@@ -262,8 +270,8 @@ fn resets(cluster: &mut Cluster, findings: &mut Findings) {
     );
 }
 
-/// Nobody has died: nobody is to be reported, then or later.
-fn innocent(
+/// No node has died, so none may be reported down, now or later.
+fn check_no_false_reports(
     cluster: &mut Cluster,
     what: &str,
     reported: usize,
@@ -291,7 +299,7 @@ fn suspicions(cluster: &Cluster) -> u64 {
     nodes.map(|node| node.members().stats().suspicions).sum()
 }
 
-/// How often anybody is reported dead for so long.
+/// Runs for `span` and counts the reports of a death.
 fn reported(cluster: &mut Cluster, span: Duration) -> usize {
     let mut count = 0;
     let until = cluster.world.now().after(span);
@@ -301,13 +309,13 @@ fn reported(cluster: &mut Cluster, span: Duration) -> usize {
     count
 }
 
-/// Two halves, and then one cluster again.
+/// The cluster is split into two halves and healed.
 fn partition(cluster: &mut Cluster, findings: &mut Findings) {
     let mut half = cluster.world.running();
     let larger = half.len().div_ceil(2);
     half.truncate(larger);
     cluster.world.partition(&[half]);
-    cluster.rest(APART);
+    cluster.run_for(APART);
     findings.note(
         "M2",
         format!(
@@ -320,9 +328,9 @@ fn partition(cluster: &mut Cluster, findings: &mut Findings) {
     cluster.world.heal();
     let begun = cluster.world.now();
     let mut healed = f64::INFINITY;
-    while healed.is_infinite() && cluster.world.now() < begun.after(REUNION) {
-        cluster.rest(BEYOND);
-        if cluster.is_whole() {
+    while healed.is_infinite() && cluster.world.now() < begun.after(HEAL_TARGET) {
+        cluster.run_for(MARGIN);
+        if cluster.is_converged() {
             healed = cluster.world.now().since(begun).as_secs_f64();
         }
     }
@@ -330,63 +338,63 @@ fn partition(cluster: &mut Cluster, findings: &mut Findings) {
         "M2",
         "halves meet: all are shown again after, s",
         healed,
-        Limit::AtMost(REUNION.as_secs_f64()),
+        Limit::AtMost(HEAL_TARGET.as_secs_f64()),
     );
 }
 
-/// Nodes die and come back under their names before anybody has noticed.
+/// Nodes crash and restart under their names before their deaths are detected.
 fn restart(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
-    let mut dice = Dice::new(mix(plan.seed ^ 0x4e));
+    let mut rng = SimRng::new(mix(plan.seed ^ 0x4e));
     let mut nodes = cluster.world.running();
-    dice.shuffle(&mut nodes);
+    rng.shuffle(&mut nodes);
     let contact = nodes[DEATHS];
     nodes.truncate(DEATHS);
     nodes
         .iter()
         .for_each(|node| register(cluster, *node, "old"));
-    cluster.rest(BEYOND * 5);
+    cluster.run_for(MARGIN * 5);
     let shown = shown(cluster, &nodes);
     for node in &nodes {
         cluster.world.crash(*node);
-        cluster.rest(BEYOND);
+        cluster.run_for(MARGIN);
         cluster.start(*node);
         cluster.join(*node, contact);
         register(cluster, *node, "new");
     }
-    // what a broadcast did not bring, two comparisons do
-    cluster.rest(config(Profile::Shipped).compare_period * 2);
+    // Two syncs repair what the broadcasts missed.
+    cluster.run_for(config(Profile::Shipped).compare_period * 2);
     let everywhere = nodes.len() * cluster.world.running().len();
-    findings.must(
+    findings.require(
         "M2",
-        "restart: services of the first life are shown everywhere",
+        "restart: services of the first incarnation are shown everywhere",
         shown == (everywhere, 0),
     );
     let (old, new) = self::shown(cluster, &nodes);
     findings.note(
         "M2",
-        "restart: services of the first life still shown",
+        "restart: services of the first incarnation still shown",
         old as f64,
         Limit::AtMost(0.0),
     );
     findings.note(
         "M2",
-        "restart: services of the second life shown, of all nodes, %",
+        "restart: services of the second incarnation shown, of all nodes, %",
         100.0 * new as f64 / everywhere as f64,
         Limit::AtLeast(100.0),
     );
-    findings.must("M2", "restart: all know all", cluster.is_whole());
+    findings.require("M2", "restart: all know all", cluster.is_converged());
 }
 
 fn register(cluster: &mut Cluster, node: NodeNo, key: &str) {
     cluster.world.act(node, |machine, now| {
         let node = machine.node_mut();
-        let done = node.register(theirs(now), key.as_bytes(), b"pid");
-        debug_assert!(done.is_ok(), "one service is not taken: {done:?}");
-        node.commit(theirs(now));
+        let done = node.register(node_now(now), key.as_bytes(), b"pid");
+        debug_assert!(done.is_ok(), "one service is refused: {done:?}");
+        node.commit(node_now(now));
     });
 }
 
-/// How many copies there are of the old services of these nodes, and of the new.
+/// The number of copies of the old and of the new services of these nodes.
 fn shown(cluster: &Cluster, of: &[NodeNo]) -> (usize, usize) {
     let all = cluster.world.running();
     let registries = all
@@ -403,7 +411,7 @@ fn shown(cluster: &Cluster, of: &[NodeNo]) -> (usize, usize) {
     (old, new)
 }
 
-/// Who is reported dead.
+/// The node that an event reports as dead, if any.
 fn down(event: &Event) -> Option<NodeNo> {
     match event {
         Event::NodeDown {

@@ -11,16 +11,16 @@ use std::time::Duration;
 pub(super) fn run<S: Subject>(plan: Plan) -> Findings {
     let mut findings = Findings::default();
     let (one, other) = (history::<S>(plan, plan.seed), history::<S>(plan, plan.seed));
-    findings.must("D1", "the same seed gives the same history", one == other);
+    findings.require("D1", "the same seed gives the same history", one == other);
     let different = history::<S>(plan, plan.seed + 1);
-    findings.must("D1", "another seed gives another one", one != different);
+    findings.require("D1", "another seed gives another one", one != different);
     findings.note(
         "-",
         "the upper 32 bits of the hash of the history",
         (one >> 96) as f64,
         Limit::Shown,
     );
-    findings.seal(one, 0);
+    findings.add_history(one, 0);
     findings
 }
 

@@ -1,26 +1,27 @@
 //! Many nodes die at once (H7 to H11, P5).
 //!
-//! Each survivor learns at once that the links to its dead neighbours are gone, and repairs
-//! its view. After three seconds, less than a third of a cycle, a survivor says something.
+//! Each survivor sees the links to its dead neighbours fail immediately, and repairs its view.
+//! After three seconds, less than a third of a cycle, a survivor broadcasts.
 
 use std::time::Duration;
 
 use super::base::{self, CYCLE};
 use super::worlds::Worlds;
 use super::{PROFILES, Plan};
-use crate::kernel::{Dice, NodeNo, World, mix};
+use crate::kernel::{NodeNo, SimRng, World, mix};
 use crate::measure::{Graph, broadcast};
 use crate::report::{Chart, Findings, Limit, Series};
 use crate::subject::{Profile, Subject};
 
-/// Of the paper's settings every one is a row; the others are asked at the ends and where it hurts.
+/// The percentages of nodes that die. The paper's profile runs all; the others run the ends and the
+/// hard cases.
 const PERCENTS: [u32; 8] = [10, 20, 30, 50, 70, 80, 90, 95];
 const FEWER_PERCENTS: [u32; 5] = [10, 50, 80, 90, 95];
 
-/// In which the survivors notice and repair.
+/// The time that the survivors get to repair their views.
 const REPAIR: Duration = Duration::from_secs(3);
 
-/// How long a broadcast is watched: the longest T1 twice. Longer, and the shuffles of a second cycle would add links.
+/// How long a broadcast is measured: twice the longest T1. Later, the next shuffles would add links.
 const WATCH: Duration = Duration::from_secs(2);
 
 /// Messages before the failure, so that there is a tree.
@@ -48,8 +49,8 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
                 "Reliability of the first broadcast after failures, {} nodes",
                 plan.nodes
             ),
-            across: "nodes that died at once, %".into(),
-            up: "survivors that heard it, %".into(),
+            x_label: "nodes that died at once, %".into(),
+            y_label: "survivors that received it, %".into(),
             series: vec![Series {
                 name: format!("{}, seed {}", profile.name(), plan.seed),
                 points: curve,
@@ -66,9 +67,9 @@ fn kill<S: Subject>(
     percent: u32,
     findings: &mut Findings,
 ) -> f64 {
-    let mut dice = Dice::new(mix(plan.seed) ^ u64::from(percent));
+    let mut rng = SimRng::new(mix(plan.seed) ^ u64::from(percent));
     let mut order: Vec<NodeNo> = world.running();
-    dice.shuffle(&mut order);
+    rng.shuffle(&mut order);
     let dead = order.len() * percent as usize / 100;
     world.reset_counts();
     for node in &order[..dead] {
@@ -98,7 +99,7 @@ fn kill<S: Subject>(
         limit,
     );
     dials(&world, profile, percent, findings);
-    let from = *dice.pick(&order[dead..]).unwrap_or(&0);
+    let from = *rng.pick(&order[dead..]).unwrap_or(&0);
     let first = broadcast(&mut world, from, 1000, WATCH);
     findings.note(
         row_of(percent),
@@ -124,11 +125,11 @@ fn kill<S: Subject>(
     }
     findings.note(
         "-",
-        what("last node heard the first after, ms"),
+        what("last node received the first after, ms"),
         first.percentile_ms(100) as f64,
         Limit::Shown,
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
     first.reliability()
 }
 
@@ -151,7 +152,7 @@ fn dials<S: Subject>(world: &World<S>, profile: Profile, percent: u32, findings:
     );
 }
 
-/// In which cycle after the failure the overlay is one component.
+/// Reports the cycle after the failure in which the overlay is one component again.
 fn heal<S: Subject>(
     world: &mut World<S>,
     died: crate::kernel::Time,
@@ -159,11 +160,11 @@ fn heal<S: Subject>(
     percent: u32,
     findings: &mut Findings,
 ) {
-    const PATIENCE: u32 = 5;
+    const MAX_CYCLES: u32 = 5;
     let mut cycles = f64::NAN;
-    for cycle in 1..=PATIENCE {
+    for cycle in 1..=MAX_CYCLES {
         world.run_until(died.after(CYCLE * cycle).max(world.now()));
-        world.take_happened();
+        world.take_events();
         if Graph::of(world).giant().len() == world.running().len() {
             cycles =
                 f64::from(cycle.max((world.now().since(died).as_secs() / CYCLE.as_secs()) as u32));
@@ -189,8 +190,8 @@ fn row_of(percent: u32) -> &'static str {
     }
 }
 
-/// An address book of 30 is lost with 95 % of the nodes by one survivor in five; the shipped profile has the
-/// lost book and the same 30. Of fifty survivors a few of those are many percent.
+/// When 95 % die, one survivor in five loses its whole passive view of 30. The default profile has
+/// the same 30, plus its list of lost peers. Among fifty survivors, each counts two percent.
 fn component_limit(profile: Profile, plan: Plan) -> Limit {
     Limit::AtLeast(match profile {
         Profile::Large => 99.5,
@@ -199,12 +200,12 @@ fn component_limit(profile: Profile, plan: Plan) -> Limit {
     })
 }
 
-/// Whether it is about as large as the targets are meant for.
+/// Whether the world is about the size for which the targets were set.
 fn is_large(plan: Plan) -> bool {
     plan.nodes >= 5000
 }
 
-/// Of a few hundred survivors each link that is switched meanwhile counts.
+/// Among a few hundred survivors, each link that the overlay switches meanwhile is significant.
 fn second_limit(plan: Plan) -> Limit {
     Limit::AtMost(if is_large(plan) { 0.01 } else { 0.05 })
 }

@@ -1,9 +1,9 @@
-//! Targets that depend on the size.
+//! Targets that depend on the number of nodes.
 
-/// Below so many nodes the targets are those for 1,000.
+/// Smaller worlds use the targets for 1,000 nodes.
 const LARGE: u32 = 5000;
 
-/// What the overlay of a size has to reach.
+/// The targets for one size.
 pub(super) struct Limits {
     /// Nodes with a full view, in percent.
     pub(super) full: f64,
@@ -13,11 +13,11 @@ pub(super) struct Limits {
     pub(super) hops: f64,
     /// The clustering coefficient.
     pub(super) clustering: f64,
-    /// The longest way of a broadcast from the one who always sends.
+    /// The most hops of a broadcast with a single sender.
     pub(super) one_sender_hops: f64,
-    /// The same when everybody sends.
+    /// The most hops with random senders.
     pub(super) many_senders_hops: f64,
-    /// Milliseconds to the last node over wide links, from one sender and from many.
+    /// Milliseconds to the last node over wide-area links, with one sender and with many.
     pub(super) last_ms: (f64, f64),
 }
 
@@ -34,12 +34,12 @@ impl Limits {
                 last_ms: (500.0, 750.0),
             }
         } else {
-            // paths shrink with the logarithm, and clustering grows as the nodes become fewer:
-            // a random graph of degree five has 4 / nodes
+            // Paths shrink logarithmically. Clustering grows in smaller worlds: a random graph of
+            // degree five has 4 / nodes.
             Self {
-                // two nodes with a free place that are neighbours already cannot fill it while all others are full
+                // Two neighbours that each have a free slot cannot fill it if all others are full.
                 full: (100.0 - 200.0 / f64::from(nodes)).min(99.5),
-                // seen: 0.725 for each natural logarithm
+                // Measured: 0.725 hops per unit of the natural logarithm.
                 path: 6.45 - 0.72 * (10_000.0 / f64::from(nodes)).ln(),
                 hops: 8.0,
                 clustering: 10.0 / f64::from(nodes),

@@ -1,27 +1,27 @@
-//! Who is said to be dead, and when.
+//! Failure detection in a cluster that grew by real joins (M2).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Plan, cluster};
 use crate::adapter::{SimNode, config, id};
-use crate::kernel::{Act, NodeNo, PPM, Rule, World};
+use crate::kernel::{Fault, NodeNo, PPM, Rule, World};
 use crate::report::{Findings, Limit};
 use crate::subject::{Profile, Subject};
 
-/// Beyond link timeout and time of suspicion.
+/// The allowance beyond the link timeout and the suspect timeout.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// Probe rounds until a death is found that no neighbour survived.
+/// Probe periods for detecting a death that no neighbour survived.
 const ROUNDS: u32 = 3;
 
-/// What a lost packet costs over links of 10 ms, where nothing is sent behind it: three round trips, a guess.
+/// The delay from a lost last packet on a 10 ms link. An estimate: three round trips.
 const RESENT: Duration = Duration::from_millis(60);
 
-/// Up to so many nodes it is shown what happens where links end all the time, which no network does.
+/// The largest world that is also run with constant link resets, which no real network has.
 const MOST_BROKEN: u32 = 100;
 
-/// In which somebody who was wrongly suspected would be told dead.
+/// The time in which a wrongly suspected node would be reported down.
 const AFTERMATH: Duration = Duration::from_secs(60);
 
 pub(super) fn run(plan: Plan) -> Findings {
@@ -35,7 +35,7 @@ pub(super) fn run(plan: Plan) -> Findings {
         .min();
     findings.note(
         "M2",
-        "members that everybody knows",
+        "members that every node knows",
         known.unwrap_or(0) as f64,
         Limit::AtLeast(f64::from(plan.nodes)),
     );
@@ -47,16 +47,16 @@ pub(super) fn run(plan: Plan) -> Findings {
     freeze(grown.clone(), victim, &mut findings);
     loss(
         grown.clone(),
-        Act::Late(RESENT),
+        Fault::Late(RESENT),
         "5 % of all messages are sent again",
         Limit::AtMost(0.0),
         &mut findings,
     );
-    // the worse the larger the cluster: every link fails within seconds
+    // This gets worse with the cluster's size, because every link fails within seconds.
     if plan.nodes <= MOST_BROKEN {
         loss(
             grown,
-            Act::Reset,
+            Fault::Reset,
             "5 % of all messages end their link",
             Limit::Shown,
             &mut findings,
@@ -65,7 +65,7 @@ pub(super) fn run(plan: Plan) -> Findings {
     findings
 }
 
-/// By when a death is told that a neighbour survived.
+/// The deadline for reporting a death that a neighbour survived.
 fn bound(world: &World<SimNode>) -> Duration {
     let members = config(Profile::Shipped).members;
     let suspicion = world.machine(0).map_or(members.suspect_max, |one| {
@@ -90,71 +90,76 @@ fn death(
         neighbours.iter().for_each(|node| world.crash(*node));
     }
     let until = world.now().after(bound);
-    world.take_happened();
+    world.take_events();
     world.run_until(until);
-    let told = told_dead(&mut world, Some(victim));
+    let reporters = reporters_of(&mut world, Some(victim));
     let living = world.running().len();
     let who = if with_neighbours {
         "a node and all its neighbours die"
     } else {
         "a node dies"
     };
-    let what = format!("{who}: told within {} s, % of the living", bound.as_secs());
+    let what = format!(
+        "{who}: reported within {} s, % of the living",
+        bound.as_secs()
+    );
     findings.note(
         "M2",
         what,
-        100.0 * told.len() as f64 / living as f64,
+        100.0 * reporters.len() as f64 / living as f64,
         Limit::AtLeast(99.0),
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
 }
 
 fn freeze(mut world: World<SimNode>, victim: NodeNo, findings: &mut Findings) {
     let span = config(Profile::Shipped).members.link_timeout - Duration::from_secs(1);
-    world.take_happened();
+    world.take_events();
     world.freeze(victim, span);
     let until = world.now().after(span + AFTERMATH);
     world.run_until(until);
-    let told = told_dead(&mut world, None);
+    let reporters = reporters_of(&mut world, None);
     findings.note(
         "M2",
-        "a node freezes for less than the link timeout: told dead by",
-        told.len() as f64,
+        "a node freezes for less than the link timeout: reported dead by",
+        reporters.len() as f64,
         Limit::AtMost(0.0),
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
 }
 
-fn loss(mut world: World<SimNode>, act: Act, name: &str, limit: Limit, findings: &mut Findings) {
-    world.take_happened();
+fn loss(mut world: World<SimNode>, act: Fault, name: &str, limit: Limit, findings: &mut Findings) {
+    world.take_events();
     world.set_rules(vec![Rule::everywhere(PPM / 20, act)]);
     let until = world.now().after(AFTERMATH);
     world.run_until(until);
     world.set_rules(Vec::new());
     let until = world.now().after(AFTERMATH);
     world.run_until(until);
-    let told = told_dead(&mut world, None);
+    let reporters = reporters_of(&mut world, None);
     findings.note(
         "M2",
-        format!("{name}: living told dead by"),
-        told.len() as f64,
+        format!("{name}: living reported dead by"),
+        reporters.len() as f64,
         limit,
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
 }
 
-/// Who said of that node, or of anybody, that it is down.
-fn told_dead(world: &mut World<SimNode>, victim: Option<NodeNo>) -> BTreeSet<NodeNo> {
-    let is_meant = |event: &barrel_node::Event| match event {
+/// The running nodes that have reported `victim` down, or any node if `victim` is `None`.
+fn reporters_of(world: &mut World<SimNode>, victim: Option<NodeNo>) -> BTreeSet<NodeNo> {
+    let matches = |event: &barrel_node::Event| match event {
         barrel_node::Event::NodeDown { node, .. } => {
             victim.is_none_or(|victim| *node == id(victim))
         }
         _ => false,
     };
-    let all = world.take_happened();
-    let told = all
+    let all = world.take_events();
+    let reporters = all
         .into_iter()
-        .filter(|one| is_meant(&one.event))
+        .filter(|one| matches(&one.event))
         .map(|one| one.node);
-    told.filter(|node| world.machine(*node).is_some()).collect()
+    reporters
+        .filter(|node| world.machine(*node).is_some())
+        .collect()
 }

@@ -1,6 +1,6 @@
-//! What a node holds (M1).
+//! The memory of a node (M1), as bytes requested from the allocator.
 //!
-//! Bytes asked of the allocator. Where nobody counts them, as in a unit test, the figures are no numbers.
+//! Without a counting allocator, as in a unit test, the figures are NaN.
 
 use std::time::Duration;
 
@@ -9,42 +9,42 @@ use barrel_node::Node;
 use barrel_ormap::Registry;
 
 use super::Plan;
-use super::agreed::{Cluster, rules};
+use super::converged::{Cluster, members_config};
 use crate::adapter::id;
 use crate::kernel::Latency;
 use crate::measure::heap;
 use crate::report::{Findings, Limit};
 
-/// What a node may take with its views, its tree and the context of its registry: half a megabyte.
+/// The target for a node with its views, its tree and the context of its registry.
 const NODE: f64 = 512.0 * 1024.0;
 
-/// What the views may take of it.
+/// The target for the views alone.
 const VIEWS: f64 = 20.0 * 1024.0;
 
-/// What a record in the directory may take.
+/// The target for one record in the directory.
 const RECORD: f64 = 300.0;
 
-/// Broadcasts before it is measured.
+/// Broadcasts before the measurement.
 const BROADCASTS: u32 = 20;
 const BROADCASTS_SPAN: Duration = Duration::from_secs(30);
 
-/// Nodes that are looked at one by one.
+/// The number of nodes whose parts are measured.
 const SAMPLE: u32 = 100;
 
 pub(super) fn run(plan: Plan) -> Findings {
     let mut findings = Findings::default();
     let context = context(plan.nodes, &mut findings);
-    let (mut cluster, born) =
-        heap::of(|| Cluster::strangers(plan.nodes, plan.seed, Latency::wide(plan.seed)));
-    let ((), met) = heap::of(|| cluster.introduce());
-    directory(&cluster, met, &mut findings);
+    let (mut cluster, started) =
+        heap::of(|| Cluster::unconnected(plan.nodes, plan.seed, Latency::wide(plan.seed)));
+    let ((), imported) = heap::of(|| cluster.import_records());
+    directory(&cluster, imported, &mut findings);
     let ((), joined) = heap::of(|| {
-        cluster.unite();
+        cluster.join_all();
         cluster.warm(BROADCASTS, BROADCASTS_SPAN);
     });
-    let own = born
+    let own = started
         .zip(joined)
-        .map_or(f64::NAN, |(born, joined)| born + joined);
+        .map_or(f64::NAN, |(started, joined)| started + joined);
     nodes(
         &cluster,
         own / f64::from(plan.nodes),
@@ -55,7 +55,7 @@ pub(super) fn run(plan: Plan) -> Findings {
     findings
 }
 
-/// A registry that knows the log of each node, in which nothing is registered any more.
+/// Measures a registry that has an empty log for each node.
 fn context(nodes: u32, findings: &mut Findings) -> f64 {
     let (registry, bytes) = heap::of(|| {
         let mut registry = Registry::new(id(0), 1, barrel_ormap::Config::default());
@@ -76,13 +76,13 @@ fn context(nodes: u32, findings: &mut Findings) -> f64 {
     bytes
 }
 
-/// What a copy of a part of these nodes takes, on average.
+/// The mean size of a copy of one part of these nodes.
 fn part<T>(sample: &[&Node], copy: impl Fn(&Node) -> T) -> f64 {
     let (_copies, bytes) = heap::of(|| sample.iter().map(|one| copy(one)).collect::<Vec<_>>());
     bytes.unwrap_or(f64::NAN) / sample.len() as f64
 }
 
-/// All have joined, and some have said something. The directory is in the memory of the first alone.
+/// Reports the memory per node after the joins and broadcasts. The shared directory is not counted.
 fn nodes(cluster: &Cluster, each: f64, context: f64, findings: &mut Findings) {
     findings.note(
         "M1",
@@ -111,19 +111,19 @@ fn nodes(cluster: &Cluster, each: f64, context: f64, findings: &mut Findings) {
         part(&sample, |one| one.tree().clone()),
         Limit::Shown,
     );
-    let books: usize = sample.iter().map(|one| one.usage().records).sum();
+    let cached: usize = sample.iter().map(|one| one.usage().records).sum();
     findings.note(
         "-",
         "records of others outside of the directory",
-        books as f64 / count,
+        cached as f64 / count,
         Limit::Shown,
     );
 }
 
-/// A node that has met all others, in so many bytes: their records, and what is kept of how they fare.
-fn directory(cluster: &Cluster, met: Option<f64>, findings: &mut Findings) {
+/// Reports the memory per member: its record and its liveness state. `imported` is the total.
+fn directory(cluster: &Cluster, imported: Option<f64>, findings: &mut Findings) {
     let others = cluster.world.len() as f64 - 1.0;
-    let all = met.unwrap_or(f64::NAN) / others;
+    let all = imported.unwrap_or(f64::NAN) / others;
     let liveness = liveness(cluster) / others;
     let length = cluster
         .node(0)
@@ -142,28 +142,32 @@ fn directory(cluster: &Cluster, met: Option<f64>, findings: &mut Findings) {
     );
     findings.note(
         "-",
-        "how a member fares and what it is called, B",
+        "liveness state and name of a member, B",
         liveness,
         Limit::Shown,
     );
     let members = cluster.node(0).map_or(0, |node| node.members().len());
-    findings.must("-", "the node has met all", members == cluster.world.len());
+    findings.require(
+        "-",
+        "the node knows all members",
+        members == cluster.world.len(),
+    );
 }
 
-/// What the members' table of the first node takes, in memory of its own.
+/// The size of an unshared copy of the first node's member table.
 fn liveness(cluster: &Cluster) -> f64 {
     let Some(known) = cluster.node(0).map(Node::members) else {
         return f64::NAN;
     };
     let (table, bytes) = heap::of(|| {
-        let mut table = Members::new(id(0), "n0@sim", 1, rules(), 1);
+        let mut table = Members::new(id(0), "n0@sim", 1, members_config(), 1);
         for (member, card) in known.iter().filter(|(member, _)| *member != id(0)) {
             let card = Card {
                 name: (*card.name).into(),
                 ..(**card).clone()
             };
-            let taken = table.handle_record(Duration::ZERO, member, card);
-            debug_assert!(taken.is_ok(), "a member is refused: {taken:?}");
+            let result = table.handle_record(Duration::ZERO, member, card);
+            debug_assert!(result.is_ok(), "a member is refused: {result:?}");
             while table.poll_output().is_some() {}
         }
         table

@@ -1,13 +1,13 @@
-//! The questions of the acceptance table, one file for each family.
+//! The scenarios of the acceptance table.
 //!
-//! A scenario is a function from a [`Plan`] to findings. Runs with different seeds know nothing of each other
-//! and go side by side.
+//! A scenario is a function from a [`Plan`] to findings. Runs with different seeds are independent
+//! and run in parallel.
 
-mod agreed;
 mod base;
 mod broadcast;
 mod churn;
 mod cluster;
+mod converged;
 mod costs;
 mod crowd;
 mod detection;
@@ -31,28 +31,28 @@ use crate::subject::Profile;
 
 pub use worlds::Worlds;
 
-/// What one run is to do.
+/// The parameters of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// How many nodes.
+    /// The number of nodes.
     pub nodes: u32,
-    /// Of everything random.
+    /// Seeds all random numbers.
     pub seed: u64,
-    /// What the nodes are.
+    /// The kind of nodes.
     pub kind: Kind,
 }
 
-/// What is tested.
+/// The kind of simulated node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The node that ships, with its codec and its signed records.
+    /// The production node, with its codec and its signed records.
     Whole,
-    /// Its views and its tree alone: many times faster, so that ten thousand of them fit into minutes.
+    /// Only the overlay and the tree. Several times faster, so that 10,000 nodes take minutes.
     Bare,
 }
 
 impl Kind {
-    /// As it is written on the command line.
+    /// The name on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -62,28 +62,28 @@ impl Kind {
     }
 }
 
-/// A family of questions.
+/// An experiment that measures some rows of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// What it is called on the command line.
+    /// The name on the command line.
     pub name: &'static str,
-    /// The rows of the table that it answers.
+    /// The rows that it measures.
     pub rows: &'static [&'static str],
     /// Nodes in the full table.
     pub nodes: u32,
-    /// Nodes of the further seeds of the full table, where so many as the first has would take
-    /// minutes; 0 for as many.
+    /// Nodes for the seeds after the first in the full table, where `nodes` would take minutes.
+    /// 0 means `nodes`.
     pub further: u32,
-    /// Nodes in the reduced one.
+    /// Nodes in the reduced table.
     pub reduced: u32,
-    /// Whole nodes that the full table asks besides, for one seed; 0 where whole ones are asked anyway.
+    /// Nodes of an additional run with whole nodes in the full table. 0 if all runs use whole nodes.
     pub besides: u32,
     whole: fn(Plan, &Worlds<SimNode>) -> Findings,
-    /// `None`: only whole nodes can answer.
+    /// `None` if the scenario needs whole nodes.
     bare: Option<fn(Plan, &Worlds<Overlay>) -> Findings>,
 }
 
-/// What runs share.
+/// The converged worlds that runs share.
 #[derive(Debug, Default)]
 pub struct Shared {
     whole: Worlds<SimNode>,
@@ -91,7 +91,7 @@ pub struct Shared {
 }
 
 impl Scenario {
-    /// Asks.
+    /// Runs the scenario.
     #[must_use]
     pub fn run(&self, plan: Plan, shared: &Shared) -> Findings {
         match (plan.kind, self.bare) {
@@ -100,13 +100,13 @@ impl Scenario {
         }
     }
 
-    /// Whether it can be asked of bare nodes too.
+    /// Whether it can run with bare nodes.
     #[must_use]
     pub fn takes_bare(&self) -> bool {
         self.bare.is_some()
     }
 
-    /// What the nodes are, unless told. Whole ones are slower, and nothing else.
+    /// The default kind for a world of this size. Large worlds use bare nodes for speed.
     #[must_use]
     pub fn kind(&self, nodes: u32) -> Kind {
         match self.bare {
@@ -118,10 +118,10 @@ impl Scenario {
 
 const MOST_WHOLE: u32 = 300;
 
-/// Whole nodes in the table, beside the many bare ones.
+/// Nodes of the additional run with whole nodes in the reduced table.
 pub const FEW_WHOLE: u32 = 100;
 
-/// All of them, the longest first, so that two threads end at about the same time.
+/// All scenarios, the longest first, so that the threads finish at about the same time.
 pub const ALL: &[Scenario] = &[
     Scenario {
         name: "churn",

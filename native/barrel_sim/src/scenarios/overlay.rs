@@ -1,14 +1,14 @@
-//! How the overlay is knit (H1 to H6).
+//! The shape of the overlay (H1 to H6).
 
 use super::Plan;
 use super::limits::Limits;
 use super::worlds::{Joins, Worlds};
-use crate::kernel::{Dice, World, mix};
+use crate::kernel::{SimRng, World, mix};
 use crate::measure::{Graph, Spread};
 use crate::report::{Chart, Findings, Limit, Series};
 use crate::subject::{Profile, Subject};
 
-/// Paths are measured from so many nodes at 10,000, and from all where there are no more than that.
+/// The most nodes from which paths are measured.
 const SOURCES: usize = 1000;
 
 pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
@@ -16,7 +16,7 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
     worlds.with(plan, Profile::Paper, |rest| {
         after_joins(rest.joins, &mut findings);
         settled(&rest.world, plan, &mut findings);
-        findings.seal(rest.world.hash().value(), rest.world.steps());
+        findings.add_history(rest.world.hash().value(), rest.world.steps());
     });
     findings
 }
@@ -31,8 +31,8 @@ fn after_joins(joins: Joins, findings: &mut Findings) {
     findings.note("-", "evictions per join", joins.evictions, Limit::Shown);
     findings.note(
         "-",
-        "address books with the contact after the joins",
-        joins.most_books,
+        "passive views with the contact after the joins",
+        joins.max_in_degree,
         Limit::Shown,
     );
 }
@@ -60,7 +60,7 @@ fn settled<S: Subject>(world: &World<S>, plan: Plan, findings: &mut Findings) {
         graph.asymmetric() as f64,
         Limit::AtMost(0.0),
     );
-    let paths = graph.paths(SOURCES, &mut Dice::new(mix(plan.seed)));
+    let paths = graph.paths(SOURCES, &mut SimRng::new(mix(plan.seed)));
     findings.note(
         "H4",
         format!("average shortest path ({} sources)", paths.sources),
@@ -85,23 +85,23 @@ fn settled<S: Subject>(world: &World<S>, plan: Plan, findings: &mut Findings) {
         graph.clustering(),
         Limit::AtMost(limits.clustering),
     );
-    let books = Graph::passive_in_degrees(world);
+    let in_degrees = Graph::passive_in_degrees(world);
     findings.note(
         "H6",
-        "address books with one node, most",
-        books.most as f64,
+        "passive views with one node, most",
+        in_degrees.most as f64,
         Limit::AtMost(60.0),
     );
     findings.note(
         "H6",
-        "address books with one node, least",
-        books.least as f64,
+        "passive views with one node, least",
+        in_degrees.least as f64,
         Limit::AtLeast(10.0),
     );
     findings.note(
         "H6",
-        "address books with one node, deviation",
-        books.deviation,
+        "passive views with one node, deviation",
+        in_degrees.deviation,
         Limit::AtMost(5.0),
     );
     findings.charts.push(histogram(degrees, plan));
@@ -113,8 +113,8 @@ fn histogram(degrees: Vec<u64>, plan: Plan) -> Chart {
     Chart {
         file: "degrees".into(),
         title: format!("Neighbours, {} nodes after 50 cycles", plan.nodes),
-        across: "neighbours".into(),
-        up: "nodes".into(),
+        x_label: "neighbours".into(),
+        y_label: "nodes".into(),
         series: vec![Series {
             name: format!("seed {}", plan.seed),
             points: (0..=most)

@@ -1,4 +1,4 @@
-//! The cluster falls into two parts, and they meet again (H12).
+//! The cluster is partitioned and merges again (H12).
 
 use super::base::{self, CYCLE};
 use super::worlds::Worlds;
@@ -8,22 +8,22 @@ use crate::measure::Graph;
 use crate::report::{Chart, Findings, Limit, Series};
 use crate::subject::Subject;
 
-/// Cycles that the parts are apart.
+/// Durations of the partition, in cycles.
 const APART: [u32; 3] = [10, 50, 200];
 
 /// Nodes of the smaller part, in percent.
 const SMALLER: [u32; 2] = [50, 10];
 
-/// Cycles in which they become one component.
+/// The target for the cycles until the parts are one component.
 const MERGED_IN: u32 = 3;
 
-/// Cycles in which they are mixed.
+/// The target for the cycles until the parts are mixed.
 const MIXED_IN: u32 = 100;
 
-/// Links between the parts, as a part of those that a random overlay has.
+/// The parts are mixed at this percentage of the links that a random overlay has between them.
 const MIXED: f64 = 90.0;
 
-/// Links of a node.
+/// Links per node.
 const DEGREE: u32 = 5;
 
 pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
@@ -32,7 +32,7 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
         let settled = worlds.settled(plan, profile);
         for percent in SMALLER {
             let mut mixed = APART.map(|cycles| {
-                part(
+                partition_and_heal(
                     settled.clone(),
                     plan,
                     profile,
@@ -42,7 +42,7 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
                 )
             });
             if is_tiny(plan, percent) {
-                // a run that never mixed sorts last
+                // A run that never mixed (NaN) sorts last.
                 mixed.sort_by(f64::total_cmp);
                 findings.note(
                     "H12",
@@ -60,14 +60,14 @@ pub(super) fn run<S: Subject>(plan: Plan, worlds: &Worlds<S>) -> Findings {
     findings
 }
 
-/// A part of ten nodes misses [`MIXED`] with five links inside it, and a random overlay has two or three. One
-/// run in some hundred stays there for [`MIXED_IN`] cycles by chance, so the median of the runs is judged.
+/// A part of ten nodes misses [`MIXED`] with five internal links, and a random overlay has two or
+/// three. One run in a few hundred stays there for [`MIXED_IN`] cycles, so the median is checked.
 fn is_tiny(plan: Plan, percent: u32) -> bool {
     plan.nodes * percent / 100 <= 10
 }
 
-/// Answers the cycles until the parts were mixed, NaN if they never were.
-fn part<S: Subject>(
+/// Returns the cycles until the parts were mixed, or NaN if they never were.
+fn partition_and_heal<S: Subject>(
     mut world: World<S>,
     plan: Plan,
     profile: Profile,
@@ -75,7 +75,7 @@ fn part<S: Subject>(
     cycles: u32,
     findings: &mut Findings,
 ) -> f64 {
-    // who joined early and who late are in both parts
+    // Both parts get early and late joiners.
     let is_small = |node: NodeNo| node * 7 % 100 < percent;
     let small: Vec<NodeNo> = world
         .running()
@@ -142,13 +142,13 @@ fn part<S: Subject>(
             "Links between the parts after a partition, {} nodes",
             plan.nodes
         ),
-        across: "cycles after the parts could reach each other".into(),
-        up: "% of a random overlay".into(),
+        x_label: "cycles after the parts could reach each other".into(),
+        y_label: "% of a random overlay".into(),
         series: vec![Series {
             name: format!("{name}, seed {}", plan.seed),
             points,
         }],
     });
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
     mixed
 }

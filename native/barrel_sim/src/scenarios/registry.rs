@@ -1,25 +1,25 @@
-//! How services become known, and what gets lost (C3, P6, P8).
+//! How services spread, also under faults (C3, P6, P8).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Plan, cluster};
 use crate::adapter::{SimNode, config};
-use crate::kernel::{Act, Dice, Latency, Life, NodeNo, PPM, Rule, Time, World, mix};
+use crate::kernel::{Fault, Incarnation, Latency, NodeNo, PPM, Rule, SimRng, Time, World, mix};
 use crate::measure::Spread;
 use crate::report::{Findings, Limit};
 use crate::subject::Profile;
 
-/// Entries of all replicas together, so that a world fits into a few gigabytes.
+/// The most entries in all replicas together, so that a world fits into a few gigabytes.
 const MOST_COPIES: u64 = 5_000_000;
 
-/// Services of one node, at most.
+/// The most services per node.
 const SERVICES: u64 = 100;
 
-/// In which they are registered, and in which they become known.
+/// The period in which they are registered, and the time that they then get to spread.
 const SPAN: Duration = Duration::from_secs(10);
 
-/// The cluster is in two parts for so long.
+/// The duration of the partition.
 const APART: Duration = Duration::from_secs(60);
 
 pub(super) fn run(plan: Plan) -> Findings {
@@ -27,11 +27,11 @@ pub(super) fn run(plan: Plan) -> Findings {
     let mut world = cluster::grown(plan.nodes, plan.seed);
     faults(world.clone(), plan, &mut findings);
     world.set_latency(Latency::wide(plan.seed));
-    // the trees learn what is far now
+    // Let the trees adapt to the new latencies.
     cluster::run(&mut world, Duration::from_secs(30));
     visibility(&mut world, plan, &mut findings);
     agreement(&mut world, plan, &mut findings);
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
     findings
 }
 
@@ -51,7 +51,7 @@ fn visibility(world: &mut World<SimNode>, plan: Plan, findings: &mut Findings) {
     }
     world.run_until(begun.after(SPAN * 2));
     let mut waits: Vec<u64> = Vec::new();
-    for one in world.take_happened() {
+    for one in world.take_events() {
         if let barrel_node::Event::ServiceUp { origin, pair, .. } = &one.event {
             let at = std::str::from_utf8(pair.key())
                 .ok()
@@ -62,7 +62,7 @@ fn visibility(world: &mut World<SimNode>, plan: Plan, findings: &mut Findings) {
         }
     }
     let wanted = (nodes - 1) * nodes * services;
-    // what was not seen took for ever
+    // A service that never arrived counts as a very long delay.
     let missing = wanted.saturating_sub(waits.len() as u64);
     waits.extend(std::iter::repeat_n(u64::MAX >> 16, missing as usize));
     let spread = Spread::of(waits);
@@ -94,7 +94,7 @@ fn agreement(world: &mut World<SimNode>, plan: Plan, findings: &mut Findings) {
         cluster::run(world, APART / plan.nodes);
         cluster::register(world, node, &format!("apart-{node}"));
         world.act(node, |machine, now| {
-            let now = crate::adapter::theirs(now);
+            let now = crate::adapter::node_now(now);
             machine
                 .node_mut()
                 .unregister(now, format!("service-{node}-0").as_bytes());
@@ -130,21 +130,21 @@ fn roots(world: &World<SimNode>) -> BTreeSet<u128> {
         .collect()
 }
 
-/// A service that was registered while things went wrong.
-struct Said {
-    origin: Life,
+/// A service that was registered during the faults.
+struct Registration {
+    origin: Incarnation,
     at: Time,
     key: String,
 }
 
-/// Links fail, nodes crash and start anew, half of the nodes are cut off for a while.
+/// Links fail, nodes crash and restart, and half of the nodes are partitioned for a while.
 fn faults(mut world: World<SimNode>, plan: Plan, findings: &mut Findings) {
-    const SAID: u32 = 40;
+    const COUNT: u32 = 40;
     let period = config(Profile::Shipped).compare_period;
-    let mut dice = Dice::new(mix(plan.seed ^ 5));
+    let mut rng = SimRng::new(mix(plan.seed ^ 5));
     world.begin_link_log();
-    world.set_rules(vec![Rule::everywhere(PPM / 50, Act::Reset)]);
-    let all = said(&mut world, &mut dice, SAID, "reset", |_, _, _| ());
+    world.set_rules(vec![Rule::everywhere(PPM / 50, Fault::Reset)]);
+    let all = register_each_second(&mut world, &mut rng, COUNT, "reset", |_, _, _| ());
     cluster::run(&mut world, Duration::from_secs(2));
     findings.note(
         "P6",
@@ -155,18 +155,18 @@ fn faults(mut world: World<SimNode>, plan: Plan, findings: &mut Findings) {
     cluster::run(&mut world, period * 2);
     findings.note(
         "P6",
-        "2 % of all messages end their link: known after two comparisons, %",
+        "2 % of all messages end their link: known after two sync periods, %",
         known_percent(&world, &all),
         Limit::AtLeast(100.0),
     );
-    let more = said(&mut world, &mut dice, SAID, "chaos", |world, dice, turn| {
-        chaos(world, dice, turn, plan)
+    let more = register_each_second(&mut world, &mut rng, COUNT, "chaos", |world, rng, turn| {
+        chaos(world, rng, turn, plan)
     });
     world.heal();
     world.set_rules(Vec::new());
     let until = world.now();
     cluster::run(&mut world, period * 4);
-    let (missed, unexplained) = judge(&world, &more, until);
+    let (missed, unexplained) = count_misses(&world, &more, until);
     findings.note(
         "P8",
         "chaos: services that a living node misses",
@@ -179,26 +179,26 @@ fn faults(mut world: World<SimNode>, plan: Plan, findings: &mut Findings) {
         unexplained as f64,
         Limit::AtMost(0.0),
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
 }
 
-/// Somebody registers something every second.
-fn said(
+/// Registers one service per second at a random node.
+fn register_each_second(
     world: &mut World<SimNode>,
-    dice: &mut Dice,
+    rng: &mut SimRng,
     count: u32,
     name: &str,
-    mut meanwhile: impl FnMut(&mut World<SimNode>, &mut Dice, u32),
-) -> Vec<Said> {
+    mut meanwhile: impl FnMut(&mut World<SimNode>, &mut SimRng, u32),
+) -> Vec<Registration> {
     let mut all = Vec::new();
     for turn in 0..count {
-        meanwhile(world, dice, turn);
+        meanwhile(world, rng, turn);
         let running = world.running();
-        let node = running[dice.index(running.len())];
+        let node = running[rng.index(running.len())];
         let key = format!("{name}-{turn}");
         cluster::register(world, node, &key);
-        all.push(Said {
-            origin: world.life(node),
+        all.push(Registration {
+            origin: world.incarnation(node),
             at: world.now(),
             key,
         });
@@ -207,9 +207,9 @@ fn said(
     all
 }
 
-fn chaos(world: &mut World<SimNode>, dice: &mut Dice, turn: u32, plan: Plan) {
+fn chaos(world: &mut World<SimNode>, rng: &mut SimRng, turn: u32, plan: Plan) {
     let running = world.running();
-    let victim = running[dice.index(running.len())];
+    let victim = running[rng.index(running.len())];
     match turn % 4 {
         0 if victim != 0 => world.crash(victim),
         1 => {
@@ -220,51 +220,52 @@ fn chaos(world: &mut World<SimNode>, dice: &mut Dice, turn: u32, plan: Plan) {
                 });
             }
         }
-        2 => world.freeze(victim, Duration::from_secs(1 + dice.below(15))),
+        2 => world.freeze(victim, Duration::from_secs(1 + rng.below(15))),
         _ if turn == 11 => world.partition(&[(0..plan.nodes / 2).collect()]),
         _ if turn == 31 => world.heal(),
         _ => {}
     }
 }
 
-/// Of those that still run in the life in which they said it, what all others know.
-fn known_percent(world: &World<SimNode>, all: &[Said]) -> f64 {
+/// The percentage of (node, service) pairs that are known, for origins that have not restarted.
+fn known_percent(world: &World<SimNode>, all: &[Registration]) -> f64 {
     let (mut known, mut wanted) = (0u64, 0u64);
-    for said in all
+    for registration in all
         .iter()
-        .filter(|said| world.life(said.origin.node) == said.origin)
+        .filter(|registration| world.incarnation(registration.origin.node) == registration.origin)
     {
         for node in world.running() {
             wanted += 1;
-            known += u64::from(knows(world, node, said));
+            known += u64::from(knows(world, node, registration));
         }
     }
     100.0 * known as f64 / wanted.max(1) as f64
 }
 
-fn knows(world: &World<SimNode>, node: NodeNo, said: &Said) -> bool {
+fn knows(world: &World<SimNode>, node: NodeNo, registration: &Registration) -> bool {
     let machine = world.machine(node);
     machine.is_some_and(|one| {
         let mut entries = one
             .node()
             .registry()
-            .entries(crate::adapter::id(said.origin.node));
-        entries.any(|(pair, _)| pair.key() == said.key.as_bytes())
+            .entries(crate::adapter::id(registration.origin.node));
+        entries.any(|(pair, _)| pair.key() == registration.key.as_bytes())
     })
 }
 
-/// Misses, and those of nodes to which a path led.
-fn judge(world: &World<SimNode>, all: &[Said], until: Time) -> (u64, u64) {
+/// Returns the number of misses, and the number of those for which a path of links existed.
+fn count_misses(world: &World<SimNode>, all: &[Registration], until: Time) -> (u64, u64) {
     let (mut missed, mut unexplained) = (0, 0);
-    // whoever said something and is gone took it along
-    let is_there = |said: &&Said| {
-        world.life(said.origin.node) == said.origin && world.machine(said.origin.node).is_some()
+    // The services of a crashed or restarted origin are gone.
+    let is_running = |registration: &&Registration| {
+        world.incarnation(registration.origin.node) == registration.origin
+            && world.machine(registration.origin.node).is_some()
     };
-    for said in all.iter().filter(is_there) {
+    for registration in all.iter().filter(is_running) {
         let missing: Vec<NodeNo> = world
             .running()
             .into_iter()
-            .filter(|node| !knows(world, *node, said))
+            .filter(|node| !knows(world, *node, registration))
             .collect();
         if missing.is_empty() {
             continue;
@@ -272,11 +273,11 @@ fn judge(world: &World<SimNode>, all: &[Said], until: Time) -> (u64, u64) {
         missed += missing.len() as u64;
         let reached = world
             .link_log()
-            .map(|log| log.reach(said.origin, said.at, until))
+            .map(|log| log.reach(registration.origin, registration.at, until))
             .unwrap_or_default();
         unexplained += missing
             .iter()
-            .filter(|node| reached.contains_key(&world.life(**node)))
+            .filter(|node| reached.contains_key(&world.incarnation(**node)))
             .count() as u64;
     }
     (missed, unexplained)

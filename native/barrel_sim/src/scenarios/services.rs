@@ -1,4 +1,4 @@
-//! Everybody sees the services of everybody (C3).
+//! How fast all nodes see the services of all nodes (C3).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,46 +6,46 @@ use std::time::Duration;
 use barrel_node::{Event, NodeId};
 
 use super::Plan;
-use super::agreed::{Cluster, theirs};
-use crate::adapter::{config, number};
+use super::converged::Cluster;
+use crate::adapter::{config, node_now, number};
 use crate::kernel::{Latency, NodeNo, Time};
 use crate::report::{Findings, Limit};
 use crate::subject::Profile;
 
-/// Services of each node, as the target says.
+/// Services per node, as in the target.
 const SERVICES: u64 = 100;
 
-/// Entries of all replicas together, at most: more take minutes and many gigabytes. A thousand nodes with a
-/// hundred services each would have a hundred million.
+/// The most entries in all replicas together; more take minutes and many gigabytes. 1,000 nodes
+/// with 100 services each would have 100 million.
 const MOST_COPIES: u64 = 4_000_000;
 
-/// What is registered in one turn: a name service reads that many messages before it asks for more.
+/// Registrations per commit, like a registry process that handles its requests in batches.
 const TURN: u32 = 50;
 
-/// Broadcasts before: more than a node needs to learn how long to wait for one.
+/// Warm-up broadcasts: more than a node needs to calibrate the tree's timeouts.
 const WARM_UP: u32 = 150;
 const WARM_UP_SPAN: Duration = Duration::from_secs(30);
 
-/// In which all nodes register.
+/// The period in which all nodes register.
 const BURST: Duration = Duration::from_secs(10);
 
-/// How often events are collected: a hundred million of them are not kept.
+/// The interval at which events are collected, so that they do not pile up.
 const STEP: Duration = Duration::from_millis(20);
 
-/// How long the cluster is in two parts.
+/// The duration of the partition.
 const APART: Duration = Duration::from_secs(60);
 
-/// Of the nodes, one in so many changes something meanwhile.
+/// One node in this many changes a service during the partition.
 const CHANGES: u32 = 4;
 
-/// Of a thousand.
+/// The 99th percentile, per thousand.
 const P99: u64 = 990;
 
 pub(super) fn run(plan: Plan) -> Findings {
     let mut findings = Findings::default();
     let services = MOST_COPIES / u64::from(plan.nodes).pow(2);
     let services = services.clamp(1, SERVICES) as u32;
-    let mut cluster = Cluster::agreed(plan.nodes, plan.seed, Latency::wide(plan.seed));
+    let mut cluster = Cluster::converged(plan.nodes, plan.seed, Latency::wide(plan.seed));
     cluster.pool();
     cluster.warm(WARM_UP, WARM_UP_SPAN);
     let period = config(Profile::Shipped).compare_period;
@@ -56,7 +56,7 @@ pub(super) fn run(plan: Plan) -> Findings {
         cluster.component(),
         Limit::AtLeast(100.0),
     );
-    let seen = registered(&mut cluster, services);
+    let seen = register_all(&mut cluster, services);
     let expected = u64::from(plan.nodes - 1) * u64::from(plan.nodes) * u64::from(services);
     findings.note(
         "C3",
@@ -67,7 +67,7 @@ pub(super) fn run(plan: Plan) -> Findings {
     let rest = settle(&mut cluster, period * 2);
     findings.note(
         "C3",
-        format!("{name}: all are seen everywhere, comparisons later"),
+        format!("{name}: all are seen everywhere, sync periods later"),
         rest / period.as_secs_f64(),
         Limit::AtMost(1.0),
     );
@@ -77,17 +77,17 @@ pub(super) fn run(plan: Plan) -> Findings {
         seen.reached(expected),
         Limit::Shown,
     );
-    let rest = parted(&mut cluster, services, period * 4);
+    let rest = partition_and_heal(&mut cluster, services, period * 4);
     findings.note(
         "C3",
         format!(
-            "{name}: after {} s in two halves all agree, comparisons later",
+            "{name}: after {} s in two halves all agree, sync periods later",
             APART.as_secs()
         ),
         rest / period.as_secs_f64(),
         Limit::AtMost(2.0),
     );
-    findings.must(
+    findings.require(
         "C3",
         format!("{name}: each node shows them all"),
         is_complete(&cluster, services),
@@ -96,14 +96,14 @@ pub(super) fn run(plan: Plan) -> Findings {
     findings
 }
 
-/// How many services became visible so many milliseconds after they were registered.
+/// A histogram of the milliseconds from a registration to its visibility on another node.
 #[derive(Default)]
 struct Seen {
     by_ms: BTreeMap<u64, u64>,
 }
 
 impl Seen {
-    /// The milliseconds after which so many were.
+    /// The delay within which `count` services were visible.
     fn reached(&self, count: u64) -> f64 {
         let mut sum = 0;
         for (ms, seen) in &self.by_ms {
@@ -116,8 +116,8 @@ impl Seen {
     }
 }
 
-/// All nodes register their services, each a turn's worth at a time.
-fn registered(cluster: &mut Cluster, services: u32) -> Seen {
+/// Registers the services of all nodes, [`TURN`] per commit, and measures their delays.
+fn register_all(cluster: &mut Cluster, services: u32) -> Seen {
     let nodes = cluster.world.running();
     let begun = cluster.world.now();
     let turns = services.div_ceil(TURN);
@@ -161,15 +161,18 @@ fn register(cluster: &mut Cluster, node: NodeNo, services: std::ops::Range<u32>)
     cluster.world.act(node, |machine, now| {
         let machine = machine.node_mut();
         for service in services {
-            let done =
-                machine.register(theirs(now), key(service).as_bytes(), &value(node, service));
-            debug_assert!(done.is_ok(), "a service is not taken: {done:?}");
+            let done = machine.register(
+                node_now(now),
+                key(service).as_bytes(),
+                &value(node, service),
+            );
+            debug_assert!(done.is_ok(), "a service is refused: {done:?}");
         }
-        machine.commit(theirs(now));
+        machine.commit(node_now(now));
     });
 }
 
-/// A registered name.
+/// The name of a service.
 fn key(service: u32) -> String {
     format!("service_{service}")
 }
@@ -182,7 +185,7 @@ fn service(key: &[u8]) -> Option<u32> {
         .ok()
 }
 
-/// As long as a process id in Erlang's external format.
+/// A value with the length of a pid in Erlang's external format.
 fn value(node: NodeNo, service: u32) -> [u8; 27] {
     let mut value = [b'p'; 27];
     value[..4].copy_from_slice(&node.to_le_bytes());
@@ -190,11 +193,11 @@ fn value(node: NodeNo, service: u32) -> [u8; 27] {
     value
 }
 
-/// Seconds until all registries are equal and nobody is hidden, or infinity.
-fn settle(cluster: &mut Cluster, patience: Duration) -> f64 {
+/// Seconds until all registries are equal and all members are up, or infinity after `timeout`.
+fn settle(cluster: &mut Cluster, timeout: Duration) -> f64 {
     let begun = cluster.world.now();
-    while cluster.world.now() < begun.after(patience) {
-        if are_equal(cluster) && cluster.is_whole() {
+    while cluster.world.now() < begun.after(timeout) {
+        if are_equal(cluster) && cluster.is_converged() {
             return cluster.world.now().since(begun).as_secs_f64();
         }
         let next = cluster.world.now().after(Duration::from_millis(500));
@@ -211,13 +214,14 @@ fn are_equal(cluster: &Cluster) -> bool {
     roots.all(|root| Some(root) == first)
 }
 
-/// Two halves that go on registering and taking back, and then one cluster again.
-fn parted(cluster: &mut Cluster, services: u32, patience: Duration) -> f64 {
+/// Partitions the cluster, changes services in both halves and heals it. Returns the seconds until
+/// it converges.
+fn partition_and_heal(cluster: &mut Cluster, services: u32, timeout: Duration) -> f64 {
     let nodes = cluster.world.running();
     let half = nodes.iter().copied().filter(|node| node % 2 == 0).collect();
     cluster.world.partition(&[half]);
     let begun = cluster.world.now();
-    // two neighbours in number, one in each half
+    // Pairs of consecutive nodes, one in each half.
     let busy = nodes.iter().filter(|node| *node / 2 % CHANGES == 0);
     for node in busy {
         let due = begun.after(APART / 2 / nodes.len() as u32 * *node);
@@ -226,22 +230,22 @@ fn parted(cluster: &mut Cluster, services: u32, patience: Duration) -> f64 {
     }
     cluster.watch(begun.after(APART), STEP, |_, _, _| ());
     cluster.world.heal();
-    settle(cluster, patience)
+    settle(cluster, timeout)
 }
 
-/// One service goes and another one comes.
+/// Unregisters one service and registers another.
 fn change(cluster: &mut Cluster, node: NodeNo, services: u32) {
     cluster.world.act(node, |machine, now| {
         let machine = machine.node_mut();
-        let was = machine.unregister(theirs(now), key(0).as_bytes());
+        let was = machine.unregister(node_now(now), key(0).as_bytes());
         debug_assert!(was, "the first service was registered");
         let done = machine.register(
-            theirs(now),
+            node_now(now),
             key(services).as_bytes(),
             &value(node, services),
         );
-        debug_assert!(done.is_ok(), "a service is not taken: {done:?}");
-        machine.commit(theirs(now));
+        debug_assert!(done.is_ok(), "a service is refused: {done:?}");
+        machine.commit(node_now(now));
     });
 }
 

@@ -47,13 +47,13 @@ pub(super) fn run<S: Subject>(plan: Plan) -> Findings {
         full_after,
         Limit::AtMost(f64::from(CYCLES)),
     );
-    let books = Graph::passive_in_degrees(&world);
+    let in_degrees = Graph::passive_in_degrees(&world);
     findings.note(
         "H14",
-        "storm: address books with one node, most of mean",
-        books.most as f64 / books.mean,
+        "storm: passive views with one node, most of mean",
+        in_degrees.most as f64 / in_degrees.mean,
         Limit::AtMost(5.0),
     );
-    findings.seal(world.hash().value(), world.steps());
+    findings.add_history(world.hash().value(), world.steps());
     findings
 }

@@ -1,7 +1,7 @@
-//! Worlds at rest, made once.
+//! A cache of converged worlds.
 //!
-//! Several families of questions begin with the same nodes after the same fifty cycles, and at 10,000 nodes those
-//! cycles are most of the work. A clone goes its own way, so one world serves them all, whoever asks first.
+//! Several scenarios start from the same nodes after the same fifty cycles, and at 10,000 nodes those
+//! cycles are most of the work. The first scenario builds the world and each takes a clone.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -12,66 +12,66 @@ use crate::kernel::World;
 use crate::measure::Graph;
 use crate::subject::{Profile, Subject};
 
-/// Which world: its nodes, its seed, and how the nodes are set.
-type Name = (u32, u64, Profile);
+/// Identifies a world by its size, seed and profile.
+type Key = (u32, u64, Profile);
 
-/// The worlds that were made so far.
+/// The worlds that have been built.
 #[derive(Debug)]
 pub struct Worlds<S: Subject> {
-    /// Guards who makes which; nothing is made under it.
-    made: Mutex<BTreeMap<Name, Arc<OnceLock<Settled<S>>>>>,
+    /// Guards the table of worlds. No world is built under this lock.
+    built: Mutex<BTreeMap<Key, Arc<OnceLock<Settled<S>>>>>,
 }
 
-/// A world after fifty cycles, and how it stood before them.
+/// A world after fifty cycles.
 #[derive(Debug)]
 pub(super) struct Settled<S: Subject> {
-    /// To be cloned.
+    /// The world.
     pub(super) world: World<S>,
-    /// When the last node had joined.
+    /// The measurements before those cycles.
     pub(super) joins: Joins,
 }
 
-/// What there was right after the joins.
+/// Measurements right after the last join.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joins {
     /// Nodes in the largest component, in percent.
     pub(super) giant_percent: f64,
-    /// Neighbours given up for a newcomer, for each join.
+    /// Evictions per join.
     pub(super) evictions: f64,
-    /// Address books with the one node that is in most of them.
-    pub(super) most_books: f64,
+    /// The most passive views that contain the same node.
+    pub(super) max_in_degree: f64,
 }
 
 impl<S: Subject> Default for Worlds<S> {
     fn default() -> Self {
         Self {
-            made: Mutex::new(BTreeMap::new()),
+            built: Mutex::new(BTreeMap::new()),
         }
     }
 }
 
 impl<S: Subject> Worlds<S> {
-    /// The world that this plan begins with. Who asks while another thread makes it waits for that.
+    /// A clone of the converged world for a plan. Blocks while another thread builds it.
     pub(super) fn settled(&self, plan: Plan, profile: Profile) -> World<S> {
         self.with(plan, profile, |settled| settled.world.clone())
     }
 
-    /// The same, to look at without a copy.
+    /// Like [`Self::settled`], but passes a reference to `inspect` instead of cloning.
     pub(super) fn with<T>(
         &self,
         plan: Plan,
         profile: Profile,
-        look: impl FnOnce(&Settled<S>) -> T,
+        inspect: impl FnOnce(&Settled<S>) -> T,
     ) -> T {
-        let name = (plan.nodes, plan.seed, profile);
-        let place = self
-            .made
+        let key = (plan.nodes, plan.seed, profile);
+        let cell = self
+            .built
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .entry(name)
+            .entry(key)
             .or_default()
             .clone();
-        look(place.get_or_init(|| settle(plan, profile)))
+        inspect(cell.get_or_init(|| settle(plan, profile)))
     }
 }
 
@@ -94,7 +94,7 @@ impl Joins {
         Self {
             giant_percent: graph.giant_percent(),
             evictions: evictions as f64 / graph.len() as f64,
-            most_books: Graph::passive_in_degrees(world).most as f64,
+            max_in_degree: Graph::passive_in_degrees(world).most as f64,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whole nodes that have agreed on everything from the beginning, in the same memory.
+//! A cluster of whole nodes that start with a complete directory, in shared memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,26 +6,27 @@ use std::time::Duration;
 use barrel_node::{self as node, Pool};
 
 use super::Profile;
-use crate::adapter::{Birth, SimNode, config};
-use crate::kernel::{Config, Dice, Latency, NodeNo, Now, Time, World, mix};
+use crate::adapter::{SimNode, StartParams, config, node_now};
+use crate::kernel::{Config, Latency, NodeNo, SimRng, Time, World, mix};
 use crate::measure::Graph;
-use crate::notary::Notary;
 use crate::report::{Findings, Limit};
+use crate::signature_cache::SignatureCache;
 use crate::subject::Subject;
 
-/// Nodes that know all others from the beginning may come faster.
+/// The interval between joins. It can be short because the nodes already have all records.
 const BETWEEN_STARTS: Duration = Duration::from_millis(3);
 
-/// They join through one that came so many earlier: a second, in which it has found neighbours of its own.
+/// A node's contact joined at least this many nodes earlier: about a second, enough to find
+/// neighbours.
 const EARLIER: u32 = 300;
 
-/// In which the last walks end and views fill up.
+/// The time for the last walks to finish and the views to fill.
 const REST: Duration = Duration::from_secs(15);
 
-/// A world of whole nodes and who signs for them.
+/// A world of whole nodes and their signature cache.
 pub(super) struct Cluster {
     pub(super) world: World<SimNode>,
-    notary: Arc<Notary>,
+    signature_cache: Arc<SignatureCache>,
     seed: u64,
 }
 
@@ -33,41 +34,41 @@ impl Cluster {
     fn new(seed: u64, latency: Latency) -> Self {
         let world = World::new(Config {
             latency,
-            // what the members' rules count on
+            // The membership settings assume this timeout.
             idle_timeout: link_timeout(),
             keep_alive: link_timeout() / 3,
             ..Config::new(seed)
         });
         Self {
             world,
-            notary: Arc::default(),
+            signature_cache: Arc::default(),
             seed,
         }
     }
 
-    /// Nodes that have known each other's records from the beginning, in the same memory, and join
-    /// one after the other.
-    pub(super) fn agreed(nodes: u32, seed: u64, latency: Latency) -> Self {
-        let mut cluster = Self::strangers(nodes, seed, latency);
-        cluster.introduce();
-        cluster.unite();
+    /// Nodes that start with each other's records and join one after the other.
+    pub(super) fn converged(nodes: u32, seed: u64, latency: Latency) -> Self {
+        let mut cluster = Self::unconnected(nodes, seed, latency);
+        cluster.import_records();
+        cluster.join_all();
         cluster
     }
 
-    /// So many broadcasts in so long, one after the other, from anywhere. A cluster that runs has a tree, and its nodes
-    /// know how long its ways are.
+    /// Sends `broadcasts` messages from random nodes over `span`, so that the tree forms and the
+    /// nodes learn its delays.
     pub(super) fn warm(&mut self, broadcasts: u32, span: Duration) {
-        let mut dice = Dice::new(mix(self.seed ^ 0x3a));
+        let mut rng = SimRng::new(mix(self.seed ^ 0x3a));
         for number in 0..broadcasts {
-            if let Some(node) = dice.pick(&self.world.running()).copied() {
-                let say = |machine: &mut SimNode, now| machine.say(now, u64::from(number));
-                self.world.act(node, say);
+            if let Some(node) = rng.pick(&self.world.running()).copied() {
+                let broadcast =
+                    |machine: &mut SimNode, now| machine.broadcast(now, u64::from(number));
+                self.world.act(node, broadcast);
             }
-            self.rest(span / broadcasts);
+            self.run_for(span / broadcasts);
         }
     }
 
-    /// What many nodes have registered is kept in memory once.
+    /// Makes all nodes share one copy of each registry entry.
     pub(super) fn pool(&mut self) {
         let pool = Arc::new(Pool::default());
         for node in self.world.running() {
@@ -76,8 +77,8 @@ impl Cluster {
         }
     }
 
-    /// Nodes that run and know nobody.
-    pub(super) fn strangers(nodes: u32, seed: u64, latency: Latency) -> Self {
+    /// Running nodes without peers.
+    pub(super) fn unconnected(nodes: u32, seed: u64, latency: Latency) -> Self {
         let mut cluster = Self::new(seed, latency);
         for _ in 0..nodes {
             let node = cluster.world.add();
@@ -86,28 +87,28 @@ impl Cluster {
         cluster
     }
 
-    /// The first node is shown the records of all others.
-    pub(super) fn introduce(&mut self) {
+    /// Gives the first node the records of all others.
+    pub(super) fn import_records(&mut self) {
         for other in self.world.running().into_iter().skip(1) {
             let other = self.world.machine(other).cloned();
             self.world.act(0, |machine, now| {
                 let others = other.iter().map(SimNode::node);
-                others.for_each(|other| machine.node_mut().import_record(theirs(now), other));
+                others.for_each(|other| machine.node_mut().import_record(node_now(now), other));
             });
-            self.world.take_happened();
+            self.world.take_events();
         }
     }
 
-    /// The others are shown what the first one knows, and all join.
-    pub(super) fn unite(&mut self) {
+    /// Shares the first node's directory with all others, and joins them.
+    pub(super) fn join_all(&mut self) {
         self.share();
-        let mut dice = Dice::new(mix(self.seed ^ 0xa9));
+        let mut rng = SimRng::new(mix(self.seed ^ 0xa9));
         for node in self.world.running().into_iter().skip(1) {
-            let contact = dice.below(u64::from(node.saturating_sub(EARLIER)));
+            let contact = rng.below(u64::from(node.saturating_sub(EARLIER)));
             self.join(node, contact as NodeNo);
-            self.rest(BETWEEN_STARTS);
+            self.run_for(BETWEEN_STARTS);
         }
-        self.rest(REST);
+        self.run_for(REST);
     }
 
     fn share(&mut self) {
@@ -120,11 +121,11 @@ impl Cluster {
         }
     }
 
-    /// A new life of a node that is down.
+    /// Starts a new incarnation of a node that is down.
     pub(super) fn start(&mut self, node: NodeNo) {
-        let (seed, keys) = (self.seed, self.notary.keys(node));
+        let (seed, keys) = (self.seed, self.signature_cache.keys(node));
         self.world.start(node, |now| {
-            SimNode::start_with(Birth::shipped(node, seed, now), keys, now)
+            SimNode::start_with(StartParams::shipped(node, seed, now), keys, now)
         });
     }
 
@@ -133,38 +134,38 @@ impl Cluster {
             .act(node, |machine, now| machine.join(now, contact));
     }
 
-    /// Lets time pass; what is said meanwhile is not heard.
-    pub(super) fn rest(&mut self, span: Duration) {
+    /// Runs the world for `span` and discards its events.
+    pub(super) fn run_for(&mut self, span: Duration) {
         let until = self.world.now().after(span);
         while self.world.now() < until {
             let next = self.world.now().after(Duration::from_secs(1)).min(until);
             self.world.run_until(next);
-            self.world.take_happened();
+            self.world.take_events();
         }
     }
 
-    /// Lets time pass until then, and shows each event to somebody.
+    /// Runs the world up to `until` and passes each event to `on_event`.
     pub(super) fn watch(
         &mut self,
         until: Time,
         step: Duration,
-        mut see: impl FnMut(Time, NodeNo, &node::Event),
+        mut on_event: impl FnMut(Time, NodeNo, &node::Event),
     ) {
         while self.world.now() < until {
             let next = self.world.now().after(step).min(until);
             self.world.run_until(next);
-            for one in self.world.take_happened() {
-                see(one.at, one.node, &one.event);
+            for one in self.world.take_events() {
+                on_event(one.at, one.node, &one.event);
             }
         }
     }
 
-    /// The node itself.
+    /// The gossip node, if it is running.
     pub(super) fn node(&self, node: NodeNo) -> Option<&node::Node> {
         self.world.machine(node).map(SimNode::node)
     }
 
-    /// The fewest and the most members that a running node takes for living.
+    /// The fewest and the most members that a running node considers up.
     pub(super) fn sizes(&self) -> (usize, usize) {
         let running = self.world.running();
         let nodes = running.iter().filter_map(|node| self.node(*node));
@@ -172,12 +173,12 @@ impl Cluster {
         (sizes.clone().min().unwrap_or(0), sizes.max().unwrap_or(0))
     }
 
-    /// The part of the running nodes that the largest component of the overlay has, in percent.
+    /// The percentage of running nodes in the largest component of the overlay.
     pub(super) fn component(&self) -> f64 {
         Graph::of(&self.world).giant_percent()
     }
 
-    /// The time a suspect has, at the node that waits longest.
+    /// The longest suspect timeout of any node.
     pub(super) fn suspect_timeout(&self) -> Duration {
         let running = self.world.running();
         let nodes = running.iter().filter_map(|node| self.node(*node));
@@ -187,15 +188,15 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    /// Whether all running nodes take all running nodes for living, and nobody else.
-    pub(super) fn is_whole(&self) -> bool {
+    /// Whether every running node considers as many members up as there are running nodes.
+    pub(super) fn is_converged(&self) -> bool {
         let running = self.world.running().len();
         self.sizes() == (running, running)
     }
 
-    /// What the signatures cost, and the end of the world's history.
+    /// Adds the signature counters and the history hash to the findings.
     pub(super) fn close(self, findings: &mut Findings) {
-        let checks = self.notary.checks();
+        let checks = self.signature_cache.checks();
         findings.note(
             "M2",
             "verifications of one signed record",
@@ -214,20 +215,16 @@ impl Cluster {
             checks.asked as f64 / self.world.len().max(1) as f64,
             Limit::Shown,
         );
-        findings.seal(self.world.hash().value(), self.world.steps());
+        findings.add_history(self.world.hash().value(), self.world.steps());
     }
 }
 
-pub(super) fn theirs(now: Now) -> node::Now {
-    crate::adapter::theirs(now)
-}
-
-/// The members' rules.
-pub(super) fn rules() -> barrel_members::Config {
+/// The default membership settings.
+pub(super) fn members_config() -> barrel_members::Config {
     config(Profile::Shipped).members
 }
 
-/// Silence after which a link has failed, as the members' rules have it.
+/// The idle timeout that the membership settings assume.
 pub(super) fn link_timeout() -> Duration {
-    rules().link_timeout
+    members_config().link_timeout
 }

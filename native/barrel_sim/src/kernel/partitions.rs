@@ -1,20 +1,20 @@
-//! Who cannot send to whom.
+//! Network partitions and frozen nodes.
 
 use std::collections::BTreeSet;
 
 use super::machine::NodeNo;
 
-/// Nodes live in groups; between some groups, one way or both, nothing passes. Frozen nodes
-/// neither send nor hear.
+/// Each node is in a group, and traffic between groups can be blocked in each direction. Frozen
+/// nodes neither send nor receive.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Walls {
-    /// Nodes beyond the end are in group 0.
+pub(crate) struct Partitions {
+    /// The group of each node. Nodes beyond the end are in group 0.
     group: Vec<u8>,
     cut: BTreeSet<(u8, u8)>,
     frozen: BTreeSet<NodeNo>,
 }
 
-impl Walls {
+impl Partitions {
     pub(crate) fn assign(&mut self, nodes: &[NodeNo], group: u8) {
         for &node in nodes {
             let node = node as usize;
@@ -46,8 +46,8 @@ impl Walls {
         self.frozen.contains(&node)
     }
 
-    /// Nothing passes this way.
-    pub(crate) fn block(&self, from: NodeNo, to: NodeNo) -> bool {
+    /// Whether traffic in this direction is blocked.
+    pub(crate) fn is_blocked(&self, from: NodeNo, to: NodeNo) -> bool {
         if !self.frozen.is_empty() && (self.is_frozen(from) || self.is_frozen(to)) {
             return true;
         }
