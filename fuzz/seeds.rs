@@ -1,6 +1,6 @@
-//! Writes the seeds of every target: messages as nodes send them.
+//! Writes the seed inputs of every target: valid messages, as nodes send them.
 //!
-//! `seeds DIR` makes `DIR/<target>/` with one file each.
+//! `seeds DIR` creates `DIR/<target>/` with one file per seed.
 
 use std::path::Path;
 use std::{env, fs, io};
@@ -12,7 +12,7 @@ use barrel_quic::identity::Identity;
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
 use barrel_quic::identity::voucher::Vouchers;
 use bytes::Bytes;
-// The library is built for fuzzing, so whatever uses it needs what counts.
+// The library is instrumented for fuzzing, so every binary must link libFuzzer's counters.
 use libfuzzer_sys as _;
 
 fn main() -> io::Result<()> {
@@ -23,7 +23,7 @@ fn main() -> io::Result<()> {
     write(dir, "pipe", pipes())?;
     write(dir, "preamble", preambles())?;
     let samples = fuzzing::samples();
-    write(dir, "node_message", conversations(&samples.frames))?;
+    write(dir, "node_message", frame_sequences(&samples.frames))?;
     write(dir, "node_frame", samples.frames)?;
     write(dir, "node_record", samples.records)?;
     write(
@@ -32,7 +32,7 @@ fn main() -> io::Result<()> {
         [samples.log_pieces, samples.map_pieces].concat(),
     )?;
     write(dir, "node_claim", samples.claims)?;
-    write(dir, "node_kept", vec![shelf(&samples.persisted)])
+    write(dir, "node_kept", vec![encode_records(&samples.persisted)])
 }
 
 fn write(dir: &Path, target: &str, seeds: Vec<Vec<u8>>) -> io::Result<()> {
@@ -44,7 +44,7 @@ fn write(dir: &Path, target: &str, seeds: Vec<Vec<u8>>) -> io::Result<()> {
     Ok(())
 }
 
-/// Data, a window, and the end; the first byte says that nothing is cut.
+/// Data, window and end frames. The leading 0 means that the stream is not cut.
 fn pipes() -> Vec<Vec<u8>> {
     let frame = |kind: u32, value: u32| (kind << 30 | value).to_be_bytes().to_vec();
     let data = [frame(0, 4), b"data".to_vec()].concat();
@@ -61,7 +61,7 @@ fn pipes() -> Vec<Vec<u8>> {
         .to_vec()
 }
 
-/// Each as it stands in a stream, alone, and without its seals.
+/// Each hello with its length prefix, without it, and without its signature and proof.
 fn hellos() -> Vec<Vec<u8>> {
     let member = |name: &str| PeerName::Member(NodeName::parse(name).expect("a node name"));
     let longest = format!("a@{}", "h".repeat(253));
@@ -86,7 +86,7 @@ fn hellos() -> Vec<Vec<u8>> {
             expected: expected.map(|name| NodeName::parse(name).expect("a node name")),
         };
         let secret = Secret::new(*b"the secret of this cluster").expect("a secret");
-        // none, one and more: the grammar does not ask who signed them
+        // Zero to three vouchers. The decoder does not check their signatures.
         let vouchers = Vouchers::decode(&vec![7; 104 * (count % 4)]).expect("vouchers");
         let identity = Identity::from_seed(&[1; 32]).with_vouchers(vouchers);
         hello.seal(&identity, &secret)
@@ -103,7 +103,7 @@ fn hellos() -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Where to cut, then packets: ticks, small ones, one by reference, one too large.
+/// The cut positions, then packets: ticks, small ones, large ones and an oversized one.
 fn frames() -> Vec<Vec<u8>> {
     let large = Bytes::from(vec![7; 5000]);
     let streams = [
@@ -142,8 +142,8 @@ fn preambles() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Each frame alone, and all together, with time between and a link that is lost.
-fn conversations(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
+/// Each frame alone, and all frames twice with a pause and a lost link in between.
+fn frame_sequences(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = frames
         .iter()
         .map(|frame| Harness::encode_input(std::slice::from_ref(frame)))
@@ -153,13 +153,13 @@ fn conversations(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     seeds
 }
 
-/// All records, each with the lengths of its key and its value before it.
-fn shelf(kept: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
-    let mut shelf = Vec::new();
-    for (key, value) in kept {
-        shelf.push(key.len() as u8);
-        shelf.extend((value.len() as u16).to_be_bytes());
-        shelf.extend([&key[..], value].concat());
+/// Concatenates the records, each prefixed with the lengths of its key and its value.
+fn encode_records(records: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for (key, value) in records {
+        bytes.push(key.len() as u8);
+        bytes.extend((value.len() as u16).to_be_bytes());
+        bytes.extend([&key[..], value].concat());
     }
-    shelf
+    bytes
 }

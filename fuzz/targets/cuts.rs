@@ -1,6 +1,6 @@
-//! A stream arrives in pieces, and nobody may care which.
+//! Cuts a stream into chunks, to check that decoding does not depend on chunk boundaries.
 
-/// A few bytes of the input say where to cut, the rest is the stream.
+/// Splits the input into up to 15 chunk lengths and the stream.
 pub fn split(input: &[u8]) -> Option<(&[u8], &[u8])> {
     let (count, rest) = input.split_first()?;
     Some(rest.split_at(rest.len().min(usize::from(count % 16))))

@@ -1,4 +1,4 @@
-//! Packets on a byte stream: however it is cut, the same packets come out.
+//! Packet framing: a stream yields the same packets however it is cut.
 #![no_main]
 
 mod cuts;
@@ -7,9 +7,9 @@ use barrel_quic::stream::frame::{Chunks, HEADER, MAX_PACKET, Outbox, Reader, Sca
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 
-/// The packets of a stream, and whether a header broke the rule.
+/// The packets of a stream, and whether a header was invalid.
 #[derive(Debug, PartialEq)]
-struct Judged {
+struct Decoded {
     packets: Vec<Vec<u8>>,
     broken: bool,
 }
@@ -18,24 +18,24 @@ fuzz_target!(|input: &[u8]| {
     let Some((cuts, stream)) = cuts::split(input) else {
         return;
     };
-    let whole = judge(stream, &[]);
-    let cut = judge(stream, cuts);
+    let whole = decode(stream, &[]);
+    let cut = decode(stream, cuts);
     if whole.broken {
-        // A broken header ends the stream: what stood before it in the same chunk is not delivered.
+        // An invalid header ends the stream. Earlier packets in the same chunk are not delivered.
         assert!(cut.broken && cut.packets.len() >= whole.packets.len());
         assert_eq!(whole.packets, cut.packets[..whole.packets.len()]);
     } else {
         assert_eq!(whole, cut);
     }
-    assert_written_back(&cut.packets, stream);
+    assert_round_trips(&cut.packets, stream);
 });
 
-fn judge(stream: &[u8], cuts: &[u8]) -> Judged {
+fn decode(stream: &[u8], cuts: &[u8]) -> Decoded {
     let (mut scanner, mut reader) = (Scanner::new(MAX_PACKET), Reader::default());
     let mut packets = Vec::new();
     for chunk in cuts::chunks(stream, cuts) {
         let Ok(ended) = scanner.scan(chunk) else {
-            return Judged {
+            return Decoded {
                 packets,
                 broken: true,
             };
@@ -46,24 +46,24 @@ fn judge(stream: &[u8], cuts: &[u8]) -> Judged {
         reader.extend(&mut arrived, ended);
         assert_eq!(reader.ready(), ended, "all were taken before");
         while let Some(len) = reader.next_len() {
-            // What a peer claims is not allocated before it has come.
+            // A packet is allocated only after all its bytes have arrived.
             assert!(len <= MAX_PACKET && len <= stream.len());
             let mut packet = vec![0; len];
             reader.copy_to(&mut packet);
             packets.push(packet);
         }
     }
-    Judged {
+    Decoded {
         packets,
         broken: false,
     }
 }
 
-fn assert_written_back(packets: &[Vec<u8>], stream: &[u8]) {
+fn assert_round_trips(packets: &[Vec<u8>], stream: &[u8]) {
     let mut outbox = Outbox::default();
     for packet in packets {
         outbox.start(packet.len());
-        // Copied or by reference, the bytes are the same.
+        // Copying and referencing must produce the same bytes.
         let (copied, referred) = packet.split_at(packet.len() / 2);
         outbox.copy(copied);
         outbox.refer(Bytes::copy_from_slice(referred));

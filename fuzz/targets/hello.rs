@@ -1,4 +1,4 @@
-//! The hello: any bytes, and any body under a right signature and proof.
+//! The hello: arbitrary bytes, and arbitrary bodies with a valid signature and proof.
 #![no_main]
 
 use barrel_quic::util::fuzzing;
@@ -9,7 +9,7 @@ use barrel_quic::identity::Identity;
 use barrel_quic::identity::name::{NodeName, PeerName};
 use libfuzzer_sys::fuzz_target;
 
-/// Where docs/wire.md puts the exporter and the key.
+/// The offsets of the exporter and the key, as in docs/wire.md.
 const EXPORTER_AT: usize = 26;
 const KEY_AT: usize = EXPORTER_AT + EXPORTER_SIZE;
 const BODY_MIN: usize = KEY_AT + 32;
@@ -20,13 +20,13 @@ const SEALS: usize = 64 + 32;
 const EXPORTER: [u8; EXPORTER_SIZE] = [0x5a; EXPORTER_SIZE];
 
 fuzz_target!(|bytes: &[u8]| {
-    framed(bytes);
-    bare(bytes);
-    sealed(bytes);
+    check_framed(bytes);
+    check_unframed(bytes);
+    check_signed(bytes);
 });
 
-/// The length before a hello bounds what is read and what is allocated.
-fn framed(bytes: &[u8]) {
+/// The length prefix bounds the bytes that are read and allocated.
+fn check_framed(bytes: &[u8]) {
     let decoded = fuzzing::hello(bytes);
     assert!(decoded.widest <= MAX_HELLO);
     let Some(hello) = decoded.message else {
@@ -36,27 +36,26 @@ fn framed(bytes: &[u8]) {
     let (read, left) = bytes.split_at(bytes.len() - decoded.left);
     assert_eq!(read, again, "not the bytes that were sent");
     assert_eq!(left.len(), decoded.left);
-    bare(&hello);
+    check_unframed(&hello);
 }
 
-/// What is well-formed has one length, and names that are safe everywhere.
-fn bare(bytes: &[u8]) {
+/// A well-formed hello has an exact length and a safe name.
+fn check_unframed(bytes: &[u8]) {
     let Ok(claim) = SignedHello::decode(bytes) else {
         return;
     };
     assert!(bytes.len() <= MAX_HELLO);
     let (name, _) = claim.unproven();
-    harmless(name);
+    assert_safe_name(name);
     assert!(SignedHello::decode(&bytes[..bytes.len() - 1]).is_err());
     let longer = [bytes, &[0]].concat();
     assert_eq!(SignedHello::decode(&longer).err(), Some(Reject::Trailing));
-    // Nobody signed this for a connection of ours.
-    assert!(heard(bytes, Role::Dialler, &[0; EXPORTER_SIZE]).is_err());
+    // The input is not signed for this connection.
+    assert!(verify_hello(bytes, Role::Dialler, &[0; EXPORTER_SIZE]).is_err());
 }
 
-/// A member of the cluster may say what it likes: whatever is accepted is
-/// written in the one way that there is.
-fn sealed(body: &[u8]) {
+/// Models a member that signs arbitrary bodies. An accepted hello must have only one encoding.
+fn check_signed(body: &[u8]) {
     if body.len() < BODY_MIN || body.len() + SEALS > MAX_HELLO {
         return;
     }
@@ -64,7 +63,7 @@ fn sealed(body: &[u8]) {
     let mut bytes = body.to_vec();
     bytes[EXPORTER_AT..KEY_AT].copy_from_slice(&EXPORTER);
     bytes[KEY_AT..BODY_MIN].copy_from_slice(&peer.public().0);
-    // Signing is dear: only what the grammar lets through.
+    // Signing is slow, so skip bodies that do not decode.
     let unsigned = [bytes.as_slice(), &[0; SEALS]].concat();
     if SignedHello::decode(&unsigned).is_err() {
         return;
@@ -76,9 +75,9 @@ fn sealed(body: &[u8]) {
     };
     bytes.extend_from_slice(&peer.sign(&bytes));
     bytes.extend_from_slice(&fuzzing::proof(&secret(), role, &EXPORTER, &bytes));
-    match heard(&bytes, role, &EXPORTER) {
+    match verify_hello(&bytes, role, &EXPORTER) {
         Ok(proven) => {
-            harmless(proven.name());
+            assert_safe_name(proven.name());
             let peer = peer.with_vouchers(proven.vouchers().clone());
             assert_eq!(
                 proven.hello().seal(&peer, &secret()),
@@ -92,13 +91,13 @@ fn sealed(body: &[u8]) {
         ),
     }
     assert_eq!(
-        heard(&bytes, role.other(), &EXPORTER).err(),
+        verify_hello(&bytes, role.other(), &EXPORTER).err(),
         Some(Reject::Role)
     );
 }
 
-/// As node b@h hears it.
-fn heard(bytes: &[u8], role: Role, exporter: &[u8; EXPORTER_SIZE]) -> Result<Proven, Reject> {
+/// Verifies a hello as node `b@h` would.
+fn verify_hello(bytes: &[u8], role: Role, exporter: &[u8; EXPORTER_SIZE]) -> Result<Proven, Reject> {
     let own_name = NodeName::parse("b@h").unwrap().into();
     let context = Context {
         expected_role: role,
@@ -115,8 +114,8 @@ fn secret() -> Secret {
     Secret::new(*b"the secret of this cluster").unwrap()
 }
 
-/// No name leaves its directory, its line or its atom.
-fn harmless(name: &PeerName) {
+/// Asserts that the name is safe as a file name, in a log line and as an atom.
+fn assert_safe_name(name: &PeerName) {
     let text = name.as_str();
     assert!((1..=255).contains(&text.len()));
     assert!(

@@ -1,4 +1,4 @@
-//! A claim about a member: what is understood is written as it came.
+//! A liveness claim: accepted input must re-encode to the same bytes.
 #![no_main]
 
 use barrel_node::fuzzing;
@@ -6,6 +6,6 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     if let Some(again) = fuzzing::claim(bytes) {
-        assert_eq!(again, bytes, "a claim written another way");
+        assert_eq!(again, bytes, "non-canonical claim");
     }
 });

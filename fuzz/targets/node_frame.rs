@@ -1,10 +1,10 @@
-//! A frame between nodes: what is understood is written as it came.
+//! A gossip frame: accepted input must re-encode to the same bytes.
 #![no_main]
 
 use barrel_node::fuzzing;
 use libfuzzer_sys::fuzz_target;
 
-/// The greeting; newer versions may add to its end.
+/// The kind of the greeting, to which newer versions may append fields.
 const GREETING: u8 = 1;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -12,8 +12,8 @@ fuzz_target!(|bytes: &[u8]| {
         return;
     };
     if bytes[0] == GREETING {
-        assert!(bytes.starts_with(&again), "a greeting written another way");
+        assert!(bytes.starts_with(&again), "non-canonical greeting");
     } else {
-        assert_eq!(again, bytes, "a frame written another way");
+        assert_eq!(again, bytes, "non-canonical frame");
     }
 });

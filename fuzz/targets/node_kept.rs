@@ -1,12 +1,12 @@
-//! A record of a persistent map, key and value: what is understood is written as it was,
-//! and a map is made of it or refuses it.
+//! The records of a persistent map: accepted input must re-encode to the same bytes, and a map
+//! must either open with the records or refuse them.
 #![no_main]
 
 use barrel_node::fuzzing::{self, Harness};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    // several records, each with the lengths of its key and its value before it
+    // Each record is prefixed with the lengths of its key and its value.
     let mut records = Vec::new();
     let mut left = input;
     while let Some(([key, high, low], rest)) = left.split_first_chunk() {
@@ -17,7 +17,7 @@ fuzz_target!(|input: &[u8]| {
             assert_eq!(
                 again,
                 (key.to_vec(), value.to_vec()),
-                "a record written another way"
+                "non-canonical record"
             );
             records.push(again);
         }

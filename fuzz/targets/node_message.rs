@@ -1,5 +1,5 @@
-//! A node with two neighbours, services and a map, told anything by either: it survives,
-//! stays sound, and holds no more than it may.
+//! Sends arbitrary frames to a node with two neighbours, services and a map. The node must not
+//! panic, break an invariant or exceed a limit.
 #![no_main]
 
 use barrel_node::fuzzing::Harness;

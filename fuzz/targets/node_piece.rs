@@ -1,11 +1,11 @@
-//! A piece of a log, of the registry and of a map: what is understood is written as it
-//! came, and within its limit.
+//! A delta of the registry or of a map: accepted input must re-encode to the same bytes and be
+//! within the size limit.
 #![no_main]
 
 use barrel_node::fuzzing;
 use libfuzzer_sys::fuzz_target;
 
-/// What a piece takes at most.
+/// The most bytes of a delta.
 const MAX_CHUNK: usize = 64 * 1024;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -13,7 +13,7 @@ fuzz_target!(|bytes: &[u8]| {
         .into_iter()
         .flatten()
     {
-        assert_eq!(again, bytes, "a piece written another way");
+        assert_eq!(again, bytes, "non-canonical piece");
         assert!(bytes.len() <= MAX_CHUNK);
     }
 });

@@ -1,5 +1,5 @@
-//! The frames of a stream of an application: however they are cut, the same bytes come out,
-//! and no more than the window lets through.
+//! The frames of an application stream: they yield the same bytes however they are cut, and no
+//! more than the window allows.
 #![no_main]
 
 mod cuts;
@@ -15,9 +15,9 @@ const LIMITS: Limits = Limits {
     window: 1 << 20,
 };
 
-struct Nobody;
+struct NoListener;
 
-impl Bell for Nobody {
+impl Bell for NoListener {
     fn readable(&self) {}
     fn writable(&self) {}
     fn closed(&self, _end: &StreamEnd) {}
@@ -29,16 +29,16 @@ fuzz_target!(|input: &[u8]| {
     };
     let (whole, cut) = (read(stream, &[]), read(stream, cuts));
     if let (bytes, _, Some(_)) = whole {
-        // Who says between two pieces that he is blocked may send more from there on.
+        // A sender that reports being blocked between two chunks may send more from then on.
         assert!(cut.0.starts_with(&bytes));
     } else {
         assert_eq!(whole, cut);
     }
 });
 
-/// What was sent, and how it ended.
+/// Returns the received bytes, whether the sender finished, and how the stream ended.
 fn read(stream: &[u8], cuts: &[u8]) -> (Vec<u8>, bool, Option<StreamEnd>) {
-    let pipe = Pipe::new(Nobody, LIMITS);
+    let pipe = Pipe::new(NoListener, LIMITS);
     for chunk in cuts::chunks(stream, cuts) {
         pipe.data(Bytes::copy_from_slice(chunk));
         pipe.flush();

@@ -1,4 +1,4 @@
-//! The preamble of a stream: a length and a tag, and nothing of what follows.
+//! The preamble of a stream: the decoder reads a length and a tag, and nothing after them.
 #![no_main]
 
 use barrel_quic::util::fuzzing;
@@ -18,7 +18,7 @@ fuzz_target!(|stream: &[u8]| {
     let again = [&[tag.len() as u8], tag.as_slice()].concat();
     let (read, left) = stream.split_at(stream.len() - decoded.left);
     assert_eq!(read, again, "not the bytes that were sent");
-    // What follows makes no difference, and what is missing is noticed.
+    // Trailing bytes have no effect, and truncation is detected.
     assert_eq!(left.len(), decoded.left);
     assert_eq!(fuzzing::preamble(read).message, Some(tag));
     assert_eq!(fuzzing::preamble(&read[..read.len() - 1]).message, None);
