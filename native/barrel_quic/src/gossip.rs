@@ -1,27 +1,27 @@
-//! The gossip node on the network: membership, stores and broadcasts over the links of
-//! the [`endpoint`](crate::endpoint).
+//! Runs the gossip node (membership, stores and broadcasts) over the links of the
+//! [`endpoint`](crate::endpoint).
 //!
 //! ```text
 //!   any thread      Gossip::ask(closure)     Gossip::take        Upper::incoming
 //!                        │                        ▲                    │
-//!                        ▼                        │ bell               ▼
-//!   node thread     ┌─ core: one barrel_node::Node, turn by turn ─┐   wires: who
-//!                   │  inputs ─► verbs ─► outputs                 │   serves whom
+//!                        ▼                        │ inbox              ▼
+//!   node thread     ┌─ driver: runs one barrel_node::Node ────────┐   peers: the stream
+//!                   │  inputs ─► node ─► outputs                  │   of each peer
 //!                   └──────┬───────────────┬──────────────────────┘
 //!                          │ open          │ frames
 //!   io thread          endpoint         channel, one per peer, tag `barrel_p2p:gossip`
 //! ```
 //!
-//! The node computes on a thread of its own, so that a large comparison of stores never
-//! holds up the sockets. A *link* of the node is one stream with the tag [`TAG`]; the
-//! QUIC connection below carries other streams too, and lives on when this one ends.
+//! The gossip node has its own thread, so that a large sync never delays the sockets. A
+//! [`barrel_node::Link`] is one stream with the tag [`TAG`]. The QUIC connection below it also
+//! carries other streams and outlives this one.
 //!
-//! An application that takes no events is as good as dead, and must not look alive to
-//! others: see [`Settings::drain_timeout`].
+//! A node whose application stops reading events must not look alive to other nodes: see
+//! [`Settings::drain_timeout`].
 
 mod announcement;
-mod core;
 mod dials;
+mod driver;
 mod inbox;
 mod keys;
 mod maps;
@@ -50,16 +50,16 @@ use crate::stream::Stream;
 use crate::stream::channel::{Bell, Channel, Limits};
 
 pub use self::announcement::Announcement;
-use self::core::{Input, Question};
+use self::driver::{Input, NodeCall};
 use self::inbox::Inbox;
-use self::maps::MapAsk;
-use self::peers::Wires;
+use self::maps::MapRequest;
+use self::peers::PeerStreams;
 
 /// The tag of gossip streams.
 pub const TAG: &[u8] = b"barrel_p2p:gossip";
 
-/// Queues of one stream. What waits to be sent waits in the node, where control goes
-/// before payload; so little is handed down ahead of time.
+/// Queue limits of one stream. The send queue is small because frames should wait in the gossip
+/// node, which sends control before payload.
 const LIMITS: Limits = Limits {
     high: 64 << 10,
     low: 16 << 10,
@@ -67,140 +67,136 @@ const LIMITS: Limits = Limits {
     packet: barrel_node::MAX_FRAME,
 };
 
-/// Requests of the layer above that wait for the node, at most; beyond it they are
-/// refused. A turn of the node takes all of them.
-const MAX_ASKED: usize = 4096;
+/// Maximum number of queued requests. Further requests fail with [`Busy`].
+const MAX_REQUESTS: usize = 4096;
 
-/// What the gossip needs to start.
+/// Start-up settings of the gossip node.
 pub struct Settings {
-    /// The settings of the node itself.
+    /// Protocol settings.
     pub node: barrel_node::Config,
     /// The key of this node.
     pub identity: Arc<Identity>,
     /// The name of this node.
     pub name: NodeName,
-    /// Grows with every start.
+    /// The number of this start of the node. It must increase with every start.
     pub incarnation: u64,
     /// Where others can dial this node, the most useful first.
     pub addresses: Vec<SocketAddr>,
     /// The Erlang node is hidden: others do not connect to it by themselves.
     pub hidden: bool,
-    /// Whom the operator trusts.
+    /// The trust store, against which member records are checked.
     pub trust: Arc<TrustStore>,
-    /// What an earlier life left, where there is no `disk`.
+    /// State of an earlier incarnation, used if there is no `disk`.
     pub saved: Option<Saved>,
-    /// Where the next life finds it, and the entries of maps that persist; or why there is no
-    /// such place.
+    /// The file for the node's state and for persistent maps, or the reason why there is none.
     pub disk: Result<StoreFile, Arc<str>>,
-    /// Of all dice of this node.
+    /// Seed of all random numbers of the gossip node.
     pub seed: u64,
-    /// Bound on a dial.
+    /// Time limit of a dial.
     pub dial_timeout: Duration,
-    /// While nobody took an event for so long although some wait, this node has no links:
-    /// others see it dead. It comes back by itself.
+    /// If queued events are not read for this long, the node closes its gossip links, so that
+    /// other nodes see it as down. It joins again as soon as events are read.
     pub drain_timeout: Duration,
 }
 
-/// Where a node can be dialled, and what proves that we belong together.
+/// The addresses and the secret with which a node is dialled.
 #[derive(Default)]
 pub struct Way {
-    /// Where.
+    /// The addresses of the node.
     pub addresses: Vec<SocketAddr>,
-    /// The cluster secret shared with it.
+    /// The cluster secret shared with the node.
     pub secret: Vec<u8>,
 }
 
-/// A question for the way to a node. Dropping it is an answer too: there is none.
+/// A request for the [`Way`] of a node. Dropping it means that no address is known.
 pub struct WayRequest {
-    /// Whom.
+    /// The node to dial.
     pub name: NodeName,
-    /// Takes the answer.
+    /// The channel for the reply.
     pub answer: WayAnswer,
 }
 
-/// Takes the answer to a [`WayRequest`], once.
+/// Sends the reply to a [`WayRequest`].
 pub type WayAnswer = oneshot::Sender<Way>;
 
-/// What the layer above does for the gossip. Called on threads of this crate: no call may
-/// block.
+/// Callbacks from the gossip node to the layer above. They run on threads of this crate and must
+/// not block.
 pub trait Above: Send + Sync + 'static {
-    /// How is this node reached?
+    /// Looks up the addresses and the secret of a node.
     fn way(&self, request: WayRequest);
-    /// Events wait: call [`Gossip::take`] until it gives none.
+    /// Events are queued. Call [`Gossip::take`] until it returns none.
     fn bell(&self);
-    /// The interfaces of this machine have changed, or another link is up: others may reach this node elsewhere. See
-    /// [`Gossip::announce`].
+    /// A network interface changed or a link came up, so the addresses of this node may have
+    /// changed. See [`Gossip::announce`].
     fn addresses_changed(&self) {}
 }
 
-/// One thing that the layer above is told, in order.
+/// An event or a reply for the layer above. These are delivered in order.
 #[derive(Clone, Debug)]
 pub enum Told {
-    /// The node panicked and was started again, with empty stores and the next
-    /// incarnation.
+    /// The gossip node panicked and was restarted with empty stores and the next incarnation.
     Restarted,
-    /// The node says something.
+    /// An event of the gossip node.
     Event {
-        /// What.
+        /// The event.
         event: Event,
-        /// The name of the node that it is about.
+        /// The name of the node that the event concerns.
         name: Option<Arc<str>>,
-        /// Why a contact was not reached.
+        /// For [`Event::JoinFailed`], why the dial failed.
         error: Option<OpenError>,
     },
-    /// What is known of a member now. Without a card it is none any more.
+    /// A member was added, changed or removed.
     Member {
-        /// Its name.
+        /// The name of the member.
         name: Arc<str>,
-        /// What its record says, and how it fares.
+        /// Its current state, or `None` if it was removed.
         card: Option<Card>,
     },
-    /// A write was done or refused. What it changed was told before.
+    /// A write has completed or failed. The events for its changes precede this reply.
     Written {
-        /// As [`Gossip::write`] had it.
+        /// The id given to [`Gossip::write`].
         id: u64,
-        /// The refusal.
+        /// The result of the write.
         result: Result<(), Refused>,
     },
-    /// The file of the stores can be used, or not, and why.
+    /// The store file became usable or unusable.
     Disk(Result<(), DiskError>),
-    /// A map was opened without what the disk has of it.
+    /// A map was opened without its persisted entries.
     MapUnread {
-        /// Which.
+        /// The map.
         map: Topic,
         /// Why the disk cannot be read.
         cause: Arc<str>,
     },
-    /// A map has what the disk had of it. That was told before.
+    /// The persisted entries of an unread map were loaded. Their events precede this one.
     MapRead(Topic),
-    /// A part of a map was told, as [`Gossip::show_map`] had it.
+    /// Ends the events for one page of [`Gossip::show_map`].
     Shown {
-        /// As it was asked.
+        /// The id of the request.
         id: u64,
-        /// The last key, if there are more.
+        /// The last key of the page, if more entries may follow.
         more: Option<Box<[u8]>>,
     },
-    /// Keys of a map in the order of their values, as [`Gossip::sort_keys`] had it. The events before it
-    /// are those of what the map had then.
+    /// The reply to [`Gossip::sort_keys`]. It reflects exactly the map events that precede it.
     Sorted {
-        /// As it was asked.
+        /// The id of the request.
         id: u64,
-        /// Those that have a value, the one with the newest value first.
+        /// The requested keys that have a value, the most recently written first.
         keys: Vec<Box<[u8]>>,
     },
 }
 
-/// Why a write was not done, or not acknowledged.
+/// Why a write failed or was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// The node refused it. Nothing has changed.
+    /// The gossip node refused the write. Nothing has changed.
     Write(WriteError),
     /// The member was not forgotten. Nothing has changed.
     Member(NotForgotten),
-    /// Too much waits for the disk. Nothing has changed.
+    /// The disk queue is full. Nothing has changed.
     Busy,
-    /// It is not durable. It is seen here and by others, it is tried again, and it may be
-    /// lost with this node.
+    /// The write is visible here and on other nodes, but not durable. Writing it to disk is
+    /// retried; it may be lost if this node stops.
     Disk(Arc<str>),
 }
 
@@ -210,115 +206,115 @@ impl From<WriteError> for Refused {
     }
 }
 
-/// What is known of a member.
+/// The record and status of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Card {
-    /// Its key. Whoever proves another one is not this member.
+    /// Its key. A peer that proves a different key is not this member.
     pub key: PublicKey,
-    /// Where it says that it can be dialled, the most useful first.
+    /// The addresses that it announces, the most useful first.
     pub addresses: Vec<SocketAddr>,
-    /// The one of them that belongs to a NAT.
+    /// Its outside address, if it is behind a NAT.
     pub outside: Option<SocketAddr>,
     /// The Erlang node is hidden.
     pub hidden: bool,
-    /// Grows with every start.
+    /// The number of its current start.
     pub incarnation: u64,
-    /// Nobody says that it cannot be reached.
+    /// It is not marked as unreachable.
     pub reachable: bool,
 }
 
-/// A running gossip node. Clones are the same node; the last one stops it.
+/// A handle to a running gossip node. Dropping the last clone stops the node.
 #[derive(Clone)]
 pub struct Gossip(Arc<Shared>);
 
-/// Too much waits for the node.
+/// The request queue is full, or the gossip node has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Busy;
 
-/// What all threads share.
+/// State shared between the handles and the node thread.
 struct Shared {
     inputs: mpsc::UnboundedSender<Input>,
-    asked: Arc<tokio::sync::Semaphore>,
+    request_slots: Arc<tokio::sync::Semaphore>,
     inbox: Inbox,
-    /// Guards which stream serves whom; nothing is computed under it.
-    wires: Mutex<Wires>,
+    /// Guards the table of gossip streams. Held only for look-ups and updates.
+    peers: Mutex<PeerStreams>,
     /// Guards the outside addresses of the members that are up and behind a NAT, by name.
     outside: Mutex<BTreeMap<Arc<str>, SocketAddr>>,
 }
 
 /// The gossip stream of one peer.
-type Wire = Channel<WireBell>;
+type GossipChannel = Channel<ChannelNotifier>;
 
-/// Tells the node thread about one stream. At most three inputs of one stream wait.
-struct WireBell {
+/// Forwards the events of one stream to the node thread. At most three of them are queued.
+struct ChannelNotifier {
     /// Set before the first event.
     link: OnceLock<Link>,
     inputs: mpsc::UnboundedSender<Input>,
 }
 
-impl WireBell {
-    fn tell(&self, input: impl FnOnce(Link) -> Input) {
+impl ChannelNotifier {
+    fn send_input(&self, input: impl FnOnce(Link) -> Input) {
         if let Some(link) = self.link.get() {
-            // a node that has stopped has no use for it
+            // Sending fails only if the node has stopped.
             let _ = self.inputs.send(input(*link));
         }
     }
 }
 
-impl Bell for WireBell {
+impl Bell for ChannelNotifier {
     fn readable(&self) {
-        self.tell(Input::Readable);
+        self.send_input(Input::Readable);
     }
 
     fn writable(&self) {
-        self.tell(Input::Writable);
+        self.send_input(Input::Writable);
     }
 
     fn closed(&self, end: &StreamEnd) {
-        self.tell(|link| Input::Closed(link, end.clone()));
+        self.send_input(|link| Input::Closed(link, end.clone()));
     }
 }
 
 impl Gossip {
-    /// Starts the node on a thread of its own. It is alone until somebody joins.
+    /// Starts the gossip node on its own thread. It has no peers until a join.
     ///
     /// # Errors
-    /// The system gave no thread.
+    /// A thread could not be spawned.
     pub fn start(
         settings: Settings,
         endpoint: Weak<Endpoint>,
-        above: Arc<dyn Above>,
+        hooks: Arc<dyn Above>,
     ) -> std::io::Result<Self> {
-        let (inputs, waiting) = mpsc::unbounded_channel();
+        let (inputs, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {
             inputs,
-            asked: Arc::new(tokio::sync::Semaphore::new(MAX_ASKED)),
+            request_slots: Arc::new(tokio::sync::Semaphore::new(MAX_REQUESTS)),
             inbox: Inbox::new(),
-            wires: Mutex::new(Wires::new(settings.identity.public())),
+            peers: Mutex::new(PeerStreams::new(settings.identity.public())),
             outside: Mutex::default(),
         });
         if let Some(endpoint) = endpoint.upgrade() {
             let gossip = Arc::downgrade(&shared);
-            endpoint.spawn(watch_interfaces(gossip, Arc::clone(&above)));
+            endpoint.spawn(watch_interfaces(gossip, Arc::clone(&hooks)));
         }
-        core::start(settings, Arc::downgrade(&shared), endpoint, above, waiting)?;
+        driver::start(settings, Arc::downgrade(&shared), endpoint, hooks, receiver)?;
         Ok(Self(shared))
     }
 
-    /// Asks something of the node, in its own turn. The closure must not wait for
-    /// anything; it answers by a way of its own, and is dropped unrun when the node stops.
+    /// Runs a closure on the node thread. The closure must not block and needs its own channel
+    /// for a reply. If the node stops first, the closure is dropped without being run.
     ///
     /// # Errors
-    /// Nothing was asked.
-    pub fn ask(&self, question: impl FnOnce(&mut Node, Now) + Send + 'static) -> Result<(), Busy> {
-        let question = move |node: &mut Node, now: Now| {
-            question(node, now);
+    /// The request was not queued.
+    pub fn ask(&self, call: impl FnOnce(&mut Node, Now) + Send + 'static) -> Result<(), Busy> {
+        let call = move |node: &mut Node, now: Now| {
+            call(node, now);
             None
         };
-        self.submit(Box::new(question))
+        self.submit(Box::new(call))
     }
 
-    /// Renews the record of this node if it says something else.
+    /// Updates the record of this node, if the announcement differs from the current one.
     ///
     /// # Errors
     /// Nothing has changed.
@@ -345,11 +341,11 @@ impl Gossip {
         let _ = self.ask(move |node, now| node.request_dial_back(now, name.as_str(), purpose));
     }
 
-    /// Lets the node write something. [`Told::Written`] with this id follows, behind the
-    /// events of what it changed.
+    /// Runs a write on the node thread. [`Told::Written`] with this id follows the events for
+    /// its changes.
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn write(
         &self,
         id: u64,
@@ -362,11 +358,11 @@ impl Gossip {
         self.submit(Box::new(write))
     }
 
-    /// Lets all members forget one that is unreachable. [`Told::Written`] with this id follows, behind the
-    /// events of what that changed here.
+    /// Removes an unreachable member on all nodes. [`Told::Written`] with this id follows the
+    /// resulting local events.
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn forget(&self, id: u64, name: Arc<str>) -> Result<(), Busy> {
         let forget = move |node: &mut Node, now: Now| {
             let result = node.forget(now, &name).map_err(Refused::Member);
@@ -375,28 +371,28 @@ impl Gossip {
         self.submit(Box::new(forget))
     }
 
-    /// Keeps a map here; with what the disk has of it, if it is to persist. [`Told::Written`]
-    /// follows, and [`Event::MapReady`]; both also when it is open already.
+    /// Opens a map and, if it is persistent, loads its entries from disk. [`Told::Written`] and
+    /// [`Event::MapReady`] follow, even if the map is already open.
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn open_map(&self, id: u64, map: Topic, config: MapConfig) -> Result<(), Busy> {
-        self.submit_map(MapAsk::Open { id, map, config })
+        self.submit_map(MapRequest::Open { id, map, config })
     }
 
-    /// Keeps a map here no longer, and on the disk neither.
+    /// Closes a map and deletes its entries from the local disk.
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn close_map(&self, id: u64, map: Topic) -> Result<(), Busy> {
-        self.submit_map(MapAsk::Close { id, map })
+        self.submit_map(MapRequest::Close { id, map })
     }
 
-    /// Lets the node write into a map. [`Told::Written`] follows; if the map persists, when
-    /// the write is durable.
+    /// Runs a write to a map. [`Told::Written`] follows; for a persistent map, only once the
+    /// write is durable.
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn write_map(
         &self,
         id: u64,
@@ -404,83 +400,86 @@ impl Gossip {
         write: impl FnOnce(&mut Node, Now) -> Result<(), WriteError> + Send + 'static,
     ) -> Result<(), Busy> {
         let write = Box::new(write);
-        self.submit_map(MapAsk::Write { id, map, write })
+        self.submit_map(MapRequest::Write { id, map, write })
     }
 
-    /// Tells what a map shows behind a key, a part of it, as [`Event::MapPut`] among the
-    /// events; [`Told::Shown`] follows.
+    /// Emits one page of the entries after the key `after` as [`Event::MapPut`] events, followed
+    /// by [`Told::Shown`].
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn show_map(&self, id: u64, map: Topic, after: Box<[u8]>) -> Result<(), Busy> {
-        self.submit_map(MapAsk::Show { id, map, after })
+        self.submit_map(MapRequest::Show { id, map, after })
     }
 
-    /// Sorts keys of a map by the time when their values were written; [`Told::Sorted`] follows among the
-    /// events.
+    /// Sorts keys of a map by the time of their last write. The reply is [`Told::Sorted`].
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn sort_keys(&self, id: u64, map: Topic, keys: Vec<Box<[u8]>>) -> Result<(), Busy> {
-        self.submit_map(MapAsk::Sort { id, map, keys })
+        self.submit_map(MapRequest::Sort { id, map, keys })
     }
 
-    fn submit(&self, question: Question) -> Result<(), Busy> {
-        let place = self.place()?;
-        let sent = self.0.inputs.send(Input::Ask(question, place));
+    fn submit(&self, call: NodeCall) -> Result<(), Busy> {
+        let permit = self.reserve_slot()?;
+        let sent = self.0.inputs.send(Input::Call(call, permit));
         sent.map_err(|_| Busy)
     }
 
-    fn submit_map(&self, ask: MapAsk) -> Result<(), Busy> {
-        let place = self.place()?;
-        let sent = self.0.inputs.send(Input::AskMap(ask, place));
+    fn submit_map(&self, request: MapRequest) -> Result<(), Busy> {
+        let permit = self.reserve_slot()?;
+        let sent = self.0.inputs.send(Input::Map(request, permit));
         sent.map_err(|_| Busy)
     }
 
-    fn place(&self) -> Result<OwnedSemaphorePermit, Busy> {
-        let place = Arc::clone(&self.0.asked).try_acquire_owned();
-        place.map_err(|_| Busy)
+    fn reserve_slot(&self) -> Result<OwnedSemaphorePermit, Busy> {
+        let permit = Arc::clone(&self.0.request_slots).try_acquire_owned();
+        permit.map_err(|_| Busy)
     }
 
-    /// Forgets the member of that name, or any, whose key is refused after a change of the
-    /// trust store.
+    /// Checks the named member, or all members, against the trust store after a change. Members
+    /// whose key is now refused are removed.
     ///
     /// # Errors
-    /// Nothing was asked.
+    /// The request was not queued.
     pub fn distrust(&self, name: Option<NodeName>) -> Result<(), Busy> {
         self.ask(move |node, now| node.judge_members(now, name.as_ref().map(NodeName::as_str)))
     }
 
-    /// Takes events, oldest first, at most so many.
+    /// Removes and returns up to `most` events, oldest first.
     pub fn take(&self, most: usize) -> Vec<Told> {
         let taken = self.0.inbox.take(most, Instant::now());
         if !taken.is_empty() {
-            // whoever was kept waiting by a full inbox goes on
+            // Wake the node thread, which may have paused because the inbox was full.
             let _ = self.0.inputs.send(Input::Drained);
         }
         taken
     }
 
-    /// A peer opens a gossip stream; for [`Upper::incoming`](crate::seam::Upper::incoming).
-    /// `None`: it is refused.
+    /// Handles a gossip stream opened by a peer, for
+    /// [`Upper::incoming`](crate::seam::Upper::incoming). Returns `None` to refuse it.
     pub fn incoming(&self, peer: &Peer, stream: Stream) -> Option<Arc<dyn StreamEvents>> {
         let PeerName::Member(name) = &peer.name else {
-            return None; // a client is no member
+            return None; // clients do not take part in the gossip
         };
-        let link = self.0.wires.lock().enter(name, &peer.key, Instant::now())?;
-        let wire = wire(&self.0.inputs);
-        self.0.serve(&wire, link, peer, name, stream);
-        Some(wire)
+        let link = self
+            .0
+            .peers
+            .lock()
+            .accept_incoming(name, &peer.key, Instant::now())?;
+        let channel = new_channel(&self.0.inputs);
+        self.0.attach_link(&channel, link, peer, name, stream);
+        Some(channel)
     }
 
-    /// The short name by which the node knows the holder of a key.
+    /// Returns the node id that belongs to a key.
     pub fn id(key: &PublicKey) -> NodeId {
         keys::id(key)
     }
 }
 
-/// Reports changes of interfaces as long as there is a node.
-async fn watch_interfaces(gossip: Weak<Shared>, above: Arc<dyn Above>) {
+/// Reports changes of network interfaces while the gossip node exists.
+async fn watch_interfaces(gossip: Weak<Shared>, hooks: Arc<dyn Above>) {
     let changes = match Changes::new() {
         Ok(changes) => changes,
         Err(cause) => {
@@ -488,21 +487,21 @@ async fn watch_interfaces(gossip: Weak<Shared>, above: Arc<dyn Above>) {
         }
     };
     while changes.next().await.is_ok() && gossip.strong_count() > 0 {
-        above.addresses_changed();
+        hooks.addresses_changed();
     }
 }
 
-/// A channel that waits for its stream.
-fn wire(inputs: &mpsc::UnboundedSender<Input>) -> Arc<Wire> {
-    let bell = WireBell {
+/// Creates a channel that is not yet attached to a stream.
+fn new_channel(inputs: &mpsc::UnboundedSender<Input>) -> Arc<GossipChannel> {
+    let notifier = ChannelNotifier {
         link: OnceLock::new(),
         inputs: inputs.clone(),
     };
-    Arc::new(Channel::new(bell, LIMITS))
+    Arc::new(Channel::new(notifier, LIMITS))
 }
 
 impl Shared {
-    /// Keeps `outside` in line with what is known of a member.
+    /// Updates `outside` after a change of a member.
     fn update_outside(&self, name: &Arc<str>, card: Option<&Card>) {
         let mut outside = self.outside.lock();
         match card.and_then(|card| card.outside.filter(|_| card.reachable)) {
@@ -511,18 +510,25 @@ impl Shared {
         };
     }
 
-    /// From now on this stream is the link to that peer. The node hears of it before it
-    /// hears of anything that the stream brings.
-    fn serve(&self, wire: &Arc<Wire>, link: Link, peer: &Peer, name: &NodeName, stream: Stream) {
+    /// Makes `stream` the gossip link to `peer`. [`Input::Up`] is queued before the stream is
+    /// attached, so it precedes all other inputs of the link.
+    fn attach_link(
+        &self,
+        channel: &Arc<GossipChannel>,
+        link: Link,
+        peer: &Peer,
+        name: &NodeName,
+        stream: Stream,
+    ) {
         let up = Input::Up {
             link,
             name: name.clone(),
             peer: keys::id(&peer.key),
-            wire: Arc::clone(wire),
+            channel: Arc::clone(channel),
         };
-        // Once each. A node that has stopped has no use for the stream.
-        let _ = wire.bell().link.set(link);
+        // The link is set only here. Sending fails only if the node has stopped.
+        let _ = channel.bell().link.set(link);
         let _ = self.inputs.send(up);
-        wire.attach(stream);
+        channel.attach(stream);
     }
 }

@@ -1,6 +1,7 @@
-//! What the address texts of a member's record say.
+//! Encodes the address list of a member record.
 //!
-//! Nodes of every version skip a text that is no address, so the list carries two marks as well.
+//! Nodes of all versions skip entries that are not addresses, so the list also carries two
+//! markers: `hidden` and `nat ADDRESS`.
 
 use std::net::SocketAddr;
 
@@ -22,17 +23,17 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// The texts for a record. Each mark takes the place of one address, the last one first.
+    /// Encodes the list. If it is full, each marker replaces the last remaining address.
     pub(super) fn encode(&self) -> Vec<Bytes> {
         let outside = self.outside.map(|address| format!("{OUTSIDE}{address}"));
         let hidden = self.hidden.then(|| HIDDEN.to_owned());
-        let marks: Vec<String> = outside.into_iter().chain(hidden).collect();
-        let addresses = self.addresses.iter().take(MAX_ADDRESSES - marks.len());
-        let texts = addresses.map(SocketAddr::to_string).chain(marks);
+        let markers: Vec<String> = outside.into_iter().chain(hidden).collect();
+        let addresses = self.addresses.iter().take(MAX_ADDRESSES - markers.len());
+        let texts = addresses.map(SocketAddr::to_string).chain(markers);
         texts.map(Bytes::from).collect()
     }
 
-    /// Reads the texts of a record and skips unknown ones.
+    /// Decodes the list and skips unknown entries.
     pub(super) fn decode(texts: &[Bytes]) -> Self {
         let texts = || texts.iter().filter_map(|text| str::from_utf8(text).ok());
         Self {
@@ -58,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_take_the_places_of_the_last_addresses() {
+    fn markers_replace_the_last_addresses() {
         let mut announcement = Announcement {
             addresses: (1..=4).map(address).collect(),
             ..Announcement::default()

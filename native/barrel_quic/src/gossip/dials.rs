@@ -1,8 +1,8 @@
-//! Gossip streams that are being asked for.
+//! Opens gossip streams to peers.
 //!
-//! One request at a time for each peer, whoever wants the link. A connection that exists is
-//! tried first: it needs neither an address nor the secret. Where there is none, the layer
-//! above says how the peer is reached, and the addresses of the peer's own record count too.
+//! Each peer has at most one pending open, shared by all contacts that refer to it. An existing
+//! link is tried first, because it needs neither an address nor the secret. Otherwise the peer is
+//! dialled at the addresses in its record and those that the layer above supplies.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,51 +12,51 @@ use std::time::{Duration, Instant};
 use barrel_node::{Claims, Contact};
 use tokio::sync::oneshot;
 
-use super::core::Input;
-use super::{Above, Announcement, Shared, TAG, Way, WayRequest, wire};
+use super::driver::Input;
+use super::{Above, Announcement, Shared, TAG, Way, WayRequest, new_channel};
 use crate::endpoint::Endpoint;
 use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
 use crate::seam::{Code, OpenError, OpenRequest, Peer};
 use crate::stream::Stream;
 
-/// A peer that refused our stream because its own is under way is waited for so long. Two
-/// round trips of a slow path and some; a guess.
-const EXPECTED: Duration = Duration::from_secs(2);
+/// How long to wait for the stream of a peer that refused ours because it is opening its own.
+/// An estimate: a little more than two round trips on a slow path.
+const INCOMING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The requests under way.
+/// The pending opens, by peer.
 pub(super) struct Dials {
     timeout: Duration,
-    asked: BTreeMap<NodeName, Asked>,
+    pending: BTreeMap<NodeName, PendingOpen>,
 }
 
-/// One of them.
+/// The pending open to one peer.
 #[derive(Default)]
-struct Asked {
-    /// For whom: a peer may be known by its key and as a seed.
+struct PendingOpen {
+    /// The contacts that wait for it. One peer may be both a seed and a known member.
     contacts: Vec<Contact>,
     dial: Option<Arc<Dial>>,
-    /// Until when the peer's own stream is waited for.
-    expected: Option<Instant>,
-    /// It did not come, and the peer was asked once more.
-    again: bool,
+    /// The deadline for the peer's own stream, after it refused ours.
+    incoming_deadline: Option<Instant>,
+    /// The peer's stream did not arrive, and the open was retried. There is only one retry.
+    retried: bool,
 }
 
 impl Dials {
     pub(super) fn new(timeout: Duration) -> Self {
         Self {
             timeout,
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
         }
     }
 
-    /// Asks for a stream. `None`: nobody can be asked, as no name is known or this node
-    /// stops.
-    pub(super) fn begin(
+    /// Starts opening a stream, or joins a pending open. Returns `None` if the contact has no
+    /// valid name.
+    pub(super) fn start(
         &mut self,
         shared: &Arc<Shared>,
         endpoint: &Weak<Endpoint>,
-        above: &Arc<dyn Above>,
+        hooks: &Arc<dyn Above>,
         contact: Contact,
         record: Option<&Claims>,
     ) -> Option<()> {
@@ -65,12 +65,12 @@ impl Dials {
             (Contact::Peer(_), None) => return None,
             (Contact::Seed(name), _) => NodeName::parse(name).ok()?,
         };
-        let asked = self.asked.entry(name.clone()).or_default();
-        asked.contacts.push(contact);
-        if asked.contacts.len() > 1 {
+        let pending = self.pending.entry(name.clone()).or_default();
+        pending.contacts.push(contact);
+        if pending.contacts.len() > 1 {
             return Some(());
         }
-        shared.wires.lock().ask(&name);
+        shared.peers.lock().start_open(&name);
         let dial = Arc::new(Dial {
             name,
             addresses: record
@@ -79,98 +79,111 @@ impl Dials {
             key: record.map(|claims| PublicKey(claims.key)),
             shared: Arc::downgrade(shared),
             endpoint: Weak::clone(endpoint),
-            above: Arc::clone(above),
+            hooks: Arc::clone(hooks),
             timeout: self.timeout,
         });
-        asked.dial = Some(Arc::clone(&dial));
-        dial.over_what_is_there();
+        pending.dial = Some(Arc::clone(&dial));
+        dial.open_stream();
         Some(())
     }
 
-    /// The request for this peer has been answered, in one way or the other. For whom.
-    pub(super) fn done(&mut self, name: &NodeName) -> Vec<Contact> {
-        self.asked
+    /// Removes the pending open after success or failure, and returns its contacts.
+    pub(super) fn finish(&mut self, name: &NodeName) -> Vec<Contact> {
+        self.pending
             .remove(name)
-            .map(|asked| asked.contacts)
+            .map(|pending| pending.contacts)
             .unwrap_or_default()
     }
 
-    /// The peer has refused: its own stream may be on its way. Whether it is waited for.
-    pub(super) fn expect(&mut self, name: &NodeName, now: Instant) -> bool {
-        match self.asked.get_mut(name) {
-            Some(asked) if asked.expected.is_none() && !asked.again => {
-                asked.expected = Some(now + EXPECTED);
+    /// Starts waiting for the peer's own stream after a refusal. Returns `false` if no open is
+    /// pending or it has already waited once.
+    pub(super) fn await_incoming(&mut self, name: &NodeName, now: Instant) -> bool {
+        match self.pending.get_mut(name) {
+            Some(pending) if pending.incoming_deadline.is_none() && !pending.retried => {
+                pending.incoming_deadline = Some(now + INCOMING_TIMEOUT);
                 true
             }
             _ => false,
         }
     }
 
-    /// The peer did not come: it had refused for a stream that it did not know to be at its
-    /// end. Whether it is asked once more.
-    pub(super) fn ask_again(&mut self, shared: &Arc<Shared>, name: &NodeName) -> bool {
-        let Some(asked) = self.asked.get_mut(name).filter(|asked| !asked.again) else {
+    /// Retries once if the peer's stream did not arrive: the peer probably refused because of an
+    /// old stream whose end it had not noticed yet. Returns whether a retry was started.
+    pub(super) fn retry(&mut self, shared: &Arc<Shared>, name: &NodeName) -> bool {
+        let Some(pending) = self
+            .pending
+            .get_mut(name)
+            .filter(|pending| !pending.retried)
+        else {
             return false;
         };
-        let Some(dial) = &asked.dial else {
+        let Some(dial) = &pending.dial else {
             return false;
         };
-        (asked.again, asked.expected) = (true, None);
-        shared.wires.lock().ask(name);
-        Arc::clone(dial).over_what_is_there();
+        (pending.retried, pending.incoming_deadline) = (true, None);
+        shared.peers.lock().start_open(name);
+        Arc::clone(dial).open_stream();
         true
     }
 
-    /// Peers that were waited for and did not come.
+    /// Returns the peers whose stream did not arrive in time.
     pub(super) fn overdue(&self, now: Instant) -> Vec<NodeName> {
-        let late = |asked: &Asked| asked.expected.is_some_and(|until| until <= now);
-        let asked = self.asked.iter().filter(|(_, asked)| late(asked));
-        asked.map(|(name, _)| name.clone()).collect()
+        let late =
+            |pending: &PendingOpen| pending.incoming_deadline.is_some_and(|until| until <= now);
+        let pending = self.pending.iter().filter(|(_, pending)| late(pending));
+        pending.map(|(name, _)| name.clone()).collect()
     }
 
-    /// When [`Self::overdue`] has something to say next.
-    pub(super) fn give_up_at(&self) -> Option<Instant> {
-        self.asked.values().filter_map(|asked| asked.expected).min()
+    /// The next deadline for [`Self::overdue`].
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.pending
+            .values()
+            .filter_map(|pending| pending.incoming_deadline)
+            .min()
     }
 }
 
-/// One request.
+/// The parameters of one open.
 struct Dial {
     name: NodeName,
     addresses: Vec<SocketAddr>,
-    /// The key of its record.
+    /// The key in the peer's record.
     key: Option<PublicKey>,
     shared: Weak<Shared>,
     endpoint: Weak<Endpoint>,
-    above: Arc<dyn Above>,
+    hooks: Arc<dyn Above>,
     timeout: Duration,
 }
 
 impl Dial {
-    /// First over a connection that exists.
-    fn over_what_is_there(self: Arc<Self>) {
+    /// Tries an existing link first, and dials if there is none.
+    fn open_stream(self: Arc<Self>) {
         self.open(Way::default(), |dial, error| match error {
-            // or the link is that of another node of this name
-            OpenError::NoAddress | OpenError::RefusedHere(Code::ChangedKey) => dial.ask_the_way(),
+            // `ChangedKey`: the existing link leads to another node with this name.
+            OpenError::NoAddress | OpenError::RefusedHere(Code::ChangedKey) => {
+                dial.resolve_and_dial()
+            }
             error => dial.fail(error),
         });
     }
 
-    fn ask_the_way(self: Arc<Self>) {
+    fn resolve_and_dial(self: Arc<Self>) {
         let Some(endpoint) = self.endpoint.upgrade() else {
             return self.fail(OpenError::Closed);
         };
         let (answer, waiting) = oneshot::channel();
-        self.above.way(WayRequest {
+        self.hooks.way(WayRequest {
             name: self.name.clone(),
             answer,
         });
         endpoint.spawn(async move {
             let mut way = waiting.await.unwrap_or_default();
-            // what the node says of itself comes first
-            let told = std::mem::take(&mut way.addresses);
+            // The addresses in the peer's record come first.
+            let resolved = std::mem::take(&mut way.addresses);
             way.addresses.clone_from(&self.addresses);
-            let unknown = told.into_iter().filter(|one| !self.addresses.contains(one));
+            let unknown = resolved
+                .into_iter()
+                .filter(|one| !self.addresses.contains(one));
             way.addresses.extend(unknown);
             self.open(way, |dial, error| dial.fail(error));
         });
@@ -181,7 +194,7 @@ impl Dial {
         else {
             return self.fail(OpenError::Closed);
         };
-        let wire = wire(&shared.inputs);
+        let channel = new_channel(&shared.inputs);
         let request = OpenRequest {
             name: self.name.clone(),
             addresses: way.addresses,
@@ -189,7 +202,7 @@ impl Dial {
             secret: way.secret,
             tag: TAG.to_vec(),
             timeout: self.timeout,
-            events: Arc::clone(&wire) as _,
+            events: Arc::clone(&channel) as _,
         };
         let accepted = {
             let dial = Arc::clone(&self);
@@ -198,14 +211,14 @@ impl Dial {
                     return stream.reset(0);
                 };
                 let link = shared
-                    .wires
+                    .peers
                     .lock()
-                    .accepted(&dial.name, &peer.key, Instant::now());
+                    .complete_open(&dial.name, &peer.key, Instant::now());
                 match link {
-                    Some(link) => shared.serve(&wire, link, peer, &dial.name, stream),
+                    Some(link) => shared.attach_link(&channel, link, peer, &dial.name, stream),
                     None => {
                         stream.reset(0);
-                        dial.tell(Input::Answered(dial.name.clone()));
+                        dial.send_input(Input::Superseded(dial.name.clone()));
                     }
                 }
             }
@@ -214,12 +227,12 @@ impl Dial {
     }
 
     fn fail(&self, error: OpenError) {
-        self.tell(Input::DialFailed(self.name.clone(), error));
+        self.send_input(Input::DialFailed(self.name.clone(), error));
     }
 
-    fn tell(&self, input: Input) {
+    fn send_input(&self, input: Input) {
         if let Some(shared) = self.shared.upgrade() {
-            // a node that has stopped does not wait for it
+            // Sending fails only if the node has stopped.
             let _ = shared.inputs.send(input);
         }
     }

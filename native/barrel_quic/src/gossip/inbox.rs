@@ -1,7 +1,7 @@
-//! What the gossip node has to tell the layer above, until that takes it.
+//! The queue of events from the gossip node to the layer above.
 //!
-//! *Ring once, drain until empty*, as everywhere at the boundary: the bell rings when the
-//! inbox is no longer empty, and again only after a [`Inbox::take`] that found nothing.
+//! The reader is notified once, when an event is queued, and must then read until the queue is
+//! empty. It is notified again only after an [`Inbox::take`] that returned nothing.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,100 +11,100 @@ use parking_lot::Mutex;
 
 use super::Told;
 
-/// While so many events wait, the node takes nothing from the network: its peers wait
-/// with theirs. A cold start with a large registry fills it; whoever drains needs about
-/// a millisecond for a thousand.
-const FULL: usize = 16 << 10;
+/// At this number of queued events the node stops reading from the network, which applies
+/// back-pressure to its peers. A cold start with a large registry reaches it. The reader needs
+/// about 1 ms per 1000 events.
+const MAX_EVENTS: usize = 16 << 10;
 
-/// The same in bytes: broadcasts may have a mebibyte each.
-const FULL_BYTES: usize = 32 << 20;
+/// The corresponding limit in bytes, because one broadcast may be 1 MiB.
+const MAX_BYTES: usize = 32 << 20;
 
-/// What is taken at once, in bytes, but for the last event: whoever takes it copies it, in
-/// less than a millisecond.
-const TAKEN_BYTES: usize = 256 << 10;
+/// A batch ends with the event that reaches this size, so that the reader can copy it in less
+/// than 1 ms.
+const BATCH_BYTES: usize = 256 << 10;
 
-/// The events that wait.
+/// The queued events.
 pub(super) struct Inbox {
-    /// Guards the events and the state of the bell.
-    held: Mutex<Held>,
+    /// Guards the events and the notification state.
+    state: Mutex<State>,
 }
 
-struct Held {
+struct State {
     events: VecDeque<Told>,
-    /// What these are about; a part of it is in the stores all the same.
+    /// Total payload size of `events`. Some of that memory is shared with the stores.
     bytes: usize,
-    /// The bell may ring.
+    /// The next [`Inbox::put`] notifies the reader.
     armed: bool,
-    /// Since when somebody should have come to take events.
-    rung: Option<Instant>,
+    /// Since when events have been queued without any being read.
+    unread_since: Option<Instant>,
 }
 
 impl Inbox {
     pub(super) fn new() -> Self {
         Self {
-            held: Mutex::new(Held {
+            state: Mutex::new(State {
                 events: VecDeque::new(),
                 bytes: 0,
                 armed: true,
-                rung: None,
+                unread_since: None,
             }),
         }
     }
 
-    /// Adds events, oldest first. Whether the bell is to be rung.
+    /// Appends events. Returns whether the reader must be notified.
     pub(super) fn put(&self, events: &mut Vec<Told>, now: Instant) -> bool {
         if events.is_empty() {
             return false;
         }
-        let mut held = self.held.lock();
-        held.bytes += events.iter().map(weight).sum::<usize>();
-        held.events.extend(events.drain(..));
-        held.rung.get_or_insert(now);
-        std::mem::take(&mut held.armed)
+        let mut state = self.state.lock();
+        state.bytes += events.iter().map(payload_size).sum::<usize>();
+        state.events.extend(events.drain(..));
+        state.unread_since.get_or_insert(now);
+        std::mem::take(&mut state.armed)
     }
 
-    /// Takes events, oldest first, at most so many, and fewer if they are large. Taking none
-    /// arms the bell.
+    /// Removes up to `most` events, oldest first, or fewer if they are large. An empty result
+    /// enables the next notification.
     pub(super) fn take(&self, most: usize, now: Instant) -> Vec<Told> {
-        let mut held = self.held.lock();
+        let mut state = self.state.lock();
         let mut bytes = 0;
         let mut taken = Vec::new();
-        while taken.len() < most && bytes < TAKEN_BYTES {
-            let Some(event) = held.events.pop_front() else {
+        while taken.len() < most && bytes < BATCH_BYTES {
+            let Some(event) = state.events.pop_front() else {
                 break;
             };
-            bytes += weight(&event);
+            bytes += payload_size(&event);
             taken.push(event);
         }
-        held.bytes -= bytes;
-        held.armed |= taken.is_empty();
-        held.rung = (!held.events.is_empty()).then_some(now);
+        state.bytes -= bytes;
+        state.armed |= taken.is_empty();
+        state.unread_since = (!state.events.is_empty()).then_some(now);
         taken
     }
 
-    /// Forgets what waits: it is of a life that is over.
+    /// Drops all events after a restart of the gossip node.
     pub(super) fn clear(&self) {
-        let mut held = self.held.lock();
-        held.events.clear();
-        (held.bytes, held.rung) = (0, None);
+        let mut state = self.state.lock();
+        state.events.clear();
+        (state.bytes, state.unread_since) = (0, None);
     }
 
-    /// Nothing more should be put before something is taken.
+    /// Whether the node should stop reading from the network.
     pub(super) fn is_full(&self) -> bool {
-        let held = self.held.lock();
-        held.events.len() >= FULL || held.bytes >= FULL_BYTES
+        let state = self.state.lock();
+        state.events.len() >= MAX_EVENTS || state.bytes >= MAX_BYTES
     }
 
-    /// For how long nobody has come although something waits.
-    pub(super) fn neglected(&self, now: Instant) -> Duration {
-        let rung = self.held.lock().rung;
-        rung.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    /// How long events have been queued without any being read.
+    pub(super) fn unread_for(&self, now: Instant) -> Duration {
+        let unread_since = self.state.lock().unread_since;
+        unread_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 }
 
-/// The bytes that are copied when it is taken, where they may be many.
-fn weight(told: &Told) -> usize {
-    let Told::Event { event, .. } = told else {
+/// The payload bytes that the reader copies for an event. Small fixed parts are not counted.
+fn payload_size(notification: &Told) -> usize {
+    let Told::Event { event, .. } = notification else {
         return 0;
     };
     match event {
@@ -133,10 +133,10 @@ mod tests {
             span: 1,
         };
         let body = Bytes::from(vec![0; size]);
-        told(Event::Broadcast { id, body })
+        wrap(Event::Broadcast { id, body })
     }
 
-    fn told(event: Event) -> Vec<Told> {
+    fn wrap(event: Event) -> Vec<Told> {
         vec![Told::Event {
             event,
             name: None,
@@ -144,32 +144,32 @@ mod tests {
         }]
     }
 
-    fn events(told: Vec<Told>) -> Vec<Event> {
-        let event = |told| match told {
+    fn events(notification: Vec<Told>) -> Vec<Event> {
+        let event = |notification| match notification {
             Told::Event { event, .. } => Some(event),
             _ => None,
         };
-        told.into_iter().filter_map(event).collect()
+        notification.into_iter().filter_map(event).collect()
     }
 
     #[test]
-    fn the_bell_rings_once_until_the_inbox_was_found_empty() {
+    fn the_reader_is_notified_once_until_it_finds_the_inbox_empty() {
         let (inbox, now) = (Inbox::new(), Instant::now());
         assert!(!inbox.put(&mut vec![], now));
-        assert!(inbox.put(&mut told(Event::Joined), now));
-        assert!(!inbox.put(&mut told(Event::Left), now));
+        assert!(inbox.put(&mut wrap(Event::Joined), now));
+        assert!(!inbox.put(&mut wrap(Event::Left), now));
         assert_eq!(events(inbox.take(1, now)), [Event::Joined]);
         assert_eq!(events(inbox.take(9, now)), [Event::Left]);
-        assert!(!inbox.put(&mut told(Event::Joined), now), "not found empty");
+        assert!(!inbox.put(&mut wrap(Event::Joined), now), "not found empty");
         assert_eq!(inbox.take(9, now).len(), 1);
         assert!(inbox.take(9, now).is_empty());
-        assert!(inbox.put(&mut told(Event::Joined), now));
+        assert!(inbox.put(&mut wrap(Event::Joined), now));
     }
 
     #[test]
     fn large_events_are_taken_one_by_one() {
         let (inbox, now) = (Inbox::new(), Instant::now());
-        for size in [TAKEN_BYTES, 10, TAKEN_BYTES, TAKEN_BYTES] {
+        for size in [BATCH_BYTES, 10, BATCH_BYTES, BATCH_BYTES] {
             inbox.put(&mut broadcast(size), now);
         }
         let taken: Vec<usize> = (0..4).map(|_| inbox.take(9, now).len()).collect();
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn few_large_events_fill_the_inbox_as_many_small_ones_do() {
         let (inbox, now) = (Inbox::new(), Instant::now());
-        let large = FULL_BYTES / 4;
+        let large = MAX_BYTES / 4;
         for _ in 0..3 {
             inbox.put(&mut broadcast(large), now);
         }
@@ -188,42 +188,42 @@ mod tests {
         assert!(inbox.is_full());
         inbox.take(9, now);
         assert!(!inbox.is_full(), "one was taken");
-        for _ in 0..FULL {
-            inbox.put(&mut told(Event::Joined), now);
+        for _ in 0..MAX_EVENTS {
+            inbox.put(&mut wrap(Event::Joined), now);
         }
         assert!(inbox.is_full());
     }
 
     #[test]
-    fn nothing_is_left_of_a_life_that_is_over() {
+    fn clear_drops_all_events_and_keeps_the_notification_state() {
         let (inbox, now) = (Inbox::new(), Instant::now());
-        assert!(inbox.put(&mut broadcast(FULL_BYTES), now));
+        assert!(inbox.put(&mut broadcast(MAX_BYTES), now));
         inbox.clear();
         assert!(!inbox.is_full());
         assert_eq!(
-            inbox.neglected(now + Duration::from_secs(9)),
+            inbox.unread_for(now + Duration::from_secs(9)),
             Duration::ZERO
         );
         assert!(
-            !inbox.put(&mut told(Event::Joined), now),
-            "the bell has rung"
+            !inbox.put(&mut wrap(Event::Joined), now),
+            "already notified"
         );
         assert_eq!(inbox.take(9, now).len(), 1);
         assert!(inbox.take(9, now).is_empty());
-        assert!(inbox.put(&mut told(Event::Joined), now));
+        assert!(inbox.put(&mut wrap(Event::Joined), now));
     }
 
     #[test]
-    fn neglect_counts_from_the_last_visit() {
+    fn the_unread_time_counts_from_the_last_read() {
         let (inbox, start) = (Inbox::new(), Instant::now());
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(inbox.neglected(at(5)), Duration::ZERO);
-        inbox.put(&mut told(Event::Joined), at(5));
-        inbox.put(&mut told(Event::Left), at(8));
-        assert_eq!(inbox.neglected(at(9)), Duration::from_secs(4));
+        assert_eq!(inbox.unread_for(at(5)), Duration::ZERO);
+        inbox.put(&mut wrap(Event::Joined), at(5));
+        inbox.put(&mut wrap(Event::Left), at(8));
+        assert_eq!(inbox.unread_for(at(9)), Duration::from_secs(4));
         inbox.take(1, at(9));
-        assert_eq!(inbox.neglected(at(10)), Duration::from_secs(1));
+        assert_eq!(inbox.unread_for(at(10)), Duration::from_secs(1));
         inbox.take(9, at(10));
-        assert_eq!(inbox.neglected(at(99)), Duration::ZERO);
+        assert_eq!(inbox.unread_for(at(99)), Duration::ZERO);
     }
 }

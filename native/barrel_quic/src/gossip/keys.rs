@@ -1,4 +1,4 @@
-//! The cryptography of the gossip node: our identity and our trust store.
+//! Implements [`Keys`] for the gossip node with this node's identity and trust store.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -7,37 +7,37 @@ use barrel_node::{Claims, Keys, NodeId, Signature, Standing};
 use bytes::Bytes;
 
 use super::Settings;
-use super::pinned::Pinned;
+use super::pinned::PinnedKeyCache;
 use crate::identity::name::{NodeName, PeerName};
 use crate::identity::trust::{Mode, TrustStore};
 use crate::identity::voucher::Vouchers;
 use crate::identity::{self, Identity, PublicKey};
 
-/// Signs with the key of this node, and asks its trust store about others.
-pub(super) struct OwnKeys {
+/// Signs with the key of this node and checks other keys against the trust store.
+pub(super) struct NodeKeys {
     pub(super) identity: Arc<Identity>,
     pub(super) trust: Arc<TrustStore>,
-    pinned: Pinned,
+    pinned: PinnedKeyCache,
 }
 
-impl OwnKeys {
-    pub(super) fn of(settings: &Settings) -> Self {
+impl NodeKeys {
+    pub(super) fn new(settings: &Settings) -> Self {
         Self {
             identity: Arc::clone(&settings.identity),
             trust: Arc::clone(&settings.trust),
-            pinned: Pinned::default(),
+            pinned: PinnedKeyCache::default(),
         }
     }
 }
 
-/// The short name of a key.
+/// The node id of a key: the first 16 bytes of its digest.
 pub(super) fn id(key: &PublicKey) -> NodeId {
     let mut id = NodeId::default();
     id.0.copy_from_slice(&key.digest()[..16]);
     id
 }
 
-impl Keys for OwnKeys {
+impl Keys for NodeKeys {
     fn sign(&self, bytes: &[u8]) -> Signature {
         #[cfg(feature = "faults")]
         if crate::util::faults::AS.forges {
@@ -63,7 +63,7 @@ impl Keys for OwnKeys {
         let (Some(vouchers), Ok(name)) = (vouchers, NodeName::parse(claims.name.as_bytes())) else {
             return Vec::new();
         };
-        // a store that fails has the old key still, and judges by it
+        // On an error the store keeps the old key and checks against that.
         let _ = self.trust.follow(&PeerName::Member(name), &key, &vouchers);
         let before = vouchers.predecessors(&key, SystemTime::now());
         before.iter().map(id).collect()
@@ -73,8 +73,8 @@ impl Keys for OwnKeys {
         self.trust.mode() != Mode::Off
     }
 
-    /// A store that cannot be read says nothing against a record: the peer itself is
-    /// judged again when it is dialled.
+    /// A record is not refused because the trust store cannot be read: the peer is checked
+    /// again when it is dialled.
     fn standing(&self, name: &str, key: &[u8; 32]) -> Standing {
         let Ok(name) = NodeName::parse(name) else {
             return Standing::Refused;
@@ -84,7 +84,7 @@ impl Keys for OwnKeys {
         if mode == Mode::Off {
             return Standing::Unknown;
         }
-        // As the trust store judges, but without its lock and without reading all pins for each record.
+        // Same rules as `TrustStore::judge`, without taking its lock or reading all pins.
         match self.trust.lookup(&name) {
             Ok(Some(known)) if known == key => {
                 self.trust.confirm(&PeerName::Member(name), &key);

@@ -1,9 +1,8 @@
-//! Which peers have a gossip stream with this node, and which are being asked for one.
+//! Tracks the gossip stream of each peer, and the streams that are being opened.
 //!
-//! Two nodes that dial each other at the same moment would have two streams, and each
-//! might keep the other one. So the one with the *smaller* key refuses a stream while
-//! its own request is under way; the other one is told so, and finds the smaller key's
-//! stream arrive instead.
+//! If two nodes open a stream to each other at once, each might keep a different one. To prevent
+//! that, the stream of the node with the *smaller* key wins: that node refuses an incoming stream
+//! while its own open is pending. The other node gets the refusal and then the winning stream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,100 +12,109 @@ use barrel_node::Link;
 use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
 
-/// A stream of ours that is younger than this may cross one that the peer had opened
-/// before it saw ours. A few round trips of a slow path; a guess.
+/// For this long after our stream was accepted, an incoming stream may be one that the peer
+/// opened before it saw ours. An estimate of a few round trips on a slow path.
 const CROSSING: Duration = Duration::from_secs(1);
 
-/// The streams of one node, by peer.
-pub(super) struct Wires {
+/// The gossip streams of this node, by peer.
+pub(super) struct PeerStreams {
     own: PublicKey,
-    asked: BTreeSet<NodeName>,
-    up: BTreeMap<NodeName, Up>,
-    last: u64,
-    /// Nobody is let in.
+    opening: BTreeSet<NodeName>,
+    active: BTreeMap<NodeName, ActiveStream>,
+    last_link: u64,
+    /// All new streams are refused.
     closed: bool,
 }
 
-/// A stream that serves.
+/// The stream in use for a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Up {
+struct ActiveStream {
     link: Link,
     /// This side opened it.
     ours: bool,
     since: Instant,
 }
 
-impl Wires {
+impl PeerStreams {
     pub(super) fn new(own: PublicKey) -> Self {
         Self {
             own,
-            asked: BTreeSet::new(),
-            up: BTreeMap::new(),
-            last: 0,
+            opening: BTreeSet::new(),
+            active: BTreeMap::new(),
+            last_link: 0,
             closed: false,
         }
     }
 
-    /// From now on nobody is let in, or everybody again.
+    /// Starts or stops refusing all new streams.
     pub(super) fn set_closed(&mut self, closed: bool) {
         self.closed = closed;
     }
 
-    /// A stream is about to be asked for.
-    pub(super) fn ask(&mut self, name: &NodeName) {
-        self.asked.insert(name.clone());
+    /// Records that this node is opening a stream to the peer.
+    pub(super) fn start_open(&mut self, name: &NodeName) {
+        self.opening.insert(name.clone());
     }
 
-    /// It came to nothing.
-    pub(super) fn give_up(&mut self, name: &NodeName) {
-        self.asked.remove(name);
+    /// Records that the open has failed.
+    pub(super) fn cancel_open(&mut self, name: &NodeName) {
+        self.opening.remove(name);
     }
 
-    /// The peer opens a stream. Its number, unless ours is to serve.
-    pub(super) fn enter(&mut self, name: &NodeName, key: &PublicKey, now: Instant) -> Option<Link> {
-        let smaller = self.own < *key;
-        let crossing = self
-            .up
-            .get(name)
-            .is_some_and(|up| up.ours && now.saturating_duration_since(up.since) < CROSSING);
-        if self.closed || smaller && (crossing || self.asked.contains(name)) {
-            return None;
-        }
-        Some(self.begin(name, false, now))
-    }
-
-    /// The peer accepted ours. Its number, unless the peer's own came first and serves.
-    pub(super) fn accepted(
+    /// Handles a stream opened by the peer. Returns its link, or `None` to refuse it.
+    pub(super) fn accept_incoming(
         &mut self,
         name: &NodeName,
         key: &PublicKey,
         now: Instant,
     ) -> Option<Link> {
-        self.asked.remove(name);
-        let theirs = self.up.get(name).is_some_and(|up| !up.ours);
+        let smaller = self.own < *key;
+        let crossing = self.active.get(name).is_some_and(|active| {
+            active.ours && now.saturating_duration_since(active.since) < CROSSING
+        });
+        if self.closed || smaller && (crossing || self.opening.contains(name)) {
+            return None;
+        }
+        Some(self.insert_stream(name, false, now))
+    }
+
+    /// Handles the acceptance of our stream. Returns its link, or `None` to drop it.
+    pub(super) fn complete_open(
+        &mut self,
+        name: &NodeName,
+        key: &PublicKey,
+        now: Instant,
+    ) -> Option<Link> {
+        self.opening.remove(name);
+        let theirs = self.active.get(name).is_some_and(|active| !active.ours);
         if self.closed || theirs && self.own > *key {
             return None;
         }
-        Some(self.begin(name, true, now))
+        Some(self.insert_stream(name, true, now))
     }
 
-    fn begin(&mut self, name: &NodeName, ours: bool, since: Instant) -> Link {
-        self.last += 1;
-        let link = Link(self.last);
-        self.up.insert(name.clone(), Up { link, ours, since });
+    fn insert_stream(&mut self, name: &NodeName, ours: bool, since: Instant) -> Link {
+        self.last_link += 1;
+        let link = Link(self.last_link);
+        self.active
+            .insert(name.clone(), ActiveStream { link, ours, since });
         link
     }
 
-    /// A stream has ended.
-    pub(super) fn end(&mut self, name: &NodeName, link: Link) {
-        if self.up.get(name).is_some_and(|up| up.link == link) {
-            self.up.remove(name);
+    /// Removes an ended stream, unless a newer one has replaced it.
+    pub(super) fn remove_stream(&mut self, name: &NodeName, link: Link) {
+        if self
+            .active
+            .get(name)
+            .is_some_and(|active| active.link == link)
+        {
+            self.active.remove(name);
         }
     }
 
-    /// The stream that serves this peer.
-    pub(super) fn serving(&self, name: &NodeName) -> Option<Link> {
-        self.up.get(name).map(|up| up.link)
+    /// Returns the link in use for a peer.
+    pub(super) fn link_of(&self, name: &NodeName) -> Option<Link> {
+        self.active.get(name).map(|active| active.link)
     }
 }
 
@@ -114,8 +122,8 @@ impl Wires {
 mod tests {
     use super::*;
 
-    fn wires(own: u8) -> Wires {
-        Wires::new(PublicKey([own; 32]))
+    fn streams(own: u8) -> PeerStreams {
+        PeerStreams::new(PublicKey([own; 32]))
     }
 
     fn name(text: &str) -> NodeName {
@@ -123,62 +131,66 @@ mod tests {
     }
 
     #[test]
-    fn of_two_streams_that_cross_the_one_of_the_smaller_key_serves_both_ends() {
+    fn when_two_streams_cross_both_ends_use_that_of_the_smaller_key() {
         let now = Instant::now();
         let (small, large) = (PublicKey([1; 32]), PublicKey([2; 32]));
         let (a, b) = (name("a@h"), name("b@h"));
-        let (mut at_a, mut at_b) = (wires(1), wires(2));
-        at_a.ask(&b);
-        at_b.ask(&a);
-        assert_eq!(at_a.enter(&b, &large, now), None, "ours is under way");
-        let served_at_b = at_b.enter(&a, &small, now);
+        let (mut at_a, mut at_b) = (streams(1), streams(2));
+        at_a.start_open(&b);
+        at_b.start_open(&a);
+        assert_eq!(
+            at_a.accept_incoming(&b, &large, now),
+            None,
+            "ours is under way"
+        );
+        let served_at_b = at_b.accept_incoming(&a, &small, now);
         assert!(served_at_b.is_some());
-        let served_at_a = at_a.accepted(&b, &large, now);
-        assert_eq!(at_a.serving(&b), served_at_a);
-        at_b.give_up(&a);
-        assert_eq!(at_b.serving(&a), served_at_b);
+        let served_at_a = at_a.complete_open(&b, &large, now);
+        assert_eq!(at_a.link_of(&b), served_at_a);
+        at_b.cancel_open(&a);
+        assert_eq!(at_b.link_of(&a), served_at_b);
     }
 
     #[test]
     fn a_stream_that_the_peer_opened_before_it_saw_ours_is_refused_late_too() {
         let (start, key) = (Instant::now(), PublicKey([2; 32]));
-        let (mut at_a, b) = (wires(1), name("b@h"));
-        at_a.ask(&b);
-        let ours = at_a.accepted(&b, &key, start);
-        assert_eq!(at_a.enter(&b, &key, start + CROSSING / 2), None);
-        assert_eq!(at_a.serving(&b), ours);
-        let later = at_a.enter(&b, &key, start + CROSSING * 2);
+        let (mut at_a, b) = (streams(1), name("b@h"));
+        at_a.start_open(&b);
+        let ours = at_a.complete_open(&b, &key, start);
+        assert_eq!(at_a.accept_incoming(&b, &key, start + CROSSING / 2), None);
+        assert_eq!(at_a.link_of(&b), ours);
+        let later = at_a.accept_incoming(&b, &key, start + CROSSING * 2);
         assert!(later.is_some() && later != ours, "the peer has lost ours");
-        assert_eq!(at_a.serving(&b), later);
+        assert_eq!(at_a.link_of(&b), later);
     }
 
     #[test]
-    fn the_larger_key_gives_its_own_up_for_one_that_came_first() {
+    fn the_larger_key_drops_its_stream_if_the_peers_came_first() {
         let (now, key) = (Instant::now(), PublicKey([1; 32]));
-        let (mut at_b, a) = (wires(2), name("a@h"));
-        at_b.ask(&a);
-        let theirs = at_b.enter(&a, &key, now);
-        assert_eq!(at_b.accepted(&a, &key, now), None);
-        assert_eq!(at_b.serving(&a), theirs);
+        let (mut at_b, a) = (streams(2), name("a@h"));
+        at_b.start_open(&a);
+        let theirs = at_b.accept_incoming(&a, &key, now);
+        assert_eq!(at_b.complete_open(&a, &key, now), None);
+        assert_eq!(at_b.link_of(&a), theirs);
     }
 
     #[test]
     fn the_end_of_an_older_stream_leaves_the_newer_one() {
         let (now, key) = (Instant::now(), PublicKey([1; 32]));
-        let (mut wires, peer) = (wires(2), name("a@h"));
-        let older = wires.enter(&peer, &key, now).expect("let in");
-        let newer = wires.enter(&peer, &key, now);
-        wires.end(&peer, older);
-        assert_eq!(wires.serving(&peer), newer);
+        let (mut streams, peer) = (streams(2), name("a@h"));
+        let older = streams.accept_incoming(&peer, &key, now).expect("accepted");
+        let newer = streams.accept_incoming(&peer, &key, now);
+        streams.remove_stream(&peer, older);
+        assert_eq!(streams.link_of(&peer), newer);
     }
 
     #[test]
-    fn a_closed_door_is_closed() {
+    fn no_stream_is_accepted_while_closed() {
         let (now, key) = (Instant::now(), PublicKey([1; 32]));
-        let mut wires = wires(2);
-        wires.set_closed(true);
-        assert_eq!(wires.enter(&name("a@h"), &key, now), None);
-        wires.set_closed(false);
-        assert!(wires.enter(&name("a@h"), &key, now).is_some());
+        let mut streams = streams(2);
+        streams.set_closed(true);
+        assert_eq!(streams.accept_incoming(&name("a@h"), &key, now), None);
+        streams.set_closed(false);
+        assert!(streams.accept_incoming(&name("a@h"), &key, now).is_some());
     }
 }

@@ -1,8 +1,8 @@
-//! All pinned keys, as they were a moment ago.
+//! A short-lived cache of all pinned keys.
 //!
-//! Whether an unknown key is pinned under another name, only a look at all pins can tell. The records of all members
-//! are judged several times each. So a node that joins a large cluster would read each pin thousands of times, and
-//! all nodes that start together with it as well.
+//! Finding out whether an unknown key is pinned under another name requires reading all pins, and
+//! each member record is checked several times. Without the cache, each node that joins a large
+//! cluster would read every pin thousands of times.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,32 +12,32 @@ use parking_lot::Mutex;
 use crate::identity::PublicKey;
 use crate::identity::trust::TrustStore;
 
-/// How old the answer may be. Links are judged by the trust store itself, and so is a key whose own name has a pin.
-const VALID: Duration = Duration::from_secs(1);
+/// Maximum age of the cache. Links, and keys whose name has a pin, are checked without it.
+const MAX_AGE: Duration = Duration::from_secs(1);
 
 /// The keys, and when they were read.
 #[derive(Default)]
-pub(super) struct Pinned {
+pub(super) struct PinnedKeyCache {
     /// Held while the pins are read, so that they are read once.
     keys: Mutex<Option<(Instant, BTreeSet<PublicKey>)>>,
 }
 
-impl Pinned {
-    /// Whether a member's key is pinned, under any name. A store that cannot be read has none.
+impl PinnedKeyCache {
+    /// Whether `key` is pinned for any member. An unreadable store counts as empty.
     pub(super) fn contains(&self, trust: &TrustStore, key: &PublicKey) -> bool {
         let now = Instant::now();
         let mut read = self.keys.lock();
         let (_, keys) = match read.take() {
-            Some((at, keys)) if now.saturating_duration_since(at) < VALID => {
+            Some((at, keys)) if now.saturating_duration_since(at) < MAX_AGE => {
                 read.insert((at, keys))
             }
-            _ => read.insert((now, members(trust))),
+            _ => read.insert((now, read_member_keys(trust))),
         };
         keys.contains(key)
     }
 }
 
-fn members(trust: &TrustStore) -> BTreeSet<PublicKey> {
+fn read_member_keys(trust: &TrustStore) -> BTreeSet<PublicKey> {
     let trusted = trust
         .list()
         .map_or_else(|_| Vec::new(), |list| list.trusted);
@@ -52,7 +52,7 @@ mod tests {
     use crate::identity::trust::Mode;
 
     #[test]
-    fn the_pins_are_read_once_for_many_questions() {
+    fn the_pins_are_read_once_for_many_lookups() {
         let trust = TrustStore::open(None, Mode::Tofu, 16).expect("a store in memory");
         let key = |seed| crate::identity::Identity::from_seed(&[seed; 32]).public();
         let pin = |name: &str, key: PublicKey| {
@@ -60,12 +60,12 @@ mod tests {
             trust.pin(&name, &key).expect("room");
         };
         pin("a@h", key(1));
-        let pinned = Pinned::default();
+        let pinned = PinnedKeyCache::default();
         assert!(pinned.contains(&trust, &key(1)));
         pin("b@h", key(2));
         assert!(!pinned.contains(&trust, &key(2)));
         if let Some((at, _)) = &mut *pinned.keys.lock() {
-            *at -= VALID;
+            *at -= MAX_AGE;
         }
         assert!(pinned.contains(&trust, &key(2)));
     }

@@ -1,0 +1,374 @@
+//! The event loop of the node thread: feeds inputs to the gossip node and executes its outputs.
+
+mod events;
+mod links;
+mod thread;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use barrel_node::{
+    Contact, Identity as NodeIdentity, Link, LinkDown, Node, NodeId, Now, Output, Topic,
+};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::{Instant as TokioInstant, sleep_until};
+
+pub(super) use self::thread::start;
+use super::dials::Dials;
+use super::keys::NodeKeys;
+use super::maps::{MapRequest, Opening, Persistence};
+use super::{Above, Announcement, GossipChannel, Settings, Shared, Told};
+use crate::endpoint::Endpoint;
+use crate::identity::name::NodeName;
+use crate::persist::{Disk, DiskError, Report, Rows};
+use crate::seam::{Code, OpenError, StreamEnd};
+use crate::util::panics::guarded;
+
+/// Inputs handled per loop iteration, beyond the first, before outputs are executed.
+const MAX_INPUTS: usize = 64;
+
+/// Interval for updating round-trip times and checking that events are being read.
+const HOUSEKEEPING_PERIOD: Duration = Duration::from_secs(1);
+
+/// Minimum interval between commits, so that writes are batched. One message per write would
+/// cost every member an iteration each and reshape the broadcast tree faster than it can repair
+/// itself. The interval is short compared with network latency.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(1);
+
+/// An input for the node thread.
+pub(super) enum Input {
+    /// A gossip stream is ready. Either side may have opened it.
+    Up {
+        link: Link,
+        name: NodeName,
+        peer: NodeId,
+        channel: Arc<GossipChannel>,
+    },
+    /// The link has frames to read.
+    Readable(Link),
+    /// The link accepts frames again.
+    Writable(Link),
+    /// The stream has ended.
+    Closed(Link, StreamEnd),
+    /// Our stream was dropped because the peer's stream won.
+    Superseded(NodeName),
+    /// A stream to this peer could not be opened.
+    DialFailed(NodeName, OpenError),
+    /// A request from the layer above, with its slot in the request queue.
+    Call(NodeCall, OwnedSemaphorePermit),
+    /// A map request from the layer above.
+    Map(MapRequest, OwnedSemaphorePermit),
+    /// The disk has read a map that is to be opened.
+    Loaded(Opening, Result<Rows, DiskError>, OwnedSemaphorePermit),
+    /// The disk has read an open map.
+    Read(Topic, Result<Rows, DiskError>),
+    /// A report from the disk thread.
+    Disk(Report),
+    /// The layer above has read events.
+    Drained,
+}
+
+/// A closure that runs on the node thread and may return a reply.
+pub(super) type NodeCall = Box<dyn FnOnce(&mut Node, Now) -> Option<Told> + Send>;
+
+/// Owns the gossip node and its links for one incarnation.
+pub(super) struct Driver {
+    pub(super) node: Node,
+    started_at: Instant,
+    shared: Weak<Shared>,
+    endpoint: Weak<Endpoint>,
+    hooks: Arc<dyn Above>,
+    dials: Dials,
+    links: BTreeMap<Link, PeerLink>,
+    /// Links that have frames to read, in round-robin order.
+    unread: VecDeque<Link>,
+    /// Links whose send queue is full, until [`Input::Writable`].
+    blocked: BTreeSet<Link>,
+    drain_timeout: Duration,
+    /// `Some` while the links are closed because events are not being read. Holds the former
+    /// neighbours.
+    suspended: Option<Vec<NodeId>>,
+    housekeeping_at: Instant,
+    /// There may be writes that are not committed yet.
+    uncommitted: bool,
+    /// The earliest time for the next commit.
+    commit_at: Instant,
+    pub(super) events: Vec<Told>,
+    pub(super) persistence: Persistence,
+    /// The error of the dial failure that is being handled, for `Event::JoinFailed`.
+    error: Option<OpenError>,
+}
+
+/// A gossip link and its peer.
+struct PeerLink {
+    name: NodeName,
+    peer: NodeId,
+    channel: Arc<GossipChannel>,
+}
+
+/// The disk, or why there is none.
+pub(super) type DiskOrCause = Result<Arc<Disk>, Arc<str>>;
+
+impl Driver {
+    fn new(
+        settings: &Settings,
+        disk: &DiskOrCause,
+        incarnation: u64,
+        shared: &Weak<Shared>,
+        endpoint: &Weak<Endpoint>,
+        hooks: &Arc<dyn Above>,
+    ) -> Self {
+        let started_at = Instant::now();
+        let announcement = Announcement {
+            addresses: settings.addresses.clone(),
+            outside: None,
+            hidden: settings.hidden,
+        };
+        let identity = NodeIdentity {
+            key: settings.identity.public().0,
+            name: settings.name.as_str().into(),
+            addresses: announcement.encode(),
+            incarnation,
+        };
+        let keys = Arc::new(NodeKeys::new(settings));
+        #[cfg_attr(not(feature = "faults"), expect(unused_mut))]
+        let mut config = settings.node.clone();
+        #[cfg(feature = "faults")]
+        {
+            config.dialect = crate::util::faults::AS.dialect(config.dialect);
+        }
+        let node = Node::new(
+            config,
+            identity,
+            keys,
+            settings.seed ^ incarnation,
+            clock(started_at),
+            settings.saved.clone(),
+        );
+        Self {
+            node,
+            started_at,
+            shared: Weak::clone(shared),
+            endpoint: Weak::clone(endpoint),
+            hooks: Arc::clone(hooks),
+            dials: Dials::new(settings.dial_timeout),
+            links: BTreeMap::new(),
+            unread: VecDeque::new(),
+            blocked: BTreeSet::new(),
+            drain_timeout: settings.drain_timeout,
+            suspended: None,
+            housekeeping_at: started_at,
+            uncommitted: false,
+            commit_at: started_at,
+            events: Vec::new(),
+            persistence: Persistence::new(disk.clone(), incarnation),
+            error: None,
+        }
+    }
+
+    /// Runs until the last [`Gossip`](super::Gossip) handle is dropped.
+    async fn run(&mut self, inputs: &mut mpsc::UnboundedReceiver<Input>) {
+        loop {
+            self.process_outputs();
+            let input = if self.can_read() {
+                inputs.try_recv().ok()
+            } else {
+                tokio::select! {
+                    biased;
+                    input = inputs.recv() => match input {
+                        Some(input) => Some(input),
+                        None => return,
+                    },
+                    () = sleep_until(TokioInstant::from_std(self.wake_at())) => None,
+                }
+            };
+            let Some(shared) = self.shared.upgrade() else {
+                return;
+            };
+            let more = std::iter::from_fn(|| inputs.try_recv().ok()).take(MAX_INPUTS);
+            let mut has_request = false;
+            for input in input.into_iter().chain(more) {
+                has_request |= matches!(input, Input::Call(..) | Input::Map(..));
+                self.on_input(&shared, input);
+            }
+            self.uncommitted |= has_request;
+            self.commit_if_due();
+            self.read_one(&shared);
+            self.on_timeout(&shared);
+        }
+    }
+
+    /// Commits pending writes, at most once per [`COMMIT_INTERVAL`].
+    fn commit_if_due(&mut self) {
+        let at = Instant::now();
+        if self.uncommitted && self.commit_at <= at {
+            self.uncommitted = false;
+            self.commit_at = at + COMMIT_INTERVAL;
+            let now = self.now();
+            self.node.commit(now);
+        }
+    }
+
+    pub(super) fn now(&self) -> Now {
+        clock(self.started_at)
+    }
+
+    fn can_read(&self) -> bool {
+        !self.unread.is_empty() && !self.is_full()
+    }
+
+    fn is_full(&self) -> bool {
+        let inbox = |shared: Arc<Shared>| shared.inbox.is_full();
+        self.persistence.is_full() || self.shared.upgrade().is_none_or(inbox)
+    }
+
+    fn wake_at(&self) -> Instant {
+        let node = self.node.poll_timeout().map(|due| self.started_at + due);
+        let dials = self.dials.next_deadline();
+        let uncommitted = self.uncommitted.then_some(self.commit_at);
+        [node, dials, uncommitted, Some(self.housekeeping_at)]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(self.housekeeping_at)
+    }
+
+    fn on_timeout(&mut self, shared: &Arc<Shared>) {
+        let now = self.now();
+        if self.node.poll_timeout().is_some_and(|due| due <= now.mono) {
+            self.node.handle_timeout(now);
+        }
+        for name in self.dials.overdue(Instant::now()) {
+            if !self.dials.retry(shared, &name) {
+                self.on_dial_failed(shared, &name, &OpenError::NoAcceptor);
+            }
+        }
+        if self.housekeeping_at <= Instant::now() {
+            self.housekeeping_at = Instant::now() + HOUSEKEEPING_PERIOD;
+            self.housekeeping(shared);
+        }
+    }
+
+    fn on_input(&mut self, shared: &Arc<Shared>, input: Input) {
+        match input {
+            Input::Up {
+                link,
+                name,
+                peer,
+                channel,
+            } => self.on_up(link, name, peer, channel),
+            Input::Readable(link) => self.unread.push_back(link),
+            Input::Writable(link) => {
+                self.blocked.remove(&link);
+                self.write(link);
+            }
+            Input::Closed(link, end) => self.on_closed(shared, link, &end),
+            Input::Superseded(name) => self.on_superseded(shared, &name),
+            Input::DialFailed(name, error) => self.on_dial_failed(shared, &name, &error),
+            Input::Call(call, _permit) => {
+                let now = self.now();
+                // A panic in the closure does not restart the node.
+                let answer = guarded("question", || call(&mut self.node, now));
+                if let Ok(Some(answer)) = answer {
+                    // The reply must follow the events for its changes.
+                    self.process_outputs();
+                    self.events.push(answer);
+                }
+            }
+            Input::Map(request, permit) => self.on_map_request(shared, request, permit),
+            Input::Loaded(opening, rows, _permit) => self.on_loaded(opening, rows),
+            Input::Read(map, rows) => self.on_read(map, rows),
+            Input::Disk(Report::Written(number, result)) => self.on_persisted(number, &result),
+            Input::Disk(Report::State(state)) => self.on_disk_state(shared, state),
+            Input::Disk(Report::Unknown) => self.on_disk_unknown(shared),
+            Input::Drained => self.resume(shared),
+        }
+    }
+
+    /// Executes all outputs of the gossip node and passes its events to the inbox.
+    pub(super) fn process_outputs(&mut self) {
+        while let Some(output) = self.node.poll_output() {
+            match output {
+                Output::Dial { contact, record } => self.dial(contact, record.as_ref()),
+                Output::Ready(link) if !self.blocked.contains(&link) => self.write(link),
+                Output::Ready(_) => {}
+                Output::Close { link, reason } => self.close(link, reason),
+                Output::Persist { token, batch } => {
+                    if let Some(token) = self.persistence.persist(token, batch) {
+                        self.node.handle_persisted(token);
+                    }
+                }
+                Output::Event(event) => self.emit_event(event),
+            }
+        }
+        if let Some(shared) = self.shared.upgrade()
+            && shared.inbox.put(&mut self.events, Instant::now())
+        {
+            self.hooks.bell();
+        }
+    }
+
+    fn housekeeping(&mut self, shared: &Arc<Shared>) {
+        if let Some(endpoint) = self.endpoint.upgrade() {
+            for stats in endpoint.links() {
+                self.node
+                    .handle_rtt(super::keys::id(&stats.peer.key), stats.rtt);
+            }
+        }
+        if self.persistence.peers_due(Instant::now()) {
+            self.persistence
+                .save_peers(&self.node.saved(clock(self.started_at)));
+        }
+        let unread_for = shared.inbox.unread_for(Instant::now());
+        if unread_for >= self.drain_timeout && self.suspended.is_none() {
+            self.suspend(shared);
+        }
+    }
+
+    /// Closes all links because the application has stopped reading events. The node must not
+    /// look alive while its application hangs.
+    fn suspend(&mut self, shared: &Arc<Shared>) {
+        tracing::error!(
+            seconds = self.drain_timeout.as_secs(),
+            remedy = "look for what holds up the process barrel_p2p_gossip",
+            "events are not being read; this node leaves the overlay until they are"
+        );
+        shared.peers.lock().set_closed(true);
+        self.suspended = Some(self.node.overlay().active().collect());
+        let links: Vec<Link> = self.links.keys().copied().collect();
+        self.reset_all(Code::Internal);
+        let now = self.now();
+        for link in links {
+            self.node.handle_link_down(now, link, LinkDown::Failed);
+        }
+    }
+
+    /// Joins again through the former neighbours once events are read again.
+    fn resume(&mut self, shared: &Arc<Shared>) {
+        let Some(peers) = self.suspended.take() else {
+            return;
+        };
+        shared.peers.lock().set_closed(false);
+        if self.node.members().has_left() {
+            return; // the application left the cluster while suspended
+        }
+        tracing::warn!("events are being read again; this node joins again");
+        let now = self.now();
+        for peer in peers {
+            self.node.join(now, Contact::Peer(peer));
+        }
+    }
+}
+
+/// Reads the monotonic clock and the wall clock.
+fn clock(started_at: Instant) -> Now {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH);
+    let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
+    #[cfg(feature = "faults")]
+    let wall_ms = wall_ms.saturating_add_signed(crate::util::faults::AS.clock_ms);
+    Now {
+        mono: started_at.elapsed(),
+        wall_ms,
+    }
+}

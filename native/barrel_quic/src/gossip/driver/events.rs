@@ -1,0 +1,129 @@
+//! Logs the events of the gossip node and converts them for the layer above.
+
+use barrel_node::{Claims, Contact, Event, NodeId, Status};
+
+use super::{Driver, clock};
+use crate::gossip::{Announcement, Card, Told};
+use crate::identity::PublicKey;
+
+impl Driver {
+    /// Converts an event and queues it for the inbox.
+    pub(super) fn emit_event(&mut self, event: Event) {
+        self.log_event(&event);
+        match event {
+            // The writer gets `Told::Written` instead.
+            Event::Durable(_) => return,
+            Event::Left => self
+                .persistence
+                .save_peers(&self.node.saved(clock(self.started_at))),
+            // A node without contacts finds the cluster again through its neighbours alone.
+            Event::PeerUp(_) if self.node.overlay().active().nth(1).is_none() => {
+                self.persistence
+                    .save_peers(&self.node.saved(clock(self.started_at)));
+            }
+            _ => {}
+        }
+        let about = match &event {
+            Event::PeerUp(peer)
+            | Event::JoinFailed(Contact::Peer(peer))
+            | Event::ContactLeft(peer)
+            | Event::Misbehaved { peer, .. }
+            | Event::Incompatible { peer, .. } => Some(*peer),
+            Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. } => Some(*origin),
+            _ => None,
+        };
+        let error = match &event {
+            Event::JoinFailed(_) => self.error.clone(),
+            _ => None,
+        };
+        let notification = match event {
+            Event::Member { node, name } => {
+                let card = self.node.member(node).map(card);
+                if let Some(shared) = self.shared.upgrade() {
+                    shared.update_outside(&name, card.as_ref());
+                }
+                Told::Member { name, card }
+            }
+            event => Told::Event {
+                name: match &event {
+                    Event::PeerDown { name, .. } => name.clone(),
+                    _ => about.and_then(|peer| self.node.name(peer)),
+                },
+                event,
+                error,
+            },
+        };
+        self.events.push(notification);
+    }
+
+    /// Logs the events that an operator should know about.
+    fn log_event(&self, event: &Event) {
+        let name = |peer: NodeId| {
+            let entry = self.links.values().find(|entry| entry.peer == peer);
+            entry.map_or_else(|| format!("{peer:?}"), |entry| entry.name.to_string())
+        };
+        match event {
+            Event::Incompatible { peer, theirs, ours } => tracing::warn!(
+                peer = %name(*peer),
+                theirs = %format_args!("{}-{}", theirs.0, theirs.1),
+                ours = %format_args!("{}-{}", ours.0, ours.1),
+                remedy = "run versions of barrel_p2p that can talk to each other",
+                "a node speaks no version of the gossip that this node speaks"
+            ),
+            Event::Misbehaved { peer, what } => tracing::warn!(
+                peer = %name(*peer),
+                what = %what,
+                "a node does not keep to the protocol"
+            ),
+            Event::ClockAhead { peer, ahead_ms } => tracing::error!(
+                peer = %name(*peer),
+                ahead_ms,
+                remedy = "set the clocks of both by NTP; until then the peer lets what this node \
+                          writes into maps wait",
+                "the clock of this node is ahead of that of another"
+            ),
+            Event::NameClash {
+                name: claimed,
+                keeps,
+                refused,
+            } => tracing::error!(
+                name = %claimed,
+                keeps = ?keeps,
+                refused = ?refused,
+                remedy = "rename one of the two nodes; if one was set up anew, let all members accept its \
+                          key: barrel_p2p trust accept NODE KEY --all",
+                "two living nodes have one name; this node knows the first key"
+            ),
+            Event::NameLost { to } => tracing::error!(
+                key = ?to,
+                remedy = "give one of the two nodes another name; or end the other one, and call \
+                          barrel_p2p:join/1 here",
+                "another node with the name of this one was started later and keeps it; this node has \
+                 left its cluster"
+            ),
+            Event::Clash { incarnation } => tracing::error!(
+                incarnation,
+                remedy = "give each node a key directory of its own",
+                "another node lives under the key of this one"
+            ),
+            Event::Partitioned(true) => {
+                tracing::warn!("most members went at once: this node seems to be cut off");
+            }
+            Event::Partitioned(false) => tracing::info!("most members are in sight again"),
+            _ => {}
+        }
+    }
+}
+
+/// Converts a member's record and status for the layer above.
+fn card((claims, status): (Claims, Status)) -> Card {
+    let announcement = Announcement::decode(&claims.addresses);
+    Card {
+        key: PublicKey(claims.key),
+        addresses: announcement.to_dial(),
+        outside: announcement.outside,
+        hidden: announcement.hidden,
+        incarnation: claims.incarnation,
+        reachable: status < Status::Unreachable,
+    }
+}

@@ -1,0 +1,241 @@
+//! Opens and closes gossip links, and moves frames between them and the gossip node.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use barrel_node::{CloseReason, Contact, Link, LinkDown, NodeId, Record};
+use bytes::Bytes;
+
+use super::{Driver, PeerLink, clock};
+use crate::gossip::{GossipChannel, Shared};
+use crate::identity::name::NodeName;
+use crate::seam::{Code, LinkEnd, OpenError, StreamEnd};
+use crate::stream::channel::Sent;
+
+/// Bytes and frames read from one link before the next link is served.
+const READ_BYTES: usize = 64 << 10;
+const READ_FRAMES: usize = 64;
+
+impl Driver {
+    /// Opens a link to a contact, or reuses the existing one.
+    pub(super) fn dial(&mut self, contact: Contact, record: Option<&Record>) {
+        let now = self.now();
+        if let Some((peer, link)) = self.existing_link(&contact) {
+            return self.node.handle_link_up(now, peer, link, Some(contact));
+        }
+        let known = self.suspended.is_none().then_some(());
+        let dialling = known.and_then(|()| {
+            let shared = self.shared.upgrade()?;
+            let (endpoint, hooks) = (&self.endpoint, &self.hooks);
+            let claims = record.map(Record::claims);
+            self.dials
+                .start(&shared, endpoint, hooks, contact.clone(), claims)
+        });
+        if dialling.is_none() {
+            self.node.handle_dial_failed(now, contact);
+        }
+    }
+
+    /// Returns the existing link to a contact that is known only by name.
+    fn existing_link(&self, contact: &Contact) -> Option<(NodeId, Link)> {
+        let Contact::Seed(name) = contact else {
+            return None; // the gossip node tracks links to known peers itself
+        };
+        let name = NodeName::parse(name).ok()?;
+        let link = self.shared.upgrade()?.peers.lock().link_of(&name)?;
+        Some((self.links.get(&link)?.peer, link))
+    }
+
+    pub(super) fn on_up(
+        &mut self,
+        link: Link,
+        name: NodeName,
+        peer: NodeId,
+        channel: Arc<GossipChannel>,
+    ) {
+        let contacts = self.dials.finish(&name);
+        self.links.insert(
+            link,
+            PeerLink {
+                name,
+                peer,
+                channel,
+            },
+        );
+        self.hooks.addresses_changed();
+        let now = self.now();
+        // A dial to this name under a different key has not reached the node that it meant.
+        let is_other = |contact: &Contact| matches!(contact, Contact::Peer(id) if *id != peer);
+        let (others, contacts): (Vec<_>, Vec<_>) = contacts.into_iter().partition(is_other);
+        for other in others {
+            self.node.handle_dial_failed(now, other);
+        }
+        let mut contacts = contacts.into_iter();
+        self.node.handle_link_up(now, peer, link, contacts.next());
+        for contact in contacts {
+            self.node.handle_link_up(now, peer, link, Some(contact));
+        }
+    }
+
+    /// Completes our open with the stream that the peer opened.
+    pub(super) fn on_superseded(&mut self, shared: &Arc<Shared>, name: &NodeName) {
+        let current = shared.peers.lock().link_of(name);
+        let Some((link, entry)) = current.and_then(|link| self.links.get_key_value(&link)) else {
+            // That stream has ended in the meantime.
+            return self.on_dial_failed(shared, name, &OpenError::Closed);
+        };
+        let (link, peer, now) = (*link, entry.peer, self.now());
+        for contact in self.dials.finish(name) {
+            self.node.handle_link_up(now, peer, link, Some(contact));
+        }
+    }
+
+    pub(super) fn on_dial_failed(
+        &mut self,
+        shared: &Arc<Shared>,
+        name: &NodeName,
+        error: &OpenError,
+    ) {
+        shared.peers.lock().cancel_open(name);
+        if *error == OpenError::NoAcceptor && self.dials.await_incoming(name, Instant::now()) {
+            return; // the peer is probably opening its own stream
+        }
+        tracing::debug!(peer = %name, reason = %error, "no gossip link");
+        let now = self.now();
+        self.error = Some(error.clone());
+        for contact in self.dials.finish(name) {
+            match contact {
+                // The peer is alive: it proved its key, but another node with its name has a link.
+                Contact::Peer(peer) if *error == OpenError::RefusedHere(Code::Conflict) => {
+                    self.node.handle_dial_answered(now, peer);
+                }
+                contact => self.node.handle_dial_failed(now, contact),
+            }
+        }
+        self.process_outputs();
+        self.error = None;
+    }
+
+    pub(super) fn on_closed(&mut self, shared: &Arc<Shared>, link: Link, end: &StreamEnd) {
+        // Read the remaining frames first; the last one may give the reason for the close. The
+        // channel's limits bound this loop.
+        while self.read(link) {}
+        let Some(entry) = self.links.remove(&link) else {
+            return;
+        };
+        self.blocked.remove(&link);
+        shared.peers.lock().remove_stream(&entry.name, link);
+        let now = self.now();
+        self.node.handle_link_down(now, link, link_down_reason(end));
+    }
+
+    /// Reads a batch of frames from the next readable link.
+    pub(super) fn read_one(&mut self, shared: &Arc<Shared>) {
+        if shared.inbox.is_full() || self.persistence.is_full() {
+            return;
+        }
+        if let Some(link) = self.unread.pop_front()
+            && self.read(link)
+        {
+            self.unread.push_back(link);
+        }
+    }
+
+    /// Reads a batch of frames. Returns `true` if there were any, so that more may follow.
+    fn read(&mut self, link: Link) -> bool {
+        let Some(channel) = self
+            .links
+            .get(&link)
+            .map(|entry| Arc::clone(&entry.channel))
+        else {
+            return false;
+        };
+        let mut frames = Vec::new();
+        let taken = channel.recv(READ_BYTES, READ_FRAMES, |length, reader| {
+            let mut frame = vec![0; length];
+            reader.copy_to(&mut frame);
+            frames.push(Bytes::from(frame));
+        });
+        let more = taken.is_ok() && !frames.is_empty();
+        let now = self.now();
+        for frame in frames.into_iter().filter(|frame| !frame.is_empty()) {
+            #[cfg(feature = "faults")]
+            crate::util::faults::strike(crate::util::faults::Fault::Gossip);
+            self.node.handle_message(now, link, frame);
+        }
+        more
+    }
+
+    /// Sends frames until the node has none left or the channel is full.
+    pub(super) fn write(&mut self, link: Link) {
+        let Some(entry) = self.links.get(&link) else {
+            return;
+        };
+        while let Some(frame) = self.node.poll_send(link) {
+            let sent = entry.channel.send(|outbox| {
+                outbox.start(frame.len());
+                outbox.refer(frame);
+                1
+            });
+            if sent == Sent::Busy {
+                self.blocked.insert(link);
+                return;
+            }
+        }
+    }
+
+    pub(super) fn close(&mut self, link: Link, reason: CloseReason) {
+        // Closing sends the queued frames first; the last one may give the reason.
+        let Some(entry) = self.links.remove(&link) else {
+            return;
+        };
+        self.blocked.remove(&link);
+        if let Some(shared) = self.shared.upgrade() {
+            shared.peers.lock().remove_stream(&entry.name, link);
+        }
+        match reason {
+            CloseReason::Unneeded => entry.channel.close(),
+            CloseReason::Misbehaved | CloseReason::TooSlow | CloseReason::Version => {
+                tracing::warn!(peer = %entry.name, ?reason, "a gossip link is ended");
+                entry.channel.close();
+            }
+        }
+    }
+
+    /// Saves the state and closes all links after their queued frames are sent.
+    pub(super) fn close_all(&mut self) {
+        self.persistence
+            .save_at_shutdown(&self.node.saved(clock(self.started_at)));
+        for entry in std::mem::take(&mut self.links).into_values() {
+            entry.channel.close();
+        }
+    }
+
+    /// Resets all links immediately.
+    pub(super) fn reset_all(&mut self, code: Code) {
+        let shared = self.shared.upgrade();
+        for (link, entry) in std::mem::take(&mut self.links) {
+            entry.channel.reset(code.to_wire());
+            if let Some(shared) = &shared {
+                shared.peers.lock().remove_stream(&entry.name, link);
+            }
+        }
+        self.blocked.clear();
+        self.unread.clear();
+    }
+}
+
+/// Classifies the end of a stream. A peer that shuts down without leaving the cluster counts as
+/// failed.
+fn link_down_reason(end: &StreamEnd) -> LinkDown {
+    match end {
+        StreamEnd::Finished | StreamEnd::Unread | StreamEnd::Local => LinkDown::Closed,
+        // The peer did not answer a liveness probe.
+        StreamEnd::Link(LinkEnd::Local(Code::Unanswered)) => LinkDown::Failed,
+        StreamEnd::Link(LinkEnd::Local(_)) => LinkDown::Closed,
+        StreamEnd::Link(LinkEnd::PeerClosed(Code::Drained | Code::Superseded)) => LinkDown::Closed,
+        StreamEnd::Reset(_) | StreamEnd::Link(_) | StreamEnd::Protocol(_) | StreamEnd::Panicked => {
+            LinkDown::Failed
+        }
+    }
+}
