@@ -1,6 +1,6 @@
-//! Who a node is: an Ed25519 key pair, and the public keys of others.
-//!
-//! Not here: the files (`keydir`), and which keys are believed (`trust`).
+//! Authentication of nodes. This file has the Ed25519 key types; [`keydir`] and [`certs`] keep a
+//! node's own keys on disk. A handshake runs [`tls`], then the [`hello`] proves the peer's key,
+//! [`name`] and cluster secret, and the [`trust`] store decides whether the key may use that name.
 
 pub mod certs;
 pub mod hello;
@@ -26,17 +26,16 @@ pub const KEY_SIZE: usize = 32;
 /// Length of a signature in bytes.
 pub const SIGNATURE_SIZE: usize = 64;
 
-/// Salt of every key derived from an identity: keeps them apart from whatever
-/// else might be derived from the same seed.
+/// HKDF salt that separates our derived keys from any other use of the same seed.
 const DERIVE_SALT: &[u8] = b"barrel_p2p derived key v1";
 
-/// The public half of an identity: 32 bytes, as they came. Equal bytes are one
-/// identity; whether they are a usable key says [`PublicKey::check`].
+/// An Ed25519 public key as 32 unvalidated bytes. Keys are compared by their bytes.
+/// [`PublicKey::check`] validates one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey(pub [u8; KEY_SIZE]);
 
-/// The key pair of this node. The secret half leaves only by
-/// [`Identity::secret_seed`], is wiped when dropped and never printed.
+/// The key pair of this node. The secret key is wiped on drop, never printed, and only
+/// exposed by [`Identity::secret_seed`].
 pub struct Identity {
     // Boxed so that a move copies a pointer and not the secret.
     key: Box<SigningKey>,
@@ -46,13 +45,13 @@ pub struct Identity {
 /// Why a public key cannot be an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadKey {
-    /// The bytes are no point of the curve, or not its one encoding.
+    /// The bytes are not the canonical encoding of a curve point.
     NotAPoint,
     /// A point of small order: signatures under it prove nothing.
     Weak,
 }
 
-/// Why a signature does not count.
+/// Why a signature is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BadSignature {
     /// The key itself is refused.
@@ -61,12 +60,12 @@ pub enum BadSignature {
     Wrong,
 }
 
-/// The system gave no random bytes.
+/// The system's random generator failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoRandom;
 
 impl Identity {
-    /// A fresh identity.
+    /// Generates a random identity.
     pub fn generate() -> Result<Self, NoRandom> {
         let mut seed = Zeroizing::new([0; KEY_SIZE]);
         SystemRandom::new()
@@ -75,7 +74,7 @@ impl Identity {
         Ok(Self::from_seed(&seed))
     }
 
-    /// The identity of a secret seed. Every seed is one.
+    /// Derives the identity from a secret seed. Any seed is valid.
     pub fn from_seed(seed: &[u8; KEY_SIZE]) -> Self {
         Self {
             key: Box::new(SigningKey::from_bytes(seed)),
@@ -83,23 +82,23 @@ impl Identity {
         }
     }
 
-    /// The same identity, which shows what its earlier keys say of it.
+    /// Attaches the vouchers that earlier keys have signed for this one.
     #[must_use]
     pub fn with_vouchers(self, vouchers: Vouchers) -> Self {
         Self { vouchers, ..self }
     }
 
-    /// What its earlier keys say of it.
+    /// The vouchers that earlier keys have signed for this one.
     pub fn vouchers(&self) -> &Vouchers {
         &self.vouchers
     }
 
-    /// The public half.
+    /// The public key.
     pub fn public(&self) -> PublicKey {
         PublicKey(self.key.verifying_key().to_bytes())
     }
 
-    /// The secret half, for the one who writes it to its file.
+    /// The secret seed, for writing it to the key file.
     pub fn secret_seed(&self) -> Zeroizing<[u8; KEY_SIZE]> {
         Zeroizing::new(self.key.to_bytes())
     }
@@ -109,15 +108,15 @@ impl Identity {
         self.key.sign(message).to_bytes()
     }
 
-    /// A secret of its own for each `label`, the same after a restart: HKDF
-    /// (RFC 5869) with SHA-256 from the secret seed.
+    /// Derives a secret for `label` from the seed with HKDF-SHA-256 (RFC 5869). The result is
+    /// the same after a restart.
     pub fn derive(&self, label: &[u8]) -> [u8; 32] {
         let salt = hkdf::Salt::new(hkdf::HKDF_SHA256, DERIVE_SALT);
         let mut derived = [0; 32];
         salt.extract(self.key.as_bytes())
             .expand(&[label], hkdf::HKDF_SHA256)
             .and_then(|okm| okm.fill(&mut derived))
-            .expect("HKDF gives up to 255 digests and one is asked");
+            .expect("HKDF can output 255 digests and only one is needed");
         derived
     }
 }
@@ -131,34 +130,32 @@ impl fmt::Debug for Identity {
 }
 
 impl PublicKey {
-    /// The SHA-256 digest of the key: its fingerprint as the published 0.1 API
-    /// gives it, 32 bytes.
+    /// The SHA-256 digest of the key. The public API returns it as the fingerprint.
     pub fn digest(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
         bytes.copy_from_slice(digest::digest(&digest::SHA256, &self.0).as_ref());
         bytes
     }
 
-    /// The printable fingerprint: that digest in 64 hexadecimal digits, what
-    /// `sha256sum node.pub` prints too.
+    /// The digest as 64 hexadecimal digits, the same as `sha256sum node.pub` prints.
     pub fn fingerprint(&self) -> String {
         hex(&self.digest())
     }
 
-    /// The key itself in hexadecimal digits, for a command that takes it.
+    /// The key itself in hexadecimal, as commands accept it.
     pub fn hex(&self) -> String {
         hex(&self.0)
     }
 
-    /// Whether the bytes can be an identity at all.
+    /// Checks that the bytes are a canonical Ed25519 key that is not weak.
     pub fn check(&self) -> Result<(), BadKey> {
         self.verifying_key().map(|_| ())
     }
 
     fn verifying_key(&self) -> Result<VerifyingKey, BadKey> {
         let key = VerifyingKey::from_bytes(&self.0).map_err(|_| BadKey::NotAPoint)?;
-        // The curve library also decodes a few points from a second, not
-        // reduced encoding; one key must not have two byte strings.
+        // The curve library also accepts non-canonical encodings of a few points. One key must
+        // not have two byte representations.
         if key.to_edwards().compress().to_bytes() != self.0 {
             return Err(BadKey::NotAPoint);
         }
@@ -234,9 +231,8 @@ impl fmt::Display for NoRandom {
 
 impl std::error::Error for NoRandom {}
 
-/// Public keys of small order, the ones that a library without strict checks
-/// accepts for any message: the identity, the point of order two and points
-/// of order four and eight.
+/// Public keys of small order, for which non-strict verification accepts any message: the
+/// identity point and points of order two, four and eight.
 #[cfg(test)]
 pub(crate) fn weak_keys() -> Vec<PublicKey> {
     let mut keys = Vec::new();
@@ -291,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_counts_for_its_key_and_message_alone() {
+    fn a_signature_is_valid_only_for_its_key_and_message() {
         let (a, b) = (Identity::from_seed(&[1; 32]), Identity::from_seed(&[2; 32]));
         let signature = a.sign(b"message");
         assert_eq!(verify(&a.public(), b"message", &signature), Ok(()));
@@ -306,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malleable_signature_does_not_count() {
+    fn a_malleable_signature_is_refused() {
         // S + L verifies too unless S is demanded below the group order L.
         const ORDER: [u8; 32] = [
             0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9,
@@ -399,7 +395,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_key_and_signature_is_judged_without_panic(key: [u8; 32], half: [u8; 32], other: [u8; 32]) {
+        fn any_key_and_signature_is_verified_without_panic(key: [u8; 32], half: [u8; 32], other: [u8; 32]) {
             let mut signature = [0; 64];
             signature[..32].copy_from_slice(&half);
             signature[32..].copy_from_slice(&other);

@@ -1,13 +1,12 @@
 //! Node names and host names, checked once and then carried as types.
 //!
-//! A name that comes from a peer becomes an atom, a file name and a line of a
-//! log. So it is parsed here, before anything else sees it, and every other
-//! module takes [`NodeName`], [`HostName`] or [`PeerName`] and never a string.
+//! A name from a peer becomes an atom, a file name and part of a log line. It is therefore
+//! validated here first, and other modules take [`NodeName`], [`HostName`] or [`PeerName`]
+//! instead of a string.
 //!
-//! The grammar is that of OTP's `net_kernel` for the part before the `@`. OTP
-//! takes any printable byte in the host part; here it is letters, digits and
-//! `. _ : -`, which holds every host name and every IP address and is safe as
-//! a file name.
+//! The part before the `@` follows the grammar of OTP's `net_kernel`. In the host part OTP
+//! accepts any printable byte. Here only letters, digits and `. _ : -` are allowed, which covers
+//! all host names and IP addresses and is safe in a file name.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ pub struct NodeName(Arc<str>);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostName(Arc<str>);
 
-/// What a peer calls itself.
+/// The name that a peer claims in its hello.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PeerName {
     /// A node that listens and may be a member.
@@ -35,7 +34,7 @@ pub enum PeerName {
 /// The rule that a name breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameError {
-    /// No byte at all.
+    /// The name is empty.
     Empty,
     /// More than [`MAX_NAME`] bytes.
     TooLong,
@@ -43,13 +42,13 @@ pub enum NameError {
     NotOneAt,
     /// Nothing before the `@`.
     EmptyHead,
-    /// A byte before the `@` that is no letter, digit, `_` or `-`.
+    /// A byte before the `@` is not a letter, digit, `_` or `-`.
     BadHead,
     /// Nothing after the `@`.
     EmptyHost,
-    /// A byte of the host part that is no letter, digit, `.`, `_`, `:` or `-`.
+    /// A byte of the host part is not a letter, digit, `.`, `_`, `:` or `-`.
     BadHost,
-    /// A host part of dots alone.
+    /// The host part consists only of dots.
     OnlyDots,
 }
 
@@ -135,7 +134,7 @@ impl PeerName {
 }
 
 impl NameError {
-    /// A short name for the BEAM.
+    /// The error code for Erlang.
     pub fn code(self) -> &'static str {
         match self {
             Self::Empty => "empty_name",
@@ -345,7 +344,7 @@ mod tests {
         }
 
         #[test]
-        fn what_the_grammar_makes_is_accepted(name in "[0-9A-Za-z_-]{1,60}@[0-9A-Za-z_:-][0-9A-Za-z._:-]{0,60}") {
+        fn all_names_of_the_grammar_are_accepted(name in "[0-9A-Za-z_-]{1,60}@[0-9A-Za-z_:-][0-9A-Za-z._:-]{0,60}") {
             prop_assert_eq!(NodeName::parse(&name).unwrap().to_string(), name);
         }
     }

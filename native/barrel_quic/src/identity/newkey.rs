@@ -1,12 +1,12 @@
-//! The key of a new node, until it is on the disk.
+//! Keeps the key of a new node in memory until it has to be written.
 //!
-//! Tools that ask a node something and end leave no file behind. So a node without a key directory
-//! makes its key in memory. The layer above has it written when the node has shown that it stays, and
-//! [`crate::endpoint`] before a peer that would pin it at once gets to know it. A node that has a key
-//! directory never comes here.
+//! Short-lived tools that query a node should leave no files. A node without a key directory
+//! therefore generates its key in memory. The layer above writes it once the node has proven
+//! long-lived, and [`crate::endpoint`] writes it before showing it to a peer that would pin it
+//! immediately. A node that has a key directory does not use this module.
 //!
-//! Two nodes of one name and one directory exclude each other by the lock of that directory, as soon as
-//! the first of them writes; before that by their endpoint file, see the module `lease`.
+//! Two nodes with the same name and directory exclude each other by the directory's lock once
+//! the first one has written its key, and until then by the endpoint file ([`crate::lease`]).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,28 +19,29 @@ use crate::identity::Identity;
 use crate::identity::keydir::{self, Claim, KeyDirError};
 use crate::util::fsutil::{self, DirLock};
 
-/// A key that is in memory alone, and the place where it belongs.
+/// A key generated in memory, and the directory to write it to.
 #[derive(Debug)]
 pub struct NewKey {
     dir: PathBuf,
     identity: Arc<Identity>,
     /// Guards the incarnation that was used last.
     incarnation: Mutex<u64>,
-    /// Guards the writing, and holds the directory afterwards.
+    /// Serialises [`NewKey::write`], and keeps the directory locked afterwards.
     claim: Mutex<Option<Arc<Claim>>>,
     written: AtomicBool,
 }
 
-/// Guards the new keys of this process: an endpoint that is opened again keeps its key.
-static NEW: Mutex<BTreeMap<PathBuf, Arc<NewKey>>> = Mutex::new(BTreeMap::new());
+/// Guards the unwritten keys of this process, so that a reopened endpoint gets the same key.
+static UNWRITTEN: Mutex<BTreeMap<PathBuf, Arc<NewKey>>> = Mutex::new(BTreeMap::new());
 
 impl NewKey {
-    /// The new key for `dir`; `None` when that directory is there, and with it perhaps a key.
+    /// Returns the unwritten key for `dir`, generating it on first use. Returns `None` if the
+    /// directory exists.
     pub fn of(dir: &Path) -> Result<Option<Arc<Self>>, KeyDirError> {
         if fsutil::check_dir(dir)? {
             return Ok(None);
         }
-        let mut new = NEW.lock();
+        let mut new = UNWRITTEN.lock();
         if let Some(key) = new.get(dir) {
             return Ok(Some(Arc::clone(key)));
         }
@@ -60,23 +61,24 @@ impl NewKey {
         &self.identity
     }
 
-    /// A number greater than every one given before, at least the wall clock in milliseconds.
+    /// Returns an incarnation that exceeds all earlier ones and is at least `wall_ms`.
     pub fn next_incarnation(&self, wall_ms: u64) -> u64 {
         let mut last = self.incarnation.lock();
         *last = wall_ms.max(*last + 1);
         *last
     }
 
-    /// It is on the disk.
+    /// Whether the key has been written.
     pub fn is_written(&self) -> bool {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Writes key and incarnation, unless that is done, and holds the directory from then on.
+    /// Writes the key and the incarnation, and keeps the directory locked. Does nothing if they
+    /// are already written.
     ///
     /// # Errors
-    /// The key is in memory still. [`KeyDirError::OtherKey`]: another one was placed there, which this
-    /// node has when its endpoint is opened again.
+    /// The key remains in memory. [`KeyDirError::OtherKey`] means that the directory now holds a
+    /// different key, which the node uses after its endpoint is reopened.
     pub fn write(&self) -> Result<(), KeyDirError> {
         let mut claimed = self.claim.lock();
         if claimed.is_some() {
@@ -89,14 +91,14 @@ impl NewKey {
             keydir::write_first(&self.dir, &self.identity, *self.incarnation.lock()).inspect_err(
                 |error| {
                     if matches!(error, KeyDirError::OtherKey { .. }) {
-                        NEW.lock().remove(&self.dir);
+                        UNWRITTEN.lock().remove(&self.dir);
                     }
                 },
             )?;
         }
         *claimed = Some(claim);
         self.written.store(true, Ordering::Release);
-        NEW.lock().remove(&self.dir);
+        UNWRITTEN.lock().remove(&self.dir);
         Ok(())
     }
 }
@@ -112,7 +114,7 @@ mod tests {
         let new = NewKey::of(&dir).unwrap().unwrap();
         let (first, second) = (new.next_incarnation(7), new.next_incarnation(3));
         assert_eq!((first, second), (7, 8));
-        // an endpoint that is opened again
+        // A reopened endpoint gets the same key.
         assert!(Arc::ptr_eq(&new, &NewKey::of(&dir).unwrap().unwrap()));
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0);
         assert!(!new.is_written());

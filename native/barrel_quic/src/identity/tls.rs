@@ -1,13 +1,12 @@
-//! TLS 1.3 for QUIC: encryption, and that each end holds what it shows.
+//! The TLS 1.3 configuration for QUIC.
 //!
-//! Any certificate is taken, from either side, since a node is its Ed25519 key
-//! and that key is proven by the hello. But the signature of the handshake
-//! *is* checked against the certificate shown: the two ends of the session are
-//! then fixed, and the TLS exporter, on which the hello stands, is theirs.
+//! Both sides accept any certificate, because a node is identified by its Ed25519 key, which the
+//! hello proves. The handshake signature *is* verified against the presented certificate. That
+//! fixes the two ends of the session, and only they know the exporter to which the hello is bound.
 //!
-//! Absent on purpose: TLS 1.2; session tickets and resumption, because every
-//! connection is authenticated anew; 0-RTT, because its data could be
-//! replayed; names in the ClientHello, because they travel in the clear.
+//! Disabled on purpose: TLS 1.2; session tickets and resumption, because every connection is
+//! authenticated in full; 0-RTT, because its data could be replayed; node names in the
+//! ClientHello, because it is not encrypted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,12 +28,12 @@ use crate::identity::hello::EXPORTER_SIZE;
 /// The application protocol: both ends must name it.
 pub const ALPN: &[u8] = b"barrel-p2p/1";
 
-/// The server name that every dialler sends: the same for all nodes, so that
-/// it tells a listener on the network nothing.
+/// The server name that every initiator sends. It is the same for all nodes, so that it reveals
+/// nothing to an eavesdropper.
 pub const SERVER_NAME: &str = "barrel-p2p";
 
-/// Label of the exported value that a hello is bound to. RFC 5705 keeps the
-/// prefix for private use free of registration.
+/// Label of the exporter that a hello is bound to. Labels with this prefix need no registration
+/// (RFC 5705).
 const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p hello";
 
 /// Why TLS cannot be set up with a certificate.
@@ -42,7 +41,7 @@ const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p hello";
 pub enum TlsSetupError {
     /// rustls refuses the certificate or the key.
     Material(rustls::Error),
-    /// The cryptography has no suite for QUIC.
+    /// The crypto provider lacks the cipher suite for QUIC's Initial packets.
     NoInitialSuite,
 }
 
@@ -50,7 +49,7 @@ pub enum TlsSetupError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoExporter;
 
-/// What this node shows and demands as the end that is dialled.
+/// Builds the TLS configuration of the acceptor.
 pub fn server_crypto(material: &TlsMaterial) -> Result<Arc<QuicServerConfig>, TlsSetupError> {
     let provider = provider();
     let mut config = ServerConfig::builder_with_provider(provider.clone())
@@ -65,7 +64,7 @@ pub fn server_crypto(material: &TlsMaterial) -> Result<Arc<QuicServerConfig>, Tl
     Ok(Arc::new(quic))
 }
 
-/// What this node shows and demands as the end that dials.
+/// Builds the TLS configuration of the initiator.
 pub fn client_crypto(material: &TlsMaterial) -> Result<Arc<QuicClientConfig>, TlsSetupError> {
     let provider = provider();
     let mut config = ClientConfig::builder_with_provider(provider.clone())
@@ -93,13 +92,12 @@ impl KeyingMaterial for quinn::Connection {
     }
 }
 
-/// The value that names one TLS session: equal at both ends of it, and known
-/// to nobody else.
+/// Returns the exporter for the hello: a value that only the two ends of this TLS session know.
 pub fn exporter(connection: &impl KeyingMaterial) -> Result<[u8; EXPORTER_SIZE], NoExporter> {
     export(connection, EXPORTER_LABEL)
 }
 
-/// Such a value for another use.
+/// Exports a session-bound value for the given label.
 pub(crate) fn export<const N: usize>(
     connection: &impl KeyingMaterial,
     label: &[u8],
@@ -123,7 +121,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-/// Takes any certificate, and checks that its key signed the handshake.
+/// Accepts any certificate, and checks that its key signed the handshake.
 #[derive(Debug)]
 struct AnyChain {
     provider: Arc<CryptoProvider>,
@@ -228,7 +226,7 @@ impl ClientCertVerifier for AnyChain {
 }
 
 impl TlsSetupError {
-    /// A short name for the BEAM.
+    /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Material(_) => "tls_material",
@@ -286,7 +284,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
     use std::time::{Duration, SystemTime};
 
-    /// A bound for a hang, far above what a handshake takes.
+    /// Time limit of a test, far longer than a handshake.
     const DEADLINE: Duration = Duration::from_secs(20);
 
     fn material() -> TlsMaterial {
@@ -325,8 +323,8 @@ mod tests {
         }
     }
 
-    /// A client configuration as ours, with the certificate part by `auth`.
-    fn odd_client(
+    /// Our client configuration with other ALPN values, and client authentication set by `auth`.
+    fn custom_client(
         auth: impl FnOnce(
             rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>,
         ) -> ClientConfig,
@@ -350,7 +348,10 @@ mod tests {
         builder.with_client_auth_cert(own.chain, own.key).unwrap()
     }
 
-    fn odd_server(resolver: Arc<dyn ResolvesServerCert>, alpn: &[&[u8]]) -> Arc<QuicServerConfig> {
+    fn custom_server(
+        resolver: Arc<dyn ResolvesServerCert>,
+        alpn: &[&[u8]],
+    ) -> Arc<QuicServerConfig> {
         let provider = provider();
         let mut config = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -361,27 +362,26 @@ mod tests {
         Arc::new(config.try_into().unwrap())
     }
 
-    /// A server that is what it says, for a test of its protocols.
+    /// A resolver whose key matches its certificate, for the ALPN tests.
     fn honest() -> Arc<dyn ResolvesServerCert> {
         let own = material();
         let key = CertifiedKey::from_der(own.chain, own.key, &provider()).unwrap();
         Arc::new(Impostor(Arc::new(key)))
     }
 
-    struct Meeting {
+    struct Handshake {
         dialled: Result<Connection, ConnectionError>,
         accepted: Result<Connection, ConnectionError>,
-        // Kept until the results were looked at.
+        // Keeps the connections alive.
         _endpoints: [Endpoint; 2],
     }
 
-    impl Meeting {
-        /// The error of one end that says `word`; no end may be content when
-        /// the other has refused it.
+    impl Handshake {
+        /// Waits until both ends have failed, and checks that one error contains `word`.
         async fn refusal(self, word: &str) {
-            // A dialler is content before its own certificate was judged: it
-            // learns of the refusal on its connection.
-            let dialler = match self.dialled {
+            // The initiator's handshake completes before its certificate is checked, so the
+            // refusal arrives as a close of the connection.
+            let initiator = match self.dialled {
                 Ok(connection) => connection.closed().await,
                 Err(error) => error,
             };
@@ -389,16 +389,19 @@ mod tests {
                 Ok(connection) => connection.closed().await,
                 Err(error) => error,
             };
-            let said = format!("{dialler} / {acceptor}");
-            assert!(said.contains(word), "{said}");
+            let errors = format!("{initiator} / {acceptor}");
+            assert!(errors.contains(word), "{errors}");
         }
     }
 
-    async fn meet(server: Arc<QuicServerConfig>, client: Arc<QuicClientConfig>) -> Meeting {
+    async fn run_handshake(
+        server: Arc<QuicServerConfig>,
+        client: Arc<QuicClientConfig>,
+    ) -> Handshake {
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = Endpoint::server(quinn::ServerConfig::with_crypto(server), local).unwrap();
-        let dialler = Endpoint::client(local).unwrap();
-        let connecting = dialler
+        let initiator = Endpoint::client(local).unwrap();
+        let connecting = initiator
             .connect_with(
                 quinn::ClientConfig::new(client),
                 listener.local_addr().unwrap(),
@@ -407,10 +410,10 @@ mod tests {
             .unwrap();
         let accept = async { listener.accept().await.unwrap().accept()?.await };
         let (dialled, accepted) = tokio::join!(connecting, accept);
-        Meeting {
+        Handshake {
             dialled,
             accepted,
-            _endpoints: [listener, dialler],
+            _endpoints: [listener, initiator],
         }
     }
 
@@ -466,13 +469,13 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_meet_and_share_an_exporter_that_no_other_session_has() {
+    fn both_ends_share_an_exporter_that_no_other_session_has() {
         run(async {
             let (server, client) = ours();
             let mut seen = Vec::new();
             for _ in 0..2 {
-                let meeting = meet(server.clone(), client.clone()).await;
-                let (dialled, accepted) = (meeting.dialled.unwrap(), meeting.accepted.unwrap());
+                let handshake = run_handshake(server.clone(), client.clone()).await;
+                let (dialled, accepted) = (handshake.dialled.unwrap(), handshake.accepted.unwrap());
                 let value = exporter(&dialled).unwrap();
                 assert_eq!(value, exporter(&accepted).unwrap());
                 seen.push(value);
@@ -485,56 +488,58 @@ mod tests {
     fn each_end_sees_the_certificate_of_the_other() {
         run(async {
             let (us, them) = (material(), material());
-            let meeting = meet(server_crypto(&us).unwrap(), client_crypto(&them).unwrap()).await;
+            let handshake =
+                run_handshake(server_crypto(&us).unwrap(), client_crypto(&them).unwrap()).await;
             let shown = |connection: Connection| {
                 let identity = connection.peer_identity().unwrap();
                 *identity.downcast::<Vec<CertificateDer<'static>>>().unwrap()
             };
-            assert_eq!(shown(meeting.dialled.unwrap()), us.chain);
-            assert_eq!(shown(meeting.accepted.unwrap()), them.chain);
+            assert_eq!(shown(handshake.dialled.unwrap()), us.chain);
+            assert_eq!(shown(handshake.accepted.unwrap()), them.chain);
         });
     }
 
     #[test]
-    fn an_operators_key_of_another_kind_serves() {
+    fn an_operators_key_of_another_algorithm_works() {
         run(async {
             let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
             let params = rcgen::CertificateParams::new(["x".to_owned()]).unwrap();
             let mut own = material();
             own.chain = vec![params.self_signed(&key).unwrap().der().clone()];
             own.key = key.serialize_der().try_into().unwrap();
-            let meeting = meet(server_crypto(&own).unwrap(), client_crypto(&own).unwrap()).await;
-            assert!(meeting.dialled.is_ok() && meeting.accepted.is_ok());
+            let handshake =
+                run_handshake(server_crypto(&own).unwrap(), client_crypto(&own).unwrap()).await;
+            assert!(handshake.dialled.is_ok() && handshake.accepted.is_ok());
         });
     }
 
     #[test]
     fn a_server_that_does_not_hold_the_key_of_its_certificate_is_refused() {
         run(async {
-            let server = odd_server(Impostor::new(), &[ALPN]);
-            let meeting = meet(server, client_crypto(&material()).unwrap()).await;
-            assert!(meeting.dialled.is_err());
-            meeting.refusal("BadSignature").await;
+            let server = custom_server(Impostor::new(), &[ALPN]);
+            let handshake = run_handshake(server, client_crypto(&material()).unwrap()).await;
+            assert!(handshake.dialled.is_err());
+            handshake.refusal("BadSignature").await;
         });
     }
 
     #[test]
     fn a_client_that_does_not_hold_the_key_of_its_certificate_is_refused() {
         run(async {
-            let client = odd_client(|b| b.with_client_cert_resolver(Impostor::new()), &[ALPN]);
-            let meeting = meet(server_crypto(&material()).unwrap(), client).await;
-            assert!(meeting.accepted.is_err());
-            meeting.refusal("BadSignature").await;
+            let client = custom_client(|b| b.with_client_cert_resolver(Impostor::new()), &[ALPN]);
+            let handshake = run_handshake(server_crypto(&material()).unwrap(), client).await;
+            assert!(handshake.accepted.is_err());
+            handshake.refusal("BadSignature").await;
         });
     }
 
     #[test]
     fn a_client_without_a_certificate_is_refused() {
         run(async {
-            let client = odd_client(|b| b.with_no_client_auth(), &[ALPN]);
-            let meeting = meet(server_crypto(&material()).unwrap(), client).await;
-            assert!(meeting.accepted.is_err());
-            meeting.refusal("no certificates").await;
+            let client = custom_client(|b| b.with_no_client_auth(), &[ALPN]);
+            let handshake = run_handshake(server_crypto(&material()).unwrap(), client).await;
+            assert!(handshake.accepted.is_err());
+            handshake.refusal("no certificates").await;
         });
     }
 
@@ -543,10 +548,10 @@ mod tests {
         run(async {
             let others: [&[&[u8]]; 2] = [&[b"h3"], &[]];
             for alpn in others {
-                let client = odd_client(with_own_cert, alpn);
-                let meeting = meet(server_crypto(&material()).unwrap(), client).await;
+                let client = custom_client(with_own_cert, alpn);
+                let handshake = run_handshake(server_crypto(&material()).unwrap(), client).await;
                 assert!(
-                    meeting.dialled.is_err() && meeting.accepted.is_err(),
+                    handshake.dialled.is_err() && handshake.accepted.is_err(),
                     "{alpn:?}"
                 );
             }
@@ -558,10 +563,10 @@ mod tests {
         run(async {
             let others: [&[&[u8]]; 2] = [&[b"h3"], &[]];
             for alpn in others {
-                let server = odd_server(honest(), alpn);
-                let meeting = meet(server, client_crypto(&material()).unwrap()).await;
-                assert!(meeting.dialled.is_err(), "{alpn:?}");
-                meeting.refusal("protocol").await;
+                let server = custom_server(honest(), alpn);
+                let handshake = run_handshake(server, client_crypto(&material()).unwrap()).await;
+                assert!(handshake.dialled.is_err(), "{alpn:?}");
+                handshake.refusal("protocol").await;
             }
         });
     }
@@ -576,12 +581,12 @@ mod tests {
                 config.enable_early_data = true;
                 config
             };
-            let client = odd_client(greedy, &[ALPN]);
+            let client = custom_client(greedy, &[ALPN]);
             let listener =
                 Endpoint::server(quinn::ServerConfig::with_crypto(server), local).unwrap();
-            let dialler = Endpoint::client(local).unwrap();
+            let initiator = Endpoint::client(local).unwrap();
             for _ in 0..2 {
-                let connecting = dialler
+                let connecting = initiator
                     .connect_with(
                         quinn::ClientConfig::new(client.clone()),
                         listener.local_addr().unwrap(),
@@ -592,8 +597,7 @@ mod tests {
                 let accept = async { listener.accept().await.unwrap().accept().unwrap().await };
                 let (dialled, accepted) = tokio::join!(connecting, accept);
                 let (dialled, accepted) = (dialled.unwrap(), accepted.unwrap());
-                // Whatever the server sends after its handshake has come
-                // before this, a ticket too if it sent one.
+                // A session ticket, if the server sent one, arrives before this stream.
                 let mut stream = accepted.open_uni().await.unwrap();
                 stream.write_all(b"x").await.unwrap();
                 stream.finish().unwrap();
@@ -604,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_1_2_signatures_never_count() {
+    fn tls_1_2_signatures_are_refused() {
         assert!(tls12().is_err());
     }
 }

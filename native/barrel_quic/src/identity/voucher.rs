@@ -1,39 +1,39 @@
-//! What the earlier keys of a node say of its present one.
+//! Vouchers: signatures by a node's earlier keys over its current key.
 //!
-//! A node that changes its key signs the new one with the old one, and shows that for a
-//! while: the *overlap*. A peer that knows the old key takes the new one instead. Several
-//! changes in one overlap make a chain, so a peer may have missed some of them.
+//! A node that changes its key signs the new key with the old one, and presents this voucher for
+//! a period called the *overlap*. A peer that has pinned the old key then pins the new one.
+//! Several changes within one overlap form a chain, so a peer can catch up on missed changes.
 //!
 //! ```text
 //!  bytes
 //!     32  the earlier key
-//!      8  until when it counts: milliseconds since 1970
+//!      8  expiry: milliseconds since 1970
 //!     64  signature by the earlier key over "barrel_p2p voucher 1\0", the key that
 //!         follows it, and the time
 //! ```
 //!
-//! Vouchers stand in a row, the newest first: the first one is for the present key, each
-//! other one for the key that signed the one before it. There is no name in them. The new
-//! key takes over what the old one has, and that is one name at each peer.
+//! Vouchers are concatenated, newest first. The first vouches for the current key, and each
+//! further one for the key that signed the preceding voucher. They contain no node name: at each
+//! peer, the new key inherits the name under which the old key is pinned.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::identity::{self, Identity, KEY_SIZE, PublicKey, SIGNATURE_SIZE};
 
-/// No other signature of the same key can be taken for a voucher's.
+/// Domain separator, so that no other signature by the same key is valid as a voucher.
 const LABEL: &[u8] = b"barrel_p2p voucher 1\0";
 
 const VOUCHER_SIZE: usize = KEY_SIZE + 8 + SIGNATURE_SIZE;
 
-/// Most changes of a key in one overlap: each costs every hello its bytes, and every
-/// peer a signature to check. More than two are hardly on purpose.
+/// Maximum number of key changes within one overlap. Each adds bytes to every hello and a
+/// signature check for every peer. More than two are unlikely to be intended.
 pub const MAX_VOUCHERS: usize = 3;
 
-/// Most bytes of [`Vouchers::encode`].
+/// Maximum length of [`Vouchers::encode`] in bytes.
 pub const MAX_SIZE: usize = MAX_VOUCHERS * VOUCHER_SIZE;
 
-/// The vouchers for one key, the newest first. Nothing is proven by having them: see
-/// [`Vouchers::predecessors`].
+/// The vouchers for one key, newest first. They are unverified: [`Vouchers::predecessors`]
+/// checks them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vouchers(Vec<Voucher>);
 
@@ -45,14 +45,14 @@ struct Voucher {
 }
 
 impl Vouchers {
-    /// Reads what [`Vouchers::encode`] wrote; takes any bytes and never panics.
+    /// Decodes the output of [`Vouchers::encode`]. Never panics, whatever the input.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (vouchers, rest) = bytes.as_chunks::<VOUCHER_SIZE>();
         let good = rest.is_empty() && vouchers.len() <= MAX_VOUCHERS;
         good.then(|| Self(vouchers.iter().map(Voucher::decode).collect()))
     }
 
-    /// As they are sent and kept.
+    /// Encodes the vouchers for the wire and for the voucher file.
     pub fn encode(&self) -> Vec<u8> {
         let each = |voucher: &Voucher| {
             [
@@ -65,27 +65,27 @@ impl Vouchers {
         self.0.iter().flat_map(each).collect()
     }
 
-    /// Nobody vouches.
+    /// Whether there are no vouchers.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The keys that `key` follows, the latest first: as far as each voucher is signed and
-    /// has not expired.
+    /// Returns the earlier keys of `key`, latest first, up to the first invalid or expired
+    /// voucher.
     pub fn predecessors(&self, key: &PublicKey, now: SystemTime) -> Vec<PublicKey> {
-        let mut heir = *key;
-        let holds = |voucher: &&Voucher| {
-            let holds = voucher.holds(&heir, now);
-            heir = voucher.by;
-            holds
+        let mut successor = *key;
+        let is_valid = |voucher: &&Voucher| {
+            let is_valid = voucher.is_valid(&successor, now);
+            successor = voucher.by;
+            is_valid
         };
-        let vouchers = self.0.iter().take_while(holds);
+        let vouchers = self.0.iter().take_while(is_valid);
         vouchers.map(|voucher| voucher.by).collect()
     }
 
-    /// Those that count for `key`. One for a key that never came into use, because its node
-    /// died before it was written, is passed over.
-    pub(crate) fn of(&self, key: &PublicKey, now: SystemTime) -> Self {
+    /// Returns the vouchers that are valid for `key`. Skips a voucher for a key that was never
+    /// used because the node died before writing it.
+    pub(crate) fn valid_for(&self, key: &PublicKey, now: SystemTime) -> Self {
         let from = |skipped: usize| {
             let rest = Self(self.0[skipped..].to_vec());
             let count = rest.predecessors(key, now).len();
@@ -97,9 +97,14 @@ impl Vouchers {
             .unwrap_or_default()
     }
 
-    /// `old`, which these are for, vouches for its successor. `None`: there are as many as
-    /// there may be.
-    pub(crate) fn and(&self, old: &Identity, heir: &PublicKey, until: SystemTime) -> Option<Self> {
+    /// Prepends a voucher by `old`, the key that `self` vouches for, for its successor. Returns
+    /// `None` if there are already [`MAX_VOUCHERS`].
+    pub(crate) fn with_successor(
+        &self,
+        old: &Identity,
+        successor: &PublicKey,
+        until: SystemTime,
+    ) -> Option<Self> {
         if self.0.len() >= MAX_VOUCHERS {
             return None;
         }
@@ -107,7 +112,7 @@ impl Vouchers {
         let newest = Voucher {
             by: old.public(),
             until_ms,
-            signature: old.sign(&signed(heir, until_ms)),
+            signature: old.sign(&signed_message(successor, until_ms)),
         };
         let all = std::iter::once(newest).chain(self.0.iter().cloned());
         Some(Self(all.collect()))
@@ -126,17 +131,17 @@ impl Voucher {
         }
     }
 
-    fn holds(&self, heir: &PublicKey, now: SystemTime) -> bool {
-        let message = signed(heir, self.until_ms);
+    fn is_valid(&self, successor: &PublicKey, now: SystemTime) -> bool {
+        let message = signed_message(successor, self.until_ms);
         millis(now) < self.until_ms && identity::verify(&self.by, &message, &self.signature).is_ok()
     }
 }
 
-fn signed(heir: &PublicKey, until_ms: u64) -> Vec<u8> {
-    [LABEL, &heir.0, &until_ms.to_be_bytes()].concat()
+fn signed_message(successor: &PublicKey, until_ms: u64) -> Vec<u8> {
+    [LABEL, &successor.0, &until_ms.to_be_bytes()].concat()
 }
 
-/// A time before 1970 is 1970: a clock that is so wrong lets old vouchers count.
+/// Times before 1970 map to 0, so such a clock treats all vouchers as unexpired.
 fn millis(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -162,12 +167,13 @@ mod tests {
         UNIX_EPOCH + Duration::from_secs(seconds)
     }
 
-    /// Key 1, then 2, and so on; each change counts a hundred seconds and begins ten after
-    /// the one before it.
+    /// Vouchers from key 1 to key `last`. The changes are 10 s apart and each is valid for 100 s.
     fn chain(last: u8) -> Vouchers {
         (1..last).fold(Vouchers::default(), |vouchers, n| {
             let until = at(u64::from(n) * 10 + 100);
-            vouchers.and(&identity(n), &key(n + 1), until).unwrap()
+            vouchers
+                .with_successor(&identity(n), &key(n + 1), until)
+                .unwrap()
         })
     }
 
@@ -179,7 +185,10 @@ mod tests {
             [key(3), key(2), key(1)]
         );
         assert_eq!(vouchers.encode().len(), MAX_SIZE);
-        assert_eq!(vouchers.and(&identity(4), &key(5), at(500)), None);
+        assert_eq!(
+            vouchers.with_successor(&identity(4), &key(5), at(500)),
+            None
+        );
     }
 
     #[test]
@@ -188,19 +197,22 @@ mod tests {
         assert_eq!(vouchers.predecessors(&key(4), at(110)), [key(3), key(2)]);
         assert_eq!(vouchers.predecessors(&key(4), at(129)), [key(3)]);
         assert!(vouchers.predecessors(&key(4), at(130)).is_empty());
-        // then there is room again
-        let left = vouchers.of(&key(4), at(110));
-        assert!(left.and(&identity(4), &key(5), at(500)).is_some());
+        // An expired voucher frees its slot.
+        let left = vouchers.valid_for(&key(4), at(110));
+        assert!(
+            left.with_successor(&identity(4), &key(5), at(500))
+                .is_some()
+        );
     }
 
     #[test]
-    fn a_voucher_for_another_key_says_nothing() {
+    fn a_voucher_for_another_key_is_ignored() {
         assert!(chain(2).predecessors(&key(3), at(0)).is_empty());
         assert!(chain(2).predecessors(&key(1), at(0)).is_empty());
     }
 
     #[test]
-    fn nobody_vouches_in_the_name_of_another_key() {
+    fn a_voucher_with_a_forged_signer_or_expiry_is_ignored() {
         let mut forged = chain(2);
         forged.0[0].by = key(9);
         assert!(forged.predecessors(&key(2), at(0)).is_empty());
@@ -210,10 +222,12 @@ mod tests {
     }
 
     #[test]
-    fn a_voucher_for_a_key_that_never_came_is_passed_over() {
-        let abandoned = chain(2).and(&identity(2), &key(3), at(500)).unwrap();
-        assert_eq!(abandoned.of(&key(2), at(0)), chain(2));
-        assert!(abandoned.of(&key(7), at(0)).is_empty());
+    fn a_voucher_for_a_key_that_was_never_used_is_skipped() {
+        let abandoned = chain(2)
+            .with_successor(&identity(2), &key(3), at(500))
+            .unwrap();
+        assert_eq!(abandoned.valid_for(&key(2), at(0)), chain(2));
+        assert!(abandoned.valid_for(&key(7), at(0)).is_empty());
     }
 
     proptest! {

@@ -1,5 +1,5 @@
-//! Faults on purpose, for tests. Compiled with the feature `faults` alone, which
-//! no shipped library has.
+//! Fault injection for tests. Compiled only with the feature `faults`, which no shipped library
+//! has.
 //!
 //! A test in this process arms a fault with [`arm`]. A test of a whole node sets
 //! the environment variable `BARREL_P2P_FAULT`, which every start of an endpoint
@@ -14,33 +14,32 @@
 //! panic_gossip:N  the gossip node panics at its N-th frame
 //! ```
 //!
-//! The counts are those of the whole process; each fault strikes once.
+//! The counts are process-wide, and each fault triggers once.
 //!
-//! `BARREL_P2P_POSE` makes a node speak as another version would, or by another clock:
+//! `BARREL_P2P_POSE` makes a node pose as another version, or with a wrong clock or signature:
 //!
 //! ```text
 //! hello:V         the version of the hello
 //! gossip:V-W      the oldest and the newest version of the gossip
 //! features:HEX    the feature bits of both
-//! clock:MS        the gossip sees a clock that is so many milliseconds ahead, or behind
-//!                 with a minus
-//! record:forged   the signature of the own record is by no key
+//! clock:MS        offset of the gossip node's clock in milliseconds; may be negative
+//! record:forged   the node's own record has an invalid signature
 //! ```
 //!
-//! with commas between them.
+//! Several settings are separated by commas.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use barrel_node::Dialect;
 
-/// The environment variable.
+/// The environment variable that arms a fault.
 pub const VARIABLE: &str = "BARREL_P2P_FAULT";
 
 /// The environment variable that makes a node speak as another version.
-pub const POSE: &str = "BARREL_P2P_POSE";
+pub const POSE_VARIABLE: &str = "BARREL_P2P_POSE";
 
-/// What a node says of itself that is not so.
+/// The overrides from `BARREL_P2P_POSE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pose {
     pub(crate) hello: Option<u8>,
@@ -50,9 +49,9 @@ pub(crate) struct Pose {
     pub(crate) forges: bool,
 }
 
-/// As whom this process poses.
+/// The overrides of this process.
 pub(crate) static AS: LazyLock<Pose> = LazyLock::new(|| {
-    let Ok(value) = std::env::var(POSE) else {
+    let Ok(value) = std::env::var(POSE_VARIABLE) else {
         return Pose::default();
     };
     match Pose::parse(&value) {
@@ -86,7 +85,7 @@ impl Pose {
         Some(pose)
     }
 
-    /// The dialect of the gossip.
+    /// Applies the overrides to the gossip dialect.
     pub(crate) fn dialect(&self, own: Dialect) -> Dialect {
         Dialect {
             versions: self.gossip.unwrap_or(own.versions),
@@ -98,13 +97,13 @@ impl Pose {
 /// What can be made to panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Serving a stream, with data that was just read.
+    /// Serving a stream, after reading data.
     Read,
-    /// Serving a stream, with data that it took to send.
+    /// Serving a stream, after taking data to send.
     Write,
     /// The task of a link, as a peer opens a stream.
     Link,
-    /// The gossip node, with a frame that came.
+    /// The gossip node, on receiving a frame.
     Gossip,
     /// The congestion controller, within quinn.
     Quic,
@@ -112,7 +111,7 @@ pub enum Fault {
     Port,
 }
 
-/// How many more times each place is passed until it panics; 0 is never.
+/// For each fault, the number of passes until it panics. 0 means disarmed.
 static LEFT: [AtomicU64; 6] = [const { AtomicU64::new(0) }; 6];
 
 /// Lets the `nth` pass panic, counted from now; 0 disarms.
@@ -120,7 +119,7 @@ pub fn arm(fault: Fault, nth: u64) {
     LEFT[fault as usize].store(nth, Ordering::SeqCst);
 }
 
-/// Arms what the environment says.
+/// Arms the fault named in [`VARIABLE`], if it is set.
 pub(crate) fn arm_from_environment() {
     let Ok(value) = std::env::var(VARIABLE) else {
         return;
@@ -148,7 +147,7 @@ fn parse(value: &str) -> Option<(Fault, u64)> {
     Some((fault, nth.parse().ok()?))
 }
 
-/// A place where `fault` can strike.
+/// Counts one pass of an injection point, and panics if `fault` is due.
 pub fn strike(fault: Fault) {
     let passed = LEFT[fault as usize].fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
         left.checked_sub(1)

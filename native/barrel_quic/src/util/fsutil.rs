@@ -1,4 +1,4 @@
-//! Small files that must be right: read with suspicion, written atomically.
+//! Checked reads, atomic writes and directory locks for small files.
 //!
 //! Used for keys, pins, certificates and endpoint files. Everything here
 //! blocks; callers on an I/O thread hand it to another thread.
@@ -16,51 +16,50 @@ use ring::rand::{SecureRandom, SystemRandom};
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-/// Prefix of files that are being written. A crash may leave one behind; no
-/// reader looks at it.
+/// Prefix of files that are being written. A crash may leave one behind; readers ignore it.
 const TEMPORARY: &str = ".tmp-";
 
 /// The lock file of a directory that several processes may change.
 const LOCK: &str = ".lock";
 
-/// How long a directory lock is waited for. Its holders write a few small files,
-/// which takes seconds on a disk that is busy; one that needs longer is stopped or stuck.
-pub(crate) const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for a directory lock. A holder writes a few small files, which can take
+/// seconds on a busy disk. A holder that needs longer is stopped or stuck.
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pause between two attempts to take a directory lock.
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 
-/// Longest file that is backed up: a chain of certificates.
+/// Maximum size of a file to back up. The largest is a certificate chain.
 const MAX_BACKED_UP: usize = 128 << 10;
 
 /// What is wrong with a file or a directory.
 #[derive(Debug)]
 pub enum FileFault {
-    /// The operating system refused.
+    /// An operating system error.
     Io {
-        /// What was tried, as "read" or "create".
+        /// The operation, such as "read" or "create".
         action: &'static str,
-        /// On which path.
+        /// The path of the operation.
         path: PathBuf,
-        /// The system's answer.
+        /// The system's error.
         source: io::Error,
     },
-    /// A symbolic link where none is taken.
+    /// A symbolic link where none is allowed.
     Symlink {
         /// The link.
         path: PathBuf,
     },
-    /// Something else than a regular file.
+    /// The path is not a regular file.
     NotAFile {
         /// The path.
         path: PathBuf,
     },
-    /// Something else than a directory.
+    /// The path is not a directory.
     NotADirectory {
         /// The path.
         path: PathBuf,
     },
-    /// Other users may write there.
+    /// The file or directory is world-writable.
     WritableByOthers {
         /// The file or directory.
         path: PathBuf,
@@ -71,9 +70,9 @@ pub enum FileFault {
     WrongSize {
         /// The file.
         path: PathBuf,
-        /// The length that was found; for a long file at least this.
+        /// The actual length. For an oversized file it is a lower bound.
         found: u64,
-        /// The only or greatest length that is taken.
+        /// The required or maximum length.
         expected: u64,
     },
     /// Another process holds the lock of the directory.
@@ -85,17 +84,17 @@ pub enum FileFault {
     NoLocks {
         /// The lock file.
         path: PathBuf,
-        /// The system's answer.
+        /// The system's error.
         source: io::Error,
     },
     /// The system's random generator failed.
     Random,
 }
 
-/// What to do about a secret key that others than its owner may read.
-pub(crate) fn close_to_others(mode: u32) -> &'static str {
+/// The remedy for a secret key file that users other than its owner can access.
+pub(crate) fn insecure_key_remedy(mode: u32) -> &'static str {
     if mode & 0o007 == 0 {
-        // mounting with an fsGroup gives the group rights on every file
+        // Kubernetes gives the group access to every file of a volume mounted with fsGroup.
         "run chmod 600 on it; on a volume of Kubernetes with fsGroup also set fsGroupChangePolicy: OnRootMismatch, or \
          the next mount undoes that"
     } else {
@@ -113,7 +112,7 @@ impl FileFault {
         }
     }
 
-    /// A short name for the BEAM.
+    /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
             Self::Io { source, .. } => io_code(source.kind()),
@@ -239,16 +238,16 @@ pub(crate) struct Content {
     pub(crate) modified_secs: u64,
 }
 
-/// Whether a symbolic link is taken for what it points to.
+/// Whether symbolic links are followed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Links {
     Follow,
     Refuse,
 }
 
-/// Reads a regular file of at most `limit` bytes; `None` when nothing is there.
+/// Reads a regular file of at most `limit` bytes. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path, limit: usize, links: Links) -> Result<Option<Content>, FileFault> {
-    // Looked at before it is opened: opening a FIFO would block.
+    // Check the type before opening: opening a FIFO would block.
     let seen = match links {
         Links::Refuse => fs::symlink_metadata(path),
         Links::Follow => fs::metadata(path),
@@ -288,8 +287,8 @@ pub(crate) fn read(path: &Path, limit: usize, links: Links) -> Result<Option<Con
     }))
 }
 
-/// Makes a directory and its missing parents, for this user alone. One that
-/// exists is only checked to be a directory that not everybody may write to.
+/// Creates a directory and its missing parents with mode 0700. An existing directory is only
+/// checked with [`check_dir`].
 pub(crate) fn ensure_dir(dir: &Path) -> Result<(), FileFault> {
     DirBuilder::new()
         .recursive(true)
@@ -302,8 +301,7 @@ pub(crate) fn ensure_dir(dir: &Path) -> Result<(), FileFault> {
     check_dir(dir).map(|_| ())
 }
 
-/// Whether `dir` is there; one that is there must be a directory that not
-/// everybody may write to.
+/// Returns whether `dir` exists. Fails if it is not a directory or is world-writable.
 pub(crate) fn check_dir(dir: &Path) -> Result<bool, FileFault> {
     match fs::metadata(dir) {
         Ok(meta) if !meta.is_dir() => Err(FileFault::NotADirectory { path: dir.into() }),
@@ -354,7 +352,7 @@ impl Temporary {
             .map_err(FileFault::io("write", &self.path))
     }
 
-    /// Gives the file its name, in place of what has that name now.
+    /// Renames the file, replacing any file at `to`.
     pub(crate) fn rename(mut self, to: &Path) -> Result<File, FileFault> {
         fs::rename(&self.path, to).map_err(FileFault::io("create", to))?;
         self.renamed = true;
@@ -365,14 +363,14 @@ impl Temporary {
 impl Drop for Temporary {
     fn drop(&mut self) {
         if !self.renamed {
-            // What cannot be removed is only litter: no reader looks at it.
+            // A leftover file is harmless: readers ignore it.
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-/// Replaces `dir/name` so that a reader, and a crash, finds the old content or
-/// the new one and nothing else.
+/// Replaces `dir/name` atomically and durably: even after a crash it has either the old or the
+/// new content.
 pub(crate) fn write_atomic(
     dir: &Path,
     name: &str,
@@ -385,7 +383,7 @@ pub(crate) fn write_atomic(
     sync_dir(dir)
 }
 
-/// Removes a file; one that is not there is removed already.
+/// Removes a file durably. Succeeds if it does not exist.
 pub(crate) fn remove(dir: &Path, name: &str) -> Result<(), FileFault> {
     let path = dir.join(name);
     match fs::remove_file(&path) {
@@ -395,17 +393,17 @@ pub(crate) fn remove(dir: &Path, name: &str) -> Result<(), FileFault> {
     }
 }
 
-/// Copies files of a directory into `backups/<time>` below it, for this user alone; those
-/// that are not there are left out.
+/// Copies the named files of `dir` to the private directory `dir/backups/<time>`, and returns its
+/// path. Skips missing files.
 pub(crate) fn back_up(dir: &Path, names: &[&str], now: SystemTime) -> Result<PathBuf, FileFault> {
     let backups = dir.join("backups");
     ensure_dir(&backups)?;
-    // A second backup within a second gets the next one.
+    // If this second's name is taken, use the next second.
     let later = (0..).map(|seconds| now + Duration::from_secs(seconds));
     let backup = later
         .map(|time| backups.join(stamp(time)))
         .find(|path| !path.exists())
-        .expect("time goes on");
+        .expect("the sequence of names is infinite");
     ensure_dir(&backup)?;
     for name in names {
         if let Some(content) = read(&dir.join(name), MAX_BACKED_UP, Links::Follow)? {
@@ -430,20 +428,20 @@ fn sync_dir(dir: &Path) -> Result<(), FileFault> {
         .map_err(FileFault::io("write", dir))
 }
 
-/// The exclusive lock of a directory, among processes and among handles of
-/// one process. Held while this lives.
+/// An exclusive lock on a directory, released on drop. It excludes other processes and other
+/// handles in this process.
 pub(crate) struct DirLock {
     _file: File,
 }
 
 impl DirLock {
-    /// Waits at most [`LOCK_PATIENCE`].
+    /// Waits at most [`LOCK_TIMEOUT`].
     pub(crate) fn take(dir: &Path) -> Result<Self, FileFault> {
-        Self::take_within(dir, LOCK_PATIENCE)
+        Self::take_within(dir, LOCK_TIMEOUT)
     }
 
-    /// Waits at most `patience`.
-    pub(crate) fn take_within(dir: &Path, patience: Duration) -> Result<Self, FileFault> {
+    /// Waits at most `timeout`.
+    pub(crate) fn take_within(dir: &Path, timeout: Duration) -> Result<Self, FileFault> {
         let path = dir.join(LOCK);
         let file = OpenOptions::new()
             .read(true)
@@ -453,7 +451,7 @@ impl DirLock {
             .mode(0o600)
             .open(&path)
             .map_err(FileFault::io("open", &path))?;
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(Self { _file: file }),
@@ -623,7 +621,7 @@ mod tests {
         assert!(DirLock::take(dir.path()).is_ok());
     }
 
-    /// As NFS answers when its lock service does not run.
+    /// NFS returns this error when its lock service is not running.
     #[test]
     fn a_file_system_without_locks_is_named_with_its_remedy() {
         let (path, source) = ("/x/.lock".into(), io::Error::from_raw_os_error(37));
@@ -642,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn each_answer_of_the_system_has_a_code_and_a_remedy() {
+    fn each_system_error_has_a_code_and_a_remedy() {
         let kinds = [
             (
                 io::ErrorKind::PermissionDenied,

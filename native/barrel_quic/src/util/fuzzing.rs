@@ -1,7 +1,6 @@
-//! The decoders that are not public, over bytes in place of a stream; and the
-//! proof of a hello that no honest node would send.
+//! Exposes private decoders, reading from a byte slice, and the MAC of a hello.
 //!
-//! For the targets in `fuzz/` and for tests, and never in a shipped library.
+//! For the targets in `fuzz/` and for tests. Not part of a shipped library.
 
 use std::future::Future;
 use std::pin::pin;
@@ -12,10 +11,10 @@ use crate::link::handshake;
 use crate::seam::StreamEnd;
 use crate::stream::{self, Source};
 
-/// A stream that brings these bytes and then ends.
+/// A stream that yields these bytes and then ends.
 struct Bytes<'a> {
     left: &'a [u8],
-    /// The most that a decoder wanted at once.
+    /// The largest single read.
     widest: usize,
 }
 
@@ -32,32 +31,32 @@ impl Source for Bytes<'_> {
     }
 }
 
-/// What a decoder made of a stream.
+/// The result of decoding a stream.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Decoded {
-    /// The message, unless it broke a rule or did not end.
+    /// The message, or `None` if it was invalid or truncated.
     pub message: Option<Vec<u8>>,
-    /// Bytes of the stream that it left to others.
+    /// The number of unread bytes.
     pub left: usize,
-    /// Most memory that it asked for at once.
+    /// The largest single read, in bytes.
     pub widest: usize,
 }
 
-/// The tag of a stream.
+/// Reads the tag of a stream.
 pub fn preamble(stream: &[u8]) -> Decoded {
     let mut bytes = Bytes::new(stream);
-    let tag = at_once(stream::read_tag(&mut bytes));
+    let tag = poll_once(stream::read_tag(&mut bytes));
     bytes.decoded(tag.ok())
 }
 
-/// The bytes of a hello, before anybody looks into them.
+/// Reads a length-prefixed hello without parsing it.
 pub fn hello(stream: &[u8]) -> Decoded {
     let mut bytes = Bytes::new(stream);
-    let hello = at_once(handshake::read_hello(&mut bytes));
+    let hello = poll_once(handshake::read_hello(&mut bytes));
     bytes.decoded(hello.ok())
 }
 
-/// The proof of a hello of which `signed` is everything before it.
+/// Computes the proof of a hello. `signed` is everything before the proof.
 pub fn proof(
     secret: &Secret,
     role: Role,
@@ -81,12 +80,12 @@ impl<'a> Bytes<'a> {
     }
 }
 
-/// The result of a future that has nothing to wait for.
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+/// Polls a future that must be ready immediately.
+fn poll_once<T>(future: impl Future<Output = T>) -> T {
     let mut context = Context::from_waker(Waker::noop());
     match pin!(future).poll(&mut context) {
         Poll::Ready(result) => result,
-        Poll::Pending => unreachable!("bytes in memory are there"),
+        Poll::Pending => unreachable!("reading from memory never waits"),
     }
 }
 

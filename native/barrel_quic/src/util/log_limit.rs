@@ -1,19 +1,18 @@
-//! A limit on reports that strangers can cause.
+//! Rate limit for log entries that unauthenticated peers can cause.
 //!
-//! A refused handshake is worth one line in the log, a thousand are worth one
-//! line and a number. Each kind of report has a key; within a window a key is
-//! reported once, and all keys together [`BUDGET`] times, so that a peer that
-//! varies its name or address cannot fill a disk either.
+//! Each kind of entry has a key. Within one window, each key is logged once and its repeats are
+//! counted. All keys together are logged at most [`BUDGET`] times, so that a peer cannot fill the
+//! disk by varying its name or address.
 //!
-//! No clock here: time comes in as the duration since some start.
+//! The caller passes the time as a duration since any fixed start.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Reports of all keys together in one window: a screenful, a guess.
+/// Maximum number of entries per window for all keys together: about one screen.
 pub const BUDGET: u32 = 20;
 
-/// Longest key that is told apart, in bytes: a name, an address and a reason.
+/// Keys are truncated to this many bytes, enough for a name, an address and a reason.
 const MAX_KEY: usize = 512;
 
 /// Decides which reports are written.
@@ -22,7 +21,7 @@ pub struct Repeats {
     window: Duration,
     capacity: usize,
     keys: BTreeMap<String, Entry>,
-    /// When the window of the budget began, and what was spent since.
+    /// The start of the current budget window. `spent` counts the entries since then.
     window_began: Option<Duration>,
     spent: u32,
     unreported: u64,
@@ -48,8 +47,8 @@ impl Repeats {
         }
     }
 
-    /// Whether to report `key` now: if so, how many reports of it were
-    /// suppressed since the last one.
+    /// Returns `None` to suppress the entry. Otherwise returns how many entries with this key
+    /// were suppressed since the last one.
     #[must_use]
     pub fn admit(&mut self, now: Duration, key: &str) -> Option<u64> {
         let key = &key[..key.floor_char_boundary(MAX_KEY)];
@@ -80,8 +79,8 @@ impl Repeats {
         }
     }
 
-    /// Reports that no later one of the same key will count: those beyond the
-    /// budget and those of forgotten keys. Starts again at zero.
+    /// Returns and resets the number of suppressed entries that [`Self::admit`] will never
+    /// report: those of new keys over the budget, and those of evicted keys.
     pub fn take_unreported(&mut self) -> u64 {
         std::mem::take(&mut self.unreported)
     }
@@ -129,73 +128,73 @@ mod tests {
 
     #[test]
     fn the_first_report_passes_and_repeats_are_counted_into_the_next() {
-        let mut repeats = Repeats::new(WINDOW, 8);
-        assert_eq!(repeats.admit(at(0), "a"), Some(0));
+        let mut limiter = Repeats::new(WINDOW, 8);
+        assert_eq!(limiter.admit(at(0), "a"), Some(0));
         assert_eq!(
-            [repeats.admit(at(1), "a"), repeats.admit(at(59), "a")],
+            [limiter.admit(at(1), "a"), limiter.admit(at(59), "a")],
             [None, None]
         );
-        assert_eq!(repeats.admit(at(60), "a"), Some(2));
-        assert_eq!(repeats.admit(at(61), "a"), None);
-        assert_eq!(repeats.admit(at(500), "a"), Some(1));
+        assert_eq!(limiter.admit(at(60), "a"), Some(2));
+        assert_eq!(limiter.admit(at(61), "a"), None);
+        assert_eq!(limiter.admit(at(500), "a"), Some(1));
     }
 
     #[test]
     fn keys_do_not_hide_each_other() {
-        let mut repeats = Repeats::new(WINDOW, 8);
+        let mut limiter = Repeats::new(WINDOW, 8);
         assert_eq!(
-            [repeats.admit(at(0), "a"), repeats.admit(at(0), "b")],
+            [limiter.admit(at(0), "a"), limiter.admit(at(0), "b")],
             [Some(0), Some(0)]
         );
     }
 
     #[test]
     fn varied_keys_cannot_flood() {
-        let mut repeats = Repeats::new(WINDOW, 1000);
+        let mut limiter = Repeats::new(WINDOW, 1000);
         let admitted = (0..10_000)
-            .filter(|n| repeats.admit(at(1), &n.to_string()).is_some())
+            .filter(|n| limiter.admit(at(1), &n.to_string()).is_some())
             .count();
         assert_eq!(admitted, BUDGET as usize);
-        assert_eq!(repeats.take_unreported(), 10_000 - u64::from(BUDGET));
-        assert_eq!(repeats.take_unreported(), 0);
-        assert_eq!(repeats.admit(at(61), "new"), Some(0));
+        assert_eq!(limiter.take_unreported(), 10_000 - u64::from(BUDGET));
+        assert_eq!(limiter.take_unreported(), 0);
+        assert_eq!(limiter.admit(at(61), "new"), Some(0));
     }
 
     #[test]
     fn a_known_key_beyond_the_budget_keeps_its_count() {
-        let mut repeats = Repeats::new(WINDOW, 100);
-        assert_eq!(repeats.admit(at(0), "a"), Some(0));
+        let mut limiter = Repeats::new(WINDOW, 100);
+        assert_eq!(limiter.admit(at(0), "a"), Some(0));
         for n in 0..BUDGET {
-            assert_eq!(repeats.admit(at(60), &n.to_string()), Some(0));
+            assert_eq!(limiter.admit(at(60), &n.to_string()), Some(0));
         }
-        assert_eq!(repeats.admit(at(61), "a"), None);
-        assert_eq!(repeats.admit(at(120), "a"), Some(1));
+        assert_eq!(limiter.admit(at(61), "a"), None);
+        assert_eq!(limiter.admit(at(120), "a"), Some(1));
     }
 
     #[test]
     fn the_oldest_key_is_forgotten_first_and_its_count_is_not_lost() {
-        let mut repeats = Repeats::new(WINDOW, 2);
+        let mut limiter = Repeats::new(WINDOW, 2);
         assert_eq!(
-            [repeats.admit(at(0), "a"), repeats.admit(at(0), "a")],
+            [limiter.admit(at(0), "a"), limiter.admit(at(0), "a")],
             [Some(0), None]
         );
         assert_eq!(
-            [repeats.admit(at(1), "b"), repeats.admit(at(2), "c")],
+            [limiter.admit(at(1), "b"), limiter.admit(at(2), "c")],
             [Some(0), Some(0)]
         );
-        assert_eq!(repeats.keys.len(), 2);
-        assert_eq!(repeats.take_unreported(), 1);
+        assert_eq!(limiter.keys.len(), 2);
+        assert_eq!(limiter.take_unreported(), 1);
         assert_eq!(
-            [repeats.admit(at(3), "b"), repeats.admit(at(3), "a")],
+            [limiter.admit(at(3), "b"), limiter.admit(at(3), "a")],
             [None, Some(0)]
         );
     }
 
     #[test]
     fn a_clock_that_goes_back_suppresses_and_does_not_panic() {
-        let mut repeats = Repeats::new(WINDOW, 2);
-        assert_eq!(repeats.admit(at(100), "a"), Some(0));
-        assert_eq!(repeats.admit(at(1), "a"), None);
+        let mut limiter = Repeats::new(WINDOW, 2);
+        assert_eq!(limiter.admit(at(100), "a"), Some(0));
+        assert_eq!(limiter.admit(at(1), "a"), None);
     }
 
     proptest! {
@@ -203,25 +202,25 @@ mod tests {
         fn every_report_is_admitted_or_counted_once(
             steps in proptest::collection::vec((0u64..30, "[abcdé]{0,2}"), 0..300), capacity in 0usize..6,
         ) {
-            let mut repeats = Repeats::new(WINDOW, capacity);
+            let mut limiter = Repeats::new(WINDOW, capacity);
             let (mut now, mut admitted, mut counted) = (0, 0, 0);
             let total = steps.len() as u64;
             for (pause, key) in steps {
                 now += pause;
-                if let Some(suppressed) = repeats.admit(at(now), &key) {
+                if let Some(suppressed) = limiter.admit(at(now), &key) {
                     admitted += 1;
                     counted += suppressed;
                 }
-                prop_assert!(repeats.keys.len() <= capacity.max(1));
+                prop_assert!(limiter.keys.len() <= capacity.max(1));
             }
-            let pending: u64 = repeats.keys.values().map(|entry| entry.suppressed).sum();
-            prop_assert_eq!(admitted + counted + pending + repeats.take_unreported(), total);
+            let pending: u64 = limiter.keys.values().map(|entry| entry.suppressed).sum();
+            prop_assert_eq!(admitted + counted + pending + limiter.take_unreported(), total);
         }
 
         #[test]
         fn any_key_is_taken(key in ".{0,700}") {
-            let mut repeats = Repeats::new(WINDOW, 2);
-            prop_assert_eq!([repeats.admit(at(0), &key), repeats.admit(at(0), &key)], [Some(0), None]);
+            let mut limiter = Repeats::new(WINDOW, 2);
+            prop_assert_eq!([limiter.admit(at(0), &key), limiter.admit(at(0), &key)], [Some(0), None]);
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Panics must not be swallowed.
+//! Catches and logs panics.
 //!
-//! tokio drops a task that panics and goes on; the link it served would look
-//! alive for ever. Every task of this crate runs under [`watched`], which turns
-//! a panic into a value and a log entry; the caller closes what was served.
+//! tokio silently drops a task that panics, and its link would look alive for ever. Every task of
+//! this crate therefore runs under [`watched`], and the caller closes what the task served.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -14,14 +13,14 @@ use std::task::Poll;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Panicked;
 
-/// Runs `future`; a panic inside it is logged under `what` and answered.
+/// Runs `future`. A panic is logged with the task name `what` and returned as an error.
 ///
 /// # Errors
 /// The future panicked.
 pub async fn watched<F: Future>(what: &'static str, future: F) -> Result<F::Output, Panicked> {
     let mut future = pin!(future);
-    // Unwind safety: the future is never polled again, and what it shares with
-    // others is behind locks that do not poison and hold whole values.
+    // Unwind safety: the future is never polled again. Its shared state is behind locks that do
+    // not poison and that hold only complete values.
     poll_fn(
         move |cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
             Ok(Poll::Ready(output)) => Poll::Ready(Ok(output)),
@@ -35,7 +34,7 @@ pub async fn watched<F: Future>(what: &'static str, future: F) -> Result<F::Outp
     .await
 }
 
-/// Calls `f` on behalf of `what` under the same rule.
+/// Calls `f`. A panic is logged with the task name `what` and returned as an error.
 ///
 /// # Errors
 /// `f` panicked.

@@ -1,15 +1,15 @@
-//! Where the keys of a store come from, and when their nodes were last seen.
+//! The origin and last-seen time of each pin.
 //!
 //! ```text
-//! <dir>/trusted/.records     one line each, of text
+//! <dir>/trusted/.records     text, one line per entry
 //!   watched 1767225600                                      when this node last wrote the file
 //!   a@host tofu <key in hex> 1767000000 1767225000          origin, key, time of its file, last seen
 //! ```
 //!
-//! Pin files hold 32 bytes and say nothing of this. A record counts for the pin file that it was made
-//! for: the same key, and the same time of change. So a key that an operator has copied there is
-//! placed, and so is every pin without a record. Lines are appended; the last one of a name counts.
-//! [`Records::save`] writes the file anew.
+//! A pin file holds only the key. A record applies to it only while the key and the file's
+//! modification time both match. A key that an operator has copied in therefore counts as placed,
+//! as does any pin without a record. Lines are appended, and the last line for a name wins.
+//! [`Records::save`] rewrites the file.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -18,7 +18,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::shelf::Pin;
+use super::storage::Pin;
 use crate::identity::name::NodeName;
 use crate::identity::{KEY_SIZE, PublicKey};
 use crate::util::fsutil::{self, FileFault, Links};
@@ -26,22 +26,22 @@ use crate::util::fsutil::{self, FileFault, Links};
 const FILE: &str = ".records";
 const WATCHED: &str = "watched";
 
-/// Longest file that is read: the lines of a million pins. A longer one counts as none.
+/// Maximum file size, enough for a million pins. A larger file is ignored.
 const MAX_FILE: usize = 512 << 20;
 
 /// Pins by name.
 pub(super) type Pins = BTreeMap<NodeName, Pin>;
 
-/// Who put a key into the store.
+/// How a key got into the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
-    /// The first contact under `tofu`.
+    /// Pinned on first contact under `tofu`.
     Tofu,
-    /// An operator.
+    /// Placed by an operator.
     Placed,
 }
 
-/// What is known of a pin besides its key.
+/// The metadata of a pin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) origin: Origin,
@@ -55,12 +55,13 @@ pub(super) struct Record {
 pub(super) struct Records {
     /// The directory of the pins; `None` for a store in memory.
     dir: Option<PathBuf>,
-    /// Of a store in memory.
-    kept: BTreeMap<NodeName, Record>,
+    /// The records of an in-memory store.
+    in_memory: BTreeMap<NodeName, Record>,
     /// Nodes that were seen since the file was written.
     seen: BTreeMap<NodeName, u64>,
-    /// This node did not run for so long before the store was opened: it could see nobody.
-    away: Duration,
+    /// How long this node was down before the store was opened. It does not count as time
+    /// during which a peer was unseen.
+    downtime: Duration,
 }
 
 /// The content of the file.
@@ -74,29 +75,29 @@ impl Records {
     pub(super) fn open(dir: Option<&Path>, now_secs: u64) -> Self {
         let mut records = Self {
             dir: dir.map(Path::to_owned),
-            kept: BTreeMap::new(),
+            in_memory: BTreeMap::new(),
             seen: BTreeMap::new(),
-            away: Duration::ZERO,
+            downtime: Duration::ZERO,
         };
         let watched = records.read().watched_secs.unwrap_or(now_secs);
-        records.away = Duration::from_secs(now_secs.saturating_sub(watched));
+        records.downtime = Duration::from_secs(now_secs.saturating_sub(watched));
         records
     }
 
-    /// The node of this name is here now.
-    pub(super) fn saw(&mut self, node: &NodeName, now_secs: u64) {
+    /// Marks a node as seen now.
+    pub(super) fn mark_seen(&mut self, node: &NodeName, now_secs: u64) {
         self.seen.insert(node.clone(), now_secs);
     }
 
-    /// Nobody of whom there could be a record was seen.
+    /// Discards the unsaved last-seen times.
     pub(super) fn forget_seen(&mut self) {
         self.seen.clear();
     }
 
-    /// The records of these pins. A pin without one was placed, and its node never seen.
-    pub(super) fn of(&self, pins: &Pins) -> BTreeMap<NodeName, Record> {
+    /// Returns the records of these pins. A pin without one counts as placed and never seen.
+    pub(super) fn for_pins(&self, pins: &Pins) -> BTreeMap<NodeName, Record> {
         let mut known = match &self.dir {
-            None => self.kept.clone(),
+            None => self.in_memory.clone(),
             Some(_) => self.read().records,
         };
         let record = |(node, pin): (&NodeName, &Pin)| {
@@ -118,8 +119,8 @@ impl Records {
         pins.iter().map(record).collect()
     }
 
-    /// A pin was written.
-    pub(super) fn note(
+    /// Appends the record of a pin that was just written.
+    pub(super) fn append(
         &mut self,
         node: &NodeName,
         pin: &Pin,
@@ -133,7 +134,7 @@ impl Records {
             last_seen_secs,
         };
         let Some(dir) = &self.dir else {
-            self.kept.insert(node.clone(), record);
+            self.in_memory.insert(node.clone(), record);
             return Ok(());
         };
         let path = dir.join(FILE);
@@ -142,17 +143,17 @@ impl Records {
             .create(true)
             .mode(0o600)
             .open(&path);
-        // One write, so that a reader finds whole lines. A line that is lost in a crash makes the
-        // pin a placed one, which is never replaced.
+        // A single write, so that readers see whole lines. If a crash loses the line, the pin
+        // counts as placed and is never evicted.
         let written = file.and_then(|mut file| file.write_all(line(node, &record).as_bytes()));
         written.map_err(FileFault::io("write", &path))
     }
 
-    /// Writes the file anew, with what was seen since then, without the names that have no pin.
+    /// Rewrites the file with the new last-seen times, dropping names that have no pin.
     pub(super) fn save(&mut self, pins: &Pins, now_secs: u64) -> Result<(), FileFault> {
-        let records = self.of(pins);
+        let records = self.for_pins(pins);
         match &self.dir {
-            None => self.kept = records,
+            None => self.in_memory = records,
             Some(dir) => {
                 let lines = records.iter().map(|(node, record)| line(node, record));
                 let text: String = std::iter::once(format!("{WATCHED} {now_secs}\n"))
@@ -165,13 +166,13 @@ impl Records {
         Ok(())
     }
 
-    /// How long the node of a record was not seen, as far as this node could see.
+    /// How long a node has not been seen, excluding the downtime of this node.
     pub(super) fn unseen(&self, record: &Record, now_secs: u64) -> Duration {
         let last = record.last_seen_secs.max(record.added_at_secs);
-        Duration::from_secs(now_secs.saturating_sub(last)).saturating_sub(self.away)
+        Duration::from_secs(now_secs.saturating_sub(last)).saturating_sub(self.downtime)
     }
 
-    /// What cannot be read is unknown: every pin counts as placed then.
+    /// An unreadable file counts as empty, so all pins count as placed.
     fn read(&self) -> Content {
         let Some(dir) = &self.dir else {
             return Content::default();
@@ -195,7 +196,7 @@ fn line(node: &NodeName, record: &Record) -> String {
     format!("{node} {origin} {key} {added} {seen}\n")
 }
 
-/// Lines that are none are passed over.
+/// Parses the file and skips invalid lines.
 fn parse(bytes: &[u8]) -> Content {
     let mut content = Content::default();
     for line in String::from_utf8_lossy(bytes).lines() {
@@ -258,9 +259,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut records = Records::open(Some(dir.path()), 100);
         let one = node("a@h");
-        records.note(&one, &pin(1, 90), Origin::Tofu, 95).unwrap();
+        records.append(&one, &pin(1, 90), Origin::Tofu, 95).unwrap();
         let again = Records::open(Some(dir.path()), 100);
-        let of = |pin: Pin| again.of(&Pins::from([(one.clone(), pin)]))[&one];
+        let of = |pin: Pin| again.for_pins(&Pins::from([(one.clone(), pin)]))[&one];
         assert_eq!(
             (of(pin(1, 90)).origin, of(pin(1, 90)).last_seen_secs),
             (Origin::Tofu, 95)
@@ -282,9 +283,9 @@ mod tests {
         let mut records = Records::open(Some(dir.path()), 100);
         let pins = Pins::from([(node("a@h"), pin(1, 90)), (node("b@h"), pin(2, 90))]);
         for (node, pin) in &pins {
-            records.note(node, pin, Origin::Tofu, 90).unwrap();
+            records.append(node, pin, Origin::Tofu, 90).unwrap();
         }
-        records.saw(&node("a@h"), 200);
+        records.mark_seen(&node("a@h"), 200);
         records.save(&pins, 200).unwrap();
         let left = Pins::from([(node("a@h"), pin(1, 90))]);
         records.save(&left, 300).unwrap();
@@ -293,18 +294,18 @@ mod tests {
         assert_eq!(text, format!("watched 300\na@h tofu {key} 90 200\n"));
     }
 
-    /// A node that was off for a month has missed nobody.
+    /// A node that was down for a month must not evict its peers for that.
     #[test]
     fn the_time_that_this_node_was_away_does_not_count() {
         let dir = tempfile::tempdir().unwrap();
         let mut records = Records::open(Some(dir.path()), 100);
         let pins = Pins::from([(node("a@h"), pin(1, 90))]);
         records
-            .note(&node("a@h"), &pin(1, 90), Origin::Tofu, 90)
+            .append(&node("a@h"), &pin(1, 90), Origin::Tofu, 90)
             .unwrap();
         records.save(&pins, 190).unwrap();
         let later = Records::open(Some(dir.path()), 10_190);
-        let record = later.of(&pins)[&node("a@h")];
+        let record = later.for_pins(&pins)[&node("a@h")];
         assert_eq!(later.unseen(&record, 10_190), Duration::from_secs(100));
         assert_eq!(later.unseen(&record, 10_290), Duration::from_secs(200));
     }

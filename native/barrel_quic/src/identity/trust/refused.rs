@@ -1,15 +1,15 @@
-//! Keys that were refused lately, in memory.
+//! An in-memory list of recently refused keys.
 //!
-//! The log shows the fingerprint of a refused key, which is not the key itself. With this list an
-//! operator can accept a key by its fingerprint.
+//! The log shows only the fingerprint of a refused key. This list lets an operator accept the key
+//! by that fingerprint.
 
 use std::collections::VecDeque;
 
 use crate::identity::PublicKey;
 use crate::identity::name::PeerName;
 
-/// Keys that are remembered; the oldest are forgotten. A peer gets here only after it has proven
-/// the cluster secret.
+/// Maximum length of the list; the oldest entry is dropped first. Only peers that have proven the
+/// cluster secret are listed.
 pub const MAX_REFUSED: usize = 256;
 
 /// A key that was refused.
@@ -25,10 +25,10 @@ pub struct RefusedKey {
 
 /// The list, the newest last.
 #[derive(Debug, Default)]
-pub(super) struct Refused(VecDeque<RefusedKey>);
+pub(super) struct RefusedKeys(VecDeque<RefusedKey>);
 
-impl Refused {
-    /// Remembers a key; one that is known under this name is the newest again.
+impl RefusedKeys {
+    /// Adds a key. An existing entry for the same name and key moves to the end.
     pub(super) fn note(&mut self, name: &PeerName, key: &PublicKey, at_secs: u64) {
         self.0
             .retain(|known| known.name != *name || known.key != *key);
@@ -42,12 +42,12 @@ impl Refused {
         });
     }
 
-    /// All of them, the newest first.
+    /// Returns all entries, newest first.
     pub(super) fn newest_first(&self) -> Vec<RefusedKey> {
         self.0.iter().rev().cloned().collect()
     }
 
-    /// The key whose fingerprint these bytes are.
+    /// Returns the key with this fingerprint.
     pub(super) fn with_fingerprint(&self, bytes: &[u8; 32]) -> Option<PublicKey> {
         let mut keys = self.0.iter().map(|refused| refused.key);
         keys.find(|key| key.digest() == *bytes)
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_list_is_bounded_and_the_newest_come_first() {
-        let mut refused = Refused::default();
+        let mut refused = RefusedKeys::default();
         for n in 0..=MAX_REFUSED {
             refused.note(&name(n), &PublicKey([1; 32]), n as u64);
         }
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn a_fingerprint_finds_its_key() {
-        let (mut refused, key) = (Refused::default(), PublicKey([2; 32]));
+        let (mut refused, key) = (RefusedKeys::default(), PublicKey([2; 32]));
         refused.note(&name(1), &key, 0);
         assert_eq!(refused.with_fingerprint(&key.digest()), Some(key));
         assert_eq!(refused.with_fingerprint(&key.0), None);

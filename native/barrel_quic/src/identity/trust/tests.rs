@@ -1,4 +1,4 @@
-//! What the store admits, writes and tells.
+//! Tests of the trust store.
 
 use super::*;
 use crate::identity::name::HostName;
@@ -8,16 +8,16 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::time::Duration;
 
 /// A peer that this node has dialled, and that keeps its key.
-const SOUGHT: Contact = Contact {
+const DIALLED: Contact = Contact {
     dialled: true,
     lasting: true,
 };
 
 impl TrustStore {
-    /// Meets a peer that is pinned at once, and answers how it was judged.
-    fn admit(&self, name: &PeerName, key: &PublicKey) -> Result<Verdict, Distrust> {
-        let verdict = self.judge(name, key)?;
-        self.meet(name, key, SOUGHT).map(|_| verdict)
+    /// Admits a peer that is pinned immediately, and returns why it was admitted.
+    fn admit(&self, name: &PeerName, key: &PublicKey) -> Result<TrustBasis, Distrust> {
+        let basis = self.judge(name, key)?;
+        self.meet(name, key, DIALLED).map(|_| basis)
     }
 }
 
@@ -65,16 +65,16 @@ fn tofu_pins_the_first_key_and_refuses_another() {
     for (_dir, store) in both(Mode::Tofu, 16) {
         assert_eq!(
             store.judge(&member("a@h"), &key(1)).unwrap(),
-            Verdict::FirstSeen
+            TrustBasis::FirstSeen
         );
         assert_eq!(store.lookup(&node("a@h")).unwrap(), None);
         assert_eq!(
             store.admit(&member("a@h"), &key(1)).unwrap(),
-            Verdict::FirstSeen
+            TrustBasis::FirstSeen
         );
         assert_eq!(
             store.admit(&member("a@h"), &key(1)).unwrap(),
-            Verdict::Known
+            TrustBasis::Known
         );
         assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
         let changed = store.admit(&member("a@h"), &key(2)).unwrap_err();
@@ -97,7 +97,7 @@ fn one_key_does_not_get_two_names() {
 }
 
 #[test]
-fn pins_are_bounded_and_known_peers_still_come_in() {
+fn pins_are_bounded_and_known_peers_are_still_admitted() {
     for (_dir, store) in both(Mode::Tofu, 2) {
         store.pin(&node("a@h"), &key(1)).unwrap();
         store.pin(&node("b@h"), &key(2)).unwrap();
@@ -120,13 +120,13 @@ fn pins_are_bounded_and_known_peers_still_come_in() {
         );
         assert_eq!(
             store.judge(&member("a@h"), &key(1)).unwrap(),
-            Verdict::Known
+            TrustBasis::Known
         );
         store.replace(&node("a@h"), &key(3)).unwrap();
         store.delete(&node("b@h")).unwrap();
         assert_eq!(
             store.admit(&member("c@h"), &key(2)).unwrap(),
-            Verdict::FirstSeen
+            TrustBasis::FirstSeen
         );
     }
 }
@@ -154,7 +154,7 @@ fn strict_takes_placed_keys_and_no_others() {
     place(&dir, "a@h.pub", &key(1).0);
     assert_eq!(
         store.judge(&member("a@h"), &key(1)).unwrap(),
-        Verdict::Known
+        TrustBasis::Known
     );
     assert!(matches!(
         store.judge(&member("a@h"), &key(2)),
@@ -167,11 +167,13 @@ fn strict_takes_placed_keys_and_no_others() {
     assert_eq!(store.lookup(&node("b@h")).unwrap(), None);
 }
 
-/// Key `n` with the voucher of key `n - 1`, good for so many seconds.
+/// A voucher by key `n - 1` for key `n`, valid for `seconds`.
 fn vouched(n: u8, seconds: u64) -> Vouchers {
     let old = Identity::from_seed(&[n - 1; 32]);
     let until = SystemTime::now() + std::time::Duration::from_secs(seconds);
-    Vouchers::default().and(&old, &key(n), until).unwrap()
+    Vouchers::default()
+        .with_successor(&old, &key(n), until)
+        .unwrap()
 }
 
 #[test]
@@ -185,7 +187,7 @@ fn a_pin_follows_a_voucher() {
             assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(2)));
             assert_eq!(
                 store.admit(&member("a@h"), &key(2)).unwrap(),
-                Verdict::Known
+                TrustBasis::Known
             );
             assert!(store.admit(&member("a@h"), &key(1)).is_err());
         }
@@ -218,7 +220,7 @@ fn no_voucher_brings_back_a_key_that_was_replaced() {
     let third = {
         let old = Identity::from_seed(&[2; 32]);
         let until = SystemTime::now() + std::time::Duration::from_secs(60);
-        vouched(2, 60).and(&old, &key(3), until).unwrap()
+        vouched(2, 60).with_successor(&old, &key(3), until).unwrap()
     };
     for (_dir, store) in both(Mode::Tofu, 16) {
         let pinned = || store.lookup(&node("a@h")).unwrap();
@@ -233,14 +235,14 @@ fn no_voucher_brings_back_a_key_that_was_replaced() {
         store.follow(&member("a@h"), &key(3), &third).unwrap();
         assert_eq!(pinned(), Some(key(1)));
         assert!(store.list().unwrap().skipped.is_empty());
-        // wanted after all
+        // The operator accepts the replaced key after all.
         store.replace(&node("a@h"), &key(2)).unwrap();
         store.follow(&member("a@h"), &key(3), &third).unwrap();
         assert_eq!(pinned(), Some(key(3)));
     }
 }
 
-/// What the voucher of one node says concerns no other name.
+/// A voucher only affects the name under which its signer is pinned.
 #[test]
 fn a_voucher_gives_no_key_to_a_name_without_one() {
     for (_dir, store) in both(Mode::StrictVouched, 16) {
@@ -264,7 +266,7 @@ fn a_link_stays_while_its_key_is_known() {
         store.delete(&node("a@h")).unwrap();
         assert!(!trusts(1));
         assert!(store.still_trusts(&client(), &key(5)));
-        // another one has its place already
+        // Another pin has filled the store.
         store.pin(&node("b@h"), &key(2)).unwrap();
         assert!(!trusts(1));
         store.set_mode(Mode::Strict);
@@ -282,7 +284,7 @@ fn strict_looks_a_client_up_by_its_key() {
         Err(Distrust::Unknown)
     ));
     place(&dir, "clients/laptop.pub", &key(1).0);
-    assert_eq!(store.judge(&client(), &key(1)).unwrap(), Verdict::Known);
+    assert_eq!(store.judge(&client(), &key(1)).unwrap(), TrustBasis::Known);
     assert!(matches!(
         store.judge(&client(), &key(2)),
         Err(Distrust::Unknown)
@@ -302,8 +304,14 @@ fn strict_looks_a_client_up_by_its_key() {
 #[test]
 fn a_client_is_never_pinned() {
     for (_dir, store) in both(Mode::Tofu, 16) {
-        assert_eq!(store.admit(&client(), &key(1)).unwrap(), Verdict::Unchecked);
-        assert_eq!(store.admit(&client(), &key(2)).unwrap(), Verdict::Unchecked);
+        assert_eq!(
+            store.admit(&client(), &key(1)).unwrap(),
+            TrustBasis::Unchecked
+        );
+        assert_eq!(
+            store.admit(&client(), &key(2)).unwrap(),
+            TrustBasis::Unchecked
+        );
         assert!(store.list().unwrap().trusted.is_empty());
     }
 }
@@ -314,22 +322,22 @@ fn off_consults_no_pin_and_writes_none() {
         store.pin(&node("a@h"), &key(1)).unwrap();
         assert_eq!(
             store.admit(&member("a@h"), &key(2)).unwrap(),
-            Verdict::Unchecked
+            TrustBasis::Unchecked
         );
         assert_eq!(
             store.admit(&member("b@h"), &key(3)).unwrap(),
-            Verdict::Unchecked
+            TrustBasis::Unchecked
         );
         assert_eq!(store.list().unwrap().trusted.len(), 1);
     }
 }
 
 #[test]
-fn a_change_of_mode_holds_at_once() {
+fn a_change_of_mode_applies_immediately() {
     let (_dir, store) = on_disk(Mode::Tofu);
     assert_eq!(
         store.judge(&member("a@h"), &key(1)).unwrap(),
-        Verdict::FirstSeen
+        TrustBasis::FirstSeen
     );
     store.set_mode(Mode::Strict);
     assert_eq!(store.mode(), Mode::Strict);
@@ -340,18 +348,18 @@ fn a_change_of_mode_holds_at_once() {
 }
 
 #[test]
-fn the_disk_is_the_truth_while_the_store_is_open() {
+fn changes_on_disk_apply_while_the_store_is_open() {
     let (dir, store) = on_disk(Mode::Tofu);
     store.pin(&node("a@h"), &key(1)).unwrap();
     let path = place(&dir, "a@h.pub", &key(2).0);
     assert_eq!(
         store.judge(&member("a@h"), &key(2)).unwrap(),
-        Verdict::Known
+        TrustBasis::Known
     );
     fs::remove_file(path).unwrap();
     assert_eq!(
         store.judge(&member("a@h"), &key(1)).unwrap(),
-        Verdict::FirstSeen
+        TrustBasis::FirstSeen
     );
 }
 
@@ -371,7 +379,7 @@ fn pins_survive_the_store_and_are_private() {
 }
 
 #[test]
-fn a_broken_pin_admits_nobody_until_it_is_replaced() {
+fn a_broken_pin_refuses_every_key_until_it_is_replaced() {
     let (dir, store) = on_disk(Mode::Tofu);
     place(&dir, "a@h.pub", &[1; 31]);
     assert!(matches!(
@@ -385,12 +393,12 @@ fn a_broken_pin_admits_nobody_until_it_is_replaced() {
     store.replace(&node("a@h"), &key(1)).unwrap();
     assert_eq!(
         store.admit(&member("a@h"), &key(1)).unwrap(),
-        Verdict::Known
+        TrustBasis::Known
     );
 }
 
 #[test]
-fn a_pin_that_everybody_may_write_counts_for_nothing() {
+fn a_world_writable_pin_is_refused() {
     let (dir, store) = on_disk(Mode::Strict);
     let path = place(&dir, "a@h.pub", &key(1).0);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).unwrap();
@@ -401,18 +409,18 @@ fn a_pin_that_everybody_may_write_counts_for_nothing() {
 }
 
 #[test]
-fn a_linked_key_is_taken() {
+fn a_symbolic_link_to_a_key_is_followed() {
     let (dir, store) = on_disk(Mode::Strict);
     let path = place(&dir, "..data", &key(1).0);
     symlink(path, dir.path().join(TRUSTED).join("a@h.pub")).unwrap();
     assert_eq!(
         store.judge(&member("a@h"), &key(1)).unwrap(),
-        Verdict::Known
+        TrustBasis::Known
     );
 }
 
 #[test]
-fn the_list_is_sorted_and_reports_what_it_passes_over() {
+fn the_list_is_sorted_and_reports_skipped_files() {
     let (dir, store) = on_disk(Mode::Tofu);
     place(&dir, "clients/0.pub", &key(9).0);
     store.pin(&node("b@h"), &key(2)).unwrap();
@@ -507,20 +515,20 @@ fn a_directory_has_one_store_and_each_memory_store_is_its_own() {
 }
 
 #[test]
-fn of_two_first_contacts_with_one_name_one_gets_in() {
+fn only_one_of_concurrent_first_contacts_with_one_name_is_admitted() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..20 {
         let name = member(&format!("n{round}@h"));
-        let comers: Vec<_> = (0..4)
+        let threads: Vec<_> = (0..4)
             .map(|n| {
-                // Stores of their own, as in processes of their own.
+                // Separate stores, as in separate processes.
                 let store = TrustStore::open(Some(dir.path()), Mode::Tofu, 1000).unwrap();
                 let (name, key) = (name.clone(), key(round * 8 + n));
                 std::thread::spawn(move || store.admit(&name, &key).is_ok())
             })
             .collect();
         assert_eq!(
-            comers
+            threads
                 .into_iter()
                 .map(|t| t.join().unwrap())
                 .filter(|ok| *ok)
@@ -539,7 +547,7 @@ fn a_file_in_place_of_the_directory_is_named() {
 }
 
 /// A peer that has dialled this node.
-fn come(lasting: bool) -> Contact {
+fn incoming(lasting: bool) -> Contact {
     Contact {
         dialled: false,
         lasting,
@@ -555,19 +563,21 @@ fn files(dir: &tempfile::TempDir) -> Vec<String> {
 }
 
 #[test]
-fn a_held_key_has_every_effect_of_a_pin_and_no_file() {
+fn a_pending_pin_has_full_effect_and_no_file() {
     let (dir, store) = on_disk(Mode::Tofu);
-    let hold = store.meet(&member("a@h"), &key(1), come(false)).unwrap();
-    assert!(hold.is_some());
+    let guard = store
+        .meet(&member("a@h"), &key(1), incoming(false))
+        .unwrap();
+    assert!(guard.is_some());
     assert!(files(&dir).is_empty());
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
     assert!(store.still_trusts(&member("a@h"), &key(1)));
     assert!(matches!(
-        store.meet(&member("a@h"), &key(2), come(true)),
+        store.meet(&member("a@h"), &key(2), incoming(true)),
         Err(Distrust::Changed { pinned }) if pinned == key(1)
     ));
     assert!(matches!(
-        store.meet(&member("b@h"), &key(1), come(true)),
+        store.meet(&member("b@h"), &key(1), incoming(true)),
         Err(Distrust::PinnedElsewhere(other)) if other == node("a@h")
     ));
     let mismatch = store.pin(&node("a@h"), &key(2)).unwrap_err();
@@ -581,20 +591,22 @@ fn a_held_key_has_every_effect_of_a_pin_and_no_file() {
     assert!(!store.still_trusts(&member("a@h"), &key(1)));
     // written by an operator meanwhile
     store.replace(&node("a@h"), &key(2)).unwrap();
-    drop(hold);
+    drop(guard);
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(2)));
 }
 
 #[test]
-fn a_held_key_is_written_when_it_is_time() {
+fn a_pending_pin_is_written_when_it_is_due() {
     let (dir, store) = on_disk(Mode::Tofu);
-    let _hold = store.meet(&member("a@h"), &key(1), come(false)).unwrap();
+    let _guard = store
+        .meet(&member("a@h"), &key(1), incoming(false))
+        .unwrap();
     assert!(store.settle(&node("a@h"), &key(1)).unwrap());
     assert_eq!(files(&dir), ["a@h.pub"]);
     let listed = store.list().unwrap().trusted;
     assert_eq!((listed[0].written, listed[0].origin), (true, Origin::Tofu));
     // the member record of a node whose link has ended
-    drop(store.meet(&member("b@h"), &key(2), come(true)).unwrap());
+    drop(store.meet(&member("b@h"), &key(2), incoming(true)).unwrap());
     store.confirm(&member("b@h"), &key(3));
     assert_eq!(files(&dir), ["a@h.pub"]);
     store.confirm(&member("b@h"), &key(2));
@@ -606,10 +618,10 @@ fn a_node_without_a_key_directory_writes_no_pin() {
     let root = tempfile::tempdir().unwrap();
     let keys = root.path().join("keys");
     let store = TrustStore::open(Some(&keys), Mode::Tofu, 16).unwrap();
-    let hold = store.meet(&member("a@h"), &key(1), SOUGHT).unwrap();
+    let guard = store.meet(&member("a@h"), &key(1), DIALLED).unwrap();
     assert!(!store.settle(&node("a@h"), &key(1)).unwrap());
     store.saw(&[node("a@h")]).unwrap();
-    drop(hold);
+    drop(guard);
     assert!(!keys.exists());
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
     fs::create_dir(&keys).unwrap();
@@ -618,20 +630,20 @@ fn a_node_without_a_key_directory_writes_no_pin() {
 }
 
 #[test]
-fn held_keys_of_live_links_count_like_pins() {
+fn pending_pins_with_links_count_towards_the_limit() {
     for (_dir, store) in both(Mode::Tofu, 2) {
         store.pin(&node("a@h"), &key(1)).unwrap();
-        let hold = store.meet(&member("b@h"), &key(2), come(true)).unwrap();
+        let guard = store.meet(&member("b@h"), &key(2), incoming(true)).unwrap();
         assert!(matches!(
-            store.meet(&member("c@h"), &key(3), come(true)),
+            store.meet(&member("c@h"), &key(3), incoming(true)),
             Err(Distrust::TooManyPins { limit: 2 })
         ));
-        drop(hold);
-        assert!(store.meet(&member("c@h"), &key(3), come(true)).is_ok());
+        drop(guard);
+        assert!(store.meet(&member("c@h"), &key(3), incoming(true)).is_ok());
     }
 }
 
-/// Makes a pin look as if it was written, and its node last seen, so many days ago.
+/// Backdates a pin and its last-seen time by `days`.
 fn age(dir: &tempfile::TempDir, name: &str, origin: &str, days: u64) {
     use std::io::Write;
     let trusted = dir.path().join(TRUSTED);
@@ -671,7 +683,7 @@ fn a_full_store_replaces_first_contacts_that_were_not_seen_for_long() {
         "too_many_pins"
     );
     store.set_mode(Mode::Tofu);
-    // whoever is here now is not replaced
+    // The first contact evicts the pin that has been unseen longest.
     store.admit(&member("n1@h"), &key(11)).unwrap();
     assert_eq!(
         files(&dir),
@@ -683,11 +695,13 @@ fn a_full_store_replaces_first_contacts_that_were_not_seen_for_long() {
             "placed@h.pub"
         ]
     );
-    let first = store.meet(&member("n2@h"), &key(12), come(true)).unwrap();
+    let first = store
+        .meet(&member("n2@h"), &key(12), incoming(true))
+        .unwrap();
     assert!(first.is_some());
-    // there is one place left, and that is taken
+    // The last evictable pin is reserved for the pending one.
     assert!(matches!(
-        store.meet(&member("n3@h"), &key(13), come(true)),
+        store.meet(&member("n3@h"), &key(13), incoming(true)),
         Err(Distrust::TooManyPins { limit: 5 })
     ));
     store.settle(&node("n2@h"), &key(12)).unwrap();
@@ -705,7 +719,7 @@ fn a_full_store_replaces_first_contacts_that_were_not_seen_for_long() {
 }
 
 #[test]
-fn a_node_that_is_here_keeps_its_place() {
+fn a_recently_seen_node_is_not_evicted() {
     let dir = tempfile::tempdir().unwrap();
     let store = TrustStore::open(Some(dir.path()), Mode::Tofu, 1).unwrap();
     store.admit(&member("a@h"), &key(1)).unwrap();
@@ -752,23 +766,23 @@ fn a_fingerprint_is_not_stored_as_a_key() {
 }
 
 #[test]
-fn a_key_that_the_disk_does_not_take_is_held_and_written_at_the_next_link() {
+fn a_pin_that_cannot_be_written_stays_pending_until_the_next_link() {
     let (dir, store) = on_disk(Mode::Tofu);
     let trusted = dir.path().join(TRUSTED);
     fs::write(&trusted, b"a file").unwrap();
-    assert!(store.meet(&member("a@h"), &key(1), SOUGHT).is_err());
+    assert!(store.meet(&member("a@h"), &key(1), DIALLED).is_err());
     fs::remove_file(&trusted).unwrap();
-    // a lock that cannot be taken stands for a disk that cannot be written
+    // An unusable lock file simulates a disk that cannot be written.
     fs::create_dir_all(trusted.join(".lock")).unwrap();
     fs::set_permissions(&trusted, fs::Permissions::from_mode(0o700)).unwrap();
-    let hold = store.meet(&member("a@h"), &key(1), SOUGHT).unwrap();
-    assert!(hold.is_some());
+    let guard = store.meet(&member("a@h"), &key(1), DIALLED).unwrap();
+    assert!(guard.is_some());
     assert!(store.settle(&node("a@h"), &key(1)).is_err());
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
     fs::remove_dir(trusted.join(".lock")).unwrap();
     assert!(
         store
-            .meet(&member("a@h"), &key(1), SOUGHT)
+            .meet(&member("a@h"), &key(1), DIALLED)
             .unwrap()
             .is_none()
     );
@@ -781,7 +795,7 @@ fn a_record_is_checked_while_another_pin_is_being_written() {
     store.pin(&node("a@h"), &key(1)).unwrap();
     let (done, answer) = std::sync::mpsc::channel();
     std::thread::scope(|scope| {
-        let _writing = store.shelf.lock();
+        let _writing = store.storage.lock();
         scope.spawn(|| {
             store
                 .follow(&member("a@h"), &key(1), &Vouchers::default())

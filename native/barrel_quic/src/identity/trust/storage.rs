@@ -1,4 +1,4 @@
-//! The pins themselves: files of a key directory, or entries in memory.
+//! Stores pins as files in a key directory, or in memory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,22 +12,23 @@ use crate::identity::name::NodeName;
 use crate::identity::{KEY_SIZE, PublicKey};
 use crate::util::fsutil::{self, DirLock, FileFault, Links};
 
-/// How long another process may hold the pins: handshakes and lookups wait meanwhile.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+/// How long to wait for the directory lock. Handshakes are blocked in the meantime.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) const TRUSTED: &str = "trusted";
 pub(super) const CLIENTS: &str = "clients";
 pub(super) const SUFFIX: &str = ".pub";
 const REPLACED: &str = ".replaced";
 
-/// Replaced keys that are remembered; the oldest go. Vouchers for them end with their overlap.
+/// Maximum number of remembered replaced keys. The oldest can be dropped, because their vouchers
+/// expire with the overlap.
 const MAX_REPLACED: usize = 1024;
 
 /// Longest file name that file systems take.
 const MAX_FILE_NAME: usize = 255;
 
-/// A node that was not seen for so long gives its place in a full store to a new one.
-const FORGOTTEN: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+/// In a full store, a pin may be evicted if its node has not been seen for this long.
+const EVICT_AFTER: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The key of one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,73 +40,73 @@ pub(super) struct Pin {
 /// Whether a key may be pinned under a new name.
 pub(super) enum Room {
     Free,
-    /// In place of the pin of this node, which was not seen for so long.
+    /// Yes, after evicting this node, which has not been seen for the given time.
     InPlaceOf(NodeName, Duration),
     Full,
     Elsewhere(NodeName),
 }
 
-/// How many pins there may be, and what to do when there are as many.
+/// The capacity of the store and its eviction policy.
 #[derive(Clone, Copy)]
-pub(super) struct Bound {
+pub(super) struct Capacity {
     pub(super) max_pins: usize,
-    /// Keys that are held in memory and count like pins.
-    pub(super) held: usize,
-    /// Pins of nodes that were not seen for long may be replaced.
-    pub(super) replaces: bool,
+    /// The number of pending pins that count towards `max_pins`.
+    pub(super) pending: usize,
+    /// Pins may be evicted after [`EVICT_AFTER`].
+    pub(super) evicts: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Shelf {
-    place: Place,
+pub(super) struct PinStorage {
+    backend: Backend,
     records: Records,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Backend {
     Disk(PathBuf),
     Memory(Pins, Vec<PublicKey>),
 }
 
-impl Shelf {
-    /// That of a key directory, which need not exist.
+impl PinStorage {
+    /// Opens the storage in a key directory, which need not exist.
     pub(super) fn on_disk(key_dir: &Path) -> Result<Self, FileFault> {
         let trusted = key_dir.join(TRUSTED);
         fsutil::check_dir(&trusted)?;
         fsutil::check_dir(&trusted.join(CLIENTS))?;
         Ok(Self {
             records: Records::open(Some(&trusted), now_secs()),
-            place: Place::Disk(trusted),
+            backend: Backend::Disk(trusted),
         })
     }
 
     pub(super) fn in_memory() -> Self {
         Self {
             records: Records::open(None, now_secs()),
-            place: Place::Memory(Pins::new(), Vec::new()),
+            backend: Backend::Memory(Pins::new(), Vec::new()),
         }
     }
 
-    /// Whether pins can be written without making a key directory. A node that has none may end
-    /// soon, and leaves nothing then.
-    pub(super) fn has_home(&self) -> bool {
-        match &self.place {
-            Place::Memory(..) => true,
-            Place::Disk(trusted) => trusted.parent().is_some_and(Path::is_dir),
+    /// Whether pins can be written without creating the key directory. A node without one may be
+    /// a short-lived tool, which should leave no files.
+    pub(super) fn has_key_dir(&self) -> bool {
+        match &self.backend {
+            Backend::Memory(..) => true,
+            Backend::Disk(trusted) => trusted.parent().is_some_and(Path::is_dir),
         }
     }
 
     pub(super) fn find(&self, node: &NodeName) -> Result<Option<Pin>, FileFault> {
-        match &self.place {
-            Place::Memory(pins, _) => Ok(pins.get(node).copied()),
-            Place::Disk(trusted) => find_file(trusted, node),
+        match &self.backend {
+            Backend::Memory(pins, _) => Ok(pins.get(node).copied()),
+            Backend::Disk(trusted) => find_file(trusted, node),
         }
     }
 
-    /// Whether a pin of this name could have a file.
+    /// Checks that the name is short enough for a file name.
     pub(super) fn check_name(&self, node: &NodeName) -> Result<(), FileFault> {
-        match &self.place {
-            Place::Disk(trusted) if file_name(node).len() > MAX_FILE_NAME => {
+        match &self.backend {
+            Backend::Disk(trusted) if file_name(node).len() > MAX_FILE_NAME => {
                 let error = io::Error::from(io::ErrorKind::InvalidFilename);
                 Err(FileFault::io("create", &trusted.join(file_name(node)))(
                     error,
@@ -115,47 +116,46 @@ impl Shelf {
         }
     }
 
-    pub(super) fn room_for(&self, key: &PublicKey, bound: Bound) -> Result<Room, FileFault> {
+    pub(super) fn room_for(&self, key: &PublicKey, capacity: Capacity) -> Result<Room, FileFault> {
         let (pins, _) = self.pins()?;
         if let Some((other, _)) = pins.iter().find(|(_, pin)| pin.key == *key) {
             return Ok(Room::Elsewhere(other.clone()));
         }
-        if pins.len() + bound.held < bound.max_pins {
+        if pins.len() + capacity.pending < capacity.max_pins {
             return Ok(Room::Free);
         }
-        let mut forgotten = if bound.replaces {
-            self.forgotten(&pins)
+        let mut evictable = if capacity.evicts {
+            self.evictable(&pins)
         } else {
             Vec::new()
         };
-        // Each key that is held takes the place of one of them when it is written.
-        let places = bound.max_pins.max(pins.len()) + forgotten.len();
-        if pins.len() + bound.held >= places {
+        // Each pending pin will evict one of them when it is written.
+        let slots = capacity.max_pins.max(pins.len()) + evictable.len();
+        if pins.len() + capacity.pending >= slots {
             return Ok(Room::Full);
         }
-        let (node, unseen) = forgotten.remove(0);
+        let (node, unseen) = evictable.remove(0);
         Ok(Room::InPlaceOf(node, unseen))
     }
 
-    /// The pins that new ones may replace: of those from first contacts, those of nodes that were
-    /// not seen for long, the longest first.
-    fn forgotten(&self, pins: &Pins) -> Vec<(NodeName, Duration)> {
+    /// Returns the evictable pins, longest unseen first. Placed pins are never evicted.
+    fn evictable(&self, pins: &Pins) -> Vec<(NodeName, Duration)> {
         let now = now_secs();
-        let records = self.records.of(pins).into_iter();
-        let mut forgotten: Vec<_> = records
+        let records = self.records.for_pins(pins).into_iter();
+        let mut evictable: Vec<_> = records
             .filter(|(_, record)| record.origin == Origin::Tofu)
             .map(|(node, record)| (node, self.records.unseen(&record, now)))
-            .filter(|(_, unseen)| *unseen >= FORGOTTEN)
+            .filter(|(_, unseen)| *unseen >= EVICT_AFTER)
             .collect();
-        forgotten.sort_by_key(|(_, unseen)| std::cmp::Reverse(*unseen));
-        forgotten
+        evictable.sort_by_key(|(_, unseen)| std::cmp::Reverse(*unseen));
+        evictable
     }
 
     pub(super) fn pin(
         &mut self,
         node: &NodeName,
         key: &PublicKey,
-        bound: Bound,
+        capacity: Capacity,
         origin: Origin,
     ) -> Result<(), PinError> {
         key.check().map_err(PinError::BadKey)?;
@@ -165,7 +165,7 @@ impl Shelf {
             Some(pin) => return Err(PinError::KeyMismatch { pinned: pin.key }),
             None => {}
         }
-        match self.room_for(key, bound)? {
+        match self.room_for(key, capacity)? {
             Room::Free => {}
             Room::InPlaceOf(old, unseen) => {
                 self.check_name(node)?;
@@ -173,13 +173,13 @@ impl Shelf {
                 tracing::warn!(
                     peer = %old,
                     days = unseen.as_secs() / 86_400,
-                    max_pins = bound.max_pins,
+                    max_pins = capacity.max_pins,
                     replaced_by = %node,
                     "the trust store is full: the pin of a node that was not seen for long made room for a new one"
                 );
             }
             Room::Full => {
-                let limit = bound.max_pins;
+                let limit = capacity.max_pins;
                 return Err(PinError::TooManyPins { limit });
             }
             Room::Elsewhere(other) => return Err(PinError::PinnedElsewhere(other)),
@@ -188,16 +188,16 @@ impl Shelf {
     }
 
     pub(super) fn lock_for_write(&self) -> Result<Option<DirLock>, FileFault> {
-        match &self.place {
-            Place::Memory(..) => Ok(None),
-            Place::Disk(trusted) => {
+        match &self.backend {
+            Backend::Memory(..) => Ok(None),
+            Backend::Disk(trusted) => {
                 fsutil::ensure_dir(trusted)?;
-                DirLock::take_within(trusted, LOCK_PATIENCE).map(Some)
+                DirLock::take_within(trusted, LOCK_TIMEOUT).map(Some)
             }
         }
     }
 
-    /// Writes a pin, whatever was there.
+    /// Writes a pin, replacing any existing one.
     pub(super) fn write(
         &mut self,
         node: &NodeName,
@@ -209,14 +209,14 @@ impl Shelf {
             key: *key,
             added_at_secs: now,
         };
-        match &mut self.place {
-            Place::Memory(pins, _) => {
+        match &mut self.backend {
+            Backend::Memory(pins, _) => {
                 pins.insert(node.clone(), pin);
             }
-            Place::Disk(trusted) => {
+            Backend::Disk(trusted) => {
                 let name = file_name(node);
                 fsutil::write_atomic(trusted, &name, &key.0, 0o600)?;
-                // the clock of the file system
+                // The record must carry the file's modification time.
                 if let Some(written) = read_pin(&trusted.join(name))? {
                     pin = written;
                 }
@@ -227,40 +227,40 @@ impl Shelf {
             Origin::Placed => 0,
         };
         // The key is stored; without a record it counts as placed.
-        if let Err(fault) = self.records.note(node, &pin, origin, last_seen) {
+        if let Err(fault) = self.records.append(node, &pin, origin, last_seen) {
             tracing::warn!(peer = %node, cause = %fault, "the origin of a key was not written down");
         }
         Ok(())
     }
 
-    /// Where the key of a name comes from.
+    /// Returns the origin of a pin.
     pub(super) fn origin(&self, node: &NodeName, pin: Pin) -> Origin {
-        let records = self.records.of(&Pins::from([(node.clone(), pin)]));
+        let records = self.records.for_pins(&Pins::from([(node.clone(), pin)]));
         records
             .get(node)
             .map_or(Origin::Placed, |record| record.origin)
     }
 
-    /// Forgets the key of a name; one that has none is forgotten already.
+    /// Removes the pin of a name. Succeeds if there is none.
     pub(super) fn remove(&mut self, node: &NodeName) -> Result<(), FileFault> {
-        match &mut self.place {
-            Place::Memory(pins, _) => {
+        match &mut self.backend {
+            Backend::Memory(pins, _) => {
                 pins.remove(node);
                 Ok(())
             }
-            Place::Disk(trusted) if fsutil::check_dir(trusted)? => {
+            Backend::Disk(trusted) if fsutil::check_dir(trusted)? => {
                 fsutil::remove(trusted, &file_name(node))
             }
-            Place::Disk(_) => Ok(()),
+            Backend::Disk(_) => Ok(()),
         }
     }
 
-    /// The node of this name is here now.
-    pub(super) fn saw(&mut self, node: &NodeName) {
-        self.records.saw(node, now_secs());
+    /// Marks a node as seen now.
+    pub(super) fn mark_seen(&mut self, node: &NodeName) {
+        self.records.mark_seen(node, now_secs());
     }
 
-    /// Writes down who was seen.
+    /// Writes the last-seen times.
     pub(super) fn save_records(&mut self) -> Result<(), FileFault> {
         let (pins, _) = self.pins()?;
         if pins.is_empty() {
@@ -272,14 +272,14 @@ impl Shelf {
     }
 
     pub(super) fn records(&self, pins: &Pins) -> BTreeMap<NodeName, Record> {
-        self.records.of(pins)
+        self.records.for_pins(pins)
     }
 
     /// Keys that an operator has replaced, the oldest first.
     pub(super) fn replaced(&self) -> Result<Vec<PublicKey>, FileFault> {
-        let trusted = match &self.place {
-            Place::Memory(_, replaced) => return Ok(replaced.clone()),
-            Place::Disk(trusted) => trusted,
+        let trusted = match &self.backend {
+            Backend::Memory(_, replaced) => return Ok(replaced.clone()),
+            Backend::Disk(trusted) => trusted,
         };
         let path = trusted.join(REPLACED);
         let content = fsutil::read(&path, MAX_REPLACED * KEY_SIZE, Links::Refuse)?;
@@ -288,8 +288,8 @@ impl Shelf {
         Ok(keys.iter().copied().map(PublicKey).collect())
     }
 
-    /// `before` was replaced by `now`, which is wanted again if it was replaced earlier.
-    pub(super) fn note_replaced(
+    /// Adds `before` to the replaced keys and removes `now` from them.
+    pub(super) fn record_replaced(
         &mut self,
         before: Option<PublicKey>,
         now: &PublicKey,
@@ -302,33 +302,33 @@ impl Shelf {
         if keys == known {
             return Ok(());
         }
-        match &mut self.place {
-            Place::Memory(_, replaced) => {
+        match &mut self.backend {
+            Backend::Memory(_, replaced) => {
                 *replaced = keys;
                 Ok(())
             }
-            Place::Disk(trusted) => {
+            Backend::Disk(trusted) => {
                 let bytes: Vec<u8> = keys.iter().flat_map(|key| key.0).collect();
                 fsutil::write_atomic(trusted, REPLACED, &bytes, 0o600)
             }
         }
     }
 
-    /// All members, and what is no member's key.
+    /// Reads all pins of members. Also returns the invalid files.
     pub(super) fn pins(&self) -> Result<(Pins, Vec<Skipped>), FileFault> {
-        match &self.place {
-            Place::Memory(pins, _) => Ok((pins.clone(), Vec::new())),
-            Place::Disk(trusted) => scan(trusted, |stem| {
+        match &self.backend {
+            Backend::Memory(pins, _) => Ok((pins.clone(), Vec::new())),
+            Backend::Disk(trusted) => scan(trusted, |stem| {
                 NodeName::parse(stem).map_err(|e| format!("{e}; rename or remove it"))
             }),
         }
     }
 
-    /// How many pin files there are, without a look into them.
+    /// Counts the pin files without reading them.
     pub(super) fn count(&self) -> Result<usize, FileFault> {
-        let trusted = match &self.place {
-            Place::Memory(pins, _) => return Ok(pins.len()),
-            Place::Disk(trusted) => trusted,
+        let trusted = match &self.backend {
+            Backend::Memory(pins, _) => return Ok(pins.len()),
+            Backend::Disk(trusted) => trusted,
         };
         if !fsutil::check_dir(trusted)? {
             return Ok(0);
@@ -344,9 +344,9 @@ impl Shelf {
     }
 
     pub(super) fn clients(&self) -> Result<(BTreeMap<String, Pin>, Vec<Skipped>), FileFault> {
-        match &self.place {
-            Place::Memory(..) => Ok((BTreeMap::new(), Vec::new())),
-            Place::Disk(trusted) => scan(&trusted.join(CLIENTS), |stem| Ok(stem.to_owned())),
+        match &self.backend {
+            Backend::Memory(..) => Ok((BTreeMap::new(), Vec::new())),
+            Backend::Disk(trusted) => scan(&trusted.join(CLIENTS), |stem| Ok(stem.to_owned())),
         }
     }
 }
@@ -357,8 +357,8 @@ pub(super) fn find_file(trusted: &Path, node: &NodeName) -> Result<Option<Pin>, 
     read_pin(&trusted.join(file_name(node)))
 }
 
-/// Reads every `*.pub` of a directory. What is hidden is ours, and so is the
-/// directory of the clients; everything else that is no key is reported.
+/// Reads every `*.pub` in a directory. Ignores hidden files and the clients' directory, and
+/// reports all other entries that are not valid pins.
 fn scan<N: Ord>(
     dir: &Path,
     parse: impl Fn(&str) -> Result<N, String>,
@@ -381,7 +381,7 @@ fn scan<N: Ord>(
             Ok((stem, Ok(Some(pin)))) => {
                 pins.insert(stem, pin);
             }
-            // Removed between the listing and the look.
+            // Removed since the directory was listed.
             Ok((_, Ok(None))) => {}
             Ok((_, Err(fault))) => skipped.push(Skipped {
                 path,
@@ -393,7 +393,7 @@ fn scan<N: Ord>(
     Ok((pins, skipped))
 }
 
-/// Links are followed: public keys are often mounted that way.
+/// Reads a pin file. Follows symbolic links, because public keys are often mounted that way.
 fn read_pin(path: &Path) -> Result<Option<Pin>, FileFault> {
     let content = match fsutil::read(path, KEY_SIZE, Links::Follow) {
         // A name for which no file can exist has no pin.

@@ -1,0 +1,173 @@
+//! Encodes and decodes hellos.
+//!
+//! The layout of version 1. Integers are big-endian. Vouchers are present only after a key
+//! change; their number follows from the length of the hello.
+//!
+//! ```text
+//!  offset  bytes  field
+//!       0     16  label "barrel_p2p hello"
+//!      16      1  version, 1
+//!      17      8  features
+//!      25      1  role: 1 initiator, 2 acceptor
+//!      26     32  TLS exporter
+//!      58     32  own public key
+//!      90      8  incarnation
+//!      98      1  client: 0 or 1
+//!      99      1  N, length of the own name
+//!     100      N  own name: node name, of a client its host
+//!       .      1  E, length of the expected name, 0 = none
+//!       .      E  expected name
+//!       .  104 V  vouchers, 0 to 3, see the module `voucher`
+//!       .     64  Ed25519 signature by the own key over all of the above
+//!       .     32  proof: HMAC-SHA-256(secret, "barrel_p2p proof" ++ role
+//!                 ++ exporter ++ all of the above)
+//! ```
+//!
+//! All versions must begin with the label and the version.
+
+use super::{
+    Hello, LABEL, MAX_HELLO, PROOF_SIZE, Reject, Role, Secret, SignedHello, UnverifiedHello, proof,
+    version,
+};
+use crate::identity::name::{NodeName, PeerName};
+use crate::identity::voucher::Vouchers;
+use crate::identity::{Identity, PublicKey, SIGNATURE_SIZE};
+
+impl Hello {
+    /// Encodes the hello, signs it with `identity` and appends the proof of `secret`.
+    pub fn seal(&self, identity: &Identity, secret: &Secret) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(MAX_HELLO);
+        bytes.extend_from_slice(LABEL);
+        bytes.push(version());
+        bytes.extend_from_slice(&self.features.to_be_bytes());
+        bytes.push(self.role.to_byte());
+        bytes.extend_from_slice(&self.exporter);
+        bytes.extend_from_slice(&identity.public().0);
+        bytes.extend_from_slice(&self.incarnation.to_be_bytes());
+        bytes.push(u8::from(self.name.is_client()));
+        push_name(&mut bytes, self.name.as_str());
+        push_name(
+            &mut bytes,
+            self.expected.as_ref().map_or("", NodeName::as_str),
+        );
+        bytes.extend_from_slice(&identity.vouchers().encode());
+        let signature = identity.sign(&bytes);
+        bytes.extend_from_slice(&signature);
+        bytes.extend_from_slice(&proof(secret, self.role, &self.exporter, &bytes));
+        debug_assert!(bytes.len() <= MAX_HELLO);
+        bytes
+    }
+}
+
+impl SignedHello {
+    /// Parses a hello. Never panics, whatever the input.
+    pub fn decode(bytes: &[u8]) -> Result<UnverifiedHello, Reject> {
+        let mut reader = Reader(bytes);
+        if reader.array()? != *LABEL {
+            return Err(Reject::NotAHello);
+        }
+        let theirs = reader.byte()?;
+        if theirs != version() {
+            return Err(Reject::Version { theirs });
+        }
+        let features = u64::from_be_bytes(reader.array()?);
+        let role = Role::from_byte(reader.byte()?).ok_or(Reject::Field("role"))?;
+        let exporter = reader.array()?;
+        let key = PublicKey(reader.array()?);
+        let incarnation = u64::from_be_bytes(reader.array()?);
+        let client = match reader.byte()? {
+            0 => false,
+            1 => true,
+            _ => return Err(Reject::Field("client")),
+        };
+        let name = PeerName::parse(client, reader.name()?).map_err(Reject::Name)?;
+        let expected = match reader.name()? {
+            [] => None,
+            _ if role == Role::Acceptor => return Err(Reject::Field("expected")),
+            expected => Some(NodeName::parse(expected).map_err(Reject::Expected)?),
+        };
+        let vouchers = Vouchers::decode(reader.all_but_last(SIGNATURE_SIZE + PROOF_SIZE)?)
+            .ok_or(Reject::Trailing)?;
+        let signature = reader.array()?;
+        let signed = bytes[..bytes.len() - reader.0.len()].to_vec();
+        let proof = reader.array()?;
+        let hello = Hello {
+            features,
+            role,
+            exporter,
+            incarnation,
+            name,
+            expected,
+        };
+        Ok(UnverifiedHello {
+            hello,
+            key,
+            vouchers,
+            signed,
+            signature,
+            proof,
+        })
+    }
+}
+
+impl Role {
+    fn to_byte(self) -> u8 {
+        match self {
+            Self::Dialler => 1,
+            Self::Acceptor => 2,
+        }
+    }
+
+    pub(super) fn bytes(self) -> &'static [u8] {
+        match self {
+            Self::Dialler => &[1],
+            Self::Acceptor => &[2],
+        }
+    }
+
+    fn from_byte(byte: u8) -> Option<Self> {
+        match byte {
+            1 => Some(Self::Dialler),
+            2 => Some(Self::Acceptor),
+            _ => None,
+        }
+    }
+}
+
+fn push_name(bytes: &mut Vec<u8>, name: &str) {
+    let length = u8::try_from(name.len()).expect("a checked name has at most 255 bytes");
+    bytes.push(length);
+    bytes.extend_from_slice(name.as_bytes());
+}
+
+/// The remaining input. Every read checks the length.
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Reject> {
+        let (head, tail) = self.0.split_first_chunk().ok_or(Reject::Truncated)?;
+        self.0 = tail;
+        Ok(*head)
+    }
+
+    fn byte(&mut self) -> Result<u8, Reject> {
+        self.array::<1>().map(|[byte]| byte)
+    }
+
+    fn name(&mut self) -> Result<&'a [u8], Reject> {
+        let length = usize::from(self.byte()?);
+        self.bytes(length)
+    }
+
+    /// Reads all but the last `last` bytes.
+    fn all_but_last(&mut self, last: usize) -> Result<&'a [u8], Reject> {
+        let length = self.0.len().checked_sub(last).ok_or(Reject::Truncated)?;
+        self.bytes(length)
+    }
+
+    fn bytes(&mut self, length: usize) -> Result<&'a [u8], Reject> {
+        let (head, tail) = self.0.split_at_checked(length).ok_or(Reject::Truncated)?;
+        self.0 = tail;
+        Ok(head)
+    }
+}

@@ -1,0 +1,44 @@
+//! The cluster secret.
+
+use std::fmt;
+
+use ring::hmac;
+use zeroize::Zeroizing;
+
+/// The cluster secret for one peer: never empty, wiped when dropped, never
+/// printed.
+#[derive(Clone)]
+pub struct Secret(pub(super) Zeroizing<Vec<u8>>);
+
+impl Secret {
+    /// Wraps a secret. Returns `None` if it is empty, because that would prove nothing.
+    pub fn new(secret: impl Into<Vec<u8>>) -> Option<Self> {
+        let secret = Zeroizing::new(secret.into());
+        if secret.is_empty() {
+            None
+        } else {
+            Some(Self(secret))
+        }
+    }
+
+    /// Returns the forms of a secret in the order to try them. A text is first tried without
+    /// leading and trailing white space, then unchanged, because older nodes do not trim it.
+    pub fn spellings(secret: &[u8]) -> Vec<Self> {
+        let text = std::str::from_utf8(secret).ok();
+        let trimmed = text
+            .map(|text| text.trim_ascii().as_bytes())
+            .filter(|trimmed| *trimmed != secret);
+        let spellings = trimmed.into_iter().chain([secret]);
+        spellings.filter_map(Self::new).collect()
+    }
+
+    pub(super) fn mac_key(&self) -> hmac::Key {
+        hmac::Key::new(hmac::HMAC_SHA256, &self.0)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
