@@ -1,21 +1,19 @@
-//! The disk, for stores: what outlives a restart.
+//! Writes the stores of the gossip node to disk, on a thread of its own.
 //!
 //! ```text
 //!   node thread        Disk::write ──► queue ──► thread "barrel disk" ──► stores.redb
 //!                      ◄──────────────────────── Report: durable up to here, or why not
 //! ```
 //!
-//! Nothing else in this library writes stores to a disk. The thread takes all that waits,
-//! makes one transaction of it and syncs it once (*group commit*): a thousand writers
-//! wait for one sync. What could not be written is kept, merged, and tried again with the
-//! next write and after a few seconds; the writers get the reason.
+//! No other module writes stores to disk. The thread combines all queued writes into one
+//! transaction with one fsync (*group commit*). If that fails, the writers get the error, and the
+//! rows are retried with the next write or after a few seconds.
 //!
 //! The file may be unusable when the node starts, and other programs may remove or change it
-//! while it is open. Whenever its content may differ from what was written,
-//! `Report::Unknown` follows: the node then reads each map again and writes what the file
-//! lacks.
+//! while it is open. Whenever its content may differ from what was written, the thread sends
+//! `Report::Unknown`. The node then reads each map again and writes the missing rows.
 
-mod fault;
+mod error;
 mod file;
 mod peers;
 mod storage;
@@ -27,53 +25,53 @@ use barrel_node::{Topic, Write};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
-pub use self::fault::DiskError;
+pub use self::error::DiskError;
 pub use self::file::{FILE, StoreFile};
 pub(crate) use self::peers::{clock_row, incarnation_row, peers_row};
 
 use self::worker::{Backlog, Worker};
 
-/// While so many bytes wait, [`Disk::is_full`]: writers are sent away and the network is
-/// not read. A disk that writes 10 MiB in a second works that off in about one and a half.
-const MAX_WAITING: usize = 16 << 20;
+/// Above this number of queued bytes, writes are refused and the network is not read
+/// ([`Disk::is_full`]). A disk that writes 10 MiB/s clears it in about 1.5 s.
+const MAX_QUEUED_BYTES: usize = 16 << 20;
 
 /// Rows of a table.
 pub(crate) type Rows = Vec<(Bytes, Bytes)>;
 
-/// What the thread has to say.
+/// A message from the disk thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
-    /// What came of everything up to a number of [`Disk::write`].
+    /// The result of all jobs up to this sequence number of [`Disk::write`].
     Written(u64, Result<(), DiskError>),
-    /// The file can be used, or not any more, or not for another reason.
+    /// The file became usable or unusable, or its error changed.
     State(Result<(), DiskError>),
-    /// The file can be used, but may have anything. What is written to a map is dropped until
-    /// the map has been [read](Disk::load) again.
+    /// The file is usable, but its content is unknown. Writes to a map are dropped until the map
+    /// has been [read](Disk::load) again.
     Unknown,
 }
 
-/// Takes reports, on the disk's thread; must not wait.
+/// Receives reports on the disk thread. Must not block.
 pub(crate) type Reporter = Box<dyn Fn(Report) + Send>;
-/// Takes the rows of a table, on the disk's thread; must not wait.
+/// Receives the rows of a table on the disk thread. Must not block.
 pub(crate) type Loaded = Box<dyn FnOnce(Result<Rows, DiskError>) + Send>;
 
-/// The thread with the file. When this is dropped, it writes what waits, and ends.
+/// A handle to the disk thread. When it is dropped, the thread writes the queued jobs and ends.
 pub(crate) struct Disk {
-    desk: Arc<Desk>,
+    shared: Arc<Shared>,
 }
 
 #[derive(Default)]
-struct Desk {
-    /// Guards what waits; nothing is computed under it.
+struct Shared {
+    /// Guards the job queue. Never held during I/O.
     queue: Mutex<Queue>,
     /// Why the file cannot be used now.
     failure: Mutex<Option<DiskError>>,
-    bell: Condvar,
+    wake: Condvar,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// Bounded by [`MAX_WAITING`], and what one turn of the node adds.
+    /// Bounded by [`MAX_QUEUED_BYTES`] plus the writes of one iteration of the node thread.
     jobs: Vec<Job>,
     bytes: usize,
     last: u64,
@@ -91,23 +89,23 @@ impl Disk {
     /// Starts the thread.
     ///
     /// # Errors
-    /// The system gave none.
+    /// The thread could not be spawned.
     pub(crate) fn start(file: StoreFile, report: Reporter) -> std::io::Result<Self> {
-        let desk = Arc::new(Desk::default());
-        *desk.failure.lock() = file.failure().cloned();
-        let mut worker = Worker::new(file, Arc::clone(&desk), report);
+        let shared = Arc::new(Shared::default());
+        *shared.failure.lock() = file.failure().cloned();
+        let mut worker = Worker::new(file, Arc::clone(&shared), report);
         std::thread::Builder::new()
             .name("barrel disk".into())
             .spawn(move || worker.run())?;
-        Ok(Self { desk })
+        Ok(Self { shared })
     }
 
     /// Whether the file can be used now.
     pub(crate) fn state(&self) -> Result<(), DiskError> {
-        self.desk.failure.lock().clone().map_or(Ok(()), Err)
+        self.shared.failure.lock().clone().map_or(Ok(()), Err)
     }
 
-    /// Writes this, behind all that was asked before. The answer says up to which number.
+    /// Queues a batch after all earlier jobs, and returns its sequence number.
     pub(crate) fn write(&self, batch: Vec<Write>) -> u64 {
         let bytes = batch.iter().map(size).sum();
         self.submit(bytes, |number| Job::Write(number, batch))
@@ -118,38 +116,37 @@ impl Disk {
         self.submit(0, |number| Job::Forget(number, map))
     }
 
-    /// Reads the table of a map, behind all that was asked before.
+    /// Reads the table of a map after all earlier jobs.
     pub(crate) fn load(&self, map: Topic, loaded: Loaded) {
         self.submit(0, |_| Job::Load(map, loaded));
     }
 
-    /// The rows of this map make no sense: a copy of the file is kept aside, and the map
-    /// begins anew.
+    /// Handles a map with invalid rows: saves a copy of the file and deletes the map's table.
     pub(crate) fn set_aside(&self, map: Topic) {
         self.submit(0, |_| Job::SetAside(map));
     }
 
-    /// Too much waits.
+    /// Whether more than [`MAX_QUEUED_BYTES`] bytes are queued.
     pub(crate) fn is_full(&self) -> bool {
-        self.desk.queue.lock().bytes > MAX_WAITING
+        self.shared.queue.lock().bytes > MAX_QUEUED_BYTES
     }
 
     fn submit(&self, bytes: usize, job: impl FnOnce(u64) -> Job) -> u64 {
-        let mut queue = self.desk.queue.lock();
+        let mut queue = self.shared.queue.lock();
         queue.last += 1;
         queue.bytes += bytes;
         let (number, job) = (queue.last, job(queue.last));
         queue.jobs.push(job);
         drop(queue);
-        self.desk.bell.notify_one();
+        self.shared.wake.notify_one();
         number
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.desk.queue.lock().closed = true;
-        self.desk.bell.notify_one();
+        self.shared.queue.lock().closed = true;
+        self.shared.wake.notify_one();
     }
 }
 

@@ -1,4 +1,4 @@
-//! One file with all tables, by redb.
+//! The redb file that holds all tables.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,8 +9,10 @@ use barrel_node::{Keys, Record, Saved, Table, Topic};
 use bytes::Bytes;
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
-use super::fault::{DiskError, FORMAT};
-use super::storage::{Fate, Mark, Witness, foreign_format, is_volume, mark};
+use super::error::{DiskError, FORMAT};
+use super::storage::{
+    FileMonitor, FileStamp, FileStatus, file_stamp, foreign_format, is_mount_point,
+};
 use super::{Backlog, Rows, peers};
 use crate::util::fsutil;
 use crate::util::panics::guarded;
@@ -18,31 +20,31 @@ use crate::util::panics::guarded;
 /// The name of the file.
 pub const FILE: &str = "stores.redb";
 
-/// What redb keeps in memory. Rows are read once, at the start; a guess for the inner
-/// pages of a map with a million entries.
+/// Size of redb's cache. Rows are read only once, so this is an estimate for the inner pages of a
+/// map with a million entries.
 const CACHE: usize = 16 << 20;
 
-/// How long to wait for a file that is open: an endpoint that has just closed may still
-/// write its last rows.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for a file that is in use. An endpoint that has just closed may still be
+/// writing its last rows.
+const IN_USE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A file that another program writes has come to its end when it has not changed for so long.
-const STILL: Duration = Duration::from_millis(100);
+/// Another program is assumed to have finished writing when the file is unchanged for this long.
+const QUIET_PERIOD: Duration = Duration::from_millis(100);
 
-/// How long such a program is waited for.
-const COPY: Duration = Duration::from_secs(30);
+/// Maximum wait for another program to finish writing the file.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Damaged files that one life of the node keeps aside, at most. A disk that damages every
-/// file would be filled with them.
+/// Maximum number of corrupt files kept aside per run, so that a failing disk does not fill up
+/// with them.
 const MAX_ASIDE: usize = 4;
 
-/// The file. While it cannot be used it is closed, and each use tries to open it.
+/// The store file. It is closed while it is unusable, and each use then tries to open it.
 #[derive(Debug)]
 pub struct StoreFile {
     path: PathBuf,
     open: Option<Open>,
-    /// The file as it was when it was closed after an error.
-    closed: Option<Mark>,
+    /// The stamp of the file when it was closed after an error.
+    closed: Option<FileStamp>,
     /// The directory where its volume was mounted.
     volume: Option<PathBuf>,
     /// Why it could not be opened at first.
@@ -53,31 +55,30 @@ pub struct StoreFile {
 #[derive(Debug)]
 struct Open {
     database: Database,
-    witness: Witness,
+    monitor: FileMonitor,
 }
 
-/// What a file that can be used has.
+/// What is known about the content of a usable file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Content {
-    /// All that was written.
+    /// It has all committed writes.
     Known,
-    /// Perhaps something else: it was closed meanwhile, or another program has changed it.
+    /// It may have changed while it was closed, or another program has written to it.
     Unknown,
 }
 
 impl StoreFile {
-    /// Opens the file in a directory; both are made when they are missing. All of it is
-    /// verified. What is not as it was written is kept aside, with an error in the log, and
-    /// the file begins anew: other nodes have the entries.
+    /// Opens and verifies the file in `dir`, creating both if needed. A corrupt file is logged,
+    /// kept aside and replaced by an empty one; other nodes have the entries.
     ///
     /// # Errors
-    /// Says why it cannot be used now. Nothing has changed then.
+    /// The file cannot be used now. Nothing has changed.
     pub fn open(dir: &Path) -> Result<Self, DiskError> {
         let mut file = Self::closed(dir);
         let since = Instant::now();
         loop {
             match file.reopen() {
-                Err(DiskError::InUse(_)) if since.elapsed() < PATIENCE => {
+                Err(DiskError::InUse(_)) if since.elapsed() < IN_USE_TIMEOUT => {
                     std::thread::sleep(Duration::from_millis(20));
                 }
                 other => return other.map(|_| file),
@@ -85,10 +86,10 @@ impl StoreFile {
         }
     }
 
-    /// The same for a node that works without the file until it can be opened.
+    /// Like [`StoreFile::open`], but logs an error and returns a closed file to be opened later.
     ///
     /// # Errors
-    /// Another node uses the file. That is a matter of the configuration, not of the disk.
+    /// Another node uses the file, which is a configuration error.
     pub fn open_now_or_later(dir: &Path) -> Result<Self, DiskError> {
         match Self::open(dir) {
             Err(error) if !matches!(error, DiskError::InUse(_)) => {
@@ -121,7 +122,7 @@ impl StoreFile {
         self.failure.as_ref()
     }
 
-    /// What an earlier life left, without its maps. Records that do not verify are left out.
+    /// Reads the state of the previous incarnation, without maps. Skips invalid records.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -150,30 +151,30 @@ impl StoreFile {
     /// again.
     pub(super) fn close(&mut self) {
         if let Some(open) = self.open.take() {
-            // writes once more
+            // Closing writes to the file, so the stamp is taken afterwards.
             drop(open);
-            self.closed = mark(&self.path);
+            self.closed = file_stamp(&self.path);
         }
     }
 
-    /// Makes sure that the file is open and that a restart would find it. `known` are the
-    /// maps whose entries the node has in memory; tables of others are taken along from a
-    /// file that has lost its name.
+    /// Makes sure that the file is open and that a restart would find it. `known` lists the maps
+    /// that the node has in memory. If the file was replaced, all other tables are copied from
+    /// the old file.
     pub(super) fn prepare(&mut self, known: &BTreeSet<Topic>) -> Result<Content, DiskError> {
         let Some(open) = &self.open else {
             return self.reopen();
         };
-        match open.witness.fate() {
-            Ok(Fate::Unchanged) => Ok(Content::Known),
-            Ok(Fate::Moved) => self.restore(known),
-            Ok(Fate::Overwritten) => {
+        match open.monitor.status() {
+            Ok(FileStatus::Unchanged) => Ok(Content::Known),
+            Ok(FileStatus::Moved) => self.restore(known),
+            Ok(FileStatus::Overwritten) => {
                 tracing::error!(
                     file = %self.path.display(),
                     remedy = STOP_FIRST,
                     "another program has written into the file of the stores; the node joins \
                      what it finds there with what it has"
                 );
-                open.witness.abandon();
+                open.monitor.abandon();
                 (self.open, self.closed) = (None, None);
                 wait_for_copy(&self.path);
                 self.reopen()
@@ -185,15 +186,16 @@ impl StoreFile {
     /// All rows of a table.
     pub(super) fn rows(&mut self, table: Table) -> Result<Rows, DiskError> {
         let read = read(&self.opened()?.database, &name(table));
-        read.map_err(|error| DiskError::of(&self.path, &error))
+        read.map_err(|error| DiskError::from_redb(&self.path, &error))
     }
 
     /// Writes everything in one transaction, and empties the backlog once it is durable.
     pub(super) fn commit(&mut self, backlog: &mut Backlog) -> Result<(), DiskError> {
         let path = self.path.clone();
         let open = self.opened()?;
-        let written = write(&open.database, backlog).map_err(|error| DiskError::of(&path, &error));
-        let written = written.and_then(|()| open.look(&path));
+        let written =
+            write(&open.database, backlog).map_err(|error| DiskError::from_redb(&path, &error));
+        let written = written.and_then(|()| open.record_own_write(&path));
         match &written {
             Ok(()) => *backlog = Backlog::default(),
             Err(_) => self.close(),
@@ -201,7 +203,7 @@ impl StoreFile {
         written
     }
 
-    /// Keeps a copy of the file beside it. No transaction is under way.
+    /// Saves a copy of the file next to it. No transaction may be in progress.
     pub(super) fn copy_aside(&mut self, why: &str) -> Result<(), DiskError> {
         let copied = set_aside(&self.path, why, |from, to| fs::copy(from, to).map(|_| ()));
         copied.map_err(|error| DiskError::io(&self.path, &error))
@@ -216,7 +218,7 @@ impl StoreFile {
     fn reopen(&mut self) -> Result<Content, DiskError> {
         self.check_volume()?;
         make_dir(&self.path)?;
-        let same = self.closed.is_some() && self.closed == mark(&self.path);
+        let same = self.closed.is_some() && self.closed == file_stamp(&self.path);
         let open = match open(&self.path) {
             Ok(Some(open)) => open,
             Ok(None) => create(&self.path, |_| Ok(()))?,
@@ -229,13 +231,13 @@ impl StoreFile {
             }
             Err(error) => {
                 if same {
-                    // the attempt may have repaired a part of it
-                    self.closed = mark(&self.path);
+                    // The attempt may have repaired part of the file.
+                    self.closed = file_stamp(&self.path);
                 }
                 return Err(error);
             }
         };
-        self.keep(open);
+        self.set_open(open);
         Ok(if same {
             Content::Known
         } else {
@@ -243,14 +245,13 @@ impl StoreFile {
         })
     }
 
-    fn keep(&mut self, open: Open) {
-        self.volume = Some(open.witness.volume().into());
+    fn set_open(&mut self, open: Open) {
+        self.volume = Some(open.monitor.volume().into());
         self.open = Some(open);
         self.closed = None;
     }
 
-    /// The name of the open file leads to nothing, or to another file. Puts one there that has
-    /// everything.
+    /// Restores the data at the path after the open file was removed, moved or replaced.
     fn restore(&mut self, known: &BTreeSet<Topic>) -> Result<Content, DiskError> {
         self.check_volume()?;
         make_dir(&self.path)?;
@@ -258,12 +259,13 @@ impl StoreFile {
         let ours = &self.opened()?.database;
         let (there, content) = match open(&path) {
             Ok(Some(there)) => {
-                // The node joins the maps that it knows. Of the others, ours are the latest.
+                // The node merges the maps that it knows. For all other tables our copy wins.
                 let unknown =
                     |table: &str| !known.iter().any(|map| table == name(Table::Map(*map)));
                 let mut there = there;
-                copy(ours, &there.database, unknown).map_err(|e| DiskError::of(&path, &e))?;
-                there.look(&path)?;
+                copy(ours, &there.database, unknown)
+                    .map_err(|e| DiskError::from_redb(&path, &e))?;
+                there.record_own_write(&path)?;
                 (there, Content::Unknown)
             }
             Ok(None) => {
@@ -284,29 +286,29 @@ impl StoreFile {
             "the file of the stores was removed, moved or replaced; the node has written all that \
              it holds there again"
         );
-        self.keep(there);
+        self.set_open(there);
         Ok(content)
     }
 
-    /// What is written below a directory where a volume was mounted, is hidden when the volume
-    /// returns.
+    /// Fails if the file's volume was unmounted. Data written below the mount point would be
+    /// hidden when the volume returns.
     fn check_volume(&self) -> Result<(), DiskError> {
-        let missing = self.volume.as_deref().filter(|dir| !is_volume(dir));
+        let missing = self.volume.as_deref().filter(|dir| !is_mount_point(dir));
         missing.map_or(Ok(()), |dir| Err(DiskError::unmounted(&self.path, dir)))
     }
 }
 
 impl Open {
-    fn new(database: Database, witness: Witness, path: &Path) -> Result<Self, DiskError> {
-        let mut open = Self { database, witness };
-        open.look(path)?;
+    fn new(database: Database, monitor: FileMonitor, path: &Path) -> Result<Self, DiskError> {
+        let mut open = Self { database, monitor };
+        open.record_own_write(path)?;
         Ok(open)
     }
 
-    /// The database has written: the file has to stay as it is now.
-    fn look(&mut self, path: &Path) -> Result<(), DiskError> {
-        self.witness
-            .renew()
+    /// Records the state of the file after our own write.
+    fn record_own_write(&mut self, path: &Path) -> Result<(), DiskError> {
+        self.monitor
+            .record_header()
             .map_err(|error| DiskError::io(path, &error))
     }
 }
@@ -322,7 +324,7 @@ fn builder() -> Builder {
     builder
 }
 
-/// Opens and verifies, if there is a file. redb may panic over what it did not write.
+/// Opens and verifies the file, if it exists. redb may panic on foreign content.
 fn open(path: &Path) -> Result<Option<Open>, DiskError> {
     let io = |error: &std::io::Error| DiskError::io(path, error);
     let size = match fs::metadata(path) {
@@ -336,15 +338,15 @@ fn open(path: &Path) -> Result<Option<Open>, DiskError> {
     if let Some(version) = foreign_format(path, FORMAT) {
         return Err(DiskError::Format(path.into(), version));
     }
-    let (witness, storage) = Witness::open(path).map_err(|error| io(&error))?;
+    let (monitor, storage) = FileMonitor::open(path).map_err(|error| io(&error))?;
     match guarded("disk", || builder().create_with_backend(storage)) {
-        Ok(Ok(database)) => Open::new(database, witness, path).map(Some),
-        Ok(Err(error)) => Err(DiskError::of(path, &redb::Error::from(error))),
+        Ok(Ok(database)) => Open::new(database, monitor, path).map(Some),
+        Ok(Err(error)) => Err(DiskError::from_redb(path, &redb::Error::from(error))),
         Err(_) => Err(DiskError::Corrupt(path.into(), "it made redb panic".into())),
     }
 }
 
-/// Under another name first: so a file with the right name is whole, or was damaged.
+/// Creates the file under a temporary name and renames it, so that it is never seen incomplete.
 fn create(
     path: &Path,
     fill: impl FnOnce(&Database) -> Result<(), redb::Error>,
@@ -352,7 +354,7 @@ fn create(
     let new = path.with_extension("redb.new");
     let created = create_as(&new, path, fill);
     if created.is_err() {
-        // it takes room where there may be none; the next try removes what stays
+        // The disk may be full. If the removal fails, the next attempt truncates the file.
         let _ = fs::remove_file(&new);
     }
     created
@@ -365,27 +367,27 @@ fn create_as(
 ) -> Result<Open, DiskError> {
     let io = |error: std::io::Error| DiskError::io(path, &error);
     fs::File::create(new).map_err(io)?;
-    let (mut witness, storage) = Witness::open(new).map_err(io)?;
+    let (mut monitor, storage) = FileMonitor::open(new).map_err(io)?;
     let database = builder().create_with_backend(storage);
-    let database = database.map_err(|error| DiskError::of(path, &error.into()))?;
-    fill(&database).map_err(|error| DiskError::of(path, &error))?;
+    let database = database.map_err(|error| DiskError::from_redb(path, &error.into()))?;
+    fill(&database).map_err(|error| DiskError::from_redb(path, &error))?;
     fs::rename(new, path).map_err(io)?;
     sync_dir(path.parent().unwrap_or(path)).map_err(io)?;
-    witness.rename(path);
-    Open::new(database, witness, path)
+    monitor.rename(path);
+    Open::new(database, monitor, path)
 }
 
-/// Waits until another program has written the file: a half of it would look damaged.
+/// Waits until another program has finished writing: a partial file would look corrupt.
 fn wait_for_copy(path: &Path) {
     let since = Instant::now();
     let mut seen = None;
-    while since.elapsed() < COPY {
-        let now = mark(path);
+    while since.elapsed() < COPY_TIMEOUT {
+        let now = file_stamp(path);
         if now.is_none() || now == seen {
             return;
         }
         seen = now;
-        std::thread::sleep(STILL);
+        std::thread::sleep(QUIET_PERIOD);
     }
 }
 
@@ -395,7 +397,7 @@ fn make_dir(path: &Path) -> Result<(), DiskError> {
     let made: Vec<&Path> = dir.ancestors().take_while(|dir| !dir.exists()).collect();
     fsutil::ensure_dir(dir).map_err(|fault| DiskError::directory(&fault))?;
     for dir in made.into_iter().filter_map(Path::parent) {
-        // a relative path begins here
+        // The parent of a relative path is the working directory.
         let dir = if dir.as_os_str().is_empty() {
             Path::new(".")
         } else {
@@ -410,7 +412,7 @@ fn sync_dir(dir: &Path) -> std::io::Result<()> {
     fs::File::open(dir).and_then(|dir| dir.sync_all())
 }
 
-/// Copies tables, in place of those of the same name.
+/// Copies the wanted tables, replacing tables of the same name.
 fn copy(from: &Database, to: &Database, wanted: impl Fn(&str) -> bool) -> Result<(), redb::Error> {
     let reading = from.begin_read()?;
     let mut writing = to.begin_write()?;
@@ -477,7 +479,7 @@ fn name(table: Table) -> String {
     }
 }
 
-/// Keeps the file under a name with the time, and says so.
+/// Moves or copies the file to a name with a timestamp, and logs that.
 fn set_aside(
     path: &Path,
     why: &str,
@@ -495,7 +497,7 @@ fn set_aside(
         time.second()
     );
     let mut kept = path.with_file_name(&name);
-    // more than one in a second
+    // Add a number if this second's name is taken.
     let mut number = 1;
     while kept.exists() {
         number += 1;

@@ -1,10 +1,10 @@
-//! The rows that this crate writes by itself: the incarnation, and whom to ask after a
-//! restart.
+//! The rows that this crate writes itself: the incarnation, the clock, and the peers to contact
+//! after a restart.
 //!
 //! ```text
 //! table node    "incarnation"      u64, big endian
 //!               "clock_floor_ms"   u64; written by the node ahead of its clock, and here
-//!                                  when it ends in good order
+//!                                  at an orderly shutdown
 //! table peers   "lost"             for each: id 16, milliseconds since it was lost u64
 //!               "seeds"            for each: id 16, the latest at the end
 //!               id 16              its record
@@ -25,19 +25,19 @@ pub(super) const CLOCK_FLOOR: &[u8] = b"clock_floor_ms";
 const LOST: &[u8] = b"lost";
 const SEEDS: &[u8] = b"seeds";
 
-/// This life has begun.
+/// The row that records the start of an incarnation.
 pub(crate) fn incarnation_row(incarnation: u64) -> Write {
     row(Table::Node, INCARNATION, &incarnation.to_be_bytes())
 }
 
-/// This life has ended. The next one need not begin ahead of its clock, where others would
-/// have to wait for it.
+/// The row that records the clock at an orderly shutdown. Without it, the next incarnation would
+/// start ahead of the wall clock, and other nodes would delay its writes.
 pub(crate) fn clock_row(saved: &Saved) -> Write {
     let behind = saved.clock_floor_ms.saturating_add(1);
     row(Table::Node, CLOCK_FLOOR, &behind.to_be_bytes())
 }
 
-/// Whom to ask. `before` is whose records were written, and becomes whose are.
+/// The rows for the saved peers. `before` holds the ids of the records on disk and is updated.
 pub(crate) fn peers_row(saved: &Saved, before: &mut BTreeSet<NodeId>) -> Vec<Write> {
     let (mut lost, mut seeds) = (BytesMut::new(), BytesMut::new());
     for (peer, since) in &saved.peers.lost {
@@ -66,7 +66,7 @@ pub(crate) fn peers_row(saved: &Saved, before: &mut BTreeSet<NodeId>) -> Vec<Wri
     batch
 }
 
-/// What [`peers_row`] wrote, the records as bytes.
+/// Decodes the rows of [`peers_row`]. The records are returned unverified.
 pub(super) fn decode(rows: &Rows) -> (SavedPeers, Vec<Bytes>) {
     let mut peers = SavedPeers::default();
     let mut records = Vec::new();

@@ -1,8 +1,8 @@
-//! The file below a database, and whether it is still the file that a restart would find.
+//! The storage backend for redb, and the detection of outside changes to its file.
 //!
-//! Other programs may remove, move, replace or overwrite the file while it is open. redb does
-//! not notice: it goes on writing into a file without a name, or into the content of another
-//! program. [`Witness`] notices, before and after each transaction.
+//! Other programs may remove, move, replace or overwrite the file while it is open. redb does not
+//! notice, and would keep writing to an unlinked file or into foreign content. [`FileMonitor`] checks
+//! for this before and after each transaction.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -18,16 +18,15 @@ use redb::{BackendError, StorageBackend};
 /// The length of redb's header. Each transaction changes it.
 const HEADER: usize = 320;
 
-/// Where the versions of the file format stand in the header, one for each of the two latest
-/// transactions.
+/// Header offsets of the file format version, one for each of the two latest transactions.
 const VERSIONS: [usize; 2] = [64, 192];
 
 /// What every file of redb begins with.
 const MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
 
-/// A file, and what it has to look like to be unchanged.
+/// Detects changes that other programs make to an open file.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(super) struct FileMonitor {
     path: PathBuf,
     file: File,
     header: Vec<u8>,
@@ -36,21 +35,21 @@ pub(super) struct Witness {
     abandoned: Arc<AtomicBool>,
 }
 
-/// What has become of the file.
+/// What other programs have done to the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum FileStatus {
     Unchanged,
-    /// Its name leads to no file, or to another one. Its content is as it was written.
+    /// The path leads to no file or to a different one. The open file's content is intact.
     Moved,
     /// Another program has written into it.
     Overwritten,
 }
 
-/// What tells two files, or two states of a file, apart.
-pub(super) type Mark = (u64, u64, u64, i64, i64, i64, i64);
+/// Device, inode, length, mtime and ctime: identifies a file and its version.
+pub(super) type FileStamp = (u64, u64, u64, i64, i64, i64, i64);
 
-impl Witness {
-    /// Opens a file, and gives what redb needs to use it.
+impl FileMonitor {
+    /// Opens a file, and also returns the storage backend for redb.
     pub(super) fn open(path: &Path) -> io::Result<(Self, Storage)> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         let abandoned = Arc::new(AtomicBool::new(false));
@@ -58,39 +57,39 @@ impl Witness {
             file: FileBackend::new(file).map_err(|error| io::Error::other(error.to_string()))?,
             abandoned: Arc::clone(&abandoned),
         };
-        let witness = Self {
+        let monitor = Self {
             path: path.into(),
             file: File::open(path)?,
             header: Vec::new(),
             volume: volume(path)?,
             abandoned,
         };
-        Ok((witness, storage))
+        Ok((monitor, storage))
     }
 
-    /// The database has written: from now on the file has to look as it does now.
-    pub(super) fn renew(&mut self) -> io::Result<()> {
+    /// Records the current header as the expected one. Call this after each transaction.
+    pub(super) fn record_header(&mut self) -> io::Result<()> {
         self.header = header(&self.file)?;
         Ok(())
     }
 
-    /// The file was given another name.
+    /// Records the new path after a rename.
     pub(super) fn rename(&mut self, to: &Path) {
         self.path = to.into();
     }
 
-    /// Looks for the file: two system calls.
-    pub(super) fn fate(&self) -> io::Result<Fate> {
+    /// Compares the header and the inode with the expected ones.
+    pub(super) fn status(&self) -> io::Result<FileStatus> {
         if header(&self.file)? != self.header {
-            return Ok(Fate::Overwritten);
+            return Ok(FileStatus::Overwritten);
         }
         let own = self.file.metadata()?;
         match fs::metadata(&self.path) {
             Ok(found) if (found.dev(), found.ino()) == (own.dev(), own.ino()) => {
-                Ok(Fate::Unchanged)
+                Ok(FileStatus::Unchanged)
             }
             Err(error) if !is_missing(&error) => Err(error),
-            _ => Ok(Fate::Moved),
+            _ => Ok(FileStatus::Moved),
         }
     }
 
@@ -99,8 +98,8 @@ impl Witness {
         &self.volume
     }
 
-    /// The content belongs to another program: the database writes nothing more into it, also
-    /// not when it is closed.
+    /// Makes all further writes fail, including those on close, because the content now belongs
+    /// to another program.
     pub(super) fn abandon(&self) {
         self.abandoned.store(true, Ordering::Relaxed);
     }
@@ -111,8 +110,8 @@ fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | NotADirectory)
 }
 
-/// The mark of the file at this path, if there is one. Each write changes it.
-pub(super) fn mark(path: &Path) -> Option<Mark> {
+/// Returns the stamp of the file at this path, if it exists. Each write changes the stamp.
+pub(super) fn file_stamp(path: &Path) -> Option<FileStamp> {
     let meta = fs::metadata(path).ok()?;
     let (modified, changed) = (meta.mtime_nsec(), meta.ctime_nsec());
     let (dev, ino) = (meta.dev(), meta.ino());
@@ -127,8 +126,8 @@ pub(super) fn mark(path: &Path) -> Option<Mark> {
     ))
 }
 
-/// The version of the file format, if it is another one than ours. Both transactions have to
-/// name it: one alone is damage.
+/// Returns the file's format version if it differs from ours. Both header slots must agree; a
+/// single differing slot means corruption.
 pub(super) fn foreign_format(path: &Path, ours: u8) -> Option<u8> {
     let header = header(&File::open(path).ok()?).ok()?;
     if header.len() < HEADER || !header.starts_with(MAGIC) {
@@ -138,7 +137,7 @@ pub(super) fn foreign_format(path: &Path, ours: u8) -> Option<u8> {
     (one == other && one != ours && one != 0).then_some(one)
 }
 
-/// What the file begins with; less, if it is shorter.
+/// Reads the header, or as much of it as the file has.
 fn header(file: &File) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; HEADER];
     let mut filled = 0;
@@ -158,12 +157,12 @@ fn header(file: &File) -> io::Result<Vec<u8>> {
 fn volume(path: &Path) -> io::Result<PathBuf> {
     let path = path.canonicalize()?;
     let dirs = path.ancestors().skip(1);
-    let volume = dirs.into_iter().find(|dir| is_volume(dir));
+    let volume = dirs.into_iter().find(|dir| is_mount_point(dir));
     Ok(volume.unwrap_or(&path).into())
 }
 
-/// Whether a volume is mounted at this directory: the directory above is on another one.
-pub(super) fn is_volume(dir: &Path) -> bool {
+/// Whether `dir` is a mount point, that is, its parent is on a different device.
+pub(super) fn is_mount_point(dir: &Path) -> bool {
     let device = |dir: &Path| fs::metadata(dir).map(|meta| meta.dev()).ok();
     match dir.parent() {
         Some(parent) => device(dir).is_some() && device(dir) != device(parent),
@@ -171,7 +170,7 @@ pub(super) fn is_volume(dir: &Path) -> bool {
     }
 }
 
-/// What redb reads and writes, until it is taken away from it.
+/// The backend for redb. Writes fail after [`FileMonitor::abandon`].
 #[derive(Debug)]
 pub(super) struct Storage {
     file: FileBackend,

@@ -13,7 +13,7 @@ type Outcome = (u64, Result<(), DiskError>);
 
 const MAP: Topic = Topic(77);
 const OTHER: Topic = Topic(78);
-/// Nothing here takes long; a machine may be slow.
+/// A generous deadline for slow machines.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn put(map: Topic, key: &str, value: &str) -> Write {
@@ -31,14 +31,14 @@ fn delete(map: Topic, key: &str) -> Write {
     }
 }
 
-/// The disk, after the node has read both maps.
+/// Starts the disk thread and loads both maps.
 fn start(file: StoreFile) -> (Disk, Receiver<Outcome>) {
     let (disk, reports) = start_reporting(file);
-    let (told, outcomes) = channel();
+    let (sender, outcomes) = channel();
     std::thread::spawn(move || {
         for report in reports {
             if let Report::Written(number, result) = report {
-                let _ = told.send((number, result));
+                let _ = sender.send((number, result));
             }
         }
     });
@@ -46,8 +46,8 @@ fn start(file: StoreFile) -> (Disk, Receiver<Outcome>) {
 }
 
 fn start_reporting(file: StoreFile) -> (Disk, Receiver<Report>) {
-    let (told, reports) = channel();
-    let report = Box::new(move |report| drop(told.send(report)));
+    let (sender, reports) = channel();
+    let report = Box::new(move |report| drop(sender.send(report)));
     let disk = Disk::start(file, report).unwrap();
     for map in [MAP, OTHER] {
         let _ = rows(&disk, map);
@@ -59,7 +59,7 @@ fn open(dir: &Path) -> (Disk, Receiver<Outcome>) {
     start(StoreFile::open(dir).unwrap())
 }
 
-/// What came of everything up to this number.
+/// Waits for the result of all jobs up to this sequence number.
 fn outcome(outcomes: &Receiver<Outcome>, number: u64) -> Result<(), DiskError> {
     loop {
         let (reached, result) = outcomes.recv_timeout(DEADLINE).expect("an outcome");
@@ -69,15 +69,15 @@ fn outcome(outcomes: &Receiver<Outcome>, number: u64) -> Result<(), DiskError> {
     }
 }
 
-/// The disk has closed its file: nobody can tell any more.
-fn closed((disk, outcomes): (Disk, Receiver<Outcome>)) {
+/// Drops the handle and waits until the disk thread has ended.
+fn close((disk, outcomes): (Disk, Receiver<Outcome>)) {
     drop(disk);
     while outcomes.recv_timeout(DEADLINE).is_ok() {}
 }
 
 fn rows(disk: &Disk, map: Topic) -> Result<Vec<(String, String)>, DiskError> {
-    let (told, loaded) = channel();
-    disk.load(map, Box::new(move |rows| drop(told.send(rows))));
+    let (sender, loaded) = channel();
+    disk.load(map, Box::new(move |rows| drop(sender.send(rows))));
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let rows = loaded.recv_timeout(DEADLINE).unwrap()?;
     Ok(rows
@@ -93,13 +93,13 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         .collect()
 }
 
-/// A file with a thousand rows, as an orderly end left it.
-fn filled(dir: &Path) {
+/// Writes a file with 1000 rows and closes it.
+fn fill(dir: &Path) {
     let (disk, outcomes) = open(dir);
     let batch = (0..1000).map(|n| put(MAP, &format!("key {n}"), &"value".repeat(20)));
     let number = disk.write(batch.collect());
     outcome(&outcomes, number).unwrap();
-    closed((disk, outcomes));
+    close((disk, outcomes));
 }
 
 fn kept_aside(dir: &Path) -> Vec<std::path::PathBuf> {
@@ -112,7 +112,7 @@ fn kept_aside(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn what_was_written_is_read_back_by_the_next_life() {
+fn written_rows_are_read_back_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, outcomes) = open(dir.path());
     disk.write(vec![
@@ -127,14 +127,14 @@ fn what_was_written_is_read_back_by_the_next_life() {
     ]);
     assert_eq!(outcome(&outcomes, last), Ok(()));
     assert_eq!(rows(&disk, MAP), Ok(pairs(&[("a", "3"), ("c", "4")])));
-    closed((disk, outcomes));
+    close((disk, outcomes));
     let (disk, _outcomes) = open(dir.path());
     assert_eq!(rows(&disk, MAP), Ok(pairs(&[("a", "3"), ("c", "4")])));
     assert_eq!(rows(&disk, OTHER), Ok(pairs(&[("a", "other")])));
 }
 
 #[test]
-fn a_reader_sees_what_was_written_before_it_asked() {
+fn a_load_sees_all_earlier_writes() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, _outcomes) = open(dir.path());
     for n in 0..100 {
@@ -145,7 +145,7 @@ fn a_reader_sees_what_was_written_before_it_asked() {
 }
 
 #[test]
-fn a_map_that_is_forgotten_is_gone_and_begins_anew() {
+fn a_forgotten_map_starts_empty() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, outcomes) = open(dir.path());
     disk.write(vec![put(MAP, "a", "1"), put(OTHER, "a", "1")]);
@@ -156,8 +156,8 @@ fn a_map_that_is_forgotten_is_gone_and_begins_anew() {
     assert_eq!(rows(&disk, OTHER), Ok(pairs(&[("a", "1")])));
 }
 
-/// The file as it is on the disk after each transaction, with what may have been half
-/// written since: as a killed process leaves it.
+/// Copies the file after each transaction while another write may be in progress, to simulate a
+/// killed process.
 #[test]
 fn a_crash_between_transactions_loses_nothing_that_was_acknowledged() {
     let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
@@ -165,19 +165,19 @@ fn a_crash_between_transactions_loses_nothing_that_was_acknowledged() {
     for n in 0..20 {
         let number = disk.write(vec![put(MAP, &format!("{n:02}"), "value")]);
         assert_eq!(outcome(&outcomes, number), Ok(()));
-        // not acknowledged, and perhaps on its way while the file is copied
+        // Not acknowledged, and possibly in progress while the file is copied.
         disk.write(vec![put(OTHER, &format!("{n:02}"), &"x".repeat(100_000))]);
         fs::copy(dir.path().join(FILE), crashed.path().join(FILE)).unwrap();
-        let (after, told) = open(crashed.path());
+        let (after, reported) = open(crashed.path());
         let found = rows(&after, MAP).unwrap();
         let written: Vec<String> = (0..=n).map(|n| format!("{n:02}")).collect();
         let keys: Vec<String> = found.into_iter().map(|(key, _)| key).collect();
-        // a copy is not made at one instant: it may have to be kept aside as a whole
+        // The copy is not atomic, so it may be corrupt and kept aside.
         assert!(
             keys == written || !kept_aside(crashed.path()).is_empty(),
             "{keys:?}"
         );
-        closed((after, told));
+        close((after, reported));
     }
 }
 
@@ -196,7 +196,7 @@ fn a_damaged_file_is_kept_aside_and_the_start_goes_on() {
     ];
     for (name, damage) in damages {
         let dir = tempfile::tempdir().unwrap();
-        filled(dir.path());
+        fill(dir.path());
         let path = dir.path().join(FILE);
         let mut file = fs::OpenOptions::new()
             .read(true)
@@ -220,16 +220,16 @@ fn a_damaged_file_is_kept_aside_and_the_start_goes_on() {
     }
 }
 
-/// One byte anywhere: all rows, as they were written, or none and the file kept aside.
+/// After a flip at any offset, either all rows are intact, or the file is kept aside.
 #[test]
 fn a_flipped_byte_never_gives_a_wrong_row() {
     let dir = tempfile::tempdir().unwrap();
-    filled(dir.path());
+    fill(dir.path());
     let path = dir.path().join(FILE);
     let whole = fs::read(&path).unwrap();
     let (disk, outcomes) = open(dir.path());
     let right = rows(&disk, MAP).unwrap();
-    closed((disk, outcomes));
+    close((disk, outcomes));
     let step = whole.len() / 60;
     for at in (0..whole.len()).step_by(step) {
         let dir = tempfile::tempdir().unwrap();
@@ -244,7 +244,7 @@ fn a_flipped_byte_never_gives_a_wrong_row() {
             "byte {at}: {} rows, {kept} kept aside",
             found.len()
         );
-        closed((disk, outcomes));
+        close((disk, outcomes));
     }
 }
 
@@ -258,7 +258,7 @@ fn flip(file: &mut fs::File, at: u64, count: usize) {
 }
 
 #[test]
-fn rows_that_make_no_sense_are_copied_aside_and_only_that_map_begins_anew() {
+fn invalid_rows_are_copied_aside_and_only_that_map_is_reset() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, outcomes) = open(dir.path());
     disk.write(vec![put(MAP, "a", "1"), put(OTHER, "a", "1")]);
@@ -267,15 +267,15 @@ fn rows_that_make_no_sense_are_copied_aside_and_only_that_map_begins_anew() {
     assert_eq!(rows(&disk, OTHER), Ok(pairs(&[("a", "1")])));
     let kept = kept_aside(dir.path());
     assert_eq!(kept.len(), 1);
-    closed((disk, outcomes));
-    // the copy is a whole file
+    close((disk, outcomes));
+    // The copy is a complete file.
     fs::copy(&kept[0], dir.path().join(FILE)).unwrap();
     let (disk, _outcomes) = open(dir.path());
     assert_eq!(rows(&disk, MAP), Ok(pairs(&[("a", "1")])));
 }
 
 #[test]
-fn a_second_node_on_the_same_file_is_told_so() {
+fn a_second_node_on_the_same_file_gets_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let _first = open(dir.path());
     let second = StoreFile::open(dir.path());
@@ -291,7 +291,7 @@ fn a_directory_that_cannot_be_made_is_an_error_of_the_system() {
     assert!(matches!(StoreFile::open(&file), Err(DiskError::Io { .. })));
 }
 
-/// A row of a file that other programs have changed, written while it was open.
+/// Checks that all rows survive when `change` is applied to the directory of the open file.
 fn survives(change: fn(&Path)) {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data/maps");
@@ -308,7 +308,7 @@ fn survives(change: fn(&Path)) {
     change(&data);
     let number = disk.write(vec![put(MAP, "after", "2")]);
     assert_eq!(wait(number), Ok(()));
-    // as a killed node leaves it
+    // Copy the file as a killed node would leave it.
     let copy = tempfile::tempdir().unwrap();
     fs::copy(data.join(FILE), copy.path().join(FILE)).unwrap();
     let (found, _outcomes) = open(copy.path());
@@ -330,7 +330,7 @@ fn a_directory_that_is_removed_or_moved_is_made_again() {
     survives(|data| fs::rename(data, data.with_extension("old")).unwrap());
 }
 
-/// Without a write, after a while.
+/// The periodic check restores the file.
 #[test]
 fn a_file_that_is_removed_is_written_again_also_where_nothing_is_written() {
     let dir = tempfile::tempdir().unwrap();
@@ -344,13 +344,12 @@ fn a_file_that_is_removed_is_written_again_also_where_nothing_is_written() {
         assert!(since.elapsed() < DEADLINE);
         std::thread::sleep(Duration::from_millis(10));
     }
-    closed((disk, outcomes));
+    close((disk, outcomes));
     let (disk, _outcomes) = open(dir.path());
     assert_eq!(rows(&disk, MAP), Ok(pairs(&[("a", "1")])));
 }
 
-/// The node has to join what it has with what the file has now; of a map that it does not have,
-/// the latest rows stay.
+/// The node must be asked to merge its maps with the new content.
 #[test]
 fn a_file_that_is_replaced_or_overwritten_is_reported_and_not_damaged() {
     let replace: fn(&Path, &Path) = |backup, path| {
@@ -365,23 +364,23 @@ fn a_file_that_is_replaced_or_overwritten_is_reported_and_not_damaged() {
     for (restore, left) in [(replace, true), (overwrite, true), (empty, false)] {
         let (dir, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let backup = backups.path().join(FILE);
-        filled(dir.path());
+        fill(dir.path());
         fs::rename(dir.path().join(FILE), &backup).unwrap();
         let (disk, reports) = start_reporting(StoreFile::open(dir.path()).unwrap());
         disk.write(vec![put(MAP, "a", "1")]);
         rows(&disk, MAP).unwrap();
         restore(&backup, &dir.path().join(FILE));
-        // this is dropped: the file does not continue with it
+        // This write is dropped, because the file's content is unknown.
         let number = disk.write(vec![put(MAP, "b", "2")]);
-        let mut told = Vec::new();
-        while !told.contains(&Report::Written(number, Ok(()))) {
-            told.push(reports.recv_timeout(DEADLINE).unwrap());
+        let mut reported = Vec::new();
+        while !reported.contains(&Report::Written(number, Ok(()))) {
+            reported.push(reports.recv_timeout(DEADLINE).unwrap());
         }
-        assert!(told.contains(&Report::Unknown), "{told:?}");
+        assert!(reported.contains(&Report::Unknown), "{reported:?}");
         let found = rows(&disk, MAP).unwrap().len();
         let aside = kept_aside(dir.path());
-        assert_eq!(found, if left { 1000 } else { 0 }, "{told:?} {aside:?}");
-        // from now on it does
+        assert_eq!(found, if left { 1000 } else { 0 }, "{reported:?} {aside:?}");
+        // The map has been read again, so writes are accepted.
         let number = disk.write(vec![put(MAP, "c", "3")]);
         while reports.recv_timeout(DEADLINE).unwrap() != Report::Written(number, Ok(())) {}
         assert_eq!(rows(&disk, MAP).unwrap().len(), if left { 1001 } else { 1 });
@@ -391,7 +390,7 @@ fn a_file_that_is_replaced_or_overwritten_is_reported_and_not_damaged() {
 #[test]
 fn a_file_of_another_format_is_left_as_it_is_and_used_when_it_can_be() {
     let dir = tempfile::tempdir().unwrap();
-    filled(dir.path());
+    fill(dir.path());
     let path = dir.path().join(FILE);
     let ours = fs::read(&path).unwrap();
     let mut foreign = ours.clone();
@@ -407,15 +406,14 @@ fn a_file_of_another_format_is_left_as_it_is_and_used_when_it_can_be() {
     while reports.recv_timeout(DEADLINE).unwrap() != Report::Written(number, Err(error.clone())) {}
     assert!(fs::read(&path).unwrap() == foreign && kept_aside(dir.path()).is_empty());
     fs::write(&path, &ours).unwrap();
-    let mut told = Vec::new();
-    while !told.contains(&Report::State(Ok(()))) {
-        told.push(reports.recv_timeout(DEADLINE).unwrap());
+    let mut reported = Vec::new();
+    while !reported.contains(&Report::State(Ok(()))) {
+        reported.push(reports.recv_timeout(DEADLINE).unwrap());
     }
-    assert!(told.contains(&Report::Unknown), "{told:?}");
+    assert!(reported.contains(&Report::Unknown), "{reported:?}");
     assert_eq!(rows(&disk, MAP).unwrap().len(), 1000);
 }
 
-/// A remedy is of use if it is that of the cause.
 #[test]
 fn each_refusal_names_its_remedy() {
     use std::os::unix::fs::PermissionsExt;
@@ -430,7 +428,7 @@ fn each_refusal_names_its_remedy() {
     assert_eq!(rows(&disk, MAP), Ok(vec![]));
     let remedy = |errno: nix::errno::Errno| {
         let error = std::io::Error::from_raw_os_error(errno as i32);
-        let error = DiskError::of(Path::new("x"), &redb::Error::Io(error));
+        let error = DiskError::from_redb(Path::new("x"), &redb::Error::Io(error));
         assert!(matches!(error, DiskError::Io { .. }), "{error}");
         error.remedy()
     };
@@ -440,7 +438,7 @@ fn each_refusal_names_its_remedy() {
     assert!(remedy(Errno::EROFS).contains("writable"));
     assert!(remedy(Errno::EACCES).contains("access"));
     assert!(remedy(Errno::ENOSPC).contains("room"));
-    let none = DiskError::of(Path::new("x"), &redb::Error::Unsupported);
+    let none = DiskError::from_redb(Path::new("x"), &redb::Error::Unsupported);
     assert!(none.remedy().contains("nolock"));
 }
 
@@ -465,19 +463,19 @@ fn many_batches_that_wait_are_one_transaction() {
 }
 
 #[test]
-fn it_is_full_while_too_much_waits() {
+fn the_queue_is_full_above_its_byte_limit() {
     let dir = tempfile::tempdir().unwrap();
     let (disk, outcomes) = open(dir.path());
     let (entered, inside) = channel();
     let (release, released) = channel::<()>();
     let block = move |_| {
         entered.send(()).unwrap();
-        // until the test lets it go
+        // Block until the test releases the thread.
         let _ = released.recv();
     };
     disk.load(MAP, Box::new(block));
     inside.recv_timeout(DEADLINE).unwrap();
-    let value = "x".repeat(MAX_WAITING / 4);
+    let value = "x".repeat(MAX_QUEUED_BYTES / 4);
     for n in 0..4 {
         assert!(!disk.is_full(), "{n}");
         disk.write(vec![put(MAP, &n.to_string(), &value)]);
@@ -489,7 +487,7 @@ fn it_is_full_while_too_much_waits() {
 }
 
 #[test]
-fn a_backlog_has_one_word_on_each_row_and_a_forgotten_map_none() {
+fn a_backlog_keeps_one_value_per_row_and_none_of_a_forgotten_map() {
     let mut backlog = Backlog::default();
     backlog.add(vec![put(MAP, "a", "1"), put(OTHER, "a", "1")]);
     backlog.add(vec![put(MAP, "a", "2"), delete(MAP, "b")]);
@@ -499,10 +497,10 @@ fn a_backlog_has_one_word_on_each_row_and_a_forgotten_map_none() {
     assert_eq!(backlog.forgotten, [MAP]);
 }
 
-/// A file system of 2 MiB, unmounted with it.
-struct Small(tempfile::TempDir);
+/// A 2 MiB file system that is unmounted on drop.
+struct SmallVolume(tempfile::TempDir);
 
-impl Small {
+impl SmallVolume {
     fn mount() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
@@ -516,7 +514,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallVolume {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
     }
@@ -524,8 +522,8 @@ impl Drop for Small {
 
 #[test]
 #[allow(clippy::print_stderr)]
-fn a_full_disk_is_told_to_whoever_waits_and_nothing_is_lost_when_there_is_room() {
-    let Some(small) = Small::mount() else {
+fn a_full_disk_is_reported_and_nothing_is_lost_when_there_is_room() {
+    let Some(small) = SmallVolume::mount() else {
         eprintln!("skipped (needs root)");
         return;
     };
@@ -548,11 +546,11 @@ fn a_full_disk_is_told_to_whoever_waits_and_nothing_is_lost_when_there_is_room()
         "not all there is"
     );
     fs::remove_file(&ballast).unwrap();
-    // by itself, after a while
+    // The periodic retry succeeds.
     assert_eq!(outcome(&outcomes, number), Ok(()));
     let both = pairs(&[("before", "1"), ("during", &big)]);
     assert_eq!(rows(&disk, MAP), Ok(both.clone()));
-    closed((disk, outcomes));
+    close((disk, outcomes));
     let (disk, _outcomes) = open(dir);
     assert_eq!(rows(&disk, MAP), Ok(both));
     assert!(kept_aside(dir).is_empty());

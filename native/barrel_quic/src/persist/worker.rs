@@ -1,4 +1,4 @@
-//! What runs on the thread of the disk.
+//! The loop of the disk thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,37 +7,37 @@ use std::time::{Duration, Instant};
 use barrel_node::{Table, Topic, Write};
 use bytes::Bytes;
 
-use super::fault::DiskError;
+use super::error::DiskError;
 use super::file::{Content, StoreFile};
-use super::{Desk, Job, Report, Reporter, Rows, size};
+use super::{Job, Report, Reporter, Rows, Shared, size};
 use crate::util::panics::guarded;
 
-/// The file is looked for this often while nothing is written. Acknowledged writes that
-/// were in a removed file are in a new one after that.
-const WATCH: Duration = Duration::from_secs(1);
+/// Interval for checking the file while idle. If it was removed, acknowledged writes are in a new
+/// file after at most this long.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
-/// What could not be written is tried again after this, if nothing is written before. An
-/// operator has to make room; a few seconds do not matter then.
+/// Retry interval after a failed write. The remedy usually needs an operator, so a few seconds do
+/// not matter.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The same where each attempt costs the node a comparison of its maps with the file.
+/// Retry interval after map changes were dropped, when each attempt rereads all maps.
 const RETRY_ALL: Duration = Duration::from_secs(30);
 
-/// After a failure the disk is left alone for so long: a try reads the whole file.
+/// Minimum pause after a failure, because each attempt reads the whole file.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// What could not be written takes this much memory at most. Beyond it the changes of maps
-/// are dropped, and the node compares its maps with the file when that can be written again.
+/// Memory limit for unwritten rows. Above it, map changes are dropped, and the node merges its
+/// maps with the file when the file is writable again.
 const MAX_BACKLOG: usize = 64 << 20;
 
-/// Of one row, beside its bytes. A guess.
-const ROW: usize = 128;
+/// Estimated memory overhead of one row in bytes.
+const ROW_OVERHEAD: usize = 128;
 
-/// What is to be written, the last word on each row. Bounded by [`MAX_BACKLOG`].
+/// The unwritten changes, with only the latest value of each row. Bounded by [`MAX_BACKLOG`].
 #[derive(Default)]
 pub(super) struct Backlog {
     pub(super) rows: BTreeMap<(Table, Bytes), Option<Bytes>>,
-    /// What was added; less, where rows were replaced.
+    /// The size of all added rows. It overestimates the memory in use if rows were replaced.
     bytes: usize,
     pub(super) forgotten: Vec<Topic>,
 }
@@ -49,7 +49,7 @@ impl Backlog {
 
     pub(super) fn add(&mut self, batch: impl IntoIterator<Item = Write>) {
         for write in batch {
-            self.bytes += size(&write) + ROW;
+            self.bytes += size(&write) + ROW_OVERHEAD;
             self.rows.insert((write.table, write.key), write.value);
         }
     }
@@ -61,46 +61,48 @@ impl Backlog {
         }
     }
 
-    /// Drops the changes of maps. That a map was given up stays.
+    /// Drops the changed rows of maps, but keeps the deletions of whole maps.
     fn drop_maps(&mut self) {
         self.rows
             .retain(|(table, _), _| !matches!(table, Table::Map(_)));
         let left = self.rows.iter();
-        let left =
-            left.map(|((_, key), value)| key.len() + value.as_ref().map_or(0, Bytes::len) + ROW);
+        let left = left.map(|((_, key), value)| {
+            key.len() + value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD
+        });
         self.bytes = left.sum();
     }
 }
 
 pub(super) struct Worker {
     file: StoreFile,
-    desk: Arc<Desk>,
+    shared: Arc<Shared>,
     report: Reporter,
     backlog: Backlog,
-    /// Maps that the node has read: what it writes to them continues what the file has.
+    /// Maps that the node has read since the file's content was last unknown. Writes to other
+    /// maps are dropped.
     known: BTreeSet<Topic>,
     /// Changes of maps were dropped since the node read them.
     dropped: bool,
-    /// The last number that is in the backlog, or done.
-    taken: u64,
-    /// The last number that was reported.
-    told: u64,
-    /// The last try failed, then.
+    /// The last sequence number that was added to the backlog.
+    received: u64,
+    /// The last sequence number that was reported.
+    reported: u64,
+    /// The time and error of the last attempt, if it failed.
     failure: Option<(Instant, DiskError)>,
 }
 
 impl Worker {
-    pub(super) fn new(file: StoreFile, desk: Arc<Desk>, report: Reporter) -> Self {
+    pub(super) fn new(file: StoreFile, shared: Arc<Shared>, report: Reporter) -> Self {
         let failure = file.failure().cloned();
         Self {
             file,
-            desk,
+            shared,
             report,
             backlog: Backlog::default(),
             known: BTreeSet::new(),
             dropped: false,
-            taken: 0,
-            told: 0,
+            received: 0,
+            reported: 0,
             failure: failure.map(|error| (Instant::now(), error)),
         }
     }
@@ -118,16 +120,16 @@ impl Worker {
         }
     }
 
-    /// All that waits. Nothing, when it is time to look after the file.
+    /// Waits for jobs. Returns none when it is time to check the file or to retry.
     fn wait(&self) -> (Vec<Job>, bool) {
         let pause = match &self.failure {
-            None => WATCH,
+            None => CHECK_PERIOD,
             Some(_) if self.dropped => RETRY_ALL,
             Some(_) => RETRY,
         };
-        let mut queue = self.desk.queue.lock();
+        let mut queue = self.shared.queue.lock();
         while queue.jobs.is_empty() && !queue.closed {
-            if self.desk.bell.wait_for(&mut queue, pause).timed_out() {
+            if self.shared.wake.wait_for(&mut queue, pause).timed_out() {
                 break;
             }
         }
@@ -144,11 +146,11 @@ impl Worker {
                     Table::Node | Table::Peers => true,
                 };
                 self.backlog.add(batch.into_iter().filter(fits));
-                self.taken = number;
+                self.received = number;
             }
             Job::Forget(number, map) => {
                 self.backlog.forget(map);
-                self.taken = number;
+                self.received = number;
             }
             Job::Load(map, loaded) => {
                 self.flush();
@@ -156,8 +158,8 @@ impl Worker {
             }
             Job::SetAside(map) => {
                 self.flush();
-                // a copy that fails is in the log; the map goes on without
-                let _ = self.guard(|worker| worker.file.copy_aside("records that make no sense"));
+                // If the copy fails, the map is reset anyway.
+                let _ = self.guard(|worker| worker.file.copy_aside("invalid records"));
                 self.backlog.forget(map);
             }
         }
@@ -165,21 +167,21 @@ impl Worker {
 
     fn read(&mut self, map: Topic) -> Result<Rows, DiskError> {
         if let Some((_, error)) = &self.failure {
-            // what is on the disk is not all there is
+            // The file lacks the rows in the backlog.
             return Err(error.clone());
         }
         let rows = self.guard(|worker| worker.file.rows(Table::Map(map)));
         if rows.is_ok() {
             self.known.insert(map);
         } else {
-            // the next attempt verifies all of it
+            // Reopening verifies the whole file.
             self.file.close();
-            self.note(&rows);
+            self.update_state(&rows);
         }
         rows
     }
 
-    /// One transaction of all that waits. Without anything, the file is looked after.
+    /// Commits the backlog in one transaction. If it is empty, only checks the file.
     fn flush(&mut self) {
         let pause = if self.dropped { RETRY_ALL } else { PAUSE };
         let failed = self.failure.is_some();
@@ -191,9 +193,9 @@ impl Worker {
             self.drop_maps();
             self.dropped = true;
         }
-        if self.told < self.taken || failed && result.is_ok() {
-            self.told = self.taken;
-            (self.report)(Report::Written(self.taken, result));
+        if self.reported < self.received || failed && result.is_ok() {
+            self.reported = self.received;
+            (self.report)(Report::Written(self.received, result));
         }
     }
 
@@ -204,15 +206,15 @@ impl Worker {
                 return Ok(());
             }
             worker.file.commit(&mut worker.backlog)?;
-            // what is acknowledged has to be found by the next start
+            // Before acknowledging, check that a restart would still find this file.
             worker.prepare()
         });
-        self.note(&result);
+        self.update_state(&result);
         result
     }
 
-    /// Reports and logs when the state of the file changes.
-    fn note<T>(&mut self, result: &Result<T, DiskError>) {
+    /// Records the result of an attempt, and reports and logs a change of state.
+    fn update_state<T>(&mut self, result: &Result<T, DiskError>) {
         match (result, self.failure.take()) {
             (Ok(_), None) => {}
             (Ok(_), Some(_)) => {
@@ -239,11 +241,11 @@ impl Worker {
     }
 
     fn report_state(&self, state: Result<(), DiskError>) {
-        *self.desk.failure.lock() = state.clone().err();
+        *self.shared.failure.lock() = state.clone().err();
         (self.report)(Report::State(state));
     }
 
-    /// Makes sure that the file can be written, and has what the node takes for written.
+    /// Makes sure that the file is writable, and reports if it may lack acknowledged writes.
     fn prepare(&mut self) -> Result<(), DiskError> {
         let content = self.file.prepare(&self.known)?;
         if content == Content::Unknown || self.dropped {
@@ -259,8 +261,8 @@ impl Worker {
         self.known.clear();
     }
 
-    /// A panic below is the file's: it is closed, and opened and checked again by the next
-    /// try.
+    /// Treats a panic in `act` as corruption: closes the file, so that the next attempt reopens
+    /// and verifies it.
     fn guard<T>(
         &mut self,
         act: impl FnOnce(&mut Self) -> Result<T, DiskError>,

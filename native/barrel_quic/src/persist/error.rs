@@ -1,4 +1,4 @@
-//! What can be wrong with the file of the stores, and what an operator can do about it.
+//! Errors of the store file, with their remedies.
 
 use std::fmt;
 use std::io;
@@ -15,17 +15,17 @@ pub(super) const FORMAT: u8 = 3;
 /// Why the file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskError {
-    /// Another process, or another node of this one, has the file open.
+    /// Another process, or another node in this process, has the file open.
     InUse(PathBuf),
     /// The content of the file is not what was written.
     Corrupt(PathBuf, Arc<str>),
     /// The file has another version of redb's file format. It is left as it is.
     Format(PathBuf, u8),
-    /// The system refused.
+    /// An operating system error.
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The answer of the system.
+        /// The system's error message.
         why: Arc<str>,
         /// See [`DiskError::remedy`].
         remedy: &'static str,
@@ -66,7 +66,7 @@ impl DiskError {
         }
     }
 
-    /// Nothing is mounted any more where the volume of the file was.
+    /// The volume of the file has been unmounted.
     pub(super) fn unmounted(path: &Path, volume: &Path) -> Self {
         Self::Io {
             path: path.into(),
@@ -99,13 +99,13 @@ impl DiskError {
         }
     }
 
-    /// What redb reports. A file is only called damaged where redb has found its content so.
-    pub(super) fn of(path: &Path, error: &redb::Error) -> Self {
+    /// Converts an error of redb. Only errors about the content count as corruption.
+    pub(super) fn from_redb(path: &Path, error: &redb::Error) -> Self {
         use redb::Error as E;
         match error {
             E::DatabaseAlreadyOpen | E::LockProtocolMismatch => Self::InUse(path.into()),
             E::UpgradeRequired(version) => Self::Format(path.into(), *version),
-            E::Io(error) if !is_of_content(error.kind()) => Self::io(path, error),
+            E::Io(error) if !is_content_error(error.kind()) => Self::io(path, error),
             E::Io(_)
             | E::Corrupted(_)
             | E::TableTypeMismatch { .. }
@@ -150,8 +150,8 @@ fn remedy_of(error: &io::Error) -> &'static str {
     }
 }
 
-/// What redb reports of a file that is too short, or begins with something else.
-fn is_of_content(kind: io::ErrorKind) -> bool {
+/// Whether redb uses this error kind for a truncated file or a wrong header.
+fn is_content_error(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
     matches!(kind, InvalidData | InvalidInput | UnexpectedEof)
 }
