@@ -1,17 +1,17 @@
 //! Attacks on a running node, for `ct/attacks_SUITE`.
 //!
 //! ```text
-//! attack deaf      ADDRESS COUNT               first packets from as many addresses, and no more
-//! attack half-open ADDRESS COUNT               TLS from as many addresses, and no word after it;
-//!                                              goes on when a gate's room of them is held
-//! attack liars     ADDRESS NODE COUNT          as many names and keys, and a wrong secret
-//! attack pins      ADDRESS NODE SECRET COUNT   as many names and keys, and the right one
-//! attack garbage   ADDRESS NODE SECRET COUNT   admitted: as many dist streams of garbage
-//! attack streams   ADDRESS NODE SECRET COUNT   admitted: as many streams abandoned
-//! attack relay     ADDRESS                     passes hellos on between two TLS sessions
+//! attack deaf      ADDRESS COUNT               Initial packets from COUNT addresses; ignores replies
+//! attack half-open ADDRESS COUNT               TLS from COUNT addresses, but no hello; continues
+//!                                              when MAX_HANDSHAKES connections are open
+//! attack liars     ADDRESS NODE COUNT          COUNT names and keys with a wrong secret
+//! attack pins      ADDRESS NODE SECRET COUNT   COUNT names and keys with the right secret
+//! attack garbage   ADDRESS NODE SECRET COUNT   after admission: COUNT dist streams of garbage
+//! attack streams   ADDRESS NODE SECRET COUNT   after admission: COUNT abandoned streams
+//! attack relay     ADDRESS                     relays hellos between two TLS sessions
 //! ```
 //!
-//! Says on its output what happens, a line each, and goes on until it reads a line, or its input ends.
+//! Prints one line per step, and keeps running until it reads a line or its input ends.
 #![allow(clippy::unwrap_used, clippy::print_stdout, unreachable_pub)]
 
 #[path = "../tests/common/mod.rs"]
@@ -39,10 +39,10 @@ fn main() {
         ("deaf", _) => deaf(address, count),
         ("half-open", _) => half_open(address, count),
         ("liars", [node, _]) => {
-            names(&Target::new(address, node, "a guess"), "liar", count);
+            dial_with_new_names(&Target::new(address, node, "a guess"), "liar", count);
         }
         ("pins", [node, secret, _]) => {
-            names(&Target::new(address, node, secret), "fresh", count);
+            dial_with_new_names(&Target::new(address, node, secret), "fresh", count);
         }
         ("garbage", [node, secret, _]) => garbage(&Target::new(address, node, secret), count),
         ("streams", [node, secret, _]) => streams(&Target::new(address, node, secret), count),
@@ -51,7 +51,7 @@ fn main() {
     }
 }
 
-/// Whom to say hello to.
+/// The node under test, and the secret to prove to it.
 struct Target<'a> {
     address: SocketAddr,
     node: &'a str,
@@ -87,8 +87,8 @@ fn deaf(address: SocketAddr, count: usize) {
     wait_for_the_end();
 }
 
-/// Holds as many answered handshakes as a gate has room for, while the others go on. When all of
-/// them are over is left open: one that nobody answers waits for its idle timeout.
+/// Holds [`MAX_HANDSHAKES`] connections open. Does not wait for the other attempts, because an
+/// unanswered one only ends at its idle timeout.
 fn half_open(address: SocketAddr, count: usize) {
     let raw = Raw::crowd(address, false);
     let (answered, mut answers) = mpsc::channel(count);
@@ -112,8 +112,8 @@ fn half_open(address: SocketAddr, count: usize) {
     wait_for_the_end();
 }
 
-/// Each name and each key once. Only an answer counts as an admission.
-fn names(target: &Target<'_>, name: &str, count: usize) {
+/// Connects `count` times with a new name and key, and counts the hellos that are answered.
+fn dial_with_new_names(target: &Target<'_>, name: &str, count: usize) {
     let raw = Raw::new();
     let admitted = raw.runtime.block_on(async {
         let mut admitted = 0;
@@ -137,12 +137,12 @@ fn names(target: &Target<'_>, name: &str, count: usize) {
 fn garbage(target: &Target<'_>, count: usize) {
     let raw = Raw::new();
     raw.runtime.block_on(async {
-        let (conn, _control) = admitted(&raw, target).await;
+        let (conn, _control) = connect_and_authenticate(&raw, target).await;
         for n in 0..count {
             let (mut send, mut recv) = conn.open_bi().await.unwrap();
             send.write_all(DIST).await.unwrap();
             let mut packet = noise(n as u64, 1 + n * 7 % 300);
-            // What a handshake of OTP begins with, or anything.
+            // The first byte of an OTP handshake message or of an external term.
             packet[0] = b"Nnsra\x83"[n % 6];
             let header = match n % 4 {
                 0 => u32::MAX,
@@ -156,7 +156,7 @@ fn garbage(target: &Target<'_>, count: usize) {
                 let _ = send.finish();
             }
             if n % 4 != 1 {
-                // Its end; those that wait for more keep it waiting.
+                // Wait for the end of the stream, except where the node is waiting for more data.
                 while let Ok(Some(_)) = recv.read(&mut [0; 1024]).await {}
             }
         }
@@ -168,7 +168,7 @@ fn garbage(target: &Target<'_>, count: usize) {
 fn streams(target: &Target<'_>, count: usize) {
     let raw = Raw::new();
     raw.runtime.block_on(async {
-        let (conn, _control) = admitted(&raw, target).await;
+        let (conn, _control) = connect_and_authenticate(&raw, target).await;
         for n in 0..count {
             let (mut send, mut recv) = conn.open_bi().await.unwrap();
             let _ = send.write_all(&DIST[..n % (DIST.len() + 1)]).await;
@@ -182,7 +182,7 @@ fn streams(target: &Target<'_>, count: usize) {
 
 type Control = (quinn::SendStream, quinn::RecvStream);
 
-async fn admitted(raw: &Raw, target: &Target<'_>) -> (quinn::Connection, Control) {
+async fn connect_and_authenticate(raw: &Raw, target: &Target<'_>) -> (quinn::Connection, Control) {
     let connecting = raw.endpoint.connect(target.address, "barrel-p2p").unwrap();
     let conn = connecting.await.unwrap();
     let hello = target.hello(&conn, "insider@attacker");
@@ -193,7 +193,7 @@ async fn admitted(raw: &Raw, target: &Target<'_>) -> (quinn::Connection, Control
     (conn, (send, recv))
 }
 
-/// Stands between a dialler and the node that it means.
+/// Acts as a man in the middle between an initiator and the node at `address`.
 fn relay(address: SocketAddr) {
     let raw = Raw::new();
     let listener = raw.listen();
@@ -205,7 +205,7 @@ fn relay(address: SocketAddr) {
                 let Ok(near) = incoming.await else { continue };
                 let far = endpoint.connect(address, "barrel-p2p").unwrap();
                 let far = far.await.unwrap();
-                let code = pass(&near, &far).await;
+                let code = forward_hello(&near, &far).await;
                 println!("refused {code}");
                 near.close(3u32.into(), b"");
             }
@@ -215,8 +215,8 @@ fn relay(address: SocketAddr) {
     serving.abort();
 }
 
-/// The hello of one session, in the other; the code that ended it.
-async fn pass(near: &quinn::Connection, far: &quinn::Connection) -> u64 {
+/// Forwards the hello of `near` to `far`, and returns the close code of `far`.
+async fn forward_hello(near: &quinn::Connection, far: &quinn::Connection) -> u64 {
     let (mut answer, mut hello) = near.accept_bi().await.unwrap();
     let hello = read_framed(&mut hello).await.unwrap();
     let (mut send, mut recv) = far.open_bi().await.unwrap();

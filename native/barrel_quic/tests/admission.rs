@@ -1,4 +1,4 @@
-//! Who is let in, which link stays, and what both sides are told.
+//! Which peers are admitted, which of several links stays, and which errors both sides see.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -13,26 +13,26 @@ use barrel_quic::identity::newkey::NewKey;
 use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{Code, LinkEnd, OpenError, OpenRequest, StreamEnd};
 use barrel_quic::stream::channel::{Limits, Sent};
-use common::{Event, Node, Plan, Raw, SECRET, node, settled, trust};
+use common::{Event, Node, Plan, Raw, SECRET, node, poll_until, trust};
 
-/// Opens from `a` to `b` under the name `dialled`, and checks that both refuse
-/// as they should and that neither keeps anything.
+/// Opens from `a` to `b` under the name `dialled`, and checks that the open fails with `expected`
+/// and leaves no link behind.
 #[track_caller]
 fn refused(a: &Node, b: &Node, dialled: &str, expected: OpenError) {
     let (links_a, links_b) = (a.endpoint.links().len(), b.endpoint.links().len());
     let events = (a.events().len(), b.events().len());
-    let (request, tube) = a.request(&node(dialled), &[b.address()]);
+    let (request, handle) = a.request(&node(dialled), &[b.address()]);
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(expected.clone())
     );
-    assert_eq!(a.endpoint.links().len(), links_a, "links of the dialler");
+    assert_eq!(a.endpoint.links().len(), links_a, "links of the initiator");
     if !matches!(expected, OpenError::RefusedHere(_)) {
         assert_eq!(b.endpoint.links().len(), links_b, "links of the acceptor");
         assert_eq!(
             (a.events().len(), b.events().len()),
             events,
-            "nobody heard of a link"
+            "no link event was reported"
         );
     }
 }
@@ -54,14 +54,14 @@ fn a_wrong_secret_is_refused_without_a_reason_and_nothing_is_pinned() {
     assert_eq!(b.plan.trust.lookup(&a.name()).unwrap(), None);
     assert_eq!(a.plan.trust.lookup(&b.name()).unwrap(), None);
     assert_eq!(
-        b.recorder.questions.look(Clone::clone),
+        b.recorder.secret_requests.inspect(Clone::clone),
         [PeerName::Member(a.name())],
         "the secret was asked for once"
     );
 }
 
-/// Each step of a change of secret, with nodes of the step before. The dialler knows one secret, as
-/// nodes do that have no `accepted_secrets`.
+/// Covers each step of a secret rotation. The initiator knows only one secret, like a node without
+/// `accepted_secrets`.
 #[test]
 fn a_peer_may_prove_any_accepted_secret_and_is_answered_with_it() {
     let (old, new): (Vec<u8>, Vec<u8>) = (b"the old secret".into(), b"the new secret".into());
@@ -78,7 +78,7 @@ fn a_peer_may_prove_any_accepted_secret_and_is_answered_with_it() {
         let a = plan("a@127.0.0.1", proven, Vec::new()).start();
         let b = plan("b@127.0.0.1", secret, accepted).start();
         a.open(&b).unwrap();
-        assert_eq!(b.recorder.questions.look(Vec::len), 1);
+        assert_eq!(b.recorder.secret_requests.inspect(Vec::len), 1);
     }
 }
 
@@ -120,7 +120,7 @@ fn a_secret_that_is_not_accepted_any_more_is_refused() {
 }
 
 #[test]
-fn an_acceptor_without_a_secret_refuses_in_the_same_words() {
+fn an_acceptor_without_a_secret_refuses_with_the_same_code() {
     let a = Node::start("a@127.0.0.1");
     let b = Plan {
         secret: Vec::new(),
@@ -145,11 +145,11 @@ fn a_node_that_is_not_the_dialled_one_refuses() {
         OpenError::RefusedByPeer(Code::Refused),
     );
     assert!(
-        b.recorder.questions.look(Vec::is_empty),
+        b.recorder.secret_requests.inspect(Vec::is_empty),
         "no secret was asked for"
     );
     assert_eq!(b.plan.trust.lookup(&a.name()).unwrap(), None);
-    // The right name is served as if nothing had been.
+    // A dial under the right name still succeeds.
     a.open(&b).unwrap();
 }
 
@@ -200,7 +200,7 @@ fn strict_trust_refuses_a_key_that_was_not_placed() {
 }
 
 #[test]
-fn a_strict_dialler_refuses_too_and_the_acceptor_is_told() {
+fn a_strict_initiator_refuses_too_and_the_acceptor_gets_the_reason() {
     let a = Plan {
         trust: trust(Mode::Strict),
         ..Plan::member("a@127.0.0.1")
@@ -215,7 +215,7 @@ fn a_strict_dialler_refuses_too_and_the_acceptor_is_told() {
     );
     assert_eq!(b.down(), LinkEnd::PeerClosed(Code::UnknownKey));
     assert!(a.events().is_empty());
-    b.check_lives();
+    b.check_link_events();
 }
 
 #[test]
@@ -335,17 +335,17 @@ fn a_newer_incarnation_takes_the_place_of_the_older_at_once() {
     near.send(b"new");
     assert_eq!(far.recv().unwrap(), b"new");
     assert_eq!(b.endpoint.links().len(), 1);
-    b.check_lives();
+    b.check_link_events();
 }
 
 #[test]
 fn a_handshake_given_up_after_its_admission_leaves_nothing_behind() {
-    // A stall may let the new node in after all, or keep the old one out: that shows nothing.
+    // On a stalled machine an attempt may be inconclusive. Repeat it in that case.
     while !is_given_up_after_its_admission() {}
 }
 
-/// The streams of the old incarnation do not end, because nobody reads them: the handshake of
-/// the new one waits for that, longer than it may take.
+/// The streams of the old incarnation are not read and so do not end. The handshake of the new
+/// incarnation waits for them and times out. Returns `false` if the attempt was inconclusive.
 fn is_given_up_after_its_admission() -> bool {
     let b = Plan {
         handshake_timeout: Duration::from_millis(800),
@@ -359,7 +359,7 @@ fn is_given_up_after_its_admission() -> bool {
     };
     let _far = b.accepted();
     while near.offer(&[1; 60_000]) == Sent::Ok {}
-    settled("the reader of b is stopped", || {
+    poll_until("the reader of b is stopped", || {
         let links = b.endpoint.links();
         (links.iter().map(|link| link.received_bytes).sum::<u64>() > 128 << 10).then_some(())
     });
@@ -373,20 +373,20 @@ fn is_given_up_after_its_admission() -> bool {
     };
     assert_eq!(refused, OpenError::RefusedByPeer(Code::Refused));
     b.wait_links(0);
-    b.check_lives();
-    let near = settled("the second try", || new.open(&b).ok());
+    b.check_link_events();
+    let near = poll_until("the second try", || new.open(&b).ok());
     near.send(b"second try");
     assert_eq!(b.accepted().recv().unwrap(), b"second try");
     true
 }
 
-/// A node that died and was started again on its port: nobody said goodbye.
+/// Kills a node without notifying its peers, and restarts it on the same port.
 fn restarted(a: Node) -> Node {
     let port = a.address().port();
     restarted_on(a, port)
 }
 
-/// The same on another port; 0 is any.
+/// Kills a node and restarts it on `port`; 0 means any port.
 fn restarted_on(a: Node, port: u16) -> Node {
     let plan = Plan {
         port,
@@ -397,8 +397,7 @@ fn restarted_on(a: Node, port: u16) -> Node {
         endpoint, recorder, ..
     } = a;
     drop(endpoint);
-    // The last one to hold the recorder is the I/O thread that has just ended,
-    // after the socket was closed.
+    // Wait for the I/O thread to end. It closes the socket and releases the recorder last.
     recorder.events.until("the old process is gone", |events| {
         events
             .iter()
@@ -414,8 +413,8 @@ fn restarted_on(a: Node, port: u16) -> Node {
     }
 }
 
-/// A member that hears nothing of closed ports, so that only a stateless reset can
-/// tell it before the idle timeout of 30 s that a peer was restarted.
+/// A member that ignores ICMP. Only a stateless reset can reveal a peer's restart to it before the
+/// idle timeout of 30 s.
 fn resets_only(name: &str) -> Node {
     Plan {
         icmp_hints: false,
@@ -459,8 +458,7 @@ fn an_open_to_a_node_restarted_on_another_port_succeeds_long_before_the_idle_tim
     let a = Node::start("a@127.0.0.1");
     let (_near, _old) = a.pair(&b);
     let a = restarted_on(a, 0);
-    // The old link looks alive, nobody answers on it, and its idle timeout is longer
-    // than an open may take.
+    // The old link looks alive but is silent, and its idle timeout exceeds the open's timeout.
     let (near, far) = b.pair(&a);
     near.send(b"so this is where you are");
     assert_eq!(far.recv().unwrap(), b"so this is where you are");
@@ -482,7 +480,7 @@ fn a_restarted_node_can_open_at_once_itself() {
 }
 
 #[test]
-fn clients_may_share_a_host_and_nobody_dials_them() {
+fn clients_may_share_a_host_and_cannot_be_dialled() {
     let b = Node::start("b@127.0.0.1");
     let (one, two) = (
         Plan::client("127.0.0.1").start(),
@@ -506,9 +504,9 @@ fn clients_may_share_a_host_and_nobody_dials_them() {
         ..Plan::member("c@127.0.0.1")
     };
     let c = quick.start();
-    let (request, tube) = c.request(&node("d@127.0.0.1"), &[one.address()]);
+    let (request, handle) = c.request(&node("d@127.0.0.1"), &[one.address()]);
     assert!(matches!(
-        c.opening(request, tube).wait(),
+        c.opening(request, handle).wait(),
         Err(OpenError::Unreachable(_))
     ));
 }
@@ -518,7 +516,7 @@ fn nodes_that_dial_each_other_at_once_keep_one_link_and_every_stream() {
     let mut ties = 0;
     for round in 0..100u64 {
         let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
-        let (from_a, from_b) = (a.begin(&b), b.begin(&a));
+        let (from_a, from_b) = (a.start_open(&b), b.start_open(&a));
         let near_a = from_a
             .wait()
             .unwrap_or_else(|error| panic!("round {round}: {error}"))
@@ -533,7 +531,7 @@ fn nodes_that_dial_each_other_at_once_keep_one_link_and_every_stream() {
         near_b.send(&round.to_be_bytes());
         assert_eq!(far_a.recv().unwrap(), round.to_be_bytes());
         assert_eq!(far_b.recv().unwrap(), round.to_be_bytes());
-        // New streams of either side work, whatever is being decided below.
+        // Both sides can open new streams while the tie is being resolved.
         let (new_a, new_far_a) = a.pair(&b);
         let (new_b, new_far_b) = b.pair(&a);
         for (near, far) in [(&new_a, &new_far_a), (&new_b, &new_far_b)] {
@@ -544,12 +542,12 @@ fn nodes_that_dial_each_other_at_once_keep_one_link_and_every_stream() {
             near.close();
             assert_eq!(near.ended(), StreamEnd::Local);
         }
-        // The loser goes with its last stream; one link stays, the same at both ends.
+        // The losing link closes with its last stream. Both ends keep the same link.
         let only = |node: &Node| match node.endpoint.links().as_slice() {
             [link] if !link.draining => Some(link.peer.dialled),
             _ => None,
         };
-        let by_a = settled("one and the same link is left", || {
+        let by_a = poll_until("one and the same link is left", || {
             let (by_a, by_b) = (only(&a)?, only(&b)?);
             (by_a != by_b).then_some(by_a)
         });
@@ -569,12 +567,16 @@ fn nodes_that_dial_each_other_at_once_keep_one_link_and_every_stream() {
         };
         if (ups(&events_a), ups(&events_b)) == (2, 2) {
             ties += 1;
-            assert_eq!(by_a, a.key() < b.key(), "the smaller key stays the dialler");
+            assert_eq!(
+                by_a,
+                a.key() < b.key(),
+                "the smaller key stays the initiator"
+            );
         }
         a.endpoint.shut_down(Duration::ZERO);
         b.endpoint.shut_down(Duration::ZERO);
-        a.check_lives();
-        b.check_lives();
+        a.check_link_events();
+        b.check_link_events();
     }
     assert!(ties > 0, "no round had two links at once");
 }
@@ -582,24 +584,24 @@ fn nodes_that_dial_each_other_at_once_keep_one_link_and_every_stream() {
 #[test]
 fn many_opens_at_once_share_one_dial() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
-    let openings: Vec<_> = (0..50).map(|_| a.begin(&b)).collect();
-    let tubes: Vec<_> = openings
+    let openings: Vec<_> = (0..50).map(|_| a.start_open(&b)).collect();
+    let handles: Vec<_> = openings
         .into_iter()
         .map(|opening| opening.wait().unwrap().0)
         .collect();
     assert_eq!(a.endpoint.links().len(), 1);
     assert_eq!(a.endpoint.links()[0].streams, 50);
-    for tube in &tubes {
-        tube.send(b"x");
+    for handle in &handles {
+        handle.send(b"x");
     }
-    for _ in &tubes {
+    for _ in &handles {
         assert_eq!(b.accepted().recv().unwrap(), b"x");
     }
     assert_eq!(a.events().len(), 1);
     assert_eq!(a.plan.secret, SECRET);
 }
 
-/// Only so can a node find out whether the one that is meant lives.
+/// This is the only way to find out whether the node with the requested key is running.
 #[test]
 fn an_open_to_one_key_dials_though_another_node_of_the_name_has_a_link() {
     let unchecked = |name: &str| {
@@ -611,12 +613,12 @@ fn an_open_to_one_key_dials_though_another_node_of_the_name_has_a_link() {
     let (first, second) = (unchecked("b@127.0.0.1"), unchecked("b@127.0.0.1"));
     let _streams = a.pair(&first);
     let ask = |key, address| {
-        let (request, tube) = a.request(&first.name(), &[address]);
+        let (request, handle) = a.request(&first.name(), &[address]);
         let request = OpenRequest {
             key: Some(key),
             ..request
         };
-        a.opening(request, tube).wait().err()
+        a.opening(request, handle).wait().err()
     };
     let answered = OpenError::RefusedHere(Code::Conflict);
     assert_eq!(ask(second.key(), second.address()), Some(answered));
@@ -625,7 +627,7 @@ fn an_open_to_one_key_dials_though_another_node_of_the_name_has_a_link() {
     assert_eq!(ask(first.key(), second.address()), None, "over its link");
 }
 
-/// A node without a key directory, and that directory.
+/// A node without a key directory, and the path where that directory will be created.
 fn newcomer(name: &str, root: &std::path::Path) -> (Plan, std::path::PathBuf) {
     let dir = root.join(name);
     let new = NewKey::of(&dir).unwrap().unwrap();
@@ -653,7 +655,7 @@ fn new_nodes_write_nothing_until_one_of_them_stays() {
     assert!(!dir_a.join("trusted").exists());
     drop(streams);
     b.endpoint.shut_down(common::DEADLINE);
-    settled("the name of b is free", || {
+    poll_until("the name of b is free", || {
         a.plan
             .trust
             .lookup(&b.name())
@@ -664,9 +666,9 @@ fn new_nodes_write_nothing_until_one_of_them_stays() {
     assert!(!dir_b.exists());
 }
 
-/// A peer of an older release, which has no such feature bit.
+/// A peer of an older release lacks the feature bit for pending pins, and pins immediately.
 #[test]
-fn a_peer_that_pins_at_once_meets_a_key_that_is_written() {
+fn a_new_key_is_written_before_a_peer_that_pins_immediately_sees_it() {
     let root = tempfile::tempdir().unwrap();
     let (plan, dir) = newcomer("new@127.0.0.1", root.path());
     let node = plan.start();

@@ -1,8 +1,7 @@
-//! Attackers who know the protocol: in the middle, with a recording, under
-//! another's name, or inside.
+//! Attackers that know the protocol: relay, replay, impersonation, and hostile members.
 //!
-//! Simpler ones are in `hostile.rs` (strangers, broken rules) and `admission.rs`
-//! (nodes that should not be let in); floods are in `flood.rs`.
+//! See also `hostile.rs` (protocol violations), `admission.rs` (nodes that must be refused) and
+//! `flood.rs`.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -18,7 +17,7 @@ use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{Code, OpenError, StreamEnd};
 use barrel_quic::stream::frame::MAX_PACKET;
 use common::attack::{Forged, Tap, Warnings, close_code, framed, in_time, read_framed};
-use common::{Event, Node, Plan, Raw, SECRET, TAG, node, noise, settled, trust};
+use common::{Event, Node, Plan, Raw, SECRET, TAG, node, noise, poll_until, trust};
 use quinn::VarInt;
 
 fn refused() -> Option<u64> {
@@ -32,29 +31,29 @@ fn plan(name: &str, mode: Mode) -> Plan {
     }
 }
 
-/// A listener of the attacker, and what `a` makes of dialling `b` there.
-fn lured(a: &Node, listener: &quinn::Endpoint) -> common::Opening {
-    let (request, tube) = a.request(&node("b@127.0.0.1"), &[listener.local_addr().unwrap()]);
-    a.opening(request, tube)
+/// Makes `a` dial `b` at the attacker's listener.
+fn dial_attacker(a: &Node, listener: &quinn::Endpoint) -> common::Opening {
+    let (request, handle) = a.request(&node("b@127.0.0.1"), &[listener.local_addr().unwrap()]);
+    a.opening(request, handle)
 }
 
-// In the middle
+// Man in the middle
 
-/// Two TLS sessions, and the honest hello of the dialler passed from one to the other.
+/// The relay forwards the initiator's unchanged hello from one TLS session to another.
 #[test]
-fn a_relay_between_two_sessions_gets_nothing_for_honest_hellos() {
+fn a_hello_relayed_between_two_sessions_is_refused() {
     for mode in [Mode::Tofu, Mode::Strict, Mode::Off] {
         let warnings = Warnings::listen();
         let (name_a, name_b) = (format!("a-{}@h", mode.code()), "b@127.0.0.1");
         let (a, b) = (plan(&name_a, mode).start(), plan(name_b, mode).start());
         if mode == Mode::Strict {
-            // Not for want of keys.
+            // Place the keys, so that a missing key is not the cause of the refusal.
             a.plan.trust.pin(&b.name(), &b.key()).unwrap();
             b.plan.trust.pin(&a.name(), &a.key()).unwrap();
         }
         let raw = Raw::new();
         let listener = raw.listen();
-        let opening = lured(&a, &listener);
+        let opening = dial_attacker(&a, &listener);
         let end = in_time(&raw, async {
             let near = listener.accept().await.unwrap().await.unwrap();
             let far = raw.endpoint.connect(b.address(), "barrel-p2p").unwrap();
@@ -80,26 +79,26 @@ fn a_relay_between_two_sessions_gets_nothing_for_honest_hellos() {
         for node in [&a, &b] {
             assert!(node.events().is_empty());
             assert!(node.endpoint.links().is_empty());
-            assert!(node.recorder.questions.look(Vec::is_empty));
+            assert!(node.recorder.secret_requests.inspect(Vec::is_empty));
         }
         if mode != Mode::Strict {
             assert_eq!(a.plan.trust.lookup(&b.name()).unwrap(), None);
             assert_eq!(b.plan.trust.lookup(&a.name()).unwrap(), None);
         }
         warnings.wait(&[&name_a, "replay or relay", "127.0.0.1:"]);
-        // The nodes themselves find each other.
+        // A direct dial succeeds.
         a.open(&b).unwrap();
     }
 }
 
-/// The same, but the relay puts the exporter of its own session into the hello.
+/// The relay puts the exporter of its own session into the hello.
 #[test]
 fn a_relay_that_adapts_the_hello_breaks_its_signature() {
     let warnings = Warnings::listen();
     let (a, b) = (Node::start("adapted@h"), Node::start("b@127.0.0.1"));
     let raw = Raw::new();
     let listener = raw.listen();
-    let opening = lured(&a, &listener);
+    let opening = dial_attacker(&a, &listener);
     let (near, mut hello) = in_time(&raw, async {
         let near = listener.accept().await.unwrap().await.unwrap();
         let (_send, mut recv) = near.accept_bi().await.unwrap();
@@ -108,14 +107,14 @@ fn a_relay_that_adapts_the_hello_breaks_its_signature() {
     });
     let far = raw.connect(b.address()).unwrap();
     hello[26..58].copy_from_slice(&barrel_quic::identity::tls::exporter(&far).unwrap());
-    assert_eq!(raw.say(&far, &hello).err(), refused());
+    assert_eq!(raw.send_hello(&far, &hello).err(), refused());
     near.close(VarInt::from_u32(3), b"");
     assert!(opening.wait().is_err());
     assert!(b.endpoint.links().is_empty());
     warnings.wait(&["adapted@h", "the signature is not by the key shown"]);
 }
 
-/// Who answered a dial in place of the node, and was believed.
+/// An attacker that was accepted in place of the dialled node.
 struct Impostor {
     key: barrel_quic::identity::PublicKey,
     conn: quinn::Connection,
@@ -124,20 +123,19 @@ struct Impostor {
     _raw: Raw,
 }
 
-/// The one in the middle answers the dial itself, under the name that was dialled,
-/// with a key of its own.
+/// The attacker answers the dial itself, with the dialled name and its own key.
 fn answered_by_an_impostor(a: &Node, secret: &[u8]) -> Result<Impostor, OpenError> {
     let identity = Identity::generate().unwrap();
     let raw = Raw::new();
     let listener = raw.listen();
-    let opening = lured(a, &listener);
+    let opening = dial_attacker(a, &listener);
     let (conn, streams) = in_time(&raw, async {
         let conn = listener.accept().await.unwrap().await.unwrap();
         let (mut send, mut recv) = conn.accept_bi().await.unwrap();
         read_framed(&mut recv).await.unwrap();
         let answer = Forged::acceptor(&conn, "b@127.0.0.1").sealed(&identity, secret);
         send.write_all(&framed(&answer)).await.unwrap();
-        // The dialler opens a stream on the link, or closes it.
+        // The initiator either opens a stream or closes the link.
         let Ok((mut stream, mut preamble)) = conn.accept_bi().await else {
             return (conn, None);
         };
@@ -168,8 +166,7 @@ fn an_impostor_without_the_secret_is_refused_also_at_first_contact() {
     }
 }
 
-/// What trust on first use does not promise: whoever holds the secret is believed
-/// under a name that nobody has.
+/// A known limit of trust on first use: any peer with the secret can take an unpinned name.
 #[test]
 fn an_impostor_with_the_secret_gets_a_free_name_under_tofu_and_is_found_out_by_its_owner() {
     let warnings = Warnings::listen();
@@ -179,7 +176,7 @@ fn an_impostor_with_the_secret_gets_a_free_name_under_tofu_and_is_found_out_by_i
     assert_eq!(a.plan.trust.lookup(&name).unwrap(), Some(impostor.key));
     impostor.conn.close(VarInt::from_u32(0), b"");
     a.wait_links(0);
-    // The true node cannot come in, and the log of a says what to look at.
+    // The real node is refused, and the log of `a` shows both fingerprints.
     let b = Node::start("b@127.0.0.1");
     assert_eq!(
         b.open(&a).err(),
@@ -215,17 +212,17 @@ fn an_impostor_with_the_secret_is_refused_where_the_true_key_is_known() {
 // Reflection and replay
 
 #[test]
-fn a_hello_sent_back_to_its_maker_is_refused() {
+fn a_reflected_hello_is_refused() {
     let warnings = Warnings::listen();
     let a = Node::start("mirrored@127.0.0.1");
     let raw = Raw::new();
     let listener = raw.listen();
-    let opening = lured(&a, &listener);
+    let opening = dial_attacker(&a, &listener);
     let (near, hello) = in_time(&raw, async {
         let near = listener.accept().await.unwrap().await.unwrap();
         let (mut send, mut recv) = near.accept_bi().await.unwrap();
         let hello = read_framed(&mut recv).await.unwrap();
-        // In its own session, as the answer.
+        // Reflect it as the reply in the same session.
         send.write_all(&framed(&hello)).await.unwrap();
         assert_eq!(close_code(&near.closed().await), refused());
         (near, hello)
@@ -235,31 +232,31 @@ fn a_hello_sent_back_to_its_maker_is_refused() {
         Some(OpenError::RefusedHere(Code::Refused))
     );
     warnings.wait(&["mirrored@127.0.0.1", "reflect"]);
-    // In another session, as the hello of a dialler.
+    // Send it as an initiator's hello in another session.
     let back = raw.connect(a.address()).unwrap();
-    assert_eq!(raw.say(&back, &hello).err(), refused());
+    assert_eq!(raw.send_hello(&back, &hello).err(), refused());
     assert!(a.events().is_empty());
     drop(near);
 }
 
 #[test]
-fn recorded_hellos_open_nothing_on_another_connection() {
+fn recorded_hellos_are_refused_on_another_connection() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let raw = Raw::new();
     let identity = Identity::generate().unwrap();
-    // A whole exchange that was accepted, recorded by one of its ends.
+    // Record a successful exchange.
     let conn = raw.connect(b.address()).unwrap();
-    let hello = Forged::dialler(&conn, "raw@127.0.0.1", &b).proven(&identity);
-    let answer = raw.say(&conn, &hello).unwrap();
+    let hello = Forged::initiator(&conn, "raw@127.0.0.1", &b).proven(&identity);
+    let answer = raw.send_hello(&conn, &hello).unwrap();
     b.up();
     conn.close(VarInt::from_u32(0), b"");
     b.down();
-    // The hello, to the same node.
+    // Replay the hello to the same node.
     let again = raw.connect(b.address()).unwrap();
-    assert_eq!(raw.say(&again, &hello).err(), refused());
-    // The answer, to a node that dials it.
+    assert_eq!(raw.send_hello(&again, &hello).err(), refused());
+    // Replay the reply to a node that dials `b`.
     let listener = raw.listen();
-    let opening = lured(&a, &listener);
+    let opening = dial_attacker(&a, &listener);
     in_time(&raw, async {
         let conn = listener.accept().await.unwrap().await.unwrap();
         let (mut send, _recv) = conn.accept_bi().await.unwrap();
@@ -276,17 +273,17 @@ fn recorded_hellos_open_nothing_on_another_connection() {
 }
 
 #[test]
-fn recorded_datagrams_sent_again_open_nothing_and_say_nothing_twice() {
+fn replayed_datagrams_open_no_link_and_deliver_nothing_twice() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let tap = Tap::before(&b);
-    let (request, tube) = a.request(&b.name(), &[tap.address]);
-    let (near, _) = a.opening(request, tube).wait().unwrap();
+    let (request, handle) = a.request(&b.name(), &[tap.address]);
+    let (near, _) = a.opening(request, handle).wait().unwrap();
     let far = b.accepted();
     for number in 0..20u32 {
         near.send(&number.to_be_bytes());
         assert_eq!(far.recv().unwrap(), number.to_be_bytes());
     }
-    // While the link lives.
+    // Replay while the link is up.
     let recorded = tap.recorded();
     assert!(recorded.len() > 5, "{} datagrams", recorded.len());
     tap.repeat(&recorded);
@@ -294,7 +291,7 @@ fn recorded_datagrams_sent_again_open_nothing_and_say_nothing_twice() {
     near.send(b"next");
     assert_eq!(far.recv().unwrap(), b"next");
     assert_eq!(b.endpoint.links().len(), 1);
-    // After its end, to the same process and to the next one of that node.
+    // Replay after the link has ended.
     a.endpoint.shut_down(common::DEADLINE);
     b.down();
     let recorded = tap.recorded();
@@ -309,36 +306,36 @@ fn recorded_datagrams_sent_again_open_nothing_and_say_nothing_twice() {
         node.events().into_iter().filter(up).count()
     };
     assert_eq!(ups(&b), 2, "a once, c once");
-    assert_eq!(b.recorder.questions.look(Vec::len), 2);
+    assert_eq!(b.recorder.secret_requests.inspect(Vec::len), 2);
 }
 
 // Proofs, names, versions
 
 #[test]
-fn a_proof_without_the_secret_proves_nothing() {
+fn a_proof_without_the_secret_is_refused() {
     let warnings = Warnings::listen();
-    let unknowing = Plan {
+    let without_secret = Plan {
         secret: Vec::new(),
         ..Plan::member("b@127.0.0.1")
     };
     let identity = Identity::generate().unwrap();
     let raw = Raw::new();
-    for plan in [Plan::member("b@127.0.0.1"), unknowing] {
+    for plan in [Plan::member("b@127.0.0.1"), without_secret] {
         let b = plan.start();
         for secret in [b"".as_slice(), b"\0", b"another"] {
             let conn = raw.connect(b.address()).unwrap();
-            let hello = Forged::dialler(&conn, "guesser@h", &b).sealed(&identity, secret);
-            assert_eq!(raw.say(&conn, &hello).err(), refused());
+            let hello = Forged::initiator(&conn, "guesser@h", &b).sealed(&identity, secret);
+            assert_eq!(raw.send_hello(&conn, &hello).err(), refused());
         }
         let conn = raw.connect(b.address()).unwrap();
-        let mut hello = Forged::dialler(&conn, "guesser@h", &b).proven(&identity);
+        let mut hello = Forged::initiator(&conn, "guesser@h", &b).proven(&identity);
         let proof = hello.len() - 32;
         hello[proof..].fill(0);
-        assert_eq!(raw.say(&conn, &hello).err(), refused());
-        // Left out altogether.
+        assert_eq!(raw.send_hello(&conn, &hello).err(), refused());
+        // Omit the proof.
         let conn = raw.connect(b.address()).unwrap();
-        let hello = Forged::dialler(&conn, "guesser@h", &b).proven(&identity);
-        assert_eq!(raw.say(&conn, &hello[..proof]).err(), refused());
+        let hello = Forged::initiator(&conn, "guesser@h", &b).proven(&identity);
+        assert_eq!(raw.send_hello(&conn, &hello[..proof]).err(), refused());
         assert!(b.events().is_empty());
         assert!(b.plan.trust.list().unwrap().trusted.is_empty());
     }
@@ -346,7 +343,7 @@ fn a_proof_without_the_secret_proves_nothing() {
 }
 
 #[test]
-fn a_valid_key_does_not_open_the_name_of_another() {
+fn a_valid_key_cannot_claim_the_name_of_another_node() {
     let (a, b, c) = (
         Node::start("a@127.0.0.1"),
         Node::start("b@127.0.0.1"),
@@ -354,12 +351,12 @@ fn a_valid_key_does_not_open_the_name_of_another() {
     );
     let _streams = a.pair(&b);
     let (near, far) = c.pair(&b);
-    // The process of a is free to say anything: it claims the name of c.
+    // Claim the name of `c` with the key of `a`.
     let raw = Raw::new();
     let claim = || {
         let conn = raw.connect(b.address()).unwrap();
-        let hello = Forged::dialler(&conn, "c@127.0.0.1", &b).proven(&a.plan.identity);
-        raw.say(&conn, &hello).err()
+        let hello = Forged::initiator(&conn, "c@127.0.0.1", &b).proven(&a.plan.identity);
+        raw.send_hello(&conn, &hello).err()
     };
     assert_eq!(claim(), Some(Code::ChangedKey.to_wire()));
     near.send(b"untouched");
@@ -368,14 +365,17 @@ fn a_valid_key_does_not_open_the_name_of_another() {
     b.wait_links(1);
     assert_eq!(claim(), Some(Code::ChangedKey.to_wire()));
     assert_eq!(b.plan.trust.lookup(&c.name()).unwrap(), Some(c.key()));
-    // And a second name for its own key.
+    // Claim a second name for the key of `a`.
     let conn = raw.connect(b.address()).unwrap();
-    let hello = Forged::dialler(&conn, "d@127.0.0.1", &b).proven(&a.plan.identity);
-    assert_eq!(raw.say(&conn, &hello).err(), Some(Code::Conflict.to_wire()));
+    let hello = Forged::initiator(&conn, "d@127.0.0.1", &b).proven(&a.plan.identity);
+    assert_eq!(
+        raw.send_hello(&conn, &hello).err(),
+        Some(Code::Conflict.to_wire())
+    );
     assert_eq!(b.plan.trust.lookup(&node("d@127.0.0.1")).unwrap(), None);
 }
 
-/// Everything below a directory, and what its files hold.
+/// All paths below a directory.
 fn tree(dir: &Path) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut left = vec![dir.to_path_buf()];
@@ -392,7 +392,7 @@ fn tree(dir: &Path) -> BTreeSet<String> {
 }
 
 #[test]
-fn names_that_are_paths_make_no_file_and_open_nothing() {
+fn names_that_are_paths_are_refused_and_create_no_file() {
     let warnings = Warnings::listen();
     let dir = tempfile::tempdir().unwrap();
     let keys = dir.path().join("keys");
@@ -401,7 +401,7 @@ fn names_that_are_paths_make_no_file_and_open_nothing() {
         ..Plan::member("b@127.0.0.1")
     };
     let b = plan.start();
-    // An honest pin first, so that the directories are there to be escaped from.
+    // Pin one key first, so that the directories exist.
     let pinned = Identity::generate().unwrap().public();
     b.plan.trust.replace(&node("honest@h"), &pinned).unwrap();
     let raw = Raw::new();
@@ -439,7 +439,7 @@ fn names_that_are_paths_make_no_file_and_open_nothing() {
     for name in names {
         for (client, as_name) in [(0, true), (1, true), (0, false)] {
             let conn = raw.connect(b.address()).unwrap();
-            let mut hello = Forged::dialler(&conn, "sneaky@h", &b);
+            let mut hello = Forged::initiator(&conn, "sneaky@h", &b);
             hello.client = client;
             if as_name {
                 hello.name = name.to_vec();
@@ -449,15 +449,15 @@ fn names_that_are_paths_make_no_file_and_open_nothing() {
                 hello.expected = name.to_vec();
             }
             let hello = hello.proven(&Identity::generate().unwrap());
-            assert_eq!(raw.say(&conn, &hello).err(), refused(), "{name:?}");
+            assert_eq!(raw.send_hello(&conn, &hello).err(), refused(), "{name:?}");
         }
     }
-    // It keeps the rules, but no file can have it.
+    // A valid name that is too long for a file name.
     let conn = raw.connect(b.address()).unwrap();
-    let mut hello = Forged::dialler(&conn, "", &b);
+    let mut hello = Forged::initiator(&conn, "", &b);
     hello.name = long;
-    let said = raw.say(&conn, &hello.proven(&Identity::generate().unwrap()));
-    assert_eq!(said.err(), Some(Code::TrustStore.to_wire()));
+    let reply = raw.send_hello(&conn, &hello.proven(&Identity::generate().unwrap()));
+    assert_eq!(reply.err(), Some(Code::TrustStore.to_wire()));
     assert_eq!(tree(dir.path()), before);
     assert_eq!(b.endpoint.links().len(), 1);
     for line in warnings.with("name is refused") {
@@ -468,20 +468,23 @@ fn names_that_are_paths_make_no_file_and_open_nothing() {
 }
 
 #[test]
-fn another_version_of_the_hello_is_refused_and_nobody_falls_back() {
+fn another_version_of_the_hello_is_refused_without_fallback() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let raw = Raw::new();
     for version in [0, 2, 255] {
         let conn = raw.connect(b.address()).unwrap();
-        let mut hello = Forged::dialler(&conn, "old@h", &b);
+        let mut hello = Forged::initiator(&conn, "old@h", &b);
         hello.version = version;
         let hello = hello.proven(&Identity::generate().unwrap());
-        assert_eq!(raw.say(&conn, &hello).err(), Some(Code::Version.to_wire()));
+        assert_eq!(
+            raw.send_hello(&conn, &hello).err(),
+            Some(Code::Version.to_wire())
+        );
     }
-    // A dialler that is told so, or answered so, gives up.
+    // An initiator gives up on a version refusal, and on a reply of another version.
     for as_answer in [false, true] {
         let listener = raw.listen();
-        let opening = lured(&a, &listener);
+        let opening = dial_attacker(&a, &listener);
         let dials = in_time(&raw, async {
             let conn = listener.accept().await.unwrap().await.unwrap();
             let (mut send, _recv) = conn.accept_bi().await.unwrap();
@@ -509,23 +512,23 @@ fn another_version_of_the_hello_is_refused_and_nobody_falls_back() {
 }
 
 #[test]
-fn what_a_hello_says_of_its_features_cannot_be_changed_on_the_way() {
+fn the_feature_bits_of_a_hello_cannot_be_altered_in_transit() {
     let warnings = Warnings::listen();
     let b = Node::start("b@127.0.0.1");
     let raw = Raw::new();
     let identity = Identity::generate().unwrap();
-    // Bits that this version does not know are no reason to refuse.
+    // Unknown feature bits are accepted.
     let conn = raw.connect(b.address()).unwrap();
-    let mut hello = Forged::dialler(&conn, "able@h", &b);
+    let mut hello = Forged::initiator(&conn, "able@h", &b);
     hello.features = u64::MAX;
-    raw.say(&conn, &hello.proven(&identity)).unwrap();
-    // Stripped by somebody who knows the secret, and makes the proof again.
+    raw.send_hello(&conn, &hello.proven(&identity)).unwrap();
+    // Clearing the bits after signing breaks the signature.
     let conn = raw.connect(b.address()).unwrap();
-    let mut signed = Forged::dialler(&conn, "stripped@h", &b);
+    let mut signed = Forged::initiator(&conn, "stripped@h", &b);
     signed.features = 1;
     let mut bytes = signed.proven(&identity);
     bytes[17..25].fill(0);
-    assert_eq!(raw.say(&conn, &bytes).err(), refused());
+    assert_eq!(raw.send_hello(&conn, &bytes).err(), refused());
     warnings.wait(&["stripped@h", "signature"]);
 }
 
@@ -534,8 +537,7 @@ fn no_version_of_quic_but_the_first_is_offered() {
     let b = Node::start("b@127.0.0.1");
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(common::DEADLINE)).unwrap();
-    // A long header of a version that nobody has (RFC 9000 section 15), padded as
-    // a first packet must be.
+    // A long header with a reserved version (RFC 9000 section 15), padded like an Initial packet.
     let mut initial = vec![0xc0, 0x0a, 0x1a, 0x2a, 0x3a, 8, 1, 2, 3, 4, 5, 6, 7, 8, 0];
     initial.resize(1200, 0);
     socket.send_to(&initial, b.address()).unwrap();
@@ -553,7 +555,7 @@ fn no_version_of_quic_but_the_first_is_offered() {
     assert_eq!(offered, [1]);
 }
 
-// Inside
+// Hostile members
 
 #[test]
 fn a_peer_that_sends_garbage_ends_its_own_streams_alone() {
@@ -566,7 +568,7 @@ fn a_peer_that_sends_garbage_ends_its_own_streams_alone() {
         let (mut send, _recv) = raw.stream(&conn);
         let victim = b.accepted();
         let mut garbage = noise(round, 4000);
-        // The first header is beyond all bounds, or some packets come before it.
+        // An oversized packet header, either first or after some valid packets.
         if round % 2 == 0 {
             garbage[0] |= 0x80;
         } else {
@@ -581,7 +583,7 @@ fn a_peer_that_sends_garbage_ends_its_own_streams_alone() {
     near.send(b"untouched");
     assert_eq!(far.recv().unwrap(), b"untouched");
     assert!(conn.close_reason().is_none());
-    settled("one stream is left, the honest one", || {
+    poll_until("one stream is left, the honest one", || {
         let streams: usize = b.endpoint.links().iter().map(|link| link.streams).sum();
         (streams == 1).then_some(())
     });
@@ -599,7 +601,7 @@ fn a_packet_cut_short_is_never_delivered() {
         &[0],
         &[0, 0, 0],
         &[0, 0, 0, 5, 1, 2],
-        // The largest that is allowed: nothing is kept ready for it.
+        // The largest allowed length, for which no memory may be reserved in advance.
         &[&announced, [9; 100].as_slice()].concat(),
     ];
     for cut in cuts {
@@ -629,12 +631,7 @@ fn thousands_of_streams_opened_and_abandoned_leave_nothing() {
     let raw = Raw::new();
     let (conn, _control_send, _control_recv) =
         raw.link(&b, "raw@127.0.0.1", &Identity::generate().unwrap());
-    let starts: [&[u8]; 4] = [
-        &[4],
-        &[4, b't'],
-        &[6, b'n', b'o', b'b', b'o', b'd', b'y'],
-        b"\x04test\0\0",
-    ];
+    let starts: [&[u8]; 4] = [&[4], &[4, b't'], b"\x06absent", b"\x04test\0\0"];
     in_time(&raw, async {
         for round in 0..5000 {
             let (mut send, mut recv) = conn.open_bi().await.unwrap();
@@ -650,12 +647,12 @@ fn thousands_of_streams_opened_and_abandoned_leave_nothing() {
     });
     near.send(b"untouched");
     assert_eq!(far.recv().unwrap(), b"untouched");
-    settled("one stream is left, the honest one", || {
+    poll_until("one stream is left, the honest one", || {
         let streams: usize = b.endpoint.links().iter().map(|link| link.streams).sum();
         (streams == 1).then_some(())
     });
-    // About as many as are allowed (QUIC grants new ones by the dozen), kept open
-    // without a word: they are reset in time, and the peer has its streams again.
+    // Open about as many streams as allowed (QUIC grants them in batches) and never complete
+    // their preamble. They are reset after a timeout, and the peer can open streams again.
     let silent = in_time(&raw, async {
         let mut silent = Vec::new();
         for _ in 0..100 {
@@ -677,7 +674,7 @@ fn thousands_of_streams_opened_and_abandoned_leave_nothing() {
 }
 
 #[test]
-fn streams_abandoned_by_a_stranger_make_no_room_for_others() {
+fn an_unauthenticated_peer_gets_no_new_streams_by_abandoning_old_ones() {
     let b = Node::start("b@127.0.0.1");
     let raw = Raw::new();
     let conn = raw.connect(b.address()).unwrap();
@@ -697,15 +694,15 @@ fn streams_abandoned_by_a_stranger_make_no_room_for_others() {
         }
         opened
     });
-    // The first stream is that of the hello, and its reset ends the connection.
-    assert!(opened <= 4, "{opened} streams of a stranger");
+    // The first stream carries the hello, so its reset ends the connection.
+    assert!(opened <= 4, "{opened} streams of an unauthenticated peer");
     let end = in_time(&raw, conn.closed());
     assert_eq!(close_code(&end), refused());
     assert!(b.events().is_empty());
 }
 
 #[test]
-fn a_peer_that_announces_streams_it_never_opens_holds_its_own_link_alone() {
+fn a_peer_that_announces_streams_it_never_opens_blocks_only_its_own_link() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let raw = Raw::new();
@@ -713,14 +710,14 @@ fn a_peer_that_announces_streams_it_never_opens_holds_its_own_link_alone() {
     let (conn, mut control, _answers) = raw.link(&b, "raw@127.0.0.1", &identity);
     in_time(&raw, async {
         let drain = [1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
-        // Again and again: the last one counts, and none is kept.
+        // Repeated DRAINs replace each other and do not accumulate.
         for _ in 0..1000 {
             control.write_all(&drain).await.unwrap();
         }
     });
     near.send(b"untouched");
     assert_eq!(far.recv().unwrap(), b"untouched");
-    // A new link of that peer is served as if nothing had been.
+    // A new link of the same peer is not affected.
     let fresh = raw.link(&b, "raw@127.0.0.1", &identity);
     let (_send, _recv) = raw.stream(&fresh.0);
     b.accepted();

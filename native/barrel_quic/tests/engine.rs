@@ -1,4 +1,5 @@
-//! What the engine adds to QUIC: goodbyes, resets, known paths, and turns on other threads.
+//! What the engine adds to QUIC: repeated closes, stateless resets, remembered datagram sizes, and
+//! serving links from other threads.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -10,10 +11,10 @@ use std::time::Duration;
 
 use barrel_quic::seam::{LinkEnd, StreamEnd};
 use barrel_quic::stream::{Demand, Watch};
-use common::{DEADLINE, Event, Node, Plan, Tube, Watched, settled};
+use common::{DEADLINE, Event, Node, PacketStream, Plan, Watched, poll_until};
 use parking_lot::Mutex;
 
-/// A node that repeats nothing unasked while a test runs.
+/// A node that sends no keep-alive during a test.
 fn quiet(name: &str) -> Plan {
     Plan {
         keep_alive: 2 * DEADLINE,
@@ -35,7 +36,7 @@ struct Router {
 }
 
 impl Router {
-    fn connect(a: &Node, b: &Node) -> (Arc<Self>, Tube, Tube) {
+    fn connect(a: &Node, b: &Node) -> (Arc<Self>, PacketStream, PacketStream) {
         let router = Arc::new(Self::default());
         let sockets = Arc::new([(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap()));
         for index in 0..3 {
@@ -43,10 +44,10 @@ impl Router {
                 (Arc::clone(&router), Arc::clone(&sockets), b.address());
             std::thread::spawn(move || router.forward(&sockets, index, target));
         }
-        let (request, tube) = a.request(&b.name(), &[sockets[2].local_addr().unwrap()]);
+        let (request, handle) = a.request(&b.name(), &[sockets[2].local_addr().unwrap()]);
         (
             router,
-            a.opening(request, tube).wait().unwrap().0,
+            a.opening(request, handle).wait().unwrap().0,
             b.accepted(),
         )
     }
@@ -78,13 +79,13 @@ impl Router {
 }
 
 fn await_full_size(node: &Node) {
-    settled("the search has ended", || {
+    poll_until("the search has ended", || {
         (node.endpoint.links()[0].mtu > 8800).then_some(())
     });
 }
 
 #[test]
-fn a_goodbye_is_repeated_until_it_arrives() {
+fn a_connection_close_is_repeated_until_it_arrives() {
     let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
     let (router, near, far) = Router::connect(&a, &b);
     [&a, &b].into_iter().for_each(await_full_size);
@@ -107,7 +108,7 @@ fn a_restarted_node_resets_every_packet_of_its_former_links() {
     };
     drop(b.endpoint);
     // Its port receives one packet of the link.
-    let socket = settled("the port is free", || UdpSocket::bind(address).ok());
+    let socket = poll_until("the port is free", || UdpSocket::bind(address).ok());
     near.send(b"to the former process");
     let mut packet = [0; 200];
     let len = socket.recv(&mut packet).unwrap();
@@ -142,8 +143,8 @@ fn a_new_port_of_a_router_keeps_the_datagram_size() {
     assert!(link.mtu > 8800, "{}", link.mtu);
 }
 
-/// A node that has found the datagram size of loopback.
-fn experienced() -> Node {
+/// A node that has already discovered the datagram size of loopback.
+fn with_known_path() -> Node {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("first@127.0.0.1"));
     let _pair = a.pair(&b);
     await_full_size(&a);
@@ -154,7 +155,7 @@ fn experienced() -> Node {
 
 #[test]
 fn a_link_over_a_known_path_sends_no_probes() {
-    let (a, b) = (experienced(), Node::start("b@127.0.0.1"));
+    let (a, b) = (with_known_path(), Node::start("b@127.0.0.1"));
     let _pair = a.pair(&b);
     await_full_size(&b);
     let link = &a.endpoint.links()[0];
@@ -163,7 +164,7 @@ fn a_link_over_a_known_path_sends_no_probes() {
 
 #[test]
 fn a_known_path_that_has_become_narrow_still_carries_everything() {
-    let (a, b) = (experienced(), Node::start("b@127.0.0.1"));
+    let (a, b) = (with_known_path(), Node::start("b@127.0.0.1"));
     let (router, near, far) = Router::connect(&a, &b);
     router.limit.store(1400, SeqCst);
     for size in [5000, 500_000] {
@@ -173,10 +174,10 @@ fn a_known_path_that_has_become_narrow_still_carries_everything() {
     }
 }
 
-fn watch(tube: &Tube, revoked: &Arc<Watched<bool>>) -> Watch {
-    let (stream, mut demand) = (tube.channel().stream().unwrap(), Demand::default());
+fn watch(handle: &PacketStream, revoked: &Arc<Watched<bool>>) -> Watch {
+    let (stream, mut demand) = (handle.channel().stream().unwrap(), Demand::default());
     stream.set_direct();
-    let (watch, _descriptor) = settled("a watch", || {
+    let (watch, _descriptor) = poll_until("a watch", || {
         let revoked = Arc::clone(revoked);
         stream.request_watch(&mut demand, move || revoked.update(|flag| *flag = true))
     });
@@ -189,7 +190,7 @@ fn the_io_thread_takes_the_socket_from_a_holder_that_does_not_read() {
     let (near, far) = a.pair(&b);
     let revoked = Arc::new(Watched::new(false));
     let watch = watch(&far, &revoked);
-    settled("the watch has ended, though it is renewed", || {
+    poll_until("the watch has ended, though it is renewed", || {
         near.send(b"unread");
         assert_eq!(far.recv().unwrap(), b"unread");
         (!watch.renew(true)).then_some(())
@@ -205,15 +206,15 @@ fn a_keep_alive_has_two_packets_and_one_answer() {
         ..quiet("a@127.0.0.1")
     };
     let (a, b) = (a.start(), quiet("b@127.0.0.1").start());
-    let _tubes = a.pair(&b);
+    let _handles = a.pair(&b);
     let sent = |node: &Node| i128::from(node.endpoint.links()[0].sent_packets);
     let before = sent(&a) - sent(&b);
-    settled("the sender of keep-alives is ten packets ahead", || {
+    poll_until("the sender of keep-alives is ten packets ahead", || {
         (sent(&a) - sent(&b) >= before + 10).then_some(())
     });
 }
 
-/// No keep-alive would send a packet that is forgotten.
+/// Keep-alives are off, so nothing else would send a packet that was left in the queue.
 #[test]
 fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {
     let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
@@ -244,16 +245,16 @@ fn an_unused_link_is_closed_sooner_when_it_has_carried_gossip_only() {
     const GOSSIP: &[u8] = barrel_quic::gossip::TAG;
     let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&format!("{name}@127.0.0.1")));
     for (peer, tag) in [(&b, &b"other"[..]), (&b, GOSSIP), (&c, GOSSIP)] {
-        let (mut request, tube) = a.request(&peer.name(), &[peer.address()]);
+        let (mut request, handle) = a.request(&peer.name(), &[peer.address()]);
         request.tag = tag.to_vec();
-        let (near, _) = a.opening(request, tube).wait().unwrap();
+        let (near, _) = a.opening(request, handle).wait().unwrap();
         let far = peer.accepted();
         near.close();
         far.ended();
         far.close();
         near.ended();
     }
-    let first = a.heard("a link goes down", |event| match event {
+    let first = a.wait_event("a link goes down", |event| match event {
         Event::Down(_, peer, _) => Some(peer.key),
         _ => None,
     });

@@ -1,4 +1,4 @@
-//! A task that panics closes what it served, says so, and harms nothing else.
+//! A panic in a task is logged, closes what the task served, and affects nothing else.
 #![cfg(feature = "faults")]
 #![allow(clippy::unwrap_used)]
 
@@ -15,7 +15,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 
 /// Faults and the log belong to the whole process: one test at a time.
-static ALONE: Mutex<()> = Mutex::new(());
+static SERIAL: Mutex<()> = Mutex::new(());
 
 /// What was logged as an error.
 fn errors() -> &'static Watched<Vec<String>> {
@@ -57,18 +57,18 @@ impl tracing::Subscriber for Errors {
     fn exit(&self, _: &Id) {}
 }
 
-fn alone() -> MutexGuard<'static, ()> {
+fn run_serially() -> MutexGuard<'static, ()> {
     static LOGGING: OnceLock<()> = OnceLock::new();
-    let guard = ALONE.lock();
+    let guard = SERIAL.lock();
     LOGGING.get_or_init(|| tracing::subscriber::set_global_default(Errors).unwrap());
     errors().update(Vec::clear);
     guard
 }
 
-/// The one error that was logged names the task and the panic.
+/// Checks that exactly one error was logged, and that it names the task and the panic.
 #[track_caller]
 fn logged_once(task: &str, panic: &str) {
-    let errors = errors().look(Clone::clone);
+    let errors = errors().inspect(Clone::clone);
     assert_eq!(errors.len(), 1, "{errors:?}");
     assert!(
         errors[0].contains(&format!("task=\"{task}\"")),
@@ -84,9 +84,9 @@ fn logged_once(task: &str, panic: &str) {
 struct Three {
     a: Node,
     b: Node,
-    near: common::Tube,
-    far: common::Tube,
-    bystander: (common::Tube, common::Tube),
+    near: common::PacketStream,
+    far: common::PacketStream,
+    bystander: (common::PacketStream, common::PacketStream),
     _c: Node,
 }
 
@@ -109,7 +109,7 @@ fn three() -> Three {
 }
 
 impl Three {
-    /// The third node heard nothing of it, and the two can meet again.
+    /// Checks that the third node is unaffected and that the other two can reconnect.
     #[track_caller]
     fn check_the_rest(&self) {
         let (near, far) = &self.bystander;
@@ -118,14 +118,14 @@ impl Three {
         let (near, far) = self.a.pair(&self.b);
         near.send(b"again");
         assert_eq!(far.recv().unwrap(), b"again");
-        self.a.check_lives();
-        self.b.check_lives();
+        self.a.check_link_events();
+        self.b.check_link_events();
     }
 }
 
 #[test]
-fn a_panic_while_reading_closes_the_link_and_tells_both_owners() {
-    let _alone = alone();
+fn a_panic_while_reading_closes_the_link_and_notifies_both_owners() {
+    let _serial = run_serially();
     let three = three();
     arm(Fault::Read, 1);
     three.near.send(b"boom");
@@ -140,8 +140,8 @@ fn a_panic_while_reading_closes_the_link_and_tells_both_owners() {
 }
 
 #[test]
-fn a_panic_while_writing_closes_the_link_and_tells_both_owners() {
-    let _alone = alone();
+fn a_panic_while_writing_closes_the_link_and_notifies_both_owners() {
+    let _serial = run_serially();
     let three = three();
     arm(Fault::Write, 1);
     three.near.send(b"boom");
@@ -156,7 +156,7 @@ fn a_panic_while_writing_closes_the_link_and_tells_both_owners() {
 
 #[test]
 fn a_panic_in_the_task_of_a_link_ends_its_streams_and_the_next_open_gets_a_new_link() {
-    let _alone = alone();
+    let _serial = run_serially();
     let three = three();
     arm(Fault::Link, 1);
     let (near, far) = three.a.pair(&three.b);
@@ -174,8 +174,8 @@ fn a_panic_in_the_task_of_a_link_ends_its_streams_and_the_next_open_gets_a_new_l
     logged_once("link", "Link");
 }
 
-/// In the process that a test starts this is set; there the fault is armed by
-/// the start of the first endpoint.
+/// Reruns itself in a child process with the variable set. There, the start of the first endpoint
+/// arms the fault.
 #[test]
 fn the_environment_arms_a_fault() {
     if std::env::var_os(VARIABLE).is_none() {
@@ -191,7 +191,7 @@ fn the_environment_arms_a_fault() {
         );
         return;
     }
-    let _alone = alone();
+    let _serial = run_serially();
     let b = Node::start("b@127.0.0.1");
     let a = Node::start("a@127.0.0.1");
     let (near, far) = a.pair(&b);

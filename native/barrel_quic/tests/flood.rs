@@ -1,7 +1,7 @@
-//! Floods: from many addresses, under many names, in many words. Nothing grows
-//! without bound, an honest node comes in meanwhile, and the log stays short.
+//! Floods from many addresses and under many names. State stays bounded, an honest node is still
+//! admitted, and the log stays short.
 //!
-//! How long the honest node took is printed, not judged.
+//! The time that the honest node needs is printed, but not asserted.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod common;
@@ -16,20 +16,20 @@ use barrel_quic::link::gate::MAX_HANDSHAKES;
 use barrel_quic::seam::{Code, OpenError};
 use barrel_quic::util::log_limit::BUDGET;
 use common::attack::{Forged, Warnings, close_code, framed, from};
-use common::{Node, Plan, Raw, Watched, settled};
+use common::{Node, Plan, Raw, Watched, poll_until};
 
-/// First packets, which are cheap to make.
+/// The number of Initial packets.
 const FLOOD: usize = 2000;
 
-/// Handshakes up to the hello. Real nodes meet more of them, in a suite of their own.
+/// The number of handshakes that stop before the hello. `ct/attacks_SUITE` uses more.
 const HALF_OPEN: usize = 600;
 
-/// Reports that may have been written since then: so many in each minute.
+/// The number of log entries allowed since `since`: [`BUDGET`] per minute.
 fn budget(since: Instant) -> usize {
     BUDGET as usize * (1 + since.elapsed().as_secs() as usize / 60)
 }
 
-/// A node that is to be flooded, and told apart in the log by its address. Time ends no handshake.
+/// A node to flood. Its address identifies it in the log, and its handshakes do not time out.
 fn victim(name: &str, last: u8) -> Plan {
     Plan {
         ip: Some(Ipv4Addr::new(127, 0, 0, last).into()),
@@ -38,9 +38,9 @@ fn victim(name: &str, last: u8) -> Plan {
     }
 }
 
-/// An honest node opens a stream and uses it; answers how long that took.
-fn honest(b: &Node, name: &str) -> Duration {
-    // However busy the machine is with everything else.
+/// Starts an honest node that opens and uses a stream. Returns the time this took.
+fn time_honest_peer(b: &Node, name: &str) -> Duration {
+    // Allow for a busy machine.
     let patient = Plan {
         handshake_timeout: common::DEADLINE,
         ..Plan::member(name)
@@ -56,8 +56,8 @@ fn honest(b: &Node, name: &str) -> Duration {
     took
 }
 
-/// Dials with all of a crowd at once; `each` is done with every connection that
-/// comes about, and what it answers is kept. Some may never be answered.
+/// Dials from `count` addresses at once, runs `each` on every established connection and collects
+/// the results. Some dials may never be answered.
 fn dial<T, F>(
     raw: &Raw,
     count: usize,
@@ -86,7 +86,7 @@ where
 #[test]
 fn two_thousand_first_packets_from_as_many_addresses_cost_nearly_nothing() {
     let b = victim("b@127.0.0.1", 21).start();
-    println!("before: {:?}", honest(&b, "calm@127.0.0.1"));
+    println!("before: {:?}", time_honest_peer(&b, "calm@127.0.0.1"));
     let raw = Raw::crowd(b.address(), true);
     let flood: Vec<_> = {
         let _inside = raw.runtime.enter();
@@ -94,36 +94,36 @@ fn two_thousand_first_packets_from_as_many_addresses_cost_nearly_nothing() {
             .map(|n| raw.endpoint.connect(from(n), "barrel-p2p").unwrap())
             .collect()
     };
-    println!("meanwhile: {:?}", honest(&b, "honest@127.0.0.1"));
+    println!("meanwhile: {:?}", time_honest_peer(&b, "honest@127.0.0.1"));
     assert_eq!(flood.len(), FLOOD);
-    assert!(b.recorder.questions.look(|asked| asked.len() == 2));
-    println!("still: {:?}", honest(&b, "again@127.0.0.1"));
+    assert!(b.recorder.secret_requests.inspect(|asked| asked.len() == 2));
+    println!("still: {:?}", time_honest_peer(&b, "again@127.0.0.1"));
 }
 
 #[test]
 fn hundreds_of_half_open_handshakes_from_as_many_addresses_do_not_keep_an_honest_node_out() {
     let warnings = Warnings::listen();
     let b = victim("b@127.0.0.1", 22).start();
-    println!("before: {:?}", honest(&b, "calm@127.0.0.1"));
+    println!("before: {:?}", time_honest_peer(&b, "calm@127.0.0.1"));
     let raw = Raw::crowd(b.address(), false);
-    // TLS is done, from an address that is proven, and then nothing is said.
+    // Complete TLS from a validated address, but send no hello.
     let held = dial(&raw, HALF_OPEN, |_, conn| async { conn });
     held.until("the gate is full, and more", |held| {
         (held.len() > MAX_HANDSHAKES).then_some(())
     });
-    println!("meanwhile: {:?}", honest(&b, "honest@127.0.0.1"));
+    println!("meanwhile: {:?}", time_honest_peer(&b, "honest@127.0.0.1"));
     held.until("most of the flood got through TLS", |held| {
         (held.len() > HALF_OPEN / 2).then_some(())
     });
-    settled("all but the newest were given up", || {
+    poll_until("all but the newest were given up", || {
         let open = |conn: &&quinn::Connection| conn.close_reason().is_none();
-        let open = held.look(|held| held.iter().filter(open).count());
-        // A goodbye may be lost in such a crowd, and is not repeated for long.
+        let open = held.inspect(|held| held.iter().filter(open).count());
+        // Under this load some CONNECTION_CLOSE frames are lost, and they are repeated only briefly.
         (open <= MAX_HANDSHAKES + MAX_HANDSHAKES / 8).then_some(())
     });
-    println!("after: {:?}", honest(&b, "again@127.0.0.1"));
-    assert!(b.recorder.questions.look(|asked| asked.len() == 3));
-    // One line for each kind, with an address of the crowd.
+    println!("after: {:?}", time_honest_peer(&b, "again@127.0.0.1"));
+    assert!(b.recorder.secret_requests.inspect(|asked| asked.len() == 3));
+    // One line per kind of warning, with one of the flood's addresses.
     warnings.wait(&["the oldest are given up", "address=\"127.64."]);
     // Each kind once, for each node that is flooded in this process.
     assert!(warnings.with("many handshakes at once").len() <= 4 * 3);
@@ -131,7 +131,7 @@ fn hundreds_of_half_open_handshakes_from_as_many_addresses_do_not_keep_an_honest
 
 #[test]
 fn a_flood_of_pins_ends_at_the_bound_and_leaves_no_file() {
-    // Few, so that no link is idle for long before the last one is there.
+    // Few enough that no link is closed as idle before the last one is up.
     const PINS: usize = 10;
     let (warnings, began) = (Warnings::listen(), Instant::now());
     let dir = tempfile::tempdir().unwrap();
@@ -142,7 +142,7 @@ fn a_flood_of_pins_ends_at_the_bound_and_leaves_no_file() {
     let b = plan.start();
     let known = Node::start("known@127.0.0.1");
     let _known = known.pair(&b);
-    // Fresh keys under fresh names, by somebody who holds the secret.
+    // New keys under new names, with the correct secret.
     let raw = Raw::new();
     let fresh = |n: usize| (format!("fresh{n}@h"), Identity::generate().unwrap());
     let links: Vec<_> = (1..PINS)
@@ -154,9 +154,9 @@ fn a_flood_of_pins_ends_at_the_bound_and_leaves_no_file() {
     for n in PINS..3 * PINS {
         let (name, identity) = fresh(n);
         let conn = raw.connect(b.address()).unwrap();
-        let hello = Forged::dialler(&conn, &name, &b).proven(&identity);
+        let hello = Forged::initiator(&conn, &name, &b).proven(&identity);
         assert_eq!(
-            raw.say(&conn, &hello).err(),
+            raw.send_hello(&conn, &hello).err(),
             Some(Code::TrustStore.to_wire())
         );
     }
@@ -169,7 +169,7 @@ fn a_flood_of_pins_ends_at_the_bound_and_leaves_no_file() {
     );
     warnings.wait(&["fresh", "max_pins", "address="]);
     assert!(warnings.with("max_pins").len() <= budget(began));
-    // Without their links the names of the flood keep nobody out, and are on no disk.
+    // Once their links have ended, the pending pins block no other node and leave no file.
     for (conn, ..) in &links {
         conn.close(0u32.into(), b"");
     }
@@ -188,7 +188,7 @@ fn a_flood_of_pins_ends_at_the_bound_and_leaves_no_file() {
 }
 
 #[test]
-fn hundreds_of_refused_peers_of_as_many_names_and_keys_are_few_lines() {
+fn hundreds_of_refused_peers_with_different_names_cause_few_log_lines() {
     let (warnings, began) = (Warnings::listen(), Instant::now());
     let b = victim("loud@127.0.0.1", 24).start();
     let raw = Raw::crowd(b.address(), false);
@@ -198,7 +198,7 @@ fn hundreds_of_refused_peers_of_as_many_names_and_keys_are_few_lines() {
         let hello = hello.sealed(&Identity::generate().unwrap(), b"a guess");
         async move {
             if let Ok((mut send, _recv)) = conn.open_bi().await {
-                // It may have been given up for newer ones already.
+                // The handshake may already have been dropped for a newer one.
                 let _ = send.write_all(&framed(&hello)).await;
                 let _ = conn.closed().await;
             }
@@ -220,5 +220,5 @@ fn hundreds_of_refused_peers_of_as_many_names_and_keys_are_few_lines() {
         "{}",
         lines[0]
     );
-    println!("honest: {:?}", honest(&b, "honest@127.0.0.1"));
+    println!("honest: {:?}", time_honest_peer(&b, "honest@127.0.0.1"));
 }

@@ -16,16 +16,16 @@ use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
 use bytes::Bytes;
-use common::{DEADLINE, Plan, SECRET, Watched, secrets, settled};
+use common::{DEADLINE, Plan, SECRET, Watched, poll_until, secrets};
 use parking_lot::Mutex;
 
-/// Where everybody is: what discovery knows.
-type Book = Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>;
+/// The addresses of all nodes, in place of discovery.
+type Addresses = Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>;
 
-/// What the endpoint of a member tells.
-struct Ears(OnceLock<Gossip>);
+/// Passes incoming gossip streams from the endpoint to the gossip node.
+struct StreamRouter(OnceLock<Gossip>);
 
-impl Upper for Ears {
+impl Upper for StreamRouter {
     fn secret(&self, request: SecretRequest) {
         let _ = request.answer.send(secrets(&[SECRET]));
     }
@@ -43,15 +43,15 @@ impl Upper for Ears {
     }
 }
 
-/// What its gossip asks and tells.
-struct Desk {
-    book: Book,
-    rung: Watched<bool>,
+/// The callbacks of the gossip node.
+struct Hooks {
+    directory: Addresses,
+    notified: Watched<bool>,
 }
 
-impl Above for Desk {
+impl Above for Hooks {
     fn way(&self, request: WayRequest) {
-        let addresses = self.book.lock().get(&request.name).copied();
+        let addresses = self.directory.lock().get(&request.name).copied();
         let _ = request.answer.send(Way {
             addresses: addresses.into_iter().collect(),
             secret: SECRET.to_vec(),
@@ -59,31 +59,31 @@ impl Above for Desk {
     }
 
     fn bell(&self) {
-        self.rung.update(|rung| *rung = true);
+        self.notified.update(|notified| *notified = true);
     }
 }
 
-/// One node.
+/// An endpoint with its gossip node.
 struct Member {
     name: NodeName,
     endpoint: Arc<Endpoint>,
-    ears: Arc<Ears>,
-    desk: Arc<Desk>,
+    router: Arc<StreamRouter>,
+    hooks: Arc<Hooks>,
     seen: Vec<Event>,
 }
 
 impl Member {
-    fn start(number: usize, book: &Book, change: impl FnOnce(&mut Settings)) -> Self {
+    fn start(number: usize, directory: &Addresses, change: impl FnOnce(&mut Settings)) -> Self {
         let plan = Plan::member(&format!("n{number}@127.0.0.1"));
         let name = plan.name.member().unwrap().clone();
-        let ears = Arc::new(Ears(OnceLock::new()));
-        let endpoint = Endpoint::start(plan.config(), Arc::clone(&ears) as _)
+        let router = Arc::new(StreamRouter(OnceLock::new()));
+        let endpoint = Endpoint::start(plan.config(), Arc::clone(&router) as _)
             .unwrap_or_else(|e| panic!("{e}"));
         let endpoint = Arc::new(endpoint);
-        book.lock().insert(name.clone(), endpoint.address());
-        let desk = Arc::new(Desk {
-            book: Arc::clone(book),
-            rung: Watched::new(false),
+        directory.lock().insert(name.clone(), endpoint.address());
+        let hooks = Arc::new(Hooks {
+            directory: Arc::clone(directory),
+            notified: Watched::new(false),
         });
         let mut config = barrel_node::Config::default();
         config.overlay.active_size = Some(3);
@@ -104,44 +104,44 @@ impl Member {
         };
         change(&mut settings);
         let gossip =
-            Gossip::start(settings, Arc::downgrade(&endpoint), Arc::clone(&desk) as _).unwrap();
-        assert!(ears.0.set(gossip).is_ok());
+            Gossip::start(settings, Arc::downgrade(&endpoint), Arc::clone(&hooks) as _).unwrap();
+        assert!(router.0.set(gossip).is_ok());
         Self {
             name,
             endpoint,
-            ears,
-            desk,
+            router,
+            hooks,
             seen: Vec::new(),
         }
     }
 
     fn gossip(&self) -> &Gossip {
-        self.ears.0.get().unwrap()
+        self.router.0.get().unwrap()
     }
 
-    /// Asks its node something.
-    fn ask<T: Send + 'static>(
+    /// Runs a closure on the node thread and returns its result.
+    fn call_node<T: Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Node, Now) -> T + Send + 'static,
+        call: impl FnOnce(&mut Node, Now) -> T + Send + 'static,
     ) -> T {
-        let (tell, answer) = sync_channel(1);
+        let (sender, answer) = sync_channel(1);
         self.gossip()
-            .ask(move |node, now| tell.send(question(node, now)).unwrap())
+            .ask(move |node, now| sender.send(call(node, now)).unwrap())
             .unwrap();
         answer.recv_timeout(DEADLINE).unwrap()
     }
 
     /// Its id and its neighbours.
     fn view(&self) -> (NodeId, Vec<NodeId>) {
-        self.ask(|node, _| (node.overlay().me(), node.overlay().active().collect()))
+        self.call_node(|node, _| (node.overlay().me(), node.overlay().active().collect()))
     }
 
     fn join(&self, contact: &Self) {
         let seed = Bytes::from(contact.name.to_string());
-        self.ask(move |node, now| node.join(now, Contact::Seed(seed)));
+        self.call_node(move |node, now| node.join(now, Contact::Seed(seed)));
     }
 
-    /// Takes events until one is of the kind that is waited for.
+    /// Reads events until `wanted` returns `Some` for the events seen so far.
     #[track_caller]
     fn until<T>(&mut self, what: &str, wanted: impl Fn(&[Event]) -> Option<T>) -> T {
         loop {
@@ -150,24 +150,27 @@ impl Member {
             }
             let taken = self.gossip().take(100);
             if taken.is_empty() {
-                self.desk
-                    .rung
-                    .until(what, |rung| std::mem::take(rung).then_some(()));
+                self.hooks
+                    .notified
+                    .until(what, |notified| std::mem::take(notified).then_some(()));
             }
-            self.seen
-                .extend(taken.into_iter().filter_map(|told| match told {
-                    Told::Event { event, .. } => Some(event),
-                    _ => None,
-                }));
+            self.seen.extend(
+                taken
+                    .into_iter()
+                    .filter_map(|notification| match notification {
+                        Told::Event { event, .. } => Some(event),
+                        _ => None,
+                    }),
+            );
         }
     }
 
     #[track_caller]
-    fn until_told(&mut self, what: &str, wanted: impl Fn(&Event) -> bool) {
+    fn until_event(&mut self, what: &str, wanted: impl Fn(&Event) -> bool) {
         self.until(what, |seen| seen.iter().any(&wanted).then_some(()));
     }
 
-    /// The names of the members that it was told of and not told to be gone.
+    /// The members that are up according to these events.
     fn members(seen: &[Event]) -> BTreeSet<Arc<str>> {
         let mut members = BTreeSet::new();
         for event in seen {
@@ -180,7 +183,7 @@ impl Member {
         members
     }
 
-    /// The same, and it may have forgotten some since.
+    /// Waits until `others` members were up at the same time, even if some have gone since.
     #[track_caller]
     fn until_knew(&mut self, others: usize) {
         let what = format!("{} knew {others} others", self.name);
@@ -199,9 +202,9 @@ impl Member {
     }
 }
 
-fn cluster(count: usize, book: &Book) -> Vec<Member> {
+fn cluster(count: usize, directory: &Addresses) -> Vec<Member> {
     let members: Vec<Member> = (0..count)
-        .map(|number| Member::start(number, book, |_| {}))
+        .map(|number| Member::start(number, directory, |_| {}))
         .collect();
     for member in &members[1..] {
         member.join(&members[0]);
@@ -222,44 +225,44 @@ fn is_connected(views: &BTreeMap<NodeId, Vec<NodeId>>) -> bool {
 }
 
 #[test]
-fn twelve_nodes_with_three_neighbours_each_know_all_and_hear_all() {
-    let book = Book::default();
-    let mut members = cluster(12, &book);
+fn twelve_nodes_with_three_neighbours_each_get_all_members_and_broadcasts() {
+    let directory = Addresses::default();
+    let mut members = cluster(12, &directory);
     for member in &mut members {
         member.until_knows(11);
     }
     // Views still change when all members are known, and an evicted node may be alone for a moment.
-    settled("the views connect all nodes", || {
+    poll_until("the views connect all nodes", || {
         let views: BTreeMap<_, _> = members.iter().map(Member::view).collect();
         assert!(views.values().all(|view| view.len() <= 3), "{views:?}");
         is_connected(&views).then_some(())
     });
-    members[5].ask(|node, now| node.broadcast(now, Bytes::from_static(b"to all")).unwrap());
-    members[7].ask(|node, now| {
+    members[5].call_node(|node, now| node.broadcast(now, Bytes::from_static(b"to all")).unwrap());
+    members[7].call_node(|node, now| {
         node.register(now, b"service", b"seven").unwrap();
         node.commit(now);
     });
     for (number, member) in members.iter_mut().enumerate() {
         if number != 5 {
-            member.until_told(
+            member.until_event(
                 "the broadcast",
                 |event| matches!(event, Event::Broadcast { body, .. } if body == "to all"),
             );
         }
-        member.until_told(
+        member.until_event(
             "the service",
             |event| matches!(event, Event::ServiceUp { pair, .. } if pair.key() == b"service"),
         );
     }
 }
 
-/// Nothing is due for hours, so nothing but the write itself can send it.
+/// No timer is due for an hour, so only the write itself can trigger the send.
 #[test]
-fn what_is_written_waits_for_no_timer() {
-    let book = Book::default();
+fn a_write_is_sent_without_waiting_for_a_timer() {
+    let directory = Addresses::default();
     let hour = Duration::from_secs(3600);
     let [mut one, mut other] = [1, 2].map(|number| {
-        Member::start(number, &book, |settings| {
+        Member::start(number, &directory, |settings| {
             settings.node.overlay.shuffle_period = hour;
             settings.node.members.probe_period = hour;
             settings.node.compare_period = hour;
@@ -269,21 +272,21 @@ fn what_is_written_waits_for_no_timer() {
     one.until_knows(1);
     other.until_knows(1);
     for round in 0..10_u8 {
-        one.ask(move |node, now| node.register(now, b"service", &[round]).unwrap());
-        other.until_told(
+        one.call_node(move |node, now| node.register(now, b"service", &[round]).unwrap());
+        other.until_event(
             "the service",
             |event| matches!(event, Event::ServiceUp { pair, .. } if pair.value() == [round]),
         );
     }
 }
 
-/// Each in a turn of its own: so writes who waits for each answer.
+/// Each write is a separate request, as from a caller that waits for each reply.
 #[test]
-fn what_is_written_in_a_row_goes_out_in_few_messages() {
-    let book = Book::default();
+fn consecutive_writes_are_batched_into_few_messages() {
+    let directory = Addresses::default();
     let hour = Duration::from_secs(3600);
     let [mut one, mut other] = [1, 2].map(|number| {
-        Member::start(number, &book, |settings| {
+        Member::start(number, &directory, |settings| {
             settings.node.overlay.shuffle_period = hour;
             settings.node.members.probe_period = hour;
             settings.node.compare_period = hour;
@@ -293,20 +296,20 @@ fn what_is_written_in_a_row_goes_out_in_few_messages() {
     one.until_knows(1);
     other.until_knows(1);
     let broadcasts = |node: &mut Node, _| node.tree().stats().broadcasts;
-    let (before, began) = (one.ask(broadcasts), Instant::now());
+    let (before, began) = (one.call_node(broadcasts), Instant::now());
     for round in 0..3000_u32 {
-        one.ask(move |node, now| {
+        one.call_node(move |node, now| {
             node.register(now, b"service", &round.to_be_bytes())
                 .unwrap();
         });
     }
     let last = 2999_u32.to_be_bytes();
-    other.until_told(
+    other.until_event(
         "the last value",
         |event| matches!(event, Event::ServiceUp { pair, .. } if pair.value() == last),
     );
-    let messages = one.ask(broadcasts) - before;
-    // one at once, then what a millisecond wrote, in messages that each hold ten at least
+    let messages = one.call_node(broadcasts) - before;
+    // At most one commit per millisecond, and each further message holds at least ten writes.
     let took = began.elapsed().as_millis();
     assert!(
         u128::from(messages) <= took + 300,
@@ -316,16 +319,16 @@ fn what_is_written_in_a_row_goes_out_in_few_messages() {
 
 #[test]
 fn two_that_dial_each_other_at_once_have_one_link() {
-    let book = Book::default();
+    let directory = Addresses::default();
     for _ in 0..20 {
-        let mut one = Member::start(1, &book, |_| {});
-        let mut other = Member::start(2, &book, |_| {});
+        let mut one = Member::start(1, &directory, |_| {});
+        let mut other = Member::start(2, &directory, |_| {});
         one.join(&other);
         other.join(&one);
         one.until_knows(1);
         other.until_knows(1);
         let neighbours = |member: &Member| member.view().1.len();
-        settled("each has the other", || {
+        poll_until("each has the other", || {
             ((neighbours(&one), neighbours(&other)) == (1, 1)).then_some(())
         });
     }
@@ -337,36 +340,36 @@ fn is_down(event: &Event, gone: &NodeName) -> bool {
 
 #[test]
 fn a_node_that_falls_silent_is_reported_by_all_others() {
-    let book = Book::default();
-    let mut members = cluster(6, &book);
+    let directory = Addresses::default();
+    let mut members = cluster(6, &directory);
     members.iter_mut().for_each(|member| member.until_knows(5));
     let dead = members.pop().unwrap();
     let name = dead.name.clone();
     drop(dead);
     for member in &mut members {
-        member.until_told("the death", |event| is_down(event, &name));
+        member.until_event("the death", |event| is_down(event, &name));
         member.until_knows(4);
     }
 }
 
 #[test]
 fn a_node_that_shuts_down_without_leaving_is_reported_too() {
-    let book = Book::default();
-    let mut members = cluster(4, &book);
+    let directory = Addresses::default();
+    let mut members = cluster(4, &directory);
     members.iter_mut().for_each(|member| member.until_knows(3));
     let dead = members.pop().unwrap();
     dead.endpoint.shut_down(Duration::from_millis(200));
     for member in &mut members {
-        member.until_told("the end", |event| is_down(event, &dead.name));
+        member.until_event("the end", |event| is_down(event, &dead.name));
     }
 }
 
-/// Three nodes and one whose events nobody takes any more, and who looks dead for that.
+/// Three nodes, and a fourth that appears down because its events are no longer read.
 fn three_and_a_stuck_one() -> (Vec<Member>, Member) {
-    let book = Book::default();
+    let directory = Addresses::default();
     let mut members: Vec<Member> = (0..4)
         .map(|number| {
-            Member::start(number, &book, |settings| {
+            Member::start(number, &directory, |settings| {
                 settings.drain_timeout = Duration::from_secs(if number == 3 { 4 } else { 600 });
             })
         })
@@ -374,26 +377,26 @@ fn three_and_a_stuck_one() -> (Vec<Member>, Member) {
     for member in &members[1..] {
         member.join(&members[0]);
     }
-    // it takes its events as long as the others meet it
+    // The fourth node reads its events until all have joined.
     members[3].until_knows(3);
     let stuck = members.pop().unwrap();
-    members[0].ask(|node, now| node.broadcast(now, Bytes::from_static(b"wait")).unwrap());
+    members[0].call_node(|node, now| node.broadcast(now, Bytes::from_static(b"wait")).unwrap());
     for member in &mut members {
         member.until_knew(3);
-        member.until_told("its absence", |event| is_down(event, &stuck.name));
+        member.until_event("its absence", |event| is_down(event, &stuck.name));
         member.until_knows(2);
     }
     (members, stuck)
 }
 
 #[test]
-fn a_node_whose_events_nobody_takes_looks_dead_until_somebody_does() {
+fn a_node_appears_down_while_its_events_are_not_read() {
     let (mut members, mut stuck) = three_and_a_stuck_one();
-    settled("the others are dead to it", || {
-        let up = stuck.ask(|node, _| node.members().up());
+    poll_until("the others are dead to it", || {
+        let up = stuck.call_node(|node, _| node.members().up());
         (up == 1).then_some(())
     });
-    stuck.until("it was told so, and that they are back", |seen| {
+    stuck.until("it saw the others go down and come back", |seen| {
         let is_end = |event: &Event| matches!(event, Event::NodeDown { .. });
         let was_alone = seen.iter().any(is_end);
         (was_alone && Member::members(seen).len() == 3).then_some(())
@@ -404,9 +407,9 @@ fn a_node_whose_events_nobody_takes_looks_dead_until_somebody_does() {
 }
 
 #[test]
-fn who_leaves_while_nobody_takes_its_events_has_left() {
+fn a_node_that_leaves_while_suspended_does_not_rejoin() {
     let (_members, mut stuck) = three_and_a_stuck_one();
-    stuck.ask(|node, now| node.leave(now));
-    stuck.until_told("the good-bye", |event| *event == Event::Left);
-    assert!(stuck.ask(|node, _| node.members().has_left()));
+    stuck.call_node(|node, now| node.leave(now));
+    stuck.until_event("the leave", |event| *event == Event::Left);
+    assert!(stuck.call_node(|node, _| node.members().has_left()));
 }

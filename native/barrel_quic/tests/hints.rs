@@ -1,5 +1,4 @@
-//! Peers whose port is said to be closed: the dead ones are noticed, the living
-//! ones are left alone.
+//! ICMP *port unreachable* reports: links to dead peers end, and links to running peers do not.
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used)]
 
@@ -11,19 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use barrel_quic::seam::{Code, LinkEnd, StreamEnd};
-use common::{Node, Plan, Tube, settled};
+use common::{Node, PacketStream, Plan, poll_until};
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-/// What a host says of a peer's process that is gone: only the end of the socket,
-/// no goodbye.
+/// Simulates a killed process: closes the socket without sending CONNECTION_CLOSE.
 fn kill(node: Node) {
     drop(node.endpoint);
 }
 
-/// A node that keeps its links alive at a pace for tests, and gives none up for
-/// silence.
-fn attentive(name: &str) -> Node {
+/// A node with a short keep-alive interval and the usual long idle timeout.
+fn fast_keep_alive(name: &str) -> Node {
     Plan {
         keep_alive: Duration::from_millis(100),
         ..Plan::member(name)
@@ -31,25 +28,25 @@ fn attentive(name: &str) -> Node {
     .start()
 }
 
-fn unanswered(tube: &Tube) {
+fn assert_unanswered(handle: &PacketStream) {
     let end = LinkEnd::Local(Code::Unanswered);
-    assert_eq!(tube.ended(), StreamEnd::Link(end));
+    assert_eq!(handle.ended(), StreamEnd::Link(end));
 }
 
 #[test]
 fn a_peer_that_dies_silently_is_noticed_by_its_closed_port() {
-    let (a, b) = (attentive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (a, b) = (fast_keep_alive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, _far) = a.pair(&b);
     kill(b);
     // The idle timeout is 30 s.
-    unanswered(&near);
+    assert_unanswered(&near);
     assert_eq!(a.down(), LinkEnd::Local(Code::Unanswered));
     assert!(a.endpoint.links().is_empty());
 }
 
 #[test]
 fn a_peer_that_dies_under_full_load_is_noticed_too() {
-    let (a, b) = (attentive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (a, b) = (fast_keep_alive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let echo = far.echo();
     let block = common::noise(1, 100_000);
@@ -57,7 +54,7 @@ fn a_peer_that_dies_under_full_load_is_noticed_too() {
         (0..100).take_while(|_| near.offer(&block) == barrel_quic::stream::channel::Sent::Ok);
     assert!(queued.count() > 0);
     kill(b);
-    unanswered(&near);
+    assert_unanswered(&near);
     assert!(echo.join().is_ok());
 }
 
@@ -72,7 +69,7 @@ fn a_peer_over_ipv6_and_one_over_a_dual_stack_socket_are_noticed() {
     let v4 = Node::start("b@127.0.0.1");
     let (near, _far) = a.pair(&v4);
     kill(v4);
-    unanswered(&near);
+    assert_unanswered(&near);
     let plan = Plan {
         ip: Some(std::net::Ipv6Addr::LOCALHOST.into()),
         ..Plan::member("c@127.0.0.1")
@@ -82,25 +79,25 @@ fn a_peer_over_ipv6_and_one_over_a_dual_stack_socket_are_noticed() {
     };
     let (near, _far) = a.pair(&v6);
     kill(v6);
-    unanswered(&near);
+    assert_unanswered(&near);
 }
 
 #[test]
-fn what_is_said_of_a_dead_peer_costs_the_living_nothing() {
-    let a = attentive("a@127.0.0.1");
+fn reports_about_a_dead_peer_cause_no_loss_on_other_links() {
+    let a = fast_keep_alive("a@127.0.0.1");
     let (dying, living) = (Node::start("b@127.0.0.1"), Node::start("c@127.0.0.1"));
     let (to_dying, _gone) = a.pair(&dying);
     let (to_living, far) = a.pair(&living);
     let echo = far.echo();
     kill(dying);
-    // Every datagram for the dead peer leaves an error behind for the next call.
+    // Each datagram to the dead peer leaves a pending error on the socket.
     let block = common::noise(2, 1000);
     while to_dying.is_open() {
         to_dying.offer(&block);
         to_living.send(&block);
         assert_eq!(to_living.recv().unwrap(), block);
     }
-    unanswered(&to_dying);
+    assert_unanswered(&to_dying);
     a.down();
     let lost: Vec<u64> = a.endpoint.links().iter().map(|l| l.lost_packets).collect();
     assert_eq!(lost, [0]);
@@ -118,7 +115,7 @@ impl Forger {
         Some(Self(socket))
     }
 
-    /// The same from another address of loopback.
+    /// A forger that sends from another loopback address.
     fn at(address: [u8; 4]) -> Option<Self> {
         let forger = Self::new()?;
         let address = SocketAddr::from((address, 0));
@@ -179,43 +176,43 @@ impl Drop for Overload {
     }
 }
 
-/// Somebody on the path: passes datagrams on, loses 3 of 100, and sees them all.
+/// A proxy that sees all datagrams and drops 3% of them.
 struct Eavesdropper {
     address: SocketAddr,
-    /// The latest datagram of whoever dialled.
+    /// The initiator's latest datagram.
     latest: Arc<Mutex<Vec<u8>>>,
-    /// When the peer was last heard, and its longest silence before.
-    heard: Arc<Mutex<(Instant, Duration)>>,
+    /// The time of the peer's last datagram, and the longest gap before it.
+    activity: Arc<Mutex<(Instant, Duration)>>,
 }
 
 impl Eavesdropper {
     fn before(peer: SocketAddr) -> Self {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let latest = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::new(Mutex::new((Instant::now(), Duration::ZERO)));
+        let activity = Arc::new(Mutex::new((Instant::now(), Duration::ZERO)));
         let path = Self {
             address: socket.local_addr().unwrap(),
             latest: Arc::clone(&latest),
-            heard: Arc::clone(&heard),
+            activity: Arc::clone(&activity),
         };
         std::thread::spawn(move || {
-            let (mut buffer, mut dialler) = ([0; 65_536], peer);
+            let (mut buffer, mut initiator) = ([0; 65_536], peer);
             for chance in common::noise(u64::from(peer.port()), 1 << 20)
                 .iter()
                 .cycle()
             {
-                // An answer to itself that a port is closed fails the next call.
+                // An ICMP error for an earlier datagram makes this call fail.
                 let Ok((len, from)) = socket.recv_from(&mut buffer) else {
                     continue;
                 };
                 let datagram = &buffer[..len];
-                let to = if from == peer { dialler } else { peer };
+                let to = if from == peer { initiator } else { peer };
                 if from == peer {
-                    let (last, longest) = &mut *heard.lock();
+                    let (last, longest) = &mut *activity.lock();
                     *longest = last.elapsed().max(*longest);
                     *last = Instant::now();
                 } else {
-                    dialler = from;
+                    initiator = from;
                     *latest.lock() = datagram.to_vec();
                 }
                 if *chance >= 8 {
@@ -226,14 +223,14 @@ impl Eavesdropper {
         path
     }
 
-    /// Forgets the silences before.
-    fn listen(&self) {
-        *self.heard.lock() = (Instant::now(), Duration::ZERO);
+    /// Resets the measurement of the peer's silence.
+    fn reset_silence(&self) {
+        *self.activity.lock() = (Instant::now(), Duration::ZERO);
     }
 
     /// The longest silence of the peer.
     fn silence(&self) -> Duration {
-        let (last, longest) = *self.heard.lock();
+        let (last, longest) = *self.activity.lock();
         last.elapsed().max(longest)
     }
 }
@@ -244,14 +241,14 @@ fn doubts(node: &Node) -> Vec<u64> {
 }
 
 #[test]
-fn refusals_by_somebody_who_sees_no_packet_are_not_even_heard() {
+fn reports_that_quote_no_real_packet_are_ignored() {
     let Some(forger) = Forger::new() else {
         return; // not allowed to open raw sockets
     };
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let echo = far.echo();
-    // It can name everything that is in the clear, and send faster than anybody reads.
+    // The forger knows all unencrypted fields, and sends faster than the node reads.
     for quote in [&[][..], &[0x40; 24], &[0; 500]] {
         for n in 0..10_000 {
             forger.refuse(a.address(), b.address(), quote);
@@ -266,16 +263,16 @@ fn refusals_by_somebody_who_sees_no_packet_are_not_even_heard() {
     assert!(echo.join().is_ok());
 }
 
-/// A router or a firewall on the way sees the packets, and knows nothing of the peer's process.
+/// A router or firewall on the path can quote packets, but knows nothing about the peer's process.
 #[test]
-fn refusals_by_another_host_than_that_of_the_peer_are_not_even_heard() {
+fn reports_from_a_host_other_than_the_peers_are_ignored() {
     let (Some(router), Some(host)) = (Forger::at([127, 0, 0, 9]), Forger::new()) else {
         return; // not allowed to open raw sockets
     };
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let path = Eavesdropper::before(b.address());
-    let (request, tube) = a.request(&b.name(), &[path.address]);
-    a.opening(request, tube.share()).wait().unwrap();
+    let (request, handle) = a.request(&b.name(), &[path.address]);
+    a.opening(request, handle.share()).wait().unwrap();
     let echo = b.accepted().echo();
     let refuse = |forger: &Forger| {
         let latest = path.latest.lock().clone();
@@ -283,23 +280,23 @@ fn refusals_by_another_host_than_that_of_the_peer_are_not_even_heard() {
     };
     for _ in 0..100 {
         refuse(&router);
-        tube.send(b"still there?");
-        assert_eq!(tube.recv().unwrap(), b"still there?");
+        handle.send(b"still there?");
+        assert_eq!(handle.recv().unwrap(), b"still there?");
     }
     assert_eq!(doubts(&a), [0]);
-    settled("the peer was asked", || {
+    poll_until("the peer was probed", || {
         refuse(&host);
         (doubts(&a) == [1]).then_some(())
     });
-    tube.close();
+    handle.close();
     assert!(echo.join().is_ok());
 }
 
-/// Under twice as much work as the machine can do, and with loss, each of five
-/// peers is said to be gone over and over, by somebody who quotes its packets. Only one
-/// that this machine kept silent for long may be taken for gone.
+/// An on-path attacker quotes real packets to report five peers as gone, repeatedly, under
+/// twofold CPU overload and packet loss. A link may end only if the overload silenced its peer for
+/// more than a second.
 #[test]
-fn refusals_by_somebody_on_the_path_end_no_link_of_a_living_peer() {
+fn reports_by_an_on_path_attacker_end_no_link_to_a_running_peer() {
     let Some(forger) = Forger::new() else {
         return; // not allowed to open raw sockets
     };
@@ -312,31 +309,31 @@ fn refusals_by_somebody_on_the_path_end_no_link_of_a_living_peer() {
     let mut paths = Vec::new();
     for peer in &peers {
         let path = Eavesdropper::before(peer.address());
-        let (request, tube) = a.request(&peer.name(), &[path.address]);
-        a.opening(request, tube.share()).wait().unwrap();
-        paths.push((path, tube, peer.accepted()));
+        let (request, handle) = a.request(&peer.name(), &[path.address]);
+        a.opening(request, handle.share()).wait().unwrap();
+        paths.push((path, handle, peer.accepted()));
     }
     let _overload = Overload::new(4);
     for round in 1..=rounds {
-        paths.iter().for_each(|(path, ..)| path.listen());
-        settled("each peer was asked", || {
+        paths.iter().for_each(|(path, ..)| path.reset_silence());
+        poll_until("each peer was probed", || {
             for (path, ..) in &paths {
                 let latest = path.latest.lock();
                 forger.refuse(a.address(), path.address, &latest[..latest.len().min(100)]);
             }
-            // Time for those that are in doubt.
+            // Leave time for the liveness probes.
             std::thread::park_timeout(Duration::from_millis(10));
             paths.retain(|(path, near, _)| {
-                let lives = near.is_open();
+                let is_open = near.is_open();
                 let silence = path.silence();
                 assert!(
-                    lives || silence > Duration::from_secs(1),
+                    is_open || silence > Duration::from_secs(1),
                     "round {round}, after {silence:?}"
                 );
-                lives
+                is_open
             });
-            let asked = doubts(&a).iter().all(|&doubts| doubts >= round);
-            asked.then_some(())
+            let probed = doubts(&a).iter().all(|&doubts| doubts >= round);
+            probed.then_some(())
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Strangers, and peers that break the protocol.
+//! Unauthenticated peers, and peers that break the protocol.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -43,7 +43,7 @@ fn garbage_in_place_of_a_hello_is_refused_without_a_reason() {
         matches!(hello(noisy), Some(code) if code == Code::Refused.to_wire() || code == Code::Version.to_wire())
     );
     assert!(b.events().is_empty());
-    assert!(b.recorder.questions.look(Vec::is_empty));
+    assert!(b.recorder.secret_requests.inspect(Vec::is_empty));
     assert!(b.endpoint.links().is_empty());
     let a = Node::start("a@127.0.0.1");
     a.open(&b).unwrap();
@@ -107,7 +107,7 @@ fn a_broken_control_stream_ends_the_link_with_a_protocol_error() {
     let breaks: [fn(&mut Control); 4] = [
         |control| control.0.finish().unwrap(),
         |control| control.0.reset(VarInt::from_u32(3)).unwrap(),
-        // The acceptor notices as soon as it has something to say.
+        // The acceptor notices on its next write.
         |control| {
             control.1.stop(VarInt::from_u32(3)).unwrap();
         },
@@ -121,7 +121,7 @@ fn a_broken_control_stream_ends_the_link_with_a_protocol_error() {
         break_it(&mut control);
         let ended = raw.runtime.block_on(async {
             if n >= 2 {
-                // DRAIN without a stream, which is answered; or no message at all.
+                // A DRAIN that needs a reply, or an invalid message.
                 let message = if n == 2 {
                     [1, 0, 0, 0, 0, 0, 0, 0, 0]
                 } else {
@@ -134,7 +134,7 @@ fn a_broken_control_stream_ends_the_link_with_a_protocol_error() {
         assert_eq!(application_code(&ended), protocol, "break {n}");
     }
     b.wait_links(0);
-    b.check_lives();
+    b.check_link_events();
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_drained_link_waits_for_streams_that_are_still_on_their_way() {
     let raw = Raw::new();
     let identity = Identity::generate().unwrap();
     let (conn, mut control, mut answers) = raw.link(&b, "raw@127.0.0.1", &identity);
-    // Two streams announced, none there yet.
+    // Announce two streams before opening them.
     raw.runtime.block_on(async {
         control
             .write_all(&[1, 0, 0, 0, 0, 0, 0, 0, 2])
@@ -167,30 +167,30 @@ fn a_drained_link_waits_for_streams_that_are_still_on_their_way() {
         assert_eq!(far.recv().unwrap(), [5]);
         assert_eq!(far.ended(), StreamEnd::Finished);
     }
-    // The dialler closes, not the acceptor.
+    // Only the initiator closes a drained link.
     assert!(conn.close_reason().is_none());
     conn.close(VarInt::from_u64(Code::Drained.to_wire()).unwrap(), b"");
     assert_eq!(b.down(), LinkEnd::PeerClosed(Code::Drained));
 }
 
 #[test]
-fn a_dialler_closes_a_drained_link_only_after_every_stream_that_was_announced() {
+fn an_initiator_closes_a_drained_link_only_after_all_announced_streams() {
     let a = Node::start("a@127.0.0.1");
     let raw = Raw::new();
     let listener = raw.listen();
     let identity = Identity::generate().unwrap();
-    let (request, tube) = a.request(
+    let (request, handle) = a.request(
         &common::node("raw@127.0.0.1"),
         &[listener.local_addr().unwrap()],
     );
-    let opening = a.opening(request, tube);
+    let opening = a.opening(request, handle);
     let (conn, mut control, mut answers) = raw.accept(&listener, "raw@127.0.0.1", &identity);
     raw.runtime.block_on(async {
         let (mut send, mut recv) = conn.accept_bi().await.unwrap();
         let mut preamble = [0; 5];
         recv.read_exact(&mut preamble).await.unwrap();
         send.write_all(&[0]).await.unwrap();
-        // One stream is on its way, it says; and then it ends the other one.
+        // Announce one stream that is not open yet, then finish the existing one.
         control
             .write_all(&[1, 0, 0, 0, 0, 0, 0, 0, 1])
             .await
@@ -200,8 +200,8 @@ fn a_dialler_closes_a_drained_link_only_after_every_stream_that_was_announced() 
         assert_eq!(drain, [1, 0, 0, 0, 0, 0, 0, 0, 1], "one was opened");
         send.finish().unwrap();
     });
-    let (tube, _) = opening.wait().unwrap();
-    assert_eq!(tube.ended(), StreamEnd::Finished);
+    let (handle, _) = opening.wait().unwrap();
+    assert_eq!(handle.ended(), StreamEnd::Finished);
     let (mut send, _recv) = raw.stream(&conn);
     let far = a.accepted();
     raw.runtime.block_on(async {
@@ -217,11 +217,11 @@ fn a_dialler_closes_a_drained_link_only_after_every_stream_that_was_announced() 
 }
 
 #[test]
-fn a_peer_may_have_only_so_many_links() {
+fn the_links_of_one_peer_are_limited() {
     let b = Node::start("b@127.0.0.1");
     let raw = Raw::new();
     let identity = Identity::generate().unwrap();
-    // Each link keeps a stream, so that none is drained to its end.
+    // Each link keeps a stream open, so that draining cannot close it.
     let held: Vec<_> = (0..20)
         .map(|_| {
             let link = raw.link(&b, "raw@127.0.0.1", &identity);
@@ -247,7 +247,7 @@ fn three_hundred_silent_handshakes_do_not_keep_an_honest_peer_out() {
     };
     let (a, b) = (Node::start("a@127.0.0.1"), plan.start());
     let raw = Raw::new();
-    // TLS is done, and then nothing is said.
+    // Complete TLS, but send no hello.
     let silent: Vec<_> = (0..300).map(|_| raw.connect(b.address())).collect();
     let connected = silent.iter().filter(|conn| conn.is_ok()).count();
     assert!(
@@ -257,9 +257,9 @@ fn three_hundred_silent_handshakes_do_not_keep_an_honest_peer_out() {
     let (near, far) = a.pair(&b);
     near.send(b"honest");
     assert_eq!(far.recv().unwrap(), b"honest");
-    assert!(b.recorder.questions.look(|asked| asked.len() == 1));
-    // The oldest were given up for the newer.
-    common::settled("the oldest know it", || {
+    assert!(b.recorder.secret_requests.inspect(|asked| asked.len() == 1));
+    // The oldest handshakes were dropped to make room.
+    common::poll_until("the oldest are closed", || {
         let ended = |conn: &&quinn::Connection| conn.close_reason().is_some();
         let closed = silent.iter().flatten().filter(ended).count();
         (closed >= 300 - barrel_quic::link::gate::MAX_HANDSHAKES).then_some(())
@@ -280,8 +280,8 @@ fn a_handshake_that_stalls_is_given_up() {
 }
 
 #[test]
-fn a_dialler_gives_up_an_acceptor_that_says_nothing() {
-    // An endpoint with our TLS that accepts and never speaks.
+fn an_initiator_times_out_on_a_silent_acceptor() {
+    // A server with our TLS settings that accepts connections and never sends a hello.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -307,9 +307,9 @@ fn a_dialler_gives_up_an_acceptor_that_says_nothing() {
         ..Plan::member("a@127.0.0.1")
     }
     .start();
-    let (request, tube) = a.request(&common::node("b@127.0.0.1"), &[address]);
+    let (request, handle) = a.request(&common::node("b@127.0.0.1"), &[address]);
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(barrel_quic::seam::OpenError::Unreachable(vec![address]))
     );
     assert!(a.endpoint.links().is_empty());
@@ -325,7 +325,7 @@ fn garbage_datagrams_change_nothing() {
     for round in 0..2000u64 {
         let len = (round as usize * 7) % 1500;
         let mut datagram = noise(round, len);
-        // Long and short headers, and first packets of every kind of version.
+        // Long headers, short headers, and Initial packets of valid and invalid versions.
         if let Some(first) = datagram.first_mut() {
             match round % 4 {
                 0 => *first |= 0x80,
@@ -338,7 +338,7 @@ fn garbage_datagrams_change_nothing() {
             datagram[1..5].copy_from_slice(&1u32.to_be_bytes());
             datagram[5] = 8;
         }
-        // A full buffer drops what it cannot take, as a network does.
+        // Datagrams may be dropped when the buffer is full.
         let _ = socket.send_to(&datagram, b.address());
     }
     near.send(b"still here");
@@ -351,7 +351,7 @@ fn garbage_datagrams_change_nothing() {
 }
 
 #[test]
-fn a_stranger_gets_two_streams_and_a_small_window() {
+fn an_unauthenticated_peer_gets_two_streams_and_a_small_window() {
     let b = Node::start("b@127.0.0.1");
     let raw = Raw::new();
     let conn = raw.connect(b.address()).unwrap();
@@ -360,17 +360,20 @@ fn a_stranger_gets_two_streams_and_a_small_window() {
         hello.write_all(&[0]).await.unwrap();
         let (mut other, _unread) = conn.open_bi().await.unwrap();
         let flood = vec![0; 1 << 20];
-        let pouring = async {
-            let mut poured = 0;
+        let writing = async {
+            let mut written = 0;
             while let Ok(Ok(count)) =
                 tokio::time::timeout(Duration::from_millis(500), other.write(&flood)).await
             {
-                poured += count;
+                written += count;
             }
-            poured
+            written
         };
-        assert!(pouring.await <= 16 << 10);
+        assert!(writing.await <= 16 << 10);
         let third = tokio::time::timeout(Duration::from_millis(100), conn.open_bi());
-        assert!(third.await.is_err(), "a stranger opened a third stream");
+        assert!(
+            third.await.is_err(),
+            "an unauthenticated peer opened a third stream"
+        );
     });
 }

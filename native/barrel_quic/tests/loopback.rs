@@ -1,4 +1,4 @@
-//! Endpoints that talk over loopback: opening, data, ends.
+//! Opening streams, transferring data and closing, between endpoints on loopback.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::{Limits, Sent};
 use barrel_quic::stream::pipe::FIRST_WINDOW;
-use common::{NOBODY, Node, Plan, checksum, node, noise, settled};
+use common::{Node, Plan, REFUSED_TAG, checksum, node, noise, poll_until};
 
 #[test]
 fn a_stream_carries_packets_both_ways() {
@@ -47,12 +47,12 @@ fn a_second_stream_uses_the_link_that_is_there_in_either_direction() {
 }
 
 #[test]
-fn a_tag_that_nobody_accepts_is_refused_and_the_link_stays() {
+fn an_unknown_tag_is_refused_and_the_link_stays() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
-    let (mut request, tube) = a.request(&b.name(), &[b.address()]);
-    request.tag = NOBODY.to_vec();
+    let (mut request, handle) = a.request(&b.name(), &[b.address()]);
+    request.tag = REFUSED_TAG.to_vec();
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(OpenError::NoAcceptor)
     );
     let (near, far) = a.pair(&b);
@@ -64,35 +64,35 @@ fn a_tag_that_nobody_accepts_is_refused_and_the_link_stays() {
 #[test]
 fn without_an_address_or_a_secret_nothing_is_dialled() {
     let a = Node::start("a@127.0.0.1");
-    let (request, tube) = a.request(&node("b@127.0.0.1"), &[]);
+    let (request, handle) = a.request(&node("b@127.0.0.1"), &[]);
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(OpenError::NoAddress)
     );
-    let (mut request, tube) = a.request(&node("b@127.0.0.1"), &[a.address()]);
+    let (mut request, handle) = a.request(&node("b@127.0.0.1"), &[a.address()]);
     request.secret.clear();
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(OpenError::NoSecret)
     );
 }
 
-/// The holder of the name is not the one that is meant: neither a dial nor a link that is
-/// there serves, nor is it pinned as a by-product.
+/// If the request names a key, a peer with another key is refused, both on a new dial and on an
+/// existing link. The refused key is not pinned.
 #[test]
-fn whoever_holds_another_key_than_the_known_one_is_refused() {
+fn a_peer_with_an_unexpected_key_is_refused() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let with_key = |key| {
-        let (mut request, tube) = a.request(&b.name(), &[b.address()]);
+        let (mut request, handle) = a.request(&b.name(), &[b.address()]);
         request.key = Some(key);
-        a.opening(request, tube).wait().map(|_| ())
+        a.opening(request, handle).wait().map(|_| ())
     };
     let refused = Err(OpenError::RefusedHere(Code::ChangedKey));
     assert_eq!(with_key(a.key()), refused);
     assert_eq!(a.plan.trust.lookup(&b.name()).unwrap(), None);
     assert_eq!(with_key(b.key()), Ok(()));
     assert_eq!(with_key(a.key()), refused, "though there is a link");
-    settled("one link stays", || {
+    poll_until("one link stays", || {
         (a.endpoint.links().len() == 1).then_some(())
     });
     assert_eq!(with_key(b.key()), Ok(()), "over it");
@@ -104,7 +104,7 @@ fn sixty_four_mebibytes_come_back_unchanged() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let echo = far.echo();
-    // Of many sizes: ticks, small ones, some of a fragment, some much larger.
+    // Mixed sizes: ticks, small packets, fragment-sized packets and much larger ones.
     let sizes = [0, 1, 3, 100, 4095, 4096, 65_536, 1_000_000, 7];
     let pattern = noise(7, 1_000_000);
     let near = Arc::new(near);
@@ -157,7 +157,7 @@ fn the_datagram_size_reaches_its_upper_bound_on_loopback() {
 }
 
 #[test]
-fn a_reader_that_does_not_come_stops_the_sender_and_bounds_every_queue() {
+fn a_stalled_reader_stops_the_sender_and_bounds_every_queue() {
     let plan = |name| Plan {
         limits: Limits::new(256 << 10, 256 << 10),
         receive_window: 256 << 10,
@@ -166,7 +166,7 @@ fn a_reader_that_does_not_come_stops_the_sender_and_bounds_every_queue() {
     let (a, b) = (plan("a@127.0.0.1").start(), plan("b@127.0.0.1").start());
     let (near, far) = a.pair(&b);
     let packet = noise(1, 10_000);
-    // Everything between the two: both queues, both windows, the send window.
+    // The sum of all buffers between the two: both queues, both windows and the send window.
     let bound = (256 << 10) + (256 << 10) + 4 * (256 << 10) + (4 << 20) + (512 << 10);
     let mut sent = 0u64;
     loop {
@@ -175,11 +175,11 @@ fn a_reader_that_does_not_come_stops_the_sender_and_bounds_every_queue() {
             Sent::Busy => {
                 sent += 1;
                 if (sent as usize) * packet.len() > bound {
-                    panic!("{sent} packets were taken though nobody reads");
+                    panic!("{sent} packets were accepted though the receiver does not read");
                 }
-                // Wait for room. There is none any more when a round trip on the
-                // same link, behind the same window, moved nothing.
-                if !moved(&a, &b, &near) {
+                // Wait for room. The sender is blocked for good if round trips on the same link
+                // free nothing.
+                if !becomes_writable(&a, &b, &near) {
                     break;
                 }
             }
@@ -188,7 +188,7 @@ fn a_reader_that_does_not_come_stops_the_sender_and_bounds_every_queue() {
     }
     assert!(near.channel().stat().queued <= (256 << 10) + packet.len() + 4);
     assert!(far.channel().stat().received < sent);
-    // And as soon as somebody reads, everything arrives.
+    // Everything arrives once the receiver reads.
     for _ in 0..sent {
         assert_eq!(far.recv().unwrap(), packet);
     }
@@ -196,8 +196,8 @@ fn a_reader_that_does_not_come_stops_the_sender_and_bounds_every_queue() {
     assert_eq!(far.recv().unwrap(), b"on we go");
 }
 
-/// Whether the writable bell of a tube rang before ten round trips were over.
-fn moved(a: &Node, b: &Node, near: &common::Tube) -> bool {
+/// Whether `near` becomes writable within ten round trips.
+fn becomes_writable(a: &Node, b: &Node, near: &common::PacketStream) -> bool {
     let (ping, pong) = a.pair(b);
     for _ in 0..10 {
         if near.is_writable() {
@@ -249,7 +249,7 @@ fn a_closed_stream_delivers_what_was_queued_first() {
     assert_eq!(far.recv().unwrap_err(), StreamEnd::Finished);
     assert_eq!(far.ended(), StreamEnd::Finished);
     assert_eq!(near.ended(), StreamEnd::Local);
-    assert_eq!(far.offer(b"nobody reads"), Sent::Closed);
+    assert_eq!(far.offer(b"never read"), Sent::Closed);
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn streams_close_and_open_again_a_hundred_times() {
 }
 
 #[test]
-fn a_peer_that_shuts_down_delivers_its_queue_and_says_goodbye() {
+fn a_peer_that_shuts_down_delivers_its_queue_and_closes_the_link() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let packet = noise(5, 300_000);
@@ -314,13 +314,13 @@ fn a_peer_that_shuts_down_delivers_its_queue_and_says_goodbye() {
     assert_eq!(b.down(), LinkEnd::PeerShutdown);
     assert_eq!(near.ended(), StreamEnd::Local);
     assert_eq!(a.down(), LinkEnd::Local(barrel_quic::seam::Code::Shutdown));
-    a.check_lives();
-    b.check_lives();
+    a.check_link_events();
+    b.check_link_events();
 }
 
-/// A reader lets through one window after the other, and the last one comes after the decision to end.
+/// The data spans ten windows, and the last ones are sent after the shutdown has begun.
 #[test]
-fn a_shutdown_sends_what_a_stream_of_bytes_took_as_fast_as_it_is_read() {
+fn a_shutdown_delivers_the_queue_of_an_application_stream() {
     const SENT: usize = 10 * FIRST_WINDOW;
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let near = common::byte_stream();
@@ -352,9 +352,9 @@ fn slow_reader() -> Node {
     slow.start()
 }
 
-/// All of it takes longer than a peer may take nothing, each piece less.
+/// The whole transfer takes longer than the shutdown's stall limit, but each packet takes less.
 #[test]
-fn a_shutdown_waits_for_a_peer_that_goes_on_taking() {
+fn a_shutdown_waits_for_a_peer_that_keeps_reading() {
     const PACKETS: usize = 16;
     let patient = Plan {
         patience: Duration::from_secs(3),
@@ -380,7 +380,7 @@ fn a_shutdown_waits_for_a_peer_that_goes_on_taking() {
 
 /// Both peers acknowledge keep-alives all the time.
 #[test]
-fn a_shutdown_does_not_wait_for_a_peer_that_takes_nothing() {
+fn a_shutdown_does_not_wait_for_a_peer_that_does_not_read() {
     let plan = Plan {
         keep_alive: Duration::from_millis(50),
         patience: Duration::from_millis(500),
@@ -391,13 +391,13 @@ fn a_shutdown_does_not_wait_for_a_peer_that_takes_nothing() {
     let (near, _far) = a.pair(&b);
     while near.offer(&[1; 100_000]) == Sent::Ok {}
     let ending = std::thread::spawn(move || a.endpoint.shut_down(Duration::from_secs(86400)));
-    common::settled("the end", || ending.is_finished().then_some(()));
+    common::poll_until("the end", || ending.is_finished().then_some(()));
     assert_eq!(b.down(), LinkEnd::PeerShutdown);
     assert_eq!(c.down(), LinkEnd::PeerShutdown);
 }
 
 #[test]
-fn a_shutdown_without_time_still_says_goodbye() {
+fn a_shutdown_with_a_zero_timeout_still_notifies_the_peer() {
     let (a, b) = (Node::start("a@127.0.0.1"), slow_reader());
     let (near, far) = a.pair(&b);
     // The peer does not read, so the queue cannot be sent in time.
@@ -433,7 +433,7 @@ fn after_shutting_down_the_port_is_free_and_opens_are_refused() {
 }
 
 #[test]
-fn an_endpoint_dropped_without_a_word_ends_its_streams_here() {
+fn a_dropped_endpoint_ends_its_local_streams() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, _far) = a.pair(&b);
     let Node {
@@ -467,30 +467,30 @@ fn without_hints_a_peer_that_dies_silently_is_noticed_by_the_idle_timeout() {
 }
 
 #[test]
-fn a_dial_to_a_port_where_nobody_listens_ends() {
+fn a_dial_to_a_silent_port_fails() {
     let quick = Plan {
         idle_timeout: Duration::from_millis(300),
         ..Plan::member("a@127.0.0.1")
     };
     let a = quick.start();
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let address = nobody.local_addr().unwrap();
-    let (request, tube) = a.request(&node("b@127.0.0.1"), &[address]);
+    let mute = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = mute.local_addr().unwrap();
+    let (request, handle) = a.request(&node("b@127.0.0.1"), &[address]);
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(OpenError::Unreachable(vec![address]))
     );
     assert!(a.endpoint.links().is_empty());
 }
 
 #[test]
-fn an_open_ends_with_its_time_while_the_dial_goes_on() {
+fn an_open_times_out_while_the_dial_continues() {
     let a = Node::start("a@127.0.0.1");
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (mut request, tube) = a.request(&node("b@127.0.0.1"), &[nobody.local_addr().unwrap()]);
+    let mute = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (mut request, handle) = a.request(&node("b@127.0.0.1"), &[mute.local_addr().unwrap()]);
     request.timeout = Duration::from_millis(50);
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(OpenError::Timeout)
     );
 }
@@ -499,16 +499,16 @@ fn an_open_ends_with_its_time_while_the_dial_goes_on() {
 fn of_several_addresses_the_first_that_answers_is_used() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let (request, tube) = a.request(
+    let (request, handle) = a.request(
         &b.name(),
         &[dead.local_addr().unwrap(), b.address(), b.address()],
     );
-    let (_near, peer) = a.opening(request, tube).wait().unwrap();
+    let (_near, peer) = a.opening(request, handle).wait().unwrap();
     assert_eq!(peer.address, b.address());
     assert_eq!((a.endpoint.links().len(), b.endpoint.links().len()), (1, 1));
 }
 
-/// Linux refuses the broadcast address of loopback as it does a route that prohibits.
+/// Linux refuses to send to the loopback broadcast address, as it does on a prohibited route.
 #[cfg(target_os = "linux")]
 #[test]
 fn an_address_without_a_route_fails_at_once_and_the_next_one_is_tried() {
@@ -516,14 +516,14 @@ fn an_address_without_a_route_fails_at_once_and_the_next_one_is_tried() {
     let refused: Vec<SocketAddr> = (1..=40)
         .map(|port| ([127, 255, 255, 255], port).into())
         .collect();
-    let (request, tube) = a.request(&b.name(), &refused[..1]);
+    let (request, handle) = a.request(&b.name(), &refused[..1]);
     assert_eq!(
-        a.opening(request, tube).wait().err(),
+        a.opening(request, handle).wait().err(),
         Some(OpenError::NoRoute(refused[0]))
     );
-    // At one each 250 ms the dial would be over before the last one.
-    let (request, tube) = a.request(&b.name(), &[refused, vec![b.address()]].concat());
-    let (_near, peer) = a.opening(request, tube).wait().unwrap();
+    // With one attempt every 250 ms, the dial would time out before the last address.
+    let (request, handle) = a.request(&b.name(), &[refused, vec![b.address()]].concat());
+    let (_near, peer) = a.opening(request, handle).wait().unwrap();
     assert_eq!(peer.address, b.address());
 }
 
@@ -538,17 +538,17 @@ fn a_node_does_not_dial_itself() {
     let any = any.start();
     for node in [&a, &any] {
         let own = SocketAddr::from(([127, 0, 0, 1], node.address().port()));
-        let (request, tube) = node.request(&b.name(), &[own]);
+        let (request, handle) = node.request(&b.name(), &[own]);
         assert_eq!(
-            node.opening(request, tube).wait().err(),
+            node.opening(request, handle).wait().err(),
             Some(OpenError::OwnAddress(own))
         );
-        let (request, tube) = node.request(&b.name(), &[own, b.address()]);
-        node.opening(request, tube).wait().unwrap();
+        let (request, handle) = node.request(&b.name(), &[own, b.address()]);
+        node.opening(request, handle).wait().unwrap();
     }
 }
 
-/// A router that translates addresses knows a dial by its port.
+/// A NAT identifies a dial by its source port.
 #[test]
 fn every_third_dial_that_is_not_answered_leaves_from_a_port_of_its_own() {
     let quick = Plan {
@@ -556,16 +556,16 @@ fn every_third_dial_that_is_not_answered_leaves_from_a_port_of_its_own() {
         ..Plan::member("a@127.0.0.1")
     };
     let a = quick.start();
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    nobody.set_nonblocking(true).unwrap();
-    let address = nobody.local_addr().unwrap();
+    let mute = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    mute.set_nonblocking(true).unwrap();
+    let address = mute.local_addr().unwrap();
     for own in [false, false, true, false] {
-        let (request, tube) = a.request(&node("b@127.0.0.1"), &[address]);
-        let failed = a.opening(request, tube).wait().err();
+        let (request, handle) = a.request(&node("b@127.0.0.1"), &[address]);
+        let failed = a.opening(request, handle).wait().err();
         assert_eq!(failed, Some(OpenError::Unreachable(vec![address])));
         let mut datagram = [0; 2000];
-        let received = std::iter::from_fn(|| nobody.recv_from(&mut datagram).ok());
-        // Those of one byte are probes.
+        let received = std::iter::from_fn(|| mute.recv_from(&mut datagram).ok());
+        // One-byte datagrams are probes.
         let ports: Vec<u16> = received
             .filter(|(len, _)| *len > 1)
             .map(|(_, from)| from.port())
@@ -588,23 +588,23 @@ fn an_open_with_a_new_address_does_not_fail_with_a_dial_to_the_old_one() {
     let (a, b) = (plan.start(), Node::start("b@127.0.0.1"));
     let dead = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let dead = dead.local_addr().unwrap();
-    let (request, tube) = a.request(&b.name(), &[dead]);
-    let first = a.opening(request, tube);
-    let second = a.begin(&b);
+    let (request, handle) = a.request(&b.name(), &[dead]);
+    let first = a.opening(request, handle);
+    let second = a.start_open(&b);
     assert_eq!(first.wait().err(), Some(OpenError::Unreachable(vec![dead])));
     assert!(second.wait().is_ok());
 }
 
 #[test]
-fn many_opens_where_the_peer_was_and_is_all_end_as_they_should() {
+fn concurrent_opens_to_an_old_and_a_current_address_both_complete() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (_held, closed) = common::closed_port();
     for _ in 0..20 {
-        let (request, tube) = a.request(&b.name(), &[closed]);
-        let there = a.opening(request, tube);
-        let here = a.begin(&b);
+        let (request, handle) = a.request(&b.name(), &[closed]);
+        let there = a.opening(request, handle);
+        let here = a.start_open(&b);
         let (_near, _far) = (here.wait().unwrap(), b.accepted());
-        // A link that came to be meanwhile serves that one, too.
+        // The first open may also succeed, over the link that the second one created.
         if let Err(error) = there.wait() {
             assert_eq!(error, OpenError::ClosedPort(closed));
         } else {
@@ -639,11 +639,11 @@ fn a_dual_stack_endpoint_dials_and_accepts_both_versions() {
     assert_eq!(far.recv().unwrap(), b"four");
     assert!(four.up().1.address.is_ipv4());
     let (_near, _far) = four.pair(&b);
-    // Shown as the IPv4 address that it is.
+    // The address is reported as IPv4, not as mapped IPv6.
     assert_eq!(b.up().1.address.ip(), Ipv4Addr::LOCALHOST);
     let six = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), b.address().port());
-    let (request, tube) = a.request(&b.name(), &[six]);
-    let (_near, peer) = a.opening(request, tube).wait().unwrap();
+    let (request, handle) = a.request(&b.name(), &[six]);
+    let (_near, peer) = a.opening(request, handle).wait().unwrap();
     assert_eq!(peer.address, six);
 }
 
@@ -669,7 +669,7 @@ fn an_endpoint_with_two_io_threads_works_the_same() {
 fn a_link_that_nothing_uses_is_given_up_and_the_next_open_dials_again() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let c = Node::start("c@127.0.0.1");
-    // Nothing is said on it, but it is there.
+    // An idle but open stream keeps its link.
     let (silent, listener) = a.pair(&c);
     let (near, far) = a.pair(&b);
     near.close();
@@ -683,11 +683,11 @@ fn a_link_that_nothing_uses_is_given_up_and_the_next_open_dials_again() {
     let (near, far) = b.pair(&a);
     near.send(b"again");
     assert_eq!(far.recv().unwrap(), b"again");
-    a.check_lives();
+    a.check_link_events();
 }
 
 #[test]
-fn a_node_that_stops_in_the_middle_of_a_bulk_transfer_says_goodbye() {
+fn a_node_that_stops_during_a_bulk_transfer_notifies_the_peer() {
     for _ in 0..10 {
         let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
         let (near, far) = a.pair(&b);
@@ -705,7 +705,7 @@ fn a_node_that_stops_in_the_middle_of_a_bulk_transfer_says_goodbye() {
         });
         b.up();
         a.endpoint.shut_down(Duration::from_millis(20));
-        // The idle timeout is 30 s: whatever the window holds back, this is not.
+        // The close must arrive even if the congestion window is full; the idle timeout is 30 s.
         assert_eq!(b.down(), LinkEnd::PeerShutdown);
         assert_eq!(sender.join().unwrap(), StreamEnd::Local);
         reader.join().unwrap();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use barrel_quic::seam::{LinkStats, MigrateError};
-use common::{Node, Plan, Tube, Watched, node, noise, settled};
+use common::{Node, PacketStream, Plan, Watched, node, noise, poll_until};
 
 const LONG: Duration = Duration::from_secs(30);
 
@@ -23,10 +23,10 @@ fn migrate(
     limit: Duration,
 ) -> Result<(), MigrateError> {
     let result = Arc::new(Watched::new(None));
-    let tell = Arc::clone(&result);
+    let slot = Arc::clone(&result);
     node.endpoint
         .migrate(to.name(), local, limit, move |moved| {
-            tell.update(|result| *result = Some(moved));
+            slot.update(|result| *result = Some(moved));
         });
     result.until("the end of a migration", Option::take)
 }
@@ -41,25 +41,25 @@ fn local(node: &Node) -> SocketAddr {
     link(node).local
 }
 
-/// An end that stands still after the other has moved may take its path for dead, and
-/// returns to the old one until the next packet.
+/// Waits for the move. An end that stalls after its peer has moved may consider the new path dead
+/// and fall back to the old one until the next packet.
 #[track_caller]
-fn moved(is_elsewhere: impl Fn() -> bool) {
-    settled("this end is elsewhere", || is_elsewhere().then_some(()));
+fn await_move(is_elsewhere: impl Fn() -> bool) {
+    poll_until("this end is elsewhere", || is_elsewhere().then_some(()));
 }
 
-/// Each end sees the other where it is.
+/// Waits until each end knows the current port of the other.
 #[track_caller]
 fn see_each_other(a: &Node, b: &Node) {
     for (one, other) in [(a, b), (b, a)] {
-        settled("each end knows where the other is", || {
+        poll_until("each end knows where the other is", || {
             (link(one).remote.port() == local(other).port()).then_some(())
         });
     }
 }
 
 #[track_caller]
-fn talk(near: &Tube, far: &Tube) {
+fn exchange_packets(near: &PacketStream, far: &PacketStream) {
     for (from, to) in [(near, far), (far, near)] {
         from.send(b"still here");
         assert_eq!(to.recv().unwrap(), b"still here");
@@ -74,29 +74,29 @@ fn either_end_moves_and_the_socket_that_was_left_is_closed() {
     for (mover, other) in [(&a, &b), (&b, &a), (&b, &a), (&a, &b)] {
         let before = local(mover);
         assert_eq!(migrate(mover, other, None, LONG), Ok(()));
-        moved(|| local(mover) != before);
+        await_move(|| local(mover) != before);
         see_each_other(&a, &b);
-        talk(&near, &far);
+        exchange_packets(&near, &far);
         left.push(before);
     }
     for address in left {
         let stays = [a.address(), b.address()].contains(&address);
         if !stays {
-            settled("the socket is closed", || UdpSocket::bind(address).ok());
+            poll_until("the socket is closed", || UdpSocket::bind(address).ok());
         }
     }
-    talk(&near, &far);
-    // Both listen where they did.
+    exchange_packets(&near, &far);
+    // Both nodes still listen at their original addresses.
     let c = Node::start("c@127.0.0.1");
     for listener in [&a, &b] {
         let (near, far) = c.pair(listener);
-        talk(&near, &far);
+        exchange_packets(&near, &far);
     }
 }
 
 #[test]
 fn a_hundred_migrations_under_load_lose_and_reorder_nothing() {
-    // Of both IP versions, and of one.
+    // One dual-stack endpoint and one IPv4 endpoint.
     let (a, b) = (
         Plan {
             ip: None,
@@ -146,11 +146,11 @@ fn a_hundred_migrations_under_load_lose_and_reorder_nothing() {
     assert!(near.is_open());
     near.close();
     drop(echo.join());
-    a.check_lives();
-    b.check_lives();
+    a.check_link_events();
+    b.check_link_events();
 }
 
-/// Linux has all of 127.0.0.0/8. What leaves a socket of any address need not come from the one
+/// Linux has all of 127.0.0.0/8. A wildcard socket may send from an address other than the one
 /// that was dialled.
 #[test]
 fn a_node_of_several_addresses_moves_between_them() {
@@ -163,28 +163,28 @@ fn a_node_of_several_addresses_moves_between_them() {
     };
     let (a, b) = (any("a@127.0.0.1"), any("b@127.0.0.1"));
     let second = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 2), b.address().port()));
-    let (request, tube) = a.request(&b.name(), &[second]);
-    let (near, _) = a.opening(request, tube).wait().unwrap();
+    let (request, handle) = a.request(&b.name(), &[second]);
+    let (near, _) = a.opening(request, handle).wait().unwrap();
     let far = b.accepted();
     let third = SocketAddr::from((Ipv4Addr::new(127, 0, 0, 3), 0));
     for to in [None, Some(third), None, Some(third), None] {
         for (mover, other) in [(&a, &b), (&b, &a)] {
             let before = local(mover);
             assert_eq!(migrate(mover, other, to, LONG), Ok(()));
-            moved(|| local(mover) != before);
-            talk(&near, &far);
+            await_move(|| local(mover) != before);
+            exchange_packets(&near, &far);
         }
     }
 }
 
-/// The loser of a tie keeps its streams, and the same address of the peer stands for both links.
+/// The link that lost the tie keeps its streams, and both links have the same peer address.
 #[test]
 fn both_links_of_two_that_dialled_at_once_move() {
     let mut ties = 0;
     while ties < 5 {
         let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
-        let (from_a, from_b) = (a.begin(&b), b.begin(&a));
-        let tubes = [
+        let (from_a, from_b) = (a.start_open(&b), b.start_open(&a));
+        let handles = [
             (from_a.wait().unwrap().0, b.accepted()),
             (from_b.wait().unwrap().0, a.accepted()),
         ];
@@ -200,19 +200,19 @@ fn both_links_of_two_that_dialled_at_once_move() {
         for (mover, other) in [(&a, &b), (&b, &a), (&a, &b), (&b, &a)] {
             let before: Vec<_> = mover.endpoint.links().iter().map(|l| l.local).collect();
             assert_eq!(migrate(mover, other, None, LONG), Ok(()));
-            moved(|| {
+            await_move(|| {
                 let links = mover.endpoint.links();
                 links.iter().all(|link| !before.contains(&link.local))
             });
-            for (near, far) in &tubes {
-                talk(near, far);
+            for (near, far) in &handles {
+                exchange_packets(near, far);
             }
         }
         assert_eq!(a.endpoint.links().len(), 2);
     }
 }
 
-/// Its former self had moved away from there.
+/// The previous incarnation had migrated away from that address.
 #[test]
 fn a_peer_that_was_started_again_is_reached_at_its_address_and_reaches_us() {
     let a = Node::start("a@127.0.0.1");
@@ -224,11 +224,11 @@ fn a_peer_that_was_started_again_is_reached_at_its_address_and_reaches_us() {
         let old = far;
         assert_eq!(migrate(&b, &a, None, LONG), Ok(()));
         assert_eq!(migrate(&a, &b, None, LONG), Ok(()));
-        talk(&near, &old);
-        // Silently: nobody tells a.
+        exchange_packets(&near, &old);
+        // Drop its traffic, so that `a` does not learn of the end.
         b.endpoint.cut([a.address(), local(&a)]);
         drop(b);
-        b = settled("its port is free", || {
+        b = poll_until("its port is free", || {
             let again = Plan {
                 incarnation,
                 port,
@@ -241,7 +241,7 @@ fn a_peer_that_was_started_again_is_reached_at_its_address_and_reaches_us() {
         } else {
             a.pair(&b)
         };
-        talk(&near, &far);
+        exchange_packets(&near, &far);
     }
 }
 
@@ -257,14 +257,14 @@ fn a_link_that_cannot_move_says_why_and_stays() {
     let (a, b) = (start("a@127.0.0.1", true), start("b@127.0.0.1", true));
     assert_eq!(migrate(&a, &b, None, LONG), Err(MigrateError::NotConnected));
     let (near, far) = a.pair(&b);
-    // Of no network here (RFC 5737).
+    // An address that this host does not have (RFC 5737).
     let elsewhere = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 0));
     let taken = b.address();
     for address in [elsewhere, taken] {
         let moved = migrate(&a, &b, Some(address), LONG);
         assert!(matches!(moved, Err(MigrateError::Bind(_))), "{moved:?}");
     }
-    // From where the peer is not reached.
+    // A local address from which the peer is unreachable.
     let other_version = SocketAddr::from((Ipv6Addr::LOCALHOST, 0));
     for (mover, other) in [(&a, &b), (&b, &a)] {
         let before = local(mover);
@@ -279,26 +279,30 @@ fn a_link_that_cannot_move_says_why_and_stays() {
             moved => panic!("{moved:?}"),
         }
         assert_eq!(local(mover), before);
-        talk(&near, &far);
+        exchange_packets(&near, &far);
     }
     let c = start("c@127.0.0.1", false);
     let (near, far) = a.pair(&c);
     assert_eq!(migrate(&a, &c, None, LONG), Err(MigrateError::Unsupported));
     assert_eq!(migrate(&c, &a, None, LONG), Err(MigrateError::Disabled));
-    talk(&near, &far);
-    let nobody = Node::start("nobody@127.0.0.1");
+    exchange_packets(&near, &far);
+    let unconnected = Node::start("unconnected@127.0.0.1");
     assert_eq!(
-        migrate(&a, &nobody, None, LONG),
+        migrate(&a, &unconnected, None, LONG),
         Err(MigrateError::NotConnected)
     );
-    assert_ne!(node("a@127.0.0.1"), nobody.name());
+    assert_ne!(node("a@127.0.0.1"), unconnected.name());
 }
 
-/// Nothing passes between where they are; elsewhere it does.
+/// The current path is cut, while other ports still work.
 #[test]
-fn whoever_watches_its_path_leaves_a_dead_one() {
-    let (keen, calm) = (Some(Duration::from_millis(400)), None);
-    for (dialler, acceptor) in [(keen, calm), (calm, keen), (keen, keen)] {
+fn a_path_watchdog_moves_the_link_off_a_dead_path() {
+    let (with_watchdog, without) = (Some(Duration::from_millis(400)), None);
+    for (initiator, acceptor) in [
+        (with_watchdog, without),
+        (without, with_watchdog),
+        (with_watchdog, with_watchdog),
+    ] {
         let start = |name, path_watchdog| {
             Plan {
                 path_watchdog,
@@ -308,15 +312,15 @@ fn whoever_watches_its_path_leaves_a_dead_one() {
             .start()
         };
         let (a, b) = (
-            start("a@127.0.0.1", dialler),
+            start("a@127.0.0.1", initiator),
             start("b@127.0.0.1", acceptor),
         );
         let (near, far) = a.pair(&b);
-        talk(&near, &far);
-        // Both have more on its way than the path will carry.
+        exchange_packets(&near, &far);
+        // Both ends keep more data in flight than the path carries.
         let (near, far) = (Arc::new(near), Arc::new(far));
         let block = noise(1, 100_000);
-        let pour = |from: &Arc<Tube>, to: &Arc<Tube>| {
+        let transfer = |from: &Arc<PacketStream>, to: &Arc<PacketStream>| {
             let (from, to, block) = (Arc::clone(from), Arc::clone(to), block.clone());
             let expected = block.clone();
             let sender = std::thread::spawn(move || {
@@ -331,15 +335,15 @@ fn whoever_watches_its_path_leaves_a_dead_one() {
             });
             [sender, receiver]
         };
-        let pouring = [pour(&near, &far), pour(&far, &near)];
-        settled("much has passed", || {
+        let transfers = [transfer(&near, &far), transfer(&far, &near)];
+        poll_until("much has passed", || {
             (link(&a).sent_bytes > 20_000_000).then_some(())
         });
-        // The one who stays hears nothing from where the other has been.
+        // The end that stays drops all packets from the other end's old address.
         let deaf = [(&b, a.address()), (&a, b.address())];
-        let (deaf, dead) = deaf[usize::from(dialler.is_none())];
+        let (deaf, dead) = deaf[usize::from(initiator.is_none())];
         deaf.endpoint.cut([dead]);
-        for thread in pouring.into_iter().flatten() {
+        for thread in transfers.into_iter().flatten() {
             thread.join().unwrap();
         }
         assert!(near.is_open() && far.is_open());
@@ -347,22 +351,22 @@ fn whoever_watches_its_path_leaves_a_dead_one() {
 }
 
 #[test]
-fn a_peer_that_is_gone_is_gone_after_a_migration_too() {
-    let attentive = |name| {
+fn a_dead_peer_is_detected_after_a_migration() {
+    let fast_keep_alive = |name| {
         Plan {
             keep_alive: Duration::from_millis(100),
             ..Plan::member(name)
         }
         .start()
     };
-    let (a, b) = (attentive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (a, b) = (fast_keep_alive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, _far) = a.pair(&b);
     assert_eq!(migrate(&a, &b, None, LONG), Ok(()));
     assert_eq!(migrate(&b, &a, None, LONG), Ok(()));
     // Silently; the idle timeout is 30 s.
     drop(b.endpoint);
     near.ended();
-    settled("no link is left", || {
+    poll_until("no link is left", || {
         a.endpoint.links().is_empty().then_some(())
     });
 }

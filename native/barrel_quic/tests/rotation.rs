@@ -1,4 +1,4 @@
-//! A node changes its key or its certificate; a peer is not trusted any more.
+//! Rotation of keys and certificates, and withdrawal of trust.
 #![allow(clippy::unwrap_used)]
 
 mod common;
@@ -12,7 +12,7 @@ use barrel_quic::identity::certs;
 use barrel_quic::identity::keydir;
 use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError};
-use common::{Event, Node, Plan, Raw, settled, trust};
+use common::{Event, Node, Plan, Raw, poll_until, trust};
 use rustls::pki_types::CertificateDer;
 
 const OVERLAP: Duration = Duration::from_secs(3600);
@@ -39,7 +39,7 @@ fn named(name: &str, identity: &Arc<Identity>, incarnation: u64) -> Node {
 }
 
 /// A node whose trust store has the key of a@127.0.0.1.
-fn that_knows(identity: &Identity, mode: Mode) -> Node {
+fn with_pin(identity: &Identity, mode: Mode) -> Node {
     let trust = trust(mode);
     trust
         .replace(&common::node("a@127.0.0.1"), &identity.public())
@@ -52,11 +52,11 @@ fn that_knows(identity: &Identity, mode: Mode) -> Node {
 }
 
 #[test]
-fn a_peer_follows_a_vouched_key_whoever_dials() {
+fn a_peer_follows_a_vouched_key_in_both_dial_directions() {
     for changes in 1..=3 {
         for b_dials in [false, true] {
             let keys = successors(changes + 1, OVERLAP);
-            let b = that_knows(&keys[0], Mode::Tofu);
+            let b = with_pin(&keys[0], Mode::Tofu);
             let a = named("a@127.0.0.1", &keys[changes], 2);
             let (from, to) = if b_dials { (&b, &a) } else { (&a, &b) };
             from.open(to).unwrap();
@@ -69,7 +69,7 @@ fn a_peer_follows_a_vouched_key_whoever_dials() {
 #[test]
 fn a_key_whose_voucher_has_expired_is_refused() {
     let keys = successors(2, Duration::ZERO);
-    let b = that_knows(&keys[0], Mode::Tofu);
+    let b = with_pin(&keys[0], Mode::Tofu);
     let a = named("a@127.0.0.1", &keys[1], 2);
     let refused = Some(OpenError::RefusedByPeer(Code::ChangedKey));
     assert_eq!(a.open(&b).err(), refused);
@@ -80,7 +80,7 @@ fn a_key_whose_voucher_has_expired_is_refused() {
 #[test]
 fn the_voucher_of_one_node_does_not_serve_another() {
     let (honest, thief) = (successors(2, OVERLAP), successors(2, OVERLAP));
-    let b = that_knows(&honest[0], Mode::Tofu);
+    let b = with_pin(&honest[0], Mode::Tofu);
     let stolen = Identity::from_seed(&thief[1].secret_seed());
     for vouchers in [honest[1].vouchers(), thief[1].vouchers()] {
         let posing = Identity::from_seed(&stolen.secret_seed()).with_vouchers(vouchers.clone());
@@ -94,16 +94,16 @@ fn the_voucher_of_one_node_does_not_serve_another() {
 fn strict_follows_where_the_operator_wants_it() {
     let keys = successors(2, OVERLAP);
     let a = named("a@127.0.0.1", &keys[1], 2);
-    let b = that_knows(&keys[0], Mode::Strict);
+    let b = with_pin(&keys[0], Mode::Strict);
     b.plan.trust.set_mode(Mode::Strict);
     let refused = Some(OpenError::RefusedByPeer(Code::ChangedKey));
     assert_eq!(a.open(&b).err(), refused);
     b.plan.trust.set_mode(Mode::StrictVouched);
-    // a is not placed at b, which concerns a alone
+    // Only the mode of `b` has changed; `a` dials as before.
     assert!(a.open(&b).is_ok());
 }
 
-/// Its process was killed, and b has not noticed yet.
+/// The old process was killed, and `b` has not noticed yet.
 #[test]
 fn a_new_key_takes_the_place_of_the_links_under_the_old_one() {
     let keys = successors(2, OVERLAP);
@@ -119,19 +119,19 @@ fn a_new_key_takes_the_place_of_the_links_under_the_old_one() {
 }
 
 #[test]
-fn who_expects_the_old_key_is_answered_by_its_successor() {
+fn an_open_that_expects_the_old_key_accepts_its_successor() {
     let keys = successors(2, OVERLAP);
     let (a, b) = (
         named("a@127.0.0.1", &keys[1], 2),
         Node::start("b@127.0.0.1"),
     );
-    let stranger = Identity::generate().unwrap().public();
-    for known in [keys[0].public(), stranger] {
-        let (mut request, tube) = b.request(&a.name(), &[a.address()]);
+    let unrelated = Identity::generate().unwrap().public();
+    for known in [keys[0].public(), unrelated] {
+        let (mut request, handle) = b.request(&a.name(), &[a.address()]);
         request.key = Some(known);
-        let answer = b.opening(request, tube).wait().map(|(_, peer)| peer.key);
+        let answer = b.opening(request, handle).wait().map(|(_, peer)| peer.key);
         let refused = Err(OpenError::RefusedHere(Code::ChangedKey));
-        let expected = if known == stranger {
+        let expected = if known == unrelated {
             refused
         } else {
             Ok(a.key())
@@ -152,7 +152,7 @@ fn a_key_that_is_deleted_loses_its_link_and_no_other_does() {
     assert_eq!(b.down(), LinkEnd::PeerClosed(Code::Distrusted));
     a.endpoint.distrust(None);
     assert!(kept.is_open());
-    // under strict nobody stays who was not placed
+    // Under `strict`, links to peers without a placed key are closed.
     a.plan.trust.delete(&c.name()).unwrap();
     a.plan.trust.set_mode(Mode::Strict);
     a.endpoint.distrust(None);
@@ -166,7 +166,7 @@ fn shown_by(node: &Node) -> Vec<CertificateDer<'static>> {
 }
 
 #[test]
-fn a_certificate_that_is_placed_is_taken_also_when_it_ends_with_the_one_before() {
+fn a_placed_certificate_is_loaded_even_if_its_expiry_is_unchanged() {
     let (dirs, now) = (
         [(); 2].map(|()| tempfile::tempdir().unwrap()),
         SystemTime::now(),
@@ -179,7 +179,7 @@ fn a_certificate_that_is_placed_is_taken_also_when_it_ends_with_the_one_before()
     }
     .start();
     let shows = |chain| {
-        settled("the certificate", || {
+        poll_until("the certificate", || {
             (shown_by(&node) == chain).then_some(())
         })
     };
@@ -191,7 +191,7 @@ fn a_certificate_that_is_placed_is_taken_also_when_it_ends_with_the_one_before()
 }
 
 #[test]
-fn a_new_certificate_is_shown_to_the_next_one_and_ends_no_link() {
+fn a_new_certificate_is_used_for_new_connections_and_ends_no_link() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let material = certs::ephemeral(SystemTime::now()).unwrap();

@@ -1,5 +1,5 @@
-//! What an attacker has: many addresses, a place in the middle, and hellos that
-//! no honest node would write.
+//! Helpers for hostile peers: many source addresses, a recording proxy, forged hellos, and
+//! capture of warnings.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -19,8 +19,8 @@ use ring::hmac;
 
 use super::{DEADLINE, Node, Raw, SECRET, Watched};
 
-/// A hello written by hand, after docs/wire.md and not by the code that reads it.
-/// Whatever the fields hold is signed and proven.
+/// A hello encoded by hand from docs/wire.md, independently of the product's encoder. Any field
+/// values are signed and proven, even invalid ones.
 #[derive(Clone)]
 pub(crate) struct Forged {
     pub(crate) label: [u8; 16],
@@ -35,12 +35,12 @@ pub(crate) struct Forged {
 }
 
 impl Forged {
-    /// As a dialler of that name would say to that node on this connection.
-    pub(crate) fn dialler(conn: &quinn::Connection, name: &str, to: &Node) -> Self {
+    /// A valid hello from the initiator `name` to a node in this process.
+    pub(crate) fn initiator(conn: &quinn::Connection, name: &str, to: &Node) -> Self {
         Self::dialling(conn, name, to.name().as_str())
     }
 
-    /// The same, to a node of another process.
+    /// A valid hello from the initiator `name` to the node `expected`.
     pub(crate) fn dialling(conn: &quinn::Connection, name: &str, expected: &str) -> Self {
         Self {
             label: *b"barrel_p2p hello",
@@ -55,7 +55,7 @@ impl Forged {
         }
     }
 
-    /// As the node that was dialled would answer.
+    /// A valid reply from the acceptor `name`.
     pub(crate) fn acceptor(conn: &quinn::Connection, name: &str) -> Self {
         Self {
             label: *b"barrel_p2p hello",
@@ -101,7 +101,7 @@ impl Forged {
     }
 }
 
-/// A hello as it stands in a stream.
+/// Prefixes a hello with its length.
 pub(crate) fn framed(hello: &[u8]) -> Vec<u8> {
     [&(hello.len() as u16).to_be_bytes(), hello].concat()
 }
@@ -124,8 +124,12 @@ pub(crate) async fn read_framed(recv: &mut quinn::RecvStream) -> Option<Vec<u8>>
 }
 
 impl Raw {
-    /// Sends these bytes as a hello. The answer, or the code of the refusal.
-    pub(crate) fn say(&self, conn: &quinn::Connection, hello: &[u8]) -> Result<Vec<u8>, u64> {
+    /// Sends these bytes as a hello. Returns the reply, or the close code of the refusal.
+    pub(crate) fn send_hello(
+        &self,
+        conn: &quinn::Connection,
+        hello: &[u8],
+    ) -> Result<Vec<u8>, u64> {
         self.runtime.block_on(async {
             let (mut send, mut recv) = conn.open_bi().await.unwrap();
             send.write_all(&framed(hello)).await.unwrap();
@@ -139,9 +143,8 @@ impl Raw {
         })
     }
 
-    /// A client that dials from as many addresses as it likes: to dial
-    /// [`from`]`(n)` is to dial `victim` from the n-th of them. A deaf one hears
-    /// nothing of what it is answered.
+    /// A client with many source addresses: dialling [`from`]`(n)` dials `victim` from the n-th
+    /// address. With `deaf`, all replies are dropped.
     pub(crate) fn crowd(victim: SocketAddr, deaf: bool) -> Self {
         let mut raw = Self::new();
         let _inside = raw.runtime.enter();
@@ -168,13 +171,13 @@ impl Raw {
     }
 }
 
-/// The n-th address of a crowd.
+/// The n-th source address of [`Raw::crowd`].
 pub(crate) fn from(n: usize) -> SocketAddr {
     let [_, high, mid, low] = (n as u32 + 1).to_be_bytes();
     (Ipv4Addr::new(127, 64 + high, mid, low), 9).into()
 }
 
-/// A socket that sends from the loopback address that it is told to send to.
+/// A socket that uses the destination of a datagram as its source, and sends it to `victim`.
 struct Crowd {
     socket: Arc<dyn AsyncUdpSocket>,
     victim: SocketAddr,
@@ -232,12 +235,11 @@ impl AsyncUdpSocket for Crowd {
     }
 }
 
-/// A wire that is tapped: passes datagrams on between a dialler and a node, and
-/// keeps those of the dialler.
+/// A proxy between an initiator and a node that records the initiator's datagrams.
 pub(crate) struct Tap {
     /// To be dialled in place of the node.
     pub(crate) address: SocketAddr,
-    /// Where the node sees the dialler.
+    /// The socket that faces the node.
     back: UdpSocket,
     node: SocketAddr,
     recorded: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -255,16 +257,16 @@ impl Tap {
             recorded: Arc::default(),
             stop: Arc::default(),
         };
-        // So that the threads see the end of the tap.
+        // The timeout lets the threads notice `stop`.
         for socket in [&front, &back] {
             socket
                 .set_read_timeout(Some(Duration::from_millis(50)))
                 .unwrap();
         }
-        let dialler = Arc::new(OnceLock::new());
+        let initiator = Arc::new(OnceLock::new());
         let (recorded, stop, node) = (Arc::clone(&tap.recorded), Arc::clone(&tap.stop), tap.node);
         let (forth_in, forth_out) = (front.try_clone().unwrap(), back.try_clone().unwrap());
-        let from = Arc::clone(&dialler);
+        let from = Arc::clone(&initiator);
         std::thread::spawn(move || {
             pass(&stop, &forth_in, |datagram, source| {
                 from.get_or_init(|| source);
@@ -275,25 +277,25 @@ impl Tap {
         let stop = Arc::clone(&tap.stop);
         std::thread::spawn(move || {
             pass(&stop, &back, |datagram, _| {
-                if let Some(dialler) = dialler.get() {
-                    let _ = front.send_to(datagram, *dialler);
+                if let Some(initiator) = initiator.get() {
+                    let _ = front.send_to(datagram, *initiator);
                 }
             });
         });
         tap
     }
 
-    /// What the dialler sent so far.
+    /// The datagrams that the initiator has sent so far.
     pub(crate) fn recorded(&self) -> Vec<Vec<u8>> {
         self.recorded.lock().clone()
     }
 
-    /// Sends it all again, as if from the dialler.
+    /// Replays datagrams from the address that the node knows for the initiator.
     pub(crate) fn repeat(&self, datagrams: &[Vec<u8>]) {
         repeat(&self.back, self.node, datagrams);
     }
 
-    /// Sends it all again, from an address that the node has not seen.
+    /// Replays datagrams from an address that the node has not seen.
     pub(crate) fn repeat_from_elsewhere(&self, datagrams: &[Vec<u8>]) {
         repeat(
             &UdpSocket::bind("127.0.0.9:0").unwrap(),
@@ -328,34 +330,34 @@ fn repeat(socket: &UdpSocket, to: SocketAddr, datagrams: &[Vec<u8>]) {
 pub(crate) struct Warnings(Arc<Watched<Vec<String>>>);
 
 impl Warnings {
-    /// Begins to listen; those of other tests are heard too.
+    /// Starts capturing. Warnings of other tests in this process are included.
     pub(crate) fn listen() -> Self {
-        static HEARD: OnceLock<Arc<Watched<Vec<String>>>> = OnceLock::new();
-        let heard = HEARD.get_or_init(|| {
-            let heard = Arc::new(Watched::new(Vec::new()));
-            let listener = Listener(Arc::clone(&heard));
+        static CAPTURED: OnceLock<Arc<Watched<Vec<String>>>> = OnceLock::new();
+        let captured = CAPTURED.get_or_init(|| {
+            let captured = Arc::new(Watched::new(Vec::new()));
+            let listener = Listener(Arc::clone(&captured));
             tracing::subscriber::set_global_default(listener).expect("the only one");
-            heard
+            captured
         });
-        Self(Arc::clone(heard))
+        Self(Arc::clone(captured))
     }
 
-    /// Waits for a line that holds all of these.
+    /// Waits for a line that contains all `parts`.
     #[track_caller]
     pub(crate) fn wait(&self, parts: &[&str]) -> String {
         self.0.until(&format!("a warning with {parts:?}"), |lines| {
-            let holds = |line: &&String| parts.iter().all(|part| line.contains(part));
-            lines.iter().find(holds).cloned()
+            let matches = |line: &&String| parts.iter().all(|part| line.contains(part));
+            lines.iter().find(matches).cloned()
         })
     }
 
-    /// The lines that hold this.
+    /// Returns the lines that contain `part`.
     pub(crate) fn with(&self, part: &str) -> Vec<String> {
         let with = |lines: &Vec<String>| {
-            let holds = |line: &&String| line.contains(part);
-            lines.iter().filter(holds).cloned().collect()
+            let matches = |line: &&String| line.contains(part);
+            lines.iter().filter(matches).cloned().collect()
         };
-        self.0.look(with)
+        self.0.inspect(with)
     }
 }
 
@@ -394,7 +396,7 @@ impl tracing::Subscriber for Listener {
     fn exit(&self, _: &tracing::span::Id) {}
 }
 
-/// Runs a future of an attacker, with the deadline of all waits.
+/// Runs a future on the runtime of `raw`, with the usual deadline.
 pub(crate) fn in_time<T>(raw: &Raw, future: impl Future<Output = T>) -> T {
     raw.runtime
         .block_on(async { tokio::time::timeout(DEADLINE, future).await })

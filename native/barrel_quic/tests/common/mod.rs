@@ -1,10 +1,11 @@
-//! Endpoints on loopback, and what they hear.
+//! Test endpoints on loopback that record their events.
 //!
-//! Nothing here sleeps: everything is awaited as an event, with a deadline that
-//! is far beyond what any machine needs.
+//! The helpers wait for events instead of sleeping, with a deadline far beyond what any machine
+//! needs.
 #![allow(dead_code, clippy::unwrap_used)]
 
 pub(crate) mod attack;
+mod raw;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -13,10 +14,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use barrel_quic::endpoint::{Config, Congestion, Endpoint, StartError};
 use barrel_quic::identity::certs;
-use barrel_quic::identity::hello::{Hello, Role, Secret};
+use barrel_quic::identity::hello::Secret;
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
 use barrel_quic::identity::newkey::NewKey;
-use barrel_quic::identity::tls;
 use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::identity::{Identity, PublicKey};
 use barrel_quic::seam::{
@@ -27,18 +27,20 @@ use barrel_quic::stream::channel::{Bell, Channel, Limits, Sent};
 use barrel_quic::stream::pipe::{self, Found, Pipe};
 use parking_lot::{Condvar, Mutex};
 
+pub(crate) use self::raw::Raw;
+
 /// Longest wait for an event that must come.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The secret of the cluster.
 pub(crate) const SECRET: &[u8] = b"the secret of this cluster";
 
-/// The tag that every node accepts; one of ours, for channels stop reading, and streams of
-/// applications take turns.
+/// A tag that every test node accepts. It has the library's own prefix, so that the stream is
+/// served like a distribution channel and not like an application stream.
 pub(crate) const TAG: &[u8] = b"barrel_p2p:test";
 
 /// The tag that no node accepts.
-pub(crate) const NOBODY: &[u8] = b"nobody";
+pub(crate) const REFUSED_TAG: &[u8] = b"absent";
 
 /// The tag that every node accepts for a [`ByteStream`].
 pub(crate) const BYTES: &[u8] = b"bytes";
@@ -63,11 +65,11 @@ impl<T> Watched<T> {
         result
     }
 
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&T) -> R) -> R {
-        look(&self.value.lock())
+    pub(crate) fn inspect<R>(&self, inspect: impl FnOnce(&T) -> R) -> R {
+        inspect(&self.value.lock())
     }
 
-    /// Waits until `reached` finds something.
+    /// Waits until `reached` returns `Some`.
     #[track_caller]
     pub(crate) fn until<R>(&self, what: &str, mut reached: impl FnMut(&mut T) -> Option<R>) -> R {
         let deadline = Instant::now() + DEADLINE;
@@ -82,50 +84,50 @@ impl<T> Watched<T> {
     }
 }
 
-/// One end of a channel of packets, with waiting.
-pub(crate) struct Tube {
-    channel: Arc<Channel<TubeBell>>,
+/// One end of a stream of packets, with blocking operations.
+pub(crate) struct PacketStream {
+    channel: Arc<Channel<Notifier>>,
 }
 
 #[derive(Clone)]
-pub(crate) struct TubeBell(Arc<Watched<Rung>>);
+pub(crate) struct Notifier(Arc<Watched<Signals>>);
 
 #[derive(Default)]
-pub(crate) struct Rung {
+pub(crate) struct Signals {
     readable: bool,
     writable: bool,
     closed: Option<StreamEnd>,
-    /// How often `closed` was told.
+    /// The number of calls of `closed`.
     ends: usize,
 }
 
-impl Bell for TubeBell {
+impl Bell for Notifier {
     fn readable(&self) {
-        self.0.update(|rung| rung.readable = true);
+        self.0.update(|signals| signals.readable = true);
     }
 
     fn writable(&self) {
-        self.0.update(|rung| rung.writable = true);
+        self.0.update(|signals| signals.writable = true);
     }
 
     fn closed(&self, end: &StreamEnd) {
-        self.0.update(|rung| {
-            rung.closed = Some(end.clone());
-            rung.ends += 1;
+        self.0.update(|signals| {
+            signals.closed = Some(end.clone());
+            signals.ends += 1;
         });
     }
 }
 
-impl TubeBell {
+impl Notifier {
     fn new() -> Self {
-        Self(Arc::new(Watched::new(Rung::default())))
+        Self(Arc::new(Watched::new(Signals::default())))
     }
 }
 
-impl Tube {
+impl PacketStream {
     fn new(limits: Limits) -> Self {
         Self {
-            channel: Arc::new(Channel::new(TubeBell::new(), limits)),
+            channel: Arc::new(Channel::new(Notifier::new(), limits)),
         }
     }
 
@@ -135,7 +137,7 @@ impl Tube {
         }
     }
 
-    pub(crate) fn channel(&self) -> &Channel<TubeBell> {
+    pub(crate) fn channel(&self) -> &Channel<Notifier> {
         &self.channel
     }
 
@@ -148,7 +150,7 @@ impl Tube {
         })
     }
 
-    /// Queues a packet on a stream that is open; after `busy` waits until there is room again.
+    /// Queues a packet, and waits for room if the queue is full. Panics if the stream has ended.
     #[track_caller]
     pub(crate) fn send(&self, packet: &[u8]) {
         if let Err(end) = self.try_send(packet) {
@@ -156,15 +158,15 @@ impl Tube {
         }
     }
 
-    /// The same on one that may end at any time.
+    /// Like [`Self::send`], but returns an error if the stream has ended.
     #[track_caller]
     pub(crate) fn try_send(&self, packet: &[u8]) -> Result<(), StreamEnd> {
         match self.offer(packet) {
             Sent::Ok => Ok(()),
-            Sent::Busy => self.channel.bell().0.until("room or the end", |rung| {
-                let writable = std::mem::take(&mut rung.writable);
+            Sent::Busy => self.channel.bell().0.until("room or the end", |signals| {
+                let writable = std::mem::take(&mut signals.writable);
                 let room = writable.then_some(Ok(()));
-                rung.closed.clone().map(Err).or(room)
+                signals.closed.clone().map(Err).or(room)
             }),
             Sent::Closed => Err(self.ended()),
         }
@@ -172,15 +174,15 @@ impl Tube {
 
     #[track_caller]
     pub(crate) fn wait_writable(&self) {
-        self.channel.bell().0.until("writable", |rung| {
-            assert_eq!(rung.closed, None, "closed instead of writable");
-            std::mem::take(&mut rung.writable).then_some(())
+        self.channel.bell().0.until("writable", |signals| {
+            assert_eq!(signals.closed, None, "closed instead of writable");
+            std::mem::take(&mut signals.writable).then_some(())
         });
     }
 
-    /// Whether the writable bell has rung and was not waited for.
+    /// Whether a `writable` notification is pending.
     pub(crate) fn is_writable(&self) -> bool {
-        self.channel.bell().0.look(|rung| rung.writable)
+        self.channel.bell().0.inspect(|signals| signals.writable)
     }
 
     /// The next packet, or the end.
@@ -196,24 +198,31 @@ impl Tube {
             if let Some(packet) = packet {
                 return Ok(packet);
             }
-            self.channel.bell().0.until("readable", |rung| {
-                std::mem::take(&mut rung.readable).then_some(())
+            self.channel.bell().0.until("readable", |signals| {
+                std::mem::take(&mut signals.readable).then_some(())
             });
         }
     }
 
-    /// Waits until the end of the stream was told.
+    /// Waits until the end of the stream is reported.
     #[track_caller]
     pub(crate) fn ended(&self) -> StreamEnd {
-        let (end, ends) = self.channel.bell().0.until("the end of a stream", |rung| {
-            Some((rung.closed.clone()?, rung.ends))
-        });
-        assert_eq!(ends, 1, "the end was told once");
+        let (end, ends) = self
+            .channel
+            .bell()
+            .0
+            .until("the end of a stream", |signals| {
+                Some((signals.closed.clone()?, signals.ends))
+            });
+        assert_eq!(ends, 1, "the end is reported once");
         end
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.channel.bell().0.look(|rung| rung.closed.is_none())
+        self.channel
+            .bell()
+            .0
+            .inspect(|signals| signals.closed.is_none())
     }
 
     pub(crate) fn close(&self) {
@@ -232,18 +241,18 @@ impl Tube {
     }
 }
 
-/// One end of a stream of bytes, as applications have it.
-pub(crate) type ByteStream = Arc<Pipe<TubeBell>>;
+/// One end of an application stream.
+pub(crate) type ByteStream = Arc<Pipe<Notifier>>;
 
 pub(crate) fn byte_stream() -> ByteStream {
     let limits = pipe::Limits {
         high: 4 << 20,
         window: 2 << 20,
     };
-    Arc::new(Pipe::new(TubeBell::new(), limits))
+    Arc::new(Pipe::new(Notifier::new(), limits))
 }
 
-/// Takes everything until the end. How many bytes, and whether the other side said that these are all.
+/// Reads to the end. Returns the number of bytes, and whether the peer finished the stream.
 #[track_caller]
 pub(crate) fn read_to_end(stream: &ByteStream) -> (usize, bool) {
     let mut read = 0;
@@ -251,14 +260,14 @@ pub(crate) fn read_to_end(stream: &ByteStream) -> (usize, bool) {
         match stream.take(1, usize::MAX) {
             Found::Bytes(bytes) => read += bytes.len(),
             Found::Over { fin, .. } => return (read, fin),
-            Found::Nothing => stream.bell().0.until("readable", |rung| {
-                (std::mem::take(&mut rung.readable) || rung.closed.is_some()).then_some(())
+            Found::Nothing => stream.bell().0.until("readable", |signals| {
+                (std::mem::take(&mut signals.readable) || signals.closed.is_some()).then_some(())
             }),
         }
     }
 }
 
-/// One thing that an endpoint was told.
+/// A callback of the endpoint.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Event {
     Up(LinkId, Peer),
@@ -266,18 +275,18 @@ pub(crate) enum Event {
     Failed(String),
 }
 
-/// The layer above of one node.
+/// An [`Upper`] that records the callbacks of one endpoint.
 pub(crate) struct Recorder {
     pub(crate) events: Watched<Vec<Event>>,
-    incoming: Watched<Vec<(Peer, Tube)>>,
+    incoming: Watched<Vec<(Peer, PacketStream)>>,
     /// Streams whose tag is [`BYTES`].
     pub(crate) byte_streams: Watched<Vec<ByteStream>>,
-    pub(crate) questions: Watched<Vec<PeerName>>,
+    pub(crate) secret_requests: Watched<Vec<PeerName>>,
     secrets: Vec<Vec<u8>>,
     limits: Limits,
 }
 
-/// Those that are not empty.
+/// Converts the secrets, skipping empty ones.
 pub(crate) fn secrets(secrets: &[impl AsRef<[u8]>]) -> Vec<Secret> {
     let secrets = secrets.iter();
     secrets
@@ -287,12 +296,13 @@ pub(crate) fn secrets(secrets: &[impl AsRef<[u8]>]) -> Vec<Secret> {
 
 impl Upper for Recorder {
     fn secret(&self, request: SecretRequest) {
-        self.questions.update(|asked| asked.push(request.name));
+        self.secret_requests
+            .update(|asked| asked.push(request.name));
         let _ = request.answer.send(secrets(&self.secrets));
     }
 
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>> {
-        if tag == NOBODY {
+        if tag == REFUSED_TAG {
             return None;
         }
         if tag == BYTES {
@@ -302,11 +312,11 @@ impl Upper for Recorder {
                 .update(|waiting| waiting.push(Arc::clone(&opened)));
             return Some(opened);
         }
-        let tube = Tube::new(self.limits);
-        tube.channel.attach(stream);
-        let events = Arc::clone(&tube.channel);
+        let handle = PacketStream::new(self.limits);
+        handle.channel.attach(stream);
+        let events = Arc::clone(&handle.channel);
         self.incoming
-            .update(|waiting| waiting.push((peer.clone(), tube)));
+            .update(|waiting| waiting.push((peer.clone(), handle)));
         Some(events)
     }
 
@@ -326,7 +336,7 @@ impl Upper for Recorder {
     }
 }
 
-/// How a node is to be started.
+/// The settings of a test node.
 #[derive(Clone)]
 pub(crate) struct Plan {
     pub(crate) name: PeerName,
@@ -334,7 +344,7 @@ pub(crate) struct Plan {
     pub(crate) new_key: Option<Arc<NewKey>>,
     pub(crate) incarnation: u64,
     pub(crate) secret: Vec<u8>,
-    /// Others that peers may prove.
+    /// Further secrets that peers may prove.
     pub(crate) accepted: Vec<Vec<u8>>,
     pub(crate) trust: Arc<TrustStore>,
     pub(crate) cert_dir: Option<(PathBuf, Duration)>,
@@ -392,7 +402,7 @@ impl Plan {
             events: Watched::new(Vec::new()),
             incoming: Watched::new(Vec::new()),
             byte_streams: Watched::new(Vec::new()),
-            questions: Watched::new(Vec::new()),
+            secret_requests: Watched::new(Vec::new()),
             secrets: [std::slice::from_ref(&self.secret), self.accepted.as_slice()].concat(),
             limits: self.limits,
         });
@@ -452,24 +462,24 @@ pub(crate) struct Node {
     pub(crate) plan: Plan,
 }
 
-/// An open under way.
+/// A pending open.
 pub(crate) struct Opening {
-    tube: Tube,
+    handle: PacketStream,
     answer: Arc<Watched<Option<Result<Peer, OpenError>>>>,
 }
 
 impl Opening {
     #[track_caller]
-    pub(crate) fn wait(self) -> Result<(Tube, Peer), OpenError> {
+    pub(crate) fn wait(self) -> Result<(PacketStream, Peer), OpenError> {
         let peer = self
             .answer
             .until("the answer to an open", |answer| answer.clone())?;
-        Ok((self.tube, peer))
+        Ok((self.handle, peer))
     }
 }
 
 impl Node {
-    /// A member with that name, in its default plan.
+    /// Starts a member with the default settings.
     pub(crate) fn start(name: &str) -> Self {
         Plan::member(name).start()
     }
@@ -478,7 +488,7 @@ impl Node {
         self.plan.identity.public()
     }
 
-    /// Where others reach it.
+    /// The address at which other nodes dial it.
     pub(crate) fn address(&self) -> SocketAddr {
         let mut address = self.endpoint.address();
         if address.ip().is_unspecified() {
@@ -487,9 +497,10 @@ impl Node {
         address
     }
 
-    pub(crate) fn opening(&self, request: OpenRequest, tube: Tube) -> Opening {
+    pub(crate) fn opening(&self, request: OpenRequest, handle: PacketStream) -> Opening {
         let answer = Arc::new(Watched::new(None));
-        let (started, failed, attached) = (Arc::clone(&answer), Arc::clone(&answer), tube.share());
+        let (started, failed, attached) =
+            (Arc::clone(&answer), Arc::clone(&answer), handle.share());
         self.endpoint.open(
             request,
             move |stream, peer| {
@@ -498,11 +509,15 @@ impl Node {
             },
             move |error| failed.update(|answer| *answer = Some(Err(error))),
         );
-        Opening { tube, answer }
+        Opening { handle, answer }
     }
 
-    pub(crate) fn request(&self, to: &NodeName, addresses: &[SocketAddr]) -> (OpenRequest, Tube) {
-        let tube = Tube::new(self.plan.limits);
+    pub(crate) fn request(
+        &self,
+        to: &NodeName,
+        addresses: &[SocketAddr],
+    ) -> (OpenRequest, PacketStream) {
+        let handle = PacketStream::new(self.plan.limits);
         let request = OpenRequest {
             name: to.clone(),
             key: None,
@@ -510,33 +525,33 @@ impl Node {
             secret: self.plan.secret.clone(),
             tag: TAG.to_vec(),
             timeout: Duration::from_secs(40),
-            events: Arc::clone(&tube.channel) as _,
+            events: Arc::clone(&handle.channel) as _,
         };
-        (request, tube)
+        (request, handle)
     }
 
     /// Begins to open a stream to another node of this process.
-    pub(crate) fn begin(&self, to: &Node) -> Opening {
-        let (request, tube) = self.request(&to.name(), &[to.address()]);
-        self.opening(request, tube)
+    pub(crate) fn start_open(&self, to: &Node) -> Opening {
+        let (request, handle) = self.request(&to.name(), &[to.address()]);
+        self.opening(request, handle)
     }
 
     /// Opens a stream to another node of this process.
     #[track_caller]
-    pub(crate) fn open(&self, to: &Node) -> Result<Tube, OpenError> {
-        self.begin(to).wait().map(|(tube, _)| tube)
+    pub(crate) fn open(&self, to: &Node) -> Result<PacketStream, OpenError> {
+        self.start_open(to).wait().map(|(handle, _)| handle)
     }
 
     /// Both ends of a new stream to another node.
     #[track_caller]
-    pub(crate) fn pair(&self, to: &Node) -> (Tube, Tube) {
+    pub(crate) fn pair(&self, to: &Node) -> (PacketStream, PacketStream) {
         let near = self.open(to).unwrap();
         (near, to.accepted())
     }
 
-    /// The oldest stream that a peer opened and nobody took yet.
+    /// Waits for the next incoming stream.
     #[track_caller]
-    pub(crate) fn accepted(&self) -> Tube {
+    pub(crate) fn accepted(&self) -> PacketStream {
         self.recorder
             .incoming
             .until("an incoming stream", |waiting| {
@@ -550,47 +565,47 @@ impl Node {
 
     /// Waits for an event.
     #[track_caller]
-    pub(crate) fn heard<R>(&self, what: &str, wanted: impl Fn(&Event) -> Option<R>) -> R {
+    pub(crate) fn wait_event<R>(&self, what: &str, wanted: impl Fn(&Event) -> Option<R>) -> R {
         self.recorder
             .events
             .until(what, |events| events.iter().find_map(&wanted))
     }
 
-    /// Waits until a link went up, and answers its peer.
+    /// Waits until a link is up, and returns its id and peer.
     #[track_caller]
     pub(crate) fn up(&self) -> (LinkId, Peer) {
-        self.heard("a link goes up", |event| match event {
+        self.wait_event("a link goes up", |event| match event {
             Event::Up(id, peer) => Some((*id, peer.clone())),
             _ => None,
         })
     }
 
-    /// Waits until a link went down, and answers why.
+    /// Waits until a link is down, and returns the reason.
     #[track_caller]
     pub(crate) fn down(&self) -> LinkEnd {
-        self.heard("a link goes down", |event| match event {
+        self.wait_event("a link goes down", |event| match event {
             Event::Down(.., end) => Some(end.clone()),
             _ => None,
         })
     }
 
-    /// Waits until so many links are left. Nobody is told of one that never was up.
+    /// Polls until `count` links are left. There is no event for a link that was never up.
     #[track_caller]
     pub(crate) fn wait_links(&self, count: usize) {
-        settled(&format!("{count} links are left"), || {
+        poll_until(&format!("{count} links are left"), || {
             (self.endpoint.links().len() == count).then_some(())
         });
     }
 
     /// Every event so far.
     pub(crate) fn events(&self) -> Vec<Event> {
-        self.recorder.events.look(Clone::clone)
+        self.recorder.events.inspect(Clone::clone)
     }
 
     /// Checks that each link that went up went down once, after that.
     #[track_caller]
-    pub(crate) fn check_lives(&self) {
-        settled("links up and not down are the links known", || {
+    pub(crate) fn check_link_events(&self) {
+        poll_until("links up and not down are the links known", || {
             let mut alive = std::collections::BTreeSet::new();
             for event in self.events() {
                 match event {
@@ -606,148 +621,20 @@ impl Node {
     }
 }
 
-/// A QUIC client that is no node: it does what no endpoint would do.
-pub(crate) struct Raw {
-    pub(crate) runtime: tokio::runtime::Runtime,
-    pub(crate) endpoint: quinn::Endpoint,
-}
-
-impl Raw {
-    pub(crate) fn new() -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
-        let endpoint = {
-            let _inside = runtime.enter();
-            let material = certs::ephemeral(SystemTime::now()).unwrap();
-            let mut endpoint = quinn::Endpoint::client((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-            endpoint.set_default_client_config(quinn::ClientConfig::new(
-                tls::client_crypto(&material).unwrap(),
-            ));
-            endpoint
-        };
-        Self { runtime, endpoint }
-    }
-
-    /// A connection without a hello.
-    pub(crate) fn connect(
-        &self,
-        to: SocketAddr,
-    ) -> Result<quinn::Connection, quinn::ConnectionError> {
-        self.runtime.block_on(async {
-            let connecting = self.endpoint.connect(to, tls::SERVER_NAME).unwrap();
-            connecting.await
-        })
-    }
-
-    /// A connection whose hello was accepted, with its control stream.
-    pub(crate) fn link(
-        &self,
-        to: &Node,
-        name: &str,
-        identity: &Identity,
-    ) -> (quinn::Connection, quinn::SendStream, quinn::RecvStream) {
-        let conn = self.connect(to.address()).unwrap();
-        let hello = Hello {
-            features: 0,
-            role: Role::Dialler,
-            exporter: tls::exporter(&conn).unwrap(),
-            incarnation: 1,
-            name: PeerName::Member(node(name)),
-            expected: Some(to.name()),
-        };
-        let hello = hello.seal(identity, &Secret::new(SECRET).unwrap());
-        self.runtime.block_on(async {
-            let (mut send, mut recv) = conn.open_bi().await.unwrap();
-            send.write_all(&(hello.len() as u16).to_be_bytes())
-                .await
-                .unwrap();
-            send.write_all(&hello).await.unwrap();
-            let mut len = [0; 2];
-            recv.read_exact(&mut len).await.unwrap();
-            let mut answer = vec![0; usize::from(u16::from_be_bytes(len))];
-            recv.read_exact(&mut answer).await.unwrap();
-            (conn, send, recv)
-        })
-    }
-
-    /// An endpoint that accepts as a node would, one connection.
-    pub(crate) fn listen(&self) -> quinn::Endpoint {
-        let _inside = self.runtime.enter();
-        let material = certs::ephemeral(SystemTime::now()).unwrap();
-        let crypto = tls::server_crypto(&material).unwrap();
-        quinn::Endpoint::server(
-            quinn::ServerConfig::with_crypto(crypto),
-            (Ipv4Addr::LOCALHOST, 0).into(),
-        )
-        .unwrap()
-    }
-
-    /// Accepts the next connection and answers its hello.
-    pub(crate) fn accept(
-        &self,
-        listener: &quinn::Endpoint,
-        name: &str,
-        identity: &Identity,
-    ) -> (quinn::Connection, quinn::SendStream, quinn::RecvStream) {
-        self.runtime.block_on(async {
-            let conn = listener.accept().await.unwrap().await.unwrap();
-            let (mut send, mut recv) = conn.accept_bi().await.unwrap();
-            let mut len = [0; 2];
-            recv.read_exact(&mut len).await.unwrap();
-            let mut hello = vec![0; usize::from(u16::from_be_bytes(len))];
-            recv.read_exact(&mut hello).await.unwrap();
-            let answer = Hello {
-                features: 0,
-                role: Role::Acceptor,
-                exporter: tls::exporter(&conn).unwrap(),
-                incarnation: 1,
-                name: PeerName::Member(node(name)),
-                expected: None,
-            };
-            let answer = answer.seal(identity, &Secret::new(SECRET).unwrap());
-            send.write_all(&(answer.len() as u16).to_be_bytes())
-                .await
-                .unwrap();
-            send.write_all(&answer).await.unwrap();
-            (conn, send, recv)
-        })
-    }
-
-    /// A stream with its preamble sent and accepted.
-    pub(crate) fn stream(
-        &self,
-        conn: &quinn::Connection,
-    ) -> (quinn::SendStream, quinn::RecvStream) {
-        self.runtime.block_on(async {
-            let (mut send, mut recv) = conn.open_bi().await.unwrap();
-            send.write_all(&[TAG.len() as u8]).await.unwrap();
-            send.write_all(TAG).await.unwrap();
-            let mut answer = [9];
-            recv.read_exact(&mut answer).await.unwrap();
-            assert_eq!(answer, [0], "accepted");
-            (send, recv)
-        })
-    }
-}
-
-/// Waits for a state that nobody announces, such as a figure of a link: looks
-/// again and again, at most every millisecond.
+/// Polls every millisecond for a state that has no event, such as a link statistic.
 #[track_caller]
-pub(crate) fn settled<R>(what: &str, mut look: impl FnMut() -> Option<R>) -> R {
+pub(crate) fn poll_until<R>(what: &str, mut inspect: impl FnMut() -> Option<R>) -> R {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = inspect() {
             return found;
         }
-        assert!(Instant::now() < deadline, "never so: {what}");
+        assert!(Instant::now() < deadline, "never happened: {what}");
         std::thread::park_timeout(Duration::from_millis(1));
     }
 }
 
-/// A port of loopback where nobody listens, as long as the socket lives: it hears itself only.
+/// Reserves a loopback port that appears closed: the socket is connected to itself.
 pub(crate) fn closed_port() -> (UdpSocket, SocketAddr) {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = socket.local_addr().unwrap();
@@ -768,7 +655,7 @@ pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
         .collect()
 }
 
-/// A checksum that feels every byte and its place.
+/// A checksum that depends on every byte and its position.
 pub(crate) fn checksum(sum: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(sum, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3)
