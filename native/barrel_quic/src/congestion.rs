@@ -1,21 +1,16 @@
-//! Congestion control: Cubic, patient or not, or BBR, with a way out for the last packet.
+//! Congestion control. This file wraps quinn's Cubic or BBR controller. `loss` decides which losses
+//! mean congestion, `backlog` limits the queueing delay on slow lines, `flight` limits the bytes in
+//! flight on fast ones, and `rtt` keeps statistics.
 //!
-//! quinn-proto 0.11.19 holds CONNECTION_CLOSE back like data: while the window
-//! is full, or kept by the pacer, a closed connection stays silent, and since it
-//! hears no acknowledgement any more it stays so for ever. The peer learns of
-//! the close from its idle timeout, and of the code never. (Known as issue 2785
-//! of quinn, mended there after that release.) RFC 9002 section 7 limits
-//! packets in flight only, and a packet with nothing but a close is not.
-//!
-//! So [`Meter::open_window`] first opens the window of that one connection: what follows is
-//! the close alone, since a closed connection sends nothing else.
-//!
-//! The first window is wider than the 12 000 bytes of quinn: a probe of the
-//! datagram size would fill it, and hold back the hello beside it.
+//! The wrapper also works around a bug of quinn-proto 0.11.19 (quinn issue 2785, fixed after that
+//! release), which holds CONNECTION_CLOSE back while the window is full or the pacer waits. A closed
+//! connection processes no acknowledgements, so the close is never sent: the peer times out and
+//! never learns the code. RFC 9002 section 7 does not limit a packet that holds only a close. So
+//! [`Meter::open_window`] lifts the limit for a closed connection, which sends nothing else.
 
 pub(crate) mod backlog;
 pub(crate) mod flight;
-pub(crate) mod patience;
+pub(crate) mod loss;
 pub(crate) mod rtt;
 
 use std::any::Any;
@@ -28,23 +23,23 @@ use quinn_proto::RttEstimator;
 
 use crate::congestion::backlog::Backlog;
 use crate::congestion::flight::Flight;
-use crate::congestion::patience::Judge;
-use crate::congestion::rtt::Trips;
+use crate::congestion::loss::LossClassifier;
+use crate::congestion::rtt::RttStats;
 
-/// First window: a probe and three datagrams of 8900 bytes. On a path of 1452
-/// bytes these are 24 packets; RFC 9002 section 7.2 recommends 10, servers of
-/// the web use 32 and more.
+/// The initial window: an MTU probe and three datagrams of 8900 bytes. A probe would fill quinn's
+/// default of 12 000 bytes and delay the hello. On a path of 1452 bytes this is 24 packets; RFC 9002
+/// section 7.2 recommends 10, and web servers use 32 or more.
 const INITIAL_WINDOW: u64 = 4 * 8900;
 
-/// How the sending rate of a link is found.
+/// The congestion controller of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// Cubic, but only a loss that comes with a queue makes it slower, and so does a long queue.
+    /// Cubic that ignores random loss. It slows down for loss with queueing, heavy loss, or a long queue.
     #[default]
     Patient,
     /// RFC 9438, as in most TCP stacks: each loss makes it slower.
     Cubic,
-    /// BBR version 1: follows the measured rate, whatever is lost. quinn calls its
+    /// BBR version 1: follows the measured rate, regardless of loss. quinn calls its
     /// implementation experimental.
     Bbr,
 }
@@ -53,9 +48,9 @@ pub enum Congestion {
 /// connection; the fields are atomic because quinn owns the controllers.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    /// The window is open for good.
+    /// The window is unlimited from now on.
     open: AtomicBool,
-    /// The window is open for one transmit.
+    /// The window is unlimited for one transmit.
     one: AtomicBool,
     consulted: AtomicBool,
     lost: AtomicU64,
@@ -68,8 +63,8 @@ impl Meter {
         self.open.store(true, Ordering::Relaxed);
     }
 
-    /// Lets the packets of one transmit leave, whatever the window holds back.
-    pub(crate) fn let_one_pass(&self) {
+    /// Lets one transmit bypass the window.
+    pub(crate) fn allow_one_transmit(&self) {
         self.one.store(true, Ordering::Relaxed);
     }
 
@@ -102,10 +97,13 @@ impl Meter {
     }
 }
 
-/// The round trips of the path of a controller.
-pub(crate) fn trips(controller: &dyn Controller) -> Trips {
-    let gate = controller.clone_box().into_any().downcast::<Gate>();
-    gate.map(|gate| gate.trips).unwrap_or_default()
+/// The round-trip statistics of a controller's path.
+pub(crate) fn rtt_stats(controller: &dyn Controller) -> RttStats {
+    let metered = controller
+        .clone_box()
+        .into_any()
+        .downcast::<MeteredController>();
+    metered.map(|metered| metered.rtt_stats).unwrap_or_default()
 }
 
 /// Makes the controller of each path of one connection.
@@ -140,29 +138,29 @@ impl Factory {
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let inner = Arc::clone(&self.controllers).build(now, current_mtu);
-        Box::new(Gate {
+        Box::new(MeteredController {
             inner,
-            judge: self.patient.then(|| Judge::new(current_mtu)),
+            classifier: self.patient.then(|| LossClassifier::new(current_mtu)),
             backlog: self.patient.then(|| Backlog::new(current_mtu)),
-            trips: Trips::default(),
+            rtt_stats: RttStats::default(),
             flight: Flight::new(now),
             meter: Arc::clone(&self.meter),
         })
     }
 }
 
-/// A controller whose window can be opened for good.
-struct Gate {
+/// Wraps one of quinn's controllers, adds the limits of this module, and reports to the [`Meter`].
+struct MeteredController {
     inner: Box<dyn Controller>,
-    /// Decides which losses the controller hears of; without it, of all.
-    judge: Option<Judge>,
+    /// Decides which losses reach `inner`. With `None`, all do.
+    classifier: Option<LossClassifier>,
     backlog: Option<Backlog>,
-    trips: Trips,
+    rtt_stats: RttStats,
     flight: Flight,
     meter: Arc<Meter>,
 }
 
-impl Gate {
+impl MeteredController {
     fn usable_window(&self) -> u64 {
         let window = self.inner.window();
         self.backlog
@@ -171,7 +169,7 @@ impl Gate {
     }
 }
 
-impl Controller for Gate {
+impl Controller for MeteredController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         #[cfg(feature = "faults")]
         crate::util::faults::strike(crate::util::faults::Fault::Quic);
@@ -187,10 +185,10 @@ impl Controller for Gate {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.trips.acked(now, sent, rtt.get());
+        self.rtt_stats.handle_ack(now, sent, rtt.get());
         self.flight.handle_ack(now, sent, bytes);
-        if let Some(judge) = &mut self.judge {
-            judge.acked(now, sent, bytes, self.inner.window());
+        if let Some(classifier) = &mut self.classifier {
+            classifier.handle_ack(now, sent, bytes, self.inner.window());
         }
         if let Some(backlog) = &mut self.backlog {
             backlog.handle_ack(now, sent, bytes, self.inner.window());
@@ -207,7 +205,7 @@ impl Controller for Gate {
         app_limited: bool,
         largest_packet_num_acked: Option<u64>,
     ) {
-        self.trips.in_flight = in_flight;
+        self.rtt_stats.in_flight = in_flight;
         self.meter.in_flight.store(in_flight, Ordering::Relaxed);
         let limit = self.flight.limit();
         self.meter.flight_limit.store(limit, Ordering::Relaxed);
@@ -225,21 +223,21 @@ impl Controller for Gate {
         self.meter.lost.fetch_add(lost_bytes, Ordering::Relaxed);
         let in_flight = self.meter.in_flight().saturating_sub(lost_bytes);
         self.meter.in_flight.store(in_flight, Ordering::Relaxed);
-        let full = match &mut self.judge {
-            Some(judge) => judge.lost(lost_bytes, self.inner.window()),
+        let is_congested = match &mut self.classifier {
+            Some(classifier) => classifier.handle_loss(lost_bytes, self.inner.window()),
             None => true,
         };
-        // Without lost bytes it is a mark of the network (ECN): that is congestion.
+        // An event without lost bytes is an ECN mark, which always means congestion.
         let marked = lost_bytes == 0;
-        if marked || is_persistent_congestion || full {
+        if marked || is_persistent_congestion || is_congested {
             self.inner
                 .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
         }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        if let Some(judge) = &mut self.judge {
-            judge.set_mtu(new_mtu);
+        if let Some(classifier) = &mut self.classifier {
+            classifier.set_mtu(new_mtu);
         }
         if let Some(backlog) = &mut self.backlog {
             backlog.set_mtu(new_mtu);
@@ -250,7 +248,7 @@ impl Controller for Gate {
     fn window(&self) -> u64 {
         self.meter.consulted.store(true, Ordering::Relaxed);
         if self.meter.open.load(Ordering::Relaxed) || self.meter.one.load(Ordering::Relaxed) {
-            // So wide that quinn does not pace either.
+            // At this size quinn does not pace either.
             return u64::MAX;
         }
         self.usable_window()
@@ -263,9 +261,9 @@ impl Controller for Gate {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(Self {
             inner: self.inner.clone_box(),
-            judge: self.judge.clone(),
+            classifier: self.classifier.clone(),
             backlog: self.backlog.clone(),
-            trips: self.trips,
+            rtt_stats: self.rtt_stats,
             flight: self.flight.clone(),
             meter: Arc::clone(&self.meter),
         })
@@ -303,14 +301,14 @@ mod tests {
     fn one_transmit_passes_and_the_next_one_waits() {
         let (now, meter) = (Instant::now(), Arc::default());
         let mut used = controller(Congestion::Patient, &meter);
-        meter.let_one_pass();
+        meter.allow_one_transmit();
         assert_eq!(used.window(), u64::MAX);
         used.on_sent(now, 1200, 1);
         assert_eq!(used.window(), INITIAL_WINDOW);
     }
 
     #[test]
-    fn patient_is_made_slower_by_congestion_only() {
+    fn patient_slows_down_only_for_congestion() {
         const LATER: std::time::Duration = std::time::Duration::from_millis(20);
         let now = Instant::now();
         let mut patient = controller(Congestion::Patient, &Arc::default());
@@ -319,7 +317,7 @@ mod tests {
         assert_eq!(patient.window(), first);
         patient.on_congestion_event(now, now, false, 0);
         let second = patient.window();
-        assert!(second < first, "a mark of the network");
+        assert!(second < first, "an ECN mark");
         patient.on_congestion_event(now + LATER, now + LATER, true, 1200);
         assert!(patient.window() < second, "persistent congestion");
         let mut cubic = controller(Congestion::Cubic, &Arc::default());

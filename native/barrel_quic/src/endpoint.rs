@@ -1,8 +1,8 @@
-//! The endpoint of one node: its socket, its I/O thread, its life.
+//! The endpoint of a node: opens and closes the transport.
 //!
-//! One thread named `barrel io` runs everything of this crate that touches the
-//! network, on a tokio runtime of its own; only small messages of direct streams bypass it. Others talk to it through
-//! [`Endpoint`], whose calls hand a task to that runtime and return.
+//! A thread named `barrel io` runs all network code of this crate on its own tokio runtime. Only
+//! small messages of direct streams bypass it. Other threads use [`Endpoint`], whose asynchronous
+//! operations spawn a task on that runtime and return.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,8 +27,8 @@ use crate::identity::name::{NodeName, PeerName};
 use crate::identity::newkey::NewKey;
 use crate::identity::tls;
 use crate::identity::trust::TrustStore;
-use crate::link::gate::{Gate, Pressure, Verdict};
-use crate::link::hub::{Hub, REPEATED};
+use crate::link::gate::{Gate, GateDecision, Pressure};
+use crate::link::hub::{CLOSE_REPEATED, Hub};
 use crate::seam::{LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer, Upper};
 use crate::socket::cut::Cut;
 use crate::socket::paths::Paths;
@@ -37,18 +37,18 @@ use crate::socket::{self, EndpointSocket};
 use crate::stream::Stream;
 use crate::util::panics::{guarded, watched};
 
-/// Pause between looks at closed ports: a flood of forged reports keeps nobody busy.
-const HINTS: Duration = Duration::from_millis(5);
+/// Pause after each closed-port report, so that a flood of forged reports costs little.
+const ICMP_PAUSE: Duration = Duration::from_millis(5);
 
-/// Pause between looks for sockets that links have left. What was on its way to one has
-/// come by the second.
-const SWEEP: Duration = Duration::from_secs(3);
+/// Interval between sweeps of unused sockets. A socket is closed by the second sweep that finds it
+/// unused, when the datagrams in flight to it have arrived.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How long the end waits for other threads of the runtime to let go.
-const SETTLE: Duration = Duration::from_millis(50);
+/// How long the shutdown waits for the other threads of the runtime.
+const RUNTIME_SHUTDOWN: Duration = Duration::from_millis(50);
 
-/// An I/O thread that does not end this long after its time is stuck.
-const STUCK: Duration = Duration::from_secs(1);
+/// An I/O thread that still runs this long after the shutdown limit is considered stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
 
 /// Everything an endpoint needs to start.
 pub struct Config {
@@ -56,16 +56,16 @@ pub struct Config {
     pub name: PeerName,
     /// The key of this node.
     pub identity: Arc<Identity>,
-    /// That key as long as it is in memory alone.
+    /// Set if the key is new and not yet written to disk.
     pub new_key: Option<Arc<NewKey>>,
     /// Grows with every start.
     pub incarnation: u64,
     /// Certificate and key for TLS.
     pub tls: TlsMaterial,
-    /// Where the certificate came from, and how often it is renewed or replaced from there;
-    /// `None` if it is in memory.
+    /// The certificate's directory, and the interval at which the certificate is renewed or reloaded
+    /// from it. `None` if the certificate exists only in memory.
     pub cert_dir: Option<(PathBuf, Duration)>,
-    /// Who is trusted.
+    /// The trusted keys.
     pub trust: Arc<TrustStore>,
     /// Address to bind; `None` is every address of both IP versions.
     pub ip: Option<IpAddr>,
@@ -73,27 +73,27 @@ pub struct Config {
     pub ports: Vec<u16>,
     /// Accept connections.
     pub listen: bool,
-    /// Bound on each of TLS and hello.
+    /// Time limit for the TLS handshake, and again for the exchange of hellos.
     pub handshake_timeout: Duration,
     /// Interval of keep-alive packets on a silent link.
     pub keep_alive: Duration,
     /// Silence after which a link is dead.
     pub idle_timeout: Duration,
-    /// Ask a peer at once when ICMP says that its port is closed.
+    /// Start a liveness check when ICMP reports a peer's port as closed.
     pub icmp_hints: bool,
-    /// Links may move to other addresses, of either end.
+    /// Either end of a link may migrate to another address.
     pub migration: bool,
     /// Silence after which this end of a link is moved to another port; `None`: never.
     pub path_watchdog: Option<Duration>,
-    /// How long the [end](Endpoint::shut_down) waits for a peer that takes nothing.
+    /// How long the [shutdown](Endpoint::shut_down) waits for a peer that reads nothing.
     pub patience: Duration,
     /// Most bytes sent and not acknowledged, per link.
     pub send_window: u64,
-    /// Most bytes received and not taken, per stream; four times as much per link.
+    /// Most bytes received and not read, per stream. The limit of a link is four times this.
     pub receive_window: u32,
     /// Largest datagram tried, bytes of UDP payload.
     pub max_datagram: u16,
-    /// How the sending rate of a link is found.
+    /// The congestion controller.
     pub congestion: Congestion,
     /// I/O threads.
     pub threads: usize,
@@ -120,11 +120,11 @@ impl fmt::Display for StartError {
     }
 }
 
-/// A running endpoint. Dropping it closes it without goodbye; see
+/// A running endpoint. Dropping it closes it without notifying the peers; see
 /// [`shut_down`](Self::shut_down).
 pub struct Endpoint {
-    /// Guards what the socket hangs on: taken when the endpoint closes, so that
-    /// its port is free then, whoever still holds this value.
+    /// Guards the hub, which keeps the socket open. It is taken out at shutdown, so that the port is
+    /// released even if references to the endpoint remain.
     hub: Mutex<Option<Arc<Hub>>>,
     runtime: Handle,
     address: SocketAddr,
@@ -132,19 +132,19 @@ pub struct Endpoint {
     cut: Arc<Cut>,
     counters: Arc<socket::Counters>,
     certificate: Arc<Certificate>,
-    /// Guards the hold on the I/O thread.
-    running: Mutex<Option<Running>>,
+    /// Guards the handle of the I/O thread. `None` after shutdown.
+    running: Mutex<Option<IoThread>>,
 }
 
-/// The hold on the I/O thread.
-struct Running {
+/// The handle of the I/O thread.
+struct IoThread {
     /// Dropped to end the thread.
     stop: mpsc::Sender<()>,
-    /// Closed when the thread has let go of everything.
+    /// Disconnects when the thread has released all its resources.
     ended: std_mpsc::Receiver<()>,
 }
 
-/// What [`Endpoint`] keeps of what was started.
+/// What the I/O thread returns to [`Endpoint::start`].
 type Started = (
     Arc<Hub>,
     Handle,
@@ -161,13 +161,13 @@ impl Endpoint {
     pub fn start(config: Config, upper: Arc<dyn Upper>) -> Result<Self, StartError> {
         #[cfg(feature = "faults")]
         crate::util::faults::arm_from_environment();
-        let (tell, started) = std_mpsc::sync_channel(1);
+        let (report_start, started) = std_mpsc::sync_channel(1);
         let (stop, stopping) = mpsc::channel(1);
         let (ending, ended) = std_mpsc::sync_channel(0);
         std::thread::Builder::new()
             .name("barrel io".into())
             .spawn(move || {
-                io_thread(config, upper, tell, stopping);
+                run_io_thread(config, upper, report_start, stopping);
                 drop(ending);
             })
             .map_err(StartError::System)?;
@@ -183,7 +183,7 @@ impl Endpoint {
             cut,
             counters,
             certificate,
-            running: Mutex::new(Some(Running { stop, ended })),
+            running: Mutex::new(Some(IoThread { stop, ended })),
         })
     }
 
@@ -192,18 +192,18 @@ impl Endpoint {
         self.address
     }
 
-    /// Bytes of the socket buffers, when the system gave less than asked for.
+    /// The size of the socket buffers in bytes, if the system granted less than requested.
     pub fn small_buffer(&self) -> Option<usize> {
         self.small_buffer
     }
 
-    /// What has gone through the socket.
+    /// The traffic counters of the socket.
     pub fn counters(&self) -> &socket::Counters {
         &self.counters
     }
 
-    /// Drops all datagrams to and from these addresses from now on, and no others: a network
-    /// that is cut, for tests.
+    /// Simulates a partition for tests: drops all datagrams to and from these addresses. Replaces the
+    /// previous set.
     pub fn cut(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         self.cut.set(addresses);
     }
@@ -219,7 +219,7 @@ impl Endpoint {
         let hub = self.hub.lock().clone();
         let mut failed = Callback::new(failed, || OpenError::Closed);
         self.runtime.spawn(async move {
-            failed.run();
+            failed.mark_started();
             let Some(hub) = hub else {
                 return failed.call(OpenError::Closed);
             };
@@ -242,7 +242,7 @@ impl Endpoint {
         let (hub, secrets) = (self.hub.lock().clone(), Secret::spellings(secret));
         let mut done = Callback::new(done, || Err(OpenError::Closed));
         self.runtime.spawn(watched("identify", async move {
-            done.run();
+            done.mark_started();
             if let Some(hub) = hub {
                 let result = hub.identify(address, secrets).await;
                 done.call(result);
@@ -252,16 +252,16 @@ impl Endpoint {
 
     /// Runs a task on a thread of this endpoint, if it is open.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // a panic is logged; what the task was for hears of it by what it holds
+        // A panic is logged. The waiter is notified because the task's values are dropped.
         self.runtime.spawn(watched("task", task));
     }
 
-    /// Runs something on a thread of this endpoint, or on one of its own when the endpoint
-    /// has closed. It must not compute.
+    /// Runs a closure on a thread of this endpoint, or on a new thread if the endpoint has closed.
+    /// The closure must be short.
     pub fn run(&self, task: impl FnOnce() + Send + 'static) {
         let mut task = Callback::new(|()| task(), || ());
         self.runtime.spawn(async move {
-            task.run();
+            task.mark_started();
             task.call(());
         });
     }
@@ -269,28 +269,28 @@ impl Endpoint {
     /// Uses another certificate for all later connections; those that are up stay.
     ///
     /// # Errors
-    /// It cannot be used, and the one before stays.
+    /// The certificate cannot be used. The previous one stays in use.
     pub fn set_certificate(&self, material: &TlsMaterial) -> Result<(), String> {
         let set = self.certificate.set(material);
         set.map_err(|error| error.to_string())
     }
 
-    /// Writes the key of this node, if it is in memory alone, and the pins that waited for it. Waits
-    /// for the disk.
+    /// Writes the key of this node if it exists only in memory, and then the pending pins. Blocks on
+    /// the disk.
     ///
     /// # Errors
-    /// The key is in memory still.
+    /// The key still exists only in memory.
     pub fn write_key(&self) -> Result<(), KeyDirError> {
         let hub = self.hub.lock().clone();
         hub.map_or(Ok(()), |hub| hub.write_key())
     }
 
-    /// Closes the links whose key is not trusted any more, after a change of the trust store:
-    /// to that member, or to anybody. Waits for the disk of the store.
+    /// After a trust change, closes the links whose key is no longer trusted. Checks the links to
+    /// `name`, or all links for `None`. Blocks on the disk.
     pub fn distrust(&self, name: Option<&NodeName>) {
         let hub = self.hub.lock().clone();
         if let Some(hub) = hub {
-            hub.distrust(name);
+            hub.close_distrusted(name);
         }
     }
 
@@ -306,7 +306,7 @@ impl Endpoint {
         let hub = self.hub.lock().clone();
         let mut done = Callback::new(done, || Err(MigrateError::NotConnected));
         self.runtime.spawn(watched("migrate", async move {
-            done.run();
+            done.mark_started();
             if let Some(hub) = hub {
                 let result = hub.migrate(&name, local, limit).await;
                 done.call(result);
@@ -314,7 +314,7 @@ impl Endpoint {
         }));
     }
 
-    /// How many migrations moved this end of a link, and how many left it where it was.
+    /// The numbers of successful and of failed migrations.
     pub fn migrations(&self) -> (u64, u64) {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.migrations()).unwrap_or_default()
@@ -326,8 +326,8 @@ impl Endpoint {
         hub.map_or(0, |hub| hub.link_count())
     }
 
-    /// Says goodbye on every link from the calling thread, for a process that crashes and whose other
-    /// threads may be suspended. Waits for no lock beyond `deadline`.
+    /// Sends CONNECTION_CLOSE on every link from the calling thread. This is for a crashing process,
+    /// whose other threads may be suspended, so it waits for no lock beyond `deadline`.
     pub fn abort(&self, deadline: Instant) {
         if let Some(hub) = self
             .hub
@@ -347,37 +347,38 @@ impl Endpoint {
         self.shut_down(limit);
     }
 
-    /// Figures of every link. Waits for the lock of each.
+    /// The statistics of every link. Waits for the lock of each.
     pub fn links(&self) -> Vec<LinkStats> {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.stats()).unwrap_or_default()
     }
 
-    /// The addresses of this machine that links to other machines use, that of most links first, then those
-    /// by which it would reach `others`. Sends nothing.
+    /// The local addresses used by links to other machines, the most used first. They are followed by
+    /// the source addresses of the routes to `others`. Sends nothing.
     pub fn sources(&self, others: &[SocketAddr]) -> Vec<IpAddr> {
         let hub = self.hub.lock().clone();
-        hub.map(|hub| hub.sources(others)).unwrap_or_default()
+        hub.map(|hub| hub.source_addresses(others))
+            .unwrap_or_default()
     }
 
     /// The addresses at which peers on other machines see this endpoint, that of the latest link first.
     pub fn seen(&self) -> Vec<SocketAddr> {
         let hub = self.hub.lock().clone();
-        hub.map(|hub| hub.seen()).unwrap_or_default()
+        hub.map(|hub| hub.observed_addresses()).unwrap_or_default()
     }
 
-    /// How many handshakes ended how: `accepted`, or the name of the [code](crate::seam::Code).
+    /// Handshake counts by outcome: `accepted`, or the name of a [code](crate::seam::Code).
     pub fn handshakes(&self) -> BTreeMap<&'static str, u64> {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.handshakes()).unwrap_or_default()
     }
 
-    /// Streams send what was taken, for `limit` at most and as long as peers take it;
-    /// links say goodbye, the socket closes and the I/O thread ends. Waits for all
-    /// this. Only the first call does anything; others wait for it.
+    /// Shuts down and waits for it. Streams send their queued data for at most `limit`, as long as
+    /// the peers read. Then the links and the socket close, and the I/O thread ends. Later calls only
+    /// wait for the first one.
     pub fn shut_down(&self, limit: Duration) {
         let mut running = self.running.lock();
-        let (Some(Running { stop, ended }), Some(hub)) = (running.take(), self.hub.lock().take())
+        let (Some(IoThread { stop, ended }), Some(hub)) = (running.take(), self.hub.lock().take())
         else {
             return;
         };
@@ -386,18 +387,18 @@ impl Endpoint {
             let _ = watched("shutdown", hub.shut_down(limit)).await;
             drop((hub, stop));
         });
-        // Closed, not sent to.
-        let _ = ended.recv_timeout(limit + REPEATED + STUCK);
+        // Returns when the I/O thread drops the sender.
+        let _ = ended.recv_timeout(limit + CLOSE_REPEATED + STUCK_AFTER);
     }
 }
 
-/// Calls back once, also when its task panics or is dropped with the runtime.
+/// A callback that is called exactly once, even if its task panics or is dropped with the runtime.
 struct Callback<T: 'static, F: FnOnce(T) + Send + 'static> {
     call: Option<F>,
-    /// What it is called with then.
+    /// Makes the argument for the case that the callback is dropped.
     closed: fn() -> T,
-    /// The task has run. Else a runtime that is gone refused it, on the thread
-    /// of the caller, who must not be called back from within its own call.
+    /// The task has started. If not, a stopped runtime has dropped it on the caller's thread. The
+    /// callback then needs a new thread, because it must not run inside the caller's own call.
     on_io_thread: bool,
 }
 
@@ -410,7 +411,7 @@ impl<T: 'static, F: FnOnce(T) + Send + 'static> Callback<T, F> {
         }
     }
 
-    fn run(&mut self) {
+    fn mark_started(&mut self) {
         self.on_io_thread = true;
     }
 
@@ -420,7 +421,7 @@ impl<T: 'static, F: FnOnce(T) + Send + 'static> Callback<T, F> {
 
     fn call(&mut self, value: T) {
         if let Some(call) = self.call.take() {
-            // A panic in it is logged; there is nobody else to tell.
+            // A panic in the callback is logged and has no other effect.
             let _ = guarded("callback", || call(value));
         }
     }
@@ -435,11 +436,11 @@ impl<T: 'static, F: FnOnce(T) + Send + 'static> Drop for Callback<T, F> {
         let Some(call) = self.call.take() else {
             return;
         };
-        let tell = move || {
+        let notify = move || {
             let _ = guarded("callback", || call(closed()));
         };
-        if std::thread::Builder::new().spawn(tell).is_err() {
-            tracing::error!("no thread to tell that the endpoint is closed");
+        if std::thread::Builder::new().spawn(notify).is_err() {
+            tracing::error!("cannot start a thread to report that the endpoint is closed");
         }
     }
 }
@@ -452,48 +453,49 @@ impl fmt::Debug for Endpoint {
     }
 }
 
-fn io_thread(
+fn run_io_thread(
     config: Config,
     upper: Arc<dyn Upper>,
-    tell: std_mpsc::SyncSender<Result<Started, StartError>>,
+    report_start: std_mpsc::SyncSender<Result<Started, StartError>>,
     mut stop: mpsc::Receiver<()>,
 ) {
     let runtime = match build_runtime(config.threads) {
         Ok(runtime) => runtime,
         Err(error) => {
-            let _ = tell.send(Err(StartError::System(error)));
+            let _ = report_start.send(Err(StartError::System(error)));
             return;
         }
     };
     runtime.block_on(async {
-        match begin(&config, Arc::clone(&upper)) {
+        match start_tasks(&config, Arc::clone(&upper)) {
             Ok((started, serve)) => {
-                if tell.send(Ok(started)).is_err() {
+                if report_start.send(Ok(started)).is_err() {
                     return;
                 }
                 tokio::select! {
                     reason = serve => {
-                        // A panic in it is logged; the end is the same.
+                        // A panic is logged. The endpoint ends in either case.
                         let _ = guarded("endpoint", || upper.failed(&reason));
                     }
                     _ = stop.recv() => {}
                 }
             }
             Err(error) => {
-                let _ = tell.send(Err(error));
+                let _ = report_start.send(Err(error));
             }
         }
     });
     // Tasks of the pool may be in a file operation; they end by themselves.
-    runtime.shutdown_timeout(SETTLE);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN);
 }
 
-/// Tasks that run before the socket is looked at again. What arrives on a busy link waits for no
-/// more of them than this: each may take 50 us, and tokio would run 61.
-const TASKS_A_LOOK: u32 = 4;
+/// Tasks that run between two polls of the socket. This bounds the wait of an incoming datagram on a
+/// busy link: each task may take 50 us, and tokio's default is 61.
+const TASKS_PER_POLL: u32 = 4;
 
-/// The same for what other threads have woken, such as the stream of a process that sends; tokio has 31.
-const TASKS_A_WAKE: u32 = 2;
+/// Tasks that run between two checks for tasks woken by other threads, such as a sending scheduler.
+/// tokio's default is 31.
+const TASKS_PER_REMOTE_CHECK: u32 = 2;
 
 fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = if threads > 1 {
@@ -507,15 +509,15 @@ fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
         .enable_io()
         .enable_time()
         .thread_name("barrel io")
-        .event_interval(TASKS_A_LOOK)
-        .global_queue_interval(TASKS_A_WAKE)
+        .event_interval(TASKS_PER_POLL)
+        .global_queue_interval(TASKS_PER_REMOTE_CHECK)
         .max_blocking_threads(4)
         .build()
 }
 
-/// Starts everything; answers what the caller needs and the task that ends
-/// only when the endpoint fails.
-fn begin(
+/// Binds the socket and starts the engine, the hub and the background tasks. Also returns the accept
+/// loop, which ends only when the endpoint fails.
+fn start_tasks(
     config: &Config,
     upper: Arc<dyn Upper>,
 ) -> Result<(Started, impl Future<Output = String> + use<>), StartError> {
@@ -532,20 +534,23 @@ fn begin(
     });
     if let Some((dir, period)) = &config.cert_dir {
         // A panic is logged; the certificate in use stays.
-        let renewal = renew(Arc::clone(&certificate), dir.clone(), *period);
+        let renewal = renew_periodically(Arc::clone(&certificate), dir.clone(), *period);
         tokio::spawn(watched("renewal", renewal));
     }
     let shared = (socket.cut(), Arc::clone(socket.counters()), certificate);
     if let Some(icmp) = paths.icmp() {
         // A panic is logged; a dead peer is noticed by the idle timeout then.
-        tokio::spawn(watched("hints", hear(icmp, Arc::downgrade(&hub))));
+        tokio::spawn(watched(
+            "hints",
+            forward_closed_ports(icmp, Arc::downgrade(&hub)),
+        ));
     }
-    // A panic is logged; sockets that links have left stay open then.
+    // A panic is logged. Unused sockets then stay open.
     tokio::spawn(watched("sweep", sweep(paths, Arc::downgrade(&hub))));
     let serve = {
         let hub = Arc::clone(&hub);
         async move {
-            match watched("accept", accept(hub)).await {
+            match watched("accept", accept_loop(hub)).await {
                 Ok(()) => "the UDP socket failed".to_owned(),
                 Err(_) => "the accept task panicked".to_owned(),
             }
@@ -558,13 +563,13 @@ fn begin(
 }
 
 /// Accepts connections until the socket fails.
-async fn accept(hub: Arc<Hub>) {
+async fn accept_loop(hub: Arc<Hub>) {
     let mut gate = Gate::default();
-    let (tell, mut over) = mpsc::unbounded_channel();
+    let (ended, mut finished) = mpsc::unbounded_channel();
     loop {
         let incoming = tokio::select! {
-            Some(ticket) = over.recv() => {
-                gate.ended(ticket);
+            Some(ticket) = finished.recv() => {
+                gate.release(ticket);
                 continue;
             }
             incoming = hub.engine.next_attempt() => incoming,
@@ -572,59 +577,59 @@ async fn accept(hub: Arc<Hub>) {
         let Some(incoming) = incoming else {
             return;
         };
-        match gate.judge(hub.now(), incoming.remote_address_validated()) {
-            Verdict::Admit => {}
-            Verdict::Retry => {
-                hub.pressed(Pressure::Retry, &gate);
+        match gate.decide(hub.now(), incoming.remote_address_validated()) {
+            GateDecision::Admit => {}
+            GateDecision::Retry => {
+                hub.report_pressure(Pressure::Retry, &gate);
                 hub.engine.retry(incoming);
                 continue;
             }
-            Verdict::Ignore => {
-                hub.pressed(Pressure::Ignore, &gate);
+            GateDecision::Ignore => {
+                hub.report_pressure(Pressure::Ignore, &gate);
                 hub.engine.ignore(incoming);
                 continue;
             }
         }
         let Some(connecting) = hub.engine.accept(incoming) else {
-            continue; // a first packet that was no QUIC after all
+            continue; // The first packet was invalid.
         };
         let ticket = gate.ticket();
-        let (welcoming, tell) = (
+        let (acceptor, guard) = (
             Arc::clone(&hub),
-            Ticket {
+            TicketGuard {
                 ticket,
-                over: tell.clone(),
+                finished: ended.clone(),
             },
         );
         let from = connecting.remote_address().ip().to_canonical();
         let task = tokio::spawn(async move {
-            let _ticket = tell;
+            let _guard = guard;
             // A panic is logged, and the connection closes with the future.
-            let _ = watched("handshake", welcoming.welcome(connecting)).await;
+            let _ = watched("handshake", acceptor.accept_connection(connecting)).await;
         });
-        if gate.began(ticket, task.abort_handle(), from) {
-            hub.pressed(Pressure::GiveUp, &gate);
+        if gate.register(ticket, task.abort_handle(), from) {
+            hub.report_pressure(Pressure::GiveUp, &gate);
         }
     }
 }
 
-/// Tells the hub of closed ports as long as there is one.
-async fn hear(icmp: Arc<Icmp>, hub: Weak<Hub>) {
+/// Passes closed-port reports to the hub. Ends when the hub is gone.
+async fn forward_closed_ports(icmp: Arc<Icmp>, hub: Weak<Hub>) {
     loop {
         let address = icmp.port_closed().await;
         let Some(hub) = hub.upgrade() else {
             return;
         };
         hub.port_closed(address);
-        tokio::time::sleep(HINTS).await;
+        tokio::time::sleep(ICMP_PAUSE).await;
     }
 }
 
-/// Closes sockets that links have left, as long as there is a hub.
+/// Closes the sockets that no link uses any more. Ends when the hub is gone.
 async fn sweep(paths: Arc<Paths>, hub: Weak<Hub>) {
     loop {
         paths.wait_moved().await;
-        tokio::time::sleep(SWEEP).await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
         let Some(hub) = hub.upgrade() else {
             return;
         };
@@ -632,24 +637,24 @@ async fn sweep(paths: Arc<Paths>, hub: Weak<Hub>) {
     }
 }
 
-/// Gives its place at the gate back, also when the task is aborted. The queue
-/// behind it is bounded by the number of handshakes.
-struct Ticket {
+/// Releases a handshake's slot in the gate when dropped, also when the task is aborted. The channel
+/// is bounded by the number of handshakes.
+struct TicketGuard {
     ticket: u64,
-    over: mpsc::UnboundedSender<u64>,
+    finished: mpsc::UnboundedSender<u64>,
 }
 
-impl Drop for Ticket {
+impl Drop for TicketGuard {
     fn drop(&mut self) {
-        // Nobody counts any more when the endpoint is gone.
-        let _ = self.over.send(self.ticket);
+        // Fails only if the accept loop has ended.
+        let _ = self.finished.send(self.ticket);
     }
 }
 
-/// What it takes to replace the certificate of an endpoint, for all later connections.
+/// Replaces the certificate of an endpoint for all later connections.
 struct Certificate {
     hub: Weak<Hub>,
-    /// Guards the one in use.
+    /// Guards the certificate chain in use.
     chain: Mutex<Vec<CertificateDer<'static>>>,
 }
 
@@ -665,9 +670,9 @@ impl Certificate {
     }
 }
 
-/// Replaces the certificate before it expires, and takes one that the operator has placed.
-async fn renew(certificate: Arc<Certificate>, dir: PathBuf, period: Duration) {
-    let mut told = None;
+/// Renews the certificate before it expires, and loads one that the operator has installed.
+async fn renew_periodically(certificate: Arc<Certificate>, dir: PathBuf, period: Duration) {
+    let mut last_warning = None;
     loop {
         tokio::time::sleep(period).await;
         let dir = dir.clone();
@@ -683,10 +688,10 @@ async fn renew(certificate: Arc<Certificate>, dir: PathBuf, period: Duration) {
                     tracing::warn!(cause = %error, "the renewed certificate cannot be used");
                 }
                 let warning = material.warning.map(|warning| warning.to_string());
-                if let Some(cause) = warning.as_ref().filter(|_| warning != told) {
+                if let Some(cause) = warning.as_ref().filter(|_| warning != last_warning) {
                     tracing::warn!(%cause, "the certificate needs attention");
                 }
-                told = warning;
+                last_warning = warning;
             }
             Ok(Err(error)) => tracing::warn!(cause = %error, "the certificate was not renewed"),
             Err(_) => tracing::error!("the renewal of the certificate panicked"),

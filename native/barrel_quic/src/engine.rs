@@ -1,13 +1,14 @@
-//! Drives quinn's protocol state machines: one lock for each connection, and no future between a
-//! datagram and the layer above.
+//! Drives quinn's protocol state machines. Each connection has one lock, and a datagram reaches the
+//! layer above by plain function calls, without a future in between.
 //!
 //! ```text
 //! socket ─► router ─► mailbox of a connection ─► turn ─► pump ◄─► StreamEvents
 //!                                                  └───► socket
 //! ```
 //!
-//! A *turn* does what a connection can do at the moment. Each connection has a task that takes its
-//! turns and owns its timer. A scheduler of the VM may take a turn too, under three rules:
+//! A *turn* does all pending work of a connection: it handles datagrams, delivers data and sends. Each
+//! connection has a task that takes its turns and owns its timer. A scheduler of the VM may take a turn
+//! too, under three rules:
 //!
 //! 1. It only tries the lock. If that fails it wakes the task, which waits for the lock.
 //! 2. Its turn is limited in bytes. It wakes the task for the rest.
@@ -15,8 +16,8 @@
 //!
 //! The lock of the router and that of a connection are never held together.
 
+mod close_repeat;
 mod connection;
-mod goodbye;
 mod halves;
 mod ids;
 mod pump;
@@ -41,8 +42,8 @@ use parking_lot::Mutex;
 use quinn_proto::{ConnectError, ConnectionHandle, Incoming};
 use tokio::sync::Notify;
 
+pub(crate) use self::close_repeat::MAX_CLOSE_TIME;
 pub(crate) use self::connection::Connection;
-pub(crate) use self::goodbye::LONGEST_GOODBYE;
 pub(crate) use self::halves::{RecvStream, SendStream};
 use self::router::Router;
 use self::settings::Settings;
@@ -103,10 +104,10 @@ impl Engine {
             settled: Notify::new(),
         });
         let weak = Arc::downgrade(&engine);
-        engine.socket.paths().set_reader(move |number, wire| {
+        engine.socket.paths().set_reader(move |number, udp| {
             let engine = Weak::upgrade(&weak)?;
-            // If this socket fails, its links time out or move.
-            let reading = async move { engine.read_until_failure(number, &wire).await };
+            // If this socket fails, its links time out or migrate.
+            let reading = async move { engine.read_until_failure(number, &udp).await };
             Some(tokio::spawn(watched("socket", reading)).abort_handle())
         });
         let reader = Arc::clone(&engine);
@@ -126,7 +127,7 @@ impl Engine {
     /// Uses this certificate for all later connections.
     ///
     /// # Errors
-    /// It cannot be used, and the former one stays.
+    /// The certificate cannot be used. The previous one stays in use.
     pub(crate) fn set_certificate(&self, material: &TlsMaterial) -> Result<(), TlsSetupError> {
         self.settings.set_certificate(material)
     }
@@ -217,7 +218,7 @@ impl Engine {
         let task = task::run(Arc::clone(self), handle, Arc::clone(&core));
         let engine = Arc::clone(self);
         tokio::spawn(async move {
-            // Turns catch their own panics, so this one is of the router.
+            // Turns catch their own panics, so this one comes from the router.
             if watched("connection", task).await.is_err() {
                 engine.fail();
             }
@@ -253,8 +254,8 @@ impl Engine {
         }
     }
 
-    /// Sends the goodbye of every connection from the calling thread, for a VM that crashes. Its
-    /// other threads may be suspended while they hold a lock, so no wait goes beyond `deadline`.
+    /// Sends CONNECTION_CLOSE on every connection from the calling thread, for a crashing VM. Its other
+    /// threads may be suspended while they hold a lock, so no wait goes beyond `deadline`.
     pub(crate) fn abort(&self, deadline: Instant) {
         self.watcher.close();
         let router = self.router.try_lock_until(deadline);

@@ -1,7 +1,7 @@
 //! The network side of a barrel_p2p node: authenticated QUIC links, and the gossip over them.
 //!
 //! A node has one [`endpoint`]: a UDP socket and the threads behind it. To each peer it keeps
-//! one *link*, a QUIC connection whose two ends have proven an Ed25519 key and the cluster
+//! one *link*, a QUIC connection whose two ends have authenticated with an Ed25519 key and the cluster
 //! secret. A link carries tagged *streams*.
 //!
 //! ```text
@@ -9,7 +9,7 @@
 //! seam                  the interface of the transport; no QUIC type crosses it
 //! endpoint              opens and closes the transport
 //! stream                distribution channels and application streams
-//! link                  dialling, handshake, admission, liveness and migration of links
+//! link                  dialling, handshake, admission, refusal, liveness and migration of links
 //! engine, congestion    drive quinn's state machines, and decide how fast a link sends
 //! socket                UDP sockets, paths and ICMP reports
 //! identity, lease       keys, trust and the hello; the files by which local nodes find each other

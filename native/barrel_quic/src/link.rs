@@ -1,4 +1,7 @@
-//! One link: a QUIC connection to an authenticated peer, and its streams.
+//! Links: authenticated QUIC connections to peers.
+//!
+//! This file holds the state of one link and its control loop. The `hub` dials and admits links, and
+//! `refusal` lists why a peer is refused. The other files each cover one part of a link.
 
 pub(crate) mod control;
 pub mod gate;
@@ -20,42 +23,42 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
-use crate::link::control::{Control, SEES};
-use crate::link::liveness::{Doubt, Verdict};
-use crate::link::migration::Session;
+use crate::link::control::{Control, FEATURE_SEEN};
+use crate::link::liveness::{Liveness, LivenessCheck};
+use crate::link::migration::Migrator;
 use crate::seam::{
     Code, LinkEnd, LinkId, LinkStats, MigrateError, OpenError, Peer, StreamEnd, StreamEvents, Upper,
 };
 use crate::socket::interfaces;
-use crate::socket::paths::{Kind, Paths, Tried};
+use crate::socket::paths::{CandidateSocket, MigrationGroup, Paths};
 use crate::socket::routes::{MAIN, Path};
 use crate::stream::{self, Answer, Stream};
 use crate::util::panics::{guarded, watched};
 
-/// A link without a stream is kept this long: long enough for a reconnect to
-/// find it, short enough not to keep a socket busy. A guess.
+/// How long a link without streams is kept: long enough for a reconnect to reuse it, short enough
+/// that its keep-alives do not matter. The value is an estimate.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The same for a link that has carried gossip only. The gossip node has kept its stream open for a
-/// while already, it visits other members next, and the keep-alives of unused links would be half of
-/// what an idle node does.
+/// [`LINGER`] for a link that has carried only gossip. The gossip node has already kept its stream
+/// open for a while, and it syncs with other members next. Keep-alives of unused links would be half
+/// of the work of an idle node.
 const GOSSIP_LINGER: Duration = Duration::from_millis(500);
 
 /// Time a peer has to send the preamble of a stream it opened.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Streams that a peer may open on a new link. QUIC keeps a table entry for each that
-/// it allows, so more are allowed only when half of them are in use.
+/// Streams that a peer may open on a new link. QUIC keeps a table entry for each allowed stream, so
+/// the limit rises only when half of them are in use.
 const FIRST_STREAMS: u32 = 24;
 
-/// Streams of a peer at once on one link, at most: as many as members.
+/// Most concurrent streams of a peer on one link. Equal to the limit on members.
 const MAX_STREAMS: u32 = 16_384;
 
-/// Bit of the features: links may move to another path.
-pub(crate) const MOVES: u64 = 2;
+/// Feature bit: links may migrate to another path.
+pub(crate) const FEATURE_MIGRATION: u64 = 2;
 
-/// The longest wait for a peer that follows when the time for it is over.
-const LAST_MOMENT: Duration = Duration::from_secs(1);
+/// The longest extra wait for the peer to follow after a migration has timed out.
+const MIGRATION_GRACE: Duration = Duration::from_secs(1);
 
 /// How often an acceptor checks whether its peer has another address, as after a restart of its router.
 const ADDRESS_CHECK: Duration = Duration::from_secs(5);
@@ -64,48 +67,47 @@ const ADDRESS_CHECK: Duration = Duration::from_secs(5);
 pub(crate) struct Link {
     pub(crate) id: LinkId,
     pub(crate) peer: Peer,
-    /// The keys that the peer had before, the latest first.
-    before: Vec<PublicKey>,
+    /// The peer's previous keys, the latest first.
+    previous_keys: Vec<PublicKey>,
     conn: Connection,
-    /// Guards the counts that decide when a drained link is done.
+    /// Guards the stream counts and the phase of the link.
     counts: Mutex<Counts>,
-    /// A count changed; heard by `watch_counts` alone.
+    /// A count has changed. Awaited only by `write_control`.
     changed: Notify,
-    /// The link has begun or ended, or its last stream has ended.
-    turned: Notify,
-    doubt: Doubt,
-    /// A PING is to be sent; heard by `watch_counts` alone.
+    /// The link has started or ended, or its last stream has ended.
+    phase_changed: Notify,
+    liveness: LivenessCheck,
+    /// A PING must be sent. Awaited only by `write_control`.
     ping: Notify,
-    /// The peer's address is to be reported to it; awaited by `watch_counts` alone.
+    /// The peer's address must be reported to it. Awaited only by `write_control`.
     report_address: Notify,
     /// Guards the address of this end as the peer has reported it.
     seen: Mutex<Option<SocketAddr>>,
     paths: Arc<Paths>,
-    /// `None` when one of the two ends does not let links move.
-    session: Option<Arc<Session>>,
+    /// `None` if either end has disabled migration.
+    migrator: Option<Arc<Migrator>>,
 }
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// Both sides have accepted the hellos, and `up` was told.
-    begun: bool,
+    /// Both hellos are accepted, and [`Upper::up`] was called.
+    started: bool,
     /// Opens that may still become a stream.
     opening: usize,
     opened: u64,
     accepted: u64,
-    /// Streams alive, either side's, by a number of our own. `None` while the
-    /// preamble is under way.
+    /// The live streams of both sides, by a local number. `None` until the preamble is exchanged.
     active: BTreeMap<u64, Option<Stream>>,
     next: u64,
     /// Streams that the peer may have open.
     allowed: u32,
     /// `None` before the first stream.
     is_gossip_only: Option<bool>,
-    /// No more opens.
+    /// This side opens no more streams.
     draining: bool,
-    /// The endpoint closes: no more streams, of either side.
+    /// The endpoint is closing: neither side may open a stream.
     closing: bool,
-    /// The peer's DRAIN.
+    /// The stream count in the peer's DRAIN, once that has arrived.
     peer_opened: Option<u64>,
     ended: bool,
 }
@@ -119,7 +121,7 @@ impl Counts {
         }
     }
 
-    /// How many streams the peer may have from now on, if that changes.
+    /// The peer's new stream limit, if the limit must rise.
     fn more_streams(&self) -> Option<u32> {
         let crowded = self.active.len() > self.allowed as usize / 2;
         (crowded && self.allowed < MAX_STREAMS).then(|| MAX_STREAMS.min(self.allowed * 2))
@@ -127,13 +129,13 @@ impl Counts {
 }
 
 /// Keeps one stream counted while it lives.
-struct Active {
+struct ActiveStream {
     link: Arc<Link>,
     number: u64,
 }
 
-impl Active {
-    /// Counts a stream that has just come to be.
+impl ActiveStream {
+    /// Counts a new stream.
     fn count(link: &Arc<Link>, counts: &mut Counts) -> Self {
         counts.next += 1;
         counts.active.insert(counts.next, None);
@@ -143,8 +145,8 @@ impl Active {
         }
     }
 
-    /// From now on [`Link::finish_streams`] reaches it.
-    fn begin(&self, stream: &Stream, tag: &[u8]) {
+    /// Registers the stream's handle, so that [`Link::finish_streams`] can finish it.
+    fn register(&self, stream: &Stream, tag: &[u8]) {
         let mut counts = self.link.counts.lock();
         *counts.is_gossip_only.get_or_insert(true) &= tag == crate::gossip::TAG;
         counts.active.insert(self.number, Some(stream.clone()));
@@ -154,7 +156,7 @@ impl Active {
     }
 }
 
-impl Drop for Active {
+impl Drop for ActiveStream {
     fn drop(&mut self) {
         let last = {
             let mut counts = self.link.counts.lock();
@@ -163,12 +165,12 @@ impl Drop for Active {
         };
         self.link.changed.notify_one();
         if last {
-            self.link.turned.notify_waiters();
+            self.link.phase_changed.notify_waiters();
         }
     }
 }
 
-/// Frames with data of streams, and acknowledgements of anything.
+/// Counts of STREAM frames sent and ACK frames received.
 pub(crate) struct Flow {
     pub(crate) sent: u64,
     pub(crate) acknowledged: u64,
@@ -178,40 +180,40 @@ impl Link {
     pub(crate) fn new(
         id: LinkId,
         peer: Peer,
-        before: Vec<PublicKey>,
+        previous_keys: Vec<PublicKey>,
         conn: Connection,
         paths: Arc<Paths>,
     ) -> Arc<Self> {
-        let session = (peer.features & MOVES != 0)
-            .then(|| Session::new(&conn, peer.dialled))
+        let migrator = (peer.features & FEATURE_MIGRATION != 0)
+            .then(|| Migrator::new(&conn, peer.dialled))
             .and_then(Result::ok)
             .map(Arc::new);
-        if let Some(session) = &session {
-            paths.listen(session);
+        if let Some(migrator) = &migrator {
+            paths.register_migrator(migrator);
         }
         Arc::new(Self {
             id,
             peer,
-            before,
+            previous_keys,
             conn,
             counts: Mutex::default(),
             changed: Notify::new(),
-            turned: Notify::new(),
-            doubt: Doubt::default(),
+            phase_changed: Notify::new(),
+            liveness: LivenessCheck::default(),
             ping: Notify::new(),
             report_address: Notify::new(),
             seen: Mutex::default(),
             paths,
-            session,
+            migrator,
         })
     }
 
-    /// Whether the peer has this key, or had it and changed it in good order.
-    pub(crate) fn answers_for(&self, key: &PublicKey) -> bool {
-        self.peer.key == *key || self.before.contains(key)
+    /// Whether this is the peer's key, or a previous key that vouches for the current one.
+    pub(crate) fn matches_key(&self, key: &PublicKey) -> bool {
+        self.peer.key == *key || self.previous_keys.contains(key)
     }
 
-    /// Opens a tagged stream and starts to serve it, once the link has begun.
+    /// Waits until the link has started, opens a tagged stream and starts to serve it.
     ///
     /// # Errors
     /// No stream was opened, or the peer refused it.
@@ -224,8 +226,8 @@ impl Link {
         events: Arc<dyn StreamEvents>,
         started: impl FnOnce(Stream),
     ) -> Result<(), OpenError> {
-        self.wait_for(|counts| counts.begun || counts.ended).await;
-        let opening = Opening::begin(self)?;
+        self.wait_for(|counts| counts.started || counts.ended).await;
+        let opening = PendingOpen::new(self)?;
         let (mut send, mut recv) = self.conn.open_bi().await.map_err(OpenError::Link)?;
         let active = opening.opened();
         match stream::open(&mut send, &mut recv, tag).await {
@@ -235,31 +237,31 @@ impl Link {
             Err(_) => return Err(OpenError::NoAcceptor),
         }
         let stream = Stream::new(tag);
-        active.begin(&stream, tag);
+        active.register(&stream, tag);
         started(stream.clone());
-        let ending = Ending::new(events);
+        let ending = CloseGuard::new(events);
         tokio::spawn(serve_stream(active, stream, send, recv, ending));
         Ok(())
     }
 
-    /// Gives the link up in good order.
+    /// Opens no more streams. The link closes when its streams have ended.
     pub(crate) fn drain(&self) {
         self.counts.lock().draining = true;
         self.changed.notify_one();
     }
 
-    /// Opens no more streams, whichever side decided so.
+    /// Whether either side has started to drain the link.
     pub(crate) fn is_draining(&self) -> bool {
         self.counts.lock().draining
     }
 
-    /// From now on streams may be opened. The peer is no stranger any more, so
-    /// its streams and windows are those of the configuration.
-    pub(crate) fn begin(&self) {
+    /// Allows streams to be opened, and raises the peer's stream and window limits from those of an
+    /// unauthenticated peer to the configured ones.
+    pub(crate) fn start(&self) {
         self.conn.admit();
         self.allow_streams(FIRST_STREAMS);
-        self.counts.lock().begun = true;
-        self.turned.notify_waiters();
+        self.counts.lock().started = true;
+        self.phase_changed.notify_waiters();
     }
 
     fn allow_streams(&self, allowed: u32) {
@@ -267,14 +269,14 @@ impl Link {
         self.conn.allow_streams(allowed);
     }
 
-    /// The link is no more: nothing is opened on it, and nobody waits for it.
-    pub(crate) fn end(&self) {
+    /// Marks the link as ended, and wakes the tasks that wait for it.
+    pub(crate) fn mark_ended(&self) {
         {
             let mut counts = self.counts.lock();
             counts.draining = true;
             counts.ended = true;
         }
-        self.turned.notify_waiters();
+        self.phase_changed.notify_waiters();
     }
 
     /// Closes the link at once.
@@ -282,7 +284,7 @@ impl Link {
         self.conn.close(code);
     }
 
-    /// Ends every stream once what it took is sent, and lets no other begin.
+    /// Finishes every stream after its queued data, and allows no new streams.
     pub(crate) fn finish_streams(&self) {
         let mut counts = self.counts.lock();
         counts.closing = true;
@@ -304,23 +306,23 @@ impl Link {
 
     async fn wait_for(&self, reached: impl Fn(&Counts) -> bool) {
         loop {
-            let mut turned = pin!(self.turned.notified());
-            turned.as_mut().enable();
+            let mut phase_changed = pin!(self.phase_changed.notified());
+            phase_changed.as_mut().enable();
             if reached(&self.counts.lock()) {
                 return;
             }
-            turned.await;
+            phase_changed.await;
         }
     }
 
-    /// Somebody said that the port of the peer is closed. Whoever is told `true`
-    /// must [find out](Self::settle_doubt).
-    pub(crate) fn refused(&self) -> bool {
-        self.doubt.refused()
+    /// Counts a closed-port report. If it returns `true`, the caller must run
+    /// [`check_liveness`](Self::check_liveness).
+    pub(crate) fn note_port_closed(&self) -> bool {
+        self.liveness.note_port_closed()
     }
 
-    /// Asks the peer, and closes the link when it is gone.
-    pub(crate) async fn settle_doubt(&self) {
+    /// Pings the peer, and closes the link if the peer is dead.
+    pub(crate) async fn check_liveness(&self) {
         let wait = async |pause| {
             let began = Instant::now();
             sleep(pause).await;
@@ -328,15 +330,20 @@ impl Link {
         };
         let rtt = self.conn.rtt();
         let verdict = self
-            .doubt
-            .settle(rtt, || self.heard(), || self.elicit_answer(), wait)
+            .liveness
+            .run(
+                rtt,
+                || self.frames_received(),
+                || self.elicit_answer(),
+                wait,
+            )
             .await;
-        if verdict == Verdict::Gone {
+        if verdict == Liveness::Dead {
             self.close(Code::Unanswered);
         }
     }
 
-    /// Whether something moves: both figures grow when the peer takes what streams send.
+    /// Both counts grow while the peer reads what the streams send.
     pub(crate) fn flow(&self) -> Flow {
         let stats = self.conn.stats();
         Flow {
@@ -345,22 +352,26 @@ impl Link {
         }
     }
 
-    /// Grows with what comes from the peer.
-    fn heard(&self) -> u64 {
+    /// Counts ACK, STREAM and PING frames from the peer.
+    fn frames_received(&self) -> u64 {
         let frames = self.conn.stats().frame_rx;
         frames.acks + frames.stream + frames.ping
     }
 
-    /// What it has in common with links that move when it does.
-    pub(crate) fn kind(&self) -> Kind {
-        (self.known(), self.peer.dialled, self.conn.local_ip())
+    /// The group of links that migrate together with this one.
+    pub(crate) fn group(&self) -> MigrationGroup {
+        (
+            self.quinn_address(),
+            self.peer.dialled,
+            self.conn.local_ip(),
+        )
     }
 
     fn path(&self) -> Path {
-        self.paths.path(self.known(), self.peer.dialled)
+        self.paths.path(self.quinn_address(), self.peer.dialled)
     }
 
-    /// Where the peer is now.
+    /// The peer's current address.
     pub(crate) fn remote(&self) -> SocketAddr {
         self.path().remote
     }
@@ -368,22 +379,25 @@ impl Link {
     /// The address of this machine that the link uses, if the peer is on another one.
     pub(crate) fn source(&self) -> Option<IpAddr> {
         let path = self.path();
-        let source = interfaces::source_abroad(path.remote)?;
-        // Where the peer has dialled to, and is still.
-        let dialled = self.conn.local_ip().filter(|_| path.wire == MAIN);
+        let source = interfaces::source_to_other_host(path.remote)?;
+        // On the main socket, an accepted link uses the address that the peer dialled.
+        let dialled = self.conn.local_ip().filter(|_| path.socket_id == MAIN);
         Some(dialled.map_or(source, |ip| ip.to_canonical()))
     }
 
     /// The address at which the peer sees the endpoint's port. `None` for a link that uses another
     /// port: that one closes with the link.
-    pub(crate) fn seen(&self) -> Option<SocketAddr> {
+    pub(crate) fn observed_address(&self) -> Option<SocketAddr> {
         let seen = *self.seen.lock();
-        seen.filter(|_| self.path().wire == MAIN)
+        seen.filter(|_| self.path().socket_id == MAIN)
     }
 
-    /// Has each address of an initiator on another machine reported to it. Never ends.
+    /// On the acceptor, reports each new address of a non-loopback initiator to it. Never ends.
     async fn watch_address(&self) {
-        if self.peer.dialled || self.peer.features & SEES == 0 || self.remote().ip().is_loopback() {
+        if self.peer.dialled
+            || self.peer.features & FEATURE_SEEN == 0
+            || self.remote().ip().is_loopback()
+        {
             return std::future::pending().await;
         }
         loop {
@@ -396,26 +410,30 @@ impl Link {
     }
 
     /// The address by which quinn knows the peer now.
-    pub(crate) fn known(&self) -> SocketAddr {
+    pub(crate) fn quinn_address(&self) -> SocketAddr {
         self.conn.remote_address()
     }
 
     /// Moves this end to another socket.
     ///
     /// # Errors
-    /// It stays where it is.
-    pub(crate) async fn migrate(&self, to: &Tried, limit: Duration) -> Result<(), MigrateError> {
-        let session = self.session.as_ref().ok_or(MigrateError::Unsupported)?;
-        let there = || self.path().wire == to.wire;
+    /// The link stays on its path.
+    pub(crate) async fn migrate(
+        &self,
+        to: &CandidateSocket,
+        limit: Duration,
+    ) -> Result<(), MigrateError> {
+        let migrator = self.migrator.as_ref().ok_or(MigrateError::Unsupported)?;
+        let is_migrated = || self.path().socket_id == to.socket_id;
         let moved = tokio::select! {
-            moved = timeout(limit, session.migrate(&self.paths, to)) => moved,
+            moved = timeout(limit, migrator.migrate(&self.paths, to)) => moved,
             _ = self.conn.closed() => return Err(MigrateError::NotConnected),
         };
-        if moved.is_err() && !there() {
-            // The peer may have had its answer at the last moment.
-            sleep(self.conn.rtt().min(LAST_MOMENT)).await;
+        if moved.is_err() && !is_migrated() {
+            // The peer may have received the response just before the timeout.
+            sleep(self.conn.rtt().min(MIGRATION_GRACE)).await;
         }
-        let result = if moved.is_ok() || there() {
+        let result = if moved.is_ok() || is_migrated() {
             Ok(())
         } else {
             Err(MigrateError::Timeout)
@@ -424,39 +442,39 @@ impl Link {
         result
     }
 
-    /// Moves this end whenever nothing is heard for so long. Never ends.
-    pub(crate) async fn watch_path(&self, patience: Duration) {
-        let step = patience / 4;
-        let (mut heard, mut silent) = (self.heard(), Duration::ZERO);
+    /// Migrates this end whenever no frame has arrived for `max_silence`. Never ends.
+    pub(crate) async fn watch_path(&self, max_silence: Duration) {
+        let step = max_silence / 4;
+        let (mut received, mut silent) = (self.frames_received(), Duration::ZERO);
         loop {
             let began = Instant::now();
             sleep(step).await;
-            let now = self.heard();
-            // Late: whatever came may wait for this very thread.
-            if now != heard || began.elapsed() > 2 * step {
-                (heard, silent) = (now, Duration::ZERO);
+            let now = self.frames_received();
+            // If this thread woke up late, the peer's packets may still be unread.
+            if now != received || began.elapsed() > 2 * step {
+                (received, silent) = (now, Duration::ZERO);
                 continue;
             }
             silent += step;
-            if silent < patience {
+            if silent < max_silence {
                 continue;
             }
             silent = Duration::ZERO;
-            let moved = match self.paths.refuge(self.path(), self.kind()) {
-                Ok(to) => self.migrate(&to, patience).await,
+            let moved = match self.paths.fallback_socket(self.path(), self.group()) {
+                Ok(to) => self.migrate(&to, max_silence).await,
                 Err(cause) => Err(MigrateError::Bind(cause.to_string())),
             };
             match moved {
                 Ok(()) => tracing::info!(peer = %self.peer.name, "a silent path was left"),
                 Err(cause) => {
-                    tracing::info!(peer = %self.peer.name, %cause, "a path is silent, and so are others");
+                    tracing::info!(peer = %self.peer.name, %cause, "a path is silent, and no other path answers");
                 }
             }
         }
     }
 
     pub(crate) fn stats(&self) -> LinkStats {
-        let (stats, trips) = (self.conn.stats(), self.conn.trips());
+        let (stats, trips) = (self.conn.stats(), self.conn.rtt_stats());
         let counts = self.counts.lock();
         LinkStats {
             peer: self.peer.clone(),
@@ -472,22 +490,22 @@ impl Link {
             received_bytes: stats.udp_rx.bytes,
             sent_packets: stats.path.sent_packets,
             lost_packets: stats.path.lost_packets,
-            doubts: self.doubt.begun(),
+            doubts: self.liveness.check_count(),
         }
     }
 
-    /// Has the peer hear of each move of this end, whatever is on its way. Never ends.
+    /// Sends a PING after each migration, so that the peer sees the new address at once. Never ends.
     async fn announce_moves(&self) {
-        let Some(session) = &self.session else {
+        let Some(migrator) = &self.migrator else {
             return std::future::pending().await;
         };
         loop {
-            session.moved().await;
+            migrator.moved().await;
             self.elicit_answer();
         }
     }
 
-    /// Sends something that the peer acknowledges at once, also while what was lost before fills the windows.
+    /// Sends a packet that the peer acknowledges at once, even if lost data fills the windows.
     fn elicit_answer(&self) {
         self.ping.notify_one();
         self.conn.ping();
@@ -501,8 +519,8 @@ impl Link {
         watchdog: Option<Duration>,
     ) -> LinkEnd {
         let watch_path = async {
-            match watchdog.filter(|_| self.session.is_some()) {
-                Some(patience) => self.watch_path(patience).await,
+            match watchdog.filter(|_| self.migrator.is_some()) {
+                Some(max_silence) => self.watch_path(max_silence).await,
                 None => std::future::pending().await,
             }
         };
@@ -512,7 +530,7 @@ impl Link {
                 end = self.conn.closed() => end,
                 end = self.accept_streams(upper) => end,
                 () = self.read_control(recv) => self.conn.closed().await,
-                () = self.watch_counts(send) => self.conn.closed().await,
+                () = self.write_control(send) => self.conn.closed().await,
                 () = watch_path => self.conn.closed().await,
                 () = self.watch_address() => self.conn.closed().await,
                 () = self.announce_moves() => self.conn.closed().await,
@@ -534,7 +552,7 @@ impl Link {
                     let (active, allowed) = {
                         let mut counts = self.counts.lock();
                         counts.accepted += 1;
-                        let active = Active::count(self, &mut counts);
+                        let active = ActiveStream::count(self, &mut counts);
                         (active, counts.more_streams())
                     };
                     if let Some(allowed) = allowed {
@@ -547,7 +565,7 @@ impl Link {
         }
     }
 
-    /// Ends with the control stream, or when the peer breaks its grammar.
+    /// Handles the peer's control messages. Ends with the control stream, or on an invalid message.
     async fn read_control(&self, mut recv: RecvStream) {
         loop {
             match Control::read(&mut recv).await {
@@ -560,8 +578,8 @@ impl Link {
                     self.changed.notify_one();
                 }
                 Ok(Control::Ping) => {
-                    if let Some(session) = &self.session {
-                        session.look();
+                    if let Some(migrator) = &self.migrator {
+                        migrator.recheck_path();
                     }
                 }
                 Ok(Control::Seen(address)) if self.peer.dialled => {
@@ -574,34 +592,34 @@ impl Link {
         }
     }
 
-    /// Drains an idle link, says DRAIN, and closes the link when all is done.
-    async fn watch_counts(&self, mut send: SendStream) {
-        let mut said = false;
+    /// Sends control messages. Starts to drain an idle link, and on the initiator closes a drained one.
+    async fn write_control(&self, mut send: SendStream) {
+        let mut drain_sent = false;
         loop {
-            let (idle, say, done) = {
+            let (idle, send_drain, done) = {
                 let counts = self.counts.lock();
                 let idle = counts.active.is_empty() && counts.opening == 0;
                 let arrived = counts
                     .peer_opened
                     .is_some_and(|count| counts.accepted >= count);
-                let say = counts.draining && counts.opening == 0 && !said;
+                let send_drain = counts.draining && counts.opening == 0 && !drain_sent;
                 (
                     idle && !counts.draining,
-                    say.then_some(counts.opened),
-                    said && idle && arrived,
+                    send_drain.then_some(counts.opened),
+                    drain_sent && idle && arrived,
                 )
             };
-            if let Some(opened) = say {
+            if let Some(opened) = send_drain {
                 if send
                     .write_all(Control::Drain(opened).encode())
                     .await
                     .is_err()
                 {
-                    // The peer stopped its control stream; or the link has
-                    // ended, and this changes nothing.
+                    // The peer has stopped the control stream. If the link has ended instead, the
+                    // close has no effect.
                     return self.close(Code::Protocol);
                 }
-                said = true;
+                drain_sent = true;
                 continue;
             }
             if done && self.peer.dialled {
@@ -627,11 +645,11 @@ impl Link {
     }
 }
 
-/// Keeps DRAIN from being said while an open may still become a stream.
-struct Opening(Option<Arc<Link>>);
+/// Delays DRAIN while an open may still become a stream.
+struct PendingOpen(Option<Arc<Link>>);
 
-impl Opening {
-    fn begin(link: &Arc<Link>) -> Result<Self, OpenError> {
+impl PendingOpen {
+    fn new(link: &Arc<Link>) -> Result<Self, OpenError> {
         let mut counts = link.counts.lock();
         if counts.closing {
             return Err(OpenError::Closed);
@@ -643,20 +661,20 @@ impl Opening {
         Ok(Self(Some(Arc::clone(link))))
     }
 
-    fn opened(mut self) -> Active {
+    fn opened(mut self) -> ActiveStream {
         let link = self.0.take().expect("taken once, here");
         let active = {
             let mut counts = link.counts.lock();
             counts.opening -= 1;
             counts.opened += 1;
-            Active::count(&link, &mut counts)
+            ActiveStream::count(&link, &mut counts)
         };
         link.changed.notify_one();
         active
     }
 }
 
-impl Drop for Opening {
+impl Drop for PendingOpen {
     fn drop(&mut self) {
         if let Some(link) = self.0.take() {
             link.counts.lock().opening -= 1;
@@ -666,7 +684,7 @@ impl Drop for Opening {
 }
 
 async fn accept_stream(
-    active: Active,
+    active: ActiveStream,
     upper: Arc<dyn Upper>,
     mut send: SendStream,
     mut recv: RecvStream,
@@ -684,9 +702,9 @@ async fn accept_stream(
     });
     match offered {
         Ok(Some(events)) => {
-            let ending = Ending::new(events);
-            active.begin(&stream, &tag);
-            // A failure here shows again in the stream's own task.
+            let ending = CloseGuard::new(events);
+            active.register(&stream, &tag);
+            // `serve_stream` sees the same failure and reports it.
             let _ = stream::answer(&mut send, Answer::Accepted).await;
             serve_stream(active, stream, send, recv, ending).await;
         }
@@ -698,11 +716,11 @@ async fn accept_stream(
 }
 
 async fn serve_stream(
-    active: Active,
+    active: ActiveStream,
     stream: Stream,
     send: SendStream,
     recv: RecvStream,
-    mut ending: Ending,
+    mut ending: CloseGuard,
 ) {
     let events = Arc::clone(&ending.events);
     let served = watched("stream", stream::serve(&stream, send, recv, events)).await;
@@ -711,18 +729,17 @@ async fn serve_stream(
         active.link.close(Code::Internal);
     }
     drop(ending);
-    // Only now: who waits for the link to be quiet has heard of every end.
+    // Dropped last, so that `closed` was called for every stream when `wait_streamless` returns.
     drop(active);
 }
 
-/// Tells the end of a stream, also when its task is dropped with the runtime.
-struct Ending {
+/// Calls [`StreamEvents::closed`] when dropped, also when the task is dropped with the runtime.
+struct CloseGuard {
     events: Arc<dyn StreamEvents>,
     end: StreamEnd,
 }
 
-impl Ending {
-    /// From here on the layer above will be told.
+impl CloseGuard {
     fn new(events: Arc<dyn StreamEvents>) -> Self {
         Self {
             events,
@@ -731,7 +748,7 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         let end = self.end.clone();
         // A panic in `closed` is logged; there is nothing left to close.

@@ -1,4 +1,4 @@
-//! The seam between the transport and everything above it. No QUIC type crosses it.
+//! The interface between the transport and the layer above it. No QUIC type crosses it.
 //!
 //! ```text
 //!            above (barrel_nif, the gossip driver)
@@ -11,14 +11,13 @@
 //!            below (endpoint, link, stream, engine)
 //! ```
 //!
-//! Data is pulled in both directions. Downwards the layer above *pokes* a
-//! stream; the transport asks it to fill an [`Offer`] when there is room.
-//! Upwards the transport asks how much is *wanted* before it reads, so unread
-//! bytes stay in the flow-control window and the peer stops. Nobody else
-//! invents back-pressure.
+//! Data is pulled in both directions. To send, the layer above calls [`Stream::poke`], and the
+//! transport asks it to fill an [`Offer`] when there is room. To receive, the transport calls
+//! [`StreamEvents::want`] before it reads. Unread bytes stay in the flow-control window, which
+//! stops the peer. This is the only back-pressure mechanism.
 //!
-//! Per link the order of events is `up`, then anything, then `down` exactly
-//! once; per stream `closed` comes exactly once and last.
+//! The first event of a link is `up`, and `down` follows exactly once. The last event of a stream
+//! is `closed`, exactly once.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -27,14 +26,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use crate::congestion::rtt::Trips;
+pub use crate::congestion::rtt::RttStats;
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 use crate::identity::name::{NodeName, PeerName};
 use crate::stream::Stream;
 
-/// Names one link for as long as the process lives: a slot that is used again
-/// has another generation.
+/// Identifies one link for the lifetime of the process. A reused slot has a new generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct LinkId {
     /// Slot in the link table.
@@ -43,7 +41,7 @@ pub struct LinkId {
     pub generation: u32,
 }
 
-/// Who is at the other end, as proven by the hello.
+/// The node at the other end of a link, as authenticated by its hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// Node name of a member, host part of a client.
@@ -52,9 +50,9 @@ pub struct Peer {
     pub key: PublicKey,
     /// Grows with every start of the peer.
     pub incarnation: u64,
-    /// Where the peer's datagrams came from when the link went up.
+    /// The peer's address when the link went up.
     pub address: SocketAddr,
-    /// This side dialled.
+    /// This node is the initiator of the link.
     pub dialled: bool,
     /// Feature bits both sides have.
     pub features: u64,
@@ -63,18 +61,17 @@ pub struct Peer {
 /// Why a link ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LinkEnd {
-    /// The peer shut down and said so.
+    /// The peer closed the link with [`Code::Shutdown`].
     PeerShutdown,
     /// The peer closed the link with this code.
     PeerClosed(Code),
-    /// Nothing was heard from the peer for the idle timeout.
+    /// No packet arrived within the idle timeout.
     Timeout,
-    /// The peer has no state for the link: it was started again, or has given the link up while it
-    /// could not be heard here.
+    /// The peer has no state for the link. It has restarted, or its close did not arrive here.
     Reset,
     /// This side closed it with this code.
     Local(Code),
-    /// QUIC or the operating system gave up.
+    /// QUIC or the operating system reported an error.
     Transport(String),
     /// A task that served the link panicked; the message is in the log.
     Panicked,
@@ -96,24 +93,24 @@ impl fmt::Display for LinkEnd {
 
 /// Application error codes of CONNECTION_CLOSE.
 ///
-/// Before the peer has proven the cluster secret only [`Code::Shutdown`],
-/// [`Code::Refused`] and [`Code::Version`] are sent, so that a scanner learns
-/// nothing.
+/// A peer that has not proven the cluster secret gets only [`Code::Shutdown`], [`Code::Refused`]
+/// or [`Code::Version`], so that a scanner learns nothing. `link/refusal.rs` lists the check behind
+/// each refusal code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// The node or its endpoint stops.
     Shutdown,
     /// Both sides agreed that nothing needs this link any more.
     Drained,
-    /// A newer incarnation of the peer, or this node's own end, took its place.
+    /// A newer link to the same peer has replaced this one.
     Superseded,
-    /// The hello was not acceptable; no reason is given to strangers.
+    /// The hello was not acceptable. An unauthenticated peer gets no further reason.
     Refused,
-    /// The hello has a version this side does not speak.
+    /// The hello has an unsupported version.
     Version,
     /// The name is pinned to another key.
     ChangedKey,
-    /// Strict trust, and this key was not placed.
+    /// The trust mode is strict, and no key is stored for this name.
     UnknownKey,
     /// The key is in use under another name, or the name by another key.
     Conflict,
@@ -127,7 +124,7 @@ pub enum Code {
     Internal,
     /// The peer broke the protocol above QUIC.
     Protocol,
-    /// The port of the peer was said to be closed, and nobody answered there.
+    /// ICMP reported the peer's port as closed, and the peer did not answer PINGs.
     Unanswered,
     /// The operator does not trust the key of the peer any more.
     Distrusted,
@@ -165,7 +162,7 @@ impl Code {
         }
     }
 
-    /// The meaning of a number from the wire.
+    /// The code for a number on the wire.
     pub fn from_wire(n: u64) -> Self {
         CODES
             .iter()
@@ -196,7 +193,7 @@ impl fmt::Display for Code {
 pub enum StreamEnd {
     /// The peer finished its side; everything it sent was delivered.
     Finished,
-    /// The same, but it did not take everything that was sent to it.
+    /// The peer finished its side before it had read everything that was sent to it.
     Unread,
     /// The peer reset the stream.
     Reset(u64),
@@ -219,21 +216,21 @@ pub enum OpenError {
     NoSecret,
     /// No answer from any address in time.
     Unreachable(Vec<SocketAddr>),
-    /// The host answers that nobody listens on that port.
+    /// The host reports that the port is closed.
     ClosedPort(SocketAddr),
-    /// No route leads to that address, or one prohibits it: this system or a router says so.
+    /// This system or a router reports that there is no route, or that the route is prohibited.
     NoRoute(SocketAddr),
-    /// That address is the one of this endpoint.
+    /// The address belongs to this endpoint.
     OwnAddress(SocketAddr),
-    /// The peer answered and then closed: with the code it gave.
+    /// The peer closed the connection with this code during the handshake.
     RefusedByPeer(Code),
-    /// This side refused the peer: with the code that was sent.
+    /// This node refused the peer with this code.
     RefusedHere(Code),
     /// The link ended before the peer accepted the stream.
     Link(LinkEnd),
-    /// The peer has nobody for this tag.
+    /// The peer has no acceptor for this tag.
     NoAcceptor,
-    /// The time allowed for the whole is over.
+    /// [`OpenRequest::timeout`] has expired.
     Timeout,
     /// The peer does not speak our protocol, or TLS failed.
     Handshake(String),
@@ -242,8 +239,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether the peer may be reached at another address.
-    pub fn is_of_the_way(&self) -> bool {
+    /// Whether the error concerns only the address, so that another address may work.
+    pub fn is_address_error(&self) -> bool {
         matches!(
             self,
             Self::Unreachable(_) | Self::ClosedPort(_) | Self::NoRoute(_) | Self::OwnAddress(_)
@@ -257,7 +254,7 @@ impl fmt::Display for OpenError {
             Self::NoAddress => f.write_str("no address is known"),
             Self::NoSecret => f.write_str("no cookie and no cluster_secret"),
             Self::Unreachable(tried) => write!(f, "no answer from {tried:?}"),
-            Self::ClosedPort(address) => write!(f, "nobody listens at {address}"),
+            Self::ClosedPort(address) => write!(f, "no process listens at {address}"),
             Self::NoRoute(address) => write!(f, "no route to {address}"),
             Self::OwnAddress(address) => write!(f, "{address} is this node"),
             Self::RefusedByPeer(code) => write!(f, "the peer refused: {code}"),
@@ -271,18 +268,18 @@ impl fmt::Display for OpenError {
     }
 }
 
-/// Why this end of a link did not move. It stays where it was.
+/// Why a migration failed. The link stays on its path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MigrateError {
     /// There is no link to that member.
     NotConnected,
-    /// This node does not let links move.
+    /// Migration is disabled on this node.
     Disabled,
-    /// The peer does not, or its version cannot.
+    /// The peer has disabled migration, or its version does not support it.
     Unsupported,
-    /// No socket at that address; with what the system said.
+    /// The local address cannot be bound. Holds the system's error text.
     Bind(String),
-    /// The peer was not reached from there in time, or did not reach it.
+    /// The new path did not work in both directions within the time limit.
     Timeout,
 }
 
@@ -315,22 +312,22 @@ impl fmt::Display for MigrateError {
 pub struct OpenRequest {
     /// The member to reach; a peer that proves another name is refused.
     pub name: NodeName,
-    /// The key that it is known by, if it is: a peer with another one is refused, whatever
-    /// it proves and whoever dialled it, unless this one vouches for that.
+    /// The member's key, if known. A peer with another key is refused unless this key vouches for
+    /// it. This also holds for an existing link, whichever side dialled it.
     pub key: Option<PublicKey>,
-    /// Where to look for it when no link exists, tried side by side.
+    /// Addresses to dial, in parallel, when no link exists.
     pub addresses: Vec<SocketAddr>,
     /// The cluster secret this node shares with that member.
     pub secret: Vec<u8>,
     /// What the stream is for: 1 to 255 bytes.
     pub tag: Vec<u8>,
-    /// Bound on the whole.
+    /// Time limit for dialling and opening together.
     pub timeout: Duration,
     /// The layer above, which will serve the stream.
     pub events: Arc<dyn StreamEvents>,
 }
 
-/// Room that the transport offers to a stream that was poked.
+/// A buffer that the transport asks the layer above to fill with bytes to send.
 #[derive(Debug)]
 pub struct Offer {
     room: usize,
@@ -346,7 +343,7 @@ impl Offer {
         }
     }
 
-    /// Bytes that may still be put.
+    /// Bytes that may still be added.
     pub fn room(&self) -> usize {
         self.room
     }
@@ -368,12 +365,12 @@ impl Offer {
         }
     }
 
-    /// What was put, in order.
+    /// The added chunks, in order.
     pub fn chunks_mut(&mut self) -> &mut [Bytes] {
         &mut self.chunks
     }
 
-    /// Nothing was put.
+    /// Whether the offer holds no bytes.
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }
@@ -384,41 +381,41 @@ impl Offer {
 /// than some microseconds.
 pub trait StreamEvents: Send + Sync + 'static {
     /// How many bytes may be delivered now; 0 stops reading until
-    /// [`Stream::resume`]. Some chunks more may still come.
+    /// [`Stream::resume`]. A few more chunks may still arrive.
     fn want(&self) -> usize;
     /// The next bytes, in order.
     fn data(&self, bytes: Bytes);
-    /// The end of a burst of [`data`](Self::data): time to tell somebody.
+    /// Ends a burst of [`data`](Self::data) calls. The implementation should notify its reader now.
     fn flush(&self);
-    /// Fill the offer with the few bytes that the other direction waits for. They do not wait
-    /// for the streams that write before this one.
+    /// Fills the offer with the few bytes that the peer needs to go on sending. They bypass the
+    /// write order of the streams.
     fn write_urgent(&self, _offer: &mut Offer) {}
-    /// Fill the offer with the next bytes to send; leave it empty for none.
-    /// What an earlier offer took has been accepted by the transport.
+    /// Fills the offer with the next bytes to send, or leaves it empty. The transport has accepted
+    /// all bytes of earlier offers.
     fn write(&self, offer: &mut Offer);
-    /// More waits to be sent than the peer lets through: an empty offer is not the end of it.
+    /// Whether queued bytes wait for credit from the peer. If so, an empty offer does not end the stream.
     fn is_held_back(&self) -> bool {
         false
     }
-    /// Nobody uses the stream any more: it waits for the peer alone, and for a while.
+    /// Whether the local user has closed the stream. It is then reset if the peer stops reading for long.
     fn is_abandoned(&self) -> bool {
         false
     }
-    /// What waits to be sent now is the last: the stream ends behind it.
+    /// The stream ends after the bytes that are queued now. No more may be queued.
     fn ending(&self) {}
     /// The stream has ended. Exactly once, and last.
     fn closed(&self, end: StreamEnd);
 }
 
-/// One question for the secrets that a peer may prove; answered by dropping or sending.
+/// A request for the secrets that are accepted from a peer. Dropping it refuses the peer.
 pub struct SecretRequest {
-    /// Who claims to be there. The signature of the claim was already checked.
+    /// The name in the hello. The signature is verified, the secret not yet.
     pub name: PeerName,
-    /// Takes the secrets.
+    /// Receives the secrets.
     pub answer: SecretAnswer,
 }
 
-/// Takes the answer to a [`SecretRequest`], once.
+/// Receives the answer to a [`SecretRequest`].
 pub type SecretAnswer = tokio::sync::oneshot::Sender<Vec<Secret>>;
 
 /// What the layer above does for the endpoint as a whole. Called on the I/O
@@ -432,7 +429,7 @@ pub trait Upper: Send + Sync + 'static {
     fn up(&self, link: LinkId, peer: &Peer);
     /// The link has ended. Exactly once per `up`.
     fn down(&self, link: LinkId, peer: &Peer, end: &LinkEnd);
-    /// The endpoint itself failed; nothing more will come.
+    /// The endpoint has failed. No further event follows.
     fn failed(&self, reason: &str);
     /// The outside address of a member that is up and behind a NAT.
     fn outside_address(&self, _name: &NodeName) -> Option<SocketAddr> {
@@ -443,23 +440,23 @@ pub trait Upper: Send + Sync + 'static {
     fn request_dial_back(&self, _name: &NodeName, _tag: &[u8]) {}
 }
 
-/// Figures of one link, from the transport's own accounting.
+/// Statistics of one link.
 #[derive(Clone, Debug)]
 pub struct LinkStats {
     /// The peer.
     pub peer: Peer,
     /// Where the peer is now (a path may migrate).
     pub remote: SocketAddr,
-    /// The socket of this end now.
+    /// The current local socket address.
     pub local: SocketAddr,
     /// Streams open now, either side's.
     pub streams: usize,
-    /// No new streams: the link is being given up.
+    /// The link is draining and opens no new streams.
     pub draining: bool,
     /// Smoothed round-trip time.
     pub rtt: Duration,
-    /// The others.
-    pub trips: Trips,
+    /// Further round-trip statistics.
+    pub trips: RttStats,
     /// Datagram size in use, bytes.
     pub mtu: u16,
     /// Congestion window, bytes.
@@ -472,7 +469,7 @@ pub struct LinkStats {
     pub sent_packets: u64,
     /// Packets declared lost.
     pub lost_packets: u64,
-    /// Times that the peer was asked because its port was said to be closed.
+    /// Liveness checks started because ICMP reported the peer's port as closed.
     pub doubts: u64,
 }
 

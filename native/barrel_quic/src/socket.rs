@@ -1,5 +1,6 @@
-//! The UDP socket under the engine: one per endpoint, for both IP versions. When a link moves
-//! (`paths`) there are more below it. All traffic is counted here.
+//! The UDP sockets under the engine. An endpoint has one main socket for both IP versions, and more
+//! while links have migrated (`paths`, `routes`, `challenge`). This file binds sockets and counts their
+//! traffic. `errqueue`, `quotes` and `probe` handle ICMP errors.
 
 pub(crate) mod challenge;
 pub(crate) mod cut;
@@ -23,7 +24,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use crate::socket::cut::Cut;
 use crate::socket::paths::Paths;
-use crate::socket::udp::{Icmp, Wire};
+use crate::socket::udp::{Icmp, UdpIo};
 
 /// Largest UDP payload of one send call: 65535 less the IPv4 and UDP headers.
 const MAX_SEND: usize = 65_507;
@@ -37,7 +38,7 @@ pub struct Bound {
     pub(crate) socket: std::net::UdpSocket,
     /// Where it is bound.
     pub address: SocketAddr,
-    /// Bytes of the smaller socket buffer, when the system granted less than asked.
+    /// The size of the smaller socket buffer in bytes, if the system granted less than requested.
     pub small_buffer: Option<usize>,
 }
 
@@ -69,9 +70,9 @@ pub fn bind(ip: Option<IpAddr>, ports: &[u16]) -> Result<Bound, BindError> {
 /// A socket that could not be bound.
 #[derive(Debug)]
 pub struct BindError {
-    /// What was tried last.
+    /// The address that was tried last.
     pub address: Option<SocketAddr>,
-    /// What the system said.
+    /// The system's error.
     pub cause: io::Error,
     /// The ports tried before it.
     pub others: Vec<u16>,
@@ -94,7 +95,7 @@ impl fmt::Display for BindError {
 fn bind_one(ip: Option<IpAddr>, port: u16) -> Result<Bound, BindError> {
     let candidates: &[IpAddr] = match &ip {
         Some(ip) => std::slice::from_ref(ip),
-        // A host without IPv6 refuses the first; the second is the same less IPv6.
+        // A host without IPv6 refuses the first, so fall back to IPv4 only.
         None => &[
             IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -125,7 +126,7 @@ fn bind_one(ip: Option<IpAddr>, port: u16) -> Result<Bound, BindError> {
     }))
 }
 
-/// Binds another socket, of both IP versions when it is for any address of IPv6.
+/// Binds an additional socket. It is dual-stack if the address is `::`.
 pub(crate) fn bind_at(address: SocketAddr) -> io::Result<Bound> {
     open(address, address.ip() == Ipv6Addr::UNSPECIFIED)
 }
@@ -151,7 +152,7 @@ fn open(address: SocketAddr, dual: bool) -> io::Result<Bound> {
     })
 }
 
-/// Answers the size that was granted when it is smaller than asked for.
+/// Returns the granted size if it is smaller than requested.
 fn enlarge_buffers(socket: &SockRef<'_>) -> Option<usize> {
     // A refusal leaves the old size, which the reading below shows.
     let _ = socket.set_recv_buffer_size(BUFFER);
@@ -163,7 +164,7 @@ fn enlarge_buffers(socket: &SockRef<'_>) -> Option<usize> {
     too_small(got)
 }
 
-/// Judges a size that the system reports. Linux clamps what is asked for to `net.core.rmem_max`
+/// The granted size, if it is below [`BUFFER`]. Linux clamps a request to `net.core.rmem_max`
 /// (`wmem_max`), and reports twice the result.
 fn too_small(reported: usize) -> Option<usize> {
     let granted = if cfg!(target_os = "linux") {
@@ -178,12 +179,11 @@ fn too_small(reported: usize) -> Option<usize> {
 pub(crate) struct EndpointSocket {
     paths: Arc<Paths>,
     counters: Arc<Counters>,
-    /// Whom a test has put out of reach.
+    /// The addresses that a test has cut off.
     cut: Arc<Cut>,
 }
 
-/// What went through the socket. Relaxed counters: each is exact, no two are
-/// a consistent pair.
+/// Traffic counters. Each is exact, but they are not updated together.
 #[derive(Debug, Default)]
 pub struct Counters {
     /// Send calls.
@@ -196,10 +196,10 @@ pub struct Counters {
 
 impl EndpointSocket {
     /// # Errors
-    /// What the system says when the socket options are refused.
+    /// The system refused a socket option.
     pub(crate) fn new(bound: Bound, hints: bool) -> io::Result<Self> {
         let icmp = hints.then(|| Arc::new(Icmp::new()));
-        let main = Arc::new(Wire::new(bound, icmp.clone())?);
+        let main = Arc::new(UdpIo::new(bound, icmp.clone())?);
         Ok(Self {
             paths: Arc::new(Paths::new(main, icmp)),
             counters: Arc::default(),
@@ -207,12 +207,12 @@ impl EndpointSocket {
         })
     }
 
-    /// The sockets below this one.
+    /// The individual sockets.
     pub(crate) fn paths(&self) -> &Arc<Paths> {
         &self.paths
     }
 
-    /// What this socket does not reach.
+    /// The addresses that a test has cut off.
     pub(crate) fn cut(&self) -> Arc<Cut> {
         Arc::clone(&self.cut)
     }
@@ -240,7 +240,7 @@ impl EndpointSocket {
     /// # Errors
     /// The socket is full. Any other failure counts as loss.
     pub(crate) fn send(&self, transmit: &quinn_proto::Transmit, buffer: &[u8]) -> io::Result<()> {
-        // quinn names the address of this end for connections that it has accepted.
+        // quinn sets the source address only for accepted connections.
         let dialled = transmit.src_ip.is_none();
         let path = self.paths.path(transmit.destination, dialled);
         if self.cut.is_off(path.remote) {
@@ -264,12 +264,12 @@ impl EndpointSocket {
         Ok(())
     }
 
-    /// The same for a datagram that is repeated if it gets lost.
+    /// Like [`send`](Self::send), but drops the datagram if the socket is full.
     pub(crate) fn send_or_drop(&self, transmit: &quinn_proto::Transmit, buffer: &[u8]) {
         let _ = self.send(transmit, buffer);
     }
 
-    /// Counts what socket `number` has received, and gives it the addresses that quinn knows.
+    /// Counts what socket `number` has received, and translates the source addresses for quinn.
     pub(crate) fn handle_received(
         &self,
         number: u32,
@@ -280,8 +280,8 @@ impl EndpointSocket {
         self.counters
             .received_bytes
             .fetch_add(bytes, Ordering::Relaxed);
-        self.cut.empty(meta);
-        self.paths.sort(number, bufs, meta);
+        self.cut.discard(meta);
+        self.paths.demultiplex(number, bufs, meta);
     }
 }
 
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_passed_over() {
+    fn a_taken_port_is_skipped() {
         let first = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
         let taken = first.address.port();
         let second = bind(Some(Ipv4Addr::LOCALHOST.into()), &[taken, 0]).unwrap();
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_datagram_that_nobody_can_answer_is_not_told() {
+    async fn a_datagram_from_port_zero_is_dropped() {
         let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
         let socket = EndpointSocket::new(bound, true).unwrap();
         let mut received = [7; 1200];
@@ -353,7 +353,7 @@ mod tests {
                 ((Ipv4Addr::LOCALHOST, port).into(), 1200, 1200);
             socket
                 .paths
-                .sort(0, &[IoSliceMut::new(&mut received)], &mut meta);
+                .demultiplex(0, &[IoSliceMut::new(&mut received)], &mut meta);
             meta[0].len
         };
         assert_eq!([lengths(1), lengths(0)], [1200, 0]);

@@ -1,14 +1,15 @@
-//! One tagged stream: its handle for the layer above, its preamble and its end.
+//! Tagged streams. This file holds a stream's handle, its preamble and its end. [`channel`] carries
+//! whole packets over a stream, for the distribution and the gossip, in the format of [`frame`].
+//! [`pipe`] carries the bytes of an application.
 //!
-//! A bidirectional QUIC stream starts with a preamble of its opener and one
-//! byte of answer:
+//! A bidirectional QUIC stream starts with a preamble from its opener and a one-byte answer:
 //!
 //! ```text
 //! opener:   | tag length: u8 (1..=255) | tag |  then data
 //! acceptor: | answer: u8, 0 accepted, 1 no acceptor |  then data
 //! ```
 //!
-//! Tags that begin with [`OWN_TAGS`] are ours, all others those of applications.
+//! Tags that begin with [`OWN_TAGS`] are reserved. All others belong to applications.
 
 pub mod channel;
 pub mod frame;
@@ -27,12 +28,12 @@ use crate::engine::{Core, RecvStream, SendStream};
 pub use crate::engine::{Demand, Watch};
 use crate::seam::{StreamEnd, StreamEvents};
 
-/// How the tags of the distribution, the gossip and whatever else is ours begin.
+/// The prefix of the tags that barrel_p2p itself uses, such as those of distribution and gossip.
 pub const OWN_TAGS: &[u8] = b"barrel_p2p:";
 
-/// How long a peer may take nothing of a stream that nobody here uses any more. Its reader may be
-/// busy with what it took before, but not for ever.
-const ABANDONED: Duration = Duration::from_mins(15);
+/// A locally closed application stream is reset when the peer reads nothing for this long. The
+/// peer's reader may be busy with earlier data, so the time is generous.
+const ABANDONED_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// How long a closed stream may take to send what is queued. Matches the time
 /// that OTP's carriers give a dying connection (`death_row`).
@@ -41,7 +42,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPTED: u8 = 0;
 const NO_ACCEPTOR: u8 = 1;
 
-/// The handle of the layer above. Cheap to clone; calls never block.
+/// The handle of a stream for the layer above. Cheap to clone; calls never block.
 #[derive(Clone, Debug)]
 pub struct Stream(Arc<Shared>);
 
@@ -49,7 +50,7 @@ pub struct Stream(Arc<Shared>);
 struct Shared {
     /// The stream carries distribution or gossip.
     own: bool,
-    /// Of an application.
+    /// The priority of an application stream.
     priority: AtomicU8,
     /// Set when the engine starts to serve the stream.
     link: OnceLock<(Weak<Core>, StreamId)>,
@@ -59,7 +60,7 @@ struct Shared {
     queue_target: AtomicUsize,
     /// One more than the bytes that an abandoned stream has sent; 0 while the stream is in use.
     abandoned: AtomicU64,
-    /// What the layer above decided: `OPEN`, `FINISH`, or `RESET` + code.
+    /// The end that the layer above has requested: `OPEN` (none), `FINISH`, or `RESET` + code.
     decision: AtomicU64,
     /// `decision` or `abandoned` has changed.
     changed: Notify,
@@ -79,13 +80,13 @@ impl Stream {
         }))
     }
 
-    /// Of two streams of applications the one with the higher priority sends first, as long as
-    /// it has something to send.
+    /// Sets the priority of an application stream. A stream with a higher priority sends first, as
+    /// long as it has data.
     pub fn set_priority(&self, priority: u8) {
         self.0.priority.store(priority, Ordering::Relaxed);
     }
 
-    /// There is something to write.
+    /// Notifies the transport that there are bytes to send.
     pub fn poke(&self) {
         if !self.0.marked.swap(true, Ordering::SeqCst)
             && let Some((core, id)) = self.link()
@@ -94,7 +95,7 @@ impl Stream {
         }
     }
 
-    /// Something is wanted again.
+    /// Resumes reading after [`StreamEvents::want`] has returned 0.
     pub fn resume(&self) {
         #[cfg(test)]
         self.0.resumed.store(true, Ordering::SeqCst);
@@ -109,7 +110,7 @@ impl Stream {
     }
 
     fn announce_direct(&self) {
-        // Of two threads that bind the stream and make it direct, one sees both changes.
+        // If two threads bind the stream and make it direct at once, at least one sees both changes.
         fence(Ordering::SeqCst);
         if let Some((core, _)) = self.link().filter(|_| self.is_direct()) {
             core.allow_schedulers();
@@ -139,12 +140,12 @@ impl Stream {
         self.0.queue_target.load(Ordering::Relaxed)
     }
 
-    /// Send what is queued, then end the stream.
+    /// Sends what is queued, then ends the stream.
     pub fn finish(&self) {
         self.decide(FINISH);
     }
 
-    /// Drop what is queued and reset the stream with `code`.
+    /// Drops what is queued and resets the stream with `code`.
     pub fn reset(&self, code: u64) {
         self.decide(RESET.saturating_add(code));
     }
@@ -156,7 +157,7 @@ impl Stream {
         }
     }
 
-    /// What the transport would be woken by: `resume` was called since.
+    /// Whether `resume` was called since the last call of this function.
     #[cfg(test)]
     pub(crate) fn was_resumed(&self) -> bool {
         self.0.resumed.swap(false, Ordering::SeqCst)
@@ -179,7 +180,7 @@ impl Stream {
         self.announce_direct();
     }
 
-    /// Must be called before the stream is served, so that no later poke is lost.
+    /// Must be called before the stream is served, so that no later `poke` is lost.
     pub(crate) fn clear_mark(&self) {
         self.0.marked.swap(false, Ordering::SeqCst);
     }
@@ -214,7 +215,8 @@ impl Stream {
         self.0.queue_target.store(bytes, Ordering::Relaxed);
     }
 
-    /// The stream waits for the peer alone. Its time restarts whenever `sent` has grown.
+    /// Notes that the stream is closed locally and waits only for the peer. Its timeout restarts
+    /// whenever `sent` has grown.
     pub(crate) fn note_abandoned(&self, sent: u64) {
         if self.0.abandoned.swap(sent + 1, Ordering::AcqRel) != sent + 1 {
             self.0.changed.notify_one();
@@ -222,7 +224,7 @@ impl Stream {
     }
 }
 
-/// What the peer answered to a preamble.
+/// The acceptor's answer to a preamble.
 pub(crate) enum Answer {
     Accepted,
     NoAcceptor,
@@ -287,7 +289,7 @@ pub(crate) trait Source {
     async fn fill(&mut self, target: &mut [u8]) -> Result<(), StreamEnd>;
 }
 
-/// Has the engine move bytes until the stream ends. The caller reports the end.
+/// Lets the engine move bytes until the stream ends. The caller reports the end.
 pub(crate) async fn serve(
     stream: &Stream,
     mut send: SendStream,
@@ -306,14 +308,14 @@ pub(crate) async fn serve(
     match end {
         _ if decision == OPEN => end,
         StreamEnd::Panicked => end,
-        // What this side had still to send did not arrive.
+        // The queued data of an application did not all arrive, so report the failure.
         StreamEnd::Link(_) | StreamEnd::Reset(_) if decision == FINISH && !stream.0.own => end,
         // The peer may have ended while this side was closing.
         _ => StreamEnd::Local,
     }
 }
 
-/// Ends when the layer above resets the stream, or the time for its end is over.
+/// Returns when the layer above resets the stream, or when a closing stream times out.
 ///
 /// # Cancel safety
 /// Holds no state.
@@ -323,7 +325,7 @@ async fn wait_for_reset(stream: &Stream) {
         let limit = if shared.own && stream.is_decided() {
             CLOSE_TIMEOUT
         } else if shared.abandoned.load(Ordering::Acquire) > 0 {
-            ABANDONED
+            ABANDONED_TIMEOUT
         } else {
             shared.changed.notified().await;
             continue;

@@ -1,16 +1,16 @@
 //! Limits the time that the packets of a link wait in the queue of a slow line.
 //!
-//! Cubic sends more until the queue overflows. On a slow line that queue holds seconds, and every
-//! call beside a large transfer waits in it, once more for each of its packets that is lost. So when
+//! Cubic sends more until the queue overflows. On a slow line that queue holds seconds of data. Every
+//! call during a large transfer waits in it, and again for each retransmission. So when
 //! round trips exceed a target, the window shrinks in proportion, as in LEDBAT (RFC 6817). If even
 //! the smallest window does not shorten them, other traffic or a longer route is the cause, and the
 //! target rises.
 
 use std::time::{Duration, Instant};
 
-/// Waiting time that is accepted; up to twice as much on a long path. Far above the queues of fast
-/// lines and the delays of a busy machine, so that nothing changes for those.
-const ACCEPTED: Duration = Duration::from_millis(100);
+/// The accepted queueing delay; up to twice as much on a long path. It is far above the delays of
+/// fast lines and busy machines, which are therefore not limited.
+const ACCEPTED_DELAY: Duration = Duration::from_millis(100);
 
 /// Time at the smallest window before the target rises. Longer than a burst of other links, such as
 /// the handshakes of a join, because a target that has risen stays while the link fills the queue.
@@ -23,7 +23,7 @@ const MIN_DATAGRAMS: u64 = 4;
 #[derive(Clone)]
 pub(crate) struct Backlog {
     floor: u64,
-    /// The round trip without a queue of this link.
+    /// The round trip without queueing caused by this link.
     base: Duration,
     /// The largest window in bytes, while it is below that of the controller.
     limit: Option<u64>,
@@ -54,19 +54,19 @@ impl Backlog {
     /// A packet was acknowledged. Over one round trip the limit moves by the factor between the target
     /// and that round trip.
     pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64, window: u64) {
-        let took = now.saturating_duration_since(sent);
+        let rtt = now.saturating_duration_since(sent);
         let is_foreign = self
             .floor_since
             .is_some_and(|since| sent > since + RISE_AFTER);
-        if took < self.base || is_foreign && took > self.target() {
-            self.base = took;
+        if rtt < self.base || is_foreign && rtt > self.target() {
+            self.base = rtt;
         }
         let target = self.target();
-        if took <= target && self.apply(window) == window {
+        if rtt <= target && self.apply(window) == window {
             (self.limit, self.floor_since) = (None, None);
             return;
         }
-        let scaled = (bytes as f64 * target.div_duration_f64(took)) as u64;
+        let scaled = (bytes as f64 * target.div_duration_f64(rtt)) as u64;
         let limit = self
             .apply(window)
             .saturating_add(scaled)
@@ -76,7 +76,8 @@ impl Backlog {
     }
 
     fn target(&self) -> Duration {
-        self.base.saturating_add(ACCEPTED + self.base.min(ACCEPTED))
+        self.base
+            .saturating_add(ACCEPTED_DELAY + self.base.min(ACCEPTED_DELAY))
     }
 }
 
@@ -101,7 +102,7 @@ mod tests {
             Self { backlog, now }
         }
 
-        /// Runs round trips, and answers the window after them.
+        /// Simulates round trips, and returns the window after them.
         fn run(&mut self, rounds: u32, delay: Duration, bytes_per_ms: u64) -> u64 {
             for _ in 0..rounds {
                 let (sent, window) = (self.now + MS, self.backlog.apply(WINDOW));

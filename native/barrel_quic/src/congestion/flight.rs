@@ -16,7 +16,7 @@ const QUEUE_SHARE: u32 = 6;
 #[derive(Clone)]
 pub(crate) struct Flight {
     limit: u64,
-    /// The shortest round trip of all.
+    /// The shortest round trip seen.
     base: Duration,
     round_start: Instant,
     /// The packets acknowledged in this round: the sum of their round trips, their number and bytes.
@@ -43,9 +43,9 @@ impl Flight {
 
     /// Counts an acknowledged packet. The first that was sent in the current round ends the round.
     pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64) {
-        let took = now.saturating_duration_since(sent);
-        self.base = self.base.min(took);
-        self.total += took;
+        let rtt = now.saturating_duration_since(sent);
+        self.base = self.base.min(rtt);
+        self.total += rtt;
         self.packets += 1;
         self.acked += bytes;
         if sent < self.round_start {

@@ -16,7 +16,7 @@ use super::state::State;
 use super::turn::Core;
 use crate::congestion;
 use crate::identity::tls::{KeyingMaterial, NoExporter};
-use crate::seam::{Code, LinkEnd, Trips};
+use crate::seam::{Code, LinkEnd, RttStats};
 
 /// The connection closes when its last handle is dropped.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ impl Connection {
         &self.0.0
     }
 
-    /// Changes the state and has the result sent. Does nothing after a panic.
+    /// Changes the state, and wakes the task to send the result. Does nothing after a panic.
     pub(super) fn update(&self, change: impl FnOnce(&mut State)) {
         let _ = self.core().with_state(change);
         self.core().wake_task();
@@ -92,7 +92,7 @@ impl Connection {
         self.core().close(code);
     }
 
-    /// The peer is authenticated: it gets the windows of the configuration.
+    /// Gives an authenticated peer the configured receive window.
     pub(crate) fn admit(&self) {
         if let Some(engine) = self.core().engine() {
             let window = ReceiveWindow::new(Instant::now(), engine.settings.receive_window);
@@ -110,7 +110,7 @@ impl Connection {
     pub(crate) fn ping(&self) {
         self.update(|state| {
             state.quic.ping();
-            state.sender.meter.let_one_pass();
+            state.sender.meter.allow_one_transmit();
         });
     }
 
@@ -132,8 +132,8 @@ impl Connection {
         self.inspect(|state| state.quic.stats())
     }
 
-    pub(crate) fn trips(&self) -> Trips {
-        self.inspect(|state| congestion::trips(state.quic.congestion_state()))
+    pub(crate) fn rtt_stats(&self) -> RttStats {
+        self.inspect(|state| congestion::rtt_stats(state.quic.congestion_state()))
     }
 }
 

@@ -139,7 +139,7 @@ impl Drop for SendStream {
 }
 
 impl RecvStream {
-    /// Has both directions served by turns, and waits for the end of the stream.
+    /// Hands both directions to the pump, and waits for the end of the stream.
     ///
     /// # Cancel safety
     /// The stream is served until it is reset or this half is dropped.

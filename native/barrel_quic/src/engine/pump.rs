@@ -20,17 +20,17 @@ use crate::util::panics::guarded;
 /// The streams of one connection that the layer above serves.
 #[derive(Default)]
 pub(super) struct Pump {
-    streams: BTreeMap<StreamId, Box<Served>>,
+    streams: BTreeMap<StreamId, Box<ServedStream>>,
     /// Streams to read, each once.
     readable: Vec<StreamId>,
     /// Streams that may have something to write, by rank and ticket.
     writable: BTreeSet<(Reverse<u16>, u64, StreamId)>,
     latest_ticket: u64,
-    /// Since when the layer above wants nothing of a stream.
+    /// When each paused stream was paused, that is, when `want` returned 0.
     paused: BTreeMap<StreamId, Instant>,
 }
 
-struct Served {
+struct ServedStream {
     id: StreamId,
     stream: Stream,
     events: Arc<dyn StreamEvents>,
@@ -74,7 +74,7 @@ impl Pump {
         events: Arc<dyn StreamEvents>,
         ended: oneshot::Sender<StreamEnd>,
     ) {
-        let served = Served {
+        let served = ServedStream {
             id,
             stream,
             events,
@@ -97,7 +97,7 @@ impl Pump {
         }
     }
 
-    /// The layer above has poked, resumed or finished the stream.
+    /// Schedules both directions after the layer above has written to, resumed or finished the stream.
     pub(super) fn mark(&mut self, id: StreamId) {
         if let Some(served) = self.streams.get(&id) {
             served.stream.clear_mark();
@@ -233,7 +233,7 @@ enum Reading {
     Paused,
 }
 
-impl Served {
+impl ServedStream {
     fn read(
         &mut self,
         quic: &mut Connection,
@@ -244,11 +244,11 @@ impl Served {
         match (&reading, link_end, self.writing) {
             (Reading::Drained, Some(end), _) => return Err(StreamEnd::Link(end.clone())),
             (_, _, Writing::Over) if self.stream.is_decided() => return Err(StreamEnd::Local),
-            // The other direction must not wait for the turn of this one.
+            // The peer's sending must not wait until this stream is the next writer.
             (_, _, Writing::Queued) if self.offer.is_empty() => {
                 self.events.write_urgent(&mut self.offer);
                 delivery.must_transmit |= !self.offer.is_empty();
-                // The next write repeats an error.
+                // The next write sees the same error and handles it.
                 let _ = self.flush(quic, &mut 0);
             }
             _ => {}
@@ -306,7 +306,7 @@ impl Served {
             if *written >= slice {
                 return Ok(Writing::Queued);
             }
-            // Read first: what was queued before the decision is sent.
+            // Check before filling the offer, so that all data queued before `finish` is sent.
             let is_decided = self.stream.is_decided();
             if is_decided {
                 self.events.ending();

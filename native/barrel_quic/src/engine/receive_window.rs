@@ -1,4 +1,4 @@
-//! The receive window of a link follows what the link delivers in a round trip.
+//! Sizes the receive window of a link by the bytes that it delivers in a round trip.
 //!
 //! Bytes that a slow reader has not taken wait in this window, and every later message waits
 //! behind them. So it is only as large as the path needs.
@@ -17,7 +17,7 @@ const MIN_PERIOD: Duration = Duration::from_millis(10);
 /// The window of a link is at most this many times that of a stream.
 const STREAM_WINDOWS: u64 = 4;
 
-/// A stream that is not read for this time gets room of its own, so that the others go on.
+/// A stream that is not read for this time gets extra window, so that it does not block the others.
 pub(super) const STALL: Duration = Duration::from_millis(50);
 
 pub(super) struct ReceiveWindow {

@@ -14,7 +14,7 @@ use tokio::io::Interest;
 
 use super::Engine;
 use super::turn::{BULK, Core, Runner};
-use crate::socket::udp::Wire;
+use crate::socket::udp::UdpIo;
 
 /// Buffers that one system call fills. Their datagrams are acknowledged together, so all of them
 /// must be a small part of the peer's window.
@@ -23,7 +23,7 @@ const BUFFERS: usize = 4;
 /// The kernel joins datagrams up to this size.
 const BUFFER: usize = 64 << 10;
 
-/// What a datagram counts at least, for the work that does not depend on its size.
+/// The least cost of a datagram, in bytes. It accounts for the work that does not depend on size.
 const MIN_COST: usize = 1200;
 
 /// Reads in a row before other tasks run, or before a scheduler returns to the VM.
@@ -74,13 +74,13 @@ impl Router {
         &mut self,
         engine: &Engine,
         number: u32,
-        wire: &Wire,
+        udp: &UdpIo,
         runner: Runner,
         batch: &mut Batch,
     ) -> io::Result<()> {
         let mut metas = [RecvMeta::default(); BUFFERS];
         let mut slices = self.buffers.each_mut().map(|one| IoSliceMut::new(one));
-        let count = wire.receive(&mut slices, &mut metas, runner != Runner::Scheduler)?;
+        let count = udp.receive(&mut slices, &mut metas, runner != Runner::Scheduler)?;
         engine
             .socket
             .handle_received(number, &slices, &mut metas[..count]);
@@ -146,13 +146,13 @@ impl Engine {
     pub(super) fn read_batch(
         &self,
         mut router: MutexGuard<'_, Router>,
-        (number, wire): (u32, &Wire),
+        (number, udp): (u32, &UdpIo),
         runner: Runner,
     ) -> io::Result<Batch> {
         let mut batch = Batch::default();
         let mut result = Ok(());
         for _ in 0..READS {
-            result = router.read(self, number, wire, runner, &mut batch);
+            result = router.read(self, number, udp, runner, &mut batch);
             if result.is_err() || !batch.is_full || batch.cost >= BULK {
                 break;
             }
@@ -176,16 +176,16 @@ impl Engine {
     ///
     /// # Cancel safety
     /// No datagram is lost. The socket leaves the runtime's poll set with the future.
-    pub(super) async fn read_until_failure(&self, number: u32, wire: &Wire) -> io::Result<()> {
-        let registered = wire.register()?;
+    pub(super) async fn read_until_failure(&self, number: u32, udp: &UdpIo) -> io::Result<()> {
+        let registered = udp.register()?;
         loop {
             let mut ready = registered
                 .ready(Interest::READABLE | Interest::ERROR)
                 .await?;
             if ready.ready().is_error() {
-                wire.take_reports();
+                udp.take_reports();
             }
-            let batch = self.read_batch(self.router.lock(), (number, wire), Runner::Reader)?;
+            let batch = self.read_batch(self.router.lock(), (number, udp), Runner::Reader)?;
             if batch.is_full {
                 tokio::task::yield_now().await;
             } else {

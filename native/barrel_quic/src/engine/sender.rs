@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quinn_proto::{Connection, Transmit};
 
-use super::goodbye::Goodbye;
+use super::close_repeat::CloseRepeater;
 use super::pump::Pump;
 use super::turn::{BULK, Runner};
 use crate::congestion::Meter;
@@ -36,11 +36,11 @@ pub(super) struct Sender {
     unsent: u64,
     /// Bytes of all datagrams.
     pub(super) sent: u64,
-    /// What a full socket has refused.
+    /// A transmit that a full socket has refused. It is sent first in the next turn.
     refused: Option<(Transmit, Vec<u8>)>,
     /// quinn has something to send that the congestion window or the pacer holds back.
     is_held_back: bool,
-    pub(super) goodbye: Option<Box<Goodbye>>,
+    pub(super) close_repeat: Option<Box<CloseRepeater>>,
 }
 
 /// Why sending stopped.
@@ -50,7 +50,7 @@ pub(super) enum Stop {
     Done,
     /// The budget of the turn is used.
     Budget,
-    /// The next stream is not for this runner.
+    /// The next stream is not direct, so a scheduler may not serve it.
     NotDirect,
     SocketFull,
 }
@@ -63,11 +63,11 @@ impl Sender {
             sent: 0,
             refused: None,
             is_held_back: false,
-            goodbye: None,
+            close_repeat: None,
         }
     }
 
-    /// Nothing waits for an acknowledgement to be sent, and nothing was lost.
+    /// Whether there is no unsent, held-back or lost data.
     pub(super) fn is_idle(&self) -> bool {
         !self.is_held_back && self.unsent == 0 && !self.meter.has_lost()
     }
@@ -115,8 +115,8 @@ impl Sender {
                     self.refused = Some((transmit, buffer.clone()));
                     return Stop::SocketFull;
                 }
-                if let Some(goodbye) = &mut self.goodbye {
-                    goodbye.remember(transmit, buffer);
+                if let Some(close_repeat) = &mut self.close_repeat {
+                    close_repeat.remember(transmit, buffer);
                 }
             }
             Stop::Budget

@@ -17,19 +17,19 @@ use crate::identity::certs::TlsMaterial;
 use crate::identity::tls::{self, TlsSetupError};
 
 /// Bytes that a peer may send on all streams before it is admitted: a hello with room to spare.
-const STRANGER_WINDOW: u32 = 16 << 10;
+const UNAUTHENTICATED_WINDOW: u32 = 16 << 10;
 
 /// Streams that a peer may open before it is admitted: that of its hello, and one that an
 /// initiator opens while the answer is on its way.
-const STRANGER_STREAMS: u32 = 2;
+const UNAUTHENTICATED_STREAMS: u32 = 2;
 
 const QUIC_VERSION: u32 = 1;
 
-/// First guess of a round trip; three of them pass before the first packet is repeated. RFC 9002
-/// says 333 ms, for the whole Internet with its slow edges.
+/// The initial round-trip estimate. The first packet is repeated after three times this. RFC 9002
+/// recommends 333 ms, which allows for the slowest paths of the Internet.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
-/// What new connections are made from.
+/// The settings of new connections.
 pub(super) struct Settings {
     pub(super) receive_window: u32,
     send_window: u64,
@@ -96,8 +96,8 @@ impl Settings {
             .mtu_discovery_config(Some(search))
             .send_window(self.send_window)
             .stream_receive_window(VarInt::from_u32(self.receive_window))
-            .receive_window(VarInt::from_u32(STRANGER_WINDOW))
-            .max_concurrent_bidi_streams(VarInt::from_u32(STRANGER_STREAMS))
+            .receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW))
+            .max_concurrent_bidi_streams(VarInt::from_u32(UNAUTHENTICATED_STREAMS))
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .datagram_receive_buffer_size(None);
         Arc::new(transport)
@@ -114,7 +114,7 @@ pub(super) fn endpoint_config(config: &Config) -> EndpointConfig {
     // All peers of a restarted node need a reset at once. A reset amplifies nothing: it is shorter
     // than the packet that it answers, which must have a connection id of this node.
     endpoint.min_reset_interval(Duration::ZERO);
-    // RFC 9000 alone: quinn would also offer the drafts before it.
+    // Only RFC 9000. By default quinn also offers the drafts before it.
     endpoint.supported_versions(vec![QUIC_VERSION]);
     // A datagram without the fixed bit is not QUIC, see `challenge`.
     endpoint.grease_quic_bit(false);
@@ -123,8 +123,8 @@ pub(super) fn endpoint_config(config: &Config) -> EndpointConfig {
     endpoint
 }
 
-/// QUIC restarts the idle timeout with the first keep-alive that it sends into a silence. The
-/// keep-alive interval is subtracted, down to half, so that the whole is as long as configured.
+/// QUIC restarts the idle timeout with the first keep-alive after a silence. So the keep-alive interval
+/// is subtracted, at most down to half, and the total is as long as configured.
 fn quic_idle_timeout(config: &Config) -> Duration {
     let rest = config.idle_timeout.saturating_sub(config.keep_alive);
     rest.max(config.idle_timeout / 2)

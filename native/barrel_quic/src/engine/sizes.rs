@@ -1,6 +1,6 @@
 //! Remembers the datagram size of paths, so that a new link need not search for it.
 //!
-//! A search costs about ten padded probes in each direction, far more than a gossip visit carries.
+//! A search costs about ten padded probes in each direction, far more than a short gossip link carries.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quinn_proto::PathStats;
 
-use crate::socket::routes::plain;
+use crate::socket::routes::canonical;
 
 /// After this time a new link searches again, and finds a path that has become wider.
 const LIFETIME: Duration = Duration::from_hours(1);
@@ -16,14 +16,14 @@ const LIFETIME: Duration = Duration::from_hours(1);
 /// Paths that are remembered: one for each member of the largest cluster.
 const MAX_PATHS: usize = 16_384;
 
-/// A search that ends this close to `max_datagram` has met no limit.
+/// A search that ends this close to `max_datagram` has found no path limit.
 const PRECISION: u16 = 64;
 
 /// A search is over when it has sent no probe for this time, while the peer acknowledged packets.
 const SEARCH_PAUSE: Duration = Duration::from_secs(3);
 
 pub(super) struct Sizes {
-    /// A size from here on holds for every port of a host. A smaller one may be the limit of one
+    /// A size of at least this applies to every port of a host. A smaller one may be the limit of one
     /// node or relay.
     full: u16,
     /// Size and expiry by address; port 0 stands for the host.
@@ -34,7 +34,7 @@ pub(super) struct Sizes {
 pub(super) struct Search {
     remote: SocketAddr,
     known: Option<u16>,
-    /// Probes sent, and the time and the number of acknowledgements at the latest.
+    /// The number of probes sent, and the time and the acknowledgement count at the latest probe.
     progress: (u64, Instant, u64),
     black_holes: u64,
 }
@@ -46,7 +46,7 @@ impl Search {
     }
 
     pub(super) fn is_for(&self, remote: SocketAddr) -> bool {
-        self.remote == plain(remote)
+        self.remote == canonical(remote)
     }
 }
 
@@ -63,7 +63,7 @@ impl Sizes {
     }
 
     pub(super) fn plan_search(&self, now: Instant, remote: SocketAddr) -> Search {
-        let remote = plain(remote);
+        let remote = canonical(remote);
         let lookup = |key| self.known.get(&key).filter(|(_, expiry)| now < *expiry);
         let found = lookup(remote).or_else(|| lookup(host(remote)));
         Search {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quinn_proto::{ConnectionError, EndpointEvent, Event, StreamEvent, VarInt};
 
 use super::Engine;
-use super::goodbye::Goodbye;
+use super::close_repeat::CloseRepeater;
 use super::halves::Waiters;
 use super::pump::Pump;
 use super::receive_window::ReceiveWindow;
@@ -100,14 +100,14 @@ impl State {
     }
 
     fn handle_timeout(&mut self, engine: &Engine, now: Instant) {
-        // quinn's timer stands still during a goodbye: a drained connection would miss the answer.
-        if let Some(goodbye) = &mut self.sender.goodbye {
+        // quinn's timer is suspended while the close is repeated: a drained connection would miss the answer.
+        if let Some(close_repeat) = &mut self.sender.close_repeat {
             let is_answered =
                 self.quic.is_drained() || self.quic.stats().frame_rx.connection_close > 0;
-            if !is_answered && goodbye.repeat(now, &engine.socket) {
+            if !is_answered && close_repeat.repeat(now, &engine.socket) {
                 return;
             }
-            self.sender.goodbye = None;
+            self.sender.close_repeat = None;
         }
         self.quic.handle_timeout(now);
     }
@@ -144,8 +144,8 @@ impl State {
 
     /// When the connection needs its next turn.
     pub(super) fn deadline(&mut self, now: Instant) -> Option<Instant> {
-        if let Some(goodbye) = &self.sender.goodbye {
-            return Some(goodbye.deadline());
+        if let Some(close_repeat) = &self.sender.close_repeat {
+            return Some(close_repeat.deadline());
         }
         let stalls = self.pump.stall_times().filter(|at| *at > now);
         stalls
@@ -160,8 +160,11 @@ impl State {
         }
         let (now, reason) = (Instant::now(), Bytes::from_static(code.as_str().as_bytes()));
         self.quic.close(now, varint(code.to_wire()), reason);
-        // A peer that was not admitted gets one datagram.
-        self.sender.goodbye = self.window.is_some().then(|| Box::new(Goodbye::new(now)));
+        // The close is not repeated to a peer that was not admitted.
+        self.sender.close_repeat = self
+            .window
+            .is_some()
+            .then(|| Box::new(CloseRepeater::new(now)));
         self.set_end(LinkEnd::Local(code));
     }
 

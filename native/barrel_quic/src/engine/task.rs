@@ -115,7 +115,9 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
         wants_worker: state.on_worker_until.is_some(),
         timer: state.timer.at(),
         for_router: std::mem::take(&mut state.for_router),
-        is_settled: state.end.is_some() && state.sender.goodbye.is_none() && stop == Stop::Done,
+        is_settled: state.end.is_some()
+            && state.sender.close_repeat.is_none()
+            && stop == Stop::Done,
     }
 }
 

@@ -1,4 +1,4 @@
-//! The lock of a connection, its mailbox, and who may take a turn.
+//! The lock and the mailbox of a connection, and the rules for taking a turn.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +16,8 @@ use crate::seam::{Code, LinkEnd};
 use crate::stream::Stream;
 use crate::util::panics::guarded;
 
-/// This many bytes at once are bulk, and work for the I/O thread. It is a little less than one
-/// full system call carries, and takes about 0.1 ms.
+/// From this many bytes at once, traffic is *bulk* and is left to the I/O thread. It is a little less
+/// than one full system call carries, and takes about 0.1 ms.
 pub(crate) const BULK: usize = 56 << 10;
 
 /// Bytes of datagrams in a mailbox; more are dropped, as by a full socket.
@@ -26,7 +26,7 @@ const MAX_MAIL: usize = 4 << 20;
 /// The kind of thread that takes a turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Runner {
-    /// The task of the connection. It alone handles timers.
+    /// The task of the connection. Only it handles timers.
     Task,
     /// The I/O thread, after it has read a socket.
     Reader,
@@ -58,7 +58,7 @@ pub(crate) struct Core {
     /// Guards a copy of the peer's address, for callers that must not wait for a turn.
     pub(super) remote: Mutex<SocketAddr>,
     pub(super) local_ip: Option<IpAddr>,
-    /// The task must take a turn. The permit is the mark of a thread that did not get the lock.
+    /// The task must take a turn. A thread that did not get the lock leaves a permit here.
     pub(super) work: Notify,
     /// See [`State::has_news`].
     pub(super) news: Notify,
@@ -66,7 +66,7 @@ pub(crate) struct Core {
     pub(super) is_dropped: AtomicBool,
     /// The connection has ended and has nothing more to send.
     pub(super) settled: AtomicBool,
-    /// A stream of it is or was direct, so schedulers take turns.
+    /// One of its streams is or was direct, so schedulers may take turns.
     has_direct: AtomicBool,
 }
 
@@ -102,7 +102,7 @@ impl Core {
         self.has_direct.store(true, Ordering::Relaxed);
     }
 
-    /// Queues an event. The caller must see to a turn.
+    /// Queues an event. The caller must make sure that a turn follows.
     pub(super) fn post(&self, event: ConnectionEvent, bytes: usize) {
         let mut mail = self.mail.lock();
         if mail.bytes + bytes <= MAX_MAIL {
@@ -111,7 +111,7 @@ impl Core {
         }
     }
 
-    /// Has the task serve a stream.
+    /// Asks the task to serve a stream.
     pub(crate) fn mark(&self, id: StreamId) {
         self.mail.lock().marked.push(id);
         self.wake_task();
@@ -179,7 +179,7 @@ impl Core {
         stop
     }
 
-    /// Frees what a burst has left in the mailbox.
+    /// Frees the mailbox capacity that a burst has allocated.
     pub(super) fn shrink_mail(&self, state: &mut State) {
         state.mail = Mail::default();
         self.mail.lock().events.shrink_to_fit();

@@ -18,7 +18,7 @@ use super::turn::Runner;
 use crate::socket::routes::MAIN;
 use crate::util::panics::guarded;
 
-/// The holder that stands for the I/O thread.
+/// The value of `holder` while the I/O thread reads the socket.
 const IO_THREAD: u64 = 0;
 
 /// How often the I/O thread checks that the VM reads. Below the 25 ms after which a peer repeats a
@@ -28,7 +28,7 @@ const CHECK: Duration = Duration::from_millis(20);
 /// A channel that receives nothing for this time loses its watch, and the checks end.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// Deliveries within [`SILENCE`] that earn a watch. A change of watcher costs about ten system calls.
+/// Deliveries within [`SILENCE`] needed for a watch. A change of holder costs about ten system calls.
 const DELIVERIES: u32 = 8;
 
 /// How long the I/O thread keeps the socket after bulk.
@@ -48,7 +48,7 @@ pub(super) struct Watcher {
     closed: AtomicBool,
     /// The holders will not run again, so their watches stay open.
     abandoned: AtomicBool,
-    /// Guards the conditions and the record of grants.
+    /// Guards the granted watches, and the earliest time for the next grant.
     grants: Mutex<Grants>,
     /// `holder` has changed.
     changed: Notify,
@@ -65,11 +65,11 @@ struct Grants {
 #[derive(Debug, Default)]
 pub struct Demand {
     count: u32,
-    /// The time of the first delivery, and those of the holder until then.
+    /// The time of the first delivery, and the holder's delivery count at that time.
     start: Option<(Instant, u64)>,
 }
 
-/// The right and the duty to read the socket of an endpoint. Drop it after its descriptor is closed.
+/// Makes its holder the reader of an endpoint's main socket. Drop it after its descriptor is closed.
 pub struct Watch {
     engine: Weak<Engine>,
     number: u64,
@@ -164,7 +164,7 @@ impl Engine {
         Some((Watch { engine, number }, descriptor))
     }
 
-    /// Takes the socket back for good. [`Engine::close`] then waits for no watch.
+    /// Takes the socket back permanently. [`Engine::close`] then waits for no watch.
     pub(crate) fn abandon_watches(&self) {
         self.watcher.abandoned.store(true, Ordering::SeqCst);
         self.watcher.close();
@@ -227,11 +227,11 @@ impl Watch {
             return;
         };
         engine.watcher.reads.fetch_add(1, Ordering::Relaxed);
-        let wire = engine.socket.paths().main();
+        let udp = engine.socket.paths().main();
         match guarded("socket", || {
-            engine.read_batch(router, (MAIN, wire), Runner::Scheduler)
+            engine.read_batch(router, (MAIN, udp), Runner::Scheduler)
         }) {
-            Ok(Ok(batch)) if batch.cost > 0 || !was_signalled || wire.take_report().is_err() => {}
+            Ok(Ok(batch)) if batch.cost > 0 || !was_signalled || udp.take_report().is_err() => {}
             // Errors and ICMP reports are work for the I/O thread: there may be a flood of them.
             Ok(_) => engine.watcher.note_bulk(),
             Err(_) => engine.fail(),

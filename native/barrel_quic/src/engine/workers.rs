@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
-/// One thread reads the socket for all of them, and cannot keep more busy.
+/// One thread reads the socket for all workers, and cannot keep more of them busy.
 const MAX_THREADS: usize = 8;
 
 /// Bulk turns of two links within this time count as simultaneous.
 const OVERLAP: Duration = Duration::from_millis(10);
 
 pub(super) struct Workers {
-    /// Only its pool of threads is used. That of the I/O thread may be waiting for a disk.
+    /// Only its blocking pool is used. The I/O thread's own pool may be waiting for a disk.
     pool: Option<Runtime>,
     /// Guards the two links that had bulk last, and when; the latest first.
     latest: Mutex<[Option<(usize, Instant)>; 2]>,
@@ -35,8 +35,8 @@ impl Workers {
         })
     }
 
-    /// Notes a bulk turn of a link. If another link has bulk too, returns until when the turns of this
-    /// one belong on a worker.
+    /// Notes a bulk turn of a link. If another link carries bulk too, returns the time until which this
+    /// link's turns run on a worker.
     pub(super) fn note_bulk(&self, link: usize, now: Instant) -> Option<Instant> {
         let [latest, other] = &mut *self.latest.lock();
         if let Some(before) = latest

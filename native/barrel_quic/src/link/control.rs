@@ -11,8 +11,8 @@ use std::net::{IpAddr, SocketAddr};
 use crate::seam::StreamEnd;
 use crate::stream::Source;
 
-/// Bit of the features: the node understands [`Control::Seen`].
-pub(crate) const SEES: u64 = 16;
+/// Feature bit: the node understands [`Control::Seen`].
+pub(crate) const FEATURE_SEEN: u64 = 16;
 
 const DRAIN: u8 = 1;
 const PING: u8 = 2;
@@ -27,8 +27,8 @@ pub(crate) enum Control {
     /// both ends have sent this, and every counted stream has arrived and ended. So a peer that
     /// considers the link idle never cuts off a stream that is still on its way.
     Drain(u64),
-    /// Has no content. Its acknowledgement shows that a peer in [doubt](crate::link::liveness) is alive, and
-    /// its source address shows that the sender has [moved](crate::link::migration).
+    /// Has no content. Its acknowledgement answers a [liveness check](crate::link::liveness), and its
+    /// source address shows that the sender has [migrated](crate::link::migration).
     Ping,
     /// The address from which the acceptor receives the packets of the initiator.
     Seen(SocketAddr),
@@ -53,7 +53,7 @@ impl Control {
     /// Reads the next message.
     ///
     /// # Errors
-    /// The stream has ended, or the peer has sent something that is no message.
+    /// The stream has ended, or the peer has sent an invalid message.
     ///
     /// # Cancel safety
     /// A part of a message may be lost.

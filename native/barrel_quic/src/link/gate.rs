@@ -1,14 +1,14 @@
-//! The gate: which incoming connections may start a handshake.
+//! Limits which incoming connections may start a handshake.
 //!
-//! A handshake costs the acceptor a signature and some memory before the peer
-//! has shown who it is. So three bounds stand at the gate:
+//! A handshake costs the acceptor a signature and some memory before the peer is authenticated. So
+//! the gate has three limits:
 //!
-//! * beyond [`RETRY_AT`] handshakes under way, a peer must first prove its
-//!   address by an answered Retry (RFC 9000 section 8.1), which costs nothing here;
-//! * beyond [`MAX_HANDSHAKES`] the oldest of them is given up for the new one:
-//!   an honest peer needs some milliseconds, one that stalls grows old;
-//! * no more than [`PER_SECOND`] are begun in a second; what comes on top is
-//!   not answered, and an honest peer repeats its first packet.
+//! * From [`RETRY_AT`] handshakes in progress, a peer must first validate its address with a Retry
+//!   (RFC 9000 section 8.1), which needs no state here.
+//! * Beyond [`MAX_HANDSHAKES`], the oldest handshake is aborted. A real peer needs only
+//!   milliseconds, so the oldest one is stalled.
+//! * At most [`PER_SECOND`] handshakes start in a second. Further attempts are ignored, and a real
+//!   peer repeats its first packet.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,19 +17,19 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-/// Handshakes under way from which on Retry is demanded.
+/// Number of handshakes in progress from which a Retry is required.
 pub const RETRY_AT: usize = 32;
 
 /// Most handshakes under way.
 pub const MAX_HANDSHAKES: usize = 256;
 
-/// Most handshakes begun in one second: an authenticated one costs about 1 ms
-/// of the I/O thread, so that half its time stays for traffic.
+/// Most handshakes started in one second. An authenticated one costs the I/O thread about 1 ms, so
+/// half of its time remains for traffic.
 pub const PER_SECOND: u32 = 500;
 
 /// What to do with an incoming connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum GateDecision {
     /// Begin the handshake.
     Admit,
     /// Demand a proof of the address first.
@@ -38,14 +38,14 @@ pub enum Verdict {
     Ignore,
 }
 
-/// What a crowd at the gate makes it do; worth a line in the log.
+/// The limit that the gate has reached, for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pressure {
-    /// Newcomers must prove their address.
+    /// New connections must validate their address.
     Retry,
-    /// Some newcomers are not answered.
+    /// Some new connections are ignored.
     Ignore,
-    /// The oldest handshakes are given up.
+    /// The oldest handshakes are aborted.
     GiveUp,
 }
 
@@ -55,11 +55,11 @@ impl fmt::Display for Pressure {
         match self {
             Self::Retry => write!(
                 f,
-                "{RETRY_AT} handshakes are under way, so newcomers must prove their address first"
+                "{RETRY_AT} handshakes are under way, so new peers must prove their address first"
             ),
             Self::Ignore => write!(
                 f,
-                "{PER_SECOND} handshakes began within a second, so some newcomers are not answered"
+                "{PER_SECOND} handshakes began within a second, so some new peers are not answered"
             ),
             Self::GiveUp => write!(
                 f,
@@ -81,20 +81,20 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Judges an incoming connection. `validated`: its address was proven.
-    pub fn judge(&mut self, now: Duration, validated: bool) -> Verdict {
+    /// Decides on an incoming connection. `validated`: its address was validated by a Retry.
+    pub fn decide(&mut self, now: Duration, validated: bool) -> GateDecision {
         if now.saturating_sub(self.second) >= Duration::from_secs(1) {
             self.second = now;
             self.begun = 0;
         }
         if !validated && self.under_way.len() >= RETRY_AT {
-            return Verdict::Retry;
+            return GateDecision::Retry;
         }
         if self.begun >= PER_SECOND {
-            return Verdict::Ignore;
+            return GateDecision::Ignore;
         }
         self.begun += 1;
-        Verdict::Admit
+        GateDecision::Admit
     }
 
     /// A number for the handshake about to begin.
@@ -103,9 +103,8 @@ impl Gate {
         self.next
     }
 
-    /// The handshake `ticket` has begun; gives up the oldest beyond the bound, and
-    /// answers whether it did.
-    pub fn began(&mut self, ticket: u64, task: AbortHandle, from: IpAddr) -> bool {
+    /// Registers a started handshake. Beyond [`MAX_HANDSHAKES`], aborts the oldest and returns `true`.
+    pub fn register(&mut self, ticket: u64, task: AbortHandle, from: IpAddr) -> bool {
         self.under_way.insert(ticket, (task, from));
         if self.under_way.len() <= MAX_HANDSHAKES {
             return false;
@@ -116,8 +115,8 @@ impl Gate {
         true
     }
 
-    /// The address with the most handshakes under way, and how many. It may be
-    /// forged where it was not proven.
+    /// The address with the most handshakes in progress, and their number. An address that was not
+    /// validated may be forged.
     pub fn busiest(&self) -> Option<(IpAddr, usize)> {
         let mut counts = BTreeMap::new();
         for (_, from) in self.under_way.values() {
@@ -126,8 +125,8 @@ impl Gate {
         counts.into_iter().max_by_key(|(_, count)| *count)
     }
 
-    /// The handshake `ticket` is over, however it went.
-    pub fn ended(&mut self, ticket: u64) {
+    /// Removes a handshake that has succeeded or failed.
+    pub fn release(&mut self, ticket: u64) {
         self.under_way.remove(&ticket);
     }
 
@@ -141,17 +140,17 @@ impl Gate {
 mod tests {
     use super::*;
 
-    fn begin(gate: &mut Gate, last: u8) -> (tokio::task::JoinHandle<()>, bool) {
+    fn start_handshake(gate: &mut Gate, last: u8) -> (tokio::task::JoinHandle<()>, bool) {
         let ticket = gate.ticket();
         let task = tokio::spawn(std::future::pending::<()>());
-        let full = gate.began(ticket, task.abort_handle(), [192, 0, 2, last].into());
+        let full = gate.register(ticket, task.abort_handle(), [192, 0, 2, last].into());
         (task, full)
     }
 
     async fn fill(gate: &mut Gate, count: usize) -> Vec<tokio::task::JoinHandle<()>> {
         (0..count)
             .map(|_| {
-                let (task, full) = begin(gate, 1);
+                let (task, full) = start_handshake(gate, 1);
                 assert!(!full);
                 task
             })
@@ -161,19 +160,19 @@ mod tests {
     #[tokio::test]
     async fn under_pressure_an_address_must_be_proven() {
         let mut gate = Gate::default();
-        assert_eq!(gate.judge(Duration::ZERO, false), Verdict::Admit);
+        assert_eq!(gate.decide(Duration::ZERO, false), GateDecision::Admit);
         let _tasks = fill(&mut gate, RETRY_AT).await;
-        assert_eq!(gate.judge(Duration::ZERO, false), Verdict::Retry);
-        assert_eq!(gate.judge(Duration::ZERO, true), Verdict::Admit);
-        gate.ended(1);
-        assert_eq!(gate.judge(Duration::ZERO, false), Verdict::Admit);
+        assert_eq!(gate.decide(Duration::ZERO, false), GateDecision::Retry);
+        assert_eq!(gate.decide(Duration::ZERO, true), GateDecision::Admit);
+        gate.release(1);
+        assert_eq!(gate.decide(Duration::ZERO, false), GateDecision::Admit);
     }
 
     #[tokio::test]
     async fn a_full_gate_gives_up_the_oldest_handshake() {
         let mut gate = Gate::default();
         let mut tasks = fill(&mut gate, MAX_HANDSHAKES).await;
-        assert!(begin(&mut gate, 1).1);
+        assert!(start_handshake(&mut gate, 1).1);
         assert_eq!(gate.under_way(), MAX_HANDSHAKES);
         assert!(tasks.remove(0).await.unwrap_err().is_cancelled());
         assert!(!tasks[0].is_finished());
@@ -183,7 +182,9 @@ mod tests {
     async fn the_address_with_the_most_handshakes_is_known() {
         let mut gate = Gate::default();
         assert_eq!(gate.busiest(), None);
-        let _tasks: Vec<_> = [7, 9, 8, 9, 9, 7].map(|last| begin(&mut gate, last)).into();
+        let _tasks: Vec<_> = [7, 9, 8, 9, 9, 7]
+            .map(|last| start_handshake(&mut gate, last))
+            .into();
         assert_eq!(gate.busiest(), Some(([192, 0, 2, 9].into(), 3)));
     }
 
@@ -191,15 +192,18 @@ mod tests {
     fn a_second_has_a_bounded_number_of_handshakes() {
         let mut gate = Gate::default();
         for _ in 0..PER_SECOND {
-            assert_eq!(gate.judge(Duration::from_millis(10), true), Verdict::Admit);
+            assert_eq!(
+                gate.decide(Duration::from_millis(10), true),
+                GateDecision::Admit
+            );
         }
         assert_eq!(
-            gate.judge(Duration::from_millis(900), true),
-            Verdict::Ignore
+            gate.decide(Duration::from_millis(900), true),
+            GateDecision::Ignore
         );
         assert_eq!(
-            gate.judge(Duration::from_millis(1001), true),
-            Verdict::Admit
+            gate.decide(Duration::from_millis(1001), true),
+            GateDecision::Admit
         );
     }
 }

@@ -1,4 +1,7 @@
-//! The hub: what all tasks of one endpoint share. It admits peers and keeps their links.
+//! The hub: the state that all tasks of an endpoint share, above all the table of its links.
+//!
+//! Each file in `hub/` adds one job to [`Hub`]: dialling, admission, key pinning, path changes,
+//! log reports and shutdown.
 
 mod dial;
 
@@ -14,51 +17,51 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::dial::Dial;
-use crate::engine::{Connection, Engine, LONGEST_GOODBYE, RecvStream, SendStream};
+use crate::engine::{Connection, Engine, MAX_CLOSE_TIME, RecvStream, SendStream};
 use crate::identity::hello::{Proven, Role, Secret};
 use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
 use crate::identity::newkey::NewKey;
 use crate::identity::trust::{Contact, Hold, TrustStore};
 use crate::identity::{Identity, PublicKey};
-use crate::link::control::SEES;
+use crate::link::control::FEATURE_SEEN;
 use crate::link::gate::{Gate, Pressure};
-use crate::link::handshake::{self, Failure, Own};
+use crate::link::handshake::{self, HandshakeFailure, LocalNode};
 use crate::link::table::LinkTable;
-use crate::link::{Link, MOVES};
+use crate::link::{FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkEnd, LinkId, LinkStats, MigrateError, Peer, SecretRequest, Upper};
 use crate::socket::interfaces;
-use crate::socket::paths::{Paths, Tried};
-use crate::socket::routes::plain;
-use crate::socket::unanswered::Tries;
+use crate::socket::paths::{CandidateSocket, Paths};
+use crate::socket::routes::canonical;
+use crate::socket::unanswered::UnansweredDials;
 use crate::util::log_limit::Repeats;
 use crate::util::panics::{guarded, watched};
 
-/// Feature bits this version has. Bit 0: the two ends of a dist channel agree before one
-/// closes it as idle. Bit 1, [`MOVES`], depends on the configuration.
-const FEATURES: u64 = 1 | HOLDS | SEES;
+/// Feature bits that are always set. Bit 0: both ends of a channel agree before one closes it as
+/// idle.
+const FEATURES: u64 = 1 | FEATURE_DEFERRED_PIN | FEATURE_SEEN;
 
-/// This node does not write the key of a new peer at once: see [`TrustStore::meet`].
-const HOLDS: u64 = 4;
+/// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::meet`].
+const FEATURE_DEFERRED_PIN: u64 = 4;
 
-/// The key of the sender is in memory alone, and ends with its process.
-const FLEETING: u64 = 8;
+/// Feature bit: the sender's key exists only in memory, and is lost when its process ends.
+const FEATURE_EPHEMERAL_KEY: u64 = 8;
 
-/// Least time for the goodbyes to leave.
-const GOODBYE: Duration = Duration::from_millis(10);
+/// The shortest time that a shutdown allows for sending CONNECTION_CLOSE.
+const MIN_CLOSE_TIME: Duration = Duration::from_millis(10);
 
-/// By then a goodbye that was lost has been repeated.
-pub(crate) const REPEATED: Duration = Duration::from_millis(150);
+/// Within this time a lost CONNECTION_CLOSE has been repeated.
+pub(crate) const CLOSE_REPEATED: Duration = Duration::from_millis(150);
 
-/// Links whose addresses are looked at: enough to find each interface.
+/// Most links whose addresses are examined: enough to find each interface.
 const MAX_SOURCES: usize = 64;
 
-/// How long a displaced link may take to tell its streams.
-const DISPLACE: Duration = Duration::from_secs(1);
+/// How long a displaced link may take to report the end of its streams.
+const DISPLACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Hub {
     pub(crate) identity: Arc<Identity>,
-    /// That key as long as it is in memory alone.
+    /// Set if the key was not on disk at the start.
     new_key: Option<Arc<NewKey>>,
     pub(crate) name: PeerName,
     pub(crate) incarnation: u64,
@@ -66,23 +69,23 @@ pub(crate) struct Hub {
     pub(crate) handshake_timeout: Duration,
     pub(crate) engine: Arc<Engine>,
     paths: Arc<Paths>,
-    /// Links may move to other paths.
+    /// Links may migrate to other paths.
     migration: bool,
     path_watchdog: Option<Duration>,
-    patience: Duration,
+    stall_timeout: Duration,
     pub(crate) upper: Arc<dyn Upper>,
     /// Guards the links and the dials under way.
     table: Mutex<Table>,
-    /// Guards the memory of what was reported lately.
+    /// Guards the rate limit of log entries.
     reports: Mutex<Repeats>,
-    /// Guards which addresses do not answer.
-    tries: Mutex<Tries>,
-    /// Guards how handshakes ended, by the code of the refusal.
+    /// Guards the counts of unanswered dials.
+    unanswered: Mutex<UnansweredDials>,
+    /// Guards the handshake counts by outcome.
     handshakes: Mutex<BTreeMap<&'static str, u64>>,
     started: Instant,
     closing: AtomicBool,
-    /// How often links were judged anew.
-    judged: AtomicU64,
+    /// Counts trust changes, so that an admission in progress can detect one.
+    trust_changes: AtomicU64,
 }
 
 struct Table {
@@ -110,7 +113,7 @@ impl Hub {
             paths,
             migration: config.migration,
             path_watchdog: config.path_watchdog,
-            patience: config.patience,
+            stall_timeout: config.patience,
             upper,
             table: Mutex::new(Table {
                 links: LinkTable::new(config.identity.public()),
@@ -118,11 +121,11 @@ impl Hub {
                 dials: BTreeMap::new(),
             }),
             reports: Mutex::new(Repeats::new(Duration::from_secs(60), 256)),
-            tries: Mutex::default(),
+            unanswered: Mutex::default(),
             handshakes: Mutex::default(),
             started: Instant::now(),
             closing: AtomicBool::new(false),
-            judged: AtomicU64::new(0),
+            trust_changes: AtomicU64::new(0),
         })
     }
 
@@ -140,7 +143,7 @@ impl Hub {
         self.table.lock().live.len()
     }
 
-    /// How many handshakes ended how: `accepted`, or the name of a code.
+    /// Handshake counts by outcome: `accepted`, or the name of a code.
     pub(crate) fn handshakes(&self) -> BTreeMap<&'static str, u64> {
         self.handshakes.lock().clone()
     }
@@ -150,15 +153,18 @@ impl Hub {
     }
 
     /// The addresses at which peers see this endpoint, that of the latest link first.
-    pub(crate) fn seen(&self) -> Vec<SocketAddr> {
+    pub(crate) fn observed_addresses(&self) -> Vec<SocketAddr> {
         let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
-        let seen = links.iter().rev().filter_map(|link| link.seen());
+        let seen = links
+            .iter()
+            .rev()
+            .filter_map(|link| link.observed_address());
         seen.take(MAX_SOURCES).collect()
     }
 
-    /// The addresses of this machine that links to other machines use, that of most links first, then those
-    /// by which it would reach `others`.
-    pub(crate) fn sources(&self, others: &[SocketAddr]) -> Vec<IpAddr> {
+    /// The local addresses used by links to other machines, the most used first. They are followed by
+    /// the source addresses of the routes to `others`.
+    pub(crate) fn source_addresses(&self, others: &[SocketAddr]) -> Vec<IpAddr> {
         let links: Vec<Arc<Link>> = {
             let table = self.table.lock();
             let latest = table.live.values().rev();
@@ -173,7 +179,7 @@ impl Hub {
         let mut sources: Vec<IpAddr> = sources.into_iter().map(|(ip, _)| ip).collect();
         for ip in others
             .iter()
-            .filter_map(|other| interfaces::source_abroad(*other))
+            .filter_map(|other| interfaces::source_to_other_host(*other))
         {
             if !sources.contains(&ip) {
                 sources.push(ip);
@@ -182,94 +188,95 @@ impl Hub {
         sources
     }
 
-    // Accepting
-
-    /// Serves an incoming connection up to a link.
-    pub(crate) async fn welcome(self: Arc<Self>, conn: Connection) {
+    /// Runs the TLS handshake and the exchange of hellos on an incoming connection.
+    pub(crate) async fn accept_connection(self: Arc<Self>, conn: Connection) {
         let Ok(Ok(())) = timeout(self.handshake_timeout, conn.established()).await else {
-            return; // A scanner, or a peer that gave up: nothing to tell anybody.
+            return; // A scanner, or a peer that gave up. Not worth a log entry.
         };
-        match timeout(self.handshake_timeout, self.receive(&conn)).await {
+        match timeout(self.handshake_timeout, self.accept_hello(&conn)).await {
             Ok(Ok(())) => {}
-            Ok(Err(Failure::Ended(end))) => {
-                // It gave up before it was judged; it dialled another address
-                // too, or it was no peer at all.
-                let address = plain(conn.remote_address());
+            Ok(Err(HandshakeFailure::Ended(end))) => {
+                // The peer closed before the checks were done. It has also dialled another
+                // address, or it is not a node.
+                let address = canonical(conn.remote_address());
                 tracing::debug!(%address, reason = %end, "a handshake was given up by the peer");
             }
             Ok(Err(failure)) => self.refuse(&conn, &failure, None),
-            Err(_) => self.refuse(&conn, &Failure::Grammar("no hello in time"), None),
+            Err(_) => self.refuse(
+                &conn,
+                &HandshakeFailure::Malformed("no hello in time"),
+                None,
+            ),
         }
     }
 
     /// The acceptor's part of the exchange of hellos.
-    async fn receive(self: &Arc<Self>, conn: &Connection) -> Result<(), Failure> {
+    async fn accept_hello(self: &Arc<Self>, conn: &Connection) -> Result<(), HandshakeFailure> {
         let exporter = handshake::exporter(conn)?;
-        let (mut send, mut recv) = conn.accept_bi().await.map_err(Failure::Ended)?;
+        let (mut send, mut recv) = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
         let bytes = handshake::read_hello(&mut recv).await?;
-        let own = self.own();
-        let verified = own.verify(&bytes, Role::Dialler, &exporter)?;
-        let secrets = self.ask_secrets(verified.name()).await?;
+        let local = self.local_node();
+        let verified = local.verify(&bytes, Role::Dialler, &exporter)?;
+        let secrets = self.request_secrets(verified.name()).await?;
         let (hello, secret) = handshake::prove(verified, &secrets)?;
-        self.keep_key_for(&hello).await;
+        self.write_key_before_pin(&hello).await;
         let admitted = self.admit(conn, hello, false).await?;
-        // Proven with the secret that the peer holds: it may not know the others yet.
-        let answer = own.seal(Role::Acceptor, exporter, None, secret);
+        // Answer with the secret that the peer has used: it may not know the others yet.
+        let answer = local.seal(Role::Acceptor, exporter, None, secret);
         handshake::write_hello(&mut send, &answer).await?;
-        self.begin(admitted, (send, recv));
+        self.start_link(admitted, (send, recv));
         Ok(())
     }
 
-    async fn ask_secrets(&self, name: &PeerName) -> Result<Vec<Secret>, Failure> {
+    async fn request_secrets(&self, name: &PeerName) -> Result<Vec<Secret>, HandshakeFailure> {
         let (answer, waiting) = oneshot::channel();
         self.upper.secret(SecretRequest {
             name: name.clone(),
             answer,
         });
         let secrets = waiting.await.ok().filter(|secrets| !secrets.is_empty());
-        secrets.ok_or_else(|| Failure::NoSecret(name.clone()))
+        secrets.ok_or_else(|| HandshakeFailure::NoSecret(name.clone()))
     }
 
-    // Links
-
-    /// Judges a proven peer and gives its link a place.
+    /// Checks the key of an authenticated peer against the trust store, and inserts its link into the
+    /// table.
     ///
     /// # Cancel safety
-    /// Dropping the future, or its result, frees the place. Links that were
-    /// displaced stay so.
+    /// Dropping the future, or its result, removes the link from the table. Displaced links stay
+    /// closed.
     async fn admit(
         self: &Arc<Self>,
         conn: &Connection,
         hello: Proven,
         dialled: bool,
-    ) -> Result<Admitted, Failure> {
+    ) -> Result<Admitted, HandshakeFailure> {
         let peer = Peer {
             name: hello.name().clone(),
             key: *hello.key(),
             incarnation: hello.incarnation(),
-            address: plain(conn.remote_address()),
+            address: canonical(conn.remote_address()),
             dialled,
             features: hello.features() & self.features(),
         };
-        let judged = self.judged.load(Ordering::SeqCst);
-        let hold = self.ask_trust(&peer, &hello).await?;
-        let before = predecessors(&hello);
+        let trust_changes = self.trust_changes.load(Ordering::SeqCst);
+        let hold = self.check_trust(&peer, &hello).await?;
+        let previous_keys = predecessors(&hello);
         let (mut admitted, displaced) = {
             let mut table = self.table.lock();
-            // Those that are there by now are finished, and no other would be.
+            // `shut_down` has listed the links already, and would not close this one.
             if self.is_closing() {
-                return Err(Failure::Ended(LinkEnd::Local(Code::Shutdown)));
+                return Err(HandshakeFailure::Ended(LinkEnd::Local(Code::Shutdown)));
             }
-            let mut displaced = table.take_over(&peer.name, &before);
-            table.refresh(&peer.key);
+            let mut displaced = table.close_rotated_links(&peer.name, &previous_keys);
+            table.sync_draining(&peer.key);
             let admission = table
                 .links
                 .admit(&peer)
-                .map_err(|refusal| Failure::Table(refusal, peer.name.clone(), peer.key))?;
+                .map_err(|refusal| HandshakeFailure::Table(refusal, peer.name.clone(), peer.key))?;
             let link = Link::new(
                 admission.id,
                 peer,
-                before,
+                previous_keys,
                 conn.clone(),
                 Arc::clone(&self.paths),
             );
@@ -289,48 +296,54 @@ impl Hub {
         for old in displaced {
             old.close(Code::Superseded);
             // The streams of the dead incarnation end before any of the new one begins.
-            let _ = timeout(DISPLACE, old.wait_gone()).await;
+            let _ = timeout(DISPLACE_TIMEOUT, old.wait_gone()).await;
         }
-        // Trust has changed since it was asked, and this link was not there to be closed.
+        // Trust has changed since the check, perhaps before this link was in the table.
         if let Some(link) = &admitted.link
-            && self.judged.load(Ordering::SeqCst) != judged
+            && self.trust_changes.load(Ordering::SeqCst) != trust_changes
         {
-            admitted.hold = self.ask_trust(&link.peer, &hello).await?;
+            admitted.hold = self.check_trust(&link.peer, &hello).await?;
         }
         Ok(admitted)
     }
 
-    /// The trust store is files: asked on a thread that may wait for a disk. Answers the hold on a
-    /// key that is not written yet.
-    async fn ask_trust(&self, peer: &Peer, hello: &Proven) -> Result<Option<Hold>, Failure> {
+    /// Checks the peer's key on a blocking thread, because the trust store reads files. Returns a
+    /// [`Hold`] if the key is not written yet.
+    async fn check_trust(
+        &self,
+        peer: &Peer,
+        hello: &Proven,
+    ) -> Result<Option<Hold>, HandshakeFailure> {
         let (trust, name, key) = (Arc::clone(&self.trust), peer.name.clone(), peer.key);
         let vouchers = hello.vouchers().clone();
         let contact = Contact {
             dialled: peer.dialled,
-            lasting: hello.features() & FLEETING == 0,
+            lasting: hello.features() & FEATURE_EPHEMERAL_KEY == 0,
         };
-        let judge = move || {
+        let check = move || {
             guarded("trust", || {
                 trust.follow(&name, &key, &vouchers)?;
                 trust.meet(&name, &key, contact)
             })
         };
-        match tokio::task::spawn_blocking(judge).await {
+        match tokio::task::spawn_blocking(check).await {
             Ok(Ok(Ok(hold))) => Ok(hold),
-            Ok(Ok(Err(distrust))) => Err(Failure::Distrusted(
+            Ok(Ok(Err(distrust))) => Err(HandshakeFailure::Distrusted(
                 Box::new(distrust),
                 peer.name.clone(),
                 peer.key,
             )),
-            Ok(Err(_)) | Err(_) => Err(Failure::Grammar("the trust store panicked")),
+            Ok(Err(_)) | Err(_) => Err(HandshakeFailure::Malformed("the trust store panicked")),
         }
     }
 
-    /// A peer that writes the keys of new nodes at once must not know one that ends with this
-    /// process: the next one of this name would be refused there.
-    async fn keep_key_for(self: &Arc<Self>, hello: &Proven) {
+    /// Writes this node's new key before a peer that pins keys at once can pin it. Otherwise that
+    /// peer would refuse this node after a restart with another key.
+    async fn write_key_before_pin(self: &Arc<Self>, hello: &Proven) {
         let is_new = |key: &Arc<NewKey>| !key.is_written();
-        if hello.features() & HOLDS != 0 || !self.new_key.as_ref().is_some_and(is_new) {
+        if hello.features() & FEATURE_DEFERRED_PIN != 0
+            || !self.new_key.as_ref().is_some_and(is_new)
+        {
             return;
         }
         let hub = Arc::clone(self);
@@ -344,21 +357,21 @@ impl Hub {
         }
     }
 
-    /// Writes the key of this node, if it is in memory alone, and the pins that waited for it.
+    /// Writes the key of this node if it exists only in memory, and then the pending pins.
     pub(crate) fn write_key(&self) -> Result<(), KeyDirError> {
         let Some(key) = self.new_key.as_ref().filter(|key| !key.is_written()) else {
             return Ok(());
         };
         key.write()?;
         if let Err(error) = self.trust.settle_due() {
-            // they are in memory, and written with the next link
+            // The pins stay in memory, and are written with the next link.
             tracing::warn!(cause = %error, "a key was not pinned");
         }
         Ok(())
     }
 
-    /// The link is up: tells everybody, and serves it until it ends.
-    fn begin(
+    /// Reports the link as up to the layer above and to waiting requests, and spawns its task.
+    fn start_link(
         self: &Arc<Self>,
         mut admitted: Admitted,
         control: (SendStream, RecvStream),
@@ -366,8 +379,8 @@ impl Hub {
         let link = admitted.link.take().expect("taken once, here");
         if let Some(hold) = admitted.hold.take() {
             // A panic is logged; the key stays in memory.
-            let settling = settle(Arc::clone(&self.trust), hold, Arc::clone(&link));
-            tokio::spawn(watched("pin", settling));
+            let pinning = pin_when_due(Arc::clone(&self.trust), hold, Arc::clone(&link));
+            tokio::spawn(watched("pin", pinning));
         }
         let waiting = match &link.peer.name {
             PeerName::Member(name) => {
@@ -388,25 +401,25 @@ impl Hub {
             dialled = link.peer.dialled,
             "link up"
         );
-        // A panic above is logged; the link itself is sound.
+        // A panic in `up` is logged and does not affect the link.
         let _ = guarded("link up", || self.upper.up(link.id, &link.peer));
-        link.begin();
-        for tell in waiting {
-            // Whoever gave up waiting does not want to know.
-            let _ = tell.send(Ok(Arc::clone(&link)));
+        link.start();
+        for waiter in waiting {
+            // The request may have timed out.
+            let _ = waiter.send(Ok(Arc::clone(&link)));
         }
-        let served = Served {
+        let guard = LinkDownGuard {
             hub: Arc::clone(self),
             link: Arc::clone(&link),
             end: LinkEnd::Local(Code::Shutdown),
         };
         tokio::spawn(async move {
-            let hub = &served.hub;
-            let end = served
+            let hub = &guard.hub;
+            let end = guard
                 .link
                 .serve(&hub.upper, control, hub.path_watchdog)
                 .await;
-            served.tell(end);
+            guard.finish(end);
         });
         link
     }
@@ -432,23 +445,23 @@ impl Hub {
                 .cloned()
                 .collect()
         };
-        let mut sockets: Vec<Arc<Tried>> = Vec::new();
+        let mut sockets: Vec<Arc<CandidateSocket>> = Vec::new();
         let mut moving = JoinSet::new();
         for link in links {
             let taken = sockets
                 .iter()
-                .find(|to| to.takes(link.remote(), link.kind()));
+                .find(|to| to.reserve(link.remote(), link.group()));
             let to = match taken {
                 Some(to) => Arc::clone(to),
                 None => {
-                    // The port that was asked for is that of the first one.
+                    // Only the first socket gets the requested port.
                     let local = local.map(|local| match sockets.is_empty() {
                         true => local,
                         false => SocketAddr::new(local.ip(), 0),
                     });
                     let to = self.paths.open(local);
                     let to = to.map_err(|cause| MigrateError::Bind(cause.to_string()))?;
-                    to.takes(link.remote(), link.kind());
+                    to.reserve(link.remote(), link.group());
                     sockets.push(Arc::new(to));
                     Arc::clone(&sockets[sockets.len() - 1])
                 }
@@ -459,7 +472,7 @@ impl Hub {
         while let Some(moved) = moving.join_next().await {
             match moved {
                 Ok(Ok(())) if result == Err(MigrateError::NotConnected) => result = Ok(()),
-                // It has ended meanwhile.
+                // The link has ended meanwhile.
                 Ok(Ok(()) | Err(MigrateError::NotConnected)) | Err(_) => {}
                 Ok(error) => result = error,
             }
@@ -467,7 +480,7 @@ impl Hub {
         result
     }
 
-    /// How many migrations moved this end of a link, and how many left it where it was.
+    /// The numbers of successful and of failed migrations.
     pub(crate) fn migrations(&self) -> (u64, u64) {
         self.paths.migrations()
     }
@@ -478,15 +491,15 @@ impl Hub {
             let table = self.table.lock();
             let links = table.live.values();
             links
-                .map(|link| (link.known(), link.peer.dialled))
+                .map(|link| (link.quinn_address(), link.peer.dialled))
                 .collect()
         };
         self.paths.sweep(&used);
     }
 
-    /// The port of whoever is at that address was said to be closed.
+    /// Starts a liveness check on each link to an address whose port ICMP reported as closed.
     pub(crate) fn port_closed(&self, address: SocketAddr) {
-        let address = plain(address);
+        let address = canonical(address);
         let links: Vec<Arc<Link>> = {
             let table = self.table.lock();
             let all = table.live.values();
@@ -494,19 +507,19 @@ impl Hub {
                 .cloned()
                 .collect()
         };
-        for link in links.into_iter().filter(|link| link.refused()) {
-            // A panic is logged; the link is as it was.
-            tokio::spawn(watched("doubt", async move { link.settle_doubt().await }));
+        for link in links.into_iter().filter(|link| link.note_port_closed()) {
+            // A panic is logged and does not affect the link.
+            tokio::spawn(watched("doubt", async move { link.check_liveness().await }));
         }
     }
 
-    /// Closes the links whose key is not trusted any more: to that member, or to anybody.
-    /// Reads the trust store, so it may wait for a disk.
-    pub(crate) fn distrust(&self, name: Option<&NodeName>) {
-        self.judged.fetch_add(1, Ordering::SeqCst);
+    /// Closes the links whose key is no longer trusted. Checks the links to `name`, or all links for
+    /// `None`. May block on the disk.
+    pub(crate) fn close_distrusted(&self, name: Option<&NodeName>) {
+        self.trust_changes.fetch_add(1, Ordering::SeqCst);
         let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
-        let meant = |link: &&Arc<Link>| name.is_none() || link.peer.name.member() == name;
-        for link in links.iter().filter(meant) {
+        let is_selected = |link: &&Arc<Link>| name.is_none() || link.peer.name.member() == name;
+        for link in links.iter().filter(is_selected) {
             if !self.trust.still_trusts(&link.peer.name, &link.peer.key) {
                 link.close(Code::Distrusted);
             }
@@ -514,25 +527,31 @@ impl Hub {
     }
 
     /// Takes a link out of the table; new streams will not use it.
-    fn forget(&self, link: &Link) {
+    fn remove_link(&self, link: &Link) {
         let mut table = self.table.lock();
         table.links.remove(link.id);
         table.live.remove(&link.id);
     }
 
-    /// The feature bits that are told.
+    /// The feature bits of this node's hello.
     fn features(&self) -> u64 {
         #[cfg(feature = "faults")]
-        if let Some(posed) = crate::util::faults::AS.features {
-            return posed;
+        if let Some(simulated) = crate::util::faults::AS.features {
+            return simulated;
         }
         let is_new = |key: &Arc<NewKey>| !key.is_written();
-        let fleeting = self.new_key.as_ref().is_some_and(is_new);
-        FEATURES | if self.migration { MOVES } else { 0 } | if fleeting { FLEETING } else { 0 }
+        let is_ephemeral = self.new_key.as_ref().is_some_and(is_new);
+        FEATURES
+            | if self.migration { FEATURE_MIGRATION } else { 0 }
+            | if is_ephemeral {
+                FEATURE_EPHEMERAL_KEY
+            } else {
+                0
+            }
     }
 
-    fn own(&self) -> Own<'_> {
-        Own {
+    fn local_node(&self) -> LocalNode<'_> {
+        LocalNode {
             identity: &self.identity,
             name: &self.name,
             incarnation: self.incarnation,
@@ -540,39 +559,44 @@ impl Hub {
         }
     }
 
-    /// Says in the log that a peer was not accepted, and closes the connection: in this order, so
-    /// that whoever has heard of the refusal finds its cause there.
-    fn refuse(&self, conn: &Connection, failure: &Failure, dialled: Option<&NodeName>) {
+    /// Logs a refusal and then closes the connection. With this order the cause is in the log by the
+    /// time the peer sees the refusal.
+    fn refuse(&self, conn: &Connection, failure: &HandshakeFailure, dialled: Option<&NodeName>) {
         let code = failure.code();
         if let Some((name, key)) = failure.refused_key() {
             self.trust.note_refused(name, key);
         }
-        self.count_handshake(who_refused(failure).0.as_str());
-        self.report_refusal(plain(conn.remote_address()), failure, dialled);
+        self.count_handshake(describe_refusal(failure).0.as_str());
+        self.report_refusal(canonical(conn.remote_address()), failure, dialled);
         conn.close(code);
     }
 
-    fn report_refusal(&self, address: SocketAddr, failure: &Failure, dialled: Option<&NodeName>) {
+    fn report_refusal(
+        &self,
+        address: SocketAddr,
+        failure: &HandshakeFailure,
+        dialled: Option<&NodeName>,
+    ) {
         let code = failure.code();
         let (name, key) = match failure {
-            Failure::Rejected(_, claimed) => claimed.clone().unzip(),
-            Failure::Another { name, key, .. }
-            | Failure::Distrusted(_, name, key)
-            | Failure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
-            Failure::NoSecret(name) => (Some(name.clone()), None),
-            Failure::Ended(_) | Failure::Grammar(_) => (None, None),
+            HandshakeFailure::Rejected(_, claimed) => claimed.clone().unzip(),
+            HandshakeFailure::UnexpectedKey { name, key, .. }
+            | HandshakeFailure::Distrusted(_, name, key)
+            | HandshakeFailure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
+            HandshakeFailure::NoSecret(name) => (Some(name.clone()), None),
+            HandshakeFailure::Ended(_) | HandshakeFailure::Malformed(_) => (None, None),
         };
         let name = name
             .map(|name| name.to_string())
             .or_else(|| dialled.map(ToString::to_string))
             .unwrap_or_else(|| "unknown".into());
         let fingerprint = key.map_or_else(|| "unknown".into(), |key| key.fingerprint());
-        // The address of a stranger changes at will; it must not make a new report.
+        // The key excludes the address, which an unauthenticated peer can change at will.
         let what = format!("{code} {name} {fingerprint}");
         let Some(suppressed) = self.reports.lock().admit(self.now(), &what) else {
             return;
         };
-        let (code, message) = who_refused(failure);
+        let (code, message) = describe_refusal(failure);
         tracing::warn!(
             peer = %name,
             fingerprint = %fingerprint,
@@ -584,8 +608,8 @@ impl Hub {
         );
     }
 
-    /// Says that strangers press at the gate, and who most.
-    pub(crate) fn pressed(&self, pressure: Pressure, gate: &Gate) {
+    /// Logs that a limit of the gate was reached, with the address that has the most handshakes.
+    pub(crate) fn report_pressure(&self, pressure: Pressure, gate: &Gate) {
         let key = format!("{pressure:?}");
         let Some(suppressed) = self.reports.lock().admit(self.now(), &key) else {
             return;
@@ -603,10 +627,7 @@ impl Hub {
         );
     }
 
-    // The end
-
-    /// Ends everything in good order: streams send what was taken, for `limit` at
-    /// most, then links say goodbye.
+    /// Lets the streams send their queued data for at most `limit`, then closes the links.
     pub(crate) async fn shut_down(&self, limit: Duration) {
         let links: Vec<Arc<Link>> = {
             let table = self.table.lock();
@@ -618,8 +639,8 @@ impl Hub {
         for link in &links {
             link.finish_streams();
         }
-        send_the_rest(&links, limit, self.patience).await;
-        let least = limit.clamp(GOODBYE, REPEATED);
+        flush_streams(&links, limit, self.stall_timeout).await;
+        let least = limit.clamp(MIN_CLOSE_TIME, CLOSE_REPEATED);
         let left = limit.saturating_sub(start.elapsed());
         let closing = async {
             self.engine.close().await;
@@ -627,7 +648,7 @@ impl Hub {
                 link.wait_gone().await;
             }
         };
-        let _ = timeout(left.clamp(least, LONGEST_GOODBYE), closing).await;
+        let _ = timeout(left.clamp(least, MAX_CLOSE_TIME), closing).await;
     }
 
     /// The endpoint is being shut down.
@@ -636,12 +657,12 @@ impl Hub {
     }
 }
 
-/// Waits until the streams of these links have sent what they took. A peer that takes nothing
-/// for `patience` loses the rest, and holds nobody up.
-async fn send_the_rest(links: &[Arc<Link>], limit: Duration, patience: Duration) {
-    /// Looks without progress before a peer is given up. One alone could follow a pause of
-    /// this process, with the acknowledgements still in the socket.
-    const LOOKS: u32 = 4;
+/// Waits until the streams of these links have sent their queued data. A peer that reads nothing
+/// for `stall_timeout` is no longer waited for, and loses the rest.
+async fn flush_streams(links: &[Arc<Link>], limit: Duration, stall_timeout: Duration) {
+    /// Checks without progress before a peer counts as stalled. A single check could follow a pause
+    /// of this process, with the acknowledgements still unread in the socket.
+    const STALL_CHECKS: u32 = 4;
     let end = Instant::now() + limit;
     let mut waited: Vec<_> = links.iter().map(|link| (link, link.flow(), 0)).collect();
     while !waited.is_empty() {
@@ -651,25 +672,29 @@ async fn send_the_rest(links: &[Arc<Link>], limit: Duration, patience: Duration)
                 link.wait_streamless().await;
             }
         };
-        if timeout(left.min(patience / LOOKS), sent).await.is_ok() || left.is_zero() {
+        if timeout(left.min(stall_timeout / STALL_CHECKS), sent)
+            .await
+            .is_ok()
+            || left.is_zero()
+        {
             return;
         }
-        waited.retain_mut(|(link, before, silent)| {
+        waited.retain_mut(|(link, last, silent)| {
             let now = link.flow();
-            // A reader that stands still acknowledges keep-alives, and a dead peer is sent the
-            // same again.
-            if now.sent != before.sent && now.acknowledged != before.acknowledged {
-                (*before, *silent) = (now, 0);
+            // Both counts must grow: a stalled reader still acknowledges keep-alives, and a dead
+            // peer still gets retransmissions.
+            if now.sent != last.sent && now.acknowledged != last.acknowledged {
+                (*last, *silent) = (now, 0);
             } else {
                 *silent += 1;
             }
-            *silent < LOOKS
+            *silent < STALL_CHECKS
         });
     }
 }
 
-/// Writes the key of a new peer when it has shown that it stays.
-async fn settle(trust: Arc<TrustStore>, hold: Hold, link: Arc<Link>) {
+/// Writes the key of a new peer when its hold is due. Ends earlier if the link ends.
+async fn pin_when_due(trust: Arc<TrustStore>, hold: Hold, link: Arc<Link>) {
     let mut reported = false;
     loop {
         tokio::select! {
@@ -683,7 +708,7 @@ async fn settle(trust: Arc<TrustStore>, hold: Hold, link: Arc<Link>) {
         };
         match tokio::task::spawn_blocking(write).await {
             Ok(Ok(true)) | Err(_) => return,
-            // this node has no key directory yet
+            // This node has no key directory yet.
             Ok(Ok(false)) => {}
             Ok(Err(error)) => {
                 if !reported {
@@ -699,7 +724,7 @@ async fn settle(trust: Arc<TrustStore>, hold: Hold, link: Arc<Link>) {
     }
 }
 
-/// The keys that vouch for that of the peer.
+/// The previous keys of the peer that vouch for its current key.
 fn predecessors(hello: &Proven) -> Vec<PublicKey> {
     hello
         .vouchers()
@@ -707,11 +732,15 @@ fn predecessors(hello: &Proven) -> Vec<PublicKey> {
 }
 
 impl Table {
-    /// A member has a new key. What is left of its links under the old ones is dead, and is
-    /// closed.
-    fn take_over(&mut self, name: &PeerName, before: &[PublicKey]) -> Vec<Arc<Link>> {
+    /// If the member has rotated its key, closes and returns its links under the previous key. They
+    /// are dead.
+    fn close_rotated_links(
+        &mut self,
+        name: &PeerName,
+        previous_keys: &[PublicKey],
+    ) -> Vec<Arc<Link>> {
         let holder = name.member().and_then(|name| self.links.holder(name));
-        let Some(old) = holder.filter(|holder| before.contains(holder)) else {
+        let Some(old) = holder.filter(|holder| previous_keys.contains(holder)) else {
             return Vec::new();
         };
         let ids = self.links.links_of(&old).to_vec();
@@ -727,14 +756,14 @@ impl Table {
 
     fn preferred(&mut self, name: &NodeName) -> Option<Arc<Link>> {
         let key = self.links.holder(name)?;
-        self.refresh(&key);
+        self.sync_draining(&key);
         self.live.get(&self.links.preferred(name)?).cloned()
     }
 
-    /// Learns which links to a peer are drained: a link may decide this itself,
-    /// and so may the peer. Whoever judges must not be behind the facts, or
-    /// the two ends would judge by different ones.
-    fn refresh(&mut self, key: &PublicKey) {
+    /// Marks the peer's draining links in the table. A link can start to drain by itself or at the
+    /// peer's request. The table must know this before it breaks a tie, or the two ends could choose
+    /// different links.
+    fn sync_draining(&mut self, key: &PublicKey) {
         for id in self.links.links_of(key).to_vec() {
             if self.live.get(&id).is_some_and(|link| link.is_draining()) {
                 self.links.drain(id);
@@ -743,54 +772,55 @@ impl Table {
     }
 }
 
-/// A link that has its place in the table and is not served yet. If it does not
-/// come to that, because its handshake fails or is given up, the place is free
-/// again.
+/// A link that is in the table but not yet started. Dropping it, as a failed or cancelled handshake
+/// does, removes the link from the table.
 struct Admitted {
     hub: Arc<Hub>,
     link: Option<Arc<Link>>,
-    /// On the key of the peer, if that is not written yet.
+    /// The hold on the peer's key, if that is not written yet.
     hold: Option<Hold>,
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
         if let Some(link) = self.link.take() {
-            self.hub.forget(&link);
-            link.end();
+            self.hub.remove_link(&link);
+            link.mark_ended();
         }
     }
 }
 
-/// A link that is served. Tells its end, also when its task is dropped with the
+/// Removes a link and calls [`Upper::down`] when dropped, also when the task is dropped with the
 /// runtime.
-struct Served {
+struct LinkDownGuard {
     hub: Arc<Hub>,
     link: Arc<Link>,
     end: LinkEnd,
 }
 
-impl Served {
-    fn tell(mut self, end: LinkEnd) {
+impl LinkDownGuard {
+    fn finish(mut self, end: LinkEnd) {
         self.end = end;
     }
 }
 
-impl Drop for Served {
+impl Drop for LinkDownGuard {
     fn drop(&mut self) {
         let Self { hub, link, end } = self;
-        hub.forget(link);
-        link.end();
+        hub.remove_link(link);
+        link.mark_ended();
         tracing::info!(peer = %link.peer.name, reason = %end, "link down");
         // A panic in `down` is logged; there is nothing left to close.
         let _ = guarded("link down", || hub.upper.down(link.id, &link.peer, end));
     }
 }
 
-/// The code of whoever refused the other, and who that was.
-fn who_refused(failure: &Failure) -> (Code, &'static str) {
+/// The refusal code, and a log message that says which side refused.
+fn describe_refusal(failure: &HandshakeFailure) -> (Code, &'static str) {
     match failure {
-        Failure::Ended(LinkEnd::PeerClosed(theirs)) => (*theirs, "a peer refused this node"),
+        HandshakeFailure::Ended(LinkEnd::PeerClosed(theirs)) => {
+            (*theirs, "a peer refused this node")
+        }
         _ => (failure.code(), "a peer was refused"),
     }
 }

@@ -1,87 +1,87 @@
-//! Whether a peer is still there when its host reports that its port is closed.
+//! Checks whether a peer is alive after ICMP has reported its port as closed.
 //!
-//! The host of a process that was killed answers for it: *port unreachable*. So does a host whose
-//! firewall is being reloaded, and anybody who sees the packets can forge such an answer. So a link in doubt sends
-//! PINGs, and ends only when a row of them stays unanswered *and* refusals go on until its end:
-//! however silent the peer, without them the link is left to the idle timeout. Silence
-//! counts only while this machine itself keeps time.
+//! The host of a killed process answers with *port unreachable*. So does a host whose firewall is
+//! being reloaded, and an on-path attacker can forge the report. Therefore the link sends PINGs. It
+//! is closed only if a series of them stays unanswered *and* the reports continue until the end of
+//! the series. Without reports, a silent peer is left to the idle timeout. An unanswered PING does
+//! not count if the local timer fired late.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// PINGs in a row that must stay unanswered.
-const SILENT: u32 = 12;
+const MAX_UNANSWERED: u32 = 12;
 
-/// A refusal counts for this number of PINGs. Linux sends one a second to a host that has had some: with a PING each 100 ms
-/// the row may have to wait for the next one.
-const FRESH: u32 = 6;
+/// A report stays valid for this number of PINGs. Linux limits reports to one a second after a
+/// burst, so with a PING every 100 ms the check may have to wait for the next report.
+const REPORT_LIFETIME: u32 = 6;
 
-/// PINGs after which the peer is there or, if it answers only now and then,
-/// doubted again by the next refusal.
-const ASKED: u32 = 3 * SILENT;
+/// Most PINGs of one check. After them the peer counts as alive, and the next report starts a new
+/// check.
+const MAX_PINGS: u32 = 3 * MAX_UNANSWERED;
 
-/// Time that all answers together have, beside two round trips: longer than the second in which the rules of a
-/// firewall are reloaded. With a keep-alive each second a peer that was killed is given up within 2.5 s.
-const ANSWER: Duration = Duration::from_millis(1200);
+/// Duration of a series of PINGs, plus two round trips. Longer than a firewall reload, which takes a
+/// second. With a keep-alive every second, a killed peer is detected within 2.5 s.
+const SERIES_TIME: Duration = Duration::from_millis(1200);
 
-/// A round trip that took longer says more about a queue than about the path.
+/// Upper limit for the round trip used here. A longer one is caused by a queue, not by the path.
 const MAX_RTT: Duration = Duration::from_secs(2);
 
-/// The doubt about one link.
+/// The liveness check of one link.
 #[derive(Debug, Default)]
-pub(crate) struct Doubt {
-    /// Refusals since the doubt began; 0: there is none.
-    refusals: AtomicU32,
-    /// How often one began.
-    begun: AtomicU64,
+pub(crate) struct LivenessCheck {
+    /// Closed-port reports since the check started; 0 if no check is running.
+    reports: AtomicU32,
+    /// Checks started so far.
+    checks: AtomicU64,
 }
 
-/// What came of it.
+/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// The peer answered, or nothing speaks against it but silence.
-    There,
-    /// Nobody answers, and the port is closed.
-    Gone,
+pub(crate) enum Liveness {
+    /// The peer answered, or the reports have stopped.
+    Alive,
+    /// The peer does not answer, and its port is still reported as closed.
+    Dead,
 }
 
-impl Doubt {
-    /// Counts a refusal. Whoever is told `true` must [`settle`](Self::settle) it.
-    pub(crate) fn refused(&self) -> bool {
-        let first = self.refusals.fetch_add(1, Ordering::Relaxed) == 0;
-        self.begun.fetch_add(u64::from(first), Ordering::Relaxed);
+impl LivenessCheck {
+    /// Counts a closed-port report. If it returns `true`, the caller must [`run`](Self::run) the check.
+    pub(crate) fn note_port_closed(&self) -> bool {
+        let first = self.reports.fetch_add(1, Ordering::Relaxed) == 0;
+        self.checks.fetch_add(u64::from(first), Ordering::Relaxed);
         first
     }
 
-    /// How often there was one.
-    pub(crate) fn begun(&self) -> u64 {
-        self.begun.load(Ordering::Relaxed)
+    /// How many checks were started.
+    pub(crate) fn check_count(&self) -> u64 {
+        self.checks.load(Ordering::Relaxed)
     }
 
-    /// Asks until it is clear. `heard` counts what came from the peer, `ask` sends
-    /// a PING, `wait` lets the time of an answer pass and answers how much passed.
-    pub(crate) async fn settle(
+    /// Runs the check. `received` counts the frames from the peer, and `ping` sends a PING. `wait`
+    /// sleeps for the given time and returns the time that has really passed.
+    pub(crate) async fn run(
         &self,
         rtt: Duration,
-        heard: impl Fn() -> u64,
-        ask: impl Fn(),
+        received: impl Fn() -> u64,
+        ping: impl Fn(),
         wait: impl AsyncFn(Duration) -> Duration,
-    ) -> Verdict {
-        let pause = (ANSWER + 2 * rtt.min(MAX_RTT)) / SILENT;
+    ) -> Liveness {
+        let pause = (SERIES_TIME + 2 * rtt.min(MAX_RTT)) / MAX_UNANSWERED;
         let (mut silent, mut answers) = (0, 0);
-        // PINGs since the latest refusal.
-        let (mut refusals, mut age) = (self.refusals.load(Ordering::Relaxed), 0);
-        let is_gone = |silent, age| silent >= SILENT && age < FRESH;
-        for _ in 0..ASKED {
-            let before = heard();
-            ask();
+        // `age` counts the PINGs since the latest report.
+        let (mut reports, mut age) = (self.reports.load(Ordering::Relaxed), 0);
+        let is_dead = |silent, age| silent >= MAX_UNANSWERED && age < REPORT_LIFETIME;
+        for _ in 0..MAX_PINGS {
+            let before = received();
+            ping();
             let passed = wait(pause).await;
-            let counted = self.refusals.load(Ordering::Relaxed);
-            age = if counted == refusals { age + 1 } else { 0 };
-            refusals = counted;
-            if heard() == before {
-                // Late: with so little time to run on, peers on this machine, or
-                // what they sent, may be late as well.
+            let counted = self.reports.load(Ordering::Relaxed);
+            age = if counted == reports { age + 1 } else { 0 };
+            reports = counted;
+            if received() == before {
+                // If the timer fired late, this machine is overloaded. A local peer, or the
+                // reading of its answer, may be late as well.
                 if passed <= 2 * pause {
                     silent += 1;
                 }
@@ -89,16 +89,16 @@ impl Doubt {
                 silent = 0;
                 answers += 1;
             }
-            // The first answer may have been on its way when the peer died.
-            if answers == 2 || is_gone(silent, age) {
+            // Two answers are needed: the first may have been in flight when the peer died.
+            if answers == 2 || is_dead(silent, age) {
                 break;
             }
         }
-        self.refusals.store(0, Ordering::Relaxed);
-        if is_gone(silent, age) {
-            Verdict::Gone
+        self.reports.store(0, Ordering::Relaxed);
+        if is_dead(silent, age) {
+            Liveness::Dead
         } else {
-            Verdict::There
+            Liveness::Alive
         }
     }
 }
@@ -108,31 +108,32 @@ mod tests {
     use super::*;
     use std::cell::{Cell, RefCell};
 
-    /// A peer in virtual time: what it does with each PING.
+    /// What happens after one PING.
     #[derive(Clone, Copy, Debug)]
-    enum Act {
+    enum Step {
         Answer,
         Silence,
-        Refusal,
-        /// A refusal, and this machine is busy with other things.
+        Report,
+        /// A report arrives, and the local timer fires late.
         Late,
     }
 
-    /// Plays a doubt that began with one refusal. Answers the verdict, and the time
-    /// it took.
-    fn play(rtt: Duration, acts: &[Act]) -> (Verdict, Duration) {
-        let doubt = Doubt::default();
-        let (heard, time) = (Cell::new(0), Cell::new(Duration::ZERO));
-        let acts = RefCell::new(acts.iter());
-        assert!(doubt.refused());
+    /// Runs a check that one report has started, in virtual time. Returns its result and duration.
+    fn simulate(rtt: Duration, steps: &[Step]) -> (Liveness, Duration) {
+        let check = LivenessCheck::default();
+        let (received, time) = (Cell::new(0), Cell::new(Duration::ZERO));
+        let steps = RefCell::new(steps.iter());
+        assert!(check.note_port_closed());
         let late = Cell::new(false);
-        let ask = || {
-            let act = *acts.borrow_mut().next().unwrap_or(&Act::Silence);
-            late.set(matches!(act, Act::Late));
-            match act {
-                Act::Answer => heard.set(heard.get() + 1),
-                Act::Silence => {}
-                Act::Refusal | Act::Late => assert!(!doubt.refused(), "in doubt already"),
+        let ping = || {
+            let step = *steps.borrow_mut().next().unwrap_or(&Step::Silence);
+            late.set(matches!(step, Step::Late));
+            match step {
+                Step::Answer => received.set(received.get() + 1),
+                Step::Silence => {}
+                Step::Report | Step::Late => {
+                    assert!(!check.note_port_closed(), "a check is already running")
+                }
             }
         };
         let wait = async |pause| {
@@ -140,85 +141,88 @@ mod tests {
             time.set(time.get() + passed);
             passed
         };
-        let verdict = tokio::runtime::Builder::new_current_thread()
+        let result = tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap()
-            .block_on(doubt.settle(rtt, || heard.get(), ask, wait));
-        assert!(doubt.refused(), "the doubt is over, another may begin");
-        (verdict, time.get())
+            .block_on(check.run(rtt, || received.get(), ping, wait));
+        assert!(
+            check.note_port_closed(),
+            "the check has ended, so another may start"
+        );
+        (result, time.get())
     }
 
     #[test]
-    fn a_silent_peer_whose_port_stays_closed_is_gone() {
-        let (verdict, time) = play(Duration::ZERO, &[Act::Refusal; 12]);
-        assert_eq!((verdict, time), (Verdict::Gone, ANSWER));
+    fn a_silent_peer_whose_port_stays_closed_is_dead() {
+        let (result, time) = simulate(Duration::ZERO, &[Step::Report; 12]);
+        assert_eq!((result, time), (Liveness::Dead, SERIES_TIME));
     }
 
     #[test]
-    fn a_host_that_refuses_for_a_second_and_then_answers_is_there() {
-        let acts = [&[Act::Refusal; 11][..], &[Act::Answer; 2]].concat();
-        assert_eq!(play(Duration::ZERO, &acts).0, Verdict::There);
+    fn a_peer_that_answers_after_a_second_of_reports_is_alive() {
+        let steps = [&[Step::Report; 11][..], &[Step::Answer; 2]].concat();
+        assert_eq!(simulate(Duration::ZERO, &steps).0, Liveness::Alive);
     }
 
     #[test]
-    fn refusals_that_stop_before_the_end_end_nothing() {
-        for refusals in 0..=SILENT as usize - FRESH as usize {
-            let (verdict, _) = play(Duration::ZERO, &vec![Act::Refusal; refusals]);
-            assert_eq!(verdict, Verdict::There, "{refusals}");
+    fn reports_that_stop_early_do_not_close_the_link() {
+        for reports in 0..=MAX_UNANSWERED as usize - REPORT_LIFETIME as usize {
+            let (result, _) = simulate(Duration::ZERO, &vec![Step::Report; reports]);
+            assert_eq!(result, Liveness::Alive, "{reports}");
         }
     }
 
-    /// A host that has sent some refusals sends one a second from then on.
+    /// After a burst, a host sends one report a second.
     #[test]
-    fn one_refusal_a_second_is_enough() {
+    fn one_report_a_second_is_enough() {
         for first in 0..10 {
-            let mut acts = vec![Act::Silence; first];
+            let mut steps = vec![Step::Silence; first];
             for _ in 0..2 {
-                acts.push(Act::Refusal);
-                acts.extend([Act::Silence; 9]);
+                steps.push(Step::Report);
+                steps.extend([Step::Silence; 9]);
             }
-            let (verdict, time) = play(Duration::ZERO, &acts);
-            assert_eq!(verdict, Verdict::Gone, "{first}");
-            assert!(time <= ANSWER * 4 / 3, "{first}: {time:?}");
+            let (result, time) = simulate(Duration::ZERO, &steps);
+            assert_eq!(result, Liveness::Dead, "{first}");
+            assert!(time <= SERIES_TIME * 4 / 3, "{first}: {time:?}");
         }
     }
 
     #[test]
-    fn a_peer_that_answers_is_there_whatever_others_say() {
-        for lost in 0..SILENT as usize {
-            let mut acts = vec![Act::Refusal; lost];
-            acts.extend([Act::Answer; 2]);
-            assert_eq!(play(Duration::ZERO, &acts).0, Verdict::There);
+    fn a_peer_that_answers_is_alive_despite_reports() {
+        for lost in 0..MAX_UNANSWERED as usize {
+            let mut steps = vec![Step::Report; lost];
+            steps.extend([Step::Answer; 2]);
+            assert_eq!(simulate(Duration::ZERO, &steps).0, Liveness::Alive);
         }
     }
 
     #[test]
-    fn an_answer_that_was_on_its_way_does_not_save_a_dead_peer() {
-        let acts = [&[Act::Answer][..], &[Act::Refusal; 12]].concat();
-        assert_eq!(play(Duration::ZERO, &acts).0, Verdict::Gone);
+    fn one_answer_in_flight_does_not_hide_a_dead_peer() {
+        let steps = [&[Step::Answer][..], &[Step::Report; 12]].concat();
+        assert_eq!(simulate(Duration::ZERO, &steps).0, Liveness::Dead);
     }
 
     #[test]
-    fn a_long_way_has_more_time() {
+    fn a_long_round_trip_extends_the_check() {
         let rtt = Duration::from_millis(300);
-        let (verdict, time) = play(rtt, &[Act::Refusal; 12]);
-        assert_eq!((verdict, time), (Verdict::Gone, ANSWER + 2 * rtt));
-        let (_, time) = play(Duration::from_secs(3600), &[Act::Refusal; 12]);
-        assert!(time <= ANSWER + 2 * MAX_RTT);
+        let (result, time) = simulate(rtt, &[Step::Report; 12]);
+        assert_eq!((result, time), (Liveness::Dead, SERIES_TIME + 2 * rtt));
+        let (_, time) = simulate(Duration::from_secs(3600), &[Step::Report; 12]);
+        assert!(time <= SERIES_TIME + 2 * MAX_RTT);
     }
 
     #[test]
     fn silence_while_this_machine_is_late_does_not_count() {
-        let acts = [&[Act::Late; 20][..], &[Act::Answer; 2]].concat();
-        assert_eq!(play(Duration::ZERO, &acts).0, Verdict::There);
-        let acts = [&[Act::Late; 20][..], &[Act::Refusal; 12]].concat();
-        assert_eq!(play(Duration::ZERO, &acts).0, Verdict::Gone);
+        let steps = [&[Step::Late; 20][..], &[Step::Answer; 2]].concat();
+        assert_eq!(simulate(Duration::ZERO, &steps).0, Liveness::Alive);
+        let steps = [&[Step::Late; 20][..], &[Step::Report; 12]].concat();
+        assert_eq!(simulate(Duration::ZERO, &steps).0, Liveness::Dead);
     }
 
     #[test]
-    fn it_comes_to_an_end() {
-        let turns = [Act::Silence, Act::Silence, Act::Answer, Act::Silence];
-        let (_, time) = play(Duration::ZERO, &turns.repeat(20));
-        assert!(time <= ANSWER * ASKED / SILENT);
+    fn a_check_has_a_bounded_duration() {
+        let turns = [Step::Silence, Step::Silence, Step::Answer, Step::Silence];
+        let (_, time) = simulate(Duration::ZERO, &turns.repeat(20));
+        assert!(time <= SERIES_TIME * MAX_PINGS / MAX_UNANSWERED);
     }
 }

@@ -1,5 +1,5 @@
-//! One link and the paths it could take: asks whether one works, answers the peer who
-//! asks, and moves. [`paths`](crate::socket::paths) tells the whole.
+//! The migration protocol of one link: sends and answers path challenges, and switches the path.
+//! See [`paths`](crate::socket::paths) for the message flow.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -7,39 +7,39 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
-use tokio::sync::{Mutex as Turn, Notify};
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::sleep;
 
 use crate::engine::Connection;
 use crate::identity::tls::NoExporter;
-use crate::socket::challenge::{Message, Seal, Token};
-use crate::socket::paths::{Paths, Tried};
+use crate::socket::challenge::{ChallengeKey, Message, Token};
+use crate::socket::paths::{CandidateSocket, Paths};
 use crate::socket::routes::Path;
 
-/// Time for an answer, beside two round trips, until the question is repeated.
-const ANSWER: Duration = Duration::from_millis(50);
+/// A challenge or invitation is repeated after this time plus two round trips.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Challenges without an answer that are remembered. Older ones are repeated anyway.
-const MAX_ASKED: usize = 16;
+/// Most unanswered challenges that are remembered. Older ones have been repeated anyway.
+const MAX_PENDING: usize = 16;
 
-/// What one end of a link says and hears of its paths.
-pub(crate) struct Session {
-    seal: Seal,
+/// The migration state of one end of a link.
+pub(crate) struct Migrator {
+    key: ChallengeKey,
     conn: Connection,
-    /// This end dialled: to QUIC it is the one that moves.
+    /// This end is the initiator. For QUIC, only the initiator migrates.
     dialled: bool,
-    /// Held by the one who moves this end.
-    turn: Turn<()>,
-    /// Guards what was asked.
-    asked: Mutex<Asked>,
+    /// Held during a migration of this end, so that only one runs at a time.
+    migrating: AsyncMutex<()>,
+    /// Guards the pending challenges and invitations.
+    pending: Mutex<Pending>,
     /// The path may have changed.
-    turned: Notify,
-    /// A packet has to leave over the path that there is now.
-    speak: Notify,
+    path_changed: Notify,
+    /// A packet must be sent on the current path.
+    must_send: Notify,
 }
 
 #[derive(Default)]
-struct Asked {
+struct Pending {
     challenges: VecDeque<Challenge>,
     /// Invitations that were sent.
     invitations: u64,
@@ -56,166 +56,171 @@ struct Challenge {
     invitation: u64,
 }
 
-impl Session {
-    /// That of a connection, at the end that dialled or at the other.
+impl Migrator {
+    /// `dialled`: this end is the initiator of the connection.
     pub(crate) fn new(conn: &Connection, dialled: bool) -> Result<Self, NoExporter> {
         Ok(Self {
-            seal: Seal::of(conn)?,
+            key: ChallengeKey::of(conn)?,
             conn: conn.clone(),
             dialled,
-            turn: Turn::default(),
-            asked: Mutex::default(),
-            turned: Notify::new(),
-            speak: Notify::new(),
+            migrating: AsyncMutex::default(),
+            pending: Mutex::default(),
+            path_changed: Notify::new(),
+            must_send: Notify::new(),
         })
     }
 
     pub(crate) fn token(&self) -> Token {
-        self.seal.token()
+        self.key.token()
     }
 
-    /// Something came over the link: perhaps from elsewhere.
-    pub(crate) fn look(&self) {
-        self.turned.notify_one();
+    /// Wakes a running migration, because a packet may have arrived on the new path.
+    pub(crate) fn recheck_path(&self) {
+        self.path_changed.notify_one();
     }
 
-    /// Waits until this end has moved, so that something must be sent for the peer to follow.
+    /// Waits until this end has migrated. The caller must then send a packet, so that the peer follows.
     pub(crate) async fn moved(&self) {
-        self.speak.notified().await;
+        self.must_send.notified().await;
     }
 
-    fn now(&self, paths: &Paths) -> Path {
+    fn current_path(&self, paths: &Paths) -> Path {
         paths.path(self.conn.remote_address(), self.dialled)
     }
 
-    /// Moves this end of the link to another socket. Takes for ever if the peer cannot be
-    /// reached from there; until it can, the link stays where it is.
+    /// Moves this end of the link to another socket. The link stays on its path until the new one
+    /// works. If it never works, this never returns.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the link where it is; but if the peer was invited and has had its
-    /// answer, it still comes.
-    pub(crate) async fn migrate(&self, paths: &Paths, to: &Tried) {
-        let _turn = self.turn.lock().await;
-        let pause = ANSWER + 2 * self.conn.rtt();
-        let _trial = Trial(self, to.wire);
+    /// Dropping the future leaves the link on its path. But an invited peer that has already
+    /// received its response still migrates.
+    pub(crate) async fn migrate(&self, paths: &Paths, to: &CandidateSocket) {
+        let _migrating = self.migrating.lock().await;
+        let pause = RETRY_DELAY + 2 * self.conn.rtt();
+        let _attempt = AttemptGuard(self, to.socket_id);
         let number = {
-            let mut asked = self.asked.lock();
-            asked.invited = Some(to.wire);
-            asked.invitations += 1;
-            asked.invitations
+            let mut pending = self.pending.lock();
+            pending.invited = Some(to.socket_id);
+            pending.invitations += 1;
+            pending.invitations
         };
         loop {
-            let now = self.now(paths);
-            if now.wire == to.wire {
-                // Perhaps with another link to the same address.
-                self.speak.notify_one();
+            let current = self.current_path(paths);
+            if current.socket_id == to.socket_id {
+                // The link may have moved together with another link to the same address.
+                self.must_send.notify_one();
                 return;
             }
             let new = Path {
-                wire: to.wire,
-                ..now
+                socket_id: to.socket_id,
+                ..current
             };
             if self.dialled {
                 self.challenge(paths, new, 0);
             } else {
-                // A firewall before the peer lets pass only what comes from where the peer has
-                // sent to; and the old path may be dead. So it is told over both.
+                // Invite on both paths. The peer's firewall may drop datagrams from the new
+                // socket, and the old path may be dead.
                 let from_here = SocketAddr::new(to.address.ip(), 0);
-                for (path, address) in [(new, from_here), (now, to.address)] {
+                for (path, address) in [(new, from_here), (current, to.address)] {
                     let invitation = Message::Invitation(number, address);
-                    paths.tell(path, self.conn.local_ip(), &self.seal.seal(invitation));
+                    paths.send_challenge(path, self.conn.local_ip(), &self.key.seal(invitation));
                 }
             }
             tokio::select! {
-                () = self.turned.notified() => {}
+                () = self.path_changed.notified() => {}
                 () = sleep(pause) => {}
             }
         }
     }
 
-    /// Asks whether a path works; the answer moves the link there.
+    /// Sends a challenge on a path. The response moves the link to that path.
     fn challenge(&self, paths: &Paths, path: Path, invitation: u64) {
-        // Not to be guessed by a peer that wants its own packets sent to others.
+        // Unguessable, so that a peer cannot redirect its traffic to a third party.
         let mut number = [0; 8];
         if SystemRandom::new().fill(&mut number).is_err() {
             return;
         }
         let number = u64::from_be_bytes(number);
         {
-            let mut asked = self.asked.lock();
-            asked.challenges.truncate(MAX_ASKED - 1);
-            asked.challenges.push_front(Challenge {
+            let mut pending = self.pending.lock();
+            pending.challenges.truncate(MAX_PENDING - 1);
+            pending.challenges.push_front(Challenge {
                 number,
                 path,
                 invitation,
             });
         }
-        paths.tell(path, None, &self.seal.seal(Message::Challenge(number)));
+        paths.send_challenge(path, None, &self.key.seal(Message::Challenge(number)));
     }
 
-    /// Takes a datagram that came over a path.
-    pub(crate) fn hear(&self, paths: &Paths, path: Path, datagram: &[u8]) {
-        match (self.seal.open(datagram), self.dialled) {
+    /// Handles a challenge, response or invitation that arrived on `path`.
+    pub(crate) fn handle_datagram(&self, paths: &Paths, path: Path, datagram: &[u8]) {
+        match (self.key.open(datagram), self.dialled) {
             (Some(Message::Challenge(number)), false) => {
-                let here = [Some(self.now(paths).wire), self.asked.lock().invited];
-                if here.contains(&Some(path.wire)) {
-                    // From where the packets of the link will come.
-                    let response = self.seal.seal(Message::Response(number));
-                    paths.tell(path, self.conn.local_ip(), &response);
+                let here = [
+                    Some(self.current_path(paths).socket_id),
+                    self.pending.lock().invited,
+                ];
+                if here.contains(&Some(path.socket_id)) {
+                    // Use the source address that the link's packets will have.
+                    let response = self.key.seal(Message::Response(number));
+                    paths.send_challenge(path, self.conn.local_ip(), &response);
                 }
             }
             (Some(Message::Response(number)), true) => {
-                let answers = |asked: &Challenge| asked.number == number && asked.path == path;
+                let answers = |sent: &Challenge| sent.number == number && sent.path == path;
                 let answered = {
-                    let mut asked = self.asked.lock();
-                    let answered = asked.challenges.iter().find(|one| answers(one));
+                    let mut pending = self.pending.lock();
+                    let answered = pending.challenges.iter().find(|one| answers(one));
                     let invitation = answered.map(|challenge| challenge.invitation);
                     if let Some(invitation) = invitation {
-                        // Late answers would lead back.
-                        asked.challenges.clear();
-                        asked.followed = asked.followed.max(invitation);
+                        // A late response to an older challenge would move the link back.
+                        pending.challenges.clear();
+                        pending.followed = pending.followed.max(invitation);
                     }
                     invitation.is_some()
                 };
                 if answered {
-                    paths.lead(self.conn.remote_address(), path);
-                    self.turned.notify_one();
-                    self.speak.notify_one();
+                    paths.set_route(self.conn.remote_address(), path);
+                    self.path_changed.notify_one();
+                    self.must_send.notify_one();
                 }
             }
             (Some(Message::Invitation(number, address)), true)
-                if number > self.asked.lock().followed =>
+                if number > self.pending.lock().followed =>
             {
-                let to = invited(self.now(paths), path.remote, address);
+                let to = invited_path(self.current_path(paths), path.remote, address);
                 self.challenge(paths, to, number);
             }
-            // Somebody repeats what the peer has said, or what this end has.
+            // Invalid, replayed, or reflected back to its sender.
             _ => {}
         }
     }
 }
 
-/// One socket is tried for one link. Then it is forgotten: a late answer would lead the link to one that is
-/// closed.
-struct Trial<'a>(&'a Session, u32);
+/// Forgets the challenges and the invitation of one socket when dropped. A late response would
+/// otherwise move the link to a closed socket.
+struct AttemptGuard<'a>(&'a Migrator, u32);
 
-impl Drop for Trial<'_> {
+impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
-        let Self(session, wire) = self;
-        let mut asked = session.asked.lock();
-        asked.challenges.retain(|one| one.path.wire != *wire);
-        asked.invited = None;
+        let Self(session, socket_id) = self;
+        let mut pending = session.pending.lock();
+        pending
+            .challenges
+            .retain(|one| one.path.socket_id != *socket_id);
+        pending.invited = None;
     }
 }
 
-/// The path to an address that the peer names: port 0 is where the invitation came from.
-fn invited(now: Path, came: SocketAddr, address: SocketAddr) -> Path {
+/// The path that an invitation names. Port 0 means the invitation's source address.
+fn invited_path(current: Path, source: SocketAddr, address: SocketAddr) -> Path {
     let remote = match address.ip() {
-        _ if address.port() == 0 => came,
-        ip if ip.is_unspecified() => SocketAddr::new(now.remote.ip(), address.port()),
+        _ if address.port() == 0 => source,
+        ip if ip.is_unspecified() => SocketAddr::new(current.remote.ip(), address.port()),
         _ => address,
     };
-    Path { remote, ..now }
+    Path { remote, ..current }
 }
 
 #[cfg(test)]
@@ -225,8 +230,8 @@ mod tests {
     #[test]
     fn an_invitation_names_an_address_or_its_own_origin() {
         let address = |text: &str| text.parse().expect("an address");
-        let now = Path {
-            wire: 1,
+        let current = Path {
+            socket_id: 1,
             remote: address("10.0.0.1:7"),
         };
         for (named, expected) in [
@@ -235,8 +240,8 @@ mod tests {
             ("10.0.0.2:8", "10.0.0.2:8"),
             ("10.0.0.2:0", "10.0.0.9:9"),
         ] {
-            let path = invited(now, address("10.0.0.9:9"), address(named));
-            assert_eq!((path.wire, path.remote), (1, address(expected)));
+            let path = invited_path(current, address("10.0.0.9:9"), address(named));
+            assert_eq!((path.socket_id, path.remote), (1, address(expected)));
         }
     }
 }

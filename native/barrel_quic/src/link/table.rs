@@ -1,20 +1,18 @@
-//! Which link serves which peer: the rules, without a socket.
+//! The rules that choose one link per peer. Does no I/O.
 //!
-//! One link per peer is the aim. Three things make it hard, and each has one
-//! rule that both ends apply to the same facts:
+//! Both ends apply the same rules to the same facts, so they choose the same link:
 //!
-//! * A peer that was started again has a **newer incarnation**. It takes the
-//!   place of the older one at once, whose links are dead even if nobody told.
-//! * Both ends may dial **at the same time**. Of two links with equal
-//!   incarnations the one stays whose dialler has the smaller key. The loser is
-//!   *drained*: no new streams, those it has finish on it.
-//! * A peer may dial **again** because it gave up the first link. Of two links
-//!   of the same dialler the newer stays.
+//! * A restarted peer has a **newer incarnation**. Its link displaces the links of the older
+//!   incarnation at once: they are dead, even if no close has arrived.
+//! * Both ends may dial **at the same time**. With equal incarnations, the link whose initiator has
+//!   the smaller key wins. The loser is *drained*: it gets no new streams, and its streams finish.
+//! * A peer may dial **again** because it has dropped its first link. Of two links with the same
+//!   initiator, the newer wins.
 //!
-//! One name belongs to one key and one key to one name while a link lives.
+//! While a link lives, its name belongs to one key and its key to one name.
 //!
-//! Clients claim no name, and none of this concerns them: an operator has one key for all
-//! the shells that he opens.
+//! These rules do not apply among clients. A client claims no name, and all shells of an operator
+//! share one key.
 
 use std::collections::BTreeMap;
 
@@ -22,25 +20,25 @@ use crate::identity::PublicKey;
 use crate::identity::name::{NodeName, PeerName};
 use crate::seam::{LinkId, Peer};
 
-/// Most links of one peer at once. Two serve a tie, three or four a series of
-/// reconnects; a peer that makes more loses its oldest.
+/// Most links of one peer at once. A tie needs two, a series of reconnects three or four. Beyond
+/// the limit the oldest link is displaced.
 pub const MAX_PER_PEER: usize = 8;
 
-/// What follows from a new link.
+/// The result of admitting a link.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Admission {
-    /// Its name from now on.
+    /// The id of the new link.
     pub id: LinkId,
-    /// Links of an older incarnation, or too many: close them before this one
-    /// is used.
+    /// Links of an older incarnation, or beyond [`MAX_PER_PEER`]. The caller must close them before
+    /// it uses the new link.
     pub displaced: Vec<LinkId>,
-    /// The loser of a tie, perhaps the new link itself: drain it.
+    /// The loser of a tie, which may be the new link. The caller must drain it.
     pub loser: Option<LinkId>,
 }
 
 /// Why a link is not admitted. The table did not change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum TableConflict {
     /// A newer incarnation of this peer has a link.
     Stale {
         /// The incarnation that is known.
@@ -93,15 +91,15 @@ impl LinkTable {
         }
     }
 
-    /// Judges a link whose peer was authenticated.
+    /// Inserts the link of an authenticated peer.
     ///
     /// # Errors
     /// The link must be closed; the table did not change.
-    pub fn admit(&mut self, peer: &Peer) -> Result<Admission, Refusal> {
+    pub fn admit(&mut self, peer: &Peer) -> Result<Admission, TableConflict> {
         if let PeerName::Member(name) = &peer.name
             && let Some(holder) = self.by_name.get(name).filter(|holder| **holder != peer.key)
         {
-            return Err(Refusal::NameHeld { by: *holder });
+            return Err(TableConflict::NameHeld { by: *holder });
         }
         let rivals = self.by_key.get(&peer.key).cloned().unwrap_or_default();
         let is_client = |name: &PeerName| matches!(name, PeerName::Client(_));
@@ -121,12 +119,12 @@ impl LinkTable {
         }
         for rival in rivals.iter().filter_map(|id| self.entry(*id)) {
             if rival.name != peer.name {
-                return Err(Refusal::KeyHeld {
+                return Err(TableConflict::KeyHeld {
                     by: rival.name.clone(),
                 });
             }
             if rival.incarnation > peer.incarnation {
-                return Err(Refusal::Stale {
+                return Err(TableConflict::Stale {
                     known: rival.incarnation,
                 });
             }
@@ -138,13 +136,13 @@ impl LinkTable {
                     .is_some_and(|e| e.incarnation < peer.incarnation)
             });
         let too_many = (equal.len() + 1).saturating_sub(MAX_PER_PEER);
-        let (used, given_up): (Vec<LinkId>, Vec<LinkId>) = equal
+        let (used, draining): (Vec<LinkId>, Vec<LinkId>) = equal
             .into_iter()
             .partition(|rival| self.entry(*rival).is_some_and(|e| !e.draining));
-        let crowd = given_up.into_iter().take(too_many);
+        let excess = draining.into_iter().take(too_many);
         let rival = used.into_iter().next();
-        let loser = rival.map(|rival| if self.stays(id, rival) { rival } else { id });
-        displaced.extend(crowd);
+        let loser = rival.map(|rival| if self.wins_tie(id, rival) { rival } else { id });
+        displaced.extend(excess);
         for id in displaced.iter().chain(&loser) {
             self.drain(*id);
         }
@@ -174,14 +172,14 @@ impl LinkTable {
         self.by_name.get(name).copied()
     }
 
-    /// No new streams on this link.
+    /// Marks a link as draining, so that new streams do not use it.
     pub fn drain(&mut self, id: LinkId) {
         if let Some(entry) = self.slot_mut(id).and_then(|slot| slot.entry.as_mut()) {
             entry.draining = true;
         }
     }
 
-    /// The link has ended.
+    /// Removes a link that has ended.
     pub fn remove(&mut self, id: LinkId) {
         let Some(entry) = self.slot_mut(id).and_then(|slot| slot.entry.take()) else {
             return;
@@ -195,7 +193,7 @@ impl LinkTable {
                 }
             }
         }
-        self.check();
+        self.check_invariants();
     }
 
     fn insert(&mut self, peer: &Peer) -> LinkId {
@@ -223,21 +221,21 @@ impl LinkTable {
         if let PeerName::Member(name) = &peer.name {
             self.by_name.insert(name.clone(), peer.key);
         }
-        self.check();
+        self.check_invariants();
         id
     }
 
-    /// Whether `new` stays beside `old` of the same incarnation.
-    fn stays(&self, new: LinkId, old: LinkId) -> bool {
+    /// Whether `new` wins the tie against `old`, which has the same incarnation.
+    fn wins_tie(&self, new: LinkId, old: LinkId) -> bool {
         let (Some(new), Some(old)) = (self.entry(new), self.entry(old)) else {
             return true;
         };
         if new.dialled == old.dialled {
             return true;
         }
-        let dialler = if new.dialled { self.own_key } else { new.key };
+        let initiator = if new.dialled { self.own_key } else { new.key };
         let other = if old.dialled { self.own_key } else { old.key };
-        dialler < other
+        initiator < other
     }
 
     fn entry(&self, id: LinkId) -> Option<&Entry> {
@@ -253,8 +251,8 @@ impl LinkTable {
             .filter(|slot| slot.generation == id.generation)
     }
 
-    /// The invariants; in debug builds after each change.
-    fn check(&self) {
+    /// Checks the invariants, in debug builds only.
+    fn check_invariants(&self) {
         if !cfg!(debug_assertions) {
             return;
         }
@@ -344,15 +342,15 @@ mod tests {
         let mut table = table();
         let new = table.admit(&peer("b@h", 1, 6, true)).unwrap().id;
         let old = peer("b@h", 1, 5, true);
-        assert_eq!(table.admit(&old), Err(Refusal::Stale { known: 6 }));
+        assert_eq!(table.admit(&old), Err(TableConflict::Stale { known: 6 }));
         table.drain(new);
-        assert_eq!(table.admit(&old), Err(Refusal::Stale { known: 6 }));
+        assert_eq!(table.admit(&old), Err(TableConflict::Stale { known: 6 }));
         table.remove(new);
         assert!(table.admit(&old).is_ok());
     }
 
     #[test]
-    fn of_two_dials_at_once_the_one_of_the_smaller_key_stays() {
+    fn of_two_simultaneous_dials_the_smaller_key_wins() {
         // This node has the larger key: the peer's dial stays, whichever came first.
         let (ours, theirs) = (
             peer("b@h", OWN - 1, 1, true),
@@ -371,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_links_of_one_dialler_the_newer_stays() {
+    fn of_two_links_of_one_initiator_the_newer_wins() {
         for dialled in [true, false] {
             let mut table = table();
             let first = table.admit(&peer("b@h", 1, 1, dialled)).unwrap().id;
@@ -382,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_link_is_no_rival() {
+    fn a_draining_link_takes_no_part_in_a_tie() {
         let mut table = table();
         let first = table.admit(&peer("b@h", 1, 1, false)).unwrap().id;
         table.drain(first);
@@ -396,12 +394,12 @@ mod tests {
     fn a_name_belongs_to_one_key_and_a_key_to_one_name() {
         let mut table = table();
         let first = table.admit(&peer("b@h", 1, 1, true)).unwrap().id;
-        let held = Refusal::NameHeld { by: key(1) };
+        let held = TableConflict::NameHeld { by: key(1) };
         assert_eq!(table.admit(&peer("b@h", 2, 9, true)), Err(held));
         let by = PeerName::Member(name("b@h"));
         assert_eq!(
             table.admit(&peer("c@h", 1, 9, true)),
-            Err(Refusal::KeyHeld { by })
+            Err(TableConflict::KeyHeld { by })
         );
         // The table did not change.
         assert_eq!(table.preferred(&name("b@h")), Some(first));
@@ -413,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_claim_no_name_but_their_key_is_theirs() {
+    fn clients_claim_no_name_but_hold_their_key() {
         let mut table = table();
         let one = table.admit(&client("h", 1)).unwrap();
         let two = table.admit(&client("h", 2)).unwrap();
@@ -421,7 +419,7 @@ mod tests {
         let by = one_client_name();
         assert_eq!(
             table.admit(&peer("b@h", 1, 9, true)),
-            Err(Refusal::KeyHeld { by })
+            Err(TableConflict::KeyHeld { by })
         );
         table.remove(one.id);
         assert_eq!(table.links_of(&key(2)), [two.id]);
@@ -429,7 +427,7 @@ mod tests {
 
     /// Each shell of an operator is a client of its own, with a later incarnation.
     #[test]
-    fn clients_share_a_key_and_not_with_a_member() {
+    fn clients_share_a_key_with_each_other_but_not_with_a_member() {
         let mut table = table();
         let first = table.admit(&client("h", 1)).unwrap().id;
         for host in ["h", "other"] {
@@ -443,7 +441,7 @@ mod tests {
         assert_eq!(table.links_of(&key(1)).first(), Some(&first));
         assert!(matches!(
             table.admit(&peer("b@h", 1, 3, false)),
-            Err(Refusal::KeyHeld { .. })
+            Err(TableConflict::KeyHeld { .. })
         ));
     }
 
@@ -452,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_used_again_has_another_generation_and_old_names_do_nothing() {
+    fn a_reused_slot_has_a_new_generation_and_ignores_old_ids() {
         let mut table = table();
         let old = table.admit(&peer("b@h", 1, 1, true)).unwrap().id;
         table.remove(old);
@@ -474,7 +472,7 @@ mod tests {
                 assert!(admission.displaced.is_empty());
             } else {
                 assert_eq!(admission.displaced, [ids[n - MAX_PER_PEER]]);
-                // What its connection does when it is closed.
+                // The hub removes a link when its connection has closed.
                 table.remove(admission.displaced[0]);
             }
             ids.push(admission.id);
@@ -506,31 +504,31 @@ mod tests {
     }
 
     proptest! {
-        /// The rule of the tie, on both ends: the same dials, each dialler's in
-        /// its own order, but mixed differently by the network.
+        /// Both ends see the same dials. Each initiator's dials keep their order, but the network
+        /// interleaves them differently.
         #[test]
         fn both_ends_of_a_tie_keep_the_same_link(
-            diallers in prop::collection::vec(any::<bool>(), 1..8),
+            initiators in prop::collection::vec(any::<bool>(), 1..8),
             mix in prop::collection::vec(any::<bool>(), 8),
         ) {
-            // The dials by number, in the order of their beginning.
-            let by_a: Vec<usize> = (0..diallers.len()).filter(|n| diallers[*n]).collect();
-            let by_b: Vec<usize> = (0..diallers.len()).filter(|n| !diallers[*n]).collect();
+            // The numbers of each side's dials, in starting order.
+            let by_a: Vec<usize> = (0..initiators.len()).filter(|n| initiators[*n]).collect();
+            let by_b: Vec<usize> = (0..initiators.len()).filter(|n| !initiators[*n]).collect();
             let mut mixed = Vec::new();
             let (mut left_a, mut left_b) = (by_a.iter(), by_b.iter());
-            for first in mix.iter().cycle().take(diallers.len()) {
+            for first in mix.iter().cycle().take(initiators.len()) {
                 mixed.extend(if *first {
                     left_a.next().or_else(|| left_b.next())
                 } else {
                     left_b.next().or_else(|| left_a.next())
                 });
             }
-            let in_order: Vec<usize> = (0..diallers.len()).collect();
+            let in_order: Vec<usize> = (0..initiators.len()).collect();
             let kept = |own: u8, other: u8, node: &str, own_dials: bool, order: &[usize]| {
                 let mut table = LinkTable::new(key(own));
                 let mut dial_of = BTreeMap::new();
                 for dial in order {
-                    let dialled = diallers[*dial] == own_dials;
+                    let dialled = initiators[*dial] == own_dials;
                     let admission = table.admit(&peer(node, other, 1, dialled)).unwrap();
                     dial_of.insert(admission.id, *dial);
                 }
@@ -544,7 +542,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_happens_the_rules_hold(steps in prop::collection::vec(step(), 0..60)) {
+        fn the_rules_hold_after_any_sequence_of_changes(steps in prop::collection::vec(step(), 0..60)) {
             let mut table = table();
             // Every link admitted: whether it lives, and its peer.
             let mut all: Vec<(LinkId, bool, Peer)> = Vec::new();
@@ -564,13 +562,13 @@ mod tests {
                                 }
                                 all.push((admission.id, true, peer));
                             }
-                            Err(Refusal::Stale { known }) => prop_assert!(rivals.iter().any(
+                            Err(TableConflict::Stale { known }) => prop_assert!(rivals.iter().any(
                                 |(_, _, old)| old.key == peer.key && old.incarnation == known && known > incarnation
                             )),
-                            Err(Refusal::NameHeld { by }) => prop_assert!(
+                            Err(TableConflict::NameHeld { by }) => prop_assert!(
                                 by != peer.key && rivals.iter().any(|(_, _, old)| old.key == by && old.name == peer.name)
                             ),
-                            Err(Refusal::KeyHeld { by }) => prop_assert!(
+                            Err(TableConflict::KeyHeld { by }) => prop_assert!(
                                 by != peer.name && rivals.iter().any(|(_, _, old)| old.name == by && old.key == peer.key)
                             ),
                         }

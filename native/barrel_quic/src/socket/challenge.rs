@@ -1,18 +1,17 @@
-//! Datagrams that ask whether a path works, before a link moves to it.
+//! The datagrams that test a path before a link migrates to it.
 //!
-//! They are no QUIC packets: the first byte lacks the *fixed bit* that each of those
-//! has (RFC 9000 section 17). Both ends of a link derive their key from its TLS
-//! session, so nobody else can make one. All have the least size that a path for
-//! QUIC must carry (section 8.2.1).
+//! They are not QUIC packets: the first byte lacks QUIC's *fixed bit* (RFC 9000 section 17). Both
+//! ends of a link derive the key from its TLS session, so a third party cannot forge them. All have
+//! the minimum size that a QUIC path must carry (section 8.2.1).
 //!
 //! ```text
 //!  offset  bytes  field
 //!       0      1  0
 //!       1      1  1 challenge, 2 response, 3 invitation
-//!       2      8  the link
-//!      10      8  number: random in a challenge, repeated in its response; invitations count
-//!      18     16  of an invitation: address of the sender, :: = that of the link
-//!      34      2  and its port
+//!       2      8  token of the link
+//!      10      8  number: random in a challenge, echoed in its response; a counter in invitations
+//!      18     16  invitation only: IP address of the sender, :: = the link's current one
+//!      34      2  invitation only: port of the sender
 //!      36     32  HMAC-SHA-256 over all before it
 //!      68   1132  zeros
 //! ```
@@ -32,27 +31,27 @@ const PROOF: usize = 32;
 
 const LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p path";
 
-/// Names a link in these datagrams.
+/// Identifies a link in these datagrams.
 pub(crate) type Token = [u8; 8];
 
-/// What a datagram says.
+/// The content of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// Does this path work?
+    /// Tests the path on which it is sent.
     Challenge(u64),
-    /// It does: I have heard that challenge.
+    /// Confirms that the challenge with this number has arrived.
     Response(u64),
-    /// Try this address of mine. An unspecified IP is that of the link.
+    /// Asks the initiator to challenge this address. An unspecified IP means the link's current one.
     Invitation(u64, SocketAddr),
 }
 
 /// The key of one link.
-pub(crate) struct Seal {
+pub(crate) struct ChallengeKey {
     token: Token,
     key: hmac::Key,
 }
 
-/// The link that a datagram is about, if it is one of these.
+/// The token of a datagram, if it has this format. Not authenticated.
 pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
     if datagram.len() != SIZE || datagram[0] != 0 {
         return None;
@@ -60,7 +59,7 @@ pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
     datagram[2..].first_chunk().copied()
 }
 
-impl Seal {
+impl ChallengeKey {
     /// The key of a connection; equal at both ends.
     pub(crate) fn of(conn: &Connection) -> Result<Self, NoExporter> {
         let secret: [u8; 40] = tls::export(conn, LABEL)?;
@@ -79,7 +78,7 @@ impl Seal {
         self.token
     }
 
-    /// The datagram.
+    /// Encodes and signs a message.
     pub(crate) fn seal(&self, message: Message) -> [u8; SIZE] {
         let (kind, number, address) = match message {
             Message::Challenge(number) => (1, number, None),
@@ -104,7 +103,7 @@ impl Seal {
         datagram
     }
 
-    /// What a datagram about this link says; `None` when the other end did not say it.
+    /// Verifies and decodes a datagram. `None` if it was not made with this key.
     pub(crate) fn open(&self, datagram: &[u8]) -> Option<Message> {
         let (signed, rest) = datagram.split_first_chunk::<SIGNED>()?;
         hmac::verify(&self.key, signed, rest.get(..PROOF)?).ok()?;
@@ -148,27 +147,27 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_message_comes_out_as_it_went_in_and_by_its_own_key_alone(message in messages(), other: u8) {
-            let seal = Seal::new(&[7; 40]);
+        fn a_message_round_trips_only_with_its_own_key(message in messages(), other: u8) {
+            let seal = ChallengeKey::new(&[7; 40]);
             let datagram = seal.seal(message);
             prop_assert_eq!(token(&datagram), Some([7; 8]));
             prop_assert_eq!(seal.open(&datagram), Some(message));
             prop_assume!(other != 7);
-            prop_assert_eq!(Seal::new(&[other; 40]).open(&datagram), None);
+            prop_assert_eq!(ChallengeKey::new(&[other; 40]).open(&datagram), None);
         }
 
         #[test]
-        fn a_changed_message_is_none(message in messages(), at in 0..SIGNED + PROOF, flip in 1..=255u8) {
-            let seal = Seal::new(&[7; 40]);
+        fn a_changed_message_is_rejected(message in messages(), at in 0..SIGNED + PROOF, flip in 1..=255u8) {
+            let seal = ChallengeKey::new(&[7; 40]);
             let mut datagram = seal.seal(message);
             datagram[at] ^= flip;
             prop_assert_eq!(seal.open(&datagram), None);
         }
 
         #[test]
-        fn whatever_comes_is_no_panic(datagram in prop::collection::vec(any::<u8>(), 0..1300)) {
+        fn garbage_never_panics(datagram in prop::collection::vec(any::<u8>(), 0..1300)) {
             let _ = token(&datagram);
-            prop_assert_eq!(Seal::new(&[7; 40]).open(&datagram), None);
+            prop_assert_eq!(ChallengeKey::new(&[7; 40]).open(&datagram), None);
         }
     }
 }

@@ -1,10 +1,9 @@
-//! Peers that are out of reach on purpose: how a test cuts a network without root.
+//! Simulates a network partition, so that tests need no root privileges.
 //!
-//! A datagram to or from an address that is cut off is dropped, and nobody is told: links
-//! die of silence, and dials are not answered, as when a cable is pulled. Nothing that comes
-//! over the network leads here; the application of this very node says what is cut
-//! off, with [`Endpoint::cut`](crate::endpoint::Endpoint::cut). While nothing is, the cost is
-//! one relaxed read of a flag for each call of the socket.
+//! Datagrams to and from the listed addresses are dropped silently, so links time out and dials get
+//! no answer. Only the local application can set the list, with
+//! [`Endpoint::cut`](crate::endpoint::Endpoint::cut). While it is empty, each socket call costs one
+//! relaxed read of a flag.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,35 +12,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use quinn::udp::RecvMeta;
 
-use crate::socket::routes::plain;
+use crate::socket::routes::canonical;
 
-/// What one socket does not reach.
+/// The addresses that are cut off.
 #[derive(Default)]
 pub(crate) struct Cut {
-    /// Something is cut off.
+    /// The set is not empty.
     any: AtomicBool,
-    /// Guards the addresses that are. As many as the caller of [`Cut::set`] named.
+    /// Guards the set. Its size is chosen by the caller of [`Cut::set`].
     off: Mutex<BTreeSet<SocketAddr>>,
 }
 
 impl Cut {
-    /// From now on these addresses are cut off, and no others.
+    /// Replaces the set.
     pub(crate) fn set(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         let mut off = self.off.lock();
-        *off = addresses.into_iter().map(plain).collect();
+        *off = addresses.into_iter().map(canonical).collect();
         self.any.store(!off.is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether nothing passes to or from this address.
+    /// Whether this address is cut off.
     pub(crate) fn is_off(&self, address: SocketAddr) -> bool {
-        self.any.load(Ordering::Relaxed) && self.off.lock().contains(&plain(address))
+        self.any.load(Ordering::Relaxed) && self.off.lock().contains(&canonical(address))
     }
 
-    /// Empties what came from addresses that are cut off.
-    pub(crate) fn empty(&self, received: &mut [RecvMeta]) {
+    /// Sets the length of datagrams from addresses that are cut off to 0.
+    pub(crate) fn discard(&self, received: &mut [RecvMeta]) {
         if self.any.load(Ordering::Relaxed) {
             let off = self.off.lock();
-            let from_there = |meta: &&mut RecvMeta| off.contains(&plain(meta.addr));
+            let from_there = |meta: &&mut RecvMeta| off.contains(&canonical(meta.addr));
             for meta in received.iter_mut().filter(from_there) {
                 meta.len = 0;
             }
@@ -58,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_named_last_is_cut_off_in_either_notation() {
+    fn only_the_latest_set_is_cut_off_in_either_notation() {
         let cut = Cut::default();
         assert!(!cut.is_off(address("127.0.0.1:1")));
         cut.set([address("127.0.0.1:1")]);
@@ -72,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_was_received_only_the_rest_is_left() {
+    fn only_datagrams_from_cut_addresses_are_discarded() {
         let from = |text: &str| RecvMeta {
             addr: address(text),
             len: 100,
@@ -82,10 +81,10 @@ mod tests {
         };
         let cut = Cut::default();
         let mut received = [from("127.0.0.1:1"), from("127.0.0.1:2")];
-        cut.empty(&mut received);
+        cut.discard(&mut received);
         assert_eq!(received.map(|meta| meta.len), [100, 100]);
         cut.set([address("127.0.0.1:2")]);
-        cut.empty(&mut received);
+        cut.discard(&mut received);
         assert_eq!(received.map(|meta| meta.len), [100, 0]);
     }
 }

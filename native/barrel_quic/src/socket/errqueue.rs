@@ -1,10 +1,9 @@
 //! ICMP errors about datagrams that were sent, from the error queue of a socket.
 //!
-//! A host answers a datagram for a closed port with *port unreachable*. Linux
-//! hands such an answer to a socket that asked for it (`IP_RECVERR`, ip(7)): it
-//! queues a report, and fails the next call on the socket, whichever peer that
-//! one is for. So whoever asks must empty the queue and repeat a send that
-//! failed. Elsewhere nothing is asked for and nothing is ever reported.
+//! A host answers a datagram for a closed port with *port unreachable*. With `IP_RECVERR` (ip(7)),
+//! Linux queues a report and fails the next call on the socket, whichever peer that call is for. So
+//! the user of the socket must empty the queue and repeat a failed send. On other systems this module
+//! does nothing.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,19 +13,18 @@ use crate::socket::quotes::QUOTE;
 /// One report.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Report {
-    /// The host at that address reports that its port is closed, about a datagram
-    /// that began so. ICMP is not authenticated: the report may be forged.
+    /// The host at this address reports its port as closed, and quotes the start of a datagram. ICMP is
+    /// not authenticated, so the report may be forged.
     PortClosed(SocketAddr, [u8; QUOTE]),
-    /// Something else, such as a datagram too large for the path, a report that
-    /// does not quote enough, or a closed port that another host reports: a router or a
-    /// firewall on the way knows nothing of the process behind the port.
+    /// Any other report: a datagram too large for the path, a quote that is too short, or a closed port
+    /// reported by another host. A router or firewall knows nothing about the process behind the port.
     Other,
 }
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::{ask, next};
+pub(crate) use linux::{enable, next};
 #[cfg(not(target_os = "linux"))]
-pub(crate) use nowhere::{ask, next};
+pub(crate) use unsupported::{enable, next};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -47,11 +45,11 @@ mod linux {
     const ICMP: (u8, u8, u8) = (SO_EE_ORIGIN_ICMP, 3, 3);
     const ICMP6: (u8, u8, u8) = (SO_EE_ORIGIN_ICMP6, 1, 4);
 
-    /// Has the errors of a bound socket reported.
+    /// Enables error reports on a bound socket.
     ///
     /// # Errors
-    /// The system refuses; then there are no reports, and no other harm.
-    pub(crate) fn ask(socket: &impl AsFd, address: SocketAddr) -> io::Result<()> {
+    /// The system refused the option. The socket still works, without reports.
+    pub(crate) fn enable(socket: &impl AsFd, address: SocketAddr) -> io::Result<()> {
         // A dual-stack socket sends over IPv4 too.
         setsockopt(socket, sockopt::Ipv4RecvErr, &true)?;
         if address.is_ipv6() {
@@ -65,8 +63,8 @@ mod linux {
     /// # Errors
     /// `WouldBlock` when there is none.
     pub(crate) fn next(socket: &impl AsRawFd) -> io::Result<Report> {
-        // With the report comes what the socket wants to know of all that arrives,
-        // of either IP version: destination and type of service.
+        // The report comes with the control messages that the socket has enabled for all datagrams:
+        // destination and type of service, for both IP versions.
         let mut control = nix::cmsg_space!(
             (sock_extended_err, sockaddr_in6),
             (in6_pktinfo, in_pktinfo),
@@ -91,7 +89,7 @@ mod linux {
             _ => None,
         });
         let quoted = message.bytes == QUOTE;
-        // Of such a report the address is where the datagram was sent.
+        // The address of a report is the destination of the quoted datagram.
         Ok(match message.address.as_ref().and_then(address) {
             Some(address) if quoted && reporter == Some(address.ip().to_canonical()) => {
                 Report::PortClosed(address, quote)
@@ -112,10 +110,10 @@ mod linux {
 }
 
 #[cfg(not(target_os = "linux"))]
-mod nowhere {
+mod unsupported {
     use super::{Report, SocketAddr, io};
 
-    pub(crate) fn ask<S>(_socket: &S, _address: SocketAddr) -> io::Result<()> {
+    pub(crate) fn enable<S>(_socket: &S, _address: SocketAddr) -> io::Result<()> {
         Ok(())
     }
 
@@ -133,11 +131,11 @@ mod tests {
 
     const DATAGRAM: &[u8; 30] = b"is anybody there who hears me?";
 
-    /// The report about one datagram that nobody is there to receive.
+    /// Sends a datagram to a closed port, and returns the port's address and the report.
     fn report(from: &str, to: &str) -> (SocketAddr, Report) {
         let socket = UdpSocket::bind(from).unwrap();
-        ask(&socket, socket.local_addr().unwrap()).unwrap();
-        // It hears itself only, and keeps the port from others.
+        enable(&socket, socket.local_addr().unwrap()).unwrap();
+        // A socket connected to itself reserves the port, which is closed to other senders.
         let holder = UdpSocket::bind(to).unwrap();
         let closed = holder.local_addr().unwrap();
         holder.connect(closed).unwrap();
@@ -183,7 +181,7 @@ mod tests {
     #[test]
     fn a_datagram_too_large_for_the_interface_is_no_closed_port() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        ask(&socket, socket.local_addr().unwrap()).unwrap();
+        enable(&socket, socket.local_addr().unwrap()).unwrap();
         let own = socket.local_addr().unwrap();
         assert!(socket.send_to(&[0; 65_600], own).is_err());
         while let Ok(report) = next(&socket) {

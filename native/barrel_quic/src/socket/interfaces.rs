@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 #[cfg(target_os = "linux")]
 pub(crate) use linux::Changes;
 #[cfg(not(target_os = "linux"))]
-pub(crate) use nowhere::Changes;
+pub(crate) use unsupported::Changes;
 
-/// The address of this machine that datagrams to that address come from, as the routes are now. Sends nothing.
+/// The source address of the current route to `remote`. Sends nothing.
 pub(crate) fn source_to(remote: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match remote {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -18,17 +18,17 @@ pub(crate) fn source_to(remote: SocketAddr) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// The same for the address of another machine, else `None`.
-pub(crate) fn source_abroad(remote: SocketAddr) -> Option<IpAddr> {
+/// Like [`source_to`], but `None` if `remote` is on this machine.
+pub(crate) fn source_to_other_host(remote: SocketAddr) -> Option<IpAddr> {
     let ip = remote.ip().to_canonical();
     let source = source_to(SocketAddr::new(ip, remote.port()))?;
     (!ip.is_loopback() && source != ip).then_some(source)
 }
 
 /// Whether that is an address of this machine.
-pub(crate) fn is_here(ip: IpAddr) -> bool {
+pub(crate) fn is_local(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
-    // The system sends to its own addresses from these very addresses. The port means nothing.
+    // The source of the route to a local address is that address. The port is arbitrary.
     ip.is_loopback() || source_to(SocketAddr::new(ip, 9)) == Some(ip)
 }
 
@@ -45,11 +45,11 @@ mod linux {
 
     /// Changes of interfaces and their addresses, as the kernel announces them (rtnetlink(7)).
     ///
-    /// tokio has no type for such a socket. It is read like one of UDP.
+    /// tokio has no netlink socket type, so it is read as a `UdpSocket`.
     pub(crate) struct Changes(UdpSocket);
 
     impl Changes {
-        /// Listens from now on.
+        /// Subscribes to the changes.
         ///
         /// # Errors
         /// The system does not let this process listen.
@@ -63,18 +63,18 @@ mod linux {
             Ok(Self(UdpSocket::from_std(socket.into())?))
         }
 
-        /// Waits for the next change; those that came together are one.
+        /// Waits for the next change. Changes that arrive together count as one.
         ///
         /// # Errors
-        /// There will be no other.
+        /// The socket has failed, and no further change will be reported.
         ///
         /// # Cancel safety
         /// Nothing is lost.
         pub(crate) async fn next(&self) -> io::Result<()> {
-            // Only that something came counts, so a message may be cut short.
+            // The content is not needed, so a message may be truncated.
             let mut message = [0; 16];
             match self.0.recv(&mut message).await {
-                // Some were lost.
+                // ENOBUFS means that messages were lost, which also counts as a change.
                 Err(error) if error.raw_os_error() != Some(ENOBUFS) => return Err(error),
                 _ => {}
             }
@@ -85,7 +85,7 @@ mod linux {
 }
 
 #[cfg(not(target_os = "linux"))]
-mod nowhere {
+mod unsupported {
     use std::io;
 
     pub(crate) struct Changes;
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn the_addresses_of_this_machine_are_known() {
         for here in ["127.0.0.1", "127.1.2.3", "::ffff:127.0.0.1"] {
-            assert!(is_here(here.parse().unwrap()), "{here}");
+            assert!(is_local(here.parse().unwrap()), "{here}");
         }
         let loopback = SocketAddr::from(([127, 0, 0, 1], 9));
         assert_eq!(source_to(loopback), Some(loopback.ip()));

@@ -1,10 +1,10 @@
-//! The sockets of an endpoint, and what moves a link from one path to another.
+//! The sockets of an endpoint, and the path that each link uses.
 //!
-//! quinn moves all connections of a socket or none, and QUIC lets the end alone move
-//! that dialled (RFC 9000 section 9). Here any link moves, from either end:
+//! quinn migrates either all connections of a socket or none, and QUIC lets only the initiator
+//! migrate (RFC 9000 section 9). Here a single link can migrate, from either end:
 //!
 //! ```text
-//! dialler moves                            acceptor moves
+//! initiator moves                          acceptor moves
 //!   new socket ── challenge ─────► peer      new socket ┐
 //!              ◄── response ──────           old socket ┴─ invitation ──► peer
 //!   packets leave the new socket             new socket ◄── challenge ───
@@ -12,10 +12,10 @@
 //!                                                       ◄── packets
 //! ```
 //!
-//! Nothing leaves the old path before the new one has worked both ways. To QUIC it is
-//! always the dialler who turns up elsewhere, so the acceptor does all that RFC 9000
-//! asks for then: it validates the path itself, and begins anew with the window and the
-//! size of datagrams. See [`routes`](crate::socket::routes) for what quinn is told.
+//! A link stays on the old path until the new one has worked both ways. For QUIC it is always the
+//! initiator that appears at a new address. So the acceptor does what RFC 9000 requires: it
+//! validates the path, and resets its congestion window and datagram size. See
+//! [`routes`](crate::socket::routes) for the addresses that quinn sees.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSliceMut};
@@ -28,34 +28,36 @@ use quinn::udp::{RecvMeta, Transmit};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::link::migration::Session;
+use crate::link::migration::Migrator;
 use crate::socket;
 use crate::socket::challenge::{self, Token};
-use crate::socket::routes::{MAIN, Path, Routes, fit, marked, outlives, plain};
-use crate::socket::udp::{Icmp, Wire};
+use crate::socket::routes::{
+    MAIN, Path, Routes, canonical, for_socket, survives_sweep, unrouted_address,
+};
+use crate::socket::udp::{Icmp, UdpIo};
 
 /// Starts the task that reads a new socket.
-type Reader = Box<dyn Fn(u32, Arc<Wire>) -> Option<AbortHandle> + Send + Sync>;
+type Reader = Box<dyn Fn(u32, Arc<UdpIo>) -> Option<AbortHandle> + Send + Sync>;
 
 /// All sockets of an endpoint.
 pub(crate) struct Paths {
-    main: Arc<Wire>,
+    main: Arc<UdpIo>,
     icmp: Option<Arc<Icmp>>,
-    /// There are other sockets, or routes.
+    /// There are additional sockets or routes. If not, datagrams need no table lookup.
     moved: AtomicBool,
-    /// Guards them.
+    /// Guards the additional sockets and the routes.
     table: Mutex<Table>,
-    /// Some have come.
-    more: Notify,
+    /// A socket or route was added.
+    added: Notify,
     reader: OnceLock<Reader>,
-    /// Guards the links that challenges may be about.
-    sessions: Mutex<BTreeMap<Token, Weak<Session>>>,
-    /// Guards the sockets that are tried by links whose path is silent.
-    refuges: Mutex<Vec<Weak<Tried>>>,
+    /// Guards the migration state of each link, by the token in its challenges.
+    migrators: Mutex<BTreeMap<Token, Weak<Migrator>>>,
+    /// Guards the candidate sockets of links whose path is silent.
+    fallbacks: Mutex<Vec<Weak<CandidateSocket>>>,
     migrations: Migrations,
 }
 
-/// How moves of this end of a link ended.
+/// Counts of successful and failed migrations.
 #[derive(Debug, Default)]
 struct Migrations {
     moved: AtomicU64,
@@ -64,79 +66,86 @@ struct Migrations {
 
 #[derive(Default)]
 struct Table {
-    others: BTreeMap<u32, Other>,
+    extra_sockets: BTreeMap<u32, ExtraSocket>,
     latest: u32,
     routes: Routes,
 }
 
-/// A socket beside the main one.
-struct Other {
-    wire: Arc<Wire>,
+/// A socket in addition to the main one.
+struct ExtraSocket {
+    udp: Arc<UdpIo>,
     reading: Option<AbortHandle>,
-    /// Somebody tries it.
+    /// A [`CandidateSocket`] refers to it.
     held: bool,
     /// The latest sweep found it unused.
     idle: bool,
 }
 
-/// A socket that is tried. Dropped, it is closed unless a link uses it by then.
-pub(crate) struct Tried {
+/// A socket that links may migrate to. Once this is dropped, a sweep closes the socket unless a link
+/// uses it.
+pub(crate) struct CandidateSocket {
     paths: Arc<Paths>,
-    pub(crate) wire: u32,
+    pub(crate) socket_id: u32,
     pub(crate) address: SocketAddr,
-    /// Guards for whom: of several links to one address only those that quinn does not tell
-    /// apart at either end.
-    serves: Mutex<BTreeMap<SocketAddr, Kind>>,
+    /// Guards the group that the socket serves for each peer address. Links to one address can share
+    /// it only if quinn sees the same addresses for them at both ends.
+    serves: Mutex<BTreeMap<SocketAddr, MigrationGroup>>,
 }
 
-/// What links to one address of a peer have in common that move together: the address by which quinn knows
-/// it, whether this end dialled, and where the peer did.
-pub(crate) type Kind = (SocketAddr, bool, Option<IpAddr>);
+/// Identifies links that migrate together: quinn's address of the peer, whether this end is the
+/// initiator, and the local address that the peer has dialled.
+pub(crate) type MigrationGroup = (SocketAddr, bool, Option<IpAddr>);
 
-impl Tried {
-    /// Whether a link can move here, to which the peer is at `remote`.
-    pub(crate) fn takes(&self, remote: SocketAddr, kind: Kind) -> bool {
-        *self.serves.lock().entry(remote).or_insert(kind) == kind
+impl CandidateSocket {
+    /// Reserves the socket for a group of links to `remote`. Returns false if another group has it.
+    pub(crate) fn reserve(&self, remote: SocketAddr, group: MigrationGroup) -> bool {
+        *self.serves.lock().entry(remote).or_insert(group) == group
     }
 }
 
-impl Drop for Tried {
+impl Drop for CandidateSocket {
     fn drop(&mut self) {
-        if let Some(other) = self.paths.table.lock().others.get_mut(&self.wire) {
-            other.held = false;
+        if let Some(extra) = self
+            .paths
+            .table
+            .lock()
+            .extra_sockets
+            .get_mut(&self.socket_id)
+        {
+            extra.held = false;
         }
     }
 }
 
 impl Paths {
-    pub(crate) fn new(main: Arc<Wire>, icmp: Option<Arc<Icmp>>) -> Self {
+    pub(crate) fn new(main: Arc<UdpIo>, icmp: Option<Arc<Icmp>>) -> Self {
         Self {
             main,
             icmp,
             moved: AtomicBool::new(false),
             table: Mutex::default(),
-            more: Notify::new(),
+            added: Notify::new(),
             reader: OnceLock::new(),
-            sessions: Mutex::default(),
-            refuges: Mutex::default(),
+            migrators: Mutex::default(),
+            fallbacks: Mutex::default(),
             migrations: Migrations::default(),
         }
     }
 
-    /// Sets how sockets beside the main one are read, once.
+    /// Sets the function that starts the reading task of an additional socket. Only the first call counts.
     pub(crate) fn set_reader(
         &self,
-        reader: impl Fn(u32, Arc<Wire>) -> Option<AbortHandle> + Send + Sync + 'static,
+        reader: impl Fn(u32, Arc<UdpIo>) -> Option<AbortHandle> + Send + Sync + 'static,
     ) {
         self.reader.get_or_init(|| Box::new(reader));
     }
 
     /// The socket that all links begin with.
-    pub(crate) fn main(&self) -> &Arc<Wire> {
+    pub(crate) fn main(&self) -> &Arc<UdpIo> {
         &self.main
     }
 
-    /// What is said of closed ports, if anybody wants to hear it.
+    /// The closed-port reports, if `icmp_hints` is on.
     pub(crate) fn icmp(&self) -> Option<Arc<Icmp>> {
         self.icmp.clone()
     }
@@ -145,155 +154,172 @@ impl Paths {
         self.moved.load(Ordering::SeqCst)
     }
 
-    /// The path behind an address of quinn, of a connection that was dialled or accepted.
+    /// The path that a quinn address stands for. `dialled`: this end is the initiator.
     pub(crate) fn path(&self, known: SocketAddr, dialled: bool) -> Path {
         if self.has_moved() {
             return self.table.lock().routes.path(known, dialled);
         }
         Path {
-            wire: MAIN,
-            remote: plain(known),
+            socket_id: MAIN,
+            remote: canonical(known),
         }
     }
 
     /// The address of this end of a path.
     pub(crate) fn local(&self, path: Path) -> SocketAddr {
-        let other = self.other(path.wire);
-        other.as_ref().unwrap_or(&self.main).address()
+        let extra = self.extra_socket(path.socket_id);
+        extra.as_ref().unwrap_or(&self.main).address()
     }
 
-    fn other(&self, wire: u32) -> Option<Arc<Wire>> {
+    fn extra_socket(&self, socket_id: u32) -> Option<Arc<UdpIo>> {
         let table = self.table.lock();
-        Some(Arc::clone(&table.others.get(&wire)?.wire))
+        Some(Arc::clone(&table.extra_sockets.get(&socket_id)?.udp))
     }
 
-    /// Opens another socket, at this address or wherever the main one is, on any port.
+    /// Opens an additional socket at `local`, or on any port of the main socket's IP address.
     ///
     /// # Errors
     /// It cannot be bound.
-    pub(crate) fn open(self: &Arc<Self>, local: Option<SocketAddr>) -> io::Result<Tried> {
+    pub(crate) fn open(self: &Arc<Self>, local: Option<SocketAddr>) -> io::Result<CandidateSocket> {
         let local = match local {
             Some(local) => local,
             None => SocketAddr::new(self.main.address().ip(), 0),
         };
         let bound = socket::bind_at(local)?;
         let address = bound.address;
-        let wire = Arc::new(Wire::new(bound, self.icmp.clone())?);
+        let udp = Arc::new(UdpIo::new(bound, self.icmp.clone())?);
         let number = {
             let mut table = self.table.lock();
             table.latest = table.latest.wrapping_add(1).max(MAIN + 1);
             let number = table.latest;
             let reader = self.reader.get();
-            let reading = reader.and_then(|start| start(number, Arc::clone(&wire)));
-            let other = Other {
-                wire,
+            let reading = reader.and_then(|start| start(number, Arc::clone(&udp)));
+            let extra = ExtraSocket {
+                udp,
                 reading,
                 held: true,
                 idle: false,
             };
-            table.others.insert(number, other);
+            table.extra_sockets.insert(number, extra);
             number
         };
-        self.has_more();
-        Ok(Tried {
+        self.note_added();
+        Ok(CandidateSocket {
             paths: Arc::clone(self),
-            wire: number,
+            socket_id: number,
             address,
             serves: Mutex::default(),
         })
     }
 
-    /// A socket for a link whose path is silent: another one than it has, and the same for
-    /// as many as fall silent together.
+    /// A new socket for a link whose path is silent. Links that fall silent together share one.
     ///
     /// # Errors
     /// It cannot be bound.
-    pub(crate) fn refuge(self: &Arc<Self>, from: Path, kind: Kind) -> io::Result<Arc<Tried>> {
-        let mut refuges = self.refuges.lock();
-        refuges.retain(|tried| tried.strong_count() > 0);
-        let mut tried = refuges.iter().filter_map(Weak::upgrade);
-        let fits = |to: &Arc<Tried>| to.wire != from.wire && to.takes(from.remote, kind);
-        if let Some(found) = tried.find(fits) {
+    pub(crate) fn fallback_socket(
+        self: &Arc<Self>,
+        from: Path,
+        group: MigrationGroup,
+    ) -> io::Result<Arc<CandidateSocket>> {
+        let mut fallbacks = self.fallbacks.lock();
+        fallbacks.retain(|candidate| candidate.strong_count() > 0);
+        let mut candidate = fallbacks.iter().filter_map(Weak::upgrade);
+        let fits = |to: &Arc<CandidateSocket>| {
+            to.socket_id != from.socket_id && to.reserve(from.remote, group)
+        };
+        if let Some(found) = candidate.find(fits) {
             return Ok(found);
         }
         let opened = Arc::new(self.open(None)?);
-        opened.takes(from.remote, kind);
-        refuges.push(Arc::downgrade(&opened));
+        opened.reserve(from.remote, group);
+        fallbacks.push(Arc::downgrade(&opened));
         Ok(opened)
     }
 
-    fn has_more(&self) {
+    fn note_added(&self) {
         self.moved.store(true, Ordering::SeqCst);
-        self.more.notify_one();
+        self.added.notify_one();
     }
 
-    /// From now on the path behind that address is this one.
-    pub(crate) fn lead(&self, known: SocketAddr, path: Path) {
-        self.table.lock().routes.lead(known, path);
-        self.has_more();
+    /// Routes the quinn address `quinn_address` over `path` from now on.
+    pub(crate) fn set_route(&self, known: SocketAddr, path: Path) {
+        self.table.lock().routes.set_route(known, path);
+        self.note_added();
     }
 
-    /// The address to have quinn dial. For a dial from a port of its own, and when a link to a peer that was
-    /// there has moved, that is one of another socket, to be held until the new link uses it.
+    /// The address that quinn must dial to reach `remote`.
+    ///
+    /// The dial uses a new socket if `own_port` is set, or if a migrated link has a route for that
+    /// address. The caller must hold the returned socket until the new link uses it.
     ///
     /// # Errors
-    /// No socket here reaches such an address.
+    /// The main socket's IP version cannot reach the address, or the new socket cannot be bound.
     pub(crate) fn dial(
         self: &Arc<Self>,
         remote: SocketAddr,
         own_port: bool,
-    ) -> io::Result<(SocketAddr, Option<Tried>)> {
-        if fit(remote, self.main.address().is_ipv6()).is_none() {
+    ) -> io::Result<(SocketAddr, Option<CandidateSocket>)> {
+        if for_socket(remote, self.main.address().is_ipv6()).is_none() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
-        let path = Path { wire: MAIN, remote };
-        let known = marked(path);
+        let path = Path {
+            socket_id: MAIN,
+            remote,
+        };
+        let known = unrouted_address(path);
         if !own_port && (!self.has_moved() || !self.table.lock().routes.has(known)) {
             return Ok((known, None));
         }
-        let tried = self.open(None)?;
-        let wire = tried.wire;
-        Ok((marked(Path { wire, remote }), Some(tried)))
+        let candidate = self.open(None)?;
+        let socket_id = candidate.socket_id;
+        Ok((
+            unrouted_address(Path { socket_id, remote }),
+            Some(candidate),
+        ))
     }
 
-    /// Waits until something can be [swept](Self::sweep) away.
+    /// Waits until there are sockets or routes to [sweep](Self::sweep).
     pub(crate) async fn wait_moved(&self) {
         while !self.has_moved() {
-            self.more.notified().await;
+            self.added.notified().await;
         }
     }
 
-    /// Closes and forgets what two calls in a row found unused; `used` are the addresses of
-    /// all connections, and whether they were dialled.
+    /// Removes the sockets and routes that two consecutive calls found unused. `used` holds the quinn
+    /// address of each connection, and whether this end is its initiator.
     pub(crate) fn sweep(&self, used: &BTreeSet<(SocketAddr, bool)>) {
         let mut table = self.table.lock();
-        let Table { others, routes, .. } = &mut *table;
+        let Table {
+            extra_sockets,
+            routes,
+            ..
+        } = &mut *table;
         let dialled = used.iter().filter(|(_, dialled)| *dialled);
         routes.sweep(&dialled.map(|(known, _)| *known).collect());
         let current = used
             .iter()
-            .map(|(known, dialled)| routes.path(*known, *dialled).wire);
-        let wires: BTreeSet<u32> = current.collect();
-        others.retain(|number, other| {
-            let stays = outlives(&mut other.idle, other.held || wires.contains(number));
-            if let Some(reading) = other.reading.as_ref().filter(|_| !stays) {
+            .map(|(known, dialled)| routes.path(*known, *dialled).socket_id);
+        let sockets: BTreeSet<u32> = current.collect();
+        extra_sockets.retain(|number, extra| {
+            let stays = survives_sweep(&mut extra.idle, extra.held || sockets.contains(number));
+            if let Some(reading) = extra.reading.as_ref().filter(|_| !stays) {
                 reading.abort();
             }
             stays
         });
-        if others.is_empty() && routes.is_empty() {
+        if extra_sockets.is_empty() && routes.is_empty() {
             self.moved.store(false, Ordering::SeqCst);
         }
     }
 
-    /// Counts how a move of this end ended.
+    /// Counts the result of a migration.
     pub(crate) fn count<E>(&self, result: &Result<(), E>) {
         let Migrations { moved, failed } = &self.migrations;
         let count = if result.is_ok() { moved } else { failed };
         count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many moved this end of a link, and how many left it where it was.
+    /// The numbers of successful and of failed migrations.
     pub(crate) fn migrations(&self) -> (u64, u64) {
         let Migrations { moved, failed } = &self.migrations;
         (
@@ -304,31 +330,31 @@ impl Paths {
 
     // Datagrams
 
-    /// Sends over a path. A path whose socket is closed loses everything.
+    /// Sends over a path. If its socket is closed, the datagrams are dropped.
     pub(crate) fn send(&self, path: Path, transmit: &Transmit<'_>) -> io::Result<()> {
-        let other = match path.wire {
+        let extra = match path.socket_id {
             MAIN => None,
-            number => match self.other(number) {
-                Some(other) => Some(other),
+            number => match self.extra_socket(number) {
+                Some(extra) => Some(extra),
                 None => return Ok(()),
             },
         };
-        let wire = other.as_ref().unwrap_or(&self.main);
-        let Some(destination) = fit(path.remote, wire.address().is_ipv6()) else {
+        let udp = extra.as_ref().unwrap_or(&self.main);
+        let Some(destination) = for_socket(path.remote, udp.address().is_ipv6()) else {
             return Ok(());
         };
-        wire.send(&Transmit {
+        udp.send(&Transmit {
             destination,
             ecn: transmit.ecn,
             contents: transmit.contents,
             segment_size: transmit.segment_size,
-            // Where the connection began, which may be gone when it has left that socket.
-            src_ip: transmit.src_ip.filter(|_| path.wire == MAIN),
+            // quinn's source address is that of the original path, and may no longer exist.
+            src_ip: transmit.src_ip.filter(|_| path.socket_id == MAIN),
         })
     }
 
-    /// Sends one datagram, or loses it: whoever waits for the answer sends another.
-    pub(crate) fn tell(&self, path: Path, from: Option<IpAddr>, datagram: &[u8]) {
+    /// Sends a challenge, response or invitation. Errors are only logged, because the protocol retries.
+    pub(crate) fn send_challenge(&self, path: Path, from: Option<IpAddr>, datagram: &[u8]) {
         let transmit = Transmit {
             destination: path.remote,
             ecn: None,
@@ -343,66 +369,70 @@ impl Paths {
 
     /// Waits until the sockets that were full take a datagram again.
     pub(crate) async fn writable(&self) {
-        let full: Vec<Arc<Wire>> = {
+        let full: Vec<Arc<UdpIo>> = {
             let table = self.table.lock();
-            let wires = table
-                .others
+            let sockets = table
+                .extra_sockets
                 .values()
-                .map(|other| &other.wire)
+                .map(|extra| &extra.udp)
                 .chain([&self.main]);
-            wires.filter(|wire| wire.is_full()).cloned().collect()
+            sockets.filter(|udp| udp.is_full()).cloned().collect()
         };
-        for wire in full {
-            wire.writable().await;
+        for udp in full {
+            udp.writable().await;
         }
     }
 
-    /// Takes challenges out of what a socket received, and gives the rest the addresses that
-    /// quinn knows.
-    pub(crate) fn sort(&self, wire: u32, bufs: &[IoSliceMut<'_>], meta: &mut [RecvMeta]) {
+    /// Passes received challenges to their links, and translates the source addresses for quinn.
+    pub(crate) fn demultiplex(
+        &self,
+        socket_id: u32,
+        bufs: &[IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) {
         for (meta, buf) in meta.iter_mut().zip(bufs) {
             if meta.addr.port() == 0 {
-                // Nobody can be answered there, and quinn-udp would take the system's refusal for a
-                // lack of segmentation offload.
+                // Port 0 cannot be answered. quinn-udp would take the failed send for a lack of
+                // segmentation offload.
                 meta.len = 0;
             }
             let received = &buf[..meta.len];
-            // Of datagrams that came as one only the last may be shorter.
+            // Of coalesced datagrams only the last may be shorter than the stride.
             let from = match meta.stride {
                 challenge::SIZE => 0,
                 stride => meta.len.saturating_sub(1) / stride.max(1) * stride,
             };
             let last = received.get(from..).unwrap_or_default();
             let path = Path {
-                wire,
-                remote: plain(meta.addr),
+                socket_id,
+                remote: canonical(meta.addr),
             };
-            // quinn drops them, as it does all that is no QUIC.
+            // Challenges stay in the buffer. quinn drops them because they are not QUIC.
             for datagram in last.chunks(challenge::SIZE) {
                 if let Some(token) = challenge::token(datagram)
-                    && let Some(session) = self.session(token)
+                    && let Some(migrator) = self.migrator(token)
                 {
-                    session.hear(self, path, datagram);
+                    migrator.handle_datagram(self, path, datagram);
                 }
             }
             meta.addr = if self.has_moved() {
-                self.table.lock().routes.known(path)
+                self.table.lock().routes.quinn_address(path)
             } else {
-                marked(path)
+                unrouted_address(path)
             };
         }
     }
 
     // Links
 
-    /// Hears what is said about the paths of a link, as long as that lives.
-    pub(crate) fn listen(&self, session: &Arc<Session>) {
-        let mut sessions = self.sessions.lock();
-        sessions.retain(|_, session| session.strong_count() > 0);
-        sessions.insert(session.token(), Arc::downgrade(session));
+    /// Passes the challenges of a link to `migrator`, until that is dropped.
+    pub(crate) fn register_migrator(&self, migrator: &Arc<Migrator>) {
+        let mut migrators = self.migrators.lock();
+        migrators.retain(|_, migrator| migrator.strong_count() > 0);
+        migrators.insert(migrator.token(), Arc::downgrade(migrator));
     }
 
-    fn session(&self, token: Token) -> Option<Arc<Session>> {
-        self.sessions.lock().get(&token)?.upgrade()
+    fn migrator(&self, token: Token) -> Option<Arc<Migrator>> {
+        self.migrators.lock().get(&token)?.upgrade()
     }
 }

@@ -1,13 +1,12 @@
-//! Whether an address refuses a dial: a dial to a node that is not running, or to where no route leads, ends at once.
+//! Detects that a dialled address has a closed port or no route, so that the dial fails at once.
 //!
-//! TCP answers a connection to a closed port with a reset, and fails one without a route with the error of the
-//! system or of a router. UDP has ICMP messages for both, which the kernel reports to a *connected* socket only, and the
-//! socket of the endpoint is connected to no peer. So each dial sends single bytes
-//! from a socket of its own and waits for a report. QUIC drops such a byte: it
-//! is too short for a packet.
+//! TCP reports both to the caller of `connect`. For UDP there are ICMP messages, but the kernel
+//! reports them only to a *connected* socket, and the endpoint's socket is not connected. So each dial
+//! also sends single bytes from a separate socket and waits for a report. QUIC drops such a byte as
+//! too short for a packet.
 //!
-//! ICMP is not authenticated. A forged report, which must guess the port of the
-//! probe, fails one dial to one address; it cannot touch a link.
+//! ICMP is not authenticated. A forged report must guess the port of the probe. It fails one dial to
+//! one address, and cannot affect a link.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -21,11 +20,11 @@ use crate::socket::errqueue;
 /// When the probe is repeated, in milliseconds. A network may lose one, and a node that is stopping
 /// ignores dials for a while before its port closes.
 ///
-/// No repetition follows closely on a repeated QUIC packet (at 300, 900 and 2100 ms): a simple relay sends
-/// the answer to the port that it heard from last.
+/// The times avoid those of repeated QUIC packets (300, 900 and 2100 ms), because a simple relay sends
+/// the answer to the port of the latest datagram.
 const REPEATS_MS: [u64; 4] = [250, 800, 1500, 3000];
 
-/// `EACCES` and `EINVAL` of every Unix: the answers of a route that prohibits, and of one that drops everything.
+/// `EACCES` and `EINVAL` on every Unix: the errors of a prohibit route and of a blackhole route.
 const ROUTE_REFUSES: [i32; 2] = [13, 22];
 
 /// What was reported about an address.
@@ -33,13 +32,13 @@ const ROUTE_REFUSES: [i32; 2] = [13, 22];
 pub(crate) enum Refusal {
     /// No socket is bound to that port.
     ClosedPort,
-    /// This system has no route to it, or a router on the way has none, or one of them prohibits it.
+    /// This system or a router has no route to it, or the route is prohibited.
     NoRoute,
 }
 
 impl Refusal {
-    /// The refusal that an error of a connected socket means. `None` for an error of another kind, such as a full queue or a
-    /// packet filter of this system, which may pass the next datagram.
+    /// Classifies an error of a connected socket. `None` for errors that may not affect the next datagram,
+    /// such as a full queue or a local packet filter.
     fn of(error: &io::Error) -> Option<Self> {
         match error.kind() {
             ErrorKind::ConnectionRefused => Some(Self::ClosedPort),
@@ -64,7 +63,7 @@ pub(crate) async fn refused(local: IpAddr, address: SocketAddr) -> Refusal {
     };
     match refusal {
         Some(refusal) => refusal,
-        // No socket, or a filter that drops: the dial itself will show it.
+        // The probe is inconclusive, so the dial itself decides.
         None => std::future::pending().await,
     }
 }
@@ -80,12 +79,12 @@ async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
     } else {
         any
     };
-    // What fails here says nothing about the address.
+    // A failure to bind says nothing about the remote address.
     let Ok(socket) = UdpSocket::bind((from, 0)).await else {
         return Ok(());
     };
     // Without it Linux reports closed ports only.
-    let _ = errqueue::ask(&socket, SocketAddr::new(from, 0));
+    let _ = errqueue::enable(&socket, SocketAddr::new(from, 0));
     socket.connect(address).await?;
     socket.send(&[0]).await?;
     let start = Instant::now();
@@ -115,7 +114,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_port_is_noticed() {
-        // It hears itself only, and keeps the port from others.
+        // A socket connected to itself reserves the port, which is closed to other senders.
         let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         socket.connect(address).unwrap();
@@ -138,7 +137,7 @@ mod tests {
         assert_eq!(refusal.await, Ok(Refusal::ClosedPort));
     }
 
-    /// Linux refuses a datagram to the broadcast address of loopback as it does one to a route that prohibits.
+    /// Linux refuses the broadcast address of loopback with the same error as a prohibit route.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn an_address_that_the_system_refuses_is_noticed() {
@@ -156,13 +155,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_port_is_not() {
+    async fn an_open_port_is_no_refusal() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
-        let mut heard = [0; 8];
+        let mut received = [0; 8];
         tokio::select! {
             refusal = refused(ANY, address) => panic!("an open port was refused: {refusal:?}"),
-            len = socket.recv(&mut heard) => assert_eq!(len.unwrap(), 1),
+            len = socket.recv(&mut received) => assert_eq!(len.unwrap(), 1),
         }
     }
 }

@@ -1,22 +1,21 @@
-//! What was sent lately, to tell an ICMP report about it from one made up.
+//! Remembers recently sent datagrams, to distinguish real ICMP reports from forged ones.
 //!
-//! An ICMP error quotes the datagram that it is about: at least the UDP header
-//! (RFC 792), on Linux all that fits into 576 bytes (RFC 1812 section 4.3.2.3). The
-//! ports can be guessed, the encrypted bytes behind them cannot: whoever quotes
-//! them has seen the datagram.
+//! An ICMP error quotes the datagram that caused it: at least the UDP header (RFC 792), on Linux all
+//! that fits into 576 bytes (RFC 1812 section 4.3.2.3). An off-path attacker can guess the ports, but
+//! not the encrypted bytes after them.
 
 use parking_lot::Mutex;
 
-/// Bytes compared: of a QUIC packet the connection id and several of cipher text.
+/// Bytes compared: the connection id of a QUIC packet and some of its ciphertext.
 pub(crate) const QUOTE: usize = 24;
 
-/// Datagrams remembered: those of some milliseconds at full speed. What comes back
-/// later goes unrecognised, and another will come back.
+/// Datagrams remembered: a few milliseconds at full speed. A later report is ignored, and the next
+/// datagram causes another.
 const REMEMBERED: usize = 1024;
 
 /// The beginnings of the latest datagrams.
 pub(crate) struct Quotes {
-    /// Guards a ring: the next one replaces the oldest.
+    /// Guards a ring buffer, and the index of its next slot.
     ring: Mutex<(Vec<[u8; QUOTE]>, usize)>,
 }
 
@@ -32,7 +31,7 @@ impl Quotes {
         let mut guard = self.ring.lock();
         let (ring, next) = &mut *guard;
         for datagram in contents.chunks(segment.unwrap_or(contents.len()).max(1)) {
-            // QUIC sends nothing shorter that has an answer.
+            // No QUIC packet that expects an answer is shorter.
             let Some(quote) = datagram.first_chunk() else {
                 continue;
             };
@@ -45,7 +44,7 @@ impl Quotes {
         }
     }
 
-    /// Whether a datagram that begins so was sent lately.
+    /// Whether a recently sent datagram starts with `quote`.
     pub(crate) fn knows(&self, quote: &[u8; QUOTE]) -> bool {
         self.ring.lock().0.contains(quote)
     }
@@ -87,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_short_is_not_known() {
+    fn a_datagram_shorter_than_a_quote_is_not_remembered() {
         let quotes = Quotes::new();
         quotes.sent(&[0; QUOTE - 1], None);
         quotes.sent(&[], None);

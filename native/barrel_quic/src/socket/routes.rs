@@ -1,17 +1,15 @@
-//! Which path stands behind an address that quinn knows.
+//! Translates between paths and the peer addresses that quinn sees.
 //!
-//! A *path* is a socket of this node and an address of the peer. quinn knows
-//! addresses alone, so each path has one that stands for it:
+//! A *path* is a local socket and an address of the peer. quinn knows only addresses, so each path is
+//! represented by one, its *quinn address*:
 //!
-//! * On the main socket it is the address that a datagram came from. An IPv4 address stays one,
-//!   because only then quinn keeps what it knows of a path when a router changes the port.
-//! * On another socket it is that address as one of IPv6, with the number of the
-//!   socket where IPv6 has its flow label. UDP does not look at that. So to
-//!   quinn a peer that turns to another socket has another address.
-//! * An end that dialled takes packets from one address alone (RFC 9000 section 9
-//!   lets nobody else move). That address stays, and a *route* says which path it
-//!   is now. The peer may have dialled too, from that very address: to connections
-//!   that were accepted it means itself.
+//! * On the main socket it is the datagram's source address. An IPv4 address stays IPv4, because only
+//!   then does quinn keep its path state when a NAT changes the port.
+//! * On another socket it is the source address in IPv6 form, with the socket's number as the flow
+//!   label, which UDP ignores. So a peer that sends to another socket has a new quinn address.
+//! * An initiator accepts packets from only one address (RFC 9000 section 9). That quinn address never
+//!   changes, and a *route* maps it to the current path. Routes do not apply to accepted connections,
+//!   because the peer may also have dialled from that address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
@@ -22,18 +20,18 @@ pub(crate) const MAIN: u32 = 0;
 /// One way to a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Path {
-    /// The socket here, by its number.
-    pub(crate) wire: u32,
-    /// The address there.
+    /// The number of the local socket.
+    pub(crate) socket_id: u32,
+    /// The peer's address.
     pub(crate) remote: SocketAddr,
 }
 
-/// The routes. What nobody uses is forgotten by the second [sweep](Self::sweep) after
-/// that, because datagrams may still be on their way.
+/// The routes. An unused route is removed only by the second [sweep](Self::sweep), because datagrams
+/// may still be in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
-    there: BTreeMap<SocketAddr, Aged<Path>>,
-    back: BTreeMap<Path, Aged<SocketAddr>>,
+    paths: BTreeMap<SocketAddr, Aged<Path>>,
+    addresses: BTreeMap<Path, Aged<SocketAddr>>,
 }
 
 #[derive(Debug)]
@@ -49,57 +47,56 @@ impl<T> Aged<T> {
     }
 }
 
-/// Whether something outlives a sweep.
-pub(crate) fn outlives(idle: &mut bool, used: bool) -> bool {
+/// Updates an entry's `idle` mark, and returns whether the entry survives this sweep.
+pub(crate) fn survives_sweep(idle: &mut bool, used: bool) -> bool {
     let was_idle = std::mem::replace(idle, !used);
     used || !was_idle
 }
 
 impl Routes {
     pub(crate) fn is_empty(&self) -> bool {
-        self.there.is_empty() && self.back.is_empty()
+        self.paths.is_empty() && self.addresses.is_empty()
     }
 
-    /// The path behind an address of quinn, of a connection that was dialled or accepted.
+    /// The path that a quinn address stands for. `dialled`: this end is the initiator.
     pub(crate) fn path(&self, known: SocketAddr, dialled: bool) -> Path {
-        if let Some(route) = self.there.get(&known).filter(|_| dialled) {
+        if let Some(route) = self.paths.get(&known).filter(|_| dialled) {
             return route.value;
         }
-        let wire = match known {
+        let socket_id = match known {
             SocketAddr::V6(v6) => v6.flowinfo(),
             SocketAddr::V4(_) => MAIN,
         };
         Path {
-            wire,
-            remote: plain(known),
+            socket_id,
+            remote: canonical(known),
         }
     }
 
-    /// The address of quinn for a path.
-    pub(crate) fn known(&self, path: Path) -> SocketAddr {
-        let back = self.back.get(&path);
-        back.map_or_else(|| marked(path), |known| known.value)
+    /// The quinn address of a path.
+    pub(crate) fn quinn_address(&self, path: Path) -> SocketAddr {
+        let addresses = self.addresses.get(&path);
+        addresses.map_or_else(|| unrouted_address(path), |known| known.value)
     }
 
-    /// Whether an address of quinn has come to mean another path.
+    /// Whether a quinn address has a route.
     pub(crate) fn has(&self, known: SocketAddr) -> bool {
-        self.there.contains_key(&known)
+        self.paths.contains_key(&known)
     }
 
-    /// From now on the path behind that address is this one.
-    pub(crate) fn lead(&mut self, known: SocketAddr, path: Path) {
-        self.there.insert(known, Aged::new(path));
-        self.back.insert(path, Aged::new(known));
+    /// Routes the quinn address `quinn_address` over `path` from now on.
+    pub(crate) fn set_route(&mut self, known: SocketAddr, path: Path) {
+        self.paths.insert(known, Aged::new(path));
+        self.addresses.insert(path, Aged::new(known));
     }
 
-    /// Forgets what is not used any more, when `used` are the addresses of all connections that
-    /// were dialled.
+    /// Removes unused routes. `used` holds the quinn addresses of the connections that this end dialled.
     pub(crate) fn sweep(&mut self, used: &BTreeSet<SocketAddr>) {
-        let Self { there, back } = self;
-        there.retain(|known, route| outlives(&mut route.idle, used.contains(known)));
-        back.retain(|path, known| {
-            let route = there.get(&known.value).filter(|route| !route.idle);
-            outlives(
+        let Self { paths, addresses } = self;
+        paths.retain(|known, route| survives_sweep(&mut route.idle, used.contains(known)));
+        addresses.retain(|path, known| {
+            let route = paths.get(&known.value).filter(|route| !route.idle);
+            survives_sweep(
                 &mut known.idle,
                 route.is_some_and(|route| route.value == *path),
             )
@@ -107,8 +104,8 @@ impl Routes {
     }
 }
 
-/// An address as it is written, whatever kind of socket shows it.
-pub(crate) fn plain(address: SocketAddr) -> SocketAddr {
+/// The canonical form of an address: without IPv4 mapping and without a flow label.
+pub(crate) fn canonical(address: SocketAddr) -> SocketAddr {
     match (address.ip().to_canonical(), address) {
         (IpAddr::V6(ip), SocketAddr::V6(v6)) => {
             SocketAddrV6::new(ip, v6.port(), 0, v6.scope_id()).into()
@@ -117,25 +114,25 @@ pub(crate) fn plain(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// An address as a socket of IPv6, or one of IPv4, takes it, if it can.
-pub(crate) fn fit(address: SocketAddr, ipv6: bool) -> Option<SocketAddr> {
+/// The address in the form that an IPv6 or IPv4 socket needs. `None` if that socket cannot reach it.
+pub(crate) fn for_socket(address: SocketAddr, ipv6: bool) -> Option<SocketAddr> {
     match (address, ipv6) {
         (SocketAddr::V4(v4), true) => {
             Some(SocketAddrV6::new(v4.ip().to_ipv6_mapped(), v4.port(), 0, 0).into())
         }
-        (SocketAddr::V6(_), false) => Some(plain(address)).filter(SocketAddr::is_ipv4),
+        (SocketAddr::V6(_), false) => Some(canonical(address)).filter(SocketAddr::is_ipv4),
         _ => Some(address),
     }
 }
 
-/// The address of quinn for a path without a route.
-pub(crate) fn marked(path: Path) -> SocketAddr {
-    if path.wire == MAIN {
-        return plain(path.remote);
+/// The quinn address of a path that has no route.
+pub(crate) fn unrouted_address(path: Path) -> SocketAddr {
+    if path.socket_id == MAIN {
+        return canonical(path.remote);
     }
-    match fit(path.remote, true) {
+    match for_socket(path.remote, true) {
         Some(SocketAddr::V6(v6)) => {
-            SocketAddrV6::new(*v6.ip(), v6.port(), path.wire, v6.scope_id()).into()
+            SocketAddrV6::new(*v6.ip(), v6.port(), path.socket_id, v6.scope_id()).into()
         }
         _ => path.remote,
     }
@@ -149,57 +146,64 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    fn path(wire: u32, remote: &str) -> Path {
+    fn path(socket_id: u32, remote: &str) -> Path {
         Path {
-            wire,
+            socket_id,
             remote: address(remote),
         }
     }
 
     #[test]
-    fn without_a_route_every_path_has_an_address_of_its_own_that_leads_back() {
+    fn without_a_route_paths_and_addresses_map_one_to_one() {
         let routes = Routes::default();
         let mut seen = BTreeSet::new();
         for remote in ["10.0.0.1:7", "10.0.0.1:8", "[fd00::1]:7"] {
-            for wire in [MAIN, 1, 2, 0xf_ffff] {
-                let known = routes.known(path(wire, remote));
+            for socket_id in [MAIN, 1, 2, 0xf_ffff] {
+                let known = routes.quinn_address(path(socket_id, remote));
                 assert!(seen.insert(known));
-                assert_eq!(routes.path(known, true), path(wire, remote));
-                assert_eq!(routes.path(known, false), path(wire, remote));
+                assert_eq!(routes.path(known, true), path(socket_id, remote));
+                assert_eq!(routes.path(known, false), path(socket_id, remote));
             }
         }
     }
 
     #[test]
-    fn a_route_leads_there_and_back_and_the_path_before_it_still_comes_back() {
+    fn a_route_maps_both_ways_and_the_previous_path_still_receives() {
         let mut routes = Routes::default();
         let known = address("[::ffff:10.0.0.1]:7");
         let (one, two) = (path(1, "10.0.0.1:7"), path(1, "10.0.0.1:8"));
-        routes.lead(known, one);
+        routes.set_route(known, one);
         assert_eq!(routes.path(known, true), one);
         let itself = path(MAIN, "10.0.0.1:7");
-        assert_eq!(routes.path(known, false), itself, "who dialled from there");
-        assert_eq!(routes.known(one), known);
-        routes.lead(known, two);
+        assert_eq!(routes.path(known, false), itself, "an accepted connection");
+        assert_eq!(routes.quinn_address(one), known);
+        routes.set_route(known, two);
         assert_eq!(routes.path(known, true), two);
-        assert_eq!([one, two].map(|path| routes.known(path)), [known; 2]);
-        // Others are who they are.
+        assert_eq!(
+            [one, two].map(|path| routes.quinn_address(path)),
+            [known; 2]
+        );
+        // Other addresses are not affected.
         let other = address("10.0.0.2:7");
         assert_eq!(routes.path(other, true), path(MAIN, "10.0.0.2:7"));
     }
 
     #[test]
-    fn what_is_unused_outlives_one_sweep_and_not_two() {
+    fn an_unused_route_survives_one_sweep_but_not_two() {
         let mut routes = Routes::default();
         let known = address("[::ffff:10.0.0.1]:7");
         let (one, two) = (path(1, "10.0.0.1:7"), path(2, "10.0.0.1:7"));
-        routes.lead(known, one);
-        routes.lead(known, two);
+        routes.set_route(known, one);
+        routes.set_route(known, two);
         let used = BTreeSet::from([known]);
-        for comes_back in [true, false] {
+        for still_receives in [true, false] {
             routes.sweep(&used);
             assert!(routes.has(known));
-            assert_eq!(routes.known(one) == known, comes_back, "the old path");
+            assert_eq!(
+                routes.quinn_address(one) == known,
+                still_receives,
+                "the old path"
+            );
         }
         for left in [false, false, true] {
             assert_eq!(routes.is_empty(), left);
@@ -212,11 +216,17 @@ mod tests {
     fn an_address_fits_a_socket_that_can_reach_it() {
         let (v4, mapped) = (address("10.0.0.1:7"), address("[::ffff:10.0.0.1]:7"));
         let v6 = address("[fd00::1]:7");
-        assert_eq!((fit(v4, true), fit(v4, false)), (Some(mapped), Some(v4)));
         assert_eq!(
-            (fit(mapped, true), fit(mapped, false)),
+            (for_socket(v4, true), for_socket(v4, false)),
             (Some(mapped), Some(v4))
         );
-        assert_eq!((fit(v6, true), fit(v6, false)), (Some(v6), None));
+        assert_eq!(
+            (for_socket(mapped, true), for_socket(mapped, false)),
+            (Some(mapped), Some(v4))
+        );
+        assert_eq!(
+            (for_socket(v6, true), for_socket(v6, false)),
+            (Some(v6), None)
+        );
     }
 }

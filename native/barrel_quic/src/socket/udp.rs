@@ -1,6 +1,6 @@
 //! One UDP socket of an endpoint.
 //!
-//! All links share one; a link whose end here has [moved](crate::socket::paths) has its own.
+//! All links share the main one, except those that have [migrated](crate::socket::paths).
 
 use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
@@ -21,34 +21,34 @@ use crate::socket::Bound;
 use crate::socket::errqueue::{self, Report};
 use crate::socket::quotes::Quotes;
 
-/// Closed ports kept until somebody asks for them; those above are forgotten.
+/// Most queued closed-port reports. Further ones are dropped.
 const MAX_REPORTS: usize = 64;
 
-/// Calls in a row that fail before receiving is given up, or, when it is for what
-/// ICMP said, before others have their turn.
+/// Most consecutive failed receive calls. After them the socket counts as failed, or, if ICMP reports
+/// caused the failures, the caller yields to other work.
 const MAX_FAILURES: usize = 64;
 
-/// Calls of one send that may fail for what ICMP said. Somebody who floods this
-/// socket with forged messages makes the next call fail again and again.
+/// Most attempts of one send. A pending ICMP report fails a send, and a flood of forged reports
+/// could fail every attempt.
 const MAX_TRIES: usize = 4;
 
-/// Reports taken at once.
-const REPORTS: usize = 256;
+/// Most reports taken from the error queue at once.
+const REPORT_BATCH: usize = 256;
 
-/// See [`Wire::segments`].
-const SINGLY: Duration = Duration::from_secs(60);
+/// See [`UdpIo::segments`].
+const GSO_RETRY: Duration = Duration::from_secs(60);
 
-/// See [`Wire::writable`].
-const FULL: Duration = Duration::from_millis(1);
+/// See [`UdpIo::writable`].
+const FULL_PAUSE: Duration = Duration::from_millis(1);
 
-/// What ICMP says of datagrams that were sent, by any socket of the endpoint.
+/// The closed-port reports of all sockets of an endpoint.
 pub(crate) struct Icmp {
-    /// What reports are believed by.
+    /// A report is accepted only if it quotes one of these datagrams.
     quotes: Quotes,
-    /// Guards the closed ports that nobody asked for yet.
+    /// Guards the queue of reported addresses.
     closed: Mutex<VecDeque<SocketAddr>>,
-    /// There are new ones.
-    told: Notify,
+    /// The queue has a new entry.
+    reported: Notify,
 }
 
 impl Icmp {
@@ -56,12 +56,12 @@ impl Icmp {
         Self {
             quotes: Quotes::new(),
             closed: Mutex::default(),
-            told: Notify::new(),
+            reported: Notify::new(),
         }
     }
 
-    /// Waits for the next peer whose port was said to be closed by somebody who
-    /// saw what was sent there, oldest first. For one caller at a time.
+    /// Waits for the next address whose port was reported as closed, oldest first. Only one task may
+    /// call this at a time.
     ///
     /// # Cancel safety
     /// Nothing is lost.
@@ -70,37 +70,37 @@ impl Icmp {
             if let Some(address) = self.closed.lock().pop_front() {
                 return address;
             }
-            self.told.notified().await;
+            self.reported.notified().await;
         }
     }
 }
 
 /// A non-blocking socket that any thread may use.
-pub(crate) struct Wire {
+pub(crate) struct UdpIo {
     io: UdpSocket,
-    /// Guards what the system can do for this kind of socket.
+    /// Guards the detected capabilities of the socket, such as segmentation offload (GSO).
     state: RwLock<UdpSocketState>,
-    /// Guards when that was found out.
-    looked: Mutex<Instant>,
+    /// Guards the time of that detection.
+    detected_at: Mutex<Instant>,
     address: SocketAddr,
     /// The latest send found the socket full.
     full: AtomicBool,
-    /// `None` when nobody wants to hear of closed ports.
+    /// `None` if `icmp_hints` is off.
     icmp: Option<Arc<Icmp>>,
 }
 
-impl Wire {
+impl UdpIo {
     /// # Errors
-    /// What the system says when the socket options are refused.
+    /// The system refused a socket option.
     pub(crate) fn new(bound: Bound, icmp: Option<Arc<Icmp>>) -> io::Result<Self> {
         if icmp.is_some()
-            && let Err(cause) = errqueue::ask(&bound.socket, bound.address)
+            && let Err(cause) = errqueue::enable(&bound.socket, bound.address)
         {
             tracing::info!(%cause, "the system does not report closed ports");
         }
         Ok(Self {
             state: RwLock::new(UdpSocketState::new((&bound.socket).into())?),
-            looked: Mutex::new(Instant::now()),
+            detected_at: Mutex::new(Instant::now()),
             address: bound.address,
             io: bound.socket,
             full: AtomicBool::new(false),
@@ -112,32 +112,32 @@ impl Wire {
         self.address
     }
 
-    /// What the system can do for this kind of socket.
+    /// The detected capabilities of the socket.
     pub(crate) fn state(&self) -> RwLockReadGuard<'_, UdpSocketState> {
         self.state.read()
     }
 
     /// How many datagrams one call may carry.
     ///
-    /// quinn-udp takes any send that is not valid for a sign that the system joins none, also one
-    /// from an address that is gone. So this is found out anew after [`SINGLY`].
+    /// quinn-udp disables GSO after any invalid send, even one from an address that no longer exists.
+    /// So support is detected again after [`GSO_RETRY`].
     pub(crate) fn segments(&self) -> usize {
         let known = self.state().max_gso_segments();
         if known > 1 {
             return known;
         }
-        let mut looked = self.looked.lock();
-        if looked.elapsed() >= SINGLY {
-            *looked = Instant::now();
+        let mut detected_at = self.detected_at.lock();
+        if detected_at.elapsed() >= GSO_RETRY {
+            *detected_at = Instant::now();
             if let Ok(state) = UdpSocketState::new((&self.io).into()) {
                 *self.state.write() = state;
             }
         }
-        drop(looked);
+        drop(detected_at);
         self.state().max_gso_segments()
     }
 
-    /// Has the current runtime wait for datagrams and reports, until the result is dropped.
+    /// Registers the socket with the current runtime for datagrams and errors, until the result is dropped.
     pub(crate) fn register(&self) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
         register(self.io.as_fd(), Interest::READABLE | Interest::ERROR)
     }
@@ -147,45 +147,45 @@ impl Wire {
         self.io.as_fd().try_clone_to_owned()
     }
 
-    /// Takes one report from the system.
+    /// Takes one report from the error queue.
     pub(crate) fn take_report(&self) -> io::Result<()> {
         if let Report::PortClosed(address, quote) = errqueue::next(&self.io)?
             && let Some(icmp) = &self.icmp
             && icmp.quotes.knows(&quote)
         {
             let mut closed = icmp.closed.lock();
-            // Once each: whoever is reported again and again keeps no room from others.
+            // Each address is queued once, so that repeated reports do not displace others.
             if closed.len() < MAX_REPORTS && !closed.contains(&address) {
                 closed.push_back(address);
-                icmp.told.notify_one();
+                icmp.reported.notify_one();
             }
         }
         Ok(())
     }
 
-    /// Takes all of them, so that no later call fails for one. Whether there were any.
+    /// Empties the error queue, so that no later call fails for a report. Returns whether there were any.
     pub(crate) fn take_reports(&self) -> bool {
-        let taken = (0..REPORTS)
+        let taken = (0..REPORT_BATCH)
             .take_while(|_| self.take_report().is_ok())
             .count();
         taken > 0
     }
 
-    /// Sends what one call can carry; where the system takes one datagram a call, singly.
+    /// Sends the datagrams in one call, or one by one without GSO.
     pub(crate) fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let Some(segment) = transmit.segment_size else {
-            return self.send_at_once(transmit);
+            return self.send_batch(transmit);
         };
-        // quinn asks the main socket how many it may join. Others may have less to offer.
+        // quinn uses the GSO limit of the main socket. This socket may have none.
         if self.segments() > 1 {
-            self.send_at_once(transmit)?;
+            self.send_batch(transmit)?;
             if self.state().max_gso_segments() > 1 {
                 return Ok(());
             }
-            // It has just been refused.
+            // This send has just disabled GSO, so repeat it one by one.
         }
         for contents in transmit.contents.chunks(segment) {
-            self.send_at_once(&Transmit {
+            self.send_batch(&Transmit {
                 destination: transmit.destination,
                 ecn: transmit.ecn,
                 contents,
@@ -196,20 +196,20 @@ impl Wire {
         Ok(())
     }
 
-    fn send_at_once(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+    fn send_batch(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if let Some(icmp) = &self.icmp {
-            // First: the answer may be there within the call.
+            // Record before sending: the report may arrive during the call.
             icmp.quotes.sent(transmit.contents, transmit.segment_size);
         }
-        let sent = self.send_again(transmit);
+        let sent = self.send_with_retries(transmit);
         let full = matches!(&sent, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
         self.full.store(full, Ordering::Relaxed);
         sent
     }
 
-    /// A send may fail for what was reported of an earlier one, to anybody. An error
-    /// of its own is logged, and QUIC repeats what was lost.
-    fn send_again(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+    /// Retries a send that failed because of an ICMP report about an earlier datagram, to any peer.
+    /// Other errors are logged, and QUIC retransmits the lost data.
+    fn send_with_retries(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         for _ in 1..MAX_TRIES {
             match self.state().try_send((&self.io).into(), transmit) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
@@ -228,9 +228,9 @@ impl Wire {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Waits until the socket takes a datagram again, or for [`FULL`] if that cannot be observed.
+    /// Waits until the socket takes a datagram again, or for [`FULL_PAUSE`] if that cannot be observed.
     ///
-    /// It is registered for this wait only: else each send would wake the I/O thread.
+    /// The socket is registered only for this wait. Otherwise each send would wake the I/O thread.
     pub(crate) async fn writable(&self) {
         if let Ok(descriptor) = self.duplicate()
             && let Ok(registered) = register(descriptor.as_fd(), Interest::WRITABLE)
@@ -239,7 +239,7 @@ impl Wire {
         {
             return;
         }
-        sleep(FULL).await;
+        sleep(FULL_PAUSE).await;
     }
 
     /// Returns how many buffers were filled; 0 if nothing has arrived.
@@ -287,14 +287,14 @@ mod tests {
     use std::net::Ipv4Addr;
 
     #[tokio::test]
-    async fn a_send_that_is_refused_stops_joined_datagrams_for_a_minute_and_not_for_good() {
+    async fn a_refused_send_disables_gso_for_only_a_minute() {
         let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
         receiver
             .set_read_timeout(Some(Duration::from_secs(60)))
             .unwrap();
         let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
-        let wire = Wire::new(bound, None).unwrap();
-        let joined = wire.segments();
+        let udp = UdpIo::new(bound, None).unwrap();
+        let joined = udp.segments();
         let contents = [7; 3000];
         let send_to = |port| {
             let transmit = Transmit {
@@ -304,20 +304,20 @@ mod tests {
                 segment_size: Some(1200),
                 src_ip: None,
             };
-            wire.send(&transmit)
+            udp.send(&transmit)
         };
-        wire.writable().await;
-        // nobody has this port
+        udp.writable().await;
+        // Port 0 is invalid, so the system refuses the send.
         send_to(0).unwrap();
-        assert_eq!(wire.segments(), 1);
+        assert_eq!(udp.segments(), 1);
         let port = receiver.local_addr().unwrap().port();
         for segments in [1, joined] {
             send_to(port).unwrap();
             let mut datagram = [0; 2000];
             let lengths = [(); 3].map(|()| receiver.recv(&mut datagram).unwrap());
             assert_eq!(lengths, [1200, 1200, 600]);
-            assert_eq!(wire.segments(), segments);
-            *wire.looked.lock() = Instant::now().checked_sub(SINGLY).unwrap();
+            assert_eq!(udp.segments(), segments);
+            *udp.detected_at.lock() = Instant::now().checked_sub(GSO_RETRY).unwrap();
         }
     }
 }

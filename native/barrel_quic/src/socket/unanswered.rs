@@ -1,22 +1,21 @@
-//! Dials that were not answered, by address: every third one leaves from a port of its own.
+//! Counts unanswered dials by address, so that every third one uses a new local port.
 //!
-//! A router that translates addresses, as in front of a Kubernetes service or a home network, remembers by the port of the
-//! sender to which machine it passes datagrams on, and renews that with each datagram. When the machine is
-//! replaced, dials from the same port go to the old one for ever. To the router another port is a new
-//! connection.
+//! A NAT, such as that of a Kubernetes service or a home network, maps the sender's port to a target
+//! machine, and each datagram renews the mapping. If the machine is replaced, dials from the same
+//! port go to the old one for ever. A new port creates a new mapping.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// Dials in a round. The last one leaves from a port of its own.
+/// Dials in a round. The last one uses a new port.
 const ROUND: u32 = 3;
 
-/// Most addresses remembered; beyond it the one that was dialled longest ago is forgotten.
+/// Most addresses remembered. Beyond it the least recently dialled one is forgotten.
 const MAX_ADDRESSES: usize = 1024;
 
-/// Dials in a row without an answer.
+/// Consecutive unanswered dials, by address.
 #[derive(Debug, Default)]
-pub(crate) struct Tries {
+pub(crate) struct UnansweredDials {
     unanswered: BTreeMap<SocketAddr, Row>,
     latest: u64,
 }
@@ -24,12 +23,12 @@ pub(crate) struct Tries {
 #[derive(Debug, Default)]
 struct Row {
     dials: u32,
-    /// Larger for one that was dialled later.
+    /// Sequence number of the latest dial.
     latest: u64,
 }
 
-impl Tries {
-    /// Whether the next dial to that address is to leave from a port of its own.
+impl UnansweredDials {
+    /// Whether the next dial to that address must use a new port.
     pub(crate) fn needs_port(&self, address: SocketAddr) -> bool {
         let row = self.unanswered.get(&address);
         row.is_some_and(|row| row.dials % ROUND == ROUND - 1)
@@ -65,33 +64,33 @@ mod tests {
 
     #[test]
     fn every_third_dial_in_a_row_without_an_answer_has_a_port_of_its_own() {
-        let mut tries = Tries::default();
+        let mut dials = UnansweredDials::default();
         for round in 0..4 {
             for own in [false, false, true] {
-                assert_eq!(tries.needs_port(address(1)), own, "round {round}");
-                assert!(!tries.needs_port(address(2)), "another address");
-                tries.note_silence(address(1));
+                assert_eq!(dials.needs_port(address(1)), own, "round {round}");
+                assert!(!dials.needs_port(address(2)), "another address");
+                dials.note_silence(address(1));
             }
         }
-        tries.note_silence(address(1));
-        tries.note_answer(address(1));
-        tries.note_silence(address(1));
-        assert!(!tries.needs_port(address(1)), "a row begins anew");
+        dials.note_silence(address(1));
+        dials.note_answer(address(1));
+        dials.note_silence(address(1));
+        assert!(!dials.needs_port(address(1)), "an answer resets the count");
     }
 
     #[test]
     fn the_address_that_was_dialled_longest_ago_is_forgotten_first() {
-        let mut tries = Tries::default();
+        let mut dials = UnansweredDials::default();
         for n in 0..=MAX_ADDRESSES {
-            tries.note_silence(address(n));
-            tries.note_silence(address(n));
-            tries.note_silence(address(0));
-            tries.note_silence(address(0));
-            tries.note_silence(address(0));
+            dials.note_silence(address(n));
+            dials.note_silence(address(n));
+            dials.note_silence(address(0));
+            dials.note_silence(address(0));
+            dials.note_silence(address(0));
         }
-        assert_eq!(tries.unanswered.len(), MAX_ADDRESSES);
-        assert!(tries.unanswered.contains_key(&address(0)));
-        assert!(!tries.needs_port(address(1)));
-        assert!(tries.needs_port(address(2)));
+        assert_eq!(dials.unanswered.len(), MAX_ADDRESSES);
+        assert!(dials.unanswered.contains_key(&address(0)));
+        assert!(!dials.needs_port(address(1)));
+        assert!(dials.needs_port(address(2)));
     }
 }

@@ -1,19 +1,39 @@
-//! A channel: whole packets both ways over one stream, with bounded queues.
+//! A channel carries whole packets both ways over one stream, with bounded queues.
 //!
-//! This is the layer above the [seam](crate::seam) for a distribution channel.
-//! Two parties meet here under short locks: the I/O thread, and whoever calls
-//! [`Channel::send`] and [`Channel::recv`] (in a node, schedulers inside a NIF).
+//! It is the layer above the [seam](crate::seam) for distribution and gossip. The transport calls its
+//! [`StreamEvents`], and its user calls [`Channel::send`] and [`Channel::recv`], both under short locks.
 //!
 //! ```text
-//! send ─► Outbox ─► write(offer) ─► transport          budget: Limits::high
-//!   `busy` once the budget is used ┄┄┄► writable bell at Limits::low
-//!
-//! transport ─► data() ─► Incoming ─► recv              limit: Limits::inbox
-//!   want() = 0 when full, the window closes ◄┄┄ resume at half
+//! send ─► Outbox ─► write(offer) ─► transport      `Busy` at Limits::high, `writable` at Limits::low
+//! transport ─► data() ─► Incoming ─► recv          want() = 0 at Limits::inbox, resumed at half
 //! ```
 //!
-//! *Ring once, drain until empty*: each bell rings once and is armed again by
-//! the call that found nothing ([`Channel::recv`]) or was told `busy`.
+//! # Where messages wait when the peer is slow
+//!
+//! Distribution messages pass these queues, from the sending process to the receiving one. When a
+//! queue is full, the one above it fills.
+//!
+//! | node | queue | limit | when it is full |
+//! |---|---|---|---|
+//! | sender | distribution queue in ERTS | `+zdbbl` (1 MiB) | ERTS suspends the senders, or `nosuspend` returns false |
+//! | sender | [`Outbox`] of this channel | `pull_budget` (4 MiB); see below for a port | [`Sent::Busy`]: the controller takes no more from ERTS |
+//! | sender | unacknowledged bytes in quinn | what the path holds (`congestion/flight.rs`), at most `send_window` | the transport takes no more from the outbox |
+//! | receiver | unread bytes in quinn | four round trips of data, at least 1 MiB, plus `receive_window` for a stalled stream (`engine/receive_window.rs`) | QUIC flow control stops the sender |
+//! | receiver | incoming packets of this channel | [`Limits::inbox`] (512 KiB) | [`want`](StreamEvents::want) returns 0, and the stream is not read |
+//! | receiver | mailbox of the process | none | never full |
+//!
+//! So a slow *process* only grows its own mailbox. A slow *VM* fills all other queues, and a slow
+//! *network* fills those of the sender. No message is dropped. If the peer's VM has stopped,
+//! `net_ticktime` ends the channel.
+//!
+//! A driver port uses the whole `pull_budget` only for a burst. Under sustained load its limit is
+//! what the link sends in 0.4 ms, at least 128 KiB ([`Channel::enqueue`]), plus a few packets
+//! ([`Fairness`]). Application streams have their own window; see [`pipe`](super::pipe).
+//!
+//! # Notifications
+//!
+//! `readable` and `writable` each fire once and must then be armed again. `readable` is armed by a
+//! [`Channel::recv`] that finds nothing, `writable` by a send that returns [`Sent::Busy`].
 
 mod direct;
 mod fairness;
@@ -32,11 +52,11 @@ use crate::seam::{Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
 use crate::stream::frame::{Chunks, MAX_PACKET, Outbox, Reader, Scanner};
 
-/// Who hears the bells. Called on the threads that call the [`StreamEvents`].
+/// Notifies the user of a channel or pipe. Called on the threads that call the [`StreamEvents`].
 pub trait Bell: Send + Sync + 'static {
-    /// Packets wait: call [`Channel::recv`] until it is empty.
+    /// Data has arrived. Call [`Channel::recv`] until it finds nothing.
     fn readable(&self);
-    /// There is room again after `busy`.
+    /// There is room again after [`Sent::Busy`].
     fn writable(&self);
     /// The stream has ended. Exactly once, and last.
     fn closed(&self, end: &StreamEnd);
@@ -45,10 +65,10 @@ pub trait Bell: Send + Sync + 'static {
 /// Sizes of the queues of one channel, bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// A send that leaves this much queued is answered `busy`.
+    /// A send that leaves this much queued returns [`Sent::Busy`].
     pub high: usize,
-    /// The writable bell rings when no more than this is left. The wide gap to
-    /// `high` is what keeps small senders from starving beside bulk ones.
+    /// `writable` fires when no more than this is queued. The wide gap to `high` keeps bulk senders
+    /// from starving senders of small messages.
     pub low: usize,
     /// Reading stops while this much waits to be taken.
     pub inbox: usize,
@@ -57,7 +77,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Limits for a pull budget (see the configuration) and a receive limit.
+    /// Limits for the `pull_budget` setting and an inbox size. Each is raised to at least 64 KiB.
     pub fn new(pull_budget: usize, inbox: usize) -> Self {
         Self {
             high: pull_budget.max(64 << 10),
@@ -68,22 +88,22 @@ impl Limits {
     }
 }
 
-/// The answer to a send. The packets were taken unless it says `Closed`.
+/// The result of a send. The packets were queued unless it is `Closed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// There is room for more.
     Ok,
-    /// Wait for the writable bell.
+    /// Wait for the `writable` notification.
     Busy,
     /// The stream has ended.
     Closed,
 }
 
-/// What [`Channel::stat`] answers, as `mf_getstat` of a carrier wants it.
+/// The counters that a carrier's `mf_getstat` reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// Packets received, ticks included. A burst that completed none counts
-    /// one, so that a slow link still shows signs of life.
+    /// Packets received, ticks included. A burst that completes no packet counts as one, so that
+    /// `net_kernel` sees activity on a slow link.
     pub received: u64,
     /// Packets taken for sending, ticks included.
     pub sent: u64,
@@ -93,14 +113,13 @@ pub struct Stat {
 
 /// One channel.
 pub struct Channel<B> {
-    bell: B,
+    notifier: B,
     limits: Limits,
     /// Guards what is queued for sending.
-    out: Mutex<Out>,
-    /// Guards what arrived and was not taken over by the reader.
+    out: Mutex<Outgoing>,
+    /// Guards the received bytes that have not moved to `reader` yet.
     incoming: Mutex<Incoming>,
-    /// Guards the reader's own part of what arrived; never held together with
-    /// a wait, and by one caller at a time.
+    /// Guards the received bytes that the user is reading. Never held during a wait.
     reader: Mutex<Reader>,
     /// Bytes that arrived and were not taken yet, in `incoming` and `reader`.
     waiting: AtomicUsize,
@@ -109,18 +128,18 @@ pub struct Channel<B> {
     received: AtomicU64,
     sent: AtomicU64,
     stream: OnceLock<Stream>,
-    /// Nothing more is taken.
+    /// No more packets are accepted for sending.
     closing: AtomicBool,
 }
 
 #[derive(Default)]
-struct Out {
+struct Outgoing {
     outbox: Outbox,
     /// Bytes of the latest offer, still with the transport.
     offered: usize,
-    /// The sender got `busy`, and waits until no more than this is queued.
+    /// Set after `Busy`: the queue size at which `writable` fires.
     blocked: Option<usize>,
-    /// When [`Channel::enqueue`] last answered `busy`.
+    /// When [`Channel::enqueue`] last returned `Busy`.
     saturated_at: Option<Instant>,
     closed: bool,
 }
@@ -129,7 +148,7 @@ struct Incoming {
     scanner: Scanner,
     chunks: Chunks,
     ended: usize,
-    /// The bell may ring.
+    /// `readable` may fire.
     armed: bool,
     /// Packets that ended in the current burst.
     burst: u64,
@@ -138,9 +157,9 @@ struct Incoming {
 
 impl<B: Bell> Channel<B> {
     /// A channel without a stream: sends are queued, nothing is received.
-    pub fn new(bell: B, limits: Limits) -> Self {
+    pub fn new(notifier: B, limits: Limits) -> Self {
         Self {
-            bell,
+            notifier,
             limits,
             out: Mutex::default(),
             incoming: Mutex::new(Incoming {
@@ -165,8 +184,8 @@ impl<B: Bell> Channel<B> {
     pub fn attach(&self, stream: Stream) {
         // A second stream would be a bug of the caller; the first one stays.
         let _ = self.stream.set(stream);
-        // With the fence of `close`: of two threads that attach and close at
-        // once, one at least sees what the other did.
+        // Pairs with the fence in `close`. If two threads attach and close at once, at least one
+        // sees the other's change.
         fence(Ordering::SeqCst);
         if self.closing.load(Ordering::Acquire) {
             self.close();
@@ -174,12 +193,12 @@ impl<B: Bell> Channel<B> {
         self.poke();
     }
 
-    /// The bell it was made with.
+    /// The notifier that was passed to [`new`](Self::new).
     pub fn bell(&self) -> &B {
-        &self.bell
+        &self.notifier
     }
 
-    /// Queues packets: `fill` writes them to the outbox and answers how many.
+    /// Queues packets: `fill` writes them to the outbox and returns their number.
     pub fn send(&self, fill: impl FnOnce(&mut Outbox) -> u64) -> Sent {
         let answer = {
             let mut out = self.out.lock();
@@ -213,10 +232,10 @@ impl<B: Bell> Channel<B> {
         self.poke();
     }
 
-    /// Takes whole packets, oldest first, until about `max_bytes` or
-    /// `max_packets` are taken.
-    /// `visit` gets the length of each and the reader to copy it from; a tick has
-    /// length 0. Taking none arms the bell.
+    /// Takes whole packets, oldest first, up to about `max_bytes` or `max_packets`.
+    ///
+    /// `visit` gets the length of each packet and the reader to copy it from. A tick has length 0. A
+    /// call that finds no packet arms `readable`.
     ///
     /// # Errors
     /// The stream has ended and everything before its end was taken.
@@ -230,7 +249,7 @@ impl<B: Bell> Channel<B> {
         let (mut bytes, mut visited) = (0, 0);
         while bytes < max_bytes && visited < max_packets {
             let Some(len) = reader.next_len() else {
-                if self.take_over(&mut reader, visited == 0)? {
+                if self.refill_reader(&mut reader, visited == 0)? {
                     continue;
                 }
                 break;
@@ -240,18 +259,18 @@ impl<B: Bell> Channel<B> {
             bytes += len + crate::stream::frame::HEADER;
         }
         drop(reader);
-        self.took(bytes);
+        self.release_bytes(bytes);
         Ok(())
     }
 
-    /// Moves what arrived to the reader. Without anything whole, arms the bell
-    /// if `arm`, or answers how the stream ended.
-    fn take_over(&self, reader: &mut Reader, arm: bool) -> Result<bool, StreamEnd> {
+    /// Moves the received bytes to the reader if they complete a packet, and returns whether it did.
+    /// Otherwise, with `arm`, arms `readable` or returns the end of the stream.
+    fn refill_reader(&self, reader: &mut Reader, arm: bool) -> Result<bool, StreamEnd> {
         let mut incoming = self.incoming.lock();
         let ended = std::mem::take(&mut incoming.ended);
         if ended > 0 {
             reader.extend(&mut incoming.chunks, ended);
-            // The reader may come unasked, before the bell rings. It is busy all the same.
+            // The reader may have come before the notification. It is active now and needs none.
             incoming.armed = false;
             return Ok(true);
         }
@@ -263,15 +282,15 @@ impl<B: Bell> Channel<B> {
             None => {
                 incoming.armed = true;
                 drop(incoming);
-                // What still waits is the beginning of one packet, however
-                // large: only reading on can complete it.
+                // The remaining bytes are the start of one packet, which may be larger than the
+                // inbox. Only further reading can complete it.
                 self.unpause();
                 Ok(false)
             }
         }
     }
 
-    fn took(&self, bytes: usize) {
+    fn release_bytes(&self, bytes: usize) {
         let waiting = self.waiting.fetch_sub(bytes, Ordering::SeqCst) - bytes;
         if waiting <= self.limits.inbox / 2 {
             self.unpause();
@@ -286,12 +305,12 @@ impl<B: Bell> Channel<B> {
         }
     }
 
-    /// Bytes that may arrive now. `None`: the reader must come first.
+    /// Bytes that may arrive now. `None`: the reader must make room first.
     fn room(&self) -> Option<usize> {
         let waiting = self.waiting.load(Ordering::SeqCst);
         match self.limits.inbox.saturating_sub(waiting) {
-            // Everything that waits may be one packet larger than the inbox:
-            // then only its rest can make progress.
+            // An armed reader has no whole packet. The inbox then holds part of one large packet,
+            // and must accept the rest.
             0 => self.incoming.lock().armed.then_some(self.limits.inbox),
             free => Some(free),
         }
@@ -339,8 +358,8 @@ impl<B: Bell> StreamEvents for Channel<B> {
         if let Some(room) = self.room() {
             return room;
         }
-        // Sequentially consistent, as what the reader does is: either it sees
-        // `paused` after it made room, or the room is seen here.
+        // Sequentially consistent, like the reader's accesses. Either the reader sees `paused`
+        // after it has made room, or the room is seen here.
         self.paused.store(true, Ordering::SeqCst);
         self.room().unwrap_or(0)
     }
@@ -368,19 +387,19 @@ impl<B: Bell> StreamEvents for Channel<B> {
     }
 
     fn flush(&self) {
-        let ring = {
+        let notify = {
             let mut incoming = self.incoming.lock();
             let burst = std::mem::take(&mut incoming.burst);
             self.received.fetch_add(burst.max(1), Ordering::Relaxed);
             incoming.ended > 0 && std::mem::take(&mut incoming.armed)
         };
-        if ring {
-            self.bell.readable();
+        if notify {
+            self.notifier.readable();
         }
     }
 
     fn write(&self, offer: &mut Offer) {
-        let ring = {
+        let notify = {
             let mut out = self.out.lock();
             let mut offered = 0;
             while offer.room() > 0 {
@@ -394,8 +413,8 @@ impl<B: Bell> StreamEvents for Channel<B> {
             let queued = out.outbox.queued() + offered;
             out.blocked.take_if(|low| queued <= *low).is_some()
         };
-        if ring {
-            self.bell.writable();
+        if notify {
+            self.notifier.writable();
         }
     }
 
@@ -410,16 +429,16 @@ impl<B: Bell> StreamEvents for Channel<B> {
             out.outbox.clear();
             out.offered = 0;
         }
-        let (end, ring) = {
+        let (end, notify) = {
             let mut incoming = self.incoming.lock();
             let end = incoming.end.get_or_insert(end).clone();
             (end, std::mem::take(&mut incoming.armed))
         };
-        if ring {
+        if notify {
             // The reader finds the end behind the last packet.
-            self.bell.readable();
+            self.notifier.readable();
         }
-        self.bell.closed(&end);
+        self.notifier.closed(&end);
     }
 }
 
@@ -431,7 +450,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::{Duration, Instant};
 
-    /// Counts the bells.
+    /// Counts the notifications.
     #[derive(Default)]
     struct Counter {
         readable: AtomicUsize,
@@ -451,12 +470,12 @@ mod tests {
 
     impl Bell for Counter {
         fn readable(&self) {
-            assert!(self.ends.lock().is_empty(), "the end is told last");
+            assert!(self.ends.lock().is_empty(), "`closed` comes last");
             self.readable.fetch_add(1, Ordering::SeqCst);
         }
 
         fn writable(&self) {
-            assert!(self.ends.lock().is_empty(), "the end is told last");
+            assert!(self.ends.lock().is_empty(), "`closed` comes last");
             self.writable.fetch_add(1, Ordering::SeqCst);
         }
 
@@ -519,58 +538,61 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_is_busy_at_high_and_hears_once_at_low() {
+    fn a_sender_is_busy_at_high_and_is_notified_once_at_low() {
         let channel = channel();
         assert_eq!(send(&channel, &[1; 50]), Sent::Ok);
         assert_eq!(send(&channel, &[2; 42]), Sent::Busy);
         assert_eq!(channel.stat().queued, 100);
         // Taken by the transport, and not yet accepted by it: still queued.
         assert_eq!(offered(&channel, 1000).len(), 100);
-        assert_eq!((channel.stat().queued, channel.bell.writable()), (100, 0));
+        assert_eq!(
+            (channel.stat().queued, channel.notifier.writable()),
+            (100, 0)
+        );
         assert_eq!(offered(&channel, 1000).len(), 0);
-        assert_eq!((channel.stat().queued, channel.bell.writable()), (0, 1));
+        assert_eq!((channel.stat().queued, channel.notifier.writable()), (0, 1));
         offered(&channel, 1000);
-        assert_eq!(channel.bell.writable(), 1);
+        assert_eq!(channel.notifier.writable(), 1);
     }
 
     #[test]
-    fn a_sender_that_was_never_busy_hears_nothing() {
+    fn a_sender_that_was_never_busy_is_not_notified() {
         let channel = channel();
         assert_eq!(send(&channel, &[1; 90]), Sent::Ok);
         offered(&channel, 1000);
         offered(&channel, 1000);
-        assert_eq!(channel.bell.writable(), 0);
+        assert_eq!(channel.notifier.writable(), 0);
     }
 
     #[test]
-    fn the_readable_bell_rings_once_until_a_reader_finds_nothing() {
+    fn readable_fires_once_until_a_reader_finds_nothing() {
         let (channel, _stream) = attached();
         deliver(&channel, &framed(b"one"));
         deliver(&channel, &framed(b"two"));
-        assert_eq!(channel.bell.readable(), 1);
+        assert_eq!(channel.notifier.readable(), 1);
         assert_eq!(recv(&channel, 1).unwrap(), [b"one"]);
         deliver(&channel, &framed(b"three"));
-        assert_eq!(channel.bell.readable(), 1, "the reader is still at it");
+        assert_eq!(channel.notifier.readable(), 1, "the reader is still active");
         assert_eq!(recv(&channel, 1000).unwrap(), [&b"two"[..], b"three"]);
         assert!(recv(&channel, 1000).unwrap().is_empty());
         deliver(&channel, &framed(b"four"));
-        assert_eq!(channel.bell.readable(), 2);
+        assert_eq!(channel.notifier.readable(), 2);
     }
 
     #[test]
-    fn part_of_a_packet_rings_no_bell() {
+    fn part_of_a_packet_does_not_notify_the_reader() {
         let (channel, _stream) = attached();
         let bytes = framed(b"whole");
         deliver(&channel, &bytes[..6]);
-        assert_eq!(channel.bell.readable(), 0);
+        assert_eq!(channel.notifier.readable(), 0);
         assert!(recv(&channel, 1000).unwrap().is_empty());
         deliver(&channel, &bytes[6..]);
-        assert_eq!(channel.bell.readable(), 1);
+        assert_eq!(channel.notifier.readable(), 1);
         assert_eq!(recv(&channel, 1000).unwrap(), [b"whole"]);
     }
 
     #[test]
-    fn a_full_inbox_stops_the_transport_and_half_an_empty_one_resumes_it() {
+    fn a_full_inbox_stops_the_transport_and_a_half_empty_one_resumes_it() {
         let (channel, stream) = attached();
         assert_eq!(channel.want(), 100);
         for _ in 0..4 {
@@ -583,7 +605,7 @@ mod tests {
         assert!(stream.was_resumed());
         assert_eq!(channel.want(), 50);
         assert_eq!(recv(&channel, 1000).unwrap().len(), 2);
-        assert!(!stream.was_resumed(), "nobody is stopped");
+        assert!(!stream.was_resumed(), "the transport is not paused");
     }
 
     #[test]
@@ -604,10 +626,10 @@ mod tests {
         let mut bytes = framed(b"small");
         bytes.extend(framed(&[5; 1000]));
         deliver(&channel, &bytes[..120]);
-        // The bell has rung for the small one, so the transport stops.
+        // `readable` has fired for the small packet, so the transport stops.
         assert_eq!(channel.want(), 0);
         assert_eq!(recv(&channel, 1000).unwrap(), [b"small"]);
-        // The reader found all there is; what waits is still over the limit.
+        // The reader has taken every whole packet, and the rest is still over the limit.
         assert!(recv(&channel, 1000).unwrap().is_empty());
         assert!(stream.was_resumed());
         assert!(channel.want() > 0);
@@ -628,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn every_burst_counts_as_a_sign_of_life() {
+    fn every_burst_counts_as_received() {
         let (channel, _stream) = attached();
         deliver(&channel, &framed(b""));
         assert_eq!(channel.stat().received, 1);
@@ -650,7 +672,7 @@ mod tests {
         assert_eq!(recv(&channel, 1000).unwrap(), [b"last"]);
         assert_eq!(recv(&channel, 1000), Err(StreamEnd::Finished));
         assert_eq!(recv(&channel, 1000), Err(StreamEnd::Finished));
-        assert_eq!(*channel.bell.ends.lock(), [StreamEnd::Finished]);
+        assert_eq!(*channel.notifier.ends.lock(), [StreamEnd::Finished]);
         assert_eq!(send(&channel, b"x"), Sent::Closed);
         channel.tick();
         assert_eq!(channel.stat().queued, 0);
@@ -661,7 +683,7 @@ mod tests {
         let (channel, _stream) = attached();
         assert!(recv(&channel, 1000).unwrap().is_empty());
         channel.closed(StreamEnd::Reset(4));
-        assert_eq!(channel.bell.readable(), 1);
+        assert_eq!(channel.notifier.readable(), 1);
         assert_eq!(recv(&channel, 1000), Err(StreamEnd::Reset(4)));
     }
 
@@ -694,23 +716,23 @@ mod tests {
         deliver(&channel, &(MAX_PACKET as u32 + 1).to_be_bytes());
         assert!(stream.is_decided());
         deliver(&channel, &framed(b"ignored"));
-        // What the transport answers to a reset.
+        // The transport reports a reset as `Local`.
         channel.closed(StreamEnd::Local);
         let end = StreamEnd::Protocol("packet too large");
         assert_eq!(recv(&channel, 1000), Err(end.clone()));
-        assert_eq!(*channel.bell.ends.lock(), [end]);
+        assert_eq!(*channel.notifier.ends.lock(), [end]);
     }
 
-    /// Transport and reader on two threads: neither may sleep for ever.
+    /// The transport and the reader run on two threads. Neither may miss a wake-up.
     #[test]
     fn a_transport_and_a_reader_never_wait_for_each_other() {
         const PACKETS: u32 = 100_000;
         let (channel, stream) = attached();
         let channel = Arc::new(channel);
-        /// Each hand-over costs a turn of the scheduler where processors are busy.
-        fn until(what: &str, so: impl Fn() -> bool) {
+        /// On a busy machine each hand-over may take a time slice.
+        fn until(what: &str, condition: impl Fn() -> bool) {
             let deadline = Instant::now() + Duration::from_secs(60);
-            while !so() {
+            while !condition() {
                 assert!(Instant::now() < deadline, "never {what}");
                 std::thread::yield_now();
             }
@@ -726,10 +748,10 @@ mod tests {
                 }
             })
         };
-        let (mut next, mut heard) = (0u32, 0);
+        let (mut next, mut handled) = (0u32, 0);
         while next < PACKETS {
-            until("rung", || channel.bell.readable() != heard);
-            heard += 1;
+            until("notified", || channel.notifier.readable() != handled);
+            handled += 1;
             loop {
                 let packets = recv(&channel, 30).unwrap();
                 if packets.is_empty() {
@@ -746,10 +768,10 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// The transport reads up to so many bytes, if it may.
+        /// The transport reads up to this number of bytes, unless it is paused.
         Data(usize),
         Flush,
-        /// The owner, once the bell rang, takes up to so many bytes.
+        /// The owner takes up to this number of bytes, if it was notified.
         Recv(usize),
         Send(usize),
         Write(usize),
@@ -765,16 +787,16 @@ mod tests {
         ]
     }
 
-    /// Both parties of one channel, doing what the real ones do.
+    /// A model of the transport and the owner of one channel.
     struct Model {
         channel: Channel<Counter>,
         stream: Stream,
         /// Bytes that the peer sent and the transport has not read.
-        coming: Vec<u8>,
+        unread: Vec<u8>,
         stopped: bool,
         unflushed: bool,
-        /// Bells heard.
-        heard: usize,
+        /// `readable` notifications that the owner has handled.
+        handled: usize,
         reading: bool,
         received: Vec<Vec<u8>>,
         /// Bytes taken for sending, and bytes that left.
@@ -784,7 +806,7 @@ mod tests {
     }
 
     impl Model {
-        /// Whether something happened.
+        /// Returns whether the step had an effect.
         fn step(&mut self, step: Step) -> bool {
             match step {
                 Step::Data(len) => self.data(len),
@@ -803,12 +825,12 @@ mod tests {
             if !self.unflushed {
                 self.stopped = self.channel.want() == 0;
             }
-            if self.stopped || self.coming.is_empty() {
+            if self.stopped || self.unread.is_empty() {
                 return false;
             }
             let part = self
-                .coming
-                .drain(..len.min(self.coming.len()))
+                .unread
+                .drain(..len.min(self.unread.len()))
                 .collect::<Vec<_>>();
             self.channel.data(part.into());
             self.unflushed = true;
@@ -824,11 +846,11 @@ mod tests {
         }
 
         fn recv(&mut self, max: usize) -> bool {
-            let rung = self.channel.bell.readable();
-            assert!(rung <= self.heard + 1, "rung once until it was heard");
-            if rung > self.heard {
-                assert!(!self.reading, "armed by an empty answer alone");
-                self.heard = rung;
+            let fired = self.channel.notifier.readable();
+            assert!(fired <= self.handled + 1, "fires once until it is handled");
+            if fired > self.handled {
+                assert!(!self.reading, "only an empty result arms it");
+                self.handled = fired;
                 self.reading = true;
             }
             if !self.reading {
@@ -854,24 +876,24 @@ mod tests {
         }
 
         fn write(&mut self, room: usize) -> bool {
-            let before = self.channel.bell.writable();
+            let before = self.channel.notifier.writable();
             let bytes = offered(&self.channel, room);
             self.left.extend(&bytes);
-            let rung = self.channel.bell.writable() - before;
+            let fired = self.channel.notifier.writable() - before;
             let low = self.channel.stat().queued <= LIMITS.low;
             assert_eq!(
-                rung,
+                fired,
                 usize::from(self.busy && low),
-                "rung once, at low, after busy"
+                "fires once, at low, after busy"
             );
             self.busy &= !low;
-            !bytes.is_empty() || rung > 0
+            !bytes.is_empty() || fired > 0
         }
     }
 
     proptest! {
         #[test]
-        fn nothing_is_lost_and_nobody_is_left_waiting(
+        fn no_packet_and_no_wake_up_is_lost(
             sizes in prop::collection::vec(prop_oneof![0..20usize, 0..400usize], 0..30),
             steps in prop::collection::vec(step(), 0..200),
         ) {
@@ -881,10 +903,10 @@ mod tests {
             let mut model = Model {
                 channel,
                 stream,
-                coming: sent.iter().flat_map(|packet| framed(packet)).collect(),
+                unread: sent.iter().flat_map(|packet| framed(packet)).collect(),
                 stopped: false,
                 unflushed: false,
-                heard: 0,
+                handled: 0,
                 reading: false,
                 received: Vec::new(),
                 taken: Vec::new(),
@@ -894,7 +916,7 @@ mod tests {
             for step in steps {
                 model.step(step);
             }
-            // Both go on with what they were told, until neither can.
+            // Run both sides until neither can make progress.
             let all = [Step::Data(64), Step::Flush, Step::Recv(50), Step::Write(50)];
             while all.iter().filter(|step| model.step((*step).clone())).count() > 0 {}
             prop_assert_eq!(model.received, sent);

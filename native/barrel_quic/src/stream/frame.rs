@@ -6,9 +6,8 @@
 //! +------------------+----------------------+
 //! ```
 //!
-//! Two halves, each a plain data structure: [`Outbox`] gathers packets for the
-//! transport and joins small ones; [`Scanner`] and [`Reader`] find whole
-//! packets in the [`Chunks`] that the transport brings, without copying them.
+//! [`Outbox`] queues outgoing packets and joins small ones. [`Scanner`] and [`Reader`] find whole
+//! packets in the incoming [`Chunks`] without copying them. None of them does I/O.
 
 use std::collections::VecDeque;
 
@@ -22,17 +21,17 @@ pub const HEADER: usize = 4;
 /// Memory is used only as the bytes arrive, as it is for the fragments of a message of any size.
 pub const MAX_PACKET: usize = i32::MAX as usize;
 
-/// Parts up to this size are copied next to their neighbours; larger ones are
+/// Parts up to this size are copied into a shared chunk; larger ones are
 /// kept by reference. Copying 4 KiB costs about as much as one allocation.
 pub const COPY_BELOW: usize = 4 << 10;
 
 /// Small packets are joined into chunks of about this size.
 const CHUNK: usize = 16 << 10;
 
-/// The first chunk of a queue is smaller: an idle channel keeps what is left of it.
+/// The first chunk of a queue is smaller, because an idle channel keeps its unused part allocated.
 const FIRST_CHUNK: usize = 2 << 10;
 
-/// Packets on their way out.
+/// A queue of outgoing packets.
 #[derive(Debug, Default)]
 pub struct Outbox {
     chunks: VecDeque<Bytes>,
@@ -118,7 +117,7 @@ impl Outbox {
     }
 }
 
-/// Why a stream of packets is broken.
+/// A header announced a packet above the size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PacketTooLarge;
 
@@ -126,37 +125,38 @@ pub struct PacketTooLarge;
 #[derive(Debug)]
 pub struct Scanner {
     header: [u8; HEADER],
-    /// Header bytes seen; all of them while in a packet.
-    have: usize,
+    /// Bytes of `header` that have arrived. Stays at [`HEADER`] until the packet ends.
+    header_len: usize,
     /// Bytes of the current packet still to come.
     missing: usize,
     largest: usize,
 }
 
 impl Scanner {
-    /// A scanner at the beginning of a stream whose packets are no larger than that.
+    /// A scanner for a new stream, whose packets have at most `largest` bytes.
     pub fn new(largest: usize) -> Self {
         Self {
             header: [0; HEADER],
-            have: 0,
+            header_len: 0,
             missing: 0,
             largest,
         }
     }
 
-    /// Scans the next chunk; answers how many packets ended in it.
+    /// Scans the next chunk, and returns how many packets ended in it.
     ///
     /// # Errors
-    /// A header announced a packet larger than allowed. The scanner is of no more use.
+    /// A header announced a packet above the limit. The scanner must not be used again.
     pub fn scan(&mut self, mut chunk: &[u8]) -> Result<usize, PacketTooLarge> {
         let mut ended = 0;
         while !chunk.is_empty() {
-            if self.have < HEADER {
-                let take = chunk.len().min(HEADER - self.have);
-                self.header[self.have..self.have + take].copy_from_slice(&chunk[..take]);
-                self.have += take;
+            if self.header_len < HEADER {
+                let take = chunk.len().min(HEADER - self.header_len);
+                self.header[self.header_len..self.header_len + take]
+                    .copy_from_slice(&chunk[..take]);
+                self.header_len += take;
                 chunk = &chunk[take..];
-                if self.have < HEADER {
+                if self.header_len < HEADER {
                     break;
                 }
                 self.missing = u32::from_be_bytes(self.header) as usize;
@@ -168,7 +168,7 @@ impl Scanner {
             self.missing -= take;
             chunk = &chunk[take..];
             if self.missing == 0 {
-                self.have = 0;
+                self.header_len = 0;
                 ended += 1;
             }
         }
@@ -176,7 +176,7 @@ impl Scanner {
     }
 }
 
-/// Bytes that arrived, in the pieces in which they came.
+/// A queue of received bytes, in the pieces in which they arrived.
 #[derive(Debug, Default)]
 pub struct Chunks {
     chunks: VecDeque<Bytes>,
@@ -184,23 +184,23 @@ pub struct Chunks {
 }
 
 impl Chunks {
-    /// Bytes in all of them.
+    /// The total number of bytes.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// There is nothing.
+    /// Whether there are no bytes.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Adds what came next.
+    /// Appends a chunk.
     pub fn push(&mut self, chunk: Bytes) {
         self.len += chunk.len();
         self.chunks.push_back(chunk);
     }
 
-    /// Adds all of another one, which is empty then.
+    /// Moves all chunks of `other` to the end.
     pub fn append(&mut self, other: &mut Self) {
         self.len += std::mem::take(&mut other.len);
         self.chunks.append(&mut other.chunks);
@@ -215,7 +215,7 @@ impl Chunks {
     fn for_each_part(&mut self, mut len: usize, mut visit: impl FnMut(&[u8])) {
         while len > 0 {
             let Some(chunk) = self.chunks.front_mut() else {
-                debug_assert!(false, "the caller knows how much there is");
+                debug_assert!(false, "the caller has checked the length");
                 return;
             };
             let take = chunk.len().min(len);
@@ -235,7 +235,7 @@ impl Chunks {
     }
 }
 
-/// Takes whole packets out of chunks that a [`Scanner`] has judged.
+/// Takes whole packets out of chunks that a [`Scanner`] has scanned.
 #[derive(Debug, Default)]
 pub struct Reader {
     chunks: Chunks,

@@ -1,26 +1,25 @@
-//! A pipe: bytes both ways over one stream, as applications use it.
+//! A pipe carries the bytes of an application both ways over one stream.
 //!
-//! All streams of a link share the window of QUIC. A reader that stands still
-//! would fill it, and the distribution channel would stand still with it. So a
-//! pipe has a window of its own, above QUIC's, and the transport always reads.
-//! Behind the preamble of the [stream](crate::stream) each direction is a
-//! sequence of frames:
+//! All streams of a link share QUIC's connection window. A stalled reader would fill it and block the
+//! distribution channel too. So a pipe has its own window above QUIC's, and the transport always
+//! reads it. After the preamble of the [stream](crate::stream), each direction is a sequence of
+//! frames:
 //!
 //! ```text
 //! | kind: 2 bits | value: 30 bits |     u32, BE
 //!
 //! 0 DATA      value bytes follow, at least one
-//! 1 WINDOW    the other side may send so many bytes more
-//! 2 BLOCKED   more waits to be sent than the window lets through; value 0
+//! 1 WINDOW    the other side may send value more bytes
+//! 2 BLOCKED   the sender has data but no credit; value 0
 //! 3 END       no more data; value 0
 //! ```
 //!
-//! Each side may send [`FIRST_WINDOW`] bytes unasked. What the reader takes is given
-//! back, half a window at a time. A window doubles when it is what holds both up: the
-//! sender is blocked, and the reader has taken everything.
+//! Each side starts with [`FIRST_WINDOW`] bytes of credit. The reader returns credit for the bytes
+//! it has taken, half a window at a time. A window doubles when it is the bottleneck: the sender is
+//! blocked, and the reader has taken everything.
 //!
-//! A pipe ends in good order when both sides said END, or when one closes it behind
-//! its END. A stream that ends without END was cut off.
+//! A pipe ends normally when both sides have sent END, or when one side closes it after its END.
+//! A stream that ends without END was aborted.
 
 use std::sync::OnceLock;
 
@@ -32,8 +31,8 @@ use crate::stream::Stream;
 use crate::stream::channel::Bell;
 use crate::stream::frame::{COPY_BELOW, Chunks, Outbox};
 
-/// What each side may send before it hears of a window: thousands of pipes that
-/// nobody reads hold little.
+/// The initial credit of each side. It is small, so that thousands of unread pipes use little
+/// memory.
 pub const FIRST_WINDOW: usize = 64 << 10;
 
 const HEADER: usize = 4;
@@ -47,42 +46,42 @@ const END: u32 = 3;
 /// Sizes of the queues of one pipe, bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Nothing is taken for sending while so much waits.
+    /// A send is refused while this many bytes are queued.
     pub high: usize,
     /// The largest window.
     pub window: usize,
 }
 
-/// The answer to [`Pipe::send`].
+/// The result of [`Pipe::send`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Put {
-    /// All of it was taken.
+    /// All bytes were queued.
     Taken,
-    /// Nothing was: wait for the writable bell.
+    /// Nothing was queued. Wait for the `writable` notification.
     Full,
-    /// Nothing was: the pipe has ended, or this side of it.
+    /// Nothing was queued, because the pipe or its sending direction has ended.
     Closed,
 }
 
-/// The answer to [`Pipe::take`].
+/// The result of [`Pipe::take`].
 #[derive(Debug)]
 pub enum Found {
     /// The next bytes.
     Bytes(Chunks),
-    /// Not yet: wait for the readable bell.
+    /// Too few bytes have arrived. Wait for the `readable` notification.
     Nothing,
-    /// So many bytes will never come.
+    /// The requested number of bytes will never arrive.
     Over {
-        /// The other side said END.
+        /// The other side has sent END.
         fin: bool,
         /// The stream has ended.
         end: Option<StreamEnd>,
     },
 }
 
-/// What went through a pipe, and what waits.
+/// The byte counts of a pipe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct PipeStats {
     /// Bytes given to the transport.
     pub sent: u64,
     /// Bytes that arrived.
@@ -93,10 +92,10 @@ pub struct Figures {
     pub waiting: usize,
 }
 
-/// One pipe. Its bells: `readable` when something arrived, `writable` when there is
-/// room again after [`Put::Full`], `closed` at the end.
+/// One pipe. It notifies `readable` when data or END has arrived, `writable` when there is room
+/// again after [`Put::Full`], and `closed` at the end.
 pub struct Pipe<B> {
-    bell: B,
+    notifier: B,
     limits: Limits,
     /// Guards both directions.
     state: Mutex<State>,
@@ -105,39 +104,39 @@ pub struct Pipe<B> {
 
 struct State {
     out: Outbox,
-    /// Bytes that the other side lets through.
+    /// Bytes that this side may still send.
     credit: usize,
-    /// Bytes that the other side is to be told it may send.
+    /// Credit for the other side that is not yet sent in a WINDOW frame.
     grant: usize,
-    /// BLOCKED was said, and no WINDOW has come since.
-    said_blocked: bool,
+    /// BLOCKED was sent, and no WINDOW has arrived since.
+    sent_blocked: bool,
     own_end: OwnEnd,
     /// A sender found no room.
     full: bool,
 
     header: [u8; HEADER],
-    /// Bytes of the header that are there.
-    have: usize,
+    /// Bytes of `header` that have arrived.
+    header_len: usize,
     /// Bytes of the current DATA still to come.
     missing: usize,
-    /// What arrived. Small parts are copied together: by reference each would hold its
-    /// datagram.
+    /// The received bytes. Small parts are copied together, because a reference to one would keep its
+    /// whole datagram in memory.
     inbox: Outbox,
     window: usize,
     /// Bytes that the other side may still send.
     allowed: usize,
-    /// Bytes taken and not given back yet.
+    /// Bytes that the reader has taken and that are not yet returned as credit.
     taken: usize,
     peer_blocked: bool,
-    /// The reader has taken something since the window has grown.
-    moves: bool,
+    /// The reader has taken bytes since the window last grew.
+    has_read: bool,
     peer_end: bool,
-    /// Something arrived since the last bell.
-    news: bool,
+    /// Data or END has arrived since the last notification.
+    has_news: bool,
 
-    /// This side closed the pipe: what arrives is for nobody.
+    /// This side has closed the pipe. Incoming data is dropped.
     closed: bool,
-    /// Nothing more is taken.
+    /// No more bytes are accepted for sending.
     ending: bool,
     end: Option<StreamEnd>,
     sent: u64,
@@ -148,34 +147,34 @@ struct State {
 enum OwnEnd {
     Open,
     /// END follows what is queued.
-    Wanted,
-    Said,
+    Queued,
+    Sent,
 }
 
 impl<B: Bell> Pipe<B> {
     /// A pipe without a stream: what is sent is queued, nothing arrives.
-    pub fn new(bell: B, limits: Limits) -> Self {
+    pub fn new(notifier: B, limits: Limits) -> Self {
         Self {
-            bell,
+            notifier,
             limits,
             state: Mutex::new(State {
                 out: Outbox::default(),
                 credit: FIRST_WINDOW,
                 grant: 0,
-                said_blocked: false,
+                sent_blocked: false,
                 own_end: OwnEnd::Open,
                 full: false,
                 header: [0; HEADER],
-                have: 0,
+                header_len: 0,
                 missing: 0,
                 inbox: Outbox::default(),
                 window: FIRST_WINDOW,
                 allowed: FIRST_WINDOW,
                 taken: 0,
                 peer_blocked: false,
-                moves: false,
+                has_read: false,
                 peer_end: false,
-                news: false,
+                has_news: false,
                 closed: false,
                 ending: false,
                 end: None,
@@ -193,9 +192,9 @@ impl<B: Bell> Pipe<B> {
         self.poke();
     }
 
-    /// The bell it was made with.
+    /// The notifier that was passed to [`new`](Self::new).
     pub fn bell(&self) -> &B {
-        &self.bell
+        &self.notifier
     }
 
     /// The stream below, once there is one.
@@ -203,7 +202,7 @@ impl<B: Bell> Pipe<B> {
         self.stream.get()
     }
 
-    /// Queues what `fill` copies or refers to, and with `end` the end of this direction.
+    /// Queues the bytes that `fill` adds. With `end`, the sending direction ends after them.
     pub fn send(&self, end: bool, fill: impl FnOnce(&mut Outbox)) -> Put {
         {
             let mut state = self.state.lock();
@@ -216,14 +215,14 @@ impl<B: Bell> Pipe<B> {
             }
             fill(&mut state.out);
             if end {
-                state.own_end = OwnEnd::Wanted;
+                state.own_end = OwnEnd::Queued;
             }
         }
         self.poke();
         Put::Taken
     }
 
-    /// Takes at most `most` bytes, as soon as there are `least` (one or more).
+    /// Takes up to `most` bytes, if at least `least` have arrived. `least` counts as one or more.
     pub fn take(&self, least: usize, most: usize) -> Found {
         let (found, granted) = {
             let mut state = self.state.lock();
@@ -242,7 +241,7 @@ impl<B: Bell> Pipe<B> {
             let mut state = self.state.lock();
             state.closed = true;
             if state.own_end == OwnEnd::Open {
-                state.own_end = OwnEnd::Wanted;
+                state.own_end = OwnEnd::Queued;
             }
             let dropped = std::mem::take(&mut state.inbox).queued();
             state.grant(dropped);
@@ -264,7 +263,7 @@ impl<B: Bell> Pipe<B> {
         }
     }
 
-    /// This side has closed it, or it has ended.
+    /// Whether this side has closed the pipe, or it has ended.
     pub fn is_closed(&self) -> bool {
         let state = self.state.lock();
         state.closed || state.end.is_some()
@@ -275,10 +274,10 @@ impl<B: Bell> Pipe<B> {
         self.state.lock().end.clone()
     }
 
-    /// What went through, and what waits.
-    pub fn figures(&self) -> Figures {
+    /// The current byte counts.
+    pub fn figures(&self) -> PipeStats {
         let state = self.state.lock();
-        Figures {
+        PipeStats {
             sent: state.sent,
             received: state.received,
             queued: state.out.queued(),
@@ -292,9 +291,9 @@ impl<B: Bell> Pipe<B> {
         }
     }
 
-    /// Both directions are done, or nobody here cares for the other one.
+    /// Finishes the stream once END is sent and the other direction has ended or is closed locally.
     fn finish_if_over(&self, state: &State) {
-        if state.own_end == OwnEnd::Said
+        if state.own_end == OwnEnd::Sent
             && (state.peer_end || state.closed)
             && let Some(stream) = self.stream.get()
         {
@@ -304,10 +303,10 @@ impl<B: Bell> Pipe<B> {
 }
 
 impl State {
-    // Inwards
+    // Receiving
 
-    /// Takes the next bytes of the stream apart.
-    fn hear(&mut self, mut bytes: Bytes) -> Result<(), &'static str> {
+    /// Parses the next bytes of the stream.
+    fn parse(&mut self, mut bytes: Bytes) -> Result<(), &'static str> {
         while !bytes.is_empty() {
             if self.missing > 0 {
                 let part = bytes.split_to(bytes.len().min(self.missing));
@@ -315,11 +314,11 @@ impl State {
                 self.on_data(part);
                 continue;
             }
-            let part = bytes.split_to(bytes.len().min(HEADER - self.have));
-            self.header[self.have..self.have + part.len()].copy_from_slice(&part);
-            self.have += part.len();
-            if self.have == HEADER {
-                self.have = 0;
+            let part = bytes.split_to(bytes.len().min(HEADER - self.header_len));
+            self.header[self.header_len..self.header_len + part.len()].copy_from_slice(&part);
+            self.header_len += part.len();
+            if self.header_len == HEADER {
+                self.header_len = 0;
                 self.on_frame(u32::from_be_bytes(self.header))?;
             }
         }
@@ -336,14 +335,14 @@ impl State {
             }
             (WINDOW, 1..) => {
                 self.credit = self.credit.saturating_add(value);
-                self.said_blocked = false;
+                self.sent_blocked = false;
             }
             (BLOCKED, 0) => self.peer_blocked = true,
             (END, 0) if !self.peer_end => {
                 self.peer_end = true;
-                self.news = true;
+                self.has_news = true;
             }
-            _ => return Err("a frame that must not be there"),
+            _ => return Err("unexpected frame"),
         }
         Ok(())
     }
@@ -359,7 +358,7 @@ impl State {
         } else {
             self.inbox.refer(part);
         }
-        self.news = true;
+        self.has_news = true;
     }
 
     fn take(&mut self, least: usize, most: usize, largest: usize) -> Found {
@@ -375,11 +374,11 @@ impl State {
                 bytes.push(chunk);
             }
             self.taken += bytes.len();
-            self.moves = true;
+            self.has_read = true;
             if self.taken >= self.window / 2 {
-                self.give_back();
+                self.return_credit();
             }
-            self.widen(largest);
+            self.grow_window(largest);
             return Found::Bytes(bytes);
         }
         if self.peer_end || self.end.is_some() {
@@ -388,33 +387,33 @@ impl State {
                 end: self.end.clone(),
             };
         }
-        self.make_room(least);
+        self.fit_window_to(least);
         Found::Nothing
     }
 
-    fn give_back(&mut self) {
+    fn return_credit(&mut self) {
         let taken = std::mem::take(&mut self.taken);
         self.grant(taken);
     }
 
-    /// The window doubles if it is what holds both sides up.
-    fn widen(&mut self, largest: usize) {
-        if self.peer_blocked && self.moves && self.inbox.queued() == 0 {
+    /// Doubles the window if it is the bottleneck.
+    fn grow_window(&mut self, largest: usize) {
+        if self.peer_blocked && self.has_read && self.inbox.queued() == 0 {
             self.peer_blocked = false;
-            self.moves = false;
-            self.give_back();
+            self.has_read = false;
+            self.return_credit();
             let more = self.window.min(largest.saturating_sub(self.window));
             self.window += more;
             self.grant(more);
         }
     }
 
-    /// A reader that waits for more than the window has room for gets the room.
-    fn make_room(&mut self, least: usize) {
-        let coming = |state: &Self| state.inbox.queued() + state.missing + state.allowed;
-        if coming(self) < least {
-            self.give_back();
-            let short = least.saturating_sub(coming(self));
+    /// Enlarges the window if the reader waits for more bytes than fit into it.
+    fn fit_window_to(&mut self, least: usize) {
+        let available = |state: &Self| state.inbox.queued() + state.missing + state.allowed;
+        if available(self) < least {
+            self.return_credit();
+            let short = least.saturating_sub(available(self));
             self.window += short;
             self.grant(short);
         }
@@ -425,7 +424,7 @@ impl State {
         self.grant += bytes;
     }
 
-    // Outwards
+    // Sending
 
     fn write_windows(&mut self, offer: &mut Offer) {
         while self.grant > 0 {
@@ -452,7 +451,7 @@ impl State {
             let mut rest = len;
             while rest > 0 {
                 let Some(chunk) = self.out.pop_at_most(rest) else {
-                    debug_assert!(false, "so much was queued");
+                    debug_assert!(false, "`len` bytes are queued");
                     break;
                 };
                 rest -= chunk.len();
@@ -460,12 +459,12 @@ impl State {
             }
         }
         if self.out.queued() == 0 {
-            if self.own_end == OwnEnd::Wanted {
-                self.own_end = OwnEnd::Said;
+            if self.own_end == OwnEnd::Queued {
+                self.own_end = OwnEnd::Sent;
                 offer.put(header(END, 0));
             }
-        } else if self.credit == 0 && !self.said_blocked {
-            self.said_blocked = true;
+        } else if self.credit == 0 && !self.sent_blocked {
+            self.sent_blocked = true;
             offer.put(header(BLOCKED, 0));
         }
     }
@@ -482,7 +481,7 @@ fn header(kind: u32, value: usize) -> Bytes {
 }
 
 impl<B: Bell> StreamEvents for Pipe<B> {
-    /// Always: the window of the pipe says how much may come.
+    /// Unlimited, because the pipe's own window limits what arrives.
     fn want(&self) -> usize {
         usize::MAX
     }
@@ -493,11 +492,11 @@ impl<B: Bell> StreamEvents for Pipe<B> {
             if state.end.is_some() {
                 return;
             }
-            let heard = state.hear(bytes);
-            if let Err(fault) = heard {
+            let parsed = state.parse(bytes);
+            if let Err(fault) = parsed {
                 state.end = Some(StreamEnd::Protocol(fault));
             }
-            heard.is_err()
+            parsed.is_err()
         };
         if fault && let Some(stream) = self.stream.get() {
             stream.reset(Code::Protocol.to_wire());
@@ -505,17 +504,17 @@ impl<B: Bell> StreamEvents for Pipe<B> {
     }
 
     fn flush(&self) {
-        let (news, write) = {
+        let (has_news, write) = {
             let mut state = self.state.lock();
-            state.widen(self.limits.window);
+            state.grow_window(self.limits.window);
             self.finish_if_over(&state);
-            (std::mem::take(&mut state.news), state.has_to_write())
+            (std::mem::take(&mut state.has_news), state.has_to_write())
         };
         if write {
             self.poke();
         }
-        if news {
-            self.bell.readable();
+        if has_news {
+            self.notifier.readable();
         }
     }
 
@@ -531,7 +530,7 @@ impl<B: Bell> StreamEvents for Pipe<B> {
             state.out.queued() <= self.limits.high / 4 && std::mem::take(&mut state.full)
         };
         if room {
-            self.bell.writable();
+            self.notifier.writable();
         }
     }
 
@@ -550,13 +549,14 @@ impl<B: Bell> StreamEvents for Pipe<B> {
     fn closed(&self, end: StreamEnd) {
         let end = {
             let mut state = self.state.lock();
-            // The other side was through before it had all of it.
-            let cut = end == StreamEnd::Finished && !state.closed && state.out.queued() > 0;
+            // The peer finished before all queued bytes were sent.
+            let is_truncated =
+                end == StreamEnd::Finished && !state.closed && state.out.queued() > 0;
             state.out.clear();
-            let end = if cut { StreamEnd::Unread } else { end };
+            let end = if is_truncated { StreamEnd::Unread } else { end };
             state.end.get_or_insert(end).clone()
         };
-        self.bell.closed(&end);
+        self.notifier.closed(&end);
     }
 }
 
@@ -566,7 +566,7 @@ mod tests {
     use proptest::prelude::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// Counts the bells.
+    /// Counts the notifications.
     #[derive(Default)]
     struct Counter {
         readable: AtomicUsize,
@@ -598,8 +598,8 @@ mod tests {
         pipe.send(false, |out| out.refer(Bytes::copy_from_slice(bytes)))
     }
 
-    /// What a transport does: brings everything that one side writes to the other one.
-    fn carry(from: &Pipe<Counter>, to: &Pipe<Counter>, piece: usize) -> bool {
+    /// Acts as the transport: delivers one offer of `from` to `to`, in pieces of `piece` bytes.
+    fn transfer(from: &Pipe<Counter>, to: &Pipe<Counter>, piece: usize) -> bool {
         let mut offer = Offer::new(50_000);
         from.write_urgent(&mut offer);
         from.write(&mut offer);
@@ -612,8 +612,8 @@ mod tests {
         !offer.is_empty()
     }
 
-    fn settle(one: &Pipe<Counter>, other: &Pipe<Counter>) {
-        while carry(one, other, usize::MAX) | carry(other, one, usize::MAX) {}
+    fn transfer_all(one: &Pipe<Counter>, other: &Pipe<Counter>) {
+        while transfer(one, other, usize::MAX) | transfer(other, one, usize::MAX) {}
     }
 
     fn taken(pipe: &Pipe<Counter>, least: usize, most: usize) -> Option<Vec<u8>> {
@@ -636,27 +636,27 @@ mod tests {
     fn a_reader_that_takes_nothing_stops_the_writer_at_the_first_window() {
         let (writer, reader) = (pipe(), pipe());
         while put(&writer, &[7; 10_000]) == Put::Taken {
-            settle(&writer, &reader);
+            transfer_all(&writer, &reader);
         }
         assert_eq!(reader.figures().waiting, FIRST_WINDOW);
         assert!(writer.figures().queued < LIMITS.high + 10_000);
-        assert_eq!(writer.bell().writable.load(Ordering::Relaxed), 0);
-        // Once it reads, everything comes.
+        assert_eq!(writer.notifier.writable.load(Ordering::Relaxed), 0);
+        // Once the reader reads, all data arrives.
         while taken(&reader, 1, 5_000).is_some() {
-            settle(&writer, &reader);
+            transfer_all(&writer, &reader);
         }
         assert_eq!(writer.figures().queued, 0);
-        assert_eq!(writer.bell().writable.load(Ordering::Relaxed), 1);
+        assert_eq!(writer.notifier.writable.load(Ordering::Relaxed), 1);
         assert_eq!(reader.figures().received, writer.figures().sent);
     }
 
     #[test]
-    fn a_window_that_holds_both_up_doubles_up_to_its_limit() {
+    fn a_window_that_is_the_bottleneck_doubles_up_to_its_limit() {
         let (writer, reader) = (pipe(), pipe());
         assert_eq!(put(&writer, &[7; 2_000_000]), Put::Taken);
         let mut windows = vec![FIRST_WINDOW];
         loop {
-            settle(&writer, &reader);
+            transfer_all(&writer, &reader);
             if taken(&reader, 1, usize::MAX).is_none() {
                 break;
             }
@@ -669,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_complains_gets_no_more_room_from_a_reader_who_stands_still() {
+    fn blocked_frames_do_not_grow_the_window_of_a_stalled_reader() {
         let reader = pipe();
         for _ in 0..5 {
             reader.data(header(BLOCKED, 0));
@@ -683,12 +683,12 @@ mod tests {
         let (writer, reader) = (pipe(), pipe());
         let sent = vec![7; 1_000_000];
         assert_eq!(put(&writer, &sent), Put::Taken);
-        settle(&writer, &reader);
+        transfer_all(&writer, &reader);
         assert!(matches!(
             reader.take(sent.len(), sent.len()),
             Found::Nothing
         ));
-        settle(&writer, &reader);
+        transfer_all(&writer, &reader);
         assert_eq!(taken(&reader, sent.len(), sent.len()), Some(sent));
     }
 
@@ -697,9 +697,9 @@ mod tests {
         let (one, other) = (pipe(), pipe());
         assert_eq!(one.send(true, |out| out.copy(b"question")), Put::Taken);
         assert_eq!(put(&one, b"more"), Put::Closed);
-        settle(&one, &other);
+        transfer_all(&one, &other);
         assert!(!one.stream().unwrap().is_decided());
-        // What is left when more was wanted can still be taken.
+        // A remainder that is shorter than the request can still be taken.
         assert!(matches!(
             other.take(9, 9),
             Found::Over {
@@ -710,36 +710,36 @@ mod tests {
         assert_eq!(taken(&other, 1, 100), Some(b"question".to_vec()));
         assert!(is_over(&other));
         assert_eq!(other.send(true, |out| out.copy(b"answer")), Put::Taken);
-        settle(&one, &other);
+        transfer_all(&one, &other);
         assert_eq!(taken(&one, 1, 100), Some(b"answer".to_vec()));
         assert!(is_over(&one));
         assert!(one.stream().unwrap().is_decided() && other.stream().unwrap().is_decided());
     }
 
     #[test]
-    fn who_closes_sends_what_it_took_and_takes_nothing_more() {
+    fn a_closed_pipe_sends_its_queue_and_drops_incoming_data() {
         let (one, other) = (pipe(), pipe());
         assert_eq!(put(&one, &[1; 90_000]), Put::Taken);
         one.close();
-        settle(&one, &other);
-        // The window of the reader is not reached: the end has to wait.
+        transfer_all(&one, &other);
+        // Not all data fits into the reader's window, so END has to wait.
         assert!(!one.stream().unwrap().is_decided());
         assert_eq!(
             taken(&other, 1, usize::MAX).map(|bytes| bytes.len()),
             Some(FIRST_WINDOW)
         );
-        settle(&one, &other);
+        transfer_all(&one, &other);
         assert!(one.stream().unwrap().is_decided());
-        // A writer that does not know yet is not stuck.
+        // A writer that has not seen the close is not blocked.
         for _ in 0..20 {
             assert_eq!(put(&other, &[2; 50_000]), Put::Taken);
-            settle(&one, &other);
+            transfer_all(&one, &other);
         }
         assert!(matches!(one.take(1, 1), Found::Over { fin: false, .. }));
     }
 
     #[test]
-    fn what_breaks_the_grammar_ends_the_pipe() {
+    fn an_invalid_frame_ends_the_pipe() {
         let data = |len: u32| Bytes::copy_from_slice(&(DATA << 30 | len).to_be_bytes());
         let end = header(END, 0);
         let cases = [
@@ -762,22 +762,22 @@ mod tests {
     enum Step {
         Send(usize),
         Take(usize, usize),
-        Carry(usize),
-        CarryBack(usize),
+        Transfer(usize),
+        TransferBack(usize),
     }
 
     fn step() -> impl Strategy<Value = Step> {
         prop_oneof![
             (1usize..120_000).prop_map(Step::Send),
             (1usize..200_000, 1usize..200_000).prop_map(|(least, more)| Step::Take(least, more)),
-            (1usize..9_000).prop_map(Step::Carry),
-            (1usize..9).prop_map(Step::CarryBack),
+            (1usize..9_000).prop_map(Step::Transfer),
+            (1usize..9).prop_map(Step::TransferBack),
         ]
     }
 
     proptest! {
         #[test]
-        fn whatever_is_taken_is_what_was_sent(steps in prop::collection::vec(step(), 1..80)) {
+        fn the_bytes_taken_are_the_bytes_sent(steps in prop::collection::vec(step(), 1..80)) {
             let (writer, reader) = (pipe(), pipe());
             let (mut next, mut expected) = (0u8, 0u8);
             let check = |bytes: Vec<u8>, expected: &mut u8| {
@@ -800,8 +800,8 @@ mod tests {
                             prop_assert!(check(bytes, &mut expected));
                         }
                     }
-                    Step::Carry(piece) => { carry(&writer, &reader, piece); }
-                    Step::CarryBack(piece) => { carry(&reader, &writer, piece); }
+                    Step::Transfer(piece) => { transfer(&writer, &reader, piece); }
+                    Step::TransferBack(piece) => { transfer(&reader, &writer, piece); }
                 }
                 let state = reader.state.lock();
                 prop_assert_eq!(
@@ -810,10 +810,10 @@ mod tests {
                 );
             }
             writer.close();
-            settle(&writer, &reader);
+            transfer_all(&writer, &reader);
             while let Some(bytes) = taken(&reader, 1, usize::MAX) {
                 prop_assert!(check(bytes, &mut expected));
-                settle(&writer, &reader);
+                transfer_all(&writer, &reader);
             }
             prop_assert_eq!(expected, next);
             prop_assert!(is_over(&reader));

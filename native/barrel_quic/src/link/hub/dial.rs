@@ -16,12 +16,12 @@ use crate::identity::PublicKey;
 use crate::identity::hello::{Reject, Role, Secret};
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::Link;
-use crate::link::handshake::{self, Failure};
+use crate::link::handshake::{self, HandshakeFailure};
 use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
 use crate::socket::interfaces;
-use crate::socket::paths::Tried;
+use crate::socket::paths::CandidateSocket;
 use crate::socket::probe::{self, Refusal};
-use crate::socket::routes::plain;
+use crate::socket::routes::canonical;
 use crate::stream::Stream;
 use crate::util::panics::watched;
 
@@ -29,9 +29,10 @@ use crate::util::panics::watched;
 /// (the Connection Attempt Delay of RFC 8305).
 const NEXT_ADDRESS: Duration = Duration::from_millis(250);
 
-/// Silence after which a member without a known NAT is asked to dial back: its firewall may admit
-/// answers only. Half of the time of one attempt by default, and more than a slow handshake takes.
-const LONG_SILENCE: Duration = Duration::from_secs(2);
+/// Time without an answer after which a member without a known NAT is asked to dial back. Its
+/// firewall may admit only replies. This is half of one attempt by default, and longer than a slow
+/// handshake.
+const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 
 /// A dial under way.
 pub(super) struct Dial {
@@ -43,13 +44,13 @@ pub(super) struct Dial {
 /// A request that waits for a dial.
 type Waiting = oneshot::Sender<Result<Arc<Link>, OpenError>>;
 
-/// What the dialler of one link needs.
+/// The node that a dial must reach.
 #[derive(Clone)]
 struct Target {
     /// `None`: whichever member is at the address.
     name: Option<NodeName>,
     key: Option<PublicKey>,
-    /// One at least; the next one is proven where the peer refuses.
+    /// At least one. If the peer refuses a secret, the next one is tried.
     secrets: Vec<Secret>,
 }
 
@@ -82,17 +83,16 @@ impl Hub {
             let Some((link, known)) = self.link_to(request).await? else {
                 continue;
             };
-            if let Some(key) = request.key.filter(|key| !link.answers_for(key)) {
-                return Err(self.another(&link.peer, key));
+            if let Some(key) = request.key.filter(|key| !link.matches_key(key)) {
+                return Err(self.refuse_unexpected_key(&link.peer, key));
             }
             let opening = link.open(&request.tag, Arc::clone(&request.events), |stream| {
                 started(stream, &link.peer)
             });
             match opening.await {
-                // The link was known before and has died: the peer may have
-                // been restarted. Or another took its place, or it was given
-                // up as idle just now. Only another link can tell.
-                Err(OpenError::Link(end)) if known || was_given_up(&end) => {
+                // Retry on another link. A reused link may have died because the peer restarted.
+                // Any link may have just been superseded, or drained as idle.
+                Err(OpenError::Link(end)) if known || was_retired(&end) => {
                     self.table.lock().links.drain(link.id);
                 }
                 result => return result,
@@ -100,10 +100,10 @@ impl Hub {
         }
     }
 
-    /// Nothing is opened to a peer that holds the name and is not the one that is meant.
-    fn another(&self, peer: &Peer, known: PublicKey) -> OpenError {
+    /// Records and logs that the peer has the requested name but not the expected key.
+    fn refuse_unexpected_key(&self, peer: &Peer, known: PublicKey) -> OpenError {
         self.trust.note_refused(&peer.name, &peer.key);
-        let failure = Failure::Another {
+        let failure = HandshakeFailure::UnexpectedKey {
             known,
             name: peer.name.clone(),
             key: peer.key,
@@ -116,39 +116,41 @@ impl Hub {
                 address = %peer.address,
                 cause = %failure,
                 suppressed,
-                "nothing is opened to a peer"
+                "no stream is opened to a peer with an unexpected key"
             );
         }
         OpenError::RefusedHere(failure.code())
     }
 
-    /// The link to use, and whether it existed before. `None`: ask again.
+    /// The link to use, and whether it existed before. `None`: the caller must retry.
     async fn link_to(
         self: &Arc<Self>,
         request: &OpenRequest,
     ) -> Result<Option<(Arc<Link>, bool)>, OpenError> {
-        let (waiting, untried, otherwise) = {
+        let (waiting, untried, expects_other_key) = {
             let mut table = self.table.lock();
             if self.closing.load(Ordering::Acquire) {
                 return Err(OpenError::Closed);
             }
-            // Another node of that name has a link: whether the one that is meant lives, only a dial tells.
-            let is_meant = |link: &Arc<Link>| request.key.is_none_or(|key| link.answers_for(&key));
+            // A link under another key does not count: only a dial shows whether the expected node is up.
+            let is_expected =
+                |link: &Arc<Link>| request.key.is_none_or(|key| link.matches_key(&key));
             let known = table.preferred(&request.name);
-            if let Some(link) = known.filter(|link| request.addresses.is_empty() || is_meant(link))
+            if let Some(link) =
+                known.filter(|link| request.addresses.is_empty() || is_expected(link))
             {
                 return Ok(Some((link, true)));
             }
             if request.addresses.is_empty() && !table.dials.contains_key(&request.name) {
                 return Err(OpenError::NoAddress);
             }
-            let (tell, waiting) = oneshot::channel();
-            let (mut untried, mut otherwise) = (false, false);
+            let (waiter, waiting) = oneshot::channel();
+            let (mut untried, mut expects_other_key) = (false, false);
             if let Some(dial) = table.dials.get_mut(&request.name) {
                 let mut wanted = request.addresses.iter();
                 untried = wanted.any(|one| !dial.addresses.contains(one));
-                otherwise = dial.key != request.key;
-                dial.waiting.push(tell);
+                expects_other_key = dial.key != request.key;
+                dial.waiting.push(waiter);
             } else {
                 let secrets = Secret::spellings(&request.secret);
                 if secrets.is_empty() {
@@ -162,7 +164,7 @@ impl Hub {
                 let dial = Dial {
                     addresses: request.addresses.clone(),
                     key: request.key,
-                    waiting: vec![tell],
+                    waiting: vec![waiter],
                 };
                 table.dials.insert(request.name.clone(), dial);
                 tokio::spawn(Arc::clone(self).dial(
@@ -171,7 +173,7 @@ impl Hub {
                     request.addresses.clone(),
                 ));
             }
-            (waiting, untried, otherwise)
+            (waiting, untried, expects_other_key)
         };
         let outcome = tokio::select! {
             outcome = waiting => outcome,
@@ -179,11 +181,10 @@ impl Hub {
         };
         match outcome {
             Ok(Ok(link)) => Ok(Some((link, false))),
-            // Another request's dial, to where the peer was before: the addresses
-            // of this request are still to be tried.
-            Ok(Err(error)) if untried && error.is_of_the_way() => Ok(None),
-            // Another request's dial, to a node with another key.
-            Ok(Err(OpenError::RefusedHere(Code::ChangedKey))) if otherwise => Ok(None),
+            // The failed dial was another request's, and did not try all addresses of this one.
+            Ok(Err(error)) if untried && error.is_address_error() => Ok(None),
+            // The failed dial was another request's, and expected another key.
+            Ok(Err(OpenError::RefusedHere(Code::ChangedKey))) if expects_other_key => Ok(None),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(OpenError::Closed),
         }
@@ -196,7 +197,7 @@ impl Hub {
     async fn request_dial_back_later(&self, request: &OpenRequest) -> Infallible {
         sleep(NEXT_ADDRESS).await;
         if self.upper.outside_address(&request.name).is_none() {
-            sleep(LONG_SILENCE - NEXT_ADDRESS).await;
+            sleep(DIAL_BACK_DELAY - NEXT_ADDRESS).await;
         }
         self.upper.request_dial_back(&request.name, &request.tag);
         std::future::pending().await
@@ -204,8 +205,8 @@ impl Hub {
 
     // Dialling
 
-    /// Dials whichever member is at an address, and answers the name that it has proven. The link
-    /// stays for a while, like any unused one.
+    /// Dials whichever member is at an address, and returns its authenticated name. The link then
+    /// lingers like any unused one.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the handshake.
@@ -244,18 +245,18 @@ impl Hub {
             (table.dials.remove(&name), table.preferred(&name))
         };
         // A link that the peer dialled meanwhile serves as well.
-        let is_meant = |link: &Arc<Link>| target.key.is_none_or(|key| link.answers_for(&key));
-        let result = link.filter(is_meant).map_or(result, Ok);
-        for tell in dial.into_iter().flat_map(|dial| dial.waiting) {
+        let is_expected = |link: &Arc<Link>| target.key.is_none_or(|key| link.matches_key(&key));
+        let result = link.filter(is_expected).map_or(result, Ok);
+        for waiter in dial.into_iter().flat_map(|dial| dial.waiting) {
             // The request may have timed out.
-            let _ = tell.send(result.clone());
+            let _ = waiter.send(result.clone());
         }
     }
 
-    /// Tries the addresses side by side, each a little later than the one before.
+    /// Tries the addresses in parallel, with staggered starts.
     ///
-    /// Only the connecting is a race. Hellos are exchanged with one at a time, or
-    /// a peer with two addresses would get two links of this one dial.
+    /// Only the TLS handshakes run in parallel. Hellos are exchanged on one connection at a time, or
+    /// a peer with two addresses would get two links from this dial.
     async fn race(
         self: &Arc<Self>,
         target: &Target,
@@ -277,12 +278,12 @@ impl Hub {
                 () = sleep(NEXT_ADDRESS), if left.len() > 0 => continue,
                 else => break,
             };
-            let met = match ended {
-                Ok(Ok(Ok(connected))) => self.meet(connected, target).await,
+            let authenticated = match ended {
+                Ok(Ok(Ok(connected))) => self.authenticate(connected, target).await,
                 Ok(Ok(Err(error))) => Err(error),
                 Ok(Err(_)) | Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
             };
-            match met {
+            match authenticated {
                 Ok(link) => return Ok(link),
                 Err(OpenError::Unreachable(_)) => errors.push(silence()),
                 Err(error) => errors.push(error),
@@ -294,8 +295,8 @@ impl Hub {
             .unwrap_or_else(silence))
     }
 
-    /// Connects, up to the end of the TLS handshake. Answers the socket too, if it is not the main
-    /// one, to be held until the connection is a link.
+    /// Connects, up to the end of the TLS handshake. Also returns the socket if it is not the main one.
+    /// The caller must hold it until the connection is a link.
     ///
     /// `is_outside`: the address is that of a NAT. It drops or rejects packets until the member behind
     /// it dials the port of this endpoint, so the attempt uses that port and ignores rejections.
@@ -303,14 +304,14 @@ impl Hub {
         self: Arc<Self>,
         address: SocketAddr,
         is_outside: bool,
-    ) -> Result<(Connection, Option<Tried>), OpenError> {
+    ) -> Result<(Connection, Option<CandidateSocket>), OpenError> {
         if self.is_own(address) {
             return Err(OpenError::OwnAddress(address));
         }
         if is_outside {
             return self.connect_from(false, address).await;
         }
-        let own_port = self.tries.lock().needs_port(address);
+        let own_port = self.unanswered.lock().needs_port(address);
         let connected = tokio::select! {
             biased;
             connected = self.connect_from(own_port, address) => connected,
@@ -320,31 +321,31 @@ impl Hub {
             }),
         };
         match &connected {
-            Ok(_) => self.tries.lock().note_answer(address),
-            Err(OpenError::Unreachable(_)) => self.tries.lock().note_silence(address),
+            Ok(_) => self.unanswered.lock().note_answer(address),
+            Err(OpenError::Unreachable(_)) => self.unanswered.lock().note_silence(address),
             Err(_) => {}
         }
         connected
     }
 
-    /// Whether datagrams to that address come back to this endpoint. Other machines may use the same private addresses as this
-    /// one, and announce them.
+    /// Whether datagrams to that address reach this endpoint itself. Other machines may announce the
+    /// same private address as this one.
     fn is_own(&self, address: SocketAddr) -> bool {
-        let own = self.paths.main().address();
-        address.port() == own.port()
-            && if own.ip().is_unspecified() {
-                interfaces::is_here(address.ip())
+        let local = self.paths.main().address();
+        address.port() == local.port()
+            && if local.ip().is_unspecified() {
+                interfaces::is_local(address.ip())
             } else {
-                own.ip().to_canonical() == address.ip().to_canonical()
+                local.ip().to_canonical() == address.ip().to_canonical()
             }
     }
 
-    /// Connects from the port of the endpoint, or from one of its own.
+    /// Connects from the main socket, or with `own_port` from a new one.
     async fn connect_from(
         &self,
         own_port: bool,
         address: SocketAddr,
-    ) -> Result<(Connection, Option<Tried>), OpenError> {
+    ) -> Result<(Connection, Option<CandidateSocket>), OpenError> {
         let dialled = self.paths.dial(address, own_port);
         let (known, socket) =
             dialled.map_err(|error| OpenError::Handshake(format!("{address}: {error}")))?;
@@ -354,8 +355,8 @@ impl Hub {
             .map_err(|error| OpenError::Handshake(error.to_string()))?;
         let connected = tokio::select! {
             connected = conn.established() => connected,
-            // However long a link may be silent: the caller (`net_setuptime`, 7 s) has other
-            // addresses to try. 4 s by default.
+            // 4 s by default, independent of the idle timeout: the caller has other addresses
+            // to try within `net_setuptime` (7 s).
             () = sleep(self.handshake_timeout * 2 / 5) => {
                 return Err(OpenError::Unreachable(vec![address]));
             }
@@ -371,55 +372,60 @@ impl Hub {
         }
     }
 
-    /// Makes a link of a fresh connection, or closes it. A peer that refuses is asked again with the
-    /// next secret, if there is one.
-    async fn meet(
+    /// Turns a new connection into a link, or closes it. If the peer answers `refused` and there is
+    /// another secret, reconnects and tries that one.
+    async fn authenticate(
         self: &Arc<Self>,
-        (mut conn, mut socket): (Connection, Option<Tried>),
+        (mut conn, mut socket): (Connection, Option<CandidateSocket>),
         target: &Target,
     ) -> Result<Arc<Link>, OpenError> {
         let mut secrets = target.secrets.iter().peekable();
         while let Some(secret) = secrets.next() {
-            let failure = match self.greet(&conn, target, secret).await {
+            let failure = match self.initiate_hello(&conn, target, secret).await {
                 Ok(link) => {
-                    return match target.key.filter(|key| !link.answers_for(key)) {
-                        Some(known) => Err(self.another(&link.peer, known)),
+                    return match target.key.filter(|key| !link.matches_key(key)) {
+                        Some(known) => Err(self.refuse_unexpected_key(&link.peer, known)),
                         None => Ok(link),
                     };
                 }
                 Err(failure) => failure,
             };
-            let refused = matches!(failure, Failure::Ended(LinkEnd::PeerClosed(Code::Refused)));
+            let refused = matches!(
+                failure,
+                HandshakeFailure::Ended(LinkEnd::PeerClosed(Code::Refused))
+            );
             if refused && secrets.peek().is_some() {
-                let address = plain(conn.remote_address());
+                let address = canonical(conn.remote_address());
                 (conn, socket) = self.connect_from(socket.is_some(), address).await?;
                 continue;
             }
             self.refuse(&conn, &failure, target.name.as_ref());
             return Err(match failure {
-                Failure::Ended(LinkEnd::PeerClosed(code)) => OpenError::RefusedByPeer(code),
-                Failure::Ended(end) => OpenError::Link(end),
+                HandshakeFailure::Ended(LinkEnd::PeerClosed(code)) => {
+                    OpenError::RefusedByPeer(code)
+                }
+                HandshakeFailure::Ended(end) => OpenError::Link(end),
                 _ => OpenError::RefusedHere(failure.code()),
             });
         }
         Err(OpenError::NoSecret)
     }
 
-    /// The dialler's part of the exchange of hellos. The link may be that of another key than the one that is
-    /// meant, if that peer had a link before.
-    async fn greet(
+    /// The initiator's part of the exchange of hellos. If the peer already had a link, the returned
+    /// link may have another key than `target.key`.
+    async fn initiate_hello(
         self: &Arc<Self>,
         conn: &Connection,
         target: &Target,
         secret: &Secret,
-    ) -> Result<Arc<Link>, Failure> {
+    ) -> Result<Arc<Link>, HandshakeFailure> {
         let exporter = handshake::exporter(conn)?;
-        let (mut send, mut recv) = conn.open_bi().await.map_err(Failure::Ended)?;
-        let own = self.own();
-        let hello = own.seal(Role::Dialler, exporter, target.name.as_ref(), secret);
+        let (mut send, mut recv) = conn.open_bi().await.map_err(HandshakeFailure::Ended)?;
+        let local = self.local_node();
+        let hello = local.seal(Role::Dialler, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;
         let answer = handshake::read_hello(&mut recv).await?;
-        let verified = own.verify(&answer, Role::Acceptor, &exporter)?;
+        let verified = local.verify(&answer, Role::Acceptor, &exporter)?;
         let (hello, _) = handshake::prove(verified, std::slice::from_ref(secret))?;
         let is_dialled = match &target.name {
             Some(name) => hello.check_dialled(name),
@@ -427,26 +433,27 @@ impl Hub {
             None => Ok(()),
         };
         is_dialled.map_err(|reject| {
-            Failure::Rejected(reject, Some((hello.name().clone(), *hello.key())))
+            HandshakeFailure::Rejected(reject, Some((hello.name().clone(), *hello.key())))
         })?;
-        let before = predecessors(&hello);
-        let is_meant = |key: &PublicKey| key == hello.key() || before.contains(key);
-        // A peer that has a link already may have put this connection in its place: closing it would leave none.
+        let previous_keys = predecessors(&hello);
+        let is_expected = |key: &PublicKey| key == hello.key() || previous_keys.contains(key);
+        // Keep the connection of a peer that already has a link. The peer may have replaced that link
+        // by this one, so closing it would leave none.
         let is_linked = !self.table.lock().links.links_of(hello.key()).is_empty();
-        if let Some(known) = target.key.filter(|key| !is_meant(key) && !is_linked) {
-            return Err(Failure::Another {
+        if let Some(known) = target.key.filter(|key| !is_expected(key) && !is_linked) {
+            return Err(HandshakeFailure::UnexpectedKey {
                 known,
                 name: hello.name().clone(),
                 key: *hello.key(),
             });
         }
-        self.keep_key_for(&hello).await;
+        self.write_key_before_pin(&hello).await;
         let admitted = self.admit(conn, hello, true).await?;
-        Ok(self.begin(admitted, (send, recv)))
+        Ok(self.start_link(admitted, (send, recv)))
     }
 }
 
-/// Which of the errors of several addresses is reported: that of the attempt that came closest to the peer.
+/// Ranks the errors of several addresses. The attempt that came closest to the peer is reported.
 fn relevance(error: &OpenError) -> u8 {
     match error {
         OpenError::OwnAddress(_) => 0,
@@ -457,9 +464,8 @@ fn relevance(error: &OpenError) -> u8 {
     }
 }
 
-/// The link ended because another took its place, or nothing needed it: no
-/// reason not to ask for a stream once more.
-fn was_given_up(end: &LinkEnd) -> bool {
+/// Whether the link was superseded or drained, so that the open may be retried on another link.
+fn was_retired(end: &LinkEnd) -> bool {
     matches!(
         end,
         LinkEnd::Local(Code::Drained | Code::Superseded)

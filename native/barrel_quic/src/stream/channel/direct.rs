@@ -1,4 +1,5 @@
-//! A channel as a driver port uses it: the caller decides when to send, and may stop within a packet.
+//! The channel functions for a driver port. The port decides when to send, and may stop reading
+//! within a packet.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ impl<B: Bell> Channel<B> {
     /// Queues one packet, which waits for [`send_now`](Self::send_now).
     ///
     /// A burst may use the whole budget. When senders are faster than the link for longer, a full
-    /// queue would only add delay, so it is limited by the time that the link needs for it.
+    /// queue would only add delay. The limit is then what the link sends in a short time.
     pub fn enqueue(&self, fill: impl FnOnce(&mut Outbox)) -> Sent {
         let mut out = self.out.lock();
         if out.closed || self.closing.load(Ordering::Acquire) {
@@ -52,13 +53,13 @@ impl<B: Bell> Channel<B> {
         }
     }
 
-    /// The channel has answered `busy`, and the writable bell has not rung since.
+    /// Whether the channel has returned [`Sent::Busy`] and has not notified `writable` since.
     pub fn is_blocked(&self) -> bool {
         let out = self.out.lock();
         out.blocked.is_some() && !out.closed
     }
 
-    /// Less is queued than a burst may queue.
+    /// Whether less than the burst budget, [`Limits::high`](super::Limits::high), is queued.
     pub fn has_budget(&self) -> bool {
         self.stat().queued < self.limits.high
     }
@@ -69,17 +70,17 @@ impl<B: Bell> Channel<B> {
         (out.blocked, out.saturated_at) = (None, None);
     }
 
-    /// Lets `take` read whole packets; it returns whether it has read all. Returns true if nothing is
-    /// left, and the bell is armed then.
+    /// Lets `take` read whole packets; `take` returns whether it has read all of them. Returns true if
+    /// nothing is left, and then arms the `readable` notification.
     ///
     /// # Errors
     /// The stream has ended, and everything before its end was taken.
     pub fn drain(&self, take: impl FnOnce(&mut Reader) -> bool) -> Result<bool, StreamEnd> {
         let mut reader = self.reader.lock();
-        self.take_over(&mut reader, false)?;
+        self.refill_reader(&mut reader, false)?;
         let before = reader.buffered();
         let is_empty = take(&mut reader);
-        self.took(before - reader.buffered());
-        Ok(is_empty && !self.take_over(&mut reader, true)?)
+        self.release_bytes(before - reader.buffered());
+        Ok(is_empty && !self.refill_reader(&mut reader, true)?)
     }
 }

@@ -4,11 +4,11 @@
 //! again. So a port that has just become busy takes some more packets, one after each timeslice. Each
 //! makes room for one more sender.
 
-/// Extra packets in a usual round. Each adds to the delay of all messages.
-const FEW: u16 = 6;
+/// Extra packets in a normal round. Each adds to the delay of all messages.
+const SHORT_ROUND: u16 = 6;
 
 /// Extra packets in a long round, unless ERTS runs out of packets or the channel out of budget.
-const MANY: u16 = 1024;
+const LONG_ROUND: u16 = 1024;
 
 /// One of this many rounds is long.
 const PERIOD: u8 = 8;
@@ -30,7 +30,7 @@ impl Fairness {
 
     /// ERTS had no extra packet, so no sender waits for room.
     pub fn handle_empty(&mut self) {
-        self.taken = self.taken.max(MANY);
+        self.taken = self.taken.max(LONG_ROUND);
     }
 
     /// Whether a busy port takes one more packet.
@@ -38,9 +38,9 @@ impl Fairness {
         self.taken = self.taken.saturating_add(1);
         self.taken
             <= if self.round == PERIOD - 1 && has_budget {
-                MANY
+                LONG_ROUND
             } else {
-                FEW
+                SHORT_ROUND
             }
     }
 }

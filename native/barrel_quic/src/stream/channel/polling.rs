@@ -1,9 +1,9 @@
 //! Decides whether a port keeps reading the socket after it has sent, instead of letting its
 //! scheduler sleep.
 //!
-//! If the answer comes within some ten microseconds, sleeping and waking up take longer than the
-//! wait. Processes run between the reads. After a miss the port skips twice as many sends as after the
-//! miss before, so a slower peer or a crowded machine costs almost nothing.
+//! If the answer comes within a few tens of microseconds, sleeping and waking up take longer than the
+//! wait. Processes run between the reads. Each miss doubles the number of sends after which the port
+//! does not poll, so a slower peer or a loaded machine costs almost nothing.
 
 use std::time::{Duration, Instant};
 

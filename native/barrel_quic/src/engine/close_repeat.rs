@@ -1,7 +1,7 @@
 //! Repeats the CONNECTION_CLOSE of a link until the peer answers it.
 //!
-//! quinn repeats it only in answer to a packet, so an idle peer would take a lost goodbye for a
-//! crash. RFC 9000 section 10.2.1 allows the same packet to be sent again.
+//! quinn repeats it only in answer to a packet, so an idle peer would take a lost close for a crash.
+//! RFC 9000 section 10.2.1 allows the same packet to be sent again.
 
 use std::time::{Duration, Instant};
 
@@ -9,24 +9,24 @@ use quinn_proto::Transmit;
 
 use crate::socket::EndpointSocket;
 
-/// How long a goodbye is repeated: within the second that `net_kernel` has for its end.
-pub(crate) const LONGEST_GOODBYE: Duration = Duration::from_millis(500);
+/// How long a close is repeated. It fits into the second that `net_kernel` has to terminate.
+pub(crate) const MAX_CLOSE_TIME: Duration = Duration::from_millis(500);
 
 /// Pause between repetitions, so at most twenty are sent.
 const PAUSE: Duration = Duration::from_millis(25);
 
-pub(super) struct Goodbye {
+pub(super) struct CloseRepeater {
     datagram: Option<(Transmit, Vec<u8>)>,
     next: Instant,
     until: Instant,
 }
 
-impl Goodbye {
+impl CloseRepeater {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             datagram: None,
             next: now + PAUSE,
-            until: now + LONGEST_GOODBYE,
+            until: now + MAX_CLOSE_TIME,
         }
     }
 
