@@ -4,121 +4,41 @@
 //! small messages of direct streams bypass it. Other threads use [`Endpoint`], whose asynchronous
 //! operations spawn a task on that runtime and return.
 
+mod accept;
+mod callback;
+mod certificate;
+mod config;
+mod io_thread;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc as std_mpsc;
-use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use self::callback::Callback;
+use self::certificate::Certificate;
+pub use self::config::{Config, StartError};
+use self::io_thread::run_io_thread;
 pub use crate::congestion::Congestion;
-use crate::engine::Engine;
-use crate::identity::Identity;
-use crate::identity::certs::{self, TlsMaterial};
+use crate::identity::certs::TlsMaterial;
 use crate::identity::hello::Secret;
 use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
-use crate::identity::newkey::NewKey;
-use crate::identity::tls;
-use crate::identity::trust::TrustStore;
-use crate::link::gate::{Gate, GateDecision, Pressure};
 use crate::link::hub::{CLOSE_REPEATED, Hub};
 use crate::seam::{LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer, Upper};
+use crate::socket;
 use crate::socket::cut::Cut;
-use crate::socket::paths::Paths;
-use crate::socket::udp::Icmp;
-use crate::socket::{self, EndpointSocket};
 use crate::stream::Stream;
-use crate::util::panics::{guarded, watched};
-
-/// Pause after each closed-port report, so that a flood of forged reports costs little.
-const ICMP_PAUSE: Duration = Duration::from_millis(5);
-
-/// Interval between sweeps of unused sockets. A socket is closed by the second sweep that finds it
-/// unused, when the datagrams in flight to it have arrived.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
-
-/// How long the shutdown waits for the other threads of the runtime.
-const RUNTIME_SHUTDOWN: Duration = Duration::from_millis(50);
+use crate::util::panics::watched;
 
 /// An I/O thread that still runs this long after the shutdown limit is considered stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
-
-/// Everything an endpoint needs to start.
-pub struct Config {
-    /// Node name of a member, host part of a client.
-    pub name: PeerName,
-    /// The key of this node.
-    pub identity: Arc<Identity>,
-    /// Set if the key is new and not yet written to disk.
-    pub new_key: Option<Arc<NewKey>>,
-    /// Grows with every start.
-    pub incarnation: u64,
-    /// Certificate and key for TLS.
-    pub tls: TlsMaterial,
-    /// The certificate's directory, and the interval at which the certificate is renewed or reloaded
-    /// from it. `None` if the certificate exists only in memory.
-    pub cert_dir: Option<(PathBuf, Duration)>,
-    /// The trusted keys.
-    pub trust: Arc<TrustStore>,
-    /// Address to bind; `None` is every address of both IP versions.
-    pub ip: Option<IpAddr>,
-    /// Ports to try, in order; 0 is any free port.
-    pub ports: Vec<u16>,
-    /// Accept connections.
-    pub listen: bool,
-    /// Time limit for the TLS handshake, and again for the exchange of hellos.
-    pub handshake_timeout: Duration,
-    /// Interval of keep-alive packets on a silent link.
-    pub keep_alive: Duration,
-    /// Silence after which a link is dead.
-    pub idle_timeout: Duration,
-    /// Start a liveness check when ICMP reports a peer's port as closed.
-    pub icmp_hints: bool,
-    /// Either end of a link may migrate to another address.
-    pub migration: bool,
-    /// Silence after which this end of a link is moved to another port; `None`: never.
-    pub path_watchdog: Option<Duration>,
-    /// How long the [shutdown](Endpoint::shut_down) waits for a peer that reads nothing.
-    pub patience: Duration,
-    /// Most bytes sent and not acknowledged, per link.
-    pub send_window: u64,
-    /// Most bytes received and not read, per stream. The limit of a link is four times this.
-    pub receive_window: u32,
-    /// Largest datagram tried, bytes of UDP payload.
-    pub max_datagram: u16,
-    /// The congestion controller.
-    pub congestion: Congestion,
-    /// I/O threads.
-    pub threads: usize,
-}
-
-/// Why an endpoint did not start. Nothing is left running.
-#[derive(Debug)]
-pub enum StartError {
-    /// No port of the list could be bound.
-    Bind(socket::BindError),
-    /// The operating system refused a thread, a runtime or a socket option.
-    System(std::io::Error),
-    /// The certificate cannot be used.
-    Tls(String),
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bind(error) => write!(f, "{error}"),
-            Self::System(error) => write!(f, "the system refused: {error}"),
-            Self::Tls(cause) => write!(f, "TLS: {cause}"),
-        }
-    }
-}
 
 /// A running endpoint. Dropping it closes it without notifying the peers; see
 /// [`shut_down`](Self::shut_down).
@@ -143,15 +63,6 @@ struct IoThread {
     /// Disconnects when the thread has released all its resources.
     ended: std_mpsc::Receiver<()>,
 }
-
-/// What the I/O thread returns to [`Endpoint::start`].
-type Started = (
-    Arc<Hub>,
-    Handle,
-    SocketAddr,
-    Option<usize>,
-    (Arc<Cut>, Arc<socket::Counters>, Arc<Certificate>),
-);
 
 impl Endpoint {
     /// Binds the socket and starts the I/O thread.
@@ -392,309 +303,10 @@ impl Endpoint {
     }
 }
 
-/// A callback that is called exactly once, even if its task panics or is dropped with the runtime.
-struct Callback<T: 'static, F: FnOnce(T) + Send + 'static> {
-    call: Option<F>,
-    /// Makes the argument for the case that the callback is dropped.
-    closed: fn() -> T,
-    /// The task has started. If not, a stopped runtime has dropped it on the caller's thread. The
-    /// callback then needs a new thread, because it must not run inside the caller's own call.
-    on_io_thread: bool,
-}
-
-impl<T: 'static, F: FnOnce(T) + Send + 'static> Callback<T, F> {
-    fn new(call: F, closed: fn() -> T) -> Self {
-        Self {
-            call: Some(call),
-            closed,
-            on_io_thread: false,
-        }
-    }
-
-    fn mark_started(&mut self) {
-        self.on_io_thread = true;
-    }
-
-    fn disarm(&mut self) {
-        self.call = None;
-    }
-
-    fn call(&mut self, value: T) {
-        if let Some(call) = self.call.take() {
-            // A panic in the callback is logged and has no other effect.
-            let _ = guarded("callback", || call(value));
-        }
-    }
-}
-
-impl<T: 'static, F: FnOnce(T) + Send + 'static> Drop for Callback<T, F> {
-    fn drop(&mut self) {
-        let closed = self.closed;
-        if self.on_io_thread {
-            return self.call(closed());
-        }
-        let Some(call) = self.call.take() else {
-            return;
-        };
-        let notify = move || {
-            let _ = guarded("callback", || call(closed()));
-        };
-        if std::thread::Builder::new().spawn(notify).is_err() {
-            tracing::error!("cannot start a thread to report that the endpoint is closed");
-        }
-    }
-}
-
 impl fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Endpoint")
             .field("address", &self.address)
             .finish_non_exhaustive()
-    }
-}
-
-fn run_io_thread(
-    config: Config,
-    upper: Arc<dyn Upper>,
-    report_start: std_mpsc::SyncSender<Result<Started, StartError>>,
-    mut stop: mpsc::Receiver<()>,
-) {
-    let runtime = match build_runtime(config.threads) {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            let _ = report_start.send(Err(StartError::System(error)));
-            return;
-        }
-    };
-    runtime.block_on(async {
-        match start_tasks(&config, Arc::clone(&upper)) {
-            Ok((started, serve)) => {
-                if report_start.send(Ok(started)).is_err() {
-                    return;
-                }
-                tokio::select! {
-                    reason = serve => {
-                        // A panic is logged. The endpoint ends in either case.
-                        let _ = guarded("endpoint", || upper.failed(&reason));
-                    }
-                    _ = stop.recv() => {}
-                }
-            }
-            Err(error) => {
-                let _ = report_start.send(Err(error));
-            }
-        }
-    });
-    // Tasks of the pool may be in a file operation; they end by themselves.
-    runtime.shutdown_timeout(RUNTIME_SHUTDOWN);
-}
-
-/// Tasks that run between two polls of the socket. This bounds the wait of an incoming datagram on a
-/// busy link: each task may take 50 us, and tokio's default is 61.
-const TASKS_PER_POLL: u32 = 4;
-
-/// Tasks that run between two checks for tasks woken by other threads, such as a sending scheduler.
-/// tokio's default is 31.
-const TASKS_PER_REMOTE_CHECK: u32 = 2;
-
-fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
-    let mut builder = if threads > 1 {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder.worker_threads(threads);
-        builder
-    } else {
-        tokio::runtime::Builder::new_current_thread()
-    };
-    builder
-        .enable_io()
-        .enable_time()
-        .thread_name("barrel io")
-        .event_interval(TASKS_PER_POLL)
-        .global_queue_interval(TASKS_PER_REMOTE_CHECK)
-        .max_blocking_threads(4)
-        .build()
-}
-
-/// Binds the socket and starts the engine, the hub and the background tasks. Also returns the accept
-/// loop, which ends only when the endpoint fails.
-fn start_tasks(
-    config: &Config,
-    upper: Arc<dyn Upper>,
-) -> Result<(Started, impl Future<Output = String> + use<>), StartError> {
-    let bound = socket::bind(config.ip, &config.ports).map_err(StartError::Bind)?;
-    let (address, small_buffer) = (bound.address, bound.small_buffer);
-    let socket = EndpointSocket::new(bound, config.icmp_hints).map_err(StartError::System)?;
-    let socket = Arc::new(socket);
-    let engine = Engine::start(config, Arc::clone(&socket))?;
-    let paths = Arc::clone(socket.paths());
-    let hub = Hub::new(config, engine, Arc::clone(&paths), upper);
-    let certificate = Arc::new(Certificate {
-        hub: Arc::downgrade(&hub),
-        chain: Mutex::new(config.tls.chain.clone()),
-    });
-    if let Some((dir, period)) = &config.cert_dir {
-        // A panic is logged; the certificate in use stays.
-        let renewal = renew_periodically(Arc::clone(&certificate), dir.clone(), *period);
-        tokio::spawn(watched("renewal", renewal));
-    }
-    let shared = (socket.cut(), Arc::clone(socket.counters()), certificate);
-    if let Some(icmp) = paths.icmp() {
-        // A panic is logged; a dead peer is noticed by the idle timeout then.
-        tokio::spawn(watched(
-            "hints",
-            forward_closed_ports(icmp, Arc::downgrade(&hub)),
-        ));
-    }
-    // A panic is logged. Unused sockets then stay open.
-    tokio::spawn(watched("sweep", sweep(paths, Arc::downgrade(&hub))));
-    let serve = {
-        let hub = Arc::clone(&hub);
-        async move {
-            match watched("accept", accept_loop(hub)).await {
-                Ok(()) => "the UDP socket failed".to_owned(),
-                Err(_) => "the accept task panicked".to_owned(),
-            }
-        }
-    };
-    Ok((
-        (hub, Handle::current(), address, small_buffer, shared),
-        serve,
-    ))
-}
-
-/// Accepts connections until the socket fails.
-async fn accept_loop(hub: Arc<Hub>) {
-    let mut gate = Gate::default();
-    let (ended, mut finished) = mpsc::unbounded_channel();
-    loop {
-        let incoming = tokio::select! {
-            Some(ticket) = finished.recv() => {
-                gate.release(ticket);
-                continue;
-            }
-            incoming = hub.engine.next_attempt() => incoming,
-        };
-        let Some(incoming) = incoming else {
-            return;
-        };
-        match gate.decide(hub.now(), incoming.remote_address_validated()) {
-            GateDecision::Admit => {}
-            GateDecision::Retry => {
-                hub.report_pressure(Pressure::Retry, &gate);
-                hub.engine.retry(incoming);
-                continue;
-            }
-            GateDecision::Ignore => {
-                hub.report_pressure(Pressure::Ignore, &gate);
-                hub.engine.ignore(incoming);
-                continue;
-            }
-        }
-        let Some(connecting) = hub.engine.accept(incoming) else {
-            continue; // The first packet was invalid.
-        };
-        let ticket = gate.ticket();
-        let (acceptor, guard) = (
-            Arc::clone(&hub),
-            TicketGuard {
-                ticket,
-                finished: ended.clone(),
-            },
-        );
-        let from = connecting.remote_address().ip().to_canonical();
-        let task = tokio::spawn(async move {
-            let _guard = guard;
-            // A panic is logged, and the connection closes with the future.
-            let _ = watched("handshake", acceptor.accept_connection(connecting)).await;
-        });
-        if gate.register(ticket, task.abort_handle(), from) {
-            hub.report_pressure(Pressure::GiveUp, &gate);
-        }
-    }
-}
-
-/// Passes closed-port reports to the hub. Ends when the hub is gone.
-async fn forward_closed_ports(icmp: Arc<Icmp>, hub: Weak<Hub>) {
-    loop {
-        let address = icmp.port_closed().await;
-        let Some(hub) = hub.upgrade() else {
-            return;
-        };
-        hub.port_closed(address);
-        tokio::time::sleep(ICMP_PAUSE).await;
-    }
-}
-
-/// Closes the sockets that no link uses any more. Ends when the hub is gone.
-async fn sweep(paths: Arc<Paths>, hub: Weak<Hub>) {
-    loop {
-        paths.wait_moved().await;
-        tokio::time::sleep(SWEEP_INTERVAL).await;
-        let Some(hub) = hub.upgrade() else {
-            return;
-        };
-        hub.sweep();
-    }
-}
-
-/// Releases a handshake's slot in the gate when dropped, also when the task is aborted. The channel
-/// is bounded by the number of handshakes.
-struct TicketGuard {
-    ticket: u64,
-    finished: mpsc::UnboundedSender<u64>,
-}
-
-impl Drop for TicketGuard {
-    fn drop(&mut self) {
-        // Fails only if the accept loop has ended.
-        let _ = self.finished.send(self.ticket);
-    }
-}
-
-/// Replaces the certificate of an endpoint for all later connections.
-struct Certificate {
-    hub: Weak<Hub>,
-    /// Guards the certificate chain in use.
-    chain: Mutex<Vec<CertificateDer<'static>>>,
-}
-
-impl Certificate {
-    fn set(&self, material: &TlsMaterial) -> Result<(), tls::TlsSetupError> {
-        let Some(hub) = self.hub.upgrade() else {
-            return Ok(());
-        };
-        hub.engine.set_certificate(material)?;
-        self.chain.lock().clone_from(&material.chain);
-        tracing::info!("the certificate was renewed");
-        Ok(())
-    }
-}
-
-/// Renews the certificate before it expires, and loads one that the operator has installed.
-async fn renew_periodically(certificate: Arc<Certificate>, dir: PathBuf, period: Duration) {
-    let mut last_warning = None;
-    loop {
-        tokio::time::sleep(period).await;
-        let dir = dir.clone();
-        let load = move || certs::load_or_generate(&dir, SystemTime::now());
-        let loaded = tokio::task::spawn_blocking(load).await;
-        if certificate.hub.strong_count() == 0 {
-            return;
-        }
-        match loaded {
-            Ok(Ok(material)) => {
-                let is_new = material.chain != *certificate.chain.lock();
-                if is_new && let Err(error) = certificate.set(&material) {
-                    tracing::warn!(cause = %error, "the renewed certificate cannot be used");
-                }
-                let warning = material.warning.map(|warning| warning.to_string());
-                if let Some(cause) = warning.as_ref().filter(|_| warning != last_warning) {
-                    tracing::warn!(%cause, "the certificate needs attention");
-                }
-                last_warning = warning;
-            }
-            Ok(Err(error)) => tracing::warn!(cause = %error, "the certificate was not renewed"),
-            Err(_) => tracing::error!("the renewal of the certificate panicked"),
-        }
     }
 }

@@ -9,31 +9,30 @@ pub(crate) mod handshake;
 pub(crate) mod hub;
 pub(crate) mod liveness;
 pub(crate) mod migration;
+mod path;
+pub(crate) mod refusal;
+mod streams;
 pub mod table;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
-use crate::link::control::{Control, FEATURE_SEEN};
+use crate::link::control::Control;
 use crate::link::liveness::{Liveness, LivenessCheck};
 use crate::link::migration::Migrator;
-use crate::seam::{
-    Code, LinkEnd, LinkId, LinkStats, MigrateError, OpenError, Peer, StreamEnd, StreamEvents, Upper,
-};
-use crate::socket::interfaces;
-use crate::socket::paths::{CandidateSocket, MigrationGroup, Paths};
-use crate::socket::routes::{MAIN, Path};
-use crate::stream::{self, Answer, Stream};
-use crate::util::panics::{guarded, watched};
+use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd, Upper};
+use crate::socket::paths::Paths;
+use crate::stream::Stream;
+use crate::util::panics::watched;
 
 /// How long a link without streams is kept: long enough for a reconnect to reuse it, short enough
 /// that its keep-alives do not matter. The value is an estimate.
@@ -44,9 +43,6 @@ const LINGER: Duration = Duration::from_secs(10);
 /// of the work of an idle node.
 const GOSSIP_LINGER: Duration = Duration::from_millis(500);
 
-/// Time a peer has to send the preamble of a stream it opened.
-const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Streams that a peer may open on a new link. QUIC keeps a table entry for each allowed stream, so
 /// the limit rises only when half of them are in use.
 const FIRST_STREAMS: u32 = 24;
@@ -56,12 +52,6 @@ const MAX_STREAMS: u32 = 16_384;
 
 /// Feature bit: links may migrate to another path.
 pub(crate) const FEATURE_MIGRATION: u64 = 2;
-
-/// The longest extra wait for the peer to follow after a migration has timed out.
-const MIGRATION_GRACE: Duration = Duration::from_secs(1);
-
-/// How often an acceptor checks whether its peer has another address, as after a restart of its router.
-const ADDRESS_CHECK: Duration = Duration::from_secs(5);
 
 /// One live link.
 pub(crate) struct Link {
@@ -128,48 +118,6 @@ impl Counts {
     }
 }
 
-/// Keeps one stream counted while it lives.
-struct ActiveStream {
-    link: Arc<Link>,
-    number: u64,
-}
-
-impl ActiveStream {
-    /// Counts a new stream.
-    fn count(link: &Arc<Link>, counts: &mut Counts) -> Self {
-        counts.next += 1;
-        counts.active.insert(counts.next, None);
-        Self {
-            link: Arc::clone(link),
-            number: counts.next,
-        }
-    }
-
-    /// Registers the stream's handle, so that [`Link::finish_streams`] can finish it.
-    fn register(&self, stream: &Stream, tag: &[u8]) {
-        let mut counts = self.link.counts.lock();
-        *counts.is_gossip_only.get_or_insert(true) &= tag == crate::gossip::TAG;
-        counts.active.insert(self.number, Some(stream.clone()));
-        if counts.closing {
-            stream.finish();
-        }
-    }
-}
-
-impl Drop for ActiveStream {
-    fn drop(&mut self) {
-        let last = {
-            let mut counts = self.link.counts.lock();
-            counts.active.remove(&self.number);
-            counts.active.is_empty()
-        };
-        self.link.changed.notify_one();
-        if last {
-            self.link.phase_changed.notify_waiters();
-        }
-    }
-}
-
 /// Counts of STREAM frames sent and ACK frames received.
 pub(crate) struct Flow {
     pub(crate) sent: u64,
@@ -211,37 +159,6 @@ impl Link {
     /// Whether this is the peer's key, or a previous key that vouches for the current one.
     pub(crate) fn matches_key(&self, key: &PublicKey) -> bool {
         self.peer.key == *key || self.previous_keys.contains(key)
-    }
-
-    /// Waits until the link has started, opens a tagged stream and starts to serve it.
-    ///
-    /// # Errors
-    /// No stream was opened, or the peer refused it.
-    ///
-    /// # Cancel safety
-    /// Dropping the future abandons the stream; the link is unaffected.
-    pub(crate) async fn open(
-        self: &Arc<Self>,
-        tag: &[u8],
-        events: Arc<dyn StreamEvents>,
-        started: impl FnOnce(Stream),
-    ) -> Result<(), OpenError> {
-        self.wait_for(|counts| counts.started || counts.ended).await;
-        let opening = PendingOpen::new(self)?;
-        let (mut send, mut recv) = self.conn.open_bi().await.map_err(OpenError::Link)?;
-        let active = opening.opened();
-        match stream::open(&mut send, &mut recv, tag).await {
-            Ok(Answer::Accepted) => {}
-            Ok(Answer::NoAcceptor) => return Err(OpenError::NoAcceptor),
-            Err(StreamEnd::Link(end)) => return Err(OpenError::Link(end)),
-            Err(_) => return Err(OpenError::NoAcceptor),
-        }
-        let stream = Stream::new(tag);
-        active.register(&stream, tag);
-        started(stream.clone());
-        let ending = CloseGuard::new(events);
-        tokio::spawn(serve_stream(active, stream, send, recv, ending));
-        Ok(())
     }
 
     /// Opens no more streams. The link closes when its streams have ended.
@@ -358,121 +275,6 @@ impl Link {
         frames.acks + frames.stream + frames.ping
     }
 
-    /// The group of links that migrate together with this one.
-    pub(crate) fn group(&self) -> MigrationGroup {
-        (
-            self.quinn_address(),
-            self.peer.dialled,
-            self.conn.local_ip(),
-        )
-    }
-
-    fn path(&self) -> Path {
-        self.paths.path(self.quinn_address(), self.peer.dialled)
-    }
-
-    /// The peer's current address.
-    pub(crate) fn remote(&self) -> SocketAddr {
-        self.path().remote
-    }
-
-    /// The address of this machine that the link uses, if the peer is on another one.
-    pub(crate) fn source(&self) -> Option<IpAddr> {
-        let path = self.path();
-        let source = interfaces::source_to_other_host(path.remote)?;
-        // On the main socket, an accepted link uses the address that the peer dialled.
-        let dialled = self.conn.local_ip().filter(|_| path.socket_id == MAIN);
-        Some(dialled.map_or(source, |ip| ip.to_canonical()))
-    }
-
-    /// The address at which the peer sees the endpoint's port. `None` for a link that uses another
-    /// port: that one closes with the link.
-    pub(crate) fn observed_address(&self) -> Option<SocketAddr> {
-        let seen = *self.seen.lock();
-        seen.filter(|_| self.path().socket_id == MAIN)
-    }
-
-    /// On the acceptor, reports each new address of a non-loopback initiator to it. Never ends.
-    async fn watch_address(&self) {
-        if self.peer.dialled
-            || self.peer.features & FEATURE_SEEN == 0
-            || self.remote().ip().is_loopback()
-        {
-            return std::future::pending().await;
-        }
-        loop {
-            let reported = self.remote();
-            self.report_address.notify_one();
-            while self.remote() == reported {
-                sleep(ADDRESS_CHECK).await;
-            }
-        }
-    }
-
-    /// The address by which quinn knows the peer now.
-    pub(crate) fn quinn_address(&self) -> SocketAddr {
-        self.conn.remote_address()
-    }
-
-    /// Moves this end to another socket.
-    ///
-    /// # Errors
-    /// The link stays on its path.
-    pub(crate) async fn migrate(
-        &self,
-        to: &CandidateSocket,
-        limit: Duration,
-    ) -> Result<(), MigrateError> {
-        let migrator = self.migrator.as_ref().ok_or(MigrateError::Unsupported)?;
-        let is_migrated = || self.path().socket_id == to.socket_id;
-        let moved = tokio::select! {
-            moved = timeout(limit, migrator.migrate(&self.paths, to)) => moved,
-            _ = self.conn.closed() => return Err(MigrateError::NotConnected),
-        };
-        if moved.is_err() && !is_migrated() {
-            // The peer may have received the response just before the timeout.
-            sleep(self.conn.rtt().min(MIGRATION_GRACE)).await;
-        }
-        let result = if moved.is_ok() || is_migrated() {
-            Ok(())
-        } else {
-            Err(MigrateError::Timeout)
-        };
-        self.paths.count(&result);
-        result
-    }
-
-    /// Migrates this end whenever no frame has arrived for `max_silence`. Never ends.
-    pub(crate) async fn watch_path(&self, max_silence: Duration) {
-        let step = max_silence / 4;
-        let (mut received, mut silent) = (self.frames_received(), Duration::ZERO);
-        loop {
-            let began = Instant::now();
-            sleep(step).await;
-            let now = self.frames_received();
-            // If this thread woke up late, the peer's packets may still be unread.
-            if now != received || began.elapsed() > 2 * step {
-                (received, silent) = (now, Duration::ZERO);
-                continue;
-            }
-            silent += step;
-            if silent < max_silence {
-                continue;
-            }
-            silent = Duration::ZERO;
-            let moved = match self.paths.fallback_socket(self.path(), self.group()) {
-                Ok(to) => self.migrate(&to, max_silence).await,
-                Err(cause) => Err(MigrateError::Bind(cause.to_string())),
-            };
-            match moved {
-                Ok(()) => tracing::info!(peer = %self.peer.name, "a silent path was left"),
-                Err(cause) => {
-                    tracing::info!(peer = %self.peer.name, %cause, "a path is silent, and no other path answers");
-                }
-            }
-        }
-    }
-
     pub(crate) fn stats(&self) -> LinkStats {
         let (stats, trips) = (self.conn.stats(), self.conn.rtt_stats());
         let counts = self.counts.lock();
@@ -491,17 +293,6 @@ impl Link {
             sent_packets: stats.path.sent_packets,
             lost_packets: stats.path.lost_packets,
             doubts: self.liveness.check_count(),
-        }
-    }
-
-    /// Sends a PING after each migration, so that the peer sees the new address at once. Never ends.
-    async fn announce_moves(&self) {
-        let Some(migrator) = &self.migrator else {
-            return std::future::pending().await;
-        };
-        loop {
-            migrator.moved().await;
-            self.elicit_answer();
         }
     }
 
@@ -541,28 +332,6 @@ impl Link {
             self.close(Code::Internal);
             LinkEnd::Panicked
         })
-    }
-
-    async fn accept_streams(self: &Arc<Self>, upper: &Arc<dyn Upper>) -> LinkEnd {
-        loop {
-            match self.conn.accept_bi().await {
-                Ok((send, recv)) => {
-                    #[cfg(feature = "faults")]
-                    crate::util::faults::strike(crate::util::faults::Fault::Link);
-                    let (active, allowed) = {
-                        let mut counts = self.counts.lock();
-                        counts.accepted += 1;
-                        let active = ActiveStream::count(self, &mut counts);
-                        (active, counts.more_streams())
-                    };
-                    if let Some(allowed) = allowed {
-                        self.allow_streams(allowed);
-                    }
-                    tokio::spawn(accept_stream(active, Arc::clone(upper), send, recv));
-                }
-                Err(end) => return end,
-            }
-        }
     }
 
     /// Handles the peer's control messages. Ends with the control stream, or on an invalid message.
@@ -642,116 +411,5 @@ impl Link {
                 return self.close(Code::Protocol);
             }
         }
-    }
-}
-
-/// Delays DRAIN while an open may still become a stream.
-struct PendingOpen(Option<Arc<Link>>);
-
-impl PendingOpen {
-    fn new(link: &Arc<Link>) -> Result<Self, OpenError> {
-        let mut counts = link.counts.lock();
-        if counts.closing {
-            return Err(OpenError::Closed);
-        }
-        if counts.draining {
-            return Err(OpenError::Link(LinkEnd::Local(Code::Drained)));
-        }
-        counts.opening += 1;
-        Ok(Self(Some(Arc::clone(link))))
-    }
-
-    fn opened(mut self) -> ActiveStream {
-        let link = self.0.take().expect("taken once, here");
-        let active = {
-            let mut counts = link.counts.lock();
-            counts.opening -= 1;
-            counts.opened += 1;
-            ActiveStream::count(&link, &mut counts)
-        };
-        link.changed.notify_one();
-        active
-    }
-}
-
-impl Drop for PendingOpen {
-    fn drop(&mut self) {
-        if let Some(link) = self.0.take() {
-            link.counts.lock().opening -= 1;
-            link.changed.notify_one();
-        }
-    }
-}
-
-async fn accept_stream(
-    active: ActiveStream,
-    upper: Arc<dyn Upper>,
-    mut send: SendStream,
-    mut recv: RecvStream,
-) {
-    let Ok(Ok(tag)) = timeout(PREAMBLE_TIMEOUT, stream::read_tag(&mut recv)).await else {
-        return send.reset(Code::Protocol.to_wire());
-    };
-    let stream = Stream::new(&tag);
-    let closing = active.link.counts.lock().closing;
-    let offered = guarded("incoming stream", || {
-        if closing {
-            return None;
-        }
-        upper.incoming(&active.link.peer, &tag, stream.clone())
-    });
-    match offered {
-        Ok(Some(events)) => {
-            let ending = CloseGuard::new(events);
-            active.register(&stream, &tag);
-            // `serve_stream` sees the same failure and reports it.
-            let _ = stream::answer(&mut send, Answer::Accepted).await;
-            serve_stream(active, stream, send, recv, ending).await;
-        }
-        Ok(None) => {
-            let _ = stream::answer(&mut send, Answer::NoAcceptor).await;
-        }
-        Err(_) => active.link.close(Code::Internal),
-    }
-}
-
-async fn serve_stream(
-    active: ActiveStream,
-    stream: Stream,
-    send: SendStream,
-    recv: RecvStream,
-    mut ending: CloseGuard,
-) {
-    let events = Arc::clone(&ending.events);
-    let served = watched("stream", stream::serve(&stream, send, recv, events)).await;
-    ending.end = served.unwrap_or(StreamEnd::Panicked);
-    if ending.end == StreamEnd::Panicked {
-        active.link.close(Code::Internal);
-    }
-    drop(ending);
-    // Dropped last, so that `closed` was called for every stream when `wait_streamless` returns.
-    drop(active);
-}
-
-/// Calls [`StreamEvents::closed`] when dropped, also when the task is dropped with the runtime.
-struct CloseGuard {
-    events: Arc<dyn StreamEvents>,
-    end: StreamEnd,
-}
-
-impl CloseGuard {
-    fn new(events: Arc<dyn StreamEvents>) -> Self {
-        Self {
-            events,
-            end: StreamEnd::Local,
-        }
-    }
-}
-
-impl Drop for CloseGuard {
-    fn drop(&mut self) {
-        let end = self.end.clone();
-        // A panic in `closed` is logged; there is nothing left to close.
-        let _ = guarded("stream end", || self.events.closed(end));
     }
 }

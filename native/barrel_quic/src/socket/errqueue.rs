@@ -129,7 +129,7 @@ mod tests {
     use std::net::UdpSocket;
     use std::time::{Duration, Instant};
 
-    const DATAGRAM: &[u8; 30] = b"is anybody there who hears me?";
+    const DATAGRAM: &[u8; 30] = b"a datagram for the closed port";
 
     /// Sends a datagram to a closed port, and returns the port's address and the report.
     fn report(from: &str, to: &str) -> (SocketAddr, Report) {

@@ -10,13 +10,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{Hub, predecessors};
+use super::Hub;
+use super::admission::predecessors;
 use crate::engine::Connection;
 use crate::identity::PublicKey;
 use crate::identity::hello::{Reject, Role, Secret};
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::Link;
-use crate::link::handshake::{self, HandshakeFailure};
+use crate::link::handshake;
+use crate::link::refusal::HandshakeFailure;
 use crate::seam::{Code, LinkEnd, OpenError, OpenRequest, Peer};
 use crate::socket::interfaces;
 use crate::socket::paths::CandidateSocket;

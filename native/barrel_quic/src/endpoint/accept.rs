@@ -1,0 +1,74 @@
+//! The accept loop: passes each incoming connection through the gate, and spawns its handshake.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use crate::link::gate::{Gate, GateDecision, Pressure};
+use crate::link::hub::Hub;
+use crate::util::panics::watched;
+
+/// Accepts connections until the socket fails.
+pub(super) async fn accept_loop(hub: Arc<Hub>) {
+    let mut gate = Gate::default();
+    let (ended, mut finished) = mpsc::unbounded_channel();
+    loop {
+        let incoming = tokio::select! {
+            Some(ticket) = finished.recv() => {
+                gate.release(ticket);
+                continue;
+            }
+            incoming = hub.engine.next_attempt() => incoming,
+        };
+        let Some(incoming) = incoming else {
+            return;
+        };
+        match gate.decide(hub.now(), incoming.remote_address_validated()) {
+            GateDecision::Admit => {}
+            GateDecision::Retry => {
+                hub.report_pressure(Pressure::Retry, &gate);
+                hub.engine.retry(incoming);
+                continue;
+            }
+            GateDecision::Ignore => {
+                hub.report_pressure(Pressure::Ignore, &gate);
+                hub.engine.ignore(incoming);
+                continue;
+            }
+        }
+        let Some(connecting) = hub.engine.accept(incoming) else {
+            continue; // The first packet was invalid.
+        };
+        let ticket = gate.ticket();
+        let (acceptor, guard) = (
+            Arc::clone(&hub),
+            TicketGuard {
+                ticket,
+                finished: ended.clone(),
+            },
+        );
+        let from = connecting.remote_address().ip().to_canonical();
+        let task = tokio::spawn(async move {
+            let _guard = guard;
+            // A panic is logged, and the connection closes with the future.
+            let _ = watched("handshake", acceptor.accept_connection(connecting)).await;
+        });
+        if gate.register(ticket, task.abort_handle(), from) {
+            hub.report_pressure(Pressure::GiveUp, &gate);
+        }
+    }
+}
+
+/// Releases a handshake's slot in the gate when dropped, also when the task is aborted. The channel
+/// is bounded by the number of handshakes.
+struct TicketGuard {
+    ticket: u64,
+    finished: mpsc::UnboundedSender<u64>,
+}
+
+impl Drop for TicketGuard {
+    fn drop(&mut self) {
+        // Fails only if the accept loop has ended.
+        let _ = self.finished.send(self.ticket);
+    }
+}

@@ -1,0 +1,85 @@
+//! The configuration of an endpoint, and the errors of its start.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::congestion::Congestion;
+use crate::identity::Identity;
+use crate::identity::certs::TlsMaterial;
+use crate::identity::name::PeerName;
+use crate::identity::newkey::NewKey;
+use crate::identity::trust::TrustStore;
+use crate::socket;
+
+/// Everything an endpoint needs to start.
+pub struct Config {
+    /// Node name of a member, host part of a client.
+    pub name: PeerName,
+    /// The key of this node.
+    pub identity: Arc<Identity>,
+    /// Set if the key is new and not yet written to disk.
+    pub new_key: Option<Arc<NewKey>>,
+    /// Grows with every start.
+    pub incarnation: u64,
+    /// Certificate and key for TLS.
+    pub tls: TlsMaterial,
+    /// The certificate's directory, and the interval at which the certificate is renewed or reloaded
+    /// from it. `None` if the certificate exists only in memory.
+    pub cert_dir: Option<(PathBuf, Duration)>,
+    /// The trusted keys.
+    pub trust: Arc<TrustStore>,
+    /// Address to bind; `None` is every address of both IP versions.
+    pub ip: Option<IpAddr>,
+    /// Ports to try, in order; 0 is any free port.
+    pub ports: Vec<u16>,
+    /// Accept connections.
+    pub listen: bool,
+    /// Time limit for the TLS handshake, and again for the exchange of hellos.
+    pub handshake_timeout: Duration,
+    /// Interval of keep-alive packets on a silent link.
+    pub keep_alive: Duration,
+    /// Silence after which a link is dead.
+    pub idle_timeout: Duration,
+    /// Start a liveness check when ICMP reports a peer's port as closed.
+    pub icmp_hints: bool,
+    /// Either end of a link may migrate to another address.
+    pub migration: bool,
+    /// Silence after which this end of a link is moved to another port; `None`: never.
+    pub path_watchdog: Option<Duration>,
+    /// How long the [shutdown](super::Endpoint::shut_down) waits for a peer that reads nothing.
+    pub patience: Duration,
+    /// Most bytes sent and not acknowledged, per link.
+    pub send_window: u64,
+    /// Most bytes received and not read, per stream. The limit of a link is four times this.
+    pub receive_window: u32,
+    /// Largest datagram tried, bytes of UDP payload.
+    pub max_datagram: u16,
+    /// The congestion controller.
+    pub congestion: Congestion,
+    /// I/O threads.
+    pub threads: usize,
+}
+
+/// Why an endpoint did not start. Nothing is left running.
+#[derive(Debug)]
+pub enum StartError {
+    /// No port of the list could be bound.
+    Bind(socket::BindError),
+    /// The operating system refused a thread, a runtime or a socket option.
+    System(std::io::Error),
+    /// The certificate cannot be used.
+    Tls(String),
+}
+
+impl fmt::Display for StartError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bind(error) => write!(f, "{error}"),
+            Self::System(error) => write!(f, "the system refused: {error}"),
+            Self::Tls(cause) => write!(f, "TLS: {cause}"),
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The I/O thread: its runtime, and the background tasks of an endpoint.
+
+use std::net::SocketAddr;
+use std::sync::mpsc as std_mpsc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+use super::accept::accept_loop;
+use super::certificate::{Certificate, renew_periodically};
+use super::{Config, StartError};
+use crate::engine::Engine;
+use crate::link::hub::Hub;
+use crate::seam::Upper;
+use crate::socket::cut::Cut;
+use crate::socket::paths::Paths;
+use crate::socket::udp::Icmp;
+use crate::socket::{self, EndpointSocket};
+use crate::util::panics::{guarded, watched};
+
+/// Pause after each closed-port report, so that a flood of forged reports costs little.
+const ICMP_PAUSE: Duration = Duration::from_millis(5);
+
+/// Interval between sweeps of unused sockets. A socket is closed by the second sweep that finds it
+/// unused, when the datagrams in flight to it have arrived.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long the shutdown waits for the other threads of the runtime.
+const RUNTIME_SHUTDOWN: Duration = Duration::from_millis(50);
+
+/// Tasks that run between two polls of the socket. This bounds the wait of an incoming datagram on a
+/// busy link: each task may take 50 us, and tokio's default is 61.
+const TASKS_PER_POLL: u32 = 4;
+
+/// Tasks that run between two checks for tasks woken by other threads, such as a sending scheduler.
+/// tokio's default is 31.
+const TASKS_PER_REMOTE_CHECK: u32 = 2;
+
+/// What the I/O thread returns to [`Endpoint::start`](super::Endpoint::start).
+pub(super) type Started = (
+    Arc<Hub>,
+    Handle,
+    SocketAddr,
+    Option<usize>,
+    (Arc<Cut>, Arc<socket::Counters>, Arc<Certificate>),
+);
+
+pub(super) fn run_io_thread(
+    config: Config,
+    upper: Arc<dyn Upper>,
+    report_start: std_mpsc::SyncSender<Result<Started, StartError>>,
+    mut stop: mpsc::Receiver<()>,
+) {
+    let runtime = match build_runtime(config.threads) {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            let _ = report_start.send(Err(StartError::System(error)));
+            return;
+        }
+    };
+    runtime.block_on(async {
+        match start_tasks(&config, Arc::clone(&upper)) {
+            Ok((started, serve)) => {
+                if report_start.send(Ok(started)).is_err() {
+                    return;
+                }
+                tokio::select! {
+                    reason = serve => {
+                        // A panic is logged. The endpoint ends in either case.
+                        let _ = guarded("endpoint", || upper.failed(&reason));
+                    }
+                    _ = stop.recv() => {}
+                }
+            }
+            Err(error) => {
+                let _ = report_start.send(Err(error));
+            }
+        }
+    });
+    // Tasks of the pool may be in a file operation; they end by themselves.
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN);
+}
+
+fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = if threads > 1 {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(threads);
+        builder
+    } else {
+        tokio::runtime::Builder::new_current_thread()
+    };
+    builder
+        .enable_io()
+        .enable_time()
+        .thread_name("barrel io")
+        .event_interval(TASKS_PER_POLL)
+        .global_queue_interval(TASKS_PER_REMOTE_CHECK)
+        .max_blocking_threads(4)
+        .build()
+}
+
+/// Binds the socket and starts the engine, the hub and the background tasks. Also returns the accept
+/// loop, which ends only when the endpoint fails.
+fn start_tasks(
+    config: &Config,
+    upper: Arc<dyn Upper>,
+) -> Result<(Started, impl Future<Output = String> + use<>), StartError> {
+    let bound = socket::bind(config.ip, &config.ports).map_err(StartError::Bind)?;
+    let (address, small_buffer) = (bound.address, bound.small_buffer);
+    let socket = EndpointSocket::new(bound, config.icmp_hints).map_err(StartError::System)?;
+    let socket = Arc::new(socket);
+    let engine = Engine::start(config, Arc::clone(&socket))?;
+    let paths = Arc::clone(socket.paths());
+    let hub = Hub::new(config, engine, Arc::clone(&paths), upper);
+    let certificate = Arc::new(Certificate {
+        hub: Arc::downgrade(&hub),
+        chain: Mutex::new(config.tls.chain.clone()),
+    });
+    if let Some((dir, period)) = &config.cert_dir {
+        // A panic is logged; the certificate in use stays.
+        let renewal = renew_periodically(Arc::clone(&certificate), dir.clone(), *period);
+        tokio::spawn(watched("renewal", renewal));
+    }
+    let shared = (socket.cut(), Arc::clone(socket.counters()), certificate);
+    if let Some(icmp) = paths.icmp() {
+        // A panic is logged; a dead peer is noticed by the idle timeout then.
+        tokio::spawn(watched(
+            "hints",
+            forward_closed_ports(icmp, Arc::downgrade(&hub)),
+        ));
+    }
+    // A panic is logged. Unused sockets then stay open.
+    tokio::spawn(watched("sweep", sweep(paths, Arc::downgrade(&hub))));
+    let serve = {
+        let hub = Arc::clone(&hub);
+        async move {
+            match watched("accept", accept_loop(hub)).await {
+                Ok(()) => "the UDP socket failed".to_owned(),
+                Err(_) => "the accept task panicked".to_owned(),
+            }
+        }
+    };
+    Ok((
+        (hub, Handle::current(), address, small_buffer, shared),
+        serve,
+    ))
+}
+
+/// Passes closed-port reports to the hub. Ends when the hub is gone.
+async fn forward_closed_ports(icmp: Arc<Icmp>, hub: Weak<Hub>) {
+    loop {
+        let address = icmp.port_closed().await;
+        let Some(hub) = hub.upgrade() else {
+            return;
+        };
+        hub.port_closed(address);
+        tokio::time::sleep(ICMP_PAUSE).await;
+    }
+}
+
+/// Closes the sockets that no link uses any more. Ends when the hub is gone.
+async fn sweep(paths: Arc<Paths>, hub: Weak<Hub>) {
+    loop {
+        paths.wait_moved().await;
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+        let Some(hub) = hub.upgrade() else {
+            return;
+        };
+        hub.sweep();
+    }
+}

@@ -1,0 +1,295 @@
+//! Admits peers: the acceptor's handshake, and on both sides the trust check and the start of a link.
+//!
+//! [`refusal`](crate::link::refusal) lists all checks in their order, with their close codes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::pins::pin_when_due;
+use super::{FEATURE_EPHEMERAL_KEY, Hub};
+use crate::engine::{Connection, RecvStream, SendStream};
+use crate::identity::PublicKey;
+use crate::identity::hello::{Proven, Role, Secret};
+use crate::identity::name::{NodeName, PeerName};
+use crate::identity::trust::{Contact, Hold};
+use crate::link::Link;
+use crate::link::handshake;
+use crate::link::refusal::HandshakeFailure;
+use crate::seam::{Code, LinkEnd, Peer, SecretRequest};
+use crate::socket::routes::canonical;
+use crate::util::panics::{guarded, watched};
+
+/// How long a displaced link may take to report the end of its streams.
+const DISPLACE_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Hub {
+    /// Runs the TLS handshake and the exchange of hellos on an incoming connection.
+    pub(crate) async fn accept_connection(self: Arc<Self>, conn: Connection) {
+        let Ok(Ok(())) = timeout(self.handshake_timeout, conn.established()).await else {
+            return; // A scanner, or a peer that gave up. Not worth a log entry.
+        };
+        match timeout(self.handshake_timeout, self.accept_hello(&conn)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(HandshakeFailure::Ended(end))) => {
+                // The peer closed before the checks were done. It has also dialled another
+                // address, or it is not a node.
+                let address = canonical(conn.remote_address());
+                tracing::debug!(%address, reason = %end, "a handshake was given up by the peer");
+            }
+            Ok(Err(failure)) => self.refuse(&conn, &failure, None),
+            Err(_) => self.refuse(
+                &conn,
+                &HandshakeFailure::Malformed("no hello in time"),
+                None,
+            ),
+        }
+    }
+
+    /// The acceptor's part of the exchange of hellos.
+    async fn accept_hello(self: &Arc<Self>, conn: &Connection) -> Result<(), HandshakeFailure> {
+        let exporter = handshake::exporter(conn)?;
+        let (mut send, mut recv) = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
+        let bytes = handshake::read_hello(&mut recv).await?;
+        let local = self.local_node();
+        let verified = local.verify(&bytes, Role::Dialler, &exporter)?;
+        let secrets = self.request_secrets(verified.name()).await?;
+        let (hello, secret) = handshake::prove(verified, &secrets)?;
+        self.write_key_before_pin(&hello).await;
+        let admitted = self.admit(conn, hello, false).await?;
+        // Answer with the secret that the peer has used: it may not know the others yet.
+        let answer = local.seal(Role::Acceptor, exporter, None, secret);
+        handshake::write_hello(&mut send, &answer).await?;
+        self.start_link(admitted, (send, recv));
+        Ok(())
+    }
+
+    async fn request_secrets(&self, name: &PeerName) -> Result<Vec<Secret>, HandshakeFailure> {
+        let (answer, waiting) = oneshot::channel();
+        self.upper.secret(SecretRequest {
+            name: name.clone(),
+            answer,
+        });
+        let secrets = waiting.await.ok().filter(|secrets| !secrets.is_empty());
+        secrets.ok_or_else(|| HandshakeFailure::NoSecret(name.clone()))
+    }
+
+    /// Checks the key of an authenticated peer against the trust store, and inserts its link into the
+    /// table.
+    ///
+    /// # Cancel safety
+    /// Dropping the future, or its result, removes the link from the table. Displaced links stay
+    /// closed.
+    pub(super) async fn admit(
+        self: &Arc<Self>,
+        conn: &Connection,
+        hello: Proven,
+        dialled: bool,
+    ) -> Result<Admitted, HandshakeFailure> {
+        let peer = Peer {
+            name: hello.name().clone(),
+            key: *hello.key(),
+            incarnation: hello.incarnation(),
+            address: canonical(conn.remote_address()),
+            dialled,
+            features: hello.features() & self.features(),
+        };
+        let trust_changes = self.trust_changes.load(Ordering::SeqCst);
+        let hold = self.check_trust(&peer, &hello).await?;
+        let previous_keys = predecessors(&hello);
+        let (mut admitted, displaced) = {
+            let mut table = self.table.lock();
+            // `shut_down` has listed the links already, and would not close this one.
+            if self.is_closing() {
+                return Err(HandshakeFailure::Ended(LinkEnd::Local(Code::Shutdown)));
+            }
+            let mut displaced = table.close_rotated_links(&peer.name, &previous_keys);
+            table.sync_draining(&peer.key);
+            let admission = table
+                .links
+                .admit(&peer)
+                .map_err(|refusal| HandshakeFailure::Table(refusal, peer.name.clone(), peer.key))?;
+            let link = Link::new(
+                admission.id,
+                peer,
+                previous_keys,
+                conn.clone(),
+                Arc::clone(&self.paths),
+            );
+            table.live.insert(admission.id, Arc::clone(&link));
+            let admitted = Admitted {
+                hub: Arc::clone(self),
+                link: Some(link),
+                hold,
+            };
+            let older = admission.displaced.iter();
+            displaced.extend(older.filter_map(|id| table.live.get(id).cloned()));
+            if let Some(loser) = admission.loser.and_then(|id| table.live.get(&id)) {
+                loser.drain();
+            }
+            (admitted, displaced)
+        };
+        for old in displaced {
+            old.close(Code::Superseded);
+            // The streams of the dead incarnation end before any of the new one begins.
+            let _ = timeout(DISPLACE_TIMEOUT, old.wait_gone()).await;
+        }
+        // Trust has changed since the check, perhaps before this link was in the table.
+        if let Some(link) = &admitted.link
+            && self.trust_changes.load(Ordering::SeqCst) != trust_changes
+        {
+            admitted.hold = self.check_trust(&link.peer, &hello).await?;
+        }
+        Ok(admitted)
+    }
+
+    /// Checks the peer's key on a blocking thread, because the trust store reads files. Returns a
+    /// [`Hold`] if the key is not written yet.
+    async fn check_trust(
+        &self,
+        peer: &Peer,
+        hello: &Proven,
+    ) -> Result<Option<Hold>, HandshakeFailure> {
+        let (trust, name, key) = (Arc::clone(&self.trust), peer.name.clone(), peer.key);
+        let vouchers = hello.vouchers().clone();
+        let contact = Contact {
+            dialled: peer.dialled,
+            lasting: hello.features() & FEATURE_EPHEMERAL_KEY == 0,
+        };
+        let check = move || {
+            guarded("trust", || {
+                trust.follow(&name, &key, &vouchers)?;
+                trust.meet(&name, &key, contact)
+            })
+        };
+        match tokio::task::spawn_blocking(check).await {
+            Ok(Ok(Ok(hold))) => Ok(hold),
+            Ok(Ok(Err(distrust))) => Err(HandshakeFailure::Distrusted(
+                Box::new(distrust),
+                peer.name.clone(),
+                peer.key,
+            )),
+            Ok(Err(_)) | Err(_) => Err(HandshakeFailure::Malformed("the trust store panicked")),
+        }
+    }
+
+    /// Reports the link as up to the layer above and to waiting requests, and spawns its task.
+    pub(super) fn start_link(
+        self: &Arc<Self>,
+        mut admitted: Admitted,
+        control: (SendStream, RecvStream),
+    ) -> Arc<Link> {
+        let link = admitted.link.take().expect("taken once, here");
+        if let Some(hold) = admitted.hold.take() {
+            // A panic is logged; the key stays in memory.
+            let pinning = pin_when_due(Arc::clone(&self.trust), hold, Arc::clone(&link));
+            tokio::spawn(watched("pin", pinning));
+        }
+        let waiting = match &link.peer.name {
+            PeerName::Member(name) => {
+                let mut table = self.table.lock();
+                table
+                    .dials
+                    .get_mut(name)
+                    .map(|dial| std::mem::take(&mut dial.waiting))
+                    .unwrap_or_default()
+            }
+            PeerName::Client(_) => Vec::new(),
+        };
+        self.count_handshake("accepted");
+        tracing::info!(
+            peer = %link.peer.name,
+            fingerprint = %link.peer.key.fingerprint(),
+            address = %link.peer.address,
+            dialled = link.peer.dialled,
+            "link up"
+        );
+        // A panic in `up` is logged and does not affect the link.
+        let _ = guarded("link up", || self.upper.up(link.id, &link.peer));
+        link.start();
+        for waiter in waiting {
+            // The request may have timed out.
+            let _ = waiter.send(Ok(Arc::clone(&link)));
+        }
+        let guard = LinkDownGuard {
+            hub: Arc::clone(self),
+            link: Arc::clone(&link),
+            end: LinkEnd::Local(Code::Shutdown),
+        };
+        tokio::spawn(async move {
+            let hub = &guard.hub;
+            let end = guard
+                .link
+                .serve(&hub.upper, control, hub.path_watchdog)
+                .await;
+            guard.finish(end);
+        });
+        link
+    }
+
+    /// Closes the links whose key is no longer trusted. Checks the links to `name`, or all links for
+    /// `None`. May block on the disk.
+    pub(crate) fn close_distrusted(&self, name: Option<&NodeName>) {
+        self.trust_changes.fetch_add(1, Ordering::SeqCst);
+        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let is_selected = |link: &&Arc<Link>| name.is_none() || link.peer.name.member() == name;
+        for link in links.iter().filter(is_selected) {
+            if !self.trust.still_trusts(&link.peer.name, &link.peer.key) {
+                link.close(Code::Distrusted);
+            }
+        }
+    }
+}
+
+/// The previous keys of the peer that vouch for its current key.
+pub(super) fn predecessors(hello: &Proven) -> Vec<PublicKey> {
+    hello
+        .vouchers()
+        .predecessors(hello.key(), SystemTime::now())
+}
+
+/// A link that is in the table but not yet started. Dropping it, as a failed or cancelled handshake
+/// does, removes the link from the table.
+pub(super) struct Admitted {
+    hub: Arc<Hub>,
+    link: Option<Arc<Link>>,
+    /// The hold on the peer's key, if that is not written yet.
+    hold: Option<Hold>,
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        if let Some(link) = self.link.take() {
+            self.hub.remove_link(&link);
+            link.mark_ended();
+        }
+    }
+}
+
+/// Removes a link and calls `Upper::down` when dropped, also when the task is dropped with the
+/// runtime.
+struct LinkDownGuard {
+    hub: Arc<Hub>,
+    link: Arc<Link>,
+    end: LinkEnd,
+}
+
+impl LinkDownGuard {
+    fn finish(mut self, end: LinkEnd) {
+        self.end = end;
+    }
+}
+
+impl Drop for LinkDownGuard {
+    fn drop(&mut self) {
+        let Self { hub, link, end } = self;
+        hub.remove_link(link);
+        link.mark_ended();
+        tracing::info!(peer = %link.peer.name, reason = %end, "link down");
+        // A panic in `down` is logged; there is nothing left to close.
+        let _ = guarded("link down", || hub.upper.down(link.id, &link.peer, end));
+    }
+}

@@ -1,0 +1,77 @@
+//! Writes keys that exist only in memory to disk: this node's new key, and the pins of new peers.
+
+use std::sync::Arc;
+
+use super::{FEATURE_DEFERRED_PIN, Hub};
+use crate::identity::hello::Proven;
+use crate::identity::keydir::KeyDirError;
+use crate::identity::newkey::NewKey;
+use crate::identity::trust::{Hold, TrustStore};
+use crate::link::Link;
+use crate::util::panics::guarded;
+
+impl Hub {
+    /// Writes this node's new key before a peer that pins keys at once can pin it. Otherwise that
+    /// peer would refuse this node after a restart with another key.
+    pub(super) async fn write_key_before_pin(self: &Arc<Self>, hello: &Proven) {
+        let is_new = |key: &Arc<NewKey>| !key.is_written();
+        if hello.features() & FEATURE_DEFERRED_PIN != 0
+            || !self.new_key.as_ref().is_some_and(is_new)
+        {
+            return;
+        }
+        let hub = Arc::clone(self);
+        let write = move || guarded("key", || hub.write_key());
+        if let Ok(Ok(Err(error))) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(
+                peer = %hello.name(),
+                cause = %error,
+                "the key of this node is not on the disk, and a peer has pinned it"
+            );
+        }
+    }
+
+    /// Writes the key of this node if it exists only in memory, and then the pending pins.
+    pub(crate) fn write_key(&self) -> Result<(), KeyDirError> {
+        let Some(key) = self.new_key.as_ref().filter(|key| !key.is_written()) else {
+            return Ok(());
+        };
+        key.write()?;
+        if let Err(error) = self.trust.settle_due() {
+            // The pins stay in memory, and are written with the next link.
+            tracing::warn!(cause = %error, "a key was not pinned");
+        }
+        Ok(())
+    }
+}
+
+/// Writes the key of a new peer when its hold is due. Ends earlier if the link ends.
+pub(super) async fn pin_when_due(trust: Arc<TrustStore>, hold: Hold, link: Arc<Link>) {
+    let mut reported = false;
+    loop {
+        tokio::select! {
+            () = hold.until_due() => {}
+            () = link.wait_gone() => return,
+        }
+        let (store, name, key) = (Arc::clone(&trust), link.peer.name.clone(), link.peer.key);
+        let write = move || {
+            name.member()
+                .map_or(Ok(true), |node| store.settle(node, &key))
+        };
+        match tokio::task::spawn_blocking(write).await {
+            Ok(Ok(true)) | Err(_) => return,
+            // This node has no key directory yet.
+            Ok(Ok(false)) => {}
+            Ok(Err(error)) => {
+                if !reported {
+                    tracing::warn!(
+                        peer = %link.peer.name,
+                        cause = %error,
+                        "the key of a new peer is only in memory, and is not known after a restart"
+                    );
+                }
+                reported = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Reports of the hub: link statistics, addresses, handshake counts, and rate-limited log entries.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use super::Hub;
+use crate::engine::Connection;
+use crate::identity::name::NodeName;
+use crate::link::Link;
+use crate::link::gate::{Gate, Pressure};
+use crate::link::refusal::HandshakeFailure;
+use crate::seam::{Code, LinkEnd, LinkStats};
+use crate::socket::interfaces;
+use crate::socket::routes::canonical;
+
+/// Most links whose addresses are examined: enough to find each interface.
+const MAX_SOURCES: usize = 64;
+
+impl Hub {
+    pub(crate) fn stats(&self) -> Vec<LinkStats> {
+        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        links.iter().map(|link| link.stats()).collect()
+    }
+
+    pub(crate) fn link_count(&self) -> usize {
+        self.table.lock().live.len()
+    }
+
+    /// Handshake counts by outcome: `accepted`, or the name of a code.
+    pub(crate) fn handshakes(&self) -> BTreeMap<&'static str, u64> {
+        self.handshakes.lock().clone()
+    }
+
+    pub(super) fn count_handshake(&self, outcome: &'static str) {
+        *self.handshakes.lock().entry(outcome).or_default() += 1;
+    }
+
+    /// The addresses at which peers see this endpoint, that of the latest link first.
+    pub(crate) fn observed_addresses(&self) -> Vec<SocketAddr> {
+        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        let seen = links
+            .iter()
+            .rev()
+            .filter_map(|link| link.observed_address());
+        seen.take(MAX_SOURCES).collect()
+    }
+
+    /// The local addresses used by links to other machines, the most used first. They are followed by
+    /// the source addresses of the routes to `others`.
+    pub(crate) fn source_addresses(&self, others: &[SocketAddr]) -> Vec<IpAddr> {
+        let links: Vec<Arc<Link>> = {
+            let table = self.table.lock();
+            let latest = table.live.values().rev();
+            latest.take(MAX_SOURCES).cloned().collect()
+        };
+        let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
+        for ip in links.iter().filter_map(|link| link.source()) {
+            *counts.entry(ip).or_default() += 1;
+        }
+        let mut sources: Vec<(IpAddr, usize)> = counts.into_iter().collect();
+        sources.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        let mut sources: Vec<IpAddr> = sources.into_iter().map(|(ip, _)| ip).collect();
+        for ip in others
+            .iter()
+            .filter_map(|other| interfaces::source_to_other_host(*other))
+        {
+            if !sources.contains(&ip) {
+                sources.push(ip);
+            }
+        }
+        sources
+    }
+
+    /// Logs a refusal and then closes the connection. With this order the cause is in the log by the
+    /// time the peer sees the refusal.
+    pub(super) fn refuse(
+        &self,
+        conn: &Connection,
+        failure: &HandshakeFailure,
+        dialled: Option<&NodeName>,
+    ) {
+        let code = failure.code();
+        if let Some((name, key)) = failure.refused_key() {
+            self.trust.note_refused(name, key);
+        }
+        self.count_handshake(describe_refusal(failure).0.as_str());
+        self.report_refusal(canonical(conn.remote_address()), failure, dialled);
+        conn.close(code);
+    }
+
+    fn report_refusal(
+        &self,
+        address: SocketAddr,
+        failure: &HandshakeFailure,
+        dialled: Option<&NodeName>,
+    ) {
+        let code = failure.code();
+        let (name, key) = match failure {
+            HandshakeFailure::Rejected(_, claimed) => claimed.clone().unzip(),
+            HandshakeFailure::UnexpectedKey { name, key, .. }
+            | HandshakeFailure::Distrusted(_, name, key)
+            | HandshakeFailure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
+            HandshakeFailure::NoSecret(name) => (Some(name.clone()), None),
+            HandshakeFailure::Ended(_) | HandshakeFailure::Malformed(_) => (None, None),
+        };
+        let name = name
+            .map(|name| name.to_string())
+            .or_else(|| dialled.map(ToString::to_string))
+            .unwrap_or_else(|| "unknown".into());
+        let fingerprint = key.map_or_else(|| "unknown".into(), |key| key.fingerprint());
+        // The key excludes the address, which an unauthenticated peer can change at will.
+        let what = format!("{code} {name} {fingerprint}");
+        let Some(suppressed) = self.reports.lock().admit(self.now(), &what) else {
+            return;
+        };
+        let (code, message) = describe_refusal(failure);
+        tracing::warn!(
+            peer = %name,
+            fingerprint = %fingerprint,
+            address = %address,
+            code = code.as_str(),
+            cause = %failure,
+            suppressed,
+            "{message}"
+        );
+    }
+
+    /// Logs that a limit of the gate was reached, with the address that has the most handshakes.
+    pub(crate) fn report_pressure(&self, pressure: Pressure, gate: &Gate) {
+        let key = format!("{pressure:?}");
+        let Some(suppressed) = self.reports.lock().admit(self.now(), &key) else {
+            return;
+        };
+        let (address, handshakes) = match gate.busiest() {
+            Some((address, count)) => (address.to_string(), count),
+            None => ("unknown".into(), 0),
+        };
+        tracing::warn!(
+            address,
+            handshakes,
+            cause = %pressure,
+            suppressed,
+            "many handshakes at once"
+        );
+    }
+}
+
+/// The refusal code, and a log message that says which side refused.
+fn describe_refusal(failure: &HandshakeFailure) -> (Code, &'static str) {
+    match failure {
+        HandshakeFailure::Ended(LinkEnd::PeerClosed(theirs)) => {
+            (*theirs, "a peer refused this node")
+        }
+        _ => (failure.code(), "a peer was refused"),
+    }
+}

@@ -1,0 +1,147 @@
+//! The path of a link: its addresses, its migration, and the watchdog that leaves a silent path.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Link;
+use crate::link::control::FEATURE_SEEN;
+use crate::seam::MigrateError;
+use crate::socket::interfaces;
+use crate::socket::paths::{CandidateSocket, MigrationGroup};
+use crate::socket::routes::{MAIN, Path};
+
+/// The longest extra wait for the peer to follow after a migration has timed out.
+const MIGRATION_GRACE: Duration = Duration::from_secs(1);
+
+/// How often an acceptor checks whether its peer has another address, as after a restart of its router.
+const ADDRESS_CHECK: Duration = Duration::from_secs(5);
+
+impl Link {
+    /// The address by which quinn knows the peer now.
+    pub(crate) fn quinn_address(&self) -> SocketAddr {
+        self.conn.remote_address()
+    }
+
+    pub(super) fn path(&self) -> Path {
+        self.paths.path(self.quinn_address(), self.peer.dialled)
+    }
+
+    /// The peer's current address.
+    pub(crate) fn remote(&self) -> SocketAddr {
+        self.path().remote
+    }
+
+    /// The address of this machine that the link uses, if the peer is on another one.
+    pub(crate) fn source(&self) -> Option<IpAddr> {
+        let path = self.path();
+        let source = interfaces::source_to_other_host(path.remote)?;
+        // On the main socket, an accepted link uses the address that the peer dialled.
+        let dialled = self.conn.local_ip().filter(|_| path.socket_id == MAIN);
+        Some(dialled.map_or(source, |ip| ip.to_canonical()))
+    }
+
+    /// The address at which the peer sees the endpoint's port. `None` for a link that uses another
+    /// port: that one closes with the link.
+    pub(crate) fn observed_address(&self) -> Option<SocketAddr> {
+        let seen = *self.seen.lock();
+        seen.filter(|_| self.path().socket_id == MAIN)
+    }
+
+    /// The group of links that migrate together with this one.
+    pub(crate) fn group(&self) -> MigrationGroup {
+        (
+            self.quinn_address(),
+            self.peer.dialled,
+            self.conn.local_ip(),
+        )
+    }
+
+    /// On the acceptor, reports each new address of a non-loopback initiator to it. Never ends.
+    pub(super) async fn watch_address(&self) {
+        if self.peer.dialled
+            || self.peer.features & FEATURE_SEEN == 0
+            || self.remote().ip().is_loopback()
+        {
+            return std::future::pending().await;
+        }
+        loop {
+            let reported = self.remote();
+            self.report_address.notify_one();
+            while self.remote() == reported {
+                sleep(ADDRESS_CHECK).await;
+            }
+        }
+    }
+
+    /// Moves this end to another socket.
+    ///
+    /// # Errors
+    /// The link stays on its path.
+    pub(crate) async fn migrate(
+        &self,
+        to: &CandidateSocket,
+        limit: Duration,
+    ) -> Result<(), MigrateError> {
+        let migrator = self.migrator.as_ref().ok_or(MigrateError::Unsupported)?;
+        let is_migrated = || self.path().socket_id == to.socket_id;
+        let moved = tokio::select! {
+            moved = timeout(limit, migrator.migrate(&self.paths, to)) => moved,
+            _ = self.conn.closed() => return Err(MigrateError::NotConnected),
+        };
+        if moved.is_err() && !is_migrated() {
+            // The peer may have received the response just before the timeout.
+            sleep(self.conn.rtt().min(MIGRATION_GRACE)).await;
+        }
+        let result = if moved.is_ok() || is_migrated() {
+            Ok(())
+        } else {
+            Err(MigrateError::Timeout)
+        };
+        self.paths.count(&result);
+        result
+    }
+
+    /// Migrates this end whenever no frame has arrived for `max_silence`. Never ends.
+    pub(crate) async fn watch_path(&self, max_silence: Duration) {
+        let step = max_silence / 4;
+        let (mut received, mut silent) = (self.frames_received(), Duration::ZERO);
+        loop {
+            let began = Instant::now();
+            sleep(step).await;
+            let now = self.frames_received();
+            // If this thread woke up late, the peer's packets may still be unread.
+            if now != received || began.elapsed() > 2 * step {
+                (received, silent) = (now, Duration::ZERO);
+                continue;
+            }
+            silent += step;
+            if silent < max_silence {
+                continue;
+            }
+            silent = Duration::ZERO;
+            let moved = match self.paths.fallback_socket(self.path(), self.group()) {
+                Ok(to) => self.migrate(&to, max_silence).await,
+                Err(cause) => Err(MigrateError::Bind(cause.to_string())),
+            };
+            match moved {
+                Ok(()) => tracing::info!(peer = %self.peer.name, "a silent path was left"),
+                Err(cause) => {
+                    tracing::info!(peer = %self.peer.name, %cause, "a path is silent, and no other path answers");
+                }
+            }
+        }
+    }
+
+    /// Sends a PING after each migration, so that the peer sees the new address at once. Never ends.
+    pub(super) async fn announce_moves(&self) {
+        let Some(migrator) = &self.migrator else {
+            return std::future::pending().await;
+        };
+        loop {
+            migrator.moved().await;
+            self.elicit_answer();
+        }
+    }
+}

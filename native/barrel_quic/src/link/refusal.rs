@@ -1,0 +1,169 @@
+//! Why a peer is refused: the checks in their order, their close codes and their remedies.
+//!
+//! Before any check, the [`gate`](super::gate) may delay, ignore or abort a connection under load,
+//! and the TLS handshake must succeed. Then the acceptor checks the initiator's hello. If it passes,
+//! the acceptor answers and the initiator checks that answer. The first failed check closes the
+//! connection with its code.
+//!
+//! | # | check | code | made in |
+//! |---|---|---|---|
+//! | 1 | the hello arrives whole, in time and within the size limit | `refused` | `link/handshake.rs` |
+//! | 2 | it starts with the hello label | `refused` | `identity/hello.rs` |
+//! | 3 | its version is supported | `version` | `identity/hello.rs` |
+//! | 4 | its fields and names are valid | `refused` | `identity/hello.rs` |
+//! | 5 | it was made for this role and TLS session, and is signed by a key other than this node's | `refused` | `identity/hello.rs` |
+//! | 6 | the peer does not claim this node's name, and did not mean to dial another node | `refused` | `identity/hello.rs` |
+//! | 7 | this node has a secret (cookie or `cluster_secret`) for the peer, and the peer proves it | `refused` | `link/hub/admission.rs` |
+//! | 8 | initiator only: the node that answered is the one that was dialled | `wrong_name` | `link/hub/dial.rs` |
+//! | 9 | initiator only: it has the key that the request expects | `changed_key` | `link/hub/dial.rs` |
+//! | 10 | the name is not pinned to another key | `changed_key` | `identity/trust.rs` |
+//! | 10 | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
+//! | 10 | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
+//! | 10 | the trust store is usable, and has room for a new pin | `trust_store` | `identity/trust.rs` |
+//! | 11 | no live link has this name with another key, or this key with another name | `conflict` | `link/table.rs` |
+//! | 12 | no live link has a newer incarnation of the peer | `stale` | `link/table.rs` |
+//!
+//! Up to check 7 the peer is unauthenticated, so the code does not reveal the cause. The refusing node
+//! logs it as "a peer was refused", with the code, the cause and a remedy. A refused initiator logs
+//! "a peer refused this node". A link that is already up closes with `distrusted` when its key loses
+//! trust.
+
+use std::fmt;
+
+use crate::identity::PublicKey;
+use crate::identity::hello::Reject;
+use crate::identity::name::PeerName;
+use crate::identity::trust::Distrust;
+use crate::link::table::TableConflict;
+use crate::seam::{Code, LinkEnd};
+
+/// Why a handshake failed.
+#[derive(Debug)]
+pub(crate) enum HandshakeFailure {
+    /// The hello is not acceptable. Name and key are as claimed.
+    Rejected(Reject, Option<(PeerName, PublicKey)>),
+    /// The dialled name is known by another key.
+    UnexpectedKey {
+        /// The expected key.
+        known: PublicKey,
+        /// The authenticated name of the peer.
+        name: PeerName,
+        /// The peer's key.
+        key: PublicKey,
+    },
+    /// The key is not trusted under that name.
+    Distrusted(Box<Distrust>, PeerName, PublicKey),
+    /// The link table has a conflicting live link.
+    Table(TableConflict, PeerName, PublicKey),
+    /// This node has no secret for that name, or the request for it was dropped.
+    NoSecret(PeerName),
+    /// The peer closed the connection, or it broke.
+    Ended(LinkEnd),
+    /// The hello was incomplete, too long or late, or a local step failed. The text says which.
+    Malformed(&'static str),
+}
+
+impl HandshakeFailure {
+    /// The name and key to offer to the operator for acceptance. Set if the peer has proven the
+    /// secret and was refused only because its key is not accepted under its name.
+    pub(crate) fn refused_key(&self) -> Option<(&PeerName, &PublicKey)> {
+        match self {
+            Self::Distrusted(distrust, name, key)
+                if !matches!(**distrust, Distrust::Storage(_)) =>
+            {
+                Some((name, key))
+            }
+            Self::UnexpectedKey { name, key, .. }
+            | Self::Table(TableConflict::NameHeld { .. }, name, key) => Some((name, key)),
+            _ => None,
+        }
+    }
+
+    /// The close code that is sent to the peer.
+    pub(crate) fn code(&self) -> Code {
+        match self {
+            Self::Rejected(Reject::Version { .. }, _) => Code::Version,
+            // The only rejection that comes after the proof of the secret.
+            Self::Rejected(Reject::NotDialled, _) => Code::WrongName,
+            Self::Rejected(..) | Self::NoSecret(_) | Self::Malformed(_) => Code::Refused,
+            Self::UnexpectedKey { .. } => Code::ChangedKey,
+            Self::Distrusted(distrust, ..) => match **distrust {
+                Distrust::Changed { .. } => Code::ChangedKey,
+                Distrust::Unknown => Code::UnknownKey,
+                Distrust::PinnedElsewhere(_) => Code::Conflict,
+                Distrust::TooManyPins { .. } | Distrust::Storage(_) => Code::TrustStore,
+            },
+            Self::Table(TableConflict::Stale { .. }, ..) => Code::Stale,
+            Self::Table(..) => Code::Conflict,
+            Self::Ended(_) => Code::Protocol,
+        }
+    }
+}
+
+impl fmt::Display for HandshakeFailure {
+    /// The cause, then the remedy.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Rejected(reject, ..) => write!(f, "{reject}"),
+            Self::UnexpectedKey { known, .. } => write!(
+                f,
+                "the cluster knows this node by the key {}; another node is at its address. If the node was set up \
+                 anew, place its new key with barrel_p2p_dist_keys:store_key/2",
+                known.fingerprint()
+            ),
+            Self::Distrusted(distrust, name, key) => match **distrust {
+                Distrust::Changed { .. } => write!(
+                    f,
+                    "{distrust}; if the change is wanted, accept the new one with \
+                     barrel_p2p_dist_keys:store_key('{name}', binary:decode_hex(<<\"{key}\">>)), on all members with \
+                     barrel_p2p trust accept {name} {key} --all; else another node uses its name",
+                    key = key.hex()
+                ),
+                _ => write!(f, "{distrust}"),
+            },
+            Self::Table(TableConflict::Stale { known }, ..) => write!(
+                f,
+                "a newer incarnation ({known}) of this node is connected; stop the older process, or restore its \
+                 node.incarnation file"
+            ),
+            Self::Table(TableConflict::NameHeld { by }, ..) => write!(
+                f,
+                "its name is held by a live node with key {}; rename one of the two nodes",
+                by.fingerprint()
+            ),
+            Self::Table(TableConflict::KeyHeld { by }, ..) => {
+                write!(
+                    f,
+                    "its key is in use by the live node {by}; give each node a key directory of its own"
+                )
+            }
+            Self::NoSecret(_) => f.write_str(
+                "this node has no secret for that name; set a cookie, or cluster_secret",
+            ),
+            Self::Ended(LinkEnd::PeerClosed(code)) => write!(f, "{code}; {}", remedy(*code)),
+            Self::Ended(end) => write!(f, "{end}; see the log of the peer"),
+            Self::Malformed(what) => write!(f, "{what}; check what listens on that port"),
+        }
+    }
+}
+
+/// The remedy for a node that a peer has refused with this code.
+fn remedy(code: Code) -> &'static str {
+    match code {
+        Code::Refused => {
+            "give both nodes the same cookie (or cluster_secret), and check that the address is that of the dialled \
+             node; the log of the peer names the cause"
+        }
+        Code::Version => "one of the two runs another barrel_p2p: update it",
+        Code::ChangedKey => {
+            "the peer has another key pinned for this node: its log shows how to accept this one, or restore the old \
+             key here"
+        }
+        Code::UnknownKey => "the peer is strict: place the public key of this node there",
+        Code::Conflict => "another live node uses this name or this key: give each its own",
+        Code::Stale => "the peer knows a newer process of this node: is it started twice?",
+        Code::WrongName => "this is not the node that the peer dialled: check its discovery entry",
+        Code::TrustStore => "the peer cannot write its trust store, or it is full",
+        _ => "see the log of the peer",
+    }
+}

@@ -1,0 +1,223 @@
+//! Opens and accepts the streams of a link, and keeps each counted while it lives.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Counts, Link};
+use crate::engine::{RecvStream, SendStream};
+use crate::seam::{Code, LinkEnd, OpenError, StreamEnd, StreamEvents, Upper};
+use crate::stream::{self, Answer, Stream};
+use crate::util::panics::{guarded, watched};
+
+/// Time a peer has to send the preamble of a stream it opened.
+const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Link {
+    /// Waits until the link has started, opens a tagged stream and starts to serve it.
+    ///
+    /// # Errors
+    /// No stream was opened, or the peer refused it.
+    ///
+    /// # Cancel safety
+    /// Dropping the future abandons the stream; the link is unaffected.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        tag: &[u8],
+        events: Arc<dyn StreamEvents>,
+        started: impl FnOnce(Stream),
+    ) -> Result<(), OpenError> {
+        self.wait_for(|counts| counts.started || counts.ended).await;
+        let opening = PendingOpen::new(self)?;
+        let (mut send, mut recv) = self.conn.open_bi().await.map_err(OpenError::Link)?;
+        let active = opening.opened();
+        match stream::open(&mut send, &mut recv, tag).await {
+            Ok(Answer::Accepted) => {}
+            Ok(Answer::NoAcceptor) => return Err(OpenError::NoAcceptor),
+            Err(StreamEnd::Link(end)) => return Err(OpenError::Link(end)),
+            Err(_) => return Err(OpenError::NoAcceptor),
+        }
+        let stream = Stream::new(tag);
+        active.register(&stream, tag);
+        started(stream.clone());
+        let ending = CloseGuard::new(events);
+        tokio::spawn(serve_stream(active, stream, send, recv, ending));
+        Ok(())
+    }
+
+    pub(super) async fn accept_streams(self: &Arc<Self>, upper: &Arc<dyn Upper>) -> LinkEnd {
+        loop {
+            match self.conn.accept_bi().await {
+                Ok((send, recv)) => {
+                    #[cfg(feature = "faults")]
+                    crate::util::faults::strike(crate::util::faults::Fault::Link);
+                    let (active, allowed) = {
+                        let mut counts = self.counts.lock();
+                        counts.accepted += 1;
+                        let active = ActiveStream::count(self, &mut counts);
+                        (active, counts.more_streams())
+                    };
+                    if let Some(allowed) = allowed {
+                        self.allow_streams(allowed);
+                    }
+                    tokio::spawn(accept_stream(active, Arc::clone(upper), send, recv));
+                }
+                Err(end) => return end,
+            }
+        }
+    }
+}
+
+/// Delays DRAIN while an open may still become a stream.
+struct PendingOpen(Option<Arc<Link>>);
+
+impl PendingOpen {
+    fn new(link: &Arc<Link>) -> Result<Self, OpenError> {
+        let mut counts = link.counts.lock();
+        if counts.closing {
+            return Err(OpenError::Closed);
+        }
+        if counts.draining {
+            return Err(OpenError::Link(LinkEnd::Local(Code::Drained)));
+        }
+        counts.opening += 1;
+        Ok(Self(Some(Arc::clone(link))))
+    }
+
+    fn opened(mut self) -> ActiveStream {
+        let link = self.0.take().expect("taken once, here");
+        let active = {
+            let mut counts = link.counts.lock();
+            counts.opening -= 1;
+            counts.opened += 1;
+            ActiveStream::count(&link, &mut counts)
+        };
+        link.changed.notify_one();
+        active
+    }
+}
+
+impl Drop for PendingOpen {
+    fn drop(&mut self) {
+        if let Some(link) = self.0.take() {
+            link.counts.lock().opening -= 1;
+            link.changed.notify_one();
+        }
+    }
+}
+
+/// Keeps one stream counted while it lives.
+struct ActiveStream {
+    link: Arc<Link>,
+    number: u64,
+}
+
+impl ActiveStream {
+    /// Counts a new stream.
+    fn count(link: &Arc<Link>, counts: &mut Counts) -> Self {
+        counts.next += 1;
+        counts.active.insert(counts.next, None);
+        Self {
+            link: Arc::clone(link),
+            number: counts.next,
+        }
+    }
+
+    /// Registers the stream's handle, so that [`Link::finish_streams`] can finish it.
+    fn register(&self, stream: &Stream, tag: &[u8]) {
+        let mut counts = self.link.counts.lock();
+        *counts.is_gossip_only.get_or_insert(true) &= tag == crate::gossip::TAG;
+        counts.active.insert(self.number, Some(stream.clone()));
+        if counts.closing {
+            stream.finish();
+        }
+    }
+}
+
+impl Drop for ActiveStream {
+    fn drop(&mut self) {
+        let last = {
+            let mut counts = self.link.counts.lock();
+            counts.active.remove(&self.number);
+            counts.active.is_empty()
+        };
+        self.link.changed.notify_one();
+        if last {
+            self.link.phase_changed.notify_waiters();
+        }
+    }
+}
+
+async fn accept_stream(
+    active: ActiveStream,
+    upper: Arc<dyn Upper>,
+    mut send: SendStream,
+    mut recv: RecvStream,
+) {
+    let Ok(Ok(tag)) = timeout(PREAMBLE_TIMEOUT, stream::read_tag(&mut recv)).await else {
+        return send.reset(Code::Protocol.to_wire());
+    };
+    let stream = Stream::new(&tag);
+    let closing = active.link.counts.lock().closing;
+    let offered = guarded("incoming stream", || {
+        if closing {
+            return None;
+        }
+        upper.incoming(&active.link.peer, &tag, stream.clone())
+    });
+    match offered {
+        Ok(Some(events)) => {
+            let ending = CloseGuard::new(events);
+            active.register(&stream, &tag);
+            // `serve_stream` sees the same failure and reports it.
+            let _ = stream::answer(&mut send, Answer::Accepted).await;
+            serve_stream(active, stream, send, recv, ending).await;
+        }
+        Ok(None) => {
+            let _ = stream::answer(&mut send, Answer::NoAcceptor).await;
+        }
+        Err(_) => active.link.close(Code::Internal),
+    }
+}
+
+async fn serve_stream(
+    active: ActiveStream,
+    stream: Stream,
+    send: SendStream,
+    recv: RecvStream,
+    mut ending: CloseGuard,
+) {
+    let events = Arc::clone(&ending.events);
+    let served = watched("stream", stream::serve(&stream, send, recv, events)).await;
+    ending.end = served.unwrap_or(StreamEnd::Panicked);
+    if ending.end == StreamEnd::Panicked {
+        active.link.close(Code::Internal);
+    }
+    drop(ending);
+    // Dropped last, so that `closed` was called for every stream when `wait_streamless` returns.
+    drop(active);
+}
+
+/// Calls [`StreamEvents::closed`] when dropped, also when the task is dropped with the runtime.
+struct CloseGuard {
+    events: Arc<dyn StreamEvents>,
+    end: StreamEnd,
+}
+
+impl CloseGuard {
+    fn new(events: Arc<dyn StreamEvents>) -> Self {
+        Self {
+            events,
+            end: StreamEnd::Local,
+        }
+    }
+}
+
+impl Drop for CloseGuard {
+    fn drop(&mut self) {
+        let end = self.end.clone();
+        // A panic in `closed` is logged; there is nothing left to close.
+        let _ = guarded("stream end", || self.events.closed(end));
+    }
+}

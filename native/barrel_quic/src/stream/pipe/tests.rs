@@ -1,0 +1,267 @@
+use super::*;
+use proptest::prelude::*;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// Counts the notifications.
+#[derive(Default)]
+struct Counter {
+    readable: AtomicUsize,
+    writable: AtomicUsize,
+}
+
+impl Bell for Counter {
+    fn readable(&self) {
+        self.readable.fetch_add(1, Ordering::Relaxed);
+    }
+    fn writable(&self) {
+        self.writable.fetch_add(1, Ordering::Relaxed);
+    }
+    fn closed(&self, _end: &StreamEnd) {}
+}
+
+const LIMITS: Limits = Limits {
+    high: 100_000,
+    window: 400_000,
+};
+
+fn pipe() -> Pipe<Counter> {
+    let pipe = Pipe::new(Counter::default(), LIMITS);
+    pipe.attach(Stream::new(b"test"));
+    pipe
+}
+
+fn put(pipe: &Pipe<Counter>, bytes: &[u8]) -> Put {
+    pipe.send(false, |out| out.refer(Bytes::copy_from_slice(bytes)))
+}
+
+/// Acts as the transport: delivers one offer of `from` to `to`, in pieces of `piece` bytes.
+fn transfer(from: &Pipe<Counter>, to: &Pipe<Counter>, piece: usize) -> bool {
+    let mut offer = Offer::new(50_000);
+    from.write_urgent(&mut offer);
+    from.write(&mut offer);
+    for chunk in offer.chunks_mut() {
+        while !chunk.is_empty() {
+            to.data(chunk.split_to(chunk.len().min(piece)));
+        }
+    }
+    to.flush();
+    !offer.is_empty()
+}
+
+fn transfer_all(one: &Pipe<Counter>, other: &Pipe<Counter>) {
+    while transfer(one, other, usize::MAX) | transfer(other, one, usize::MAX) {}
+}
+
+fn taken(pipe: &Pipe<Counter>, least: usize, most: usize) -> Option<Vec<u8>> {
+    match pipe.take(least, most) {
+        Found::Bytes(chunks) => Some(
+            chunks
+                .iter()
+                .flat_map(|chunk| chunk.iter().copied())
+                .collect(),
+        ),
+        _ => None,
+    }
+}
+
+fn is_over(pipe: &Pipe<Counter>) -> bool {
+    matches!(pipe.take(1, 1), Found::Over { fin: true, .. })
+}
+
+#[test]
+fn a_reader_that_takes_nothing_stops_the_writer_at_the_first_window() {
+    let (writer, reader) = (pipe(), pipe());
+    while put(&writer, &[7; 10_000]) == Put::Taken {
+        transfer_all(&writer, &reader);
+    }
+    assert_eq!(reader.figures().waiting, FIRST_WINDOW);
+    assert!(writer.figures().queued < LIMITS.high + 10_000);
+    assert_eq!(writer.notifier.writable.load(Ordering::Relaxed), 0);
+    // Once the reader reads, all data arrives.
+    while taken(&reader, 1, 5_000).is_some() {
+        transfer_all(&writer, &reader);
+    }
+    assert_eq!(writer.figures().queued, 0);
+    assert_eq!(writer.notifier.writable.load(Ordering::Relaxed), 1);
+    assert_eq!(reader.figures().received, writer.figures().sent);
+}
+
+#[test]
+fn a_window_that_is_the_bottleneck_doubles_up_to_its_limit() {
+    let (writer, reader) = (pipe(), pipe());
+    assert_eq!(put(&writer, &[7; 2_000_000]), Put::Taken);
+    let mut windows = vec![FIRST_WINDOW];
+    loop {
+        transfer_all(&writer, &reader);
+        if taken(&reader, 1, usize::MAX).is_none() {
+            break;
+        }
+        let window = reader.state.lock().window;
+        if windows.last() != Some(&window) {
+            windows.push(window);
+        }
+    }
+    assert_eq!(windows, [65_536, 131_072, 262_144, 400_000]);
+}
+
+#[test]
+fn blocked_frames_do_not_grow_the_window_of_a_stalled_reader() {
+    let reader = pipe();
+    for _ in 0..5 {
+        reader.data(header(BLOCKED, 0));
+        reader.flush();
+    }
+    assert_eq!(reader.state.lock().window, FIRST_WINDOW);
+}
+
+#[test]
+fn a_reader_that_waits_for_more_than_the_window_gets_it_at_once() {
+    let (writer, reader) = (pipe(), pipe());
+    let sent = vec![7; 1_000_000];
+    assert_eq!(put(&writer, &sent), Put::Taken);
+    transfer_all(&writer, &reader);
+    assert!(matches!(
+        reader.take(sent.len(), sent.len()),
+        Found::Nothing
+    ));
+    transfer_all(&writer, &reader);
+    assert_eq!(taken(&reader, sent.len(), sent.len()), Some(sent));
+}
+
+#[test]
+fn each_direction_ends_by_itself_and_the_stream_with_both() {
+    let (one, other) = (pipe(), pipe());
+    assert_eq!(one.send(true, |out| out.copy(b"question")), Put::Taken);
+    assert_eq!(put(&one, b"more"), Put::Closed);
+    transfer_all(&one, &other);
+    assert!(!one.stream().unwrap().is_decided());
+    // A remainder that is shorter than the request can still be taken.
+    assert!(matches!(
+        other.take(9, 9),
+        Found::Over {
+            fin: true,
+            end: None
+        }
+    ));
+    assert_eq!(taken(&other, 1, 100), Some(b"question".to_vec()));
+    assert!(is_over(&other));
+    assert_eq!(other.send(true, |out| out.copy(b"answer")), Put::Taken);
+    transfer_all(&one, &other);
+    assert_eq!(taken(&one, 1, 100), Some(b"answer".to_vec()));
+    assert!(is_over(&one));
+    assert!(one.stream().unwrap().is_decided() && other.stream().unwrap().is_decided());
+}
+
+#[test]
+fn a_closed_pipe_sends_its_queue_and_drops_incoming_data() {
+    let (one, other) = (pipe(), pipe());
+    assert_eq!(put(&one, &[1; 90_000]), Put::Taken);
+    one.close();
+    transfer_all(&one, &other);
+    // Not all data fits into the reader's window, so END has to wait.
+    assert!(!one.stream().unwrap().is_decided());
+    assert_eq!(
+        taken(&other, 1, usize::MAX).map(|bytes| bytes.len()),
+        Some(FIRST_WINDOW)
+    );
+    transfer_all(&one, &other);
+    assert!(one.stream().unwrap().is_decided());
+    // A writer that has not seen the close is not blocked.
+    for _ in 0..20 {
+        assert_eq!(put(&other, &[2; 50_000]), Put::Taken);
+        transfer_all(&one, &other);
+    }
+    assert!(matches!(one.take(1, 1), Found::Over { fin: false, .. }));
+}
+
+#[test]
+fn an_invalid_frame_ends_the_pipe() {
+    let data = |len: u32| Bytes::copy_from_slice(&(DATA << 30 | len).to_be_bytes());
+    let end = header(END, 0);
+    let cases = [
+        vec![data(0)],
+        vec![data(FIRST_WINDOW as u32 + 1)],
+        vec![end.clone(), data(1)],
+        vec![end.clone(), end],
+        vec![header(WINDOW, 0)],
+        vec![header(BLOCKED, 1)],
+    ];
+    for frames in cases {
+        let pipe = pipe();
+        frames.into_iter().for_each(|frame| pipe.data(frame));
+        assert!(matches!(pipe.end(), Some(StreamEnd::Protocol(_))));
+        assert!(pipe.stream().unwrap().is_decided());
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Send(usize),
+    Take(usize, usize),
+    Transfer(usize),
+    TransferBack(usize),
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        (1usize..120_000).prop_map(Step::Send),
+        (1usize..200_000, 1usize..200_000).prop_map(|(least, more)| Step::Take(least, more)),
+        (1usize..9_000).prop_map(Step::Transfer),
+        (1usize..9).prop_map(Step::TransferBack),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn the_bytes_taken_are_the_bytes_sent(steps in prop::collection::vec(step(), 1..80)) {
+        let (writer, reader) = (pipe(), pipe());
+        let (mut next, mut expected) = (0u8, 0u8);
+        let check = |bytes: Vec<u8>, expected: &mut u8| {
+            bytes.into_iter().all(|byte| {
+                *expected = expected.wrapping_add(1);
+                byte == expected.wrapping_sub(1)
+            })
+        };
+        for step in steps {
+            match step {
+                Step::Send(len) => {
+                    let bytes: Vec<u8> = (0..len).map(|n| next.wrapping_add(n as u8)).collect();
+                    if put(&writer, &bytes) == Put::Taken {
+                        next = next.wrapping_add(len as u8);
+                    }
+                }
+                Step::Take(least, more) => {
+                    if let Some(bytes) = taken(&reader, least, least + more) {
+                        prop_assert!(bytes.len() >= least);
+                        prop_assert!(check(bytes, &mut expected));
+                    }
+                }
+                Step::Transfer(piece) => { transfer(&writer, &reader, piece); }
+                Step::TransferBack(piece) => { transfer(&reader, &writer, piece); }
+            }
+            let state = reader.state.lock();
+            prop_assert_eq!(
+                state.window,
+                state.inbox.queued() + state.missing + state.allowed + state.taken
+            );
+        }
+        writer.close();
+        transfer_all(&writer, &reader);
+        while let Some(bytes) = taken(&reader, 1, usize::MAX) {
+            prop_assert!(check(bytes, &mut expected));
+            transfer_all(&writer, &reader);
+        }
+        prop_assert_eq!(expected, next);
+        prop_assert!(is_over(&reader));
+    }
+
+    #[test]
+    fn garbage_never_panics(pieces in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..50)) {
+        let pipe = pipe();
+        for piece in pieces {
+            pipe.data(Bytes::from(piece));
+            pipe.flush();
+        }
+        prop_assert!(pipe.figures().waiting <= FIRST_WINDOW);
+    }
+}
