@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What one message costs a node: `cargo bench -p barrel_plumtree`.
+//! Processing time per message: `cargo bench -p barrel_plumtree`.
 
 #![allow(missing_docs, reason = "the macros of criterion write functions")]
 
@@ -11,7 +11,7 @@ use barrel_plumtree::{CacheConfig, Config, IdCache, Message, Output, Plumtree, V
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 
-/// As long as the id of an operation: origin, incarnation and number.
+/// The size of a real operation id: origin, incarnation and sequence number.
 type Id = [u64; 4];
 
 const NOW: Duration = Duration::from_secs(1);
@@ -38,12 +38,12 @@ fn node() -> (Plumtree<u32, Id>, IdCache<Id>) {
     (tree, cache)
 }
 
-/// A new message arrives and goes on.
+/// Receives and forwards a new message.
 fn gossip(tree: &mut Plumtree<u32, Id>, cache: &mut IdCache<Id>, n: u64) {
     let (id, body) = (id(n), body());
     let msg = Message::Gossip { id, round: 3, body };
-    let heard = tree.handle_message(NOW, 0, msg, cache);
-    assert!(heard.is_ok());
+    let result = tree.handle_message(NOW, 0, msg, cache);
+    assert!(result.is_ok());
     while let Some(output) = tree.poll_output() {
         match black_box(output) {
             Output::Deliver { from, id, body, .. } => {

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What has been seen, for messages that belong to no replicated state.
+//! A [`Seen`] implementation for messages that belong to no replicated state.
 //!
-//! It forgets: by number, by size and by age. A message whose id is forgotten is new
-//! when it comes again, so ids are kept longer than bodies, and much longer than
-//! a message is under way. Who sends very many messages shortens that time for all;
-//! an application to which that matters puts a time into its messages.
+//! Entries are evicted by count, size and age. A message whose id was evicted counts as new if it
+//! arrives again, so ids are kept longer than bodies and much longer than a message is in flight.
+//! A high message rate from any origin shortens that time for all origins. An application that
+//! must detect such replays should put a timestamp in its messages.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,18 +14,18 @@ use bytes::Bytes;
 
 use crate::message::Seen;
 
-/// What is kept.
+/// Limits of an [`IdCache`]. The defaults are estimates, not measurements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CacheConfig {
-    /// Ids, at most. A guess: a minute at 500 messages per second, in some megabytes.
+    /// Maximum number of ids. The default holds a minute at 500 messages per second in a few MB.
     pub ids: usize,
-    /// How long. A guess: longer than any message is under way.
+    /// How long an id is kept: longer than any message is in flight.
     pub ids_for: Duration,
-    /// Bodies, at most. A guess: what passes in a few T1.
+    /// Maximum number of bodies: the traffic of a few T1 periods.
     pub bodies: usize,
-    /// Their bytes. A guess.
+    /// Maximum total size of the bodies.
     pub bytes: usize,
-    /// How long. A guess: until all neighbours that were asked in turn have failed.
+    /// How long a body is kept: long enough for a neighbour to try all its announcers in turn.
     pub bodies_for: Duration,
 }
 
@@ -41,20 +41,20 @@ impl Default for CacheConfig {
     }
 }
 
-/// Ids and bodies of messages, the latest of them.
+/// A bounded cache of recent message ids and bodies.
 #[derive(Clone, Debug)]
 pub struct IdCache<I> {
     config: CacheConfig,
     known: BTreeMap<I, Option<Bytes>>,
-    /// All that are known, with the time when they came.
+    /// All ids with their arrival times, oldest first.
     ids: VecDeque<(Duration, I)>,
-    /// Those with a body.
+    /// The entries of `ids` that still have a body.
     bodies: VecDeque<(Duration, I)>,
     bytes: usize,
 }
 
 impl<I: Clone + Ord> IdCache<I> {
-    /// An empty one.
+    /// Creates an empty cache.
     pub fn new(config: CacheConfig) -> Self {
         Self {
             config,
@@ -65,8 +65,8 @@ impl<I: Clone + Ord> IdCache<I> {
         }
     }
 
-    /// Takes a message in; whether it was new. A body larger than all may be together is not
-    /// kept, its id is.
+    /// Inserts a message and returns whether it was new. If the body exceeds
+    /// [`CacheConfig::bytes`], only the id is kept.
     pub fn insert(&mut self, now: Duration, id: I, body: Bytes) -> bool {
         self.expire(now);
         if self.known.contains_key(&id) {
@@ -83,7 +83,7 @@ impl<I: Clone + Ord> IdCache<I> {
         true
     }
 
-    /// Forgets what is too old. Each insertion does that too; this is for times without any.
+    /// Evicts expired entries. [`insert`](Self::insert) does this too; call it in idle periods.
     pub fn expire(&mut self, now: Duration) {
         let old = |at: Duration, kept: Duration| now.saturating_sub(at) >= kept;
         while let Some(&(at, _)) = self.bodies.front()
@@ -98,25 +98,25 @@ impl<I: Clone + Ord> IdCache<I> {
         }
     }
 
-    /// Ids that are known.
+    /// Number of cached ids.
     pub fn len(&self) -> usize {
         self.known.len()
     }
 
-    /// Whether nothing is known.
+    /// Whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
-    /// Bytes of bodies that are kept.
+    /// Total size of the cached bodies.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What is wrong, if anything: counts that differ from the contents, or are too large.
+    /// Checks that the counters match the contents and are within the limits.
     ///
     /// # Errors
-    /// The rule that is broken.
+    /// A description of the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         let kept = self.known.values().flatten();
         let (count, bytes) = kept.fold((0, 0), |(n, b), body| (n + 1, b + body.len()));
@@ -125,7 +125,7 @@ impl<I: Clone + Ord> IdCache<I> {
         }
         let config = &self.config;
         if bytes > config.bytes || count > config.bodies || self.ids.len() > config.ids.max(1) {
-            return Err("the cache holds more than it may".into());
+            return Err("the cache exceeds its limits".into());
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ impl<I: Clone + Ord> IdCache<I> {
         }
     }
 
-    /// An id goes with its body: both queues have the same order.
+    /// Evicts the oldest id and its body. Relies on both queues having the same order.
     fn drop_id(&mut self) {
         let Some((_, id)) = self.ids.pop_front() else {
             return;
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_go_before_ids() {
+    fn bodies_are_evicted_before_ids() {
         let mut cache = small();
         for id in 0..6 {
             cache.insert(s(0), id, Bytes::from_static(b"ab"));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_known_but_not_kept() {
+    fn an_oversized_message_keeps_only_its_id() {
         let mut cache = small();
         cache.insert(s(0), 1, Bytes::from_static(b"small"));
         cache.insert(s(0), 2, Bytes::from_static(b"eleven byte"));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn all_is_forgotten_in_time() {
+    fn bodies_and_ids_expire() {
         let mut cache = small();
         cache.insert(s(0), 1, Bytes::from_static(b"one"));
         cache.expire(s(10));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_goes_takes_its_body_along() {
+    fn evicting_an_id_evicts_its_body() {
         let mut cache = IdCache::new(CacheConfig {
             ids: 2,
             ..CacheConfig::default()

@@ -1,83 +1,86 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What can be set, and why it is set so.
+//! Settings and the reasons for their defaults.
 
 use std::time::Duration;
 
-/// The settings of one node. They need not be the same everywhere.
+/// The settings of one node. Nodes may use different settings.
+///
+/// A default is an estimate unless a measurement or a source is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// So many ids to one neighbour are sent without further delay. 32 of 34 bytes each
+    /// An IHAVE is sent as soon as this many ids are queued for a neighbour. 32 ids of 34 bytes
     /// fill one datagram of 1,200 bytes.
     pub ihave_batch: usize,
-    /// How long an id waits for others. A guess: it is added to the time until a hole
-    /// is noticed, so it is short beside [`t1_min`](Self::t1_min).
+    /// How long an id waits for its batch to fill. This delays the detection of a missing
+    /// message, so it is short compared with [`t1_min`](Self::t1_min).
     pub ihave_delay: Duration,
-    /// The optimisation of the paper: a neighbour that announced a message by at least
-    /// so many rounds fewer than it then came with replaces the one that brought it.
-    /// The authors recommend it for a single sender. It is off, because a
-    /// tree for many senders has no best shape: each sender pulls it another way.
+    /// The optimisation of the paper: an announcer replaces the sender of a message if its round
+    /// is lower by at least this number. The authors recommend it for a single origin. It is off
+    /// by default, because with many origins each pulls the tree into a different shape.
     pub optimize_at: Option<u16>,
-    /// Not of the paper: a neighbour that announced a message so many round trips before
-    /// it came replaces the one that brought it, if that is
-    /// [`t1_min`](Self::t1_min) at least. Repairs make a tree longer, in time several
-    /// times as long, and nothing else makes it short again. Measured with ten thousand
-    /// nodes and many senders: eight round trips leave a healthy tree as it is, but for one link
-    /// in ten messages; fewer than six would bend it.
-    pub shorten_at: Option<u32>,
-    /// Not of the paper either: a neighbour that on average announces messages so many mean
-    /// ways over a link (half a round trip each) before they come replaces the one that brings
-    /// them; see `lead.rs`. Measured with a thousand nodes that joined one by one, links of 10 to 100 ms, and
-    /// 100 messages per second from all of them: half of the deliveries within 427 ms instead of 443,
-    /// 99 % within 933 instead of 1,084; with one way 397 and 751. But with one way a hundred nodes under
-    /// load never come to rest, as means of 32 messages differ by as much.
-    pub shorten_by: Option<u32>,
-    /// The longest T1, how long an announced message is waited for before it is asked
-    /// for. Also the first, until a few were seen to learn a better one, because too long costs
-    /// time where something is lost, but too short costs all nodes the tree: over links
-    /// of 10 to 100 ms ten thousand nodes need more than half a second.
+    /// An announcer replaces the sender of a message if it announced the message at least this
+    /// many mean round trips, and at least [`t1_min`](Self::t1_min), before the message arrived.
     ///
-    /// A little is added at random to each T1, up to a quarter. So not
+    /// Not in the paper. Over time, repairs make a tree several times longer, and the basic
+    /// protocol never shortens it. Measured with 10,000 nodes and many origins: 8 changes one link
+    /// of a healthy tree per ten messages; less than 6 distorts the tree.
+    pub shorten_at: Option<u32>,
+    /// An announcer replaces the sender of a message if its average lead (`lead.rs`) is at least
+    /// this many mean one-way link delays (half a round trip each).
+    ///
+    /// Not in the paper. Measured with 1,000 nodes that joined one by one, links of 10 to 100 ms
+    /// and 100 messages per second from all nodes, the median and 99th percentile of the delivery
+    /// time are 443 and 1,084 ms without this rule, 427 and 933 ms with 2, and 397 and 751 ms
+    /// with 1. But with 1 the tree of 100 nodes under load never settles, because averages over
+    /// 32 messages vary by that much.
+    pub shorten_by: Option<u32>,
+    /// Upper bound of T1, the time a node waits for an announced message before it sends GRAFT.
+    ///
+    /// Also the initial T1, until there are enough samples for an estimate. A long T1 only delays
+    /// repairs, but a short one destroys the tree for all nodes. With links of 10 to 100 ms,
+    /// 10,000 nodes need more than 500 ms.
+    ///
+    /// Each wait gets up to 25 % random jitter, so that the nodes below a broken link do not all
+    /// graft at once when one graft is enough.
     /// all nodes below a broken link ask at once, where one of them suffices.
     pub t1_max: Duration,
-    /// The shortest T1. A guess: a process that is not scheduled for less is normal.
+    /// Lower bound of T1. Shorter scheduling delays of a process are normal.
     pub t1_min: Duration,
-    /// The shortest T2, how long an answer is waited for before the next
-    /// neighbour is asked. A guess: see [`t1_min`](Self::t1_min). T2 is else
-    /// one and a half round trips to that neighbour; the paper
-    /// recommends one on average.
+    /// Lower bound of T2, the time a node waits for the answer to a GRAFT before it asks the next
+    /// announcer. It exists for the same reason as [`t1_min`](Self::t1_min). T2 is 1.5 round
+    /// trips to the neighbour; the paper recommends one average round trip.
     pub t2_min: Duration,
-    /// T2 while the round trip is not known: what QUIC assumes of it
-    /// (RFC 9002, section 6.2.2).
+    /// T2 while the round-trip time is unknown: QUIC's initial RTT (RFC 9002, section 6.2.2).
     pub t2_unknown: Duration,
-    /// Ids in one announcement, at most. A guess: some
-    /// [`ihave_batch`](Self::ihave_batch) of others, should theirs be larger.
+    /// Maximum number of ids in a received IHAVE. Several times
+    /// [`ihave_batch`](Self::ihave_batch), in case other nodes use larger batches.
     pub ids_per_message: usize,
-    /// Ids per second from one neighbour; those above are not looked at. A guess: a hundredth of a
-    /// processor, and more messages than one cluster sends.
+    /// Announced ids accepted per second and neighbour; the excess is dropped. The default costs
+    /// about 1 % of a processor and exceeds the message rate of a cluster.
     pub ids_per_second: u32,
-    /// Missing messages that one neighbour has announced; above this the newest
-    /// are not noted. A guess: together less than a megabyte.
+    /// Maximum number of missing messages tracked per announcer; further announcements are
+    /// dropped. With the default, all of them take less than a megabyte.
     pub outstanding: usize,
-    /// Messages that are asked for at one neighbour at the same time. Others wait. A
-    /// guess: what it can send in a round trip, and fewer than it may refuse.
-    pub asked_at_once: usize,
-    /// Messages per second that one neighbour gets by asking. Above this it gets
-    /// none and asks another. A guess.
+    /// Maximum number of unanswered GRAFTs per neighbour; further ones wait. About what a
+    /// neighbour can send in one round trip, and below the rate at which it refuses.
+    pub max_pending_grafts: usize,
+    /// GRAFTs answered per second and neighbour. The excess gets no answer, so the neighbour
+    /// asks another announcer.
     pub bodies_per_second: u32,
-    /// Their bytes per second. A guess: a gigabit line is not filled.
+    /// Bytes sent in answer to GRAFTs per second and neighbour. Less than a gigabit link carries.
     pub body_bytes_per_second: u32,
-    /// Messages per second that go on although they have been seen, because the tree brings
-    /// them after something else did. What is replayed much later looks like that too. A guess:
-    /// less than anybody may send as new.
-    pub again_per_second: u32,
-    /// Ids of messages that passed within ten seconds, at most. They tell a message that came
-    /// by another way from one that comes twice, and T1 is learnt by them. A guess: more messages than
-    /// a cluster sends in the time that one is under way.
+    /// Messages forwarded per second although already seen, because they arrived by sync before
+    /// the tree delivered them. Old replayed messages look the same, hence the limit. The default
+    /// is below the rate at which any node may send new messages.
+    pub synced_forwards_per_second: u32,
+    /// Maximum number of ids kept of the messages received or sent in the last ten seconds. They
+    /// distinguish a duplicate from a message that arrived by sync, and feed the T1 estimate. The
+    /// default exceeds the number of messages that a cluster has in flight.
     pub remembered: usize,
-    /// Questions without an answer in a row before it is told. A guess.
+    /// Consecutive unanswered GRAFTs after which [`Event::Lagging`](crate::Event) is emitted.
     pub lagging_after: u32,
-    /// The rule to break.
+    /// The rule to break, for mutation tests.
     #[cfg(feature = "mutants")]
     pub mutant: Option<Mutant>,
 }
@@ -97,10 +100,10 @@ impl Default for Config {
             ids_per_message: 1024,
             ids_per_second: 20_000,
             outstanding: 4096,
-            asked_at_once: 64,
+            max_pending_grafts: 64,
             bodies_per_second: 2000,
             body_bytes_per_second: 32 << 20,
-            again_per_second: 100,
+            synced_forwards_per_second: 100,
             remembered: 4096,
             lagging_after: 8,
             #[cfg(feature = "mutants")]
@@ -110,35 +113,35 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether that rule is broken here. Never, but in tests.
+    /// Whether a mutation test breaks `rule`.
     #[cfg(feature = "mutants")]
     pub(crate) fn breaks(&self, rule: Mutant) -> bool {
         self.mutant == Some(rule)
     }
 
-    /// Whether that rule is broken here. Never, but in tests.
+    /// No rule is broken without the `mutants` feature.
     #[cfg(not(feature = "mutants"))]
     pub(crate) fn breaks(&self, _: Mutant) -> bool {
         false
     }
 }
 
-/// A rule that is broken on purpose, so that the tests are seen to notice.
+/// A deliberate protocol bug, used to prove that the tests detect it.
 #[cfg_attr(not(feature = "mutants"), allow(unreachable_pub))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// Who sends a duplicate is told, but stays eager here.
+    /// The sender of a duplicate is sent PRUNE but stays eager locally.
     KeepDuplicateSender,
-    /// Who sends a duplicate becomes lazy here, but is not told.
+    /// The sender of a duplicate becomes lazy locally but is not sent PRUNE.
     NoPrune,
-    /// Only the first who announced is asked.
+    /// Only the first announcer is sent GRAFT.
     AskOnce,
-    /// What was lost once stays lost, however often it is announced.
+    /// A lost message is never requested again, even if it is announced again.
     KeepLost,
-    /// What is announced is asked for at once.
+    /// An announced message is requested without waiting for T1.
     ImmediateGraft,
-    /// Strangers are listened to.
-    HearStrangers,
-    /// Every message makes links lazy, however many are on their way.
-    AllShape,
+    /// Messages from peers that are not neighbours are accepted.
+    AcceptNonNeighbors,
+    /// Every message may prune links, however many are in flight.
+    AlwaysReshape,
 }

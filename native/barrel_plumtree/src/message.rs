@@ -1,147 +1,147 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What neighbours say to each other, and what the driver hears.
+//! Protocol messages and the types of the driver interface.
 
 use std::error::Error;
 use std::fmt;
 
 use bytes::Bytes;
 
-/// What is known already. The driver supplies it: the causal context of replicated
-/// state, or an [`IdCache`](crate::IdCache).
+/// The messages that this node already has. The driver implements it with the causal context of
+/// replicated state or with an [`IdCache`](crate::IdCache).
 pub trait Seen<I> {
-    /// Whether the message has been taken in.
+    /// Whether the driver has already accepted the message.
     fn seen(&self, id: &I) -> bool;
 
-    /// The message, for a neighbour that asks for it. `None` when it is not kept any more;
-    /// the neighbour then asks another.
+    /// The body of the message, to answer a GRAFT. `None` if it is no longer stored; the
+    /// neighbour then asks another announcer.
     fn body(&self, id: &I) -> Option<Bytes>;
 
-    /// Whether a copy too many costs less than to wait for T1, should the tree be broken: the
-    /// message is small and rare, and somebody waits for it.
+    /// Whether to request the message after two round trips instead of T1, at the risk of a
+    /// duplicate. Meant for small, rare messages whose latency matters.
     fn is_urgent(&self, _id: &I) -> bool {
         false
     }
 }
 
-/// Between neighbours.
+/// A protocol message between neighbours.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<I> {
-    /// The message itself, to an eager neighbour or one that asked.
+    /// A full message, pushed to an eager neighbour or sent in answer to a GRAFT.
     Gossip {
-        /// Whose copies are the same message.
+        /// Identifies the message; all copies have the same id.
         id: I,
-        /// Links it had passed when it was sent: 0 from its origin.
+        /// Hops travelled before this one: 0 when the origin sends it.
         round: u16,
-        /// The message.
+        /// The payload.
         body: Bytes,
     },
-    /// "I have these", to a lazy neighbour.
+    /// Announces messages to a lazy neighbour.
     IHave {
-        /// Each with the round its Gossip would have had.
+        /// Each id with the round that its `Gossip` would have had.
         ids: Vec<(I, u16)>,
     },
-    /// "From now on send me all, and this one now."
+    /// Makes the link eager and optionally requests a message.
     Graft {
-        /// The one that is missing. `None`: the link alone is wanted.
+        /// The missing message, or `None` to only make the link eager.
         id: Option<I>,
-        /// The round of its announcement, to be repeated in the answer.
+        /// The round from the announcement; the answer repeats it.
         round: u16,
     },
-    /// "I had that already, announce only."
+    /// Makes the link lazy. Sent after a duplicate, or when another link replaces this one.
     Prune,
 }
 
-/// What the driver must do.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<P, I> {
-    /// Send it, in order. What is sent is never waited for, so it may be dropped
-    /// when the link is too slow.
+    /// Send a message, preserving order. The driver may drop it if the link is congested.
     Send {
-        /// A neighbour.
+        /// The receiving neighbour.
         to: P,
         /// The message.
         msg: Message<I>,
     },
-    /// A message that was not [`Seen`]. Answer by
-    /// [`handle_verdict`](crate::Plumtree::handle_verdict) before any other verb.
+    /// Deliver a message that is not yet [`Seen`], then call
+    /// [`handle_verdict`](crate::Plumtree::handle_verdict) before any other
+    /// input.
     Deliver {
-        /// Who brought it.
+        /// The neighbour that sent it.
         from: P,
         /// As in [`Message::Gossip`].
         id: I,
-        /// As in [`Message::Gossip`]: it has passed one link more.
+        /// As in [`Message::Gossip`]: the message has travelled `round + 1` hops.
         round: u16,
-        /// The message.
+        /// The payload.
         body: Bytes,
     },
-    /// For logs and metrics; of these only [`Event::Lost`] asks for an action.
+    /// An event for logs and metrics. Only [`Event::Lost`] requires action.
     Event(Event<P, I>),
 }
 
-/// What the driver found a delivered message to be.
+/// The driver's answer to an [`Output::Deliver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Valid and new: spread it.
+    /// Valid and new: it is forwarded.
     New,
-    /// It was known under another form: as if it had been seen.
+    /// Already known in another form: it is handled as a duplicate.
     Duplicate,
-    /// Invalid: not spread, counted against the sender. Another neighbour may still
-    /// bring a valid one under the same id.
+    /// Invalid: it is counted and not forwarded. Another neighbour may still send a valid
+    /// message with the same id.
     Rejected,
-    /// Done with, but not to be spread.
+    /// Handled, but not forwarded. Further copies are duplicates.
     Unwanted,
 }
 
-/// What is worth knowing.
+/// A notification for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<P, I> {
-    /// It was announced, and nobody who did gave it in time. A later announcement starts
-    /// anew, but it is better fetched another way.
+    /// No announcer supplied an announced message in time. The driver should fetch it another
+    /// way, although a later announcement restarts the repair.
     Lost {
-        /// The message.
+        /// The id of the message.
         id: I,
-        /// How many were asked in vain. None, when all that announced it went away.
+        /// Number of unanswered GRAFTs; 0 if all announcers went down before one was sent.
         asked: u32,
     },
-    /// A neighbour did not give what it had announced, several times in a row.
+    /// A neighbour left several consecutive GRAFTs unanswered.
     Lagging {
-        /// Who.
+        /// The neighbour.
         peer: P,
     },
-    /// A neighbour announces more than it may; what is too much is not looked at.
+    /// A neighbour exceeded its announcement limits; the excess is dropped.
     Flooding {
-        /// Who.
+        /// The neighbour.
         peer: P,
     },
     /// A neighbour became eager or lazy.
     TreeChanged {
-        /// Who.
+        /// The neighbour.
         peer: P,
         /// Whether it is eager now.
         eager: bool,
     },
 }
 
-/// A message that no correct peer sends. Nothing was changed by it.
+/// A protocol violation by a peer. The message had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Misbehaved<P> {
-    /// It is not a neighbour, or not any more.
+    /// The sender is not, or no longer, a neighbour.
     NotANeighbor {
-        /// Who.
+        /// The sender.
         peer: P,
     },
     /// One announcement held more ids than [`Config::ids_per_message`](crate::Config).
     TooManyIds {
-        /// Who.
+        /// The sender.
         peer: P,
-        /// How many.
+        /// The number of ids.
         ids: usize,
     },
 }
 
 impl<P> Misbehaved<P> {
-    /// The culprit.
+    /// The peer that violated the protocol.
     pub fn peer(&self) -> &P {
         match self {
             Self::NotANeighbor { peer } | Self::TooManyIds { peer, .. } => peer,

@@ -1,98 +1,98 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The messages that were announced and have not come.
+//! The table of messages that were announced but have not arrived.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// A neighbour that has one.
+/// A neighbour that announced a missing message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Announcer<P> {
     pub(crate) peer: P,
-    /// Links it had passed when it arrived there.
+    /// The round in its announcement.
     pub(crate) round: u16,
-    /// When the announcement came.
+    /// When the announcement arrived.
     pub(crate) at: Duration,
 }
 
-/// One of them.
+/// A missing message.
 #[derive(Clone, Debug)]
-pub(crate) struct Hole<P> {
-    /// When it was announced first.
+pub(crate) struct MissingMessage<P> {
+    /// When it was first announced.
     pub(crate) since: Duration,
-    /// Who announced it and was not asked yet; the first first.
+    /// Announcers not yet sent a GRAFT, in order of announcement.
     pub(crate) announcers: VecDeque<Announcer<P>>,
-    /// Who was asked last, and may still answer.
+    /// The neighbour whose answer to a GRAFT is pending.
     pub(crate) asked: Option<P>,
-    /// How many were asked in vain.
+    /// Number of unanswered GRAFTs.
     pub(crate) failed: u32,
-    /// When something must be done.
+    /// When T1 or T2 expires.
     due: Duration,
 }
 
-impl<P> Hole<P> {
-    /// How much later than its first announcement the message comes, if it comes by itself.
-    pub(crate) fn late(&self, now: Duration) -> Option<Duration> {
-        let undisturbed = self.asked.is_none() && self.failed == 0;
-        undisturbed.then(|| now.saturating_sub(self.since))
+impl<P> MissingMessage<P> {
+    /// Time since the first announcement, or `None` if a GRAFT was sent for the message.
+    pub(crate) fn delay(&self, now: Duration) -> Option<Duration> {
+        let no_graft_sent = self.asked.is_none() && self.failed == 0;
+        no_graft_sent.then(|| now.saturating_sub(self.since))
     }
 }
 
-/// What one neighbour has to do with them.
+/// The number of missing messages for which a neighbour is an announcer, or has a pending GRAFT.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Share {
+struct PeerCounts {
     announced: usize,
     asked: usize,
 }
 
-/// What became of an announcement.
+/// The result of processing one announced id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Noted {
-    /// It is noted, or was.
-    Yes,
-    /// The neighbour has announced too many.
+pub(crate) enum AnnounceOutcome {
+    /// It was recorded, or needed no record.
+    Accepted,
+    /// It was dropped because the neighbour is at its limit.
     TooMany,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Missing<P, I> {
-    holes: BTreeMap<I, Hole<P>>,
-    /// All of them, by time.
+    entries: BTreeMap<I, MissingMessage<P>>,
+    /// Index of `entries` by deadline.
     due: BTreeSet<(Duration, I)>,
-    /// Those of which it is not zero.
-    shares: BTreeMap<P, Share>,
+    /// Only neighbours with a non-zero count.
+    counts_by_peer: BTreeMap<P, PeerCounts>,
 }
 
 impl<P: Copy + Ord, I: Clone + Ord> Missing<P, I> {
     pub(crate) fn new() -> Self {
         Self {
-            holes: BTreeMap::new(),
+            entries: BTreeMap::new(),
             due: BTreeSet::new(),
-            shares: BTreeMap::new(),
+            counts_by_peer: BTreeMap::new(),
         }
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.holes.len()
+        self.entries.len()
     }
 
-    pub(crate) fn hole(&self, id: &I) -> Option<&Hole<P>> {
-        self.holes.get(id)
+    pub(crate) fn get(&self, id: &I) -> Option<&MissingMessage<P>> {
+        self.entries.get(id)
     }
 
-    /// When the next is due.
+    /// The earliest deadline.
     pub(crate) fn next_due(&self) -> Option<Duration> {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// The next that is due by now.
+    /// The message with the earliest deadline, if that has expired.
     pub(crate) fn first_due(&self, now: Duration) -> Option<I> {
         let (due, id) = self.due.first()?;
         (*due <= now).then(|| id.clone())
     }
 
-    /// A neighbour announces one. `limit` bounds what it may have announced. A new hole is due
-    /// at `due`.
+    /// Records an announcement. `due` is the deadline if the message is not yet in the table.
+    /// `limit` is the maximum number of missing messages per neighbour.
     pub(crate) fn announce(
         &mut self,
         now: Duration,
@@ -100,21 +100,21 @@ impl<P: Copy + Ord, I: Clone + Ord> Missing<P, I> {
         id: I,
         due: Duration,
         limit: usize,
-    ) -> Noted {
-        if let Some(hole) = self.holes.get(&id)
-            && (hole.asked == Some(peer) || hole.announcers.iter().any(|a| a.peer == peer))
+    ) -> AnnounceOutcome {
+        if let Some(entry) = self.entries.get(&id)
+            && (entry.asked == Some(peer) || entry.announcers.iter().any(|a| a.peer == peer))
         {
-            return Noted::Yes;
+            return AnnounceOutcome::Accepted;
         }
-        let share = self.shares.get(&peer).copied().unwrap_or_default();
-        if share.announced + share.asked >= limit {
-            return Noted::TooMany;
+        let counts = self.counts_by_peer.get(&peer).copied().unwrap_or_default();
+        if counts.announced + counts.asked >= limit {
+            return AnnounceOutcome::TooMany;
         }
-        self.shares.entry(peer).or_default().announced += 1;
+        self.counts_by_peer.entry(peer).or_default().announced += 1;
         let due_set = &mut self.due;
-        let hole = self.holes.entry(id).or_insert_with_key(|id| {
+        let entry = self.entries.entry(id).or_insert_with_key(|id| {
             due_set.insert((due, id.clone()));
-            Hole {
+            MissingMessage {
                 since: now,
                 announcers: VecDeque::new(),
                 asked: None,
@@ -123,123 +123,124 @@ impl<P: Copy + Ord, I: Clone + Ord> Missing<P, I> {
             }
         });
         let at = now;
-        hole.announcers.push_back(Announcer { peer, round, at });
-        Noted::Yes
+        entry.announcers.push_back(Announcer { peer, round, at });
+        AnnounceOutcome::Accepted
     }
 
-    /// How many are asked of a neighbour now.
-    pub(crate) fn asked_of(&self, peer: P) -> usize {
-        self.shares.get(&peer).map_or(0, |share| share.asked)
+    pub(crate) fn pending_grafts(&self, peer: P) -> usize {
+        self.counts_by_peer
+            .get(&peer)
+            .map_or(0, |counts| counts.asked)
     }
 
-    /// The first who announced it is being asked, until then.
-    pub(crate) fn ask(&mut self, id: &I, until: Duration) -> Option<(P, u16)> {
-        self.give_up(id);
-        let first = self.holes.get_mut(id)?.announcers.pop_front()?;
+    /// Marks the next announcer as asked, with deadline `until`. Returns it and its round.
+    pub(crate) fn start_graft(&mut self, id: &I, until: Duration) -> Option<(P, u16)> {
+        self.fail_graft(id);
+        let first = self.entries.get_mut(id)?.announcers.pop_front()?;
         let Announcer { peer, round, .. } = first;
-        let share = self.shares.entry(peer).or_default();
-        share.announced -= 1;
-        share.asked += 1;
-        if let Some(hole) = self.holes.get_mut(id) {
-            hole.asked = Some(peer);
+        let counts = self.counts_by_peer.entry(peer).or_default();
+        counts.announced -= 1;
+        counts.asked += 1;
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.asked = Some(peer);
         }
         self.postpone(id, until);
         Some((peer, round))
     }
 
-    /// Who was asked does not answer.
-    pub(crate) fn give_up(&mut self, id: &I) -> Option<P> {
-        let hole = self.holes.get_mut(id)?;
-        let peer = hole.asked.take()?;
-        hole.failed += 1;
-        self.shed(peer, |share| share.asked -= 1);
+    /// Marks the pending GRAFT as unanswered and returns the neighbour it was sent to.
+    pub(crate) fn fail_graft(&mut self, id: &I) -> Option<P> {
+        let entry = self.entries.get_mut(id)?;
+        let peer = entry.asked.take()?;
+        entry.failed += 1;
+        self.decrement(peer, |counts| counts.asked -= 1);
         Some(peer)
     }
 
-    /// It is due later.
     pub(crate) fn postpone(&mut self, id: &I, until: Duration) {
-        if let Some(hole) = self.holes.get_mut(id) {
-            self.due.remove(&(hole.due, id.clone()));
-            hole.due = until;
+        if let Some(entry) = self.entries.get_mut(id) {
+            self.due.remove(&(entry.due, id.clone()));
+            entry.due = until;
             self.due.insert((until, id.clone()));
         }
     }
 
-    /// It is missing no more.
-    pub(crate) fn fill(&mut self, id: &I) -> Option<Hole<P>> {
-        let hole = self.holes.remove(id)?;
-        self.due.remove(&(hole.due, id.clone()));
-        for &Announcer { peer, .. } in &hole.announcers {
-            self.shed(peer, |share| share.announced -= 1);
+    pub(crate) fn remove(&mut self, id: &I) -> Option<MissingMessage<P>> {
+        let entry = self.entries.remove(id)?;
+        self.due.remove(&(entry.due, id.clone()));
+        for &Announcer { peer, .. } in &entry.announcers {
+            self.decrement(peer, |counts| counts.announced -= 1);
         }
-        if let Some(peer) = hole.asked {
-            self.shed(peer, |share| share.asked -= 1);
+        if let Some(peer) = entry.asked {
+            self.decrement(peer, |counts| counts.asked -= 1);
         }
-        Some(hole)
+        Some(entry)
     }
 
-    /// A neighbour went away: what it announced is not asked of it, and what was asked
-    /// of it is due now.
+    /// Removes a neighbour's announcements. Its pending GRAFTs fail and are due immediately.
     pub(crate) fn forget_peer(&mut self, now: Duration, peer: P) {
-        if self.shares.remove(&peer).is_none() {
+        if self.counts_by_peer.remove(&peer).is_none() {
             return;
         }
-        for (id, hole) in &mut self.holes {
-            hole.announcers.retain(|a| a.peer != peer);
-            if hole.asked == Some(peer) {
-                hole.asked = None;
-                hole.failed += 1;
-                self.due.remove(&(hole.due, id.clone()));
-                hole.due = now;
+        for (id, entry) in &mut self.entries {
+            entry.announcers.retain(|a| a.peer != peer);
+            if entry.asked == Some(peer) {
+                entry.asked = None;
+                entry.failed += 1;
+                self.due.remove(&(entry.due, id.clone()));
+                entry.due = now;
                 self.due.insert((now, id.clone()));
             }
         }
     }
 
-    fn shed(&mut self, peer: P, change: impl FnOnce(&mut Share)) {
-        if let Some(share) = self.shares.get_mut(&peer) {
-            change(share);
-            if *share == Share::default() {
-                self.shares.remove(&peer);
+    fn decrement(&mut self, peer: P, change: impl FnOnce(&mut PeerCounts)) {
+        if let Some(counts) = self.counts_by_peer.get_mut(&peer) {
+            change(counts);
+            if *counts == PeerCounts::default() {
+                self.counts_by_peer.remove(&peer);
             }
         }
     }
 
-    /// What is wrong, if anything: the index by time and the counts per neighbour must be those of
-    /// the holes, and nobody has more than `limit`.
+    /// Checks that the deadline index and the per-neighbour counts match the entries, and that no
+    /// count exceeds `limit`.
     pub(crate) fn check(&self, limit: usize) -> Result<(), String> {
-        let mut shares = BTreeMap::<P, Share>::new();
-        for (id, hole) in &self.holes {
-            if !self.due.contains(&(hole.due, id.clone())) {
-                return Err("a hole is not in the index by time".into());
+        let mut counts_by_peer = BTreeMap::<P, PeerCounts>::new();
+        for (id, entry) in &self.entries {
+            if !self.due.contains(&(entry.due, id.clone())) {
+                return Err("a missing message is not in the deadline index".into());
             }
-            for Announcer { peer, .. } in &hole.announcers {
-                shares.entry(*peer).or_default().announced += 1;
+            for Announcer { peer, .. } in &entry.announcers {
+                counts_by_peer.entry(*peer).or_default().announced += 1;
             }
-            if let Some(peer) = hole.asked {
-                shares.entry(peer).or_default().asked += 1;
+            if let Some(peer) = entry.asked {
+                counts_by_peer.entry(peer).or_default().asked += 1;
             }
         }
-        if self.due.len() != self.holes.len() {
-            return Err("the index by time has entries without a hole".into());
+        if self.due.len() != self.entries.len() {
+            return Err("the deadline index has stale entries".into());
         }
-        if shares != self.shares {
+        if counts_by_peer != self.counts_by_peer {
             return Err("the counts per neighbour are wrong".into());
         }
-        if self.shares.values().any(|s| s.announced + s.asked > limit) {
+        if self
+            .counts_by_peer
+            .values()
+            .any(|s| s.announced + s.asked > limit)
+        {
             return Err("a neighbour has announced too many".into());
         }
         Ok(())
     }
 
-    /// The neighbours that have to do with any.
+    /// The neighbours that are an announcer or have a pending GRAFT.
     pub(crate) fn peers(&self) -> impl Iterator<Item = P> {
-        self.shares.keys().copied()
+        self.counts_by_peer.keys().copied()
     }
 
-    /// All ids.
     pub(crate) fn ids(&self) -> impl Iterator<Item = &I> {
-        self.holes.keys()
+        self.entries.keys()
     }
 }
 
@@ -254,8 +255,8 @@ mod tests {
     fn announced(by: &[char]) -> Missing<char, u8> {
         let mut missing = Missing::new();
         for (n, &peer) in by.iter().enumerate() {
-            let noted = missing.announce(ms(n as u64), (peer, n as u16), 7, ms(100), 10);
-            assert_eq!(noted, Noted::Yes);
+            let outcome = missing.announce(ms(n as u64), (peer, n as u16), 7, ms(100), 10);
+            assert_eq!(outcome, AnnounceOutcome::Accepted);
             assert_eq!(missing.check(10), Ok(()));
         }
         missing
@@ -266,36 +267,39 @@ mod tests {
         let mut missing = announced(&['a', 'b', 'a']);
         assert_eq!(missing.first_due(ms(99)), None);
         assert_eq!(missing.first_due(ms(100)), Some(7));
-        assert_eq!(missing.ask(&7, ms(200)), Some(('a', 0)));
+        assert_eq!(missing.start_graft(&7, ms(200)), Some(('a', 0)));
         assert_eq!(missing.first_due(ms(199)), None);
-        assert_eq!(missing.ask(&7, ms(300)), Some(('b', 1)));
-        assert_eq!((missing.asked_of('a'), missing.asked_of('b')), (0, 1));
-        assert_eq!(missing.ask(&7, ms(400)), None);
-        assert_eq!(missing.fill(&7).map(|hole| hole.failed), Some(2));
+        assert_eq!(missing.start_graft(&7, ms(300)), Some(('b', 1)));
+        assert_eq!(
+            (missing.pending_grafts('a'), missing.pending_grafts('b')),
+            (0, 1)
+        );
+        assert_eq!(missing.start_graft(&7, ms(400)), None);
+        assert_eq!(missing.remove(&7).map(|entry| entry.failed), Some(2));
         assert_eq!(missing.check(10), Ok(()));
     }
 
     #[test]
-    fn one_neighbour_announces_no_more_than_it_may() {
+    fn announcements_are_limited_per_neighbour() {
         let mut missing = announced(&['a', 'b']);
         for id in 8..20 {
-            let noted = missing.announce(ms(0), ('a', 0), id, ms(1), 5);
-            assert_eq!(noted == Noted::Yes, id < 12);
+            let outcome = missing.announce(ms(0), ('a', 0), id, ms(1), 5);
+            assert_eq!(outcome == AnnounceOutcome::Accepted, id < 12);
         }
         assert_eq!(missing.len(), 5);
         assert_eq!(missing.check(5), Ok(()));
     }
 
     #[test]
-    fn what_was_asked_of_a_neighbour_that_goes_is_due_at_once() {
+    fn grafts_to_a_removed_neighbour_are_due_at_once() {
         let mut missing = announced(&['a', 'b']);
-        missing.ask(&7, ms(1000));
+        missing.start_graft(&7, ms(1000));
         missing.forget_peer(ms(150), 'a');
         assert_eq!(missing.first_due(ms(150)), Some(7));
-        assert_eq!(missing.ask(&7, ms(300)), Some(('b', 1)));
+        assert_eq!(missing.start_graft(&7, ms(300)), Some(('b', 1)));
         missing.forget_peer(ms(160), 'b');
         assert_eq!(missing.check(10), Ok(()));
         assert_eq!(missing.peers().count(), 0);
-        assert!(missing.hole(&7).is_some());
+        assert!(missing.get(&7).is_some());
     }
 }

@@ -1,35 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What is known of one neighbour.
+//! Per-neighbour state and rate limits.
 
 use std::time::Duration;
 
-use crate::bucket::Bucket;
+use crate::bucket::TokenBucket;
 use crate::config::Config;
 use crate::lead::Lead;
 
-/// How long after it was told that a neighbour announces too much it is told
-/// again.
-const SILENCE: Duration = Duration::from_secs(10);
+/// Minimum time between two `Flooding` events for one neighbour.
+const FLOODING_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Neighbor<I> {
-    /// Gets messages whole.
+    /// Whether it is sent full messages rather than announcements.
     pub(crate) eager: bool,
-    /// This node hangs by it; then it is eager.
+    /// Whether it is an anchor (`anchor.rs`). An anchor is always eager.
     pub(crate) anchor: bool,
-    /// To be announced to it.
+    /// Ids and rounds for the next IHAVE.
     pub(crate) queue: Vec<(I, u16)>,
-    /// Of the link.
     pub(crate) rtt: Option<Duration>,
-    /// How long before this node it has messages.
     pub(crate) lead: Lead,
-    /// Questions it left without an answer, since its last message.
+    /// GRAFTs it left unanswered since its last `Gossip`.
     pub(crate) unanswered: u32,
-    ids: Bucket,
-    bodies: Bucket,
-    bytes: Bucket,
-    flooding_told: Option<Duration>,
+    ids: TokenBucket,
+    bodies: TokenBucket,
+    bytes: TokenBucket,
+    flooding_reported_at: Option<Duration>,
 }
 
 impl<I> Neighbor<I> {
@@ -41,35 +38,35 @@ impl<I> Neighbor<I> {
             rtt: None,
             lead: Lead::default(),
             unanswered: 0,
-            ids: Bucket::new(now, config.ids_per_second),
-            bodies: Bucket::new(now, config.bodies_per_second),
-            bytes: Bucket::new(now, config.body_bytes_per_second),
-            flooding_told: None,
+            ids: TokenBucket::new(now, config.ids_per_second),
+            bodies: TokenBucket::new(now, config.bodies_per_second),
+            bytes: TokenBucket::new(now, config.body_bytes_per_second),
+            flooding_reported_at: None,
         }
     }
 
-    /// How many of so many announced ids are looked at.
+    /// Returns how many of `ids` announced ids the rate limit admits.
     pub(crate) fn admit_ids(&mut self, now: Duration, ids: usize) -> usize {
         self.ids.take_up_to(now, ids)
     }
 
-    /// Whether it gets a message that it asked for.
+    /// Whether the rate limits allow answering a GRAFT with a body of this size.
     pub(crate) fn admit_body(&mut self, now: Duration, bytes: usize) -> bool {
         self.bodies.take_up_to(now, 1) == 1 && self.bytes.take_or_owe(now, bytes)
     }
 
-    /// Whether it is time to tell that it announces too much.
-    pub(crate) fn tell_flooding(&mut self, now: Duration) -> bool {
-        let tell = self
-            .flooding_told
-            .is_none_or(|told| now.saturating_sub(told) >= SILENCE);
-        if tell {
-            self.flooding_told = Some(now);
+    /// Whether a `Flooding` event is due. If so, records it as emitted.
+    pub(crate) fn should_report_flooding(&mut self, now: Duration) -> bool {
+        let due = self
+            .flooding_reported_at
+            .is_none_or(|reported| now.saturating_sub(reported) >= FLOODING_REPORT_INTERVAL);
+        if due {
+            self.flooding_reported_at = Some(now);
         }
-        tell
+        due
     }
 
-    /// T2: how long its answer is waited for. Never zero, so that time goes on.
+    /// T2, the time to wait for the answer to a GRAFT. Never zero, so that deadlines advance.
     pub(crate) fn t2(&self, config: &Config) -> Duration {
         let floor = config.t2_min.max(Duration::from_millis(1));
         self.rtt
@@ -88,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_for_an_answer_follows_the_round_trip() {
+    fn t2_follows_the_round_trip_time() {
         let config = Config::default();
         let mut neighbor = Neighbor::<u8>::new(ms(0), &config);
         assert_eq!(neighbor.t2(&config), config.t2_unknown);
@@ -101,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_told_now_and_then() {
+    fn flooding_is_reported_once_per_interval() {
         let mut neighbor = Neighbor::<u8>::new(ms(0), &Config::default());
-        let told = (0..30).filter(|&s| neighbor.tell_flooding(Duration::from_secs(s)));
-        assert_eq!(told.count(), 3);
+        let reported = (0..30).filter(|&s| neighbor.should_report_flooding(Duration::from_secs(s)));
+        assert_eq!(reported.count(), 3);
     }
 
     #[test]
-    fn few_large_bodies_or_many_small_ones_are_given() {
+    fn graft_answers_are_limited_by_count_and_size() {
         let config = Config {
             bodies_per_second: 10,
             body_bytes_per_second: 1000,

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The state of one node, and what can be told to it.
+//! The state machine and its public methods.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
@@ -11,44 +11,45 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::anchor::ADRIFT;
-use crate::bucket::Bucket;
+use crate::anchor::DETACHED_ANCHORS;
+use crate::bucket::TokenBucket;
 use crate::config::{Config, Mutant};
-use crate::lag::Lag;
 use crate::message::{Event, Message, Misbehaved, Output, Seen, Verdict};
 use crate::missing::Missing;
 use crate::neighbor::Neighbor;
-use crate::passed::{Passed, Trace};
+use crate::recent::{Arrival, RecentMessages};
 use crate::stats::Stats;
+use crate::t1::T1Estimator;
 
-/// One node. `P` names a neighbour, `I` a message. See the crate for the contract.
+/// The broadcast state of one node. `P` identifies a neighbour and `I` a message. The crate
+/// documentation has the driver contract.
 #[derive(Clone, Debug)]
 pub struct Plumtree<P, I> {
     pub(crate) config: Config,
     pub(crate) rng: ChaCha8Rng,
-    /// As many as the driver tells of.
+    /// The driver bounds the number of neighbours.
     pub(crate) neighbors: BTreeMap<P, Neighbor<I>>,
-    /// A message has passed here, so there is a tree.
-    pub(crate) grown: bool,
-    /// How many neighbours this node is to hang by.
+    /// Whether this node has sent or received a message, which implies that a tree exists.
+    pub(crate) has_tree: bool,
+    /// `ATTACHED_ANCHORS` or `DETACHED_ANCHORS`.
     pub(crate) anchors_wanted: usize,
     pub(crate) missing: Missing<P, I>,
-    pub(crate) passed: Passed<I>,
-    pub(crate) lag: Lag,
-    /// How many messages that came by another way before may go on.
-    pub(crate) again: Bucket,
-    /// Set while there is something to be announced.
+    pub(crate) recent: RecentMessages<I>,
+    pub(crate) t1_estimator: T1Estimator,
+    /// Rate limit for forwarding messages that first arrived by sync.
+    pub(crate) synced_forwards: TokenBucket,
+    /// When the queued announcements are sent; `None` if there are none.
     pub(crate) announce_at: Option<Duration>,
-    /// Delivered, and not judged yet.
-    delivered: Option<Delivered<P, I>>,
-    /// What one verb leaves behind; the driver takes it before the next.
+    /// The message that awaits `handle_verdict`.
+    delivered: Option<Received<P, I>>,
+    /// The driver drains this after each input.
     pub(crate) outputs: VecDeque<Output<P, I>>,
     pub(crate) stats: Stats,
 }
 
-/// A message that the driver judges.
+/// A received `Gossip` message and its sender.
 #[derive(Clone, Debug)]
-pub(crate) struct Delivered<P, I> {
+pub(crate) struct Received<P, I> {
     pub(crate) from: P,
     pub(crate) id: I,
     pub(crate) round: u16,
@@ -56,17 +57,17 @@ pub(crate) struct Delivered<P, I> {
 }
 
 impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
-    /// A node without neighbours. All its dice come from the seed.
+    /// Creates a node without neighbours. `seed` is its only source of randomness.
     pub fn new(config: Config, seed: u64) -> Self {
         Self {
             rng: ChaCha8Rng::seed_from_u64(seed),
             neighbors: BTreeMap::new(),
-            grown: false,
-            anchors_wanted: ADRIFT,
+            has_tree: false,
+            anchors_wanted: DETACHED_ANCHORS,
             missing: Missing::new(),
-            passed: Passed::new(config.remembered),
-            lag: Lag::new(),
-            again: Bucket::new(Duration::ZERO, config.again_per_second),
+            recent: RecentMessages::new(config.remembered),
+            t1_estimator: T1Estimator::new(),
+            synced_forwards: TokenBucket::new(Duration::ZERO, config.synced_forwards_per_second),
             announce_at: None,
             delivered: None,
             outputs: VecDeque::new(),
@@ -75,57 +76,55 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
-    /// There is a link to a neighbour. It begins eager until a first message has passed, and
-    /// when the node has come off the tree; else it begins lazy. If it was one before, all that was
-    /// known of it is forgotten: what was under way on the old link is lost.
+    /// Adds a neighbour. It starts eager if no tree exists yet or this node is detached from the
+    /// tree, otherwise lazy. If `peer` is already a neighbour, its state is reset, because
+    /// messages in flight on the old link are lost.
     pub fn handle_neighbor_up(&mut self, now: Duration, peer: P) {
         self.missing.forget_peer(now, peer);
-        self.end(peer);
-        self.begin(now, peer);
+        self.remove_neighbor(peer);
+        self.add_neighbor(now, peer);
         self.debug_check();
     }
 
-    /// There is none any more. What was asked of it is asked of others.
+    /// Removes a neighbour. Its pending GRAFTs are sent to other announcers.
     pub fn handle_neighbor_down(&mut self, now: Duration, peer: P) {
         self.missing.forget_peer(now, peer);
-        self.end(peer);
+        self.remove_neighbor(peer);
         self.debug_check();
     }
 
-    /// The round trip to a neighbour, smoothed. Without any, T1 stays what it is at
-    /// the start.
+    /// Sets the smoothed round-trip time to a neighbour. Until one is set, T1 stays at
+    /// [`Config::t1_max`].
     pub fn handle_rtt(&mut self, peer: P, rtt: Duration) {
         if let Some(neighbor) = self.neighbors.get_mut(&peer) {
             neighbor.rtt = Some(rtt);
         }
     }
 
-    /// Sends an own message to all. The driver has taken it in: it is
-    /// [`Seen`].
+    /// Broadcasts a message from this node. The driver must already report it as [`Seen`].
     pub fn broadcast(&mut self, now: Duration, id: I, body: Bytes) {
         self.stats.broadcasts += 1;
-        self.grown = true;
-        self.missing.fill(&id);
-        let trace = Trace {
+        self.has_tree = true;
+        self.missing.remove(&id);
+        let arrival = Arrival {
             at: now,
             hops: 0,
             announced: None,
         };
-        self.passed.insert(now, id.clone(), trace);
-        self.spread(now, None, &[], id, 0, &body);
+        self.recent.insert(now, id.clone(), arrival);
+        self.forward(now, None, &[], id, 0, &body);
         self.debug_check();
     }
 
-    /// The driver got a message by another way, such as anti-entropy, and others may lack it
-    /// too: it is announced to all neighbours but the one it came from. Who lacks it asks
-    /// for it, and passes it on as any other.
+    /// Announces a message that arrived outside the tree, such as by sync, to all neighbours
+    /// except `from`. A neighbour that lacks it requests it and forwards it as usual.
     pub fn announce(&mut self, now: Duration, id: I, from: P) {
         self.announce_to(now, id, |peer| peer != from);
     }
 
     /// Like [`Self::announce`], to the neighbours that `is_receiver` selects.
     pub fn announce_to(&mut self, now: Duration, id: I, is_receiver: impl Fn(P) -> bool) {
-        self.missing.fill(&id);
+        self.missing.remove(&id);
         for (&peer, neighbor) in &mut self.neighbors {
             if is_receiver(peer) {
                 neighbor.queue.push((id.clone(), 0));
@@ -135,10 +134,10 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         self.debug_check();
     }
 
-    /// A neighbour says something.
+    /// Handles a message from a neighbour.
     ///
     /// # Errors
-    /// Who misbehaves, and how; then nothing has changed.
+    /// The sender violated the protocol. The message is counted and has no other effect.
     pub fn handle_message(
         &mut self,
         now: Duration,
@@ -146,103 +145,102 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         msg: Message<I>,
         seen: &impl Seen<I>,
     ) -> Result<(), Misbehaved<P>> {
-        debug_assert!(self.delivered.is_none(), "a verdict is due");
+        debug_assert!(self.delivered.is_none(), "a delivery is unanswered");
         self.delivered = None;
-        self.admit(now, from, &msg).inspect_err(|_| {
+        self.validate_message(now, from, &msg).inspect_err(|_| {
             self.stats.misbehaved += 1;
         })?;
         match msg {
             Message::Gossip { id, round, body } => {
-                let message = Delivered {
+                let message = Received {
                     from,
                     id,
                     round,
                     body,
                 };
-                self.on_gossip(now, message, seen);
+                self.handle_gossip(now, message, seen);
             }
-            Message::IHave { ids } => self.on_ihave(now, from, ids, seen),
-            Message::Graft { id, round } => self.on_graft(now, from, id, round, seen),
-            Message::Prune => self.on_prune(from),
+            Message::IHave { ids } => self.handle_ihave(now, from, ids, seen),
+            Message::Graft { id, round } => self.handle_graft(now, from, id, round, seen),
+            Message::Prune => self.handle_prune(from),
         }
         self.debug_check();
         Ok(())
     }
 
-    /// What an [`Output::Deliver`] was found to be.
-    pub fn handle_verdict(&mut self, now: Duration, from: P, id: I, verdict: Verdict) {
+    /// Reports the result of an [`Output::Deliver`].
+    pub fn handle_verdict(&mut self, now: Duration, from: P, id: I, outcome: Verdict) {
         let Some(message) = self.delivered.take() else {
-            debug_assert!(false, "a verdict on what was not delivered");
+            debug_assert!(false, "no delivery is pending");
             return;
         };
-        debug_assert!(message.from == from && message.id == id, "another verdict");
-        match verdict {
-            Verdict::New => self.on_first(now, message),
-            Verdict::Duplicate => self.on_duplicate(now, from, &id),
+        debug_assert!(message.from == from && message.id == id, "wrong delivery");
+        match outcome {
+            Verdict::New => self.handle_first_copy(now, message),
+            Verdict::Duplicate => self.handle_duplicate(now, from, &id),
             Verdict::Rejected => self.stats.rejected += 1,
-            Verdict::Unwanted => self.on_unwanted(now, id, message.round),
+            Verdict::Unwanted => self.handle_unwanted(now, id, message.round),
         }
         self.debug_check();
     }
 
-    /// The time of [`poll_timeout`](Self::poll_timeout) has come.
+    /// Handles expired deadlines, see [`poll_timeout`](Self::poll_timeout).
     pub fn handle_timeout(&mut self, now: Duration, seen: &impl Seen<I>) {
         if self.announce_at.is_some_and(|at| at <= now) {
-            self.announce_all();
+            self.flush_announcements();
         }
-        // Each hole that is due is filled, given up or due later than now.
+        // Terminates: each call removes the entry or moves its deadline past `now`.
         while let Some(id) = self.missing.first_due(now) {
-            self.seek(now, id, seen);
+            self.graft_next_announcer(now, id, seen);
         }
         self.debug_check();
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) is to be called.
+    /// When to call [`handle_timeout`](Self::handle_timeout) next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
         let both = [self.announce_at, self.missing.next_due()];
         both.into_iter().flatten().min()
     }
 
-    /// What is to be done next.
+    /// Returns the next action for the driver.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output<P, I>> {
         self.outputs.pop_front()
     }
 
-    /// Neighbours that get messages whole.
+    /// The neighbours that are sent full messages.
     pub fn eager(&self) -> impl Iterator<Item = P> {
-        self.sort(true)
+        self.neighbors_by_mode(true)
     }
 
-    /// Neighbours that get announcements.
+    /// The neighbours that are sent announcements.
     pub fn lazy(&self) -> impl Iterator<Item = P> {
-        self.sort(false)
+        self.neighbors_by_mode(false)
     }
 
-    /// Counts.
+    /// Current counters and gauges.
     pub fn stats(&self) -> Stats {
         Stats {
             eager: self.eager().count(),
             lazy: self.lazy().count(),
             pending: self.missing.len(),
-            cached: self.passed.len(),
+            cached: self.recent.len(),
             t1: self.t1(),
             ..self.stats
         }
     }
 
-    /// What is wrong with the state, if anything. Debug builds look after each verb.
+    /// Checks the invariants. Debug builds call this after each input.
     ///
-    /// - Only neighbours have announced something or are asked, and none has announced more
-    ///   than it may.
-    /// - What is missing has not passed, and is due at some time.
-    /// - What is to be announced is less than a batch per neighbour, and is due too.
-    /// - Who this node hangs by is eager, and there are not more of them than wanted.
-    /// - Memories hold no more than they may.
+    /// - All announcers are neighbours and within their limit.
+    /// - Each missing message has a deadline and is not among the recent messages.
+    /// - Each announcement queue is shorter than a batch, and has a deadline unless it is empty.
+    /// - All anchors are eager, and there are no more than wanted.
+    /// - The recent messages and the T1 samples are within their limits.
     ///
     /// # Errors
-    /// The rule that is broken.
+    /// A description of the violated invariant.
     pub fn check(&self) -> Result<(), String> {
         self.missing.check(self.config.outstanding)?;
         if let Some(peer) = self
@@ -250,15 +248,15 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
             .peers()
             .find(|p| !self.neighbors.contains_key(p))
         {
-            return Err(format!("{peer:?} announced something and is no neighbour"));
+            return Err(format!("{peer:?} is an announcer but not a neighbour"));
         }
-        if let Some(id) = self.missing.ids().find(|id| self.passed.contains(id)) {
-            return Err(format!("{id:?} passed and is missing"));
+        if let Some(id) = self.missing.ids().find(|id| self.recent.contains(id)) {
+            return Err(format!("{id:?} is both recent and missing"));
         }
         if self.anchors().count() > self.anchors_wanted
             || self.neighbors.values().any(|n| n.anchor && !n.eager)
         {
-            return Err("it hangs by too many, or by a lazy one".into());
+            return Err("too many anchors, or a lazy anchor".into());
         }
         for (peer, neighbor) in &self.neighbors {
             let queued = neighbor.queue.len();
@@ -266,21 +264,25 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
                 return Err(format!("{queued} announcements to {peer:?} are stuck"));
             }
         }
-        if !self.passed.is_sound() || !self.lag.is_sound() {
-            return Err("a memory holds what it should not".into());
+        if !self.recent.is_consistent() || !self.t1_estimator.is_consistent() {
+            return Err("the recent messages or the T1 samples are inconsistent".into());
         }
         Ok(())
     }
 
-    fn sort(&self, eager: bool) -> impl Iterator<Item = P> {
-        let some = self.neighbors.iter().filter(move |(_, n)| n.eager == eager);
-        some.map(|(peer, _)| *peer)
+    fn neighbors_by_mode(&self, eager: bool) -> impl Iterator<Item = P> {
+        let matching = self.neighbors.iter().filter(move |(_, n)| n.eager == eager);
+        matching.map(|(peer, _)| *peer)
     }
 
-    /// Whether a message is one to look at.
-    fn admit(&mut self, now: Duration, peer: P, msg: &Message<I>) -> Result<(), Misbehaved<P>> {
+    fn validate_message(
+        &mut self,
+        now: Duration,
+        peer: P,
+        msg: &Message<I>,
+    ) -> Result<(), Misbehaved<P>> {
         if !self.neighbors.contains_key(&peer) {
-            if !self.config.breaks(Mutant::HearStrangers) {
+            if !self.config.breaks(Mutant::AcceptNonNeighbors) {
                 return Err(Misbehaved::NotANeighbor { peer });
             }
             self.handle_neighbor_up(now, peer);
@@ -294,8 +296,8 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
-    /// Hands a message to the driver, to be judged.
-    pub(crate) fn deliver(&mut self, message: Delivered<P, I>) {
+    /// Hands a message to the driver, which answers with `handle_verdict`.
+    pub(crate) fn deliver(&mut self, message: Received<P, I>) {
         self.outputs.push_back(Output::Deliver {
             from: message.from,
             id: message.id.clone(),
@@ -319,7 +321,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         self.outputs.push_back(Output::Send { to, msg });
     }
 
-    pub(crate) fn tell(&mut self, event: Event<P, I>) {
+    pub(crate) fn emit(&mut self, event: Event<P, I>) {
         self.outputs.push_back(Output::Event(event));
     }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The repair: announcements, and asking for what they promise.
+//! Tree repair: sends announcements (IHAVE), and requests and supplies missing messages (GRAFT).
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -11,12 +11,12 @@ use rand::Rng;
 
 use crate::config::Mutant;
 use crate::message::{Event, Message, Seen};
-use crate::missing::Noted;
-use crate::passed::Trace;
+use crate::missing::AnnounceOutcome;
 use crate::plumtree::Plumtree;
+use crate::recent::Arrival;
 
 impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
-    /// Sends full batches, and sees to it that the others go out in time.
+    /// Sends full batches now and sets the deadline for partial ones.
     pub(crate) fn schedule_announcements(&mut self, now: Duration) {
         let mut full = Vec::new();
         let mut waiting = false;
@@ -36,7 +36,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
-    pub(crate) fn announce_all(&mut self) {
+    pub(crate) fn flush_announcements(&mut self) {
         self.announce_at = None;
         let queues: Vec<_> = self
             .neighbors
@@ -49,57 +49,59 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
-    /// What is unknown is waited for, T1 long.
-    pub(crate) fn on_ihave(
+    /// Starts the T1 timer for each announced message that is unknown.
+    pub(crate) fn handle_ihave(
         &mut self,
         now: Duration,
         from: P,
         ids: Vec<(I, u16)>,
         seen: &impl Seen<I>,
     ) {
-        let told = ids.len();
-        self.stats.ihave_ids_received += told as u64;
+        let received = ids.len();
+        self.stats.ihave_ids_received += received as u64;
         let Some(neighbor) = self.neighbors.get_mut(&from) else {
             return;
         };
-        let admitted = neighbor.admit_ids(now, told);
+        let admitted = neighbor.admit_ids(now, received);
         let t1 = self.t1();
-        let mut dropped = told - admitted;
+        let mut dropped = received - admitted;
         for (id, round) in ids.into_iter().take(admitted) {
-            if self.note(now, (from, round), id, t1, seen) == Noted::TooMany {
+            if self.record_announcement(now, (from, round), id, t1, seen)
+                == AnnounceOutcome::TooMany
+            {
                 dropped += 1;
             }
         }
         self.stats.ihave_ids_dropped += dropped as u64;
         if dropped > 0
             && let Some(neighbor) = self.neighbors.get_mut(&from)
-            && neighbor.tell_flooding(now)
+            && neighbor.should_report_flooding(now)
         {
-            self.tell(Event::Flooding { peer: from });
+            self.emit(Event::Flooding { peer: from });
         }
     }
 
-    fn note(
+    fn record_announcement(
         &mut self,
         now: Duration,
         (from, round): (P, u16),
         id: I,
         t1: Duration,
         seen: &impl Seen<I>,
-    ) -> Noted {
-        if let Some(trace) = self.passed.trace_mut(&id) {
-            self.lag.learn_hops(trace.hops, round);
+    ) -> AnnounceOutcome {
+        if let Some(arrival) = self.recent.arrival_mut(&id) {
+            self.t1_estimator.record_hops(arrival.hops, round);
             if let Some(neighbor) = self.neighbors.get_mut(&from) {
-                neighbor.lead.learn(trace.at, now);
+                neighbor.lead.record(arrival.at, now);
             }
-            return Noted::Yes;
+            return AnnounceOutcome::Accepted;
         }
         if seen.seen(&id) {
-            return Noted::Yes;
+            return AnnounceOutcome::Accepted;
         }
         let wait = if self.config.breaks(Mutant::ImmediateGraft) {
             Duration::ZERO
-        } else if self.is_adrift() || seen.is_urgent(&id) {
+        } else if self.is_detached() || seen.is_urgent(&id) {
             self.jitter(self.urgent_t1(t1))
         } else {
             self.jitter(t1)
@@ -109,44 +111,75 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         self.missing.announce(now, (from, round), id, due, limit)
     }
 
-    /// A hole is due: asks the next that announced it. When all have failed, it is
-    /// forgotten, so that a later announcement starts anew.
-    pub(crate) fn seek(&mut self, now: Duration, id: I, seen: &impl Seen<I>) {
+    /// Handles the expiry of T1 or T2: sends GRAFT to the next announcer. If none is left, the
+    /// message is reported as lost and removed, so that a later announcement restarts the repair.
+    pub(crate) fn graft_next_announcer(&mut self, now: Duration, id: I, seen: &impl Seen<I>) {
         if self.is_known(&id, seen) {
-            self.missing.fill(&id);
+            self.missing.remove(&id);
             return;
         }
-        if let Some(peer) = self.missing.give_up(&id) {
-            self.on_unanswered(peer);
+        if let Some(peer) = self.missing.fail_graft(&id) {
+            self.handle_unanswered_graft(peer);
         }
-        let Some(peer) = self.next_to_ask(&id) else {
-            self.give_up(now, id);
+        let Some(peer) = self.next_announcer(&id) else {
+            self.report_lost(now, id);
             return;
         };
         let t2 = self.neighbors.get(&peer).map(|n| n.t2(&self.config));
         let until = now.saturating_add(t2.unwrap_or(self.config.t2_unknown));
-        if self.missing.asked_of(peer) >= self.config.asked_at_once.max(1) {
+        if self.missing.pending_grafts(peer) >= self.config.max_pending_grafts.max(1) {
             self.missing.postpone(&id, until);
-        } else if let Some((peer, round)) = self.missing.ask(&id, until) {
+        } else if let Some((peer, round)) = self.missing.start_graft(&id, until) {
             self.set_eager(peer, true);
             let id = Some(id);
             self.send(peer, Message::Graft { id, round });
         }
     }
 
-    /// T1 for what is urgent, and for a node adrift: two round trips, in which the tree would bring it
-    /// if its way were as short as the announcement's.
+    /// Makes the sender eager, and sends the requested message if it is stored and the rate
+    /// limits allow it.
+    pub(crate) fn handle_graft(
+        &mut self,
+        now: Duration,
+        from: P,
+        id: Option<I>,
+        round: u16,
+        seen: &impl Seen<I>,
+    ) {
+        self.stats.graft_received += 1;
+        self.set_eager(from, true);
+        let Some(id) = id else { return };
+        let Some(body) = seen.body(&id) else {
+            self.stats.graft_unknown += 1;
+            return;
+        };
+        let admitted = self
+            .neighbors
+            .get_mut(&from)
+            .is_some_and(|neighbor| neighbor.admit_body(now, body.len()));
+        if admitted {
+            self.send(from, Message::Gossip { id, round, body });
+        } else {
+            self.stats.graft_refused += 1;
+        }
+    }
+
+    fn is_known(&self, id: &I, seen: &impl Seen<I>) -> bool {
+        self.recent.contains(id) || seen.seen(id)
+    }
+
+    /// T1 for urgent messages and detached nodes: two round trips. The tree would deliver in that
+    /// time if its path were as short as that of the announcement.
     fn urgent_t1(&self, t1: Duration) -> Duration {
         let trips = self.rtt().map(|(_, longest)| longest * 2);
         trips.map_or(t1, |trips| trips.max(self.config.t1_min).min(t1))
     }
 
-    /// T1, from what was learnt and the round trips that are known.
     pub(crate) fn t1(&self) -> Duration {
-        self.lag.t1(&self.config, self.rtt())
+        self.t1_estimator.t1(&self.config, self.rtt())
     }
 
-    /// The mean and the longest round trip to the neighbours, of those that are known.
+    /// The mean and the maximum of the known round-trip times to neighbours.
     pub(crate) fn rtt(&self) -> Option<(Duration, Duration)> {
         let known = || self.neighbors.values().filter_map(|n| n.rtt);
         let longest = known().max()?;
@@ -155,40 +188,40 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         Some((sum / count, longest))
     }
 
-    fn next_to_ask(&self, id: &I) -> Option<P> {
-        let hole = self.missing.hole(id)?;
-        if hole.failed > 0 && self.config.breaks(Mutant::AskOnce) {
+    fn next_announcer(&self, id: &I) -> Option<P> {
+        let entry = self.missing.get(id)?;
+        if entry.failed > 0 && self.config.breaks(Mutant::AskOnce) {
             return None;
         }
-        hole.announcers.front().map(|first| first.peer)
+        entry.announcers.front().map(|first| first.peer)
     }
 
-    fn give_up(&mut self, now: Duration, id: I) {
-        let asked = self.missing.fill(&id).map_or(0, |hole| hole.failed);
+    fn report_lost(&mut self, now: Duration, id: I) {
+        let asked = self.missing.remove(&id).map_or(0, |entry| entry.failed);
         self.stats.lost += 1;
         if self.config.breaks(Mutant::KeepLost) {
-            let trace = Trace {
+            let arrival = Arrival {
                 at: now,
                 hops: 0,
                 announced: None,
             };
-            self.passed.insert(now, id.clone(), trace);
+            self.recent.insert(now, id.clone(), arrival);
         }
-        self.tell(Event::Lost { id, asked });
+        self.emit(Event::Lost { id, asked });
     }
 
-    fn on_unanswered(&mut self, peer: P) {
+    fn handle_unanswered_graft(&mut self, peer: P) {
         self.stats.graft_unanswered += 1;
         let Some(neighbor) = self.neighbors.get_mut(&peer) else {
             return;
         };
         neighbor.unanswered = neighbor.unanswered.saturating_add(1);
         if neighbor.unanswered == self.config.lagging_after {
-            self.tell(Event::Lagging { peer });
+            self.emit(Event::Lagging { peer });
         }
     }
 
-    /// Up to a quarter more.
+    /// Adds up to 25 % at random.
     fn jitter(&mut self, t1: Duration) -> Duration {
         let part = self.rng.next_u32() >> 16;
         t1.saturating_add(t1 / 4 * part / (1 << 16))

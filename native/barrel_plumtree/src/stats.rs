@@ -1,58 +1,58 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Counts for metrics.
+//! Counters and gauges for metrics.
 
 use std::time::Duration;
 
-/// Counts since the start, but for the last ones, which say how it is now.
+/// Counters since the start. The fields from `eager` on are gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Own messages.
+    /// Messages broadcast by this node.
     pub broadcasts: u64,
-    /// Messages sent to a neighbour, whole.
+    /// Full messages sent.
     pub payload_sent: u64,
-    /// Messages received, whole.
+    /// Full messages received.
     pub payload_received: u64,
-    /// Of those, known already.
+    /// Received messages that were duplicates.
     pub duplicates: u64,
-    /// Of those, found invalid.
+    /// Received messages that the driver rejected.
     pub rejected: u64,
-    /// Announcements sent.
+    /// IHAVEs sent.
     pub ihave_sent: u64,
-    /// Ids in them.
+    /// Ids in the IHAVEs sent.
     pub ihave_ids_sent: u64,
-    /// Ids announced by neighbours.
+    /// Ids in the IHAVEs received.
     pub ihave_ids_received: u64,
-    /// Of those, not looked at because they were too many.
+    /// Received ids dropped because of a limit.
     pub ihave_ids_dropped: u64,
-    /// Asked of a neighbour.
+    /// GRAFTs sent.
     pub graft_sent: u64,
-    /// Not answered in time.
+    /// Sent GRAFTs that timed out.
     pub graft_unanswered: u64,
-    /// Asked by a neighbour.
+    /// GRAFTs received.
     pub graft_received: u64,
-    /// Asked too often to be answered.
+    /// Received GRAFTs not answered because of a rate limit.
     pub graft_refused: u64,
-    /// Asked for something that is not kept here.
+    /// Received GRAFTs for a message that is not stored here.
     pub graft_unknown: u64,
-    /// Sent after a duplicate, or by the optimisation.
+    /// PRUNEs sent, after a duplicate or to shorten the tree.
     pub prune_sent: u64,
-    /// Received.
+    /// PRUNEs received.
     pub prune_received: u64,
-    /// Neighbours that became eager or lazy, while they were neighbours.
+    /// Changes of an existing neighbour between eager and lazy.
     pub tree_changes: u64,
-    /// Announced, and given by nobody.
+    /// Announced messages that no announcer supplied.
     pub lost: u64,
-    /// Messages from others than neighbours, and messages too large.
+    /// Protocol violations: messages from non-neighbours and oversized IHAVEs.
     pub misbehaved: u64,
     /// Eager neighbours.
     pub eager: usize,
     /// Lazy neighbours.
     pub lazy: usize,
-    /// Messages that were announced and are waited for.
+    /// Announced messages that have not arrived yet.
     pub pending: usize,
-    /// Ids kept of messages that passed.
+    /// Ids kept of recent messages.
     pub cached: usize,
-    /// What T1 is now.
+    /// The current T1.
     pub t1: Duration,
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the tree costs and how fast it is, with a thousand nodes of five neighbours each. The
-//! example `figures` prints the same for more.
+//! Redundancy and latency of the tree in simulated networks of up to 1,000 nodes with five
+//! neighbours each.
 
 mod network;
 
@@ -12,14 +12,14 @@ fn network(latency: Latency, seed: u64) -> Network {
     Network::random(1000, latency, &Config::default(), seed)
 }
 
-/// Messages one after the other, from one sender or many. Each has arrived when the next
-/// is sent, also as far as the nodes can tell.
+/// Broadcasts `count` messages from `origin`, or from random nodes. They are more than T1 apart,
+/// so that no node counts two as in flight.
 fn send(network: &mut Network, count: usize, origin: Option<usize>) -> Summary {
     let first = network.reports.len();
     for _ in 0..count {
         let peer = match origin {
             Some(peer) => peer,
-            None => network.anybody(),
+            None => network.random_node(),
         };
         network.run_for(Config::default().t1_max);
         network.broadcast(peer);
@@ -30,7 +30,7 @@ fn send(network: &mut Network, count: usize, origin: Option<usize>) -> Summary {
     Summary::of(reports)
 }
 
-/// Each node announces each message to the three neighbours that are not in the tree.
+/// In a tree there are no duplicates, and each node announces to three neighbours on average.
 fn assert_is_a_tree(summary: Summary) {
     assert!(summary.rmr <= 0.01, "{summary}");
     assert!(summary.announced <= 3.05, "{summary}");
@@ -60,20 +60,20 @@ fn one_tree_serves_all_senders() {
 }
 
 #[test]
-fn what_one_sender_teaches_is_not_too_short_for_others() {
+fn t1_estimated_from_one_origin_suffices_for_others() {
     let config = Config::default();
     for latency in [Latency::Unit, Latency::Wan] {
         let mut network = Network::random(200, latency, &config, 3);
         send(&mut network, 110, Some(0));
-        let learnt = |network: &Network| network.nodes[1].tree.stats().t1;
-        assert!(learnt(&network) < config.t1_max);
+        let t1 = |network: &Network| network.nodes[1].tree.stats().t1;
+        assert!(t1(&network) < config.t1_max);
         let many = send(&mut network, 30, None);
         assert_is_a_tree(many);
     }
 }
 
 #[test]
-fn what_a_few_messages_teach_is_not_too_short_for_others() {
+fn t1_estimated_from_few_messages_suffices_for_other_origins() {
     let config = Config::default();
     for latency in [Latency::Unit, Latency::Wan] {
         for seed in 1..=5 {
@@ -86,7 +86,7 @@ fn what_a_few_messages_teach_is_not_too_short_for_others() {
 }
 
 #[test]
-fn all_may_send_at_once() {
+fn concurrent_broadcasts_keep_the_tree() {
     let mut network = network(Latency::Wan, 3);
     send(&mut network, 2, None);
     let first = network.reports.len();
@@ -105,11 +105,11 @@ fn the_tree_is_whole_again_with_the_second_message_after_a_mass_failure() {
         let mut network = network(Latency::Unit, 4);
         send(&mut network, 2, Some(0));
         network.kill(percent);
-        // who came off tells its new neighbours
+        // Detached nodes send GRAFT to their new neighbours.
         network.run();
-        let origin = network.anybody();
+        let origin = network.random_node();
         let first = send(&mut network, 1, Some(origin));
-        // All new links eager would be a flood, and a redundancy of 3.
+        // If all new links were eager, the message would flood with a redundancy of 3.
         assert!(first.rmr <= 1.6, "{percent} %: {first}");
         let second = send(&mut network, 1, Some(origin));
         assert!(second.rmr <= 0.01, "{percent} %: {second}");
@@ -117,14 +117,14 @@ fn the_tree_is_whole_again_with_the_second_message_after_a_mass_failure() {
 }
 
 #[test]
-fn almost_all_is_delivered_where_a_fiftieth_is_lost() {
+fn almost_all_messages_arrive_with_two_percent_loss() {
     for loss in [Loss::Silent, Loss::Reset] {
         let mut network = network(Latency::Unit, 5);
         send(&mut network, 3, None);
         network.loss = (20_000, loss);
         let first = network.reports.len();
         for _ in 0..15 {
-            let peer = network.anybody();
+            let peer = network.random_node();
             network.broadcast(peer);
             network.run();
         }
@@ -135,17 +135,17 @@ fn almost_all_is_delivered_where_a_fiftieth_is_lost() {
 }
 
 #[test]
-fn anti_entropy_beside_the_tree_does_not_cut_it() {
+fn sync_does_not_cut_the_tree() {
     let mut network = Network::random(500, Latency::Wan, &Config::default(), 8);
     send(&mut network, 3, None);
     let first = network.reports.len();
     for _ in 0..15 {
-        let origin = network.anybody();
+        let origin = network.random_node();
         network.broadcast(origin);
-        // Within the second in which the message is under way a tenth of the nodes compare.
+        // A tenth of the nodes sync during the second in which the message is in flight.
         for _ in 0..50 {
             network.run_for(ms(20));
-            let (a, b) = (network.anybody(), network.anybody());
+            let (a, b) = (network.random_node(), network.random_node());
             network.fetch(a, b);
             network.fetch(b, a);
         }
@@ -155,7 +155,7 @@ fn anti_entropy_beside_the_tree_does_not_cut_it() {
     let fetched: usize = reports.iter().map(|report| report.fetched).sum();
     assert!(
         fetched > 30,
-        "{fetched} of them are too few to show anything"
+        "{fetched} synced messages are too few for this test"
     );
     assert!(reports.iter().all(network::Report::is_complete));
     let summary = Summary::of(reports);
@@ -164,18 +164,18 @@ fn anti_entropy_beside_the_tree_does_not_cut_it() {
 }
 
 #[test]
-fn one_seed_has_one_course() {
-    let course = |seed| {
+fn runs_are_deterministic_per_seed() {
+    let run_with = |seed| {
         let mut network = network(Latency::Wan, seed);
         network.loss = (50_000, Loss::Reset);
         for _ in 0..3 {
-            let peer = network.anybody();
+            let peer = network.random_node();
             network.broadcast(peer);
             network.run_for(ms(150));
         }
         network.run();
         format!("{:?} {:?}", network.now, network.reports)
     };
-    assert_eq!(course(6), course(6));
-    assert_ne!(course(6), course(7));
+    assert_eq!(run_with(6), run_with(6));
+    assert_ne!(run_with(6), run_with(7));
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The rules, one by one, told to one node. With the feature `mutants` each is
-//! broken on purpose, and its test must fail.
+//! One test per protocol rule, mostly against a single node. With the feature `mutants`, the
+//! rules listed in `rules!` are also broken on purpose, and their tests must then fail.
 
 #![allow(clippy::unwrap_used, reason = "a test may fail")]
 
@@ -17,39 +17,39 @@ use network::{Latency, Network, Summary, ms};
 
 type Out = Output<char, u32>;
 
-/// One node and what it has taken in.
-struct One {
+/// A node with its message cache.
+struct TestNode {
     now: Duration,
     tree: Plumtree<char, u32>,
     cache: IdCache<u32>,
-    verdict: Verdict,
+    outcome: Verdict,
 }
 
-impl One {
+impl TestNode {
     fn new(config: &Config, neighbors: &str) -> Self {
-        let mut one = Self {
+        let mut node = Self {
             now: Duration::ZERO,
             tree: Plumtree::new(config.clone(), 1),
             cache: IdCache::new(CacheConfig::default()),
-            verdict: Verdict::New,
+            outcome: Verdict::New,
         };
         for peer in neighbors.chars() {
-            one.meet(peer);
+            node.neighbor_up(peer);
         }
-        one
+        node
     }
 
-    fn meet(&mut self, peer: char) -> Vec<Out> {
+    fn neighbor_up(&mut self, peer: char) -> Vec<Out> {
         self.tree.handle_neighbor_up(self.now, peer);
         self.drain()
     }
 
-    fn part(&mut self, peer: char) {
+    fn neighbor_down(&mut self, peer: char) {
         self.tree.handle_neighbor_down(self.now, peer);
         assert_eq!(self.drain(), []);
     }
 
-    fn hear(&mut self, from: char, msg: Message<u32>) -> Vec<Out> {
+    fn receive(&mut self, from: char, msg: Message<u32>) -> Vec<Out> {
         self.tree
             .handle_message(self.now, from, msg, &self.cache)
             .unwrap();
@@ -57,11 +57,11 @@ impl One {
     }
 
     fn gossip(&mut self, from: char, id: u32) -> Vec<Out> {
-        self.hear(from, gossip(id, 3))
+        self.receive(from, gossip(id, 3))
     }
 
     fn announce(&mut self, from: char, id: u32) -> Vec<Out> {
-        self.hear(from, ihave(&[(id, 2)]))
+        self.receive(from, ihave(&[(id, 2)]))
     }
 
     fn broadcast(&mut self, id: u32) -> Vec<Out> {
@@ -70,14 +70,14 @@ impl One {
         self.drain()
     }
 
-    /// Until the next timeout.
+    /// Advances to the next timeout.
     fn wait(&mut self) -> Vec<Out> {
         self.now = self.tree.poll_timeout().unwrap();
         self.tree.handle_timeout(self.now, &self.cache);
         self.drain()
     }
 
-    /// All that happens in that time.
+    /// Advances by `time` and returns all outputs.
     fn wait_for(&mut self, time: Duration) -> Vec<Out> {
         let until = self.now + time;
         let mut all = Vec::new();
@@ -88,17 +88,17 @@ impl One {
         all
     }
 
-    /// What it does, without the events that say that the tree has changed.
+    /// Answers deliveries and returns the other outputs, except `TreeChanged` events.
     fn drain(&mut self) -> Vec<Out> {
         let mut all = Vec::new();
         while let Some(output) = self.tree.poll_output() {
             match output {
                 Output::Event(Event::TreeChanged { .. }) => {}
                 Output::Deliver { from, id, body, .. } => {
-                    if self.verdict == Verdict::New {
+                    if self.outcome == Verdict::New {
                         assert!(self.cache.insert(self.now, id, body));
                     }
-                    self.tree.handle_verdict(self.now, from, id, self.verdict);
+                    self.tree.handle_verdict(self.now, from, id, self.outcome);
                 }
                 output => all.push(output),
             }
@@ -139,89 +139,92 @@ fn send(to: char, msg: Message<u32>) -> Out {
     Output::Send { to, msg }
 }
 
-/// From now on, whole.
-const HOLD: Message<u32> = Message::Graft { id: None, round: 0 };
+/// The GRAFT that a node sends to a new anchor.
+const ANCHOR_GRAFT: Message<u32> = Message::Graft { id: None, round: 0 };
 
 fn lost(id: u32, asked: u32) -> Out {
     Output::Event(Event::Lost { id, asked })
 }
 
 #[test]
-fn an_own_message_goes_to_all_at_first() {
-    let mut one = One::new(&Config::default(), "ab");
+fn the_first_broadcast_goes_to_all_neighbors() {
+    let mut node = TestNode::new(&Config::default(), "ab");
     let all = [send('a', gossip(1, 0)), send('b', gossip(1, 0))];
-    assert_eq!(one.broadcast(1), all);
+    assert_eq!(node.broadcast(1), all);
 }
 
 #[test]
 fn a_new_message_goes_to_all_but_its_sender() {
-    let mut one = One::new(&Config::default(), "abc");
-    one.hear('b', Message::Prune);
-    assert_eq!(one.gossip('a', 1), [send('c', gossip(1, 4))]);
-    assert_eq!(one.wait(), [send('b', ihave(&[(1, 4)]))]);
-    assert_eq!(one.tree.poll_timeout(), None);
+    let mut node = TestNode::new(&Config::default(), "abc");
+    node.receive('b', Message::Prune);
+    assert_eq!(node.gossip('a', 1), [send('c', gossip(1, 4))]);
+    assert_eq!(node.wait(), [send('b', ihave(&[(1, 4)]))]);
+    assert_eq!(node.tree.poll_timeout(), None);
 }
 
-fn who_sends_a_duplicate_is_lazy_at_once(config: &Config) {
-    let mut one = One::new(config, "abc");
-    one.gossip('a', 1);
-    one.gossip('b', 1);
-    assert_eq!((one.eager().as_str(), one.lazy().as_str()), ("ac", "b"));
+fn the_sender_of_a_duplicate_becomes_lazy(config: &Config) {
+    let mut node = TestNode::new(config, "abc");
+    node.gossip('a', 1);
+    node.gossip('b', 1);
+    assert_eq!((node.eager().as_str(), node.lazy().as_str()), ("ac", "b"));
 }
 
-fn who_sends_a_duplicate_is_told_each_time(config: &Config) {
-    let mut one = One::new(config, "ab");
-    one.gossip('a', 1);
+fn every_duplicate_is_answered_with_prune(config: &Config) {
+    let mut node = TestNode::new(config, "ab");
+    node.gossip('a', 1);
     for _ in 0..2 {
-        // It may not have heard the first time.
-        assert_eq!(one.gossip('b', 1), [send('b', Message::Prune)]);
+        // The first PRUNE may have been lost.
+        assert_eq!(node.gossip('b', 1), [send('b', Message::Prune)]);
     }
 }
 
-fn all_that_announced_are_asked_in_turn(config: &Config) {
-    let mut one = One::new(config, "abc");
-    one.hear('a', Message::Prune);
-    one.announce('a', 1);
-    one.announce('b', 1);
-    assert_eq!(one.wait(), [send('a', graft(1))]);
-    assert_eq!(one.eager(), "abc");
-    assert_eq!(one.wait(), [send('b', graft(1))]);
-    assert_eq!(one.wait(), [lost(1, 2)]);
-    assert_eq!(one.tree.poll_timeout(), None);
+fn announcers_are_grafted_in_turn(config: &Config) {
+    let mut node = TestNode::new(config, "abc");
+    node.receive('a', Message::Prune);
+    node.announce('a', 1);
+    node.announce('b', 1);
+    assert_eq!(node.wait(), [send('a', graft(1))]);
+    assert_eq!(node.eager(), "abc");
+    assert_eq!(node.wait(), [send('b', graft(1))]);
+    assert_eq!(node.wait(), [lost(1, 2)]);
+    assert_eq!(node.tree.poll_timeout(), None);
 }
 
-fn what_was_lost_is_asked_for_when_it_is_announced_again(config: &Config) {
-    let mut one = One::new(config, "a");
-    one.announce('a', 1);
-    assert_eq!(one.wait(), [send('a', graft(1))]);
-    assert_eq!(one.wait(), [lost(1, 1)]);
-    one.announce('a', 1);
-    assert_eq!(one.wait(), [send('a', graft(1))]);
+fn a_lost_message_is_grafted_when_announced_again(config: &Config) {
+    let mut node = TestNode::new(config, "a");
+    node.announce('a', 1);
+    assert_eq!(node.wait(), [send('a', graft(1))]);
+    assert_eq!(node.wait(), [lost(1, 1)]);
+    node.announce('a', 1);
+    assert_eq!(node.wait(), [send('a', graft(1))]);
 }
 
-fn what_is_announced_is_waited_for(config: &Config) {
-    let mut one = One::new(config, "ab");
-    one.announce('a', 1);
-    assert_eq!(one.wait_for(ms(999)), []);
-    one.gossip('b', 1);
-    assert_eq!(one.wait_for(ms(5000)), [send('a', ihave(&[(1, 4)]))]);
+fn no_graft_is_sent_before_t1(config: &Config) {
+    let mut node = TestNode::new(config, "ab");
+    node.announce('a', 1);
+    assert_eq!(node.wait_for(ms(999)), []);
+    node.gossip('b', 1);
+    assert_eq!(node.wait_for(ms(5000)), [send('a', ihave(&[(1, 4)]))]);
 }
 
-fn a_stranger_changes_nothing(config: &Config) {
-    let mut one = One::new(config, "a");
+fn messages_from_non_neighbors_are_rejected(config: &Config) {
+    let mut node = TestNode::new(config, "a");
     for msg in [gossip(1, 0), ihave(&[(2, 0)]), graft(3), Message::Prune] {
-        let result = one.tree.handle_message(one.now, 'x', msg, &one.cache);
+        let result = node.tree.handle_message(node.now, 'x', msg, &node.cache);
         assert_eq!(result, Err(Misbehaved::NotANeighbor { peer: 'x' }));
-        assert_eq!(one.drain(), []);
+        assert_eq!(node.drain(), []);
     }
-    assert_eq!((one.eager().as_str(), one.tree.poll_timeout()), ("a", None));
+    assert_eq!(
+        (node.eager().as_str(), node.tree.poll_timeout()),
+        ("a", None)
+    );
 }
 
-/// Over links as different as those of the Internet, many senders, all the time.
-fn no_sender_pulls_the_tree_apart(config: &Config) {
+/// Many origins, over links whose latencies vary as on the Internet.
+fn many_origins_keep_the_tree_stable(config: &Config) {
     let mut network = Network::random(100, Latency::Wan, config, 1);
     for _ in 0..12 {
-        let peer = network.anybody();
+        let peer = network.random_node();
         network.broadcast(peer);
         network.run();
     }
@@ -229,11 +232,12 @@ fn no_sender_pulls_the_tree_apart(config: &Config) {
     assert!(summary.rmr <= 0.01, "{summary}");
 }
 
-/// Twenty messages a second from anywhere, while one takes half a second. All links are new.
+/// Twenty messages per second from random nodes, each in flight for half a second. All links
+/// start eager.
 fn under_load_a_flood_becomes_a_tree(config: &Config) {
     let mut network = Network::random(100, Latency::Wan, config, 5);
     for _ in 0..1200 {
-        let peer = network.anybody();
+        let peer = network.random_node();
         network.broadcast(peer);
         network.run_for(ms(50));
     }
@@ -246,13 +250,13 @@ fn under_load_a_flood_becomes_a_tree(config: &Config) {
 
 macro_rules! rules {
     ($($rule:ident, $mutant:ident;)*) => {
-        mod kept {
+        mod intact {
             use super::Config;
             $(#[test] fn $rule() { super::$rule(&Config::default()); })*
         }
 
         #[cfg(feature = "mutants")]
-        mod broken {
+        mod mutated {
             use super::Config;
             use barrel_plumtree::Mutant;
             $(#[test] #[should_panic] fn $rule() {
@@ -264,198 +268,198 @@ macro_rules! rules {
 }
 
 rules! {
-    who_sends_a_duplicate_is_lazy_at_once, KeepDuplicateSender;
-    who_sends_a_duplicate_is_told_each_time, NoPrune;
-    all_that_announced_are_asked_in_turn, AskOnce;
-    what_was_lost_is_asked_for_when_it_is_announced_again, KeepLost;
-    what_is_announced_is_waited_for, ImmediateGraft;
-    a_stranger_changes_nothing, HearStrangers;
-    no_sender_pulls_the_tree_apart, ImmediateGraft;
-    under_load_a_flood_becomes_a_tree, AllShape;
+    the_sender_of_a_duplicate_becomes_lazy, KeepDuplicateSender;
+    every_duplicate_is_answered_with_prune, NoPrune;
+    announcers_are_grafted_in_turn, AskOnce;
+    a_lost_message_is_grafted_when_announced_again, KeepLost;
+    no_graft_is_sent_before_t1, ImmediateGraft;
+    messages_from_non_neighbors_are_rejected, AcceptNonNeighbors;
+    many_origins_keep_the_tree_stable, ImmediateGraft;
+    under_load_a_flood_becomes_a_tree, AlwaysReshape;
 }
 
 #[test]
-fn announcements_wait_for_others_until_they_are_many() {
+fn announcements_are_batched() {
     let config = Config::default();
-    let mut one = One::new(&config, "ab");
-    one.hear('b', Message::Prune);
+    let mut node = TestNode::new(&config, "ab");
+    node.receive('b', Message::Prune);
     let ids: Vec<_> = (0..=32).map(|id| (id, 4)).collect();
     let sent: Vec<_> = (0..=32)
-        .flat_map(|id| one.gossip('a', id))
+        .flat_map(|id| node.gossip('a', id))
         .filter(|output| matches!(output, Output::Send { to: 'b', .. }))
         .collect();
     assert_eq!(sent, [send('b', ihave(&ids[..32]))]);
     assert_eq!(
-        one.wait_for(config.ihave_delay),
+        node.wait_for(config.ihave_delay),
         [send('b', ihave(&ids[32..]))]
     );
 }
 
 #[test]
-fn who_announced_a_message_is_not_sent_it() {
-    let mut one = One::new(&Config::default(), "abc");
-    one.announce('b', 1);
-    assert_eq!(one.gossip('a', 1), [send('c', gossip(1, 4))]);
-    assert_eq!(one.eager(), "abc");
+fn a_message_is_not_pushed_to_its_announcer() {
+    let mut node = TestNode::new(&Config::default(), "abc");
+    node.announce('b', 1);
+    assert_eq!(node.gossip('a', 1), [send('c', gossip(1, 4))]);
+    assert_eq!(node.eager(), "abc");
 }
 
 #[test]
-fn who_asks_gets_the_message_and_those_that_follow() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.gossip('a', 1);
-    one.hear('b', Message::Prune);
-    assert_eq!(one.hear('b', graft(1)), [send('b', gossip(1, 2))]);
-    assert_eq!(one.gossip('a', 2), [send('b', gossip(2, 4))]);
-    // What is not kept is not answered: it asks another.
-    assert_eq!(one.hear('b', graft(7)), []);
+fn a_graft_is_answered_and_makes_the_link_eager() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.gossip('a', 1);
+    node.receive('b', Message::Prune);
+    assert_eq!(node.receive('b', graft(1)), [send('b', gossip(1, 2))]);
+    assert_eq!(node.gossip('a', 2), [send('b', gossip(2, 4))]);
+    // A GRAFT for an unknown message gets no answer.
+    assert_eq!(node.receive('b', graft(7)), []);
 }
 
 #[test]
-fn nobody_makes_a_node_send_without_end() {
+fn graft_answers_are_rate_limited() {
     let config = Config {
         bodies_per_second: 10,
         ..Config::default()
     };
-    let mut one = One::new(&config, "ab");
-    one.gossip('a', 1);
-    let given = |one: &mut One| (0..100).flat_map(|_| one.hear('b', graft(1))).count();
-    assert_eq!(given(&mut one), 10);
-    one.now += ms(500);
-    assert_eq!(given(&mut one), 5);
-    assert_eq!(one.tree.stats().graft_refused, 185);
+    let mut node = TestNode::new(&config, "ab");
+    node.gossip('a', 1);
+    let given = |node: &mut TestNode| (0..100).flat_map(|_| node.receive('b', graft(1))).count();
+    assert_eq!(given(&mut node), 10);
+    node.now += ms(500);
+    assert_eq!(given(&mut node), 5);
+    assert_eq!(node.tree.stats().graft_refused, 185);
 }
 
 #[test]
-fn one_neighbor_announces_no_more_than_it_may() {
-    let mut one = One::new(&Config::default(), "ab");
-    let mut told = Vec::new();
+fn missing_messages_are_limited_per_neighbor() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    let mut events = Vec::new();
     for first in (0..8192).step_by(1024) {
         let ids: Vec<_> = (first..first + 1024).map(|id| (id, 1)).collect();
-        told.extend(one.hear('a', ihave(&ids)));
+        events.extend(node.receive('a', ihave(&ids)));
     }
-    assert_eq!(told, [Output::Event(Event::Flooding { peer: 'a' })]);
-    assert_eq!(one.tree.stats().pending, 4096);
-    assert_eq!(one.tree.stats().ihave_ids_dropped, 4096);
-    // The other one is not concerned.
-    one.announce('b', 9999);
-    assert_eq!(one.tree.stats().pending, 4097);
+    assert_eq!(events, [Output::Event(Event::Flooding { peer: 'a' })]);
+    assert_eq!(node.tree.stats().pending, 4096);
+    assert_eq!(node.tree.stats().ihave_ids_dropped, 4096);
+    // The limit is per neighbour.
+    node.announce('b', 9999);
+    assert_eq!(node.tree.stats().pending, 4097);
 }
 
 #[test]
 fn an_announcement_that_is_too_large_is_an_error() {
-    let mut one = One::new(&Config::default(), "a");
+    let mut node = TestNode::new(&Config::default(), "a");
     let ids = vec![(1, 1); 1025];
     let msg = Message::IHave { ids };
-    let result = one.tree.handle_message(one.now, 'a', msg, &one.cache);
+    let result = node.tree.handle_message(node.now, 'a', msg, &node.cache);
     let (peer, ids) = ('a', 1025);
     assert_eq!(result, Err(Misbehaved::TooManyIds { peer, ids }));
-    assert_eq!(one.tree.stats().pending, 0);
+    assert_eq!(node.tree.stats().pending, 0);
 }
 
 #[test]
-fn questions_to_one_neighbor_wait_for_each_other() {
+fn pending_grafts_are_limited_per_neighbor() {
     let config = Config {
-        asked_at_once: 2,
+        max_pending_grafts: 2,
         ..Config::default()
     };
-    let mut one = One::new(&config, "a");
+    let mut node = TestNode::new(&config, "a");
     for id in 0..5 {
-        one.announce('a', id);
+        node.announce('a', id);
     }
-    // Each question fails after T2, and then another is asked.
+    // Each GRAFT times out after T2, and then the next one is sent.
     let mut asked = 0;
-    let before = one.tree.stats().graft_sent;
-    while one.tree.poll_timeout().is_some() {
-        let grafts = one.wait();
+    let before = node.tree.stats().graft_sent;
+    while node.tree.poll_timeout().is_some() {
+        let grafts = node.wait();
         asked += grafts
             .iter()
             .filter(|output| matches!(output, Output::Send { .. }))
             .count();
-        let stats = one.tree.stats();
+        let stats = node.tree.stats();
         assert!(stats.graft_sent - before - stats.graft_unanswered <= 2);
     }
-    assert_eq!((asked, one.tree.stats().lost), (5, 5));
+    assert_eq!((asked, node.tree.stats().lost), (5, 5));
 }
 
 #[test]
-fn a_neighbor_that_promises_in_vain_is_told_of() {
-    let mut one = One::new(&Config::default(), "a");
+fn a_neighbor_that_ignores_grafts_is_reported_once() {
+    let mut node = TestNode::new(&Config::default(), "a");
     for id in 0..8 {
-        one.announce('a', id);
+        node.announce('a', id);
     }
-    let all = one.wait_for(ms(5000));
+    let all = node.wait_for(ms(5000));
     let lagging = Output::Event(Event::Lagging { peer: 'a' });
     assert_eq!(all.iter().filter(|output| **output == lagging).count(), 1);
 }
 
 #[test]
-fn what_is_asked_of_a_neighbor_that_goes_is_asked_of_the_next() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.announce('a', 1);
-    one.announce('b', 1);
-    assert_eq!(one.wait(), [send('a', graft(1))]);
-    one.tree.handle_neighbor_down(one.now, 'a');
-    assert_eq!(one.tree.poll_timeout(), Some(one.now));
-    assert_eq!(one.wait(), [send('b', graft(1))]);
-    one.tree.handle_neighbor_down(one.now, 'b');
-    assert_eq!(one.wait(), [lost(1, 2)]);
+fn a_graft_moves_to_the_next_announcer_when_a_neighbor_goes_down() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.announce('a', 1);
+    node.announce('b', 1);
+    assert_eq!(node.wait(), [send('a', graft(1))]);
+    node.tree.handle_neighbor_down(node.now, 'a');
+    assert_eq!(node.tree.poll_timeout(), Some(node.now));
+    assert_eq!(node.wait(), [send('b', graft(1))]);
+    node.tree.handle_neighbor_down(node.now, 'b');
+    assert_eq!(node.wait(), [lost(1, 2)]);
 }
 
 #[test]
-fn a_new_link_to_a_neighbor_begins_anew() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.hear('a', Message::Prune);
-    one.announce('a', 1);
-    assert_eq!(one.meet('a'), [send('a', HOLD)]);
-    assert_eq!(one.eager(), "ab");
-    assert_eq!(one.wait(), [lost(1, 0)]);
+fn a_new_link_to_a_neighbor_resets_its_state() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.receive('a', Message::Prune);
+    node.announce('a', 1);
+    assert_eq!(node.neighbor_up('a'), [send('a', ANCHOR_GRAFT)]);
+    assert_eq!(node.eager(), "ab");
+    assert_eq!(node.wait(), [lost(1, 0)]);
 }
 
 #[test]
-fn a_new_node_holds_on_to_some_and_floods_to_all() {
-    let mut one = One::new(&Config::default(), "");
+fn a_new_node_takes_three_anchors_and_all_links_start_eager() {
+    let mut node = TestNode::new(&Config::default(), "");
     for peer in ['a', 'b', 'c'] {
-        assert_eq!(one.meet(peer), [send(peer, HOLD)]);
+        assert_eq!(node.neighbor_up(peer), [send(peer, ANCHOR_GRAFT)]);
     }
-    assert_eq!(one.meet('d'), []);
-    assert_eq!(one.eager(), "abcd");
+    assert_eq!(node.neighbor_up('d'), []);
+    assert_eq!(node.eager(), "abcd");
 }
 
 #[test]
 fn a_new_link_of_a_node_in_the_tree_begins_lazy() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.gossip('a', 1);
-    assert_eq!(one.meet('c'), []);
-    // below it: that one has to see to it
-    one.part('b');
-    assert_eq!(one.meet('d'), []);
-    assert_eq!((one.eager().as_str(), one.lazy().as_str()), ("a", "cd"));
-    let mut sender = One::new(&Config::default(), "ab");
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.gossip('a', 1);
+    assert_eq!(node.neighbor_up('c'), []);
+    // `b` is not the anchor, so repairing this link is up to `b`.
+    node.neighbor_down('b');
+    assert_eq!(node.neighbor_up('d'), []);
+    assert_eq!((node.eager().as_str(), node.lazy().as_str()), ("a", "cd"));
+    let mut sender = TestNode::new(&Config::default(), "ab");
     sender.broadcast(1);
-    assert_eq!(sender.meet('c'), [send('c', HOLD)]);
-    assert_eq!(sender.meet('d'), []);
+    assert_eq!(sender.neighbor_up('c'), [send('c', ANCHOR_GRAFT)]);
+    assert_eq!(sender.neighbor_up('d'), []);
     assert_eq!(sender.lazy(), "d");
 }
 
 #[test]
-fn who_came_off_the_tree_holds_on_to_its_next_links_until_a_message_comes() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.gossip('a', 1);
-    one.part('a');
+fn a_detached_node_takes_new_anchors_until_a_message_arrives() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.gossip('a', 1);
+    node.neighbor_down('a');
     for peer in ['c', 'd', 'e'] {
-        assert_eq!(one.meet(peer), [send(peer, HOLD)]);
+        assert_eq!(node.neighbor_up(peer), [send(peer, ANCHOR_GRAFT)]);
     }
-    assert_eq!(one.meet('f'), []);
-    assert_eq!((one.eager().as_str(), one.lazy().as_str()), ("bcde", "f"));
-    // who brings a message is enough again
-    one.gossip('c', 2);
-    one.part('d');
-    assert_eq!(one.meet('g'), []);
-    one.part('c');
-    assert_eq!(one.meet('h'), [send('h', HOLD)]);
+    assert_eq!(node.neighbor_up('f'), []);
+    assert_eq!((node.eager().as_str(), node.lazy().as_str()), ("bcde", "f"));
+    // After a delivery one anchor is enough again.
+    node.gossip('c', 2);
+    node.neighbor_down('d');
+    assert_eq!(node.neighbor_up('g'), []);
+    node.neighbor_down('c');
+    assert_eq!(node.neighbor_up('h'), [send('h', ANCHOR_GRAFT)]);
 }
 
-/// All that is announced is urgent.
+/// Treats every message as urgent.
 struct Urgent<'a>(&'a IdCache<u32>);
 
 impl Seen<u32> for Urgent<'_> {
@@ -473,222 +477,227 @@ impl Seen<u32> for Urgent<'_> {
 }
 
 #[test]
-fn what_is_urgent_is_waited_for_two_round_trips_and_not_for_t1() {
+fn an_urgent_message_is_grafted_after_two_round_trips() {
     for (urgent, least) in [(false, 1000), (true, 200)] {
-        let mut one = One::new(&Config::default(), "ab");
-        one.tree.handle_rtt('a', ms(20));
-        one.tree.handle_rtt('b', ms(100));
-        one.gossip('a', 9);
-        one.wait_for(ms(50));
-        let told = ihave(&[(1, 2)]);
-        let heard = if urgent {
-            one.tree
-                .handle_message(one.now, 'b', told, &Urgent(&one.cache))
+        let mut node = TestNode::new(&Config::default(), "ab");
+        node.tree.handle_rtt('a', ms(20));
+        node.tree.handle_rtt('b', ms(100));
+        node.gossip('a', 9);
+        node.wait_for(ms(50));
+        let msg = ihave(&[(1, 2)]);
+        let result = if urgent {
+            node.tree
+                .handle_message(node.now, 'b', msg, &Urgent(&node.cache))
         } else {
-            one.tree.handle_message(one.now, 'b', told, &one.cache)
+            node.tree.handle_message(node.now, 'b', msg, &node.cache)
         };
-        assert_eq!(heard, Ok(()));
-        let due = one.tree.poll_timeout().unwrap() - one.now;
+        assert_eq!(result, Ok(()));
+        let due = node.tree.poll_timeout().unwrap() - node.now;
         assert!((ms(least)..=ms(least) * 5 / 4).contains(&due), "{due:?}");
     }
 }
 
 #[test]
-fn who_is_off_the_tree_asks_after_two_round_trips() {
-    let new = |_: &mut One| {};
-    let held = |one: &mut One| drop(one.gossip('a', 9));
-    let adrift = |one: &mut One| {
-        one.gossip('a', 9);
-        one.part('a');
+fn a_detached_node_grafts_after_two_round_trips() {
+    let new = |_: &mut TestNode| {};
+    let attached = |node: &mut TestNode| drop(node.gossip('a', 9));
+    let detached = |node: &mut TestNode| {
+        node.gossip('a', 9);
+        node.neighbor_down('a');
     };
-    let held_again = |one: &mut One| {
-        one.gossip('a', 8);
-        one.part('a');
-        one.gossip('c', 9);
+    let reattached = |node: &mut TestNode| {
+        node.gossip('a', 8);
+        node.neighbor_down('a');
+        node.gossip('c', 9);
     };
-    type Past = fn(&mut One);
-    let past: [(Past, u64); 4] = [(new, 200), (held, 1000), (adrift, 200), (held_again, 1000)];
-    for (past, least) in past {
-        let mut one = One::new(&Config::default(), "abc");
+    type Setup = fn(&mut TestNode);
+    let setup: [(Setup, u64); 4] = [
+        (new, 200),
+        (attached, 1000),
+        (detached, 200),
+        (reattached, 1000),
+    ];
+    for (setup, least) in setup {
+        let mut node = TestNode::new(&Config::default(), "abc");
         for peer in ['a', 'b', 'c'] {
-            one.tree.handle_rtt(peer, ms(100));
+            node.tree.handle_rtt(peer, ms(100));
         }
-        past(&mut one);
-        one.wait_for(ms(50));
-        one.announce('b', 1);
-        let due = one.tree.poll_timeout().unwrap() - one.now;
+        setup(&mut node);
+        node.wait_for(ms(50));
+        node.announce('b', 1);
+        let due = node.tree.poll_timeout().unwrap() - node.now;
         assert!((ms(least)..=ms(least) * 5 / 4).contains(&due), "{due:?}");
     }
 }
 
 #[test]
-fn a_link_that_was_pruned_is_no_hold() {
-    let mut one = One::new(&Config::default(), "a");
-    one.gossip('a', 1);
-    one.hear('a', Message::Prune);
-    assert_eq!(one.meet('b'), [send('b', HOLD)]);
-    assert_eq!(one.meet('c'), []);
+fn a_pruned_neighbor_stops_being_an_anchor() {
+    let mut node = TestNode::new(&Config::default(), "a");
+    node.gossip('a', 1);
+    node.receive('a', Message::Prune);
+    assert_eq!(node.neighbor_up('b'), [send('b', ANCHOR_GRAFT)]);
+    assert_eq!(node.neighbor_up('c'), []);
 }
 
 #[test]
 fn an_invalid_message_is_still_awaited_from_others() {
-    let mut one = One::new(&Config::default(), "abc");
-    one.announce('b', 1);
-    one.verdict = Verdict::Rejected;
-    assert_eq!(one.gossip('a', 1), []);
-    one.verdict = Verdict::New;
-    assert_eq!(one.wait(), [send('b', graft(1))]);
-    assert_eq!(one.gossip('b', 1).len(), 2);
+    let mut node = TestNode::new(&Config::default(), "abc");
+    node.announce('b', 1);
+    node.outcome = Verdict::Rejected;
+    assert_eq!(node.gossip('a', 1), []);
+    node.outcome = Verdict::New;
+    assert_eq!(node.wait(), [send('b', graft(1))]);
+    assert_eq!(node.gossip('b', 1).len(), 2);
 }
 
 #[test]
-fn what_is_not_wanted_is_not_spread_nor_asked_for() {
-    let mut one = One::new(&Config::default(), "abc");
-    one.announce('b', 1);
-    one.verdict = Verdict::Unwanted;
-    assert_eq!(one.gossip('a', 1), []);
-    one.announce('c', 1);
-    assert_eq!(one.tree.poll_timeout(), None);
+fn an_unwanted_message_is_neither_forwarded_nor_grafted() {
+    let mut node = TestNode::new(&Config::default(), "abc");
+    node.announce('b', 1);
+    node.outcome = Verdict::Unwanted;
+    assert_eq!(node.gossip('a', 1), []);
+    node.announce('c', 1);
+    assert_eq!(node.tree.poll_timeout(), None);
 }
 
 #[test]
-fn what_was_known_in_another_form_is_a_duplicate() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.verdict = Verdict::Duplicate;
-    assert_eq!(one.gossip('a', 1), [send('a', Message::Prune)]);
-    assert_eq!(one.lazy(), "a");
+fn a_duplicate_reported_by_the_driver_is_pruned() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.outcome = Verdict::Duplicate;
+    assert_eq!(node.gossip('a', 1), [send('a', Message::Prune)]);
+    assert_eq!(node.lazy(), "a");
 }
 
 #[test]
-fn what_was_fetched_is_passed_on_when_the_tree_brings_it() {
-    let mut one = One::new(&Config::default(), "abc");
-    one.announce('b', 1);
+fn a_synced_message_is_forwarded_when_the_tree_delivers_it() {
+    let mut node = TestNode::new(&Config::default(), "abc");
+    node.announce('b', 1);
     let fetched = Bytes::from_static(b"as fetched");
-    one.cache.insert(one.now, 1, fetched.clone());
+    node.cache.insert(node.now, 1, fetched.clone());
     let (id, round, body) = (1, 4, fetched);
-    let whole = Message::Gossip { id, round, body };
-    assert_eq!(one.gossip('a', 1), [send('c', whole)]);
-    assert_eq!(one.eager(), "abc");
-    assert_eq!(one.gossip('b', 1), [send('b', Message::Prune)]);
+    let forwarded = Message::Gossip { id, round, body };
+    assert_eq!(node.gossip('a', 1), [send('c', forwarded)]);
+    assert_eq!(node.eager(), "abc");
+    assert_eq!(node.gossip('b', 1), [send('b', Message::Prune)]);
 }
 
 #[test]
-fn what_was_fetched_is_not_asked_for() {
-    let mut one = One::new(&Config::default(), "a");
-    one.announce('a', 1);
-    one.cache.insert(one.now, 1, body());
-    assert_eq!(one.wait(), []);
-    assert_eq!(one.tree.poll_timeout(), None);
+fn a_synced_message_is_not_grafted() {
+    let mut node = TestNode::new(&Config::default(), "a");
+    node.announce('a', 1);
+    node.cache.insert(node.now, 1, body());
+    assert_eq!(node.wait(), []);
+    assert_eq!(node.tree.poll_timeout(), None);
 }
 
 #[test]
-fn old_messages_that_are_replayed_go_on_a_few_at_a_time() {
-    let mut one = One::new(&Config::default(), "ab");
+fn forwarding_of_replayed_messages_is_rate_limited() {
+    let mut node = TestNode::new(&Config::default(), "ab");
     for id in 0..300 {
-        one.cache.insert(one.now, id, body());
+        node.cache.insert(node.now, id, body());
     }
-    let sent: Vec<_> = (0..300).flat_map(|id| one.gossip('a', id)).collect();
+    let sent: Vec<_> = (0..300).flat_map(|id| node.gossip('a', id)).collect();
     let to_b = |output: &&Out| matches!(output, Output::Send { to: 'b', .. });
     assert_eq!(sent.iter().filter(to_b).count(), 100);
 }
 
 #[test]
-fn a_nearer_announcer_replaces_the_sender_where_that_is_set() {
+fn a_nearer_announcer_replaces_the_sender_with_optimize_at() {
     let config = Config {
         optimize_at: Some(3),
         ..Config::default()
     };
     for (round, replaced) in [(4, false), (5, true)] {
-        let mut one = One::new(&config, "ab");
-        one.hear('b', Message::Prune);
-        one.announce('b', 1);
-        let sent = one.hear('a', gossip(1, round));
+        let mut node = TestNode::new(&config, "ab");
+        node.receive('b', Message::Prune);
+        node.announce('b', 1);
+        let sent = node.receive('a', gossip(1, round));
         let link = Message::Graft { id: None, round: 2 };
         let swap = [send('b', link), send('a', Message::Prune)];
         assert_eq!(sent == swap, replaced, "{sent:?}");
-        assert_eq!(one.eager(), if replaced { "b" } else { "a" });
+        assert_eq!(node.eager(), if replaced { "b" } else { "a" });
     }
 }
 
 #[test]
 fn an_announcer_that_is_much_earlier_replaces_the_sender() {
     for (late, lazy) in [(ms(79), "b"), (ms(80), "a")] {
-        let mut one = One::new(&Config::default(), "ab");
+        let mut node = TestNode::new(&Config::default(), "ab");
         for peer in ['a', 'b'] {
-            one.tree.handle_rtt(peer, ms(10));
+            node.tree.handle_rtt(peer, ms(10));
         }
-        one.gossip('a', 9);
-        one.hear('b', Message::Prune);
-        one.announce('b', 1);
-        one.wait_for(late);
-        one.gossip('a', 1);
-        assert_eq!(one.lazy(), lazy);
+        node.gossip('a', 9);
+        node.receive('b', Message::Prune);
+        node.announce('b', 1);
+        node.wait_for(late);
+        node.gossip('a', 1);
+        assert_eq!(node.lazy(), lazy);
     }
 }
 
-/// A node that has 32 messages from `a`, and hears of them from `b` so many milliseconds earlier, or later
-/// where that is negative; of the last a little earlier.
-fn ahead(by: impl Fn(u32) -> i64) -> One {
-    let mut one = One::new(&Config::default(), "ab");
+/// Returns a node that received 32 messages from `a`. `b` announced each one `by(id)` ms earlier
+/// (later if negative), and the last one 1 ms earlier.
+fn ahead(by: impl Fn(u32) -> i64) -> TestNode {
+    let mut node = TestNode::new(&Config::default(), "ab");
     for peer in ['a', 'b'] {
-        one.tree.handle_rtt(peer, ms(20));
+        node.tree.handle_rtt(peer, ms(20));
     }
-    one.gossip('a', 1000);
-    one.hear('b', Message::Prune);
+    node.gossip('a', 1000);
+    node.receive('b', Message::Prune);
     for id in 0..32 {
         let lead = if id < 31 { by(id) } else { 1 };
         let (first, second) = if lead > 0 { ('b', 'a') } else { ('a', 'b') };
         for peer in [first, second] {
             if peer == 'a' {
-                one.gossip('a', id);
+                node.gossip('a', id);
             } else {
-                one.announce('b', id);
+                node.announce('b', id);
             }
-            one.wait_for(ms(lead.unsigned_abs()));
+            node.wait_for(ms(lead.unsigned_abs()));
         }
-        one.wait_for(ms(100));
+        node.wait_for(ms(100));
     }
-    one
+    node
 }
 
 #[test]
-fn who_is_ahead_on_average_replaces_the_sender() {
-    // by more than a round trip
+fn an_announcer_with_an_average_lead_replaces_the_sender() {
+    // The threshold is one round trip, 20 ms.
     assert_eq!(ahead(|_| 24).eager(), "b");
     assert_eq!(ahead(|_| 18).eager(), "a");
-    // with some senders on the other side
+    // Some origins are on the other side of the tree.
     assert_eq!(ahead(|id| if id % 3 == 0 { -1 } else { 40 }).eager(), "b");
     assert_eq!(ahead(|id| if id % 3 == 0 { 40 } else { -1 }).eager(), "a");
 }
 
 #[test]
-fn a_message_that_was_asked_for_too_early_teaches_patience() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.tree.handle_rtt('a', ms(10));
+fn a_premature_graft_raises_t1() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.tree.handle_rtt('a', ms(10));
     for id in 0..128 {
-        one.gossip('a', id);
+        node.gossip('a', id);
     }
-    let short = one.tree.stats().t1;
+    let short = node.tree.stats().t1;
     assert!(short < ms(100));
     for id in [200, 201] {
-        one.announce('b', id);
-        let asked = one.wait_for(ms(120));
+        node.announce('b', id);
+        let asked = node.wait_for(ms(120));
         assert!(asked.contains(&send('b', graft(id))));
-        one.gossip('b', id);
-        one.wait_for(ms(180));
-        one.gossip('a', id);
+        node.gossip('b', id);
+        node.wait_for(ms(180));
+        node.gossip('a', id);
     }
-    // 300 ms late, and half of that more.
-    assert_eq!(one.tree.stats().t1, ms(450));
-    one.announce('b', 202);
-    let waited = one.wait_for(ms(449));
+    // The delay of 300 ms, times 1.5.
+    assert_eq!(node.tree.stats().t1, ms(450));
+    node.announce('b', 202);
+    let waited = node.wait_for(ms(449));
     assert!(!waited.contains(&send('b', graft(202))));
 }
 
 #[test]
-fn a_cache_is_enough_to_know_what_was_seen() {
-    let mut one = One::new(&Config::default(), "ab");
-    one.gossip('a', 1);
-    assert!(one.cache.seen(&1));
-    assert_eq!(one.cache.body(&1), Some(body()));
+fn a_delivered_message_is_cached() {
+    let mut node = TestNode::new(&Config::default(), "ab");
+    node.gossip('a', 1);
+    assert!(node.cache.seen(&1));
+    assert_eq!(node.cache.body(&1), Some(body()));
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Random courses: the same ones each time, or as many new ones as `BARREL_SCHEDULES` says.
-//! A failing one is printed, as short as it can be made.
+//! Property tests with random schedules. The seed is fixed, unless `BARREL_SCHEDULES` gives a
+//! number of new schedules to run. A failing schedule is shrunk and printed.
 
 mod network;
 
@@ -30,13 +30,13 @@ fn schedules() -> ProptestConfig {
     }
 }
 
-/// What happens to a small network. Numbers are taken modulo what there is.
+/// A step in a small network. Indices are taken modulo the number of nodes or links.
 #[derive(Clone, Debug)]
 enum Step {
     Broadcast(usize),
     Run(u64),
     Cut(usize),
-    Mend(usize),
+    Restore(usize),
     Lose(u32, bool),
     Fetch(usize, usize),
 }
@@ -46,14 +46,14 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..8usize).prop_map(Step::Broadcast),
         4 => (0..1500u64).prop_map(Step::Run),
         1 => (0..20usize).prop_map(Step::Cut),
-        1 => (0..20usize).prop_map(Step::Mend),
+        1 => (0..20usize).prop_map(Step::Restore),
         1 => (0..400_000u32, any::<bool>()).prop_map(|(part, reset)| Step::Lose(part, reset)),
         1 => (0..8usize, 0..8usize).prop_map(|(from, to)| Step::Fetch(from, to)),
     ]
 }
 
-/// The links are those of the beginning; some of them are cut at times.
-fn take(network: &mut Network, links: &[(usize, usize)], step: &Step) {
+/// `links` are the initial links, including those that are currently cut.
+fn apply_step(network: &mut Network, links: &[(usize, usize)], step: &Step) {
     let size = network.nodes.len();
     match *step {
         Step::Broadcast(peer) => {
@@ -64,7 +64,7 @@ fn take(network: &mut Network, links: &[(usize, usize)], step: &Step) {
             let (a, b) = links[link % links.len()];
             network.unlink(a, b);
         }
-        Step::Mend(link) => {
+        Step::Restore(link) => {
             let (a, b) = links[link % links.len()];
             network.link(a, b);
         }
@@ -77,10 +77,10 @@ fn take(network: &mut Network, links: &[(usize, usize)], step: &Step) {
 proptest! {
     #![proptest_config(schedules())]
 
-    /// Nothing is delivered twice, which the network asserts, and the state is sound. And when the faults end, all that is sent is delivered, soon along a
-    /// tree.
+    /// No message is delivered twice (the network asserts that) and the invariants hold. After
+    /// the faults end, every broadcast reaches all nodes and a tree forms again.
     #[test]
-    fn after_any_course_there_is_a_tree(
+    fn a_tree_forms_after_any_schedule(
         size in 3..8usize,
         more in 0..6usize,
         seed in any::<u64>(),
@@ -90,7 +90,7 @@ proptest! {
         let mut network = Network::ring(size, more, &config, seed);
         let links = network.links();
         for step in &steps {
-            take(&mut network, &links, step);
+            apply_step(&mut network, &links, step);
             for node in &network.nodes {
                 prop_assert_eq!(node.tree.check(), Ok(()));
             }
@@ -104,7 +104,7 @@ proptest! {
         network.run();
         let mut copies = 0;
         for _ in 0..6 {
-            // one that is alone shapes the tree
+            // Only a message with no others in flight is certain to prune.
             network.run_for(Config::default().t1_max);
             let id = network.broadcast(0);
             network.run();
@@ -118,9 +118,9 @@ proptest! {
     }
 }
 
-/// What strangers, neighbours and the driver may do to one node.
+/// An input to one node from its driver, a neighbour or another peer.
 #[derive(Clone, Debug)]
-enum Deed {
+enum Input {
     Up(u8),
     Down(u8),
     Rtt(u8, u64),
@@ -129,53 +129,53 @@ enum Deed {
     Graft(u8, Option<u8>, u16),
     Prune(u8),
     Fetched(u8),
-    Own(u8),
+    Broadcast(u8),
     Wait(u64),
 }
 
-fn deed() -> impl Strategy<Value = Deed> {
+fn input() -> impl Strategy<Value = Input> {
     let peer = || 0..5u8;
-    let verdict = prop_oneof![
+    let outcome = prop_oneof![
         4 => Just(Verdict::New),
         1 => Just(Verdict::Duplicate),
         1 => Just(Verdict::Rejected),
         1 => Just(Verdict::Unwanted),
     ];
     prop_oneof![
-        2 => peer().prop_map(Deed::Up),
-        1 => peer().prop_map(Deed::Down),
-        1 => (peer(), any::<u64>()).prop_map(|(peer, rtt)| Deed::Rtt(peer, rtt)),
-        6 => (peer(), any::<u8>(), any::<u16>(), 0..40usize, verdict)
-            .prop_map(|(peer, id, round, size, v)| Deed::Gossip(peer, id, round, size, v)),
+        2 => peer().prop_map(Input::Up),
+        1 => peer().prop_map(Input::Down),
+        1 => (peer(), any::<u64>()).prop_map(|(peer, rtt)| Input::Rtt(peer, rtt)),
+        6 => (peer(), any::<u8>(), any::<u16>(), 0..40usize, outcome)
+            .prop_map(|(peer, id, round, size, v)| Input::Gossip(peer, id, round, size, v)),
         6 => (peer(), vec((any::<u8>(), any::<u16>()), 0..12))
-            .prop_map(|(peer, ids)| Deed::IHave(peer, ids)),
+            .prop_map(|(peer, ids)| Input::IHave(peer, ids)),
         3 => (peer(), any::<Option<u8>>(), any::<u16>())
-            .prop_map(|(peer, id, round)| Deed::Graft(peer, id, round)),
-        2 => peer().prop_map(Deed::Prune),
-        1 => any::<u8>().prop_map(Deed::Fetched),
-        1 => any::<u8>().prop_map(Deed::Own),
-        4 => (0..3000u64).prop_map(Deed::Wait),
+            .prop_map(|(peer, id, round)| Input::Graft(peer, id, round)),
+        2 => peer().prop_map(Input::Prune),
+        1 => any::<u8>().prop_map(Input::Fetched),
+        1 => any::<u8>().prop_map(Input::Broadcast),
+        4 => (0..3000u64).prop_map(Input::Wait),
     ]
 }
 
-/// One node whose limits are narrow.
-struct Victim {
+/// A node with low limits.
+struct TestNode {
     now: u64,
     tree: Plumtree<u8, u8>,
     cache: IdCache<u8>,
-    verdict: Verdict,
+    outcome: Verdict,
     neighbors: Vec<u8>,
     bodies: usize,
 }
 
-impl Victim {
+impl TestNode {
     fn new(seed: u64) -> Self {
         let config = Config {
             ihave_batch: 4,
             ids_per_message: 10,
             ids_per_second: 50,
             outstanding: 9,
-            asked_at_once: 2,
+            max_pending_grafts: 2,
             bodies_per_second: 3,
             remembered: 20,
             lagging_after: 2,
@@ -192,47 +192,47 @@ impl Victim {
             now: 0,
             tree: Plumtree::new(config, seed),
             cache: IdCache::new(cache),
-            verdict: Verdict::New,
+            outcome: Verdict::New,
             neighbors: Vec::new(),
             bodies: 0,
         }
     }
 
-    fn suffer(&mut self, deed: Deed) {
+    fn apply(&mut self, input: Input) {
         let now = ms(self.now);
-        let (from, msg) = match deed {
-            Deed::Up(peer) => {
+        let (from, msg) = match input {
+            Input::Up(peer) => {
                 self.neighbors.retain(|p| *p != peer);
                 self.neighbors.push(peer);
                 return self.tree.handle_neighbor_up(now, peer);
             }
-            Deed::Down(peer) => {
+            Input::Down(peer) => {
                 self.neighbors.retain(|p| *p != peer);
                 return self.tree.handle_neighbor_down(now, peer);
             }
-            Deed::Rtt(peer, rtt) => return self.tree.handle_rtt(peer, ms(rtt)),
-            Deed::Fetched(id) => {
+            Input::Rtt(peer, rtt) => return self.tree.handle_rtt(peer, ms(rtt)),
+            Input::Fetched(id) => {
                 self.cache.insert(now, id, Bytes::from_static(b"fetched"));
                 return;
             }
-            Deed::Own(id) => {
+            Input::Broadcast(id) => {
                 if self.cache.insert(now, id, Bytes::from_static(b"own")) {
                     self.tree.broadcast(now, id, Bytes::from_static(b"own"));
                 }
                 return;
             }
-            Deed::Wait(time) => {
+            Input::Wait(time) => {
                 self.now += time;
                 return self.tree.handle_timeout(ms(self.now), &self.cache);
             }
-            Deed::Gossip(peer, id, round, size, verdict) => {
-                self.verdict = verdict;
+            Input::Gossip(peer, id, round, size, outcome) => {
+                self.outcome = outcome;
                 let body = vec![id; size].into();
                 (peer, Message::Gossip { id, round, body })
             }
-            Deed::IHave(peer, ids) => (peer, Message::IHave { ids }),
-            Deed::Graft(peer, id, round) => (peer, Message::Graft { id, round }),
-            Deed::Prune(peer) => (peer, Message::Prune),
+            Input::IHave(peer, ids) => (peer, Message::IHave { ids }),
+            Input::Graft(peer, id, round) => (peer, Message::Graft { id, round }),
+            Input::Prune(peer) => (peer, Message::Prune),
         };
         let too_many = matches!(&msg, Message::IHave { ids } if ids.len() > 10);
         let result = self.tree.handle_message(now, from, msg, &self.cache);
@@ -254,11 +254,11 @@ impl Victim {
                 }
                 Output::Deliver { from, id, body, .. } => {
                     assert!(!self.cache.seen(&id));
-                    if self.verdict == Verdict::New {
+                    if self.outcome == Verdict::New {
                         self.cache.insert(ms(self.now), id, body);
                     }
                     let now = ms(self.now);
-                    self.tree.handle_verdict(now, from, id, self.verdict);
+                    self.tree.handle_verdict(now, from, id, self.outcome);
                 }
                 Output::Event(_) => {}
             }
@@ -271,27 +271,26 @@ impl Victim {
 proptest! {
     #![proptest_config(schedules())]
 
-    /// Whatever is said to a node, it stays sound and within its limits, and speaks to
-    /// neighbours only.
+    /// For any inputs, a node keeps its invariants and limits and sends only to neighbours.
     #[test]
-    fn no_message_confuses_a_node(seed in any::<u64>(), deeds in vec(deed(), 1..60)) {
-        let mut victim = Victim::new(seed);
-        for deed in deeds {
-            victim.suffer(deed);
-            victim.drain();
-            let stats = victim.tree.stats();
+    fn no_input_breaks_the_invariants(seed in any::<u64>(), inputs in vec(input(), 1..60)) {
+        let mut node = TestNode::new(seed);
+        for input in inputs {
+            node.apply(input);
+            node.drain();
+            let stats = node.tree.stats();
             prop_assert!(stats.pending <= 9 * 5);
             prop_assert!(stats.cached <= 20);
-            prop_assert_eq!(stats.eager + stats.lazy, victim.neighbors.len());
+            prop_assert_eq!(stats.eager + stats.lazy, node.neighbors.len());
         }
-        // What is still missing is found or given up, and then there is peace.
+        // All missing messages are eventually given up, and no timer remains.
         for _ in 0..200 {
-            let Some(at) = victim.tree.poll_timeout() else { break };
-            victim.now = victim.now.max(at.as_millis() as u64 + 1);
-            victim.suffer(Deed::Wait(0));
-            victim.drain();
+            let Some(at) = node.tree.poll_timeout() else { break };
+            node.now = node.now.max(at.as_millis() as u64 + 1);
+            node.apply(Input::Wait(0));
+            node.drain();
         }
-        prop_assert_eq!(victim.tree.poll_timeout(), None);
-        prop_assert_eq!(victim.tree.stats().pending, 0);
+        prop_assert_eq!(node.tree.poll_timeout(), None);
+        prop_assert_eq!(node.tree.stats().pending, 0);
     }
 }

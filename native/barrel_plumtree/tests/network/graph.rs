@@ -15,15 +15,15 @@ pub fn shuffle<T>(items: &mut [T], rng: &mut ChaCha8Rng) {
     }
 }
 
-/// Pairs the free ends that are given, none with itself and no two twice. Returns new
-/// edges and the ends that remain.
+/// Pairs the `free` edge ends at random, without loops or parallel edges. Returns the new edges
+/// and the unpaired ends.
 pub fn pair(
     mut free: Vec<usize>,
     mut edges: BTreeSet<Edge>,
     rng: &mut ChaCha8Rng,
 ) -> (Vec<Edge>, Vec<usize>) {
     let mut new = Vec::new();
-    // What cannot be paired in one order may be in another. A few suffice.
+    // Ends left over by one shuffle may pair in the next.
     for _ in 0..20 {
         shuffle(&mut free, rng);
         let mut rest = Vec::new();
@@ -45,7 +45,7 @@ pub fn regular(size: usize, degree: usize, rng: &mut ChaCha8Rng) -> Vec<Edge> {
     assert!(degree < size && (size * degree).is_multiple_of(2));
     let free = (0..size).flat_map(|n| [n].repeat(degree)).collect();
     let (mut edges, mut free) = pair(free, BTreeSet::new(), rng);
-    // Two ends that remain cut an edge in two and take its ends.
+    // Connect each leftover pair of ends by splitting an existing edge.
     while let [.., a, b] = free[..] {
         let at = rng.random_range(0..edges.len());
         let (c, d) = edges[at];

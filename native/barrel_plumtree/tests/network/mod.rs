@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A network of many nodes in one thread and in virtual time: links of a fixed
-//! latency between neighbours that a random graph says. One seed, one course.
+//! A deterministic, single-threaded network simulation in virtual time. Links have a fixed
+//! latency and form a random graph.
 
 #![allow(
     dead_code,
@@ -25,19 +25,19 @@ use rand_chacha::ChaCha8Rng;
 
 pub use report::{Report, Summary};
 
-/// A node, by number.
+/// An index into [`Network::nodes`].
 pub type Peer = usize;
-/// A message: its place in [`Network::reports`].
+/// An index into [`Network::reports`].
 pub type Id = usize;
 
-/// Active views of HyParView hold five, so each node has five neighbours.
+/// Neighbours per node: the size of HyParView's active view.
 pub const DEGREE: usize = 5;
 
 pub const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// How long a link takes, each way.
+/// One-way link latency.
 #[derive(Clone, Copy, Debug)]
 pub enum Latency {
     /// 10 ms each.
@@ -46,16 +46,16 @@ pub enum Latency {
     Wan,
 }
 
-/// What happens to a message that is lost.
+/// How messages are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// It does not come, and nobody is told.
+    /// The message is dropped and neither end is notified.
     Silent,
-    /// Its link fails, with all that is on it, and is replaced by a new one.
+    /// The link fails, dropping all messages in flight, and is replaced by a new one.
     Reset,
 }
 
-/// What a node has taken in.
+/// The messages that a node has accepted.
 #[derive(Clone, Default)]
 pub struct Store {
     seen: BTreeSet<Id>,
@@ -79,59 +79,59 @@ pub struct Node {
     pub tree: Plumtree<Peer, Id>,
     pub store: Store,
     pub alive: bool,
-    alarm: Option<Duration>,
+    timeout_at: Option<Duration>,
 }
 
 #[derive(Clone, Copy)]
 struct Link {
     latency: Duration,
-    /// What is on the way belongs to one generation.
+    /// Messages sent on an earlier generation of the link are dropped.
     generation: u64,
 }
 
-enum What {
-    Alarm(Peer),
+enum Action {
+    Timeout(Peer),
     Arrival(Peer, Peer, u64, Message<Id>),
 }
 
-/// What happens when. The first comes first, then what was set first.
-struct Due {
+/// A scheduled action. Ordered by time, then by order of scheduling.
+struct Scheduled {
     at: Duration,
     step: u64,
-    what: What,
+    action: Action,
 }
 
-impl Ord for Due {
+impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.step).cmp(&(self.at, self.step))
     }
 }
 
-impl PartialOrd for Due {
+impl PartialOrd for Scheduled {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Due {
+impl PartialEq for Scheduled {
     fn eq(&self, other: &Self) -> bool {
         self.step == other.step
     }
 }
 
-impl Eq for Due {}
+impl Eq for Scheduled {}
 
 pub struct Network {
     pub now: Duration,
     pub nodes: Vec<Node>,
     pub reports: Vec<Report>,
-    /// Parts of a million, and what it means.
+    /// Loss rate in parts per million, and the kind of loss.
     pub loss: (u32, Loss),
     config: Config,
     latency: Latency,
     links: BTreeMap<(Peer, Peer), Link>,
     generations: u64,
-    due: BinaryHeap<Due>,
+    due: BinaryHeap<Scheduled>,
     steps: u64,
     rng: ChaCha8Rng,
 }
@@ -143,7 +143,7 @@ impl Network {
             tree: Plumtree::new(config.clone(), seed ^ ((n as u64) << 20)),
             store: Store::default(),
             alive: true,
-            alarm: None,
+            timeout_at: None,
         };
         Self {
             now: Duration::ZERO,
@@ -169,14 +169,14 @@ impl Network {
         network
     }
 
-    /// A ring, and some more links at random.
+    /// A ring with up to `more` additional random links.
     pub fn ring(size: usize, more: usize, config: &Config, seed: u64) -> Self {
         let mut network = Self::new(size, Latency::Wan, config, seed);
         for peer in 0..size {
             network.link(peer, (peer + 1) % size);
         }
         for _ in 0..more {
-            let (a, b) = (network.anybody(), network.anybody());
+            let (a, b) = (network.random_node(), network.random_node());
             if a != b {
                 network.link(a, b);
             }
@@ -221,7 +221,7 @@ impl Network {
         }
     }
 
-    /// A link is gone, with all that is on it.
+    /// Removes a link and drops its messages in flight.
     pub fn unlink(&mut self, a: Peer, b: Peer) {
         if self.links.remove(&ends(a, b)).is_some() {
             for (me, peer) in [(a, b), (b, a)] {
@@ -232,8 +232,8 @@ impl Network {
         }
     }
 
-    /// A part of the nodes dies at once. The others notice, and those that
-    /// have lost neighbours find new ones among themselves, as HyParView does.
+    /// Kills `percent` of the nodes at once. Survivors replace lost neighbours with other
+    /// survivors, as HyParView does.
     pub fn kill(&mut self, percent: usize) {
         let mut victims: Vec<Peer> = (0..self.nodes.len()).collect();
         graph::shuffle(&mut victims, &mut self.rng);
@@ -261,7 +261,7 @@ impl Network {
         }
     }
 
-    /// A living node sends a message.
+    /// Broadcasts from a live node.
     pub fn broadcast(&mut self, origin: Peer) -> Id {
         let id = self.reports.len();
         self.reports.push(Report::new(self.now, self.alive()));
@@ -272,7 +272,7 @@ impl Network {
         id
     }
 
-    /// A node gets all that another has, as by anti-entropy.
+    /// Copies all messages of `from` to `to`, as a sync would.
     pub fn fetch(&mut self, from: Peer, to: Peer) {
         let theirs = &self.nodes[from].store.seen;
         let new: Vec<Id> = theirs
@@ -285,8 +285,8 @@ impl Network {
         }
     }
 
-    /// A living node, at random.
-    pub fn anybody(&mut self) -> Peer {
+    /// Picks a random live node.
+    pub fn random_node(&mut self) -> Peer {
         loop {
             let peer = self.rng.random_range(0..self.nodes.len());
             if self.nodes[peer].alive {
@@ -295,12 +295,11 @@ impl Network {
         }
     }
 
-    /// Until nothing is left to happen.
+    /// Runs until nothing is scheduled.
     pub fn run(&mut self) {
         while self.step(Duration::MAX) {}
     }
 
-    /// Until that much later.
     pub fn run_for(&mut self, time: Duration) {
         let until = self.now + time;
         while self.step(until) {}
@@ -315,25 +314,25 @@ impl Network {
             return false;
         };
         self.now = due.at;
-        match due.what {
-            What::Alarm(peer) => self.on_alarm(peer),
-            What::Arrival(from, to, generation, msg) => {
-                self.on_arrival(from, to, generation, msg);
+        match due.action {
+            Action::Timeout(peer) => self.handle_timeout(peer),
+            Action::Arrival(from, to, generation, msg) => {
+                self.handle_arrival(from, to, generation, msg);
             }
         }
         true
     }
 
-    fn set(&mut self, at: Duration, what: What) {
+    fn schedule(&mut self, at: Duration, action: Action) {
         self.steps += 1;
         let step = self.steps;
-        self.due.push(Due { at, step, what });
+        self.due.push(Scheduled { at, step, action });
     }
 
-    fn on_alarm(&mut self, peer: Peer) {
+    fn handle_timeout(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer];
-        if node.alarm == Some(self.now) {
-            node.alarm = None;
+        if node.timeout_at == Some(self.now) {
+            node.timeout_at = None;
             if node.alive {
                 node.tree.handle_timeout(self.now, &node.store);
             }
@@ -341,7 +340,7 @@ impl Network {
         self.drain(peer);
     }
 
-    fn on_arrival(&mut self, from: Peer, to: Peer, generation: u64, msg: Message<Id>) {
+    fn handle_arrival(&mut self, from: Peer, to: Peer, generation: u64, msg: Message<Id>) {
         let link = self.links.get(&ends(from, to));
         if link.is_none_or(|link| link.generation != generation) {
             return;
@@ -356,7 +355,7 @@ impl Network {
         self.deliver(from, to, msg).unwrap();
     }
 
-    /// Gives a node a message, whoever it says it is from.
+    /// Hands a message to `to` directly, without a link.
     pub fn deliver(
         &mut self,
         from: Peer,
@@ -389,17 +388,17 @@ impl Network {
                 Output::Event(_) => {}
             }
         }
-        self.set_alarm(peer);
+        self.schedule_timeout(peer);
     }
 
-    fn set_alarm(&mut self, peer: Peer) {
+    fn schedule_timeout(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer];
         let wanted = node.tree.poll_timeout().map(|at| at.max(self.now));
         if let Some(at) = wanted
-            && node.alarm.is_none_or(|set| at < set)
+            && node.timeout_at.is_none_or(|set| at < set)
         {
-            node.alarm = Some(at);
-            self.set(at, What::Alarm(peer));
+            node.timeout_at = Some(at);
+            self.schedule(at, Action::Timeout(peer));
         }
     }
 
@@ -425,7 +424,7 @@ impl Network {
         }
         if let Some(link) = self.links.get(&ends(from, to)).copied() {
             let at = self.now + link.latency;
-            self.set(at, What::Arrival(from, to, link.generation, msg));
+            self.schedule(at, Action::Arrival(from, to, link.generation, msg));
         }
     }
 }

@@ -1,26 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What became of messages.
+//! Delivery statistics of broadcasts.
 
 use std::fmt;
 use std::time::Duration;
 
-/// One message.
+/// Statistics of one broadcast.
 #[derive(Clone, Debug)]
 pub struct Report {
     sent: Duration,
-    /// Nodes that lived when it was sent.
+    /// Nodes alive when it was sent.
     pub nodes: usize,
-    /// When it arrived, in order.
+    /// Delivery latencies, in ascending order.
     arrivals: Vec<Duration>,
-    /// The most links that it passed on the way to a node.
+    /// The highest hop count of a delivery.
     pub hops: u16,
-    /// Nodes that got it another way.
+    /// Nodes that received it by sync.
     pub fetched: usize,
     pub payloads: usize,
     pub announced: usize,
     pub grafts: usize,
-    /// While it was the latest.
+    /// PRUNEs sent while this was the latest broadcast.
     pub prunes: usize,
     pub lost: usize,
 }
@@ -50,25 +50,25 @@ impl Report {
         self.arrivals.len() + self.fetched
     }
 
-    /// Whether all got it that lived when it was sent.
+    /// Whether it reached all nodes that were alive when it was sent.
     pub fn is_complete(&self) -> bool {
         self.arrivals.len() + self.fetched + 1 == self.nodes
     }
 }
 
-/// Several messages: means, but for the worst where it says so.
+/// Statistics of several broadcasts: means, unless noted otherwise.
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
-    /// Of all deliveries that should have been, those that were.
+    /// The fraction of expected deliveries that happened.
     pub reliability: f64,
-    /// Relative message redundancy: copies per receiver above the one that is needed.
+    /// Relative message redundancy: duplicates per receiver.
     pub rmr: f64,
-    /// Last delivery hop: the worst.
+    /// The maximum last delivery hop.
     pub hops: u16,
     pub mean_hops: f64,
-    /// Until half of the nodes had it.
+    /// Time until half of the receivers had the message.
     pub half_ms: f64,
-    /// Until all that got it had it, and the worst.
+    /// Time until the last delivery; `worst_ms` is its maximum.
     pub last_ms: f64,
     pub worst_ms: f64,
     /// Ids announced per node.
