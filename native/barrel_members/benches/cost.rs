@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a directory of ten thousand members costs: time for each verb, memory for each
-//! member.
+//! Time per operation and memory per member, for a directory of 10,000 members.
 //!
 //! `cargo bench -p barrel_members --bench cost`
 #![allow(clippy::print_stdout, reason = "it prints figures")]
@@ -48,10 +47,10 @@ fn resident() -> u64 {
     pages.unwrap_or_default() * 4_096
 }
 
-fn measure(what: &str, times: u32, mut verb: impl FnMut(u32)) {
+fn measure(what: &str, times: u32, mut operation: impl FnMut(u32)) {
     let start = Instant::now();
     for number in 0..times {
-        verb(number);
+        operation(number);
     }
     let each = start.elapsed().as_nanos() / u128::from(times.max(1));
     println!("{what:<44} {each:>8} ns");
@@ -102,22 +101,22 @@ fn main() {
     for (beat, status, what) in [
         (0, Status::Suspect, "a suspicion"),
         (1, Status::Alive, "its refutation"),
-        (1, Status::Unreachable, "a verdict of others"),
+        (1, Status::Unreachable, "an unreachable claim"),
     ] {
         measure(what, most, |n| {
-            // Slowly, so that the peer stays within its share.
+            // Advance the time, to stay within the peer's rate limit.
             later += Duration::from_millis(100);
-            let heard = node.handle_claim(later, from, claim(n, beat, status));
-            assert!(heard.is_new());
+            let outcome = node.handle_claim(later, from, claim(n, beat, status));
+            assert!(outcome.is_new());
             drain(&mut node);
         });
     }
     measure("a claim that is known", most, |n| {
         let _known = node.handle_claim(now, from, claim(n, 1, Status::Suspect));
     });
-    measure("the return of one that was unreachable", 2, |n| {
-        let heard = node.handle_claim(later, from, claim(n, 2, Status::Alive));
-        assert!(heard.is_new());
+    measure("the return of an unreachable member", 2, |n| {
+        let outcome = node.handle_claim(later, from, claim(n, 2, Status::Alive));
+        assert!(outcome.is_new());
         drain(&mut node);
     });
     let mut fresh = build(1);

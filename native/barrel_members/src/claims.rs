@@ -1,57 +1,55 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What is said of others: suspicion, its end, and the return.
+//! Validates and applies claims, and reports members that go down, come back or leave.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::card::{Claim, MAX_BEAT, Status};
-use crate::exceptions::Judge;
+use crate::exceptions::ClaimSource;
+use crate::local::MAX_JUMP;
 use crate::members::Members;
 use crate::message::{DownReason, Event, Heard, Message, Output};
-use crate::own::MAX_JUMP;
+use crate::status::{Claim, MAX_BEAT, Status};
+use crate::suspicion::ROUNDING;
 
-/// Suspicions are dated in tenths of a second, rounded down; this makes up for it.
-const TENTH: Duration = Duration::from_millis(100);
-
-/// What a peer may say at once is twice the directory and this much: a small cluster
-/// in which everything happens at once.
+/// A peer may send a burst of twice the directory size plus this many claims. The constant
+/// covers a small cluster in which many changes happen at once.
 const BURST: u32 = 256;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
-    /// A claim, by broadcast or by an exchange of exceptions. `from` is the peer that
-    /// handed it over, not the one that made it up: nobody knows that one.
+    /// Handles a claim received by broadcast or sync. `from` is the peer that delivered it; the
+    /// author of a claim is unknown.
     pub fn handle_claim(&mut self, now: Duration, from: P, claim: Claim<P>) -> Heard {
-        self.begin(now);
-        let heard = self.hear(now, from, claim);
-        self.checked();
-        heard
+        self.start_timers(now);
+        let outcome = self.process_claim(now, from, claim);
+        self.debug_check();
+        outcome
     }
 
-    /// Whether the claim is known or overtaken: the seen-set of the broadcast.
+    /// Whether the claim is already known or superseded. The broadcast uses this as its seen-set.
     pub fn covers(&self, claim: &Claim<P>) -> bool {
         let gone = self.departed.get(claim.member);
         if gone.is_some_and(|gone| gone >= claim.incarnation) {
             return true;
         }
         if claim.member == self.me {
-            return !claim.supersedes(&self.of_myself()) || self.own.answers(claim);
+            return !claim.supersedes(&self.own_claim()) || self.own.will_supersede(claim);
         }
-        // What waits for a later record, perhaps for ever, overtakes nothing that is
-        // said of the life we know.
+        // Claims for a future incarnation do not supersede claims about the current one, because
+        // the record of that incarnation may never arrive.
         let known = self.state(claim.member);
         let known = known.filter(|known| known.incarnation >= claim.incarnation);
-        let said = known.or_else(|| self.early.get(claim.member));
-        said.is_some_and(|said| !claim.supersedes(&said))
+        let latest = known.or_else(|| self.early.get(claim.member));
+        latest.is_some_and(|latest| !claim.supersedes(&latest))
     }
 
-    pub(crate) fn hear(&mut self, now: Duration, from: P, claim: Claim<P>) -> Heard {
+    pub(crate) fn process_claim(&mut self, now: Duration, from: P, claim: Claim<P>) -> Heard {
         if self.covers(&claim) {
             if claim.status < Status::Left {
-                // Whoever still speaks of one that has left has not heard the goodbye.
-                self.tell_goodbye(now, claim.member, claim.incarnation);
+                // If the member has left, the sender missed that.
+                self.relist_departure(now, claim.member, claim.incarnation);
             }
             return Heard::Known;
         }
@@ -59,34 +57,35 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             return self.refuse(now, from);
         }
         if claim.member == self.me {
-            return self.on_slander(now, from, claim);
+            return self.handle_claim_about_self(now, from, claim);
         }
         let known = self.state(claim.member);
-        if known.is_none_or(|known| known.incarnation < claim.incarnation && !ends(&known, &claim))
-        {
+        if known.is_none_or(|known| {
+            known.incarnation < claim.incarnation && !ends_known_incarnation(&known, &claim)
+        }) {
             if known.is_none() && claim.status == Status::Left {
-                self.rival_left(now, claim.member);
+                self.handle_contender_left(now, claim.member);
             }
-            let until = now + self.config.early_life;
+            let until = now + self.config.early_claim_ttl;
             if !self.early.insert(from, claim, until) {
                 self.stats.early_dropped += 1;
             }
             return Heard::Unwanted;
         }
-        self.take(now, claim, false);
+        self.apply_claim(now, claim, false);
         Heard::New
     }
 
-    /// Lets the goodbye take part in the exchange again, if this life is over.
-    pub(crate) fn tell_goodbye(&mut self, now: Duration, member: P, incarnation: u64) {
+    /// If this incarnation has departed, includes its `Left` claim in syncs again.
+    pub(crate) fn relist_departure(&mut self, now: Duration, member: P, incarnation: u64) {
         let gone = self.departed.get(member);
         if gone.is_some_and(|gone| gone >= incarnation) {
-            let until = now + self.config.goodbye_listed;
+            let until = now + self.config.left_claim_ttl;
             self.departed.list(member, until);
         }
     }
 
-    /// Whether the peer may say something now.
+    /// Takes a token from the peer's rate limit. Returns `false` if there is none.
     pub(crate) fn admit(&mut self, now: Duration, peer: P) -> bool {
         let members = u32::try_from(self.len()).unwrap_or(u32::MAX);
         let burst = members.saturating_mul(2).saturating_add(BURST);
@@ -96,38 +95,20 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     pub(crate) fn refuse(&mut self, now: Duration, peer: P) -> Heard {
         self.stats.refused += 1;
-        if self.senders.refuse(now, peer) {
-            self.tell(Event::Misbehaves { peer });
+        if self.senders.count_refused(now, peer) {
+            self.emit(Event::Misbehaves { peer });
         }
         Heard::Refused
     }
 
-    /// This node has lost the member. Says so, at most once for each beat of it.
-    pub(crate) fn suspect(&mut self, now: Duration, member: P) {
-        let Some(state) = self.state(member) else {
-            return;
-        };
-        if state.status != Status::Alive || member == self.me || self.own.left {
-            return;
-        }
-        self.stats.suspicions += 1;
-        self.announce(
-            now,
-            Claim {
-                status: Status::Suspect,
-                ..state
-            },
-        );
-    }
-
-    /// Takes the claim as this node's own and tells everybody.
-    pub(crate) fn announce(&mut self, now: Duration, claim: Claim<P>) {
-        self.take(now, claim, true);
+    /// Applies a claim as this node's own and broadcasts it.
+    pub(crate) fn apply_and_broadcast(&mut self, now: Duration, claim: Claim<P>) {
+        self.apply_claim(now, claim, true);
         self.push(Output::Broadcast(claim));
     }
 
-    /// Takes a claim that supersedes what was known of a member, in its incarnation.
-    pub(crate) fn take(&mut self, now: Duration, claim: Claim<P>, mine: bool) {
+    /// Applies a claim that supersedes the member's current state.
+    pub(crate) fn apply_claim(&mut self, now: Duration, claim: Claim<P>, local: bool) {
         let Some(was) = self.state(claim.member) else {
             return;
         };
@@ -136,104 +117,72 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if self.mutant == crate::mutant::Mutant::NoReturn && was.status == Status::Unreachable {
             return;
         }
-        let judge = if mine {
-            Judge::Mine
-        } else if self.is_sudden(now, &was, &claim) {
-            Judge::Sudden
+        let source = if local {
+            ClaimSource::Local
+        } else if self.is_unexpected(now, &was, &claim) {
+            ClaimSource::Deferred
         } else {
-            Judge::Other
+            ClaimSource::Remote
         };
         if claim.status == Status::Left {
             self.depart(now, claim);
         } else {
-            self.learn(now, &was, &claim);
-            self.exceptions.set(now, claim, judge);
-            self.turn(now, was_up, &claim);
+            self.record_refutation_delay(now, &was, &claim);
+            self.exceptions.set(now, claim, source);
+            self.report_transition(now, was_up, &claim);
         }
-        self.pass_on(claim);
-        if claim.status == Status::Suspect || judge == Judge::Sudden {
-            let end = now + TENTH + self.patience(judge);
-            self.verdict_at = Some(self.verdict_at.map_or(end, |at| at.min(end)));
+        self.forward_to_subject(claim);
+        if claim.status == Status::Suspect || source == ClaimSource::Deferred {
+            let end = now + ROUNDING + self.confirmation_delay(source);
+            self.confirm_at = Some(self.confirm_at.map_or(end, |at| at.min(end)));
         }
     }
 
-    /// Whether somebody says that a member is gone of whom nobody here had a doubt: after a partition
-    /// each side hears that from the other. It will refute at once if it lives, and is not hidden
-    /// before it had the time for that. Of a member that is new here, the verdict is no news.
-    fn is_sudden(&self, now: Duration, was: &Claim<P>, claim: &Claim<P>) -> bool {
-        let known = self.known_for(now, claim.member);
-        claim.status == Status::Unreachable
-            && was.status == Status::Alive
-            && known.is_some_and(|known| known > self.suspect_timeout())
-    }
-
-    /// How long a suspect has. Whoever did not raise the suspicion waits longer, and
-    /// so hears from the one who did.
-    fn patience(&self, judge: Judge) -> Duration {
-        let slack = match judge {
-            Judge::Other => self.config.slack,
-            Judge::Mine | Judge::Sudden => Duration::ZERO,
-        };
-        self.suspect_timeout() + slack
-    }
-
-    /// A refutation shows how long the way there and back takes. The longest counts,
-    /// and fades by an eighth with each that is shorter.
-    fn learn(&mut self, now: Duration, was: &Claim<P>, claim: &Claim<P>) {
-        if was.status != Status::Suspect || claim.status != Status::Alive {
-            return;
-        }
-        self.stats.refuted += 1;
-        let since = self.exceptions.since(claim.member).unwrap_or(now);
-        let faded = self.refuted - self.refuted / 8;
-        self.refuted = faded.max(now.saturating_sub(since));
-    }
-
-    /// Tells those outside if the member has gone or come.
-    fn turn(&mut self, now: Duration, was_up: bool, is: &Claim<P>) {
+    /// Emits the outputs for a change between up and down, if there was one.
+    fn report_transition(&mut self, now: Duration, was_up: bool, is: &Claim<P>) {
         match (was_up, self.is_up(is.member)) {
-            (true, false) => self.down(now, is.member, is.incarnation),
-            (false, true) => self.up_again(is.member, is.incarnation),
+            (true, false) => self.report_down(now, is.member, is.incarnation),
+            (false, true) => self.report_up(is.member, is.incarnation),
             _ => {}
         }
     }
 
-    /// The member is hidden, and nothing is deleted.
-    fn down(&mut self, now: Duration, member: P, incarnation: u64) {
+    /// Hides the entries of a member that became unreachable; nothing is deleted.
+    pub(crate) fn report_down(&mut self, now: Duration, member: P, incarnation: u64) {
         self.push(Output::Hide(member));
-        self.tell(Event::NodeDown {
+        self.emit(Event::NodeDown {
             member,
             name: self.name(member),
             incarnation,
             reason: DownReason::Unreachable,
         });
         self.drop_later(member);
-        self.contest_unreachable(now, member);
-        self.hurry(now);
-        if let Some((lost, of)) = self.partition.lost(now, self.up()) {
-            self.tell(Event::Partitioned { lost, of });
+        self.handle_holder_unreachable(now, member);
+        self.speed_up_probing(now);
+        if let Some((lost, of)) = self.partition.record_loss(now, self.up()) {
+            self.emit(Event::Partitioned { lost, of });
         }
     }
 
-    pub(crate) fn up_again(&mut self, member: P, incarnation: u64) {
+    pub(crate) fn report_up(&mut self, member: P, incarnation: u64) {
         self.push(Output::Show(member));
-        self.tell(Event::NodeUp {
+        self.emit(Event::NodeUp {
             member,
             name: self.name(member),
             incarnation,
         });
-        self.look_for_majority();
+        self.check_partition_healed();
     }
 
-    pub(crate) fn look_for_majority(&mut self) {
-        if self.partition.ends(self.up(), self.len()) {
-            self.tell(Event::Healed);
+    pub(crate) fn check_partition_healed(&mut self) {
+        if self.partition.check_healed(self.up(), self.len()) {
+            self.emit(Event::Healed);
         }
     }
 
-    /// Whoever holds a working link to the one that is spoken of does not answer for
-    /// it: it lets it answer for itself.
-    pub(crate) fn pass_on(&mut self, claim: Claim<P>) {
+    /// Sends a claim other than `Alive` to its subject, if there is a link, so that the subject
+    /// can refute it. No node refutes for another.
+    pub(crate) fn forward_to_subject(&mut self, claim: Claim<P>) {
         let to = claim.member;
         if claim.status == Status::Alive || !self.linked.contains(&to) || self.own.left {
             return;
@@ -245,7 +194,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 status: Status::Alive,
                 ..claim
             };
-            self.exceptions.set(Duration::ZERO, answer, Judge::Mine);
+            self.exceptions
+                .set(Duration::ZERO, answer, ClaimSource::Local);
             self.push(Output::Broadcast(answer));
             return;
         }
@@ -253,36 +203,36 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.push(Output::Send { to, msg });
     }
 
-    /// This life of the member is over, and everybody drops what it had registered.
+    /// Ends the member's incarnation and has the driver delete its entries.
     pub(crate) fn depart(&mut self, now: Duration, claim: Claim<P>) {
-        let until = now + self.config.goodbye_listed;
+        let until = now + self.config.left_claim_ttl;
         let was_up = self.is_up(claim.member);
         let name = self.name(claim.member);
-        self.erase(claim.member);
+        self.remove_member(claim.member);
         self.departed.insert(claim, Some(until));
         self.push(Output::Depart {
             member: claim.member,
             incarnation: claim.incarnation,
         });
         if was_up {
-            self.tell(Event::NodeDown {
+            self.emit(Event::NodeDown {
                 member: claim.member,
                 name,
                 incarnation: claim.incarnation,
                 reason: DownReason::Left,
             });
         }
-        self.look_for_majority();
+        self.check_partition_healed();
     }
 
-    /// What a member is called; nothing for a stranger.
+    /// The name of a member; empty for an unknown node.
     pub(crate) fn name(&self, member: P) -> Arc<str> {
         let card = self.card(member);
         card.map(|card| Arc::clone(&card.name)).unwrap_or_default()
     }
 
-    /// Takes the member out of every table of the living.
-    pub(crate) fn erase(&mut self, member: P) {
+    /// Removes the member from all tables except `departed`, and frees its name.
+    pub(crate) fn remove_member(&mut self, member: P) {
         let card = self.directory.remove(member);
         self.exceptions.clear(member);
         self.early.remove(member);
@@ -291,44 +241,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.free_name(&card.name);
         }
     }
-
-    /// Those who have not answered in time are unreachable.
-    pub(crate) fn end_suspicions(&mut self, now: Duration) {
-        if self.verdict_at.is_none_or(|at| now < at) {
-            return;
-        }
-        let (mut due, mut next) = (Vec::new(), None::<Duration>);
-        for suspicion in self.exceptions.suspicions() {
-            let end = suspicion.since + TENTH + self.patience(suspicion.judge);
-            if now >= end && !self.own.left {
-                due.push(suspicion.claim);
-            } else {
-                next = Some(next.map_or(end, |next| next.min(end)));
-            }
-        }
-        self.verdict_at = next.map(|next| next.max(now + TENTH));
-        for claim in due {
-            if claim.status == Status::Unreachable {
-                // everybody has heard the verdict
-                self.exceptions.set(now, claim, Judge::Other);
-                self.down(now, claim.member, claim.incarnation);
-                continue;
-            }
-            self.announce(
-                now,
-                Claim {
-                    status: Status::Unreachable,
-                    ..claim
-                },
-            );
-        }
-    }
 }
 
-/// Whether the goodbye of a later life, whose record never came here, is one of the
-/// life that is known, too. Only where the member is unreachable anyway: what nobody
-/// signed takes nobody away who is there.
-fn ends<P>(known: &Claim<P>, goodbye: &Claim<P>) -> bool {
-    let later = goodbye.incarnation - known.incarnation;
-    goodbye.status == Status::Left && known.status == Status::Unreachable && later <= MAX_JUMP
+/// Whether a `Left` claim for a later incarnation, whose record never arrived, also ends the
+/// known one. It does only if the member is unreachable, because an unsigned claim about an
+/// unknown incarnation must not remove a live member.
+fn ends_known_incarnation<P>(known: &Claim<P>, left: &Claim<P>) -> bool {
+    let later = left.incarnation - known.incarnation;
+    left.status == Status::Left && known.status == Status::Unreachable && later <= MAX_JUMP
 }

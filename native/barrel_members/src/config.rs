@@ -1,71 +1,66 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What can be set, and where each default comes from.
+//! Settings and the reasons for their defaults.
 
 use std::time::Duration;
 
-/// The rules of one node. All nodes of a cluster should have the same.
+/// The settings of one node. All nodes of a cluster should use the same.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The most members. 16,384: the cluster is built for 10,000.
+    /// Maximum number of members. The default of 16,384 suits the design size of 10,000.
     pub max_members: usize,
-    /// The most others whose key the operator has not placed: anybody can make such
-    /// keys, as many as there are places. 12,288, three quarters of the places: enough
-    /// for the 10,000 where no key is placed, and a quarter stays for those that are.
+    /// Maximum number of members whose key is not pinned, since any member can generate such
+    /// keys without limit. The default of 12,288 allows 10,000 members without pinning and
+    /// reserves a quarter of the directory for pinned keys.
     pub max_unknown: usize,
-    /// Silence after which the driver calls a link dead. 10 s is a guess; it must
-    /// be what the driver uses.
+    /// The idle time after which the driver reports a link as failed. Must match the driver's
+    /// value. The default of 10 s is an estimate.
     pub link_timeout: Duration,
-    /// How long a peer whose link has failed has for taking a new one, before it is
-    /// suspected. 300 ms: a dial takes one and a half round trips, and a round trip through
-    /// most networks takes less than 200 ms. It is spent from the second that detection
-    /// may take beyond its timeouts. Zero asks nobody and suspects at once.
+    /// Time allowed to redial a peer after its link failed, before it is suspected. Zero suspects
+    /// immediately. Default 300 ms: a dial takes 1.5 round trips, and most round trips are under
+    /// 200 ms. This counts against the one second that detection may take beyond its timeouts.
     pub redial_wait: Duration,
-    /// The time between two probes of this node. 10 s, so that a node costs the
-    /// others one dial in this time, whatever their number.
+    /// Time between two probes by this node. Default 10 s. Each node adds one dial per period,
+    /// whatever the cluster size.
     pub probe_period: Duration,
-    /// How long the two who repeat a failed probe have for their answer: one dial.
-    /// 5 s is a guess.
+    /// Minimum time that the helpers of an indirect probe get to dial and answer. The default of
+    /// 5 s is an estimate.
     pub answer_wait: Duration,
-    /// The shortest time a suspect has to answer, and that of a cluster of eight.
-    /// 3 s is a guess: some thirty times the way to the last node and back in a
-    /// cluster of that size.
+    /// The suspect timeout for up to eight members, and its minimum. The default of 3 s is an
+    /// estimate: about 30 round trips to the farthest node of such a cluster.
     pub suspect_base: Duration,
-    /// What each doubling of the cluster beyond eight adds. Half a second is a
-    /// guess: a doubling adds one hop.
+    /// Added to the suspect timeout for each doubling of the cluster beyond eight members, which
+    /// adds one hop. The default of 500 ms is an estimate.
     pub suspect_per_doubling: Duration,
-    /// The longest time a suspect has, however slow refutations were seen to be.
-    /// 30 s is a guess.
+    /// Maximum suspect timeout, however slow refutations are. The default of 30 s is an estimate.
     pub suspect_max: Duration,
-    /// How much longer those wait who did not raise the suspicion themselves. The one
-    /// who did announces its end; the others judge only if it died meanwhile, and not
-    /// before an exchange has brought them a refutation that they missed. 30 s: the
-    /// longest period of the exchange.
-    pub slack: Duration,
-    /// How long the record of this node is good. It is renewed after a third. One
-    /// hour is a guess: 10,000 members then renew eight records a second.
+    /// Added to the suspect timeout on nodes that did not raise the suspicion. They confirm it
+    /// only if the node that raised it has failed, and only after a sync could have delivered a
+    /// missed refutation. Default 30 s: the longest sync interval.
+    pub remote_suspicion_wait: Duration,
+    /// Time to live of this node's record, which is renewed after a third of it. The default of
+    /// one hour is an estimate: 10,000 members then renew eight records per second.
     pub record_ttl: Duration,
-    /// The shortest life of a record of others that is believed, and the longest. A
-    /// minute and a week are guesses.
+    /// The TTL of a received record is clamped to this range. The defaults of a minute and a
+    /// week are estimates.
     pub ttl_bounds: (Duration, Duration),
-    /// How long after the end of its record a member is dropped. 24 h, as long as
-    /// the registry keeps the entries of an unreachable origin.
+    /// How long after its record expires a member is dropped. Default 24 h, as long as the
+    /// registry keeps the entries of an unreachable origin.
     pub drop_after: Duration,
-    /// How long a goodbye takes part in the exchange of exceptions. Two minutes: a
-    /// few rounds of it.
-    pub goodbye_listed: Duration,
-    /// How long a claim waits for the record of its member. A minute: a few rounds
-    /// of the exchange that brings the record.
-    pub early_life: Duration,
-    /// Claims that say something new, per second and peer, when a peer has used up
-    /// its allowance at once (twice the directory). 64 is a guess.
+    /// How long a `Left` claim is included in syncs. Default two minutes: a few sync rounds.
+    pub left_claim_ttl: Duration,
+    /// How long a claim is kept while its member's record is unknown. Default one minute: a few
+    /// rounds of the sync that delivers the record.
+    pub early_claim_ttl: Duration,
+    /// New claims accepted per second and peer, after a burst of about twice the directory size.
+    /// The default of 64 is an estimate.
     pub claims_per_second: u32,
-    /// The shortest time between two refutations of this node. A quarter of a
-    /// second: short beside `suspect_base`, and what a slanderer can cause at most.
-    pub refute_gap: Duration,
-    /// The shortest time between two things that others can cause and that cost a
-    /// signature: a renewed record, a new incarnation. 10 s is a guess.
-    pub costly_gap: Duration,
+    /// Minimum time between two refutations by this node, which bounds the traffic that false
+    /// claims can cause. The default of 250 ms is short compared with `suspect_base`.
+    pub refutation_interval: Duration,
+    /// Minimum time between two signatures that peers can trigger: record renewals and new
+    /// incarnations. The default of 10 s is an estimate.
+    pub signature_interval: Duration,
 }
 
 impl Default for Config {
@@ -81,27 +76,27 @@ impl Default for Config {
             suspect_base: seconds(3),
             suspect_per_doubling: Duration::from_millis(500),
             suspect_max: seconds(30),
-            slack: seconds(30),
+            remote_suspicion_wait: seconds(30),
             record_ttl: seconds(3_600),
             ttl_bounds: (seconds(60), seconds(7 * 86_400)),
             drop_after: seconds(86_400),
-            goodbye_listed: seconds(120),
-            early_life: seconds(60),
+            left_claim_ttl: seconds(120),
+            early_claim_ttl: seconds(60),
             claims_per_second: 64,
-            refute_gap: Duration::from_millis(250),
-            costly_gap: seconds(10),
+            refutation_interval: Duration::from_millis(250),
+            signature_interval: seconds(10),
         }
     }
 }
 
 impl Config {
-    /// The time a suspect has in a cluster of that size, where refutations took at
-    /// most `refuted` of late.
-    pub fn suspect_timeout(&self, members: usize, refuted: Duration) -> Duration {
+    /// The suspect timeout for a cluster of `members` nodes, where recent refutations took at
+    /// most `refutation_delay`.
+    pub fn suspect_timeout(&self, members: usize, refutation_delay: Duration) -> Duration {
         let doublings = (members.max(8) / 8).ilog2();
         let scaled = self.suspect_base + self.suspect_per_doubling * doublings;
-        // Three times what was seen: the next may come by a longer way.
-        let seen = refuted.saturating_mul(3);
+        // The margin allows for the next refutation taking a longer path.
+        let seen = refutation_delay.saturating_mul(3);
         scaled
             .max(seen)
             .min(self.suspect_max.max(self.suspect_base))
@@ -113,11 +108,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_suspect_has_longer_in_a_larger_or_slower_cluster() {
+    fn the_suspect_timeout_grows_with_cluster_size_and_refutation_delay() {
         let config = Config::default();
-        let timeout = |members, refuted| {
+        let timeout = |members, refutation_delay| {
             config
-                .suspect_timeout(members, Duration::from_millis(refuted))
+                .suspect_timeout(members, Duration::from_millis(refutation_delay))
                 .as_millis()
         };
         assert_eq!(timeout(1, 0), 3_000);

@@ -1,41 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Incarnations that are over, so that an old record does not bring them back.
+//! Incarnations that have ended, remembered so that an old record cannot bring them back.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
-use crate::card::{Claim, Status};
 use crate::exceptions::fingerprint;
+use crate::status::{Claim, Status};
 
-/// As many as the stores remember. Beyond that the oldest is forgotten: a record of
-/// it that still goes round comes back as a member that answers no probe.
+/// The same limit as in the stores. Beyond it the oldest departure is forgotten; if its record
+/// still circulates, it reappears as a member that answers no probe.
 const LIMIT: usize = 4_096;
 
 #[derive(Clone, Debug)]
 struct Departure {
-    /// This life and all before it.
+    /// This incarnation and all earlier ones have ended.
     incarnation: u64,
     beat: u32,
-    /// Takes part in the exchange of exceptions until then.
+    /// The `Left` claim is included in syncs until this time.
     listed: Option<Duration>,
-    /// Which departure it was, counted from the first.
+    /// Insertion order, for eviction.
     number: u64,
 }
 
-/// Who has departed, and whose goodbye is still being told.
+/// Departed members, and the digest of their `Left` claims that are still included in syncs.
 #[derive(Clone, Debug)]
 pub(crate) struct Departed<P> {
     table: BTreeMap<P, Departure>,
     digest: u128,
     count: u64,
-    /// No goodbye ends before.
+    /// A lower bound of all `listed` times.
     next: Option<Duration>,
 }
 
-fn goodbye<P: Copy>(member: P, departure: &Departure) -> Claim<P> {
+fn left_claim<P: Copy>(member: P, departure: &Departure) -> Claim<P> {
     Claim {
         member,
         incarnation: departure.incarnation,
@@ -54,17 +54,16 @@ impl<P: Copy + Ord + Debug + Hash> Departed<P> {
         }
     }
 
-    /// The incarnation up to which this member is gone.
+    /// The member's highest departed incarnation.
     pub(crate) fn get(&self, member: P) -> Option<u64> {
         Some(self.table.get(&member)?.incarnation)
     }
 
-    /// The goodbye of this member, as it would be told.
-    pub(crate) fn goodbye(&self, member: P) -> Option<Claim<P>> {
-        Some(goodbye(member, self.table.get(&member)?))
+    pub(crate) fn left_claim(&self, member: P) -> Option<Claim<P>> {
+        Some(left_claim(member, self.table.get(&member)?))
     }
 
-    /// Remembers a goodbye; it takes part in the exchange until `listed`.
+    /// Records a `Left` claim, and includes it in syncs until `listed`.
     pub(crate) fn insert(&mut self, claim: Claim<P>, listed: Option<Duration>) {
         self.remove(claim.member);
         if self.table.len() >= LIMIT {
@@ -86,24 +85,23 @@ impl<P: Copy + Ord + Debug + Hash> Departed<P> {
         }
     }
 
-    /// Lets the goodbye take part in the exchange, for somebody has not heard it.
+    /// Includes the member's `Left` claim in syncs until `until`.
     pub(crate) fn list(&mut self, member: P, until: Duration) {
         let Some(departure) = self.table.get_mut(&member) else {
             return;
         };
         if departure.listed.replace(until).is_none() {
-            let hash = fingerprint(&goodbye(member, departure));
+            let hash = fingerprint(&left_claim(member, departure));
             self.digest = self.digest.wrapping_add(hash);
         }
         self.next = Some(self.next.map_or(until, |next| next.min(until)));
     }
 
-    /// Forgets the member: it is back, or there is no room.
     pub(crate) fn remove(&mut self, member: P) {
         if let Some(departure) = self.table.remove(&member)
             && departure.listed.is_some()
         {
-            let hash = fingerprint(&goodbye(member, &departure));
+            let hash = fingerprint(&left_claim(member, &departure));
             self.digest = self.digest.wrapping_sub(hash);
         }
     }
@@ -112,7 +110,7 @@ impl<P: Copy + Ord + Debug + Hash> Departed<P> {
         self.next
     }
 
-    /// Ends the goodbyes that were told long enough.
+    /// Stops listing the claims whose time has expired.
     pub(crate) fn handle_timeout(&mut self, now: Duration) {
         if self.next.is_none_or(|next| now < next) {
             return;
@@ -122,7 +120,7 @@ impl<P: Copy + Ord + Debug + Hash> Departed<P> {
             match departure.listed {
                 Some(until) if until <= now => {
                     departure.listed = None;
-                    let hash = fingerprint(&goodbye(member, departure));
+                    let hash = fingerprint(&left_claim(member, departure));
                     self.digest = self.digest.wrapping_sub(hash);
                 }
                 Some(until) => {
@@ -137,13 +135,13 @@ impl<P: Copy + Ord + Debug + Hash> Departed<P> {
         self.digest
     }
 
-    /// The goodbyes that take part in the exchange.
+    /// The `Left` claims that are included in syncs.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Claim<P>> {
         let listed = self
             .table
             .iter()
             .filter(|(_, other)| other.listed.is_some());
-        listed.map(|(&member, departure)| goodbye(member, departure))
+        listed.map(|(&member, departure)| left_claim(member, departure))
     }
 
     pub(crate) fn check(&self) {
@@ -169,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goodbye_is_told_for_a_while_and_remembered_for_longer() {
+    fn a_departure_is_remembered_after_it_is_no_longer_synced() {
         let mut departed = Departed::new();
         departed.insert(left(1), Some(Duration::from_secs(5)));
         departed.check();
@@ -182,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_is_forgotten_where_there_is_no_room() {
+    fn a_full_table_evicts_the_oldest_departure() {
         let mut departed = Departed::new();
         for member in 0..=LIMIT as u16 {
             departed.insert(left(member), None);

@@ -1,38 +1,38 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Every member with its card, found by key and by name.
+//! The table of members and their records, indexed by key and by name.
 //!
-//! A member costs 32 bytes here and 16 in the order of the names, for keys of 16
-//! bytes, besides the card. What deviates from "alive, beat 0" stands elsewhere.
+//! With 16-byte keys an entry takes 32 bytes, plus 16 in the name index, besides its
+//! `Card`. The status of a member is in `exceptions.rs`.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::card::Card;
 use crate::sorted::Sorted;
+use crate::summary::Card;
 
 /// A member whose record is known.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry<P> {
     pub(crate) member: P,
     pub(crate) card: Arc<Card>,
-    /// When the record ends, in whole seconds of the clock of this node.
+    /// When the record expires, in seconds of the local clock.
     pub(crate) expires: u32,
 }
 
-/// All cards that a node knows. A clone shares everything with the original.
+/// All records that a node knows. A clone shares its memory with the original.
 #[derive(Clone, Debug)]
 pub struct Directory<P> {
     entries: Sorted<Entry<P>>,
-    /// The same members in the order of their names.
+    /// The keys of `entries`, sorted by name.
     names: Sorted<P>,
-    /// Members whose key the operator has not placed.
-    unknown: usize,
+    /// Number of members whose key is not pinned.
+    unpinned: usize,
 }
 
-/// Whole seconds, rounded up: a record never ends too soon.
+/// Converts to whole seconds, rounding up so that a record never expires early.
 pub(crate) fn seconds(at: Duration) -> u32 {
     let rounded = at
         .as_secs()
@@ -45,21 +45,20 @@ impl<P: Copy + Ord + Debug> Directory<P> {
         Self {
             entries: Sorted::new(),
             names: Sorted::new(),
-            unknown: 0,
+            unpinned: 0,
         }
     }
 
-    /// Members whose key the operator has not placed.
-    pub(crate) fn unknown(&self) -> usize {
-        self.unknown
+    pub(crate) fn unpinned(&self) -> usize {
+        self.unpinned
     }
 
-    /// How many members there are.
+    /// Number of members.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there is none.
+    /// Whether the directory is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -72,7 +71,7 @@ impl<P: Copy + Ord + Debug> Directory<P> {
         self.get(member).is_some()
     }
 
-    /// Who has this name.
+    /// The member that has this name.
     pub(crate) fn holder(&self, name: &str) -> Option<P> {
         self.names.get(|&other| self.compare(other, name)).copied()
     }
@@ -85,8 +84,7 @@ impl<P: Copy + Ord + Debug> Directory<P> {
         self.entries.iter()
     }
 
-    /// Takes a card in the place of the one that is known. Its name is free or the
-    /// member's own.
+    /// Inserts or replaces an entry. No other member may have its name.
     pub(crate) fn insert(&mut self, entry: Entry<P>) {
         let (member, name) = (entry.member, entry.card.name.clone());
         let renamed = self
@@ -95,11 +93,11 @@ impl<P: Copy + Ord + Debug> Directory<P> {
         if renamed {
             self.remove(member);
         }
-        self.unknown += usize::from(!entry.card.pinned);
+        self.unpinned += usize::from(!entry.card.pinned);
         let old = self
             .entries
             .insert(|other| other.member.cmp(&member), entry);
-        self.unknown -= usize::from(old.is_some_and(|old| !old.card.pinned));
+        self.unpinned -= usize::from(old.is_some_and(|old| !old.card.pinned));
         if renamed {
             let entries = &self.entries;
             let order = |&other: &P| compare(entries, other, &name);
@@ -112,7 +110,7 @@ impl<P: Copy + Ord + Debug> Directory<P> {
         let entries = &self.entries;
         self.names.remove(|&other| compare(entries, other, &name));
         let entry = self.entries.remove(|entry| entry.member.cmp(&member))?;
-        self.unknown -= usize::from(!entry.card.pinned);
+        self.unpinned -= usize::from(!entry.card.pinned);
         Some(entry.card)
     }
 
@@ -122,9 +120,16 @@ impl<P: Copy + Ord + Debug> Directory<P> {
 
     pub(crate) fn check(&self) {
         self.entries.check(|a, b| a.member < b.member);
-        assert_eq!(self.names.len(), self.entries.len(), "everybody has a name");
-        let unknown = self.iter().filter(|entry| !entry.card.pinned).count();
-        assert_eq!(self.unknown, unknown, "they are counted");
+        assert_eq!(
+            self.names.len(),
+            self.entries.len(),
+            "the name index is complete"
+        );
+        let unpinned = self.iter().filter(|entry| !entry.card.pinned).count();
+        assert_eq!(
+            self.unpinned, unpinned,
+            "the count of unpinned members is right"
+        );
         self.names.check(|&a, &b| match (self.get(a), self.get(b)) {
             (Some(a), Some(b)) => a.card.name < b.card.name,
             _ => false,
@@ -132,8 +137,7 @@ impl<P: Copy + Ord + Debug> Directory<P> {
     }
 }
 
-/// Where the name of a member stands compared with another. Who is in the order of
-/// the names is an entry, too.
+/// Compares the name of member `other` with `name`. Every key in the name index has an entry.
 fn compare<P: Copy + Ord>(entries: &Sorted<Entry<P>>, other: P, name: &str) -> Ordering {
     let entry = entries.get(|entry| entry.member.cmp(&other));
     entry.map_or(Ordering::Less, |entry| (*entry.card.name).cmp(name))

@@ -1,45 +1,45 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What is claimed of those who are not plain alive with beat 0.
+//! The status of members that are not in the default state (alive, refutation number 0).
 
 use std::fmt::Debug;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-use crate::card::{Claim, MAX_BEAT, Status};
 use crate::sorted::Sorted;
+use crate::status::{Claim, MAX_BEAT, Status};
 
-/// 32 bytes for keys of 16: half of a large cluster may be here at once.
+/// Packed into 32 bytes for 16-byte keys, because half of a large cluster may be in this table.
 #[derive(Clone, Debug)]
 struct Exception<P> {
     member: P,
     incarnation: u64,
-    /// Since when it is so, in tenths of a second of the clock of this node.
+    /// When the claim was applied, in tenths of a second of the local clock.
     since: u32,
-    /// The beat in the upper 24 bits, then who judged, then the status.
-    mark: u32,
+    /// Bits 8 to 31: refutation number. Bits 2 and 3: `ClaimSource`. Bits 0 and 1: status.
+    packed: u32,
 }
 
-/// Who judged, and what that means here.
+/// Where a claim came from, which determines when it is confirmed or takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Judge {
-    /// Somebody else.
-    Other = 0,
-    /// This node raised the suspicion.
-    Mine = 4,
-    /// Somebody else judged a member that nobody suspected here: the verdict waits, and the
-    /// member is up until then.
-    Sudden = 8,
+pub(crate) enum ClaimSource {
+    /// Another node made the claim.
+    Remote = 0,
+    /// This node made the claim.
+    Local = 4,
+    /// Another node declared a member unreachable that was not suspected here. The member stays
+    /// up for one suspect timeout, so that it can refute.
+    Deferred = 8,
 }
 
-/// Tenths of a second: fine enough for suspicions, and they end in groups, so that
-/// a thousand of them cost ten looks at the table and not a thousand.
+/// Converts to tenths of a second. That is precise enough for suspicions and makes them expire in
+/// batches: a thousand in one second take ten scans of the table.
 pub(crate) fn tenths(at: Duration) -> u32 {
     u32::try_from(at.as_millis() / 100).unwrap_or(u32::MAX)
 }
 
 impl<P: Copy> Exception<P> {
-    fn new(claim: Claim<P>, now: Duration, judge: Judge) -> Self {
+    fn new(claim: Claim<P>, now: Duration, source: ClaimSource) -> Self {
         let status = match claim.status {
             Status::Alive => 0,
             Status::Suspect => 1,
@@ -50,30 +50,30 @@ impl<P: Copy> Exception<P> {
             member: claim.member,
             incarnation: claim.incarnation,
             since: tenths(now),
-            mark: claim.beat.min(MAX_BEAT) << 8 | judge as u32 | status,
+            packed: claim.beat.min(MAX_BEAT) << 8 | source as u32 | status,
         }
     }
 
-    fn judge(&self) -> Judge {
-        match self.mark & 12 {
-            0 => Judge::Other,
-            4 => Judge::Mine,
-            _ => Judge::Sudden,
+    fn source(&self) -> ClaimSource {
+        match self.packed & 12 {
+            0 => ClaimSource::Remote,
+            4 => ClaimSource::Local,
+            _ => ClaimSource::Deferred,
         }
     }
 
-    /// A verdict is to come, or to take effect.
-    fn waits(&self) -> bool {
-        self.mark & 3 == 1 || self.judge() == Judge::Sudden
+    /// Whether this is a suspicion or a deferred `Unreachable` claim.
+    fn is_pending(&self) -> bool {
+        self.packed & 3 == 1 || self.source() == ClaimSource::Deferred
     }
 
-    /// Unreachable in the eyes of this node.
-    fn is_gone(&self) -> bool {
-        self.mark & 3 == 2 && self.judge() != Judge::Sudden
+    /// Whether the member is unreachable and that has taken effect.
+    fn is_unreachable(&self) -> bool {
+        self.packed & 3 == 2 && self.source() != ClaimSource::Deferred
     }
 
     fn claim(&self) -> Claim<P> {
-        let status = match self.mark & 3 {
+        let status = match self.packed & 3 {
             0 => Status::Alive,
             1 => Status::Suspect,
             2 => Status::Unreachable,
@@ -82,27 +82,27 @@ impl<P: Copy> Exception<P> {
         Claim {
             member: self.member,
             incarnation: self.incarnation,
-            beat: self.mark >> 8,
+            beat: self.packed >> 8,
             status,
         }
     }
 }
 
-/// A suspicion, or a sudden verdict, that nobody has refuted yet.
+/// A suspicion, or a deferred `Unreachable` claim, that has not been refuted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Suspicion<P> {
     pub(crate) claim: Claim<P>,
-    /// Since when, rounded down to a tenth of a second.
+    /// When it was applied, rounded down to a tenth of a second.
     pub(crate) since: Duration,
-    pub(crate) judge: Judge,
+    pub(crate) source: ClaimSource,
 }
 
-/// The table, with what is counted of it.
+/// The table of exceptions, with its digest and counters.
 #[derive(Clone, Debug)]
 pub(crate) struct Exceptions<P> {
     table: Sorted<Exception<P>>,
     digest: u128,
-    waiting: usize,
+    pending: usize,
     unreachable: usize,
 }
 
@@ -111,7 +111,7 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
         Self {
             table: Sorted::new(),
             digest: 0,
-            waiting: 0,
+            pending: 0,
             unreachable: 0,
         }
     }
@@ -121,19 +121,19 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
         found.map(Exception::claim)
     }
 
-    /// Since when the member is what it is.
+    /// When the member's current claim was applied.
     pub(crate) fn since(&self, member: P) -> Option<Duration> {
         let found = self.table.get(|other| other.member.cmp(&member));
         found.map(|found| Duration::from_millis(u64::from(found.since) * 100))
     }
 
-    /// Takes the claim as the truth about its member.
-    pub(crate) fn set(&mut self, now: Duration, claim: Claim<P>, judge: Judge) {
+    /// Stores the claim as the current state of its member.
+    pub(crate) fn set(&mut self, now: Duration, claim: Claim<P>, source: ClaimSource) {
         if claim.status == Status::Alive && claim.beat == 0 {
             return self.clear(claim.member);
         }
         let order = |other: &Exception<P>| other.member.cmp(&claim.member);
-        let exception = Exception::new(claim, now, judge);
+        let exception = Exception::new(claim, now, source);
         self.count(&exception, 1);
         if let Some(old) = self.table.insert(order, exception) {
             self.count(&old, -1);
@@ -153,9 +153,9 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
         } else {
             self.digest.wrapping_sub(hash)
         };
-        if exception.waits() {
-            self.waiting = self.waiting.wrapping_add_signed(by);
-        } else if exception.is_gone() {
+        if exception.is_pending() {
+            self.pending = self.pending.wrapping_add_signed(by);
+        } else if exception.is_unreachable() {
             self.unreachable = self.unreachable.wrapping_add_signed(by);
         }
     }
@@ -168,15 +168,15 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
         self.digest
     }
 
-    /// How many a verdict is to come of, or to take effect on.
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiting
+    /// Number of suspicions and deferred `Unreachable` claims.
+    pub(crate) fn pending(&self) -> usize {
+        self.pending
     }
 
-    /// Whether the member is unreachable in the eyes of this node.
-    pub(crate) fn is_gone(&self, member: P) -> bool {
+    /// Whether the member is unreachable and that has taken effect.
+    pub(crate) fn is_unreachable(&self, member: P) -> bool {
         let found = self.table.get(|other| other.member.cmp(&member));
-        found.is_some_and(Exception::is_gone)
+        found.is_some_and(Exception::is_unreachable)
     }
 
     pub(crate) fn unreachable(&self) -> usize {
@@ -192,34 +192,38 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
     }
 
     pub(crate) fn suspicions(&self) -> impl Iterator<Item = Suspicion<P>> {
-        let waiting = self.table.iter().filter(|other| other.waits());
-        waiting.map(|other| Suspicion {
+        let pending = self.table.iter().filter(|other| other.is_pending());
+        pending.map(|other| Suspicion {
             claim: other.claim(),
             since: Duration::from_millis(u64::from(other.since) * 100),
-            judge: other.judge(),
+            source: other.source(),
         })
     }
 
     pub(crate) fn check(&self) {
         self.table.check(|a, b| a.member < b.member);
-        let count = |is: fn(&Exception<P>) -> bool| self.table.iter().filter(|one| is(one)).count();
-        assert_eq!(self.waiting, count(Exception::waits));
-        assert_eq!(self.unreachable, count(Exception::is_gone));
+        let count = |is: fn(&Exception<P>) -> bool| {
+            self.table.iter().filter(|exception| is(exception)).count()
+        };
+        assert_eq!(self.pending, count(Exception::is_pending));
+        assert_eq!(self.unreachable, count(Exception::is_unreachable));
         assert_eq!(
-            count(|one| one.mark & 3 == 3),
+            count(|exception| exception.packed & 3 == 3),
             0,
-            "who has left is no member"
+            "a member that left has no exception"
         );
-        let plain = |claim: &Claim<P>| claim.status == Status::Alive && claim.beat == 0;
-        assert!(!self.iter().any(|claim| plain(&claim)), "no plain ones");
+        let is_default = |claim: &Claim<P>| claim.status == Status::Alive && claim.beat == 0;
+        assert!(
+            !self.iter().any(|claim| is_default(&claim)),
+            "default states are not stored"
+        );
         let sum = self.iter().map(|claim| fingerprint(&claim));
         assert_eq!(self.digest, sum.fold(0, u128::wrapping_add));
     }
 }
 
-/// A number for a claim, the same on every machine. Sums of them tell sets apart
-/// that differ by accident; a member that wants to collide can, and delays an
-/// exchange by that, no more.
+/// A platform-independent hash of a claim; a digest is the sum of these. It is not cryptographic:
+/// a malicious member can cause a collision, but that only delays a sync.
 pub(crate) fn fingerprint<P: Hash>(claim: &Claim<P>) -> u128 {
     let half = |start: u64| {
         let mut hasher = Fnv(start);
@@ -229,18 +233,18 @@ pub(crate) fn fingerprint<P: Hash>(claim: &Claim<P>) -> u128 {
         hasher.write_u8(claim.status as u8);
         hasher.finish()
     };
-    // The second start is the first one with its bits turned over.
+    // The second half starts from the inverted FNV offset basis.
     let start = 0xcbf2_9ce4_8422_2325;
     u128::from(half(start)) << 64 | u128::from(half(!start))
 }
 
-/// FNV-1a with a final mixing step. Numbers go in as little-endian bytes and lengths
-/// as 64 bits, whatever the machine.
+/// FNV-1a with a final mixing step. On every platform, integers are hashed as little-endian
+/// bytes and lengths as 64 bits.
 struct Fnv(u64);
 
 impl Hasher for Fnv {
     fn finish(&self) -> u64 {
-        crate::round::mix(self.0)
+        crate::probe_order::mix(self.0)
     }
 
     fn write(&mut self, bytes: &[u8]) {
@@ -284,25 +288,37 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_does_not_depend_on_the_way() {
+    fn the_digest_depends_only_on_the_current_claims() {
         let (mut a, mut b) = (Exceptions::new(), Exceptions::new());
         let now = Duration::from_secs(1);
-        a.set(now, claim(1, 0, Status::Suspect), Judge::Mine);
-        a.set(now, claim(2, 1, Status::Alive), Judge::Other);
-        a.set(now, claim(1, 3, Status::Unreachable), Judge::Other);
-        b.set(now, claim(1, 3, Status::Unreachable), Judge::Mine);
+        a.set(now, claim(1, 0, Status::Suspect), ClaimSource::Local);
+        a.set(now, claim(2, 1, Status::Alive), ClaimSource::Remote);
+        a.set(now, claim(1, 3, Status::Unreachable), ClaimSource::Remote);
+        b.set(now, claim(1, 3, Status::Unreachable), ClaimSource::Local);
         assert_ne!(a.digest(), b.digest());
-        b.set(Duration::ZERO, claim(2, 1, Status::Alive), Judge::Other);
+        b.set(
+            Duration::ZERO,
+            claim(2, 1, Status::Alive),
+            ClaimSource::Remote,
+        );
         assert_eq!(a.digest(), b.digest());
         a.check();
     }
 
     #[test]
-    fn what_is_plain_again_leaves_nothing() {
+    fn the_default_state_is_not_stored() {
         let mut table = Exceptions::new();
-        table.set(Duration::ZERO, claim(1, 0, Status::Suspect), Judge::Mine);
-        table.set(Duration::ZERO, claim(1, 0, Status::Alive), Judge::Mine);
-        assert_eq!((table.len(), table.digest(), table.waiting()), (0, 0, 0));
+        table.set(
+            Duration::ZERO,
+            claim(1, 0, Status::Suspect),
+            ClaimSource::Local,
+        );
+        table.set(
+            Duration::ZERO,
+            claim(1, 0, Status::Alive),
+            ClaimSource::Local,
+        );
+        assert_eq!((table.len(), table.digest(), table.pending()), (0, 0, 0));
     }
 
     #[test]
@@ -319,7 +335,7 @@ mod tests {
         assert_ne!(of([2, 1]), FINGERPRINT);
     }
 
-    /// Calculated by another program.
+    /// Computed by an independent implementation.
     const FINGERPRINT: u128 = 0x79fb_0a49_0374_8fd7_4b05_a90a_4db4_633d;
 
     #[test]

@@ -1,121 +1,136 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who is a member, and who is alive.
+//! The cluster directory and failure detector.
 //!
-//! An overlay like HyParView knows a few neighbours, and who falls out of their views
-//! is not dead. This crate keeps the *directory*: every member of the cluster, its name
-//! and its incarnation, and whether it can be reached. It is a pure state machine. It
-//! opens no socket, reads no clock and rolls no dice but those of its seed; the driver
-//! brings what happens and does what comes out.
+//! An overlay such as HyParView knows only a few neighbours, and a node that drops out of its
+//! views may well be alive. This crate keeps the *directory*: every member of the cluster with
+//! its name, incarnation and status. It is a sans-IO state machine: it has no socket, no clock
+//! and no unseeded randomness. The driver supplies inputs and carries out outputs.
 //!
 //! ```text
-//!  handle_record   a signed record, verified         Broadcast   spread a claim to all
-//!  handle_claim    what somebody says of a member    Send        a message over a link
-//!  handle_link_..  a link works, a link is lost      Probe       dial this member
-//!  handle_dial_..  a dial came to nothing            Hide, Show  its entries
-//!  handle_message  a message over a link             Depart      its life is over
-//!  handle_timeout  time has passed                   Refresh     sign our record again
-//!                         |                          Bump        we have a new life
-//!                         v                          Event       node up, node down, ...
-//!                  [   Members   ] -- poll_output -------^
+//!  handle_record   a verified signed record         Broadcast   send a claim to all members
+//!  handle_claim    a claim about a member's status  Send        send a message to one member
+//!  handle_link_..  a link came up or was lost       Probe       dial a member
+//!  handle_dial_..  the result of a dial             Hide, Show  hide or show its entries
+//!  handle_message  a message from a peer            Depart      its incarnation has ended
+//!  handle_timeout  a deadline expired               Refresh     re-sign the local record
+//!                         |                         Event       node up, node down, ...
+//!                         v                                      ^
+//!                  [   Members   ] -- poll_output ---------------'
 //!                         `---------- poll_timeout: when to call handle_timeout
 //! ```
 //!
-//! Contract: each `now` is a time since one fixed start and never goes back. After each
-//! verb the driver drains `poll_output`, then asks `poll_timeout`. A [`Output::Probe`]
-//! ends in [`Members::handle_link_up`] or [`Members::handle_dial_failed`].
+//! Driver contract: `now` is the monotonic time since a fixed start. After each input the driver
+//! drains `poll_output` and then calls `poll_timeout`. It answers each [`Output::Probe`] with
+//! [`Members::handle_link_up`], [`Members::handle_dial_answered`] or
+//! [`Members::handle_dial_failed`].
 //!
-//! # Two numbers
+//! # Claims
 //!
-//! The **incarnation** of a member says which of its lives is meant. It changes when the
-//! member starts, or leaves and joins again, and then everything is dropped that the
-//! earlier life had registered. The **beat** counts how often the member has contradicted
-//! within one life. Nobody but the member raises either. With one number for both, a
-//! suspicion that was wrong would cost a member all its registrations. A [`Claim`] names
-//! both and a [`Status`], and the younger claim wins, by incarnation, then beat, then
-//! status: unreachable over suspect over alive. A goodbye is final for its incarnation,
-//! whatever the beat.
+//! A [`Claim`] states the [`Status`] of a member. It carries two numbers, which only that member
+//! may raise:
 //!
-//! # How a death is found
+//! - The **incarnation** rises when the member starts, or leaves and rejoins. Everything that
+//!   the previous incarnation registered is then deleted.
+//! - The **refutation number** (`beat`) rises when the member refutes a suspicion within
+//!   one incarnation. It plays the role of SWIM's incarnation number. With a single number, a false
+//!   suspicion would delete all registrations of the member.
 //!
-//! The shape is that of SWIM (Das, Gupta, Motivala 2002): suspicion before verdict, a
-//! refutation by the suspect alone, probes in a shuffled round, and helpers. What differs
-//! is the first sensor, for there are links here which fail when a peer is silent.
+//! Claims are ordered by incarnation, then refutation number, then status (unreachable over
+//! suspect over alive). A `Left` claim is final for its incarnation, whatever the refutation
+//! number.
 //!
-//! 1. A node that loses a *link* by failure dials once more. Without a new link after
-//!    [`Config::redial_wait`] it announces `suspect(i, b)`, at most once for each
-//!    incarnation and beat. Whoever holds a working link to the suspect passes that
-//!    on over the link, and never answers for it.
-//! 2. The suspect says `alive(i, b + 1)`. No store changes.
-//! 3. If it does not within [`Members::suspect_timeout`], whoever raised the suspicion
-//!    announces `unreachable(i, b)`. The member is hidden, the node down event is told
-//!    once, and nothing is deleted. The timeout grows with the logarithm of the cluster and
-//!    with the time that refutations were seen to take.
-//! 4. A death that no neighbour survived is found by probing: in each `probe_period` a
-//!    node dials the next member of its round that it has no link to. Two others repeat
-//!    a failed dial before it is a suspicion. After each death the next probes come
-//!    faster, because deaths come in groups.
-//! 5. A node that returns from a partition hears `unreachable(i, b)` of itself, says
-//!    `alive(i, b + 1)`, and is shown again everywhere.
+//! The default status of a member is alive with refutation number 0. Only other claims, called
+//! *exceptions*, are stored, and exchanged when two nodes sync.
 //!
-//! So a death is known to all within the link timeout, the suspect timeout and about a
-//! second where a neighbour survives it, and some probe periods later where none does.
-//! A node that is frozen for less than the link timeout is never reported, as a probe
-//! becomes a suspicion only when the link timeout is over, too.
+//! # Failure detection
+//!
+//! The design follows SWIM (Das, Gupta, Motivala 2002): suspicion before confirmation, refutation
+//! by the suspect only, probes in shuffled round-robin order, and indirect probes. Unlike in SWIM,
+//! the first sign of a failure is usually a link that times out. Below, `i` is the incarnation
+//! and `r` the refutation number.
+//!
+//! 1. When a link fails, the node redials the peer. Without a new link after
+//!    [`Config::redial_wait`] it broadcasts `suspect(i, r)`, at most once per `(i, r)`. A node
+//!    with a working link to the suspect forwards the claim to it, but never refutes for it.
+//! 2. A live suspect broadcasts `alive(i, r + 1)`. No store changes.
+//! 3. Without a refutation within [`Members::suspect_timeout`], the node that raised the
+//!    suspicion broadcasts `unreachable(i, r)`. Each node hides the member's entries, without
+//!    deleting them, and emits one node-down event. The timeout grows with the logarithm of the
+//!    cluster size and with the observed delay of refutations.
+//! 4. Probing finds a member that failed together with all its neighbours. Once per
+//!    `probe_period`, a node dials the next member to which it has no link. If the dial fails,
+//!    two helpers repeat it before the member is suspected. Probing speeds up after each failure,
+//!    because failures are correlated.
+//! 5. A member that returns from a partition receives `unreachable(i, r)` about itself,
+//!    broadcasts `alive(i, r + 1)`, and is shown again everywhere.
+//!
+//! If a neighbour survives, all nodes know of a failure within the link timeout plus the suspect
+//! timeout plus about a second. Otherwise it takes a few probe periods more. A node that freezes
+//! for less than the link timeout is never reported, because a failed probe also waits for the
+//! link timeout before it becomes a suspicion.
 //!
 //! # Records
 //!
-//! A member is who has a signed record; the [`Card`] is what this crate needs of it, and
-//! verifying is the driver's. Its time to live counts from the moment this node first
-//! saw this version, on its own clock, so no clock is compared with another. A record
-//! that ends makes its member unreachable first; long after, it is dropped. Which of two
-//! keys gets a name, the module `names` decides.
+//! A node is a member if its signed record is known. The driver verifies the record and passes a
+//! [`Card`]. The time to live starts when this node first sees that version of the record,
+//! so clocks of different nodes are never compared. When a record expires its member becomes
+//! unreachable, and is dropped after [`Config::drop_after`]. `name_conflicts.rs` has the rules
+//! for two keys with the same name.
 //!
-//! # What a liar can do
+//! # Malicious members
 //!
-//! Members are authenticated, and claims are not signed. So a member can have others
-//! suspected, hidden for a moment, or made to begin a new life. It cannot do so often: what
-//! a peer may say has a rate; a refutation, a renewed record and a new incarnation have
-//! a shortest distance; claims about strangers have little room and are not spread; numbers
-//! that no member reaches are refused. It is counted against the peer that passed it on.
+//! Members are authenticated, but claims are not signed. A member can therefore get another one
+//! suspected, briefly hidden, or forced into a new incarnation. The damage is limited:
+//!
+//! - Claims are rate-limited per peer.
+//! - Refutations, record renewals and new incarnations have minimum intervals.
+//! - Claims about unknown nodes have a small buffer and are not forwarded.
+//! - Implausibly high numbers are refused.
+//!
+//! A refused claim is counted against the peer that delivered it.
 //!
 //! # Memory
 //!
-//! A member that is plain alive costs 48 bytes besides its card, with a key of 16 bytes,
-//! and one that is not, 32 more; with what the pieces and the allocator waste, 70 were
-//! measured. The tables lie in pieces that copies of a node share: another copy of a node
-//! with ten thousand members costs 6 kB.
+//! With 16-byte keys, a member takes 48 bytes besides its [`Card`], and an exception 32
+//! more. Including unused capacity and allocator overhead, 70 bytes per member were measured.
+//! Clones share the chunks of the tables: a clone of a node with 10,000 members takes 6 kB.
 
 #![forbid(unsafe_code)]
 
-mod card;
+mod capacity;
 mod claims;
 mod config;
 mod departed;
 mod directory;
-mod early;
+mod early_claims;
 mod exceptions;
+mod local;
 mod members;
 mod message;
 #[cfg(feature = "mutants")]
 mod mutant;
-mod names;
-mod own;
+mod name_conflicts;
 mod partition;
-mod places;
-mod probes;
+mod probe_order;
+mod probe_table;
 mod probing;
+mod queries;
+mod rate_limit;
 mod records;
-mod round;
-mod senders;
 mod sorted;
-mod view;
+mod status;
+mod summary;
+mod suspicion;
 
-pub use card::{Card, Claim, MAX_BEAT, MAX_NAME, Status};
 pub use config::Config;
 pub use directory::Directory;
 pub use members::Members;
-pub use message::{DownReason, Event, Heard, Message, Misbehaved, Misdeed, Output, Refused, Stats};
+pub use message::{
+    DownReason, Event, Heard, Message, Misbehaved, Output, Refused, Stats, Violation,
+};
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
-pub use senders::Record;
+pub use rate_limit::PeerStats;
+pub use status::{Claim, MAX_BEAT, Status};
+pub use summary::{Card, MAX_NAME};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The state machine: its parts, its clock and its readers. What it does with records,
-//! claims and links stands in the modules of these names.
+//! The state machine: its fields, construction, leaving and rejoining, and timers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -12,59 +11,59 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::card::{Card, Claim, Status};
 use crate::config::Config;
 use crate::departed::Departed;
 use crate::directory::{Directory, Entry};
-use crate::early::Early;
+use crate::early_claims::EarlyClaims;
 use crate::exceptions::Exceptions;
+use crate::local::LocalState;
 use crate::message::{Event, Output, Stats};
-use crate::names::Rivals;
-use crate::own::Own;
+use crate::name_conflicts::Contenders;
 use crate::partition::Partition;
-use crate::probes::Probes;
-use crate::senders::Senders;
+use crate::probe_table::Probes;
+use crate::rate_limit::Senders;
+use crate::status::{Claim, Status};
+use crate::summary::Card;
 
-/// A timeout that is handled later than this means that the process slept, or was
-/// starved. 500 ms: half of what detection may take beyond its timeouts.
+/// A timeout handled later than this means that the process was suspended or starved. It is half
+/// of the one second that detection may take beyond its timeouts.
 const LATE: Duration = Duration::from_millis(500);
 
-/// After it slept, a node judges nobody for this long: the answers may lie unread.
+/// After a late timeout, no suspicion or probe ends for this long: answers may be waiting unread.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The directory of one node. See the crate for the rules.
+/// The directory and failure detector of one node. The crate documentation has the rules.
 ///
-/// The verbs that begin with `handle_` change it; then `poll_output` is to be called
-/// until there is nothing, and `poll_timeout` says when to call `handle_timeout`.
+/// After each `handle_*` call, drain `poll_output`. `poll_timeout` then returns when to call
+/// `handle_timeout`.
 #[derive(Clone, Debug)]
 pub struct Members<P> {
     pub(crate) me: P,
     pub(crate) config: Config,
     pub(crate) rng: ChaCha8Rng,
-    pub(crate) own: Own,
+    pub(crate) own: LocalState,
     pub(crate) directory: Directory<P>,
     pub(crate) exceptions: Exceptions<P>,
     pub(crate) departed: Departed<P>,
-    pub(crate) early: Early<P>,
+    pub(crate) early: EarlyClaims<P>,
     pub(crate) senders: Senders<P>,
     /// The peers with a working link. The driver bounds them.
     pub(crate) linked: BTreeSet<P>,
     pub(crate) probes: Probes<P>,
     pub(crate) partition: Partition,
-    /// The longest time that a refutation took, fading.
-    pub(crate) refuted: Duration,
+    /// The decaying maximum of the time from a suspicion to its refutation.
+    pub(crate) refutation_delay: Duration,
     /// Nodes whose record was refused because of its name.
-    pub(crate) rivals: Rivals<P>,
-    /// Whose key was refused for one that the operator knows, so that it is told once.
+    pub(crate) contenders: Contenders<P>,
+    /// Keys refused in favour of a pinned key, with the incarnation for which that was reported.
     pub(crate) clashes: BTreeMap<P, u64>,
-    /// No suspicion ends before, and no record.
-    pub(crate) verdict_at: Option<Duration>,
+    /// Lower bounds of when the next suspicion is confirmed and the next record expires.
+    pub(crate) confirm_at: Option<Duration>,
     pub(crate) sweep_at: Option<Duration>,
     grace_until: Duration,
-    /// The first verb has been called, and the deadlines are set.
-    begun: bool,
-    /// Drained by the driver after each verb. One verb adds at most a few entries per
-    /// member.
+    /// Whether the initial deadlines are set, which the first input does.
+    started: bool,
+    /// The driver drains this after each input. One input adds at most a few entries per member.
     outbox: VecDeque<Output<P>>,
     pub(crate) stats: Stats,
     #[cfg(feature = "mutants")]
@@ -72,7 +71,7 @@ pub struct Members<P> {
 }
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
-    /// A node that knows nobody. `seed` feeds its only source of chance.
+    /// Creates a node whose directory holds only itself. `seed` is its only source of randomness.
     pub fn new(
         me: P,
         name: impl Into<Arc<str>>,
@@ -83,9 +82,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         Self::with_directory(me, name, incarnation, config, seed, Directory::new())
     }
 
-    /// A node that knows what another one knows, and shares the memory with it. For
-    /// simulations: the clocks of both must be one, and nothing is said of the members
-    /// that are in it.
+    /// Creates a node that starts with another node's directory and shares its memory.
+    ///
+    /// For simulations: both nodes must use the same clock, and no events are emitted for the
+    /// members already in the directory.
     pub fn with_directory(
         me: P,
         name: impl Into<Arc<str>>,
@@ -97,34 +97,34 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let mut members = Self {
             me,
             rng: ChaCha8Rng::seed_from_u64(seed),
-            own: Own::new(incarnation),
+            own: LocalState::new(incarnation),
             directory,
             exceptions: Exceptions::new(),
             departed: Departed::new(),
-            early: Early::new(),
+            early: EarlyClaims::new(),
             senders: Senders::new(),
             linked: BTreeSet::new(),
             probes: Probes::default(),
             partition: Partition::default(),
-            refuted: Duration::ZERO,
-            rivals: Rivals::new(),
+            refutation_delay: Duration::ZERO,
+            contenders: Contenders::new(),
             clashes: BTreeMap::new(),
-            verdict_at: None,
+            confirm_at: None,
             sweep_at: None,
             grace_until: Duration::ZERO,
-            begun: false,
+            started: false,
             outbox: VecDeque::new(),
             stats: Stats::default(),
             #[cfg(feature = "mutants")]
             mutant: crate::mutant::Mutant::None,
             config,
         };
-        members.enter(name.into());
+        members.insert_self(name.into());
         members
     }
 
-    /// Takes its own place in the directory, if it does not have it yet.
-    fn enter(&mut self, name: Arc<str>) {
+    /// Adds this node to the directory, displacing any other holder of its name.
+    fn insert_self(&mut self, name: Arc<str>) {
         let incarnation = self.own.incarnation;
         let known = self.directory.get(self.me).map(|entry| &entry.card);
         if known.is_some_and(|card| card.incarnation == incarnation && card.name == name) {
@@ -133,10 +133,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if let Some(other) = self.directory.holder(&name) {
             self.directory.remove(other);
         }
-        self.own_card(name, incarnation);
+        self.insert_own_record(name, incarnation);
     }
 
-    pub(crate) fn own_card(&mut self, name: Arc<str>, incarnation: u64) {
+    pub(crate) fn insert_own_record(&mut self, name: Arc<str>, incarnation: u64) {
         let card = Card {
             name,
             incarnation,
@@ -151,95 +151,95 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         });
     }
 
-    /// Says goodbye to everybody. The machine goes on to learn, but probes, suspects and
-    /// refutes no longer.
+    /// Broadcasts that this node leaves. It still accepts records and claims afterwards, but no
+    /// longer probes, suspects or refutes.
     pub fn leave(&mut self, now: Duration) {
-        self.begin(now);
+        self.start_timers(now);
         if self.own.left {
             return;
         }
         self.own.left = true;
-        let goodbye = Claim {
+        let left = Claim {
             member: self.me,
             incarnation: self.own.incarnation,
             beat: self.own.beat,
             status: Status::Left,
         };
         self.exceptions.clear(self.me);
-        let until = now + self.config.goodbye_listed;
-        self.departed.insert(goodbye, Some(until));
+        let until = now + self.config.left_claim_ttl;
+        self.departed.insert(left, Some(until));
         self.probes.clear();
-        self.push(Output::Broadcast(goodbye));
-        self.checked();
+        self.push(Output::Broadcast(left));
+        self.debug_check();
     }
 
-    /// Comes back after [`leave`](Self::leave), in a new incarnation.
+    /// Rejoins with a new incarnation after [`leave`](Self::leave).
     pub fn rejoin(&mut self, now: Duration) {
-        self.begin(now);
-        // After the last number there is, only another key helps.
+        self.start_timers(now);
+        // With the highest possible incarnation, the node can only rejoin with a new key.
         if self.own.left && self.own.incarnation < u64::MAX {
             self.own.left = false;
-            self.bump(now, self.own.incarnation);
+            self.start_incarnation(now, self.own.incarnation);
             self.probes.start(now, &self.config, &mut self.rng);
         }
-        self.checked();
+        self.debug_check();
     }
 
-    /// Time has passed.
+    /// Handles expired deadlines.
     pub fn handle_timeout(&mut self, now: Duration) {
-        self.begin(now);
+        self.start_timers(now);
         let due = self.poll_timeout();
         if due.is_some_and(|due| now > due + LATE) {
             self.stats.late += 1;
             self.grace_until = now + GRACE;
-            // Records were renewed while we slept; the exchange will tell.
-            let later = now + self.config.early_life;
+            // Records may have been renewed meanwhile. Give sync time to deliver them.
+            let later = now + self.config.early_claim_ttl;
             self.sweep_at = self.sweep_at.map(|at| at.max(later));
         }
-        self.own_timeout(now);
+        self.handle_local_timeout(now);
         self.departed.handle_timeout(now);
         self.early.handle_timeout(now);
         if now >= self.grace_until {
-            self.end_suspicions(now);
-            self.end_probes(now);
+            self.confirm_suspicions(now);
+            self.expire_probes(now);
         }
-        self.sweep(now);
-        self.judge_names(now);
-        self.probe(now);
-        self.checked();
+        self.expire_records(now);
+        self.resolve_names(now);
+        self.run_probe_slot(now);
+        self.debug_check();
     }
 
     /// When to call [`handle_timeout`](Self::handle_timeout), at the latest.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Duration> {
-        if !self.begun {
+        if !self.started {
             return Some(Duration::ZERO);
         }
-        let judged = [self.verdict_at, self.probes.judge_at()];
-        let judged = judged.map(|at| at.map(|at| at.max(self.grace_until)));
-        let plain = [
+        let graced = [self.confirm_at, self.probes.expire_at()];
+        let graced = graced.map(|at| at.map(|at| at.max(self.grace_until)));
+        let others = [
             self.sweep_at,
             self.departed.poll_timeout(),
             self.early.poll_timeout(),
-            self.rivals.poll_timeout(),
+            self.contenders.poll_timeout(),
             self.own.poll_timeout(),
             self.probes.probe_at().filter(|_| !self.own.left),
         ];
-        judged.into_iter().chain(plain).flatten().min()
+        graced.into_iter().chain(others).flatten().min()
     }
 
-    /// What to do next; to be called until there is nothing.
+    /// Returns the next action for the driver.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output<P>> {
         self.outbox.pop_front()
     }
 
-    /// Sets the first deadlines: only now is it known what time it is.
-    pub(crate) fn begin(&mut self, now: Duration) {
-        if self.begun {
+    /// Sets the initial deadlines on the first input, when the time is first known.
+    pub(crate) fn start_timers(&mut self, now: Duration) {
+        if self.started {
             return;
         }
-        self.begun = true;
+        self.started = true;
         self.renew_later(now);
         self.probes.start(now, &self.config, &mut self.rng);
         let first = self.directory.iter().map(|entry| entry.expires).min();
@@ -252,16 +252,16 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.outbox.push_back(output);
     }
 
-    pub(crate) fn tell(&mut self, event: Event<P>) {
+    pub(crate) fn emit(&mut self, event: Event<P>) {
         self.outbox.push_back(Output::Event(event));
     }
 
-    /// The duration, a tenth shorter or longer, so that nodes do not keep step.
+    /// Varies the duration by up to 10 % either way, so that nodes do not synchronise.
     pub(crate) fn jitter(&mut self, duration: Duration) -> Duration {
         duration * self.rng.random_range(900..=1_100) / 1_000
     }
 
-    /// Breaks a rule on purpose.
+    /// Breaks a rule, for mutation tests.
     #[cfg(feature = "mutants")]
     pub fn break_rule(&mut self, mutant: crate::mutant::Mutant) {
         self.mutant = mutant;

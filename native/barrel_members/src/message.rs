@@ -1,131 +1,130 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What members say to each other, and what the driver is told.
+//! Protocol messages and the types of the driver interface.
 
 use std::sync::Arc;
 
-use crate::card::Claim;
+use crate::status::Claim;
 
-/// From one member to another, over a link. Claims for everybody go by
-/// [`Output::Broadcast`] instead.
+/// A message between two members over a link. Claims for all members use [`Output::Broadcast`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message<P> {
-    /// To the member that the claim is about: this is said of you. Or from it: this
-    /// is what I say of myself.
+    /// A claim about the receiver, so that it can refute it, or about the sender itself.
     PassOn(Claim<P>),
-    /// I cannot reach this member. Can you?
+    /// Asks the receiver to probe a member that the sender cannot reach (SWIM's ping-req).
     ProbeRequest {
-        /// Whom.
+        /// The member to probe.
         member: P,
     },
-    /// What came of it.
+    /// The answer to a `ProbeRequest`.
     ProbeAnswer {
-        /// Who was probed.
+        /// The probed member.
         member: P,
-        /// Whether there is a link to it now.
+        /// Whether the sender reached it.
         reachable: bool,
     },
 }
 
-/// What the driver has to do.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<P> {
-    /// Spread the claim to all members.
+    /// Broadcast the claim to all members.
     Broadcast(Claim<P>),
-    /// Send to this member; open a link if there is none.
+    /// Send a message, opening a link if there is none.
     Send {
-        /// To whom.
+        /// The receiver.
         to: P,
-        /// What.
+        /// The message.
         msg: Message<P>,
     },
-    /// Dial this member. Ends in `handle_link_up` or `handle_dial_failed`; with a link
-    /// there already, in `handle_link_up`.
+    /// Dial this member and report the result with `handle_link_up`, `handle_dial_answered` or
+    /// `handle_dial_failed`. If a link exists already, call `handle_link_up`.
     Probe(P),
-    /// Show nothing of this member to readers; keep what it registered.
+    /// Hide the member's entries from readers, but keep them.
     Hide(P),
-    /// Show it.
+    /// Show the member's entries.
     Show(P),
-    /// This incarnation is over: drop what it registered and remember that.
+    /// An incarnation has ended: delete its entries and remember the departure.
     Depart {
-        /// Whose.
+        /// The member.
         member: P,
-        /// Which life.
+        /// The incarnation that ended.
         incarnation: u64,
     },
-    /// Forget all of this member, as if it had never been heard of: it has made room.
+    /// Delete all state of this member, which was evicted from a full directory.
     Forget(P),
-    /// The record of this node was refused because of its name, which is free now: hand it in again.
+    /// The given node's record was refused because its name was taken. The name is now free: pass
+    /// the record to `handle_record` again.
     Reconsider(P),
-    /// The name of this node belongs to this other one by the rules: leave the cluster.
+    /// The local node's name belongs to another node: leave the cluster.
     Yield {
         /// The node that keeps the name.
         to: P,
     },
-    /// Sign the own record again, with the next sequence number, and publish it.
+    /// Sign the local record again with the next sequence number, and publish it.
     Refresh,
-    /// The own incarnation is this one from now on: sign a new record and announce
-    /// under it everything that was registered.
+    /// The local node has a new incarnation: sign a new record and publish all local entries
+    /// under it.
     Bump {
-        /// The new one. To be kept on the disk, if there is one.
+        /// The new incarnation. The driver persists it if it has a disk.
         incarnation: u64,
     },
-    /// For logs, metrics and subscribers.
+    /// An event for logs, metrics and subscribers.
     Event(Event<P>),
 }
 
-/// What happened.
+/// A notification for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<P> {
-    /// A member can be reached, for the first time or again.
+    /// A member became reachable, for the first time or again.
     NodeUp {
-        /// Who.
+        /// The member.
         member: P,
-        /// What it is called.
+        /// Its name.
         name: Arc<str>,
-        /// Which life of it.
+        /// Its incarnation.
         incarnation: u64,
     },
-    /// A member can be reached no longer. Told once for each [`NodeUp`](Self::NodeUp).
+    /// A member is no longer reachable. Emitted once per [`NodeUp`](Self::NodeUp).
     NodeDown {
-        /// Who.
+        /// The member.
         member: P,
-        /// What it was called: it may be in no table any more.
+        /// Its name, which may no longer be in the directory.
         name: Arc<str>,
-        /// Which life of it.
+        /// The incarnation that went down.
         incarnation: u64,
-        /// Why.
+        /// The cause.
         reason: DownReason,
     },
-    /// More than half of the members were lost in one go: rather a partition than
-    /// their death.
+    /// More than half of the members became unreachable in quick succession, which suggests a
+    /// partition.
     Partitioned {
-        /// So many were lost.
+        /// Number of members lost.
         lost: usize,
-        /// Of so many that were there.
+        /// Number of members that were up before.
         of: usize,
     },
-    /// More than half of the members are there again.
+    /// After a partition, more than half of the members are up again.
     Healed,
-    /// Two keys for one name.
+    /// Two keys use the same name.
     NameClash {
         /// The name.
         name: Arc<str>,
-        /// Who keeps it.
+        /// The key that keeps the name.
         kept: P,
-        /// Whose record is not accepted, or no longer.
+        /// The key whose record is refused or displaced.
         refused: P,
     },
-    /// Somebody knows this key with an incarnation that is not below ours: a node with
-    /// a copy of the key, or our own earlier life after a loss of memory.
+    /// A peer knows this node's key with the same or a higher incarnation. Either another node
+    /// has a copy of the key, or this node lost its stored incarnation.
     IdentityClash {
-        /// What they know.
+        /// The incarnation that the peer knows.
         theirs: u64,
     },
-    /// A peer says more than its share, or what no member says. Told once, then
-    /// counted.
+    /// A peer exceeded its rate limit or sent an invalid claim or message. Emitted once per peer;
+    /// further cases are only counted.
     Misbehaves {
-        /// Who.
+        /// The peer.
         peer: P,
     },
 }
@@ -133,98 +132,98 @@ pub enum Event<P> {
 /// Why a member is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DownReason {
-    /// It did not answer a suspicion.
+    /// It did not refute a suspicion.
     Unreachable,
-    /// It said goodbye.
+    /// It left the cluster.
     Left,
-    /// It runs in a new incarnation.
+    /// It has a new incarnation.
     Restarted,
-    /// Its name belongs to another key.
+    /// Another key took its name or its slot in a full directory.
     Displaced,
-    /// The driver said so.
+    /// The driver removed it with `handle_record_gone`.
     Forgotten,
 }
 
-/// What became of a claim.
+/// The result of handling a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Heard {
-    /// News. Spread it.
+    /// The claim was new and is applied. Forward it.
     New,
-    /// Known already, or overtaken. Do not spread it.
+    /// The claim was already known or superseded. Do not forward it.
     Known,
-    /// Taken note of, but not to be spread: it is about this node, which answers it,
-    /// or about a member whose record has not come yet.
+    /// Do not forward the claim. It is about this node, which refutes it, or about a member whose
+    /// record has not arrived.
     Unwanted,
-    /// Not plausible, or beyond the share of the sender. Nothing has changed; the
-    /// sender is counted.
+    /// The claim is implausible or exceeds the sender's rate limit. It is counted against the
+    /// sender and has no other effect.
     Refused,
 }
 
 impl Heard {
-    /// Whether the claim is to be spread.
+    /// Whether the claim should be forwarded.
     pub fn is_new(self) -> bool {
         self == Self::New
     }
 }
 
-/// Why a record was not accepted. Nothing has changed.
+/// Why a record was not accepted. The directory is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused<P> {
     /// Its name belongs to another key.
     NameTaken {
-        /// That one.
+        /// The holder of the name.
         by: P,
     },
-    /// A younger record of the same key is known.
+    /// A newer record of the same key is known.
     Stale,
-    /// The incarnation is over.
+    /// Its incarnation has ended.
     Departed,
     /// The directory has no room.
     Full,
     /// The name is empty or too long.
     BadName,
-    /// It is a record of this node with a higher incarnation. The clash is dealt with.
+    /// It is a record of this node with a higher incarnation. This node starts a new incarnation.
     Clash,
 }
 
-/// What a peer did that no correct peer does. Nothing has changed; it is counted.
+/// A protocol violation by a peer. It is counted and has no other effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Misbehaved<P> {
-    /// Who.
+    /// The peer.
     pub peer: P,
-    /// What.
-    pub what: Misdeed,
+    /// The kind of violation.
+    pub what: Violation,
 }
 
 /// See [`Misbehaved`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Misdeed {
-    /// Passed on a claim that concerns neither side.
+pub enum Violation {
+    /// It sent a claim that is about neither the sender nor the receiver.
     WrongAddressee,
-    /// Asked for more than its share.
+    /// Its probe requests exceeded the rate limit.
     Flood,
 }
 
-/// Counters since the birth of the machine.
+/// Counters since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Probes by dialling, of this node's own round.
+    /// Direct probes in this node's round-robin order.
     pub probes: u64,
-    /// Members two others were asked about.
-    pub asked: u64,
+    /// Indirect probes started.
+    pub indirect_probes: u64,
     /// Suspicions raised by this node.
     pub suspicions: u64,
-    /// Suspicions of others that were refuted in time.
+    /// Suspicions of other members that were refuted in time.
     pub refuted: u64,
-    /// Refutations of this node.
+    /// Refutations sent by this node.
     pub refutations: u64,
-    /// New incarnations that others made necessary.
-    pub bumps: u64,
-    /// Claims and requests beyond the share of a peer, or implausible.
+    /// New incarnations forced by peers.
+    pub forced_incarnations: u64,
+    /// Claims and requests that were implausible or exceeded a rate limit.
     pub refused: u64,
-    /// Claims about unknown members that found no room.
+    /// Claims about unknown members dropped because of a limit.
     pub early_dropped: u64,
-    /// Times when the driver called late: the process slept.
+    /// Timeouts handled late because the process was suspended or starved.
     pub late: u64,
 }

@@ -1,20 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Rules that can be broken on purpose, so that the tests show that they notice.
+//! Deliberate protocol bugs, used to prove that the tests detect them.
 
-/// Which rule is broken.
+/// The rule to break.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mutant {
-    /// None.
+    /// No rule is broken.
     #[default]
     None,
-    /// A suspect answers with a new incarnation and keeps its beat: one number where
-    /// there have to be two.
+    /// A suspect refutes with a new incarnation instead of a new refutation number.
     RefuteByIncarnation,
-    /// Whoever has a working link to a suspect answers in its place.
+    /// A node with a link to a suspect refutes for it.
     AnswerForSuspect,
-    /// A failed probe is a suspicion, without asking two others.
-    JudgeAlone,
-    /// Who was unreachable stays so, whatever it says.
+    /// A failed probe becomes a suspicion without an indirect probe.
+    NoIndirectProbe,
+    /// An unreachable member stays unreachable even if it refutes.
     NoReturn,
 }

@@ -1,52 +1,52 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Is it they who died, or are we cut off?
+//! Detects a likely partition: the loss of most members in quick succession.
 
 use std::time::Duration;
 
-/// Losses with no longer pause between them are one blow. Twice the default probe
-/// period, because those whom no neighbour misses are found by probing.
-const PAUSE: Duration = Duration::from_secs(20);
+/// Losses less than this apart belong to one burst. Twice the default probe period, because a
+/// member without a surviving neighbour is found only by probing.
+const BURST_GAP: Duration = Duration::from_secs(20);
 
-/// Counts the losses of one blow.
+/// Counts the members lost in the current burst.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Partition {
     last: Option<Duration>,
     lost: usize,
-    of: usize,
-    is: bool,
+    up_before: usize,
+    active: bool,
 }
 
 impl Partition {
-    pub(crate) fn is(&self) -> bool {
-        self.is
+    pub(crate) fn is_active(&self) -> bool {
+        self.active
     }
 
-    /// One member is unreachable, `up` are left. The losses of the blow and the
-    /// number before it, when they have just become a majority.
-    pub(crate) fn lost(&mut self, now: Duration, up: usize) -> Option<(usize, usize)> {
-        let goes_on = self.last.is_some_and(|last| now < last + PAUSE);
-        if !goes_on {
+    /// Records that a member became unreachable, leaving `up`. If that starts a partition,
+    /// returns the number of members lost and the number that were up before the burst.
+    pub(crate) fn record_loss(&mut self, now: Duration, up: usize) -> Option<(usize, usize)> {
+        let same_burst = self.last.is_some_and(|last| now < last + BURST_GAP);
+        if !same_burst {
             self.lost = 0;
-            self.of = up + 1;
+            self.up_before = up + 1;
         }
         self.last = Some(now);
         self.lost += 1;
-        // Who came back meanwhile is not lost.
-        let lost = self.lost.min(self.of.saturating_sub(up));
-        let majority = 2 * lost > self.of;
-        let begins = majority && !self.is;
-        self.is |= majority;
-        begins.then_some((lost, self.of))
+        // Members that came back meanwhile do not count.
+        let lost = self.lost.min(self.up_before.saturating_sub(up));
+        let majority = 2 * lost > self.up_before;
+        let begins = majority && !self.active;
+        self.active |= majority;
+        begins.then_some((lost, self.up_before))
     }
 
-    /// So many of so many are up. True when that is a majority again.
-    pub(crate) fn ends(&mut self, up: usize, members: usize) -> bool {
-        let ends = self.is && 2 * up > members;
-        if ends {
+    /// Ends the partition if a majority of `members` is up, and returns whether it did.
+    pub(crate) fn check_healed(&mut self, up: usize, members: usize) -> bool {
+        let healed = self.active && 2 * up > members;
+        if healed {
             *self = Self::default();
         }
-        ends
+        healed
     }
 }
 
@@ -59,27 +59,30 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_lost_in_one_go_is_a_partition_and_is_told_once() {
+    fn a_majority_lost_in_one_burst_is_reported_once() {
         let mut partition = Partition::default();
-        assert_eq!(partition.lost(at(1), 4), None);
-        assert_eq!(partition.lost(at(2), 3), None);
-        assert_eq!(partition.lost(at(3), 2), Some((3, 5)));
-        assert_eq!(partition.lost(at(4), 1), None);
-        assert!(!partition.ends(2, 5));
-        assert!(partition.ends(3, 5));
-        assert!(!partition.is());
+        assert_eq!(partition.record_loss(at(1), 4), None);
+        assert_eq!(partition.record_loss(at(2), 3), None);
+        assert_eq!(partition.record_loss(at(3), 2), Some((3, 5)));
+        assert_eq!(partition.record_loss(at(4), 1), None);
+        assert!(!partition.check_healed(2, 5));
+        assert!(partition.check_healed(3, 5));
+        assert!(!partition.is_active());
     }
 
     #[test]
-    fn members_that_go_one_after_the_other_are_none() {
+    fn gradual_losses_are_not_a_partition() {
         let mut partition = Partition::default();
         for gone in 1..9 {
-            assert_eq!(partition.lost(at(60 * gone), 10 - gone as usize), None);
+            assert_eq!(
+                partition.record_loss(at(60 * gone), 10 - gone as usize),
+                None
+            );
         }
     }
 
     #[test]
     fn one_of_two_is_not_a_majority() {
-        assert_eq!(Partition::default().lost(at(1), 1), None);
+        assert_eq!(Partition::default().record_loss(at(1), 1), None);
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Links, dials and messages: how this node finds out who is there.
+//! Detects failures from link events, direct probes and indirect probes, and handles messages.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -8,135 +8,140 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::card::{Claim, Status};
 use crate::members::Members;
-use crate::message::{Heard, Message, Misbehaved, Misdeed, Output};
-use crate::round::Round;
+use crate::message::{Heard, Message, Misbehaved, Output, Violation};
+use crate::probe_order::Round;
+use crate::status::{Claim, Status};
 
-/// How many others repeat a failed probe. SWIM has such helpers, too.
+/// Number of helpers in an indirect probe (SWIM's k).
 const HELPERS: usize = 2;
 
-/// Places that are passed over in one slot in search of a member to probe. If all of
-/// them have links or are unreachable, the next slot goes on.
-const PASSED_OVER: usize = 64;
+/// Maximum number of candidates examined in one search for a member. If none is suitable for a
+/// periodic probe, the next slot continues the search.
+const MAX_CANDIDATES: usize = 64;
 
-/// Every so many slots also one that is unreachable is dialled. This is how a node
-/// finds the others again that its overlay has forgotten. Four is a guess.
-const RETURN: u64 = 4;
+/// Every this many slots an unreachable member is also dialled, to rediscover members that the
+/// overlay has forgotten. The value is an estimate.
+const UNREACHABLE_PROBE_INTERVAL: u64 = 4;
 
-/// Deaths come in groups: after one, so many slots take a quarter of the time, so
-/// that a member that died with all its neighbours is found in two periods as well
-/// as surely. With one slot in a period everybody is probed once in a period on
-/// average, and one in twenty not for three.
-const HURRIED: u32 = 8;
+/// After a failure, this many slots take a quarter of the period, because failures are correlated.
+/// A member that failed with all its neighbours is then almost surely found within two periods.
+/// At the normal rate, each member is probed once per period on average, and one in twenty is not
+/// probed for three periods.
+const FAST_SLOTS: u32 = 8;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
-    /// A link to this peer works. Ends a probe, too.
+    /// Reports a working link to `peer`, which also completes any probe of it.
     pub fn handle_link_up(&mut self, now: Duration, peer: P) {
-        self.begin(now);
+        self.start_timers(now);
         self.linked.insert(peer);
         self.probes.remove(peer);
-        self.answer(peer, true);
-        let goodbye = self.departed.goodbye(peer);
+        self.answer_requesters(peer, true);
+        let left = self.departed.left_claim(peer);
         let state = self.state(peer);
         if peer != self.me
-            && let Some(claim) = state.or(goodbye)
+            && let Some(claim) = state.or(left)
         {
-            self.pass_on(claim);
+            self.forward_to_subject(claim);
         }
-        self.checked();
+        self.debug_check();
     }
 
-    /// The last link to this peer is down. `failed`: by silence, a reset or a refused
-    /// redial, not because one of both closed it.
+    /// Reports that the last link to `peer` is down. `failed` is true for a timeout, a reset or a
+    /// refused redial, and false if either side closed the link.
     pub fn handle_link_lost(&mut self, now: Duration, peer: P, failed: bool) {
-        self.begin(now);
+        self.start_timers(now);
         if self.linked.remove(&peer) && failed {
             self.redial(now, peer);
         }
-        self.checked();
+        self.debug_check();
     }
 
-    /// A link can fail while both ends live. So the peer is dialled once more, before the
-    /// whole cluster hears of it: where links fail often, each of them would else cause
-    /// four broadcasts, the broadcasts pass over links that fail, and there is no end of it.
+    /// Redials before suspecting, because a link can fail while both ends are alive. Otherwise
+    /// each link failure would cause four broadcasts, which on unreliable links cause further
+    /// failures, without end.
     fn redial(&mut self, now: Duration, peer: P) {
         let until = now + self.config.redial_wait;
-        if until > now && self.is_doubtless(peer) && self.probes.redial(now, peer, until) {
+        if until > now && self.can_suspect(peer) && self.probes.start_redial(now, peer, until) {
             self.push(Output::Probe(peer));
         } else {
             self.suspect(now, peer);
         }
     }
 
-    /// Whether a suspicion of it would be the first.
-    fn is_doubtless(&self, member: P) -> bool {
+    /// Whether this node may raise a suspicion of the member.
+    fn can_suspect(&self, member: P) -> bool {
         let state = self.state(member);
         let alive = state.is_some_and(|claim| claim.status == Status::Alive);
         alive && member != self.me && !self.own.left
     }
 
-    /// A dial to this peer came to nothing, whoever wanted it. Two others are asked
-    /// before this becomes a suspicion, unless a link to it has just failed.
+    /// Reports a failed dial to `peer`, whichever component requested it. A failed redial raises
+    /// a suspicion; any other failed dial starts an indirect probe.
     pub fn handle_dial_failed(&mut self, now: Duration, peer: P) {
-        self.begin(now);
+        self.start_timers(now);
         if !self.linked.contains(&peer) {
-            self.answer(peer, false);
-            self.contest_dial_failed(now, peer);
-            if self.probes.redialled(peer) {
+            self.answer_requesters(peer, false);
+            self.handle_holder_dial_failed(now, peer);
+            if self.probes.end_redial(peer) {
                 self.suspect(now, peer);
             } else {
-                self.ask_others(now, peer);
+                self.start_indirect_probe(now, peer);
             }
         }
-        self.checked();
+        self.debug_check();
     }
 
-    /// A dial reached this peer, and there can be no link to it: another node of its name has one.
-    /// So it lives, and keeps its name.
+    /// Reports that a dial reached `peer` but created no link, because another node with its name
+    /// has one. The peer is alive and keeps its name.
     pub fn handle_dial_answered(&mut self, now: Duration, peer: P) {
-        self.begin(now);
-        self.answer(peer, true);
+        self.start_timers(now);
+        self.answer_requesters(peer, true);
         self.probes.remove(peer);
-        self.contest_answered(now, peer);
-        self.checked();
+        self.handle_holder_answered(now, peer);
+        self.debug_check();
     }
 
-    /// A message over the link to `from`.
+    /// Handles a message from a peer.
     ///
     /// # Errors
-    /// The peer did what no correct peer does. It is counted; nothing else has changed.
+    /// The peer violated the protocol. That is counted and has no other effect.
     pub fn handle_message(
         &mut self,
         now: Duration,
         from: P,
         msg: Message<P>,
     ) -> Result<(), Misbehaved<P>> {
-        self.begin(now);
+        self.start_timers(now);
         let result = match msg {
-            Message::PassOn(claim) => self.on_pass_on(now, from, claim),
-            Message::ProbeRequest { member } => self.on_probe_request(now, from, member),
+            Message::PassOn(claim) => self.handle_direct_claim(now, from, claim),
+            Message::ProbeRequest { member } => self.handle_probe_request(now, from, member),
             Message::ProbeAnswer { member, reachable } => {
-                self.probes.answered(member, from, reachable);
+                self.probes.record_answer(member, from, reachable);
                 Ok(())
             }
         };
-        self.checked();
+        self.debug_check();
         result.map_err(|what| {
             let _counted = self.refuse(now, from);
             Misbehaved { peer: from, what }
         })
     }
 
-    fn on_pass_on(&mut self, now: Duration, from: P, claim: Claim<P>) -> Result<(), Misdeed> {
+    fn handle_direct_claim(
+        &mut self,
+        now: Duration,
+        from: P,
+        claim: Claim<P>,
+    ) -> Result<(), Violation> {
         if claim.member != self.me && claim.member != from {
-            return Err(Misdeed::WrongAddressee);
+            return Err(Violation::WrongAddressee);
         }
-        match self.hear(now, from, claim) {
+        match self.process_claim(now, from, claim) {
             Heard::New => self.push(Output::Broadcast(claim)),
             Heard::Known if claim.member == self.me && !self.own.left => {
-                // We have answered this, and the answer has not come there yet.
-                let mine = self.of_myself();
+                // The sender has not received this node's refutation yet.
+                let mine = self.own_claim();
                 if mine.supersedes(&claim) && self.admit(now, from) {
                     let msg = Message::PassOn(mine);
                     self.push(Output::Send { to: from, msg });
@@ -147,17 +152,17 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         Ok(())
     }
 
-    fn on_probe_request(&mut self, now: Duration, from: P, member: P) -> Result<(), Misdeed> {
+    fn handle_probe_request(&mut self, now: Duration, from: P, member: P) -> Result<(), Violation> {
         if self.own.left {
             return Ok(());
         }
         if !self.admit(now, from) {
-            return Err(Misdeed::Flood);
+            return Err(Violation::Flood);
         }
         if self.linked.contains(&member) || member == self.me {
             self.send_answer(from, member, true);
         } else if self.directory.contains(member)
-            && self.probes.favour(now, from, member) == Some(true)
+            && self.probes.add_request(now, from, member) == Some(true)
         {
             self.push(Output::Probe(member));
         }
@@ -169,53 +174,53 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.push(Output::Send { to, msg });
     }
 
-    /// Tells those who wait to hear of this peer.
-    fn answer(&mut self, peer: P, reachable: bool) {
-        for to in self.probes.favoured(peer) {
+    /// Sends the result to the peers that requested a probe of `peer`.
+    fn answer_requesters(&mut self, peer: P, reachable: bool) {
+        for to in self.probes.take_requesters(peer) {
             self.send_answer(to, peer, reachable);
         }
     }
 
-    fn ask_others(&mut self, now: Duration, member: P) {
-        if !self.is_doubtless(member) {
+    fn start_indirect_probe(&mut self, now: Duration, member: P) {
+        if !self.can_suspect(member) {
             self.probes.remove(member);
             return;
         }
         #[cfg(feature = "mutants")]
-        if self.mutant == crate::mutant::Mutant::JudgeAlone {
+        if self.mutant == crate::mutant::Mutant::NoIndirectProbe {
             self.suspect(now, member);
             return;
         }
-        let Some(since) = self.probes.failed(now, member) else {
+        let Some(since) = self.probes.indirect_start(now, member) else {
             return;
         };
-        self.stats.asked += 1;
-        let helpers = self.helpers(member);
-        // A member that is frozen for less than the link timeout takes no dial either,
-        // and is not to be suspected for that.
+        self.stats.indirect_probes += 1;
+        let helpers = self.pick_helpers(member);
+        // A frozen member does not answer dials either, and must not be suspected before the link
+        // timeout.
         let until = (since + self.config.link_timeout).max(now + self.config.answer_wait);
         for &to in &helpers {
             let msg = Message::ProbeRequest { member };
             self.push(Output::Send { to, msg });
         }
-        self.probes.ask(member, helpers, since, until);
+        self.probes.start_indirect(member, helpers, since, until);
     }
 
-    /// Two others: peers with a link where there are any, else any members.
-    fn helpers(&mut self, member: P) -> Vec<P> {
+    /// Picks random helpers among the linked peers or, if there are none, among all members.
+    fn pick_helpers(&mut self, member: P) -> Vec<P> {
         let good = |&peer: &P| peer != member && peer != self.me && self.is_up(peer);
         let mut linked: Vec<P> = self.linked.iter().copied().filter(good).collect();
         let any = !linked.is_empty();
         let mut helpers = Vec::with_capacity(HELPERS);
         while helpers.len() < HELPERS && !linked.is_empty() {
-            let at = self.random(linked.len());
+            let at = self.random_below(linked.len());
             helpers.push(linked.swap_remove(at));
         }
-        for _ in 0..PASSED_OVER {
+        for _ in 0..MAX_CANDIDATES {
             if helpers.len() >= HELPERS || any {
                 break;
             }
-            let at = self.random(self.len());
+            let at = self.random_below(self.len());
             let other = self.directory.nth(at).map(|entry| entry.member);
             let fits = |peer: &P| {
                 let fresh = *peer != member && *peer != self.me;
@@ -226,58 +231,58 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         helpers
     }
 
-    /// A number below `end`, the same on machines of any word size.
-    fn random(&mut self, end: usize) -> usize {
+    /// A random number below `end`, independent of the platform's word size.
+    fn random_below(&mut self, end: usize) -> usize {
         let end = u32::try_from(end).unwrap_or(u32::MAX).max(1);
         self.rng.random_range(0..end) as usize
     }
 
-    /// Nobody could reach these.
-    pub(crate) fn end_probes(&mut self, now: Duration) {
-        for member in self.probes.judge(now) {
+    /// Suspects the members whose redial or indirect probe has expired.
+    pub(crate) fn expire_probes(&mut self, now: Duration) {
+        for member in self.probes.expire(now) {
             if !self.linked.contains(&member) {
                 self.suspect(now, member);
             }
         }
     }
 
-    /// Takes the next slot of the round, if it is time for it.
-    pub(crate) fn probe(&mut self, now: Duration) {
+    /// Runs the next periodic probe if it is due.
+    pub(crate) fn run_probe_slot(&mut self, now: Duration) {
         if self.own.left || self.probes.probe_at().is_none_or(|at| now < at) {
             return;
         }
         self.probes.slots += 1;
-        if let Some(member) = self.next_of_round()
-            && self.probes.dial(now, member)
+        if let Some(member) = self.next_probe_target()
+            && self.probes.start_dial(now, member)
         {
             self.stats.probes += 1;
             self.push(Output::Probe(member));
         }
-        if self.probes.slots.is_multiple_of(RETURN)
-            && let Some(member) = self.one_unreachable()
+        if self.probes.slots.is_multiple_of(UNREACHABLE_PROBE_INTERVAL)
+            && let Some(member) = self.random_unreachable()
         {
             self.push(Output::Probe(member));
         }
-        self.next_slot(now);
+        self.schedule_next_slot(now);
     }
 
-    fn next_slot(&mut self, now: Duration) {
+    fn schedule_next_slot(&mut self, now: Duration) {
         let mut period = self.config.probe_period;
-        if self.probes.hurried > 0 {
-            self.probes.hurried -= 1;
+        if self.probes.fast_slots > 0 {
+            self.probes.fast_slots -= 1;
             period /= 4;
         }
         let period = self.jitter(period);
         self.probes.probe_by(now + period);
     }
 
-    /// A member has died, and others may have died with it.
-    pub(crate) fn hurry(&mut self, now: Duration) {
+    /// Speeds up probing after a failure, because other members may have failed too.
+    pub(crate) fn speed_up_probing(&mut self, now: Duration) {
         if self.own.left {
             return;
         }
-        let idle = self.probes.hurried == 0;
-        self.probes.hurried = HURRIED;
+        let idle = self.probes.fast_slots == 0;
+        self.probes.fast_slots = FAST_SLOTS;
         if idle {
             let part = self.rng.random_range(0..1_000u32);
             let soon = now + self.config.probe_period / 4 * part / 1_000;
@@ -286,30 +291,29 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
     }
 
-    /// The next one of the round that is not known to be there or not to be. A live
-    /// link is as good as a probe.
-    fn next_of_round(&mut self) -> Option<P> {
+    /// The next member in probe order that is up and has no link. A link makes a probe needless.
+    fn next_probe_target(&mut self) -> Option<P> {
         let members = self.len();
-        for _ in 0..PASSED_OVER {
-            let Some(place) = self.probes.round.next(members) else {
+        for _ in 0..MAX_CANDIDATES {
+            let Some(index) = self.probes.round.next(members) else {
                 self.probes.round = Round::new(members, self.rng.random());
                 continue;
             };
-            let member = self.directory.nth(place)?.member;
-            let unsure = member != self.me && !self.linked.contains(&member);
-            if unsure && self.is_up(member) {
+            let member = self.directory.nth(index)?.member;
+            let unlinked = member != self.me && !self.linked.contains(&member);
+            if unlinked && self.is_up(member) {
                 return Some(member);
             }
         }
         None
     }
 
-    fn one_unreachable(&mut self) -> Option<P> {
+    fn random_unreachable(&mut self) -> Option<P> {
         if self.exceptions.unreachable() == 0 {
             return None;
         }
-        for _ in 0..PASSED_OVER {
-            let at = self.random(self.exceptions.len());
+        for _ in 0..MAX_CANDIDATES {
+            let at = self.random_below(self.exceptions.len());
             let claim = self.exceptions.nth(at)?;
             if claim.status == Status::Unreachable && !self.linked.contains(&claim.member) {
                 return Some(claim.member);

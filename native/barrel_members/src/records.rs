@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Records: who becomes a member, under which name, and for how long.
+//! Accepts member records, and expires and drops them.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -8,62 +8,61 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::card::{Card, Claim, MAX_NAME, Status};
 use crate::directory::{Entry, seconds};
-use crate::exceptions::Judge;
+use crate::exceptions::ClaimSource;
 use crate::members::Members;
 use crate::message::{DownReason, Event, Output, Refused};
+use crate::status::{Claim, Status};
+use crate::summary::{Card, MAX_NAME};
 
-/// The most refused members that are remembered in order to tell of each once. Beyond
-/// that some are told of twice.
-const CLASHES: usize = 64;
+/// Maximum number of reported name clashes remembered. Beyond it, a clash may be reported twice.
+const MAX_CLASHES: usize = 64;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
-    /// A verified record, of another member or of this one. A record that is known
-    /// already is no error and changes nothing.
+    /// Handles a verified record of any member, including this node. A record that is already
+    /// known is not an error.
     ///
-    /// Its life counts from now: from the moment this node first saw this version,
-    /// on its own clock.
+    /// The TTL starts when this node first sees this version of the record.
     ///
     /// # Errors
-    /// The record is not accepted, and nothing has changed.
+    /// The record is not accepted and the directory is unchanged.
     pub fn handle_record(
         &mut self,
         now: Duration,
         member: P,
         card: impl Into<Arc<Card>>,
     ) -> Result<(), Refused<P>> {
-        self.begin(now);
-        let result = self.accept(now, member, card.into());
-        self.judge_names(now);
-        self.checked();
+        self.start_timers(now);
+        let result = self.accept_record(now, member, card.into());
+        self.resolve_names(now);
+        self.debug_check();
         result
     }
 
-    /// The record of the member is trusted no longer: forget it without a trace. A
-    /// record may bring it back.
+    /// Removes a member whose record is no longer trusted. No departure is recorded, so a record
+    /// can add it again.
     pub fn handle_record_gone(&mut self, now: Duration, member: P) {
-        self.begin(now);
+        self.start_timers(now);
         if member != self.me {
             self.forget(member, DownReason::Forgotten);
         }
-        self.checked();
+        self.debug_check();
     }
 
-    /// The member is unreachable and will not come back: says goodbye in its place, to all
-    /// members. Nothing changes while it is up.
+    /// Broadcasts `Left` on behalf of an unreachable member that will not return. Does nothing if
+    /// the member is up.
     pub fn forget_unreachable(&mut self, now: Duration, member: P) {
-        self.begin(now);
+        self.start_timers(now);
         if !self.is_up(member) && !self.own.left {
-            self.end_life(now, member);
+            self.declare_left(now, member);
         }
-        self.checked();
+        self.debug_check();
     }
 
-    /// The member goes by another key since that incarnation, and vouches for it with this one:
-    /// a goodbye of all its lives before.
+    /// Handles a key rotation: the key `member` has vouched for a new key, which ends its
+    /// incarnations up to `incarnation`.
     pub fn handle_successor(&mut self, now: Duration, member: P, incarnation: u64) {
-        self.begin(now);
+        self.start_timers(now);
         let gone = self.departed.get(member);
         if member != self.me && gone.is_none_or(|gone| gone < incarnation) {
             let status = Status::Left;
@@ -77,19 +76,24 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 },
             );
         }
-        self.checked();
+        self.debug_check();
     }
 
-    fn accept(&mut self, now: Duration, member: P, card: Arc<Card>) -> Result<(), Refused<P>> {
+    fn accept_record(
+        &mut self,
+        now: Duration,
+        member: P,
+        card: Arc<Card>,
+    ) -> Result<(), Refused<P>> {
         if card.name.is_empty() || card.name.len() > MAX_NAME {
             return Err(Refused::BadName);
         }
         if member == self.me {
-            return self.accept_own(now, card);
+            return self.accept_own_record(now, card);
         }
         let gone = self.departed.get(member);
         if gone.is_some_and(|gone| gone >= card.incarnation) {
-            self.tell_goodbye(now, member, card.incarnation);
+            self.relist_departure(now, member, card.incarnation);
             return Err(Refused::Departed);
         }
         let known = self.card(member).cloned();
@@ -97,7 +101,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             match known.version().cmp(&card.version()) {
                 Ordering::Greater => return Err(Refused::Stale),
                 Ordering::Equal => {
-                    self.pin(member, card.pinned);
+                    self.set_pinned(member, card.pinned);
                     return Ok(());
                 }
                 Ordering::Less => {}
@@ -105,7 +109,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         let renamed = known.as_ref().is_none_or(|known| known.name != card.name);
         let displaced = if renamed {
-            self.contest(now, member, &card)?
+            self.check_name(now, member, &card)?
         } else {
             None
         };
@@ -124,7 +128,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             _ => self.expiry(now, &card),
         };
         let incarnation = card.incarnation;
-        self.rivals.remove(member);
+        self.contenders.remove(member);
         self.sweep_by(expires);
         self.directory.insert(Entry {
             member,
@@ -133,13 +137,13 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         });
         match known.map(|known| known.incarnation) {
             Some(old) if old == incarnation => {}
-            old => self.begins(now, member, old.filter(|_| was_up)),
+            old => self.handle_new_incarnation(now, member, old.filter(|_| was_up)),
         }
         Ok(())
     }
 
-    /// The operator has placed the key for this name, or taken it away.
-    fn pin(&mut self, member: P, pinned: bool) {
+    /// Updates whether the member's key is pinned.
+    fn set_pinned(&mut self, member: P, pinned: bool) {
         let entry = self.directory.get(member).cloned();
         if let Some(entry) = entry.filter(|entry| entry.card.pinned != pinned) {
             let card = Card {
@@ -153,8 +157,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
     }
 
-    /// Our own record comes back to us. The driver hands in each one that it signs.
-    fn accept_own(&mut self, now: Duration, card: Arc<Card>) -> Result<(), Refused<P>> {
+    /// Handles a record of this node. The driver passes in each record that it signs.
+    fn accept_own_record(&mut self, now: Duration, card: Arc<Card>) -> Result<(), Refused<P>> {
         if card.incarnation > self.own.incarnation {
             self.handle_clash(now, card.incarnation);
             return Err(Refused::Clash);
@@ -175,72 +179,77 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         Ok(())
     }
 
-    /// Two keys for one name: the one that the operator placed gets it at once. Where both
-    /// are unknown, the new one waits; see the module `names`. Answers the member that has to
-    /// go.
-    fn contest(&mut self, now: Duration, member: P, card: &Card) -> Result<Option<P>, Refused<P>> {
+    /// Checks whether the record's name is available, see `name_conflicts.rs`. Returns the
+    /// unpinned holder that a pinned key displaces, if any.
+    fn check_name(
+        &mut self,
+        now: Duration,
+        member: P,
+        card: &Card,
+    ) -> Result<Option<P>, Refused<P>> {
         let Some(holder) = self.directory.holder(&card.name) else {
             return Ok(None);
         };
-        let placed = self.card(holder).is_some_and(|held| held.pinned);
-        if holder == self.me || !placed && !card.pinned {
-            self.wait_for_name(now, member, card);
-        } else if placed {
-            self.tell_clash(card, holder, member);
+        let holder_pinned = self.card(holder).is_some_and(|held| held.pinned);
+        if holder == self.me || !holder_pinned && !card.pinned {
+            self.add_contender(now, member, card);
+        } else if holder_pinned {
+            self.report_name_clash(card, holder, member);
         } else {
-            self.tell_clash(card, member, holder);
+            self.report_name_clash(card, member, holder);
             return Ok(Some(holder));
         }
         Err(Refused::NameTaken { by: holder })
     }
 
-    /// Both sides hear of it: each gets the record of the other.
-    fn tell_clash(&mut self, card: &Card, kept: P, refused: P) {
+    /// Emits `NameClash` once per incarnation. Both nodes see the clash, as each gets the other's
+    /// record.
+    fn report_name_clash(&mut self, card: &Card, kept: P, refused: P) {
         if self.clashes.get(&refused) == Some(&card.incarnation) {
             return;
         }
-        if self.clashes.len() >= CLASHES {
+        if self.clashes.len() >= MAX_CLASHES {
             self.clashes.pop_first();
         }
         self.clashes.insert(refused, card.incarnation);
         let name = card.name.clone();
-        self.tell(Event::NameClash {
+        self.emit(Event::NameClash {
             name,
             kept,
             refused,
         });
     }
 
-    /// A member begins a life: the first that this node hears of, or the next one.
-    /// `old` is the life before, if it was up.
-    fn begins(&mut self, now: Duration, member: P, old: Option<u64>) {
+    /// Handles the first record of a member's incarnation. `old` is the previous incarnation, if
+    /// that was up.
+    fn handle_new_incarnation(&mut self, now: Duration, member: P, old: Option<u64>) {
         self.exceptions.clear(member);
         self.probes.remove(member);
         self.departed.remove(member);
         if let Some(incarnation) = old {
-            self.tell(Event::NodeDown {
+            self.emit(Event::NodeDown {
                 member,
                 name: self.name(member),
                 incarnation,
                 reason: DownReason::Restarted,
             });
         }
-        let Some(plain) = self.state(member) else {
+        let Some(initial) = self.state(member) else {
             return;
         };
-        match self.early.take(member, plain.incarnation) {
+        match self.early.take(member, initial.incarnation) {
             Some(claim) if claim.status == Status::Unreachable => {
-                // It is down before it was up: nobody has to be told.
-                self.exceptions.set(now, claim, Judge::Other);
+                // It was never reported up, so no event is needed.
+                self.exceptions.set(now, claim, ClaimSource::Remote);
                 self.push(Output::Hide(member));
                 self.push(Output::Broadcast(claim));
                 self.drop_later(member);
-                self.pass_on(claim);
+                self.forward_to_subject(claim);
             }
             early => {
-                self.up_again(member, plain.incarnation);
-                if let Some(claim) = early.filter(|claim| claim.supersedes(&plain)) {
-                    self.announce(now, claim);
+                self.report_up(member, initial.incarnation);
+                if let Some(claim) = early.filter(|claim| claim.supersedes(&initial)) {
+                    self.apply_and_broadcast(now, claim);
                 }
             }
         }
@@ -251,35 +260,35 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             return;
         };
         let (name, was_up) = (self.name(member), self.is_up(member));
-        self.erase(member);
+        self.remove_member(member);
         self.push(Output::Hide(member));
         if was_up {
-            self.tell(Event::NodeDown {
+            self.emit(Event::NodeDown {
                 member,
                 name,
                 incarnation: state.incarnation,
                 reason,
             });
         }
-        self.look_for_majority();
+        self.check_partition_healed();
     }
 
     fn expiry(&self, now: Duration, card: &Card) -> u32 {
-        seconds(now.saturating_add(self.life(card)))
+        seconds(now.saturating_add(self.clamped_ttl(card)))
     }
 
-    /// How long a record is good.
-    fn life(&self, card: &Card) -> Duration {
+    /// The record's TTL, clamped to the configured bounds.
+    fn clamped_ttl(&self, card: &Card) -> Duration {
         let (least, most) = self.config.ttl_bounds;
         card.ttl.max(least).min(most.max(least))
     }
 
-    /// How long this node has had the record of a member, to a second.
+    /// How long this node has had the member's current record, to within a second.
     pub(crate) fn known_for(&self, now: Duration, member: P) -> Option<Duration> {
         let entry = self.directory.get(member)?;
         let seen = entry
             .expires
-            .saturating_sub(seconds(self.life(&entry.card)));
+            .saturating_sub(seconds(self.clamped_ttl(&entry.card)));
         Some(now.saturating_sub(Duration::from_secs(seen.into())))
     }
 
@@ -287,7 +296,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         expires.saturating_add(seconds(self.config.drop_after))
     }
 
-    /// The member is unreachable. When its record has ended for long, it goes.
+    /// Schedules the removal of an unreachable member for `drop_after` past its record's expiry.
     pub(crate) fn drop_later(&mut self, member: P) {
         if let Some(entry) = self.directory.get(member) {
             let at = self.drop_time(entry.expires);
@@ -300,9 +309,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.sweep_at = Some(self.sweep_at.map_or(at, |sweep| sweep.min(at)));
     }
 
-    /// A member whose record has ended is unreachable first. If it lives, it refutes
-    /// that and renews its record; else it is dropped, long after.
-    pub(crate) fn sweep(&mut self, now: Duration) {
+    /// Declares members with an expired record unreachable, and drops them after `drop_after`. A
+    /// live member refutes the claim and renews its record.
+    pub(crate) fn expire_records(&mut self, now: Duration) {
         if self.sweep_at.is_none_or(|at| now < at) {
             return;
         }
@@ -321,10 +330,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             match self.state(member) {
                 Some(_) if member == self.me => {}
                 Some(state) if state.status < Status::Unreachable => {
-                    self.expired(now, state);
+                    self.handle_expired(now, state);
                     next = next.min(at);
                 }
-                Some(state) if at <= second => self.dropped(state),
+                Some(state) if at <= second => self.drop_member(state),
                 _ => next = next.min(at),
             }
         }
@@ -333,24 +342,24 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
     }
 
-    fn expired(&mut self, now: Duration, state: Claim<P>) {
+    fn handle_expired(&mut self, now: Duration, state: Claim<P>) {
         let status = Status::Unreachable;
         if self.own.left {
             return;
         }
-        self.announce(now, Claim { status, ..state });
+        self.apply_and_broadcast(now, Claim { status, ..state });
     }
 
-    /// Remembered like a goodbye, because others may still have the record: if the
-    /// member comes back, it hears that this life is over and begins another.
-    fn dropped(&mut self, state: Claim<P>) {
+    /// Drops a member and records it as departed, because other nodes may still have its record.
+    /// If the member returns, it receives a `Left` claim and starts a new incarnation.
+    fn drop_member(&mut self, state: Claim<P>) {
         let status = Status::Left;
-        self.erase(state.member);
+        self.remove_member(state.member);
         self.departed.insert(Claim { status, ..state }, None);
         self.push(Output::Depart {
             member: state.member,
             incarnation: state.incarnation,
         });
-        self.look_for_majority();
+        self.check_partition_healed();
     }
 }

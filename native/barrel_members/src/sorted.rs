@@ -1,34 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A sorted table in pieces that its copies share.
+//! A sorted table in copy-on-write chunks.
 //!
-//! A copy costs one pointer per piece. Whoever changes an element copies its piece
-//! only, if somebody else has it too. So ten thousand simulated nodes that agree have
-//! one directory between them, and a node that runs alone never copies.
+//! A clone costs one pointer per chunk, and a write copies only a chunk that is shared. So 10,000
+//! simulated nodes can share one directory, and a real node never copies.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// The most elements of a piece: two kilobytes of the usual 32 bytes. A larger piece
-/// costs more to copy, a smaller one more to find.
-const PIECE: usize = 64;
+/// Maximum elements per chunk: 2 kB with the usual 32-byte elements. Larger chunks cost more to
+/// copy, smaller ones more to search.
+const CHUNK: usize = 64;
 
-/// By so much a piece grows.
+/// A chunk's capacity grows by this many elements at a time.
 const STEP: usize = 8;
 
-/// The order is the caller's: each verb takes a function that says where an element
-/// stands compared with the one that is looked for.
+/// The caller defines the order: each method takes a function that compares an element with the
+/// one sought.
 #[derive(Clone, Debug)]
 pub(crate) struct Sorted<T> {
-    /// None of them is empty.
-    pieces: Vec<Arc<Vec<T>>>,
+    /// No chunk is empty.
+    chunks: Vec<Arc<Vec<T>>>,
     len: usize,
 }
 
 impl<T: Clone> Sorted<T> {
     pub(crate) fn new() -> Self {
         Self {
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             len: 0,
         }
     }
@@ -38,111 +37,110 @@ impl<T: Clone> Sorted<T> {
     }
 
     pub(crate) fn get(&self, order: impl Fn(&T) -> Ordering) -> Option<&T> {
-        let (piece, at) = self.find(order).ok()?;
-        Some(&self.pieces[piece][at])
+        let (chunk, at) = self.find(order).ok()?;
+        Some(&self.chunks[chunk][at])
     }
 
-    /// Puts an element in its place. The one that was there comes back.
+    /// Inserts an element and returns the one that it replaces.
     pub(crate) fn insert(&mut self, order: impl Fn(&T) -> Ordering, value: T) -> Option<T> {
         match self.find(order) {
-            Ok((piece, at)) => {
-                let old = &mut Arc::make_mut(&mut self.pieces[piece])[at];
+            Ok((chunk, at)) => {
+                let old = &mut Arc::make_mut(&mut self.chunks[chunk])[at];
                 Some(std::mem::replace(old, value))
             }
-            Err((piece, at)) => {
-                self.add(piece, at, value);
+            Err((chunk, at)) => {
+                self.add(chunk, at, value);
                 None
             }
         }
     }
 
     pub(crate) fn remove(&mut self, order: impl Fn(&T) -> Ordering) -> Option<T> {
-        let (piece, at) = self.find(order).ok()?;
-        let elements = Arc::make_mut(&mut self.pieces[piece]);
+        let (chunk, at) = self.find(order).ok()?;
+        let elements = Arc::make_mut(&mut self.chunks[chunk]);
         let old = elements.remove(at);
         self.len -= 1;
         if elements.is_empty() {
-            self.pieces.remove(piece);
+            self.chunks.remove(chunk);
         } else {
-            self.merge(piece);
+            self.merge(chunk);
         }
         Some(old)
     }
 
-    /// The element at that place in the whole order.
     pub(crate) fn nth(&self, mut at: usize) -> Option<&T> {
-        for piece in &self.pieces {
-            if at < piece.len() {
-                return Some(&piece[at]);
+        for chunk in &self.chunks {
+            if at < chunk.len() {
+                return Some(&chunk[at]);
             }
-            at -= piece.len();
+            at -= chunk.len();
         }
         None
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.pieces.iter().flat_map(|piece| piece.iter())
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
-    /// Where the element is, or where it would go: a piece and a place in it.
+    /// The chunk and offset of the element (`Ok`), or of its insertion point (`Err`).
     fn find(&self, order: impl Fn(&T) -> Ordering) -> Result<(usize, usize), (usize, usize)> {
         let after = self
-            .pieces
-            .partition_point(|piece| order(&piece[0]) != Ordering::Greater);
-        let piece = after.saturating_sub(1);
-        match self.pieces.get(piece) {
+            .chunks
+            .partition_point(|chunk| order(&chunk[0]) != Ordering::Greater);
+        let chunk = after.saturating_sub(1);
+        match self.chunks.get(chunk) {
             None => Err((0, 0)),
             Some(elements) => match elements.binary_search_by(order) {
-                Ok(at) => Ok((piece, at)),
-                Err(at) => Err((piece, at)),
+                Ok(at) => Ok((chunk, at)),
+                Err(at) => Err((chunk, at)),
             },
         }
     }
 
-    fn add(&mut self, piece: usize, at: usize, value: T) {
+    fn add(&mut self, chunk: usize, at: usize, value: T) {
         self.len += 1;
-        let Some(shared) = self.pieces.get_mut(piece) else {
-            self.pieces.push(Arc::new(vec![value]));
+        let Some(shared) = self.chunks.get_mut(chunk) else {
+            self.chunks.push(Arc::new(vec![value]));
             return;
         };
         let elements = Arc::make_mut(shared);
-        // In small steps, because a directory grows seldom and lies in memory for long.
+        // Grow in small steps, because a directory rarely grows and is long-lived.
         if elements.len() == elements.capacity() {
             elements.reserve_exact(STEP);
         }
         elements.insert(at, value);
-        if elements.len() > PIECE {
+        if elements.len() > CHUNK {
             let upper = elements.split_off(elements.len() / 2);
             elements.shrink_to_fit();
-            self.pieces.insert(piece + 1, Arc::new(upper));
+            self.chunks.insert(chunk + 1, Arc::new(upper));
         }
     }
 
-    /// Joins a piece that has become small with the next one, if both fit in one.
-    fn merge(&mut self, piece: usize) {
-        let Some(next) = self.pieces.get(piece + 1) else {
+    /// Merges a chunk with the next one if together they fill at most half a chunk.
+    fn merge(&mut self, chunk: usize) {
+        let Some(next) = self.chunks.get(chunk + 1) else {
             return;
         };
-        if self.pieces[piece].len() + next.len() <= PIECE / 2 {
-            let next = self.pieces.remove(piece + 1);
-            let elements = Arc::make_mut(&mut self.pieces[piece]);
+        if self.chunks[chunk].len() + next.len() <= CHUNK / 2 {
+            let next = self.chunks.remove(chunk + 1);
+            let elements = Arc::make_mut(&mut self.chunks[chunk]);
             elements.reserve_exact(next.len());
             elements.extend(next.iter().cloned());
         }
     }
 
-    /// Whether every piece keeps to its bounds and the order holds.
+    /// Asserts that the chunk sizes are within bounds and the elements are sorted.
     pub(crate) fn check(&self, before: impl Fn(&T, &T) -> bool) {
-        let total: usize = self.pieces.iter().map(|piece| piece.len()).sum();
-        assert_eq!(total, self.len, "the length is that of all pieces");
+        let total: usize = self.chunks.iter().map(|chunk| chunk.len()).sum();
+        assert_eq!(total, self.len, "the length is that of all chunks");
         assert!(
-            self.pieces
+            self.chunks
                 .iter()
-                .all(|piece| (1..=PIECE).contains(&piece.len())),
-            "no piece is empty or too long"
+                .all(|chunk| (1..=CHUNK).contains(&chunk.len())),
+            "no chunk is empty or too long"
         );
         let rising = self.iter().zip(self.iter().skip(1));
-        assert!(rising.into_iter().all(|(a, b)| before(a, b)), "the order");
+        assert!(rising.into_iter().all(|(a, b)| before(a, b)), "sorted");
     }
 }
 
@@ -180,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_shares_every_piece_until_one_changes() {
+    fn a_clone_shares_all_unchanged_chunks() {
         let mut table = Sorted::new();
         for value in 0..1_000 {
             table.insert(|old: &i32| old.cmp(&value), value);
         }
         let mut copy = table.clone();
         copy.insert(|old| old.cmp(&500), 500);
-        let apart = table.pieces.iter().zip(&copy.pieces);
+        let apart = table.chunks.iter().zip(&copy.chunks);
         assert_eq!(apart.filter(|(a, b)| !Arc::ptr_eq(a, b)).count(), 1);
     }
 }

@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Whatever peers say, and the driver does in whatever order: no panic, no broken
-//! invariant, each node down told after its node up, and no more memory than there are
-//! limits. Debug builds look at the invariants after each verb.
+//! Arbitrary inputs in any order cause no panic, violate no invariant and exceed no limit, and
+//! node-up and node-down events alternate.
 
-mod one;
+mod node;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use barrel_members::{Card, Claim, Config, Event, Members, Message, Output, Status};
-use one::{One, claim};
+use node::{TestNode, claim};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -86,7 +85,7 @@ fn input() -> impl Strategy<Value = Input> {
     ]
 }
 
-fn give(node: &mut Members<u32>, now: &mut Duration, input: Input) {
+fn apply(node: &mut Members<u32>, now: &mut Duration, input: Input) {
     match input {
         Input::Wait(millis) => {
             *now += Duration::from_millis(millis);
@@ -98,9 +97,12 @@ fn give(node: &mut Members<u32>, now: &mut Duration, input: Input) {
         Input::Gone(member) => node.handle_record_gone(*now, member),
         Input::Claim(from, claim) => {
             let covered = node.covers(&claim);
-            let heard = node.handle_claim(*now, from, claim);
-            assert!(!covered || !heard.is_new(), "what is known is no news");
-            assert!(!heard.is_new() || node.covers(&claim), "news is known then");
+            let outcome = node.handle_claim(*now, from, claim);
+            assert!(!covered || !outcome.is_new(), "a covered claim is not new");
+            assert!(
+                !outcome.is_new() || node.covers(&claim),
+                "a new claim is covered afterwards"
+            );
         }
         Input::Message(from, message) => {
             let _misbehaved = node.handle_message(*now, from, message);
@@ -114,8 +116,8 @@ fn give(node: &mut Members<u32>, now: &mut Duration, input: Input) {
     }
 }
 
-/// The same courses each time, or as many new ones as `BARREL_SCHEDULES` says.
-fn courses() -> ProptestConfig {
+/// A fixed seed, unless `BARREL_SCHEDULES` gives a number of new schedules to run.
+fn schedules() -> ProptestConfig {
     let asked = std::env::var("BARREL_SCHEDULES").ok();
     let asked = asked.and_then(|number| number.parse().ok());
     ProptestConfig {
@@ -130,14 +132,14 @@ fn courses() -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(courses())]
+    #![proptest_config(schedules())]
 
     #[test]
-    fn nothing_that_is_said_breaks_a_node(inputs in prop::collection::vec(input(), 1..80)) {
+    fn no_input_breaks_the_invariants(inputs in prop::collection::vec(input(), 1..80)) {
         let mut node = Members::new(0, "n0", 1, Config::default(), 1);
         let (mut now, mut up) = (Duration::ZERO, BTreeSet::new());
         for input in inputs {
-            give(&mut node, &mut now, input);
+            apply(&mut node, &mut now, input);
             while let Some(output) = node.poll_output() {
                 match output {
                     Output::Event(Event::NodeUp { member, .. }) => {
@@ -152,32 +154,35 @@ proptest! {
             node.check();
             let truth = node.iter().map(|(member, _)| member);
             let truth: BTreeSet<u32> = truth.filter(|&m| m != 0 && node.is_up(m)).collect();
-            prop_assert_eq!(&up, &truth, "those told to be up are those who are");
+            prop_assert_eq!(&up, &truth, "the events match the state");
         }
     }
 }
 
 #[test]
-fn claims_about_ten_thousand_strangers_are_mostly_dropped_and_never_spread() {
-    let mut one = One::among(3);
-    for stranger in 0..10_000 {
-        let lie = claim(1_000 + stranger, 1, Status::Suspect);
-        assert!(!one.hear(1, lie).is_new());
+fn claims_about_unknown_nodes_are_mostly_dropped_and_never_forwarded() {
+    let mut node = TestNode::with_members(3);
+    for unknown in 0..10_000 {
+        let lie = claim(1_000 + unknown, 1, Status::Suspect);
+        assert!(!node.receive_claim(1, lie).is_new());
     }
-    let stats = one.node.stats();
+    let stats = node.members.stats();
     assert!(stats.refused + stats.early_dropped > 9_800);
-    assert_eq!(one.broadcasts(), []);
-    assert_eq!((one.node.len(), one.node.exceptions().count()), (3, 0));
+    assert_eq!(node.broadcasts(), []);
+    assert_eq!(
+        (node.members.len(), node.members.exceptions().count()),
+        (3, 0)
+    );
 }
 
 #[test]
 fn a_thousand_requests_make_sixteen_dials_at_most() {
-    let mut one = One::among(1_000);
+    let mut node = TestNode::with_members(1_000);
     for member in 2..1_000 {
         let msg = Message::ProbeRequest { member };
-        let _flood = one.node.handle_message(one.now, 1, msg);
+        let _flood = node.members.handle_message(node.now, 1, msg);
     }
-    let dials = one.outputs();
+    let dials = node.outputs();
     let dials = dials
         .iter()
         .filter(|output| matches!(output, Output::Probe(_)));

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A thousand members who know each other: how soon a death is known to all, and who is
-//! wrongly taken for dead.
+//! Detection times and false positives in a simulated cluster of 1,000 members.
 
 mod net;
 
@@ -41,15 +40,15 @@ fn network(seed: u64) -> Net {
 fn network_of(seed: u64, config: Config) -> Net {
     let mut net = Net::new(NODES, overlay(seed), config, seed);
     net.records = false;
-    // Let every node be somewhere in its round.
+    // Let every node start probing.
     net.run(Duration::from_secs(20));
     net
 }
 
-/// The time after which 99 of 100 who live had been told of each of these deaths.
-fn told(net: &Net, died: Duration, dead: &[Id]) -> BTreeMap<Id, Duration> {
+/// For each failed member, the time until 99 % of the live nodes reported it down.
+fn detection_times(net: &Net, died: Duration, dead: &[Id]) -> BTreeMap<Id, Duration> {
     let living = net.peers.iter().filter(|peer| peer.up).count();
-    let mut told = BTreeMap::new();
+    let mut detection_times = BTreeMap::new();
     for &member in dead {
         let downs = net.downs.iter().filter(|down| down.member == member);
         let living_ones = downs.filter(|down| net.peers[down.by as usize].up);
@@ -58,15 +57,15 @@ fn told(net: &Net, died: Duration, dead: &[Id]) -> BTreeMap<Id, Duration> {
         let needed = (living * 99).div_ceil(100);
         assert!(
             times.len() >= needed,
-            "{member}: only {} of {living} were told",
+            "{member}: only {} of {living} reported it",
             times.len()
         );
-        told.insert(member, times[needed - 1]);
+        detection_times.insert(member, times[needed - 1]);
     }
-    told
+    detection_times
 }
 
-fn allowed(net: &Net) -> Duration {
+fn detection_limit(net: &Net) -> Duration {
     let timeout = net
         .peers
         .iter()
@@ -75,10 +74,10 @@ fn allowed(net: &Net) -> Duration {
     net.config.link_timeout + timeout.unwrap_or_default() + millis(1_000)
 }
 
-fn only_these_are_down(net: &Net, dead: &[Id]) {
+fn assert_only_down(net: &Net, dead: &[Id]) {
     let wrong = net.downs.iter().find(|down| !dead.contains(&down.member));
     let wrong = wrong.map(|down| (down.by, down.member, down.at));
-    assert_eq!(wrong, None, "who is told, of whom, when");
+    assert_eq!(wrong, None, "reporting node, member, time");
     assert!(
         net.downs
             .iter()
@@ -87,7 +86,7 @@ fn only_these_are_down(net: &Net, dead: &[Id]) {
 }
 
 #[test]
-fn a_death_that_a_neighbour_survives_is_known_after_the_timeouts_and_a_second() {
+fn a_failure_with_a_surviving_neighbour_is_detected_within_the_timeouts_and_a_second() {
     for seed in SEEDS {
         let mut net = network(seed);
         let (died, dead) = (net.now, [17, 400, 801]);
@@ -95,19 +94,19 @@ fn a_death_that_a_neighbour_survives_is_known_after_the_timeouts_and_a_second() 
             net.crash(id);
         }
         net.run(Duration::from_secs(60));
-        for (member, time) in told(&net, died, &dead) {
-            let most = allowed(&net);
+        for (member, time) in detection_times(&net, died, &dead) {
+            let most = detection_limit(&net);
             assert!(
                 time <= most,
                 "seed {seed}: {member} after {time:?}, allowed {most:?}"
             );
         }
-        only_these_are_down(&net, &dead);
+        assert_only_down(&net, &dead);
     }
 }
 
 #[test]
-fn a_death_with_all_neighbours_is_known_three_probe_periods_later_at_most() {
+fn a_failure_with_all_neighbours_is_detected_within_three_more_probe_periods() {
     for seed in SEEDS {
         let mut net = network(seed);
         let mut dead = net.neighbours_of(500);
@@ -117,21 +116,21 @@ fn a_death_with_all_neighbours_is_known_three_probe_periods_later_at_most() {
             net.crash(id);
         }
         net.run(Duration::from_secs(90));
-        let told = told(&net, died, &dead);
-        let most = allowed(&net) + 3 * net.config.probe_period;
+        let detection_times = detection_times(&net, died, &dead);
+        let most = detection_limit(&net) + 3 * net.config.probe_period;
         assert!(
-            told[&500] <= most,
+            detection_times[&500] <= most,
             "seed {seed}: {:?}, allowed {most:?}",
-            told[&500]
+            detection_times[&500]
         );
-        only_these_are_down(&net, &dead);
+        assert_only_down(&net, &dead);
     }
 }
 
 #[test]
-fn five_percent_loss_and_failing_links_leave_nobody_unreachable() {
+fn five_percent_loss_and_failing_links_cause_no_false_positive() {
     for seed in SEEDS {
-        // who asks nobody before suspects most
+        // Without redials, every link failure becomes a suspicion.
         let mut net = network_of(
             seed,
             Config {
@@ -149,13 +148,13 @@ fn five_percent_loss_and_failing_links_leave_nobody_unreachable() {
             .iter()
             .map(|peer| peer.members.stats().suspicions)
             .sum();
-        assert!(raised > 0, "nothing was suspected, so nothing is shown");
-        only_these_are_down(&net, &[]);
+        assert!(raised > 0, "the test must raise suspicions");
+        assert_only_down(&net, &[]);
     }
 }
 
 #[test]
-fn links_that_fail_and_can_be_made_again_are_no_news() {
+fn a_successful_redial_raises_no_suspicion() {
     for seed in SEEDS {
         let mut net = network(seed);
         for _ in 0..10 {
@@ -164,12 +163,12 @@ fn links_that_fail_and_can_be_made_again_are_no_news() {
         }
         let stats = net.peers.iter().map(|peer| peer.members.stats());
         assert_eq!(stats.map(|stats| stats.suspicions).sum::<u64>(), 0);
-        only_these_are_down(&net, &[]);
+        assert_only_down(&net, &[]);
     }
 }
 
 #[test]
-fn who_is_frozen_for_less_than_the_link_timeout_is_never_reported() {
+fn a_node_frozen_for_less_than_the_link_timeout_is_never_reported() {
     for seed in SEEDS {
         let mut net = network(seed);
         for id in 0..40 {
@@ -177,6 +176,6 @@ fn who_is_frozen_for_less_than_the_link_timeout_is_never_reported() {
             net.run(Duration::from_secs(2));
         }
         net.run(Duration::from_secs(40));
-        only_these_are_down(&net, &[]);
+        assert_only_down(&net, &[]);
     }
 }

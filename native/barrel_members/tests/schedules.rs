@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Random schedules: whatever happens to a few members, afterwards all agree, and
-//! nobody was told anything twice.
+//! Random schedules of faults in a small cluster. Afterwards all members agree, and no event was
+//! emitted twice.
 //!
 //! `BARREL_SCHEDULES=100000 cargo test --release -p barrel_members` runs many. A failure
 //! prints its schedule.
@@ -16,7 +16,7 @@ use net::{Id, Net, millis};
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Cases, TestRunner};
 
-/// What happens, and to whom. Numbers are taken modulo what there is.
+/// A step of a schedule. Node numbers are taken modulo the cluster size.
 #[derive(Clone, Debug)]
 enum Step {
     Wait(u64),
@@ -29,7 +29,7 @@ enum Step {
         node: Id,
         millis: u64,
     },
-    Part {
+    Partition {
         node: Id,
         island: u8,
     },
@@ -60,7 +60,7 @@ fn step(lies: bool) -> impl Strategy<Value = Step> {
         2 => (node.clone(), any::<bool>())
             .prop_map(|(node, remembers)| Step::Restart { node, remembers }),
         2 => (node.clone(), 0..15_000u64).prop_map(|(node, millis)| Step::Freeze { node, millis }),
-        2 => (node.clone(), 0..2u8).prop_map(|(node, island)| Step::Part { node, island }),
+        2 => (node.clone(), 0..2u8).prop_map(|(node, island)| Step::Partition { node, island }),
         1 => node.clone().prop_map(Step::Leave),
         1 => node.clone().prop_map(Step::Rejoin),
         2 => node.prop_map(Step::BreakLink),
@@ -81,7 +81,7 @@ fn ring(nodes: u32) -> BTreeSet<(Id, Id)> {
         .collect()
 }
 
-fn take(net: &mut Net, step: &Step) {
+fn apply_step(net: &mut Net, step: &Step) {
     let nodes = net.peers.len() as Id;
     let is = |net: &mut Net, node: Id, up: bool| net.peer(node).up == up;
     match *step {
@@ -91,7 +91,7 @@ fn take(net: &mut Net, step: &Step) {
             net.restart(node % nodes, remembers);
         }
         Step::Freeze { node, millis: time } => net.freeze(node % nodes, millis(time)),
-        Step::Part { node, island } => net.part(node % nodes, island),
+        Step::Partition { node, island } => net.move_to_island(node % nodes, island),
         Step::Leave(node) if net.responds(node % nodes) => net.leave(node % nodes),
         Step::Rejoin(node) if is(net, node % nodes, false) => {
             if net.peer(node % nodes).members.has_left() {
@@ -124,7 +124,7 @@ fn take(net: &mut Net, step: &Step) {
     }
 }
 
-/// Nobody knows more of a member than the member itself, unless somebody lies.
+/// Without forged claims, no node knows a higher refutation number than the member itself.
 fn only_the_member_raises_its_numbers(net: &Net) -> Result<(), TestCaseError> {
     for observer in &net.peers {
         for (member, card) in observer.members.iter() {
@@ -157,7 +157,7 @@ fn schedule(lies: bool) -> impl Strategy<Value = Schedule> {
     })
 }
 
-fn begin(schedule: &Schedule) -> Net {
+fn build_net(schedule: &Schedule) -> Net {
     let neighbours = if schedule.sparse {
         ring(schedule.nodes)
     } else {
@@ -166,14 +166,14 @@ fn begin(schedule: &Schedule) -> Net {
     Net::new(schedule.nodes, neighbours, Config::default(), schedule.seed)
 }
 
-fn end(net: &mut Net) -> Result<(), TestCaseError> {
+fn heal_and_converge(net: &mut Net) -> Result<(), TestCaseError> {
     net.loss = 0;
     for id in net.ids() {
-        net.part(id, 0);
+        net.move_to_island(id, 0);
     }
-    let nobody = net.peers.iter().all(|peer| !peer.up);
+    let all_down = net.peers.iter().all(|peer| !peer.up);
     let disagreement = net.converge(Duration::from_secs(300));
-    prop_assert!(nobody || disagreement.is_none(), "{disagreement:?}");
+    prop_assert!(all_down || disagreement.is_none(), "{disagreement:?}");
     for peer in &net.peers {
         peer.members.check();
     }
@@ -196,16 +196,15 @@ fn run(cases: u32, property: impl Fn(&Schedule) -> Result<(), TestCaseError>, li
     }
 }
 
-/// Without lies: the tables converge on the truth, only a member raises its own
-/// numbers, and its incarnation changes only when it starts, comes back after it left,
-/// or has lost its memory.
+/// Without forged claims, the tables converge on the true state and only a member raises its own
+/// numbers. Its incarnation changes only when it starts, rejoins or has lost its data.
 #[test]
 fn honest_members_agree_afterwards() {
     run(2_000, honest, false);
 }
 
 fn honest(schedule: &Schedule) -> Result<(), TestCaseError> {
-    honest_in(begin(schedule), schedule)
+    honest_in(build_net(schedule), schedule)
 }
 
 fn honest_in(mut net: Net, schedule: &Schedule) -> Result<(), TestCaseError> {
@@ -219,8 +218,8 @@ fn honest_in(mut net: Net, schedule: &Schedule) -> Result<(), TestCaseError> {
             Step::Rejoin(node) => may_bump[(node % schedule.nodes) as usize] += 1,
             _ => {}
         }
-        take(&mut net, step);
-        let amnesia = schedule.steps.iter().any(|s| {
+        apply_step(&mut net, step);
+        let data_lost = schedule.steps.iter().any(|s| {
             matches!(
                 s,
                 Step::Restart {
@@ -229,32 +228,32 @@ fn honest_in(mut net: Net, schedule: &Schedule) -> Result<(), TestCaseError> {
                 }
             )
         });
-        if !amnesia {
+        if !data_lost {
             only_the_member_raises_its_numbers(&net)?;
         }
     }
-    end(&mut net)?;
+    heal_and_converge(&mut net)?;
     for (peer, most) in net.peers.iter().zip(may_bump) {
         prop_assert!(peer.bumps <= most, "a suspicion changes no incarnation");
     }
     Ok(())
 }
 
-/// With lies about anybody, in anything: the same, in the end.
+/// With arbitrary forged claims, the tables still converge.
 #[test]
 fn liars_do_not_keep_the_others_from_agreeing() {
-    run(2_000, lied_to, true);
+    run(2_000, with_forged_claims, true);
 }
 
-fn lied_to(schedule: &Schedule) -> Result<(), TestCaseError> {
-    let mut net = begin(schedule);
+fn with_forged_claims(schedule: &Schedule) -> Result<(), TestCaseError> {
+    let mut net = build_net(schedule);
     for step in &schedule.steps {
-        take(&mut net, step);
+        apply_step(&mut net, step);
     }
-    end(&mut net)
+    heal_and_converge(&mut net)
 }
 
-/// A test that no broken rule fails proves nothing.
+/// Shows that the schedules detect broken rules.
 #[cfg(feature = "mutants")]
 mod mutants {
     use barrel_members::Mutant;
@@ -271,7 +270,7 @@ mod mutants {
             ..Cases::default()
         };
         let run = TestRunner::new_with_rng(cases, rng).run(&schedule(false), |schedule| {
-            let mut net = begin(&schedule);
+            let mut net = build_net(&schedule);
             net.break_rule(mutant);
             honest_in(net, &schedule)
         });
@@ -279,22 +278,22 @@ mod mutants {
     }
 
     #[test]
-    fn all_rules_kept_survive() {
+    fn the_unmutated_rules_pass() {
         assert!(survives(Mutant::None));
     }
 
     #[test]
-    fn one_number_in_place_of_two_is_noticed() {
+    fn refuting_by_incarnation_is_detected() {
         assert!(!survives(Mutant::RefuteByIncarnation));
     }
 
     #[test]
-    fn an_answer_in_the_place_of_the_suspect_is_noticed() {
+    fn refuting_for_the_suspect_is_detected() {
         assert!(!survives(Mutant::AnswerForSuspect));
     }
 
     #[test]
-    fn no_return_from_unreachable_is_noticed() {
+    fn staying_unreachable_is_detected() {
         assert!(!survives(Mutant::NoReturn));
     }
 }

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A network of members in virtual time, small enough to be read.
+//! A simulated cluster in virtual time.
 //!
-//! A broadcast is a delay to each node. Neighbours are fixed pairs that link anew
-//! every two seconds where both ends are there. A dial tries five times, once a
-//! second. Loss makes broadcasts late or drops them, and tries fail.
+//! A broadcast reaches each node after a random delay. Neighbours are fixed pairs that relink
+//! every two seconds if both are reachable. A dial makes five attempts, one second apart. Loss
+//! delays or drops broadcasts and makes dial attempts fail.
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub(crate) fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-enum What {
+enum Action {
     Wake,
     Claim {
         from: Id,
@@ -40,7 +40,7 @@ enum What {
         member: Id,
         card: Arc<Card>,
     },
-    Try {
+    Dial {
         to: Id,
         tries: u32,
         msg: Option<Message<Id>>,
@@ -52,12 +52,12 @@ enum What {
         peer: Id,
         link: u64,
     },
-    Silence {
+    LinkTimeout {
         peer: Id,
         link: u64,
         since: Duration,
     },
-    Exchange,
+    Sync,
 }
 
 pub(crate) struct Peer {
@@ -69,7 +69,7 @@ pub(crate) struct Peer {
     pub(crate) incarnation: u64,
     card: Arc<Card>,
     wake_at: Option<Duration>,
-    /// Whom it told its subscribers to be up, and whom it told the stores to hide.
+    /// Per member: whether this node reported it up, and whether it hid its entries.
     pub(crate) shown: Vec<bool>,
     pub(crate) hidden: Vec<bool>,
     pub(crate) bumps: u32,
@@ -86,9 +86,9 @@ pub(crate) struct Net {
     pub(crate) now: Duration,
     pub(crate) peers: Vec<Peer>,
     pub(crate) rng: ChaCha8Rng,
-    /// In a thousand.
+    /// Loss rate per thousand.
     pub(crate) loss: u32,
-    /// Exchanges carry records, too.
+    /// Whether syncs also carry records.
     pub(crate) records: bool,
     pub(crate) downs: Vec<Down>,
     pub(crate) broadcasts: u64,
@@ -97,7 +97,7 @@ pub(crate) struct Net {
     pub(crate) mutant: barrel_members::Mutant,
     neighbours: BTreeSet<(Id, Id)>,
     links: BTreeMap<(Id, Id), u64>,
-    queue: BTreeMap<(Duration, u64), (Id, What)>,
+    queue: BTreeMap<(Duration, u64), (Id, Action)>,
     count: u64,
     relink_at: Duration,
 }
@@ -117,7 +117,7 @@ fn card(id: Id, incarnation: u64, seq: u64, config: &Config) -> Arc<Card> {
 }
 
 impl Net {
-    /// Nodes that know each other, with these pairs of neighbours.
+    /// Creates nodes that know each other, with the given pairs of neighbours.
     pub(crate) fn new(
         nodes: u32,
         neighbours: BTreeSet<(Id, Id)>,
@@ -133,7 +133,7 @@ impl Net {
                 Ok(())
             );
         }
-        let newborn = |(id, card): (Id, Arc<Card>)| Peer {
+        let new_peer = |(id, card): (Id, Arc<Card>)| Peer {
             members: Members::with_directory(
                 id,
                 card.name.clone(),
@@ -153,7 +153,7 @@ impl Net {
             hidden: vec![false; nodes as usize],
             bumps: 0,
         };
-        let peers: Vec<Peer> = (0..).zip(cards).map(newborn).collect();
+        let peers: Vec<Peer> = (0..).zip(cards).map(new_peer).collect();
         let mut net = Self {
             now: Duration::ZERO,
             peers,
@@ -172,8 +172,8 @@ impl Net {
             relink_at: Duration::ZERO,
         };
         for id in 0..nodes {
-            net.exchange_later(id);
-            net.settle(id);
+            net.schedule_sync(id);
+            net.drain(id);
         }
         net.relink();
         net
@@ -224,20 +224,20 @@ impl Net {
         }
     }
 
-    // What happens to nodes.
+    // Faults and other actions on nodes.
 
-    /// The process of the node ends without a word.
+    /// Stops the node without notifying its peers.
     pub(crate) fn crash(&mut self, id: Id) {
         self.peer(id).up = false;
-        self.silence(id);
+        self.schedule_link_timeouts(id);
     }
 
-    /// The node starts again and forgets everything but its incarnation, or that, too.
+    /// Restarts the node with no state except, if `remembers`, its incarnation.
     pub(crate) fn restart(&mut self, id: Id, remembers: bool) {
         for (peer, _) in self.links_of(id) {
             self.links.remove(&pair(id, peer));
             if self.at(peer).up {
-                self.push(Duration::ZERO, peer, What::Lost { peer: id });
+                self.push(Duration::ZERO, peer, Action::Lost { peer: id });
             }
         }
         #[cfg(feature = "mutants")]
@@ -260,8 +260,8 @@ impl Net {
         peer.shown.fill(false);
         peer.hidden.fill(false);
         self.publish(id, card(id, incarnation, 1, &config));
-        self.push(millis(500), id, What::Exchange);
-        self.settle(id);
+        self.push(millis(500), id, Action::Sync);
+        self.drain(id);
     }
 
     pub(crate) fn freeze(&mut self, id: Id, time: Duration) {
@@ -271,38 +271,38 @@ impl Net {
             peer.frozen_since = now;
         }
         peer.frozen_until = peer.frozen_until.max(now + time);
-        self.silence(id);
+        self.schedule_link_timeouts(id);
     }
 
-    /// Only nodes of one island reach each other.
-    pub(crate) fn part(&mut self, id: Id, island: u8) {
+    /// Moves the node to an island. Only nodes on the same island reach each other.
+    pub(crate) fn move_to_island(&mut self, id: Id, island: u8) {
         if self.at(id).island != island {
             self.peer(id).island = island;
-            self.silence(id);
+            self.schedule_link_timeouts(id);
         }
     }
 
     pub(crate) fn leave(&mut self, id: Id) {
         let now = self.now;
         self.peer(id).members.leave(now);
-        self.settle(id);
+        self.drain(id);
         for (peer, _) in self.links_of(id) {
             self.unlink(id, peer, false);
         }
         self.peer(id).up = false;
     }
 
-    /// Comes back in the same process.
+    /// Rejoins without a restart.
     pub(crate) fn rejoin(&mut self, id: Id) {
         let now = self.now;
         self.peer(id).up = true;
         self.peer(id).wake_at = None;
         self.peer(id).members.rejoin(now);
-        self.push(millis(500), id, What::Exchange);
-        self.settle(id);
+        self.push(millis(500), id, Action::Sync);
+        self.drain(id);
     }
 
-    /// A link fails although both ends are there.
+    /// Fails one link of the node while both ends are alive.
     pub(crate) fn break_link(&mut self, id: Id) {
         if let Some(&(peer, _)) = self.links_of(id).first() {
             self.unlink(id, peer, true);
@@ -316,24 +316,24 @@ impl Net {
         }
     }
 
-    /// A claim that `from` has made up reaches everybody it can reach.
+    /// Broadcasts a forged claim from `from`.
     pub(crate) fn lie(&mut self, from: Id, claim: Claim<Id>) {
         self.broadcast(from, claim);
     }
 
-    // The machinery.
+    // Simulation internals.
 
-    fn push(&mut self, after: Duration, to: Id, what: What) {
+    fn push(&mut self, after: Duration, to: Id, action: Action) {
         self.count += 1;
         self.queue
-            .insert((self.now + after, self.count), (to, what));
+            .insert((self.now + after, self.count), (to, action));
     }
 
-    fn silence(&mut self, id: Id) {
+    fn schedule_link_timeouts(&mut self, id: Id) {
         let since = self.now;
         for (peer, link) in self.links_of(id) {
-            let what = What::Silence { peer, link, since };
-            self.push(self.config.link_timeout, id, what);
+            let action = Action::LinkTimeout { peer, link, since };
+            self.push(self.config.link_timeout, id, action);
         }
     }
 
@@ -346,7 +346,7 @@ impl Net {
         let now = self.now;
         for (id, other) in [(a, b), (b, a)] {
             self.peer(id).members.handle_link_up(now, other);
-            self.settle(id);
+            self.drain(id);
         }
     }
 
@@ -358,9 +358,9 @@ impl Net {
         for (id, other) in [(a, b), (b, a)] {
             if self.responds(id) {
                 self.peer(id).members.handle_link_lost(now, other, failed);
-                self.settle(id);
+                self.drain(id);
             } else if self.at(id).up {
-                self.push(Duration::ZERO, id, What::Lost { peer: other });
+                self.push(Duration::ZERO, id, Action::Lost { peer: other });
             }
         }
     }
@@ -374,9 +374,9 @@ impl Net {
         }
     }
 
-    fn exchange_later(&mut self, id: Id) {
+    fn schedule_sync(&mut self, id: Id) {
         let after = self.between(10_000, 20_000);
-        self.push(after, id, What::Exchange);
+        self.push(after, id, Action::Sync);
     }
 
     fn publish(&mut self, id: Id, card: Arc<Card>) {
@@ -386,7 +386,7 @@ impl Net {
         for to in self.ids().filter(|&to| to != id) {
             let after = self.between(20, 300);
             let card = card.clone();
-            self.push(after, to, What::Record { member: id, card });
+            self.push(after, to, Action::Record { member: id, card });
         }
     }
 
@@ -398,23 +398,23 @@ impl Net {
         for to in self.ids().filter(|&to| to != from) {
             let mut after = self.between(20, 300);
             if self.rng.random_range(0..1_000) < self.loss {
-                // The tree repairs itself, or the exchange does it.
+                // The tree repairs the loss, or else a sync does.
                 if self.rng.random_range(0..1_000) < self.loss {
                     continue;
                 }
                 after += millis(1_000);
             }
-            self.push(after, to, What::Claim { from, claim });
+            self.push(after, to, Action::Claim { from, claim });
         }
     }
 
-    /// Does what the node wants done.
-    pub(crate) fn settle(&mut self, id: Id) {
+    /// Carries out the node's outputs and schedules its next timeout.
+    pub(crate) fn drain(&mut self, id: Id) {
         while let Some(output) = self.peer(id).members.poll_output() {
             match output {
                 Output::Broadcast(claim) => self.broadcast(id, claim),
-                Output::Send { to, msg } => self.attempt(id, to, Some(msg)),
-                Output::Probe(to) => self.attempt(id, to, None),
+                Output::Send { to, msg } => self.start_dial(id, to, Some(msg)),
+                Output::Probe(to) => self.start_dial(id, to, None),
                 Output::Hide(member) => {
                     self.peer(id).hidden[member as usize] = true;
                 }
@@ -424,9 +424,11 @@ impl Net {
                 Output::Depart { member, .. } => {
                     self.peer(id).hidden[member as usize] = false;
                 }
-                Output::Forget(member) => panic!("there was a place for {member}"),
+                Output::Forget(member) => {
+                    panic!("{member} is evicted from a directory that has room")
+                }
                 Output::Reconsider(member) | Output::Yield { to: member } => {
-                    panic!("each has a name of its own, also {member}")
+                    panic!("name conflict with {member}, although names are unique")
                 }
                 Output::Refresh => {
                     let (incarnation, seq) = (self.at(id).incarnation, self.at(id).card.seq);
@@ -446,26 +448,26 @@ impl Net {
         if wake != self.at(id).wake_at && self.at(id).up {
             self.peer(id).wake_at = wake;
             if let Some(at) = wake {
-                self.push(at.saturating_sub(self.now), id, What::Wake);
+                self.push(at.saturating_sub(self.now), id, Action::Wake);
             }
         }
     }
 
-    /// Each is told once.
+    /// Asserts that up and down events alternate.
     fn event(&mut self, id: Id, event: Event<Id>) {
         match event {
             Event::NodeUp { member, .. } => {
                 let shown = &mut self.peer(id).shown[member as usize];
                 assert!(
                     !std::mem::replace(shown, true),
-                    "{id} hears twice that {member} is up"
+                    "{id} reports twice that {member} is up"
                 );
             }
             Event::NodeDown { member, reason, .. } => {
                 let shown = &mut self.peer(id).shown[member as usize];
                 assert!(
                     std::mem::replace(shown, false),
-                    "{id} hears twice that {member} is down"
+                    "{id} reports twice that {member} is down"
                 );
                 self.downs.push(Down {
                     at: self.now,
@@ -478,12 +480,12 @@ impl Net {
         }
     }
 
-    fn attempt(&mut self, from: Id, to: Id, msg: Option<Message<Id>>) {
+    fn start_dial(&mut self, from: Id, to: Id, msg: Option<Message<Id>>) {
         let tries = 0;
-        self.push(millis(30), from, What::Try { to, tries, msg });
+        self.push(millis(30), from, Action::Dial { to, tries, msg });
     }
 
-    fn on_try(&mut self, from: Id, to: Id, tries: u32, msg: Option<Message<Id>>) {
+    fn on_dial(&mut self, from: Id, to: Id, tries: u32, msg: Option<Message<Id>>) {
         let now = self.now;
         let linked = self.links.contains_key(&pair(from, to));
         let lost = self.rng.random_range(0..1_000) < 2 * self.loss;
@@ -491,7 +493,7 @@ impl Net {
             self.link(from, to);
             if !self.neighbours.contains(&pair(from, to)) {
                 let link = self.links[&pair(from, to)];
-                self.push(millis(1_500), from, What::Closes { peer: to, link });
+                self.push(millis(1_500), from, Action::Closes { peer: to, link });
             }
         }
         if self.links.contains_key(&pair(from, to)) {
@@ -499,19 +501,19 @@ impl Net {
                 self.peer(from).members.handle_link_up(now, to);
             }
             if let Some(msg) = msg {
-                // A link swallows nothing, but what is on it when it fails is gone.
-                self.push(millis(30), to, What::Message { from, msg });
+                // Links are reliable, but messages in flight are lost when one fails.
+                self.push(millis(30), to, Action::Message { from, msg });
             }
         } else if tries + 1 < TRIES {
             let tries = tries + 1;
-            self.push(millis(1_000), from, What::Try { to, tries, msg });
+            self.push(millis(1_000), from, Action::Dial { to, tries, msg });
         } else {
             self.peer(from).members.handle_dial_failed(now, to);
         }
     }
 
-    fn exchange(&mut self, id: Id) {
-        self.exchange_later(id);
+    fn sync(&mut self, id: Id) {
+        self.schedule_sync(id);
         let others: Vec<Id> = self
             .ids()
             .filter(|&to| to != id && self.reaches(id, to))
@@ -522,7 +524,7 @@ impl Net {
         let with = others[self.rng.random_range(0..others.len() as u32) as usize];
         for (from, to) in [(id, with), (with, id)] {
             if self.records {
-                self.hand_records(from, to);
+                self.copy_records(from, to);
             }
             if self.at(from).members.digest() != self.at(to).members.digest() {
                 let claims: Vec<_> = self.at(from).members.exceptions().collect();
@@ -530,11 +532,11 @@ impl Net {
                     self.on_claim(to, from, claim);
                 }
             }
-            self.settle(to);
+            self.drain(to);
         }
     }
 
-    fn hand_records(&mut self, from: Id, to: Id) {
+    fn copy_records(&mut self, from: Id, to: Id) {
         let now = self.now;
         let cards: Vec<_> = self
             .at(from)
@@ -556,9 +558,9 @@ impl Net {
 
     fn on_claim(&mut self, to: Id, from: Id, claim: Claim<Id>) {
         let now = self.now;
-        let heard = self.peer(to).members.handle_claim(now, from, claim);
+        let outcome = self.peer(to).members.handle_claim(now, from, claim);
         assert!(
-            !heard.is_new() || self.at(to).members.covers(&claim),
+            !outcome.is_new() || self.at(to).members.covers(&claim),
             "what was new is known now"
         );
     }
@@ -574,8 +576,8 @@ impl Net {
             }
             match self.queue.first_entry() {
                 Some(entry) if entry.key().0 <= next => {
-                    let (to, what) = entry.remove();
-                    self.step(to, what);
+                    let (to, action) = entry.remove();
+                    self.step(to, action);
                 }
                 _ if next == end => return,
                 _ => {}
@@ -583,60 +585,60 @@ impl Net {
         }
     }
 
-    fn step(&mut self, to: Id, what: What) {
+    fn step(&mut self, to: Id, action: Action) {
         let now = self.now;
-        if let What::Silence { peer, link, since } = what {
-            return self.on_silence(to, peer, link, since);
+        if let Action::LinkTimeout { peer, link, since } = action {
+            return self.on_link_timeout(to, peer, link, since);
         }
         if !self.at(to).up {
-            match what {
-                What::Exchange => self.exchange_later(to),
-                // Who has left still sees its links go.
-                What::Lost { peer } => self.peer(to).members.handle_link_lost(now, peer, true),
+            match action {
+                Action::Sync => self.schedule_sync(to),
+                // A node that has left is still notified of lost links.
+                Action::Lost { peer } => self.peer(to).members.handle_link_lost(now, peer, true),
                 _ => {}
             }
             return;
         }
         if now < self.at(to).frozen_until {
             let thaws = self.at(to).frozen_until - now;
-            return self.push(thaws, to, what);
+            return self.push(thaws, to, action);
         }
         let same = |net: &Self, from: Id| net.at(from).island == net.at(to).island;
-        match what {
-            What::Wake if self.at(to).wake_at.is_some_and(|at| at <= now) => {
+        match action {
+            Action::Wake if self.at(to).wake_at.is_some_and(|at| at <= now) => {
                 self.peer(to).wake_at = None;
                 self.peer(to).members.handle_timeout(now);
             }
-            What::Claim { from, claim } if same(self, from) => self.on_claim(to, from, claim),
-            What::Message { from, msg } if same(self, from) => {
+            Action::Claim { from, claim } if same(self, from) => self.on_claim(to, from, claim),
+            Action::Message { from, msg } if same(self, from) => {
                 let result = self.peer(to).members.handle_message(now, from, msg);
-                assert_eq!(result, Ok(()), "nobody misbehaves here");
+                assert_eq!(result, Ok(()), "no simulated node misbehaves");
             }
-            What::Record { member, card } if same(self, member) => {
+            Action::Record { member, card } if same(self, member) => {
                 self.on_record(now, to, member, card);
             }
-            What::Try {
-                to: whom,
+            Action::Dial {
+                to: target,
                 tries,
                 msg,
-            } => self.on_try(to, whom, tries, msg),
-            What::Lost { peer } if !self.links.contains_key(&pair(to, peer)) => {
+            } => self.on_dial(to, target, tries, msg),
+            Action::Lost { peer } if !self.links.contains_key(&pair(to, peer)) => {
                 self.peer(to).members.handle_link_lost(now, peer, true);
             }
-            What::Closes { peer, link } => {
+            Action::Closes { peer, link } => {
                 let same = self.links.get(&pair(to, peer)) == Some(&link);
                 if same && self.reaches(to, peer) {
                     self.unlink(to, peer, false);
                 }
             }
-            What::Exchange => self.exchange(to),
+            Action::Sync => self.sync(to),
             _ => {}
         }
-        self.settle(to);
+        self.drain(to);
     }
 
-    /// The link has been silent for its timeout, if nothing has changed since.
-    fn on_silence(&mut self, a: Id, b: Id, link: u64, since: Duration) {
+    /// Fails the link if it has been silent for the whole link timeout.
+    fn on_link_timeout(&mut self, a: Id, b: Id, link: u64, since: Duration) {
         let still = |net: &Self, id: Id| {
             let peer = net.at(id);
             !peer.up || net.now < peer.frozen_until && peer.frozen_since <= since
@@ -650,14 +652,14 @@ impl Net {
     }
 
     fn all_know(&self, member: Id) -> bool {
-        let mut there = self.ids().filter(|&id| self.at(id).up);
-        there.all(|id| self.at(id).members.state(member).is_some())
+        let mut live = self.ids().filter(|&id| self.at(id).up);
+        live.all(|id| self.at(id).members.state(member).is_some())
     }
 
-    /// Whether all that are there agree, and on the truth.
+    /// Describes a live node's view that differs from the true state, if there is one.
     pub(crate) fn disagreement(&self) -> Option<String> {
-        let there = self.ids().filter(|&id| self.at(id).up);
-        for id in there {
+        let live = self.ids().filter(|&id| self.at(id).up);
+        for id in live {
             let peer = self.at(id);
             for other in self.ids().filter(|&other| other != id) {
                 let state = peer.members.state(other);
@@ -665,7 +667,7 @@ impl Net {
                 let left = truth.members.has_left();
                 let good = match state {
                     None => left || !truth.up,
-                    // Nobody that is there has heard the goodbye.
+                    // No live node received the `Left` claim.
                     Some(state) if left => {
                         state.status == Status::Unreachable && self.all_know(other)
                     }
@@ -678,16 +680,16 @@ impl Net {
                 };
                 let up = state.is_some_and(|state| state.status < Status::Unreachable);
                 let hidden = state.is_some_and(|state| state.status == Status::Unreachable);
-                let told = peer.shown[other as usize] == up;
-                if !good || !told || peer.hidden[other as usize] != hidden {
-                    return Some(format!("{id} of {other}: {state:?}, told {told}"));
+                let reported = peer.shown[other as usize] == up;
+                if !good || !reported || peer.hidden[other as usize] != hidden {
+                    return Some(format!("{id} of {other}: {state:?}, reported {reported}"));
                 }
             }
         }
         None
     }
 
-    /// Runs until all agree, at most so long. What they disagree on, if they do.
+    /// Runs until all nodes agree, for at most `within`. Returns any remaining disagreement.
     pub(crate) fn converge(&mut self, within: Duration) -> Option<String> {
         let end = self.now + within;
         while self.now < end && self.disagreement().is_some() {

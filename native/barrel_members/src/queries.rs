@@ -1,81 +1,81 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What can be read, and what must hold.
+//! Read-only queries and invariant checks.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::card::{Card, Claim, Status};
 use crate::config::Config;
 use crate::directory::Directory;
 use crate::members::Members;
 use crate::message::Stats;
-use crate::senders::Record;
+use crate::rate_limit::PeerStats;
+use crate::status::{Claim, Status};
+use crate::summary::Card;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
-    /// What is held true of a member. None for strangers and for those who left.
+    /// The current claim about a member. `None` for unknown nodes and members that left.
     pub fn state(&self, member: P) -> Option<Claim<P>> {
         let entry = self.directory.get(member)?;
-        let plain = Claim {
+        let default = Claim {
             member,
             incarnation: entry.card.incarnation,
             beat: 0,
             status: Status::Alive,
         };
-        Some(self.exceptions.get(member).unwrap_or(plain))
+        Some(self.exceptions.get(member).unwrap_or(default))
     }
 
-    /// Whether it is a member that can be reached.
+    /// Whether the member is known and not unreachable. A suspect is up.
     pub fn is_up(&self, member: P) -> bool {
-        self.directory.get(member).is_some() && !self.exceptions.is_gone(member)
+        self.directory.get(member).is_some() && !self.exceptions.is_unreachable(member)
     }
 
-    /// The card of a member.
+    /// The record of a member.
     pub fn card(&self, member: P) -> Option<&Arc<Card>> {
         Some(&self.directory.get(member)?.card)
     }
 
-    /// Who has this name.
+    /// The member that has this name.
     pub fn by_name(&self, name: &str) -> Option<P> {
         self.directory.holder(name)
     }
 
-    /// All members with their cards, in the order of the keys, this one included.
+    /// All members with their records, including this node, in key order.
     pub fn iter(&self) -> impl Iterator<Item = (P, &Arc<Card>)> {
         let entries = self.directory.iter();
         entries.map(|entry| (entry.member, &entry.card))
     }
 
-    /// How many members there are, this one included.
+    /// Number of members, including this node.
     pub fn len(&self) -> usize {
         self.directory.len()
     }
 
-    /// Never: this node is a member.
+    /// Always false, because this node is a member.
     pub fn is_empty(&self) -> bool {
         self.directory.is_empty()
     }
 
-    /// How many of them can be reached, this one included.
+    /// Number of members that are up, including this node.
     pub fn up(&self) -> usize {
         self.directory.len() - self.exceptions.unreachable()
     }
 
-    /// Whether more than half were lost in one go and are not back.
+    /// Whether [`Event::Partitioned`](crate::Event) was emitted and has not healed.
     pub fn is_partitioned(&self) -> bool {
-        self.partition.is()
+        self.partition.is_active()
     }
 
-    /// Every claim that is not plain alive with beat 0, and the goodbyes of late: what
-    /// an exchange between two nodes has to carry. Each goes into
-    /// [`handle_claim`](Self::handle_claim) of the other.
+    /// The claims that a sync must carry: all that differ from the default state, and recent
+    /// `Left` claims. The other node passes each to [`handle_claim`](Self::handle_claim).
     pub fn exceptions(&self) -> impl Iterator<Item = Claim<P>> {
         self.exceptions.iter().chain(self.departed.iter())
     }
 
-    /// Equal where [`exceptions`](Self::exceptions) are equal. Costs nothing.
+    /// A digest of [`exceptions`](Self::exceptions), in constant time.
     pub fn digest(&self) -> u128 {
         let departed = self.departed.digest();
         self.exceptions.digest().wrapping_add(departed)
@@ -86,17 +86,17 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.directory.clone()
     }
 
-    /// This node.
+    /// This node's key.
     pub fn me(&self) -> P {
         self.me
     }
 
-    /// The own incarnation.
+    /// This node's incarnation.
     pub fn incarnation(&self) -> u64 {
         self.own.incarnation
     }
 
-    /// How often this node has refuted in this incarnation.
+    /// This node's refutation number.
     pub fn beat(&self) -> u32 {
         self.own.beat
     }
@@ -106,17 +106,18 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.own.left
     }
 
-    /// The time a suspect has, as things are.
+    /// The time that a suspect currently has to refute.
     pub fn suspect_timeout(&self) -> Duration {
-        self.config.suspect_timeout(self.len(), self.refuted)
+        self.config
+            .suspect_timeout(self.len(), self.refutation_delay)
     }
 
-    /// What is known against a peer.
-    pub fn record_of(&self, peer: P) -> Record {
+    /// Counters of a peer's suspicious behaviour.
+    pub fn peer_stats(&self, peer: P) -> PeerStats {
         self.senders.get(peer)
     }
 
-    /// The rules.
+    /// The settings.
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -126,9 +127,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.stats
     }
 
-    /// Debug builds check after each verb: all of a small directory, the counters of a
-    /// large one, because looking at a thousand members a thousand times takes long.
-    pub(crate) fn checked(&self) {
+    /// Checks the invariants in debug builds. For a large directory it checks only the counters,
+    /// because a full check after each input is too slow.
+    pub(crate) fn debug_check(&self) {
         if cfg!(debug_assertions) {
             self.check_counters();
             if self.directory.len() + self.exceptions.len() <= 64 {
@@ -144,21 +145,21 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             state.is_some_and(|own| own.incarnation == self.own.incarnation
                 && own.status == Status::Alive
                 && (own.beat == self.own.beat || self.own.left)),
-            "nobody but this node says how it fares"
+            "only this node sets its own status"
         );
         assert!(self.exceptions.unreachable() < self.directory.len());
         assert!(self.directory.len() <= self.config.max_members.max(1));
         assert!(
-            self.verdict_at.is_some() || self.exceptions.waiting() == 0,
-            "every suspicion ends"
+            self.confirm_at.is_some() || self.exceptions.pending() == 0,
+            "every suspicion has a deadline"
         );
         assert_eq!(self.departed.get(self.me).is_some(), self.own.left);
     }
 
-    /// The invariants.
+    /// Checks the invariants.
     ///
     /// # Panics
-    /// When one is broken: a bug here, not of a peer.
+    /// If one is violated. That is a bug in this crate; a peer cannot cause it.
     pub fn check(&self) {
         self.check_counters();
         self.directory.check();
@@ -171,7 +172,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             let card = self.card(claim.member);
             assert!(
                 card.is_some_and(|card| card.incarnation == claim.incarnation),
-                "an exception is about the incarnation of the card"
+                "an exception is about the incarnation of the record"
             );
         }
         for (member, card) in self.iter().filter(|&(member, _)| member != self.me) {

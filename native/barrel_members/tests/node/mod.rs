@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! One node, number 0, and the words of others.
+//! A test harness for a single node with key 0.
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 use std::time::Duration;
@@ -35,35 +35,35 @@ pub(crate) fn claim(member: u32, beat: u32, status: Status) -> Claim<u32> {
     }
 }
 
-pub(crate) struct One {
+pub(crate) struct TestNode {
     pub(crate) now: Duration,
-    pub(crate) node: Members<u32>,
+    pub(crate) members: Members<u32>,
 }
 
-impl One {
-    /// Node 0 among so many members, which it has just heard of.
-    pub(crate) fn among(members: u32) -> Self {
+impl TestNode {
+    /// Node 0 in a cluster of `members` nodes, whose records it has just received.
+    pub(crate) fn with_members(members: u32) -> Self {
         Self::with(members, Config::default())
     }
 
     pub(crate) fn with(members: u32, config: Config) -> Self {
-        let mut one = Self {
+        let mut node = Self {
             now: Duration::ZERO,
-            node: Members::new(0, "n0", 1, config, 7),
+            members: Members::new(0, "n0", 1, config, 7),
         };
         for id in 1..members {
             let card = card(&format!("n{id}"), 1, 1);
-            assert_eq!(one.node.handle_record(one.now, id, card), Ok(()));
+            assert_eq!(node.members.handle_record(node.now, id, card), Ok(()));
         }
-        one.outputs();
-        one
+        node.outputs();
+        node
     }
 
     pub(crate) fn outputs(&mut self) -> Vec<Output<u32>> {
-        std::iter::from_fn(|| self.node.poll_output()).collect()
+        std::iter::from_fn(|| self.members.poll_output()).collect()
     }
 
-    /// What of the outputs is for everybody.
+    /// Drains the outputs and returns the broadcast claims.
     pub(crate) fn broadcasts(&mut self) -> Vec<Claim<u32>> {
         let outputs = self.outputs().into_iter();
         outputs
@@ -78,44 +78,43 @@ impl One {
         events(self.outputs())
     }
 
-    /// Time passes; the node is called when it wants to be. What it says meanwhile,
-    /// without its probes.
+    /// Advances by `time`, handling each timeout. Returns the outputs, except probes.
     pub(crate) fn wait(&mut self, time: Duration) -> Vec<Output<u32>> {
         let end = self.now + time;
-        let mut said = self.outputs();
-        while let Some(at) = self.node.poll_timeout().filter(|&at| at <= end) {
+        let mut emitted = self.outputs();
+        while let Some(at) = self.members.poll_timeout().filter(|&at| at <= end) {
             assert!(at > self.now || self.now.is_zero(), "time goes on");
             self.now = self.now.max(at);
-            self.node.handle_timeout(self.now);
-            said.extend(self.outputs());
+            self.members.handle_timeout(self.now);
+            emitted.extend(self.outputs());
         }
         self.now = end;
-        said.retain(|output| !matches!(output, Output::Probe(_)));
-        said
+        emitted.retain(|output| !matches!(output, Output::Probe(_)));
+        emitted
     }
 
     pub(crate) fn up(&mut self, peer: u32) {
-        self.node.handle_link_up(self.now, peer);
+        self.members.handle_link_up(self.now, peer);
     }
 
-    /// The link to a peer fails, and nobody answers the dial after that.
-    pub(crate) fn lose(&mut self, peer: u32) {
-        self.node.handle_link_lost(self.now, peer, true);
+    /// Fails the link to `peer` and the redial that follows.
+    pub(crate) fn fail_link(&mut self, peer: u32) {
+        self.members.handle_link_lost(self.now, peer, true);
         self.outputs();
-        self.node.handle_dial_failed(self.now, peer);
+        self.members.handle_dial_failed(self.now, peer);
     }
 
-    pub(crate) fn hear(&mut self, from: u32, claim: Claim<u32>) -> Heard {
-        self.node.handle_claim(self.now, from, claim)
+    pub(crate) fn receive_claim(&mut self, from: u32, claim: Claim<u32>) -> Heard {
+        self.members.handle_claim(self.now, from, claim)
     }
 
-    pub(crate) fn passed(&mut self, from: u32, claim: Claim<u32>) {
+    pub(crate) fn receive_direct(&mut self, from: u32, claim: Claim<u32>) {
         let msg = Message::PassOn(claim);
-        assert_eq!(self.node.handle_message(self.now, from, msg), Ok(()));
+        assert_eq!(self.members.handle_message(self.now, from, msg), Ok(()));
     }
 
     pub(crate) fn status(&self, member: u32) -> Option<Status> {
-        Some(self.node.state(member)?.status)
+        Some(self.members.state(member)?.status)
     }
 }
 
@@ -129,7 +128,7 @@ pub(crate) fn events(outputs: Vec<Output<u32>>) -> Vec<Event<u32>> {
         .collect()
 }
 
-pub(crate) fn pass_on(claim: Claim<u32>) -> Output<u32> {
+pub(crate) fn direct_claim(claim: Claim<u32>) -> Output<u32> {
     Output::Send {
         to: claim.member,
         msg: Message::PassOn(claim),

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What each peer may say, and what it said wrongly.
+//! Per-peer rate limit for claims and requests, and counters of violations.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -8,29 +8,29 @@ use std::time::Duration;
 
 use crate::exceptions::tenths;
 
-/// The most peers that are counted. Claims come from neighbours and from partners of
-/// an exchange, a few dozen; beyond this the one not heard for longest is forgotten.
+/// Maximum number of peers tracked. Claims come from a few dozen neighbours and sync partners.
+/// Beyond the limit, the least recently active peer is evicted.
 const LIMIT: usize = 256;
 
-/// What is known against a peer.
+/// Counters of one peer's suspicious behaviour.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Record {
-    /// What it said beyond its share, or what no member says.
+pub struct PeerStats {
+    /// Claims and messages that were invalid or exceeded its rate limit.
     pub refused: u32,
-    /// What it said about this node and was not so: it said that we are suspect,
-    /// unreachable or gone. An honest peer may pass such things on.
+    /// False claims that this node is suspect, unreachable or has left. An honest peer may
+    /// forward such claims.
     pub false_claims: u32,
 }
 
 #[derive(Clone, Debug)]
 struct Sender {
     tokens: u32,
-    /// When it was heard last, in tenths of a second.
-    heard: u32,
-    record: Record,
+    /// When `tokens` was last refilled, in tenths of a second.
+    refilled_at: u32,
+    stats: PeerStats,
 }
 
-/// A bucket of tokens for each peer.
+/// A token bucket for each peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Senders<P> {
     table: BTreeMap<P, Sender>,
@@ -43,22 +43,22 @@ impl<P: Copy + Ord + Debug> Senders<P> {
         }
     }
 
-    pub(crate) fn get(&self, peer: P) -> Record {
-        self.table.get(&peer).map(|s| s.record).unwrap_or_default()
+    pub(crate) fn get(&self, peer: P) -> PeerStats {
+        self.table.get(&peer).map(|s| s.stats).unwrap_or_default()
     }
 
-    /// Takes a token of this peer, if it has one. It has `burst` at first and never
-    /// more, and gets `rate` a second.
+    /// Takes one of the peer's tokens, if there is one. The bucket starts full, holds `burst`
+    /// tokens and refills at `rate` per second.
     pub(crate) fn admit(&mut self, now: Duration, peer: P, burst: u32, rate: u32) -> bool {
         let sender = self.sender(now, peer);
         let now = tenths(now);
         sender.tokens = sender.tokens.min(burst);
-        let earned = u64::from(now.saturating_sub(sender.heard)) * u64::from(rate) / 10;
-        // A peer that speaks often gets its share once it is a whole token.
+        let earned = u64::from(now.saturating_sub(sender.refilled_at)) * u64::from(rate) / 10;
+        // Advance the time only for whole tokens, or a frequent sender would never earn one.
         if earned > 0 {
             let tokens = u64::from(sender.tokens) + earned;
             sender.tokens = tokens.min(u64::from(burst)) as u32;
-            sender.heard = now;
+            sender.refilled_at = now;
         }
         match sender.tokens.checked_sub(1) {
             Some(rest) => {
@@ -69,30 +69,32 @@ impl<P: Copy + Ord + Debug> Senders<P> {
         }
     }
 
-    /// Counts against the peer. True the first time.
-    pub(crate) fn refuse(&mut self, now: Duration, peer: P) -> bool {
-        let record = &mut self.sender(now, peer).record;
-        record.refused = record.refused.saturating_add(1);
-        record.refused == 1
+    /// Counts a refusal. Returns whether it is the first for this peer.
+    pub(crate) fn count_refused(&mut self, now: Duration, peer: P) -> bool {
+        let stats = &mut self.sender(now, peer).stats;
+        stats.refused = stats.refused.saturating_add(1);
+        stats.refused == 1
     }
 
-    /// It has told us something false about us.
-    pub(crate) fn falsified(&mut self, now: Duration, peer: P) {
-        let record = &mut self.sender(now, peer).record;
-        record.false_claims = record.false_claims.saturating_add(1);
+    pub(crate) fn count_false_claim(&mut self, now: Duration, peer: P) {
+        let stats = &mut self.sender(now, peer).stats;
+        stats.false_claims = stats.false_claims.saturating_add(1);
     }
 
     fn sender(&mut self, now: Duration, peer: P) -> &mut Sender {
         if self.table.len() >= LIMIT && !self.table.contains_key(&peer) {
-            let oldest = self.table.iter().min_by_key(|(_, sender)| sender.heard);
+            let oldest = self
+                .table
+                .iter()
+                .min_by_key(|(_, sender)| sender.refilled_at);
             if let Some((&oldest, _)) = oldest {
                 self.table.remove(&oldest);
             }
         }
         self.table.entry(peer).or_insert_with(|| Sender {
             tokens: u32::MAX,
-            heard: tenths(now),
-            record: Record::default(),
+            refilled_at: tenths(now),
+            stats: PeerStats::default(),
         })
     }
 
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_peers_take_no_more_room_than_the_limit() {
+    fn the_table_stays_within_its_limit() {
         let mut senders = Senders::new();
         for peer in 0..10_000u32 {
             assert!(senders.admit(Duration::from_millis(u64::from(peer)), peer, 1, 1));

@@ -1,23 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Claims that came before the record of their member.
+//! Claims that arrived before the record of their member.
 //!
-//! Records and claims come by different ways, so either can be first. A claim without
-//! a signed record is believed by nobody and spread by nobody, but kept for a while.
+//! Records and claims travel separately, so either can arrive first. A claim without a signed
+//! record is neither applied nor forwarded, but kept for `Config::early_claim_ttl`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use crate::card::Claim;
+use crate::status::Claim;
 
-/// The most claims that wait. A tenth of a large cluster joining within a minute,
-/// and each with something said about it, is more than anybody has seen.
+/// Maximum number of claims kept: one for each node if a tenth of a large cluster joins within a
+/// minute, which is more than has been observed.
 const LIMIT: usize = 1_024;
 
-/// The most that wait on the word of one peer, so that one cannot use up the room
-/// of the others.
-const SHARE: usize = 128;
+/// Maximum number of claims kept from one peer, so that a single peer cannot fill the table.
+const PER_PEER_LIMIT: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
 struct Waiting<P> {
@@ -26,15 +25,15 @@ struct Waiting<P> {
     until: Duration,
 }
 
-/// At most one claim for each member, the youngest.
+/// The newest claim for each member.
 #[derive(Clone, Debug)]
-pub(crate) struct Early<P> {
+pub(crate) struct EarlyClaims<P> {
     table: BTreeMap<P, Waiting<P>>,
-    /// None ends before.
+    /// A lower bound of all expiry times.
     next: Option<Duration>,
 }
 
-impl<P: Copy + Ord + Debug> Early<P> {
+impl<P: Copy + Ord + Debug> EarlyClaims<P> {
     pub(crate) fn new() -> Self {
         Self {
             table: BTreeMap::new(),
@@ -46,12 +45,12 @@ impl<P: Copy + Ord + Debug> Early<P> {
         Some(self.table.get(&member)?.claim)
     }
 
-    /// Keeps a claim that supersedes what waits for this member. False if there is
-    /// no room.
+    /// Stores a claim, which must supersede the one stored for its member. Returns `false` if a
+    /// limit is reached.
     pub(crate) fn insert(&mut self, from: P, claim: Claim<P>, until: Duration) -> bool {
         if !self.table.contains_key(&claim.member) {
-            let share = self.table.values().filter(|other| other.from == from);
-            if self.table.len() >= LIMIT || share.count() >= SHARE {
+            let from_peer = self.table.values().filter(|other| other.from == from);
+            if self.table.len() >= LIMIT || from_peer.count() >= PER_PEER_LIMIT {
                 return false;
             }
         }
@@ -61,8 +60,8 @@ impl<P: Copy + Ord + Debug> Early<P> {
         true
     }
 
-    /// The record has come: what was said of this incarnation. A claim about an
-    /// older one goes, one about a younger stays.
+    /// Removes and returns the claim about this incarnation, whose record has arrived. A claim
+    /// about an earlier incarnation is dropped; one about a later incarnation stays.
     pub(crate) fn take(&mut self, member: P, incarnation: u64) -> Option<Claim<P>> {
         let claim = self.get(member)?;
         if claim.incarnation > incarnation {
@@ -97,7 +96,7 @@ impl<P: Copy + Ord + Debug> Early<P> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::card::Status;
+    use crate::status::Status;
 
     fn claim(member: u16, incarnation: u64) -> Claim<u16> {
         Claim {
@@ -111,22 +110,22 @@ mod tests {
     const END: Duration = Duration::from_secs(60);
 
     #[test]
-    fn one_peer_cannot_use_up_the_room_of_the_others() {
-        let mut early = Early::new();
-        let kept = |early: &mut Early<u16>, from| {
+    fn one_peer_cannot_fill_the_table() {
+        let mut early = EarlyClaims::new();
+        let kept = |early: &mut EarlyClaims<u16>, from| {
             let base = from * 2_000;
             (base..base + 1_000)
                 .filter(|&m| early.insert(from, claim(m, 1), END))
                 .count()
         };
-        assert_eq!(kept(&mut early, 1), SHARE);
-        assert_eq!(kept(&mut early, 2), SHARE);
+        assert_eq!(kept(&mut early, 1), PER_PEER_LIMIT);
+        assert_eq!(kept(&mut early, 2), PER_PEER_LIMIT);
         early.check();
     }
 
     #[test]
-    fn a_claim_waits_for_its_own_incarnation_and_not_for_ever() {
-        let mut early = Early::new();
+    fn a_claim_waits_for_its_incarnation_and_expires() {
+        let mut early = EarlyClaims::new();
         early.insert(9, claim(1, 5), END);
         assert_eq!(early.take(1, 4), None);
         assert_eq!(early.take(1, 5), Some(claim(1, 5)));

@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! This node's own state: refutation of claims, new incarnations and record renewal.
+
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::time::Duration;
+
+use crate::exceptions::ClaimSource;
+use crate::members::Members;
+use crate::message::{Event, Heard, Output};
+use crate::status::{Claim, MAX_BEAT, Status};
+
+/// How far an unsigned incarnation may exceed the known one. An incarnation is the start time in
+/// milliseconds, so a clock that was reset to 1970 is off by less than 2^41 (70 years). Exhausting
+/// 64 bits with one such step per `signature_interval` takes years.
+pub(crate) const MAX_JUMP: u64 = 1 << 41;
+
+/// This node's incarnation and refutation number, and its pending actions.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalState {
+    pub(crate) incarnation: u64,
+    pub(crate) beat: u32,
+    pub(crate) left: bool,
+    /// The highest refutation number among the claims that this node has yet to refute.
+    to_refute: Option<u32>,
+    next_refutation_at: Duration,
+    /// The highest incarnation that peers know, if this node has yet to exceed it.
+    clash: Option<u64>,
+    next_signature_at: Duration,
+    renew_at: Duration,
+}
+
+impl LocalState {
+    pub(crate) fn new(incarnation: u64) -> Self {
+        Self {
+            incarnation,
+            beat: 0,
+            left: false,
+            to_refute: None,
+            next_refutation_at: Duration::ZERO,
+            clash: None,
+            next_signature_at: Duration::ZERO,
+            renew_at: Duration::MAX,
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Duration> {
+        if self.left {
+            return None;
+        }
+        let refute = self.to_refute.map(|_| self.next_refutation_at);
+        let bump = self.clash.map(|_| self.next_signature_at);
+        let all = [refute, bump, Some(self.renew_at)];
+        all.into_iter().flatten().min()
+    }
+
+    /// Whether a pending refutation or new incarnation will supersede the claim.
+    pub(crate) fn will_supersede<P>(&self, claim: &Claim<P>) -> bool {
+        let soon = self.clash.is_some_and(|clash| clash >= claim.incarnation);
+        let refuted = claim.incarnation == self.incarnation
+            && claim.status < Status::Left
+            && self.to_refute.is_some_and(|beat| beat >= claim.beat);
+        soon || refuted
+    }
+}
+
+impl<P: Copy + Ord + Debug + Hash> Members<P> {
+    /// Handles proof, such as a signed record or a log entry, that this node's key was used with
+    /// incarnation `theirs`. Unless that is below the current one, starts a higher incarnation.
+    /// This recovers from a lost incarnation and reveals a stolen key.
+    pub fn handle_clash(&mut self, now: Duration, theirs: u64) {
+        self.start_timers(now);
+        if theirs >= self.own.incarnation && !self.own.left {
+            self.record_clash(now, theirs);
+        }
+        self.debug_check();
+    }
+
+    /// Handles a claim that supersedes this node's own state.
+    pub(crate) fn handle_claim_about_self(
+        &mut self,
+        now: Duration,
+        from: P,
+        claim: Claim<P>,
+    ) -> Heard {
+        let incarnation = self.own.incarnation;
+        if claim.incarnation > incarnation {
+            if claim.incarnation - incarnation > MAX_JUMP {
+                return self.refuse(now, from);
+            }
+            self.record_clash(now, claim.incarnation);
+            return Heard::Unwanted;
+        }
+        if claim.status == Status::Left
+            && let Some(to) = self.record_left_claim(now)
+        {
+            self.push(Output::Yield { to });
+            return Heard::Unwanted;
+        }
+        self.senders.count_false_claim(now, from);
+        if claim.status == Status::Left {
+            // All nodes drop that incarnation, so a refutation cannot help.
+            self.record_clash(now, incarnation);
+            return Heard::Unwanted;
+        }
+        if claim.status == Status::Unreachable {
+            // The record may have expired there. Renewed at most once per `signature_interval`.
+            self.renew_soon(now);
+        }
+        self.own.to_refute = self.own.to_refute.max(Some(claim.beat));
+        self.handle_local_timeout(now);
+        Heard::Unwanted
+    }
+
+    /// Schedules a renewal of the local record, as early as `signature_interval` allows.
+    pub(crate) fn renew_soon(&mut self, now: Duration) {
+        let soon = self.own.next_signature_at.max(now);
+        self.own.renew_at = self.own.renew_at.min(soon);
+    }
+
+    fn record_clash(&mut self, now: Duration, theirs: u64) {
+        if self.own.clash.is_none() {
+            self.emit(Event::IdentityClash { theirs });
+        }
+        self.own.clash = self.own.clash.max(Some(theirs));
+        self.handle_local_timeout(now);
+    }
+
+    /// Performs the refutation, new incarnation and record renewal that are due.
+    pub(crate) fn handle_local_timeout(&mut self, now: Duration) {
+        if self.own.left {
+            return;
+        }
+        if self.own.to_refute.is_some() && now >= self.own.next_refutation_at {
+            self.refute(now);
+        }
+        if let Some(theirs) = self.own.clash
+            && now >= self.own.next_signature_at
+        {
+            self.stats.forced_incarnations += 1;
+            self.start_incarnation(now, theirs);
+        }
+        if now >= self.own.renew_at {
+            self.own.next_signature_at = now + self.config.signature_interval;
+            self.renew_later(now);
+            self.push(Output::Refresh);
+        }
+    }
+
+    /// Broadcasts `Alive` with a higher refutation number. This node's entries are unaffected.
+    fn refute(&mut self, now: Duration) {
+        let Some(claimed) = self.own.to_refute.take() else {
+            return;
+        };
+        self.own.next_refutation_at = now + self.config.refutation_interval;
+        #[cfg(feature = "mutants")]
+        if self.mutant == crate::mutant::Mutant::RefuteByIncarnation {
+            self.start_incarnation(now, self.own.incarnation);
+            return;
+        }
+        let beat = self.own.beat.max(claimed);
+        if beat >= MAX_BEAT {
+            self.record_clash(now, self.own.incarnation);
+            return;
+        }
+        self.own.beat = beat + 1;
+        self.stats.refutations += 1;
+        let claim = self.own_claim();
+        self.exceptions.set(now, claim, ClaimSource::Local);
+        self.push(Output::Broadcast(claim));
+    }
+
+    /// The `Alive` claim for this node's current numbers.
+    pub(crate) fn own_claim(&self) -> Claim<P> {
+        Claim {
+            member: self.me,
+            incarnation: self.own.incarnation,
+            beat: self.own.beat,
+            status: Status::Alive,
+        }
+    }
+
+    /// Starts an incarnation above both the current one and `theirs`.
+    pub(crate) fn start_incarnation(&mut self, now: Duration, theirs: u64) {
+        self.own.clash = None;
+        self.own.next_signature_at = now + self.config.signature_interval;
+        let highest = self.own.incarnation.max(theirs);
+        // Only a signature by this node's key can lead to overflow. Peers then ignore the node
+        // until it gets a new key.
+        let Some(incarnation) = highest.checked_add(1) else {
+            return;
+        };
+        let Some(card) = self.directory.remove(self.me) else {
+            return;
+        };
+        self.own.incarnation = incarnation;
+        self.own.beat = 0;
+        self.own.to_refute = None;
+        self.exceptions.clear(self.me);
+        self.departed.remove(self.me);
+        self.early.remove(self.me);
+        self.insert_own_record(card.name.clone(), incarnation);
+        self.renew_later(now);
+        self.push(Output::Bump { incarnation });
+    }
+
+    /// Schedules the next renewal after a third of the TTL, so that two renewals can be lost.
+    pub(crate) fn renew_later(&mut self, now: Duration) {
+        let third = self.jitter(self.config.record_ttl / 3);
+        self.own.renew_at = now + third;
+    }
+}

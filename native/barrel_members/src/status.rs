@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Member status, claims about it, and their order of precedence.
+
+/// The highest refutation number accepted. A member that reaches it starts a new incarnation, so
+/// every accepted suspicion can be refuted. At one refutation per second that takes half a year.
+pub const MAX_BEAT: u32 = (1 << 24) - 1;
+
+/// The status of a member, in ascending precedence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Status {
+    /// The default.
+    Alive,
+    /// A node lost contact with it, and it has not refuted that yet.
+    Suspect,
+    /// It did not refute in time. Its entries are hidden but kept.
+    Unreachable,
+    /// It left the cluster. Final for the incarnation, whatever the refutation number.
+    Left,
+}
+
+/// A statement about the status of a member, gossiped between nodes.
+///
+/// The derived order is only for map keys; [`supersedes`](Self::supersedes) gives the precedence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Claim<P> {
+    /// The member that the claim is about.
+    pub member: P,
+    /// The incarnation that the claim is about.
+    pub incarnation: u64,
+    /// The refutation number within that incarnation. Only the member itself raises it.
+    pub beat: u32,
+    /// The claimed status.
+    pub status: Status,
+}
+
+impl<P> Claim<P> {
+    /// The precedence: incarnation, then `Left`, then refutation number, then status.
+    fn rank(&self) -> (u64, bool, u32, Status) {
+        let left = self.status == Status::Left;
+        (self.incarnation, left, self.beat, self.status)
+    }
+
+    /// Whether this claim takes precedence over `other`, which is about the same member.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        self.rank() > other.rank()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claim(incarnation: u64, beat: u32, status: Status) -> Claim<u8> {
+        Claim {
+            member: 1,
+            incarnation,
+            beat,
+            status,
+        }
+    }
+
+    #[test]
+    fn precedence_is_incarnation_then_refutation_then_status() {
+        let rising = [
+            claim(1, 0, Status::Alive),
+            claim(1, 0, Status::Suspect),
+            claim(1, 0, Status::Unreachable),
+            claim(1, 1, Status::Alive),
+            claim(1, 9, Status::Unreachable),
+            claim(1, 0, Status::Left),
+            claim(2, 0, Status::Alive),
+        ];
+        for (at, newer) in rising.iter().enumerate() {
+            assert!(!newer.supersedes(newer));
+            for older in &rising[..at] {
+                assert!(newer.supersedes(older), "{newer:?} over {older:?}");
+                assert!(!older.supersedes(newer), "{older:?} over {newer:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Raises suspicions, and confirms those that are not refuted in time.
+
+use std::fmt::Debug;
+use std::hash::Hash;
+use std::time::Duration;
+
+use crate::exceptions::ClaimSource;
+use crate::members::Members;
+use crate::status::{Claim, Status};
+
+/// Suspicion times are rounded down to 100 ms. Adding this keeps a suspicion from ending early.
+pub(crate) const ROUNDING: Duration = Duration::from_millis(100);
+
+impl<P: Copy + Ord + Debug + Hash> Members<P> {
+    /// Broadcasts a suspicion of a member that is alive, so at most once per refutation number.
+    pub(crate) fn suspect(&mut self, now: Duration, member: P) {
+        let Some(state) = self.state(member) else {
+            return;
+        };
+        if state.status != Status::Alive || member == self.me || self.own.left {
+            return;
+        }
+        self.stats.suspicions += 1;
+        self.apply_and_broadcast(
+            now,
+            Claim {
+                status: Status::Suspect,
+                ..state
+            },
+        );
+    }
+
+    /// Confirms the suspicions that were not refuted in time: their members become unreachable.
+    pub(crate) fn confirm_suspicions(&mut self, now: Duration) {
+        if self.confirm_at.is_none_or(|at| now < at) {
+            return;
+        }
+        let (mut due, mut next) = (Vec::new(), None::<Duration>);
+        for suspicion in self.exceptions.suspicions() {
+            let end = suspicion.since + ROUNDING + self.confirmation_delay(suspicion.source);
+            if now >= end && !self.own.left {
+                due.push(suspicion.claim);
+            } else {
+                next = Some(next.map_or(end, |next| next.min(end)));
+            }
+        }
+        self.confirm_at = next.map(|next| next.max(now + ROUNDING));
+        for claim in due {
+            if claim.status == Status::Unreachable {
+                // A deferred claim, which was already broadcast.
+                self.exceptions.set(now, claim, ClaimSource::Remote);
+                self.report_down(now, claim.member, claim.incarnation);
+                continue;
+            }
+            self.apply_and_broadcast(
+                now,
+                Claim {
+                    status: Status::Unreachable,
+                    ..claim
+                },
+            );
+        }
+    }
+
+    /// Whether an `Unreachable` claim is about a member that is not suspected here.
+    ///
+    /// When a partition heals, each side receives such claims from the other. A live member
+    /// refutes immediately, so it is not hidden until it has had time to. This does not apply to
+    /// a member that this node has only just learned of.
+    pub(crate) fn is_unexpected(&self, now: Duration, was: &Claim<P>, claim: &Claim<P>) -> bool {
+        let known = self.known_for(now, claim.member);
+        claim.status == Status::Unreachable
+            && was.status == Status::Alive
+            && known.is_some_and(|known| known > self.suspect_timeout())
+    }
+
+    /// Time until a suspicion is confirmed. Nodes that did not raise it wait longer, so that
+    /// normally only the node that did broadcasts the confirmation.
+    pub(crate) fn confirmation_delay(&self, source: ClaimSource) -> Duration {
+        let extra = match source {
+            ClaimSource::Remote => self.config.remote_suspicion_wait,
+            ClaimSource::Local | ClaimSource::Deferred => Duration::ZERO,
+        };
+        self.suspect_timeout() + extra
+    }
+
+    /// If `claim` refutes a suspicion, updates the decaying maximum of the refutation delay. The
+    /// maximum decays by an eighth with each sample.
+    pub(crate) fn record_refutation_delay(
+        &mut self,
+        now: Duration,
+        was: &Claim<P>,
+        claim: &Claim<P>,
+    ) {
+        if was.status != Status::Suspect || claim.status != Status::Alive {
+            return;
+        }
+        self.stats.refuted += 1;
+        let since = self.exceptions.since(claim.member).unwrap_or(now);
+        let faded = self.refutation_delay - self.refutation_delay / 8;
+        self.refutation_delay = faded.max(now.saturating_sub(since));
+    }
+}
