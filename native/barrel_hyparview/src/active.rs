@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The neighbours, the one who came first at the front.
+//! The active view, oldest neighbour first, and helpers for random selection.
 
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use crate::output::Link;
 
-/// Somebody who has us as a neighbour too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Neighbor<P> {
     pub(crate) peer: P,
@@ -15,11 +14,11 @@ pub(crate) struct Neighbor<P> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Active<P> {
+pub(crate) struct ActiveView<P> {
     neighbors: Vec<Neighbor<P>>,
 }
 
-impl<P: Copy + Ord> Active<P> {
+impl<P: Copy + Ord> ActiveView<P> {
     pub(crate) fn new() -> Self {
         Self {
             neighbors: Vec::new(),
@@ -46,7 +45,7 @@ impl<P: Copy + Ord> Active<P> {
         self.find(peer).is_some()
     }
 
-    /// The caller knows that the peer is not there.
+    /// The peer must not be in the view yet.
     pub(crate) fn push(&mut self, peer: P, link: Link) {
         self.neighbors.push(Neighbor { peer, link });
     }
@@ -57,18 +56,18 @@ impl<P: Copy + Ord> Active<P> {
         self.neighbors.len() < before
     }
 
-    /// One at random, but none of those.
-    pub(crate) fn pick(&self, rng: &mut ChaCha8Rng, but: &[P]) -> Option<P> {
-        pick(rng, self.peers().filter(|peer| !but.contains(peer)))
+    /// A random neighbour that is not in `except`.
+    pub(crate) fn pick(&self, rng: &mut ChaCha8Rng, except: &[P]) -> Option<P> {
+        pick(rng, self.peers().filter(|peer| !except.contains(peer)))
     }
 
-    /// One at random who is not among the oldest so many.
-    pub(crate) fn pick_young(&self, rng: &mut ChaCha8Rng, keep: usize) -> Option<P> {
+    /// A random neighbour other than the `keep` oldest.
+    pub(crate) fn pick_except_oldest(&self, rng: &mut ChaCha8Rng, keep: usize) -> Option<P> {
         pick(rng, self.peers().skip(keep))
     }
 }
 
-/// One of them at random.
+/// A random element.
 pub(crate) fn pick<P>(rng: &mut ChaCha8Rng, from: impl Iterator<Item = P>) -> Option<P> {
     let mut all: Vec<P> = from.collect();
     if all.is_empty() {
@@ -78,7 +77,7 @@ pub(crate) fn pick<P>(rng: &mut ChaCha8Rng, from: impl Iterator<Item = P>) -> Op
     Some(all.swap_remove(at))
 }
 
-/// So many of them at random, in random order.
+/// Up to `size` random elements, in random order.
 pub(crate) fn sample<P>(
     rng: &mut ChaCha8Rng,
     from: impl Iterator<Item = P>,

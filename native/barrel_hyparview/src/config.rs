@@ -1,83 +1,83 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What can be chosen, and where each default comes from.
+//! Settings and the reasons for their defaults.
 
 use std::time::Duration;
 
-/// Size of the active view where none is configured and the cluster is not small: the
-/// paper's, a fanout of four and one.
+/// Default size of the active view outside small clusters. As in the paper: a fanout of 4, plus 1.
 pub const ACTIVE_SIZE: usize = 5;
 
-/// No view is larger, so that nothing an operator writes costs more than a few kilobytes.
+/// Upper bound of all view sizes, so that no configuration costs more than a few kilobytes.
 pub const MAX_VIEW: usize = 1024;
 
-/// Sizes, times, and the additions to the paper; [`Config::default`] is what we ship.
+/// Sizes, timeouts and additions to the paper. The product uses [`Config::default`].
 ///
-/// An addition is off when it is `None`. [`Config::paper`] has all of them off.
+/// An addition is off if it is `None`; [`Config::paper`] turns all of them off. A default is an
+/// estimate unless a simulation or a source is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Most neighbours, never exceeded. `None`: [`ACTIVE_SIZE`], but everybody in a cluster
+    /// Maximum size of the active view. `None` means [`ACTIVE_SIZE`], or a full mesh in a cluster
     /// of at most [`small_cluster_size`](Self::small_cluster_size) nodes.
     pub active_size: Option<usize>,
-    /// Up to so many members everybody is everybody's neighbour, if `active_size` says
-    /// nothing. Eight: 28 links, fewer than the address books would cost. A guess.
+    /// The largest cluster that is fully meshed if `active_size` is `None`. The default of 8 takes
+    /// 28 links, which costs less than maintaining passive views.
     pub small_cluster_size: usize,
-    /// Most entries of the address book. The paper's 30.
+    /// Maximum size of the passive view. Default 30, as in the paper.
     pub passive_size: usize,
-    /// Steps of the walk that looks for a place for a newcomer. The paper's 6.
+    /// Active random walk length: the initial TTL of a FORWARDJOIN. Default 6, as in the paper.
     pub arwl: u8,
-    /// Steps that are left when such a walk leaves the newcomer in an address book.
-    /// The paper's 3.
+    /// Passive random walk length: the TTL at which a FORWARDJOIN adds the joiner to the passive
+    /// view. Default 3, as in the paper.
     pub prwl: u8,
-    /// Neighbours in a shuffle. The paper's 3.
+    /// Peers from the active view in a shuffle. Default 3, as in the paper.
     pub shuffle_active: usize,
-    /// Entries of the address book in a shuffle. The paper's 4; with oneself that makes 8.
+    /// Peers from the passive view in a shuffle. Default 4, as in the paper, for a total of 8
+    /// including the origin.
     pub shuffle_passive: usize,
-    /// Steps of the walk of a shuffle. 6, as long as the walk of a newcomer.
+    /// The initial TTL of a SHUFFLE. Default 6, like `arwl`.
     pub shuffle_ttl: u8,
-    /// Time between two shuffles; the paper counts in such cycles and names no time. Ten
-    /// seconds, eight small messages of each node: a guess.
+    /// Time between two shuffles: the paper's cycle, for which it gives no duration. Default 10 s.
+    /// Each period costs a node eight small messages.
     pub shuffle_period: Duration,
-    /// A request without an answer for so long has failed. Three seconds: a handshake on
-    /// a slow path whose first packet was lost. A guess.
+    /// Time after which an unanswered request has failed. The default of 3 s allows for a
+    /// handshake on a slow path that loses its first packet.
     pub neighbor_timeout: Duration,
-    /// Candidates that are asked at one time, and never more than there are free places.
-    /// Four: a node that lost all asks nearly its whole view at once. A guess.
+    /// Maximum number of concurrent repair requests, further limited by the free slots. With the
+    /// default of 4, a node that lost all neighbours refills nearly its whole view at once.
     pub dials_at_once: usize,
-    /// Remembers whom we lost to failures, asks after them, and so finds the other half of
-    /// a partition.
+    /// Remembers and probes peers lost to failures, to merge the sides of a partition.
     pub lost_book: Option<LostBook>,
-    /// Exchanges links at random, so that halves that have met become one.
+    /// Swaps links at random, to mix the sides of a partition after they have merged.
     pub switch: Option<Switch>,
-    /// Largest part of the address book, in percent, that comes from one peer. 25: four
-    /// liars together are needed to fill a book. A guess.
+    /// Maximum percentage of the passive view that one peer may supply. With the default of 25,
+    /// it takes four malicious peers to fill it.
     pub introducer_share: Option<u8>,
-    /// Entries of the reserve that nobody can bias by repeating names (the sampler of
-    /// Brahms, 2009). 16: half a book. A guess.
+    /// Size of a reserve of peers that cannot be biased by repeating ids (the Brahms sampler).
+    /// Default 16: half a passive view.
     pub sampler: Option<usize>,
-    /// Remembers so many of those whom we refused a place, and names them to whom we refuse
-    /// next: both have room for each other. 8: a shuffle's worth. A guess.
+    /// How many recently refused peers are remembered and named in later refusals, since they
+    /// have free slots for each other. Default 8: the size of a shuffle.
     pub seekers: Option<usize>,
-    /// Waits between candidates that refuse, so that a crowd of newcomers does not cost each of them a
-    /// handshake with most of the others.
+    /// Backs off after refused repair requests, so that in a mass join each node does not make a
+    /// handshake with most others.
     pub repair_pause: Option<RepairPause>,
-    /// A newcomer that its contact has refused fills its view when no member has appeared for this time,
-    /// and after one shuffle period at the latest. Two seconds: twice the time for which the broadcast
-    /// tree waits for an announced record.
+    /// A joiner that its contact refused fills its view once the cluster has not grown for this
+    /// time, or after one shuffle period at the latest. Default 2 s: twice the time that the
+    /// broadcast tree waits for an announced record.
     pub crowd_quiet: Option<Duration>,
-    /// Bounds how many links others can make us drop.
+    /// Limits the evictions that peers can force.
     pub eviction_cap: Option<EvictionCap>,
-    /// Keeps a contact that everybody joins through out of everybody's address book.
+    /// Keeps a contact that all nodes join through from ending up in all passive views.
     pub anti_hub: Option<AntiHub>,
-    /// Bounds what one peer may ask for.
+    /// Limits the message rate of each peer.
     pub rate_limit: Option<RateLimit>,
-    /// The rule that this node breaks.
+    /// The rule to break, for mutation tests.
     #[cfg(feature = "mutants")]
     pub mutant: Option<Mutant>,
 }
 
 impl Config {
-    /// The protocol of the paper and nothing else: 5 neighbours, 30 addresses.
+    /// The protocol of the paper without additions: an active view of 5 and a passive view of 30.
     #[must_use]
     pub fn paper() -> Self {
         Self {
@@ -127,22 +127,20 @@ impl Default for Config {
     }
 }
 
-/// The book of lost peers, and how often one of them is asked.
+/// Settings for remembering and probing lost peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LostBook {
-    /// Most lost peers; the one lost longest ago makes room. 32: six neighbourhoods.
-    /// A guess.
+    /// Maximum number of lost peers; the oldest loss is evicted. Default 32: six active views.
     pub size: usize,
-    /// Most contacts remembered as seeds. 8: more than operators name. A guess.
+    /// Maximum number of contacts remembered as seeds. Default 8: more than operators configure.
     pub seeds: usize,
-    /// A lost peer is forgotten after so long. A day, as long as state of absent members
-    /// is kept elsewhere.
+    /// How long a lost peer is remembered. Default one day, like other state of absent members.
     pub keep: Duration,
-    /// Probes of the whole cluster in one shuffle period, however large it is. 50: in a
-    /// simulation of 1,000 nodes 5 % of them per period found the other half within one.
+    /// Probes per shuffle period in the whole cluster, whatever its size. Default 50: in a
+    /// simulation of 1,000 nodes, that found the other side of a partition within one period.
     pub probes_per_period: u32,
-    /// Shuffle periods without a new epoch after which the smallest id of the component
-    /// counts as gone. 8: news crosses 10,000 nodes in two or three. A guess.
+    /// Shuffle periods without a new epoch after which the component's smallest id counts as
+    /// gone. Default 8; an epoch reaches 10,000 nodes in two or three periods.
     pub stale_after: u32,
 }
 
@@ -158,13 +156,13 @@ impl Default for LostBook {
     }
 }
 
-/// The exchange of links.
+/// Settings for link switches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Switch {
-    /// Probability of one exchange per shuffle period, in percent. 5: in a simulation of
-    /// 1,000 nodes two halves were mixed after a hundred periods.
+    /// Probability in percent that a node starts a switch in a shuffle period. Default 5: in a
+    /// simulation of 1,000 nodes, two halves were mixed after 100 periods.
     pub percent: u8,
-    /// An exchange that takes longer is abandoned. Four requests, one after the other.
+    /// Time after which a switch is abandoned. It must cover four consecutive requests.
     pub timeout: Duration,
 }
 
@@ -177,13 +175,13 @@ impl Default for Switch {
     }
 }
 
-/// The time between two candidates for a free place, while they refuse. It doubles with each refusal and begins
-/// anew with each neighbour and each shuffle period.
+/// The backoff between refused repair requests. It doubles with each refusal, and is reset by a
+/// new neighbour or a new shuffle period.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RepairPause {
-    /// After the first refusal. 200 ms: some round trips on a long path. A guess.
+    /// The pause after the first refusal. Default 200 ms: a few round trips on a long path.
     pub first: Duration,
-    /// The longest. A third of a shuffle period: candidates are asked in each of them.
+    /// The maximum pause. Default a third of a shuffle period, so that each period has requests.
     pub longest: Duration,
 }
 
@@ -196,19 +194,18 @@ impl Default for RepairPause {
     }
 }
 
-/// The bound on links dropped because somebody insisted. Both numbers grow back by
-/// one in each `refill`.
+/// Token buckets that limit the evictions forced by peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvictionCap {
-    /// For one group of peers (see [`crate::HyParView::handle_group`]). A guess.
+    /// Burst size for one group of peers (see [`crate::HyParView::handle_group`]).
     pub per_group: u32,
-    /// For all together. Two views: a guess.
+    /// Burst size for all peers together. Default: two active views.
     pub total: u32,
-    /// Time in which one more is allowed. Half a second: a view is turned over by force in
-    /// no less than one and a half. A guess.
+    /// Time in which each bucket gains one token. With the default of 500 ms, sustained forcing
+    /// takes at least 1.5 s to replace a view.
     pub refill: Duration,
-    /// So many of the oldest links are never dropped by force: whoever held on before an
-    /// attack began stays. Two of five, a guess.
+    /// This many of the oldest neighbours are never evicted by force, so that neighbours from
+    /// before an attack stay. Default 2.
     pub keep_oldest: usize,
 }
 
@@ -223,14 +220,14 @@ impl Default for EvictionCap {
     }
 }
 
-/// When a contact sends newcomers on.
+/// A token bucket that determines when a contact redirects joiners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AntiHub {
-    /// Newcomers that may take a neighbour's place here, one after the other. Each of those
-    /// neighbours then has this node in its address book. One view.
+    /// Burst of joiners that may evict a neighbour. Each evicted neighbour adds the contact to
+    /// its passive view. Default: one active view.
     pub joins: u32,
-    /// Time in which one more is allowed. A shuffle period: as fast as address books
-    /// forget. A guess.
+    /// Time in which the bucket gains one token. Default one shuffle period, the rate at which
+    /// passive views forget.
     pub refill: Duration,
 }
 
@@ -243,13 +240,13 @@ impl Default for AntiHub {
     }
 }
 
-/// What one peer may ask for: so many at once, and one more in each period. All guesses,
-/// well above what a correct node does.
+/// Per-peer message limits, each as a burst size and the time to gain one more message. The
+/// defaults are well above what a correct node sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RateLimit {
-    /// JOIN, and NEIGHBOR of high priority.
+    /// For JOIN and high-priority NEIGHBOR.
     pub urgent: (u32, Duration),
-    /// Everything else.
+    /// For all other messages.
     pub ordinary: (u32, Duration),
 }
 
@@ -262,16 +259,16 @@ impl Default for RateLimit {
     }
 }
 
-/// A rule to break on purpose; the tests must notice each of them.
+/// A deliberate protocol bug, used to prove that the tests detect it.
 #[cfg(feature = "mutants")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// Drops a neighbour without telling it.
+    /// Evicts a neighbour without sending DISCONNECT.
     SilentEviction,
-    /// Says nothing to somebody who accepts what is no longer asked.
+    /// Sends no DISCONNECT to a peer that accepts a request that is no longer pending.
     LateAcceptIgnored,
-    /// Acts on messages of a link that has gone.
+    /// Handles messages from links that have ended.
     OldLinks,
-    /// Stays on good terms with somebody who says no.
+    /// Keeps a neighbour that has sent a refusal.
     RefusalIgnored,
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! One node: what it knows, and the verbs.
+//! The state machine and its public methods. `handle_message` is in `receive.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -9,25 +9,25 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::Peer;
-use crate::active::Active;
+use crate::active::ActiveView;
+use crate::backoff::Backoff;
+use crate::component::ComponentTracker;
 use crate::config::{ACTIVE_SIZE, Config, MAX_VIEW};
-use crate::crowd::Crowd;
-use crate::fingerprint::Fingerprint;
-use crate::links::Ended;
-use crate::lost::Lost;
+use crate::ended_links::EndedLinks;
+use crate::lost::LostPeers;
+use crate::mass_join::MassJoin;
 use crate::message::{Component, MAX_PEERS, Message, Parting};
-use crate::meter::{Meter, Meters};
 use crate::output::{DownReason, Event, Link, LinkDown, Output};
-use crate::passive::Passive;
-use crate::pause::Pause;
+use crate::passive::PassiveView;
+use crate::rate_limit::{RateLimiter, RateLimiters};
 use crate::request::{Purpose, Requests};
 use crate::sampler::Sampler;
 use crate::seekers::Seekers;
-use crate::shuffle::Shuffled;
+use crate::shuffle::PendingShuffle;
 use crate::stats::Stats;
 use crate::switch::Role;
 
-/// Peers whose group is remembered. Groups matter for those who insist now.
+/// Peers whose group is remembered. Only the groups of recent requesters matter.
 const MAX_GROUPS: usize = 256;
 
 /// The views of one node.
@@ -36,82 +36,82 @@ pub struct HyParView<P> {
     pub(crate) me: P,
     pub(crate) config: Config,
     pub(crate) rng: ChaCha8Rng,
-    /// Members of the cluster as the directory says, 0 while it says nothing.
+    /// The cluster size from the directory; 0 while unknown.
     pub(crate) members: usize,
     pub(crate) left: bool,
 
-    pub(crate) active: Active<P>,
-    pub(crate) passive: Passive<P>,
+    pub(crate) active: ActiveView<P>,
+    pub(crate) passive: PassiveView<P>,
     pub(crate) sampler: Sampler<P>,
-    pub(crate) lost: Lost<P>,
-    pub(crate) fingerprint: Fingerprint<P>,
+    pub(crate) lost: LostPeers<P>,
+    pub(crate) component_tracker: ComponentTracker<P>,
 
     pub(crate) requests: Requests<P>,
-    /// Candidates that refused in this pass of repair.
+    /// Candidates to skip in this repair pass. A pass ends with the shuffle period.
     pub(crate) refused: BTreeSet<P>,
-    /// This pass has found no more candidates.
+    /// Whether this pass has run out of candidates.
     pub(crate) exhausted: bool,
     pub(crate) under_filled_since: Option<Duration>,
-    /// No candidate is asked until it is over.
-    pub(crate) pause: Pause,
-    /// This node is joining among many others.
-    pub(crate) crowd: Option<Crowd>,
-    /// Peers that look for a neighbour as well, named by the last one that refused this node.
+    /// The backoff after refused repair requests.
+    pub(crate) backoff: Backoff,
+    /// Set while this node takes part in a mass join.
+    pub(crate) mass_join: Option<MassJoin>,
+    /// Peers with a free slot, as named in the last refusal that this node received.
     pub(crate) hints: Vec<P>,
-    /// Whom we refused a place.
+    /// Peers that this node recently refused.
     pub(crate) seekers: Seekers<P>,
-    pub(crate) ended: Ended<P>,
+    pub(crate) ended: EndedLinks<P>,
 
-    /// The first verb sets it.
+    /// The time of the next shuffle; `None` until the first input.
     pub(crate) shuffle_at: Option<Duration>,
-    pub(crate) shuffled: Option<Shuffled<P>>,
-    /// Lost peers that were asked, and until when they may answer.
+    pub(crate) pending_shuffle: Option<PendingShuffle<P>>,
+    /// Probed peers, with the deadline for their reply.
     pub(crate) probing: BTreeMap<P, Duration>,
-    /// Shuffle periods in which no other component is merged with.
+    /// Shuffle periods until this node may merge with another component again.
     pub(crate) merge_pause: u32,
     pub(crate) role: Option<Role<P>>,
 
     pub(crate) groups: VecDeque<(P, u64)>,
-    pub(crate) forced: Meters<Group<P>>,
-    pub(crate) forced_total: Meter,
-    pub(crate) hub: Meter,
-    pub(crate) urgent: Meters<P>,
-    pub(crate) ordinary: Meters<P>,
-    /// What we passed on to each because others said so.
-    pub(crate) relayed: Meters<P>,
+    pub(crate) forced_limit: RateLimiters<Group<P>>,
+    pub(crate) forced_total_limit: RateLimiter,
+    pub(crate) hub_limit: RateLimiter,
+    pub(crate) urgent_limit: RateLimiters<P>,
+    pub(crate) ordinary_limit: RateLimiters<P>,
+    /// Per receiver: the rate of messages sent on behalf of other peers.
+    pub(crate) relayed_limit: RateLimiters<P>,
 
     pub(crate) outputs: VecDeque<Output<P>>,
     pub(crate) stats: Stats,
 }
 
-/// Who shares what may be forced.
+/// A set of peers that share one eviction budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Group<P> {
     Named(u64),
     Alone(P),
 }
 
-/// What outlives a restart.
+/// The state to keep across a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Saved<P> {
     /// Lost peers, and how long ago they were lost.
     pub lost: Vec<(P, Duration)>,
-    /// Contacts we joined through, the latest at the end.
+    /// Contacts to join through, most recent last.
     pub seeds: Vec<P>,
 }
 
 impl<P: Peer> HyParView<P> {
-    /// A node alone. It takes in whoever joins, and joins nobody by itself.
+    /// Creates a node without neighbours. It accepts joins but does not join on its own.
     ///
-    /// Sizes above [`MAX_VIEW`] count as that, and an active view has room for one at least.
+    /// View sizes are capped at [`MAX_VIEW`], and the active view has at least one slot.
     #[must_use]
     pub fn new(me: P, config: Config, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (lost, seeds) = config
             .lost_book
             .as_ref()
-            .map_or((0, 0), |book| (book.size, book.seeds));
-        let passive = Passive::new(config.passive_size.min(MAX_VIEW), config.introducer_share);
+            .map_or((0, 0), |lost_config| (lost_config.size, lost_config.seeds));
+        let passive = PassiveView::new(config.passive_size.min(MAX_VIEW), config.introducer_share);
         let sampler = Sampler::new(&mut rng, config.sampler.unwrap_or(0).min(MAX_VIEW));
         let seekers = config.seekers.unwrap_or(0);
         Self {
@@ -120,46 +120,47 @@ impl<P: Peer> HyParView<P> {
             rng,
             members: 0,
             left: false,
-            active: Active::new(),
+            active: ActiveView::new(),
             passive,
             sampler,
-            lost: Lost::new(lost.min(MAX_VIEW), seeds.min(MAX_VIEW)),
-            fingerprint: Fingerprint::new(me),
+            lost: LostPeers::new(lost.min(MAX_VIEW), seeds.min(MAX_VIEW)),
+            component_tracker: ComponentTracker::new(me),
             requests: Requests::new(),
             refused: BTreeSet::new(),
             exhausted: false,
             under_filled_since: None,
-            pause: Pause::default(),
-            crowd: None,
+            backoff: Backoff::default(),
+            mass_join: None,
             hints: Vec::new(),
             seekers: Seekers::new(seekers.min(MAX_PEERS)),
-            ended: Ended::new(),
+            ended: EndedLinks::new(),
             shuffle_at: None,
-            shuffled: None,
+            pending_shuffle: None,
             probing: BTreeMap::new(),
             merge_pause: 0,
             role: None,
             groups: VecDeque::new(),
-            forced: Meters::new(),
-            forced_total: Meter::default(),
-            hub: Meter::default(),
-            urgent: Meters::new(),
-            ordinary: Meters::new(),
-            relayed: Meters::new(),
+            forced_limit: RateLimiters::new(),
+            forced_total_limit: RateLimiter::default(),
+            hub_limit: RateLimiter::default(),
+            urgent_limit: RateLimiters::new(),
+            ordinary_limit: RateLimiters::new(),
+            relayed_limit: RateLimiters::new(),
             outputs: VecDeque::new(),
             stats: Stats::default(),
         }
     }
 
-    /// Before anything else, in a life with a number that grows with each, at least by one in each shuffle
-    /// period of the one before: then this node names its component again at once.
-    pub fn count_from(&mut self, life: u64) {
-        self.fingerprint.count_from(life);
+    /// Sets the initial component epoch; call it before any other input. If `epoch` has grown by
+    /// at least one per shuffle period since the previous start, other nodes immediately accept
+    /// this node as the owner of the component's smallest id again.
+    pub fn count_from(&mut self, epoch: u64) {
+        self.component_tracker.count_from(epoch);
     }
 
-    /// Puts back what [`Self::saved`] gave before a restart.
+    /// Restores what [`Self::saved`] returned before a restart.
     pub fn restore(&mut self, now: Duration, saved: Saved<P>) {
-        self.wake(now);
+        self.start_timers(now);
         for (peer, before) in saved.lost {
             if peer != self.me && !self.active.contains(peer) {
                 self.lost.insert(now, peer, before);
@@ -170,11 +171,11 @@ impl<P: Peer> HyParView<P> {
                 self.lost.insert_seed(seed);
             }
         }
-        self.after(now);
+        self.finish_input(now);
     }
 
-    /// What should outlive a restart. Neighbours are contacts then, as after [`Self::leave`]: who was
-    /// joined by others has none of its own.
+    /// The state to keep across a restart. Current neighbours are included as seeds, because a
+    /// node that never joined through a contact has no others.
     #[must_use]
     pub fn saved(&self, now: Duration) -> Saved<P> {
         let known = |peer: &P| !self.active.contains(*peer);
@@ -185,40 +186,39 @@ impl<P: Peer> HyParView<P> {
         }
     }
 
-    /// The contacts that are remembered.
+    /// The remembered contacts.
     pub fn seeds(&self) -> impl Iterator<Item = P> {
         self.lost.seeds()
     }
 
-    /// Joins through a node whose id is known. Also joins two clusters: the contact, if it
-    /// takes us in, becomes a neighbour even if we are full.
+    /// Joins through `contact`. If it accepts, it becomes a neighbour even if the active view is
+    /// full, so this can also merge two clusters.
     pub fn join(&mut self, now: Duration, contact: P) {
-        self.wake(now);
+        self.start_timers(now);
         if contact == self.me {
             return;
         }
         self.left = false;
         self.lost.insert_seed(contact);
-        // Each JOIN starts walks for this node: one that waits for its answer is not repeated.
+        // A pending JOIN is not repeated, because each one starts random walks.
         let request = self.requests.find(contact);
         let waits = request.is_some_and(|request| request.purpose == Purpose::Join);
         if !self.active.contains(contact) && !waits && !self.request(now, contact, Purpose::Join) {
-            self.event(Event::JoinFailed { contact });
+            self.emit(Event::JoinFailed { contact });
         }
-        self.after(now);
+        self.finish_input(now);
     }
 
-    /// Says good-bye to the neighbours and forgets everybody but the contacts, to which
-    /// they belong from now on; nothing is repaired and nobody is taken in until the next
-    /// [`Self::join`].
+    /// Disconnects all neighbours, keeps them as seeds and clears both views. Until the next
+    /// [`Self::join`], the node makes and accepts no requests.
     pub fn leave(&mut self, now: Duration) {
-        self.wake(now);
+        self.start_timers(now);
         self.left = true;
         self.role = None;
         let active: Vec<P> = self.active.peers().collect();
         for peer in active {
             self.drop_neighbor(now, peer, DownReason::Leaving, Some(Parting::Leaving));
-            // Whom to ask after a restart: who was joined by others has no contact of its own.
+            // A node that never joined through a contact has no other seeds for a restart.
             self.lost.insert_seed(peer);
         }
         let waiting = self.requests.iter().map(|request| request.peer);
@@ -229,19 +229,19 @@ impl<P: Peer> HyParView<P> {
         self.passive.clear();
         self.sampler.clear();
         self.refused.clear();
-        self.pause.end();
-        self.crowd = None;
+        self.backoff.reset();
+        self.mass_join = None;
         self.hints.clear();
         self.seekers.clear();
-        self.shuffled = None;
+        self.pending_shuffle = None;
         self.under_filled_since = None;
-        self.fingerprint.restart();
-        self.after(now);
+        self.component_tracker.restart();
+        self.finish_input(now);
     }
 
-    /// A link has ended. It need not have been of a neighbour.
+    /// Reports that a link has ended. The peer need not be a neighbour.
     pub fn handle_link_down(&mut self, now: Duration, peer: P, link: Link, reason: LinkDown) {
-        self.wake(now);
+        self.start_timers(now);
         self.ended.insert(peer, link);
         let waited = self.requests.contains(peer) || self.probing.contains_key(&peer);
         if self.active.find(peer).is_some_and(|n| n.link > link) {
@@ -261,20 +261,20 @@ impl<P: Peer> HyParView<P> {
             self.probing.remove(&peer);
             self.request_failed(now, peer);
         } else {
-            self.ask_again(peer);
+            self.retry_request(peer);
         }
         if waited {
             self.release(peer);
         }
-        self.fill(now);
-        self.after(now);
+        self.fill_active_view(now);
+        self.finish_input(now);
     }
 
-    /// What was to be sent to a peer without a link could not be delivered.
+    /// Reports that a dial for an [`Output::Send`] failed.
     pub fn handle_dial_failed(&mut self, now: Duration, peer: P) {
-        self.wake(now);
+        self.start_timers(now);
         if self.active.contains(peer) {
-            // It may have us, by a link of its own, and not know that this failed.
+            // The peer may have this node as a neighbour over a link that it dialled itself.
             let parting = Some(Parting::Unwanted);
             self.drop_neighbor(now, peer, DownReason::LinkFailed, parting);
         }
@@ -283,25 +283,25 @@ impl<P: Peer> HyParView<P> {
         self.sampler.forget(&mut self.rng, peer);
         self.request_failed(now, peer);
         self.release(peer);
-        self.fill(now);
-        self.after(now);
+        self.fill_active_view(now);
+        self.finish_input(now);
     }
 
-    /// How many members the cluster has, with us.
+    /// Sets the number of cluster members, including this node.
     pub fn handle_cluster_size(&mut self, now: Duration, members: usize) {
-        self.wake(now);
-        if let Some(crowd) = self.crowd.as_mut().filter(|_| members > self.members) {
-            crowd.extend(now);
+        self.start_timers(now);
+        if let Some(mass_join) = self.mass_join.as_mut().filter(|_| members > self.members) {
+            mass_join.extend(now);
         }
         self.members = members;
-        self.fill(now);
-        self.after(now);
+        self.fill_active_view(now);
+        self.finish_input(now);
     }
 
-    /// Peers of one group share what they may force, such as those behind one network
-    /// prefix. A peer nobody told about is a group of its own.
+    /// Assigns a peer to a group, such as a network prefix. The peers of a group share one
+    /// eviction budget. An unassigned peer is a group of its own.
     pub fn handle_group(&mut self, now: Duration, peer: P, group: u64) {
-        self.wake(now);
+        self.start_timers(now);
         self.groups.retain(|(other, _)| *other != peer);
         if self.groups.len() >= MAX_GROUPS {
             self.groups.pop_front();
@@ -309,39 +309,39 @@ impl<P: Peer> HyParView<P> {
         self.groups.push_back((peer, group));
     }
 
-    /// The peer has left the cluster, as others say: out of every view and book. It may not have come
-    /// to say so itself.
+    /// Removes a peer that is known to have left the cluster from all views and tables. Its own
+    /// DISCONNECT may not have arrived.
     pub fn handle_left(&mut self, now: Duration, peer: P) {
-        self.wake(now);
+        self.start_timers(now);
         self.forget(now, peer, DownReason::PeerLeft, None);
         self.lost.forget(peer);
-        self.fill(now);
-        self.after(now);
+        self.fill_active_view(now);
+        self.finish_input(now);
     }
 
-    /// The peer is not trusted: out of every view and book.
+    /// Disconnects an untrusted peer and removes it from all views and tables.
     pub fn handle_forget(&mut self, now: Duration, peer: P) {
-        self.wake(now);
+        self.start_timers(now);
         self.forget(now, peer, DownReason::Forgotten, Some(Parting::Unwanted));
         self.lost.forget(peer);
-        self.fill(now);
-        self.after(now);
+        self.fill_active_view(now);
+        self.finish_input(now);
     }
 
-    /// Does what is due.
+    /// Handles expired deadlines.
     pub fn handle_timeout(&mut self, now: Duration) {
-        self.wake(now);
+        self.start_timers(now);
         self.expire(now);
-        self.pause.expire(now);
-        self.crowd = self.crowd.filter(|crowd| crowd.until() > now);
+        self.backoff.expire(now);
+        self.mass_join = self.mass_join.filter(|mass_join| mass_join.until() > now);
         if self.shuffle_at.is_some_and(|at| at <= now) {
             self.schedule_shuffle(now);
             if !self.left {
                 self.tick(now);
             }
         }
-        self.fill(now);
-        self.after(now);
+        self.fill_active_view(now);
+        self.finish_input(now);
     }
 
     /// When [`Self::handle_timeout`] is to be called next.
@@ -354,8 +354,8 @@ impl<P: Peer> HyParView<P> {
             self.requests.next_timeout(),
             probing,
             role,
-            self.pause.until(),
-            self.crowd.map(Crowd::until),
+            self.backoff.until(),
+            self.mass_join.map(MassJoin::until),
             Some(shuffle),
         ]
         .into_iter()
@@ -363,44 +363,44 @@ impl<P: Peer> HyParView<P> {
         .min()
     }
 
-    /// What to do next; to be asked until `None` after each other call.
+    /// Returns the next action for the driver. Call it until `None` after each input.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output<P>> {
         self.outputs.pop_front()
     }
 
-    /// Our own id.
+    /// This node's id.
     pub fn me(&self) -> P {
         self.me
     }
 
-    /// What was chosen at birth.
+    /// The settings.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The neighbours, the oldest first.
+    /// The active view, oldest neighbour first.
     pub fn active(&self) -> impl Iterator<Item = P> {
         self.active.peers()
     }
 
-    /// The address book.
+    /// The passive view.
     pub fn passive(&self) -> impl Iterator<Item = P> {
         self.passive.peers()
     }
 
-    /// Peers lost to failures, and not found again.
+    /// Peers lost to failures and not found again.
     pub fn lost(&self) -> impl Iterator<Item = P> {
         self.lost.peers()
     }
 
-    /// Whether it is a neighbour.
+    /// Whether `peer` is a neighbour.
     #[must_use]
     pub fn is_active(&self, peer: P) -> bool {
         self.active.contains(peer)
     }
 
-    /// Whether a link to this peer is of use here.
+    /// Whether the overlay needs a link to `peer`.
     #[must_use]
     pub fn needs(&self, peer: P) -> bool {
         self.active.contains(peer)
@@ -409,7 +409,7 @@ impl<P: Peer> HyParView<P> {
             || matches!(self.role, Some(Role::Candidate { initiator, .. }) if initiator == peer)
     }
 
-    /// How many neighbours there should be, and at most are taken in.
+    /// The current target and maximum size of the active view.
     #[must_use]
     pub fn target(&self) -> usize {
         let small = self.members <= self.config.small_cluster_size;
@@ -421,29 +421,30 @@ impl<P: Peer> HyParView<P> {
         target.clamp(1, MAX_VIEW)
     }
 
-    /// The component we believe to be in; `None` without a lost book.
+    /// The component that this node believes it is in; `None` without [`Config::lost_book`].
     #[must_use]
     pub fn component(&self) -> Option<Component<P>> {
         self.config
             .lost_book
             .as_ref()
-            .map(|_| self.fingerprint.component())
+            .map(|_| self.component_tracker.component())
     }
 
-    /// Since when neighbours are missing, of those that there could be.
+    /// Since when the active view has been smaller than the target and the cluster size allow.
     #[must_use]
     pub fn under_filled_since(&self) -> Option<Duration> {
         self.under_filled_since
     }
 
-    /// Counts since birth.
+    /// Counters since the start.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         &self.stats
     }
 
-    /// The first verb tells us what time it is: shuffles of nodes born together spread.
-    pub(crate) fn wake(&mut self, now: Duration) {
+    /// On the first input, schedules the first shuffle at a random phase, so that nodes started
+    /// together do not shuffle together.
+    pub(crate) fn start_timers(&mut self, now: Duration) {
         if self.shuffle_at.is_none() {
             let period = self.config.shuffle_period.as_micros();
             let period = u64::try_from(period).unwrap_or(u64::MAX);
@@ -452,7 +453,7 @@ impl<P: Peer> HyParView<P> {
         }
     }
 
-    /// One period after the last, unless that has passed as well.
+    /// Schedules the next shuffle one period after the last, or after `now` if that is in the past.
     fn schedule_shuffle(&mut self, now: Duration) {
         let period = self.config.shuffle_period.max(Duration::from_millis(1));
         let next = self.shuffle_at.unwrap_or(now).saturating_add(period);
@@ -463,15 +464,15 @@ impl<P: Peer> HyParView<P> {
         });
     }
 
-    /// Once in each shuffle period.
+    /// Runs the maintenance of one shuffle period.
     fn tick(&mut self, now: Duration) {
-        if let Some(book) = &self.config.lost_book {
-            self.fingerprint.tick(book.stale_after);
-            self.lost.expire(now, book.keep);
+        if let Some(lost_config) = &self.config.lost_book {
+            self.component_tracker.tick(lost_config.stale_after);
+            self.lost.expire(now, lost_config.keep);
         }
         self.merge_pause = self.merge_pause.saturating_sub(1);
         self.refused.clear();
-        self.pause.end();
+        self.backoff.reset();
         self.hints.clear();
         self.exhausted = false;
         self.shrink(now);
@@ -480,7 +481,7 @@ impl<P: Peer> HyParView<P> {
         self.maybe_switch(now);
     }
 
-    /// What was asked and not answered.
+    /// Ends the requests, switch and probes that have timed out.
     fn expire(&mut self, now: Duration) {
         while let Some(request) = self.requests.overdue(now) {
             self.request_failed(now, request.peer);
@@ -495,16 +496,16 @@ impl<P: Peer> HyParView<P> {
         }
     }
 
-    /// Out of both views and everything that is under way.
+    /// Removes the peer from both views and cancels all pending work with it.
     pub(crate) fn forget(
         &mut self,
         now: Duration,
         peer: P,
         reason: DownReason,
-        tell: Option<Parting>,
+        disconnect: Option<Parting>,
     ) {
         let asked = self.requests.contains(peer) || self.probing.contains_key(&peer);
-        self.drop_neighbor(now, peer, reason, tell);
+        self.drop_neighbor(now, peer, reason, disconnect);
         self.abandon_request(peer);
         self.probing.remove(&peer);
         self.passive.remove(peer);
@@ -520,13 +521,16 @@ impl<P: Peer> HyParView<P> {
         self.outputs.push_back(Output::Send { to, msg });
     }
 
-    /// Sends what somebody else has caused, unless it is so much that the receiver could
-    /// take us for the culprit: half of what it takes from one peer, the other half is for
-    /// what we have to say ourselves. Then the walk ends.
+    /// Sends a message on behalf of another peer, or drops it at half of the receiver's rate
+    /// limit. The other half is reserved for this node's own messages, so that a flood from a
+    /// third peer cannot make the receiver blame this node.
     pub(crate) fn relay(&mut self, now: Duration, to: P, msg: Message<P>) {
         if let Some(limit) = &self.config.rate_limit {
             let (burst, period) = limit.ordinary;
-            if !self.relayed.try_take(now, to, (burst / 2, period * 2)) {
+            if !self
+                .relayed_limit
+                .try_take(now, to, (burst / 2, period * 2))
+            {
                 self.stats.walks_dropped += 1;
                 return;
             }
@@ -534,19 +538,19 @@ impl<P: Peer> HyParView<P> {
         self.send(to, msg);
     }
 
-    pub(crate) fn event(&mut self, event: Event<P>) {
+    pub(crate) fn emit(&mut self, event: Event<P>) {
         self.outputs.push_back(Output::Event(event));
     }
 
-    /// Says that we need no link to this peer, if that is so.
+    /// Emits `Release` unless the link to `peer` is still needed.
     pub(crate) fn release(&mut self, peer: P) {
         if !self.needs(peer) {
             self.outputs.push_back(Output::Release { peer });
         }
     }
 
-    /// The end of every verb.
-    pub(crate) fn after(&mut self, now: Duration) {
+    /// Runs at the end of every input.
+    pub(crate) fn finish_input(&mut self, now: Duration) {
         let possible = match self.members {
             0 => self.target(),
             members => self.target().min(members - 1),

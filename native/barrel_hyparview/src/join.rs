@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Newcomers, and their walks.
+//! Handles JOIN and the FORWARDJOIN random walks.
 
 use std::time::Duration;
 
@@ -10,26 +10,27 @@ use crate::output::{Event, Link};
 use crate::request::Purpose;
 use crate::{HyParView, Peer};
 
-/// Addresses that a contact gives to somebody it does not take in: as many as a shuffle.
+/// Number of peers suggested in a refusal: the size of a shuffle.
 const SAMPLE: usize = 8;
 
 impl<P: Peer> HyParView<P> {
-    /// "Add the newcomer even if that means to drop a random neighbour", and start a walk
-    /// along each of the other links: one for each, as one alone leaves newcomers
-    /// with too few. A contact that gave up many neighbours lately does not add it: it gives addresses
-    /// and starts one walk. In such a crowd the newcomers find each other, and each further walk would end with
-    /// a neighbour dropped at both ends.
-    pub(crate) fn on_join(&mut self, now: Duration, joiner: P, link: Link) {
+    /// Adds the joiner, evicting a neighbour if necessary, and starts a walk on each other link.
+    /// A single walk would leave joiners with too few neighbours.
+    ///
+    /// A contact that recently evicted many neighbours refuses instead, suggests other peers and
+    /// starts only one walk. In a mass join the joiners find each other, and each further walk
+    /// would evict a neighbour at both ends.
+    pub(crate) fn handle_join(&mut self, now: Duration, joiner: P, link: Link) {
         if self.active.contains(joiner) {
             return self.accept(joiner);
         }
         let walks = if self.may_join_here(now, joiner) {
-            self.welcome(now, joiner, link);
+            self.accept_and_add(now, joiner, link);
             self.active.len()
         } else {
             let peers = self.sample_for(joiner);
             self.refuse(joiner, peers);
-            self.remember(joiner, joiner);
+            self.add_to_passive(joiner, joiner);
             1
         };
         let others = self.active.peers().filter(|peer| *peer != joiner);
@@ -46,23 +47,23 @@ impl<P: Peer> HyParView<P> {
         }
         if let Some(anti_hub) = &self.config.anti_hub {
             let (joins, refill) = (anti_hub.joins, anti_hub.refill);
-            if !self.hub.has(now, joins, refill) {
+            if !self.hub_limit.allows(now, joins, refill) {
                 self.stats.declined_joins += 1;
-                self.event(Event::HubDeclined { joiner });
+                self.emit(Event::HubDeclined { joiner });
                 return false;
             }
-            if self.force(now, joiner) {
-                self.hub.take(now, refill);
+            if self.allow_eviction(now, joiner) {
+                self.hub_limit.take(now, refill);
                 return true;
             }
             return false;
         }
-        self.force(now, joiner)
+        self.allow_eviction(now, joiner)
     }
 
-    /// A step of a walk: "if no steps are left, or there is one neighbour only, add
-    /// the newcomer; else, when so many are left, remember it; then pass it on".
-    pub(crate) fn on_forward_join(&mut self, now: Duration, from: P, joiner: P, ttl: u8) {
+    /// Handles one hop of a walk. It ends here if the TTL is 0 or there is only one neighbour.
+    /// Otherwise it is forwarded, and at TTL `prwl` the joiner is added to the passive view.
+    pub(crate) fn handle_forward_join(&mut self, now: Duration, from: P, joiner: P, ttl: u8) {
         self.stats.walk_steps += 1;
         if joiner == self.me {
             return;
@@ -72,29 +73,29 @@ impl<P: Peer> HyParView<P> {
         match next {
             Some(next) if ttl > 0 && self.active.len() > 1 => {
                 if ttl == self.config.prwl {
-                    self.remember(joiner, from);
+                    self.add_to_passive(joiner, from);
                 }
                 let ttl = ttl - 1;
                 self.relay(now, next, Message::ForwardJoin { joiner, ttl });
             }
-            _ => self.settle(now, from, joiner),
+            _ => self.end_walk(now, from, joiner),
         }
     }
 
-    /// A walk ends here.
-    fn settle(&mut self, now: Duration, from: P, joiner: P) {
+    /// Asks the joiner to become a neighbour, or adds it to the passive view at a limit.
+    fn end_walk(&mut self, now: Duration, from: P, joiner: P) {
         if self.active.contains(joiner) || self.requests.contains(joiner) {
             return;
         }
-        let asked = self.force(now, from) && self.request(now, joiner, Purpose::Walk);
+        let asked = self.allow_eviction(now, from) && self.request(now, joiner, Purpose::Walk);
         if !asked {
-            self.remember(joiner, from);
-            self.fill(now);
+            self.add_to_passive(joiner, from);
+            self.fill_active_view(now);
         }
     }
 
-    /// Into the address book, as far as it belongs there.
-    pub(crate) fn remember(&mut self, peer: P, introducer: P) {
+    /// Adds a peer to the passive view and the sampler, unless it is this node or a neighbour.
+    pub(crate) fn add_to_passive(&mut self, peer: P, introducer: P) {
         if peer == self.me || self.active.contains(peer) {
             return;
         }
@@ -103,7 +104,7 @@ impl<P: Peer> HyParView<P> {
         self.passive.add(rng, peer, introducer, &mut Vec::new());
     }
 
-    /// Addresses for somebody we cannot take in.
+    /// A sample of the passive view to suggest to a refused peer.
     pub(crate) fn sample_for(&mut self, peer: P) -> Vec<P> {
         let mut peers = self.passive.sample(&mut self.rng, SAMPLE + 1);
         peers.retain(|known| *known != peer);

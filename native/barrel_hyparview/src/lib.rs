@@ -1,92 +1,91 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who are my neighbours.
+//! Neighbour selection with HyParView (Leitao, Pereira and Rodrigues, DSN 2007).
 //!
-//! A node of a large cluster cannot hold a connection to everybody. It holds a few, its
-//! *active view*, and knows the addresses of some more, its *passive view*. This crate keeps
-//! both as HyParView does (Leitao, Pereira and Rodrigues, DSN 2007), so that the connections
-//! of all nodes together form a connected random graph, also after most nodes have died.
+//! A node in a large cluster cannot keep a link to every other node. It keeps links to a few
+//! neighbours, its *active view*, and knows some more peers as replacements, its *passive view*.
+//! Together the active views form a connected random graph, even after most nodes have failed.
 //!
-//! - A newcomer sends JOIN to a node it knows. That one takes it in, and starts a random walk
-//!   along each of its own links. A walk ends six steps on, where the newcomer gets another
-//!   neighbour; half way it leaves the newcomer's id in an address book.
-//! - Links are symmetric: both ends have each other in their active view. Whoever
-//!   takes a neighbour in drops another one when it is full, and tells it by DISCONNECT.
-//! - A lost neighbour is replaced by asking nodes of the address book, NEIGHBOR, one after
-//!   the other. They refuse when they are full, unless the one who asks has nobody.
-//! - From time to time a node sends some of what it knows along a random walk, SHUFFLE, and
-//!   gets as many addresses back. So address books forget the dead.
+//! - A new node sends JOIN to a contact. The contact adds it as a neighbour and starts a random
+//!   walk (FORWARDJOIN) on each of its other links. The node where a walk ends, six hops later,
+//!   also becomes a neighbour. The node halfway adds the joiner to its passive view.
+//! - Active views are symmetric. A node that adds a neighbour to a full view evicts another one
+//!   and sends it DISCONNECT.
+//! - To replace a lost neighbour, a node sends NEIGHBOR requests to peers of its passive view. A
+//!   peer with a full view refuses, unless the requester has no neighbour at all.
+//! - Periodically a node sends a sample of its views on a random walk (SHUFFLE) and gets a sample
+//!   of the same size back. This gradually removes failed nodes from the passive views.
 //!
-//! # The machine
+//! # Driver contract
 //!
-//! [`HyParView`] is one node, without socket and without clock:
+//! [`HyParView`] is the state of one node. It has no socket and no clock.
 //!
 //! ```text
-//! handle_message(now, from, link, msg)   a peer said something
-//! handle_timeout(now)                    it is as late as poll_timeout said
-//! poll_timeout() -> Option<Duration>     when to come back
-//! poll_output() -> Option<Output>        what to do; ask until None, after every call
+//! handle_message(now, from, link, msg)   a message arrived
+//! handle_timeout(now)                    the deadline of poll_timeout expired
+//! poll_timeout() -> Option<Duration>     the next deadline
+//! poll_output() -> Option<Output>        the next action; drain after every input
 //! ```
 //!
-//! and further `handle_*` for what else the driver knows: links that ended, dials that failed,
-//! the size of the cluster. Time is a [`std::time::Duration`] since the start and never goes
-//! back. The driver reports ends of links before messages that came after them: a
-//! view that is full of dead neighbours would refuse the living.
+//! Other `handle_*` methods report ended links, failed dials and the cluster size. Time is a
+//! monotonic [`std::time::Duration`] since the start. The driver must report the end of a link
+//! before any message that arrived later, or a view full of failed neighbours would refuse live
+//! peers.
 //!
-//! # Consent
+//! # Symmetry
 //!
-//! Two nodes decide at the same time, and their messages cross. Three rules keep links
-//! symmetric whenever all is quiet, given that messages of one link arrive in order:
+//! Two nodes may decide at the same time, so that their messages cross. If each link delivers in
+//! order, three rules make the views symmetric whenever no message is in flight:
 //!
-//! 1. A node takes another in when that one asks, and says so; or when that one says so, and
-//!    it had asked.
-//! 2. It says DISCONNECT when it drops a neighbour, and to somebody who accepts what is not
-//!    asked any more. Who hears that drops the other and goes on asking, if it was.
-//! 3. A refusal by a neighbour ends the neighbourhood on both sides.
+//! 1. A node adds a peer only when it accepts that peer's request, or when the peer accepts its
+//!    own pending request.
+//! 2. A node sends DISCONNECT when it drops a neighbour, and when a peer accepts a request that
+//!    is no longer pending. The receiver drops the sender, but keeps any pending request to it.
+//! 3. A refusal from a neighbour ends the relationship on both sides.
 //!
 //! When a link ends, both ends drop each other.
 //!
-//! # Beyond the paper
+//! # Additions to the paper
 //!
-//! Each with its switch in [`Config`]:
+//! Each can be turned off in [`Config`]:
 //!
-//! - *lost book*: halves of a partition forget each other and would never meet again. So nodes
-//!   remember whom they lost, and ask one of them now and then. An answer tells the
-//!   [`Component`] of the other; where it differs a link is made. Once both halves agree on
-//!   a component, that ends.
-//! - *switch*: two halves that were joined by a few links mix, by exchanges of links
-//!   among four nodes, as X-BOT has them (Leitao and others, SRDS 2009), but at random.
-//! - *introducer share*, *sampler*: an address book is not filled by one peer; a reserve is
-//!   drawn by min-wise hashing, as in Brahms (Bortnikov and others, 2009).
-//! - *eviction cap*, *rate limit*: bounds on what others can force.
-//! - *seekers*: who refuses a place names others whom it refused. When thousands join at once, a
-//!   tenth of them misses a neighbour and the rest is full; by chance they would find each
-//!   other in many periods, and so they do in one.
-//! - *repair pause*: a node that has a neighbour waits after a refusal before it asks the next random peer.
-//!   When a hundred nodes join at once most views are full, and each request is a handshake.
-//! - *crowd*: a newcomer that its contact has refused takes two neighbours, and the others when the cluster
-//!   has stopped growing.
-//! - *anti-hub*: a contact through which everybody joins sends them on.
-//! - A small cluster is fully meshed.
+//! - `lost_book`: the sides of a partition would forget each other and never merge. So nodes
+//!   remember lost peers and occasionally probe one. If the reply names a different
+//!   [`Component`], the node links to that peer.
+//! - `switch`: four nodes swap two links, as in X-BOT (Leitao et al., SRDS 2009) but at random.
+//!   This mixes two sides that merged over only a few links.
+//! - `introducer_share`, `sampler`: no single peer can fill the passive view, and a reserve of
+//!   peers is sampled by min-wise hashing, as in Brahms (Bortnikov et al., 2009).
+//! - `eviction_cap`, `rate_limit`: limits on what peers can force.
+//! - `seekers`: a refusal names other peers that were recently refused. When thousands of nodes
+//!   join at once, a tenth of them lack a neighbour while the rest are full. With this they find
+//!   each other in one shuffle period instead of many.
+//! - `repair_pause`: after a refusal, a node that has a neighbour backs off before it asks the
+//!   next random peer. When a hundred nodes join at once, most views are full and each request
+//!   costs a handshake.
+//! - `crowd_quiet`: a joiner that its contact refused takes only two neighbours until the
+//!   cluster stops growing.
+//! - `anti_hub`: a contact that many nodes join through redirects them.
+//! - `small_cluster_size`: a small cluster is fully meshed.
 
 #![forbid(unsafe_code)]
 
 mod active;
+mod backoff;
 mod check;
+mod component;
 mod config;
-mod crowd;
-mod fingerprint;
+mod ended_links;
 mod hyparview;
 mod join;
-mod links;
 mod lost;
+mod mass_join;
 mod message;
-mod meter;
 mod neighbor;
 mod output;
 mod passive;
-mod pause;
 mod probe;
+mod rate_limit;
 mod receive;
 mod repair;
 mod request;
@@ -106,10 +105,10 @@ pub use message::{Component, MAX_PEERS, MAX_TTL, Message, Parting, Priority};
 pub use output::{DownReason, Event, Link, LinkDown, Misbehaved, Offence, Output};
 pub use stats::Stats;
 
-/// What identifies a node.
+/// A node id.
 ///
-/// `Hash` serves the sampler; it must not depend on the platform, as that of byte
-/// arrays and integers of fixed size does not with the hasher used here.
+/// The sampler uses `Hash`, which must be platform-independent. With this crate's hasher that
+/// holds for byte arrays and fixed-size integers.
 pub trait Peer: Copy + Ord + std::fmt::Debug + std::hash::Hash {}
 
 impl<P: Copy + Ord + std::fmt::Debug + std::hash::Hash> Peer for P {}

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Whom we lost to failures, and the contacts we joined through.
+//! The table of peers lost to failures, and of the contacts (seeds) to join through.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// When somebody was lost; `before` of it passed in an earlier life of ours.
+/// The time of a loss. `before` is the age that it already had at `at`, after a restart.
 #[derive(Clone, Copy, Debug)]
 struct Loss {
     at: Duration,
@@ -19,15 +19,15 @@ impl Loss {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Lost<P> {
+pub(crate) struct LostPeers<P> {
     size: usize,
     max_seeds: usize,
     losses: BTreeMap<P, Loss>,
-    /// The latest contact at the end.
+    /// Most recent last.
     seeds: Vec<P>,
 }
 
-impl<P: Copy + Ord> Lost<P> {
+impl<P: Copy + Ord> LostPeers<P> {
     pub(crate) fn new(size: usize, max_seeds: usize) -> Self {
         Self {
             size,
@@ -49,7 +49,7 @@ impl<P: Copy + Ord> Lost<P> {
         self.losses.contains_key(&peer)
     }
 
-    /// Lost, so long ago.
+    /// Records a loss that happened `before` ago. A full table evicts the oldest loss.
     pub(crate) fn insert(&mut self, now: Duration, peer: P, before: Duration) {
         if self.size == 0 || self.contains(peer) {
             return;
@@ -70,18 +70,18 @@ impl<P: Copy + Ord> Lost<P> {
         }
     }
 
-    /// Found again.
+    /// Removes the loss, but keeps the peer as a seed.
     pub(crate) fn remove(&mut self, peer: P) {
         self.losses.remove(&peer);
     }
 
-    /// Also as a contact.
+    /// Removes the peer both as a loss and as a seed.
     pub(crate) fn forget(&mut self, peer: P) {
         self.remove(peer);
         self.seeds.retain(|seed| *seed != peer);
     }
 
-    /// Drops those lost longer ago than that.
+    /// Removes losses older than `keep`.
     pub(crate) fn expire(&mut self, now: Duration, keep: Duration) {
         self.losses.retain(|_, loss| loss.age(now) <= keep);
     }
@@ -93,7 +93,7 @@ impl<P: Copy + Ord> Lost<P> {
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.losses.len() > self.size || self.seeds.len() > self.max_seeds {
-            return Err("the lost book is larger than allowed");
+            return Err("the lost-peer table is larger than allowed");
         }
         Ok(())
     }
@@ -108,28 +108,28 @@ mod tests {
     }
 
     #[test]
-    fn a_full_book_drops_the_oldest_loss() {
-        let mut book = Lost::new(2, 2);
-        book.insert(at(1), 'a', at(0));
-        book.insert(at(2), 'b', at(9));
-        book.insert(at(3), 'c', at(0));
-        assert_eq!(book.peers().collect::<Vec<_>>(), ['a', 'c']);
+    fn a_full_table_drops_the_oldest_loss() {
+        let mut table = LostPeers::new(2, 2);
+        table.insert(at(1), 'a', at(0));
+        table.insert(at(2), 'b', at(9));
+        table.insert(at(3), 'c', at(0));
+        assert_eq!(table.peers().collect::<Vec<_>>(), ['a', 'c']);
     }
 
     #[test]
     fn ages_outlive_a_restart() {
-        let mut book = Lost::new(2, 2);
-        book.insert(at(100), 'a', at(5));
-        assert_eq!(book.saved(at(110)), [('a', at(15))]);
-        book.expire(at(110), at(14));
-        assert_eq!(book.peers().count(), 0);
+        let mut table = LostPeers::new(2, 2);
+        table.insert(at(100), 'a', at(5));
+        assert_eq!(table.saved(at(110)), [('a', at(15))]);
+        table.expire(at(110), at(14));
+        assert_eq!(table.peers().count(), 0);
     }
 
     #[test]
     fn a_contact_stays_when_it_is_found() {
-        let mut book = Lost::new(2, 2);
-        "abac".chars().for_each(|seed| book.insert_seed(seed));
-        book.remove('a');
-        assert_eq!(book.seeds().collect::<Vec<_>>(), ['a', 'c']);
+        let mut table = LostPeers::new(2, 2);
+        "abac".chars().for_each(|seed| table.insert_seed(seed));
+        table.remove('a');
+        assert_eq!(table.seeds().collect::<Vec<_>>(), ['a', 'c']);
     }
 }

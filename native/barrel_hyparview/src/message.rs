@@ -1,128 +1,128 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What nodes say to each other. Ids only: whoever puts them on the wire adds
-//! addresses and signatures.
+//! Protocol messages. They hold only ids; the wire encoding adds addresses and signatures.
 
-/// Most ids in one message. Honest nodes send fewer than twenty.
+/// Maximum number of ids in one message. Correct nodes send fewer than twenty.
 pub const MAX_PEERS: usize = 64;
 
-/// Most steps of a walk. Honest nodes ask for six.
+/// Maximum TTL of a random walk. Correct nodes use 6.
 pub const MAX_TTL: u8 = 16;
 
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<P> {
-    /// I am new; take me and tell others. Answered with [`Message::NeighborReply`].
+    /// Asks a contact to add the sender and start walks for it. Answered with
+    /// [`Message::NeighborReply`].
     Join,
-    /// Somebody is new and looks for neighbours; a random walk.
+    /// A random walk that finds a neighbour for a joiner.
     ForwardJoin {
-        /// Who is new.
+        /// The joining node.
         joiner: P,
-        /// Steps left.
+        /// Hops left.
         ttl: u8,
     },
-    /// Be my neighbour. Answered with [`Message::NeighborReply`].
+    /// Asks the receiver to become a neighbour. Answered with [`Message::NeighborReply`].
     Neighbor {
-        /// How badly it is needed.
+        /// Whether the receiver should evict a neighbour if necessary.
         priority: Priority,
-        /// The component the sender believes to be in.
+        /// The sender's component.
         component: Option<Component<P>>,
     },
     /// The answer to [`Message::Join`], [`Message::Neighbor`], [`Message::SwitchAsk`] and
     /// [`Message::SwitchLink`].
     NeighborReply {
-        /// The sender has taken the receiver into its active view.
+        /// Whether the sender has added the receiver to its active view.
         accepted: bool,
-        /// Others to try: any, when a contact declines a newcomer; those who were refused a
-        /// place of late, when a place is refused.
+        /// Other peers to try after a refusal: a sample of the passive view for a JOIN or a
+        /// high-priority request, recently refused peers for a low-priority one.
         peers: Vec<P>,
-        /// The component the sender believes to be in.
+        /// The sender's component.
         component: Option<Component<P>>,
     },
-    /// You are not my neighbour, and I am not asking you to be.
+    /// The sender does not have the receiver as a neighbour and has no pending request to it.
     Disconnect {
-        /// Why not.
+        /// The reason.
         parting: Parting,
     },
-    /// Some of the nodes that the origin knows; a random walk.
+    /// A random walk that carries a sample of the origin's views.
     Shuffle {
-        /// Who wants to exchange addresses.
+        /// The node that started the shuffle.
         origin: P,
-        /// Steps left.
+        /// Hops left.
         ttl: u8,
-        /// Whom the origin knows.
+        /// The sample.
         peers: Vec<P>,
-        /// The component the last sender believes to be in.
+        /// The component of the last sender.
         component: Option<Component<P>>,
     },
-    /// As many of the receiver's addresses, straight to the origin.
+    /// The answer to a shuffle, sent directly to its origin.
     ShuffleReply {
-        /// Whom the sender knows.
+        /// A sample of the sender's passive view, as large as the one received.
         peers: Vec<P>,
-        /// The component the sender believes to be in.
+        /// The sender's component.
         component: Option<Component<P>>,
     },
-    /// Are you there, and where do you belong? Answered with [`Message::ProbeReply`].
+    /// Asks a lost peer or a seed for its component. Answered with [`Message::ProbeReply`].
     Probe {
-        /// The component the sender believes to be in.
+        /// The sender's component.
         component: Option<Component<P>>,
     },
-    /// I am here.
+    /// The answer to [`Message::Probe`].
     ProbeReply {
-        /// The component the sender believes to be in.
+        /// The sender's component.
         component: Option<Component<P>>,
     },
-    /// First step of an exchange of links: take me in the place of a neighbour of yours,
-    /// for whom my neighbour `old` would be free. Answered with [`Message::NeighborReply`].
+    /// Step 1 of a link switch: asks the receiver to replace one of its neighbours with the
+    /// sender. That neighbour would link to `old`. Answered with [`Message::NeighborReply`].
     SwitchAsk {
         /// The neighbour the sender would give up.
         old: P,
     },
-    /// Second step: leave me and take `old`, who is to lose `initiator`.
+    /// Step 2: asks the receiver to replace the sender with `old`.
     SwitchReplace {
-        /// Who began the exchange.
+        /// The node that started the switch.
         initiator: P,
         /// The neighbour the initiator gives up.
         old: P,
     },
-    /// No to [`Message::SwitchReplace`]. A yes is a [`Message::Disconnect`].
+    /// Refuses a [`Message::SwitchReplace`]. Success is signalled by [`Message::Disconnect`].
     SwitchRefuse,
-    /// Third step: take me in the place of `initiator`. Answered with
+    /// Step 3: asks the receiver to replace `initiator` with the sender. Answered with
     /// [`Message::NeighborReply`].
     SwitchLink {
-        /// Who began the exchange, and is a neighbour of the receiver.
+        /// The node that started the switch, a neighbour of the receiver.
         initiator: P,
     },
 }
 
-/// How badly a neighbour is needed.
+/// The priority of a [`Message::Neighbor`] request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// If there is room.
+    /// Accept only if there is a free slot.
     Low,
-    /// In any case: the sender has no neighbour, or brings a newcomer or another component.
+    /// Evict a neighbour if necessary. Used by a node without neighbours, at the end of a join
+    /// walk, and to merge components.
     High,
 }
 
-/// Why somebody is not a neighbour.
+/// The reason in a [`Message::Disconnect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Parting {
-    /// Another one needed the place.
+    /// The slot was needed for another peer.
     Evicted,
-    /// There is no place, or none was asked for.
+    /// There is no free slot, or no request was pending.
     Unwanted,
-    /// The place went to another one in an exchange of links.
+    /// The slot went to another peer in a link switch.
     Switched,
     /// The sender leaves the cluster.
     Leaving,
 }
 
-/// What tells one connected part of the overlay from another: the smallest id in it, and a
-/// number that its owner raises as long as it lives.
+/// Identifies a connected component of the overlay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Component<P> {
-    /// The smallest id.
+    /// The smallest id in the component.
     pub min: P,
-    /// How often its owner has raised the number.
+    /// A counter that the node `min` raises once per shuffle period while it is alive.
     pub epoch: u64,
 }

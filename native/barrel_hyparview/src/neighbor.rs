@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! How a peer becomes a neighbour, and stops being one. Every change of the active view is
-//! here, and with it the rules of consent.
+//! Adds and removes neighbours. All changes of the active view are here, following the symmetry
+//! rules in the crate documentation.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::request::{Purpose, Request};
 use crate::{HyParView, Peer};
 
 impl<P: Peer> HyParView<P> {
-    /// "Accept a request of high priority always, one of low priority only with a free
-    /// place"; and one that we made ourselves, in the other direction.
-    pub(crate) fn on_neighbor(
+    /// Accepts a NEIGHBOR request if there is a free slot, if it crosses a forced request from this
+    /// node, or if it has high priority and the eviction cap allows it.
+    pub(crate) fn handle_neighbor(
         &mut self,
         now: Duration,
         from: P,
@@ -23,24 +23,24 @@ impl<P: Peer> HyParView<P> {
         component: Option<Component<P>>,
     ) {
         let asked = self.requests.find(from).map(|request| request.purpose);
-        let taken = self.active.contains(from)
+        let accepted = self.active.contains(from)
             || self.has_room()
             || asked.is_some_and(Purpose::is_forced)
-            || priority == Priority::High && self.force(now, from);
-        if !taken {
-            let at_any_price = priority == Priority::High;
-            let peers = if at_any_price {
+            || priority == Priority::High && self.allow_eviction(now, from);
+        if !accepted {
+            let high_priority = priority == Priority::High;
+            let peers = if high_priority {
                 self.sample_for(from)
             } else {
                 self.other_seekers(now, from)
             };
             return self.refuse(from, peers);
         }
-        self.hear(component);
-        self.welcome(now, from, link);
+        self.observe_component(component);
+        self.accept_and_add(now, from, link);
     }
 
-    /// Those who have a free place like this one, as far as we were asked for one.
+    /// Returns the other recently refused peers, and records `seeker` as one.
     fn other_seekers(&mut self, now: Duration, seeker: P) -> Vec<P> {
         self.seekers.expire(now, self.config.shuffle_period);
         let known = |peer: &P| *peer != seeker && !self.active.contains(*peer);
@@ -49,8 +49,8 @@ impl<P: Peer> HyParView<P> {
         others
     }
 
-    /// The peer has taken us in.
-    pub(crate) fn on_accepted(
+    /// Handles a peer's acceptance. If no request is pending or no slot is left, disconnects it.
+    pub(crate) fn handle_accepted(
         &mut self,
         now: Duration,
         from: P,
@@ -59,22 +59,22 @@ impl<P: Peer> HyParView<P> {
     ) {
         let request = self.requests.take(from);
         if self.active.contains(from) {
-            self.hear(component);
+            self.observe_component(component);
             return;
         }
-        let placed = request.is_some_and(|request| self.make_place(now, request));
-        if placed {
-            self.hear(component);
-            self.take_in(now, from, link);
+        let has_slot = request.is_some_and(|request| self.claim_slot(now, request));
+        if has_slot {
+            self.observe_component(component);
+            self.add_neighbor(now, from, link);
         } else {
-            self.turn_away(from);
+            self.reject_late_accept(from);
         }
-        self.fill(now);
+        self.fill_active_view(now);
     }
 
-    /// The peer has not taken us in. Were we neighbours, we are not any more: it may have
-    /// dropped us between two requests of ours.
-    pub(crate) fn on_refused(&mut self, now: Duration, from: P, peers: &[P]) {
+    /// Handles a refusal. If the peer is a neighbour it is dropped, because it may have dropped
+    /// this node between two requests.
+    pub(crate) fn handle_refused(&mut self, now: Duration, from: P, peers: &[P]) {
         let request = self.requests.take(from);
         #[cfg(feature = "mutants")]
         let keep = self.breaks(crate::config::Mutant::RefusalIgnored);
@@ -85,61 +85,62 @@ impl<P: Peer> HyParView<P> {
             self.drop_neighbor(now, from, DownReason::Disconnected, parting);
         }
         let Some(request) = request else {
-            return self.fill(now);
+            return self.fill_active_view(now);
         };
         self.stats.refused_requests += 1;
-        // "without deleting it from the passive view", but not again in this pass
-        self.refuse_in_this_pass(from);
+        // As in the paper, the peer stays in the passive view.
+        self.skip_in_this_pass(from);
         match request.purpose {
-            Purpose::Join => self.enter_crowd(now),
+            Purpose::Join => self.enter_mass_join(now),
             Purpose::Repair => self.pause_repair(now, peers),
             _ => {}
         }
-        self.end_exchange(request);
-        self.integrate(now, from, peers, Vec::new());
+        self.end_switch(request);
+        self.merge_into_passive(now, from, peers, Vec::new());
         self.release(from);
-        self.fill(now);
+        self.fill_active_view(now);
     }
 
-    /// "Move the sender from the active to the passive view." A request of ours that crosses
-    /// it stands: its answer is still to come.
-    pub(crate) fn on_disconnect(&mut self, now: Duration, from: P, parting: Parting) {
+    /// Moves the sender from the active to the passive view, or forgets it if it is leaving. A
+    /// request that crossed the DISCONNECT stays pending, because its answer will still arrive.
+    pub(crate) fn handle_disconnect(&mut self, now: Duration, from: P, parting: Parting) {
         if parting == Parting::Leaving {
             let request = self.requests.find(from);
             let asked = request.is_some_and(|request| request.purpose == Purpose::Join);
             self.forget(now, from, DownReason::PeerLeft, None);
             if asked {
-                self.event(Event::ContactLeft { contact: from });
+                self.emit(Event::ContactLeft { contact: from });
             }
-            return self.fill(now);
+            return self.fill_active_view(now);
         }
         if !self.active.contains(from) {
             return;
         }
         if parting == Parting::Switched {
             self.drop_neighbor(now, from, DownReason::Switched, None);
-            self.on_switched(now, from);
+            self.handle_switched(now, from);
         } else {
             self.drop_neighbor(now, from, DownReason::Disconnected, None);
-            self.refuse_in_this_pass(from);
+            self.skip_in_this_pass(from);
         }
-        self.fill(now);
+        self.fill_active_view(now);
     }
 
-    /// Says yes, and takes it in. In this order: what the driver says to a new neighbour must not
-    /// come before that it is one.
-    pub(crate) fn welcome(&mut self, now: Duration, peer: P, link: Link) {
+    /// Sends the acceptance and then adds the neighbour. In this order, the acceptance precedes
+    /// anything that the driver sends to a new neighbour.
+    pub(crate) fn accept_and_add(&mut self, now: Duration, peer: P, link: Link) {
         self.accept(peer);
-        self.take_in(now, peer, link);
+        self.add_neighbor(now, peer, link);
     }
 
-    /// Both ends know, or will by an answer or request under way.
-    pub(crate) fn take_in(&mut self, now: Duration, peer: P, link: Link) {
+    /// Adds a neighbour, evicting others if necessary. The peer has added this node, or will on a
+    /// message that is in flight.
+    pub(crate) fn add_neighbor(&mut self, now: Duration, peer: P, link: Link) {
         if self.active.contains(peer) {
             return;
         }
         if let Some(request) = self.requests.take(peer) {
-            self.end_exchange(request);
+            self.end_switch(request);
         }
         self.probing.remove(&peer);
         while self.active.len() >= self.target() {
@@ -151,25 +152,25 @@ impl<P: Peer> HyParView<P> {
         self.lost.remove(peer);
         self.refused.remove(&peer);
         self.seekers.remove(peer);
-        self.pause.end();
+        self.backoff.reset();
         self.active.push(peer, link);
         self.outputs.push_back(Output::Up { peer, link });
     }
 
-    /// Takes a neighbour out, and says so to whom it concerns. Whoever is not known to be
-    /// dead or gone goes to the address book.
+    /// Removes a neighbour and optionally sends it DISCONNECT. It moves to the passive view unless
+    /// its link failed, it is untrusted, or either node is leaving.
     pub(crate) fn drop_neighbor(
         &mut self,
         now: Duration,
         peer: P,
         reason: DownReason,
-        tell: Option<Parting>,
+        disconnect: Option<Parting>,
     ) {
         if !self.active.remove(peer) {
             return;
         }
         self.outputs.push_back(Output::Down { peer, reason });
-        if let Some(parting) = tell {
+        if let Some(parting) = disconnect {
             self.send(peer, Message::Disconnect { parting });
         }
         match reason {
@@ -183,27 +184,27 @@ impl<P: Peer> HyParView<P> {
                 self.passive.add(rng, peer, peer, &mut Vec::new());
             }
         }
-        // even if the link has ended: there may be a newer one
+        // Release even if the link has ended, because there may be a newer one.
         self.release(peer);
         if reason != DownReason::Switched {
             self.partner_lost(peer);
         }
         if reason == DownReason::LinkFailed {
-            self.pause.end();
-            self.crowd = None;
+            self.backoff.reset();
+            self.mass_join = None;
             self.shuffle_again(peer);
         }
         if self.active.is_empty() {
-            // who refused asks of low priority may not refuse the next
+            // Peers that refused a low-priority request may accept a high-priority one.
             self.refused.clear();
         }
     }
 
-    /// Drops somebody young to make room. `false`: there is nobody.
+    /// Evicts a random neighbour, except the protected oldest. Returns `false` if there is none.
     pub(crate) fn evict(&mut self, now: Duration) -> bool {
         let keep = self.config.eviction_cap.as_ref();
         let keep = keep.map_or(0, |cap| cap.keep_oldest.min(self.target() / 2));
-        let Some(peer) = self.active.pick_young(&mut self.rng, keep) else {
+        let Some(peer) = self.active.pick_except_oldest(&mut self.rng, keep) else {
             return false;
         };
         self.stats.evictions += 1;
@@ -214,8 +215,8 @@ impl<P: Peer> HyParView<P> {
         true
     }
 
-    /// Whether `by` may cost us a neighbour now; counts it if one must go.
-    pub(crate) fn force(&mut self, now: Duration, by: P) -> bool {
+    /// Whether the eviction cap lets `by` force a new neighbour in. Charges it if the view is full.
+    pub(crate) fn allow_eviction(&mut self, now: Duration, by: P) -> bool {
         if self.active.len() < self.target() {
             return true;
         }
@@ -224,29 +225,31 @@ impl<P: Peer> HyParView<P> {
         };
         let group = self.groups.iter().find(|(peer, _)| *peer == by);
         let group = group.map_or(Group::Alone(by), |(_, group)| Group::Named(*group));
-        let allowed = self.forced.has(now, group, cap.per_group, cap.refill)
-            && self.forced_total.has(now, cap.total, cap.refill);
+        let allowed = self
+            .forced_limit
+            .allows(now, group, cap.per_group, cap.refill)
+            && self.forced_total_limit.allows(now, cap.total, cap.refill);
         if allowed {
-            self.forced.take(now, group, cap.refill);
-            self.forced_total.take(now, cap.refill);
+            self.forced_limit.take(now, group, cap.refill);
+            self.forced_total_limit.take(now, cap.refill);
         } else {
             self.stats.cap_hits += 1;
-            self.event(Event::CapHit { by });
+            self.emit(Event::CapHit { by });
         }
         allowed
     }
 
-    /// Whether there is a place that is not kept for the end of an exchange.
+    /// Whether there is a free slot that is not reserved for a switch.
     pub(crate) fn has_room(&self) -> bool {
-        self.active.len() + self.kept_places() < self.target()
+        self.active.len() + self.reserved_slots() < self.target()
     }
 
-    /// Whether there is still a place for what we asked for, and frees it in an exchange.
-    fn make_place(&mut self, now: Duration, request: Request<P>) -> bool {
+    /// Whether there is a slot for the peer that accepted `request`. For a switch, frees it.
+    fn claim_slot(&mut self, now: Duration, request: Request<P>) -> bool {
         match request.purpose {
             Purpose::Join | Purpose::Walk | Purpose::Merge => true,
             Purpose::Repair => self.has_room(),
-            Purpose::Ask | Purpose::Link => self.finish_exchange(now, request),
+            Purpose::SwitchAsk | Purpose::SwitchLink => self.finish_switch(now, request),
         }
     }
 
@@ -269,25 +272,25 @@ impl<P: Peer> HyParView<P> {
         self.send(to, msg);
     }
 
-    /// We asked once, but not any more.
-    fn turn_away(&mut self, peer: P) {
+    /// Disconnects a peer that accepted a request that is no longer pending.
+    fn reject_late_accept(&mut self, peer: P) {
         #[cfg(feature = "mutants")]
         if self.breaks(crate::config::Mutant::LateAcceptIgnored) {
             return;
         }
-        self.part(peer, Parting::Unwanted);
+        self.send_disconnect(peer, Parting::Unwanted);
     }
 
-    /// To somebody who is no neighbour and is not being asked.
-    pub(crate) fn part(&mut self, peer: P, parting: Parting) {
+    /// Sends DISCONNECT to a peer that is not a neighbour and has no pending request.
+    pub(crate) fn send_disconnect(&mut self, peer: P, parting: Parting) {
         self.send(peer, Message::Disconnect { parting });
         self.release(peer);
     }
 
-    /// What a neighbour believes about the component.
-    pub(crate) fn hear(&mut self, component: Option<Component<P>>) {
+    /// Merges the component that a peer reports.
+    pub(crate) fn observe_component(&mut self, component: Option<Component<P>>) {
         if let (Some(_), Some(component)) = (&self.config.lost_book, component) {
-            self.fingerprint.hear(component);
+            self.component_tracker.observe(component);
         }
     }
 }

@@ -1,154 +1,153 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the driver brings besides messages, and what it is to do.
+//! The types of the driver interface.
 
 use std::time::Duration;
 
 use crate::message::Message;
 
-/// One connection to a peer. The driver numbers them, and a newer one of the same
-/// peer has a larger number.
+/// Identifies a link. The driver gives a newer link to the same peer a larger number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Link(pub u64);
 
 /// How a link ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LinkDown {
-    /// By silence or a reset: the peer may be dead.
+    /// It timed out or was reset: the peer may have failed.
     Failed,
     /// The peer closed it.
     Closed,
-    /// We closed it, or a newer link took its place.
+    /// This node closed it, or a newer link replaced it.
     Local,
 }
 
-/// What the driver must do, in this order.
+/// An action for the driver, to be carried out in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output<P> {
-    /// Send a message. Without a link the driver dials, keeps the order, and says
-    /// [`crate::HyParView::handle_dial_failed`] when it cannot. The link is needed from
-    /// now on, until it or the dial ends or it is released.
+    /// Send a message. Without a link, the driver dials and queues messages in order, and calls
+    /// [`crate::HyParView::handle_dial_failed`] if the dial fails. The link is needed until it
+    /// ends, the dial fails or [`Output::Release`] follows.
     Send {
-        /// To whom.
+        /// The receiver.
         to: P,
-        /// What.
+        /// The message.
         msg: Message<P>,
     },
-    /// The link to this peer is not needed here any longer. Whoever dialled closes it, once
-    /// all is sent, when nobody else needs it either.
+    /// The overlay no longer needs the link to this peer. Its initiator closes it once all
+    /// messages are sent and no other component needs it.
     Release {
-        /// Whose link.
+        /// The peer.
         peer: P,
     },
-    /// A neighbour. It knows that, or learns it from what was sent before this.
+    /// A peer became a neighbour. It knows that already, or learns it from an earlier `Send`.
     Up {
-        /// Who it is.
+        /// The new neighbour.
         peer: P,
-        /// By which link it spoke.
+        /// The link that its message arrived on.
         link: Link,
     },
-    /// No longer a neighbour; each follows its [`Output::Up`].
+    /// A peer is no longer a neighbour. Emitted once per [`Output::Up`].
     Down {
-        /// Who it was.
+        /// The former neighbour.
         peer: P,
-        /// Why.
+        /// The cause.
         reason: DownReason,
     },
-    /// For logs and counters.
+    /// An event for logs and counters.
     Event(Event<P>),
 }
 
-/// Why somebody is no longer a neighbour.
+/// Why a peer is no longer a neighbour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DownReason {
-    /// We needed the place.
+    /// This node needed the slot.
     Evicted,
-    /// The peer needed the place, or had none.
+    /// The peer needed the slot, or had none.
     Disconnected,
-    /// An exchange of links.
+    /// The link was replaced in a switch.
     Switched,
-    /// The link failed. The only reason that says anything about the peer's life.
+    /// The link failed. This is the only reason that suggests that the peer has failed.
     LinkFailed,
     /// The link was closed.
     LinkClosed,
     /// The peer leaves the cluster.
     PeerLeft,
-    /// We leave the cluster.
+    /// This node leaves the cluster.
     Leaving,
-    /// The driver wants it forgotten.
+    /// The driver called `handle_forget`.
     Forgotten,
 }
 
 impl DownReason {
-    /// Whether the peer may be dead. All other reasons are maintenance of the overlay, and
-    /// must not touch anybody's opinion of the peer.
+    /// Whether the peer may have failed. All other reasons are overlay maintenance and must not
+    /// affect the peer's status as a member.
     #[must_use]
     pub fn is_failure(self) -> bool {
         self == Self::LinkFailed
     }
 }
 
-/// Something worth a line in a log.
+/// A notification for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<P> {
-    /// The contact did not take our JOIN.
+    /// The JOIN was not answered or could not be sent.
     JoinFailed {
-        /// Which contact.
+        /// The contact.
         contact: P,
     },
-    /// The contact has left its cluster itself, and takes nobody in.
+    /// The contact has left its cluster and accepts no joins.
     ContactLeft {
-        /// Which contact.
+        /// The contact.
         contact: P,
     },
     /// A repair ran out of candidates.
     UnderFilled {
-        /// Since when neighbours are missing.
+        /// Since when the active view has been too small.
         since: Duration,
-        /// How many there are.
+        /// The current number of neighbours.
         active: usize,
     },
-    /// A lost peer belongs to another component; it is asked to be a neighbour.
+    /// A lost peer is in another component, and is asked to become a neighbour.
     Merging {
-        /// Which peer.
+        /// The peer.
         with: P,
     },
-    /// A link was not given up because too many were taken by force lately.
+    /// A forced eviction was refused because of the eviction cap.
     CapHit {
-        /// Who insisted.
+        /// The peer that tried to force it.
         by: P,
     },
-    /// A newcomer was sent on, because we are in too many address books already.
+    /// A joiner was redirected, to keep this node out of too many passive views.
     HubDeclined {
-        /// Which newcomer.
+        /// The joiner.
         joiner: P,
     },
 }
 
-/// A peer broke the protocol. Nothing has changed here; the driver counts, and closes the
-/// link when it goes on.
+/// A protocol violation by a peer. The message had no effect. The driver counts violations and
+/// closes the link if they continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Misbehaved<P> {
-    /// The culprit.
+    /// The peer.
     pub peer: P,
-    /// What it did.
+    /// The kind of violation.
     pub offence: Offence,
 }
 
-/// What a peer did wrong.
+/// A kind of protocol violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Offence {
-    /// It speaks with our own id.
+    /// The sender uses this node's id.
     OwnId,
     /// More ids in one message than [`crate::MAX_PEERS`].
     TooManyPeers,
-    /// A longer walk than [`crate::MAX_TTL`].
+    /// A TTL above [`crate::MAX_TTL`].
     LongWalk,
-    /// More JOINs or NEIGHBORs of high priority than allowed.
+    /// JOINs and high-priority NEIGHBORs above their rate limit.
     UrgentFlood,
-    /// More messages than allowed.
+    /// Other messages above their rate limit.
     Flood,
-    /// An id where it makes no sense, such as a node that exchanges a link with itself.
+    /// An impossible id, such as a node that switches a link with itself.
     Nonsense,
 }
 

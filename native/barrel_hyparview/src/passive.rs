@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The address book.
+//! The passive view.
 
 use rand_chacha::ChaCha8Rng;
 
 use crate::active::{pick, sample};
 
-/// Somebody who may be alive, and who told us.
+/// A peer, and the peer that supplied its id.
 #[derive(Clone, Copy, Debug)]
 struct Entry<P> {
     peer: P,
@@ -14,14 +14,14 @@ struct Entry<P> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Passive<P> {
+pub(crate) struct PassiveView<P> {
     entries: Vec<Entry<P>>,
     size: usize,
-    /// Most entries of one introducer.
+    /// Maximum number of entries per introducer.
     share: usize,
 }
 
-impl<P: Copy + Ord> Passive<P> {
+impl<P: Copy + Ord> PassiveView<P> {
     /// `share` is in percent of the size.
     pub(crate) fn new(size: usize, share: Option<u8>) -> Self {
         let share = share.map_or(size, |percent| (size * usize::from(percent) / 100).max(1));
@@ -56,8 +56,9 @@ impl<P: Copy + Ord> Passive<P> {
         sample(rng, self.peers(), size)
     }
 
-    /// Adds somebody new. Room is made by one of the same introducer who has too many, else
-    /// by one of `sent`, whom the other side has now and so is not lost, else by chance.
+    /// Adds a peer if it is new. If the introducer has used up its share, one of its entries is
+    /// replaced. A full view first drops peers in `sent`, which the shuffle partner now knows, and
+    /// then random ones.
     pub(crate) fn add(&mut self, rng: &mut ChaCha8Rng, peer: P, introducer: P, sent: &mut Vec<P>) {
         if self.size == 0 || self.contains(peer) {
             return;
@@ -84,7 +85,7 @@ impl<P: Copy + Ord> Passive<P> {
 
     pub(crate) fn check(&self) -> Result<(), &'static str> {
         if self.entries.len() > self.size {
-            return Err("the address book is larger than allowed");
+            return Err("the passive view is larger than allowed");
         }
         if self.share == self.size {
             return Ok(());
@@ -93,7 +94,7 @@ impl<P: Copy + Ord> Passive<P> {
         introducers.sort_unstable();
         let mut shares = introducers.chunk_by(|one, other| one == other);
         if shares.any(|share| share.len() > self.share) {
-            return Err("an introducer has more than its share of the address book");
+            return Err("an introducer has more than its share of the passive view");
         }
         Ok(())
     }
@@ -106,23 +107,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_other_side_has_makes_room_first() {
+    fn peers_sent_in_a_shuffle_are_dropped_first() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut book = Passive::new(4, None);
-        (1..=4).for_each(|peer| book.add(&mut rng, peer, 0, &mut Vec::new()));
+        let mut view = PassiveView::new(4, None);
+        (1..=4).for_each(|peer| view.add(&mut rng, peer, 0, &mut Vec::new()));
         let mut sent = vec![2, 3];
-        book.add(&mut rng, 5, 9, &mut sent);
-        book.add(&mut rng, 6, 9, &mut sent);
-        assert_eq!(book.peers().collect::<Vec<_>>(), [1, 4, 5, 6]);
+        view.add(&mut rng, 5, 9, &mut sent);
+        view.add(&mut rng, 6, 9, &mut sent);
+        assert_eq!(view.peers().collect::<Vec<_>>(), [1, 4, 5, 6]);
     }
 
     #[test]
-    fn an_introducer_replaces_only_its_own() {
+    fn an_introducer_replaces_only_its_own_entries() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let mut book = Passive::new(8, Some(25));
-        (1..=6).for_each(|peer| book.add(&mut rng, peer, peer, &mut Vec::new()));
-        (10..99).for_each(|peer| book.add(&mut rng, peer, 9, &mut Vec::new()));
-        assert_eq!(book.len(), 8);
-        assert!((1..=6).all(|peer| book.contains(peer)));
+        let mut view = PassiveView::new(8, Some(25));
+        (1..=6).for_each(|peer| view.add(&mut rng, peer, peer, &mut Vec::new()));
+        (10..99).for_each(|peer| view.add(&mut rng, peer, 9, &mut Vec::new()));
+        assert_eq!(view.len(), 8);
+        assert!((1..=6).all(|peer| view.contains(peer)));
     }
 }

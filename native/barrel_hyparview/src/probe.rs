@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Whether somebody we lost is there again, or somewhere else.
+//! Probes lost peers and seeds, and merges with other components.
 
 use std::time::Duration;
 
@@ -12,48 +12,48 @@ use crate::output::Event;
 use crate::request::Purpose;
 use crate::{HyParView, Peer};
 
-/// Odds while the size of the cluster is not known: those of 1,000 nodes.
-const ODDS_UNKNOWN: (u32, u32) = (5, 100);
+/// Probability of a probe per period while the cluster size is unknown: that for 1,000 nodes.
+const DEFAULT_PROBABILITY: (u32, u32) = (5, 100);
 
-/// Best odds, in a small cluster.
-const BEST_ODDS: (u32, u32) = (1, 4);
+/// Maximum probability of a probe per period, reached in small clusters.
+const MAX_PROBABILITY: (u32, u32) = (1, 4);
 
 impl<P: Peer> HyParView<P> {
-    /// Now and then, so that all nodes together ask equally often however many they are. Who
-    /// has no neighbour asks each time.
+    /// Probes with a probability that keeps the cluster-wide rate independent of the cluster size.
+    /// A node without neighbours probes in every period.
     pub(crate) fn maybe_probe(&mut self, now: Duration) {
-        let Some(book) = &self.config.lost_book else {
+        let Some(config) = &self.config.lost_book else {
             return;
         };
         if self.active.is_empty() {
             return self.probe_several(now);
         }
         let (probes, members) = (
-            book.probes_per_period,
+            config.probes_per_period,
             u32::try_from(self.members).unwrap_or(u32::MAX),
         );
-        let (some, of) = match members {
-            0 => ODDS_UNKNOWN,
-            _ if probes >= members / BEST_ODDS.1 => BEST_ODDS,
+        let (numerator, denominator) = match members {
+            0 => DEFAULT_PROBABILITY,
+            _ if probes >= members / MAX_PROBABILITY.1 => MAX_PROBABILITY,
             _ => (probes, members),
         };
-        if self.rng.random_ratio(some, of) {
-            let missing = self.missing();
-            let peer = pick(&mut self.rng, missing.into_iter());
+        if self.rng.random_ratio(numerator, denominator) {
+            let candidates = self.probe_candidates();
+            let peer = pick(&mut self.rng, candidates.into_iter());
             peer.into_iter().for_each(|peer| self.probe(now, peer));
         }
     }
 
-    /// As many as may be dialled at once.
+    /// Probes up to `dials_at_once` peers.
     pub(crate) fn probe_several(&mut self, now: Duration) {
         let several = self.config.dials_at_once.max(1);
-        let missing = self.missing();
-        let peers = sample(&mut self.rng, missing.into_iter(), several);
+        let candidates = self.probe_candidates();
+        let peers = sample(&mut self.rng, candidates.into_iter(), several);
         peers.into_iter().for_each(|peer| self.probe(now, peer));
     }
 
-    /// Lost peers and contacts that are nowhere in sight.
-    fn missing(&self) -> Vec<P> {
+    /// Lost peers and seeds that are not neighbours and have no pending request or probe.
+    fn probe_candidates(&self) -> Vec<P> {
         let seeds = self.lost.seeds().filter(|seed| !self.lost.contains(*seed));
         seeds
             .chain(self.lost.peers())
@@ -70,16 +70,16 @@ impl<P: Peer> HyParView<P> {
         self.send(peer, Message::Probe { component });
     }
 
-    pub(crate) fn on_probe(&mut self, from: P) {
+    pub(crate) fn handle_probe(&mut self, from: P) {
         let component = self.component();
         self.send(from, Message::ProbeReply { component });
         self.release(from);
     }
 
-    /// A lost peer of our own component has been found by others. One of another component
-    /// becomes a neighbour in any case, but we do so once, and then wait for the news to
-    /// cross both: every node at once would tear both to pieces.
-    pub(crate) fn on_probe_reply(
+    /// A peer in the same component is no longer lost. A peer in another component gets a forced
+    /// request. Further merges then pause until the component id has spread through both sides,
+    /// because many forced requests at once would break up both.
+    pub(crate) fn handle_probe_reply(
         &mut self,
         now: Duration,
         from: P,
@@ -88,27 +88,32 @@ impl<P: Peer> HyParView<P> {
         if self.probing.remove(&from).is_none() {
             return;
         }
-        let elsewhere = component.is_some_and(|theirs| self.fingerprint.differs(theirs));
+        let other_component =
+            component.is_some_and(|theirs| self.component_tracker.differs(theirs));
         if self.active.contains(from) || self.requests.contains(from) {
             return;
         }
-        if elsewhere && (self.merge_pause == 0 || self.active.is_empty()) {
+        if other_component && (self.merge_pause == 0 || self.active.is_empty()) {
             if self.request(now, from, Purpose::Merge) {
-                let pause = self.config.lost_book.as_ref().map(|book| book.stale_after);
+                let pause = self
+                    .config
+                    .lost_book
+                    .as_ref()
+                    .map(|config| config.stale_after);
                 self.merge_pause = pause.unwrap_or(0);
                 self.stats.merges += 1;
-                self.event(Event::Merging { with: from });
+                self.emit(Event::Merging { with: from });
             }
             return;
         }
-        if !elsewhere {
-            // A contact is asked by all; it would end in everybody's address book.
+        if !other_component {
+            // Not for seeds: all nodes probe them, so they would end up in all passive views.
             if self.lost.contains(from) {
                 self.lost.remove(from);
-                self.remember(from, from);
+                self.add_to_passive(from, from);
             }
         }
         self.release(from);
-        self.fill(now);
+        self.fill_active_view(now);
     }
 }

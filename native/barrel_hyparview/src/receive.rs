@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What comes in is looked at here before it changes anything.
+//! Validates, rate-limits and dispatches incoming messages.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::output::{DownReason, Link, Misbehaved, Offence};
 use crate::{HyParView, Peer};
 
 impl<P: Peer> HyParView<P> {
-    /// A peer said something over that link.
+    /// Handles a message that arrived on `link`. A message from an outdated link is ignored.
     ///
     /// # Errors
-    /// The peer broke the protocol; neither views nor books have changed.
+    /// The peer violated the protocol. The views are unchanged.
     pub fn handle_message(
         &mut self,
         now: Duration,
@@ -20,26 +20,27 @@ impl<P: Peer> HyParView<P> {
         link: Link,
         msg: Message<P>,
     ) -> Result<(), Misbehaved<P>> {
-        self.wake(now);
+        self.start_timers(now);
         if self.is_stale(from, link) {
             self.stats.stale += 1;
             return Ok(());
         }
-        self.vet(now, from, &msg).map_err(|offence| Misbehaved {
-            peer: from,
-            offence,
-        })?;
+        self.validate(now, from, &msg)
+            .map_err(|offence| Misbehaved {
+                peer: from,
+                offence,
+            })?;
         if self.active.find(from).is_some_and(|n| n.link < link) {
-            // the driver owes us the end of the older link
+            // The older link has ended, but the driver has not reported that yet.
             self.drop_neighbor(now, from, DownReason::LinkClosed, None);
         }
         if self.left {
             self.answer_after_leave(from, &msg);
         } else {
             self.sampler.offer(from);
-            self.on_message(now, from, link, msg);
+            self.dispatch(now, from, link, msg);
         }
-        self.after(now);
+        self.finish_input(now);
         Ok(())
     }
 
@@ -51,7 +52,7 @@ impl<P: Peer> HyParView<P> {
         self.ended.contains(from, link) || self.active.find(from).is_some_and(|n| n.link > link)
     }
 
-    fn vet(&mut self, now: Duration, from: P, msg: &Message<P>) -> Result<(), Offence> {
+    fn validate(&mut self, now: Duration, from: P, msg: &Message<P>) -> Result<(), Offence> {
         if from == self.me {
             return Err(Offence::OwnId);
         }
@@ -80,7 +81,7 @@ impl<P: Peer> HyParView<P> {
         self.charge(now, from, msg)
     }
 
-    /// Counts the message against what its sender may ask for.
+    /// Charges the message to the sender's rate limit.
     fn charge(&mut self, now: Duration, from: P, msg: &Message<P>) -> Result<(), Offence> {
         let Some(limit) = &self.config.rate_limit else {
             return Ok(());
@@ -93,16 +94,16 @@ impl<P: Peer> HyParView<P> {
                     ..
                 }
         );
-        if urgent && !self.urgent.try_take(now, from, limit.urgent) {
+        if urgent && !self.urgent_limit.try_take(now, from, limit.urgent) {
             return Err(Offence::UrgentFlood);
         }
-        if !urgent && !self.ordinary.try_take(now, from, limit.ordinary) {
+        if !urgent && !self.ordinary_limit.try_take(now, from, limit.ordinary) {
             return Err(Offence::Flood);
         }
         Ok(())
     }
 
-    /// Whoever has us, or is about to, hears that we have gone.
+    /// Sends DISCONNECT to a peer that has, or is about to have, this node as a neighbour.
     fn answer_after_leave(&mut self, from: P, msg: &Message<P>) {
         if !matches!(
             msg,
@@ -112,42 +113,46 @@ impl<P: Peer> HyParView<P> {
                     ..
                 }
         ) {
-            self.part(from, Parting::Leaving);
+            self.send_disconnect(from, Parting::Leaving);
         }
     }
 
-    fn on_message(&mut self, now: Duration, from: P, link: Link, msg: Message<P>) {
+    fn dispatch(&mut self, now: Duration, from: P, link: Link, msg: Message<P>) {
         match msg {
-            Message::Join => self.on_join(now, from, link),
-            Message::ForwardJoin { joiner, ttl } => self.on_forward_join(now, from, joiner, ttl),
+            Message::Join => self.handle_join(now, from, link),
+            Message::ForwardJoin { joiner, ttl } => {
+                self.handle_forward_join(now, from, joiner, ttl)
+            }
             Message::Neighbor {
                 priority,
                 component,
-            } => self.on_neighbor(now, from, link, priority, component),
+            } => self.handle_neighbor(now, from, link, priority, component),
             Message::NeighborReply {
                 accepted: true,
                 component,
                 ..
-            } => self.on_accepted(now, from, link, component),
-            Message::NeighborReply { peers, .. } => self.on_refused(now, from, &peers),
-            Message::Disconnect { parting } => self.on_disconnect(now, from, parting),
+            } => self.handle_accepted(now, from, link, component),
+            Message::NeighborReply { peers, .. } => self.handle_refused(now, from, &peers),
+            Message::Disconnect { parting } => self.handle_disconnect(now, from, parting),
             Message::Shuffle {
                 origin,
                 ttl,
                 peers,
                 component,
-            } => self.on_shuffle(now, from, origin, ttl, peers, component),
+            } => self.handle_shuffle(now, from, origin, ttl, peers, component),
             Message::ShuffleReply { peers, component } => {
-                self.on_shuffle_reply(now, from, &peers, component);
+                self.handle_shuffle_reply(now, from, &peers, component);
             }
-            Message::Probe { .. } => self.on_probe(from),
-            Message::ProbeReply { component } => self.on_probe_reply(now, from, component),
-            Message::SwitchAsk { old } => self.on_switch_ask(now, from, link, old),
+            Message::Probe { .. } => self.handle_probe(from),
+            Message::ProbeReply { component } => self.handle_probe_reply(now, from, component),
+            Message::SwitchAsk { old } => self.handle_switch_ask(now, from, link, old),
             Message::SwitchReplace { initiator, old } => {
-                self.on_switch_replace(now, from, initiator, old);
+                self.handle_switch_replace(now, from, initiator, old);
             }
-            Message::SwitchRefuse => self.on_switch_refuse(from),
-            Message::SwitchLink { initiator } => self.on_switch_link(now, from, link, initiator),
+            Message::SwitchRefuse => self.handle_switch_refuse(from),
+            Message::SwitchLink { initiator } => {
+                self.handle_switch_link(now, from, link, initiator)
+            }
         }
     }
 }

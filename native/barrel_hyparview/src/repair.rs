@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Free places are filled from the address book.
+//! Fills free slots of the active view, and sends and ends neighbour requests.
 
 use std::time::Duration;
 
 use crate::active::pick;
 use crate::config::MAX_VIEW;
-use crate::crowd::Crowd;
+use crate::mass_join::MassJoin;
 use crate::message::{Message, Parting, Priority};
 use crate::output::{DownReason, Event};
 use crate::request::{Purpose, Request};
@@ -14,29 +14,29 @@ use crate::switch::Role;
 use crate::{HyParView, Peer};
 
 impl<P: Peer> HyParView<P> {
-    /// Fills free places: asks peers that are said to look for a neighbour, then random entries of the passive
-    /// view, several at once. A peer that refused is asked again in the next shuffle period. After a refusal the
-    /// random ones wait for the end of the pause.
-    pub(crate) fn fill(&mut self, now: Duration) {
+    /// Sends requests for the free slots, several at once: first to peers named in a refusal, then
+    /// to random peers of the passive view. The random ones wait for the pause after a refusal. A
+    /// peer that refused is not asked again until the next shuffle period.
+    pub(crate) fn fill_active_view(&mut self, now: Duration) {
         if self.left {
             return;
         }
-        let occupied = self.active.len() + self.kept_places();
+        let occupied = self.active.len() + self.reserved_slots();
         let free = self.target().saturating_sub(occupied);
-        let at_once = free.min(match self.crowd {
-            Some(_) => Crowd::max_requests(self.active.len()),
+        let at_once = free.min(match self.mass_join {
+            Some(_) => MassJoin::max_requests(self.active.len()),
             None => self.config.dials_at_once.max(1),
         });
-        while self.repairs() < at_once {
+        while self.pending_repairs() < at_once {
             let mut candidate = self.next_hint();
             if candidate.is_none() {
                 if self.is_pausing() {
                     return;
                 }
-                candidate = self.candidate();
+                candidate = self.pick_candidate();
             }
             let Some(peer) = candidate else {
-                return self.run_out(now);
+                return self.handle_no_candidates(now);
             };
             if !self.request(now, peer, Purpose::Repair) {
                 return;
@@ -46,26 +46,26 @@ impl<P: Peer> HyParView<P> {
 
     /// A node without a neighbour never waits.
     fn is_pausing(&self) -> bool {
-        self.pause.until().is_some() && !self.active.is_empty()
+        self.backoff.until().is_some() && !self.active.is_empty()
     }
 
-    /// A candidate has refused, and named peers that look for a neighbour as well.
+    /// Backs off after a refusal, and keeps the peers that it named as the next candidates.
     pub(crate) fn pause_repair(&mut self, now: Duration, seekers: &[P]) {
         if let Some(config) = &self.config.repair_pause {
-            self.pause.on_refused(now, config);
+            self.backoff.start(now, config);
             self.hints = seekers.to_vec();
         }
     }
 
-    /// The contact has refused this node.
-    pub(crate) fn enter_crowd(&mut self, now: Duration) {
+    /// Limits requests after the contact has refused the JOIN, see `mass_join.rs`.
+    pub(crate) fn enter_mass_join(&mut self, now: Duration) {
         let (quiet, longest) = (self.config.crowd_quiet, self.config.shuffle_period);
-        self.crowd = quiet.map(|quiet| Crowd::new(now, quiet, longest));
+        self.mass_join = quiet.map(|quiet| MassJoin::new(now, quiet, longest));
     }
 
-    fn repairs(&self) -> usize {
-        let repairs = |request: &&Request<P>| request.purpose == Purpose::Repair;
-        self.requests.iter().filter(repairs).count()
+    fn pending_repairs(&self) -> usize {
+        let is_repair = |request: &&Request<P>| request.purpose == Purpose::Repair;
+        self.requests.iter().filter(is_repair).count()
     }
 
     fn next_hint(&mut self) -> Option<P> {
@@ -78,7 +78,7 @@ impl<P: Peer> HyParView<P> {
     }
 
     /// The sampler is used when the passive view has no candidate.
-    fn candidate(&mut self) -> Option<P> {
+    fn pick_candidate(&mut self) -> Option<P> {
         let may_ask = |peer: &P| self.may_ask(*peer);
         let mut candidates: Vec<P> = self.passive.peers().filter(may_ask).collect();
         if candidates.is_empty() {
@@ -94,52 +94,53 @@ impl<P: Peer> HyParView<P> {
             && !self.refused.contains(&peer)
     }
 
-    /// Nobody is left to ask. Who has no neighbour at all turns to those it once knew.
-    fn run_out(&mut self, now: Duration) {
+    /// Reports that no candidate is left. A node without neighbours then probes lost peers and
+    /// seeds.
+    fn handle_no_candidates(&mut self, now: Duration) {
         if self.exhausted || self.requests.iter().next().is_some() {
             return;
         }
         self.exhausted = true;
         let active = self.active.len();
         if let Some(since) = self.under_filled_since {
-            self.event(Event::UnderFilled { since, active });
+            self.emit(Event::UnderFilled { since, active });
         }
         if self.active.is_empty() {
             self.probe_several(now);
         }
     }
 
-    /// Asks a peer to be our neighbour. `false`: too much is asked already.
+    /// Asks a peer to become a neighbour. Returns `false` if too many requests are pending.
     pub(crate) fn request(&mut self, now: Duration, peer: P, purpose: Purpose) -> bool {
         if self.requests.is_full() && !self.requests.contains(peer) {
             return false;
         }
         let timeout = match (&purpose, &self.config.switch) {
-            (Purpose::Ask, Some(switch)) => switch.timeout,
-            (Purpose::Link, Some(switch)) => switch.timeout / 3,
+            (Purpose::SwitchAsk, Some(switch)) => switch.timeout,
+            (Purpose::SwitchLink, Some(switch)) => switch.timeout / 3,
             _ => self.config.neighbor_timeout,
         };
-        // "High if and only if there is no neighbour"; and one at a time, or several would
-        // drop somebody for the same place.
+        // As in the paper, a repair has high priority only if there is no neighbour. At most one
+        // such request is pending, or several peers would evict a neighbour for the same slot.
         let urgent = purpose.is_forced()
             || purpose == Purpose::Repair
                 && self.active.is_empty()
                 && !self.requests.iter().any(|request| request.urgent);
         if let Some(earlier) = self.requests.take(peer) {
-            self.end_exchange(earlier);
+            self.end_switch(earlier);
         }
         self.stats.requests += 1;
-        self.ask(Request {
+        self.send_request(Request {
             peer,
             purpose,
             until: now.saturating_add(timeout),
             urgent,
-            again: false,
+            retried: false,
         });
         true
     }
 
-    fn ask(&mut self, request: Request<P>) {
+    fn send_request(&mut self, request: Request<P>) {
         let component = self.component();
         let priority = if request.urgent {
             Priority::High
@@ -148,8 +149,10 @@ impl<P: Peer> HyParView<P> {
         };
         let msg = match (request.purpose, &self.role) {
             (Purpose::Join, _) => Message::Join,
-            (Purpose::Ask, Some(Role::Asked { old, .. })) => Message::SwitchAsk { old: *old },
-            (Purpose::Link, Some(Role::Replacing { initiator, .. })) => Message::SwitchLink {
+            (Purpose::SwitchAsk, Some(Role::Initiator { old, .. })) => {
+                Message::SwitchAsk { old: *old }
+            }
+            (Purpose::SwitchLink, Some(Role::Replacing { initiator, .. })) => Message::SwitchLink {
                 initiator: *initiator,
             },
             _ => Message::Neighbor {
@@ -161,32 +164,33 @@ impl<P: Peer> HyParView<P> {
         self.send(request.peer, msg);
     }
 
-    /// The link was closed, not lost: the peer let it go while we asked. It can hear us
-    /// by another one, but is asked only twice.
-    pub(crate) fn ask_again(&mut self, peer: P) {
+    /// Repeats a pending request, once, after its link was closed. The peer is alive: it released
+    /// the link while the request was in flight.
+    pub(crate) fn retry_request(&mut self, peer: P) {
         match self.requests.find(peer) {
-            Some(request) if request.again => {
-                self.refuse_in_this_pass(peer);
+            Some(request) if request.retried => {
+                self.skip_in_this_pass(peer);
                 self.abandon_request(peer);
             }
-            Some(request) => self.ask(Request {
-                again: true,
+            Some(request) => self.send_request(Request {
+                retried: true,
                 ..request
             }),
             None => {}
         }
     }
 
-    /// No link, or no answer: "delete it from the passive view".
+    /// Handles a request whose link failed or that timed out. Except in a switch, the peer moves
+    /// from the passive view to the lost peers.
     pub(crate) fn request_failed(&mut self, now: Duration, peer: P) {
         let Some(request) = self.requests.find(peer) else {
             return;
         };
         self.stats.failed_requests += 1;
-        // With dead candidates, one request at a time would leave this node alone for long.
-        self.crowd = None;
-        let in_exchange = matches!(request.purpose, Purpose::Ask | Purpose::Link);
-        if !in_exchange {
+        // If candidates have failed, one request at a time would isolate this node for too long.
+        self.mass_join = None;
+        let in_switch = matches!(request.purpose, Purpose::SwitchAsk | Purpose::SwitchLink);
+        if !in_switch {
             self.passive.remove(peer);
             self.sampler.forget(&mut self.rng, peer);
             self.lost.insert(now, peer, Duration::ZERO);
@@ -194,27 +198,26 @@ impl<P: Peer> HyParView<P> {
         self.abandon_request(peer);
     }
 
-    /// Waits no longer for that answer.
     pub(crate) fn abandon_request(&mut self, peer: P) {
         let Some(request) = self.requests.take(peer) else {
             return;
         };
         if request.purpose == Purpose::Join {
-            self.event(Event::JoinFailed { contact: peer });
+            self.emit(Event::JoinFailed { contact: peer });
         }
-        self.end_exchange(request);
+        self.end_switch(request);
     }
 
-    /// Not before the next pass.
-    pub(crate) fn refuse_in_this_pass(&mut self, peer: P) {
-        // Repeats within one period cost one refusal each and nothing else.
+    /// Excludes the peer from repair requests until the next pass.
+    pub(crate) fn skip_in_this_pass(&mut self, peer: P) {
+        // Clearing is harmless: asking a peer again costs only one more refusal.
         if self.refused.len() >= MAX_VIEW {
             self.refused.clear();
         }
         self.refused.insert(peer);
     }
 
-    /// A cluster that was small has grown: one neighbour too many goes in each period.
+    /// Evicts one neighbour if the view is too large, which happens when a small cluster grows.
     pub(crate) fn shrink(&mut self, now: Duration) {
         if self.active.len() > self.target() {
             let peer = self.active.pick(&mut self.rng, &[]);

@@ -1,29 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What we have asked others and not heard of yet. Counted apart from the neighbours: a
-//! request is no neighbour.
+//! The table of pending neighbour requests. They do not count as neighbours.
 
 use std::time::Duration;
 
-/// What a neighbour is wanted for.
+/// Why a request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// We are new.
+    /// This node is joining.
     Join,
-    /// A newcomer's walk ended here.
+    /// A joiner's walk ended at this node.
     Walk,
-    /// A place is free.
+    /// The active view has a free slot.
     Repair,
-    /// It is in another component.
+    /// The peer is in another component.
     Merge,
-    /// We began an exchange of links.
-    Ask,
-    /// We are the third in one.
-    Link,
+    /// Step 1 of a switch.
+    SwitchAsk,
+    /// Step 3 of a switch.
+    SwitchLink,
 }
 
 impl Purpose {
-    /// Whether a neighbour of ours makes room for the answer.
+    /// Whether this node evicts a neighbour, if necessary, when the request is accepted.
     pub(crate) fn is_forced(self) -> bool {
         matches!(self, Self::Join | Self::Walk | Self::Merge)
     }
@@ -34,13 +33,13 @@ pub(crate) struct Request<P> {
     pub(crate) peer: P,
     pub(crate) purpose: Purpose,
     pub(crate) until: Duration,
-    /// Asked with high priority.
+    /// Whether it has high priority.
     pub(crate) urgent: bool,
-    /// Asked a second time, after the link was closed under the first.
-    pub(crate) again: bool,
+    /// Whether it was already repeated after its link was closed.
+    pub(crate) retried: bool,
 }
 
-/// Most requests at one time: walks of as many newcomers may end here at once.
+/// Maximum number of pending requests. The walks of this many joiners may end here at once.
 pub(crate) const MAX_REQUESTS: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -71,7 +70,7 @@ impl<P: Copy + Ord> Requests<P> {
         self.find(peer).is_some()
     }
 
-    /// Replaces one to the same peer.
+    /// Replaces any request to the same peer.
     pub(crate) fn insert(&mut self, request: Request<P>) {
         self.take(request.peer);
         self.requests.push(request);

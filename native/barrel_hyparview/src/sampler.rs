@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A reserve of addresses that repetition cannot bias.
+//! A reserve of peers that cannot be biased by repeating ids (Brahms).
 //!
-//! Each slot has a secret key and holds, of all ids ever heard, the one with the smallest
-//! hash under that key (Brahms). A name heard a thousand times counts like one heard once.
+//! Each slot has a secret key and holds, of all ids ever offered, the one with the smallest hash
+//! under that key. Offering an id a thousand times has the same effect as offering it once.
 
 use std::hash::{Hash, Hasher};
 
@@ -41,7 +41,7 @@ impl<P: Copy + Ord + Hash> Sampler<P> {
         }
     }
 
-    /// Whoever has it held a dead one, and begins anew under another key.
+    /// Empties each slot that holds `peer` and gives it a new key.
     pub(crate) fn forget(&mut self, rng: &mut ChaCha8Rng, peer: P) {
         for slot in &mut self.slots {
             if slot.smallest.is_some_and(|(_, held)| held == peer) {
@@ -55,7 +55,7 @@ impl<P: Copy + Ord + Hash> Sampler<P> {
         self.slots.iter_mut().for_each(|slot| slot.smallest = None);
     }
 
-    /// Some may come twice.
+    /// May contain duplicates.
     pub(crate) fn peers(&self) -> impl Iterator<Item = P> {
         self.slots
             .iter()
@@ -69,8 +69,8 @@ fn hash<P: Hash>(key: u64, peer: P) -> u64 {
     mix.finish()
 }
 
-/// The finalizer of SplitMix64 after every eight bytes. The same on every platform, for which
-/// reason sizes count as 64 bit.
+/// Applies the SplitMix64 finaliser after every eight bytes. `usize` is hashed as 64 bits, so the
+/// result is platform-independent.
 struct Mix(u64);
 
 impl Mix {
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_that_is_repeated_gains_nothing() {
+    fn repeating_an_id_has_no_effect() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut once = Sampler::new(&mut rng, 16);
         (0..100_u32).for_each(|peer| once.offer(peer));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_make_room() {
+    fn a_forgotten_peer_frees_its_slots() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut sampler = Sampler::new(&mut rng, 4);
         sampler.offer(1_u32);

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Who asked us for a place of late and got none.
+//! The *seekers*: peers whose request this node recently refused.
 //!
-//! When nearly all views are full, whoever still has a free place can get a neighbour only from
-//! somebody else who has one, and the two do not know each other: asking thirty of a thousand, one
-//! finds a certain other in one period of thirty. But of those whom both ask some are
-//! the same, as often as not, and these know of both. So who refuses names those it
-//! refused before.
+//! When nearly all views are full, a node with a free slot can only link to another such node, and
+//! finding one is slow: asking 30 of 1,000 nodes per period finds a given node once in 30 periods.
+//! But the sets that two seekers ask overlap about half of the time. So a refusal names the peers
+//! that were refused before.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub(crate) struct Seekers<P> {
     size: usize,
-    /// When each asked last, the latest at the end.
+    /// Each seeker with the time of its last request, most recent last.
     seekers: VecDeque<(P, Duration)>,
 }
 
@@ -26,7 +25,6 @@ impl<P: Copy + Ord> Seekers<P> {
         }
     }
 
-    /// It was refused a place.
     pub(crate) fn insert(&mut self, now: Duration, peer: P) {
         if self.size == 0 {
             return;
@@ -42,7 +40,7 @@ impl<P: Copy + Ord> Seekers<P> {
         self.seekers.retain(|(seeker, _)| *seeker != peer);
     }
 
-    /// Those who asked no longer ago than that; whoever seeks still has asked again.
+    /// Removes seekers older than `keep`. A peer that still has a free slot has asked again.
     pub(crate) fn expire(&mut self, now: Duration, keep: Duration) {
         self.seekers
             .retain(|(_, asked)| now.saturating_sub(*asked) <= keep);
@@ -73,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn each_seeker_is_known_once_and_the_first_makes_room() {
+    fn seekers_are_unique_and_the_oldest_is_evicted() {
         let mut seekers = Seekers::new(2);
         for (second, peer) in (1..).zip(['a', 'b', 'a', 'c']) {
             seekers.insert(at(second), peer);
@@ -83,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asked_long_ago_is_forgotten() {
+    fn old_seekers_expire() {
         let mut seekers = Seekers::new(2);
         seekers.insert(at(1), 'a');
         seekers.insert(at(5), 'b');

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Address books are mixed.
+//! Shuffles, which keep the passive views random and fresh.
 
 use std::time::Duration;
 
@@ -8,26 +8,30 @@ use crate::active::sample;
 use crate::message::{Component, MAX_PEERS, Message};
 use crate::{HyParView, Peer};
 
-/// A shuffle of ours that was not answered yet.
+/// This node's unanswered shuffle.
 #[derive(Clone, Debug)]
-pub(crate) struct Shuffled<P> {
+pub(crate) struct PendingShuffle<P> {
     to: P,
-    /// What it took from the address book.
+    /// The peers that it took from the passive view.
     known: Vec<P>,
 }
 
 impl<P: Peer> HyParView<P> {
-    /// The first step of our walk may have been the last thing a neighbour did. Then another
-    /// one gets it: so a node finds out in one period which of its neighbours are dead.
+    /// Repeats the pending shuffle if its first hop has failed. This way a node finds its failed
+    /// neighbours within one period.
     pub(crate) fn shuffle_again(&mut self, lost: P) {
-        if self.shuffled.as_ref().is_some_and(|sent| sent.to == lost) {
+        if self
+            .pending_shuffle
+            .as_ref()
+            .is_some_and(|sent| sent.to == lost)
+        {
             self.shuffle();
         }
     }
 
-    /// Sends ourselves, some neighbours and some of the address book on a random walk.
+    /// Sends this node's id and a sample of both views on a random walk.
     pub(crate) fn shuffle(&mut self) {
-        self.shuffled = None;
+        self.pending_shuffle = None;
         let Some(to) = self.active.pick(&mut self.rng, &[]) else {
             return;
         };
@@ -38,7 +42,7 @@ impl<P: Peer> HyParView<P> {
             .sample(&mut self.rng, self.config.shuffle_passive);
         peers.extend(known.iter().copied());
         peers.truncate(MAX_PEERS);
-        self.shuffled = Some(Shuffled { to, known });
+        self.pending_shuffle = Some(PendingShuffle { to, known });
         self.stats.shuffles += 1;
         let msg = Message::Shuffle {
             origin: self.me,
@@ -49,9 +53,9 @@ impl<P: Peer> HyParView<P> {
         self.send(to, msg);
     }
 
-    /// "Decrement the steps that are left; pass it on while there are any and more than one
-    /// neighbour; else answer to the origin", not to whom it came from, with as many addresses.
-    pub(crate) fn on_shuffle(
+    /// Forwards a shuffle while its TTL lasts and there is more than one neighbour. Otherwise
+    /// replies directly to the origin with a sample of the same size.
+    pub(crate) fn handle_shuffle(
         &mut self,
         now: Duration,
         from: P,
@@ -61,7 +65,7 @@ impl<P: Peer> HyParView<P> {
         component: Option<Component<P>>,
     ) {
         if self.active.contains(from) {
-            self.hear(component);
+            self.observe_component(component);
         }
         let ttl = ttl.saturating_sub(1);
         let next = self.active.pick(&mut self.rng, &[from, origin]);
@@ -76,7 +80,7 @@ impl<P: Peer> HyParView<P> {
                 };
                 self.relay(now, next, msg);
             }
-            // it came back
+            // The walk ended at its origin.
             _ if origin == self.me => {}
             _ => self.answer_shuffle(now, from, origin, &peers),
         }
@@ -93,29 +97,35 @@ impl<P: Peer> HyParView<P> {
         };
         self.relay(now, origin, msg);
         self.release(origin);
-        let mut heard = peers.to_vec();
-        heard.push(origin);
-        self.integrate(now, from, &heard, answer);
+        let mut received = peers.to_vec();
+        received.push(origin);
+        self.merge_into_passive(now, from, &received, answer);
     }
 
-    /// One answer to each shuffle; more would be a way to fill our address book.
-    pub(crate) fn on_shuffle_reply(
+    /// Accepts one reply per shuffle, or a peer could fill the passive view with unsolicited ones.
+    pub(crate) fn handle_shuffle_reply(
         &mut self,
         now: Duration,
         from: P,
         peers: &[P],
         component: Option<Component<P>>,
     ) {
-        let Some(sent) = self.shuffled.take() else {
+        let Some(sent) = self.pending_shuffle.take() else {
             return;
         };
-        self.hear(component);
-        self.integrate(now, from, peers, sent.known);
+        self.observe_component(component);
+        self.merge_into_passive(now, from, peers, sent.known);
     }
 
-    /// "Exclude oneself and whom one knows; when the book is full, drop first what was sent
-    /// to the other side."
-    pub(crate) fn integrate(&mut self, now: Duration, from: P, peers: &[P], mut sent: Vec<P>) {
+    /// Adds `peers` to the passive view, except this node and its neighbours. A full view drops the
+    /// peers in `sent` first.
+    pub(crate) fn merge_into_passive(
+        &mut self,
+        now: Duration,
+        from: P,
+        peers: &[P],
+        mut sent: Vec<P>,
+    ) {
         for &peer in peers {
             if peer == self.me {
                 continue;
@@ -126,6 +136,6 @@ impl<P: Peer> HyParView<P> {
             }
         }
         self.exhausted &= peers.is_empty();
-        self.fill(now);
+        self.fill_active_view(now);
     }
 }

@@ -1,38 +1,38 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Counts.
+//! Counters for metrics.
 
-/// Counts since birth.
+/// Counters since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Messages of links that had ended.
+    /// Messages ignored because their link had ended.
     pub stale: u64,
-    /// Requests sent that were to become a neighbour: a dial each, unless there was a link.
+    /// Neighbour requests sent. Each needs a dial unless a link exists.
     pub requests: u64,
-    /// Requests that failed: no link, or no answer.
+    /// Requests whose link failed or that timed out.
     pub failed_requests: u64,
     /// Requests that were refused.
     pub refused_requests: u64,
     /// Neighbours dropped to make room.
     pub evictions: u64,
-    /// Links kept because too many were taken by force lately.
+    /// Forced evictions refused because of the eviction cap.
     pub cap_hits: u64,
-    /// Newcomers sent on because of too many address books with us in them.
+    /// Joiners redirected by the anti-hub rule.
     pub declined_joins: u64,
-    /// Walks of newcomers handled, each step one.
+    /// FORWARDJOIN messages handled.
     pub walk_steps: u64,
-    /// Walks that were not passed on, because somebody began too many.
+    /// Walks dropped because of the relay rate limit.
     pub walks_dropped: u64,
-    /// Shuffles begun.
+    /// Shuffles started.
     pub shuffles: u64,
     /// Shuffles answered.
     pub shuffles_answered: u64,
-    /// Lost peers and contacts asked whether they are there.
+    /// Probes sent to lost peers and seeds.
     pub probes: u64,
-    /// Links asked for because a lost peer is in another component.
+    /// Requests sent to merge with another component.
     pub merges: u64,
-    /// Exchanges of links begun.
+    /// Switches started by this node.
     pub switches: u64,
-    /// Exchanges of links begun here and completed.
+    /// Switches started by this node that completed.
     pub switched: u64,
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Four nodes exchange two links for two others.
+//! Link switches: four nodes replace two links with two others.
 //!
 //! ```text
 //!   a === b          a     b        1  a -> c  SwitchAsk { old: b }
@@ -11,15 +11,14 @@
 //!                                   6  c drops d, takes a:  accepts a
 //! ```
 //!
-//! Everybody has as many neighbours as before. `a` begins, at random; `c` is from its address
-//! book, so that links between parts that hardly know each other become as frequent as chance
-//! would have them. X-BOT (SRDS 2009) has these four steps to make links short; here no
-//! link is better than another.
+//! All four keep their number of neighbours. `a` starts a switch at random and picks `c` from its
+//! passive view, so links between weakly connected parts become as frequent as in a random graph.
+//! X-BOT (SRDS 2009) uses this exchange to find cheaper links; here all links count as equal.
 //!
-//! Each new link is asked for and accepted, each old one ended by DISCONNECT, so wherever an
-//! exchange stops, links are symmetric; what is missing is repaired as usual. A node takes part
-//! in one exchange at a time, except as `b`, who decides at once. Each waits a third
-//! less than the one before, so that an answer finds somebody waiting.
+//! Each new link is requested and accepted, and each old one is ended by DISCONNECT. So the views
+//! stay symmetric wherever a switch stops, and normal repair fills any free slot. A node takes part
+//! in one switch at a time, except as `b`, which decides immediately. `a`, `c` and `d` wait for
+//! 3/3, 2/3 and 1/3 of the timeout, so that each answer arrives while its receiver still waits.
 
 use std::time::Duration;
 
@@ -30,23 +29,23 @@ use crate::output::{DownReason, Link};
 use crate::request::{Purpose, Request};
 use crate::{HyParView, Peer};
 
-/// What we do in an exchange.
+/// This node's role in a switch. The letters refer to the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role<P> {
-    /// `a`: asked `candidate`, to give up `old`.
-    Asked {
+    /// `a`: has asked `candidate` to replace `old`.
+    Initiator {
         old: P,
         candidate: P,
         until: Duration,
     },
-    /// `c`: asked `other` to let us go, for `initiator`, who came by `link`.
+    /// `c`: has asked `other` to make room for `initiator`, whose request arrived on `link`.
     Candidate {
         initiator: P,
         link: Link,
         other: P,
         until: Duration,
     },
-    /// `d`: asked `old`, to give up `candidate`.
+    /// `d`: has asked `old` to replace `candidate`.
     Replacing {
         initiator: P,
         old: P,
@@ -58,7 +57,7 @@ pub(crate) enum Role<P> {
 impl<P> Role<P> {
     pub(crate) fn until(&self) -> Duration {
         match self {
-            Self::Asked { until, .. }
+            Self::Initiator { until, .. }
             | Self::Candidate { until, .. }
             | Self::Replacing { until, .. } => *until,
         }
@@ -66,7 +65,7 @@ impl<P> Role<P> {
 }
 
 impl<P: Peer> HyParView<P> {
-    /// Step 1, now and then, when nothing else is to do.
+    /// Step 1, with the configured probability, if the view is full and no switch is in progress.
     pub(crate) fn maybe_switch(&mut self, now: Duration) {
         let Some(switch) = self.config.switch.clone() else {
             return;
@@ -88,12 +87,12 @@ impl<P: Peer> HyParView<P> {
             return;
         }
         let until = now.saturating_add(switch.timeout);
-        self.role = Some(Role::Asked {
+        self.role = Some(Role::Initiator {
             old,
             candidate,
             until,
         });
-        if self.request(now, candidate, Purpose::Ask) {
+        if self.request(now, candidate, Purpose::SwitchAsk) {
             self.stats.switches += 1;
         } else {
             self.role = None;
@@ -101,7 +100,7 @@ impl<P: Peer> HyParView<P> {
     }
 
     /// Step 2.
-    pub(crate) fn on_switch_ask(&mut self, now: Duration, from: P, link: Link, old: P) {
+    pub(crate) fn handle_switch_ask(&mut self, now: Duration, from: P, link: Link, old: P) {
         if self.active.contains(from) {
             return self.accept(from);
         }
@@ -125,7 +124,7 @@ impl<P: Peer> HyParView<P> {
     }
 
     /// Step 3.
-    pub(crate) fn on_switch_replace(&mut self, now: Duration, from: P, initiator: P, old: P) {
+    pub(crate) fn handle_switch_replace(&mut self, now: Duration, from: P, initiator: P, old: P) {
         if !self.active.contains(from) {
             return;
         }
@@ -144,14 +143,14 @@ impl<P: Peer> HyParView<P> {
             candidate: from,
             until,
         });
-        if !self.request(now, old, Purpose::Link) {
+        if !self.request(now, old, Purpose::SwitchLink) {
             self.role = None;
             self.send(from, Message::SwitchRefuse);
         }
     }
 
-    /// Step 4. It costs us a neighbour on the word of a third, so it counts as force.
-    pub(crate) fn on_switch_link(&mut self, now: Duration, from: P, link: Link, initiator: P) {
+    /// Step 4. A third node makes this one drop a neighbour, so the eviction cap applies.
+    pub(crate) fn handle_switch_link(&mut self, now: Duration, from: P, link: Link, initiator: P) {
         if self.active.contains(from) {
             return self.accept(from);
         }
@@ -159,25 +158,25 @@ impl<P: Peer> HyParView<P> {
             && self.active.contains(initiator)
             && !self.is_partner(initiator)
             && !self.requests.contains(from)
-            && self.force(now, from);
+            && self.allow_eviction(now, from);
         if !willing {
             return self.refuse(from, Vec::new());
         }
         let parting = Some(Parting::Switched);
         self.drop_neighbor(now, initiator, DownReason::Switched, parting);
-        self.welcome(now, from, link);
+        self.accept_and_add(now, from, link);
     }
 
-    /// Steps 5 and 6 of the one who asked, whose request was just accepted. `false`: there is
-    /// no place any more.
-    pub(crate) fn finish_exchange(&mut self, now: Duration, request: Request<P>) -> bool {
+    /// Completes the switch for `d` (step 5) or `a` (after step 6), whose request was accepted.
+    /// Returns `false` if there is no slot for the new neighbour.
+    pub(crate) fn finish_switch(&mut self, now: Duration, request: Request<P>) -> bool {
         let given_up = match (self.role, request.purpose) {
-            (Some(Role::Asked { old, .. }), Purpose::Ask) => old,
-            (Some(Role::Replacing { candidate, .. }), Purpose::Link) => candidate,
+            (Some(Role::Initiator { old, .. }), Purpose::SwitchAsk) => old,
+            (Some(Role::Replacing { candidate, .. }), Purpose::SwitchLink) => candidate,
             _ => return self.has_room(),
         };
         self.role = None;
-        if request.purpose == Purpose::Ask {
+        if request.purpose == Purpose::SwitchAsk {
             self.stats.switched += 1;
         }
         if self.active.len() >= self.target() {
@@ -187,8 +186,8 @@ impl<P: Peer> HyParView<P> {
         self.active.len() < self.target()
     }
 
-    /// A neighbour went to another one, as was agreed: step 6 of `c`.
-    pub(crate) fn on_switched(&mut self, now: Duration, from: P) {
+    /// Step 6: `d` has disconnected, so `c` accepts `a`.
+    pub(crate) fn handle_switched(&mut self, now: Duration, from: P) {
         match self.role {
             Some(Role::Candidate {
                 initiator,
@@ -197,44 +196,44 @@ impl<P: Peer> HyParView<P> {
                 ..
             }) if other == from => {
                 self.role = None;
-                self.welcome(now, initiator, link);
+                self.accept_and_add(now, initiator, link);
             }
             _ => {}
         }
     }
 
-    pub(crate) fn on_switch_refuse(&mut self, from: P) {
+    pub(crate) fn handle_switch_refuse(&mut self, from: P) {
         if matches!(self.role, Some(Role::Candidate { other, .. }) if other == from) {
-            self.abandon_exchange();
+            self.abandon_switch();
         }
     }
 
-    /// Places kept for an exchange: `b` has gone, and `c` is still to come.
-    pub(crate) fn kept_places(&self) -> usize {
+    /// Slots that `a` reserves after `b` has disconnected and before `c` has accepted.
+    pub(crate) fn reserved_slots(&self) -> usize {
         match self.role {
-            Some(Role::Asked { old, .. }) if !self.active.contains(old) => 1,
+            Some(Role::Initiator { old, .. }) if !self.active.contains(old) => 1,
             _ => 0,
         }
     }
 
-    /// The request that belonged to an exchange has come to nothing.
-    pub(crate) fn end_exchange(&mut self, request: Request<P>) {
+    /// Abandons the switch that an ended request belonged to, if any.
+    pub(crate) fn end_switch(&mut self, request: Request<P>) {
         let ends = match self.role {
-            Some(Role::Asked { candidate, .. }) => {
-                request.purpose == Purpose::Ask && candidate == request.peer
+            Some(Role::Initiator { candidate, .. }) => {
+                request.purpose == Purpose::SwitchAsk && candidate == request.peer
             }
             Some(Role::Replacing { old, .. }) => {
-                request.purpose == Purpose::Link && old == request.peer
+                request.purpose == Purpose::SwitchLink && old == request.peer
             }
             _ => false,
         };
         if ends {
-            self.abandon_exchange();
+            self.abandon_switch();
         }
     }
 
-    /// Gives up our part, and tells the one who waits for us.
-    pub(crate) fn abandon_exchange(&mut self) {
+    /// Gives up this node's role and sends a refusal to the node that waits for it.
+    pub(crate) fn abandon_switch(&mut self) {
         match self.role.take() {
             Some(Role::Candidate { initiator, .. }) if !self.active.contains(initiator) => {
                 self.refuse(initiator, Vec::new());
@@ -246,17 +245,17 @@ impl<P: Peer> HyParView<P> {
         }
     }
 
-    /// A neighbour was lost that we need for our part. The place of `b` is refilled if it was
-    /// not lost by the exchange itself.
+    /// Ends the role of `c` or `d` if it depends on this lost neighbour. `a` keeps its role: `c`
+    /// then takes the slot of `b`, or else repair fills it.
     pub(crate) fn partner_lost(&mut self, peer: P) {
         match self.role {
-            Some(Role::Candidate { other, .. }) if other == peer => self.abandon_exchange(),
+            Some(Role::Candidate { other, .. }) if other == peer => self.abandon_switch(),
             Some(Role::Replacing { candidate, .. }) if candidate == peer => self.role = None,
             _ => {}
         }
     }
 
-    /// The link by which `a` came has ended.
+    /// Ends the role of `c` if the link from `a` has ended.
     pub(crate) fn initiator_lost(&mut self, peer: P, ended: Link) {
         if matches!(self.role, Some(Role::Candidate { initiator, link, .. })
             if initiator == peer && link <= ended)
@@ -267,14 +266,14 @@ impl<P: Peer> HyParView<P> {
 
     pub(crate) fn expire_role(&mut self, now: Duration) {
         if self.role.is_some_and(|role| role.until() <= now) {
-            self.abandon_exchange();
+            self.abandon_switch();
         }
     }
 
-    /// Whether our own part depends on this neighbour.
+    /// Whether this node's role depends on this neighbour.
     fn is_partner(&self, peer: P) -> bool {
         match self.role {
-            Some(Role::Asked { old, .. }) => old == peer,
+            Some(Role::Initiator { old, .. }) => old == peer,
             Some(Role::Candidate { other, .. }) => other == peer,
             Some(Role::Replacing { candidate, .. }) => candidate == peer,
             None => false,

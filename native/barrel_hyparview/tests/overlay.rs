@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What an overlay must look like: connected, random, symmetric, and again so after failures.
+//! The overlay is connected, random and symmetric, also after failures.
 //!
-//! A thousand nodes here; ten thousand with
-//! `cargo test --release -p barrel_hyparview --test overlay -- --ignored`, and all figures with
+//! These tests use up to 1,000 nodes. For 10,000, run
+//! `cargo test --release -p barrel_hyparview --test overlay -- --ignored`. For all metrics, run
 //! `bash tools/sim.sh --scenario overlay --nodes 10000 --bare`.
 
 mod net;
@@ -14,31 +14,34 @@ use std::time::Duration;
 use barrel_hyparview::Config;
 use net::Net;
 
-/// A network under construction gets a new node so often.
-const APART: Duration = Duration::from_millis(100);
+/// The interval between two joins.
+const JOIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The paper's protocol, joined through one contact and shuffled for a while.
 static PAPER: LazyLock<Net> = LazyLock::new(|| paper(1000, 1, 16));
 
-/// What is shipped.
+/// The default configuration.
 static SHIPPED: LazyLock<Net> = LazyLock::new(|| shipped(500, 1, Config::default(), 12));
 
-/// So long a period keeps shuffles out of the joins, as in the paper.
+/// The long shuffle period keeps shuffles from overlapping the joins, as in the paper.
 fn paper(size: u32, seed: u64, cycles: u32) -> Net {
     let config = Config {
         shuffle_period: Duration::from_secs(36_000),
         ..Config::paper()
     };
-    let mut net = Net::joined(size, &config, seed, APART);
-    assert!(net.giant() >= 100.0, "one component after the joins");
+    let mut net = Net::joined(size, &config, seed, JOIN_INTERVAL);
+    assert!(
+        net.largest_component() >= 100.0,
+        "one component after the joins"
+    );
     net.cycles(cycles);
     net.settle();
     net
 }
 
 fn shipped(size: u32, seed: u64, config: Config, cycles: u32) -> Net {
-    let mut net = Net::joined(size, &config, seed, APART);
-    net.tell_size();
+    let mut net = Net::joined(size, &config, seed, JOIN_INTERVAL);
+    net.set_cluster_size();
     net.cycles(cycles);
     net.settle();
     net
@@ -49,8 +52,8 @@ fn dials(net: &Net) -> f64 {
     net.living().map(failed).sum::<u64>() as f64 / net.living().count() as f64
 }
 
-/// Kills, tells, lets all repair once; the part that a broadcast reaches, and the failed
-/// dials of a survivor.
+/// Kills `percent` of the nodes and runs one repair pass. Returns the broadcast reliability and
+/// the failed dials per survivor.
 fn after_failure(net: &Net, percent: u32) -> (f64, f64) {
     let mut net = net.clone();
     let before = dials(&net);
@@ -63,54 +66,61 @@ fn after_failure(net: &Net, percent: u32) -> (f64, f64) {
 #[test]
 fn joins_and_shuffles_make_a_random_graph() {
     let net = &*PAPER;
-    assert!(net.giant() >= 100.0);
+    assert!(net.largest_component() >= 100.0);
     assert!(net.full() >= 99.0, "{}", net.full());
     assert_eq!(net.asymmetric(), 0);
     let paths = net.paths(100);
     assert!(paths.average <= 4.8 && paths.longest <= 8, "{paths:?}");
     assert!(net.clustering() <= 0.008, "{}", net.clustering());
-    // after so few periods the contact is still in more address books than others
-    let books = net.passive_in_degree();
+    // After only a few periods, the contact is still in more passive views than other nodes.
+    let in_degree = net.passive_in_degree();
     assert!(
-        books.deviation <= 5.0 && books.max <= 100 && books.min >= 10,
-        "{books:?}"
+        in_degree.deviation <= 5.0 && in_degree.max <= 100 && in_degree.min >= 10,
+        "{in_degree:?}"
     );
 }
 
 #[test]
 fn the_additions_leave_it_random() {
     let net = &*SHIPPED;
-    assert!(net.giant() >= 100.0);
+    assert!(net.largest_component() >= 100.0);
     assert!(net.full() >= 99.0, "{}", net.full());
     assert_eq!(net.asymmetric(), 0);
     let paths = net.paths(100);
     assert!(paths.average <= 4.4 && paths.longest <= 8, "{paths:?}");
-    let books = net.passive_in_degree();
-    assert!(books.max as f64 <= 3.0 * books.mean, "{books:?}");
+    let in_degree = net.passive_in_degree();
+    assert!(
+        in_degree.max as f64 <= 3.0 * in_degree.mean,
+        "{in_degree:?}"
+    );
 }
 
 #[test]
-fn one_pass_of_repair_survives_the_death_of_most() {
+fn one_repair_pass_recovers_from_a_mass_failure() {
     for net in [&*PAPER, &*SHIPPED] {
         for percent in [30, 80] {
             let (reliability, dials) = after_failure(net, percent);
             assert!(reliability >= 100.0, "{percent} %: {reliability}");
             assert!(dials <= 16.0, "{percent} %: {dials} dials");
         }
-        // of a hundred survivors, some know nobody who lives
+        // Of 100 survivors, some know no live node.
         let (reliability, _) = after_failure(net, 90);
         assert!(reliability >= 90.0, "90 %: {reliability}");
     }
 }
 
 #[test]
-fn shuffles_alone_find_the_dead() {
+fn shuffles_alone_detect_failed_neighbours() {
     for (percent, cycles) in [(50, 1), (80, 2)] {
         let mut net = PAPER.clone();
         net.kill_unseen(percent);
         net.cycles(cycles);
         net.settle();
-        assert!(net.giant() >= 100.0, "{percent} %: {}", net.giant());
+        assert!(
+            net.largest_component() >= 100.0,
+            "{percent} %: {}",
+            net.largest_component()
+        );
     }
 }
 
@@ -119,14 +129,18 @@ fn halves_of_a_partition_find_each_other_and_mix() {
     let before = shipped(200, 1, Config::default(), 5);
     for (percent, cycles) in [(50, 12), (10, 12)] {
         let mut net = before.clone();
-        net.part(percent);
+        net.partition(percent);
         net.cycles(cycles);
         net.settle();
         let side = net.side.clone();
         assert_eq!(net.cross_links(&side), 0);
         net.heal();
         net.cycles(3);
-        assert!(net.giant() >= 100.0, "{percent} %: {}", net.giant());
+        assert!(
+            net.largest_component() >= 100.0,
+            "{percent} %: {}",
+            net.largest_component()
+        );
         net.cycles(97);
         net.settle();
         let minority = side.iter().filter(|side| **side == 1).count() as f64;
@@ -152,13 +166,16 @@ fn a_cluster_that_joins_at_once_has_no_hub() {
     (3..size).for_each(|id| net.join(id, id % 3));
     net.cycles(1);
     net.settle();
-    assert!(net.giant() >= 100.0);
+    assert!(net.largest_component() >= 100.0);
     assert!(net.full() >= 99.0, "{}", net.full());
     net.cycles(9);
     net.settle();
     assert!(net.full() >= 99.0, "{}", net.full());
-    let books = net.passive_in_degree();
-    assert!(books.max as f64 <= 5.0 * books.mean, "{books:?}");
+    let in_degree = net.passive_in_degree();
+    assert!(
+        in_degree.max as f64 <= 5.0 * in_degree.mean,
+        "{in_degree:?}"
+    );
     assert_eq!(net.asymmetric(), 0);
 }
 
@@ -166,7 +183,7 @@ fn a_cluster_that_joins_at_once_has_no_hub() {
 fn a_small_cluster_is_fully_meshed() {
     let mut net = Net::new(8, &Config::default(), 1);
     (1..8).for_each(|id| net.join(id, 0));
-    net.tell_size();
+    net.set_cluster_size();
     net.cycles(3);
     net.settle();
     assert!(net.living().all(|id| net.node(id).active().count() == 7));
@@ -196,15 +213,15 @@ fn the_same_seed_makes_the_same_network() {
 fn ten_thousand_nodes_are_as_good_as_the_paper_says() {
     for seed in 1..=3 {
         let net = paper(10_000, seed, 50);
-        assert!(net.giant() >= 100.0 && net.full() >= 99.5);
+        assert!(net.largest_component() >= 100.0 && net.full() >= 99.5);
         assert_eq!(net.asymmetric(), 0);
         let paths = net.paths(200);
         assert!(paths.average <= 6.45 && paths.longest <= 10, "{paths:?}");
         assert!(net.clustering() <= 0.001, "{}", net.clustering());
-        let books = net.passive_in_degree();
+        let in_degree = net.passive_in_degree();
         assert!(
-            books.deviation <= 5.0 && books.max <= 60 && books.min >= 10,
-            "{books:?}"
+            in_degree.deviation <= 5.0 && in_degree.max <= 60 && in_degree.min >= 10,
+            "{in_degree:?}"
         );
         for (percent, least) in [
             (10, 100.0),
@@ -221,25 +238,33 @@ fn ten_thousand_nodes_are_as_good_as_the_paper_says() {
         let mut last = net.clone();
         last.kill(95);
         last.settle();
-        assert!(last.giant() >= 92.0, "95 %: {}", last.giant());
+        assert!(
+            last.largest_component() >= 92.0,
+            "95 %: {}",
+            last.largest_component()
+        );
     }
 }
 
 #[test]
 #[ignore = "minutes without optimisation"]
-fn ten_thousand_nodes_with_large_address_books_survive_more() {
+fn ten_thousand_nodes_with_large_passive_views_survive_more_failures() {
     let config = Config {
         passive_size: 128,
         ..Config::default()
     };
     for seed in 1..=3 {
         let net = shipped(10_000, seed, config.clone(), 50);
-        assert!(net.giant() >= 100.0);
+        assert!(net.largest_component() >= 100.0);
         for (percent, least) in [(80, 100.0), (90, 99.95), (95, 99.5)] {
             let mut net = net.clone();
             net.kill(percent);
             net.settle();
-            assert!(net.giant() >= least, "{percent} %: {}", net.giant());
+            assert!(
+                net.largest_component() >= least,
+                "{percent} %: {}",
+                net.largest_component()
+            );
         }
     }
 }

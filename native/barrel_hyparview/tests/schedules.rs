@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Random schedules: joins, departures, crashes, links that fail, close and cross, and
-//! messages that wait. Whatever happened, once nothing is under way links are symmetric.
+//! Random schedules of joins, departures, crashes, link faults and delays. Whenever no message is
+//! in flight, the active views are symmetric.
 //!
-//! `BARREL_SCHEDULES` is the number of schedules (2,000), `BARREL_SEED` chooses others. A
-//! failure prints the shortest list of steps that was found.
+//! `BARREL_SCHEDULES` sets the number of schedules (default 2,000) and `BARREL_SEED` their seed. A
+//! failing schedule is shrunk and printed.
 
 mod world;
 
@@ -20,7 +20,7 @@ fn number(name: &str, default: u32) -> u32 {
 }
 
 fn runner(schedules: u32) -> TestRunner {
-    // not ChaCha, which is slow where it is not optimised
+    // XorShift, because ChaCha is slow in debug builds.
     let mut seed = [7; 16];
     seed[..4].copy_from_slice(&number("BARREL_SEED", 1).to_le_bytes());
     let runs = Runs {
@@ -32,7 +32,7 @@ fn runner(schedules: u32) -> TestRunner {
     TestRunner::new_with_rng(runs, TestRng::from_seed(RngAlgorithm::XorShift, &seed))
 }
 
-/// So small that everything is full and everybody is in somebody's way.
+/// Views so small that they are always full and evictions are frequent.
 fn tight(config: Config) -> Config {
     Config {
         active_size: Some(2),
@@ -100,7 +100,7 @@ fn run((kind, size, steps): Schedule) -> Result<(), TestCaseError> {
     world.run(&steps).map_err(TestCaseError::fail)
 }
 
-/// On one line, to be given to [`run`].
+/// Formats a failure on one line, as a call of [`run`].
 fn explain(failure: TestError<Schedule>) -> String {
     match failure {
         TestError::Fail(reason, schedule) => format!("{reason}: run({schedule:?})"),
@@ -148,7 +148,7 @@ mod mutants {
     }
 
     #[test]
-    fn refusals_that_end_nothing_are_noticed() {
+    fn ignored_refusals_are_noticed() {
         assert!(is_noticed(Mutant::RefusalIgnored));
     }
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a network looks like.
+//! Graph metrics of a simulated overlay.
 
 use std::collections::VecDeque;
 
@@ -21,7 +21,7 @@ pub(crate) struct Spread {
 }
 
 impl Net {
-    /// Steps from one node to all it reaches; `None` for the others.
+    /// The hop count from `source` to each node; `None` if it is unreachable.
     pub(crate) fn flood(&self, source: u32) -> Vec<Option<u32>> {
         let mut steps = vec![None; self.nodes.len()];
         steps[source as usize] = Some(0);
@@ -37,8 +37,8 @@ impl Net {
         steps
     }
 
-    /// The part of the living that are in the largest component, in percent.
-    pub(crate) fn giant(&self) -> f64 {
+    /// The percentage of live nodes in the largest component.
+    pub(crate) fn largest_component(&self) -> f64 {
         let mut seen = vec![false; self.nodes.len()];
         let mut largest = 0;
         for id in self.living() {
@@ -55,13 +55,13 @@ impl Net {
         100.0 * largest as f64 / self.living().count() as f64
     }
 
-    /// The part of the living that hear a broadcast, over that many sources, in percent.
+    /// The percentage of live nodes that a flood reaches, averaged over about `sources` origins.
     pub(crate) fn reliability(&self, sources: usize) -> f64 {
         let living: Vec<u32> = self.living().collect();
         let step = (living.len() / sources).max(1);
         let chosen: Vec<u32> = living.iter().copied().step_by(step).collect();
-        let heard = |id: &u32| self.flood(*id).iter().flatten().count();
-        let total: usize = chosen.iter().map(heard).sum();
+        let reached = |id: &u32| self.flood(*id).iter().flatten().count();
+        let total: usize = chosen.iter().map(reached).sum();
         100.0 * total as f64 / (chosen.len() * living.len()) as f64
     }
 
@@ -82,7 +82,7 @@ impl Net {
         }
     }
 
-    /// How many of a node's pairs of neighbours are neighbours, on average.
+    /// The mean clustering coefficient.
     pub(crate) fn clustering(&self) -> f64 {
         let of = |id: u32| {
             let peers: Vec<u32> = self.node(id).active().collect();
@@ -102,7 +102,7 @@ impl Net {
         self.living().map(of).sum::<f64>() / self.living().count() as f64
     }
 
-    /// The part of the living with all neighbours they should have, in percent.
+    /// The percentage of live nodes whose active view is full.
     pub(crate) fn full(&self) -> f64 {
         let full = |id: &u32| self.node(*id).active().count() == self.node(*id).target();
         100.0 * self.living().filter(full).count() as f64 / self.living().count() as f64
@@ -118,7 +118,7 @@ impl Net {
         self.living().map(of).sum()
     }
 
-    /// In how many address books nodes are.
+    /// The distribution of the number of passive views that contain a node.
     pub(crate) fn passive_in_degree(&self) -> Spread {
         let mut degree = vec![0_usize; self.nodes.len()];
         for id in self.living() {
@@ -138,7 +138,7 @@ impl Net {
         }
     }
 
-    /// Links between nodes of different sides, which are given.
+    /// The number of links between nodes with different values in `side`.
     pub(crate) fn cross_links(&self, side: &[u8]) -> usize {
         let of = |id: u32| {
             let mine = side[id as usize];

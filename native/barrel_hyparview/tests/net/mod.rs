@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Many nodes in virtual time: every message takes ten milliseconds, and nothing is lost but
-//! by the death of a node or a partition.
+//! A large simulated network in virtual time. Every message takes 10 ms, and only node failures
+//! and partitions lose messages.
 //!
-//! Links are as simple as can be: between two nodes that reach each other there is one, and
-//! its number is that of the last partition between them.
+//! Any two nodes that can reach each other have a link. Its number is that of the last partition
+//! that separated them.
 
 #![allow(dead_code, reason = "each user needs a part")]
 
@@ -21,41 +21,41 @@ pub(crate) mod measure;
 pub(crate) const LATENCY: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Debug)]
-enum What {
+enum Action {
     Deliver { from: u32, msg: Message<u32> },
     DialFailed { peer: u32 },
     Timer,
 }
 
 #[derive(Clone, Debug)]
-struct Due {
+struct Scheduled {
     at: Duration,
     seq: u64,
     node: u32,
-    what: What,
+    action: Action,
 }
 
-impl Due {
+impl Scheduled {
     fn key(&self) -> (Duration, u64) {
         (self.at, self.seq)
     }
 }
 
-impl PartialEq for Due {
+impl PartialEq for Scheduled {
     fn eq(&self, other: &Self) -> bool {
         self.key() == other.key()
     }
 }
 
-impl Eq for Due {}
+impl Eq for Scheduled {}
 
-impl PartialOrd for Due {
+impl PartialOrd for Scheduled {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Due {
+impl Ord for Scheduled {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         self.key().cmp(&other.key())
     }
@@ -66,15 +66,15 @@ pub(crate) struct Net {
     pub(crate) now: Duration,
     pub(crate) nodes: Vec<HyParView<u32>>,
     pub(crate) alive: Vec<bool>,
-    /// Nodes of different sides do not reach each other.
+    /// Nodes on different sides cannot reach each other.
     pub(crate) side: Vec<u8>,
     pub(crate) rng: ChaCha8Rng,
     pub(crate) config: Config,
-    /// Who was told to be up, to be compared with the view.
+    /// Each node's neighbours according to its `Up` and `Down` outputs.
     announced: Vec<BTreeSet<u32>>,
     timers: Vec<Duration>,
-    due: BinaryHeap<Reverse<Due>>,
-    /// Messages and failed dials under way.
+    due: BinaryHeap<Reverse<Scheduled>>,
+    /// Messages and dial failures in flight.
     pub(crate) in_flight: usize,
     pub(crate) messages: u64,
     seq: u64,
@@ -104,7 +104,7 @@ impl Net {
         }
     }
 
-    /// Joins one after the other, so far apart, through node 0.
+    /// Creates a network whose nodes join through node 0 at intervals of `apart`.
     pub(crate) fn joined(size: u32, config: &Config, seed: u64, apart: Duration) -> Self {
         let mut net = Self::new(size, config, seed);
         for id in 1..size {
@@ -120,7 +120,7 @@ impl Net {
         self.call(id, |node| node.join(now, contact));
     }
 
-    pub(crate) fn tell_size(&mut self) {
+    pub(crate) fn set_cluster_size(&mut self) {
         let (now, size) = (self.now, self.living().count());
         for id in self.living().collect::<Vec<_>>() {
             self.call(id, |node| node.handle_cluster_size(now, size));
@@ -135,8 +135,8 @@ impl Net {
         &self.nodes[id as usize]
     }
 
-    pub(crate) fn call<T>(&mut self, id: u32, verb: impl FnOnce(&mut HyParView<u32>) -> T) -> T {
-        let answer = verb(&mut self.nodes[id as usize]);
+    pub(crate) fn call<T>(&mut self, id: u32, input: impl FnOnce(&mut HyParView<u32>) -> T) -> T {
+        let answer = input(&mut self.nodes[id as usize]);
         while let Some(output) = self.nodes[id as usize].poll_output() {
             self.output(id, output);
         }
@@ -148,7 +148,7 @@ impl Net {
         match output {
             Output::Send { to, msg } => {
                 self.messages += 1;
-                self.push(LATENCY, to, What::Deliver { from: id, msg });
+                self.push(LATENCY, to, Action::Deliver { from: id, msg });
             }
             Output::Up { peer, .. } => assert!(self.announced[id as usize].insert(peer)),
             Output::Down { peer, .. } => assert!(self.announced[id as usize].remove(&peer)),
@@ -163,18 +163,18 @@ impl Net {
         let at = at.max(self.now);
         if at < self.timers[id as usize] {
             self.timers[id as usize] = at;
-            self.push(at - self.now, id, What::Timer);
+            self.push(at - self.now, id, Action::Timer);
         }
     }
 
-    fn push(&mut self, after: Duration, node: u32, what: What) {
-        self.in_flight += usize::from(!matches!(what, What::Timer));
+    fn push(&mut self, after: Duration, node: u32, action: Action) {
+        self.in_flight += usize::from(!matches!(action, Action::Timer));
         self.seq += 1;
-        self.due.push(Reverse(Due {
+        self.due.push(Reverse(Scheduled {
             at: self.now + after,
             seq: self.seq,
             node,
-            what,
+            action,
         }));
     }
 
@@ -192,14 +192,14 @@ impl Net {
     fn step(&mut self) {
         if let Some(Reverse(due)) = self.due.pop() {
             self.now = self.now.max(due.at);
-            self.happen(due);
+            self.execute(due);
         }
     }
 
-    fn happen(&mut self, due: Due) {
+    fn execute(&mut self, due: Scheduled) {
         let (id, now) = (due.node, self.now);
-        match due.what {
-            What::Timer => {
+        match due.action {
+            Action::Timer => {
                 if self.timers[id as usize] == due.at {
                     self.timers[id as usize] = Duration::MAX;
                     if self.alive[id as usize] {
@@ -207,20 +207,20 @@ impl Net {
                     }
                 }
             }
-            What::DialFailed { peer } => {
+            Action::DialFailed { peer } => {
                 self.in_flight -= 1;
                 if self.alive[id as usize] {
                     self.call(id, |node| node.handle_dial_failed(now, peer));
                 }
             }
-            What::Deliver { from, msg } => {
+            Action::Deliver { from, msg } => {
                 self.in_flight -= 1;
                 if self.reach(from, id) {
                     let link = self.link(from, id);
-                    let said = self.call(id, |node| node.handle_message(now, from, link, msg));
-                    assert_eq!(said, Ok(()), "an honest node is blamed");
+                    let result = self.call(id, |node| node.handle_message(now, from, link, msg));
+                    assert_eq!(result, Ok(()), "an honest node is blamed");
                 } else if self.alive[from as usize] {
-                    self.push(LATENCY, from, What::DialFailed { peer: id });
+                    self.push(LATENCY, from, Action::DialFailed { peer: id });
                 }
             }
         }
@@ -242,15 +242,15 @@ impl Net {
         self.run_for(self.config.shuffle_period * cycles);
     }
 
-    /// Until nothing is under way. What is due by time alone waits: shuffles never end.
+    /// Runs until no message is in flight. Timers are held back, because shuffles never end.
     pub(crate) fn settle(&mut self) {
         let mut waiting = Vec::new();
         while self.in_flight > 0 {
             match self.due.pop() {
-                Some(Reverse(due)) if matches!(due.what, What::Timer) => waiting.push(due),
+                Some(Reverse(due)) if matches!(due.action, Action::Timer) => waiting.push(due),
                 Some(Reverse(due)) => {
                     self.now = self.now.max(due.at);
-                    self.happen(due);
+                    self.execute(due);
                 }
                 None => break,
             }
@@ -262,13 +262,13 @@ impl Net {
         }
     }
 
-    /// Kills that part of the living at random, and tells the others that the links failed.
+    /// Kills a random `percent` of the live nodes and reports the failed links to the others.
     pub(crate) fn kill(&mut self, percent: u32) {
         self.kill_unseen(percent);
-        self.links_fail();
+        self.fail_broken_links();
     }
 
-    /// Kills, and lets the others find out when they send something.
+    /// Like `kill`, but the survivors only notice when they send.
     pub(crate) fn kill_unseen(&mut self, percent: u32) {
         let mut living: Vec<u32> = self.living().collect();
         let victims = living.len() * percent as usize / 100;
@@ -281,12 +281,12 @@ impl Net {
         }
     }
 
-    /// Nodes of different sides lose each other.
-    pub(crate) fn part(&mut self, percent: u32) {
+    /// Moves about `percent` of the nodes to the other side of a partition.
+    pub(crate) fn partition(&mut self, percent: u32) {
         for side in &mut self.side {
             *side = u8::from(self.rng.random_ratio(percent, 100));
         }
-        self.links_fail();
+        self.fail_broken_links();
         self.partitions.push(self.side.clone());
     }
 
@@ -294,7 +294,7 @@ impl Net {
         self.side.fill(0);
     }
 
-    fn links_fail(&mut self) {
+    fn fail_broken_links(&mut self) {
         let now = self.now;
         for id in self.living().collect::<Vec<_>>() {
             let lost = self.node(id).active().filter(|peer| !self.reach(id, *peer));

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A few nodes, and links that behave as badly as links may.
+//! A small simulated network with worst-case link behaviour.
 //!
-//! Messages of one link and direction keep their order; everything else may happen in any.
-//! A link that fails says so to its ends at different times. A link that is closed loses what
-//! the closing end has not read. Two ends may dial each other at once; the newer link then
-//! replaces the older one. What a link still carried may come late, after its end.
+//! Messages keep their order within one link and direction; all else can be reordered. The ends of
+//! a failed link are notified at different times. Closing a link loses the messages that the
+//! closing end has not read. Two nodes may dial each other at once, and the newer link then
+//! replaces the older one. A link's messages may still arrive after it has ended.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,8 +13,8 @@ use std::time::Duration;
 use barrel_hyparview::{Config, HyParView, Link, LinkDown, Message, Output};
 use proptest::prelude::*;
 
-/// Deliveries after which a schedule must be quiet.
-const PATIENCE: usize = 20_000;
+/// The network must be quiet after at most this many deliveries.
+const MAX_DELIVERIES: usize = 20_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
@@ -58,7 +58,7 @@ enum Item {
     Failed,
 }
 
-/// One side of a wire: who it is, under which number it knows the wire, and what comes.
+/// One end of a wire: its node, that node's number for the link, and its receive queue.
 #[derive(Clone, Debug)]
 struct End {
     node: u8,
@@ -67,7 +67,7 @@ struct End {
     incoming: VecDeque<Item>,
 }
 
-/// A link, or the dial for one; the first end dialled.
+/// A link, or a dial in progress. The first end is the initiator.
 #[derive(Clone, Debug)]
 struct Wire {
     ends: [End; 2],
@@ -80,7 +80,7 @@ pub(crate) struct World {
     config: Config,
     wires: Vec<Wire>,
     numbers: u64,
-    lives: u64,
+    starts: u64,
     announced: Vec<BTreeMap<u8, Link>>,
     needed: Vec<BTreeSet<u8>>,
     late: Vec<(u8, u8, Link, Message<u8>)>,
@@ -95,15 +95,15 @@ impl World {
             config: config.clone(),
             wires: Vec::new(),
             numbers: 0,
-            lives: size as u64,
+            starts: size as u64,
             announced: vec![BTreeMap::new(); size],
             needed: vec![BTreeSet::new(); size],
             late: Vec::new(),
         }
     }
 
-    /// The steps; then all is delivered and must be well; then so again after a while without
-    /// faults.
+    /// Runs the steps, delivers everything and checks the invariants. Checks them again after a
+    /// period without faults.
     pub(crate) fn run(mut self, steps: &[Step]) -> Result<(), String> {
         for step in steps {
             self.step(*step)?;
@@ -152,9 +152,9 @@ impl World {
         (!fitting.is_empty()).then(|| fitting[usize::from(at) % fitting.len()])
     }
 
-    fn call(&mut self, id: u8, verb: impl FnOnce(&mut HyParView<u8>)) -> Result<(), String> {
+    fn call(&mut self, id: u8, input: impl FnOnce(&mut HyParView<u8>)) -> Result<(), String> {
         let node = usize::from(id);
-        verb(&mut self.nodes[node]);
+        input(&mut self.nodes[node]);
         while let Some(output) = self.nodes[node].poll_output() {
             match output {
                 Output::Send { to, msg } => self.send(id, to, msg)?,
@@ -168,7 +168,7 @@ impl World {
                 }
                 Output::Down { peer, .. } => {
                     if self.announced[node].remove(&peer).is_none() {
-                        return Err(format!("{id} dropped {peer}, who was not announced"));
+                        return Err(format!("{id} dropped {peer}, which was not announced"));
                     }
                 }
                 Output::Event(_) => {}
@@ -198,7 +198,7 @@ impl World {
         Ok(())
     }
 
-    /// The wire that `from` uses to reach `to`, and its end: one that is up, or its own dial.
+    /// The wire and end that `from` uses to reach `to`: an open link, or else its own dial.
     fn open(&self, from: u8, to: u8) -> Option<(usize, usize)> {
         let up = self.ends_between(from, to).find(|(wire, end)| {
             let wire = &self.wires[*wire];
@@ -220,19 +220,19 @@ impl World {
         })
     }
 
-    /// A dial succeeds or fails. At either end the new link ends the older one first.
+    /// Completes or fails a dial. A new link first closes any older one at both ends.
     fn connect(&mut self, wire: usize, succeeds: bool) -> Result<(), String> {
-        let (dialler, other) = (self.wires[wire].ends[0].node, self.wires[wire].ends[1].node);
+        let (initiator, other) = (self.wires[wire].ends[0].node, self.wires[wire].ends[1].node);
         let now = self.now;
         if !succeeds {
             self.wires.remove(wire);
-            if self.open(dialler, other).is_none() {
-                self.needed[usize::from(dialler)].remove(&other);
+            if self.open(initiator, other).is_none() {
+                self.needed[usize::from(initiator)].remove(&other);
             }
-            return self.call(dialler, |node| node.handle_dial_failed(now, other));
+            return self.call(initiator, |node| node.handle_dial_failed(now, other));
         }
         let mut older = Vec::new();
-        for (from, to) in [(dialler, other), (other, dialler)] {
+        for (from, to) in [(initiator, other), (other, initiator)] {
             older.extend(self.ends_between(from, to).filter(|(wire, end)| {
                 let wire = &self.wires[*wire];
                 wire.up && wire.ends[*end].open
@@ -249,7 +249,7 @@ impl World {
         Ok(())
     }
 
-    /// One end closes: what it has sent arrives, what it has not read does not.
+    /// Closes one end. Its sent messages still arrive; its unread ones are lost or arrive late.
     fn close(&mut self, wire: usize, end: usize) -> Result<(), String> {
         let peer = self.wires[wire].ends[1 - end].node;
         let other = &mut self.wires[wire].ends[1 - end];
@@ -305,7 +305,7 @@ impl World {
         self.close(wire, end)
     }
 
-    /// One item, or one dial. `false`: nothing is under way.
+    /// Delivers one item or completes one dial. Returns `false` if nothing is in flight.
     fn deliver(&mut self, at: u8) -> Result<bool, String> {
         self.wires
             .retain(|wire| wire.ends.iter().any(|end| end.open));
@@ -332,11 +332,11 @@ impl World {
         let (id, number, now) = (to.node, to.number.unwrap_or(Link(0)), self.now);
         match to.incoming.pop_front() {
             Some(Item::Msg(msg)) => {
-                let mut said = Ok(());
+                let mut result = Ok(());
                 self.call(id, |node| {
-                    said = node.handle_message(now, from, number, msg)
+                    result = node.handle_message(now, from, number, msg)
                 })?;
-                said.map_err(|said| said.to_string())
+                result.map_err(|error| error.to_string())
             }
             Some(Item::Closed) => self.ended(wire, end, from, LinkDown::Closed),
             Some(Item::Failed) => self.ended(wire, end, from, LinkDown::Failed),
@@ -361,16 +361,16 @@ impl World {
             return Ok(());
         }
         self.call(id, |node| {
-            // the contents are what an honest node said
+            // The message came from a correct node.
             assert_eq!(node.handle_message(now, from, number, msg), Ok(()));
         })
     }
 
-    /// The process dies and comes back with nothing. Its links fail.
+    /// Restarts a node without any state, and fails its links.
     fn restart(&mut self, id: u8) -> Result<(), String> {
         let at = usize::from(id);
-        self.lives += 1;
-        self.nodes[at] = HyParView::new(id, self.config.clone(), self.lives);
+        self.starts += 1;
+        self.nodes[at] = HyParView::new(id, self.config.clone(), self.starts);
         self.announced[at].clear();
         self.needed[at].clear();
         self.late.retain(|(to, ..)| *to != id);
@@ -407,22 +407,24 @@ impl World {
     }
 
     fn flush(&mut self) -> Result<(), String> {
-        for turn in 0..PATIENCE {
+        for turn in 0..MAX_DELIVERIES {
             if !self.deliver((turn % 251) as u8)? {
                 return Ok(());
             }
         }
-        Err("it never becomes quiet".into())
+        Err("the network never becomes quiet".into())
     }
 
-    /// What must hold while nothing is under way.
+    /// Checks the invariants that hold when nothing is in flight.
     fn check(&self) -> Result<(), String> {
         for node in &self.nodes {
             let id = node.me();
             node.check()?;
             for peer in node.active() {
                 if !self.nodes[usize::from(peer)].is_active(id) {
-                    return Err(format!("{id} has {peer}, who does not have it"));
+                    return Err(format!(
+                        "{peer} is a neighbour of {id}, but not the reverse"
+                    ));
                 }
             }
             let announced = self.announced[usize::from(id)].keys().copied();
@@ -431,7 +433,7 @@ impl World {
             }
             for peer in &self.needed[usize::from(id)] {
                 if !node.needs(*peer) {
-                    return Err(format!("{id} keeps the link to {peer} for nothing"));
+                    return Err(format!("{id} did not release its link to {peer}"));
                 }
             }
         }

@@ -1,29 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Which links have ended, so that what they still carried is not heard.
+//! Remembers ended links, so that their late messages are ignored.
 
 use std::collections::VecDeque;
 
 use crate::output::Link;
 
-/// Links remembered. A message that comes after the end of its link comes at once: a
-/// driver keeps its queues in order, at most in different threads.
+/// Ended links remembered. Few are needed: a late message follows the end of its link closely,
+/// because a driver reorders them only between threads.
 const MAX_ENDED: usize = 64;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Ended<P> {
-    /// One of each peer, the latest at the end.
+pub(crate) struct EndedLinks<P> {
+    /// One entry per peer, most recent last.
     links: VecDeque<(P, Link)>,
 }
 
-impl<P: Copy + Ord> Ended<P> {
+impl<P: Copy + Ord> EndedLinks<P> {
     pub(crate) fn new() -> Self {
         Self {
             links: VecDeque::new(),
         }
     }
 
-    /// It ended, and all before it.
+    /// Records that `link` and all earlier links to `peer` have ended.
     pub(crate) fn insert(&mut self, peer: P, link: Link) {
         let known = self.find(peer);
         self.links.retain(|(other, _)| *other != peer);
