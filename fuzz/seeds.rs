@@ -66,15 +66,15 @@ fn hellos() -> Vec<Vec<u8>> {
     let member = |name: &str| PeerName::Member(NodeName::parse(name).expect("a node name"));
     let longest = format!("a@{}", "h".repeat(253));
     let names = [
-        (Role::Dialler, member("a@h"), Some("b@h")),
-        (Role::Dialler, member("a@10.0.0.1"), None),
+        (Role::Initiator, member("a@h"), Some("b@h")),
+        (Role::Initiator, member("a@10.0.0.1"), None),
         (Role::Acceptor, member("node_1-x@host.example.org"), None),
         (
-            Role::Dialler,
+            Role::Initiator,
             PeerName::Client(HostName::parse("fe80::1").expect("a host")),
             Some("b@h"),
         ),
-        (Role::Dialler, member(&longest), Some(longest.as_str())),
+        (Role::Initiator, member(&longest), Some(longest.as_str())),
     ];
     let seal = |(count, (role, name, expected)): (usize, (Role, PeerName, Option<&str>))| {
         let hello = Hello {

@@ -51,7 +51,7 @@ fn check_unframed(bytes: &[u8]) {
     let longer = [bytes, &[0]].concat();
     assert_eq!(SignedHello::decode(&longer).err(), Some(Reject::Trailing));
     // The input is not signed for this connection.
-    assert!(verify_hello(bytes, Role::Dialler, &[0; EXPORTER_SIZE]).is_err());
+    assert!(verify_hello(bytes, Role::Initiator, &[0; EXPORTER_SIZE]).is_err());
 }
 
 /// Models a member that signs arbitrary bodies. An accepted hello must have only one encoding.
@@ -69,7 +69,7 @@ fn check_signed(body: &[u8]) {
         return;
     }
     let role = if bytes[EXPORTER_AT - 1] == 1 {
-        Role::Dialler
+        Role::Initiator
     } else {
         Role::Acceptor
     };
@@ -91,7 +91,7 @@ fn check_signed(body: &[u8]) {
         ),
     }
     assert_eq!(
-        verify_hello(&bytes, role.other(), &EXPORTER).err(),
+        verify_hello(&bytes, opposite(role), &EXPORTER).err(),
         Some(Reject::Role)
     );
 }
@@ -125,4 +125,11 @@ fn assert_safe_name(name: &PeerName) {
     assert!(text.bytes().any(|byte| byte != b'.'));
     assert!(!text.starts_with('.') || name.is_client());
     assert_eq!(PeerName::parse(name.is_client(), text).as_ref(), Ok(name));
+}
+
+fn opposite(role: Role) -> Role {
+    match role {
+        Role::Initiator => Role::Acceptor,
+        Role::Acceptor => Role::Initiator,
+    }
 }

@@ -4,8 +4,8 @@
 
 mod cuts;
 
-use barrel_quic::stream::channel::Bell;
-use barrel_quic::stream::pipe::{FIRST_WINDOW, Found, Limits, Pipe};
+use barrel_quic::stream::channel::StreamNotifier;
+use barrel_quic::stream::pipe::{FIRST_WINDOW, TakeResult, Limits, Pipe};
 use barrel_quic::seam::{StreamEnd, StreamEvents};
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
@@ -17,7 +17,7 @@ const LIMITS: Limits = Limits {
 
 struct NoListener;
 
-impl Bell for NoListener {
+impl StreamNotifier for NoListener {
     fn readable(&self) {}
     fn writable(&self) {}
     fn closed(&self, _end: &StreamEnd) {}
@@ -43,16 +43,16 @@ fn read(stream: &[u8], cuts: &[u8]) -> (Vec<u8>, bool, Option<StreamEnd>) {
         pipe.data(Bytes::copy_from_slice(chunk));
         pipe.flush();
     }
-    let waiting = pipe.figures().waiting;
+    let waiting = pipe.stats().waiting;
     assert!(waiting <= FIRST_WINDOW && waiting <= stream.len());
     let mut bytes = Vec::new();
     loop {
         match pipe.take(1, 1000) {
-            Found::Bytes(chunks) => chunks
+            TakeResult::Bytes(chunks) => chunks
                 .iter()
                 .for_each(|chunk| bytes.extend_from_slice(chunk)),
-            Found::Nothing => return (bytes, false, None),
-            Found::Over { fin, end } => return (bytes, fin, end),
+            TakeResult::Nothing => return (bytes, false, None),
+            TakeResult::Ended { fin, end } => return (bytes, fin, end),
         }
     }
 }

@@ -61,7 +61,7 @@ impl Source {
     pub(crate) fn start(&self) {
         self.running.store(true, Ordering::Release);
         if let Some(stream) = self.stream.get() {
-            stream.poke();
+            stream.request_write();
         }
     }
 
@@ -123,7 +123,7 @@ impl<F: Fn(Bytes) -> Bytes + Send + Sync + 'static> StreamEvents for Echo<F> {
     }
 
     fn flush(&self) {
-        self.stream.poke();
+        self.stream.request_write();
     }
 
     fn write(&self, offer: &mut Offer) {
@@ -190,7 +190,7 @@ impl Requester {
         state.times.clear();
         state.queue_request(len);
         drop(state);
-        self.poke();
+        self.request_write();
     }
 
     fn wait(&self) -> Result<(Vec<u8>, Vec<Duration>), Failure> {
@@ -211,9 +211,9 @@ impl Requester {
         ))
     }
 
-    fn poke(&self) {
+    fn request_write(&self) {
         if let Some(stream) = self.stream.get() {
-            stream.poke();
+            stream.request_write();
         }
     }
 }
@@ -261,7 +261,7 @@ impl StreamEvents for Requester {
         }
         if state.handle_response() {
             drop(state);
-            self.poke();
+            self.request_write();
         } else {
             self.answered.notify_all();
         }

@@ -67,7 +67,7 @@ impl Node {
             icmp_hints: true,
             migration: true,
             path_watchdog: None,
-            patience: IDLE_TIMEOUT,
+            shutdown_stall_timeout: IDLE_TIMEOUT,
             send_window: SEND_WINDOW,
             receive_window: RECEIVE_WINDOW,
             max_datagram: options.max_datagram,

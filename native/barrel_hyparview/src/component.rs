@@ -45,7 +45,7 @@ impl<P: Copy + Ord> ComponentTracker<P> {
     }
 
     /// Sets this node's epoch, which should exceed those of its earlier incarnations.
-    pub(crate) fn count_from(&mut self, epoch: u64) {
+    pub(crate) fn set_initial_epoch(&mut self, epoch: u64) {
         self.own_epoch = epoch.min(MAX_EPOCH / 2);
         self.restart();
     }
@@ -132,10 +132,10 @@ mod tests {
         let (mut five, mut three) = (ComponentTracker::new(5), ComponentTracker::new(3));
         five.observe(at(3, 20));
         (0..9).for_each(|_| five.tick(8));
-        three.count_from(1_000);
+        three.set_initial_epoch(1_000);
         five.observe(three.component());
         assert!(!five.differs(three.component()));
-        three.count_from(u64::MAX);
+        three.set_initial_epoch(u64::MAX);
         five.observe(three.component());
         assert!(!five.differs(three.component()));
     }

@@ -46,7 +46,7 @@ pub struct Config {
     /// default of 4, a node that lost all neighbours refills nearly its whole view at once.
     pub dials_at_once: usize,
     /// Remembers and probes peers lost to failures, to merge the sides of a partition.
-    pub lost_book: Option<LostBook>,
+    pub lost_peers: Option<LostPeersConfig>,
     /// Swaps links at random, to mix the sides of a partition after they have merged.
     pub switch: Option<Switch>,
     /// Maximum percentage of the passive view that one peer may supply. With the default of 25,
@@ -64,7 +64,7 @@ pub struct Config {
     /// A joiner that its contact refused fills its view once the cluster has not grown for this
     /// time, or after one shuffle period at the latest. Default 2 s: twice the time that the
     /// broadcast tree waits for an announced record.
-    pub crowd_quiet: Option<Duration>,
+    pub mass_join_quiet: Option<Duration>,
     /// Limits the evictions that peers can force.
     pub eviction_cap: Option<EvictionCap>,
     /// Keeps a contact that all nodes join through from ending up in all passive views.
@@ -92,13 +92,13 @@ impl Config {
             shuffle_period: Duration::from_secs(10),
             neighbor_timeout: Duration::from_secs(3),
             dials_at_once: 4,
-            lost_book: None,
+            lost_peers: None,
             switch: None,
             introducer_share: None,
             sampler: None,
             seekers: None,
             repair_pause: None,
-            crowd_quiet: None,
+            mass_join_quiet: None,
             eviction_cap: None,
             anti_hub: None,
             rate_limit: None,
@@ -112,13 +112,13 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             active_size: None,
-            lost_book: Some(LostBook::default()),
+            lost_peers: Some(LostPeersConfig::default()),
             switch: Some(Switch::default()),
             introducer_share: Some(25),
             sampler: Some(16),
             seekers: Some(8),
             repair_pause: Some(RepairPause::default()),
-            crowd_quiet: Some(Duration::from_secs(2)),
+            mass_join_quiet: Some(Duration::from_secs(2)),
             eviction_cap: Some(EvictionCap::default()),
             anti_hub: Some(AntiHub::default()),
             rate_limit: Some(RateLimit::default()),
@@ -129,7 +129,7 @@ impl Default for Config {
 
 /// Settings for remembering and probing lost peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LostBook {
+pub struct LostPeersConfig {
     /// Maximum number of lost peers; the oldest loss is evicted. Default 32: six active views.
     pub size: usize,
     /// Maximum number of contacts remembered as seeds. Default 8: more than operators configure.
@@ -144,7 +144,7 @@ pub struct LostBook {
     pub stale_after: u32,
 }
 
-impl Default for LostBook {
+impl Default for LostPeersConfig {
     fn default() -> Self {
         Self {
             size: 32,

@@ -16,7 +16,7 @@ use crate::config::{ACTIVE_SIZE, Config, MAX_VIEW};
 use crate::ended_links::EndedLinks;
 use crate::lost::LostPeers;
 use crate::mass_join::MassJoin;
-use crate::message::{Component, MAX_PEERS, Message, Parting};
+use crate::message::{Component, DisconnectReason, MAX_PEERS, Message};
 use crate::output::{DownReason, Event, Link, LinkDown, Output};
 use crate::passive::PassiveView;
 use crate::rate_limit::{RateLimiter, RateLimiters};
@@ -108,7 +108,7 @@ impl<P: Peer> HyParView<P> {
     pub fn new(me: P, config: Config, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (lost, seeds) = config
-            .lost_book
+            .lost_peers
             .as_ref()
             .map_or((0, 0), |lost_config| (lost_config.size, lost_config.seeds));
         let passive = PassiveView::new(config.passive_size.min(MAX_VIEW), config.introducer_share);
@@ -154,8 +154,8 @@ impl<P: Peer> HyParView<P> {
     /// Sets the initial component epoch; call it before any other input. If `epoch` has grown by
     /// at least one per shuffle period since the previous start, other nodes immediately accept
     /// this node as the owner of the component's smallest id again.
-    pub fn count_from(&mut self, epoch: u64) {
-        self.component_tracker.count_from(epoch);
+    pub fn set_initial_epoch(&mut self, epoch: u64) {
+        self.component_tracker.set_initial_epoch(epoch);
     }
 
     /// Restores what [`Self::saved`] returned before a restart.
@@ -217,7 +217,12 @@ impl<P: Peer> HyParView<P> {
         self.role = None;
         let active: Vec<P> = self.active.peers().collect();
         for peer in active {
-            self.drop_neighbor(now, peer, DownReason::Leaving, Some(Parting::Leaving));
+            self.drop_neighbor(
+                now,
+                peer,
+                DownReason::Leaving,
+                Some(DisconnectReason::Leaving),
+            );
             // A node that never joined through a contact has no other seeds for a restart.
             self.lost.insert_seed(peer);
         }
@@ -275,8 +280,8 @@ impl<P: Peer> HyParView<P> {
         self.start_timers(now);
         if self.active.contains(peer) {
             // The peer may have this node as a neighbour over a link that it dialled itself.
-            let parting = Some(Parting::Unwanted);
-            self.drop_neighbor(now, peer, DownReason::LinkFailed, parting);
+            let disconnect_reason = Some(DisconnectReason::Unwanted);
+            self.drop_neighbor(now, peer, DownReason::LinkFailed, disconnect_reason);
         }
         self.probing.remove(&peer);
         self.passive.remove(peer);
@@ -322,7 +327,12 @@ impl<P: Peer> HyParView<P> {
     /// Disconnects an untrusted peer and removes it from all views and tables.
     pub fn handle_forget(&mut self, now: Duration, peer: P) {
         self.start_timers(now);
-        self.forget(now, peer, DownReason::Forgotten, Some(Parting::Unwanted));
+        self.forget(
+            now,
+            peer,
+            DownReason::Forgotten,
+            Some(DisconnectReason::Unwanted),
+        );
         self.lost.forget(peer);
         self.fill_active_view(now);
         self.finish_input(now);
@@ -421,11 +431,11 @@ impl<P: Peer> HyParView<P> {
         target.clamp(1, MAX_VIEW)
     }
 
-    /// The component that this node believes it is in; `None` without [`Config::lost_book`].
+    /// The component that this node believes it is in; `None` without [`Config::lost_peers`].
     #[must_use]
     pub fn component(&self) -> Option<Component<P>> {
         self.config
-            .lost_book
+            .lost_peers
             .as_ref()
             .map(|_| self.component_tracker.component())
     }
@@ -466,7 +476,7 @@ impl<P: Peer> HyParView<P> {
 
     /// Runs the maintenance of one shuffle period.
     fn tick(&mut self, now: Duration) {
-        if let Some(lost_config) = &self.config.lost_book {
+        if let Some(lost_config) = &self.config.lost_peers {
             self.component_tracker.tick(lost_config.stale_after);
             self.lost.expire(now, lost_config.keep);
         }
@@ -502,7 +512,7 @@ impl<P: Peer> HyParView<P> {
         now: Duration,
         peer: P,
         reason: DownReason,
-        disconnect: Option<Parting>,
+        disconnect: Option<DisconnectReason>,
     ) {
         let asked = self.requests.contains(peer) || self.probing.contains_key(&peer);
         self.drop_neighbor(now, peer, reason, disconnect);

@@ -49,7 +49,7 @@
 //!
 //! Each can be turned off in [`Config`]:
 //!
-//! - `lost_book`: the sides of a partition would forget each other and never merge. So nodes
+//! - `lost_peers`: the sides of a partition would forget each other and never merge. So nodes
 //!   remember lost peers and occasionally probe one. If the reply names a different
 //!   [`Component`], the node links to that peer.
 //! - `switch`: four nodes swap two links, as in X-BOT (Leitao et al., SRDS 2009) but at random.
@@ -63,7 +63,7 @@
 //! - `repair_pause`: after a refusal, a node that has a neighbour backs off before it asks the
 //!   next random peer. When a hundred nodes join at once, most views are full and each request
 //!   costs a handshake.
-//! - `crowd_quiet`: a joiner that its contact refused takes only two neighbours until the
+//! - `mass_join_quiet`: a joiner that its contact refused takes only two neighbours until the
 //!   cluster stops growing.
 //! - `anti_hub`: a contact that many nodes join through redirects them.
 //! - `small_cluster_size`: a small cluster is fully meshed.
@@ -98,10 +98,11 @@ mod switch;
 #[cfg(feature = "mutants")]
 pub use config::Mutant;
 pub use config::{
-    ACTIVE_SIZE, AntiHub, Config, EvictionCap, LostBook, MAX_VIEW, RateLimit, RepairPause, Switch,
+    ACTIVE_SIZE, AntiHub, Config, EvictionCap, LostPeersConfig, MAX_VIEW, RateLimit, RepairPause,
+    Switch,
 };
 pub use hyparview::{HyParView, Saved};
-pub use message::{Component, MAX_PEERS, MAX_TTL, Message, Parting, Priority};
+pub use message::{Component, DisconnectReason, MAX_PEERS, MAX_TTL, Message, Priority};
 pub use output::{DownReason, Event, Link, LinkDown, Misbehaved, Offence, Output};
 pub use stats::Stats;
 

@@ -42,7 +42,7 @@ pub enum Message<P> {
     /// The sender does not have the receiver as a neighbour and has no pending request to it.
     Disconnect {
         /// The reason.
-        parting: Parting,
+        disconnect_reason: DisconnectReason,
     },
     /// A random walk that carries a sample of the origin's views.
     Shuffle {
@@ -107,7 +107,7 @@ pub enum Priority {
 
 /// The reason in a [`Message::Disconnect`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Parting {
+pub enum DisconnectReason {
     /// The slot was needed for another peer.
     Evicted,
     /// There is no free slot, or no request was pending.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::hyparview::Group;
-use crate::message::{Component, Message, Parting, Priority};
+use crate::message::{Component, DisconnectReason, Message, Priority};
 use crate::output::{DownReason, Event, Link, Output};
 use crate::request::{Purpose, Request};
 use crate::{HyParView, Peer};
@@ -81,8 +81,8 @@ impl<P: Peer> HyParView<P> {
         #[cfg(not(feature = "mutants"))]
         let keep = false;
         if self.active.contains(from) && !keep {
-            let parting = Some(Parting::Unwanted);
-            self.drop_neighbor(now, from, DownReason::Disconnected, parting);
+            let disconnect_reason = Some(DisconnectReason::Unwanted);
+            self.drop_neighbor(now, from, DownReason::Disconnected, disconnect_reason);
         }
         let Some(request) = request else {
             return self.fill_active_view(now);
@@ -103,8 +103,13 @@ impl<P: Peer> HyParView<P> {
 
     /// Moves the sender from the active to the passive view, or forgets it if it is leaving. A
     /// request that crossed the DISCONNECT stays pending, because its answer will still arrive.
-    pub(crate) fn handle_disconnect(&mut self, now: Duration, from: P, parting: Parting) {
-        if parting == Parting::Leaving {
+    pub(crate) fn handle_disconnect(
+        &mut self,
+        now: Duration,
+        from: P,
+        disconnect_reason: DisconnectReason,
+    ) {
+        if disconnect_reason == DisconnectReason::Leaving {
             let request = self.requests.find(from);
             let asked = request.is_some_and(|request| request.purpose == Purpose::Join);
             self.forget(now, from, DownReason::PeerLeft, None);
@@ -116,7 +121,7 @@ impl<P: Peer> HyParView<P> {
         if !self.active.contains(from) {
             return;
         }
-        if parting == Parting::Switched {
+        if disconnect_reason == DisconnectReason::Switched {
             self.drop_neighbor(now, from, DownReason::Switched, None);
             self.handle_switched(now, from);
         } else {
@@ -164,14 +169,14 @@ impl<P: Peer> HyParView<P> {
         now: Duration,
         peer: P,
         reason: DownReason,
-        disconnect: Option<Parting>,
+        disconnect: Option<DisconnectReason>,
     ) {
         if !self.active.remove(peer) {
             return;
         }
         self.outputs.push_back(Output::Down { peer, reason });
-        if let Some(parting) = disconnect {
-            self.send(peer, Message::Disconnect { parting });
+        if let Some(disconnect_reason) = disconnect {
+            self.send(peer, Message::Disconnect { disconnect_reason });
         }
         match reason {
             DownReason::LinkFailed => {
@@ -208,10 +213,11 @@ impl<P: Peer> HyParView<P> {
             return false;
         };
         self.stats.evictions += 1;
-        let parting = Some(Parting::Evicted);
+        let disconnect_reason = Some(DisconnectReason::Evicted);
         #[cfg(feature = "mutants")]
-        let parting = parting.filter(|_| !self.breaks(crate::config::Mutant::SilentEviction));
-        self.drop_neighbor(now, peer, DownReason::Evicted, parting);
+        let disconnect_reason =
+            disconnect_reason.filter(|_| !self.breaks(crate::config::Mutant::SilentEviction));
+        self.drop_neighbor(now, peer, DownReason::Evicted, disconnect_reason);
         true
     }
 
@@ -278,18 +284,18 @@ impl<P: Peer> HyParView<P> {
         if self.breaks(crate::config::Mutant::LateAcceptIgnored) {
             return;
         }
-        self.send_disconnect(peer, Parting::Unwanted);
+        self.send_disconnect(peer, DisconnectReason::Unwanted);
     }
 
     /// Sends DISCONNECT to a peer that is not a neighbour and has no pending request.
-    pub(crate) fn send_disconnect(&mut self, peer: P, parting: Parting) {
-        self.send(peer, Message::Disconnect { parting });
+    pub(crate) fn send_disconnect(&mut self, peer: P, disconnect_reason: DisconnectReason) {
+        self.send(peer, Message::Disconnect { disconnect_reason });
         self.release(peer);
     }
 
     /// Merges the component that a peer reports.
     pub(crate) fn observe_component(&mut self, component: Option<Component<P>>) {
-        if let (Some(_), Some(component)) = (&self.config.lost_book, component) {
+        if let (Some(_), Some(component)) = (&self.config.lost_peers, component) {
             self.component_tracker.observe(component);
         }
     }

@@ -148,7 +148,7 @@ pub enum Offence {
     /// Other messages above their rate limit.
     Flood,
     /// An impossible id, such as a node that switches a link with itself.
-    Nonsense,
+    InvalidId,
 }
 
 impl<P: std::fmt::Debug> std::fmt::Display for Misbehaved<P> {

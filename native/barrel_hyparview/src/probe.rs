@@ -22,7 +22,7 @@ impl<P: Peer> HyParView<P> {
     /// Probes with a probability that keeps the cluster-wide rate independent of the cluster size.
     /// A node without neighbours probes in every period.
     pub(crate) fn maybe_probe(&mut self, now: Duration) {
-        let Some(config) = &self.config.lost_book else {
+        let Some(config) = &self.config.lost_peers else {
             return;
         };
         if self.active.is_empty() {
@@ -97,7 +97,7 @@ impl<P: Peer> HyParView<P> {
             if self.request(now, from, Purpose::Merge) {
                 let pause = self
                     .config
-                    .lost_book
+                    .lost_peers
                     .as_ref()
                     .map(|config| config.stale_after);
                 self.merge_pause = pause.unwrap_or(0);

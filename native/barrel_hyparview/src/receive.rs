@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::message::{MAX_PEERS, MAX_TTL, Message, Parting, Priority};
+use crate::message::{DisconnectReason, MAX_PEERS, MAX_TTL, Message, Priority};
 use crate::output::{DownReason, Link, Misbehaved, Offence};
 use crate::{HyParView, Peer};
 
@@ -68,13 +68,13 @@ impl<P: Peer> HyParView<P> {
                 return Err(Offence::LongWalk);
             }
             Message::SwitchAsk { old } if *old == from || *old == self.me => {
-                return Err(Offence::Nonsense);
+                return Err(Offence::InvalidId);
             }
             Message::SwitchReplace { initiator, old } if initiator == old => {
-                return Err(Offence::Nonsense);
+                return Err(Offence::InvalidId);
             }
             Message::SwitchLink { initiator } if *initiator == from => {
-                return Err(Offence::Nonsense);
+                return Err(Offence::InvalidId);
             }
             _ => {}
         }
@@ -113,7 +113,7 @@ impl<P: Peer> HyParView<P> {
                     ..
                 }
         ) {
-            self.send_disconnect(from, Parting::Leaving);
+            self.send_disconnect(from, DisconnectReason::Leaving);
         }
     }
 
@@ -133,7 +133,9 @@ impl<P: Peer> HyParView<P> {
                 ..
             } => self.handle_accepted(now, from, link, component),
             Message::NeighborReply { peers, .. } => self.handle_refused(now, from, &peers),
-            Message::Disconnect { parting } => self.handle_disconnect(now, from, parting),
+            Message::Disconnect { disconnect_reason } => {
+                self.handle_disconnect(now, from, disconnect_reason)
+            }
             Message::Shuffle {
                 origin,
                 ttl,

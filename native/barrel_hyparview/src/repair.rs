@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::active::pick;
 use crate::config::MAX_VIEW;
 use crate::mass_join::MassJoin;
-use crate::message::{Message, Parting, Priority};
+use crate::message::{DisconnectReason, Message, Priority};
 use crate::output::{DownReason, Event};
 use crate::request::{Purpose, Request};
 use crate::switch::Role;
@@ -59,7 +59,7 @@ impl<P: Peer> HyParView<P> {
 
     /// Limits requests after the contact has refused the JOIN, see `mass_join.rs`.
     pub(crate) fn enter_mass_join(&mut self, now: Duration) {
-        let (quiet, longest) = (self.config.crowd_quiet, self.config.shuffle_period);
+        let (quiet, longest) = (self.config.mass_join_quiet, self.config.shuffle_period);
         self.mass_join = quiet.map(|quiet| MassJoin::new(now, quiet, longest));
     }
 
@@ -222,8 +222,8 @@ impl<P: Peer> HyParView<P> {
         if self.active.len() > self.target() {
             let peer = self.active.pick(&mut self.rng, &[]);
             if let Some(peer) = peer {
-                let parting = Some(Parting::Evicted);
-                self.drop_neighbor(now, peer, DownReason::Evicted, parting);
+                let disconnect_reason = Some(DisconnectReason::Evicted);
+                self.drop_neighbor(now, peer, DownReason::Evicted, disconnect_reason);
             }
         }
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use crate::message::{Message, Parting};
+use crate::message::{DisconnectReason, Message};
 use crate::output::{DownReason, Link};
 use crate::request::{Purpose, Request};
 use crate::{HyParView, Peer};
@@ -162,8 +162,8 @@ impl<P: Peer> HyParView<P> {
         if !willing {
             return self.refuse(from, Vec::new());
         }
-        let parting = Some(Parting::Switched);
-        self.drop_neighbor(now, initiator, DownReason::Switched, parting);
+        let disconnect_reason = Some(DisconnectReason::Switched);
+        self.drop_neighbor(now, initiator, DownReason::Switched, disconnect_reason);
         self.accept_and_add(now, from, link);
     }
 
@@ -180,8 +180,8 @@ impl<P: Peer> HyParView<P> {
             self.stats.switched += 1;
         }
         if self.active.len() >= self.target() {
-            let parting = Some(Parting::Switched);
-            self.drop_neighbor(now, given_up, DownReason::Switched, parting);
+            let disconnect_reason = Some(DisconnectReason::Switched);
+            self.drop_neighbor(now, given_up, DownReason::Switched, disconnect_reason);
         }
         self.active.len() < self.target()
     }

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use barrel_hyparview::{
-    Component, Config, DownReason, EvictionCap, HyParView, Link, LinkDown, MAX_PEERS, MAX_TTL,
-    Message, Offence, Output, Parting, Priority, RateLimit,
+    Component, Config, DisconnectReason, DownReason, EvictionCap, HyParView, Link, LinkDown,
+    MAX_PEERS, MAX_TTL, Message, Offence, Output, Priority, RateLimit,
 };
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, RngSeed};
@@ -83,8 +83,8 @@ fn reply(accepted: bool) -> Message<u8> {
     }
 }
 
-fn disconnect(parting: Parting) -> Message<u8> {
-    Message::Disconnect { parting }
+fn disconnect(disconnect_reason: DisconnectReason) -> Message<u8> {
+    Message::Disconnect { disconnect_reason }
 }
 
 fn sent(outputs: &[Output<u8>], to: u8) -> Vec<Message<u8>> {
@@ -107,7 +107,10 @@ fn a_full_view_drops_one_peer_and_sends_disconnect() {
     let (dropped, reason) = down.unwrap();
     assert_eq!(reason, DownReason::Evicted);
     assert!(!reason.is_failure());
-    assert_eq!(sent(&outputs, dropped)[0], disconnect(Parting::Evicted));
+    assert_eq!(
+        sent(&outputs, dropped)[0],
+        disconnect(DisconnectReason::Evicted)
+    );
     assert!(outputs.contains(&Output::Release { peer: dropped }));
     assert!(harness.node.passive().any(|peer| peer == dropped));
     assert_eq!(sent(&outputs, 9), [reply(true)]);
@@ -221,7 +224,7 @@ fn two_seekers_find_each_other_through_a_full_node() {
     let mut seeker = Harness::new(Config::default());
     seeker.fill(1..=4);
     // The seeker asks a node that it knows from a message.
-    let outputs = seeker.receive(100, disconnect(Parting::Unwanted));
+    let outputs = seeker.receive(100, disconnect(DisconnectReason::Unwanted));
     seeker.node.handle_timeout(seeker.now);
     let outputs = [outputs, seeker.outputs()].concat();
     assert_eq!(sent(&outputs, 100), [own_low(&seeker)]);
@@ -266,7 +269,7 @@ fn an_isolated_node_sends_one_high_priority_request_and_several_low() {
 fn a_refused_candidate_is_kept_and_not_asked_again_in_this_pass() {
     let mut harness = Harness::new(Config::paper());
     harness.fill(1..=1);
-    harness.receive(1, disconnect(Parting::Evicted));
+    harness.receive(1, disconnect(DisconnectReason::Evicted));
     // The node asks its only known peer when the next pass starts.
     let due = harness.node.poll_timeout().unwrap();
     harness.now = harness.now.max(due);
@@ -303,7 +306,7 @@ fn a_candidate_that_cannot_be_reached_is_deleted_and_the_next_is_asked() {
 fn a_late_or_unasked_accept_is_answered_with_a_disconnect() {
     let mut harness = Harness::new(Config::paper());
     let outputs = harness.receive(1, reply(true));
-    assert_eq!(sent(&outputs, 1), [disconnect(Parting::Unwanted)]);
+    assert_eq!(sent(&outputs, 1), [disconnect(DisconnectReason::Unwanted)]);
     assert!(outputs.contains(&Output::Release { peer: 1 }));
     assert!(!harness.node.is_active(1));
 }
@@ -312,7 +315,7 @@ fn a_late_or_unasked_accept_is_answered_with_a_disconnect() {
 fn a_disconnect_that_crosses_a_request_does_not_end_it() {
     let mut harness = Harness::new(Config::paper());
     harness.node.join(harness.now, 1);
-    harness.receive(1, disconnect(Parting::Evicted));
+    harness.receive(1, disconnect(DisconnectReason::Evicted));
     harness.receive(1, reply(true));
     assert!(harness.node.is_active(1));
 }
@@ -361,7 +364,7 @@ fn a_leaving_node_disconnects_all_and_refuses_joins_until_it_rejoins() {
     harness.fill(1..=3);
     harness.node.leave(harness.now);
     let outputs = harness.outputs();
-    assert!((1..=3).all(|peer| sent(&outputs, peer) == [disconnect(Parting::Leaving)]));
+    assert!((1..=3).all(|peer| sent(&outputs, peer) == [disconnect(DisconnectReason::Leaving)]));
     assert_eq!(
         harness.node.active().count() + harness.node.passive().count(),
         0
@@ -369,7 +372,7 @@ fn a_leaving_node_disconnects_all_and_refuses_joins_until_it_rejoins() {
     // The former neighbours are the seeds for the next start.
     assert_eq!(harness.node.saved(harness.now).seeds, [1, 2, 3]);
     let outputs = harness.receive(4, Message::Join);
-    assert_eq!(sent(&outputs, 4), [disconnect(Parting::Leaving)]);
+    assert_eq!(sent(&outputs, 4), [disconnect(DisconnectReason::Leaving)]);
     harness.node.join(harness.now, 4);
     assert_eq!(sent(&harness.outputs(), 4), [Message::Join]);
 }
@@ -378,7 +381,7 @@ fn a_leaving_node_disconnects_all_and_refuses_joins_until_it_rejoins() {
 fn a_peer_that_left_is_forgotten() {
     let mut harness = Harness::new(Config::default());
     harness.fill(1..=2);
-    let outputs = harness.receive(1, disconnect(Parting::Leaving));
+    let outputs = harness.receive(1, disconnect(DisconnectReason::Leaving));
     let reason = DownReason::PeerLeft;
     assert!(outputs.contains(&Output::Down { peer: 1, reason }));
     assert_eq!(
@@ -390,7 +393,10 @@ fn a_peer_that_left_is_forgotten() {
         harness.node.active().count() + harness.node.passive().count(),
         0
     );
-    assert_eq!(sent(&harness.outputs(), 2), [disconnect(Parting::Unwanted)]);
+    assert_eq!(
+        sent(&harness.outputs(), 2),
+        [disconnect(DisconnectReason::Unwanted)]
+    );
 }
 
 #[test]
@@ -600,7 +606,7 @@ fn a_protocol_violation_names_its_sender() {
     assert_eq!(harness.offence(1, long), Some(Offence::LongWalk));
     assert_eq!(harness.offence(ME, Message::Join), Some(Offence::OwnId));
     let itself = Message::SwitchLink { initiator: 1 };
-    assert_eq!(harness.offence(1, itself), Some(Offence::Nonsense));
+    assert_eq!(harness.offence(1, itself), Some(Offence::InvalidId));
     let joins = (0..10).map(|_| harness.offence(1, Message::Join));
     assert_eq!(
         joins.flatten().collect::<Vec<_>>(),
@@ -614,11 +620,11 @@ fn message() -> impl Strategy<Value = Message<u8>> {
         prop::option::of(any::<(u8, u64)>())
             .prop_map(|c| c.map(|(min, epoch)| Component { min, epoch }))
     };
-    let parting = prop::sample::select(vec![
-        Parting::Evicted,
-        Parting::Unwanted,
-        Parting::Switched,
-        Parting::Leaving,
+    let disconnect_reason = prop::sample::select(vec![
+        DisconnectReason::Evicted,
+        DisconnectReason::Unwanted,
+        DisconnectReason::Switched,
+        DisconnectReason::Leaving,
     ]);
     prop_oneof![
         Just(Message::Join),
@@ -632,7 +638,7 @@ fn message() -> impl Strategy<Value = Message<u8>> {
                 component,
             }
         }),
-        parting.prop_map(disconnect),
+        disconnect_reason.prop_map(disconnect),
         (any::<u8>(), 0..=MAX_TTL, peers(), component()).prop_map(
             |(origin, ttl, peers, component)| Message::Shuffle {
                 origin,

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use barrel_members::{Card, Claim, Config, Members, Status};
+use barrel_members::{Claim, Config, Members, RecordSummary, Status};
 
 type Key = [u8; 16];
 
@@ -20,8 +20,8 @@ fn key(number: u32) -> Key {
     spread.to_be_bytes()
 }
 
-fn cards(seq: u64) -> Vec<(Key, Arc<Card>)> {
-    let card = |number: u32| Card {
+fn summaries(seq: u64) -> Vec<(Key, Arc<RecordSummary>)> {
+    let summary = |number: u32| RecordSummary {
         name: format!("node{number}@host{number}.example.org").into(),
         incarnation: 1_700_000_000_000,
         seq,
@@ -29,7 +29,7 @@ fn cards(seq: u64) -> Vec<(Key, Arc<Card>)> {
         pinned: false,
     };
     (1..MEMBERS)
-        .map(|number| (key(number), Arc::new(card(number))))
+        .map(|number| (key(number), Arc::new(summary(number))))
         .collect()
 }
 
@@ -57,13 +57,13 @@ fn measure(what: &str, times: u32, mut operation: impl FnMut(u32)) {
 }
 
 fn main() {
-    let (first, renewed) = (cards(1), cards(2));
+    let (first, renewed) = (summaries(1), summaries(2));
     let now = Duration::from_secs(1);
     let build = |seed| {
         let config = Config::default();
         let mut members = Members::new(key(0), "me@here", 1, config, seed);
-        for (member, card) in &first {
-            let accepted = members.handle_record(now, *member, card.clone());
+        for (member, summary) in &first {
+            let accepted = members.handle_record(now, *member, summary.clone());
             assert_eq!(accepted, Ok(()));
             drain(&mut members);
         }
@@ -81,24 +81,24 @@ fn main() {
     drop((copies, built));
 
     let at = |number: u32| first[number as usize].0;
-    let claim = |number, beat, status| Claim {
+    let claim = |number, refutation_seq, status| Claim {
         member: at(number),
         incarnation: 1_700_000_000_000,
-        beat,
+        refutation_seq,
         status,
     };
     let most = MEMBERS - 1;
     let from = at(0);
     measure("a record that is known", most, |n| {
-        let (member, card) = &first[n as usize];
-        let _known = node.handle_record(now, *member, card.clone());
+        let (member, summary) = &first[n as usize];
+        let _known = node.handle_record(now, *member, summary.clone());
     });
     measure("a record that is renewed", most, |n| {
-        let (member, card) = &renewed[n as usize];
-        let _renewed = node.handle_record(now, *member, card.clone());
+        let (member, summary) = &renewed[n as usize];
+        let _renewed = node.handle_record(now, *member, summary.clone());
     });
     let mut later = now;
-    for (beat, status, what) in [
+    for (refutation_seq, status, what) in [
         (0, Status::Suspect, "a suspicion"),
         (1, Status::Alive, "its refutation"),
         (1, Status::Unreachable, "an unreachable claim"),
@@ -106,7 +106,7 @@ fn main() {
         measure(what, most, |n| {
             // Advance the time, to stay within the peer's rate limit.
             later += Duration::from_millis(100);
-            let outcome = node.handle_claim(later, from, claim(n, beat, status));
+            let outcome = node.handle_claim(later, from, claim(n, refutation_seq, status));
             assert!(outcome.is_new());
             drain(&mut node);
         });

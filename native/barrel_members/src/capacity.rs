@@ -10,20 +10,20 @@ use std::fmt::Debug;
 use std::hash::Hash;
 
 use crate::members::Members;
-use crate::message::{DownReason, Output, Refused};
+use crate::message::{DownReason, Output, RecordError};
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Whether a new member with a pinned or unpinned key would fit, if necessary by eviction.
-    pub fn has_place(&self, pinned: bool) -> bool {
+    pub fn has_room(&self, pinned: bool) -> bool {
         self.has_free_slot(pinned) || self.eviction_candidate(pinned).is_some()
     }
 
     /// Evicts a member if that is necessary to add one.
-    pub(crate) fn make_room(&mut self, pinned: bool) -> Result<(), Refused<P>> {
+    pub(crate) fn make_room(&mut self, pinned: bool) -> Result<(), RecordError<P>> {
         if self.has_free_slot(pinned) {
             return Ok(());
         }
-        let evicted = self.eviction_candidate(pinned).ok_or(Refused::Full)?;
+        let evicted = self.eviction_candidate(pinned).ok_or(RecordError::Full)?;
         self.forget(evicted, DownReason::Displaced);
         self.push(Output::Forget(evicted));
         Ok(())
@@ -31,15 +31,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     fn has_free_slot(&self, pinned: bool) -> bool {
         let unpinned = self.directory.unpinned();
-        self.len() < self.config.max_members && (pinned || unpinned < self.config.max_unknown)
+        self.len() < self.config.max_members && (pinned || unpinned < self.config.max_unpinned)
     }
 
     /// An unreachable unpinned member or, for a pinned key only, the unpinned member whose record
     /// expires last, which probably joined last.
     fn eviction_candidate(&self, pinned: bool) -> Option<P> {
         let unpinned = |member: P| {
-            let card = self.card(member);
-            member != self.me && card.is_some_and(|card| !card.pinned)
+            let summary = self.record_summary(member);
+            member != self.me && summary.is_some_and(|summary| !summary.pinned)
         };
         let mut evicted = self
             .exceptions
@@ -63,12 +63,12 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::status::{Claim, Status};
-    use crate::summary::Card;
+    use crate::summary::RecordSummary;
 
     const NOW: Duration = Duration::ZERO;
 
-    fn card(name: u8, pinned: bool) -> Card {
-        Card {
+    fn record_summary(name: u8, pinned: bool) -> RecordSummary {
+        RecordSummary {
             name: format!("n{name}@host").into(),
             incarnation: 1,
             seq: 1,
@@ -81,18 +81,18 @@ mod tests {
     fn small() -> Members<u8> {
         let config = Config {
             max_members: 10,
-            max_unknown: 5,
+            max_unpinned: 5,
             ..Config::default()
         };
         Members::new(0, "n0@host", 1, config, 1)
     }
 
-    fn add(members: &mut Members<u8>, member: u8, pinned: bool) -> Result<(), Refused<u8>> {
-        let room = members.has_place(pinned);
-        let added = members.handle_record(NOW, member, card(member, pinned));
+    fn add(members: &mut Members<u8>, member: u8, pinned: bool) -> Result<(), RecordError<u8>> {
+        let room = members.has_room(pinned);
+        let added = members.handle_record(NOW, member, record_summary(member, pinned));
         assert_eq!(
             room,
-            added != Err(Refused::Full),
+            added != Err(RecordError::Full),
             "the room check predicts the result"
         );
         members.check();
@@ -132,9 +132,9 @@ mod tests {
             [5, 4, 3, 2, 1],
             "the newest is evicted first"
         );
-        assert_eq!(add(&mut members, 109, true), Err(Refused::Full));
-        assert_eq!(add(&mut members, 6, false), Err(Refused::Full));
-        assert!((100..=108).all(|known| members.card(known).is_some()));
+        assert_eq!(add(&mut members, 109, true), Err(RecordError::Full));
+        assert_eq!(add(&mut members, 6, false), Err(RecordError::Full));
+        assert!((100..=108).all(|known| members.record_summary(known).is_some()));
     }
 
     #[test]
@@ -144,12 +144,12 @@ mod tests {
         let claim = Claim {
             member: 3,
             incarnation: 1,
-            beat: 0,
+            refutation_seq: 0,
             status: Status::Unreachable,
         };
         let _ = members.handle_claim(NOW, 1, claim);
         assert_eq!(add(&mut members, 6, false), Ok(()));
         assert_eq!(forgotten(&mut members), [3]);
-        assert_eq!(add(&mut members, 7, false), Err(Refused::Full));
+        assert_eq!(add(&mut members, 7, false), Err(RecordError::Full));
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::exceptions::ClaimSource;
 use crate::local::MAX_JUMP;
 use crate::members::Members;
-use crate::message::{DownReason, Event, Heard, Message, Output};
-use crate::status::{Claim, MAX_BEAT, Status};
+use crate::message::{ClaimOutcome, DownReason, Event, Message, Output};
+use crate::status::{Claim, MAX_REFUTATION_SEQ, Status};
 use crate::suspicion::ROUNDING;
 
 /// A peer may send a burst of twice the directory size plus this many claims. The constant
@@ -21,7 +21,7 @@ const BURST: u32 = 256;
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Handles a claim received by broadcast or sync. `from` is the peer that delivered it; the
     /// author of a claim is unknown.
-    pub fn handle_claim(&mut self, now: Duration, from: P, claim: Claim<P>) -> Heard {
+    pub fn handle_claim(&mut self, now: Duration, from: P, claim: Claim<P>) -> ClaimOutcome {
         self.start_timers(now);
         let outcome = self.process_claim(now, from, claim);
         self.debug_check();
@@ -45,15 +45,20 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         latest.is_some_and(|latest| !claim.supersedes(&latest))
     }
 
-    pub(crate) fn process_claim(&mut self, now: Duration, from: P, claim: Claim<P>) -> Heard {
+    pub(crate) fn process_claim(
+        &mut self,
+        now: Duration,
+        from: P,
+        claim: Claim<P>,
+    ) -> ClaimOutcome {
         if self.covers(&claim) {
             if claim.status < Status::Left {
                 // If the member has left, the sender missed that.
                 self.relist_departure(now, claim.member, claim.incarnation);
             }
-            return Heard::Known;
+            return ClaimOutcome::Known;
         }
-        if claim.beat > MAX_BEAT || !self.admit(now, from) {
+        if claim.refutation_seq > MAX_REFUTATION_SEQ || !self.admit(now, from) {
             return self.refuse(now, from);
         }
         if claim.member == self.me {
@@ -70,10 +75,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             if !self.early.insert(from, claim, until) {
                 self.stats.early_dropped += 1;
             }
-            return Heard::Unwanted;
+            return ClaimOutcome::Unwanted;
         }
         self.apply_claim(now, claim, false);
-        Heard::New
+        ClaimOutcome::New
     }
 
     /// If this incarnation has departed, includes its `Left` claim in syncs again.
@@ -93,12 +98,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.senders.admit(now, peer, burst, rate)
     }
 
-    pub(crate) fn refuse(&mut self, now: Duration, peer: P) -> Heard {
+    pub(crate) fn refuse(&mut self, now: Duration, peer: P) -> ClaimOutcome {
         self.stats.refused += 1;
         if self.senders.count_refused(now, peer) {
             self.emit(Event::Misbehaves { peer });
         }
-        Heard::Refused
+        ClaimOutcome::Refused
     }
 
     /// Applies a claim as this node's own and broadcasts it.
@@ -190,7 +195,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         #[cfg(feature = "mutants")]
         if self.mutant == crate::mutant::Mutant::AnswerForSuspect && claim.status < Status::Left {
             let answer = Claim {
-                beat: claim.beat + 1,
+                refutation_seq: claim.refutation_seq + 1,
                 status: Status::Alive,
                 ..claim
             };
@@ -199,7 +204,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.push(Output::Broadcast(answer));
             return;
         }
-        let msg = Message::PassOn(claim);
+        let msg = Message::DirectClaim(claim);
         self.push(Output::Send { to, msg });
     }
 
@@ -227,18 +232,20 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     /// The name of a member; empty for an unknown node.
     pub(crate) fn name(&self, member: P) -> Arc<str> {
-        let card = self.card(member);
-        card.map(|card| Arc::clone(&card.name)).unwrap_or_default()
+        let summary = self.record_summary(member);
+        summary
+            .map(|summary| Arc::clone(&summary.name))
+            .unwrap_or_default()
     }
 
     /// Removes the member from all tables except `departed`, and frees its name.
     pub(crate) fn remove_member(&mut self, member: P) {
-        let card = self.directory.remove(member);
+        let summary = self.directory.remove(member);
         self.exceptions.clear(member);
         self.early.remove(member);
         self.probes.remove(member);
-        if let Some(card) = card {
-            self.free_name(&card.name);
+        if let Some(summary) = summary {
+            self.free_name(&summary.name);
         }
     }
 }

@@ -12,7 +12,7 @@ pub struct Config {
     /// Maximum number of members whose key is not pinned, since any member can generate such
     /// keys without limit. The default of 12,288 allows 10,000 members without pinning and
     /// reserves a quarter of the directory for pinned keys.
-    pub max_unknown: usize,
+    pub max_unpinned: usize,
     /// The idle time after which the driver reports a link as failed. Must match the driver's
     /// value. The default of 10 s is an estimate.
     pub link_timeout: Duration,
@@ -68,7 +68,7 @@ impl Default for Config {
         let seconds = Duration::from_secs;
         Self {
             max_members: 16_384,
-            max_unknown: 12_288,
+            max_unpinned: 12_288,
             link_timeout: seconds(10),
             redial_wait: Duration::from_millis(300),
             probe_period: seconds(10),

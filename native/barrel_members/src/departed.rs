@@ -18,7 +18,7 @@ const LIMIT: usize = 4_096;
 struct Departure {
     /// This incarnation and all earlier ones have ended.
     incarnation: u64,
-    beat: u32,
+    refutation_seq: u32,
     /// The `Left` claim is included in syncs until this time.
     listed: Option<Duration>,
     /// Insertion order, for eviction.
@@ -39,7 +39,7 @@ fn left_claim<P: Copy>(member: P, departure: &Departure) -> Claim<P> {
     Claim {
         member,
         incarnation: departure.incarnation,
-        beat: departure.beat,
+        refutation_seq: departure.refutation_seq,
         status: Status::Left,
     }
 }
@@ -75,7 +75,7 @@ impl<P: Copy + Ord + Debug + Hash> Departed<P> {
         self.count += 1;
         let departure = Departure {
             incarnation: claim.incarnation,
-            beat: claim.beat,
+            refutation_seq: claim.refutation_seq,
             listed: None,
             number: self.count,
         };
@@ -161,7 +161,7 @@ mod tests {
         Claim {
             member,
             incarnation: 1,
-            beat: 0,
+            refutation_seq: 0,
             status: Status::Left,
         }
     }

@@ -3,7 +3,7 @@
 //! The table of members and their records, indexed by key and by name.
 //!
 //! With 16-byte keys an entry takes 32 bytes, plus 16 in the name index, besides its
-//! `Card`. The status of a member is in `exceptions.rs`.
+//! `RecordSummary`. The status of a member is in `exceptions.rs`.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::sorted::Sorted;
-use crate::summary::Card;
+use crate::summary::RecordSummary;
 
 /// A member whose record is known.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry<P> {
     pub(crate) member: P,
-    pub(crate) card: Arc<Card>,
+    pub(crate) summary: Arc<RecordSummary>,
     /// When the record expires, in seconds of the local clock.
     pub(crate) expires: u32,
 }
@@ -86,18 +86,18 @@ impl<P: Copy + Ord + Debug> Directory<P> {
 
     /// Inserts or replaces an entry. No other member may have its name.
     pub(crate) fn insert(&mut self, entry: Entry<P>) {
-        let (member, name) = (entry.member, entry.card.name.clone());
+        let (member, name) = (entry.member, entry.summary.name.clone());
         let renamed = self
             .get(member)
-            .is_none_or(|known| known.card.name != entry.card.name);
+            .is_none_or(|known| known.summary.name != entry.summary.name);
         if renamed {
             self.remove(member);
         }
-        self.unpinned += usize::from(!entry.card.pinned);
+        self.unpinned += usize::from(!entry.summary.pinned);
         let old = self
             .entries
             .insert(|other| other.member.cmp(&member), entry);
-        self.unpinned -= usize::from(old.is_some_and(|old| !old.card.pinned));
+        self.unpinned -= usize::from(old.is_some_and(|old| !old.summary.pinned));
         if renamed {
             let entries = &self.entries;
             let order = |&other: &P| compare(entries, other, &name);
@@ -105,13 +105,13 @@ impl<P: Copy + Ord + Debug> Directory<P> {
         }
     }
 
-    pub(crate) fn remove(&mut self, member: P) -> Option<Arc<Card>> {
-        let name = self.get(member)?.card.name.clone();
+    pub(crate) fn remove(&mut self, member: P) -> Option<Arc<RecordSummary>> {
+        let name = self.get(member)?.summary.name.clone();
         let entries = &self.entries;
         self.names.remove(|&other| compare(entries, other, &name));
         let entry = self.entries.remove(|entry| entry.member.cmp(&member))?;
-        self.unpinned -= usize::from(!entry.card.pinned);
-        Some(entry.card)
+        self.unpinned -= usize::from(!entry.summary.pinned);
+        Some(entry.summary)
     }
 
     fn compare(&self, other: P, name: &str) -> Ordering {
@@ -125,13 +125,13 @@ impl<P: Copy + Ord + Debug> Directory<P> {
             self.entries.len(),
             "the name index is complete"
         );
-        let unpinned = self.iter().filter(|entry| !entry.card.pinned).count();
+        let unpinned = self.iter().filter(|entry| !entry.summary.pinned).count();
         assert_eq!(
             self.unpinned, unpinned,
             "the count of unpinned members is right"
         );
         self.names.check(|&a, &b| match (self.get(a), self.get(b)) {
-            (Some(a), Some(b)) => a.card.name < b.card.name,
+            (Some(a), Some(b)) => a.summary.name < b.summary.name,
             _ => false,
         });
     }
@@ -140,7 +140,7 @@ impl<P: Copy + Ord + Debug> Directory<P> {
 /// Compares the name of member `other` with `name`. Every key in the name index has an entry.
 fn compare<P: Copy + Ord>(entries: &Sorted<Entry<P>>, other: P, name: &str) -> Ordering {
     let entry = entries.get(|entry| entry.member.cmp(&other));
-    entry.map_or(Ordering::Less, |entry| (*entry.card.name).cmp(name))
+    entry.map_or(Ordering::Less, |entry| (*entry.summary.name).cmp(name))
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn entry(member: u8, name: &str) -> Entry<u8> {
-        let card = Card {
+        let summary = RecordSummary {
             name: name.into(),
             incarnation: 1,
             seq: 1,
@@ -157,7 +157,7 @@ mod tests {
         };
         Entry {
             member,
-            card: Arc::new(card),
+            summary: Arc::new(summary),
             expires: 0,
         }
     }

@@ -102,7 +102,7 @@ mod tests {
         Claim {
             member,
             incarnation,
-            beat: 0,
+            refutation_seq: 0,
             status: Status::Unreachable,
         }
     }

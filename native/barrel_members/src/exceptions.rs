@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use crate::sorted::Sorted;
-use crate::status::{Claim, MAX_BEAT, Status};
+use crate::status::{Claim, MAX_REFUTATION_SEQ, Status};
 
 /// Packed into 32 bytes for 16-byte keys, because half of a large cluster may be in this table.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ impl<P: Copy> Exception<P> {
             member: claim.member,
             incarnation: claim.incarnation,
             since: tenths(now),
-            packed: claim.beat.min(MAX_BEAT) << 8 | source as u32 | status,
+            packed: claim.refutation_seq.min(MAX_REFUTATION_SEQ) << 8 | source as u32 | status,
         }
     }
 
@@ -82,7 +82,7 @@ impl<P: Copy> Exception<P> {
         Claim {
             member: self.member,
             incarnation: self.incarnation,
-            beat: self.packed >> 8,
+            refutation_seq: self.packed >> 8,
             status,
         }
     }
@@ -129,7 +129,7 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
 
     /// Stores the claim as the current state of its member.
     pub(crate) fn set(&mut self, now: Duration, claim: Claim<P>, source: ClaimSource) {
-        if claim.status == Status::Alive && claim.beat == 0 {
+        if claim.status == Status::Alive && claim.refutation_seq == 0 {
             return self.clear(claim.member);
         }
         let order = |other: &Exception<P>| other.member.cmp(&claim.member);
@@ -212,7 +212,8 @@ impl<P: Copy + Ord + Debug + Hash> Exceptions<P> {
             0,
             "a member that left has no exception"
         );
-        let is_default = |claim: &Claim<P>| claim.status == Status::Alive && claim.beat == 0;
+        let is_default =
+            |claim: &Claim<P>| claim.status == Status::Alive && claim.refutation_seq == 0;
         assert!(
             !self.iter().any(|claim| is_default(&claim)),
             "default states are not stored"
@@ -229,7 +230,7 @@ pub(crate) fn fingerprint<P: Hash>(claim: &Claim<P>) -> u128 {
         let mut hasher = Fnv(start);
         claim.member.hash(&mut hasher);
         hasher.write_u64(claim.incarnation);
-        hasher.write_u32(claim.beat);
+        hasher.write_u32(claim.refutation_seq);
         hasher.write_u8(claim.status as u8);
         hasher.finish()
     };
@@ -278,11 +279,11 @@ impl Hasher for Fnv {
 mod tests {
     use super::*;
 
-    fn claim(member: u8, beat: u32, status: Status) -> Claim<u8> {
+    fn claim(member: u8, refutation_seq: u32, status: Status) -> Claim<u8> {
         Claim {
             member,
             incarnation: 1,
-            beat,
+            refutation_seq,
             status,
         }
     }
@@ -327,7 +328,7 @@ mod tests {
             fingerprint(&Claim {
                 member,
                 incarnation: 7,
-                beat: 8,
+                refutation_seq: 8,
                 status: Status::Suspect,
             })
         };

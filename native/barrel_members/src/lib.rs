@@ -32,7 +32,7 @@
 //!
 //! - The **incarnation** rises when the member starts, or leaves and rejoins. Everything that
 //!   the previous incarnation registered is then deleted.
-//! - The **refutation number** (`beat`) rises when the member refutes a suspicion within
+//! - The **refutation number** (`refutation_seq`) rises when the member refutes a suspicion within
 //!   one incarnation. It plays the role of SWIM's incarnation number. With a single number, a false
 //!   suspicion would delete all registrations of the member.
 //!
@@ -73,7 +73,7 @@
 //! # Records
 //!
 //! A node is a member if its signed record is known. The driver verifies the record and passes a
-//! [`Card`]. The time to live starts when this node first sees that version of the record,
+//! [`RecordSummary`]. The time to live starts when this node first sees that version of the record,
 //! so clocks of different nodes are never compared. When a record expires its member becomes
 //! unreachable, and is dropped after [`Config::drop_after`]. `name_conflicts.rs` has the rules
 //! for two keys with the same name.
@@ -92,7 +92,7 @@
 //!
 //! # Memory
 //!
-//! With 16-byte keys, a member takes 48 bytes besides its [`Card`], and an exception 32
+//! With 16-byte keys, a member takes 48 bytes besides its [`RecordSummary`], and an exception 32
 //! more. Including unused capacity and allocator overhead, 70 bytes per member were measured.
 //! Clones share the chunks of the tables: a clone of a node with 10,000 members takes 6 kB.
 
@@ -127,10 +127,10 @@ pub use config::Config;
 pub use directory::Directory;
 pub use members::Members;
 pub use message::{
-    DownReason, Event, Heard, Message, Misbehaved, Output, Refused, Stats, Violation,
+    ClaimOutcome, DownReason, Event, Message, Misbehaved, Output, RecordError, Stats, Violation,
 };
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
 pub use rate_limit::PeerStats;
-pub use status::{Claim, MAX_BEAT, Status};
-pub use summary::{Card, MAX_NAME};
+pub use status::{Claim, MAX_REFUTATION_SEQ, Status};
+pub use summary::{MAX_NAME, RecordSummary};

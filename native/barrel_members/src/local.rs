@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::exceptions::ClaimSource;
 use crate::members::Members;
-use crate::message::{Event, Heard, Output};
-use crate::status::{Claim, MAX_BEAT, Status};
+use crate::message::{ClaimOutcome, Event, Output};
+use crate::status::{Claim, MAX_REFUTATION_SEQ, Status};
 
 /// How far an unsigned incarnation may exceed the known one. An incarnation is the start time in
 /// milliseconds, so a clock that was reset to 1970 is off by less than 2^41 (70 years). Exhausting
@@ -20,7 +20,7 @@ pub(crate) const MAX_JUMP: u64 = 1 << 41;
 #[derive(Clone, Debug)]
 pub(crate) struct LocalState {
     pub(crate) incarnation: u64,
-    pub(crate) beat: u32,
+    pub(crate) refutation_seq: u32,
     pub(crate) left: bool,
     /// The highest refutation number among the claims that this node has yet to refute.
     to_refute: Option<u32>,
@@ -35,7 +35,7 @@ impl LocalState {
     pub(crate) fn new(incarnation: u64) -> Self {
         Self {
             incarnation,
-            beat: 0,
+            refutation_seq: 0,
             left: false,
             to_refute: None,
             next_refutation_at: Duration::ZERO,
@@ -60,7 +60,9 @@ impl LocalState {
         let soon = self.clash.is_some_and(|clash| clash >= claim.incarnation);
         let refuted = claim.incarnation == self.incarnation
             && claim.status < Status::Left
-            && self.to_refute.is_some_and(|beat| beat >= claim.beat);
+            && self
+                .to_refute
+                .is_some_and(|refutation_seq| refutation_seq >= claim.refutation_seq);
         soon || refuted
     }
 }
@@ -83,34 +85,34 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         now: Duration,
         from: P,
         claim: Claim<P>,
-    ) -> Heard {
+    ) -> ClaimOutcome {
         let incarnation = self.own.incarnation;
         if claim.incarnation > incarnation {
             if claim.incarnation - incarnation > MAX_JUMP {
                 return self.refuse(now, from);
             }
             self.record_clash(now, claim.incarnation);
-            return Heard::Unwanted;
+            return ClaimOutcome::Unwanted;
         }
         if claim.status == Status::Left
             && let Some(to) = self.record_left_claim(now)
         {
             self.push(Output::Yield { to });
-            return Heard::Unwanted;
+            return ClaimOutcome::Unwanted;
         }
         self.senders.count_false_claim(now, from);
         if claim.status == Status::Left {
             // All nodes drop that incarnation, so a refutation cannot help.
             self.record_clash(now, incarnation);
-            return Heard::Unwanted;
+            return ClaimOutcome::Unwanted;
         }
         if claim.status == Status::Unreachable {
             // The record may have expired there. Renewed at most once per `signature_interval`.
             self.renew_soon(now);
         }
-        self.own.to_refute = self.own.to_refute.max(Some(claim.beat));
+        self.own.to_refute = self.own.to_refute.max(Some(claim.refutation_seq));
         self.handle_local_timeout(now);
-        Heard::Unwanted
+        ClaimOutcome::Unwanted
     }
 
     /// Schedules a renewal of the local record, as early as `signature_interval` allows.
@@ -159,12 +161,12 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.start_incarnation(now, self.own.incarnation);
             return;
         }
-        let beat = self.own.beat.max(claimed);
-        if beat >= MAX_BEAT {
+        let refutation_seq = self.own.refutation_seq.max(claimed);
+        if refutation_seq >= MAX_REFUTATION_SEQ {
             self.record_clash(now, self.own.incarnation);
             return;
         }
-        self.own.beat = beat + 1;
+        self.own.refutation_seq = refutation_seq + 1;
         self.stats.refutations += 1;
         let claim = self.own_claim();
         self.exceptions.set(now, claim, ClaimSource::Local);
@@ -176,7 +178,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         Claim {
             member: self.me,
             incarnation: self.own.incarnation,
-            beat: self.own.beat,
+            refutation_seq: self.own.refutation_seq,
             status: Status::Alive,
         }
     }
@@ -191,18 +193,18 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let Some(incarnation) = highest.checked_add(1) else {
             return;
         };
-        let Some(card) = self.directory.remove(self.me) else {
+        let Some(summary) = self.directory.remove(self.me) else {
             return;
         };
         self.own.incarnation = incarnation;
-        self.own.beat = 0;
+        self.own.refutation_seq = 0;
         self.own.to_refute = None;
         self.exceptions.clear(self.me);
         self.departed.remove(self.me);
         self.early.remove(self.me);
-        self.insert_own_record(card.name.clone(), incarnation);
+        self.insert_own_record(summary.name.clone(), incarnation);
         self.renew_later(now);
-        self.push(Output::Bump { incarnation });
+        self.push(Output::NewIncarnation { incarnation });
     }
 
     /// Schedules the next renewal after a third of the TTL, so that two renewals can be lost.

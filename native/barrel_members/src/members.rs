@@ -23,7 +23,7 @@ use crate::partition::Partition;
 use crate::probe_table::Probes;
 use crate::rate_limit::Senders;
 use crate::status::{Claim, Status};
-use crate::summary::Card;
+use crate::summary::RecordSummary;
 
 /// A timeout handled later than this means that the process was suspended or starved. It is half
 /// of the one second that detection may take beyond its timeouts.
@@ -126,8 +126,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Adds this node to the directory, displacing any other holder of its name.
     fn insert_self(&mut self, name: Arc<str>) {
         let incarnation = self.own.incarnation;
-        let known = self.directory.get(self.me).map(|entry| &entry.card);
-        if known.is_some_and(|card| card.incarnation == incarnation && card.name == name) {
+        let known = self.directory.get(self.me).map(|entry| &entry.summary);
+        if known.is_some_and(|summary| summary.incarnation == incarnation && summary.name == name) {
             return;
         }
         if let Some(other) = self.directory.holder(&name) {
@@ -137,7 +137,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     pub(crate) fn insert_own_record(&mut self, name: Arc<str>, incarnation: u64) {
-        let card = Card {
+        let summary = RecordSummary {
             name,
             incarnation,
             seq: 0,
@@ -146,7 +146,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         };
         self.directory.insert(Entry {
             member: self.me,
-            card: Arc::new(card),
+            summary: Arc::new(summary),
             expires: u32::MAX,
         });
     }
@@ -162,7 +162,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let left = Claim {
             member: self.me,
             incarnation: self.own.incarnation,
-            beat: self.own.beat,
+            refutation_seq: self.own.refutation_seq,
             status: Status::Left,
         };
         self.exceptions.clear(self.me);

@@ -10,7 +10,7 @@ use crate::status::Claim;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message<P> {
     /// A claim about the receiver, so that it can refute it, or about the sender itself.
-    PassOn(Claim<P>),
+    DirectClaim(Claim<P>),
     /// Asks the receiver to probe a member that the sender cannot reach (SWIM's ping-req).
     ProbeRequest {
         /// The member to probe.
@@ -65,7 +65,7 @@ pub enum Output<P> {
     Refresh,
     /// The local node has a new incarnation: sign a new record and publish all local entries
     /// under it.
-    Bump {
+    NewIncarnation {
         /// The new incarnation. The driver persists it if it has a disk.
         incarnation: u64,
     },
@@ -147,7 +147,7 @@ pub enum DownReason {
 /// The result of handling a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
-pub enum Heard {
+pub enum ClaimOutcome {
     /// The claim was new and is applied. Forward it.
     New,
     /// The claim was already known or superseded. Do not forward it.
@@ -160,7 +160,7 @@ pub enum Heard {
     Refused,
 }
 
-impl Heard {
+impl ClaimOutcome {
     /// Whether the claim should be forwarded.
     pub fn is_new(self) -> bool {
         self == Self::New
@@ -169,7 +169,7 @@ impl Heard {
 
 /// Why a record was not accepted. The directory is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused<P> {
+pub enum RecordError<P> {
     /// Its name belongs to another key.
     NameTaken {
         /// The holder of the name.

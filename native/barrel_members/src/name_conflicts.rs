@@ -29,7 +29,7 @@ use rand::RngExt;
 use crate::members::Members;
 use crate::message::{Event, Message, Output};
 use crate::status::{Claim, Status};
-use crate::summary::Card;
+use crate::summary::RecordSummary;
 
 /// Maximum number of contenders: a cluster of this size can restart without its data all at once.
 /// An evicted contender is accepted with its next record.
@@ -109,10 +109,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// Records a node whose name belongs to another member.
-    pub(crate) fn add_contender(&mut self, now: Duration, member: P, card: &Card) {
+    pub(crate) fn add_contender(&mut self, now: Duration, member: P, summary: &RecordSummary) {
         let left = self.early.get(member);
         if left.is_some_and(|claim| {
-            claim.status == Status::Left && claim.incarnation >= card.incarnation
+            claim.status == Status::Left && claim.incarnation >= summary.incarnation
         }) {
             return;
         }
@@ -132,15 +132,16 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             .table
             .entry(member)
             .or_insert_with(|| Contender {
-                name: Arc::clone(&card.name),
-                incarnation: card.incarnation,
+                name: Arc::clone(&summary.name),
+                incarnation: summary.incarnation,
                 since: now,
                 dial_at,
                 dialled: false,
                 reported: 0,
             });
-        if contender.name != card.name || contender.incarnation != card.incarnation {
-            (contender.name, contender.incarnation) = (Arc::clone(&card.name), card.incarnation);
+        if contender.name != summary.name || contender.incarnation != summary.incarnation {
+            (contender.name, contender.incarnation) =
+                (Arc::clone(&summary.name), summary.incarnation);
             contender.since = now;
         }
         self.contenders.schedule(now);
@@ -163,11 +164,11 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Whether this member's name has a contender.
     fn is_contested(&self, holder: P) -> bool {
         !self.contenders.table.is_empty()
-            && self.card(holder).is_some_and(|card| {
+            && self.record_summary(holder).is_some_and(|summary| {
                 self.contenders
                     .table
                     .values()
-                    .any(|contender| contender.name == card.name)
+                    .any(|contender| contender.name == summary.name)
             })
     }
 
@@ -290,7 +291,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         } else if now < contender.since + CONFLICT_DELAY {
             self.contenders.schedule(contender.since + CONFLICT_DELAY);
         } else if contender.reported < MAX_REPORTS {
-            let held = self.card(holder).map_or(0, |card| card.incarnation);
+            let held = self
+                .record_summary(holder)
+                .map_or(0, |summary| summary.incarnation);
             let earlier = (contender.incarnation, member) < (held, holder);
             // A node does not decide a conflict over its own name.
             let loses = earlier && holder != self.me && self.linked.contains(&member);
@@ -334,10 +337,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             let claim = Claim {
                 member,
                 incarnation,
-                beat: 0,
+                refutation_seq: 0,
                 status: Status::Left,
             };
-            let msg = Message::PassOn(claim);
+            let msg = Message::DirectClaim(claim);
             self.push(Output::Send { to: member, msg });
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use crate::members::Members;
-use crate::message::{Heard, Message, Misbehaved, Output, Violation};
+use crate::message::{ClaimOutcome, Message, Misbehaved, Output, Violation};
 use crate::probe_order::Round;
 use crate::status::{Claim, Status};
 
@@ -114,7 +114,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     ) -> Result<(), Misbehaved<P>> {
         self.start_timers(now);
         let result = match msg {
-            Message::PassOn(claim) => self.handle_direct_claim(now, from, claim),
+            Message::DirectClaim(claim) => self.handle_direct_claim(now, from, claim),
             Message::ProbeRequest { member } => self.handle_probe_request(now, from, member),
             Message::ProbeAnswer { member, reachable } => {
                 self.probes.record_answer(member, from, reachable);
@@ -138,16 +138,16 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             return Err(Violation::WrongAddressee);
         }
         match self.process_claim(now, from, claim) {
-            Heard::New => self.push(Output::Broadcast(claim)),
-            Heard::Known if claim.member == self.me && !self.own.left => {
+            ClaimOutcome::New => self.push(Output::Broadcast(claim)),
+            ClaimOutcome::Known if claim.member == self.me && !self.own.left => {
                 // The sender has not received this node's refutation yet.
                 let mine = self.own_claim();
                 if mine.supersedes(&claim) && self.admit(now, from) {
-                    let msg = Message::PassOn(mine);
+                    let msg = Message::DirectClaim(mine);
                     self.push(Output::Send { to: from, msg });
                 }
             }
-            Heard::Known | Heard::Unwanted | Heard::Refused => {}
+            ClaimOutcome::Known | ClaimOutcome::Unwanted | ClaimOutcome::Refused => {}
         }
         Ok(())
     }

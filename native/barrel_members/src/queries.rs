@@ -13,7 +13,7 @@ use crate::members::Members;
 use crate::message::Stats;
 use crate::rate_limit::PeerStats;
 use crate::status::{Claim, Status};
-use crate::summary::Card;
+use crate::summary::RecordSummary;
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// The current claim about a member. `None` for unknown nodes and members that left.
@@ -21,8 +21,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let entry = self.directory.get(member)?;
         let default = Claim {
             member,
-            incarnation: entry.card.incarnation,
-            beat: 0,
+            incarnation: entry.summary.incarnation,
+            refutation_seq: 0,
             status: Status::Alive,
         };
         Some(self.exceptions.get(member).unwrap_or(default))
@@ -34,8 +34,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// The record of a member.
-    pub fn card(&self, member: P) -> Option<&Arc<Card>> {
-        Some(&self.directory.get(member)?.card)
+    pub fn record_summary(&self, member: P) -> Option<&Arc<RecordSummary>> {
+        Some(&self.directory.get(member)?.summary)
     }
 
     /// The member that has this name.
@@ -44,9 +44,9 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// All members with their records, including this node, in key order.
-    pub fn iter(&self) -> impl Iterator<Item = (P, &Arc<Card>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (P, &Arc<RecordSummary>)> {
         let entries = self.directory.iter();
-        entries.map(|entry| (entry.member, &entry.card))
+        entries.map(|entry| (entry.member, &entry.summary))
     }
 
     /// Number of members, including this node.
@@ -97,8 +97,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     }
 
     /// This node's refutation number.
-    pub fn beat(&self) -> u32 {
-        self.own.beat
+    pub fn refutation_seq(&self) -> u32 {
+        self.own.refutation_seq
     }
 
     /// Whether this node has left.
@@ -144,7 +144,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         assert!(
             state.is_some_and(|own| own.incarnation == self.own.incarnation
                 && own.status == Status::Alive
-                && (own.beat == self.own.beat || self.own.left)),
+                && (own.refutation_seq == self.own.refutation_seq || self.own.left)),
             "only this node sets its own status"
         );
         assert!(self.exceptions.unreachable() < self.directory.len());
@@ -169,15 +169,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.senders.check();
         self.probes.check();
         for claim in self.exceptions.iter() {
-            let card = self.card(claim.member);
+            let summary = self.record_summary(claim.member);
             assert!(
-                card.is_some_and(|card| card.incarnation == claim.incarnation),
+                summary.is_some_and(|summary| summary.incarnation == claim.incarnation),
                 "an exception is about the incarnation of the record"
             );
         }
-        for (member, card) in self.iter().filter(|&(member, _)| member != self.me) {
+        for (member, summary) in self.iter().filter(|&(member, _)| member != self.me) {
             let gone = self.departed.get(member);
-            assert!(gone.is_none_or(|gone| gone < card.incarnation));
+            assert!(gone.is_none_or(|gone| gone < summary.incarnation));
         }
     }
 }

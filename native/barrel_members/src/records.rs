@@ -11,9 +11,9 @@ use std::time::Duration;
 use crate::directory::{Entry, seconds};
 use crate::exceptions::ClaimSource;
 use crate::members::Members;
-use crate::message::{DownReason, Event, Output, Refused};
+use crate::message::{DownReason, Event, Output, RecordError};
 use crate::status::{Claim, Status};
-use crate::summary::{Card, MAX_NAME};
+use crate::summary::{MAX_NAME, RecordSummary};
 
 /// Maximum number of reported name clashes remembered. Beyond it, a clash may be reported twice.
 const MAX_CLASHES: usize = 64;
@@ -30,10 +30,10 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         &mut self,
         now: Duration,
         member: P,
-        card: impl Into<Arc<Card>>,
-    ) -> Result<(), Refused<P>> {
+        summary: impl Into<Arc<RecordSummary>>,
+    ) -> Result<(), RecordError<P>> {
         self.start_timers(now);
-        let result = self.accept_record(now, member, card.into());
+        let result = self.accept_record(now, member, summary.into());
         self.resolve_names(now);
         self.debug_check();
         result
@@ -71,7 +71,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                 Claim {
                     member,
                     incarnation,
-                    beat: 0,
+                    refutation_seq: 0,
                     status,
                 },
             );
@@ -83,56 +83,58 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         &mut self,
         now: Duration,
         member: P,
-        card: Arc<Card>,
-    ) -> Result<(), Refused<P>> {
-        if card.name.is_empty() || card.name.len() > MAX_NAME {
-            return Err(Refused::BadName);
+        summary: Arc<RecordSummary>,
+    ) -> Result<(), RecordError<P>> {
+        if summary.name.is_empty() || summary.name.len() > MAX_NAME {
+            return Err(RecordError::BadName);
         }
         if member == self.me {
-            return self.accept_own_record(now, card);
+            return self.accept_own_record(now, summary);
         }
         let gone = self.departed.get(member);
-        if gone.is_some_and(|gone| gone >= card.incarnation) {
-            self.relist_departure(now, member, card.incarnation);
-            return Err(Refused::Departed);
+        if gone.is_some_and(|gone| gone >= summary.incarnation) {
+            self.relist_departure(now, member, summary.incarnation);
+            return Err(RecordError::Departed);
         }
-        let known = self.card(member).cloned();
+        let known = self.record_summary(member).cloned();
         if let Some(known) = &known {
-            match known.version().cmp(&card.version()) {
-                Ordering::Greater => return Err(Refused::Stale),
+            match known.version().cmp(&summary.version()) {
+                Ordering::Greater => return Err(RecordError::Stale),
                 Ordering::Equal => {
-                    self.set_pinned(member, card.pinned);
+                    self.set_pinned(member, summary.pinned);
                     return Ok(());
                 }
                 Ordering::Less => {}
             }
         }
-        let renamed = known.as_ref().is_none_or(|known| known.name != card.name);
+        let renamed = known
+            .as_ref()
+            .is_none_or(|known| known.name != summary.name);
         let displaced = if renamed {
-            self.check_name(now, member, &card)?
+            self.check_name(now, member, &summary)?
         } else {
             None
         };
         if known.is_none() && displaced.is_none() {
-            self.make_room(card.pinned)?;
+            self.make_room(summary.pinned)?;
         }
         if let Some(other) = displaced {
             self.forget(other, DownReason::Displaced);
         }
         let seen = known
             .as_ref()
-            .is_some_and(|k| k.version() == card.version());
+            .is_some_and(|k| k.version() == summary.version());
         let was_up = self.is_up(member);
         let expires = match self.directory.get(member) {
             Some(entry) if seen => entry.expires,
-            _ => self.expiry(now, &card),
+            _ => self.expiry(now, &summary),
         };
-        let incarnation = card.incarnation;
+        let incarnation = summary.incarnation;
         self.contenders.remove(member);
         self.sweep_by(expires);
         self.directory.insert(Entry {
             member,
-            card,
+            summary,
             expires,
         });
         match known.map(|known| known.incarnation) {
@@ -145,34 +147,38 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Updates whether the member's key is pinned.
     fn set_pinned(&mut self, member: P, pinned: bool) {
         let entry = self.directory.get(member).cloned();
-        if let Some(entry) = entry.filter(|entry| entry.card.pinned != pinned) {
-            let card = Card {
+        if let Some(entry) = entry.filter(|entry| entry.summary.pinned != pinned) {
+            let summary = RecordSummary {
                 pinned,
-                ..Card::clone(&entry.card)
+                ..RecordSummary::clone(&entry.summary)
             };
             self.directory.insert(Entry {
-                card: Arc::new(card),
+                summary: Arc::new(summary),
                 ..entry
             });
         }
     }
 
     /// Handles a record of this node. The driver passes in each record that it signs.
-    fn accept_own_record(&mut self, now: Duration, card: Arc<Card>) -> Result<(), Refused<P>> {
-        if card.incarnation > self.own.incarnation {
-            self.handle_clash(now, card.incarnation);
-            return Err(Refused::Clash);
+    fn accept_own_record(
+        &mut self,
+        now: Duration,
+        summary: Arc<RecordSummary>,
+    ) -> Result<(), RecordError<P>> {
+        if summary.incarnation > self.own.incarnation {
+            self.handle_clash(now, summary.incarnation);
+            return Err(RecordError::Clash);
         }
-        let Some(known) = self.card(self.me) else {
+        let Some(known) = self.record_summary(self.me) else {
             return Ok(());
         };
-        if known.version() > card.version() {
-            return Err(Refused::Stale);
+        if known.version() > summary.version() {
+            return Err(RecordError::Stale);
         }
-        if known.name == card.name && known.version() < card.version() {
+        if known.name == summary.name && known.version() < summary.version() {
             self.directory.insert(Entry {
                 member: self.me,
-                card,
+                summary,
                 expires: u32::MAX,
             });
         }
@@ -185,34 +191,34 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         &mut self,
         now: Duration,
         member: P,
-        card: &Card,
-    ) -> Result<Option<P>, Refused<P>> {
-        let Some(holder) = self.directory.holder(&card.name) else {
+        summary: &RecordSummary,
+    ) -> Result<Option<P>, RecordError<P>> {
+        let Some(holder) = self.directory.holder(&summary.name) else {
             return Ok(None);
         };
-        let holder_pinned = self.card(holder).is_some_and(|held| held.pinned);
-        if holder == self.me || !holder_pinned && !card.pinned {
-            self.add_contender(now, member, card);
+        let holder_pinned = self.record_summary(holder).is_some_and(|held| held.pinned);
+        if holder == self.me || !holder_pinned && !summary.pinned {
+            self.add_contender(now, member, summary);
         } else if holder_pinned {
-            self.report_name_clash(card, holder, member);
+            self.report_name_clash(summary, holder, member);
         } else {
-            self.report_name_clash(card, member, holder);
+            self.report_name_clash(summary, member, holder);
             return Ok(Some(holder));
         }
-        Err(Refused::NameTaken { by: holder })
+        Err(RecordError::NameTaken { by: holder })
     }
 
     /// Emits `NameClash` once per incarnation. Both nodes see the clash, as each gets the other's
     /// record.
-    fn report_name_clash(&mut self, card: &Card, kept: P, refused: P) {
-        if self.clashes.get(&refused) == Some(&card.incarnation) {
+    fn report_name_clash(&mut self, summary: &RecordSummary, kept: P, refused: P) {
+        if self.clashes.get(&refused) == Some(&summary.incarnation) {
             return;
         }
         if self.clashes.len() >= MAX_CLASHES {
             self.clashes.pop_first();
         }
-        self.clashes.insert(refused, card.incarnation);
-        let name = card.name.clone();
+        self.clashes.insert(refused, summary.incarnation);
+        let name = summary.name.clone();
         self.emit(Event::NameClash {
             name,
             kept,
@@ -273,14 +279,14 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.check_partition_healed();
     }
 
-    fn expiry(&self, now: Duration, card: &Card) -> u32 {
-        seconds(now.saturating_add(self.clamped_ttl(card)))
+    fn expiry(&self, now: Duration, summary: &RecordSummary) -> u32 {
+        seconds(now.saturating_add(self.clamped_ttl(summary)))
     }
 
     /// The record's TTL, clamped to the configured bounds.
-    fn clamped_ttl(&self, card: &Card) -> Duration {
+    fn clamped_ttl(&self, summary: &RecordSummary) -> Duration {
         let (least, most) = self.config.ttl_bounds;
-        card.ttl.max(least).min(most.max(least))
+        summary.ttl.max(least).min(most.max(least))
     }
 
     /// How long this node has had the member's current record, to within a second.
@@ -288,7 +294,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         let entry = self.directory.get(member)?;
         let seen = entry
             .expires
-            .saturating_sub(seconds(self.clamped_ttl(&entry.card)));
+            .saturating_sub(seconds(self.clamped_ttl(&entry.summary)));
         Some(now.saturating_sub(Duration::from_secs(seen.into())))
     }
 

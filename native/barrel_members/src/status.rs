@@ -4,7 +4,7 @@
 
 /// The highest refutation number accepted. A member that reaches it starts a new incarnation, so
 /// every accepted suspicion can be refuted. At one refutation per second that takes half a year.
-pub const MAX_BEAT: u32 = (1 << 24) - 1;
+pub const MAX_REFUTATION_SEQ: u32 = (1 << 24) - 1;
 
 /// The status of a member, in ascending precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,7 +29,7 @@ pub struct Claim<P> {
     /// The incarnation that the claim is about.
     pub incarnation: u64,
     /// The refutation number within that incarnation. Only the member itself raises it.
-    pub beat: u32,
+    pub refutation_seq: u32,
     /// The claimed status.
     pub status: Status,
 }
@@ -38,7 +38,7 @@ impl<P> Claim<P> {
     /// The precedence: incarnation, then `Left`, then refutation number, then status.
     fn rank(&self) -> (u64, bool, u32, Status) {
         let left = self.status == Status::Left;
-        (self.incarnation, left, self.beat, self.status)
+        (self.incarnation, left, self.refutation_seq, self.status)
     }
 
     /// Whether this claim takes precedence over `other`, which is about the same member.
@@ -51,11 +51,11 @@ impl<P> Claim<P> {
 mod tests {
     use super::*;
 
-    fn claim(incarnation: u64, beat: u32, status: Status) -> Claim<u8> {
+    fn claim(incarnation: u64, refutation_seq: u32, status: Status) -> Claim<u8> {
         Claim {
             member: 1,
             incarnation,
-            beat,
+            refutation_seq,
             status,
         }
     }

@@ -10,7 +10,7 @@ pub const MAX_NAME: usize = 255;
 
 /// The fields of a member's signed record that this crate needs. The driver has verified it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Card {
+pub struct RecordSummary {
     /// The node name.
     pub name: Arc<str>,
     /// Rises when the member starts, or leaves and rejoins.
@@ -24,7 +24,7 @@ pub struct Card {
     pub pinned: bool,
 }
 
-impl Card {
+impl RecordSummary {
     /// Orders the records of one key.
     pub(crate) fn version(&self) -> (u64, u64) {
         (self.incarnation, self.seq)

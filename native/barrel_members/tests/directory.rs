@@ -4,8 +4,10 @@
 
 mod node;
 
-use barrel_members::{Card, Claim, Config, DownReason, Event, Heard, Output, Refused, Status};
-use node::{TestNode, card, claim, direct_claim, events, millis, secs};
+use barrel_members::{
+    Claim, ClaimOutcome, Config, DownReason, Event, Output, RecordError, RecordSummary, Status,
+};
+use node::{TestNode, claim, direct_claim, events, millis, secs, summary};
 
 fn up(member: u32, incarnation: u64) -> Event<u32> {
     Event::NodeUp {
@@ -36,18 +38,18 @@ fn of_incarnation(incarnation: u64, claim: Claim<u32>) -> Claim<u32> {
 fn a_record_makes_a_member_and_the_same_record_changes_nothing() {
     let mut node = TestNode::with_members(1);
     assert_eq!(
-        node.members.handle_record(node.now, 1, card("n1", 1, 1)),
+        node.members.handle_record(node.now, 1, summary("n1", 1, 1)),
         Ok(())
     );
     assert_eq!(node.outputs(), [Output::Show(1), Output::Event(up(1, 1))]);
     assert_eq!(
-        node.members.handle_record(node.now, 1, card("n1", 1, 1)),
+        node.members.handle_record(node.now, 1, summary("n1", 1, 1)),
         Ok(())
     );
     assert_eq!(node.outputs(), []);
     assert_eq!(node.members.by_name("n1"), Some(1));
-    let stale = node.members.handle_record(node.now, 1, card("n1", 1, 0));
-    assert_eq!(stale, Err(Refused::Stale));
+    let stale = node.members.handle_record(node.now, 1, summary("n1", 1, 0));
+    assert_eq!(stale, Err(RecordError::Stale));
 }
 
 #[test]
@@ -55,25 +57,25 @@ fn a_new_incarnation_supersedes_claims_about_the_old_one() {
     let mut node = TestNode::with_members(3);
     assert!(node.receive_claim(2, claim(1, 0, Status::Suspect)).is_new());
     assert_eq!(
-        node.members.handle_record(node.now, 1, card("n1", 2, 1)),
+        node.members.handle_record(node.now, 1, summary("n1", 2, 1)),
         Ok(())
     );
     assert_eq!(node.events(), [down(1, DownReason::Restarted), up(1, 2)]);
     assert_eq!(
         node.receive_claim(2, claim(1, 7, Status::Unreachable)),
-        Heard::Known
+        ClaimOutcome::Known
     );
     assert_eq!(node.events(), []);
-    let old = node.members.handle_record(node.now, 1, card("n1", 1, 9));
-    assert_eq!(old, Err(Refused::Stale));
+    let old = node.members.handle_record(node.now, 1, summary("n1", 1, 9));
+    assert_eq!(old, Err(RecordError::Stale));
 }
 
 #[test]
 fn a_pinned_key_gets_the_name() {
     let mut node = TestNode::with_members(2);
-    let pinned = Card {
+    let pinned = RecordSummary {
         pinned: true,
-        ..card("n1", 1, 1)
+        ..summary("n1", 1, 1)
     };
     assert_eq!(
         node.members.handle_record(node.now, 9, pinned.clone()),
@@ -92,7 +94,7 @@ fn a_pinned_key_gets_the_name() {
     );
     assert_eq!(node.members.by_name("n1"), Some(9));
     let third = node.members.handle_record(node.now, 10, pinned);
-    assert_eq!(third, Err(Refused::NameTaken { by: 9 }));
+    assert_eq!(third, Err(RecordError::NameTaken { by: 9 }));
 }
 
 #[test]
@@ -100,7 +102,7 @@ fn a_name_is_free_when_its_member_has_left() {
     let mut node = TestNode::with_members(3);
     assert!(node.receive_claim(2, claim(1, 0, Status::Left)).is_new());
     assert_eq!(
-        node.members.handle_record(node.now, 9, card("n1", 1, 1)),
+        node.members.handle_record(node.now, 9, summary("n1", 1, 1)),
         Ok(())
     );
     assert_eq!(node.members.by_name("n1"), Some(9));
@@ -113,13 +115,15 @@ fn a_full_directory_and_a_bad_name_are_refused() {
         ..Config::default()
     };
     let mut node = TestNode::with(3, config);
-    let full = node.members.handle_record(node.now, 9, card("n9", 1, 1));
-    assert_eq!(full, Err(Refused::Full));
-    let known = node.members.handle_record(node.now, 1, card("n1", 1, 2));
+    let full = node.members.handle_record(node.now, 9, summary("n9", 1, 1));
+    assert_eq!(full, Err(RecordError::Full));
+    let known = node.members.handle_record(node.now, 1, summary("n1", 1, 2));
     assert_eq!(known, Ok(()), "existing members may renew");
     for name in [String::new(), "n".repeat(256)] {
-        let bad = node.members.handle_record(node.now, 1, card(&name, 1, 3));
-        assert_eq!(bad, Err(Refused::BadName));
+        let bad = node
+            .members
+            .handle_record(node.now, 1, summary(&name, 1, 3));
+        assert_eq!(bad, Err(RecordError::BadName));
     }
 }
 
@@ -134,15 +138,15 @@ fn a_left_claim_is_final_for_its_incarnation_and_reported_once() {
     };
     let event = Output::Event(down(1, DownReason::Left));
     assert_eq!(node.outputs(), [depart, event]);
-    assert_eq!(node.receive_claim(2, left), Heard::Known);
+    assert_eq!(node.receive_claim(2, left), ClaimOutcome::Known);
     assert_eq!(
         node.receive_claim(2, claim(1, 9, Status::Alive)),
-        Heard::Known
+        ClaimOutcome::Known
     );
-    let old = node.members.handle_record(node.now, 1, card("n1", 1, 9));
-    assert_eq!(old, Err(Refused::Departed));
+    let old = node.members.handle_record(node.now, 1, summary("n1", 1, 9));
+    assert_eq!(old, Err(RecordError::Departed));
     assert_eq!(
-        node.members.handle_record(node.now, 1, card("n1", 2, 1)),
+        node.members.handle_record(node.now, 1, summary("n1", 2, 1)),
         Ok(())
     );
     assert_eq!(node.events(), [up(1, 2)]);
@@ -161,7 +165,7 @@ fn a_stale_claim_puts_the_left_claim_back_into_the_sync() {
     );
     assert_eq!(
         node.receive_claim(2, claim(1, 0, Status::Suspect)),
-        Heard::Known
+        ClaimOutcome::Known
     );
     assert!(node.members.exceptions().eq([left]));
 }
@@ -170,14 +174,14 @@ fn a_stale_claim_puts_the_left_claim_back_into_the_sync() {
 fn a_left_claim_for_a_later_incarnation_applies_only_to_an_unreachable_member() {
     let later = of_incarnation(5, claim(1, 0, Status::Left));
     let mut node = TestNode::with_members(3);
-    assert_eq!(node.receive_claim(2, later), Heard::Unwanted);
+    assert_eq!(node.receive_claim(2, later), ClaimOutcome::Unwanted);
     assert!(node.members.is_up(1), "the claim is unsigned");
     let mut node = TestNode::with_members(3);
     assert!(
         node.receive_claim(2, claim(1, 0, Status::Unreachable))
             .is_new()
     );
-    assert_eq!(node.receive_claim(2, later), Heard::New);
+    assert_eq!(node.receive_claim(2, later), ClaimOutcome::New);
     assert_eq!(node.status(1), None);
 }
 
@@ -193,11 +197,11 @@ fn a_node_broadcasts_left_and_is_silent_until_it_rejoins() {
     node.fail_link(1);
     assert_eq!(
         node.receive_claim(2, claim(0, 0, Status::Unreachable)),
-        Heard::Known
+        ClaimOutcome::Known
     );
     assert_eq!(node.wait(secs(100)), []);
     node.members.rejoin(node.now);
-    assert_eq!(node.outputs(), [Output::Bump { incarnation: 2 }]);
+    assert_eq!(node.outputs(), [Output::NewIncarnation { incarnation: 2 }]);
     assert_eq!(
         node.members.state(0).map(|state| state.incarnation),
         Some(2)
@@ -208,10 +212,10 @@ fn a_node_broadcasts_left_and_is_silent_until_it_rejoins() {
 fn an_early_claim_is_broadcast_when_the_record_arrives() {
     let mut node = TestNode::with_members(2);
     let early = claim(5, 0, Status::Unreachable);
-    assert_eq!(node.receive_claim(1, early), Heard::Unwanted);
-    assert_eq!(node.receive_claim(1, early), Heard::Known);
+    assert_eq!(node.receive_claim(1, early), ClaimOutcome::Unwanted);
+    assert_eq!(node.receive_claim(1, early), ClaimOutcome::Known);
     assert_eq!(
-        node.members.handle_record(node.now, 5, card("n5", 1, 1)),
+        node.members.handle_record(node.now, 5, summary("n5", 1, 1)),
         Ok(())
     );
     assert_eq!(node.outputs(), [Output::Hide(5), Output::Broadcast(early)]);
@@ -223,11 +227,11 @@ fn an_early_claim_expires() {
     let mut node = TestNode::with_members(2);
     assert_eq!(
         node.receive_claim(1, claim(5, 0, Status::Unreachable)),
-        Heard::Unwanted
+        ClaimOutcome::Unwanted
     );
     node.wait(node.members.config().early_claim_ttl);
     assert_eq!(
-        node.members.handle_record(node.now, 5, card("n5", 1, 1)),
+        node.members.handle_record(node.now, 5, summary("n5", 1, 1)),
         Ok(())
     );
     assert!(node.members.is_up(5));
@@ -237,7 +241,7 @@ fn an_early_claim_expires() {
 fn a_claim_about_a_future_incarnation_does_not_mask_current_claims() {
     let mut node = TestNode::with_members(3);
     let lie = of_incarnation(2, claim(1, 0, Status::Alive));
-    assert_eq!(node.receive_claim(2, lie), Heard::Unwanted);
+    assert_eq!(node.receive_claim(2, lie), ClaimOutcome::Unwanted);
     assert!(node.receive_claim(2, claim(1, 0, Status::Suspect)).is_new());
 }
 
@@ -246,8 +250,11 @@ fn the_ttl_starts_when_a_version_is_first_seen() {
     let mut node = TestNode::with_members(3);
     node.wait(secs(3_000));
     for (member, seq) in [(1, 1), (2, 2)] {
-        let card = card(&format!("n{member}"), 1, seq);
-        assert_eq!(node.members.handle_record(node.now, member, card), Ok(()));
+        let summary = summary(&format!("n{member}"), 1, seq);
+        assert_eq!(
+            node.members.handle_record(node.now, member, summary),
+            Ok(())
+        );
     }
     let emitted = node.wait(secs(601));
     assert!(emitted.contains(&Output::Broadcast(claim(1, 0, Status::Unreachable))));
@@ -286,9 +293,9 @@ fn unreachable_claims_about_this_node_cause_rate_limited_renewals() {
     let mut node = TestNode::with_members(2);
     let mut renewed = 0;
     for _ in 0..40 {
-        let beat = node.members.beat();
-        let outcome = node.receive_claim(1, claim(0, beat, Status::Unreachable));
-        assert_eq!(outcome, Heard::Unwanted);
+        let refutation_seq = node.members.refutation_seq();
+        let outcome = node.receive_claim(1, claim(0, refutation_seq, Status::Unreachable));
+        assert_eq!(outcome, ClaimOutcome::Unwanted);
         let emitted = node.wait(secs(1));
         renewed += emitted.iter().filter(|o| **o == Output::Refresh).count();
     }
@@ -298,14 +305,16 @@ fn unreachable_claims_about_this_node_cause_rate_limited_renewals() {
 #[test]
 fn an_identity_clash_starts_a_higher_incarnation() {
     let mut node = TestNode::with_members(2);
-    let result = node.members.handle_record(node.now, 0, card("n0", 40, 1));
-    assert_eq!(result, Err(Refused::Clash));
+    let result = node
+        .members
+        .handle_record(node.now, 0, summary("n0", 40, 1));
+    assert_eq!(result, Err(RecordError::Clash));
     let outputs = node.outputs();
     assert_eq!(
         outputs,
         [
             Output::Event(Event::IdentityClash { theirs: 40 }),
-            Output::Bump { incarnation: 41 }
+            Output::NewIncarnation { incarnation: 41 }
         ]
     );
     // The next new incarnation waits for `signature_interval`, however many claims arrive.
@@ -315,12 +324,14 @@ fn an_identity_clash_starts_a_higher_incarnation() {
     }
     let bumps = |emitted: Vec<Output<u32>>| -> Vec<Output<u32>> {
         let bumps = emitted.into_iter();
-        bumps.filter(|o| matches!(o, Output::Bump { .. })).collect()
+        bumps
+            .filter(|o| matches!(o, Output::NewIncarnation { .. }))
+            .collect()
     };
     assert_eq!(bumps(node.wait(secs(9))), []);
     assert_eq!(
         bumps(node.wait(secs(2))),
-        [Output::Bump { incarnation: 60 }]
+        [Output::NewIncarnation { incarnation: 60 }]
     );
 }
 
@@ -328,7 +339,7 @@ fn an_identity_clash_starts_a_higher_incarnation() {
 fn an_implausible_incarnation_is_refused() {
     let mut node = TestNode::with_members(2);
     let lie = of_incarnation(u64::MAX, claim(0, 0, Status::Alive));
-    assert_eq!(node.receive_claim(1, lie), Heard::Refused);
+    assert_eq!(node.receive_claim(1, lie), ClaimOutcome::Refused);
     assert_eq!(node.members.incarnation(), 1);
     // A signed incarnation is accepted, but no higher one exists.
     node.members.handle_clash(node.now, u64::MAX);
@@ -342,9 +353,12 @@ fn a_left_claim_about_this_node_starts_a_new_incarnation() {
     node.wait(millis(1));
     assert_eq!(
         node.receive_claim(1, claim(0, 0, Status::Left)),
-        Heard::Unwanted
+        ClaimOutcome::Unwanted
     );
-    assert!(node.outputs().contains(&Output::Bump { incarnation: 2 }));
+    assert!(
+        node.outputs()
+            .contains(&Output::NewIncarnation { incarnation: 2 })
+    );
     assert_eq!(node.members.peer_stats(1).false_claims, 1);
 }
 
@@ -355,7 +369,7 @@ fn a_forgotten_member_leaves_no_trace() {
     let event = Output::Event(down(1, DownReason::Forgotten));
     assert_eq!(node.outputs(), [Output::Hide(1), event]);
     assert_eq!(
-        node.members.handle_record(node.now, 1, card("n1", 1, 1)),
+        node.members.handle_record(node.now, 1, summary("n1", 1, 1)),
         Ok(())
     );
     assert_eq!(node.events(), [up(1, 1)]);

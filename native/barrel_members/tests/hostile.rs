@@ -8,7 +8,7 @@ mod node;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use barrel_members::{Card, Claim, Config, Event, Members, Message, Output, Status};
+use barrel_members::{Claim, Config, Event, Members, Message, Output, RecordSummary, Status};
 use node::{TestNode, claim};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -16,7 +16,7 @@ use proptest::test_runner::RngSeed;
 #[derive(Clone, Debug)]
 enum Input {
     Wait(u64),
-    Record(u32, Card),
+    Record(u32, RecordSummary),
     Gone(u32),
     Claim(u32, Claim<u32>),
     Message(u32, Message<u32>),
@@ -39,18 +39,20 @@ fn claims() -> impl Strategy<Value = Claim<u32>> {
         Status::Unreachable,
         Status::Left,
     ]);
-    let beat = prop_oneof![4 => 0..4u32, 1 => any::<u32>()];
-    (0..6u32, number(), beat, status).prop_map(|(member, incarnation, beat, status)| Claim {
-        member,
-        incarnation,
-        beat,
-        status,
-    })
+    let refutation_seq = prop_oneof![4 => 0..4u32, 1 => any::<u32>()];
+    (0..6u32, number(), refutation_seq, status).prop_map(
+        |(member, incarnation, refutation_seq, status)| Claim {
+            member,
+            incarnation,
+            refutation_seq,
+            status,
+        },
+    )
 }
 
-fn cards() -> impl Strategy<Value = Card> {
+fn summaries() -> impl Strategy<Value = RecordSummary> {
     (0..6u32, number(), number(), number(), any::<bool>()).prop_map(
-        |(name, incarnation, seq, ttl, pinned)| Card {
+        |(name, incarnation, seq, ttl, pinned)| RecordSummary {
             name: format!("n{name}").into(),
             incarnation,
             seq,
@@ -63,7 +65,7 @@ fn cards() -> impl Strategy<Value = Card> {
 fn input() -> impl Strategy<Value = Input> {
     let id = 0..6u32;
     let message = prop_oneof![
-        claims().prop_map(Message::PassOn),
+        claims().prop_map(Message::DirectClaim),
         id.clone()
             .prop_map(|member| Message::ProbeRequest { member }),
         (id.clone(), any::<bool>())
@@ -72,7 +74,7 @@ fn input() -> impl Strategy<Value = Input> {
     prop_oneof![
         4 => (0..20_000u64).prop_map(Input::Wait),
         1 => (0..100_000_000u64).prop_map(Input::Wait),
-        6 => (id.clone(), cards()).prop_map(|(member, card)| Input::Record(member, card)),
+        6 => (id.clone(), summaries()).prop_map(|(member, summary)| Input::Record(member, summary)),
         1 => id.clone().prop_map(Input::Gone),
         8 => (id.clone(), claims()).prop_map(|(from, claim)| Input::Claim(from, claim)),
         4 => (id.clone(), message).prop_map(|(from, message)| Input::Message(from, message)),
@@ -91,8 +93,8 @@ fn apply(node: &mut Members<u32>, now: &mut Duration, input: Input) {
             *now += Duration::from_millis(millis);
             node.handle_timeout(*now);
         }
-        Input::Record(member, card) => {
-            let _refused = node.handle_record(*now, member, card);
+        Input::Record(member, summary) => {
+            let _refused = node.handle_record(*now, member, summary);
         }
         Input::Gone(member) => node.handle_record_gone(*now, member),
         Input::Claim(from, claim) => {

@@ -5,7 +5,7 @@
 mod node;
 
 use barrel_members::{
-    Claim, DownReason, Event, Heard, MAX_BEAT, Message, Output, Status, Violation,
+    Claim, ClaimOutcome, DownReason, Event, MAX_REFUTATION_SEQ, Message, Output, Status, Violation,
 };
 use node::{TestNode, claim, direct_claim, events, millis, secs};
 
@@ -70,16 +70,16 @@ fn a_failed_redial_needs_no_indirect_probe() {
 #[test]
 fn a_suspicion_is_raised_once_per_refutation_number() {
     let mut node = TestNode::with_members(3);
-    for beat in 0..3 {
+    for refutation_seq in 0..3 {
         for again in [1, 0, 0] {
             node.up(1);
             node.fail_link(1);
-            let expected = vec![claim(1, beat, Status::Suspect); again];
+            let expected = vec![claim(1, refutation_seq, Status::Suspect); again];
             let broadcasts = node.broadcasts();
             assert_eq!(broadcasts, expected);
         }
-        let refuted = claim(1, beat + 1, Status::Alive);
-        assert_eq!(node.receive_claim(2, refuted), Heard::New);
+        let refuted = claim(1, refutation_seq + 1, Status::Alive);
+        assert_eq!(node.receive_claim(2, refuted), ClaimOutcome::New);
     }
 }
 
@@ -88,9 +88,9 @@ fn a_node_linked_to_the_suspect_forwards_the_suspicion_and_does_not_refute() {
     let mut node = TestNode::with_members(4);
     node.up(1);
     let suspect = claim(1, 0, Status::Suspect);
-    assert_eq!(node.receive_claim(2, suspect), Heard::New);
+    assert_eq!(node.receive_claim(2, suspect), ClaimOutcome::New);
     assert_eq!(node.outputs(), [direct_claim(suspect)]);
-    assert_eq!(node.receive_claim(3, suspect), Heard::Known);
+    assert_eq!(node.receive_claim(3, suspect), ClaimOutcome::Known);
     assert_eq!(node.outputs(), []);
 }
 
@@ -110,15 +110,15 @@ fn a_suspect_refutes_without_a_new_incarnation() {
     assert_eq!(node.broadcasts(), [claim(0, 1, Status::Alive)]);
     assert_eq!(
         node.receive_claim(2, claim(0, 0, Status::Suspect)),
-        Heard::Known
+        ClaimOutcome::Known
     );
     assert_eq!(node.broadcasts(), []);
     node.wait(secs(1));
     assert_eq!(
         node.receive_claim(2, claim(0, 4, Status::Unreachable)),
-        Heard::Unwanted
+        ClaimOutcome::Unwanted
     );
-    assert_eq!(node.members.beat(), 5);
+    assert_eq!(node.members.refutation_seq(), 5);
     assert_eq!(node.members.incarnation(), 1);
     assert_eq!(node.members.peer_stats(1).false_claims, 1);
 }
@@ -129,7 +129,7 @@ fn a_peer_that_missed_the_refutation_is_sent_it_directly() {
     node.receive_direct(1, claim(0, 0, Status::Suspect));
     node.outputs();
     node.receive_direct(2, claim(0, 0, Status::Suspect));
-    let msg = Message::PassOn(claim(0, 1, Status::Alive));
+    let msg = Message::DirectClaim(claim(0, 1, Status::Alive));
     assert_eq!(node.outputs(), [Output::Send { to: 2, msg }]);
 }
 
@@ -162,7 +162,7 @@ fn a_suspect_that_does_not_refute_is_hidden_and_reported_once() {
             Output::Broadcast(gone)
         ]
     );
-    assert_eq!(node.receive_claim(2, gone), Heard::Known);
+    assert_eq!(node.receive_claim(2, gone), ClaimOutcome::Known);
     assert_eq!(events(node.wait(secs(60))), []);
     assert_eq!(node.members.len(), 3, "nothing is deleted");
 }
@@ -197,13 +197,13 @@ fn slow_refutations_raise_the_suspect_timeout() {
     node.wait(secs(2));
     assert!(node.receive_claim(2, claim(1, 1, Status::Alive)).is_new());
     assert_eq!(node.members.suspect_timeout(), secs(6));
-    for beat in 1..40 {
+    for refutation_seq in 1..40 {
         assert!(
-            node.receive_claim(2, claim(1, beat, Status::Suspect))
+            node.receive_claim(2, claim(1, refutation_seq, Status::Suspect))
                 .is_new()
         );
         assert!(
-            node.receive_claim(2, claim(1, beat + 1, Status::Alive))
+            node.receive_claim(2, claim(1, refutation_seq + 1, Status::Alive))
                 .is_new()
         );
     }
@@ -252,7 +252,7 @@ fn an_unreachable_claim_about_an_unsuspected_member_is_deferred() {
         );
         assert_eq!(
             node.receive_claim(2, claim(1, 0, Status::Unreachable)),
-            Heard::Known
+            ClaimOutcome::Known
         );
         assert_eq!((node.events(), node.members.is_up(1)), (vec![], true));
         if lives {
@@ -428,8 +428,8 @@ fn a_majority_lost_at_once_is_a_partition_until_a_majority_is_back() {
 fn a_peer_over_its_rate_limit_is_refused_and_reported_once() {
     let mut node = TestNode::with_members(3);
     let mut refused = 0;
-    for beat in 1..2_000 {
-        if node.receive_claim(1, claim(2, beat, Status::Alive)) == Heard::Refused {
+    for refutation_seq in 1..2_000 {
+        if node.receive_claim(1, claim(2, refutation_seq, Status::Alive)) == ClaimOutcome::Refused {
             refused += 1;
         }
     }
@@ -446,10 +446,10 @@ fn a_peer_over_its_rate_limit_is_refused_and_reported_once() {
 fn false_claims_cause_at_most_four_refutations_per_second() {
     let mut node = TestNode::with_members(3);
     let mut answers = 0;
-    for beat in 0..200 {
+    for refutation_seq in 0..200 {
         assert_eq!(
-            node.receive_claim(1, claim(0, beat * 10, Status::Suspect)),
-            Heard::Unwanted
+            node.receive_claim(1, claim(0, refutation_seq * 10, Status::Suspect)),
+            ClaimOutcome::Unwanted
         );
         let outputs = node.wait(millis(10));
         answers += outputs
@@ -466,21 +466,24 @@ fn false_claims_cause_at_most_four_refutations_per_second() {
 fn the_highest_refutation_number_starts_a_new_incarnation_and_higher_ones_are_refused() {
     let mut node = TestNode::with_members(3);
     assert_eq!(
-        node.receive_claim(1, claim(2, MAX_BEAT + 1, Status::Suspect)),
-        Heard::Refused
+        node.receive_claim(1, claim(2, MAX_REFUTATION_SEQ + 1, Status::Suspect)),
+        ClaimOutcome::Refused
     );
     assert_eq!(
-        node.receive_claim(1, claim(0, MAX_BEAT, Status::Suspect)),
-        Heard::Unwanted
+        node.receive_claim(1, claim(0, MAX_REFUTATION_SEQ, Status::Suspect)),
+        ClaimOutcome::Unwanted
     );
-    assert!(node.outputs().contains(&Output::Bump { incarnation: 2 }));
-    assert_eq!(node.members.beat(), 0);
+    assert!(
+        node.outputs()
+            .contains(&Output::NewIncarnation { incarnation: 2 })
+    );
+    assert_eq!(node.members.refutation_seq(), 0);
 }
 
 #[test]
 fn a_direct_claim_about_a_third_node_is_rejected() {
     let mut node = TestNode::with_members(4);
-    let msg = Message::PassOn(claim(2, 0, Status::Suspect));
+    let msg = Message::DirectClaim(claim(2, 0, Status::Suspect));
     let result = node.members.handle_message(node.now, 1, msg);
     let what = result.expect_err("it concerns neither 0 nor 1").what;
     assert_eq!(what, Violation::WrongAddressee);

@@ -4,8 +4,8 @@
 
 mod node;
 
-use barrel_members::{Card, Claim, Event, Output, Refused, Status};
-use node::{TestNode, card, claim, direct_claim, events, secs};
+use barrel_members::{Claim, Event, Output, RecordError, RecordSummary, Status};
+use node::{TestNode, claim, direct_claim, events, secs, summary};
 
 /// The name of member 1 is claimed by node 9, whose incarnation is 5.
 fn contested(members: u32) -> TestNode {
@@ -17,8 +17,8 @@ fn contested(members: u32) -> TestNode {
 fn claim_name(node: &mut TestNode, incarnation: u64, seq: u64) {
     let second = node
         .members
-        .handle_record(node.now, 9, card("n1", incarnation, seq));
-    assert_eq!(second, Err(Refused::NameTaken { by: 1 }));
+        .handle_record(node.now, 9, summary("n1", incarnation, seq));
+    assert_eq!(second, Err(RecordError::NameTaken { by: 1 }));
 }
 
 fn clash(kept: u32, refused: u32, name: &str) -> Event<u32> {
@@ -47,8 +47,8 @@ fn the_first_of_two_live_unpinned_nodes_keeps_the_name_and_the_clash_is_reported
     assert_eq!(clashes(node.wait(secs(600))), [clash(1, 9, "n1")]);
     assert!(node.members.is_up(1));
     // Another node uses this node's name.
-    let same_name = node.members.handle_record(node.now, 8, card("n0", 1, 1));
-    assert_eq!(same_name, Err(Refused::NameTaken { by: 0 }));
+    let same_name = node.members.handle_record(node.now, 8, summary("n0", 1, 1));
+    assert_eq!(same_name, Err(RecordError::NameTaken { by: 0 }));
     assert_eq!(clashes(node.wait(secs(600))), [clash(0, 8, "n0")]);
 }
 
@@ -76,7 +76,7 @@ fn a_holder_that_is_unreachable_and_does_not_answer_a_dial_loses_its_name() {
     assert!(outputs.contains(&Output::Broadcast(claim(1, 0, Status::Left))));
     assert!(outputs.contains(&Output::Reconsider(9)));
     assert_eq!(
-        node.members.handle_record(node.now, 9, card("n1", 5, 1)),
+        node.members.handle_record(node.now, 9, summary("n1", 5, 1)),
         Ok(())
     );
     assert_eq!(node.members.by_name("n1"), Some(9));
@@ -128,9 +128,9 @@ fn a_received_left_claim_frees_the_name_for_the_contender() {
 #[test]
 fn a_pinned_key_keeps_its_name_while_it_is_unreachable() {
     let mut node = TestNode::with_members(3);
-    let pinned = Card {
+    let pinned = RecordSummary {
         pinned: true,
-        ..card("n1", 1, 1)
+        ..summary("n1", 1, 1)
     };
     assert_eq!(node.members.handle_record(node.now, 1, pinned), Ok(()));
     claim_name(&mut node, 5, 1);
@@ -179,12 +179,12 @@ fn a_node_yields_to_a_later_one_after_a_left_claim_about_itself() {
         node.members.check_keys(checked);
         let same_name = node
             .members
-            .handle_record(node.now, 9, card("n0", incarnation, 1));
-        assert_eq!(same_name, Err(Refused::NameTaken { by: 0 }));
+            .handle_record(node.now, 9, summary("n0", incarnation, 1));
+        assert_eq!(same_name, Err(RecordError::NameTaken { by: 0 }));
         let _outcome = node.receive_claim(1, claim(0, 0, Status::Left));
         let outputs = node.outputs();
         assert_eq!(outputs.contains(&Output::Yield { to: 9 }), yields);
-        let begins = outputs.contains(&Output::Bump { incarnation: 2 });
+        let begins = outputs.contains(&Output::NewIncarnation { incarnation: 2 });
         assert_eq!(begins, !yields);
     }
 }
@@ -196,8 +196,8 @@ fn a_node_also_yields_if_the_later_record_arrives_after_the_left_claim() {
         node.members.check_keys(false);
         let _outcome = node.receive_claim(1, claim(0, 0, Status::Left));
         node.wait(secs(after));
-        let same_name = node.members.handle_record(node.now, 9, card("n0", 5, 1));
-        assert_eq!(same_name, Err(Refused::NameTaken { by: 0 }));
+        let same_name = node.members.handle_record(node.now, 9, summary("n0", 5, 1));
+        assert_eq!(same_name, Err(RecordError::NameTaken { by: 0 }));
         assert_eq!(node.outputs().contains(&Output::Yield { to: 9 }), yields);
     }
 }
@@ -205,8 +205,8 @@ fn a_node_also_yields_if_the_later_record_arrives_after_the_left_claim() {
 #[test]
 fn a_node_renews_its_record_when_the_holder_before_it_has_left() {
     let mut node = TestNode::with_members(2);
-    let same_name = node.members.handle_record(node.now, 9, card("n0", 0, 1));
-    assert_eq!(same_name, Err(Refused::NameTaken { by: 0 }));
+    let same_name = node.members.handle_record(node.now, 9, summary("n0", 0, 1));
+    assert_eq!(same_name, Err(RecordError::NameTaken { by: 0 }));
     let left = Claim {
         incarnation: 0,
         ..claim(9, 0, Status::Left)
@@ -237,7 +237,7 @@ fn a_member_is_forgotten_when_it_is_unreachable_and_not_before() {
     node.up(1);
     assert_eq!(node.outputs(), [direct_claim(claim(1, 0, Status::Left))]);
     assert_eq!(
-        node.members.handle_record(node.now, 1, card("n1", 2, 1)),
+        node.members.handle_record(node.now, 1, summary("n1", 2, 1)),
         Ok(())
     );
     let returned = Event::NodeUp {

@@ -110,7 +110,7 @@ fn apply_step(net: &mut Net, step: &Step) {
             let claim = Claim {
                 member: about % nodes,
                 incarnation: of.incarnation() + u64::from(ahead) / 2,
-                beat: of.beat() + ahead,
+                refutation_seq: of.refutation_seq() + ahead,
                 status: [
                     Status::Alive,
                     Status::Suspect,
@@ -127,11 +127,16 @@ fn apply_step(net: &mut Net, step: &Step) {
 /// Without forged claims, no node knows a higher refutation number than the member itself.
 fn only_the_member_raises_its_numbers(net: &Net) -> Result<(), TestCaseError> {
     for observer in &net.peers {
-        for (member, card) in observer.members.iter() {
+        for (member, summary) in observer.members.iter() {
             let own = &net.peers[member as usize];
-            let beat = observer.members.state(member).map_or(0, |state| state.beat);
+            let refutation_seq = observer
+                .members
+                .state(member)
+                .map_or(0, |state| state.refutation_seq);
             let of = own.members.incarnation();
-            prop_assert!(card.incarnation < of || beat <= own.members.beat());
+            prop_assert!(
+                summary.incarnation < of || refutation_seq <= own.members.refutation_seq()
+            );
         }
     }
     Ok(())

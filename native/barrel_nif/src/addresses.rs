@@ -16,8 +16,8 @@ fn node_sources<'a>(
     let Some(endpoint) = node.endpoint() else {
         return (Vec::new(), Vec::new());
     };
-    let used = endpoint.sources(&others.0).into_iter();
-    let seen = endpoint.seen().into_iter();
+    let used = endpoint.source_addresses(&others.0).into_iter();
+    let seen = endpoint.observed_addresses().into_iter();
     (
         used.map(|ip| signal::ip(env, ip.to_canonical())).collect(),
         seen.map(|one| signal::socket_address(env, one)).collect(),

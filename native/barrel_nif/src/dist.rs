@@ -7,7 +7,7 @@ use std::time::Duration;
 use barrel_quic::identity::PublicKey;
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{OpenRequest, Peer, StreamEnd, StreamEvents};
-use barrel_quic::stream::channel::{Bell, Channel, Limits, Sent};
+use barrel_quic::stream::channel::{Channel, Limits, Sent, StreamNotifier};
 use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
 use parking_lot::Mutex;
 use rustler::{
@@ -52,7 +52,7 @@ struct Owners {
     peer: Option<Peer>,
 }
 
-impl Bell for ChannelNotifier {
+impl StreamNotifier for ChannelNotifier {
     fn readable(&self) {
         self.notify_owner(|owners| owners.input, atoms::readable());
     }
@@ -127,7 +127,7 @@ impl ChannelNotifier {
 #[rustler::resource_impl]
 impl Resource for ChannelHandle {
     fn down<'a>(&'a self, _env: Env<'a>, pid: LocalPid, _monitor: Monitor) {
-        let owned = self.channel.bell().owners.lock().contains(pid);
+        let owned = self.channel.notifier().owners.lock().contains(pid);
         if owned {
             self.channel.close();
         }
@@ -165,7 +165,7 @@ impl ChannelHandle {
         });
         let monitor = handle.monitor(env, &owner)?;
         {
-            let mut owners = channel.bell().owners.lock();
+            let mut owners = channel.notifier().owners.lock();
             owners.monitors.push((owner, monitor));
             owners.handle = Some(handle.clone());
         }
@@ -173,7 +173,7 @@ impl ChannelHandle {
     }
 
     pub(crate) fn set_peer(channel: &Channel<ChannelNotifier>, peer: &Peer) {
-        channel.bell().owners.lock().peer = Some(peer.clone());
+        channel.notifier().owners.lock().peer = Some(peer.clone());
     }
 }
 
@@ -233,12 +233,12 @@ fn dist_open<'a>(
             ChannelHandle::set_peer(&channel, peer);
             channel.attach(stream);
             let up = build(|env| (atoms::up(), signal::peer(env, peer)).encode(env));
-            channel.bell().notify_owner(|owners| owners.output, up);
+            channel.notifier().notify_owner(|owners| owners.output, up);
         },
         move |error| {
             let failed =
                 build(|env| (atoms::failed(), signal::open_error(env, &error)).encode(env));
-            failing.bell().notify_final(failed);
+            failing.notifier().notify_final(failed);
         },
     );
     Ok(handle.encode(env))
@@ -270,7 +270,7 @@ fn dist_owner<'a>(
         return Err(Error::BadArg);
     }
     let is_monitored = {
-        let mut owners = handle.channel.bell().owners.lock();
+        let mut owners = handle.channel.notifier().owners.lock();
         if owners.handle.is_none() {
             return Ok((atoms::error(), atoms::closed()).encode(env));
         }
@@ -286,7 +286,7 @@ fn dist_owner<'a>(
     if !is_monitored {
         match handle.monitor(Some(env), &pid) {
             Some(monitor) => {
-                let mut owners = handle.channel.bell().owners.lock();
+                let mut owners = handle.channel.notifier().owners.lock();
                 owners.monitors.push((pid, monitor));
             }
             // The new owner is already dead.
@@ -300,7 +300,12 @@ fn dist_owner<'a>(
 /// Removes the monitors of former owners. A long-lived process that hands channels over would
 /// otherwise collect one monitor per channel.
 fn demonitor_former_owners(env: Env<'_>, handle: &ResourceArc<ChannelHandle>) {
-    let former = handle.channel.bell().owners.lock().take_stale_monitors();
+    let former = handle
+        .channel
+        .notifier()
+        .owners
+        .lock()
+        .take_stale_monitors();
     for monitor in former {
         handle.demonitor(Some(env), &monitor);
     }
@@ -308,7 +313,7 @@ fn demonitor_former_owners(env: Env<'_>, handle: &ResourceArc<ChannelHandle>) {
 
 #[rustler::nif]
 fn dist_peer<'a>(env: Env<'a>, handle: ResourceArc<ChannelHandle>) -> Term<'a> {
-    match &handle.channel.bell().owners.lock().peer {
+    match &handle.channel.notifier().owners.lock().peer {
         Some(peer) => signal::peer(env, peer),
         None => (atoms::error(), atoms::closed()).encode(env),
     }

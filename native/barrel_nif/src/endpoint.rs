@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use barrel_quic::endpoint::{Config, Congestion, Endpoint, StartError};
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::certs::{self, TlsMaterial};
-use barrel_quic::identity::keydir::{self, Claim};
+use barrel_quic::identity::keydir::{self, IdentityLock};
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
 use barrel_quic::identity::newkey::NewKey;
 use barrel_quic::identity::trust::{Mode, TrustStore};
@@ -135,7 +135,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
         migration: field(opts, atoms::migration())?,
         path_watchdog: Some(millis(opts, atoms::path_watchdog_ms())?)
             .filter(|timeout| !timeout.is_zero()),
-        patience: STALLED_PEER_TIMEOUT,
+        shutdown_stall_timeout: STALLED_PEER_TIMEOUT,
         send_window: field(opts, atoms::send_window())?,
         receive_window: field(opts, atoms::receive_window())?,
         max_datagram: field(opts, atoms::max_datagram())?,
@@ -187,7 +187,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
 /// The key of this node and the state that comes with it.
 struct OwnKey {
     identity: Arc<Identity>,
-    claim: Option<Arc<Claim>>,
+    claim: Option<Arc<IdentityLock>>,
     incarnation: u64,
     /// Set while the key is only in memory.
     new_key: Option<Arc<NewKey>>,
@@ -230,7 +230,10 @@ fn load_own_key(
     };
     Ok(OwnKey {
         identity: Arc::new(identity),
-        claim: dir.filter(|_| member).map(keydir::claim).transpose()?,
+        claim: dir
+            .filter(|_| member)
+            .map(keydir::lock_identity)
+            .transpose()?,
         incarnation: keydir::next_incarnation(dir, wall_ms)?,
         new_key: None,
     })
@@ -338,10 +341,10 @@ fn node_distrust<'a>(
     let Some(endpoint) = node.endpoint() else {
         return Ok((atoms::error(), atoms::closed()).encode(env));
     };
-    endpoint.distrust(name.as_ref());
+    endpoint.close_distrusted(name.as_ref());
     if let Some(running) = node.shared().gossip.lock().as_ref() {
         // If the gossip node is busy, it checks each member when that member's record is renewed.
-        let _ = running.gossip.distrust(name);
+        let _ = running.gossip.recheck_trust(name);
     }
     Ok(atoms::ok().encode(env))
 }

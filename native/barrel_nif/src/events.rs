@@ -1,7 +1,7 @@
 //! Encodes gossip events as terms.
 
-use barrel_node::{Contact, Event, Gone, NotForgotten, WriteError};
-use barrel_quic::gossip::{Card, Refused, Told};
+use barrel_node::{Contact, Event, ForgetError, RemovalCause, WriteError};
+use barrel_quic::gossip::{MemberInfo, Notification, WriteFailure};
 use barrel_quic::persist::DiskError;
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
@@ -9,33 +9,33 @@ use rustler::{Atom, Encoder, Env, Term};
 use crate::signal::{self, atom, atoms, binary, text};
 
 /// Encodes an event as one element of the list that `gossip_take/2` returns.
-pub(crate) fn encode<'a>(env: Env<'a>, item: &Told) -> Term<'a> {
+pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
     match item {
-        Told::Restarted => atoms::restarted().encode(env),
-        Told::Event { event, name, error } => {
+        Notification::Restarted => atoms::restarted().encode(env),
+        Notification::Event { event, name, error } => {
             self::event(env, event, name.as_deref(), error.as_ref())
         }
-        Told::Member { name, card } => member(env, name, card.as_ref()),
-        Told::Written { id, result } => {
+        Notification::Member { name, info } => member(env, name, info.as_ref()),
+        Notification::Written { id, result } => {
             let result = match result {
                 Ok(()) => atoms::ok().encode(env),
                 Err(refused) => (atoms::error(), self::request_error(env, refused)).encode(env),
             };
             (atoms::written(), id, result).encode(env)
         }
-        Told::Disk(state) => (atoms::disk(), disk_state(env, state)).encode(env),
-        Told::MapUnread { map, cause } => {
+        Notification::Disk(state) => (atoms::disk(), disk_state(env, state)).encode(env),
+        Notification::MapUnread { map, cause } => {
             (atoms::map_unread(), map.0, text(env, cause)).encode(env)
         }
-        Told::MapRead(map) => (atoms::map_read(), map.0).encode(env),
-        Told::Shown { id, more } => {
+        Notification::MapRead(map) => (atoms::map_read(), map.0).encode(env),
+        Notification::PageEnd { id, more } => {
             let result = match more {
                 Some(last) => (atoms::more(), binary(env, last)).encode(env),
                 None => atoms::ok().encode(env),
             };
             (atoms::written(), id, result).encode(env)
         }
-        Told::Sorted { id, keys } => {
+        Notification::Sorted { id, keys } => {
             let keys: Vec<_> = keys.iter().map(|key| binary(env, key)).collect();
             (atoms::written(), id, (atoms::sorted(), keys)).encode(env)
         }
@@ -58,13 +58,13 @@ fn disk_state<'a>(env: Env<'a>, state: &Result<(), DiskError>) -> Term<'a> {
     (atoms::error(), details).encode(env)
 }
 
-fn request_error<'a>(env: Env<'a>, refused: &Refused) -> Term<'a> {
+fn request_error<'a>(env: Env<'a>, refused: &WriteFailure) -> Term<'a> {
     match refused {
-        Refused::Write(error) => write_error(env, *error).encode(env),
-        Refused::Member(NotForgotten::Unknown) => atom(env, "not_found").encode(env),
-        Refused::Member(NotForgotten::Up) => atom(env, "up").encode(env),
-        Refused::Busy => atoms::busy().encode(env),
-        Refused::Disk(cause) => (atoms::disk(), text(env, cause)).encode(env),
+        WriteFailure::Write(error) => write_error(env, *error).encode(env),
+        WriteFailure::Member(ForgetError::Unknown) => atom(env, "not_found").encode(env),
+        WriteFailure::Member(ForgetError::Up) => atom(env, "up").encode(env),
+        WriteFailure::Busy => atoms::busy().encode(env),
+        WriteFailure::Disk(cause) => (atoms::disk(), text(env, cause)).encode(env),
     }
 }
 
@@ -153,23 +153,23 @@ fn event<'a>(
 }
 
 /// Encodes the directory entry of a member, or `{member_gone, Name}` if it has none.
-fn member<'a>(env: Env<'a>, name: &str, card: Option<&Card>) -> Term<'a> {
+fn member<'a>(env: Env<'a>, name: &str, info: Option<&MemberInfo>) -> Term<'a> {
     let name = text(env, name);
-    let Some(card) = card else {
+    let Some(info) = info else {
         return (atoms::member_gone(), name).encode(env);
     };
-    let addresses = card.addresses.iter();
+    let addresses = info.addresses.iter();
     let addresses: Vec<Term<'a>> = addresses
         .map(|address| signal::socket_address(env, *address))
         .collect();
     let details = signal::map(
         env,
         &[
-            (atoms::key(), binary(env, &card.key.0)),
+            (atoms::key(), binary(env, &info.key.0)),
             (atoms::addresses(), addresses.encode(env)),
-            (atoms::incarnation(), card.incarnation.encode(env)),
-            (atoms::reachable(), card.reachable.encode(env)),
-            (atoms::hidden(), card.hidden.encode(env)),
+            (atoms::incarnation(), info.incarnation.encode(env)),
+            (atoms::reachable(), info.reachable.encode(env)),
+            (atoms::hidden(), info.hidden.encode(env)),
         ],
     );
     (atoms::member(), name, details).encode(env)
@@ -190,15 +190,15 @@ fn down_reason(env: Env<'_>, reason: barrel_node::PeerDownReason) -> Atom {
 }
 
 /// Encodes the reason why a registry entry is no longer visible.
-fn service_down_reason(env: Env<'_>, gone: Gone) -> Atom {
+fn service_down_reason(env: Env<'_>, gone: RemovalCause) -> Atom {
     atom(
         env,
         match gone {
-            Gone::Removed => "removed",
-            Gone::Hidden => "unreachable",
-            Gone::Departed => "left",
-            Gone::Reborn => "restarted",
-            Gone::Forgotten => "forgotten",
+            RemovalCause::Removed => "removed",
+            RemovalCause::Hidden => "unreachable",
+            RemovalCause::Departed => "left",
+            RemovalCause::Restarted => "restarted",
+            RemovalCause::Forgotten => "forgotten",
         },
     )
 }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use barrel_node::{Contact, Topic, WriteError};
-use barrel_quic::gossip::{Above, Announcement, Gossip, Settings, Way, WayAnswer, WayRequest};
+use barrel_quic::gossip::{
+    Announcement, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
+};
 use barrel_quic::persist::StoreFile;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,7 +21,7 @@ use crate::signal::{self, atoms, build, failure, text};
 
 /// The last request id, and the requests for a node's addresses and secret that Erlang has not
 /// answered yet.
-type PendingLookups = (u64, BTreeMap<u64, WayAnswer>);
+type PendingLookups = (u64, BTreeMap<u64, DialInfoSender>);
 
 /// Passes the callbacks of the gossip driver to Erlang. Holds the endpoint weakly, because a strong
 /// reference would form a cycle with the driver.
@@ -45,8 +47,8 @@ impl GossipBridge {
     }
 }
 
-impl Above for GossipBridge {
-    fn way(&self, request: WayRequest) {
+impl GossipHooks for GossipBridge {
+    fn resolve(&self, request: DialInfoRequest) {
         let id = {
             let (next, pending) = &mut *self.lookups.lock();
             *next += 1;
@@ -61,7 +63,7 @@ impl Above for GossipBridge {
         }));
     }
 
-    fn bell(&self) {
+    fn events_ready(&self) {
         self.send_signal(atoms::events());
     }
 
@@ -93,7 +95,7 @@ fn decode_config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     config.contact_retry = millis(opts, atoms::contact_retry_ms())?;
     let contacts: Vec<Binary<'_>> = field(opts, atoms::contacts())?;
     let contacts = contacts.iter().map(|name| Bytes::copy_from_slice(name));
-    config.lasting_contacts = contacts.collect();
+    config.configured_contacts = contacts.collect();
     Ok(config)
 }
 
@@ -186,7 +188,7 @@ fn gossip_way<'a>(
     with_gossip(env, &node, |running| {
         if let Some(answer) = running.lookups.lock().1.remove(&id) {
             // The requester may have timed out.
-            let _ = answer.send(Way {
+            let _ = answer.send(DialInfo {
                 addresses: addresses.0,
                 secret: secret.as_slice().to_vec(),
             });
@@ -200,7 +202,7 @@ fn gossip_join<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, name: Binary<'a>
     let seed = Bytes::copy_from_slice(name.as_slice());
     with_gossip(env, &node, |running| {
         let join = move |node: &mut barrel_node::Node, now| node.join(now, Contact::Seed(seed));
-        running.gossip.ask(join)?;
+        running.gossip.call(join)?;
         Ok(atoms::ok().encode(env))
     })
 }
@@ -208,7 +210,7 @@ fn gossip_join<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, name: Binary<'a>
 #[rustler::nif]
 fn gossip_leave<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
     with_gossip(env, &node, |running| {
-        running.gossip.ask(|node, now| node.leave(now))?;
+        running.gossip.call(|node, now| node.leave(now))?;
         Ok(atoms::ok().encode(env))
     })
 }
@@ -253,8 +255,8 @@ fn gossip_broadcast<'a>(
             node.broadcast(now, body)
                 .map(|_| ())
                 .map_err(|refused| match refused {
-                    barrel_node::NotSent::TooLarge => WriteError::TooLarge,
-                    barrel_node::NotSent::Busy => WriteError::Full,
+                    barrel_node::BroadcastError::TooLarge => WriteError::TooLarge,
+                    barrel_node::BroadcastError::Busy => WriteError::Full,
                 })
         })?;
         Ok(atoms::ok().encode(env))
@@ -300,7 +302,7 @@ fn gossip_unregister<'a>(
 fn gossip_views<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
     with_gossip(env, &node, |running| {
-        running.gossip.ask(move |node, _| {
+        running.gossip.call(move |node, _| {
             let names = |ids: Vec<barrel_node::NodeId>| -> Vec<Arc<str>> {
                 ids.into_iter().filter_map(|id| node.name(id)).collect()
             };
@@ -329,7 +331,7 @@ fn gossip_views<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Te
 fn gossip_tree<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
     with_gossip(env, &node, |running| {
-        running.gossip.ask(move |node, _| {
+        running.gossip.call(move |node, _| {
             let stats = node.tree().stats();
             let counters = [
                 (atoms::eager_peers(), stats.eager as u64),
@@ -366,7 +368,7 @@ fn gossip_tree<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Ter
 fn gossip_sync_lags<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
     with_gossip(env, &node, |running| {
-        running.gossip.ask(move |node, now| {
+        running.gossip.call(move |node, now| {
             let lags: Vec<(Atom, u64)> = node
                 .sync_lags(now)
                 .map(|(topic, lag)| {
@@ -391,7 +393,7 @@ fn texts<'a>(env: Env<'a>, texts: &[Arc<str>]) -> Vec<Term<'a>> {
 #[rustler::nif]
 fn gossip_take<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, max_events: usize) -> Term<'a> {
     with_gossip(env, &node, |running| {
-        let taken = running.gossip.take(max_events);
+        let taken = running.gossip.take_events(max_events);
         let terms: Vec<Term<'a>> = taken.iter().map(|one| events::encode(env, one)).collect();
         Ok(terms.encode(env))
     })

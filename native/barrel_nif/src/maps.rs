@@ -143,7 +143,7 @@ fn map_reject<'a>(
         let reject = move |node: &mut Node, now| {
             node.map_reject(now, map, &key, &value);
         };
-        running.gossip.ask(reject)?;
+        running.gossip.call(reject)?;
         Ok(atoms::ok().encode(env))
     }))
 }
@@ -160,7 +160,7 @@ fn map_show<'a>(
     let map = topic(map)?;
     let after = after.as_slice().into();
     Ok(with_gossip(env, &node, |running| {
-        running.gossip.show_map(id, map, after)?;
+        running.gossip.read_map_page(id, map, after)?;
         Ok(atoms::ok().encode(env))
     }))
 }
@@ -187,7 +187,7 @@ fn map_sort<'a>(
 fn map_stats<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<'a> {
     let (caller, handle) = (env.pid(), node.clone());
     with_gossip(env, &node, |running| {
-        running.gossip.ask(move |node, _| {
+        running.gossip.call(move |node, _| {
             let maps: Vec<_> = node
                 .maps()
                 .map(|(topic, map)| (topic.0, stats_of(map)))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::hello::Secret;
-use barrel_quic::identity::keydir::Claim;
+use barrel_quic::identity::keydir::IdentityLock;
 use barrel_quic::identity::name::{NodeName, PeerName};
 use barrel_quic::identity::trust::TrustStore;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretAnswer, SecretRequest, StreamEvents, Upper};
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     /// Guards the process that accepts incoming channels, and the channels that wait for one.
     acceptor: Mutex<Acceptor>,
     /// Guards a member's lock on its key directory, which is released with the endpoint.
-    pub(crate) claim: Mutex<Option<Arc<Claim>>>,
+    pub(crate) claim: Mutex<Option<Arc<IdentityLock>>>,
 }
 
 /// The identity and trust store of this node, as the gossip node needs them.

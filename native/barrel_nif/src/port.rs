@@ -15,7 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_quic::seam::StreamEnd;
-use barrel_quic::stream::channel::{Bell, Channel, Fairness, Polling, Sent};
+use barrel_quic::stream::channel::{Channel, Fairness, Polling, Sent, StreamNotifier};
 use barrel_quic::stream::frame::{COPY_BELOW, Reader};
 use barrel_quic::stream::{Demand, Watch};
 use parking_lot::Mutex;
@@ -99,7 +99,7 @@ impl Controller {
     pub(crate) fn start(port: &Port, arguments: &str) -> Option<Self> {
         let (token, poll_us) = arguments.split_once(' ')?;
         let channel = TOKENS.lock().1.remove(&token.parse().ok()?)?.upgrade()?;
-        channel.bell().set_port_owner(port.owner())?;
+        channel.notifier().set_port_owner(port.owner())?;
         Some(Self {
             channel,
             owner: port.owner(),
@@ -132,7 +132,7 @@ impl Controller {
     /// all it has, so that a burst shares datagrams.
     pub(crate) fn handle_output(&mut self, port: &Port, packet: &Packet) {
         #[cfg(feature = "faults")]
-        barrel_quic::util::faults::strike(barrel_quic::util::faults::Fault::Port);
+        barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Port);
         let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
         self.sent += u64::from(packet.len() > 0);
         if sent == Sent::Busy {
@@ -301,7 +301,7 @@ impl Controller {
         let channel = Arc::downgrade(&self.channel);
         let wake = move || {
             if let Some(channel) = channel.upgrade() {
-                channel.bell().readable();
+                channel.notifier().readable();
             }
         };
         let (watch, descriptor) = self

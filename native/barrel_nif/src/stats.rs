@@ -65,14 +65,17 @@ fn node_links<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>> 
             (atoms::rtt_us(), micros(link.rtt).encode(env)),
             (
                 atoms::latest_rtt_us(),
-                micros(link.trips.latest).encode(env),
+                micros(link.rtt_stats.latest).encode(env),
             ),
-            (atoms::min_rtt_us(), micros(link.trips.shortest).encode(env)),
+            (
+                atoms::min_rtt_us(),
+                micros(link.rtt_stats.shortest).encode(env),
+            ),
             (
                 atoms::rtt_var_us(),
-                micros(link.trips.variation).encode(env),
+                micros(link.rtt_stats.variation).encode(env),
             ),
-            (atoms::in_flight(), link.trips.in_flight.encode(env)),
+            (atoms::in_flight(), link.rtt_stats.in_flight.encode(env)),
             (atoms::mtu(), link.mtu.encode(env)),
             (atoms::cwnd(), link.cwnd.encode(env)),
             (atoms::sent_bytes(), link.sent_bytes.encode(env)),

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use barrel_quic::seam::{StreamEnd, StreamEvents};
 use barrel_quic::stream::OWN_TAGS;
-use barrel_quic::stream::pipe::{Found, Pipe, Put};
+use barrel_quic::stream::pipe::{Pipe, SendResult, TakeResult};
 use rustler::{
     Atom, Binary, Encoder, Env, Error, LocalPid, NifResult, OwnedEnv, ResourceArc, Term,
 };
@@ -74,7 +74,7 @@ fn stream_open<'a>(
         move |stream, peer| {
             app_stream.attach(stream.clone());
             let (owner, handle) = {
-                let mut state = app_stream.bell().state.lock();
+                let mut state = app_stream.notifier().state.lock();
                 state.peer = Some(peer.clone());
                 stream.set_priority(state.priority);
                 (state.owner, state.handle.clone())
@@ -86,7 +86,7 @@ fn stream_open<'a>(
         },
         move |error| {
             let (owner, handle) = {
-                let mut state = failing.bell().state.lock();
+                let mut state = failing.notifier().state.lock();
                 (state.owner, state.handle.take())
             };
             let failed =
@@ -170,12 +170,12 @@ fn stream_send<'a>(
         }
     });
     match sent {
-        Put::Taken => atoms::ok().encode(env),
-        Put::Full => {
+        SendResult::Queued => atoms::ok().encode(env),
+        SendResult::Full => {
             state.writers.push(env.pid());
             atoms::full().encode(env)
         }
-        Put::Closed => closed_error(env, stream.app_stream.end().as_ref()),
+        SendResult::Closed => closed_error(env, stream.app_stream.end().as_ref()),
     }
 }
 
@@ -192,16 +192,16 @@ fn recv<'a>(env: Env<'a>, stream: &StreamHandle, length: usize) -> Term<'a> {
             length
         };
         let found = stream.app_stream.take(length, max_len);
-        if matches!(found, Found::Nothing) {
+        if matches!(found, TakeResult::Nothing) {
             state.readers.push(env.pid());
         }
         found
     };
     match found {
-        Found::Bytes(bytes) => (atoms::ok(), binary(env, &bytes)).encode(env),
-        Found::Nothing => atoms::wait().encode(env),
-        Found::Over { fin: true, .. } => (atoms::error(), atoms::fin()).encode(env),
-        Found::Over { end, .. } => closed_error(env, end.as_ref()),
+        TakeResult::Bytes(bytes) => (atoms::ok(), binary(env, &bytes)).encode(env),
+        TakeResult::Nothing => atoms::wait().encode(env),
+        TakeResult::Ended { fin: true, .. } => (atoms::error(), atoms::fin()).encode(env),
+        TakeResult::Ended { end, .. } => closed_error(env, end.as_ref()),
     }
 }
 
@@ -265,8 +265,8 @@ fn stream_list<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Vec<Term<'a>>
 }
 
 fn info<'a>(env: Env<'a>, app_stream: &Pipe<StreamContext>) -> Term<'a> {
-    let context = app_stream.bell();
-    let stats = app_stream.figures();
+    let context = app_stream.notifier();
+    let stats = app_stream.stats();
     let state = context.state.lock();
     let peer = match &state.peer {
         Some(peer) => signal::text(env, &peer.name.to_string()),

@@ -152,7 +152,7 @@ fn trust_check(
     let Ok(node) = NodeName::parse(name.as_slice()) else {
         return Ok(false);
     };
-    Ok(trust.0.judge(&PeerName::Member(node), &key).is_ok())
+    Ok(trust.0.check(&PeerName::Member(node), &key).is_ok())
 }
 
 #[rustler::nif(schedule = "DirtyIo")]
@@ -243,7 +243,7 @@ fn trust_saw<'a>(
 ) -> Term<'a> {
     let names = names.iter().map(|name| NodeName::parse(name.as_slice()));
     let names: Vec<NodeName> = names.filter_map(Result::ok).collect();
-    match trust.0.saw(&names) {
+    match trust.0.mark_seen(&names) {
         Ok(()) => atoms::ok().encode(env),
         Err(fault) => failure(env, fault.code(), &fault.to_string()),
     }

@@ -17,12 +17,12 @@ use barrel_ormap::Delta;
 use bytes::Bytes;
 
 use crate::config::Config;
-use crate::keys::Standing;
+use crate::keys::KeyTrust;
 use crate::node::Node;
 use crate::wire;
 use crate::{NodeId, Now};
 
-/// Per window, and in one burst, a peer may introduce half of `max_unknown` nodes, so that no
+/// Per window, and in one burst, a peer may introduce half of `max_unpinned` nodes, so that no
 /// single peer fills all slots. A new node learns most members from its contact and the rest from
 /// its other neighbours. The length is an estimate.
 const INTRODUCTION_WINDOW: Duration = Duration::from_secs(60 * 60);
@@ -49,8 +49,8 @@ impl Node {
         let Some((claims, _)) = wire::decode_record(&bytes) else {
             return false;
         };
-        let placed = self.keys.standing(&claims.name, &claims.key) == Standing::Placed;
-        if !self.members.has_place(placed) {
+        let placed = self.keys.key_trust(&claims.name, &claims.key) == KeyTrust::Placed;
+        if !self.members.has_room(placed) {
             return false;
         }
         let non_members = self.stores.non_member_records(self.members.len());
@@ -61,7 +61,7 @@ impl Node {
 
     /// Whether a peer may introduce one more unknown node. Its own record does not count.
     fn may_introduce(&mut self, now: Now, from: NodeId) -> bool {
-        let share = u32::try_from(self.config.members.max_unknown / 2).unwrap_or(u32::MAX);
+        let share = u32::try_from(self.config.members.max_unpinned / 2).unwrap_or(u32::MAX);
         let each = INTRODUCTION_WINDOW / share.max(1);
         let up = self.links.up_mut(from);
         up.is_none_or(|up| {

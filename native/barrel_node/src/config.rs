@@ -50,14 +50,14 @@ pub struct Config {
     pub carry_records: bool,
     /// The interval between periodic syncs, with 25 % jitter. It bounds how long a lost
     /// broadcast goes unnoticed. Comparable systems use 10 to 30 s.
-    pub compare_period: Duration,
+    pub sync_period: Duration,
     /// How long an idle link to a non-neighbour stays open. An estimate: a few round trips.
     pub linger: Duration,
     /// The first wait before a contact that did not answer is dialled again.
     pub contact_retry: Duration,
     /// Names of contacts that are dialled about once a minute while they are not members, even
     /// if this node has neighbours.
-    pub lasting_contacts: Vec<Bytes>,
+    pub configured_contacts: Vec<Bytes>,
     /// How far a remote timestamp may be ahead of the local clock, in milliseconds.
     pub max_drift_ms: u64,
     /// Broadcasts are refused while all links together have more bytes queued than this. The
@@ -81,10 +81,10 @@ impl Default for Config {
             cache: CacheConfig::default(),
             directory: true,
             carry_records: true,
-            compare_period: Duration::from_secs(15),
+            sync_period: Duration::from_secs(15),
             linger: Duration::from_secs(2),
             contact_retry: Duration::from_secs(5),
-            lasting_contacts: Vec::new(),
+            configured_contacts: Vec::new(),
             max_drift_ms: 500,
             busy_above: 8 << 20,
             dialect: Dialect::default(),

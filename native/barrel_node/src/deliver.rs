@@ -2,13 +2,13 @@
 
 //! Validates and applies the broadcasts and sync chunks that a node receives.
 
-use barrel_members::{Card, Claim, Heard, MAX_BEAT};
+use barrel_members::{Claim, ClaimOutcome, MAX_REFUTATION_SEQ, RecordSummary};
 use barrel_ormap::delta::{Add, Delta, MAX_CHUNK};
-use barrel_plumtree::Verdict;
+use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
 
 use crate::event::{Event, Violation};
-use crate::keys::Standing;
+use crate::keys::KeyTrust;
 use crate::node::Node;
 use crate::pump::claim_id;
 use crate::queue::Class;
@@ -30,52 +30,66 @@ impl Node {
         from: NodeId,
         id: MessageId,
         body: Bytes,
-    ) -> Verdict {
+    ) -> DeliveryOutcome {
         match id.topic {
             Topic::CLAIMS if self.config.directory => self.deliver_claim(now, from, &id, body),
             Topic::BROADCAST => {
                 if !self.stores.cache.insert(now.mono, id, body.clone()) {
-                    return Verdict::Duplicate;
+                    return DeliveryOutcome::Duplicate;
                 }
                 self.emit(Event::Broadcast { id, body });
-                Verdict::New
+                DeliveryOutcome::New
             }
             Topic::DIAL_BACK => self.deliver_dial_back(now, id, body),
             topic if self.stores.is_replicated(topic) => self.deliver_piece(now, from, &id, body),
             topic if topic.is_map() => self.relay_piece(now, from, id, body),
             // A topic of a newer version is forwarded without decoding.
-            _ if body.len() > MAX_CHUNK => Verdict::Rejected,
-            _ if self.stores.cache.insert(now.mono, id, body) => Verdict::New,
-            _ => Verdict::Duplicate,
+            _ if body.len() > MAX_CHUNK => DeliveryOutcome::Rejected,
+            _ if self.stores.cache.insert(now.mono, id, body) => DeliveryOutcome::New,
+            _ => DeliveryOutcome::Duplicate,
         }
     }
 
     /// Forwards a piece of a map that is not open here. The piece is validated first, because the
     /// replicas would report this node for forwarding a malformed one.
-    fn relay_piece(&mut self, now: Now, from: NodeId, id: MessageId, body: Bytes) -> Verdict {
+    fn relay_piece(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        id: MessageId,
+        body: Bytes,
+    ) -> DeliveryOutcome {
         if read_piece(&id, body.clone()).is_none() {
             self.report_violation(now, from, Violation::Malformed);
-            return Verdict::Rejected;
+            return DeliveryOutcome::Rejected;
         }
         match self.stores.cache.insert(now.mono, id, body) {
-            true => Verdict::New,
-            false => Verdict::Duplicate,
+            true => DeliveryOutcome::New,
+            false => DeliveryOutcome::Duplicate,
         }
     }
 
-    fn deliver_claim(&mut self, now: Now, from: NodeId, id: &MessageId, body: Bytes) -> Verdict {
-        let matches_id = |claim: &Claim<NodeId>| claim_id(claim) == *id && claim.beat <= MAX_BEAT;
+    fn deliver_claim(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        id: &MessageId,
+        body: Bytes,
+    ) -> DeliveryOutcome {
+        let matches_id = |claim: &Claim<NodeId>| {
+            claim_id(claim) == *id && claim.refutation_seq <= MAX_REFUTATION_SEQ
+        };
         let Some(claim) = wire::decode_claim(body).ok().filter(matches_id) else {
             self.report_violation(now, from, Violation::Malformed);
-            return Verdict::Rejected;
+            return DeliveryOutcome::Rejected;
         };
         match self.members.handle_claim(now.mono, from, claim) {
-            Heard::New => Verdict::New,
-            Heard::Known => Verdict::Duplicate,
-            Heard::Unwanted => Verdict::Unwanted,
-            Heard::Refused => {
+            ClaimOutcome::New => DeliveryOutcome::New,
+            ClaimOutcome::Known => DeliveryOutcome::Duplicate,
+            ClaimOutcome::Unwanted => DeliveryOutcome::Unwanted,
+            ClaimOutcome::Refused => {
                 self.on_refused_claim(now, from);
-                Verdict::Rejected
+                DeliveryOutcome::Rejected
             }
         }
     }
@@ -97,31 +111,37 @@ impl Node {
         }
     }
 
-    fn deliver_piece(&mut self, now: Now, from: NodeId, id: &MessageId, body: Bytes) -> Verdict {
+    fn deliver_piece(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        id: &MessageId,
+        body: Bytes,
+    ) -> DeliveryOutcome {
         let Some(piece) = read_piece(id, body) else {
             self.report_violation(now, from, Violation::Malformed);
-            return Verdict::Rejected;
+            return DeliveryOutcome::Rejected;
         };
         match self.apply_piece(now, from, id.topic, piece, Arrival::Broadcast) {
             Ok(true) => {
                 if self.stores.has_hole(id.topic, id.origin) {
                     self.repair_later(now);
                 }
-                Verdict::New
+                DeliveryOutcome::New
             }
-            Ok(false) => Verdict::Duplicate,
+            Ok(false) => DeliveryOutcome::Duplicate,
             Err(PieceError::NotNow | PieceError::NeedsReset) => {
                 // The missing record or the earlier operations may still arrive.
                 self.repair_later(now);
-                Verdict::Unwanted
+                DeliveryOutcome::Unwanted
             }
             Err(PieceError::Forged) => {
                 self.report_violation(now, from, Violation::Forged);
-                Verdict::Rejected
+                DeliveryOutcome::Rejected
             }
             Err(PieceError::Store) => {
                 self.report_violation(now, from, Violation::Store);
-                Verdict::Rejected
+                DeliveryOutcome::Rejected
             }
         }
     }
@@ -223,29 +243,34 @@ impl Node {
         let Some((claims, _)) = wire::decode_record(&Bytes::copy_from_slice(bytes)) else {
             return;
         };
-        let card = Card {
+        let record_summary = RecordSummary {
             name: claims.name.clone(),
             incarnation: claims.incarnation,
             seq: claims.seq,
             ttl: claims.ttl,
-            pinned: self.keys.standing(&claims.name, &claims.key) == Standing::Placed,
+            pinned: self.keys.key_trust(&claims.name, &claims.key) == KeyTrust::Placed,
         };
-        let (id, incarnation) = (self.keys.id(&claims.key), card.incarnation);
+        let (id, incarnation) = (self.keys.id(&claims.key), record_summary.incarnation);
         // Lookups try the cache first, so it must not hold an older record.
         if self.record_cache.find(id).is_some()
             && let Some(record) = self.stores.find_record(id, &*self.keys)
         {
             self.record_cache.insert(record);
         }
-        let (name, known) = (card.name.clone(), self.members.card(id).cloned());
+        let (name, known) = (
+            record_summary.name.clone(),
+            self.members.record_summary(id).cloned(),
+        );
         let is_newer = known.is_some_and(|known| {
-            known.incarnation == card.incarnation && known.seq < card.seq && id != self.id()
+            known.incarnation == record_summary.incarnation
+                && known.seq < record_summary.seq
+                && id != self.id()
         });
-        for before in self.keys.follow(&claims) {
+        for before in self.keys.apply_vouchers(&claims) {
             self.members.handle_successor(now.mono, before, incarnation);
         }
         self.members.check_keys(self.keys.are_checked());
-        match self.members.handle_record(now.mono, id, card) {
+        match self.members.handle_record(now.mono, id, record_summary) {
             Ok(()) => {
                 if is_newer {
                     // A new incarnation is reported with `NodeUp` instead.
@@ -255,7 +280,9 @@ impl Node {
                 self.stores.begin(id, incarnation);
             }
             // A member has this name, so the services of this node must stay hidden.
-            Err(barrel_members::Refused::NameTaken { .. }) if self.members.card(id).is_none() => {
+            Err(barrel_members::RecordError::NameTaken { .. })
+                if self.members.record_summary(id).is_none() =>
+            {
                 self.stores.hide(now, id);
             }
             // `members` emits its own events for the other refusals.

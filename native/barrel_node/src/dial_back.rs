@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use barrel_plumtree::Verdict;
+use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
 
 use crate::links::RateLimiter;
@@ -85,20 +85,25 @@ impl Node {
     }
 
     /// Dials the origin of a request if it is for this node.
-    pub(crate) fn deliver_dial_back(&mut self, now: Now, id: MessageId, body: Bytes) -> Verdict {
+    pub(crate) fn deliver_dial_back(
+        &mut self,
+        now: Now,
+        id: MessageId,
+        body: Bytes,
+    ) -> DeliveryOutcome {
         let me = self.id().0;
         if body.len() != me.len() {
-            return Verdict::Rejected;
+            return DeliveryOutcome::Rejected;
         }
         let is_for_me = body[..] == me;
         if !self.stores.cache.insert(now.mono, id, body) {
-            return Verdict::Duplicate;
+            return DeliveryOutcome::Duplicate;
         }
         if is_for_me && self.is_dial_back_due(now, id.origin) {
             self.dial_backs.start_quiet(now.mono, id.origin);
             self.probe(now, id.origin);
         }
-        Verdict::New
+        DeliveryOutcome::New
     }
 
     fn is_dial_back_due(&self, now: Now, member: NodeId) -> bool {

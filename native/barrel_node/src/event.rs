@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use barrel_ormap::{Gone, Pair};
+use barrel_ormap::{Pair, RemovalCause};
 use bytes::Bytes;
 
 use crate::record::Record;
@@ -168,7 +168,7 @@ pub enum Event {
         /// Its key and last value.
         pair: Pair,
         /// The reason.
-        gone: Gone,
+        gone: RemovalCause,
     },
     /// Too many changes were pending. The following events replay the whole registry.
     ServicesReset,

@@ -2,7 +2,7 @@
 
 //! Dispatches incoming frames, and handles the records that greetings and overlay messages carry.
 
-use barrel_hyparview::{Message as Overlay, Parting};
+use barrel_hyparview::{DisconnectReason, Message as Overlay};
 use bytes::Bytes;
 
 use crate::event::{CloseReason, Event, Violation};
@@ -33,15 +33,15 @@ impl Node {
             Frame::Tree(msg) => {
                 // The sender is not a neighbour, or has not seen this node's disconnect yet.
                 if !self.overlay.is_active(peer) {
-                    let parting = Overlay::Disconnect {
-                        parting: Parting::Unwanted,
+                    let disconnect_reason = Overlay::Disconnect {
+                        disconnect_reason: DisconnectReason::Unwanted,
                     };
                     self.send(
                         now,
                         peer,
                         Class::Control,
                         &Frame::Overlay {
-                            msg: parting,
+                            msg: disconnect_reason,
                             records: Vec::new(),
                         },
                     );

@@ -8,7 +8,7 @@ use barrel_hyparview::LinkDown;
 use bytes::Bytes;
 
 use crate::event::{CloseReason, Contact, Event, Output, Violation};
-use crate::keys::Standing;
+use crate::keys::KeyTrust;
 use crate::links::Sent;
 use crate::node::Node;
 use crate::queue::Class;
@@ -137,12 +137,13 @@ impl Node {
 
     /// Reports a change of the trust store, for one name or for all. Members whose keys are now
     /// refused are removed from all views and caches. The driver must close their links.
-    pub fn judge_members(&mut self, now: Now, name: Option<&str>) {
+    pub fn recheck_trust(&mut self, now: Now, name: Option<&str>) {
         let members = self.members.iter();
-        let meant = members.filter(|(_, card)| name.is_none_or(|name| *card.name == *name));
+        let meant = members
+            .filter(|(_, record_summary)| name.is_none_or(|name| *record_summary.name == *name));
         let is_refused = |id: &NodeId| {
             self.member(*id).is_some_and(|(claims, _)| {
-                self.keys.standing(&claims.name, &claims.key) == Standing::Refused
+                self.keys.key_trust(&claims.name, &claims.key) == KeyTrust::Refused
             })
         };
         let refused: Vec<NodeId> = meant.map(|(id, _)| id).filter(is_refused).collect();

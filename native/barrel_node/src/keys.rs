@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::NodeId;
-use crate::record::Claims;
+use crate::record::RecordClaims;
 
 /// An Ed25519 public key.
 pub type PublicKey = [u8; 32];
@@ -31,7 +31,7 @@ pub trait Keys: Send + Sync {
 
     /// Verifies the vouchers in a signed record and returns the ids of the earlier keys. If one
     /// of those keys was trusted, the record's key is trusted from now on.
-    fn follow(&self, _claims: &Claims) -> Vec<NodeId> {
+    fn apply_vouchers(&self, _claims: &RecordClaims) -> Vec<NodeId> {
         Vec::new()
     }
 
@@ -41,12 +41,12 @@ pub trait Keys: Send + Sync {
     }
 
     /// Looks up the trust in `key` for `name`.
-    fn standing(&self, name: &str, key: &PublicKey) -> Standing;
+    fn key_trust(&self, name: &str, key: &PublicKey) -> KeyTrust;
 }
 
 /// The trust in a key for a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum KeyTrust {
     /// The operator placed this key for this name.
     Placed,
     /// No key was placed for this name. The first key that claims the name gets it.

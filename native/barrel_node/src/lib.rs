@@ -80,14 +80,16 @@ mod wire;
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
 pub use barrel_ormap::map::Config as MapConfig;
-pub use barrel_ormap::{Gone, LwwMap, Now, Pair, hlc};
+pub use barrel_ormap::{LwwMap, Now, Pair, RemovalCause, hlc};
 pub use config::{Config, Dialect};
 pub use dial_back::DialPurpose;
 pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
-pub use keys::{Keys, PublicKey, Signature, Standing};
+pub use keys::{KeyTrust, Keys, PublicKey, Signature};
 pub use maps::CorruptMap;
-pub use node::{Identity, Node, NotForgotten, NotSent};
-pub use record::{BadRecord, Claims, MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, Record};
+pub use node::{BroadcastError, ForgetError, Identity, Node};
+pub use record::{
+    BadRecord, MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, Record, RecordClaims,
+};
 pub use saved::Saved;
 pub use simulated::Pool;
 pub use stores::WriteError;

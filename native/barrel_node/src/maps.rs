@@ -85,7 +85,7 @@ impl Node {
         let written = written.filter(|(inc, _)| *inc == incarnation);
         let store = if records.is_empty() {
             let written = written.map_or(0, |(_, written)| written);
-            LwwMap::again(me, incarnation, written, config)
+            LwwMap::reopen(me, incarnation, written, config)
         } else {
             LwwMap::restore(me, incarnation, config, now, records).map_err(|_| CorruptMap)?
         };

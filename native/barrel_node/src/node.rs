@@ -22,7 +22,7 @@ use crate::exchange::Exchanges;
 use crate::keys::{Keys, PublicKey};
 use crate::links::Links;
 use crate::queue::Class;
-use crate::record::{Claims, Record};
+use crate::record::{Record, RecordClaims};
 use crate::record_cache::{Newcomers, RecordCache};
 use crate::saved::Saved;
 use crate::stores::Stores;
@@ -93,7 +93,7 @@ pub struct Node {
 
 /// Why a broadcast was refused. Nothing was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotSent {
+pub enum BroadcastError {
     /// The body is longer than [`wire::MAX_BODY`].
     TooLarge,
     /// The send queues are full. Try again later.
@@ -102,7 +102,7 @@ pub enum NotSent {
 
 /// Why a member was not forgotten. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotForgotten {
+pub enum ForgetError {
     /// No member has that name.
     Unknown,
     /// The member is up, or is this node.
@@ -131,7 +131,7 @@ impl Node {
         let mut next_seed = || rand::Rng::next_u64(&mut rng);
         let mut overlay = HyParView::new(me, config.overlay.clone(), next_seed());
         // The incarnation counts milliseconds, so it exceeds the shuffle count of earlier runs.
-        overlay.count_from(identity.incarnation);
+        overlay.set_initial_epoch(identity.incarnation);
         overlay.restore(now.mono, saved.peers.clone());
         let tree = Plumtree::new(config.tree.clone(), next_seed());
         let members = Members::new(
@@ -152,7 +152,7 @@ impl Node {
         let mut node = Self {
             stores: Stores::new(me, identity.incarnation, &config),
             sync_at: now.mono,
-            contacts: Contacts::new(config.contact_retry, config.lasting_contacts.clone()),
+            contacts: Contacts::new(config.contact_retry, config.configured_contacts.clone()),
             exchanges: Exchanges::default(),
             dial_backs: DialBacks::default(),
             newcomers: Newcomers::default(),
@@ -189,7 +189,7 @@ impl Node {
     /// Joins the cluster of `contact`. The outcome is reported as an event.
     ///
     /// A seed that does not answer is dialled again while this node has no neighbour. One of
-    /// [`Config::lasting_contacts`] is dialled again while it is not a member.
+    /// [`Config::configured_contacts`] is dialled again while it is not a member.
     pub fn join(&mut self, now: Now, contact: Contact) {
         if self.members.has_left() {
             self.members.rejoin(now.mono);
@@ -249,10 +249,10 @@ impl Node {
     ///
     /// # Errors
     /// If the member is unknown or up. Nothing has changed.
-    pub fn forget(&mut self, now: Now, name: &str) -> Result<(), NotForgotten> {
-        let member = self.members.by_name(name).ok_or(NotForgotten::Unknown)?;
+    pub fn forget(&mut self, now: Now, name: &str) -> Result<(), ForgetError> {
+        let member = self.members.by_name(name).ok_or(ForgetError::Unknown)?;
         if self.members.is_up(member) {
-            return Err(NotForgotten::Up);
+            return Err(ForgetError::Up);
         }
         self.members.forget_unreachable(now.mono, member);
         self.pump(now);
@@ -273,16 +273,16 @@ impl Node {
     ///
     /// # Errors
     /// If the body is too large or the queues are full. Nothing was sent.
-    pub fn broadcast(&mut self, now: Now, body: Bytes) -> Result<MessageId, NotSent> {
+    pub fn broadcast(&mut self, now: Now, body: Bytes) -> Result<MessageId, BroadcastError> {
         if body.len() > wire::MAX_BODY {
-            return Err(NotSent::TooLarge);
+            return Err(BroadcastError::TooLarge);
         }
         // Refuse only if no eager peer has room. The tree routes around a single full link.
         let len = body.len() + wire::MAX_FRAME - wire::MAX_BODY;
         let takes = |peer| self.links.has_room(peer, Class::Payload, len);
         let full = self.tree.eager().next().is_some() && !self.tree.eager().any(takes);
         if full || self.links.queued() > self.config.busy_above {
-            return Err(NotSent::Busy);
+            return Err(BroadcastError::Busy);
         }
         Ok(self.start_broadcast(now, Topic::BROADCAST, body))
     }
@@ -309,7 +309,7 @@ impl Node {
     pub fn adopt_members_of(&mut self, other: &Self) {
         let (me, incarnation) = (self.id(), self.members.incarnation());
         if let Some(directory) = &other.stores.directory {
-            self.stores.directory = Some(directory.seen_by(me, incarnation));
+            self.stores.directory = Some(directory.clone_for(me, incarnation));
         }
         self.members = Members::with_directory(
             me,
@@ -382,13 +382,16 @@ impl Node {
     /// The name of a node, if it is known.
     #[must_use]
     pub fn name(&self, node: NodeId) -> Option<Arc<str>> {
-        let card = self.members.card(node).map(|card| Arc::clone(&card.name));
-        card.or_else(|| Some(Arc::clone(&self.find_record(node)?.claims().name)))
+        let record_summary = self
+            .members
+            .record_summary(node)
+            .map(|record_summary| Arc::clone(&record_summary.name));
+        record_summary.or_else(|| Some(Arc::clone(&self.find_record(node)?.claims().name)))
     }
 
     /// The record and the liveness status of a member. `None` for this node and for non-members.
     #[must_use]
-    pub fn member(&self, member: NodeId) -> Option<(Claims, Status)> {
+    pub fn member(&self, member: NodeId) -> Option<(RecordClaims, Status)> {
         let state = self.members.state(member).filter(|_| member != self.id())?;
         // The record was verified before it was stored.
         let (claims, _) = wire::decode_record(&self.stores.record_bytes(member)?)?;
@@ -438,7 +441,7 @@ impl Node {
 }
 
 fn sign(identity: &Identity, seq: u64, config: &Config, keys: &dyn Keys) -> Record {
-    let claims = Claims {
+    let claims = RecordClaims {
         key: identity.key,
         name: identity.name.clone(),
         addresses: identity.addresses.clone(),

@@ -126,7 +126,8 @@ impl Node {
             TreeOutput::Send { to, msg } => self.send(now, to, Class::Control, &Frame::Tree(msg)),
             TreeOutput::Deliver { from, id, body, .. } => {
                 let verdict = self.deliver(now, from, id, body);
-                self.tree.handle_verdict(now.mono, from, id, verdict);
+                self.tree
+                    .handle_delivery_outcome(now.mono, from, id, verdict);
             }
             TreeOutput::Event(TreeEvent::Lost { id, .. }) => {
                 self.emit(Event::Lost(id));
@@ -164,7 +165,7 @@ impl Node {
                 incarnation,
             } => {
                 // The member has left, unless it is back with a new incarnation.
-                let left = self.members.card(member).is_none();
+                let left = self.members.record_summary(member).is_none();
                 let name = self.name(member);
                 if left && !self.overlay.is_active(member) {
                     // A neighbour is removed later, on `NodeDown`: `PeerDown` needs its name.
@@ -180,7 +181,7 @@ impl Node {
             }
             MembersOutput::Yield { to } => self.yields_to = Some(to),
             MembersOutput::Refresh => self.renew_record(now),
-            MembersOutput::Bump { incarnation } => {
+            MembersOutput::NewIncarnation { incarnation } => {
                 self.identity.incarnation = incarnation;
                 self.stores.restart(incarnation);
                 self.unsaved.push(Write {
@@ -252,7 +253,7 @@ impl Node {
 
     /// Emits [`Event::Member`] for a removed member, unless a new incarnation has replaced it.
     pub(crate) fn emit_member_removed(&mut self, member: NodeId, name: Option<Arc<str>>) {
-        if let Some(name) = name.filter(|_| self.members.card(member).is_none()) {
+        if let Some(name) = name.filter(|_| self.members.record_summary(member).is_none()) {
             self.emit(Event::Member { node: member, name });
         }
     }
@@ -290,7 +291,7 @@ pub(crate) fn claim_id(claim: &Claim<NodeId>) -> MessageId {
         topic: Topic::CLAIMS,
         origin: claim.member,
         incarnation: claim.incarnation,
-        seq: u64::from(claim.beat) << 2 | status_number(claim.status),
+        seq: u64::from(claim.refutation_seq) << 2 | status_number(claim.status),
         span: 0,
     }
 }
@@ -328,11 +329,11 @@ pub(crate) fn claim_of(id: &MessageId) -> Option<Claim<NodeId>> {
         2 => Status::Unreachable,
         _ => Status::Left,
     };
-    let beat = u32::try_from(id.seq >> 2).ok()?;
+    let refutation_seq = u32::try_from(id.seq >> 2).ok()?;
     Some(Claim {
         member: id.origin,
         incarnation: id.incarnation,
-        beat,
+        refutation_seq,
         status,
     })
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::NodeId;
-use crate::keys::{Keys, PublicKey, Standing};
+use crate::keys::{KeyTrust, Keys, PublicKey};
 use crate::wire;
 
 /// The longest node name, as in OTP's distribution.
@@ -20,12 +20,12 @@ pub const MAX_ADDRESSES: usize = 4;
 /// The longest address: `host:port` with a DNS name of 253 bytes, rounded up.
 pub const MAX_ADDRESS: usize = 260;
 
-/// The most bytes of [`Claims::vouchers`].
+/// The most bytes of [`RecordClaims::vouchers`].
 pub const MAX_VOUCHERS: usize = 312;
 
 /// The content of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claims {
+pub struct RecordClaims {
     /// The Ed25519 key that signs the record.
     pub key: PublicKey,
     /// The node's name, `name@host`.
@@ -51,7 +51,7 @@ pub struct Claims {
 pub struct Record {
     id: NodeId,
     bytes: Bytes,
-    claims: Arc<Claims>,
+    claims: Arc<RecordClaims>,
 }
 
 /// Why a record was refused.
@@ -80,7 +80,7 @@ impl std::error::Error for BadRecord {}
 impl Record {
     /// Signs a record of this node.
     #[must_use]
-    pub fn sign(claims: Claims, keys: &dyn Keys) -> Self {
+    pub fn sign(claims: RecordClaims, keys: &dyn Keys) -> Self {
         let mut bytes = wire::encode_claims(&claims);
         let signature = keys.sign(&wire::signed_bytes(&bytes));
         bytes.extend_from_slice(&signature);
@@ -111,11 +111,11 @@ impl Record {
         Self::check_trust(claims, bytes, keys)
     }
 
-    fn check_trust(claims: Claims, bytes: Bytes, keys: &dyn Keys) -> Result<Self, BadRecord> {
+    fn check_trust(claims: RecordClaims, bytes: Bytes, keys: &dyn Keys) -> Result<Self, BadRecord> {
         if !claims.vouchers.is_empty() {
-            keys.follow(&claims);
+            keys.apply_vouchers(&claims);
         }
-        if keys.standing(&claims.name, &claims.key) == Standing::Refused {
+        if keys.key_trust(&claims.name, &claims.key) == KeyTrust::Refused {
             return Err(BadRecord::Untrusted);
         }
         Ok(Self {
@@ -139,7 +139,7 @@ impl Record {
 
     /// The content.
     #[must_use]
-    pub fn claims(&self) -> &Claims {
+    pub fn claims(&self) -> &RecordClaims {
         &self.claims
     }
 

@@ -28,7 +28,7 @@
 //! that missed both, or joins later, gets the operation by a sync (`sync.rs`): with each new
 //! neighbour, after it finds a hole in a log, and periodically (every 15 s by default).
 
-use barrel_ormap::{Refused, Registry};
+use barrel_ormap::{Registry, RegistryError};
 
 use crate::Now;
 use crate::maps::RESERVED;
@@ -53,7 +53,7 @@ impl Node {
             .registry
             .insert(key, value, stamp)
             .map_err(|refused| match refused {
-                Refused::TooLong => WriteError::TooLarge,
+                RegistryError::TooLong => WriteError::TooLarge,
                 _ => WriteError::Full,
             })?;
         self.pump(now);

@@ -266,7 +266,7 @@ impl Stores {
                     return Err(PieceError::Store);
                 };
                 let applied = match arrival {
-                    Arrival::Broadcast => map.hear(now, clock, delta),
+                    Arrival::Broadcast => map.apply_broadcast(now, clock, delta),
                     Arrival::Answer => map.apply(now, clock, from, delta),
                 };
                 if arrival == Arrival::Broadcast && applied.is_err() {
@@ -359,7 +359,7 @@ impl Stores {
 
     /// The number of records in the directory that belong to non-members.
     pub(crate) fn non_member_records(&self, members: usize) -> usize {
-        let records = self.directory.as_ref().map_or(0, Registry::known);
+        let records = self.directory.as_ref().map_or(0, Registry::origin_count);
         records.saturating_sub(members)
     }
 
@@ -394,14 +394,14 @@ impl Stores {
             .is_some_and(|(known, _)| known < incarnation)
         {
             // Cannot fail for an incarnation that has a record.
-            let _ = self.registry.begin(member, incarnation);
+            let _ = self.registry.start_incarnation(member, incarnation);
         }
     }
 
     /// Returns a request for the origin of a log whose copy here differs from a peer's although
     /// both cover the same operations. Only the origin knows which copy is right.
-    pub(crate) fn poll_doubt(&mut self, topic: Topic) -> Option<Want> {
-        self.log_mut(topic)?.poll_doubt()
+    pub(crate) fn poll_repair(&mut self, topic: Topic) -> Option<Want> {
+        self.log_mut(topic)?.poll_repair()
     }
 
     /// Ends an incarnation of a member. Its services are dropped; its map entries stay. `left`
@@ -526,20 +526,22 @@ fn advance_want(want: &mut Want, delta: &Delta) -> bool {
     progress(want) != before
 }
 
-fn registry_error(refused: barrel_ormap::Refused) -> PieceError {
+fn registry_error(refused: barrel_ormap::RegistryError) -> PieceError {
     match refused {
-        barrel_ormap::Refused::Malformed(_) | barrel_ormap::Refused::TooLong => PieceError::Store,
-        barrel_ormap::Refused::Old
-        | barrel_ormap::Refused::Clash(_)
-        | barrel_ormap::Refused::TooManyHoles
-        | barrel_ormap::Refused::Full(_) => PieceError::NotNow,
+        barrel_ormap::RegistryError::Malformed(_) | barrel_ormap::RegistryError::TooLong => {
+            PieceError::Store
+        }
+        barrel_ormap::RegistryError::Old
+        | barrel_ormap::RegistryError::Clash(_)
+        | barrel_ormap::RegistryError::TooManyHoles
+        | barrel_ormap::RegistryError::Full(_) => PieceError::NotNow,
     }
 }
 
-fn map_error(refused: barrel_ormap::map::Refused) -> PieceError {
+fn map_error(refused: barrel_ormap::map::ApplyError) -> PieceError {
     match refused {
-        barrel_ormap::map::Refused::Malformed(_) => PieceError::Store,
-        barrel_ormap::map::Refused::NeedsReset => PieceError::NeedsReset,
+        barrel_ormap::map::ApplyError::Malformed(_) => PieceError::Store,
+        barrel_ormap::map::ApplyError::NeedsReset => PieceError::NeedsReset,
         _ => PieceError::NotNow,
     }
 }

@@ -65,7 +65,7 @@ impl fmt::Display for Topic {
 ///
 /// For a store it names the operations `seq - span + 1 ..= seq` of one incarnation of `origin`.
 /// The store therefore knows whether the message was seen, without extra memory. For a claim,
-/// `seq` encodes its `beat` and `status`.
+/// `seq` encodes its `refutation_seq` and `status`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId {
     /// The store or kind of message.

@@ -3,7 +3,7 @@
 //! Maps whose persisted entries could not be read when they were opened.
 //!
 //! Such a map holds the entries of other replicas and new local writes. When the disk is readable
-//! again, [`Node::join_map`] merges the persisted entries. The same call updates a disk that has
+//! again, [`Node::merge_map`] merges the persisted entries. The same call updates a disk that has
 //! missed writes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ const MAX_REMOVED: usize = 100_000;
 pub(crate) type Unread = BTreeMap<Topic, BTreeSet<Box<[u8]>>>;
 
 impl Node {
-    /// Opens a map whose persisted records cannot be read now. Until [`Node::join_map`], removals
+    /// Opens a map whose persisted records cannot be read now. Until [`Node::merge_map`], removals
     /// of keys without a value are remembered too.
     pub fn open_unread_map(&mut self, now: Now, map: Topic, config: map::Config) {
         if self.map(map).is_none() {
@@ -59,7 +59,7 @@ impl Node {
     ///
     /// # Errors
     /// If the records are invalid or the map refuses them. The map stays open with its entries.
-    pub fn join_map(
+    pub fn merge_map(
         &mut self,
         now: Now,
         map: Topic,

@@ -172,7 +172,7 @@ impl Node {
             .unwrap_or(barrel_hyparview::ACTIVE_SIZE)
             .max(overlay.small_cluster_size);
         let lost = overlay
-            .lost_book
+            .lost_peers
             .as_ref()
             .map_or(0, |lost| lost.size + lost.seeds);
         let maps = self.stores.maps.len();
@@ -189,8 +189,8 @@ impl Node {
             // The want being answered gains up to `MAX_HAVE` ranges.
             want_ranges: links * (MAX_SERVED_RANGES + MAX_HAVE),
             records: active + overlay.passive_size + lost + links + MAX_DIALS + SLACK + MAX_RECORDS,
-            missing: links * tree.outstanding,
-            recent: tree.remembered,
+            missing: links * tree.max_missing_per_neighbor,
+            recent: tree.max_recent_ids,
             broadcasts: cache.ids,
             broadcast_bytes: cache.bytes,
             active,

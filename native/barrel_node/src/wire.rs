@@ -42,7 +42,7 @@ mod writer;
 
 use crate::NodeId;
 use crate::keys::{PublicKey, Signature};
-use crate::record::{Claims, MAX_VOUCHERS};
+use crate::record::{MAX_VOUCHERS, RecordClaims};
 use crate::sync::SyncMessage;
 use crate::topic::MessageId;
 use reader::{Malformed, Read, Reader};
@@ -65,7 +65,7 @@ pub const MAX_BODY: usize = 1 << 20;
 /// The largest frame: the largest body and its message id.
 pub const MAX_FRAME: usize = MAX_BODY + 128;
 
-/// The largest record: all fields of [`crate::record::Claims`] at their limits.
+/// The largest record: all fields of [`crate::record::RecordClaims`] at their limits.
 pub(crate) const MAX_RECORD: usize =
     32 + 3 * 10 + 4 + 2 + 255 + 1 + 4 * 262 + 64 + 2 + MAX_VOUCHERS;
 
@@ -173,7 +173,7 @@ fn read_greeting(from: &mut Reader) -> Read<Greeting> {
 }
 
 /// Encodes the content of a record, without label and signature.
-pub(crate) fn encode_claims(claims: &Claims) -> Vec<u8> {
+pub(crate) fn encode_claims(claims: &RecordClaims) -> Vec<u8> {
     record::write(claims)
 }
 
@@ -188,7 +188,7 @@ pub(crate) fn record_key(bytes: &Bytes) -> Option<PublicKey> {
 }
 
 /// Decodes a record without verifying it.
-pub(crate) fn decode_record(bytes: &Bytes) -> Option<(Claims, Signature)> {
+pub(crate) fn decode_record(bytes: &Bytes) -> Option<(RecordClaims, Signature)> {
     if bytes.len() > MAX_RECORD {
         return None;
     }

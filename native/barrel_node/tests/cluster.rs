@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use barrel_node::{
-    Claims, Config, Contact, Event, Keys, NodeId, PublicKey, Signature, Standing, Topic,
+    Config, Contact, Event, KeyTrust, Keys, NodeId, PublicKey, RecordClaims, Signature, Topic,
 };
 use bytes::Bytes;
 use net::{Net, ToyKeys, key_of};
@@ -198,15 +198,15 @@ impl Keys for RotatedKeys {
         self.before.iter().flatten().copied().collect()
     }
 
-    fn follow(&self, claims: &Claims) -> Vec<NodeId> {
-        self.now.follow(claims)
+    fn apply_vouchers(&self, claims: &RecordClaims) -> Vec<NodeId> {
+        self.now.apply_vouchers(claims)
     }
 
-    fn standing(&self, name: &str, _key: &PublicKey) -> Standing {
+    fn key_trust(&self, name: &str, _key: &PublicKey) -> KeyTrust {
         if name == "n2@host" && self.refuses.load(Ordering::Relaxed) {
-            Standing::Refused
+            KeyTrust::Refused
         } else {
-            Standing::Unknown
+            KeyTrust::Unknown
         }
     }
 }
@@ -257,7 +257,7 @@ fn a_member_is_forgotten_while_its_key_is_refused() {
     assert_eq!(net.nodes[&observer].members().up(), 3);
     let now = net.now;
     keys.refuses.store(true, Ordering::Relaxed);
-    net.act(observer, |node| node.judge_members(now, None));
+    net.act(observer, |node| node.recheck_trust(now, None));
     let lost = |event: &Event| matches!(event, Event::PeerDown { peer, name: Some(_), .. } if *peer == refused);
     assert_eq!(net.count(observer, lost), 1, "the event has its name");
     net.run(seconds(60));
@@ -375,12 +375,12 @@ fn halves_merge_after_they_have_forgotten_each_other() {
     let mut net = Net::default();
     let contact = Bytes::from_static(b"n1@host");
     let mut config = Config {
-        lasting_contacts: vec![contact.clone()],
+        configured_contacts: vec![contact.clone()],
         ..Config::default()
     };
     config.members.record_ttl = seconds(60);
     config.members.drop_after = seconds(60);
-    if let Some(book) = &mut config.overlay.lost_book {
+    if let Some(book) = &mut config.overlay.lost_peers {
         book.keep = seconds(120);
     }
     let ids: Vec<NodeId> = (1..=6)
@@ -493,7 +493,7 @@ fn clusters_that_began_apart_become_one() {
     let contacts = [1, 4].map(|number| net::id_of(&net::key_of(number)));
     let names = ["n1@host", "n4@host"].map(|name| Bytes::from_static(name.as_bytes()));
     let config = Config {
-        lasting_contacts: names.to_vec(),
+        configured_contacts: names.to_vec(),
         ..Config::default()
     };
     let ids: Vec<NodeId> = (1..=6)
@@ -562,12 +562,14 @@ fn a_late_joiner_does_not_keep_a_member_that_left_long_ago() {
         let up = |event: &Event| matches!(event, Event::NodeUp { node, .. } if *node == ids[4]);
         let down = |event: &Event| matches!(event, Event::NodeDown { node, .. } if *node == ids[4]);
         assert_eq!(net.count(late, up), net.count(late, down));
-        assert!(net.nodes[&late].members().card(ids[4]).is_none());
+        assert!(net.nodes[&late].members().record_summary(ids[4]).is_none());
     }
     // No node has any state of it left.
     for id in ids[..4].iter() {
         assert_eq!(net.nodes[id].members().len(), 6);
-        let records = net.nodes[id].directory().map(|directory| directory.known());
+        let records = net.nodes[id]
+            .directory()
+            .map(|directory| directory.origin_count());
         assert_eq!(records, Some(6));
     }
 }
@@ -597,7 +599,10 @@ fn a_leave_reaches_all_nodes_although_a_neighbour_has_just_died() {
             net.act(*leaver, |node| node.leave(now));
             net.run(seconds(60));
             for id in ids.iter().filter(|id| *id != leaver && **id != only) {
-                assert!(net.nodes[id].members().card(*leaver).is_none(), "{id:?}");
+                assert!(
+                    net.nodes[id].members().record_summary(*leaver).is_none(),
+                    "{id:?}"
+                );
             }
             break;
         }

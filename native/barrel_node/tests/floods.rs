@@ -6,7 +6,7 @@ mod net;
 
 use std::time::Duration;
 
-use barrel_node::{CloseReason, Config, Event, NodeId, NotSent, Violation};
+use barrel_node::{BroadcastError, CloseReason, Config, Event, NodeId, Violation};
 use bytes::Bytes;
 use net::attack::Attack;
 use net::frames::{
@@ -43,7 +43,7 @@ fn unsent(number: u64) -> BroadcastId {
 fn announcements_of_nonexistent_messages_are_bounded_and_reported() {
     // Fewer than the default, because a debug build checks all of them after each message.
     let mut config = Config::default();
-    config.tree.outstanding = 256;
+    config.tree.max_missing_per_neighbor = 256;
     let mut attack = Attack::with(4, &config);
     let mut next = 0;
     let mut rounds = 0;
@@ -187,13 +187,13 @@ fn a_flood_of_claims_is_reported_and_no_member_stays_hidden() {
         for round in 0..100u64 {
             for at in 0..200 {
                 let member = members[at as usize % members.len()];
-                let beat = round * 50 + at / members.len() as u64;
+                let refutation_seq = round * 50 + at / members.len() as u64;
                 let incarnation = attack.net.nodes[&member].members().incarnation();
                 if !attack.send(
                     Claim {
                         member,
                         incarnation,
-                        beat,
+                        refutation_seq,
                         status,
                     }
                     .gossip(),
@@ -300,7 +300,7 @@ fn neighbours_that_do_not_read_block_broadcasts_only_briefly() {
             node.broadcast(now, Bytes::from(vec![7; 1 << 20]))
         })
     };
-    let busy = (0..100).any(|_| broadcast(&mut attack) == Err(NotSent::Busy));
+    let busy = (0..100).any(|_| broadcast(&mut attack) == Err(BroadcastError::Busy));
     assert!(busy, "the queues must fill up");
     attack.net.run(seconds(40));
     assert!(broadcast(&mut attack).is_ok());

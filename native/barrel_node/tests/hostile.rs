@@ -247,18 +247,18 @@ fn forged_member(attack: &Attack, number: usize) -> Vec<u8> {
 #[test]
 fn forged_members_leave_room_for_real_ones() {
     let mut config = Config::default();
-    (config.members.max_members, config.members.max_unknown) = (40, 30);
+    (config.members.max_members, config.members.max_unpinned) = (40, 30);
     let mut attack = Attack::with(3, &config);
     for number in 0..300 {
         let forged = forged_member(&attack, number);
         attack.send(forged);
     }
-    // One link may introduce half of `max_unknown`, plus one.
+    // One link may introduce half of `max_unpinned`, plus one.
     for id in &attack.honest {
         let node = &attack.net.nodes[id];
         let members = node.members().len();
         assert!((10..=3 + 1 + 16).contains(&members), "{members}");
-        assert_eq!(node.directory().map(Registry::known), Some(members));
+        assert_eq!(node.directory().map(Registry::origin_count), Some(members));
     }
     attack.assert_within_limits();
     // A node that connects itself is admitted, and so is one with a placed key.
@@ -298,7 +298,7 @@ fn an_implausibly_high_incarnation_of_another_node_is_ignored() {
                 Claim {
                     member: victim,
                     incarnation,
-                    beat: 0,
+                    refutation_seq: 0,
                     status,
                 }
                 .gossip(),
@@ -449,7 +449,7 @@ fn claims_about_unknown_nodes_are_bounded_per_peer() {
             .map(|n| Claim {
                 member: unknown_id(at * 100 + n),
                 incarnation: u64::MAX,
-                beat: 0,
+                refutation_seq: 0,
                 status: LEFT,
             })
             .collect();

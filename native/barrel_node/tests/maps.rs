@@ -405,7 +405,7 @@ fn writes_after_a_leave_spread_at_the_rejoin_before_the_periodic_sync() {
     net.run(seconds(1));
     net.join(ids[3], ids[0]);
     put(&mut net, ids[3], "sea", "green");
-    net.run(Config::default().compare_period / 4);
+    net.run(Config::default().sync_period / 4);
     for id in &ids {
         assert_eq!(value(&net, *id, "sky").as_deref(), Some("blue"), "{id:?}");
         assert_eq!(value(&net, *id, "sea").as_deref(), Some("green"), "{id:?}");

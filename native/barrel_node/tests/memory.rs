@@ -96,7 +96,9 @@ fn a_removal_takes_less_than_three_hundred_bytes() {
         here.put(now, &mut clock, &key, b"value").expect("room");
         assert!(here.remove(now, &mut clock, &key));
         let delta = here.commit().expect("two writes");
-        there.hear(now, &mut clock, delta).expect("the next ones");
+        there
+            .apply_broadcast(now, &mut clock, delta)
+            .expect("the next ones");
         while here.poll_change().is_some() || there.poll_change().is_some() {}
     }
     assert_eq!(here.stats().removals + there.stats().removals, 2 * REMOVALS);

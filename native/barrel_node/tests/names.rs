@@ -7,7 +7,7 @@ mod net;
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_node::{Config, Event, Keys, NodeId, NotForgotten, PublicKey, Signature, Standing};
+use barrel_node::{Config, Event, ForgetError, KeyTrust, Keys, NodeId, PublicKey, Signature};
 use bytes::Bytes;
 use net::{Net, ToyKeys, key_of};
 
@@ -35,8 +35,8 @@ impl Keys for Unchecked {
         false
     }
 
-    fn standing(&self, _name: &str, _key: &PublicKey) -> Standing {
-        Standing::Unknown
+    fn key_trust(&self, _name: &str, _key: &PublicKey) -> KeyTrust {
+        KeyTrust::Unknown
     }
 }
 
@@ -47,7 +47,7 @@ fn name(number: u8) -> Bytes {
 /// All nodes have the same contacts, as with a shared configuration file.
 fn config(contacts: &[u8]) -> Config {
     Config {
-        lasting_contacts: contacts.iter().map(|number| name(*number)).collect(),
+        configured_contacts: contacts.iter().map(|number| name(*number)).collect(),
         ..Config::default()
     }
 }
@@ -152,7 +152,7 @@ fn the_name_of_a_living_member_is_not_taken() {
         net.run(seconds(300));
         for id in &ids {
             assert!(net.nodes[id].members().is_up(ids[4]));
-            assert!(net.nodes[id].members().card(second).is_none());
+            assert!(net.nodes[id].members().record_summary(second).is_none());
             let clash = |event: &Event| matches!(event, Event::NameClash { .. });
             assert_eq!(net.count(*id, clash), 1);
         }
@@ -168,9 +168,9 @@ fn a_member_is_forgotten_by_all_and_returns_as_a_new_one() {
         let now = net.now;
         net.act(ids[0], |node| node.forget(now, name))
     };
-    assert_eq!(forget(&mut net, "n5@host"), Err(NotForgotten::Up));
-    assert_eq!(forget(&mut net, "n1@host"), Err(NotForgotten::Up));
-    assert_eq!(forget(&mut net, "n6@host"), Err(NotForgotten::Unknown));
+    assert_eq!(forget(&mut net, "n5@host"), Err(ForgetError::Up));
+    assert_eq!(forget(&mut net, "n1@host"), Err(ForgetError::Up));
+    assert_eq!(forget(&mut net, "n6@host"), Err(ForgetError::Unknown));
     net.partition(&[ids[4]]);
     net.run(seconds(60));
     assert_eq!(forget(&mut net, "n5@host"), Ok(()));
@@ -178,7 +178,10 @@ fn a_member_is_forgotten_by_all_and_returns_as_a_new_one() {
     for id in &ids[..4] {
         let node = &net.nodes[id];
         assert_eq!(node.members().len(), 4, "{:?}", node.record());
-        assert_eq!(node.directory().map(|directory| directory.known()), Some(4));
+        assert_eq!(
+            node.directory().map(|directory| directory.origin_count()),
+            Some(4)
+        );
         assert!(!node.overlay().lost().any(|lost| lost == ids[4]));
     }
     // The forgotten member was only partitioned, and joins again.

@@ -7,7 +7,7 @@ mod net;
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_node::{Config, Keys, NodeId, PublicKey, Signature, Standing, Topic, Violation};
+use barrel_node::{Config, KeyTrust, Keys, NodeId, PublicKey, Signature, Topic, Violation};
 use net::attack::Attack;
 use net::frames::{self, BROADCAST, BroadcastId, DIRECTORY, Delta, REGISTRY, Record};
 use net::{Net, ToyKeys, key_of};
@@ -32,11 +32,11 @@ impl Keys for RefusingKeys {
         self.0.id(key)
     }
 
-    fn standing(&self, name: &str, key: &PublicKey) -> Standing {
+    fn key_trust(&self, name: &str, key: &PublicKey) -> KeyTrust {
         if name == self.1 {
-            Standing::Refused
+            KeyTrust::Refused
         } else {
-            self.0.standing(name, key)
+            self.0.key_trust(name, key)
         }
     }
 }
@@ -105,7 +105,7 @@ fn a_locally_untrusted_record_is_not_a_violation() {
     let knows = |attack: &Attack, at: usize| {
         attack.net.nodes[&attack.honest[at]]
             .members()
-            .card(disliked.id())
+            .record_summary(disliked.id())
             .is_some()
     };
     assert!(knows(&attack, 1) && !knows(&attack, 3));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use barrel_node::{Claims, Config, Keys, NodeId, PublicKey, Signature, Standing};
+use barrel_node::{Config, KeyTrust, Keys, NodeId, PublicKey, RecordClaims, Signature};
 use net::{Net, ToyKeys, key_of};
 
 struct CountingKeys {
@@ -30,12 +30,12 @@ impl Keys for CountingKeys {
         self.keys.id(key)
     }
 
-    fn follow(&self, claims: &Claims) -> Vec<NodeId> {
-        self.keys.follow(claims)
+    fn apply_vouchers(&self, claims: &RecordClaims) -> Vec<NodeId> {
+        self.keys.apply_vouchers(claims)
     }
 
-    fn standing(&self, name: &str, key: &PublicKey) -> Standing {
-        self.keys.standing(name, key)
+    fn key_trust(&self, name: &str, key: &PublicKey) -> KeyTrust {
+        self.keys.key_trust(name, key)
     }
 }
 

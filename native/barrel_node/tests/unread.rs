@@ -70,7 +70,7 @@ fn join(net: &mut Net, who: NodeId, persisted: Rows) -> Vec<Write> {
     let mut batch = Vec::new();
     net.act(who, |node| {
         batch = node
-            .join_map(now, colours(), persisted)
+            .merge_map(now, colours(), persisted)
             .expect("valid records");
         node.commit(now);
     });

@@ -158,7 +158,7 @@ fn print_costs(everything: &Registry) {
     let before = ALLOCATED.load(Relaxed);
     let mut empty = node(3_001);
     for number in 0..10_000 {
-        assert_eq!(empty.begin(key(10_000 + number), 1), Ok(()));
+        assert_eq!(empty.start_incarnation(key(10_000 + number), 1), Ok(()));
     }
     println!(
         "context: {} bytes per origin without services",

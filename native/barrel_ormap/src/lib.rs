@@ -80,7 +80,7 @@
 //! }
 //! assert!(matches!(bob.poll_change(), Some(Change::Removed { .. })));
 //! assert_eq!(alice.root(), bob.root());
-//! # Ok::<(), barrel_ormap::Refused>(())
+//! # Ok::<(), barrel_ormap::RegistryError>(())
 //! ```
 
 #![forbid(unsafe_code)]
@@ -109,5 +109,5 @@ pub use map::{LwwMap, MapDelta};
 pub use pair::Pair;
 pub use ranges::{Coverage, RangeSet, TooManyRanges};
 pub use registry::{
-    Applied, Budget, Change, Config, Gone, Limits, Refused, Registry, Snapshot, Stats,
+    Applied, Budget, Change, Config, Limits, Registry, RegistryError, RemovalCause, Snapshot, Stats,
 };

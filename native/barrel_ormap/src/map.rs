@@ -82,7 +82,7 @@ use entry::{ByAge, Entry};
 use log::Log;
 use reset::Resets;
 
-pub use apply::{Applied, Refused};
+pub use apply::{Applied, ApplyError};
 pub use config::{Config, Mode};
 pub use delta::{Collected, MapDelta};
 pub use entry::{Birth, LogName};
@@ -249,7 +249,7 @@ pub struct LwwMap {
 
 impl LwwMap {
     /// Creates an empty replica. The node must not have used `inc` before; see
-    /// [`Refused::Clash`].
+    /// [`ApplyError::Clash`].
     pub fn new(me: OriginKey, inc: u64, config: Config) -> Self {
         Self {
             config,
@@ -297,7 +297,7 @@ impl LwwMap {
     ///
     /// The new replica fetches its own operations from peers. A write before it has all of them
     /// causes a [clash](LwwMap::poll_clash).
-    pub fn again(me: OriginKey, inc: u64, written: u64, config: Config) -> Self {
+    pub fn reopen(me: OriginKey, inc: u64, written: u64, config: Config) -> Self {
         Self {
             lost: written,
             ..Self::new(me, inc, config)

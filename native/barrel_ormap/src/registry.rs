@@ -24,10 +24,10 @@ mod sync;
 mod tests;
 
 pub use apply::Applied;
-pub use changes::{Change, Gone};
+pub use changes::{Change, RemovalCause};
 #[cfg(feature = "mutants")]
 pub use config::Mutant;
-pub use config::{Budget, Config, Limits, Refused};
+pub use config::{Budget, Config, Limits, RegistryError};
 pub use snapshot::Snapshot;
 
 use changes::Changes;
@@ -174,7 +174,7 @@ impl Registry {
     }
 
     /// Returns the number of known origins.
-    pub fn known(&self) -> usize {
+    pub fn origin_count(&self) -> usize {
         self.slots.len()
     }
 
@@ -290,7 +290,7 @@ impl Registry {
     }
 
     /// Queues the removal of all entries of a log. Call [`Registry::bound_changes`] afterwards.
-    fn queue_log_removal(&mut self, slot: &Slot, gone: Gone) {
+    fn queue_log_removal(&mut self, slot: &Slot, gone: RemovalCause) {
         if self.shows(slot.origin) {
             self.changes.push_all(slot.origin, slot.share(), Some(gone));
         }

@@ -7,7 +7,7 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use barrel_plumtree::{CacheConfig, Config, IdCache, Message, Output, Plumtree, Verdict};
+use barrel_plumtree::{CacheConfig, Config, DeliveryOutcome, IdCache, Message, Output, Plumtree};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 
@@ -48,7 +48,7 @@ fn gossip(tree: &mut Plumtree<u32, Id>, cache: &mut IdCache<Id>, n: u64) {
         match black_box(output) {
             Output::Deliver { from, id, body, .. } => {
                 cache.insert(NOW, id, body);
-                tree.handle_verdict(NOW, from, id, Verdict::New);
+                tree.handle_delivery_outcome(NOW, from, id, DeliveryOutcome::New);
             }
             Output::Send { .. } | Output::Event(_) => {}
         }

@@ -61,7 +61,7 @@ pub struct Config {
     pub ids_per_second: u32,
     /// Maximum number of missing messages tracked per announcer; further announcements are
     /// dropped. With the default, all of them take less than a megabyte.
-    pub outstanding: usize,
+    pub max_missing_per_neighbor: usize,
     /// Maximum number of unanswered GRAFTs per neighbour; further ones wait. About what a
     /// neighbour can send in one round trip, and below the rate at which it refuses.
     pub max_pending_grafts: usize,
@@ -77,7 +77,7 @@ pub struct Config {
     /// Maximum number of ids kept of the messages received or sent in the last ten seconds. They
     /// distinguish a duplicate from a message that arrived by sync, and feed the T1 estimate. The
     /// default exceeds the number of messages that a cluster has in flight.
-    pub remembered: usize,
+    pub max_recent_ids: usize,
     /// Consecutive unanswered GRAFTs after which [`Event::Lagging`](crate::Event) is emitted.
     pub lagging_after: u32,
     /// The rule to break, for mutation tests.
@@ -99,12 +99,12 @@ impl Default for Config {
             t2_unknown: Duration::from_millis(333),
             ids_per_message: 1024,
             ids_per_second: 20_000,
-            outstanding: 4096,
+            max_missing_per_neighbor: 4096,
             max_pending_grafts: 64,
             bodies_per_second: 2000,
             body_bytes_per_second: 32 << 20,
             synced_forwards_per_second: 100,
-            remembered: 4096,
+            max_recent_ids: 4096,
             lagging_after: 8,
             #[cfg(feature = "mutants")]
             mutant: None,

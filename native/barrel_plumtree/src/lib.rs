@@ -30,7 +30,7 @@
 //! 1. calls an input method: `handle_neighbor_up`, `handle_neighbor_down`, `handle_message`,
 //!    `handle_timeout` or `broadcast`;
 //! 2. calls [`Plumtree::poll_output`] until it returns `None`, and answers each
-//!    [`Output::Deliver`] with [`Plumtree::handle_verdict`] before any other input;
+//!    [`Output::Deliver`] with [`Plumtree::handle_delivery_outcome`] before any other input;
 //! 3. calls `handle_timeout` at the time that [`Plumtree::poll_timeout`] returns.
 //!
 //! Time is a monotonic [`Duration`](std::time::Duration) since an arbitrary start.
@@ -79,6 +79,6 @@ pub use cache::{CacheConfig, IdCache};
 pub use config::Config;
 #[cfg(feature = "mutants")]
 pub use config::Mutant;
-pub use message::{Event, Message, Misbehaved, Output, Seen, Verdict};
+pub use message::{DeliveryOutcome, Event, Message, Misbehaved, Output, Seen};
 pub use plumtree::Plumtree;
 pub use stats::Stats;

@@ -63,7 +63,7 @@ pub enum Output<P, I> {
         msg: Message<I>,
     },
     /// Deliver a message that is not yet [`Seen`], then call
-    /// [`handle_verdict`](crate::Plumtree::handle_verdict) before any other
+    /// [`handle_delivery_outcome`](crate::Plumtree::handle_delivery_outcome) before any other
     /// input.
     Deliver {
         /// The neighbour that sent it.
@@ -81,7 +81,7 @@ pub enum Output<P, I> {
 
 /// The driver's answer to an [`Output::Deliver`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DeliveryOutcome {
     /// Valid and new: it is forwarded.
     New,
     /// Already known in another form: it is handled as a duplicate.

@@ -14,7 +14,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::anchor::DETACHED_ANCHORS;
 use crate::bucket::TokenBucket;
 use crate::config::{Config, Mutant};
-use crate::message::{Event, Message, Misbehaved, Output, Seen, Verdict};
+use crate::message::{DeliveryOutcome, Event, Message, Misbehaved, Output, Seen};
 use crate::missing::Missing;
 use crate::neighbor::Neighbor;
 use crate::recent::{Arrival, RecentMessages};
@@ -40,7 +40,7 @@ pub struct Plumtree<P, I> {
     pub(crate) synced_forwards: TokenBucket,
     /// When the queued announcements are sent; `None` if there are none.
     pub(crate) announce_at: Option<Duration>,
-    /// The message that awaits `handle_verdict`.
+    /// The message that awaits `handle_delivery_outcome`.
     delivered: Option<Received<P, I>>,
     /// The driver drains this after each input.
     pub(crate) outputs: VecDeque<Output<P, I>>,
@@ -65,7 +65,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
             has_tree: false,
             anchors_wanted: DETACHED_ANCHORS,
             missing: Missing::new(),
-            recent: RecentMessages::new(config.remembered),
+            recent: RecentMessages::new(config.max_recent_ids),
             t1_estimator: T1Estimator::new(),
             synced_forwards: TokenBucket::new(Duration::ZERO, config.synced_forwards_per_second),
             announce_at: None,
@@ -169,17 +169,23 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     }
 
     /// Reports the result of an [`Output::Deliver`].
-    pub fn handle_verdict(&mut self, now: Duration, from: P, id: I, outcome: Verdict) {
+    pub fn handle_delivery_outcome(
+        &mut self,
+        now: Duration,
+        from: P,
+        id: I,
+        outcome: DeliveryOutcome,
+    ) {
         let Some(message) = self.delivered.take() else {
             debug_assert!(false, "no delivery is pending");
             return;
         };
         debug_assert!(message.from == from && message.id == id, "wrong delivery");
         match outcome {
-            Verdict::New => self.handle_first_copy(now, message),
-            Verdict::Duplicate => self.handle_duplicate(now, from, &id),
-            Verdict::Rejected => self.stats.rejected += 1,
-            Verdict::Unwanted => self.handle_unwanted(now, id, message.round),
+            DeliveryOutcome::New => self.handle_first_copy(now, message),
+            DeliveryOutcome::Duplicate => self.handle_duplicate(now, from, &id),
+            DeliveryOutcome::Rejected => self.stats.rejected += 1,
+            DeliveryOutcome::Unwanted => self.handle_unwanted(now, id, message.round),
         }
         self.debug_check();
     }
@@ -242,7 +248,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     /// # Errors
     /// A description of the violated invariant.
     pub fn check(&self) -> Result<(), String> {
-        self.missing.check(self.config.outstanding)?;
+        self.missing.check(self.config.max_missing_per_neighbor)?;
         if let Some(peer) = self
             .missing
             .peers()
@@ -296,7 +302,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
-    /// Hands a message to the driver, which answers with `handle_verdict`.
+    /// Hands a message to the driver, which answers with `handle_delivery_outcome`.
     pub(crate) fn deliver(&mut self, message: Received<P, I>) {
         self.outputs.push_back(Output::Deliver {
             from: message.from,

@@ -107,7 +107,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
             self.jitter(t1)
         };
         let due = now.saturating_add(wait);
-        let limit = self.config.outstanding;
+        let limit = self.config.max_missing_per_neighbor;
         self.missing.announce(now, (from, round), id, due, limit)
     }
 

@@ -10,7 +10,8 @@ mod network;
 use std::time::Duration;
 
 use barrel_plumtree::{
-    CacheConfig, Config, Event, IdCache, Message, Misbehaved, Output, Plumtree, Seen, Verdict,
+    CacheConfig, Config, DeliveryOutcome, Event, IdCache, Message, Misbehaved, Output, Plumtree,
+    Seen,
 };
 use bytes::Bytes;
 use network::{Latency, Network, Summary, ms};
@@ -22,7 +23,7 @@ struct TestNode {
     now: Duration,
     tree: Plumtree<char, u32>,
     cache: IdCache<u32>,
-    outcome: Verdict,
+    outcome: DeliveryOutcome,
 }
 
 impl TestNode {
@@ -31,7 +32,7 @@ impl TestNode {
             now: Duration::ZERO,
             tree: Plumtree::new(config.clone(), 1),
             cache: IdCache::new(CacheConfig::default()),
-            outcome: Verdict::New,
+            outcome: DeliveryOutcome::New,
         };
         for peer in neighbors.chars() {
             node.neighbor_up(peer);
@@ -95,10 +96,11 @@ impl TestNode {
             match output {
                 Output::Event(Event::TreeChanged { .. }) => {}
                 Output::Deliver { from, id, body, .. } => {
-                    if self.outcome == Verdict::New {
+                    if self.outcome == DeliveryOutcome::New {
                         assert!(self.cache.insert(self.now, id, body));
                     }
-                    self.tree.handle_verdict(self.now, from, id, self.outcome);
+                    self.tree
+                        .handle_delivery_outcome(self.now, from, id, self.outcome);
                 }
                 output => all.push(output),
             }
@@ -543,9 +545,9 @@ fn a_pruned_neighbor_stops_being_an_anchor() {
 fn an_invalid_message_is_still_awaited_from_others() {
     let mut node = TestNode::new(&Config::default(), "abc");
     node.announce('b', 1);
-    node.outcome = Verdict::Rejected;
+    node.outcome = DeliveryOutcome::Rejected;
     assert_eq!(node.gossip('a', 1), []);
-    node.outcome = Verdict::New;
+    node.outcome = DeliveryOutcome::New;
     assert_eq!(node.wait(), [send('b', graft(1))]);
     assert_eq!(node.gossip('b', 1).len(), 2);
 }
@@ -554,7 +556,7 @@ fn an_invalid_message_is_still_awaited_from_others() {
 fn an_unwanted_message_is_neither_forwarded_nor_grafted() {
     let mut node = TestNode::new(&Config::default(), "abc");
     node.announce('b', 1);
-    node.outcome = Verdict::Unwanted;
+    node.outcome = DeliveryOutcome::Unwanted;
     assert_eq!(node.gossip('a', 1), []);
     node.announce('c', 1);
     assert_eq!(node.tree.poll_timeout(), None);
@@ -563,7 +565,7 @@ fn an_unwanted_message_is_neither_forwarded_nor_grafted() {
 #[test]
 fn a_duplicate_reported_by_the_driver_is_pruned() {
     let mut node = TestNode::new(&Config::default(), "ab");
-    node.outcome = Verdict::Duplicate;
+    node.outcome = DeliveryOutcome::Duplicate;
     assert_eq!(node.gossip('a', 1), [send('a', Message::Prune)]);
     assert_eq!(node.lazy(), "a");
 }

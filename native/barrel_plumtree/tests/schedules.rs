@@ -8,7 +8,7 @@ mod network;
 use std::env;
 
 use barrel_plumtree::{
-    CacheConfig, Config, IdCache, Message, Misbehaved, Output, Plumtree, Seen, Verdict,
+    CacheConfig, Config, DeliveryOutcome, IdCache, Message, Misbehaved, Output, Plumtree, Seen,
 };
 use bytes::Bytes;
 use network::{Loss, Network, ms};
@@ -124,7 +124,7 @@ enum Input {
     Up(u8),
     Down(u8),
     Rtt(u8, u64),
-    Gossip(u8, u8, u16, usize, Verdict),
+    Gossip(u8, u8, u16, usize, DeliveryOutcome),
     IHave(u8, Vec<(u8, u16)>),
     Graft(u8, Option<u8>, u16),
     Prune(u8),
@@ -136,10 +136,10 @@ enum Input {
 fn input() -> impl Strategy<Value = Input> {
     let peer = || 0..5u8;
     let outcome = prop_oneof![
-        4 => Just(Verdict::New),
-        1 => Just(Verdict::Duplicate),
-        1 => Just(Verdict::Rejected),
-        1 => Just(Verdict::Unwanted),
+        4 => Just(DeliveryOutcome::New),
+        1 => Just(DeliveryOutcome::Duplicate),
+        1 => Just(DeliveryOutcome::Rejected),
+        1 => Just(DeliveryOutcome::Unwanted),
     ];
     prop_oneof![
         2 => peer().prop_map(Input::Up),
@@ -163,7 +163,7 @@ struct TestNode {
     now: u64,
     tree: Plumtree<u8, u8>,
     cache: IdCache<u8>,
-    outcome: Verdict,
+    outcome: DeliveryOutcome,
     neighbors: Vec<u8>,
     bodies: usize,
 }
@@ -174,10 +174,10 @@ impl TestNode {
             ihave_batch: 4,
             ids_per_message: 10,
             ids_per_second: 50,
-            outstanding: 9,
+            max_missing_per_neighbor: 9,
             max_pending_grafts: 2,
             bodies_per_second: 3,
-            remembered: 20,
+            max_recent_ids: 20,
             lagging_after: 2,
             optimize_at: Some(2),
             ..Config::default()
@@ -192,7 +192,7 @@ impl TestNode {
             now: 0,
             tree: Plumtree::new(config, seed),
             cache: IdCache::new(cache),
-            outcome: Verdict::New,
+            outcome: DeliveryOutcome::New,
             neighbors: Vec::new(),
             bodies: 0,
         }
@@ -254,11 +254,12 @@ impl TestNode {
                 }
                 Output::Deliver { from, id, body, .. } => {
                     assert!(!self.cache.seen(&id));
-                    if self.outcome == Verdict::New {
+                    if self.outcome == DeliveryOutcome::New {
                         self.cache.insert(ms(self.now), id, body);
                     }
                     let now = ms(self.now);
-                    self.tree.handle_verdict(now, from, id, self.outcome);
+                    self.tree
+                        .handle_delivery_outcome(now, from, id, self.outcome);
                 }
                 Output::Event(_) => {}
             }

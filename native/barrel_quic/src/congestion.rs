@@ -172,7 +172,7 @@ impl MeteredController {
 impl Controller for MeteredController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         #[cfg(feature = "faults")]
-        crate::util::faults::strike(crate::util::faults::Fault::Quic);
+        crate::util::faults::inject(crate::util::faults::Fault::Quic);
         self.meter.one.store(false, Ordering::Relaxed);
         self.inner.on_sent(now, bytes, last_packet_number);
     }

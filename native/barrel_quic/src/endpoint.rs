@@ -35,7 +35,7 @@ use crate::seam::{LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer
 use crate::socket;
 use crate::socket::cut::Cut;
 use crate::stream::Stream;
-use crate::util::panics::watched;
+use crate::util::panics::catch_panic_async;
 
 /// An I/O thread that still runs this long after the shutdown limit is considered stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
@@ -134,7 +134,7 @@ impl Endpoint {
             let Some(hub) = hub else {
                 return failed.call(OpenError::Closed);
             };
-            match watched("open", hub.open(&request, started)).await {
+            match catch_panic_async("open", hub.open(&request, started)).await {
                 Ok(Ok(())) => failed.disarm(),
                 Ok(Err(error)) => failed.call(error),
                 Err(_) => failed.call(OpenError::Link(LinkEnd::Panicked)),
@@ -150,21 +150,22 @@ impl Endpoint {
         secret: &[u8],
         done: impl FnOnce(Result<PeerName, OpenError>) + Send + 'static,
     ) {
-        let (hub, secrets) = (self.hub.lock().clone(), Secret::spellings(secret));
+        let (hub, secrets) = (self.hub.lock().clone(), Secret::candidates(secret));
         let mut done = Callback::new(done, || Err(OpenError::Closed));
-        self.runtime.spawn(watched("identify", async move {
-            done.mark_started();
-            if let Some(hub) = hub {
-                let result = hub.identify(address, secrets).await;
-                done.call(result);
-            }
-        }));
+        self.runtime
+            .spawn(catch_panic_async("identify", async move {
+                done.mark_started();
+                if let Some(hub) = hub {
+                    let result = hub.identify(address, secrets).await;
+                    done.call(result);
+                }
+            }));
     }
 
     /// Runs a task on a thread of this endpoint, if it is open.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // A panic is logged. The waiter is notified because the task's values are dropped.
-        self.runtime.spawn(watched("task", task));
+        self.runtime.spawn(catch_panic_async("task", task));
     }
 
     /// Runs a closure on a thread of this endpoint, or on a new thread if the endpoint has closed.
@@ -198,7 +199,7 @@ impl Endpoint {
 
     /// After a trust change, closes the links whose key is no longer trusted. Checks the links to
     /// `name`, or all links for `None`. Blocks on the disk.
-    pub fn distrust(&self, name: Option<&NodeName>) {
+    pub fn close_distrusted(&self, name: Option<&NodeName>) {
         let hub = self.hub.lock().clone();
         if let Some(hub) = hub {
             hub.close_distrusted(name);
@@ -216,7 +217,7 @@ impl Endpoint {
     ) {
         let hub = self.hub.lock().clone();
         let mut done = Callback::new(done, || Err(MigrateError::NotConnected));
-        self.runtime.spawn(watched("migrate", async move {
+        self.runtime.spawn(catch_panic_async("migrate", async move {
             done.mark_started();
             if let Some(hub) = hub {
                 let result = hub.migrate(&name, local, limit).await;
@@ -266,14 +267,14 @@ impl Endpoint {
 
     /// The local addresses used by links to other machines, the most used first. They are followed by
     /// the source addresses of the routes to `others`. Sends nothing.
-    pub fn sources(&self, others: &[SocketAddr]) -> Vec<IpAddr> {
+    pub fn source_addresses(&self, others: &[SocketAddr]) -> Vec<IpAddr> {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.source_addresses(others))
             .unwrap_or_default()
     }
 
     /// The addresses at which peers on other machines see this endpoint, that of the latest link first.
-    pub fn seen(&self) -> Vec<SocketAddr> {
+    pub fn observed_addresses(&self) -> Vec<SocketAddr> {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.observed_addresses()).unwrap_or_default()
     }
@@ -295,7 +296,7 @@ impl Endpoint {
         };
         self.runtime.spawn(async move {
             // A panic is logged; the thread must end all the same.
-            let _ = watched("shutdown", hub.shut_down(limit)).await;
+            let _ = catch_panic_async("shutdown", hub.shut_down(limit)).await;
             drop((hub, stop));
         });
         // Returns when the I/O thread drops the sender.

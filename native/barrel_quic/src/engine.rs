@@ -59,7 +59,7 @@ use crate::identity::certs::TlsMaterial;
 use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;
 use crate::socket::EndpointSocket;
-use crate::util::panics::watched;
+use crate::util::panics::catch_panic_async;
 
 /// All connections of an endpoint.
 pub(crate) struct Engine {
@@ -108,11 +108,11 @@ impl Engine {
             let engine = Weak::upgrade(&weak)?;
             // If this socket fails, its links time out or migrate.
             let reading = async move { engine.read_until_failure(number, &udp).await };
-            Some(tokio::spawn(watched("socket", reading)).abort_handle())
+            Some(tokio::spawn(catch_panic_async("socket", reading)).abort_handle())
         });
         let reader = Arc::clone(&engine);
         tokio::spawn(async move {
-            let _ = watched("socket", reader.watch_main_socket()).await;
+            let _ = catch_panic_async("socket", reader.watch_main_socket()).await;
             reader.fail();
         });
         Ok(engine)
@@ -219,7 +219,7 @@ impl Engine {
         let engine = Arc::clone(self);
         tokio::spawn(async move {
             // Turns catch their own panics, so this one comes from the router.
-            if watched("connection", task).await.is_err() {
+            if catch_panic_async("connection", task).await.is_err() {
                 engine.fail();
             }
         });

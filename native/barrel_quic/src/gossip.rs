@@ -2,7 +2,7 @@
 //! [`endpoint`](crate::endpoint).
 //!
 //! ```text
-//!   any thread      Gossip::ask(closure)     Gossip::take        Upper::incoming
+//!   any thread      Gossip::call(closure)    Gossip::take_events Upper::incoming
 //!                        │                        ▲                    │
 //!                        ▼                        │ inbox              ▼
 //!   node thread     ┌─ driver: runs one barrel_node::Node ────────┐   peers: the stream
@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    DialPurpose, Event, Link, MapConfig, Node, NodeId, NotForgotten, Now, Saved, Topic, WriteError,
+    DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now, Saved, Topic, WriteError,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -47,7 +47,7 @@ use crate::persist::{DiskError, StoreFile};
 use crate::seam::{OpenError, Peer, StreamEnd, StreamEvents};
 use crate::socket::interfaces::Changes;
 use crate::stream::Stream;
-use crate::stream::channel::{Bell, Channel, Limits};
+use crate::stream::channel::{Channel, Limits, StreamNotifier};
 
 pub use self::announcement::Announcement;
 use self::driver::{Input, NodeCall};
@@ -101,31 +101,31 @@ pub struct Settings {
 
 /// The addresses and the secret with which a node is dialled.
 #[derive(Default)]
-pub struct Way {
+pub struct DialInfo {
     /// The addresses of the node.
     pub addresses: Vec<SocketAddr>,
     /// The cluster secret shared with the node.
     pub secret: Vec<u8>,
 }
 
-/// A request for the [`Way`] of a node. Dropping it means that no address is known.
-pub struct WayRequest {
+/// A request for the [`DialInfo`] of a node. Dropping it means that no address is known.
+pub struct DialInfoRequest {
     /// The node to dial.
     pub name: NodeName,
     /// The channel for the reply.
-    pub answer: WayAnswer,
+    pub answer: DialInfoSender,
 }
 
-/// Sends the reply to a [`WayRequest`].
-pub type WayAnswer = oneshot::Sender<Way>;
+/// Sends the reply to a [`DialInfoRequest`].
+pub type DialInfoSender = oneshot::Sender<DialInfo>;
 
 /// Callbacks from the gossip node to the layer above. They run on threads of this crate and must
 /// not block.
-pub trait Above: Send + Sync + 'static {
+pub trait GossipHooks: Send + Sync + 'static {
     /// Looks up the addresses and the secret of a node.
-    fn way(&self, request: WayRequest);
-    /// Events are queued. Call [`Gossip::take`] until it returns none.
-    fn bell(&self);
+    fn resolve(&self, request: DialInfoRequest);
+    /// Events are queued. Call [`Gossip::take_events`] until it returns none.
+    fn events_ready(&self);
     /// A network interface changed or a link came up, so the addresses of this node may have
     /// changed. See [`Gossip::announce`].
     fn addresses_changed(&self) {}
@@ -133,7 +133,7 @@ pub trait Above: Send + Sync + 'static {
 
 /// An event or a reply for the layer above. These are delivered in order.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum Notification {
     /// The gossip node panicked and was restarted with empty stores and the next incarnation.
     Restarted,
     /// An event of the gossip node.
@@ -150,14 +150,14 @@ pub enum Told {
         /// The name of the member.
         name: Arc<str>,
         /// Its current state, or `None` if it was removed.
-        card: Option<Card>,
+        info: Option<MemberInfo>,
     },
     /// A write has completed or failed. The events for its changes precede this reply.
     Written {
         /// The id given to [`Gossip::write`].
         id: u64,
         /// The result of the write.
-        result: Result<(), Refused>,
+        result: Result<(), WriteFailure>,
     },
     /// The store file became usable or unusable.
     Disk(Result<(), DiskError>),
@@ -170,8 +170,8 @@ pub enum Told {
     },
     /// The persisted entries of an unread map were loaded. Their events precede this one.
     MapRead(Topic),
-    /// Ends the events for one page of [`Gossip::show_map`].
-    Shown {
+    /// Ends the events for one page of [`Gossip::read_map_page`].
+    PageEnd {
         /// The id of the request.
         id: u64,
         /// The last key of the page, if more entries may follow.
@@ -188,11 +188,11 @@ pub enum Told {
 
 /// Why a write failed or was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum WriteFailure {
     /// The gossip node refused the write. Nothing has changed.
     Write(WriteError),
     /// The member was not forgotten. Nothing has changed.
-    Member(NotForgotten),
+    Member(ForgetError),
     /// The disk queue is full. Nothing has changed.
     Busy,
     /// The write is visible here and on other nodes, but not durable. Writing it to disk is
@@ -200,7 +200,7 @@ pub enum Refused {
     Disk(Arc<str>),
 }
 
-impl From<WriteError> for Refused {
+impl From<WriteError> for WriteFailure {
     fn from(error: WriteError) -> Self {
         Self::Write(error)
     }
@@ -208,7 +208,7 @@ impl From<WriteError> for Refused {
 
 /// The record and status of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Card {
+pub struct MemberInfo {
     /// Its key. A peer that proves a different key is not this member.
     pub key: PublicKey,
     /// The addresses that it announces, the most useful first.
@@ -261,7 +261,7 @@ impl ChannelNotifier {
     }
 }
 
-impl Bell for ChannelNotifier {
+impl StreamNotifier for ChannelNotifier {
     fn readable(&self) {
         self.send_input(Input::Readable);
     }
@@ -283,7 +283,7 @@ impl Gossip {
     pub fn start(
         settings: Settings,
         endpoint: Weak<Endpoint>,
-        hooks: Arc<dyn Above>,
+        hooks: Arc<dyn GossipHooks>,
     ) -> std::io::Result<Self> {
         let (inputs, receiver) = mpsc::unbounded_channel();
         let shared = Arc::new(Shared {
@@ -306,7 +306,7 @@ impl Gossip {
     ///
     /// # Errors
     /// The request was not queued.
-    pub fn ask(&self, call: impl FnOnce(&mut Node, Now) + Send + 'static) -> Result<(), Busy> {
+    pub fn call(&self, call: impl FnOnce(&mut Node, Now) + Send + 'static) -> Result<(), Busy> {
         let call = move |node: &mut Node, now: Now| {
             call(node, now);
             None
@@ -320,7 +320,7 @@ impl Gossip {
     /// Nothing has changed.
     pub fn announce(&self, announcement: &Announcement) -> Result<(), Busy> {
         let texts = announcement.encode();
-        self.ask(move |node, now| node.set_addresses(now, texts))
+        self.call(move |node, now| node.set_addresses(now, texts))
     }
 
     /// For [`Upper::outside_address`](crate::seam::Upper::outside_address).
@@ -338,10 +338,10 @@ impl Gossip {
         };
         let name = name.clone();
         // If the gossip node is busy, the dial goes on without this help.
-        let _ = self.ask(move |node, now| node.request_dial_back(now, name.as_str(), purpose));
+        let _ = self.call(move |node, now| node.request_dial_back(now, name.as_str(), purpose));
     }
 
-    /// Runs a write on the node thread. [`Told::Written`] with this id follows the events for
+    /// Runs a write on the node thread. [`Notification::Written`] with this id follows the events for
     /// its changes.
     ///
     /// # Errors
@@ -352,26 +352,26 @@ impl Gossip {
         write: impl FnOnce(&mut Node, Now) -> Result<(), WriteError> + Send + 'static,
     ) -> Result<(), Busy> {
         let write = move |node: &mut Node, now: Now| {
-            let result = write(node, now).map_err(Refused::from);
-            Some(Told::Written { id, result })
+            let result = write(node, now).map_err(WriteFailure::from);
+            Some(Notification::Written { id, result })
         };
         self.submit(Box::new(write))
     }
 
-    /// Removes an unreachable member on all nodes. [`Told::Written`] with this id follows the
+    /// Removes an unreachable member on all nodes. [`Notification::Written`] with this id follows the
     /// resulting local events.
     ///
     /// # Errors
     /// The request was not queued.
     pub fn forget(&self, id: u64, name: Arc<str>) -> Result<(), Busy> {
         let forget = move |node: &mut Node, now: Now| {
-            let result = node.forget(now, &name).map_err(Refused::Member);
-            Some(Told::Written { id, result })
+            let result = node.forget(now, &name).map_err(WriteFailure::Member);
+            Some(Notification::Written { id, result })
         };
         self.submit(Box::new(forget))
     }
 
-    /// Opens a map and, if it is persistent, loads its entries from disk. [`Told::Written`] and
+    /// Opens a map and, if it is persistent, loads its entries from disk. [`Notification::Written`] and
     /// [`Event::MapReady`] follow, even if the map is already open.
     ///
     /// # Errors
@@ -388,7 +388,7 @@ impl Gossip {
         self.submit_map(MapRequest::Close { id, map })
     }
 
-    /// Runs a write to a map. [`Told::Written`] follows; for a persistent map, only once the
+    /// Runs a write to a map. [`Notification::Written`] follows; for a persistent map, only once the
     /// write is durable.
     ///
     /// # Errors
@@ -404,15 +404,15 @@ impl Gossip {
     }
 
     /// Emits one page of the entries after the key `after` as [`Event::MapPut`] events, followed
-    /// by [`Told::Shown`].
+    /// by [`Notification::PageEnd`].
     ///
     /// # Errors
     /// The request was not queued.
-    pub fn show_map(&self, id: u64, map: Topic, after: Box<[u8]>) -> Result<(), Busy> {
-        self.submit_map(MapRequest::Show { id, map, after })
+    pub fn read_map_page(&self, id: u64, map: Topic, after: Box<[u8]>) -> Result<(), Busy> {
+        self.submit_map(MapRequest::ReadPage { id, map, after })
     }
 
-    /// Sorts keys of a map by the time of their last write. The reply is [`Told::Sorted`].
+    /// Sorts keys of a map by the time of their last write. The reply is [`Notification::Sorted`].
     ///
     /// # Errors
     /// The request was not queued.
@@ -442,12 +442,12 @@ impl Gossip {
     ///
     /// # Errors
     /// The request was not queued.
-    pub fn distrust(&self, name: Option<NodeName>) -> Result<(), Busy> {
-        self.ask(move |node, now| node.judge_members(now, name.as_ref().map(NodeName::as_str)))
+    pub fn recheck_trust(&self, name: Option<NodeName>) -> Result<(), Busy> {
+        self.call(move |node, now| node.recheck_trust(now, name.as_ref().map(NodeName::as_str)))
     }
 
     /// Removes and returns up to `most` events, oldest first.
-    pub fn take(&self, most: usize) -> Vec<Told> {
+    pub fn take_events(&self, most: usize) -> Vec<Notification> {
         let taken = self.0.inbox.take(most, Instant::now());
         if !taken.is_empty() {
             // Wake the node thread, which may have paused because the inbox was full.
@@ -479,7 +479,7 @@ impl Gossip {
 }
 
 /// Reports changes of network interfaces while the gossip node exists.
-async fn watch_interfaces(gossip: Weak<Shared>, hooks: Arc<dyn Above>) {
+async fn watch_interfaces(gossip: Weak<Shared>, hooks: Arc<dyn GossipHooks>) {
     let changes = match Changes::new() {
         Ok(changes) => changes,
         Err(cause) => {
@@ -502,9 +502,9 @@ fn new_channel(inputs: &mpsc::UnboundedSender<Input>) -> Arc<GossipChannel> {
 
 impl Shared {
     /// Updates `outside` after a change of a member.
-    fn update_outside(&self, name: &Arc<str>, card: Option<&Card>) {
+    fn update_outside(&self, name: &Arc<str>, info: Option<&MemberInfo>) {
         let mut outside = self.outside.lock();
-        match card.and_then(|card| card.outside.filter(|_| card.reachable)) {
+        match info.and_then(|info| info.outside.filter(|_| info.reachable)) {
             Some(address) => outside.insert(Arc::clone(name), address),
             None => outside.remove(name),
         };
@@ -527,7 +527,7 @@ impl Shared {
             channel: Arc::clone(channel),
         };
         // The link is set only here. Sending fails only if the node has stopped.
-        let _ = channel.bell().link.set(link);
+        let _ = channel.notifier().link.set(link);
         let _ = self.inputs.send(up);
         channel.attach(stream);
     }

@@ -32,7 +32,7 @@ use crate::link::migration::Migrator;
 use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd, Upper};
 use crate::socket::paths::Paths;
 use crate::stream::Stream;
-use crate::util::panics::watched;
+use crate::util::panics::catch_panic_async;
 
 /// How long a link without streams is kept: long enough for a reconnect to reuse it, short enough
 /// that its keep-alives do not matter. The value is an estimate.
@@ -276,7 +276,7 @@ impl Link {
     }
 
     pub(crate) fn stats(&self) -> LinkStats {
-        let (stats, trips) = (self.conn.stats(), self.conn.rtt_stats());
+        let (stats, rtt_stats) = (self.conn.stats(), self.conn.rtt_stats());
         let counts = self.counts.lock();
         LinkStats {
             peer: self.peer.clone(),
@@ -285,7 +285,7 @@ impl Link {
             streams: counts.active.len(),
             draining: counts.draining,
             rtt: stats.path.rtt,
-            trips,
+            rtt_stats,
             mtu: stats.path.current_mtu,
             cwnd: stats.path.cwnd,
             sent_bytes: stats.udp_tx.bytes,
@@ -316,7 +316,7 @@ impl Link {
             }
         };
         let (send, recv) = control;
-        let served = watched("link", async {
+        let served = catch_panic_async("link", async {
             tokio::select! {
                 end = self.conn.closed() => end,
                 end = self.accept_streams(upper) => end,

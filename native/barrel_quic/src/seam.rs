@@ -4,14 +4,14 @@
 //!            above (barrel_nif, the gossip driver)
 //!   ─────────────────────────────────────────────────────────────
 //!   down     Endpoint:  start  open(peer, tag)  links  shutdown
-//!            Stream:    poke  resume  finish  reset
+//!            Stream:    request_write  resume  finish  reset
 //!   up       Upper:     secret  incoming  up  down  failed
 //!            StreamEvents: want  data  flush  write  closed
 //!   ─────────────────────────────────────────────────────────────
 //!            below (endpoint, link, stream, engine)
 //! ```
 //!
-//! Data is pulled in both directions. To send, the layer above calls [`Stream::poke`], and the
+//! Data is pulled in both directions. To send, the layer above calls [`Stream::request_write`], and the
 //! transport asks it to fill an [`Offer`] when there is room. To receive, the transport calls
 //! [`StreamEvents::want`] before it reads. Unread bytes stay in the flow-control window, which
 //! stops the peer. This is the only back-pressure mechanism.
@@ -456,7 +456,7 @@ pub struct LinkStats {
     /// Smoothed round-trip time.
     pub rtt: Duration,
     /// Further round-trip statistics.
-    pub trips: RttStats,
+    pub rtt_stats: RttStats,
     /// Datagram size in use, bytes.
     pub mtu: u16,
     /// Congestion window, bytes.

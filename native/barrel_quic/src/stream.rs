@@ -87,7 +87,7 @@ impl Stream {
     }
 
     /// Notifies the transport that there are bytes to send.
-    pub fn poke(&self) {
+    pub fn request_write(&self) {
         if !self.0.marked.swap(true, Ordering::SeqCst)
             && let Some((core, id)) = self.link()
         {
@@ -99,7 +99,7 @@ impl Stream {
     pub fn resume(&self) {
         #[cfg(test)]
         self.0.resumed.store(true, Ordering::SeqCst);
-        self.poke();
+        self.request_write();
     }
 
     /// From now on the [`StreamEvents`], except `closed`, may also be called by any thread that is in
@@ -117,10 +117,10 @@ impl Stream {
         }
     }
 
-    /// Like [`poke`](Self::poke), but a direct stream sends on the calling thread if its link is free.
+    /// Like [`request_write`](Self::request_write), but a direct stream sends on the calling thread if its link is free.
     pub fn send_now(&self) {
         if !self.link().is_some_and(|(core, id)| core.try_send(id)) {
-            self.poke();
+            self.request_write();
         }
     }
 
@@ -153,7 +153,7 @@ impl Stream {
     fn decide(&self, decision: u64) {
         if self.0.decision.fetch_max(decision, Ordering::AcqRel) < decision {
             self.0.changed.notify_one();
-            self.poke();
+            self.request_write();
         }
     }
 
@@ -180,7 +180,7 @@ impl Stream {
         self.announce_direct();
     }
 
-    /// Must be called before the stream is served, so that no later `poke` is lost.
+    /// Must be called before the stream is served, so that no later `request_write` is lost.
     pub(crate) fn clear_mark(&self) {
         self.0.marked.swap(false, Ordering::SeqCst);
     }

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 
 use barrel_node::{Contact, Event, Node, NodeId, Now};
 use barrel_quic::endpoint::Endpoint;
-use barrel_quic::gossip::{self, Above, Gossip, Settings, Told, Way, WayRequest};
+use barrel_quic::gossip::{
+    self, DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings,
+};
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
@@ -49,16 +51,16 @@ struct Hooks {
     notified: Watched<bool>,
 }
 
-impl Above for Hooks {
-    fn way(&self, request: WayRequest) {
+impl GossipHooks for Hooks {
+    fn resolve(&self, request: DialInfoRequest) {
         let addresses = self.directory.lock().get(&request.name).copied();
-        let _ = request.answer.send(Way {
+        let _ = request.answer.send(DialInfo {
             addresses: addresses.into_iter().collect(),
             secret: SECRET.to_vec(),
         });
     }
 
-    fn bell(&self) {
+    fn events_ready(&self) {
         self.notified.update(|notified| *notified = true);
     }
 }
@@ -126,7 +128,7 @@ impl Member {
     ) -> T {
         let (sender, answer) = sync_channel(1);
         self.gossip()
-            .ask(move |node, now| sender.send(call(node, now)).unwrap())
+            .call(move |node, now| sender.send(call(node, now)).unwrap())
             .unwrap();
         answer.recv_timeout(DEADLINE).unwrap()
     }
@@ -148,7 +150,7 @@ impl Member {
             if let Some(found) = wanted(&self.seen) {
                 return found;
             }
-            let taken = self.gossip().take(100);
+            let taken = self.gossip().take_events(100);
             if taken.is_empty() {
                 self.hooks
                     .notified
@@ -158,7 +160,7 @@ impl Member {
                 taken
                     .into_iter()
                     .filter_map(|notification| match notification {
-                        Told::Event { event, .. } => Some(event),
+                        Notification::Event { event, .. } => Some(event),
                         _ => None,
                     }),
             );
@@ -265,7 +267,7 @@ fn a_write_is_sent_without_waiting_for_a_timer() {
         Member::start(number, &directory, |settings| {
             settings.node.overlay.shuffle_period = hour;
             settings.node.members.probe_period = hour;
-            settings.node.compare_period = hour;
+            settings.node.sync_period = hour;
         })
     });
     one.join(&other);
@@ -289,7 +291,7 @@ fn consecutive_writes_are_batched_into_few_messages() {
         Member::start(number, &directory, |settings| {
             settings.node.overlay.shuffle_period = hour;
             settings.node.members.probe_period = hour;
-            settings.node.compare_period = hour;
+            settings.node.sync_period = hour;
         })
     });
     one.join(&other);

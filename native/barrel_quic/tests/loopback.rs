@@ -357,7 +357,7 @@ fn slow_reader() -> Node {
 fn a_shutdown_waits_for_a_peer_that_keeps_reading() {
     const PACKETS: usize = 16;
     let patient = Plan {
-        patience: Duration::from_secs(3),
+        shutdown_stall_timeout: Duration::from_secs(3),
         ..Plan::member("a@127.0.0.1")
     };
     let (a, b) = (patient.start(), slow_reader());
@@ -383,7 +383,7 @@ fn a_shutdown_waits_for_a_peer_that_keeps_reading() {
 fn a_shutdown_does_not_wait_for_a_peer_that_does_not_read() {
     let plan = Plan {
         keep_alive: Duration::from_millis(50),
-        patience: Duration::from_millis(500),
+        shutdown_stall_timeout: Duration::from_millis(500),
         ..Plan::member("a@127.0.0.1")
     };
     let (a, b, c) = (plan.start(), slow_reader(), Node::start("c@127.0.0.1"));

@@ -146,16 +146,16 @@ fn a_key_that_is_deleted_loses_its_link_and_no_other_does() {
     let (_far_b, lost) = b.pair(&a);
     let (_far_c, kept) = c.pair(&a);
     a.plan.trust.delete(&b.name()).unwrap();
-    a.endpoint.distrust(Some(&b.name()));
+    a.endpoint.close_distrusted(Some(&b.name()));
     lost.ended();
     assert_eq!(a.down(), LinkEnd::Local(Code::Distrusted));
     assert_eq!(b.down(), LinkEnd::PeerClosed(Code::Distrusted));
-    a.endpoint.distrust(None);
+    a.endpoint.close_distrusted(None);
     assert!(kept.is_open());
     // Under `strict`, links to peers without a placed key are closed.
     a.plan.trust.delete(&c.name()).unwrap();
     a.plan.trust.set_mode(Mode::Strict);
-    a.endpoint.distrust(None);
+    a.endpoint.close_distrusted(None);
     assert_eq!(c.down(), LinkEnd::PeerClosed(Code::Distrusted));
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use barrel_node::{
-    self as node, Contact, Identity, Keys, Node, NodeId, PublicKey, Signature, Standing,
+    self as node, Contact, Identity, KeyTrust, Keys, Node, NodeId, PublicKey, Signature,
 };
 use bytes::Bytes;
 
@@ -184,8 +184,8 @@ impl Keys for SimKeys {
         id_of_key(key)
     }
 
-    fn standing(&self, _name: &str, _key: &PublicKey) -> Standing {
-        Standing::Unknown
+    fn key_trust(&self, _name: &str, _key: &PublicKey) -> KeyTrust {
+        KeyTrust::Unknown
     }
 }
 

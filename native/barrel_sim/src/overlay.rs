@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use barrel_hyparview::{self as views, HyParView};
-use barrel_plumtree::{self as tree, CacheConfig, IdCache, Plumtree, Verdict};
+use barrel_plumtree::{self as tree, CacheConfig, DeliveryOutcome, IdCache, Plumtree};
 use bytes::Bytes;
 
 use crate::kernel::{Link, LinkDown, LogHash, Machine, NodeNo, Now, Output, mix, unmix};
@@ -108,10 +108,10 @@ impl Overlay {
             }
             tree::Output::Deliver { from, id, body, .. } => {
                 let verdict = match self.seen.insert(now, id, body) {
-                    true => Verdict::New,
-                    false => Verdict::Duplicate,
+                    true => DeliveryOutcome::New,
+                    false => DeliveryOutcome::Duplicate,
                 };
-                self.tree.handle_verdict(now, from, id, verdict);
+                self.tree.handle_delivery_outcome(now, from, id, verdict);
                 self.outputs
                     .push_back(Output::Event(Delivered { number: id }));
             }

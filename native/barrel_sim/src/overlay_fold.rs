@@ -26,7 +26,7 @@ pub(crate) fn fold_views(message: &Views<u64>, hash: &mut LogHash) {
             all(hash, peers);
             component(hash, of);
         }
-        Views::Disconnect { parting } => all(hash, &[5, *parting as u64]),
+        Views::Disconnect { disconnect_reason } => all(hash, &[5, *disconnect_reason as u64]),
         Views::Shuffle {
             origin,
             ttl,

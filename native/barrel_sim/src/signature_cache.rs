@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use barrel_node::{Keys, NodeId, PublicKey, Signature, Standing};
+use barrel_node::{KeyTrust, Keys, NodeId, PublicKey, Signature};
 
 use crate::adapter::{id_of_key, key, signature};
 use crate::kernel::{LogHash, NodeNo};
@@ -94,8 +94,8 @@ impl Keys for CachedKeys {
         id_of_key(key)
     }
 
-    fn standing(&self, _name: &str, _key: &PublicKey) -> Standing {
-        Standing::Unknown
+    fn key_trust(&self, _name: &str, _key: &PublicKey) -> KeyTrust {
+        KeyTrust::Unknown
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use barrel_members::{
-    Card, Claim, Config, DownReason, Event, Members, Message, Output, Refused, Status,
+    Claim, Config, DownReason, Event, Members, Message, Output, RecordError, RecordSummary, Status,
 };
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -38,7 +38,7 @@ enum Action {
     },
     Record {
         member: Id,
-        card: Arc<Card>,
+        summary: Arc<RecordSummary>,
     },
     Dial {
         to: Id,
@@ -67,7 +67,7 @@ pub(crate) struct Peer {
     frozen_since: Duration,
     pub(crate) island: u8,
     pub(crate) incarnation: u64,
-    card: Arc<Card>,
+    summary: Arc<RecordSummary>,
     wake_at: Option<Duration>,
     /// Per member: whether this node reported it up, and whether it hid its entries.
     pub(crate) shown: Vec<bool>,
@@ -106,8 +106,8 @@ fn pair(a: Id, b: Id) -> (Id, Id) {
     (a.min(b), a.max(b))
 }
 
-fn card(id: Id, incarnation: u64, seq: u64, config: &Config) -> Arc<Card> {
-    Arc::new(Card {
+fn summary(id: Id, incarnation: u64, seq: u64, config: &Config) -> Arc<RecordSummary> {
+    Arc::new(RecordSummary {
         name: format!("n{id}").into(),
         incarnation,
         seq,
@@ -125,18 +125,18 @@ impl Net {
         seed: u64,
     ) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let cards: Vec<_> = (0..nodes).map(|id| card(id, 1, 1, &config)).collect();
+        let summaries: Vec<_> = (0..nodes).map(|id| summary(id, 1, 1, &config)).collect();
         let mut first = Members::new(0, "n0", 1, config.clone(), seed);
-        for (id, card) in (0..).zip(&cards) {
+        for (id, summary) in (0..).zip(&summaries) {
             assert_eq!(
-                first.handle_record(Duration::ZERO, id, card.clone()),
+                first.handle_record(Duration::ZERO, id, summary.clone()),
                 Ok(())
             );
         }
-        let new_peer = |(id, card): (Id, Arc<Card>)| Peer {
+        let new_peer = |(id, summary): (Id, Arc<RecordSummary>)| Peer {
             members: Members::with_directory(
                 id,
-                card.name.clone(),
+                summary.name.clone(),
                 1,
                 config.clone(),
                 rng.random(),
@@ -147,13 +147,13 @@ impl Net {
             frozen_since: Duration::ZERO,
             island: 0,
             incarnation: 1,
-            card,
+            summary,
             wake_at: None,
             shown: vec![true; nodes as usize],
             hidden: vec![false; nodes as usize],
             bumps: 0,
         };
-        let peers: Vec<Peer> = (0..).zip(cards).map(new_peer).collect();
+        let peers: Vec<Peer> = (0..).zip(summaries).map(new_peer).collect();
         let mut net = Self {
             now: Duration::ZERO,
             peers,
@@ -248,7 +248,7 @@ impl Net {
             1
         };
         let (config, seed) = (self.config.clone(), self.rng.random());
-        let name = self.at(id).card.name.clone();
+        let name = self.at(id).summary.name.clone();
         let peer = self.peer(id);
         peer.members = Members::new(id, name, incarnation, config.clone(), seed);
         #[cfg(feature = "mutants")]
@@ -259,7 +259,7 @@ impl Net {
         peer.wake_at = None;
         peer.shown.fill(false);
         peer.hidden.fill(false);
-        self.publish(id, card(id, incarnation, 1, &config));
+        self.publish(id, summary(id, incarnation, 1, &config));
         self.push(millis(500), id, Action::Sync);
         self.drain(id);
     }
@@ -379,14 +379,24 @@ impl Net {
         self.push(after, id, Action::Sync);
     }
 
-    fn publish(&mut self, id: Id, card: Arc<Card>) {
-        self.peer(id).card = card.clone();
+    fn publish(&mut self, id: Id, summary: Arc<RecordSummary>) {
+        self.peer(id).summary = summary.clone();
         let now = self.now;
-        let _known = self.peer(id).members.handle_record(now, id, card.clone());
+        let _known = self
+            .peer(id)
+            .members
+            .handle_record(now, id, summary.clone());
         for to in self.ids().filter(|&to| to != id) {
             let after = self.between(20, 300);
-            let card = card.clone();
-            self.push(after, to, Action::Record { member: id, card });
+            let summary = summary.clone();
+            self.push(
+                after,
+                to,
+                Action::Record {
+                    member: id,
+                    summary,
+                },
+            );
         }
     }
 
@@ -431,15 +441,15 @@ impl Net {
                     panic!("name conflict with {member}, although names are unique")
                 }
                 Output::Refresh => {
-                    let (incarnation, seq) = (self.at(id).incarnation, self.at(id).card.seq);
-                    let card = card(id, incarnation, seq + 1, &self.config);
-                    self.publish(id, card);
+                    let (incarnation, seq) = (self.at(id).incarnation, self.at(id).summary.seq);
+                    let summary = summary(id, incarnation, seq + 1, &self.config);
+                    self.publish(id, summary);
                 }
-                Output::Bump { incarnation } => {
+                Output::NewIncarnation { incarnation } => {
                     self.peer(id).incarnation = incarnation;
                     self.peer(id).bumps += 1;
-                    let card = card(id, incarnation, 1, &self.config);
-                    self.publish(id, card);
+                    let summary = summary(id, incarnation, 1, &self.config);
+                    self.publish(id, summary);
                 }
                 Output::Event(event) => self.event(id, event),
             }
@@ -538,20 +548,20 @@ impl Net {
 
     fn copy_records(&mut self, from: Id, to: Id) {
         let now = self.now;
-        let cards: Vec<_> = self
+        let summaries: Vec<_> = self
             .at(from)
             .members
             .iter()
             .map(|(m, c)| (m, c.clone()))
             .collect();
-        for (member, card) in cards {
-            self.on_record(now, to, member, card);
+        for (member, summary) in summaries {
+            self.on_record(now, to, member, summary);
         }
     }
 
-    fn on_record(&mut self, now: Duration, to: Id, member: Id, card: Arc<Card>) {
-        match self.peer(to).members.handle_record(now, member, card) {
-            Ok(()) | Err(Refused::Stale | Refused::Departed | Refused::Clash) => {}
+    fn on_record(&mut self, now: Duration, to: Id, member: Id, summary: Arc<RecordSummary>) {
+        match self.peer(to).members.handle_record(now, member, summary) {
+            Ok(()) | Err(RecordError::Stale | RecordError::Departed | RecordError::Clash) => {}
             Err(other) => panic!("{to} refuses {member}: {other:?}"),
         }
     }
@@ -614,8 +624,8 @@ impl Net {
                 let result = self.peer(to).members.handle_message(now, from, msg);
                 assert_eq!(result, Ok(()), "no simulated node misbehaves");
             }
-            Action::Record { member, card } if same(self, member) => {
-                self.on_record(now, to, member, card);
+            Action::Record { member, summary } if same(self, member) => {
+                self.on_record(now, to, member, summary);
             }
             Action::Dial {
                 to: target,
@@ -674,7 +684,7 @@ impl Net {
                     Some(state) if truth.up => {
                         state.status == Status::Alive
                             && state.incarnation == truth.incarnation
-                            && state.beat == truth.members.beat()
+                            && state.refutation_seq == truth.members.refutation_seq()
                     }
                     Some(state) => state.status == Status::Unreachable,
                 };

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use barrel_members::{Card, Claim, Config, Event, Heard, Members, Message, Output, Status};
+use barrel_members::{
+    Claim, ClaimOutcome, Config, Event, Members, Message, Output, RecordSummary, Status,
+};
 
 pub(crate) fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -15,8 +17,8 @@ pub(crate) fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-pub(crate) fn card(name: &str, incarnation: u64, seq: u64) -> Card {
-    Card {
+pub(crate) fn summary(name: &str, incarnation: u64, seq: u64) -> RecordSummary {
+    RecordSummary {
         name: name.into(),
         incarnation,
         seq,
@@ -26,11 +28,11 @@ pub(crate) fn card(name: &str, incarnation: u64, seq: u64) -> Card {
 }
 
 /// A claim about incarnation 1.
-pub(crate) fn claim(member: u32, beat: u32, status: Status) -> Claim<u32> {
+pub(crate) fn claim(member: u32, refutation_seq: u32, status: Status) -> Claim<u32> {
     Claim {
         member,
         incarnation: 1,
-        beat,
+        refutation_seq,
         status,
     }
 }
@@ -52,8 +54,8 @@ impl TestNode {
             members: Members::new(0, "n0", 1, config, 7),
         };
         for id in 1..members {
-            let card = card(&format!("n{id}"), 1, 1);
-            assert_eq!(node.members.handle_record(node.now, id, card), Ok(()));
+            let summary = summary(&format!("n{id}"), 1, 1);
+            assert_eq!(node.members.handle_record(node.now, id, summary), Ok(()));
         }
         node.outputs();
         node
@@ -104,12 +106,12 @@ impl TestNode {
         self.members.handle_dial_failed(self.now, peer);
     }
 
-    pub(crate) fn receive_claim(&mut self, from: u32, claim: Claim<u32>) -> Heard {
+    pub(crate) fn receive_claim(&mut self, from: u32, claim: Claim<u32>) -> ClaimOutcome {
         self.members.handle_claim(self.now, from, claim)
     }
 
     pub(crate) fn receive_direct(&mut self, from: u32, claim: Claim<u32>) {
-        let msg = Message::PassOn(claim);
+        let msg = Message::DirectClaim(claim);
         assert_eq!(self.members.handle_message(self.now, from, msg), Ok(()));
     }
 
@@ -131,6 +133,6 @@ pub(crate) fn events(outputs: Vec<Output<u32>>) -> Vec<Event<u32>> {
 pub(crate) fn direct_claim(claim: Claim<u32>) -> Output<u32> {
     Output::Send {
         to: claim.member,
-        msg: Message::PassOn(claim),
+        msg: Message::DirectClaim(claim),
     }
 }

@@ -9,7 +9,7 @@ use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
 
 use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
-use barrel_quic::util::panics::guarded;
+use barrel_quic::util::panics::catch_panic;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -158,7 +158,7 @@ unsafe fn dispatch<T>(
     let port = Port(instance.port as Pointer);
     let mut slot = instance.controller.try_lock()?;
     let controller = slot.as_mut()?;
-    let result = timing::measure(|| guarded("port", || callback(controller, &port)));
+    let result = timing::measure(|| catch_panic("port", || callback(controller, &port)));
     drop(slot);
     if result.is_err() {
         // SAFETY: the port is locked during its callback.
@@ -172,11 +172,12 @@ unsafe extern "C" fn start(port: Pointer, command: *const c_char) -> Pointer {
     let command = unsafe { CStr::from_ptr(command) }.to_string_lossy();
     let controller = match command.split_once(' ') {
         None => None,
-        Some((_, arguments)) => match guarded("port", || Controller::start(&Port(port), arguments))
-        {
-            Ok(Some(controller)) => Some(controller),
-            _ => return BADARG as Pointer,
-        },
+        Some((_, arguments)) => {
+            match catch_panic("port", || Controller::start(&Port(port), arguments)) {
+                Ok(Some(controller)) => Some(controller),
+                _ => return BADARG as Pointer,
+            }
+        }
     };
     let instance = Instance {
         port: port as usize,
@@ -193,7 +194,7 @@ unsafe extern "C" fn stop(instance: *const Instance) {
         .try_lock()
         .and_then(|mut slot| slot.take())
     {
-        let _ = guarded("port", || controller.stop(&Port(instance.port as Pointer)));
+        let _ = catch_panic("port", || controller.stop(&Port(instance.port as Pointer)));
     }
 }
 

@@ -7,9 +7,9 @@
 use std::sync::{Arc, Weak};
 
 use barrel_quic::seam::{Peer, StreamEnd};
-use barrel_quic::stream::channel::Bell;
+use barrel_quic::stream::channel::StreamNotifier;
 use barrel_quic::stream::frame::Chunks;
-use barrel_quic::stream::pipe::{Found, Pipe};
+use barrel_quic::stream::pipe::{Pipe, TakeResult};
 use parking_lot::Mutex;
 use rustler::env::SavedTerm;
 use rustler::{
@@ -83,15 +83,15 @@ impl OwnerState {
         }
         while !self.active.is_passive() {
             match handle.app_stream.take(1, MAX_MESSAGE_BYTES) {
-                Found::Bytes(bytes) => {
+                TakeResult::Bytes(bytes) => {
                     let data = build(|env| (atoms::data(), binary(env, &bytes)).encode(env));
                     self.send_event(handle, data);
                     if self.active.count_message() {
                         self.send_event(handle, atoms::passive());
                     }
                 }
-                Found::Nothing => break,
-                Found::Over { fin, end } => {
+                TakeResult::Nothing => break,
+                TakeResult::Ended { fin, end } => {
                     if fin && !std::mem::replace(&mut self.fin_delivered, true) {
                         self.send_event(handle, atoms::fin());
                     }
@@ -161,7 +161,7 @@ fn reset_by_peer(end: &StreamEnd) -> Option<u64> {
     }
 }
 
-impl Bell for StreamContext {
+impl StreamNotifier for StreamContext {
     fn readable(&self) {
         let mut state = self.state.lock();
         if let Some(handle) = state.handle.clone() {
@@ -207,7 +207,7 @@ impl Resource for StreamHandle {
 
 impl StreamHandle {
     pub(super) fn context(&self) -> &StreamContext {
-        self.app_stream.bell()
+        self.app_stream.notifier()
     }
 
     /// Schedules the delivery of pending events on a native thread.

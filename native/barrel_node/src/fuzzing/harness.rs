@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::MAP;
 use crate::event::{Contact, Output};
-use crate::keys::{Keys, PublicKey, Signature, Standing};
+use crate::keys::{KeyTrust, Keys, PublicKey, Signature};
 use crate::node::{Identity, Node};
-use crate::record::{Claims, Record};
+use crate::record::{Record, RecordClaims};
 use crate::topic::Topic;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Config, Link, LinkDown, NodeId, Now};
@@ -295,7 +295,7 @@ impl Peer {
 }
 
 pub(super) fn record_of(peer: Peer) -> Record {
-    let claims = Claims {
+    let claims = RecordClaims {
         key: peer.key(),
         name: peer.name().into(),
         addresses: vec![Bytes::from_static(b"10.1.2.3:4369")],
@@ -326,11 +326,11 @@ impl Keys for ZeroKeys {
         barrel_ormap::OriginKey(id)
     }
 
-    fn standing(&self, name: &str, _key: &PublicKey) -> Standing {
+    fn key_trust(&self, name: &str, _key: &PublicKey) -> KeyTrust {
         match name.as_bytes().first() {
-            Some(b'?') => Standing::Refused,
-            Some(b'!') => Standing::Placed,
-            _ => Standing::Unknown,
+            Some(b'?') => KeyTrust::Refused,
+            Some(b'!') => KeyTrust::Placed,
+            _ => KeyTrust::Unknown,
         }
     }
 }

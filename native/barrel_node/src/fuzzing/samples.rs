@@ -2,7 +2,7 @@
 
 //! The fuzzer's seed inputs: one of each kind of message.
 
-use barrel_hyparview::{Component, Message as Overlay, Parting, Priority};
+use barrel_hyparview::{Component, DisconnectReason, Message as Overlay, Priority};
 use barrel_members::{Claim, Message as Liveness, Status};
 use barrel_ormap::map::{Birth, Collected, LogName, Record as Persisted, RecordId};
 use barrel_ormap::{
@@ -79,7 +79,7 @@ fn frames() -> Vec<Frame> {
     }));
     frames.extend(tree().into_iter().map(Frame::Tree));
     frames.extend([
-        Frame::Members(Liveness::PassOn(claims()[0])),
+        Frame::Members(Liveness::DirectClaim(claims()[0])),
         Frame::Members(Liveness::ProbeRequest {
             member: Peer::B.id(),
         }),
@@ -128,7 +128,7 @@ fn overlay() -> Vec<Overlay<NodeId>> {
             component: None,
         },
         Overlay::Disconnect {
-            parting: Parting::Evicted,
+            disconnect_reason: DisconnectReason::Evicted,
         },
         Overlay::Shuffle {
             origin: a,
@@ -200,14 +200,14 @@ fn claims() -> Vec<Claim<NodeId>> {
     let claim = |peer: Peer, status| Claim {
         member: peer.id(),
         incarnation: 1,
-        beat: 0,
+        refutation_seq: 0,
         status,
     };
     vec![
         claim(Peer::B, Status::Suspect),
         claim(Peer::Me, Status::Unreachable),
         Claim {
-            beat: 1,
+            refutation_seq: 1,
             ..claim(Peer::B, Status::Alive)
         },
         Claim {

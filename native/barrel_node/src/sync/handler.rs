@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use barrel_members::{Heard, MAX_BEAT};
+use barrel_members::{ClaimOutcome, MAX_REFUTATION_SEQ};
 use barrel_ormap::Summary;
 use bytes::Bytes;
 use rand::RngExt;
@@ -57,7 +57,7 @@ impl Node {
     /// Schedules a repair sync with exponential backoff.
     pub(crate) fn repair_later(&mut self, now: Now) {
         let wait = REPAIR_DELAY.saturating_mul(1 << self.repair_attempts.min(8));
-        self.schedule_repair(now.mono + wait.min(self.config.compare_period.max(REPAIR_DELAY)));
+        self.schedule_repair(now.mono + wait.min(self.config.sync_period.max(REPAIR_DELAY)));
     }
 
     fn schedule_repair(&mut self, at: Duration) {
@@ -68,7 +68,7 @@ impl Node {
         if self.members.has_left() {
             // A node that has left has no sync partners.
             self.repair_at = None;
-            self.sync_at = self.sync_at.max(now.mono + self.config.compare_period);
+            self.sync_at = self.sync_at.max(now.mono + self.config.sync_period);
             return;
         }
         self.catch_up(now);
@@ -109,7 +109,7 @@ impl Node {
     }
 
     pub(crate) fn next_sync_at(&mut self, now: Duration) -> Duration {
-        now + self.config.compare_period * self.rng.random_range(75..=125) / 100
+        now + self.config.sync_period * self.rng.random_range(75..=125) / 100
     }
 
     fn partner(&mut self) -> Option<NodeId> {
@@ -266,7 +266,7 @@ impl Node {
         last: bool,
     ) {
         let mut wants = self.stores.wants(topic, peer, theirs);
-        while let Some(want) = self.stores.poll_doubt(topic) {
+        while let Some(want) = self.stores.poll_repair(topic) {
             let origin = want.origin;
             self.rounds.start_fetch(now.mono, origin, topic);
             self.send_sync(
@@ -358,13 +358,13 @@ impl Node {
     ) {
         for claim in claims {
             match self.members.handle_claim(now.mono, peer, claim) {
-                Heard::New => self.tree.announce(now.mono, claim_id(&claim), peer),
-                Heard::Refused if claim.beat > MAX_BEAT => {
+                ClaimOutcome::New => self.tree.announce(now.mono, claim_id(&claim), peer),
+                ClaimOutcome::Refused if claim.refutation_seq > MAX_REFUTATION_SEQ => {
                     self.report_violation(now, peer, Violation::Claims);
                     return;
                 }
-                Heard::Refused => self.on_refused_claim(now, peer),
-                Heard::Known | Heard::Unwanted => {}
+                ClaimOutcome::Refused => self.on_refused_claim(now, peer),
+                ClaimOutcome::Known | ClaimOutcome::Unwanted => {}
             }
         }
         self.rounds.end(peer, Topic::CLAIMS);

@@ -3,7 +3,7 @@
 //! The liveness messages.
 //!
 //! ```text
-//! claim  member 16 bytes, incarnation varint, beat varint,
+//! claim  member 16 bytes, incarnation varint, refutation_seq varint,
 //!        status u8: 0 alive, 1 suspect, 2 unreachable, 3 left
 //!
 //! 48 pass on        claim
@@ -24,7 +24,7 @@ pub(super) const KINDS: std::ops::RangeInclusive<u8> = 48..=50;
 
 pub(super) fn write(out: &mut Writer, msg: &Message<NodeId>) {
     match msg {
-        Message::PassOn(claim) => {
+        Message::DirectClaim(claim) => {
             out.u8(48);
             write_claim(out, claim);
         }
@@ -39,7 +39,7 @@ pub(super) fn write(out: &mut Writer, msg: &Message<NodeId>) {
 
 pub(super) fn read(kind: u8, from: &mut Reader) -> Read<Message<NodeId>> {
     Ok(match kind {
-        48 => Message::PassOn(read_claim(from)?),
+        48 => Message::DirectClaim(read_claim(from)?),
         49 => Message::ProbeRequest { member: id(from)? },
         50 => Message::ProbeAnswer {
             member: id(from)?,
@@ -67,7 +67,7 @@ pub(crate) fn decode_claim(bytes: Bytes) -> Read<Claim<NodeId>> {
 pub(super) fn write_claim(out: &mut Writer, claim: &Claim<NodeId>) {
     out.raw(&claim.member.0)
         .varint(claim.incarnation)
-        .varint(u64::from(claim.beat));
+        .varint(u64::from(claim.refutation_seq));
     out.u8(match claim.status {
         Status::Alive => 0,
         Status::Suspect => 1,
@@ -80,7 +80,7 @@ pub(super) fn read_claim(from: &mut Reader) -> Read<Claim<NodeId>> {
     Ok(Claim {
         member: id(from)?,
         incarnation: from.varint()?,
-        beat: u32::try_from(from.varint()?).map_err(|_| Malformed)?,
+        refutation_seq: u32::try_from(from.varint()?).map_err(|_| Malformed)?,
         status: match from.u8()? {
             0 => Status::Alive,
             1 => Status::Suspect,
@@ -108,19 +108,19 @@ mod tests {
             Status::Unreachable,
             Status::Left,
         ]);
-        (node(), number(), any::<u32>(), status).prop_map(|(member, incarnation, beat, status)| {
-            Claim {
+        (node(), number(), any::<u32>(), status).prop_map(
+            |(member, incarnation, refutation_seq, status)| Claim {
                 member,
                 incarnation,
-                beat,
+                refutation_seq,
                 status,
-            }
-        })
+            },
+        )
     }
 
     fn message() -> impl Strategy<Value = Message<NodeId>> {
         prop_oneof![
-            claim().prop_map(Message::PassOn),
+            claim().prop_map(Message::DirectClaim),
             node().prop_map(|member| Message::ProbeRequest { member }),
             (node(), any::<bool>())
                 .prop_map(|(member, reachable)| Message::ProbeAnswer { member, reachable }),
@@ -140,7 +140,7 @@ mod tests {
         let claim = Claim {
             member,
             incarnation: u64::MAX,
-            beat: u32::MAX,
+            refutation_seq: u32::MAX,
             status: Status::Left,
         };
         assert_eq!(encode_claim(&claim).len(), 16 + 10 + 5 + 1);

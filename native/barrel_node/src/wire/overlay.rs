@@ -12,7 +12,7 @@
 //! 17 forward join  joiner 16 bytes, ttl u8, records
 //! 18 neighbor      high u8, component, records
 //! 19 reply         accepted u8, ids, component, records
-//! 20 disconnect    parting u8, records
+//! 20 disconnect    reason u8, records
 //! 21 shuffle       origin 16 bytes, ttl u8, ids, component, records
 //! 22 shuffle reply ids, component, records
 //! 23 probe         component, records
@@ -23,7 +23,7 @@
 //! 28 switch link     initiator 16 bytes, records
 //! ```
 
-use barrel_hyparview::{Component, MAX_PEERS, Message, Parting, Priority};
+use barrel_hyparview::{Component, DisconnectReason, MAX_PEERS, Message, Priority};
 use bytes::Bytes;
 
 use super::reader::{Malformed, Read, Reader};
@@ -61,12 +61,12 @@ pub(super) fn write(out: &mut Writer, msg: &Message<NodeId>, records: &[Bytes]) 
             write_ids(out, peers);
             write_component(out, component.as_ref());
         }
-        Message::Disconnect { parting } => {
-            out.u8(20).u8(match parting {
-                Parting::Evicted => 0,
-                Parting::Unwanted => 1,
-                Parting::Switched => 2,
-                Parting::Leaving => 3,
+        Message::Disconnect { disconnect_reason } => {
+            out.u8(20).u8(match disconnect_reason {
+                DisconnectReason::Evicted => 0,
+                DisconnectReason::Unwanted => 1,
+                DisconnectReason::Switched => 2,
+                DisconnectReason::Leaving => 3,
             });
         }
         Message::Shuffle {
@@ -132,11 +132,11 @@ pub(super) fn read(kind: u8, from: &mut Reader) -> Read<(Message<NodeId>, Vec<By
             component: read_component(from)?,
         },
         20 => Message::Disconnect {
-            parting: match from.u8()? {
-                0 => Parting::Evicted,
-                1 => Parting::Unwanted,
-                2 => Parting::Switched,
-                3 => Parting::Leaving,
+            disconnect_reason: match from.u8()? {
+                0 => DisconnectReason::Evicted,
+                1 => DisconnectReason::Unwanted,
+                2 => DisconnectReason::Switched,
+                3 => DisconnectReason::Leaving,
                 _ => return Err(Malformed),
             },
         },
@@ -220,11 +220,11 @@ mod tests {
 
     fn view_messages() -> impl Strategy<Value = Message<NodeId>> {
         let priority = select(vec![Priority::Low, Priority::High]);
-        let partings = [
-            Parting::Evicted,
-            Parting::Unwanted,
-            Parting::Switched,
-            Parting::Leaving,
+        let disconnect_reasons = [
+            DisconnectReason::Evicted,
+            DisconnectReason::Unwanted,
+            DisconnectReason::Switched,
+            DisconnectReason::Leaving,
         ];
         prop_oneof![
             Just(Message::Join),
@@ -240,7 +240,8 @@ mod tests {
                     component,
                 }
             }),
-            select(partings.to_vec()).prop_map(|parting| Message::Disconnect { parting }),
+            select(disconnect_reasons.to_vec())
+                .prop_map(|disconnect_reason| Message::Disconnect { disconnect_reason }),
             (node(), any::<u8>(), ids(), component()).prop_map(
                 |(origin, ttl, peers, component)| {
                     Message::Shuffle {

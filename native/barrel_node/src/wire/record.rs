@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::reader::{Malformed, Read, Reader};
 use super::writer::Writer;
 use crate::keys::Signature;
-use crate::record::{Claims, MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS};
+use crate::record::{MAX_ADDRESS, MAX_ADDRESSES, MAX_NAME, MAX_VOUCHERS, RecordClaims};
 
 /// Separates record signatures from all other signatures of the same key.
 const LABEL: &[u8] = b"barrel_p2p node record 1\0";
@@ -36,7 +36,7 @@ pub(super) fn signed_bytes(body: &[u8]) -> Vec<u8> {
     [LABEL, body].concat()
 }
 
-pub(super) fn write(claims: &Claims) -> Vec<u8> {
+pub(super) fn write(claims: &RecordClaims) -> Vec<u8> {
     debug_assert!(!claims.name.is_empty() && claims.name.len() <= MAX_NAME);
     debug_assert!(claims.addresses.len() <= MAX_ADDRESSES);
     debug_assert!(
@@ -62,10 +62,10 @@ pub(super) fn write(claims: &Claims) -> Vec<u8> {
 }
 
 /// Decodes the content and the signature.
-pub(super) fn read(bytes: &Bytes) -> Read<(Claims, Signature)> {
+pub(super) fn read(bytes: &Bytes) -> Read<(RecordClaims, Signature)> {
     let signed = bytes.len().checked_sub(64).ok_or(Malformed)?;
     let mut from = Reader::new(bytes.slice(..signed));
-    let claims = Claims {
+    let claims = RecordClaims {
         key: from.array()?,
         incarnation: from.varint()?,
         seq: from.varint()?,
@@ -104,7 +104,7 @@ mod tests {
     use super::super::samples::*;
     use super::*;
 
-    fn claims() -> impl Strategy<Value = Claims> {
+    fn claims() -> impl Strategy<Value = RecordClaims> {
         let address = vec(any::<u8>(), 1..=MAX_ADDRESS).prop_map(Bytes::from);
         let key = any::<[u8; 32]>();
         let numbers = (number(), number(), 1..=MAX_TTL_SECONDS, any::<(u16, u16)>());
@@ -112,7 +112,7 @@ mod tests {
         (key, numbers, name, vec(address, 0..=MAX_ADDRESSES)).prop_map(
             |(key, numbers, name, addresses)| {
                 let (incarnation, seq, ttl, (one, other)) = numbers;
-                Claims {
+                RecordClaims {
                     key,
                     name: name.into(),
                     addresses,
@@ -126,14 +126,14 @@ mod tests {
         )
     }
 
-    fn signed(claims: &Claims) -> Bytes {
+    fn signed(claims: &RecordClaims) -> Bytes {
         let mut bytes = write(claims);
         bytes.extend_from_slice(&[9; 64]);
         bytes.into()
     }
 
-    fn largest() -> Claims {
-        Claims {
+    fn largest() -> RecordClaims {
+        RecordClaims {
             key: [0xff; 32],
             name: "n".repeat(MAX_NAME).into(),
             addresses: vec![Bytes::from(vec![b'h'; MAX_ADDRESS]); MAX_ADDRESSES],
@@ -153,15 +153,15 @@ mod tests {
 
     #[test]
     fn an_empty_name_or_address_or_reversed_versions_are_refused() {
-        let nameless = Claims {
+        let nameless = RecordClaims {
             name: "".into(),
             ..largest()
         };
-        let backwards = Claims {
+        let backwards = RecordClaims {
             versions: (2, 1),
             ..largest()
         };
-        let empty_address = Claims {
+        let empty_address = RecordClaims {
             addresses: vec![Bytes::new()],
             ..largest()
         };
@@ -198,7 +198,7 @@ mod tests {
         /// No truncation check: cut at the vouchers, a record is well-formed but wrongly signed.
         #[test]
         fn vouchers_round_trip(claims in claims(), vouchers in vec(any::<u8>(), 1..=MAX_VOUCHERS)) {
-            let claims = Claims { vouchers: vouchers.into(), ..claims };
+            let claims = RecordClaims { vouchers: vouchers.into(), ..claims };
             let bytes = signed(&claims);
             prop_assert!(bytes.len() <= MAX_RECORD);
             prop_assert_eq!(read(&bytes), Ok((claims, [9; 64])));

@@ -185,7 +185,7 @@ pub fn graft_link() -> Vec<u8> {
 pub struct Claim {
     pub member: NodeId,
     pub incarnation: u64,
-    pub beat: u64,
+    pub refutation_seq: u64,
     pub status: u8,
 }
 
@@ -193,13 +193,13 @@ impl Claim {
     fn append_to(self, out: Builder) -> Builder {
         out.id(self.member)
             .n(self.incarnation)
-            .n(self.beat)
+            .n(self.refutation_seq)
             .u8(self.status)
     }
 
     /// Encodes the claim as a broadcast.
     pub fn gossip(self) -> Vec<u8> {
-        let seq = self.beat << 2 | u64::from(self.status);
+        let seq = self.refutation_seq << 2 | u64::from(self.status);
         let (origin, incarnation) = (self.member, self.incarnation);
         let id = BroadcastId {
             topic: CLAIMS,

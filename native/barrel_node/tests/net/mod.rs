@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use barrel_node::{
-    Claims, CloseReason, Config, Contact, Event, Identity, Keys, Link, LinkDown, Node, NodeId, Now,
-    Output, PublicKey, Signature, Standing, Table,
+    CloseReason, Config, Contact, Event, Identity, KeyTrust, Keys, Link, LinkDown, Node, NodeId,
+    Now, Output, PublicKey, RecordClaims, Signature, Table,
 };
 use bytes::Bytes;
 
@@ -35,18 +35,18 @@ impl Keys for ToyKeys {
     }
 
     /// The vouchers are the keys themselves.
-    fn follow(&self, claims: &Claims) -> Vec<NodeId> {
+    fn apply_vouchers(&self, claims: &RecordClaims) -> Vec<NodeId> {
         let (keys, _) = claims.vouchers.as_chunks();
         keys.iter().map(id_of).collect()
     }
 
-    fn standing(&self, name: &str, _key: &PublicKey) -> Standing {
+    fn key_trust(&self, name: &str, _key: &PublicKey) -> KeyTrust {
         if name.starts_with("untrusted") {
-            Standing::Refused
+            KeyTrust::Refused
         } else if name.starts_with("known") {
-            Standing::Placed
+            KeyTrust::Placed
         } else {
-            Standing::Unknown
+            KeyTrust::Unknown
         }
     }
 }

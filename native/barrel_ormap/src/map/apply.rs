@@ -25,7 +25,7 @@ pub struct Applied {
 
 /// Why a delta was not applied. Nothing has changed, unless the variant says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum ApplyError {
     /// The delta is invalid. The sender is at fault.
     Malformed(Malformed),
     /// A peer has operations of this incarnation that this replica did not write: the key or the
@@ -51,14 +51,14 @@ impl LwwMap {
     /// Applies a peer's answer and advances the clock to its stamps.
     ///
     /// # Errors
-    /// See [`Refused`].
+    /// See [`ApplyError`].
     pub fn apply(
         &mut self,
         now: Now,
         clock: &mut Clock,
         from: OriginKey,
         delta: MapDelta,
-    ) -> Result<Applied, Refused> {
+    ) -> Result<Applied, ApplyError> {
         self.apply_from(now, clock, Some(from), delta)
     }
 
@@ -66,13 +66,13 @@ impl LwwMap {
     /// removals does not come from the peer that forwarded it.
     ///
     /// # Errors
-    /// See [`Refused`].
-    pub fn hear(
+    /// See [`ApplyError`].
+    pub fn apply_broadcast(
         &mut self,
         now: Now,
         clock: &mut Clock,
         delta: MapDelta,
-    ) -> Result<Applied, Refused> {
+    ) -> Result<Applied, ApplyError> {
         self.apply_from(now, clock, None, delta)
     }
 
@@ -82,18 +82,18 @@ impl LwwMap {
         clock: &mut Clock,
         from: Option<OriginKey>,
         delta: MapDelta,
-    ) -> Result<Applied, Refused> {
-        delta.validate().map_err(Refused::Malformed)?;
+    ) -> Result<Applied, ApplyError> {
+        delta.validate().map_err(ApplyError::Malformed)?;
         let name = LogName {
             origin: delta.delta.origin,
             inc: delta.delta.inc,
         };
         if name == self.me && delta.delta.to > self.seq.max(self.lost) {
             self.clash = self.clash.max(Some(name.inc));
-            return Err(Refused::Clash);
+            return Err(ApplyError::Clash);
         }
         if name == self.me && delta.delta.from > self.seq {
-            return Err(Refused::TooManyHoles);
+            return Err(ApplyError::TooManyHoles);
         }
         self.set_time(now, clock);
         self.renew_resets();
@@ -179,29 +179,29 @@ impl LwwMap {
         peer: Option<OriginKey>,
         name: LogName,
         delta: MapDelta,
-    ) -> Result<Applied, Refused> {
+    ) -> Result<Applied, ApplyError> {
         let (from, to) = (delta.delta.from, delta.delta.to);
         let known = self.logs.get(&name);
         if self.is_closed(name) || known.is_some_and(|log| log.applied.contains_all(from, to)) {
             return Ok(Applied::default());
         }
         if known.is_some_and(|log| !log.applied.admits(from, to, MAX_RANGES)) {
-            return Err(Refused::TooManyHoles);
+            return Err(ApplyError::TooManyHoles);
         }
         self.check_reset(peer, name, &delta)?;
         if !self.has_room(self.new_entries(clock, name, &delta)) {
-            return Err(Refused::Full);
+            return Err(ApplyError::Full);
         }
         if !self.has_room_for_log(name) {
-            return Err(Refused::TooManyLogs);
+            return Err(ApplyError::TooManyLogs);
         }
         let until = self.until_too_far(clock, name, &delta);
         if until <= from {
-            return Err(Refused::TooFarAhead);
+            return Err(ApplyError::TooFarAhead);
         }
         let latest = self.add_entries(clock, peer, name, &delta, until);
         if until < to {
-            return Err(Refused::TooFarAhead);
+            return Err(ApplyError::TooFarAhead);
         }
         Ok(Applied { new: true, latest })
     }

@@ -56,7 +56,7 @@ impl LwwMap {
         self.clash.take().filter(|inc| *inc >= self.me.inc)
     }
 
-    /// Continues with a new incarnation, after [`Refused::Clash`](super::Refused::Clash) or after
+    /// Continues with a new incarnation, after [`ApplyError::Clash`](super::ApplyError::Clash) or after
     /// the node has taken a new one. The live entries of the old incarnation are rewritten, because
     /// peers may have different operations under their dots.
     pub fn reincarnate(&mut self, inc: u64) {

@@ -27,7 +27,7 @@ use crate::hlc::{Hlc, Now};
 use crate::key::OriginKey;
 use crate::ranges::RangeSet;
 
-use super::apply::{Applied, Refused};
+use super::apply::{Applied, ApplyError};
 use super::delta::MapDelta;
 use super::entry::{Entry, FIRST, LogName};
 use super::log::MAX_RANGES;
@@ -101,7 +101,7 @@ impl LwwMap {
         from: Option<OriginKey>,
         name: LogName,
         delta: &MapDelta,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), ApplyError> {
         #[cfg(feature = "mutants")]
         if self.is(super::Mutant::NoReset) {
             return Ok(());
@@ -116,7 +116,7 @@ impl LwwMap {
             return Ok(());
         }
         let Some(from) = from.filter(|_| delta.collected.epoch > 0) else {
-            return Err(Refused::Unconfirmed);
+            return Err(ApplyError::Unconfirmed);
         };
         let begins = self.resets.get_mut(from).is_none();
         if begins {
@@ -124,8 +124,8 @@ impl LwwMap {
         }
         match self.resets.get_mut(from) {
             Some(reset) if reset.pending.is_empty() => Ok(()),
-            _ if begins => Err(Refused::NeedsReset),
-            _ => Err(Refused::Unconfirmed),
+            _ if begins => Err(ApplyError::NeedsReset),
+            _ => Err(ApplyError::Unconfirmed),
         }
     }
 

@@ -10,7 +10,7 @@ use crate::live::Entry;
 use crate::ranges::Coverage;
 #[cfg(feature = "mutants")]
 use crate::registry::Mutant;
-use crate::registry::{Budget, Limits, Refused};
+use crate::registry::{Budget, Limits, RegistryError};
 
 /// The parameters of a merge other than the delta.
 pub(crate) struct MergeContext<'a> {
@@ -38,7 +38,7 @@ impl Slot {
         &mut self,
         delta: &Delta,
         context: &MergeContext<'_>,
-    ) -> (Effect, Result<(), Refused>) {
+    ) -> (Effect, Result<(), RegistryError>) {
         let gaps = !self.cloud().is_empty();
         let mut effect = Effect {
             gaps,
@@ -55,10 +55,10 @@ impl Slot {
         delta: &Delta,
         context: &MergeContext<'_>,
         effect: &mut Effect,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RegistryError> {
         let claims = self.is_claim_valid(delta);
         if claims && !self.admits(delta.from, delta.to, context.limits.max_cloud) {
-            return Err(Refused::TooManyHoles);
+            return Err(RegistryError::TooManyHoles);
         }
         // Marking operations as applied may split a dead range in two.
         let cuts = claims && self.dead().contains_all(delta.from, delta.to + 1);
@@ -109,7 +109,7 @@ impl Slot {
         list: &[Removal],
         context: &MergeContext<'_>,
         effect: &mut Effect,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RegistryError> {
         let inside = |seq: u64| delta.from < seq && seq <= delta.to;
         let early = |slot: &Self, seq: u64| {
             !inside(seq) && !slot.contains(seq) && !slot.dead().contains(seq)
@@ -140,7 +140,7 @@ impl Slot {
         claimed: (u64, u64),
         context: &MergeContext<'_>,
         effect: &mut Effect,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RegistryError> {
         let mut keep: Vec<u64> = set
             .live
             .iter()
@@ -170,7 +170,7 @@ impl Slot {
         delta: &Delta,
         context: &MergeContext<'_>,
         effect: &mut Effect,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RegistryError> {
         let is_new = |slot: &Self, seq: u64| !slot.contains(seq) && !slot.dead().contains(seq);
         let (mut entries, mut bytes) = (0, 0);
         for add in delta.adds.iter().filter(|add| is_new(self, add.seq)) {
@@ -200,7 +200,7 @@ impl Slot {
         set: &LiveSet,
         context: &MergeContext<'_>,
         effect: &mut Effect,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RegistryError> {
         if !context.from_origin {
             return Ok(());
         }
@@ -240,9 +240,9 @@ impl Slot {
         Ok(())
     }
 
-    fn admit_dead(&self, more: usize, context: &MergeContext<'_>) -> Result<(), Refused> {
+    fn admit_dead(&self, more: usize, context: &MergeContext<'_>) -> Result<(), RegistryError> {
         if more > 0 && self.dead().len() + more > context.limits.max_dead {
-            return Err(Refused::TooManyHoles);
+            return Err(RegistryError::TooManyHoles);
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ impl Slot {
         bytes: usize,
         context: &MergeContext<'_>,
         effect: &Effect,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), RegistryError> {
         let limits = context.limits;
         let freed: usize = effect
             .removed
@@ -264,13 +264,13 @@ impl Slot {
         if entries == 0 {
             Ok(())
         } else if self.live().len() + entries > limits.max_origin_entries {
-            Err(Refused::Full(Budget::OriginEntries))
+            Err(RegistryError::Full(Budget::OriginEntries))
         } else if self.bytes() + bytes > limits.max_origin_bytes {
-            Err(Refused::Full(Budget::OriginBytes))
+            Err(RegistryError::Full(Budget::OriginBytes))
         } else if entries > context.room.0 + effect.removed.len() {
-            Err(Refused::Full(Budget::Entries))
+            Err(RegistryError::Full(Budget::Entries))
         } else if bytes > context.room.1 + freed {
-            Err(Refused::Full(Budget::Bytes))
+            Err(RegistryError::Full(Budget::Bytes))
         } else {
             Ok(())
         }

@@ -2,7 +2,7 @@
 
 //! Applies the deltas of other nodes.
 
-use super::{Budget, Config, Gone, Refused, Registry};
+use super::{Budget, Config, Registry, RegistryError, RemovalCause};
 use crate::delta::{Delta, Malformed, Removes};
 use crate::key::OriginKey;
 use crate::origin::{Effect, Slot};
@@ -23,36 +23,36 @@ impl Registry {
     /// The incarnation is trusted. The caller must check it against a signed record of the origin.
     ///
     /// # Errors
-    /// See [`Refused`]. If an entry budget is used up, the delta's removals are still applied.
+    /// See [`RegistryError`]. If an entry budget is used up, the delta's removals are still applied.
     /// Otherwise nothing has changed.
-    pub fn apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, Refused> {
+    pub fn apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
         let result = self.try_apply(peer, delta);
         match result {
             Ok(Applied { new: true, .. }) => self.counters.applied += 1,
             Ok(_) => self.counters.duplicates += 1,
-            Err(Refused::Full(_)) => self.counters.full += 1,
-            Err(Refused::TooManyHoles) => self.counters.too_many_holes += 1,
-            Err(Refused::Malformed(_)) => self.counters.malformed += 1,
+            Err(RegistryError::Full(_)) => self.counters.full += 1,
+            Err(RegistryError::TooManyHoles) => self.counters.too_many_holes += 1,
+            Err(RegistryError::Malformed(_)) => self.counters.malformed += 1,
             Err(_) => {}
         }
         self.check_touched(delta.origin);
         result
     }
 
-    fn try_apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, Refused> {
+    fn try_apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
         delta.validate()?;
         if delta.adds.iter().any(|add| add.writer.is_some()) {
-            return Err(Refused::Malformed(Malformed::Entry));
+            return Err(RegistryError::Malformed(Malformed::Entry));
         }
         let origin = delta.origin;
         if origin == self.me {
             return self.apply_own(delta);
         }
         if self.departed.covers(origin, delta.inc) {
-            return Err(Refused::Old);
+            return Err(RegistryError::Old);
         }
         match self.slots.slot(origin).map(|slot| slot.inc) {
-            Some(inc) if delta.inc < inc => Err(Refused::Old),
+            Some(inc) if delta.inc < inc => Err(RegistryError::Old),
             Some(inc) if delta.inc == inc => self.apply_known(peer, delta),
             #[cfg(feature = "mutants")]
             Some(_) if self.config.mutant == Some(super::Mutant::KeepOldIncarnation) => {
@@ -64,17 +64,17 @@ impl Registry {
     }
 
     /// Handles a delta with this node's key: an echo, or a clash.
-    fn apply_own(&mut self, delta: &Delta) -> Result<Applied, Refused> {
+    fn apply_own(&mut self, delta: &Delta) -> Result<Applied, RegistryError> {
         if self.detect_clash(delta.inc, delta.to) {
-            Err(Refused::Clash(delta.inc))
+            Err(RegistryError::Clash(delta.inc))
         } else if delta.inc < self.incarnation() {
-            Err(Refused::Old)
+            Err(RegistryError::Old)
         } else {
             Ok(Applied::default())
         }
     }
 
-    fn apply_known(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, Refused> {
+    fn apply_known(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
         let origin = delta.origin;
         let room = self.room();
         let merge = |slot: &mut Slot, config: &Config| {
@@ -91,11 +91,11 @@ impl Registry {
     }
 
     /// Applies the first delta of a new origin or incarnation, replacing any older log.
-    fn apply_new(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, Refused> {
+    fn apply_new(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
         let origin = delta.origin;
         let old = self.slots.slot(origin);
         if old.is_none() && self.slots.len() >= self.config.limits.max_origins {
-            return Err(Refused::Full(Budget::Origins));
+            return Err(RegistryError::Full(Budget::Origins));
         }
         let (entries, bytes) = self.room();
         let freed = old.map_or((0, 0), |slot| (slot.live().len(), slot.bytes()));
@@ -107,7 +107,7 @@ impl Registry {
         self.repairs.remove(&origin);
         self.resume_advertising(origin);
         if let Some(old) = self.put_slot(slot) {
-            self.queue_log_removal(&old, Gone::Reborn);
+            self.queue_log_removal(&old, RemovalCause::Restarted);
         }
         let applied = self.applied(origin, &effect);
         self.queue_changes(origin, effect);

@@ -40,7 +40,7 @@ pub enum Change {
         /// Key and last value.
         pair: Pair,
         /// The reason.
-        gone: Gone,
+        gone: RemovalCause,
     },
     /// The reader was too slow and must discard its state. All visible entries follow.
     Reset,
@@ -50,7 +50,7 @@ pub enum Change {
 
 /// Why an entry is no longer visible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Gone {
+pub enum RemovalCause {
     /// Its origin removed it.
     Removed,
     /// Its origin is unreachable. The entry is shown again when the origin returns.
@@ -58,7 +58,7 @@ pub enum Gone {
     /// Its origin has left the cluster.
     Departed,
     /// Its origin has started a new incarnation.
-    Reborn,
+    Restarted,
     /// Its origin was forgotten to make room for another.
     Forgotten,
 }
@@ -77,7 +77,7 @@ enum Queued {
         /// Dots to skip because their key has a later entry, in ascending order.
         superseded: Vec<u64>,
         /// Why the entries disappear; `None` if they appear.
-        gone: Option<Gone>,
+        gone: Option<RemovalCause>,
         /// Entries up to this dot have been reported.
         reported: u64,
     },
@@ -132,7 +132,7 @@ impl Changes {
                 (Some((_, old)), None) => Change::Removed {
                     origin,
                     pair: old.pair.clone(),
-                    gone: Gone::Removed,
+                    gone: RemovalCause::Removed,
                 },
                 (None, Some((_, new))) => Change::Added {
                     origin,
@@ -155,7 +155,7 @@ impl Changes {
         &mut self,
         origin: OriginKey,
         body: Option<Arc<Body>>,
-        gone: Option<Gone>,
+        gone: Option<RemovalCause>,
     ) {
         if let Some(body) = body.filter(|body| !body.live.is_empty()) {
             let (reported, superseded) = (0, body.superseded());

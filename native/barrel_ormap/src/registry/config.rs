@@ -132,7 +132,7 @@ pub enum Budget {
 
 /// Why a delta or a write was refused. Nothing has changed, unless the variant says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum RegistryError {
     /// The delta is invalid. The sender is at fault.
     Malformed(Malformed),
     /// The delta is of an earlier or departed incarnation of its origin. This is normal, and the
@@ -150,7 +150,7 @@ pub enum Refused {
     TooLong,
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for RegistryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(what) => write!(f, "malformed delta: {what:?}"),
@@ -163,9 +163,9 @@ impl fmt::Display for Refused {
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for RegistryError {}
 
-impl From<Malformed> for Refused {
+impl From<Malformed> for RegistryError {
     fn from(what: Malformed) -> Self {
         Self::Malformed(what)
     }

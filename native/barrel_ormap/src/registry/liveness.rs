@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use super::{Gone, Refused, Registry};
+use super::{Registry, RegistryError, RemovalCause};
 use crate::key::OriginKey;
 use crate::origin::Slot;
 
@@ -41,7 +41,7 @@ impl Registry {
         }
         if let Some(slot) = self.slots.slot(origin) {
             self.changes
-                .push_all(origin, slot.share(), Some(Gone::Hidden));
+                .push_all(origin, slot.share(), Some(RemovalCause::Hidden));
         }
         let (since, phase) = (now, Phase::Hidden);
         self.schedule_timeout(Absence { since, phase });
@@ -72,8 +72,8 @@ impl Registry {
     /// earlier incarnations are removed.
     ///
     /// # Errors
-    /// The same as for an empty delta of that incarnation; see [`Refused`].
-    pub fn begin(&mut self, origin: OriginKey, inc: u64) -> Result<(), Refused> {
+    /// The same as for an empty delta of that incarnation; see [`RegistryError`].
+    pub fn start_incarnation(&mut self, origin: OriginKey, inc: u64) -> Result<(), RegistryError> {
         let delta = Slot::new(origin, inc).empty_delta();
         self.apply(origin, &delta).map(|_| ())
     }
@@ -87,7 +87,7 @@ impl Registry {
         self.departed
             .insert(origin, inc, true, self.config.limits.max_departed);
         if self.slots.slot(origin).is_some_and(|slot| slot.inc <= inc) {
-            self.drop_log(origin, Gone::Departed);
+            self.drop_log(origin, RemovalCause::Departed);
         }
         if self.slots.slot(origin).is_none() {
             self.absent.remove(&origin);
@@ -99,13 +99,13 @@ impl Registry {
         if origin == self.me {
             return;
         }
-        self.drop_log(origin, Gone::Forgotten);
+        self.drop_log(origin, RemovalCause::Forgotten);
         self.absent.remove(&origin);
         self.departed.readmit(origin);
     }
 
     /// Drops a log and queues the removal of its entries.
-    fn drop_log(&mut self, origin: OriginKey, gone: Gone) {
+    fn drop_log(&mut self, origin: OriginKey, gone: RemovalCause) {
         if let Some(slot) = self.remove_slot(origin) {
             self.queue_log_removal(&slot, gone);
             self.bound_changes();

@@ -5,7 +5,7 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
-use super::{Budget, Refused, Registry};
+use super::{Budget, Registry, RegistryError};
 use crate::delta::{Delta, MAX_BATCH, MAX_CHUNK, MAX_PAIR};
 use crate::hlc::Hlc;
 use crate::key::OriginKey;
@@ -49,9 +49,9 @@ impl Registry {
     ///
     /// # Errors
     /// A budget is used up, or key or value is too long. Nothing has changed.
-    pub fn insert(&mut self, key: &[u8], value: &[u8], hlc: Hlc) -> Result<(), Refused> {
+    pub fn insert(&mut self, key: &[u8], value: &[u8], hlc: Hlc) -> Result<(), RegistryError> {
         if key.len() + value.len() > MAX_PAIR {
-            return Err(Refused::TooLong);
+            return Err(RegistryError::TooLong);
         }
         let old = self.own.get(key).copied();
         self.admit_own(key.len() + value.len() + ENTRY_OVERHEAD, old)?;
@@ -86,7 +86,7 @@ impl Registry {
     /// Returns a copy of this registry for the node `me`, sharing its memory. For simulations that
     /// start with converged nodes. If the log of `me` has the incarnation `inc`, it is continued.
     #[must_use]
-    pub fn seen_by(&self, me: OriginKey, inc: u64) -> Self {
+    pub fn clone_for(&self, me: OriginKey, inc: u64) -> Self {
         let mut other = Self { me, ..self.clone() };
         other.changes.clear();
         other.own.clear();
@@ -156,20 +156,20 @@ impl Registry {
         clash
     }
 
-    fn admit_own(&self, bytes: usize, old: Option<u64>) -> Result<(), Refused> {
+    fn admit_own(&self, bytes: usize, old: Option<u64>) -> Result<(), RegistryError> {
         let (limits, counters, slot) = (&self.config.limits, &self.counters, self.own_slot());
         let old = old.and_then(|seq| slot.live().entry(seq));
         let entries = usize::from(old.is_none());
         let freed = old.map_or(0, |entry| entry.pair.bytes() + ENTRY_OVERHEAD);
         let within = |used: usize, limit: usize| used + bytes <= limit + freed;
         if slot.live().len() + entries > limits.max_origin_entries {
-            Err(Refused::Full(Budget::OriginEntries))
+            Err(RegistryError::Full(Budget::OriginEntries))
         } else if !within(slot.bytes(), limits.max_origin_bytes) {
-            Err(Refused::Full(Budget::OriginBytes))
+            Err(RegistryError::Full(Budget::OriginBytes))
         } else if counters.entries + entries > limits.max_entries {
-            Err(Refused::Full(Budget::Entries))
+            Err(RegistryError::Full(Budget::Entries))
         } else if !within(counters.bytes, limits.max_bytes) {
-            Err(Refused::Full(Budget::Bytes))
+            Err(RegistryError::Full(Budget::Bytes))
         } else {
             Ok(())
         }

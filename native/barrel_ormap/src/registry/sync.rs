@@ -62,7 +62,7 @@ impl Registry {
     /// Returns a request to repair a log that differs from a peer's copy. Send it only to the log's
     /// origin: no other node knows which copy is correct.
     #[must_use]
-    pub fn poll_doubt(&mut self) -> Option<Want> {
+    pub fn poll_repair(&mut self) -> Option<Want> {
         let (origin, repair) = self.repairs.iter_mut().find(|(_, repair)| !repair.asked)?;
         repair.asked = true;
         let slot = self.slots.slot(*origin)?;

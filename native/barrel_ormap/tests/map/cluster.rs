@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use barrel_ormap::map::{Config, LogName, Record, RecordId, Refused};
+use barrel_ormap::map::{ApplyError, Config, LogName, Record, RecordId};
 use barrel_ormap::{Clock, Hlc, LwwMap, MapDelta, Now, OriginKey};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -336,10 +336,11 @@ impl Cluster {
         let Node { map, clock, .. } = &mut self.nodes[to];
         let applied = match from {
             Some(from) => map.apply(now, clock, key_of(from), delta),
-            None => map.hear(now, clock, delta),
+            None => map.apply_broadcast(now, clock, delta),
         };
         match applied {
-            Ok(_) | Err(Refused::NeedsReset | Refused::Unconfirmed | Refused::TooFarAhead) => {}
+            Ok(_)
+            | Err(ApplyError::NeedsReset | ApplyError::Unconfirmed | ApplyError::TooFarAhead) => {}
             Err(refused) => panic!("{refused:?}"),
         }
     }

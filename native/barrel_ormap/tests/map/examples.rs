@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use barrel_ormap::delta::MAX_PAIR;
-use barrel_ormap::map::{Change, Config, Corrupt, Mode, PutError, RecordId, Refused};
+use barrel_ormap::map::{ApplyError, Change, Config, Corrupt, Mode, PutError, RecordId};
 use barrel_ormap::{LwwMap, Pair};
 
 use crate::cluster::{START, difference, key_of, shown, values};
@@ -327,7 +327,7 @@ fn a_reused_incarnation_is_detected_and_loses_nothing() {
     // The same incarnation starts again, empty, because its clock was set back.
     let mut a = node(1, 1, config());
     assert_eq!(a.map.poll_clash(), None);
-    assert_eq!(a.apply_from(&b, old), Err(Refused::Clash));
+    assert_eq!(a.apply_from(&b, old), Err(ApplyError::Clash));
     a.put("after", "value");
     assert_eq!(a.map.poll_clash(), Some(1));
     assert_eq!(a.map.poll_clash(), None, "a clash is reported once");
@@ -455,7 +455,7 @@ fn records_saved_under_higher_limits_stay_and_new_values_are_refused() {
     let mut newcomer = node(9, 1, config());
     newcomer.put("of 9", "value");
     let delta = newcomer.map.commit().expect("a write");
-    assert_eq!(again.apply_from(&newcomer, delta), Err(Refused::Full));
+    assert_eq!(again.apply_from(&newcomer, delta), Err(ApplyError::Full));
     // Removals free space.
     for key in 0..5 {
         assert!(again.remove(&format!("{key}")));

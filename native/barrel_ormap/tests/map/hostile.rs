@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use barrel_ormap::map::{Birth, Collected, Config, LogName, Record, RecordId, Refused};
+use barrel_ormap::map::{ApplyError, Birth, Collected, Config, LogName, Record, RecordId};
 use barrel_ormap::{
     Add, Clock, Delta, Hlc, LiveSet, LwwMap, MapDelta, Now, OriginKey, Pair, Removes, Summary, Want,
 };
@@ -241,7 +241,7 @@ fn a_flood_of_future_stamps_blocks_only_its_own_log() {
         &[START, 1 << 47, 1 << 47, 1 << 47, 1 << 47, START],
     );
     let applied = map.apply(now, &mut clock, key_of(1), flood);
-    assert_eq!(applied, Err(Refused::TooFarAhead));
+    assert_eq!(applied, Err(ApplyError::TooFarAhead));
     assert_eq!(map.stats().parked, 3);
     assert!(map.covers(key_of(1), 1, 4) && !map.covers(key_of(1), 1, 5));
     let honest = delta_with_stamps(key_of(2), 0, &[START + 100]);
@@ -262,6 +262,6 @@ fn too_many_holes_are_refused() {
         let delta = delta_with_stamps(key_of(1), 2 * n, &[START]);
         map.apply(now, &mut clock, key_of(1), delta).err()
     });
-    assert_eq!(refused, Some(Refused::TooManyHoles));
+    assert_eq!(refused, Some(ApplyError::TooManyHoles));
     assert_eq!(map.stats().holes, 1024);
 }

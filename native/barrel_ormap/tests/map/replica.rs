@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use barrel_ormap::map::{Change, Config, Refused};
+use barrel_ormap::map::{ApplyError, Change, Config};
 use barrel_ormap::{Clock, LwwMap, MapDelta, Now};
 
 use crate::cluster::{START, difference, key_of};
@@ -59,7 +59,7 @@ impl Node {
             .and_then(|value| str::from_utf8(value).ok())
     }
 
-    pub(crate) fn apply_from(&mut self, from: &Self, delta: MapDelta) -> Result<bool, Refused> {
+    pub(crate) fn apply_from(&mut self, from: &Self, delta: MapDelta) -> Result<bool, ApplyError> {
         let applied = self
             .map
             .apply(self.now, &mut self.clock, from.map.me().origin, delta);

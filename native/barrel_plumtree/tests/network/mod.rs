@@ -18,7 +18,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
-use barrel_plumtree::{Config, Event, Message, Output, Plumtree, Seen, Verdict};
+use barrel_plumtree::{Config, DeliveryOutcome, Event, Message, Output, Plumtree, Seen};
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -381,7 +381,8 @@ impl Network {
                     let node = &mut self.nodes[peer];
                     let new = node.store.seen.insert(id);
                     assert!(new, "{id} is delivered to {peer} twice");
-                    node.tree.handle_verdict(self.now, from, id, Verdict::New);
+                    node.tree
+                        .handle_delivery_outcome(self.now, from, id, DeliveryOutcome::New);
                     self.reports[id].delivered(self.now, round);
                 }
                 Output::Event(Event::Lost { id, .. }) => self.reports[id].lost += 1,

@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use crate::link::gate::{Gate, GateDecision, Pressure};
 use crate::link::hub::Hub;
-use crate::util::panics::watched;
+use crate::util::panics::catch_panic_async;
 
 /// Accepts connections until the socket fails.
 pub(super) async fn accept_loop(hub: Arc<Hub>) {
@@ -51,7 +51,7 @@ pub(super) async fn accept_loop(hub: Arc<Hub>) {
         let task = tokio::spawn(async move {
             let _guard = guard;
             // A panic is logged, and the connection closes with the future.
-            let _ = watched("handshake", acceptor.accept_connection(connecting)).await;
+            let _ = catch_panic_async("handshake", acceptor.accept_connection(connecting)).await;
         });
         if gate.register(ticket, task.abort_handle(), from) {
             hub.report_pressure(Pressure::GiveUp, &gate);

@@ -1,6 +1,6 @@
 //! Delivers the result of an asynchronous operation, even if the endpoint closes first.
 
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// A callback that is called exactly once, even if its task panics or is dropped with the runtime.
 pub(super) struct Callback<T: 'static, F: FnOnce(T) + Send + 'static> {
@@ -32,7 +32,7 @@ impl<T: 'static, F: FnOnce(T) + Send + 'static> Callback<T, F> {
     pub(super) fn call(&mut self, value: T) {
         if let Some(call) = self.call.take() {
             // A panic in the callback is logged and has no other effect.
-            let _ = guarded("callback", || call(value));
+            let _ = catch_panic("callback", || call(value));
         }
     }
 }
@@ -47,7 +47,7 @@ impl<T: 'static, F: FnOnce(T) + Send + 'static> Drop for Callback<T, F> {
             return;
         };
         let notify = move || {
-            let _ = guarded("callback", || call(closed()));
+            let _ = catch_panic("callback", || call(closed()));
         };
         if std::thread::Builder::new().spawn(notify).is_err() {
             tracing::error!("cannot start a thread to report that the endpoint is closed");

@@ -50,7 +50,7 @@ pub struct Config {
     /// Silence after which this end of a link is moved to another port; `None`: never.
     pub path_watchdog: Option<Duration>,
     /// How long the [shutdown](super::Endpoint::shut_down) waits for a peer that reads nothing.
-    pub patience: Duration,
+    pub shutdown_stall_timeout: Duration,
     /// Most bytes sent and not acknowledged, per link.
     pub send_window: u64,
     /// Most bytes received and not read, per stream. The limit of a link is four times this.

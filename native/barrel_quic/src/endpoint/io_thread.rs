@@ -19,7 +19,7 @@ use crate::socket::cut::Cut;
 use crate::socket::paths::Paths;
 use crate::socket::udp::Icmp;
 use crate::socket::{self, EndpointSocket};
-use crate::util::panics::{guarded, watched};
+use crate::util::panics::{catch_panic, catch_panic_async};
 
 /// Pause after each closed-port report, so that a flood of forged reports costs little.
 const ICMP_PAUSE: Duration = Duration::from_millis(5);
@@ -70,7 +70,7 @@ pub(super) fn run_io_thread(
                 tokio::select! {
                     reason = serve => {
                         // A panic is logged. The endpoint ends in either case.
-                        let _ = guarded("endpoint", || upper.failed(&reason));
+                        let _ = catch_panic("endpoint", || upper.failed(&reason));
                     }
                     _ = stop.recv() => {}
                 }
@@ -122,22 +122,25 @@ fn start_tasks(
     if let Some((dir, period)) = &config.cert_dir {
         // A panic is logged; the certificate in use stays.
         let renewal = renew_periodically(Arc::clone(&certificate), dir.clone(), *period);
-        tokio::spawn(watched("renewal", renewal));
+        tokio::spawn(catch_panic_async("renewal", renewal));
     }
     let shared = (socket.cut(), Arc::clone(socket.counters()), certificate);
     if let Some(icmp) = paths.icmp() {
         // A panic is logged; a dead peer is noticed by the idle timeout then.
-        tokio::spawn(watched(
+        tokio::spawn(catch_panic_async(
             "hints",
             forward_closed_ports(icmp, Arc::downgrade(&hub)),
         ));
     }
     // A panic is logged. Unused sockets then stay open.
-    tokio::spawn(watched("sweep", sweep(paths, Arc::downgrade(&hub))));
+    tokio::spawn(catch_panic_async(
+        "sweep",
+        sweep(paths, Arc::downgrade(&hub)),
+    ));
     let serve = {
         let hub = Arc::clone(&hub);
         async move {
-            match watched("accept", accept_loop(hub)).await {
+            match catch_panic_async("accept", accept_loop(hub)).await {
                 Ok(()) => "the UDP socket failed".to_owned(),
                 Err(_) => "the accept task panicked".to_owned(),
             }

@@ -15,7 +15,7 @@ use super::receive_window::STALL;
 use super::turn::Runner;
 use crate::seam::{LinkEnd, Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// The streams of one connection that the layer above serves.
 #[derive(Default)]
@@ -181,7 +181,7 @@ impl Pump {
             }
             served.is_readable = false;
             let before = delivery.bytes;
-            let read = guarded("stream", || served.read(quic, link_end, &mut delivery));
+            let read = catch_panic("stream", || served.read(quic, link_end, &mut delivery));
             match read.unwrap_or(Err(StreamEnd::Panicked)) {
                 Err(end) => self.remove(id, end),
                 Ok(Reading::Drained) => drop(self.paused.remove(&id)),
@@ -212,7 +212,7 @@ impl Pump {
             return 0;
         };
         let (id, mut written) = (served.id, 0);
-        let outcome = guarded("stream", || served.write(quic, slice, &mut written));
+        let outcome = catch_panic("stream", || served.write(quic, slice, &mut written));
         if written > 0 {
             self.latest_ticket += 1;
             served.ticket = self.latest_ticket;
@@ -278,7 +278,7 @@ impl ServedStream {
             match chunks.next(usize::MAX) {
                 Ok(Some(chunk)) => {
                     #[cfg(feature = "faults")]
-                    crate::util::faults::strike(crate::util::faults::Fault::Read);
+                    crate::util::faults::inject(crate::util::faults::Fault::Read);
                     wanted = wanted.saturating_sub(chunk.bytes.len());
                     delivery.bytes += chunk.bytes.len() as u64;
                     self.events.data(chunk.bytes);
@@ -316,7 +316,7 @@ impl ServedStream {
             self.events.write(&mut self.offer);
             if !self.offer.is_empty() {
                 #[cfg(feature = "faults")]
-                crate::util::faults::strike(crate::util::faults::Fault::Write);
+                crate::util::faults::inject(crate::util::faults::Fault::Write);
                 continue;
             }
             if is_decided && !self.events.is_held_back() && !self.stream.is_reset() {

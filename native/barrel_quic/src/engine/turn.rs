@@ -14,7 +14,7 @@ use super::sender::Stop;
 use super::state::State;
 use crate::seam::{Code, LinkEnd};
 use crate::stream::Stream;
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// From this many bytes at once, traffic is *bulk* and is left to the I/O thread. It is a little less
 /// than one full system call carries, and takes about 0.1 ms.
@@ -131,7 +131,7 @@ impl Core {
         action: impl FnOnce(&mut State) -> T,
     ) -> Result<T, LinkEnd> {
         let state = slot.as_mut().ok_or(LinkEnd::Panicked)?;
-        let result = guarded("link", || action(state));
+        let result = catch_panic("link", || action(state));
         let has_news = std::mem::take(&mut state.has_news);
         if result.is_err() {
             // The state may be inconsistent. The peer's next packet gets a stateless reset.

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::Engine;
 use super::turn::Runner;
 use crate::socket::routes::MAIN;
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// The value of `holder` while the I/O thread reads the socket.
 const IO_THREAD: u64 = 0;
@@ -228,7 +228,7 @@ impl Watch {
         };
         engine.watcher.reads.fetch_add(1, Ordering::Relaxed);
         let udp = engine.socket.paths().main();
-        match guarded("socket", || {
+        match catch_panic("socket", || {
             engine.read_batch(router, (MAIN, udp), Runner::Scheduler)
         }) {
             Ok(Ok(batch)) if batch.cost > 0 || !was_signalled || udp.take_report().is_err() => {}

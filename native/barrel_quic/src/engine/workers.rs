@@ -57,7 +57,7 @@ impl Workers {
     ) -> Option<T> {
         let pool = self.pool.as_ref()?;
         // tokio panics if the system refuses the first thread.
-        let started = crate::util::panics::guarded("worker", || pool.spawn_blocking(work));
+        let started = crate::util::panics::catch_panic("worker", || pool.spawn_blocking(work));
         started.ok()?.await.ok()
     }
 }

@@ -9,11 +9,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use barrel_node::{Claims, Contact};
+use barrel_node::{Contact, RecordClaims};
 use tokio::sync::oneshot;
 
 use super::driver::Input;
-use super::{Above, Announcement, Shared, TAG, Way, WayRequest, new_channel};
+use super::{Announcement, DialInfo, DialInfoRequest, GossipHooks, Shared, TAG, new_channel};
 use crate::endpoint::Endpoint;
 use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
@@ -56,9 +56,9 @@ impl Dials {
         &mut self,
         shared: &Arc<Shared>,
         endpoint: &Weak<Endpoint>,
-        hooks: &Arc<dyn Above>,
+        hooks: &Arc<dyn GossipHooks>,
         contact: Contact,
-        record: Option<&Claims>,
+        record: Option<&RecordClaims>,
     ) -> Option<()> {
         let name = match (&contact, record) {
             (Contact::Peer(_), Some(claims)) => NodeName::parse(claims.name.as_bytes()).ok()?,
@@ -151,14 +151,14 @@ struct Dial {
     key: Option<PublicKey>,
     shared: Weak<Shared>,
     endpoint: Weak<Endpoint>,
-    hooks: Arc<dyn Above>,
+    hooks: Arc<dyn GossipHooks>,
     timeout: Duration,
 }
 
 impl Dial {
     /// Tries an existing link first, and dials if there is none.
     fn open_stream(self: Arc<Self>) {
-        self.open(Way::default(), |dial, error| match error {
+        self.open(DialInfo::default(), |dial, error| match error {
             // `ChangedKey`: the existing link leads to another node with this name.
             OpenError::NoAddress | OpenError::RefusedHere(Code::ChangedKey) => {
                 dial.resolve_and_dial()
@@ -172,24 +172,24 @@ impl Dial {
             return self.fail(OpenError::Closed);
         };
         let (answer, waiting) = oneshot::channel();
-        self.hooks.way(WayRequest {
+        self.hooks.resolve(DialInfoRequest {
             name: self.name.clone(),
             answer,
         });
         endpoint.spawn(async move {
-            let mut way = waiting.await.unwrap_or_default();
+            let mut dial_info = waiting.await.unwrap_or_default();
             // The addresses in the peer's record come first.
-            let resolved = std::mem::take(&mut way.addresses);
-            way.addresses.clone_from(&self.addresses);
+            let resolved = std::mem::take(&mut dial_info.addresses);
+            dial_info.addresses.clone_from(&self.addresses);
             let unknown = resolved
                 .into_iter()
                 .filter(|one| !self.addresses.contains(one));
-            way.addresses.extend(unknown);
-            self.open(way, |dial, error| dial.fail(error));
+            dial_info.addresses.extend(unknown);
+            self.open(dial_info, |dial, error| dial.fail(error));
         });
     }
 
-    fn open(self: Arc<Self>, way: Way, failed: fn(Arc<Self>, OpenError)) {
+    fn open(self: Arc<Self>, dial_info: DialInfo, failed: fn(Arc<Self>, OpenError)) {
         let (Some(endpoint), Some(shared)) = (self.endpoint.upgrade(), self.shared.upgrade())
         else {
             return self.fail(OpenError::Closed);
@@ -197,9 +197,9 @@ impl Dial {
         let channel = new_channel(&shared.inputs);
         let request = OpenRequest {
             name: self.name.clone(),
-            addresses: way.addresses,
+            addresses: dial_info.addresses,
             key: self.key,
-            secret: way.secret,
+            secret: dial_info.secret,
             tag: TAG.to_vec(),
             timeout: self.timeout,
             events: Arc::clone(&channel) as _,

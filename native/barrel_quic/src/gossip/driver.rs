@@ -18,12 +18,12 @@ pub(super) use self::thread::start;
 use super::dials::Dials;
 use super::keys::NodeKeys;
 use super::maps::{MapRequest, Opening, Persistence};
-use super::{Above, Announcement, GossipChannel, Settings, Shared, Told};
+use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
 use crate::endpoint::Endpoint;
 use crate::identity::name::NodeName;
 use crate::persist::{Disk, DiskError, Report, Rows};
 use crate::seam::{Code, OpenError, StreamEnd};
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// Inputs handled per loop iteration, beyond the first, before outputs are executed.
 const MAX_INPUTS: usize = 64;
@@ -70,7 +70,7 @@ pub(super) enum Input {
 }
 
 /// A closure that runs on the node thread and may return a reply.
-pub(super) type NodeCall = Box<dyn FnOnce(&mut Node, Now) -> Option<Told> + Send>;
+pub(super) type NodeCall = Box<dyn FnOnce(&mut Node, Now) -> Option<Notification> + Send>;
 
 /// Owns the gossip node and its links for one incarnation.
 pub(super) struct Driver {
@@ -78,7 +78,7 @@ pub(super) struct Driver {
     started_at: Instant,
     shared: Weak<Shared>,
     endpoint: Weak<Endpoint>,
-    hooks: Arc<dyn Above>,
+    hooks: Arc<dyn GossipHooks>,
     dials: Dials,
     links: BTreeMap<Link, PeerLink>,
     /// Links that have frames to read, in round-robin order.
@@ -94,7 +94,7 @@ pub(super) struct Driver {
     uncommitted: bool,
     /// The earliest time for the next commit.
     commit_at: Instant,
-    pub(super) events: Vec<Told>,
+    pub(super) events: Vec<Notification>,
     pub(super) persistence: Persistence,
     /// The error of the dial failure that is being handled, for `Event::JoinFailed`.
     error: Option<OpenError>,
@@ -117,7 +117,7 @@ impl Driver {
         incarnation: u64,
         shared: &Weak<Shared>,
         endpoint: &Weak<Endpoint>,
-        hooks: &Arc<dyn Above>,
+        hooks: &Arc<dyn GossipHooks>,
     ) -> Self {
         let started_at = Instant::now();
         let announcement = Announcement {
@@ -136,7 +136,7 @@ impl Driver {
         let mut config = settings.node.clone();
         #[cfg(feature = "faults")]
         {
-            config.dialect = crate::util::faults::AS.dialect(config.dialect);
+            config.dialect = crate::util::faults::POSE.dialect(config.dialect);
         }
         let node = Node::new(
             config,
@@ -269,7 +269,7 @@ impl Driver {
             Input::Call(call, _permit) => {
                 let now = self.now();
                 // A panic in the closure does not restart the node.
-                let answer = guarded("question", || call(&mut self.node, now));
+                let answer = catch_panic("question", || call(&mut self.node, now));
                 if let Ok(Some(answer)) = answer {
                     // The reply must follow the events for its changes.
                     self.process_outputs();
@@ -305,7 +305,7 @@ impl Driver {
         if let Some(shared) = self.shared.upgrade()
             && shared.inbox.put(&mut self.events, Instant::now())
         {
-            self.hooks.bell();
+            self.hooks.events_ready();
         }
     }
 
@@ -366,7 +366,7 @@ fn clock(started_at: Instant) -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
     #[cfg(feature = "faults")]
-    let wall_ms = wall_ms.saturating_add_signed(crate::util::faults::AS.clock_ms);
+    let wall_ms = wall_ms.saturating_add_signed(crate::util::faults::POSE.clock_ms);
     Now {
         mono: started_at.elapsed(),
         wall_ms,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use barrel_node::Event;
 use parking_lot::Mutex;
 
-use super::Told;
+use super::Notification;
 
 /// At this number of queued events the node stops reading from the network, which applies
 /// back-pressure to its peers. A cold start with a large registry reaches it. The reader needs
@@ -30,7 +30,7 @@ pub(super) struct Inbox {
 }
 
 struct State {
-    events: VecDeque<Told>,
+    events: VecDeque<Notification>,
     /// Total payload size of `events`. Some of that memory is shared with the stores.
     bytes: usize,
     /// The next [`Inbox::put`] notifies the reader.
@@ -52,7 +52,7 @@ impl Inbox {
     }
 
     /// Appends events. Returns whether the reader must be notified.
-    pub(super) fn put(&self, events: &mut Vec<Told>, now: Instant) -> bool {
+    pub(super) fn put(&self, events: &mut Vec<Notification>, now: Instant) -> bool {
         if events.is_empty() {
             return false;
         }
@@ -65,7 +65,7 @@ impl Inbox {
 
     /// Removes up to `most` events, oldest first, or fewer if they are large. An empty result
     /// enables the next notification.
-    pub(super) fn take(&self, most: usize, now: Instant) -> Vec<Told> {
+    pub(super) fn take(&self, most: usize, now: Instant) -> Vec<Notification> {
         let mut state = self.state.lock();
         let mut bytes = 0;
         let mut taken = Vec::new();
@@ -103,8 +103,8 @@ impl Inbox {
 }
 
 /// The payload bytes that the reader copies for an event. Small fixed parts are not counted.
-fn payload_size(notification: &Told) -> usize {
-    let Told::Event { event, .. } = notification else {
+fn payload_size(notification: &Notification) -> usize {
+    let Notification::Event { event, .. } = notification else {
         return 0;
     };
     match event {
@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    fn broadcast(size: usize) -> Vec<Told> {
+    fn broadcast(size: usize) -> Vec<Notification> {
         let id = MessageId {
             topic: Topic::BROADCAST,
             origin: NodeId::default(),
@@ -136,17 +136,17 @@ mod tests {
         wrap(Event::Broadcast { id, body })
     }
 
-    fn wrap(event: Event) -> Vec<Told> {
-        vec![Told::Event {
+    fn wrap(event: Event) -> Vec<Notification> {
+        vec![Notification::Event {
             event,
             name: None,
             error: None,
         }]
     }
 
-    fn events(notification: Vec<Told>) -> Vec<Event> {
+    fn events(notification: Vec<Notification>) -> Vec<Event> {
         let event = |notification| match notification {
-            Told::Event { event, .. } => Some(event),
+            Notification::Event { event, .. } => Some(event),
             _ => None,
         };
         notification.into_iter().filter_map(event).collect()

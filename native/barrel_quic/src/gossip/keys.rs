@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use barrel_node::{Claims, Keys, NodeId, Signature, Standing};
+use barrel_node::{KeyTrust, Keys, NodeId, RecordClaims, Signature};
 use bytes::Bytes;
 
 use super::Settings;
@@ -40,7 +40,7 @@ pub(super) fn id(key: &PublicKey) -> NodeId {
 impl Keys for NodeKeys {
     fn sign(&self, bytes: &[u8]) -> Signature {
         #[cfg(feature = "faults")]
-        if crate::util::faults::AS.forges {
+        if crate::util::faults::POSE.forges {
             return [1; 64];
         }
         self.identity.sign(bytes)
@@ -58,13 +58,15 @@ impl Keys for NodeKeys {
         self.identity.vouchers().encode().into()
     }
 
-    fn follow(&self, claims: &Claims) -> Vec<NodeId> {
+    fn apply_vouchers(&self, claims: &RecordClaims) -> Vec<NodeId> {
         let (key, vouchers) = (PublicKey(claims.key), Vouchers::decode(&claims.vouchers));
         let (Some(vouchers), Ok(name)) = (vouchers, NodeName::parse(claims.name.as_bytes())) else {
             return Vec::new();
         };
         // On an error the store keeps the old key and checks against that.
-        let _ = self.trust.follow(&PeerName::Member(name), &key, &vouchers);
+        let _ = self
+            .trust
+            .follow_vouchers(&PeerName::Member(name), &key, &vouchers);
         let before = vouchers.predecessors(&key, SystemTime::now());
         before.iter().map(id).collect()
     }
@@ -75,26 +77,26 @@ impl Keys for NodeKeys {
 
     /// A record is not refused because the trust store cannot be read: the peer is checked
     /// again when it is dialled.
-    fn standing(&self, name: &str, key: &[u8; 32]) -> Standing {
+    fn key_trust(&self, name: &str, key: &[u8; 32]) -> KeyTrust {
         let Ok(name) = NodeName::parse(name) else {
-            return Standing::Refused;
+            return KeyTrust::Refused;
         };
         let key = PublicKey(*key);
         let mode = self.trust.mode();
         if mode == Mode::Off {
-            return Standing::Unknown;
+            return KeyTrust::Unknown;
         }
-        // Same rules as `TrustStore::judge`, without taking its lock or reading all pins.
+        // Same rules as `TrustStore::check`, without taking its lock or reading all pins.
         match self.trust.lookup(&name) {
             Ok(Some(known)) if known == key => {
                 self.trust.confirm(&PeerName::Member(name), &key);
-                Standing::Placed
+                KeyTrust::Placed
             }
             Ok(None) if mode == Mode::Tofu && !self.pinned.contains(&self.trust, &key) => {
-                Standing::Unknown
+                KeyTrust::Unknown
             }
-            Ok(_) => Standing::Refused,
-            Err(_) => Standing::Unknown,
+            Ok(_) => KeyTrust::Refused,
+            Err(_) => KeyTrust::Unknown,
         }
     }
 }

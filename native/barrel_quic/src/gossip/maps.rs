@@ -16,14 +16,14 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::driver::{DiskOrCause, Driver, Input};
-use super::{Refused, Shared, Told};
+use super::{Notification, Shared, WriteFailure};
 use crate::persist::{DiskError, Rows, clock_row, incarnation_row, peers_row};
 
 /// Interval at which changes to the saved peers are written. It can be long, because the list
 /// only matters after a long absence.
 const PEERS_PERIOD: Duration = Duration::from_secs(30);
 
-/// Entries per [`MapRequest::Show`]. They take about 1 ms on the node thread.
+/// Entries per [`MapRequest::ReadPage`]. They take about 1 ms on the node thread.
 const PAGE_SIZE: usize = 1000;
 
 /// A request that concerns a map.
@@ -42,7 +42,7 @@ pub(super) enum MapRequest {
         map: Topic,
         write: WriteMap,
     },
-    Show {
+    ReadPage {
         id: u64,
         map: Topic,
         after: Box<[u8]>,
@@ -194,7 +194,7 @@ impl Driver {
             }
             MapRequest::Close { id, map } => self.close_map(id, map),
             MapRequest::Write { id, map, write } => self.write_map(id, map, write),
-            MapRequest::Show { id, map, after } => self.show_map(id, map, &after),
+            MapRequest::ReadPage { id, map, after } => self.read_map_page(id, map, &after),
             MapRequest::Sort { id, map, keys } => self.sort_keys(id, map, &keys),
         }
     }
@@ -204,7 +204,7 @@ impl Driver {
         if self.node.map(map).is_some() {
             self.reply(opening.id, Ok(()));
             if self.node.is_map_ready(map) {
-                self.events.push(Told::Event {
+                self.events.push(Notification::Event {
                     event: Event::MapReady(map),
                     name: None,
                     error: None,
@@ -228,7 +228,7 @@ impl Driver {
             // There is no disk until the node restarts. The map opens anyway, and the caller
             // decides whether it is useful without persistence.
             Err(cause) => {
-                let refused = Refused::Disk(Arc::clone(cause));
+                let refused = WriteFailure::Disk(Arc::clone(cause));
                 let id = opening.id;
                 self.open_unread(opening);
                 self.reply(id, Err(refused));
@@ -282,7 +282,7 @@ impl Driver {
     /// Reports that the persisted entries of a map cannot be read, and why.
     fn notify_unread(&mut self, map: Topic) {
         let cause = self.persistence.failure.clone().unwrap_or_default();
-        self.events.push(Told::MapUnread { map, cause });
+        self.events.push(Notification::MapUnread { map, cause });
     }
 
     /// The file may differ from what was written. Reads all persistent maps again and merges
@@ -328,7 +328,7 @@ impl Driver {
             Ok(rows) => self.merge_rows(map, rows),
             Err(error) => {
                 self.persistence.persistent.insert(map, DiskCopy::Unknown);
-                self.reply_awaiting_read(map, &Err(Refused::Disk(error.to_string().into())));
+                self.reply_awaiting_read(map, &Err(WriteFailure::Disk(error.to_string().into())));
             }
         }
     }
@@ -337,13 +337,13 @@ impl Driver {
         // Drain pending outputs first. The batch below includes their changes.
         self.process_outputs();
         let (now, unread) = (self.now(), self.node.is_map_unread(map));
-        let joined = self.node.join_map(now, map, rows);
+        let joined = self.node.merge_map(now, map, rows);
         let batch = joined.or_else(|corrupt| {
             if let Ok(disk) = &self.persistence.disk {
                 disk.set_aside(map);
             }
             self.node
-                .join_map(now, map, Rows::new())
+                .merge_map(now, map, Rows::new())
                 .map_err(|_| corrupt)
         });
         self.persistence.persistent.insert(map, DiskCopy::Current);
@@ -351,7 +351,7 @@ impl Driver {
         self.persistence.write(batch.unwrap_or_default());
         self.process_outputs();
         if unread {
-            self.events.push(Told::MapRead(map));
+            self.events.push(Notification::MapRead(map));
         }
         let (due, awaiting_read) = std::mem::take(&mut self.persistence.awaiting_read)
             .into_iter()
@@ -363,7 +363,7 @@ impl Driver {
         }
     }
 
-    fn reply_awaiting_read(&mut self, map: Topic, result: &Result<(), Refused>) {
+    fn reply_awaiting_read(&mut self, map: Topic, result: &Result<(), WriteFailure>) {
         let awaiting_read = std::mem::take(&mut self.persistence.awaiting_read);
         for (of, id) in awaiting_read {
             if of == map {
@@ -386,7 +386,7 @@ impl Driver {
                 self.notify_unread(map);
             }
         }
-        self.events.push(Told::Disk(state));
+        self.events.push(Notification::Disk(state));
     }
 
     fn close_map(&mut self, id: u64, map: Topic) {
@@ -410,14 +410,14 @@ impl Driver {
     fn write_map(&mut self, id: u64, map: Topic, write: WriteMap) {
         let persists = self.persistence.persistent.contains_key(&map);
         if persists && self.persistence.is_full() {
-            return self.reply(id, Err(Refused::Busy));
+            return self.reply(id, Err(WriteFailure::Busy));
         }
         let now = self.now();
         let written = write(&mut self.node, now);
         self.process_outputs();
         match written {
             Ok(()) if persists => self.reply_when_durable(map, id),
-            written => self.reply(id, written.map_err(Refused::from)),
+            written => self.reply(id, written.map_err(WriteFailure::from)),
         }
     }
 
@@ -437,10 +437,10 @@ impl Driver {
             _ => {}
         }
         let cause = persistence.failure.clone().unwrap_or_default();
-        self.reply(id, Err(Refused::Disk(cause)));
+        self.reply(id, Err(WriteFailure::Disk(cause)));
     }
 
-    fn show_map(&mut self, id: u64, map: Topic, after: &[u8]) {
+    fn read_map_page(&mut self, id: u64, map: Topic, after: &[u8]) {
         let Some(kept) = self.node.map(map) else {
             return self.reply(id, Err(WriteError::NoSuchMap.into()));
         };
@@ -448,12 +448,12 @@ impl Driver {
         let full = pairs.len() == PAGE_SIZE;
         let more = pairs.last().filter(|_| full).map(|pair| pair.key().into());
         self.events
-            .extend(pairs.into_iter().map(|pair| Told::Event {
+            .extend(pairs.into_iter().map(|pair| Notification::Event {
                 event: Event::MapPut { map, pair },
                 name: None,
                 error: None,
             }));
-        self.events.push(Told::Shown { id, more });
+        self.events.push(Notification::PageEnd { id, more });
     }
 
     fn sort_keys(&mut self, id: u64, map: Topic, keys: &[Box<[u8]>]) {
@@ -462,7 +462,7 @@ impl Driver {
         };
         let sorted = kept.newest_first(keys.iter().map(|key| &**key));
         let keys = sorted.into_iter().map(Box::from).collect();
-        self.events.push(Told::Sorted { id, keys });
+        self.events.push(Notification::Sorted { id, keys });
     }
 
     /// Handles the result of all disk jobs up to `number`.
@@ -488,12 +488,12 @@ impl Driver {
         for id in ids.collect::<Vec<u64>>() {
             let result = cause
                 .clone()
-                .map_or(Ok(()), |cause| Err(Refused::Disk(cause)));
+                .map_or(Ok(()), |cause| Err(WriteFailure::Disk(cause)));
             self.reply(id, result);
         }
     }
 
-    fn reply(&mut self, id: u64, result: Result<(), Refused>) {
-        self.events.push(Told::Written { id, result });
+    fn reply(&mut self, id: u64, result: Result<(), WriteFailure>) {
+        self.events.push(Notification::Written { id, result });
     }
 }

@@ -47,7 +47,7 @@ pub const VERSION: u8 = 1;
 /// The version in use: [`VERSION`], unless a test overrides it.
 fn version() -> u8 {
     #[cfg(feature = "faults")]
-    if let Some(posed) = crate::util::faults::AS.hello {
+    if let Some(posed) = crate::util::faults::POSE.hello {
         return posed;
     }
     VERSION
@@ -70,7 +70,7 @@ const FIXED_SIZE: usize = LABEL.len() + 1 + 8 + 1 + EXPORTER_SIZE + KEY_SIZE + 8
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The end that opened the connection.
-    Dialler,
+    Initiator,
     /// The end that was dialled.
     Acceptor,
 }

@@ -54,21 +54,21 @@ pub struct Rotated {
 /// Keeps other processes from using the identity in a key directory until it is dropped. Two
 /// nodes with the same name and key would keep replacing each other at their peers.
 #[derive(Debug)]
-pub struct Claim {
+pub struct IdentityLock {
     _locked: File,
 }
 
 /// Guards the locks held by this process. They are shared, because a new endpoint opens while
 /// its predecessor is still closing.
-static LOCKS: Mutex<BTreeMap<PathBuf, Weak<Claim>>> = Mutex::new(BTreeMap::new());
+static LOCKS: Mutex<BTreeMap<PathBuf, Weak<IdentityLock>>> = Mutex::new(BTreeMap::new());
 
 /// Locks an existing key directory for this process.
-pub fn claim(dir: &Path) -> Result<Arc<Claim>, KeyDirError> {
+pub fn lock_identity(dir: &Path) -> Result<Arc<IdentityLock>, KeyDirError> {
     let path = fs::canonicalize(dir).map_err(FileFault::io("look at", dir))?;
     let mut locks = LOCKS.lock();
-    locks.retain(|_, claim| claim.strong_count() > 0);
-    if let Some(claim) = locks.get(&path).and_then(Weak::upgrade) {
-        return Ok(claim);
+    locks.retain(|_, identity_lock| identity_lock.strong_count() > 0);
+    if let Some(identity_lock) = locks.get(&path).and_then(Weak::upgrade) {
+        return Ok(identity_lock);
     }
     // Lock the directory itself: a lock file cannot be created on a read-only mount.
     let locked = File::open(&path).map_err(FileFault::io("open", dir))?;
@@ -77,9 +77,9 @@ pub fn claim(dir: &Path) -> Result<Arc<Claim>, KeyDirError> {
         Ok(()) | Err(TryLockError::Error(_)) => {}
         Err(TryLockError::WouldBlock) => return Err(KeyDirError::InUse { dir: dir.into() }),
     }
-    let claim = Arc::new(Claim { _locked: locked });
-    locks.insert(path, Arc::downgrade(&claim));
-    Ok(claim)
+    let identity_lock = Arc::new(IdentityLock { _locked: locked });
+    locks.insert(path, Arc::downgrade(&identity_lock));
+    Ok(identity_lock)
 }
 
 /// Reads and checks the identity in `dir`.
@@ -119,7 +119,7 @@ pub fn load_or_generate(dir: &Path) -> Result<Identity, KeyDirError> {
 /// because that node would never notice the change.
 pub fn rotate(dir: &Path, overlap: Duration, now: SystemTime) -> Result<Rotated, KeyDirError> {
     load(dir)?; // fail before a lock file is created
-    let _claim = claim(dir)?;
+    let _identity_lock = lock_identity(dir)?;
     let _lock = DirLock::take(dir)?;
     let (old, new) = (load(dir)?, Identity::generate()?);
     let vouchers = old

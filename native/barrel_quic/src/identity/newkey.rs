@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use crate::identity::Identity;
-use crate::identity::keydir::{self, Claim, KeyDirError};
+use crate::identity::keydir::{self, IdentityLock, KeyDirError};
 use crate::util::fsutil::{self, DirLock};
 
 /// A key generated in memory, and the directory to write it to.
@@ -27,7 +27,7 @@ pub struct NewKey {
     /// Guards the incarnation that was used last.
     incarnation: Mutex<u64>,
     /// Serialises [`NewKey::write`], and keeps the directory locked afterwards.
-    claim: Mutex<Option<Arc<Claim>>>,
+    identity_lock: Mutex<Option<Arc<IdentityLock>>>,
     written: AtomicBool,
 }
 
@@ -49,7 +49,7 @@ impl NewKey {
             dir: dir.into(),
             identity: Arc::new(Identity::generate()?),
             incarnation: Mutex::new(0),
-            claim: Mutex::new(None),
+            identity_lock: Mutex::new(None),
             written: AtomicBool::new(false),
         });
         new.insert(dir.into(), Arc::clone(&key));
@@ -80,12 +80,12 @@ impl NewKey {
     /// The key remains in memory. [`KeyDirError::OtherKey`] means that the directory now holds a
     /// different key, which the node uses after its endpoint is reopened.
     pub fn write(&self) -> Result<(), KeyDirError> {
-        let mut claimed = self.claim.lock();
+        let mut claimed = self.identity_lock.lock();
         if claimed.is_some() {
             return Ok(());
         }
         fsutil::ensure_dir(&self.dir)?;
-        let claim = keydir::claim(&self.dir)?;
+        let identity_lock = keydir::lock_identity(&self.dir)?;
         {
             let _lock = DirLock::take(&self.dir)?;
             keydir::write_first(&self.dir, &self.identity, *self.incarnation.lock()).inspect_err(
@@ -96,7 +96,7 @@ impl NewKey {
                 },
             )?;
         }
-        *claimed = Some(claim);
+        *claimed = Some(identity_lock);
         self.written.store(true, Ordering::Release);
         UNWRITTEN.lock().remove(&self.dir);
         Ok(())

@@ -42,7 +42,7 @@ use parking_lot::{Mutex, RwLock};
 pub use self::error::{Distrust, PinError};
 pub use self::manage::{Counts, Listing, Skipped, Trusted};
 use self::pending::PendingPins;
-pub use self::pending::{Hold, MAX_UNLINKED};
+pub use self::pending::{MAX_UNLINKED, PendingPinGuard};
 pub use self::records::Origin;
 use self::refused::RefusedKeys;
 pub use self::refused::{MAX_REFUSED, RefusedKey};
@@ -78,11 +78,11 @@ pub enum TrustBasis {
 
 /// The facts about a new link that decide when the peer's key is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Contact {
+pub struct PeerContext {
     /// This node dialled the peer.
     pub dialled: bool,
     /// The peer has stored its key on disk, so it keeps the key after a restart.
-    pub lasting: bool,
+    pub key_on_disk: bool,
 }
 
 /// The pinned keys of other nodes.
@@ -157,7 +157,7 @@ impl TrustStore {
     }
 
     /// Checks whether a peer with this proven name and key would be admitted. Changes nothing.
-    pub fn judge(&self, name: &PeerName, key: &PublicKey) -> Result<TrustBasis, Distrust> {
+    pub fn check(&self, name: &PeerName, key: &PublicKey) -> Result<TrustBasis, Distrust> {
         self.check_locked(&self.storage.lock(), name, key)
     }
 
@@ -166,13 +166,13 @@ impl TrustStore {
     ///
     /// The new pin is written immediately only if this node dialled the peer and both nodes have
     /// their keys on disk. Otherwise it is pending and a guard is returned. The link's task keeps
-    /// the guard, and calls [`TrustStore::settle`] after [`Hold::until_due`].
-    pub fn meet(
+    /// the guard, and calls [`TrustStore::write_pending`] after [`PendingPinGuard::until_due`].
+    pub fn admit_peer(
         &self,
         name: &PeerName,
         key: &PublicKey,
-        contact: Contact,
-    ) -> Result<Option<Hold>, Distrust> {
+        context: PeerContext,
+    ) -> Result<Option<PendingPinGuard>, Distrust> {
         let mut storage = self.storage.lock();
         let basis = self.check_locked(&storage, name, key)?;
         let Some(node) = name.member() else {
@@ -188,7 +188,7 @@ impl TrustStore {
                 {
                     self.pending.remove(node);
                 }
-                let hold = self.pending.share(node, key, contact.lasting);
+                let hold = self.pending.share(node, key, context.key_on_disk);
                 if hold.is_none() {
                     storage.mark_seen(node);
                 }
@@ -196,14 +196,14 @@ impl TrustStore {
             }
             TrustBasis::FirstSeen => {
                 storage.check_name(node)?;
-                let write_now = contact.dialled && contact.lasting;
+                let write_now = context.dialled && context.key_on_disk;
                 if write_now
                     && storage.has_key_dir()
                     && self.try_write_pin(&mut storage, node, key)?
                 {
                     return Ok(None);
                 }
-                let kind = (contact.lasting, write_now);
+                let kind = (context.key_on_disk, write_now);
                 Ok(Some(self.pending.add(node, key, now_secs(), kind)))
             }
         }
@@ -233,7 +233,7 @@ impl TrustStore {
 
     /// Writes a pending pin. Returns `false` if this node has no key directory yet; the caller
     /// should retry later.
-    pub fn settle(&self, node: &NodeName, key: &PublicKey) -> Result<bool, PinError> {
+    pub fn write_pending(&self, node: &NodeName, key: &PublicKey) -> Result<bool, PinError> {
         let mut storage = self.storage.lock();
         if self.pending.find(node).is_none_or(|(held, _)| held != *key) {
             return Ok(true); // already written, or removed by an operator
@@ -251,16 +251,16 @@ impl TrustStore {
     }
 
     /// Writes the pending pins that were deferred until this node had a key directory.
-    pub fn settle_due(&self) -> Result<(), PinError> {
+    pub fn write_due_pins(&self) -> Result<(), PinError> {
         let mut due = self.pending.due().into_iter();
-        due.try_for_each(|(node, key)| self.settle(&node, &key).map(drop))
+        due.try_for_each(|(node, key)| self.write_pending(&node, &key).map(drop))
     }
 
     /// Makes a pending pin due, because its node's member record has arrived and is trusted.
     pub(crate) fn confirm(&self, name: &PeerName, key: &PublicKey) {
         if let Some(node) = name.member().filter(|node| self.pending.confirm(node, key)) {
             // On an error the pin stays pending, and the next record or link retries.
-            let _ = self.settle(node, key);
+            let _ = self.write_pending(node, key);
         }
     }
 
@@ -276,8 +276,8 @@ impl TrustStore {
 
     /// Moves the pin of `name` to the proven `key` if the pinned key vouches for it, directly or
     /// through a chain. Only applies in [`Mode::Tofu`] and [`Mode::StrictVouched`]. Call this
-    /// before [`TrustStore::meet`].
-    pub fn follow(
+    /// before [`TrustStore::admit_peer`].
+    pub fn follow_vouchers(
         &self,
         name: &PeerName,
         key: &PublicKey,
@@ -328,7 +328,7 @@ impl TrustStore {
     /// Whether the link to an admitted peer may stay open after a change of the store. A storage
     /// error does not end a link.
     pub fn still_trusts(&self, name: &PeerName, key: &PublicKey) -> bool {
-        match self.judge(name, key) {
+        match self.check(name, key) {
             Ok(TrustBasis::Known | TrustBasis::Unchecked) => true,
             Ok(TrustBasis::FirstSeen) => false,
             Err(Distrust::Storage(_)) => true,
@@ -350,7 +350,7 @@ impl TrustStore {
     }
 
     /// Marks these nodes as seen now, and writes all unsaved last-seen times.
-    pub fn saw(&self, nodes: &[NodeName]) -> Result<(), FileFault> {
+    pub fn mark_seen(&self, nodes: &[NodeName]) -> Result<(), FileFault> {
         let mut storage = self.storage.lock();
         for node in nodes {
             storage.mark_seen(node);

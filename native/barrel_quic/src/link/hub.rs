@@ -33,14 +33,14 @@ use crate::seam::{Code, LinkId, Upper};
 use crate::socket::paths::Paths;
 use crate::socket::routes::canonical;
 use crate::socket::unanswered::UnansweredDials;
-use crate::util::log_limit::Repeats;
-use crate::util::panics::watched;
+use crate::util::log_limit::LogLimiter;
+use crate::util::panics::catch_panic_async;
 
 /// Feature bits that are always set. Bit 0: both ends of a channel agree before one closes it as
 /// idle.
 const FEATURES: u64 = 1 | FEATURE_DEFERRED_PIN | FEATURE_SEEN;
 
-/// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::meet`].
+/// Feature bit: the node does not write the key of a new peer at once. See [`TrustStore::admit_peer`].
 const FEATURE_DEFERRED_PIN: u64 = 4;
 
 /// Feature bit: the sender's key exists only in memory, and is lost when its process ends.
@@ -64,7 +64,7 @@ pub(crate) struct Hub {
     /// Guards the links and the dials under way.
     table: Mutex<Table>,
     /// Guards the rate limit of log entries.
-    reports: Mutex<Repeats>,
+    reports: Mutex<LogLimiter>,
     /// Guards the counts of unanswered dials.
     unanswered: Mutex<UnansweredDials>,
     /// Guards the handshake counts by outcome.
@@ -100,14 +100,14 @@ impl Hub {
             paths,
             migration: config.migration,
             path_watchdog: config.path_watchdog,
-            stall_timeout: config.patience,
+            stall_timeout: config.shutdown_stall_timeout,
             upper,
             table: Mutex::new(Table {
                 links: LinkTable::new(config.identity.public()),
                 live: BTreeMap::new(),
                 dials: BTreeMap::new(),
             }),
-            reports: Mutex::new(Repeats::new(Duration::from_secs(60), 256)),
+            reports: Mutex::new(LogLimiter::new(Duration::from_secs(60), 256)),
             unanswered: Mutex::default(),
             handshakes: Mutex::default(),
             started: Instant::now(),
@@ -133,10 +133,9 @@ impl Hub {
         };
         for link in links.into_iter().filter(|link| link.note_port_closed()) {
             // A panic is logged and does not affect the link.
-            tokio::spawn(watched(
-                "liveness",
-                async move { link.check_liveness().await },
-            ));
+            tokio::spawn(catch_panic_async("liveness", async move {
+                link.check_liveness().await
+            }));
         }
     }
 
@@ -150,7 +149,7 @@ impl Hub {
     /// The feature bits of this node's hello.
     fn features(&self) -> u64 {
         #[cfg(feature = "faults")]
-        if let Some(simulated) = crate::util::faults::AS.features {
+        if let Some(simulated) = crate::util::faults::POSE.features {
             return simulated;
         }
         let is_new = |key: &Arc<NewKey>| !key.is_written();

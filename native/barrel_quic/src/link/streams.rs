@@ -9,7 +9,7 @@ use super::{Counts, Link};
 use crate::engine::{RecvStream, SendStream};
 use crate::seam::{Code, LinkEnd, OpenError, StreamEnd, StreamEvents, Upper};
 use crate::stream::{self, Answer, Stream};
-use crate::util::panics::{guarded, watched};
+use crate::util::panics::{catch_panic, catch_panic_async};
 
 /// Time a peer has to send the preamble of a stream it opened.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ impl Link {
             match self.conn.accept_bi().await {
                 Ok((send, recv)) => {
                     #[cfg(feature = "faults")]
-                    crate::util::faults::strike(crate::util::faults::Fault::Link);
+                    crate::util::faults::inject(crate::util::faults::Fault::Link);
                     let (active, allowed) = {
                         let mut counts = self.counts.lock();
                         counts.accepted += 1;
@@ -160,7 +160,7 @@ async fn accept_stream(
     };
     let stream = Stream::new(&tag);
     let closing = active.link.counts.lock().closing;
-    let offered = guarded("incoming stream", || {
+    let offered = catch_panic("incoming stream", || {
         if closing {
             return None;
         }
@@ -189,7 +189,7 @@ async fn serve_stream(
     mut ending: CloseGuard,
 ) {
     let events = Arc::clone(&ending.events);
-    let served = watched("stream", stream::serve(&stream, send, recv, events)).await;
+    let served = catch_panic_async("stream", stream::serve(&stream, send, recv, events)).await;
     ending.end = served.unwrap_or(StreamEnd::Panicked);
     if ending.end == StreamEnd::Panicked {
         active.link.close(Code::Internal);
@@ -218,6 +218,6 @@ impl Drop for CloseGuard {
     fn drop(&mut self) {
         let end = self.end.clone();
         // A panic in `closed` is logged; there is nothing left to close.
-        let _ = guarded("stream end", || self.events.closed(end));
+        let _ = catch_panic("stream end", || self.events.closed(end));
     }
 }

@@ -15,7 +15,7 @@ use super::storage::{
 };
 use super::{Backlog, Rows, peers};
 use crate::util::fsutil;
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// The name of the file.
 pub const FILE: &str = "stores.redb";
@@ -339,7 +339,7 @@ fn open(path: &Path) -> Result<Option<Open>, DiskError> {
         return Err(DiskError::Format(path.into(), version));
     }
     let (monitor, storage) = FileMonitor::open(path).map_err(|error| io(&error))?;
-    match guarded("disk", || builder().create_with_backend(storage)) {
+    match catch_panic("disk", || builder().create_with_backend(storage)) {
         Ok(Ok(database)) => Open::new(database, monitor, path).map(Some),
         Ok(Err(error)) => Err(DiskError::from_redb(path, &redb::Error::from(error))),
         Err(_) => Err(DiskError::Corrupt(path.into(), "it made redb panic".into())),

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::error::DiskError;
 use super::file::{Content, StoreFile};
 use super::{Job, Report, Reporter, Rows, Shared, size};
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 /// Interval for checking the file while idle. If it was removed, acknowledged writes are in a new
 /// file after at most this long.
@@ -267,7 +267,7 @@ impl Worker {
         &mut self,
         act: impl FnOnce(&mut Self) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
-        let result = guarded("disk", || act(self));
+        let result = catch_panic("disk", || act(self));
         result.unwrap_or_else(|_| {
             self.file.close();
             Err(DiskError::Corrupt(

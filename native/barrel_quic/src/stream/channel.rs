@@ -53,7 +53,7 @@ use crate::stream::Stream;
 use crate::stream::frame::{Chunks, MAX_PACKET, Outbox, Reader, Scanner};
 
 /// Notifies the user of a channel or pipe. Called on the threads that call the [`StreamEvents`].
-pub trait Bell: Send + Sync + 'static {
+pub trait StreamNotifier: Send + Sync + 'static {
     /// Data has arrived. Call [`Channel::recv`] until it finds nothing.
     fn readable(&self);
     /// There is room again after [`Sent::Busy`].
@@ -155,7 +155,7 @@ struct Incoming {
     end: Option<StreamEnd>,
 }
 
-impl<B: Bell> Channel<B> {
+impl<B: StreamNotifier> Channel<B> {
     /// A channel without a stream: sends are queued, nothing is received.
     pub fn new(notifier: B, limits: Limits) -> Self {
         Self {
@@ -190,11 +190,11 @@ impl<B: Bell> Channel<B> {
         if self.closing.load(Ordering::Acquire) {
             self.close();
         }
-        self.poke();
+        self.request_write();
     }
 
     /// The notifier that was passed to [`new`](Self::new).
-    pub fn bell(&self) -> &B {
+    pub fn notifier(&self) -> &B {
         &self.notifier
     }
 
@@ -214,7 +214,7 @@ impl<B: Bell> Channel<B> {
                 Sent::Ok
             }
         };
-        self.poke();
+        self.request_write();
         answer
     }
 
@@ -229,7 +229,7 @@ impl<B: Bell> Channel<B> {
             out.outbox.start(0);
             self.sent.fetch_add(1, Ordering::Relaxed);
         }
-        self.poke();
+        self.request_write();
     }
 
     /// Takes whole packets, oldest first, up to about `max_bytes` or `max_packets`.
@@ -346,14 +346,14 @@ impl<B: Bell> Channel<B> {
         }
     }
 
-    fn poke(&self) {
+    fn request_write(&self) {
         if let Some(stream) = self.stream.get() {
-            stream.poke();
+            stream.request_write();
         }
     }
 }
 
-impl<B: Bell> StreamEvents for Channel<B> {
+impl<B: StreamNotifier> StreamEvents for Channel<B> {
     fn want(&self) -> usize {
         if let Some(room) = self.room() {
             return room;

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use crate::seam::{Code, Offer, StreamEnd, StreamEvents};
 use crate::stream::Stream;
-use crate::stream::channel::Bell;
+use crate::stream::channel::StreamNotifier;
 use crate::stream::frame::{COPY_BELOW, Chunks, Outbox};
 
 /// The initial credit of each side. It is small, so that thousands of unread pipes use little
@@ -54,9 +54,9 @@ pub struct Limits {
 
 /// The result of [`Pipe::send`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Put {
+pub enum SendResult {
     /// All bytes were queued.
-    Taken,
+    Queued,
     /// Nothing was queued. Wait for the `writable` notification.
     Full,
     /// Nothing was queued, because the pipe or its sending direction has ended.
@@ -65,13 +65,13 @@ pub enum Put {
 
 /// The result of [`Pipe::take`].
 #[derive(Debug)]
-pub enum Found {
+pub enum TakeResult {
     /// The next bytes.
     Bytes(Chunks),
     /// Too few bytes have arrived. Wait for the `readable` notification.
     Nothing,
     /// The requested number of bytes will never arrive.
-    Over {
+    Ended {
         /// The other side has sent END.
         fin: bool,
         /// The stream has ended.
@@ -93,7 +93,7 @@ pub struct PipeStats {
 }
 
 /// One pipe. It notifies `readable` when data or END has arrived, `writable` when there is room
-/// again after [`Put::Full`], and `closed` at the end.
+/// again after [`SendResult::Full`], and `closed` at the end.
 pub struct Pipe<B> {
     notifier: B,
     limits: Limits,
@@ -151,7 +151,7 @@ enum OwnEnd {
     Sent,
 }
 
-impl<B: Bell> Pipe<B> {
+impl<B: StreamNotifier> Pipe<B> {
     /// A pipe without a stream: what is sent is queued, nothing arrives.
     pub fn new(notifier: B, limits: Limits) -> Self {
         Self {
@@ -189,11 +189,11 @@ impl<B: Bell> Pipe<B> {
     pub fn attach(&self, stream: Stream) {
         // A second stream would be a bug of the caller; the first one stays.
         let _ = self.stream.set(stream);
-        self.poke();
+        self.request_write();
     }
 
     /// The notifier that was passed to [`new`](Self::new).
-    pub fn bell(&self) -> &B {
+    pub fn notifier(&self) -> &B {
         &self.notifier
     }
 
@@ -203,34 +203,34 @@ impl<B: Bell> Pipe<B> {
     }
 
     /// Queues the bytes that `fill` adds. With `end`, the sending direction ends after them.
-    pub fn send(&self, end: bool, fill: impl FnOnce(&mut Outbox)) -> Put {
+    pub fn send(&self, end: bool, fill: impl FnOnce(&mut Outbox)) -> SendResult {
         {
             let mut state = self.state.lock();
             if state.end.is_some() || state.ending || state.own_end != OwnEnd::Open {
-                return Put::Closed;
+                return SendResult::Closed;
             }
             if state.out.queued() >= self.limits.high {
                 state.full = true;
-                return Put::Full;
+                return SendResult::Full;
             }
             fill(&mut state.out);
             if end {
                 state.own_end = OwnEnd::Queued;
             }
         }
-        self.poke();
-        Put::Taken
+        self.request_write();
+        SendResult::Queued
     }
 
     /// Takes up to `most` bytes, if at least `least` have arrived. `least` counts as one or more.
-    pub fn take(&self, least: usize, most: usize) -> Found {
+    pub fn take(&self, least: usize, most: usize) -> TakeResult {
         let (found, granted) = {
             let mut state = self.state.lock();
             let found = state.take(least.max(1), most, self.limits.window);
             (found, state.grant > 0)
         };
         if granted {
-            self.poke();
+            self.request_write();
         }
         found
     }
@@ -246,7 +246,7 @@ impl<B: Bell> Pipe<B> {
             let dropped = std::mem::take(&mut state.inbox).queued();
             state.grant(dropped);
         }
-        self.poke();
+        self.request_write();
     }
 
     /// Drops what is queued and resets the stream with `code`.
@@ -275,7 +275,7 @@ impl<B: Bell> Pipe<B> {
     }
 
     /// The current byte counts.
-    pub fn figures(&self) -> PipeStats {
+    pub fn stats(&self) -> PipeStats {
         let state = self.state.lock();
         PipeStats {
             sent: state.sent,
@@ -285,9 +285,9 @@ impl<B: Bell> Pipe<B> {
         }
     }
 
-    fn poke(&self) {
+    fn request_write(&self) {
         if let Some(stream) = self.stream.get() {
-            stream.poke();
+            stream.request_write();
         }
     }
 
@@ -361,9 +361,9 @@ impl State {
         self.has_news = true;
     }
 
-    fn take(&mut self, least: usize, most: usize, largest: usize) -> Found {
+    fn take(&mut self, least: usize, most: usize, largest: usize) -> TakeResult {
         if self.closed {
-            return Found::Over {
+            return TakeResult::Ended {
                 fin: false,
                 end: Some(StreamEnd::Local),
             };
@@ -379,16 +379,16 @@ impl State {
                 self.return_credit();
             }
             self.grow_window(largest);
-            return Found::Bytes(bytes);
+            return TakeResult::Bytes(bytes);
         }
         if self.peer_end || self.end.is_some() {
-            return Found::Over {
+            return TakeResult::Ended {
                 fin: self.peer_end,
                 end: self.end.clone(),
             };
         }
         self.fit_window_to(least);
-        Found::Nothing
+        TakeResult::Nothing
     }
 
     fn return_credit(&mut self) {
@@ -480,7 +480,7 @@ fn header(kind: u32, value: usize) -> Bytes {
     header.freeze()
 }
 
-impl<B: Bell> StreamEvents for Pipe<B> {
+impl<B: StreamNotifier> StreamEvents for Pipe<B> {
     /// Unlimited, because the pipe's own window limits what arrives.
     fn want(&self) -> usize {
         usize::MAX
@@ -511,7 +511,7 @@ impl<B: Bell> StreamEvents for Pipe<B> {
             (std::mem::take(&mut state.has_news), state.has_to_write())
         };
         if write {
-            self.poke();
+            self.request_write();
         }
         if has_news {
             self.notifier.readable();

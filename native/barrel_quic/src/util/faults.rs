@@ -50,7 +50,7 @@ pub(crate) struct Pose {
 }
 
 /// The overrides of this process.
-pub(crate) static AS: LazyLock<Pose> = LazyLock::new(|| {
+pub(crate) static POSE: LazyLock<Pose> = LazyLock::new(|| {
     let Ok(value) = std::env::var(POSE_VARIABLE) else {
         return Pose::default();
     };
@@ -148,7 +148,7 @@ fn parse(value: &str) -> Option<(Fault, u64)> {
 }
 
 /// Counts one pass of an injection point, and panics if `fault` is due.
-pub fn strike(fault: Fault) {
+pub fn inject(fault: Fault) {
     let passed = LEFT[fault as usize].fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
         left.checked_sub(1)
     });

@@ -17,7 +17,7 @@ const MAX_KEY: usize = 512;
 
 /// Decides which reports are written.
 #[derive(Debug)]
-pub struct Repeats {
+pub struct LogLimiter {
     window: Duration,
     capacity: usize,
     keys: BTreeMap<String, Entry>,
@@ -33,7 +33,7 @@ struct Entry {
     suppressed: u64,
 }
 
-impl Repeats {
+impl LogLimiter {
     /// Remembers at most `capacity` keys, and at least one.
     pub fn new(window: Duration, capacity: usize) -> Self {
         let capacity = capacity.max(1);
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_first_report_passes_and_repeats_are_counted_into_the_next() {
-        let mut limiter = Repeats::new(WINDOW, 8);
+        let mut limiter = LogLimiter::new(WINDOW, 8);
         assert_eq!(limiter.admit(at(0), "a"), Some(0));
         assert_eq!(
             [limiter.admit(at(1), "a"), limiter.admit(at(59), "a")],
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn keys_do_not_hide_each_other() {
-        let mut limiter = Repeats::new(WINDOW, 8);
+        let mut limiter = LogLimiter::new(WINDOW, 8);
         assert_eq!(
             [limiter.admit(at(0), "a"), limiter.admit(at(0), "b")],
             [Some(0), Some(0)]
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn varied_keys_cannot_flood() {
-        let mut limiter = Repeats::new(WINDOW, 1000);
+        let mut limiter = LogLimiter::new(WINDOW, 1000);
         let admitted = (0..10_000)
             .filter(|n| limiter.admit(at(1), &n.to_string()).is_some())
             .count();
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_known_key_beyond_the_budget_keeps_its_count() {
-        let mut limiter = Repeats::new(WINDOW, 100);
+        let mut limiter = LogLimiter::new(WINDOW, 100);
         assert_eq!(limiter.admit(at(0), "a"), Some(0));
         for n in 0..BUDGET {
             assert_eq!(limiter.admit(at(60), &n.to_string()), Some(0));
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_oldest_key_is_forgotten_first_and_its_count_is_not_lost() {
-        let mut limiter = Repeats::new(WINDOW, 2);
+        let mut limiter = LogLimiter::new(WINDOW, 2);
         assert_eq!(
             [limiter.admit(at(0), "a"), limiter.admit(at(0), "a")],
             [Some(0), None]
@@ -192,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_goes_back_suppresses_and_does_not_panic() {
-        let mut limiter = Repeats::new(WINDOW, 2);
+        let mut limiter = LogLimiter::new(WINDOW, 2);
         assert_eq!(limiter.admit(at(100), "a"), Some(0));
         assert_eq!(limiter.admit(at(1), "a"), None);
     }
@@ -202,7 +202,7 @@ mod tests {
         fn every_report_is_admitted_or_counted_once(
             steps in proptest::collection::vec((0u64..30, "[abcdé]{0,2}"), 0..300), capacity in 0usize..6,
         ) {
-            let mut limiter = Repeats::new(WINDOW, capacity);
+            let mut limiter = LogLimiter::new(WINDOW, capacity);
             let (mut now, mut admitted, mut counted) = (0, 0, 0);
             let total = steps.len() as u64;
             for (pause, key) in steps {
@@ -219,7 +219,7 @@ mod tests {
 
         #[test]
         fn any_key_is_taken(key in ".{0,700}") {
-            let mut limiter = Repeats::new(WINDOW, 2);
+            let mut limiter = LogLimiter::new(WINDOW, 2);
             prop_assert_eq!([limiter.admit(at(0), &key), limiter.admit(at(0), &key)], [Some(0), None]);
         }
     }

@@ -1,7 +1,7 @@
 //! Catches and logs panics.
 //!
 //! tokio silently drops a task that panics, and its link would look alive for ever. Every task of
-//! this crate therefore runs under [`watched`], and the caller closes what the task served.
+//! this crate therefore runs under [`catch_panic_async`], and the caller closes what the task served.
 
 use std::any::Any;
 use std::future::poll_fn;
@@ -17,7 +17,10 @@ pub struct Panicked;
 ///
 /// # Errors
 /// The future panicked.
-pub async fn watched<F: Future>(what: &'static str, future: F) -> Result<F::Output, Panicked> {
+pub async fn catch_panic_async<F: Future>(
+    what: &'static str,
+    future: F,
+) -> Result<F::Output, Panicked> {
     let mut future = pin!(future);
     // Unwind safety: the future is never polled again. Its shared state is behind locks that do
     // not poison and that hold only complete values.
@@ -38,7 +41,7 @@ pub async fn watched<F: Future>(what: &'static str, future: F) -> Result<F::Outp
 ///
 /// # Errors
 /// `f` panicked.
-pub fn guarded<T>(what: &'static str, f: impl FnOnce() -> T) -> Result<T, Panicked> {
+pub fn catch_panic<T>(what: &'static str, f: impl FnOnce() -> T) -> Result<T, Panicked> {
     catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
         report(what, payload.as_ref());
         Panicked
@@ -65,11 +68,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_becomes_a_value() {
-        assert_eq!(watched("test", async { 1 }).await, Ok(1));
+        assert_eq!(catch_panic_async("test", async { 1 }).await, Ok(1));
         let panics = async {
             tokio::task::yield_now().await;
             panic!("on purpose")
         };
-        assert_eq!(watched("test", panics).await, Err::<(), _>(Panicked));
+        assert_eq!(
+            catch_panic_async("test", panics).await,
+            Err::<(), _>(Panicked)
+        );
     }
 }

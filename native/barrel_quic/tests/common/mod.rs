@@ -23,8 +23,8 @@ use barrel_quic::seam::{
     LinkEnd, LinkId, OpenError, OpenRequest, Peer, SecretRequest, StreamEnd, StreamEvents, Upper,
 };
 use barrel_quic::stream::Stream;
-use barrel_quic::stream::channel::{Bell, Channel, Limits, Sent};
-use barrel_quic::stream::pipe::{self, Found, Pipe};
+use barrel_quic::stream::channel::{Channel, Limits, Sent, StreamNotifier};
+use barrel_quic::stream::pipe::{self, Pipe, TakeResult};
 use parking_lot::{Condvar, Mutex};
 
 pub(crate) use self::raw::Raw;
@@ -101,7 +101,7 @@ pub(crate) struct Signals {
     ends: usize,
 }
 
-impl Bell for Notifier {
+impl StreamNotifier for Notifier {
     fn readable(&self) {
         self.0.update(|signals| signals.readable = true);
     }
@@ -163,18 +163,22 @@ impl PacketStream {
     pub(crate) fn try_send(&self, packet: &[u8]) -> Result<(), StreamEnd> {
         match self.offer(packet) {
             Sent::Ok => Ok(()),
-            Sent::Busy => self.channel.bell().0.until("room or the end", |signals| {
-                let writable = std::mem::take(&mut signals.writable);
-                let room = writable.then_some(Ok(()));
-                signals.closed.clone().map(Err).or(room)
-            }),
+            Sent::Busy => self
+                .channel
+                .notifier()
+                .0
+                .until("room or the end", |signals| {
+                    let writable = std::mem::take(&mut signals.writable);
+                    let room = writable.then_some(Ok(()));
+                    signals.closed.clone().map(Err).or(room)
+                }),
             Sent::Closed => Err(self.ended()),
         }
     }
 
     #[track_caller]
     pub(crate) fn wait_writable(&self) {
-        self.channel.bell().0.until("writable", |signals| {
+        self.channel.notifier().0.until("writable", |signals| {
             assert_eq!(signals.closed, None, "closed instead of writable");
             std::mem::take(&mut signals.writable).then_some(())
         });
@@ -182,7 +186,10 @@ impl PacketStream {
 
     /// Whether a `writable` notification is pending.
     pub(crate) fn is_writable(&self) -> bool {
-        self.channel.bell().0.inspect(|signals| signals.writable)
+        self.channel
+            .notifier()
+            .0
+            .inspect(|signals| signals.writable)
     }
 
     /// The next packet, or the end.
@@ -198,7 +205,7 @@ impl PacketStream {
             if let Some(packet) = packet {
                 return Ok(packet);
             }
-            self.channel.bell().0.until("readable", |signals| {
+            self.channel.notifier().0.until("readable", |signals| {
                 std::mem::take(&mut signals.readable).then_some(())
             });
         }
@@ -209,7 +216,7 @@ impl PacketStream {
     pub(crate) fn ended(&self) -> StreamEnd {
         let (end, ends) = self
             .channel
-            .bell()
+            .notifier()
             .0
             .until("the end of a stream", |signals| {
                 Some((signals.closed.clone()?, signals.ends))
@@ -220,7 +227,7 @@ impl PacketStream {
 
     pub(crate) fn is_open(&self) -> bool {
         self.channel
-            .bell()
+            .notifier()
             .0
             .inspect(|signals| signals.closed.is_none())
     }
@@ -258,9 +265,9 @@ pub(crate) fn read_to_end(stream: &ByteStream) -> (usize, bool) {
     let mut read = 0;
     loop {
         match stream.take(1, usize::MAX) {
-            Found::Bytes(bytes) => read += bytes.len(),
-            Found::Over { fin, .. } => return (read, fin),
-            Found::Nothing => stream.bell().0.until("readable", |signals| {
+            TakeResult::Bytes(bytes) => read += bytes.len(),
+            TakeResult::Ended { fin, .. } => return (read, fin),
+            TakeResult::Nothing => stream.notifier().0.until("readable", |signals| {
                 (std::mem::take(&mut signals.readable) || signals.closed.is_some()).then_some(())
             }),
         }
@@ -356,7 +363,7 @@ pub(crate) struct Plan {
     pub(crate) icmp_hints: bool,
     pub(crate) migration: bool,
     pub(crate) path_watchdog: Option<Duration>,
-    pub(crate) patience: Duration,
+    pub(crate) shutdown_stall_timeout: Duration,
     pub(crate) receive_window: u32,
     pub(crate) limits: Limits,
     pub(crate) threads: usize,
@@ -383,7 +390,7 @@ impl Plan {
             icmp_hints: true,
             migration: true,
             path_watchdog: None,
-            patience: DEADLINE,
+            shutdown_stall_timeout: DEADLINE,
             receive_window: 4 << 20,
             limits: Limits::new(1 << 20, 4 << 20),
             threads: 1,
@@ -432,7 +439,7 @@ impl Plan {
             icmp_hints: self.icmp_hints,
             migration: self.migration,
             path_watchdog: self.path_watchdog,
-            patience: self.patience,
+            shutdown_stall_timeout: self.shutdown_stall_timeout,
             send_window: 4 << 20,
             receive_window: self.receive_window,
             max_datagram: 8900,

@@ -55,7 +55,7 @@ impl Raw {
         let conn = self.connect(to.address()).unwrap();
         let hello = Hello {
             features: 0,
-            role: Role::Dialler,
+            role: Role::Initiator,
             exporter: tls::exporter(&conn).unwrap(),
             incarnation: 1,
             name: PeerName::Member(node(name)),

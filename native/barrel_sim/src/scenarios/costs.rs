@@ -131,12 +131,12 @@ fn apply(owner: &Registry, everything: &Registry, findings: &mut Findings) {
 
 /// Measures comparing two equal replicas, by their roots and log by log.
 fn compare(everything: &Registry, findings: &mut Findings) {
-    let mut same = everything.seen_by(id(EMPTY), 1);
+    let mut same = everything.clone_for(id(EMPTY), 1);
     let mut other = everything.clone();
     // Give both sides the same set of logs.
     for registry in [&mut same, &mut other] {
         for node in [FULL, EMPTY] {
-            let _known = registry.begin(id(node), 1);
+            let _known = registry.start_incarnation(id(node), 1);
         }
     }
     findings.require("-", "the replicas are equal", same.root() == other.root());

@@ -362,7 +362,7 @@ fn restart(cluster: &mut Cluster, plan: Plan, findings: &mut Findings) {
         register(cluster, *node, "new");
     }
     // Two syncs repair what the broadcasts missed.
-    cluster.run_for(config(Profile::Shipped).compare_period * 2);
+    cluster.run_for(config(Profile::Shipped).sync_period * 2);
     let everywhere = nodes.len() * cluster.world.running().len();
     findings.require(
         "M2",

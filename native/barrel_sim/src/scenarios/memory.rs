@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use barrel_members::{Card, Members};
+use barrel_members::{Members, RecordSummary};
 use barrel_node::Node;
 use barrel_ormap::Registry;
 
@@ -60,7 +60,7 @@ fn context(nodes: u32, findings: &mut Findings) -> f64 {
     let (registry, bytes) = heap::of(|| {
         let mut registry = Registry::new(id(0), 1, barrel_ormap::Config::default());
         for node in 1..nodes {
-            let begun = registry.begin(id(node), 1);
+            let begun = registry.start_incarnation(id(node), 1);
             debug_assert!(begun.is_ok(), "a log more is refused: {begun:?}");
         }
         registry
@@ -161,12 +161,12 @@ fn liveness(cluster: &Cluster) -> f64 {
     };
     let (table, bytes) = heap::of(|| {
         let mut table = Members::new(id(0), "n0@sim", 1, members_config(), 1);
-        for (member, card) in known.iter().filter(|(member, _)| *member != id(0)) {
-            let card = Card {
-                name: (*card.name).into(),
-                ..(**card).clone()
+        for (member, record_summary) in known.iter().filter(|(member, _)| *member != id(0)) {
+            let record_summary = RecordSummary {
+                name: (*record_summary.name).into(),
+                ..(**record_summary).clone()
             };
-            let result = table.handle_record(Duration::ZERO, member, card);
+            let result = table.handle_record(Duration::ZERO, member, record_summary);
             debug_assert!(result.is_ok(), "a member is refused: {result:?}");
             while table.poll_output().is_some() {}
         }

@@ -103,7 +103,7 @@ fn agreement(world: &mut World<SimNode>, plan: Plan, findings: &mut Findings) {
     }
     world.heal();
     let healed = world.now();
-    let bound = config(Profile::Shipped).compare_period * 2;
+    let bound = config(Profile::Shipped).sync_period * 2;
     let mut after = f64::NAN;
     while world.now() < healed.after(bound * 4) {
         cluster::run(world, Duration::from_secs(1));
@@ -140,7 +140,7 @@ struct Registration {
 /// Links fail, nodes crash and restart, and half of the nodes are partitioned for a while.
 fn faults(mut world: World<SimNode>, plan: Plan, findings: &mut Findings) {
     const COUNT: u32 = 40;
-    let period = config(Profile::Shipped).compare_period;
+    let period = config(Profile::Shipped).sync_period;
     let mut rng = SimRng::new(mix(plan.seed ^ 5));
     world.begin_link_log();
     world.set_rules(vec![Rule::everywhere(PPM / 50, Fault::Reset)]);

@@ -48,7 +48,7 @@ pub(super) fn run(plan: Plan) -> Findings {
     let mut cluster = Cluster::converged(plan.nodes, plan.seed, Latency::wide(plan.seed));
     cluster.pool();
     cluster.warm(WARM_UP, WARM_UP_SPAN);
-    let period = config(Profile::Shipped).compare_period;
+    let period = config(Profile::Shipped).sync_period;
     let name = format!("{} nodes, {services} services each", plan.nodes);
     findings.note(
         "-",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::rng::Rng;
 use super::rules::{key, put};
-use crate::registry::{Budget, Change, Config, Limits, Refused, Registry};
+use crate::registry::{Budget, Change, Config, Limits, Registry, RegistryError};
 use crate::{Add, Delta, Hlc, LiveSet, OriginKey, Pair, Removal, Removes, Summary};
 
 fn tight() -> Config {
@@ -128,7 +128,7 @@ fn each_budget_is_named_when_it_is_used_up() {
         (0..9).find_map(|n| write(n).err())
     };
     let all = Limits::default();
-    let full = |budget| Some(Refused::Full(budget));
+    let full = |budget| Some(RegistryError::Full(budget));
     assert_eq!(
         fill(Limits {
             max_origin_entries: 3,
@@ -166,7 +166,7 @@ fn a_full_registry_still_replaces_and_removes() {
     for n in 0..10u8 {
         registry.insert(&[n], b"1", Hlc::ZERO).unwrap();
     }
-    let full = Refused::Full(Budget::OriginEntries);
+    let full = RegistryError::Full(Budget::OriginEntries);
     assert_eq!(registry.insert(b"x", b"1", Hlc::ZERO), Err(full));
     assert_eq!(registry.insert(&[3], b"2", Hlc::ZERO), Ok(()));
     assert!(registry.remove(&[4]));
@@ -182,7 +182,7 @@ fn one_origin_more_than_allowed_is_refused() {
         registry.apply(key(n), &delta).map(|_| ())
     };
     assert!((1..6).all(|n| apply(n).is_ok()));
-    assert_eq!(apply(6), Err(Refused::Full(Budget::Origins)));
+    assert_eq!(apply(6), Err(RegistryError::Full(Budget::Origins)));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn too_many_holes_stop_the_log_until_it_is_pulled() {
         .collect();
     assert_eq!(
         results,
-        [None, None, None, None, Some(Refused::TooManyHoles)]
+        [None, None, None, None, Some(RegistryError::TooManyHoles)]
     );
     super::rules::catch_up(&mut other, &owner, 10_000);
     assert_eq!(other.summaries(1), owner.summaries(1));

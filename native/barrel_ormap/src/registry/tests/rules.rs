@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::registry::{Applied, Change, Config, Limits, Refused, Registry};
+use crate::registry::{Applied, Change, Config, Limits, Registry, RegistryError};
 use crate::{Add, Delta, Hlc, LiveSet, Malformed, OriginKey, Pair, Removes, Sweep, Want};
 
 pub(super) fn key(number: u8) -> OriginKey {
@@ -164,7 +164,7 @@ fn a_new_incarnation_replaces_the_old_log_permanently() {
     let mut new = Registry::new(key(1), 2, config());
     let present = put(&mut new, "b", "1");
     other.apply(key(1), &present).unwrap();
-    assert_eq!(other.apply(key(1), &past), Err(Refused::Old));
+    assert_eq!(other.apply(key(1), &past), Err(RegistryError::Old));
     assert_eq!(names(&other, 1), ["b"]);
     assert_eq!(changes(&mut other), ["+a = 1", "-a = 1", "+b = 1"]);
     assert!(other.covers(key(1), 1, 5, 6));
@@ -178,7 +178,7 @@ fn a_new_incarnation_without_operations_replaces_the_old_log() {
     third.apply(key(1), &past).unwrap();
     let new = Registry::new(key(1), 2, config());
     assert_eq!(catch_up(&mut other, &new, 1000), 1);
-    third.begin(key(1), 2).unwrap();
+    third.start_incarnation(key(1), 2).unwrap();
     for registry in [&other, &third] {
         assert!(names(registry, 1).is_empty());
         assert_eq!(registry.context(key(1)), Some((2, 0)));
@@ -194,7 +194,7 @@ fn an_incarnation_used_twice_is_detected_and_replaced() {
     assert_eq!(one.apply(key(1), &theirs), Ok(Applied::default()));
     put(&mut two, "d", "1");
     let ahead = put(&mut two, "e", "1");
-    assert_eq!(one.apply(key(1), &ahead), Err(Refused::Clash(1)));
+    assert_eq!(one.apply(key(1), &ahead), Err(RegistryError::Clash(1)));
     assert_eq!(one.poll_clash(), Some(1));
     assert_eq!(one.poll_clash(), None);
     one.restart(2);
@@ -203,7 +203,7 @@ fn an_incarnation_used_twice_is_detected_and_replaced() {
     let again = one.poll_delta().unwrap();
     other.apply(key(1), &again).unwrap();
     assert_eq!(names(&other, 1), ["a", "b"]);
-    assert_eq!(two.apply(key(1), &again), Err(Refused::Clash(2)));
+    assert_eq!(two.apply(key(1), &again), Err(RegistryError::Clash(2)));
     assert_eq!(one.own_value(b"a"), Some(&b"1"[..]));
 }
 
@@ -305,19 +305,23 @@ fn an_unreachable_origin_is_hidden_and_returns_without_traffic() {
 fn a_forgotten_origin_leaves_no_state_and_may_return() {
     let (mut owner, mut other) = (node(1), node(2));
     let delta = put(&mut owner, "a", "1");
-    let before = (other.root(), other.known());
+    let before = (other.root(), other.origin_count());
     for hidden in [false, true] {
         other.apply(key(1), &delta).unwrap();
-        assert_eq!((other.known(), names(&other, 1).len()), (2, 1));
+        assert_eq!((other.origin_count(), names(&other, 1).len()), (2, 1));
         if hidden {
             other.hide(Duration::ZERO, key(1));
         }
         other.forget(key(1));
         other.check();
-        assert_eq!((other.root(), other.known()), before);
+        assert_eq!((other.root(), other.origin_count()), before);
     }
     other.forget(key(2));
-    assert_eq!(other.known(), 1, "a node does not forget its own log");
+    assert_eq!(
+        other.origin_count(),
+        1,
+        "a node does not forget its own log"
+    );
     assert_eq!(
         changes(&mut other),
         ["+a = 1", "-a = 1", "+a = 1", "-a = 1"]
@@ -345,7 +349,7 @@ fn a_long_absent_origin_is_first_not_advertised_and_then_dropped() {
     // A stale copy at a peer does not bring it back.
     assert_eq!(catch_up(&mut other, &third, 1000), 1);
     assert_eq!(names(&other, 1).len(), 0);
-    assert_eq!(other.apply(key(1), &delta), Err(Refused::Old));
+    assert_eq!(other.apply(key(1), &delta), Err(RegistryError::Old));
     // `forget` also clears the departure, so the stale copy is accepted.
     let mut forgetful = other.clone();
     forgetful.forget(key(1));
@@ -383,7 +387,7 @@ fn a_departed_origin_is_refused_until_its_next_incarnation() {
     other.depart(key(1), 1);
     other.check();
     assert_eq!(changes(&mut other), ["+a = 1", "-a = 1"]);
-    assert_eq!(other.apply(key(1), &delta), Err(Refused::Old));
+    assert_eq!(other.apply(key(1), &delta), Err(RegistryError::Old));
     other.show(key(1));
     assert_eq!(catch_up(&mut other, &owner, 1000), 0);
     owner.restart(2);
@@ -447,15 +451,15 @@ fn a_damaged_copy_is_detected_and_repaired_only_by_the_origin() {
     assert_eq!(names(&one, 1), ["wrong", "wrong"]);
     assert!(one.wants(key(3), &two.summaries(1)).is_empty());
     assert_eq!(one.stats().mismatches, 1);
-    let want = one.poll_doubt().unwrap();
-    assert_eq!(one.poll_doubt(), None);
+    let want = one.poll_repair().unwrap();
+    assert_eq!(one.poll_repair(), None);
     assert!(two.answer(&want, 1000).is_empty());
     // The budget is so small that the repair takes two requests.
     for delta in owner.answer(&want, 1) {
         assert_eq!(delta.validate(), Ok(()));
         one.apply(key(1), &delta).unwrap();
     }
-    let want = one.poll_doubt().unwrap();
+    let want = one.poll_repair().unwrap();
     for delta in owner.answer(&want, 1000) {
         one.apply(key(1), &delta).unwrap();
     }
@@ -486,7 +490,7 @@ fn damage_is_detected_despite_a_false_report_of_later_operations() {
     // The report may be true, so no mismatch is counted, but the origin is asked.
     assert!(one.wants(key(3), &two.summaries(1)).is_empty());
     assert_eq!(one.stats().mismatches, 0);
-    let want = one.poll_doubt().unwrap();
+    let want = one.poll_repair().unwrap();
     one.apply(key(1), &owner.answer(&want, 1000)[0]).unwrap();
     assert_eq!(names(&one, 1), ["a", "b"]);
     assert_eq!((one.stats().mismatches, one.stats().repaired), (1, 1));
@@ -515,7 +519,7 @@ fn a_copy_with_later_removals_is_not_counted_as_damaged() {
     let part = two.delta(key(1), 1, 0, 2).expect("the range is applied");
     one.apply(key(3), &part).unwrap();
     assert!(one.wants(key(4), &three.summaries(1)).is_empty());
-    let want = one.poll_doubt().expect("a repair request for the origin");
+    let want = one.poll_repair().expect("a repair request for the origin");
     one.apply(key(1), &owner.answer(&want, 1000)[0]).unwrap();
     assert_eq!((one.stats().mismatches, one.stats().repaired), (0, 0));
     assert_eq!(names(&one, 1), ["b"]);
@@ -668,7 +672,7 @@ fn malformed_deltas_change_nothing() {
     for (what, delta) in broken {
         assert_eq!(
             other.apply(key(1), &delta),
-            Err(Refused::Malformed(what)),
+            Err(RegistryError::Malformed(what)),
             "{delta:?}"
         );
     }

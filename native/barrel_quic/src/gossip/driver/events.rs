@@ -1,9 +1,9 @@
 //! Logs the events of the gossip node and converts them for the layer above.
 
-use barrel_node::{Claims, Contact, Event, NodeId, Status};
+use barrel_node::{Contact, Event, NodeId, RecordClaims, Status};
 
 use super::{Driver, clock};
-use crate::gossip::{Announcement, Card, Told};
+use crate::gossip::{Announcement, MemberInfo, Notification};
 use crate::identity::PublicKey;
 
 impl Driver {
@@ -11,7 +11,7 @@ impl Driver {
     pub(super) fn emit_event(&mut self, event: Event) {
         self.log_event(&event);
         match event {
-            // The writer gets `Told::Written` instead.
+            // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
             Event::Left => self
                 .persistence
@@ -38,13 +38,13 @@ impl Driver {
         };
         let notification = match event {
             Event::Member { node, name } => {
-                let card = self.node.member(node).map(card);
+                let info = self.node.member(node).map(member_info);
                 if let Some(shared) = self.shared.upgrade() {
-                    shared.update_outside(&name, card.as_ref());
+                    shared.update_outside(&name, info.as_ref());
                 }
-                Told::Member { name, card }
+                Notification::Member { name, info }
             }
-            event => Told::Event {
+            event => Notification::Event {
                 name: match &event {
                     Event::PeerDown { name, .. } => name.clone(),
                     _ => about.and_then(|peer| self.node.name(peer)),
@@ -116,9 +116,9 @@ impl Driver {
 }
 
 /// Converts a member's record and status for the layer above.
-fn card((claims, status): (Claims, Status)) -> Card {
+fn member_info((claims, status): (RecordClaims, Status)) -> MemberInfo {
     let announcement = Announcement::decode(&claims.addresses);
-    Card {
+    MemberInfo {
         key: PublicKey(claims.key),
         addresses: announcement.to_dial(),
         outside: announcement.outside,

@@ -160,7 +160,7 @@ impl Driver {
         let now = self.now();
         for frame in frames.into_iter().filter(|frame| !frame.is_empty()) {
             #[cfg(feature = "faults")]
-            crate::util::faults::strike(crate::util::faults::Fault::Gossip);
+            crate::util::faults::inject(crate::util::faults::Fault::Gossip);
             self.node.handle_message(now, link, frame);
         }
         more

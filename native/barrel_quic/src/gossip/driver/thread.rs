@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::{DiskOrCause, Driver, Input, clock};
 use crate::endpoint::Endpoint;
 use crate::gossip::keys::NodeKeys;
-use crate::gossip::{Above, Settings, Shared, Told};
+use crate::gossip::{GossipHooks, Notification, Settings, Shared};
 use crate::persist::Disk;
 use crate::seam::Code;
 
@@ -17,7 +17,7 @@ pub(in crate::gossip) fn start(
     mut settings: Settings,
     shared: Weak<Shared>,
     endpoint: Weak<Endpoint>,
-    hooks: Arc<dyn Above>,
+    hooks: Arc<dyn GossipHooks>,
     inputs: mpsc::UnboundedReceiver<Input>,
 ) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -74,7 +74,7 @@ async fn run_with_restarts(
     disk: &DiskOrCause,
     shared: &Weak<Shared>,
     endpoint: &Weak<Endpoint>,
-    hooks: &Arc<dyn Above>,
+    hooks: &Arc<dyn GossipHooks>,
     mut inputs: mpsc::UnboundedReceiver<Input>,
 ) {
     let mut saved = settings.saved.take().unwrap_or_default();
@@ -87,9 +87,10 @@ async fn run_with_restarts(
         let mut driver = Driver::new(&settings, disk, incarnation, shared, endpoint, hooks);
         driver.events = first_events;
         if let Ok(disk) = disk {
-            driver.events.push(Told::Disk(disk.state()));
+            driver.events.push(Notification::Disk(disk.state()));
         }
-        let result = crate::util::panics::watched("gossip node", driver.run(&mut inputs)).await;
+        let result =
+            crate::util::panics::catch_panic_async("gossip node", driver.run(&mut inputs)).await;
         if result.is_ok() {
             return driver.close_all();
         }
@@ -103,6 +104,6 @@ async fn run_with_restarts(
             // The node may have been suspended.
             shared.peers.lock().set_closed(false);
         }
-        first_events = vec![Told::Restarted];
+        first_events = vec![Notification::Restarted];
     }
 }

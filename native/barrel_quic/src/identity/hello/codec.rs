@@ -113,21 +113,21 @@ impl SignedHello {
 impl Role {
     fn to_byte(self) -> u8 {
         match self {
-            Self::Dialler => 1,
+            Self::Initiator => 1,
             Self::Acceptor => 2,
         }
     }
 
     pub(super) fn bytes(self) -> &'static [u8] {
         match self {
-            Self::Dialler => &[1],
+            Self::Initiator => &[1],
             Self::Acceptor => &[2],
         }
     }
 
     fn from_byte(byte: u8) -> Option<Self> {
         match byte {
-            1 => Some(Self::Dialler),
+            1 => Some(Self::Initiator),
             2 => Some(Self::Acceptor),
             _ => None,
         }

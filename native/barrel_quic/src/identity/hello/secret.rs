@@ -23,13 +23,13 @@ impl Secret {
 
     /// Returns the forms of a secret in the order to try them. A text is first tried without
     /// leading and trailing white space, then unchanged, because older nodes do not trim it.
-    pub fn spellings(secret: &[u8]) -> Vec<Self> {
+    pub fn candidates(secret: &[u8]) -> Vec<Self> {
         let text = std::str::from_utf8(secret).ok();
         let trimmed = text
             .map(|text| text.trim_ascii().as_bytes())
             .filter(|trimmed| *trimmed != secret);
-        let spellings = trimmed.into_iter().chain([secret]);
-        spellings.filter_map(Self::new).collect()
+        let candidates = trimmed.into_iter().chain([secret]);
+        candidates.filter_map(Self::new).collect()
     }
 
     pub(super) fn mac_key(&self) -> hmac::Key {

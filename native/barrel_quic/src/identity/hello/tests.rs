@@ -36,7 +36,7 @@ fn node(name: &str) -> NodeName {
 fn dialling() -> Hello {
     Hello {
         features: 0x0102_0304_0506_0708,
-        role: Role::Dialler,
+        role: Role::Initiator,
         exporter: EXPORTER,
         incarnation: 42,
         name: node("a@h").into(),
@@ -56,7 +56,7 @@ fn check(bytes: &[u8], exporter: &[u8; 32]) -> Result<Proven, Reject> {
 fn verified(bytes: &[u8], exporter: &[u8; 32]) -> Result<Verified, Reject> {
     let (own_key, own_name) = (identity(2).public(), node("b@h").into());
     let context = Context {
-        expected_role: Role::Dialler,
+        expected_role: Role::Initiator,
         exporter,
         own_key: &own_key,
         own_name: &own_name,
@@ -206,7 +206,7 @@ fn a_hello_for_another_node_is_refused() {
 fn a_client_refuses_a_hello_addressed_to_a_node() {
     let (own_key, own_name) = (identity(2).public(), HostName::parse("h").unwrap().into());
     let context = Context {
-        expected_role: Role::Dialler,
+        expected_role: Role::Initiator,
         exporter: &EXPORTER,
         own_key: &own_key,
         own_name: &own_name,
@@ -373,7 +373,7 @@ fn the_checks_come_in_their_order() {
         ),
         (
             Hello {
-                role: Role::Dialler,
+                role: Role::Initiator,
                 ..wrong.clone()
             },
             2,
@@ -381,7 +381,7 @@ fn the_checks_come_in_their_order() {
         ),
         (
             Hello {
-                role: Role::Dialler,
+                role: Role::Initiator,
                 exporter: EXPORTER,
                 ..wrong.clone()
             },
@@ -390,7 +390,7 @@ fn the_checks_come_in_their_order() {
         ),
         (
             Hello {
-                role: Role::Dialler,
+                role: Role::Initiator,
                 exporter: EXPORTER,
                 expected: Some(node("c@h")),
                 ..wrong
@@ -436,21 +436,21 @@ fn the_matching_one_of_several_secrets_is_returned() {
 
 #[test]
 fn a_text_is_proven_without_white_space_first() {
-    let spellings = |secret: &[u8]| {
-        let spellings = Secret::spellings(secret);
-        spellings
+    let candidates = |secret: &[u8]| {
+        let candidates = Secret::candidates(secret);
+        candidates
             .iter()
             .map(|secret| secret.0.to_vec())
             .collect::<Vec<_>>()
     };
-    assert_eq!(spellings(b"text"), [b"text".to_vec()]);
+    assert_eq!(candidates(b"text"), [b"text".to_vec()]);
     assert_eq!(
-        spellings(b" text\r\n"),
+        candidates(b" text\r\n"),
         [b"text".to_vec(), b" text\r\n".to_vec()]
     );
-    assert_eq!(spellings(b"\xff\n"), [b"\xff\n".to_vec()]);
-    assert_eq!(spellings(b"\n"), [b"\n".to_vec()]);
-    assert!(spellings(b"").is_empty());
+    assert_eq!(candidates(b"\xff\n"), [b"\xff\n".to_vec()]);
+    assert_eq!(candidates(b"\n"), [b"\n".to_vec()]);
+    assert!(candidates(b"").is_empty());
 }
 
 #[test]
@@ -518,7 +518,7 @@ proptest! {
         features: u64, incarnation: u64, exporter: [u8; 32], acceptor: bool,
         name in "[a-z]{1,20}@[a-z.]{0,20}[a-z]", expected in proptest::option::of("[a-z]{1,20}@[a-z]{1,20}"),
     ) {
-        let role = if acceptor { Role::Acceptor } else { Role::Dialler };
+        let role = if acceptor { Role::Acceptor } else { Role::Initiator };
         let expected = expected.filter(|_| !acceptor).map(|name| node(&name));
         let hello = Hello { features, role, exporter, incarnation, name: node(&name).into(), expected };
         prop_assert_eq!(SignedHello::decode(&sealed(&hello)).unwrap().hello, hello);

@@ -125,22 +125,25 @@ fn a_secret_without_its_public_key_is_completed() {
 #[test]
 fn a_directory_is_locked_by_one_process() {
     let dir = populated();
-    let claim = claim(dir.path()).unwrap();
+    let identity_lock = lock_identity(dir.path()).unwrap();
     // A reopened endpoint shares the lock.
-    assert!(Arc::ptr_eq(&claim, &super::claim(dir.path()).unwrap()));
+    assert!(Arc::ptr_eq(
+        &identity_lock,
+        &super::lock_identity(dir.path()).unwrap()
+    ));
     let other = File::open(dir.path()).unwrap();
     assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
-    drop(claim);
+    drop(identity_lock);
     other.try_lock().unwrap();
     assert_eq!(
-        super::claim(dir.path()).unwrap_err().code(),
+        super::lock_identity(dir.path()).unwrap_err().code(),
         "identity_in_use"
     );
     // The process that runs with the old key would not notice the change.
     let change = rotate(dir.path(), Duration::from_secs(60), SystemTime::now());
     assert_eq!(change.unwrap_err().code(), "identity_in_use");
     drop(other);
-    super::claim(dir.path()).unwrap();
+    super::lock_identity(dir.path()).unwrap();
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! A short-lived tool that connects to a node should leave no file there. The key of a new name
 //! is therefore held in memory first, where it has the full effect of a pin. It is written once
-//! its node has proven long-lived: see [`Hold::until_due`].
+//! its node has proven long-lived: see [`PendingPinGuard::until_due`].
 //!
 //! A peer's hello says whether the peer has stored its own key on disk. If not, the key ends with
 //! the peer's process, so the name is released when its last link ends. Other pending pins outlive
@@ -40,7 +40,7 @@ struct PendingPin {
     key: PublicKey,
     since_secs: u64,
     /// The peer has stored its key on disk.
-    lasting: bool,
+    key_on_disk: bool,
     /// A write failed or was deferred until this node has a key directory.
     due: bool,
     /// The number of links that use this key.
@@ -52,14 +52,14 @@ struct PendingPin {
 
 /// Keeps a pin pending on behalf of one link.
 #[derive(Debug)]
-pub struct Hold {
+pub struct PendingPinGuard {
     pending: Arc<PendingPins>,
     pub(super) node: NodeName,
     pub(super) key: PublicKey,
     wake: Arc<Notify>,
 }
 
-impl Hold {
+impl PendingPinGuard {
     /// Waits until the pin should be written: after a minute, or when the peer's member record
     /// arrives.
     pub async fn until_due(&self) {
@@ -68,7 +68,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for PendingPinGuard {
     fn drop(&mut self) {
         self.pending.release(&self.node, &self.key);
     }
@@ -81,13 +81,13 @@ impl PendingPins {
         node: &NodeName,
         key: &PublicKey,
         now_secs: u64,
-        (lasting, due): (bool, bool),
-    ) -> Hold {
+        (key_on_disk, due): (bool, bool),
+    ) -> PendingPinGuard {
         let wake = Arc::new(Notify::new());
         let added = PendingPin {
             key: *key,
             since_secs: now_secs,
-            lasting,
+            key_on_disk,
             due,
             links: 1,
             unlinked_seq: 0,
@@ -104,21 +104,26 @@ impl PendingPins {
         self: &Arc<Self>,
         node: &NodeName,
         key: &PublicKey,
-        lasting: bool,
-    ) -> Option<Hold> {
+        key_on_disk: bool,
+    ) -> Option<PendingPinGuard> {
         if self.is_empty() {
             return None;
         }
         let mut keys = self.keys.lock();
         let pending = keys.get_mut(node).filter(|pending| pending.key == *key)?;
         pending.links += 1;
-        pending.lasting |= lasting;
+        pending.key_on_disk |= key_on_disk;
         let wake = Arc::clone(&pending.wake);
         Some(self.guard(node, key, wake))
     }
 
-    fn guard(self: &Arc<Self>, node: &NodeName, key: &PublicKey, wake: Arc<Notify>) -> Hold {
-        Hold {
+    fn guard(
+        self: &Arc<Self>,
+        node: &NodeName,
+        key: &PublicKey,
+        wake: Arc<Notify>,
+    ) -> PendingPinGuard {
+        PendingPinGuard {
             pending: Arc::clone(self),
             node: node.clone(),
             key: *key,
@@ -141,7 +146,7 @@ impl PendingPins {
             return;
         }
         pending.unlinked_seq = last + 1;
-        if !pending.lasting {
+        if !pending.key_on_disk {
             keys.remove(node);
         }
         let unlinked = keys.iter().filter(|(_, pending)| pending.links == 0);

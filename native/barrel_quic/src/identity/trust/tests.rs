@@ -8,16 +8,16 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::time::Duration;
 
 /// A peer that this node has dialled, and that keeps its key.
-const DIALLED: Contact = Contact {
+const DIALLED: PeerContext = PeerContext {
     dialled: true,
-    lasting: true,
+    key_on_disk: true,
 };
 
 impl TrustStore {
     /// Admits a peer that is pinned immediately, and returns why it was admitted.
     fn admit(&self, name: &PeerName, key: &PublicKey) -> Result<TrustBasis, Distrust> {
-        let basis = self.judge(name, key)?;
-        self.meet(name, key, DIALLED).map(|_| basis)
+        let basis = self.check(name, key)?;
+        self.admit_peer(name, key, DIALLED).map(|_| basis)
     }
 }
 
@@ -64,7 +64,7 @@ fn place(dir: &tempfile::TempDir, file: &str, bytes: &[u8]) -> PathBuf {
 fn tofu_pins_the_first_key_and_refuses_another() {
     for (_dir, store) in both(Mode::Tofu, 16) {
         assert_eq!(
-            store.judge(&member("a@h"), &key(1)).unwrap(),
+            store.check(&member("a@h"), &key(1)).unwrap(),
             TrustBasis::FirstSeen
         );
         assert_eq!(store.lookup(&node("a@h")).unwrap(), None);
@@ -87,7 +87,7 @@ fn tofu_pins_the_first_key_and_refuses_another() {
 fn one_key_does_not_get_two_names() {
     for (_dir, store) in both(Mode::Tofu, 16) {
         store.pin(&node("a@h"), &key(1)).unwrap();
-        let elsewhere = store.judge(&member("b@h"), &key(1)).unwrap_err();
+        let elsewhere = store.check(&member("b@h"), &key(1)).unwrap_err();
         assert!(matches!(&elsewhere, Distrust::PinnedElsewhere(other) if *other == node("a@h")));
         let pin = store.pin(&node("b@h"), &key(1)).unwrap_err();
         assert!(matches!(&pin, PinError::PinnedElsewhere(other) if *other == node("a@h")));
@@ -102,7 +102,7 @@ fn pins_are_bounded_and_known_peers_are_still_admitted() {
         store.pin(&node("a@h"), &key(1)).unwrap();
         store.pin(&node("b@h"), &key(2)).unwrap();
         for answer in [
-            store.judge(&member("c@h"), &key(3)),
+            store.check(&member("c@h"), &key(3)),
             store.admit(&member("c@h"), &key(3)),
         ] {
             assert!(matches!(
@@ -119,7 +119,7 @@ fn pins_are_bounded_and_known_peers_are_still_admitted() {
             "too_many_pins"
         );
         assert_eq!(
-            store.judge(&member("a@h"), &key(1)).unwrap(),
+            store.check(&member("a@h"), &key(1)).unwrap(),
             TrustBasis::Known
         );
         store.replace(&node("a@h"), &key(3)).unwrap();
@@ -147,17 +147,17 @@ fn a_pin_is_not_replaced_by_pinning_again() {
 fn strict_takes_placed_keys_and_no_others() {
     let (dir, store) = on_disk(Mode::Strict);
     assert!(matches!(
-        store.judge(&member("a@h"), &key(1)),
+        store.check(&member("a@h"), &key(1)),
         Err(Distrust::Unknown)
     ));
     assert!(!dir.path().join(TRUSTED).exists());
     place(&dir, "a@h.pub", &key(1).0);
     assert_eq!(
-        store.judge(&member("a@h"), &key(1)).unwrap(),
+        store.check(&member("a@h"), &key(1)).unwrap(),
         TrustBasis::Known
     );
     assert!(matches!(
-        store.judge(&member("a@h"), &key(2)),
+        store.check(&member("a@h"), &key(2)),
         Err(Distrust::Changed { .. })
     ));
     assert!(matches!(
@@ -182,7 +182,7 @@ fn a_pin_follows_a_voucher() {
         for (_dir, store) in both(mode, 16) {
             store.pin(&node("a@h"), &key(1)).unwrap();
             store
-                .follow(&member("a@h"), &key(2), &vouched(2, 60))
+                .follow_vouchers(&member("a@h"), &key(2), &vouched(2, 60))
                 .unwrap();
             assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(2)));
             assert_eq!(
@@ -208,7 +208,9 @@ fn a_pin_stays_where_no_voucher_leads_from_it() {
     for (mode, new, vouchers) in cases {
         for (_dir, store) in both(mode, 16) {
             store.pin(&node("a@h"), &key(1)).unwrap();
-            store.follow(&member("a@h"), &key(new), vouchers).unwrap();
+            store
+                .follow_vouchers(&member("a@h"), &key(new), vouchers)
+                .unwrap();
             assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
         }
     }
@@ -226,18 +228,22 @@ fn no_voucher_brings_back_a_key_that_was_replaced() {
         let pinned = || store.lookup(&node("a@h")).unwrap();
         store.pin(&node("a@h"), &key(1)).unwrap();
         store
-            .follow(&member("a@h"), &key(2), &vouched(2, 60))
+            .follow_vouchers(&member("a@h"), &key(2), &vouched(2, 60))
             .unwrap();
         store.replace(&node("a@h"), &key(1)).unwrap();
         store
-            .follow(&member("a@h"), &key(2), &vouched(2, 60))
+            .follow_vouchers(&member("a@h"), &key(2), &vouched(2, 60))
             .unwrap();
-        store.follow(&member("a@h"), &key(3), &third).unwrap();
+        store
+            .follow_vouchers(&member("a@h"), &key(3), &third)
+            .unwrap();
         assert_eq!(pinned(), Some(key(1)));
         assert!(store.list().unwrap().skipped.is_empty());
         // The operator accepts the replaced key after all.
         store.replace(&node("a@h"), &key(2)).unwrap();
-        store.follow(&member("a@h"), &key(3), &third).unwrap();
+        store
+            .follow_vouchers(&member("a@h"), &key(3), &third)
+            .unwrap();
         assert_eq!(pinned(), Some(key(3)));
     }
 }
@@ -248,7 +254,7 @@ fn a_voucher_gives_no_key_to_a_name_without_one() {
     for (_dir, store) in both(Mode::StrictVouched, 16) {
         store.pin(&node("a@h"), &key(1)).unwrap();
         store
-            .follow(&member("b@h"), &key(2), &vouched(2, 60))
+            .follow_vouchers(&member("b@h"), &key(2), &vouched(2, 60))
             .unwrap();
         assert!(matches!(
             store.admit(&member("b@h"), &key(2)),
@@ -280,23 +286,23 @@ fn a_link_stays_while_its_key_is_known() {
 fn strict_looks_a_client_up_by_its_key() {
     let (dir, store) = on_disk(Mode::Strict);
     assert!(matches!(
-        store.judge(&client(), &key(1)),
+        store.check(&client(), &key(1)),
         Err(Distrust::Unknown)
     ));
     place(&dir, "clients/laptop.pub", &key(1).0);
-    assert_eq!(store.judge(&client(), &key(1)).unwrap(), TrustBasis::Known);
+    assert_eq!(store.check(&client(), &key(1)).unwrap(), TrustBasis::Known);
     assert!(matches!(
-        store.judge(&client(), &key(2)),
+        store.check(&client(), &key(2)),
         Err(Distrust::Unknown)
     ));
     // A client's key makes no member, and a member's no client.
     assert!(matches!(
-        store.judge(&member("laptop@h"), &key(1)),
+        store.check(&member("laptop@h"), &key(1)),
         Err(Distrust::Unknown)
     ));
     place(&dir, "a@h.pub", &key(3).0);
     assert!(matches!(
-        store.judge(&client(), &key(3)),
+        store.check(&client(), &key(3)),
         Err(Distrust::Unknown)
     ));
 }
@@ -336,13 +342,13 @@ fn off_consults_no_pin_and_writes_none() {
 fn a_change_of_mode_applies_immediately() {
     let (_dir, store) = on_disk(Mode::Tofu);
     assert_eq!(
-        store.judge(&member("a@h"), &key(1)).unwrap(),
+        store.check(&member("a@h"), &key(1)).unwrap(),
         TrustBasis::FirstSeen
     );
     store.set_mode(Mode::Strict);
     assert_eq!(store.mode(), Mode::Strict);
     assert!(matches!(
-        store.judge(&member("a@h"), &key(1)),
+        store.check(&member("a@h"), &key(1)),
         Err(Distrust::Unknown)
     ));
 }
@@ -353,12 +359,12 @@ fn changes_on_disk_apply_while_the_store_is_open() {
     store.pin(&node("a@h"), &key(1)).unwrap();
     let path = place(&dir, "a@h.pub", &key(2).0);
     assert_eq!(
-        store.judge(&member("a@h"), &key(2)).unwrap(),
+        store.check(&member("a@h"), &key(2)).unwrap(),
         TrustBasis::Known
     );
     fs::remove_file(path).unwrap();
     assert_eq!(
-        store.judge(&member("a@h"), &key(1)).unwrap(),
+        store.check(&member("a@h"), &key(1)).unwrap(),
         TrustBasis::FirstSeen
     );
 }
@@ -403,7 +409,7 @@ fn a_world_writable_pin_is_refused() {
     let path = place(&dir, "a@h.pub", &key(1).0);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).unwrap();
     assert!(matches!(
-        store.judge(&member("a@h"), &key(1)),
+        store.check(&member("a@h"), &key(1)),
         Err(Distrust::Storage(_))
     ));
 }
@@ -414,7 +420,7 @@ fn a_symbolic_link_to_a_key_is_followed() {
     let path = place(&dir, "..data", &key(1).0);
     symlink(path, dir.path().join(TRUSTED).join("a@h.pub")).unwrap();
     assert_eq!(
-        store.judge(&member("a@h"), &key(1)).unwrap(),
+        store.check(&member("a@h"), &key(1)).unwrap(),
         TrustBasis::Known
     );
 }
@@ -466,7 +472,7 @@ fn a_name_too_long_for_a_file_is_refused_and_not_half_written() {
     ));
     store.set_mode(Mode::Strict);
     assert!(matches!(
-        store.judge(&long.into(), &key(1)),
+        store.check(&long.into(), &key(1)),
         Err(Distrust::Unknown)
     ));
     let left: Vec<_> = fs::read_dir(dir.path().join(TRUSTED))
@@ -547,10 +553,10 @@ fn a_file_in_place_of_the_directory_is_named() {
 }
 
 /// A peer that has dialled this node.
-fn incoming(lasting: bool) -> Contact {
-    Contact {
+fn incoming(key_on_disk: bool) -> PeerContext {
+    PeerContext {
         dialled: false,
-        lasting,
+        key_on_disk,
     }
 }
 
@@ -566,18 +572,18 @@ fn files(dir: &tempfile::TempDir) -> Vec<String> {
 fn a_pending_pin_has_full_effect_and_no_file() {
     let (dir, store) = on_disk(Mode::Tofu);
     let guard = store
-        .meet(&member("a@h"), &key(1), incoming(false))
+        .admit_peer(&member("a@h"), &key(1), incoming(false))
         .unwrap();
     assert!(guard.is_some());
     assert!(files(&dir).is_empty());
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
     assert!(store.still_trusts(&member("a@h"), &key(1)));
     assert!(matches!(
-        store.meet(&member("a@h"), &key(2), incoming(true)),
+        store.admit_peer(&member("a@h"), &key(2), incoming(true)),
         Err(Distrust::Changed { pinned }) if pinned == key(1)
     ));
     assert!(matches!(
-        store.meet(&member("b@h"), &key(1), incoming(true)),
+        store.admit_peer(&member("b@h"), &key(1), incoming(true)),
         Err(Distrust::PinnedElsewhere(other)) if other == node("a@h")
     ));
     let mismatch = store.pin(&node("a@h"), &key(2)).unwrap_err();
@@ -599,14 +605,18 @@ fn a_pending_pin_has_full_effect_and_no_file() {
 fn a_pending_pin_is_written_when_it_is_due() {
     let (dir, store) = on_disk(Mode::Tofu);
     let _guard = store
-        .meet(&member("a@h"), &key(1), incoming(false))
+        .admit_peer(&member("a@h"), &key(1), incoming(false))
         .unwrap();
-    assert!(store.settle(&node("a@h"), &key(1)).unwrap());
+    assert!(store.write_pending(&node("a@h"), &key(1)).unwrap());
     assert_eq!(files(&dir), ["a@h.pub"]);
     let listed = store.list().unwrap().trusted;
     assert_eq!((listed[0].written, listed[0].origin), (true, Origin::Tofu));
     // the member record of a node whose link has ended
-    drop(store.meet(&member("b@h"), &key(2), incoming(true)).unwrap());
+    drop(
+        store
+            .admit_peer(&member("b@h"), &key(2), incoming(true))
+            .unwrap(),
+    );
     store.confirm(&member("b@h"), &key(3));
     assert_eq!(files(&dir), ["a@h.pub"]);
     store.confirm(&member("b@h"), &key(2));
@@ -618,14 +628,14 @@ fn a_node_without_a_key_directory_writes_no_pin() {
     let root = tempfile::tempdir().unwrap();
     let keys = root.path().join("keys");
     let store = TrustStore::open(Some(&keys), Mode::Tofu, 16).unwrap();
-    let guard = store.meet(&member("a@h"), &key(1), DIALLED).unwrap();
-    assert!(!store.settle(&node("a@h"), &key(1)).unwrap());
-    store.saw(&[node("a@h")]).unwrap();
+    let guard = store.admit_peer(&member("a@h"), &key(1), DIALLED).unwrap();
+    assert!(!store.write_pending(&node("a@h"), &key(1)).unwrap());
+    store.mark_seen(&[node("a@h")]).unwrap();
     drop(guard);
     assert!(!keys.exists());
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
     fs::create_dir(&keys).unwrap();
-    store.settle_due().unwrap();
+    store.write_due_pins().unwrap();
     assert_eq!(fs::read(keys.join("trusted/a@h.pub")).unwrap(), key(1).0);
 }
 
@@ -633,13 +643,19 @@ fn a_node_without_a_key_directory_writes_no_pin() {
 fn pending_pins_with_links_count_towards_the_limit() {
     for (_dir, store) in both(Mode::Tofu, 2) {
         store.pin(&node("a@h"), &key(1)).unwrap();
-        let guard = store.meet(&member("b@h"), &key(2), incoming(true)).unwrap();
+        let guard = store
+            .admit_peer(&member("b@h"), &key(2), incoming(true))
+            .unwrap();
         assert!(matches!(
-            store.meet(&member("c@h"), &key(3), incoming(true)),
+            store.admit_peer(&member("c@h"), &key(3), incoming(true)),
             Err(Distrust::TooManyPins { limit: 2 })
         ));
         drop(guard);
-        assert!(store.meet(&member("c@h"), &key(3), incoming(true)).is_ok());
+        assert!(
+            store
+                .admit_peer(&member("c@h"), &key(3), incoming(true))
+                .is_ok()
+        );
     }
 }
 
@@ -696,15 +712,15 @@ fn a_full_store_replaces_first_contacts_that_were_not_seen_for_long() {
         ]
     );
     let first = store
-        .meet(&member("n2@h"), &key(12), incoming(true))
+        .admit_peer(&member("n2@h"), &key(12), incoming(true))
         .unwrap();
     assert!(first.is_some());
     // The last evictable pin is reserved for the pending one.
     assert!(matches!(
-        store.meet(&member("n3@h"), &key(13), incoming(true)),
+        store.admit_peer(&member("n3@h"), &key(13), incoming(true)),
         Err(Distrust::TooManyPins { limit: 5 })
     ));
-    store.settle(&node("n2@h"), &key(12)).unwrap();
+    store.write_pending(&node("n2@h"), &key(12)).unwrap();
     assert_eq!(
         files(&dir),
         [
@@ -724,7 +740,7 @@ fn a_recently_seen_node_is_not_evicted() {
     let store = TrustStore::open(Some(dir.path()), Mode::Tofu, 1).unwrap();
     store.admit(&member("a@h"), &key(1)).unwrap();
     age(&dir, "a@h", "tofu", 40);
-    store.saw(&[node("a@h")]).unwrap();
+    store.mark_seen(&[node("a@h")]).unwrap();
     assert!(store.admit(&member("b@h"), &key(2)).is_err());
     let listed = store.list().unwrap().trusted;
     assert!(listed[0].last_seen_secs.unwrap() > now_secs() - 60);
@@ -770,19 +786,19 @@ fn a_pin_that_cannot_be_written_stays_pending_until_the_next_link() {
     let (dir, store) = on_disk(Mode::Tofu);
     let trusted = dir.path().join(TRUSTED);
     fs::write(&trusted, b"a file").unwrap();
-    assert!(store.meet(&member("a@h"), &key(1), DIALLED).is_err());
+    assert!(store.admit_peer(&member("a@h"), &key(1), DIALLED).is_err());
     fs::remove_file(&trusted).unwrap();
     // An unusable lock file simulates a disk that cannot be written.
     fs::create_dir_all(trusted.join(".lock")).unwrap();
     fs::set_permissions(&trusted, fs::Permissions::from_mode(0o700)).unwrap();
-    let guard = store.meet(&member("a@h"), &key(1), DIALLED).unwrap();
+    let guard = store.admit_peer(&member("a@h"), &key(1), DIALLED).unwrap();
     assert!(guard.is_some());
-    assert!(store.settle(&node("a@h"), &key(1)).is_err());
+    assert!(store.write_pending(&node("a@h"), &key(1)).is_err());
     assert_eq!(store.lookup(&node("a@h")).unwrap(), Some(key(1)));
     fs::remove_dir(trusted.join(".lock")).unwrap();
     assert!(
         store
-            .meet(&member("a@h"), &key(1), DIALLED)
+            .admit_peer(&member("a@h"), &key(1), DIALLED)
             .unwrap()
             .is_none()
     );
@@ -798,7 +814,7 @@ fn a_record_is_checked_while_another_pin_is_being_written() {
         let _writing = store.storage.lock();
         scope.spawn(|| {
             store
-                .follow(&member("a@h"), &key(1), &Vouchers::default())
+                .follow_vouchers(&member("a@h"), &key(1), &Vouchers::default())
                 .unwrap();
             done.send(store.lookup(&node("a@h")).unwrap()).unwrap();
         });

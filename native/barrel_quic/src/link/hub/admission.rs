@@ -15,13 +15,13 @@ use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::{Proven, Role, Secret};
 use crate::identity::name::{NodeName, PeerName};
-use crate::identity::trust::{Contact, Hold};
+use crate::identity::trust::{PeerContext, PendingPinGuard};
 use crate::link::Link;
 use crate::link::handshake;
 use crate::link::refusal::HandshakeFailure;
 use crate::seam::{Code, LinkEnd, Peer, SecretRequest};
 use crate::socket::routes::canonical;
-use crate::util::panics::{guarded, watched};
+use crate::util::panics::{catch_panic, catch_panic_async};
 
 /// How long a displaced link may take to report the end of its streams.
 const DISPLACE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl Hub {
         let (mut send, mut recv) = conn.accept_bi().await.map_err(HandshakeFailure::Ended)?;
         let bytes = handshake::read_hello(&mut recv).await?;
         let local = self.local_node();
-        let verified = local.verify(&bytes, Role::Dialler, &exporter)?;
+        let verified = local.verify(&bytes, Role::Initiator, &exporter)?;
         let secrets = self.request_secrets(verified.name()).await?;
         let (hello, secret) = handshake::prove(verified, &secrets)?;
         self.write_key_before_pin(&hello).await;
@@ -147,22 +147,22 @@ impl Hub {
     }
 
     /// Checks the peer's key on a blocking thread, because the trust store reads files. Returns a
-    /// [`Hold`] if the key is not written yet.
+    /// [`PendingPinGuard`] if the key is not written yet.
     async fn check_trust(
         &self,
         peer: &Peer,
         hello: &Proven,
-    ) -> Result<Option<Hold>, HandshakeFailure> {
+    ) -> Result<Option<PendingPinGuard>, HandshakeFailure> {
         let (trust, name, key) = (Arc::clone(&self.trust), peer.name.clone(), peer.key);
         let vouchers = hello.vouchers().clone();
-        let contact = Contact {
+        let contact = PeerContext {
             dialled: peer.dialled,
-            lasting: hello.features() & FEATURE_EPHEMERAL_KEY == 0,
+            key_on_disk: hello.features() & FEATURE_EPHEMERAL_KEY == 0,
         };
         let check = move || {
-            guarded("trust", || {
-                trust.follow(&name, &key, &vouchers)?;
-                trust.meet(&name, &key, contact)
+            catch_panic("trust", || {
+                trust.follow_vouchers(&name, &key, &vouchers)?;
+                trust.admit_peer(&name, &key, contact)
             })
         };
         match tokio::task::spawn_blocking(check).await {
@@ -186,7 +186,7 @@ impl Hub {
         if let Some(hold) = admitted.hold.take() {
             // A panic is logged; the key stays in memory.
             let pinning = pin_when_due(Arc::clone(&self.trust), hold, Arc::clone(&link));
-            tokio::spawn(watched("pin", pinning));
+            tokio::spawn(catch_panic_async("pin", pinning));
         }
         let waiting = match &link.peer.name {
             PeerName::Member(name) => {
@@ -208,7 +208,7 @@ impl Hub {
             "link up"
         );
         // A panic in `up` is logged and does not affect the link.
-        let _ = guarded("link up", || self.upper.up(link.id, &link.peer));
+        let _ = catch_panic("link up", || self.upper.up(link.id, &link.peer));
         link.start();
         for waiter in waiting {
             // The request may have timed out.
@@ -257,7 +257,7 @@ pub(super) struct Admitted {
     hub: Arc<Hub>,
     link: Option<Arc<Link>>,
     /// The hold on the peer's key, if that is not written yet.
-    hold: Option<Hold>,
+    hold: Option<PendingPinGuard>,
 }
 
 impl Drop for Admitted {
@@ -290,6 +290,6 @@ impl Drop for LinkDownGuard {
         link.mark_ended();
         tracing::info!(peer = %link.peer.name, reason = %end, "link down");
         // A panic in `down` is logged; there is nothing left to close.
-        let _ = guarded("link down", || hub.upper.down(link.id, &link.peer, end));
+        let _ = catch_panic("link down", || hub.upper.down(link.id, &link.peer, end));
     }
 }

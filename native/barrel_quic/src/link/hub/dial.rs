@@ -25,7 +25,7 @@ use crate::socket::paths::CandidateSocket;
 use crate::socket::probe::{self, Refusal};
 use crate::socket::routes::canonical;
 use crate::stream::Stream;
-use crate::util::panics::watched;
+use crate::util::panics::catch_panic_async;
 
 /// Delay before the next address of a peer is tried beside the ones under way
 /// (the Connection Attempt Delay of RFC 8305).
@@ -154,7 +154,7 @@ impl Hub {
                 expects_other_key = dial.key != request.key;
                 dial.waiting.push(waiter);
             } else {
-                let secrets = Secret::spellings(&request.secret);
+                let secrets = Secret::candidates(&request.secret);
                 if secrets.is_empty() {
                     return Err(OpenError::NoSecret);
                 }
@@ -232,7 +232,7 @@ impl Hub {
         addresses: Vec<SocketAddr>,
     ) -> Result<Arc<Link>, OpenError> {
         let dialling = timeout(self.handshake_timeout, self.race(target, &addresses));
-        match watched("dial", dialling).await {
+        match catch_panic_async("dial", dialling).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) => Err(OpenError::Unreachable(addresses)),
             Err(_) => Err(OpenError::Link(LinkEnd::Panicked)),
@@ -273,7 +273,7 @@ impl Hub {
         loop {
             if let Some(address) = left.next() {
                 let connecting = Arc::clone(self).connect(*address, outside == Some(*address));
-                attempts.spawn(watched("connect", connecting));
+                attempts.spawn(catch_panic_async("connect", connecting));
             }
             let ended = tokio::select! {
                 Some(ended) = attempts.join_next() => ended,
@@ -424,7 +424,7 @@ impl Hub {
         let exporter = handshake::exporter(conn)?;
         let (mut send, mut recv) = conn.open_bi().await.map_err(HandshakeFailure::Ended)?;
         let local = self.local_node();
-        let hello = local.seal(Role::Dialler, exporter, target.name.as_ref(), secret);
+        let hello = local.seal(Role::Initiator, exporter, target.name.as_ref(), secret);
         handshake::write_hello(&mut send, &hello).await?;
         let answer = handshake::read_hello(&mut recv).await?;
         let verified = local.verify(&answer, Role::Acceptor, &exporter)?;

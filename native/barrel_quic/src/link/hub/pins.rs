@@ -6,9 +6,9 @@ use super::{FEATURE_DEFERRED_PIN, Hub};
 use crate::identity::hello::Proven;
 use crate::identity::keydir::KeyDirError;
 use crate::identity::newkey::NewKey;
-use crate::identity::trust::{Hold, TrustStore};
+use crate::identity::trust::{PendingPinGuard, TrustStore};
 use crate::link::Link;
-use crate::util::panics::guarded;
+use crate::util::panics::catch_panic;
 
 impl Hub {
     /// Writes this node's new key before a peer that pins keys at once can pin it. Otherwise that
@@ -21,7 +21,7 @@ impl Hub {
             return;
         }
         let hub = Arc::clone(self);
-        let write = move || guarded("key", || hub.write_key());
+        let write = move || catch_panic("key", || hub.write_key());
         if let Ok(Ok(Err(error))) = tokio::task::spawn_blocking(write).await {
             tracing::warn!(
                 peer = %hello.name(),
@@ -37,7 +37,7 @@ impl Hub {
             return Ok(());
         };
         key.write()?;
-        if let Err(error) = self.trust.settle_due() {
+        if let Err(error) = self.trust.write_due_pins() {
             // The pins stay in memory, and are written with the next link.
             tracing::warn!(cause = %error, "a key was not pinned");
         }
@@ -46,7 +46,7 @@ impl Hub {
 }
 
 /// Writes the key of a new peer when its hold is due. Ends earlier if the link ends.
-pub(super) async fn pin_when_due(trust: Arc<TrustStore>, hold: Hold, link: Arc<Link>) {
+pub(super) async fn pin_when_due(trust: Arc<TrustStore>, hold: PendingPinGuard, link: Arc<Link>) {
     let mut reported = false;
     loop {
         tokio::select! {
@@ -56,7 +56,7 @@ pub(super) async fn pin_when_due(trust: Arc<TrustStore>, hold: Hold, link: Arc<L
         let (store, name, key) = (Arc::clone(&trust), link.peer.name.clone(), link.peer.key);
         let write = move || {
             name.member()
-                .map_or(Ok(true), |node| store.settle(node, &key))
+                .map_or(Ok(true), |node| store.write_pending(node, &key))
         };
         match tokio::task::spawn_blocking(write).await {
             Ok(Ok(true)) | Err(_) => return,

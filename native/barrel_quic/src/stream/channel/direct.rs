@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Bell, Channel, Sent};
+use super::{Channel, Sent, StreamNotifier};
 use crate::engine::BULK;
 use crate::seam::StreamEnd;
 use crate::stream::Stream;
@@ -16,7 +16,7 @@ const MIN_QUEUE: usize = 128 << 10;
 /// A channel counts as saturated for this time after it was busy.
 const SATURATED: Duration = Duration::from_secs(1);
 
-impl<B: Bell> Channel<B> {
+impl<B: StreamNotifier> Channel<B> {
     /// The stream below, once there is one.
     pub fn stream(&self) -> Option<&Stream> {
         self.stream.get()
@@ -49,7 +49,7 @@ impl<B: Bell> Channel<B> {
         let is_bulk = self.out.lock().outbox.queued() >= BULK;
         match self.stream() {
             Some(stream) if !is_bulk => stream.send_now(),
-            _ => self.poke(),
+            _ => self.request_write(),
         }
     }
 

@@ -22,7 +22,7 @@ impl Counter {
     }
 }
 
-impl Bell for Counter {
+impl StreamNotifier for Counter {
     fn readable(&self) {
         assert!(self.ends.lock().is_empty(), "`closed` comes last");
         self.readable.fetch_add(1, Ordering::SeqCst);

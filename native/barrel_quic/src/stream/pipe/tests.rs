@@ -9,7 +9,7 @@ struct Counter {
     writable: AtomicUsize,
 }
 
-impl Bell for Counter {
+impl StreamNotifier for Counter {
     fn readable(&self) {
         self.readable.fetch_add(1, Ordering::Relaxed);
     }
@@ -30,7 +30,7 @@ fn pipe() -> Pipe<Counter> {
     pipe
 }
 
-fn put(pipe: &Pipe<Counter>, bytes: &[u8]) -> Put {
+fn put(pipe: &Pipe<Counter>, bytes: &[u8]) -> SendResult {
     pipe.send(false, |out| out.refer(Bytes::copy_from_slice(bytes)))
 }
 
@@ -54,7 +54,7 @@ fn transfer_all(one: &Pipe<Counter>, other: &Pipe<Counter>) {
 
 fn taken(pipe: &Pipe<Counter>, least: usize, most: usize) -> Option<Vec<u8>> {
     match pipe.take(least, most) {
-        Found::Bytes(chunks) => Some(
+        TakeResult::Bytes(chunks) => Some(
             chunks
                 .iter()
                 .flat_map(|chunk| chunk.iter().copied())
@@ -65,31 +65,31 @@ fn taken(pipe: &Pipe<Counter>, least: usize, most: usize) -> Option<Vec<u8>> {
 }
 
 fn is_over(pipe: &Pipe<Counter>) -> bool {
-    matches!(pipe.take(1, 1), Found::Over { fin: true, .. })
+    matches!(pipe.take(1, 1), TakeResult::Ended { fin: true, .. })
 }
 
 #[test]
 fn a_reader_that_takes_nothing_stops_the_writer_at_the_first_window() {
     let (writer, reader) = (pipe(), pipe());
-    while put(&writer, &[7; 10_000]) == Put::Taken {
+    while put(&writer, &[7; 10_000]) == SendResult::Queued {
         transfer_all(&writer, &reader);
     }
-    assert_eq!(reader.figures().waiting, FIRST_WINDOW);
-    assert!(writer.figures().queued < LIMITS.high + 10_000);
+    assert_eq!(reader.stats().waiting, FIRST_WINDOW);
+    assert!(writer.stats().queued < LIMITS.high + 10_000);
     assert_eq!(writer.notifier.writable.load(Ordering::Relaxed), 0);
     // Once the reader reads, all data arrives.
     while taken(&reader, 1, 5_000).is_some() {
         transfer_all(&writer, &reader);
     }
-    assert_eq!(writer.figures().queued, 0);
+    assert_eq!(writer.stats().queued, 0);
     assert_eq!(writer.notifier.writable.load(Ordering::Relaxed), 1);
-    assert_eq!(reader.figures().received, writer.figures().sent);
+    assert_eq!(reader.stats().received, writer.stats().sent);
 }
 
 #[test]
 fn a_window_that_is_the_bottleneck_doubles_up_to_its_limit() {
     let (writer, reader) = (pipe(), pipe());
-    assert_eq!(put(&writer, &[7; 2_000_000]), Put::Taken);
+    assert_eq!(put(&writer, &[7; 2_000_000]), SendResult::Queued);
     let mut windows = vec![FIRST_WINDOW];
     loop {
         transfer_all(&writer, &reader);
@@ -118,11 +118,11 @@ fn blocked_frames_do_not_grow_the_window_of_a_stalled_reader() {
 fn a_reader_that_waits_for_more_than_the_window_gets_it_at_once() {
     let (writer, reader) = (pipe(), pipe());
     let sent = vec![7; 1_000_000];
-    assert_eq!(put(&writer, &sent), Put::Taken);
+    assert_eq!(put(&writer, &sent), SendResult::Queued);
     transfer_all(&writer, &reader);
     assert!(matches!(
         reader.take(sent.len(), sent.len()),
-        Found::Nothing
+        TakeResult::Nothing
     ));
     transfer_all(&writer, &reader);
     assert_eq!(taken(&reader, sent.len(), sent.len()), Some(sent));
@@ -131,21 +131,27 @@ fn a_reader_that_waits_for_more_than_the_window_gets_it_at_once() {
 #[test]
 fn each_direction_ends_by_itself_and_the_stream_with_both() {
     let (one, other) = (pipe(), pipe());
-    assert_eq!(one.send(true, |out| out.copy(b"question")), Put::Taken);
-    assert_eq!(put(&one, b"more"), Put::Closed);
+    assert_eq!(
+        one.send(true, |out| out.copy(b"question")),
+        SendResult::Queued
+    );
+    assert_eq!(put(&one, b"more"), SendResult::Closed);
     transfer_all(&one, &other);
     assert!(!one.stream().unwrap().is_decided());
     // A remainder that is shorter than the request can still be taken.
     assert!(matches!(
         other.take(9, 9),
-        Found::Over {
+        TakeResult::Ended {
             fin: true,
             end: None
         }
     ));
     assert_eq!(taken(&other, 1, 100), Some(b"question".to_vec()));
     assert!(is_over(&other));
-    assert_eq!(other.send(true, |out| out.copy(b"answer")), Put::Taken);
+    assert_eq!(
+        other.send(true, |out| out.copy(b"answer")),
+        SendResult::Queued
+    );
     transfer_all(&one, &other);
     assert_eq!(taken(&one, 1, 100), Some(b"answer".to_vec()));
     assert!(is_over(&one));
@@ -155,7 +161,7 @@ fn each_direction_ends_by_itself_and_the_stream_with_both() {
 #[test]
 fn a_closed_pipe_sends_its_queue_and_drops_incoming_data() {
     let (one, other) = (pipe(), pipe());
-    assert_eq!(put(&one, &[1; 90_000]), Put::Taken);
+    assert_eq!(put(&one, &[1; 90_000]), SendResult::Queued);
     one.close();
     transfer_all(&one, &other);
     // Not all data fits into the reader's window, so END has to wait.
@@ -168,10 +174,13 @@ fn a_closed_pipe_sends_its_queue_and_drops_incoming_data() {
     assert!(one.stream().unwrap().is_decided());
     // A writer that has not seen the close is not blocked.
     for _ in 0..20 {
-        assert_eq!(put(&other, &[2; 50_000]), Put::Taken);
+        assert_eq!(put(&other, &[2; 50_000]), SendResult::Queued);
         transfer_all(&one, &other);
     }
-    assert!(matches!(one.take(1, 1), Found::Over { fin: false, .. }));
+    assert!(matches!(
+        one.take(1, 1),
+        TakeResult::Ended { fin: false, .. }
+    ));
 }
 
 #[test]
@@ -226,7 +235,7 @@ proptest! {
             match step {
                 Step::Send(len) => {
                     let bytes: Vec<u8> = (0..len).map(|n| next.wrapping_add(n as u8)).collect();
-                    if put(&writer, &bytes) == Put::Taken {
+                    if put(&writer, &bytes) == SendResult::Queued {
                         next = next.wrapping_add(len as u8);
                     }
                 }
@@ -262,6 +271,6 @@ proptest! {
             pipe.data(Bytes::from(piece));
             pipe.flush();
         }
-        prop_assert!(pipe.figures().waiting <= FIRST_WINDOW);
+        prop_assert!(pipe.stats().waiting <= FIRST_WINDOW);
     }
 }
