@@ -85,7 +85,7 @@ pub(crate) fn prove(
 
 /// The keying material that binds a hello to this connection.
 pub(crate) fn exporter(conn: &Connection) -> Result<[u8; EXPORTER_SIZE], HandshakeFailure> {
-    tls::exporter(conn).map_err(|_| HandshakeFailure::Malformed("TLS gave no keying material"))
+    tls::exporter(conn).map_err(|_| HandshakeFailure::Internal("TLS gave no keying material"))
 }
 
 /// Writes one hello.

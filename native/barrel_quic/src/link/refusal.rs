@@ -59,8 +59,10 @@ pub(crate) enum HandshakeFailure {
     NoSecret(PeerName),
     /// The peer closed the connection, or it broke.
     Ended(LinkEnd),
-    /// The hello was incomplete, too long or late, or a local step failed. The text says which.
+    /// The hello was incomplete, too long or late. The text says which.
     Malformed(&'static str),
+    /// A step on this node failed that should never fail. The text says which.
+    Internal(&'static str),
 }
 
 impl HandshakeFailure {
@@ -85,7 +87,9 @@ impl HandshakeFailure {
             Self::Rejected(Reject::Version { .. }, _) => Code::Version,
             // The only rejection that comes after the proof of the secret.
             Self::Rejected(Reject::NotDialled, _) => Code::WrongName,
-            Self::Rejected(..) | Self::NoSecret(_) | Self::Malformed(_) => Code::Refused,
+            Self::Rejected(..) | Self::NoSecret(_) | Self::Malformed(_) | Self::Internal(_) => {
+                Code::Refused
+            }
             Self::UnexpectedKey { .. } => Code::ChangedKey,
             Self::Distrusted(distrust, ..) => match **distrust {
                 Distrust::Changed { .. } => Code::ChangedKey,
@@ -143,6 +147,10 @@ impl fmt::Display for HandshakeFailure {
             Self::Ended(LinkEnd::PeerClosed(code)) => write!(f, "{code}; {}", remedy(*code)),
             Self::Ended(end) => write!(f, "{end}; see the log of the peer"),
             Self::Malformed(what) => write!(f, "{what}; check what listens on that port"),
+            Self::Internal(what) => write!(
+                f,
+                "{what}; this is a bug on this node: report it with the log"
+            ),
         }
     }
 }

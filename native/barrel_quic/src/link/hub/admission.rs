@@ -172,7 +172,7 @@ impl Hub {
                 peer.name.clone(),
                 peer.key,
             )),
-            Ok(Err(_)) | Err(_) => Err(HandshakeFailure::Malformed("the trust store panicked")),
+            Ok(Err(_)) | Err(_) => Err(HandshakeFailure::Internal("the trust store panicked")),
         }
     }
 

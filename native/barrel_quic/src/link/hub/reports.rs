@@ -102,7 +102,9 @@ impl Hub {
             | HandshakeFailure::Distrusted(_, name, key)
             | HandshakeFailure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
             HandshakeFailure::NoSecret(name) => (Some(name.clone()), None),
-            HandshakeFailure::Ended(_) | HandshakeFailure::Malformed(_) => (None, None),
+            HandshakeFailure::Ended(_)
+            | HandshakeFailure::Malformed(_)
+            | HandshakeFailure::Internal(_) => (None, None),
         };
         let name = name
             .map(|name| name.to_string())
