@@ -126,7 +126,7 @@ case "${1:-}" in
     *) echo "usage: $0 [--find-cargo | --rust-version]" >&2; exit 2 ;;
 esac
 
-# The profile `stub' of this project (see rebar.config) put the C stand-in into
+# The profile `stub' of this project (see rebar.config) put the C stub into
 # its own priv directory just now, and wants nothing from Rust.
 if [ -n "${REBAR_BUILD_DIR:-}" ] && [ -f "$REBAR_BUILD_DIR/lib/barrel_p2p/priv/STUB" ]; then
     exit 0

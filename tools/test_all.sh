@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# The whole test run: lint, cargo, the simulator, the C stand-in, EUnit, Common Test. Continues
+# The whole test run: lint, cargo, the simulator, the C stub, EUnit, Common Test. Continues
 # after a failure, repeats the failures at the end (so that a truncated log still shows them),
 # prints a table, and as its last line
 #
@@ -219,7 +219,7 @@ simulator
 wait $beside
 cat "$work/beside"
 lint_row
-build "C stand-in" rebar3 as stub compile
+build "C stub" rebar3 as stub compile
 eunit
 ct
 
