@@ -179,7 +179,7 @@ call(To) ->
     Term = {make_ref(), self(), crypto:strong_rand_bytes(100)},
     case call_server({?MODULE, To}, {echo, Term}) of
         {ok, Term} -> {done, ok};
-        {ok, Other} -> {wrong, {not_what_was_said, To, Other}};
+        {ok, Other} -> {wrong, {wrong_echo, To, Other}};
         Otherwise -> Otherwise
     end.
 

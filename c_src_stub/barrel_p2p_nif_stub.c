@@ -33,7 +33,7 @@
     F(trust_list,             1) \
     F(trust_refused,          1) \
     F(trust_counts,           1) \
-    F(trust_saw,              2) \
+    F(trust_mark_seen,              2) \
     /* endpoint files */         \
     F(lease_publish,          4) \
     F(lease_renew,            1) \
@@ -57,7 +57,7 @@
     F(rotate_certificate,     2) \
     /* gossip */                 \
     F(gossip_start,           2) \
-    F(gossip_way,             4) \
+    F(gossip_dial_info,             4) \
     F(gossip_join,            2) \
     F(gossip_leave,           1) \
     F(gossip_addresses,       4) \

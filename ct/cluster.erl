@@ -211,7 +211,7 @@ start(#{data := Data} = Cluster, Name, Opts) ->
 -spec write_key() -> ok | {error, term()}.
 write_key() ->
     %% older releases lack this module and write the key at boot
-    case code:ensure_loaded(barrel_p2p_keeper) of
+    case code:ensure_loaded(barrel_p2p_key_writer) of
         {module, Keeper} -> Keeper:write_key();
         {error, _} -> ok
     end.

@@ -15,7 +15,7 @@
 -export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
 %% Cases
 -export([
-    senders_to_a_frozen_peer_wait_and_its_link_times_out/1,
+    senders_to_a_frozen_peer_wait_and_its_channel_times_out/1,
     a_peer_that_thaws_sees_nodedown_and_reconnects/1,
     a_peer_that_freezes_while_it_sends_times_out/1,
     a_short_freeze_loses_nothing/1,
@@ -45,7 +45,7 @@ suite() ->
 
 all() ->
     [
-        senders_to_a_frozen_peer_wait_and_its_link_times_out,
+        senders_to_a_frozen_peer_wait_and_its_channel_times_out,
         a_peer_that_thaws_sees_nodedown_and_reconnects,
         a_peer_that_freezes_while_it_sends_times_out,
         a_short_freeze_loses_nothing,
@@ -62,7 +62,7 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-senders_to_a_frozen_peer_wait_and_its_link_times_out(Config) ->
+senders_to_a_frozen_peer_wait_and_its_channel_times_out(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = pair(Cluster, #{kernel => ?TICKS, env => ?SHORT_IDLE}),
     C = cluster:start(Cluster, c, #{kernel => [{net_setuptime, 1}], env => ?SHORT_IDLE}),
@@ -251,8 +251,8 @@ sender_results(Node, [{_, Collector} | _]) ->
         end
     end).
 
-%% While the controller still accepts data, all senders are suspended only intermittently. The channel stays busy only
-%% when the controller is full.
+%% Waits until all senders are suspended and the channel is busy. Suspended senders alone are not enough: ERTS
+%% resumes them as long as the controller accepts data.
 await_all_suspended(Node, Senders, Receiver) ->
     IsSuspended = fun({Pid, _}) -> erlang:process_info(Pid, status) =:= {status, suspended} end,
     IsBusy = fun() -> erlang:send(Receiver, ignored, [nosuspend]) =:= nosuspend end,
@@ -280,11 +280,11 @@ counts(Receiver) ->
 %%% Memory
 %%%===================================================================
 
-%% The sum of all buffers between a sender and a frozen receiver; see ARCHITECTURE.md.
+%% The sum of all buffers between a sender and a frozen receiver; see docs/internals.md.
 in_flight(Node) ->
     Get = fun(Key) -> cluster:call(Node, barrel_p2p_config, get, [Key]) end,
     lists:sum([
-        %% each of the three queues checks its limit before it adds a batch
+        %% the queues of ERTS, of the channel and of the receiver may each exceed their limit by one batch
         3 * ?BATCH,
         %% in ERTS: the limit, and one message beyond it for each sender
         cluster:call(Node, erlang, system_info, [dist_buf_busy_limit]),

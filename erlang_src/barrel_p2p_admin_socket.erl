@@ -93,14 +93,14 @@ find(Name) ->
      || Dir <- Dirs,
         check_dir(Dir) =:= ok,
         File <- files(Dir),
-        {ok, Socket, Greeting} <- [connect_and_greet(File)],
+        {ok, Socket, Greeting} <- [connect_and_read_greeting(File)],
         ok =:= gen_tcp:close(Socket)
     ],
     {Wanted, Others} = lists:partition(fun({_, Greeting}) -> is_wanted(Name, Greeting) end, Found),
     case Wanted of
         [{File, {_, ?VERSION, Node}}] ->
             %% Reconnect: the node would have timed out the first connection while we waited for silent nodes.
-            case connect_and_greet(File) of
+            case connect_and_read_greeting(File) of
                 {ok, Socket, {_, _, Node}} -> {ok, Socket, Node};
                 _ -> {error, explain_no_match(Name, [{File, silent}], Others, Dirs)}
             end;
@@ -136,7 +136,7 @@ names(Found) ->
 name(silent) -> "one that does not answer";
 name({_, _, Node}) -> atom_to_list(Node).
 
-connect_and_greet(File) ->
+connect_and_read_greeting(File) ->
     case connect(File) of
         {ok, Socket} -> {ok, Socket, recv_greeting(Socket)};
         {error, _} = Error -> Error

@@ -38,7 +38,7 @@ open(Node, Open, Time) ->
         {error, no_secret} -> {error, no_secret}
     end.
 
-%% @doc Replies to the signal `{way, Id, Name}' with the secret for that node and addresses to dial besides those of its
+%% @doc Replies to the signal `{dial_info, Id, Name}' with the secret for that node and addresses to dial besides those of its
 %% record. `Contact' is the address that was passed to `join'. May block on DNS.
 -spec reply_to_gossip(barrel_p2p_nif:node_handle(), Id :: non_neg_integer(), Name :: binary(), Contact) -> ok when
     Contact :: {ok, {inet:hostname() | inet:ip_address(), inet:port_number()}} | error.
@@ -48,7 +48,7 @@ reply_to_gossip(Handle, Id, Name, Contact) ->
             {ok, Found} -> {gossip_addresses(Name, Contact), Found};
             {error, no_secret} -> {[], <<>>}
         end,
-    _ = barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:gossip_way(Handle, Id, Addresses, Secret) end),
+    _ = barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:gossip_dial_info(Handle, Id, Addresses, Secret) end),
     ok.
 
 %%%===================================================================

@@ -31,7 +31,7 @@ get_public_key() ->
 %% pair is generated. Returns an error if the files are invalid or cannot be written.
 -spec ensure_keypair() -> ok | {error, term()}.
 ensure_keypair() ->
-    case barrel_p2p_keeper:write_key() of
+    case barrel_p2p_key_writer:write_key() of
         ok -> ensure_saved();
         {error, _} = Error -> Error
     end.

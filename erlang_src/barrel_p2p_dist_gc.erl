@@ -17,6 +17,8 @@
 %%% with reason `idle'. The next message to the peer opens a new channel.</li>
 %%% </ol>
 %%%
+%%% A plain message that is sent during the last round trip of the close can be lost, as at any `nodedown'.
+%%%
 %%% A node never closes idle channels if
 %%%
 %%% <ul>

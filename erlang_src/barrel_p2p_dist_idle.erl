@@ -1,13 +1,15 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The protocol by which both ends agree to close an idle channel. It runs in the channel's output process.
+%%% @doc The protocol by which both ends agree to close an idle channel. {@link barrel_p2p_dist_gc} decides which
+%%% channels are idle, and starts it.
 %%%
-%%% {@link barrel_p2p_dist_gc} starts it. The ends exchange *words*: control packets that ERTS never sees.
+%%% It runs in the channel's output process, which controls the channel for ERTS. The ends exchange *words*: control
+%%% packets that ERTS never sees.
 %%%
 %%% <pre>
 %%% the closing end                                  its peer
-%%%   no link or monitor needs the channel
+%%%   no process link or monitor needs the channel
 %%%   ask N ───────────────────────────────────────► checks the same
 %%%   no message has passed since ◄─────── ready N
 %%%   stops fetching packets from ERTS

@@ -8,7 +8,7 @@
 %%%   barrel_p2p_dist_sup (rest_for_one)
 %%%     barrel_p2p_secret       supplies the cluster secret to incoming handshakes
 %%%     barrel_p2p_endpoint     owns the endpoint
-%%%     barrel_p2p_keeper       saves the key of a new node and the last-seen times of peers
+%%%     barrel_p2p_key_writer   saves the key of a new node and the last-seen times of peers
 %%%     barrel_p2p_log          forwards Rust's log entries to logger
 %%%     barrel_p2p_publisher    maintains the endpoint files
 %%%     barrel_p2p_epmd_client  registers this node with an epmd daemon, if configured
@@ -62,7 +62,7 @@ init([]) ->
     Workers = [
         barrel_p2p_secret,
         barrel_p2p_endpoint,
-        barrel_p2p_keeper,
+        barrel_p2p_key_writer,
         barrel_p2p_log,
         barrel_p2p_publisher,
         barrel_p2p_epmd_client

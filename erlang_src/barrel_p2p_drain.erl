@@ -101,8 +101,8 @@ time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).
 %%% Calls
 %%%===================================================================
 
-%% Only a caller shows that a call is pending, so the other nodes are inspected. Calls to the process that
-%% runs this function are excluded.
+%% A pending call is visible only in the calling process, so the processes of the other nodes are inspected. Calls to
+%% the process that runs this function are excluded.
 calls() ->
     Requests = [erpc:send_request(node(), ?MODULE, calls_from, [Node]) || Node <- nodes(connected)],
     Calls = lists:append([erpc:receive_response(Request) || Request <- Requests]),

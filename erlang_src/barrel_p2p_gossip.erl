@@ -298,7 +298,7 @@ handle_info({barrel_p2p, Handle, events}, #state{handle = Handle} = State) ->
     {noreply, drain(State)};
 handle_info(drain, State) ->
     {noreply, drain(State)};
-handle_info({barrel_p2p, Handle, {way, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
+handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
     %% discovery may block on DNS
     _ = spawn(fun() -> barrel_p2p_dial:reply_to_gossip(Handle, Id, Name, maps:find(Name, Contacts)) end),
     {noreply, State};

@@ -17,11 +17,11 @@
 %% API
 -export([new/0, put/5, remove/3, take_undecided/2, sort/2, finish_replay/2, encodings/2, is_empty/1]).
 
--export_type([keys/0, encoding/0, shown/0]).
+-export_type([keys/0, encoding/0, visible/0]).
 
 -record(keys, {
-    %% the entries of each key, newest first once sorted, each with the last replay that reported it
-    entries = #{} :: #{barrel_p2p_map:key() => [{encoding(), shown(), Replay :: non_neg_integer()}]},
+    %% the entries of each key, newest first once sorted; for `Replay' see barrel_p2p_map_server
+    entries = #{} :: #{barrel_p2p_map:key() => [{encoding(), visible(), Replay :: non_neg_integer()}]},
     %% `asked': the entries have not changed since the sort was requested
     undecided = #{} :: #{barrel_p2p_map:key() => asked | changed}
 }).
@@ -30,16 +30,16 @@
 -type encoding() :: canonical | binary().
 -type entry() :: {barrel_p2p_map:key(), encoding()}.
 %% The visible value of an entry. `none': its value cannot be decoded or was rejected.
--type shown() :: {ok, barrel_p2p_map:value()} | none.
+-type visible() :: {ok, barrel_p2p_map:value()} | none.
 %% The new visible value of a key. `undecided': the previous value stays.
--type outcome() :: shown() | undecided.
+-type outcome() :: visible() | undecided.
 
 -spec new() -> keys().
 new() -> #keys{}.
 
 %% @doc Sets the value of an entry. `Current' is the key's visible value, or `stale' if this replay has not
 %% reported the key yet.
--spec put(entry(), shown(), Current :: shown() | stale, Replay :: non_neg_integer(), keys()) -> {outcome(), keys()}.
+-spec put(entry(), visible(), Current :: visible() | stale, Replay :: non_neg_integer(), keys()) -> {outcome(), keys()}.
 put({Key, canonical}, Shown, _Current, _Replay, #keys{entries = All} = Keys) when not is_map_key(Key, All) ->
     {Shown, Keys};
 put({Key, Encoding}, Shown, Current, Replay, #keys{entries = All} = Keys) ->
@@ -52,7 +52,7 @@ put({Key, Encoding}, Shown, Current, Replay, #keys{entries = All} = Keys) ->
     end.
 
 %% @doc Removes an entry. `Current' is as in {@link put/5}.
--spec remove(entry(), Current :: shown() | stale, keys()) -> {outcome(), keys()}.
+-spec remove(entry(), Current :: visible() | stale, keys()) -> {outcome(), keys()}.
 remove({Key, Encoding}, Current, #keys{entries = All} = Keys) ->
     case All of
         #{Key := Entries} -> resolve_remaining(Key, lists:keydelete(Encoding, 1, Entries), Keys);
@@ -72,7 +72,7 @@ take_undecided(Max, #keys{entries = All, undecided = Undecided} = Keys) ->
 
 %% @doc Applies the result of `map_sort' (newest first) and returns the new visible value of each decided
 %% key. A key that has changed since the request stays undecided.
--spec sort(Sorted :: [binary()], keys()) -> {[{barrel_p2p_map:key(), shown()}], keys()}.
+-spec sort(Sorted :: [binary()], keys()) -> {[{barrel_p2p_map:key(), visible()}], keys()}.
 sort(Sorted, #keys{entries = All, undecided = Undecided} = Keys) ->
     Ranks = maps:from_list(lists:zip(Sorted, lists:seq(1, length(Sorted)))),
     %% entries that the gossip node does not have sort last, because atoms compare greater than numbers

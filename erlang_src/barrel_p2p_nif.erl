@@ -18,7 +18,7 @@
 %%% node     {down, Reason}             owner         the endpoint failed; the handle is unusable
 %%% node     events                     gossip owner  events are queued; call gossip_take/2 until it returns []
 %%% node     addresses                  gossip owner  interfaces or links changed; recompute this node's addresses
-%%% node     {way, Id, Name}            gossip owner  addresses and secret are needed to dial; reply with gossip_way/4
+%%% node     {dial_info, Id, Name}      gossip owner  addresses and secret are needed to dial; reply with gossip_dial_info/4
 %%% node     {views, Tag, A, P}         caller        the reply to gossip_views/2
 %%% node     {tree, Tag, Stats}         caller        the reply to gossip_tree/2
 %%% node     {sync_lags, Tag, Lags}     caller        the reply to gossip_sync_lags/2
@@ -64,7 +64,7 @@
     trust_list/1,
     trust_refused/1,
     trust_counts/1,
-    trust_saw/2
+    trust_mark_seen/2
 ]).
 %% Endpoint files
 -export([lease_publish/4, lease_renew/1, lease_release/1, lease_lookup/2, lease_list/1]).
@@ -88,7 +88,7 @@
 %% Membership, services and broadcasts
 -export([
     gossip_start/2,
-    gossip_way/4,
+    gossip_dial_info/4,
     gossip_join/2,
     gossip_leave/1,
     gossip_addresses/4,
@@ -428,8 +428,8 @@ trust_refused(_Trust) -> not_loaded().
 trust_counts(_Trust) -> not_loaded().
 
 %% @doc Marks `Names' as seen now, and writes the last-seen times of all nodes seen since the previous call.
--spec trust_saw(trust(), Names :: [binary()]) -> ok | {error, term()}.
-trust_saw(_Trust, _Names) -> not_loaded().
+-spec trust_mark_seen(trust(), Names :: [binary()]) -> ok | {error, term()}.
+trust_mark_seen(_Trust, _Names) -> not_loaded().
 
 %%%===================================================================
 %%% Endpoint files: <Dir>/<node>.endpoint, locked while their node runs
@@ -555,10 +555,10 @@ rotate_certificate(_Dir, _Node) -> not_loaded().
 -spec gossip_start(node_handle(), gossip_opts()) -> ok | {error, closed | term()}.
 gossip_start(_Node, _Opts) -> not_loaded().
 
-%% @doc Replies to `{way, Id, Name}' with additional addresses of that node and the secret shared with it.
--spec gossip_way(node_handle(), Id :: non_neg_integer(), [{inet:ip_address(), inet:port_number()}], Secret :: binary()) ->
+%% @doc Replies to `{dial_info, Id, Name}' with additional addresses of that node and the secret shared with it.
+-spec gossip_dial_info(node_handle(), Id :: non_neg_integer(), [{inet:ip_address(), inet:port_number()}], Secret :: binary()) ->
     ok | {error, closed}.
-gossip_way(_Node, _Id, _Addresses, _Secret) -> not_loaded().
+gossip_dial_info(_Node, _Id, _Addresses, _Secret) -> not_loaded().
 
 %% @doc Joins through a node. Retries while this node has no neighbour, or, if `Name' is in `contacts', until it replies.
 -spec gossip_join(node_handle(), Name :: binary()) -> ok | {error, busy | closed}.

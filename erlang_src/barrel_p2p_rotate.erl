@@ -110,7 +110,7 @@ with_dir(Option, ConfigKey, Opts, Fun) ->
                     {_, _} -> InUse
                 end,
             %% The key of a new node may still be only in memory.
-            case Dir =/= InUse orelse barrel_p2p_keeper:write_key() of
+            case Dir =/= InUse orelse barrel_p2p_key_writer:write_key() of
                 {error, _} = Error -> Error;
                 _ -> Fun(Dir, endpoint(Dir =:= InUse))
             end;

@@ -13,7 +13,7 @@ the_child_specification_is_valid_test() ->
             [
                 barrel_p2p_endpoint,
                 barrel_p2p_epmd_client,
-                barrel_p2p_keeper,
+                barrel_p2p_key_writer,
                 barrel_p2p_log,
                 barrel_p2p_publisher,
                 barrel_p2p_secret

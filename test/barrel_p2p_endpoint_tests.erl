@@ -53,7 +53,7 @@ a_member_opens_and_closes_test() ->
         ?assertEqual({ok, {<<"localhost">>, Port}}, barrel_p2p_discovery_file:lookup('m@localhost', "localhost")),
         %% A new key stays in memory until write_key/0.
         ?assertEqual(false, filelib:is_file(filename:join(Dir, "keys"))),
-        ok = barrel_p2p_keeper:write_key(),
+        ok = barrel_p2p_key_writer:write_key(),
         ?assertEqual({ok, Key}, file:read_file(filename:join([Dir, "keys", "node.pub"]))),
         ok = barrel_p2p_endpoint:close(),
         ?assertEqual({error, closed}, barrel_p2p_endpoint:handle()),
@@ -112,7 +112,7 @@ a_port_that_is_taken_is_an_error_test() ->
 a_key_that_others_may_read_is_refused_test() ->
     with_processes([{listen_port, 0}], fun(Dir) ->
         {ok, _} = barrel_p2p_endpoint:open(member("m")),
-        ok = barrel_p2p_keeper:write_key(),
+        ok = barrel_p2p_key_writer:write_key(),
         ok = barrel_p2p_endpoint:close(),
         File = filename:join([Dir, "keys", "node.key"]),
         {ok, Info} = file:read_file_info(File),

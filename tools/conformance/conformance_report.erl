@@ -99,6 +99,6 @@ summary(Cells) ->
         Count(passed), Count(failed), Count(skipped), Count(missing), Seconds
     ]).
 
-verdict(Said, Status) ->
-    io:format("conformance: ~ts~n", [Said]),
+verdict(Text, Status) ->
+    io:format("conformance: ~ts~n", [Text]),
     halt(Status).

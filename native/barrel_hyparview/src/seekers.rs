@@ -4,8 +4,8 @@
 //!
 //! When nearly all views are full, a node with a free slot can only link to another such node, and
 //! finding one is slow: asking 30 of 1,000 nodes per period finds a given node once in 30 periods.
-//! But the sets that two seekers ask overlap about half of the time. So a refusal names the peers
-//! that were refused before.
+//! But two such nodes ask a common third node in about half of the periods. So a refusal names the
+//! peers that were refused before, and the two find each other.
 
 use std::collections::VecDeque;
 use std::time::Duration;

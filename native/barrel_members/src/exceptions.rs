@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The status of members that are not in the default state (alive, refutation number 0).
+//! The status of the members that are exceptions to the default. By default a member is alive and
+//! has never had to refute a suspicion.
 
 use std::fmt::Debug;
 use std::hash::{Hash, Hasher};

@@ -59,7 +59,7 @@ impl GossipHooks for GossipBridge {
         };
         let name = request.name.to_string();
         self.send_signal(build(|env| {
-            (atoms::way(), id, text(env, &name)).encode(env)
+            (atoms::dial_info(), id, text(env, &name)).encode(env)
         }));
     }
 
@@ -178,7 +178,7 @@ pub(crate) fn with_gossip<'a>(
 }
 
 #[rustler::nif]
-fn gossip_way<'a>(
+fn gossip_dial_info<'a>(
     env: Env<'a>,
     node: ResourceArc<NodeHandle>,
     id: u64,

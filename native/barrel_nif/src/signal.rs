@@ -31,7 +31,7 @@ pub(crate) mod atoms {
         barrel_p2p_stream, data, fin, passive, normal, wait, full, once, held, einval, not_owner, opened, tag, active, priority,
         opened_here, queued, waiting, stream,
         // gossip
-        way, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
+        dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
         member, member_gone, reachable, hidden,
         partitioned, service_up, service_down, services_reset, services_complete, broadcast,
         map_put, map_removed, map_ready, map_unread, map_read, sorted, text, file, remedy,

@@ -236,7 +236,7 @@ fn trust_counts<'a>(env: Env<'a>, trust: ResourceArc<TrustHandle>) -> Term<'a> {
 
 /// Records that these nodes were seen now. Invalid names are ignored.
 #[rustler::nif(schedule = "DirtyIo")]
-fn trust_saw<'a>(
+fn trust_mark_seen<'a>(
     env: Env<'a>,
     trust: ResourceArc<TrustHandle>,
     names: Vec<Binary<'a>>,

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The send queue of one link.
+//! The queue of gossip frames for one link. Erlang messages wait in `barrel_quic`'s
+//! `stream/channel.rs`.
 //!
 //! Frames have three classes with strict priority. Each class is bounded and refuses frames that
 //! do not fit. `sync/backlog.rs` recovers refused repair and payload frames. A link without room

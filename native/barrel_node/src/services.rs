@@ -9,7 +9,7 @@
 //! 1. `barrel_p2p_registry` passes the name and the pid through `barrel_nif` and the driver
 //!    (`barrel_quic::gossip`) to [`Node::register`]. It appends a numbered operation to this
 //!    node's log in the registry and emits `Event::ServiceUp` locally.
-//! 2. At the end of its turn the driver calls [`Node::commit`]. It encodes the new operations as
+//! 2. Within a millisecond the driver calls [`Node::commit`]. It encodes the new operations as
 //!    a delta (`wire/store.rs`) and hands the delta to the broadcast tree (`barrel_plumtree`).
 //! 3. The tree sends the delta to its eager neighbours and only the message id to the others.
 //!    `pump.rs` and `sync/backlog.rs` put the frames into each link's queue (`queue.rs`). The
@@ -19,8 +19,8 @@
 //!
 //! 4. The driver calls [`Node::handle_message`] (`inputs.rs`). `frames.rs` passes the message to
 //!    the tree, which drops a duplicate and delivers anything else.
-//! 5. `deliver.rs` applies the delta to the registry (`stores.rs`), if the directory has a record
-//!    of that incarnation of the origin. If the delta was new, the tree forwards it as in step 3.
+//! 5. `deliver.rs` applies the delta to the registry (`stores.rs`), if the member directory knows
+//!    the writer's current start. If the delta was new, the tree forwards it as in step 3.
 //! 6. `stores/output.rs` turns the change into `Event::ServiceUp`. `barrel_p2p_gossip` receives
 //!    the event and writes the ETS table that `whereis_service` reads.
 //!
@@ -67,8 +67,8 @@ impl Node {
         was
     }
 
-    /// Broadcasts the writes since the last commit. The driver calls it at the end of each turn
-    /// with writes, so that many writes share a message. [`Node::handle_timeout`] also calls it.
+    /// Broadcasts the writes since the last commit. The driver calls it at most once a millisecond,
+    /// so that many writes share a message. [`Node::handle_timeout`] also calls it.
     pub fn commit(&mut self, now: Now) {
         while let Some((topic, piece)) = self.stores.poll_delta() {
             if let Some(id) = piece_id(topic, &piece) {

@@ -3,18 +3,20 @@
 //! Handles duplicate broadcasts: they are dropped, and their link is pruned from the tree.
 //!
 //! A full message is a duplicate if this node recently broadcast it or received it along the
-//! tree, or if the driver answers its delivery with `Duplicate`. A duplicate is counted and is
-//! neither delivered again nor forwarded. Its link is redundant, so the node makes the sender
-//! lazy and replies with PRUNE, which makes the other end lazy too. From then on the link carries
-//! only announcements, until a GRAFT makes it eager again.
+//! tree, or if the driver (the code that calls this state machine, `barrel_node`) answers its
+//! delivery with `Duplicate`. A duplicate is counted and is neither delivered again nor
+//! forwarded. Its link is redundant, so the node makes the sender lazy and replies with PRUNE,
+//! which makes the other end lazy too. From then on the link carries only announcements, until a
+//! GRAFT makes it eager again.
 //!
-//! There are two exceptions:
+//! With n > 1 messages in flight, a duplicate prunes its link only with probability 1/(4n),
+//! because concurrent prunes can disconnect the tree (`reshape.rs`). It is still dropped.
 //!
-//! - With n > 1 messages in flight, a duplicate prunes its link only with probability 1/(4n),
-//!   because concurrent prunes can disconnect the tree (`reshape.rs`). It is still dropped.
-//! - If the driver has seen the message but the tree has not delivered it here, it arrived by
-//!   sync. This copy is not a duplicate: the node's descendants still need it, and pruning would
-//!   cut the tree after every sync. It is forwarded, up to `synced_forwards_per_second`.
+//! The first copy along the tree of a message that already arrived by sync is not a duplicate.
+//! The node's descendants still need it, and pruning would cut the tree after every sync. It is
+//! forwarded, up to `synced_forwards_per_second`.
+//!
+//! `config.breaks` is always false in the product. Tests use it to break one rule on purpose.
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -65,8 +67,8 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
-    /// Whether this message may remove links from the tree. Messages that arrived within the last
-    /// T1 count as in flight.
+    /// Whether this message may remove links from the tree. A message counts as in flight for T1,
+    /// the time that a node waits for an announced message (`t1.rs`).
     pub(crate) fn may_reshape_tree(&self, now: Duration, id: &I) -> bool {
         let in_flight = self.recent.count_since(now.saturating_sub(self.t1()));
         self.config.breaks(Mutant::AlwaysReshape) || is_selected(id, in_flight.saturating_sub(1))

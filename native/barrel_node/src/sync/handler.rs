@@ -398,12 +398,12 @@ impl Node {
     pub(crate) fn announce_leave(&mut self, now: Now) {
         let me = self.id();
         let own = self.members.exceptions().filter(|claim| claim.member == me);
-        let goodbye = Frame::Sync(SyncMessage::Claims {
+        let leave_claim = Frame::Sync(SyncMessage::Claims {
             answer: true,
             claims: own.collect(),
         });
         for peer in self.links.peers().collect::<Vec<_>>() {
-            self.send(now, peer, Class::Control, &goodbye);
+            self.send(now, peer, Class::Control, &leave_claim);
         }
     }
 

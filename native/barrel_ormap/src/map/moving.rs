@@ -3,14 +3,15 @@
 //! Moves values from old logs into this node's log.
 //!
 //! The log of a writer that never returns would be kept for ever. So one node, the *lead*,
-//! rewrites its values as operations of its own log, with their old stamps and their original dot
-//! (the *birth*). The caller selects the lead: the live node with the lowest key. On every
-//! replica the copy replaces the original without a visible change. Two leads in a partition do
-//! no harm, because all replicas rank the copies of a value in the same way.
+//! rewrites its values as operations of its own log. A copy keeps its stamp and its *birth*: the
+//! origin and number of the first write. The caller selects the lead: the live node with the
+//! lowest key. On every replica the copy replaces the original without a visible change. Two leads
+//! in a partition do no harm, because all replicas rank the copies of a value in the same way.
 //!
 //! A lead that has been away for long might move a value whose removal the other nodes have
-//! already collected. A replica that has applied the birth and does not hold the value knows that
-//! the copy is dead. A replica moves nothing during a reset, because it may hold dead values.
+//! already collected. A replica that has applied the first write but no longer has the value knows
+//! that it was removed, and drops the copy. A replica moves nothing during a reset, because it may
+//! hold removed values.
 
 use std::sync::Arc;
 use std::time::Duration;

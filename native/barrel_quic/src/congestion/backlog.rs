@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 /// fast lines and busy machines, which are therefore not limited.
 const ACCEPTED_DELAY: Duration = Duration::from_millis(100);
 
-/// Time at the smallest window before the target rises. Longer than a burst of other links, such as
-/// the handshakes of a join, because a target that has risen stays while the link fills the queue.
+/// Time at the smallest window before the target rises. It is longer than a burst of other links,
+/// such as the handshakes of a join. A target that rose by mistake would stay, because this link
+/// then keeps the queue that long itself.
 const RISE_AFTER: Duration = Duration::from_secs(2);
 
 /// The smallest window, in datagrams: enough to detect a loss without a timer.
@@ -55,10 +56,10 @@ impl Backlog {
     /// and that round trip.
     pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64, window: u64) {
         let rtt = now.saturating_duration_since(sent);
-        let is_foreign = self
+        let caused_by_others = self
             .floor_since
             .is_some_and(|since| sent > since + RISE_AFTER);
-        if rtt < self.base || is_foreign && rtt > self.target() {
+        if rtt < self.base || caused_by_others && rtt > self.target() {
             self.base = rtt;
         }
         let target = self.target();

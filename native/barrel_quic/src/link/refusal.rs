@@ -1,6 +1,6 @@
 //! Why a peer is refused: the checks in their order, their close codes and their remedies.
 //!
-//! Before any check, the [`gate`](super::gate) may delay, ignore or abort a connection under load,
+//! Before any check, a rate limit ([`gate`](super::gate)) may delay, ignore or abort a connection,
 //! and the TLS handshake must succeed. Then the acceptor checks the initiator's hello. If it passes,
 //! the acceptor answers and the initiator checks that answer. The first failed check closes the
 //! connection with its code.
@@ -16,17 +16,21 @@
 //! | 7 | this node has a secret (cookie or `cluster_secret`) for the peer, and the peer proves it | `refused` | `link/hub/admission.rs` |
 //! | 8 | initiator only: the node that answered is the one that was dialled | `wrong_name` | `link/hub/dial.rs` |
 //! | 9 | initiator only: it has the key that the request expects | `changed_key` | `link/hub/dial.rs` |
-//! | 10 | the name is not pinned to another key | `changed_key` | `identity/trust.rs` |
-//! | 10 | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
-//! | 10 | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
-//! | 10 | the trust store is usable, and has room for a new pin | `trust_store` | `identity/trust.rs` |
+//! | 10a | the name is not pinned to another key | `changed_key` | `identity/trust.rs` |
+//! | 10b | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
+//! | 10c | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
+//! | 10d | the trust store is usable, and has room for a new pin | `trust_store` | `identity/trust.rs` |
 //! | 11 | no live link has this name with another key, or this key with another name | `conflict` | `link/table.rs` |
-//! | 12 | no live link has a newer incarnation of the peer | `stale` | `link/table.rs` |
+//! | 12 | no live link is from a later start (incarnation) of the peer | `stale` | `link/table.rs` |
 //!
-//! Up to check 7 the peer is unauthenticated, so the code does not reveal the cause. The refusing node
-//! logs it as "a peer was refused", with the code, the cause and a remedy. A refused initiator logs
-//! "a peer refused this node". A link that is already up closes with `distrusted` when its key loses
-//! trust.
+//! Up to check 7 the peer is unauthenticated, so all causes except the version share one code. The
+//! refusing node logs "a peer was refused", with the code, the cause and a remedy. A refused
+//! initiator logs "a peer refused this node". If check 9 fails on a link that already exists, the
+//! entry is "no stream is opened to a peer with an unexpected key". A link that is up closes with
+//! `distrusted` when its key loses trust.
+//!
+//! On an admitted link, `barrel_p2p_dist` may still refuse a distribution channel, and logs why: the
+//! node is draining, `net_kernel:allow/1` excludes the peer, or a client uses a member's name.
 
 use std::fmt;
 

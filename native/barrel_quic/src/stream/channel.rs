@@ -1,7 +1,8 @@
 //! A channel carries whole packets both ways over one stream, with bounded queues.
 //!
-//! It is the layer above the [seam](crate::seam) for distribution and gossip. The transport calls its
-//! [`StreamEvents`], and its user calls [`Channel::send`] and [`Channel::recv`], both under short locks.
+//! Distribution and gossip use it on top of the transport's interface ([`seam`](crate::seam)). The
+//! transport calls its [`StreamEvents`], and its user calls [`Channel::send`] and [`Channel::recv`],
+//! both under short locks.
 //!
 //! ```text
 //! send ─► Outbox ─► write(offer) ─► transport      `Busy` at Limits::high, `writable` at Limits::low
@@ -18,7 +19,7 @@
 //! | sender | distribution queue in ERTS | `+zdbbl` (1 MiB) | ERTS suspends the senders, or `nosuspend` returns false |
 //! | sender | [`Outbox`] of this channel | `pull_budget` (4 MiB); see below for a port | [`Sent::Busy`]: the controller takes no more from ERTS |
 //! | sender | unacknowledged bytes in quinn | what the path holds (`congestion/flight.rs`), at most `send_window` | the transport takes no more from the outbox |
-//! | receiver | unread bytes in quinn | four round trips of data, at least 1 MiB, plus `receive_window` for a stalled stream (`engine/receive_window.rs`) | QUIC flow control stops the sender |
+//! | receiver | unread bytes in quinn | the link's receive window, at least 1 MiB (`engine/receive_window.rs`) | QUIC flow control stops the sender |
 //! | receiver | incoming packets of this channel | [`Limits::inbox`] (512 KiB) | [`want`](StreamEvents::want) returns 0, and the stream is not read |
 //! | receiver | mailbox of the process | none | never full |
 //!
@@ -26,9 +27,10 @@
 //! *network* fills those of the sender. No message is dropped. If the peer's VM has stopped,
 //! `net_ticktime` ends the channel.
 //!
-//! A driver port uses the whole `pull_budget` only for a burst. Under sustained load its limit is
-//! what the link sends in 0.4 ms, at least 128 KiB ([`Channel::enqueue`]), plus a few packets
-//! ([`Fairness`]). Application streams have their own window; see [`pipe`](super::pipe).
+//! A driver port uses the whole `pull_budget` only for a burst. Under sustained load it keeps the
+//! outbox short: about 0.4 ms of sending, but at least 128 KiB ([`Channel::enqueue`]). A few more
+//! packets are accepted so that small senders do not starve ([`Fairness`]). Application streams
+//! have their own window; see [`pipe`](super::pipe).
 //!
 //! # Notifications
 //!

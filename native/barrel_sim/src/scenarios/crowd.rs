@@ -1,4 +1,4 @@
-//! The cost when all nodes join at once through one contact, as after a deployment (H14).
+//! The cost when all nodes join at once through one contact, as after a deployment. Row H14.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::subject::{Profile, Subject};
 /// The duration of the measurement. The clusters are complete much earlier.
 const WATCHED: Duration = Duration::from_secs(30);
 
-/// The target for a node's dials in that time, for any cluster size. Five neighbours take two and
-/// a half, and shuffles and probes another four. The rest is the search for free slots.
+/// The target for a node's dials in that time, for any cluster size. Five neighbours cost 2.5 dials,
+/// because each link has two ends. Shuffles and probes cost 4; the rest is the search for free slots.
 const MOST_DIALS: f64 = 16.0;
 
 /// Seconds until every node knows all members, whatever the size of the cluster. Unlike those of `make cluster`,

@@ -4,11 +4,11 @@
 %%% @doc Saves what a node needs after a restart: its own key and the last-seen times of its peers.
 %%%
 %%% A new node keeps its key in memory, so that a short-lived tool leaves no files. The key is written when the
-%%% application starts ({@link write_key/0}), or by this server one minute after the boot. Rust writes it earlier if a
-%%% peer of an older release would pin it.
+%%% application starts ({@link write_key/0}), or by this server one minute after the boot. Peers of an older release pin
+%%% a key at first contact, so a link to such a peer also makes Rust write it.
 %%%
 %%% Disk errors never crash the server. A failure to write the key is logged once per cause and retried.
--module(barrel_p2p_keeper).
+-module(barrel_p2p_key_writer).
 -behaviour(gen_server).
 
 %% API
@@ -102,6 +102,6 @@ reason(Reason) -> Reason.
 %% Linked peers and reachable members both count as seen. Nothing is written for a node without a stored key.
 write_seen() ->
     case barrel_p2p_endpoint:trust() of
-        {ok, Trust} -> barrel_p2p_nif:trust_saw(Trust, barrel_p2p_dist_keys:present());
+        {ok, Trust} -> barrel_p2p_nif:trust_mark_seen(Trust, barrel_p2p_dist_keys:present());
         {error, closed} -> ok
     end.
