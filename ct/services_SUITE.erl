@@ -24,6 +24,7 @@
     a_thousand_registrations_at_once/1,
     retries_wait_for_a_registration_in_transit/1,
     a_renamed_node_registers_its_services_again/1,
+    services_survive_a_gossip_restart/1,
     an_unregistration_during_a_gossip_restart_takes_effect/1,
     an_expiring_exit_note_does_not_remove_a_new_registration/1,
     a_broadcast_comes_to_each_subscriber_once/1
@@ -52,6 +53,7 @@ all() ->
         a_thousand_registrations_at_once,
         retries_wait_for_a_registration_in_transit,
         a_renamed_node_registers_its_services_again,
+        services_survive_a_gossip_restart,
         an_unregistration_during_a_gossip_restart_takes_effect,
         an_expiring_exit_note_does_not_remove_a_new_registration,
         a_broadcast_comes_to_each_subscriber_once
@@ -244,6 +246,18 @@ a_renamed_node_registers_its_services_again(Config) ->
     Pid = cluster:call(A, barrel_p2p, whereis_name, [hd(Names)]),
     ?assertEqual(B, node(Pid)),
     ?assertEqual({B, Pid}, cluster:call(A, gen_server, call, [Pid, who, ?WAIT_MS])).
+
+%% A new endpoint starts a new, empty gossip node. Local subscribers must not notice that.
+services_survive_a_gossip_restart(Config) ->
+    [A, B] = start(Config, [a, b]),
+    Pid = start_service(A, name, #{v => 1}),
+    [await(Node, {service_registered, name, A}) || Node <- [A, B]],
+    ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
+    ok = cluster:call(A, barrel_p2p, update_service, [name, #{v => 2}]),
+    await(A, {service_updated, name, A}),
+    Expected = {ok, [entry(name, Pid, #{v => 2})]},
+    [true = cluster:await(Node, fun() -> barrel_p2p:lookup(name) =:= Expected end, ?WAIT_MS) || Node <- [A, B]],
+    ?assertEqual([], unconsumed_events(A)).
 
 %% The gossip node that held the registration is replaced before it handles the unregistration.
 an_unregistration_during_a_gossip_restart_takes_effect(Config) ->

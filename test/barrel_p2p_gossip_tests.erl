@@ -59,25 +59,6 @@ a_node_keeps_its_map_file_when_it_gets_a_name_test_() ->
         end)
     end}.
 
-services_survive_a_gossip_restart_test_() ->
-    {timeout, 60, fun() ->
-        with_member([], fun() ->
-            await(fun is_member/0),
-            ok = barrel_p2p:register_service(name, #{v => 1}),
-            ok = barrel_p2p:subscribe_services(),
-            Old = test_state:get(barrel_p2p_gossip, handle),
-            restart_gossip(),
-            await(fun is_member/0),
-            ?assertNotEqual(Old, test_state:get(barrel_p2p_gossip, handle)),
-            ok = barrel_p2p:update_service(name, #{v => 2}),
-            ?assertEqual({ok, self()}, barrel_p2p:whereis_service(name)),
-            receive
-                {barrel_p2p_service_event, Event} -> ?assertEqual({service_updated, name, node()}, Event)
-            after ?WAIT_MS -> error(no_event)
-            end
-        end)
-    end}.
-
 %% The write is queued in barrel_p2p_gossip when a new gossip node without open maps starts.
 a_write_during_a_gossip_restart_succeeds_test_() ->
     {timeout, 60, fun() ->
