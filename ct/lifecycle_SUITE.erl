@@ -408,6 +408,7 @@ restarts_of_distribution_leak_nothing(Config) ->
     Cluster = ?config(cluster, Config),
     B = cluster:start(Cluster, b, #{env => ?NEVER_IDLE}),
     with_nameless(Cluster, ?NEVER_IDLE, fun(Peer) ->
+        ok = test_vm:call(Peer, growth, load_all_code, []),
         Round = fun(Number) ->
             Name = lists:nth(1 + Number rem 3, [again, again, another]),
             {ok, _} = test_vm:call(Peer, net_kernel, start, [[Name, shortnames]]),
