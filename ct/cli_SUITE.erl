@@ -133,7 +133,7 @@ every_command_has_text_and_json_output(Config) ->
         {["doctor"], ?DONE, "nothing is wrong", "\\[\\]"},
         {["ready"], ?DONE, "ready +true", "{\"ready\":true}"},
         {["drain", "--timeout", "1"], ?NO, "stream +" ++ NameB ++ " .*files", "\"open\":\"stream\""},
-        {["doctor"], ?DONE, "notice: this node drains.*undrain", "\"id\":\"draining\""},
+        {["doctor"], ?DONE, "notice: this node is draining.*undrain", "\"id\":\"draining\""},
         {["undrain"], ?DONE, "ready +true", "{\"ready\":true}"}
     ],
     [
