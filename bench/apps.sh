@@ -34,7 +34,7 @@ case "$nodes" in
         ;;
 esac
 
-begin_erlang "$part" "${ERL:-erl}"
+begin_erlang bench "${ERL:-erl}"
 compile_erl "$here"/barrel_p2p_bench_{services,names,maps,streams,cluster}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main -nodes "$nodes"
