@@ -163,7 +163,9 @@ with_rust_warning(Fun) ->
     with_handler(fun() ->
         {ok, Log} = barrel_p2p_log:start_link(),
         try
+            %% Earlier tests may have left entries in the queue of Rust.
             drained = drain(),
+            ok = drop_events(),
             Fun(fun() -> {ok, _} = barrel_p2p_nif:trust_list(Trust) end)
         after
             ok = barrel_p2p:set_log_level(notice),
