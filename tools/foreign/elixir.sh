@@ -112,5 +112,5 @@ require "strict: pid and stop" stops
 check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample README.md 'iex --erl' | grep '^iex')"
 check "iex -S mix without the flags logs a command that works" \
     warns_of_clear_text "iex --sname a -S mix" ")1> " 'IO.puts("flushed #{Logger.flush()}")' "flushed ok" shell_starts_cleanly
-check "h shows the documentation" in_terminal "iex -S mix run --no-start" "iex(1)> " 'h :barrel_p2p.join' "Joins the cluster of a contact"
+check "h shows the documentation" in_terminal "iex -S mix run --no-start" "iex(1)> " 'h :barrel_p2p.join' "Joins through one or more contacts"
 check "ExUnit stops a test cluster in on_exit" env MIX_ENV=dev mix test --no-start

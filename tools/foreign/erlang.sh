@@ -90,7 +90,7 @@ shows_documentation() {
     rm -r _build/default/lib/barrel_p2p/{doc,priv/barrel_p2p_nif.so}
     ERL_FLAGS="-args_file _build/default/lib/barrel_p2p/priv/barrel_p2p.args" rebar3 compile
     exits 0 erl -noinput -pa _build/default/lib/barrel_p2p/ebin -eval 'ok = c:h(barrel_p2p), ok = c:h(barrel_p2p, join), halt().'
-    output_has "Joins the cluster of a contact"
+    output_has "Joins through one or more contacts"
 }
 
 mkdir my_app
