@@ -203,10 +203,16 @@ impl StoreFile {
         written
     }
 
-    /// Saves a copy of the file next to it. No transaction may be in progress.
-    pub(super) fn copy_aside(&mut self, why: &str) -> Result<(), DiskError> {
+    /// Saves a copy of the file next to it, and logs the outcome. No transaction may be in progress.
+    pub(super) fn copy_aside(&self, why: &str) {
         let copied = set_aside(&self.path, why, |from, to| fs::copy(from, to).map(|_| ()));
-        copied.map_err(|error| DiskError::io(&self.path, &error))
+        if let Err(error) = copied {
+            tracing::error!(
+                cause = %DiskError::io(&self.path, &error),
+                remedy = RESTORE_REMEDY,
+                "a map has invalid records on disk and starts empty; no copy of the file could be made"
+            );
+        }
     }
 
     fn opened(&mut self) -> Result<&mut Open, DiskError> {
@@ -479,6 +485,9 @@ fn name(table: Table) -> String {
     }
 }
 
+const RESTORE_REMEDY: &str =
+    "nothing, if other nodes have the entries; else restore the file from a backup";
+
 /// Moves or copies the file to a name with a timestamp, and logs that.
 fn set_aside(
     path: &Path,
@@ -508,7 +517,7 @@ fn set_aside(
         file = %path.display(),
         cause = why,
         kept_as = %kept.display(),
-        remedy = "nothing, if other nodes have the entries; else restore the file from a backup",
+        remedy = RESTORE_REMEDY,
         "a file of stores was corrupted and is kept aside; it begins anew"
     );
     Ok(())

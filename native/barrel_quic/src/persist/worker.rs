@@ -159,13 +159,7 @@ impl Worker {
             Job::SetAside(map) => {
                 self.flush();
                 // The map cannot use these rows, so it is reset even without a copy.
-                if let Err(error) = self.guard(|worker| worker.file.copy_aside("invalid records")) {
-                    tracing::error!(
-                    cause = %error,
-                    remedy = "nothing, if other nodes have the entries; else restore the file from a backup",
-                    "a map has invalid records on disk and starts empty; no copy of the file could be made"
-                    );
-                }
+                self.file.copy_aside("invalid records");
                 self.backlog.forget(map);
             }
         }
