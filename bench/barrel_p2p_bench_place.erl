@@ -52,6 +52,7 @@ boot(#{host := Host, tag := Tag} = Place, Carrier, Role, Flags) ->
     Short = Role ++ "_" ++ atom_to_list(Carrier),
     Log = io_lib:format("[{handler,default,logger_std_h,#{config=>#{file=>\"~s_~s.log\"}}}]", [Short, Tag]),
     {ok, Peer, Name} = peer:start(test_vm:options(#{
+        wait_boot => 120000,
         name => Short,
         host => Host,
         longnames => true,

@@ -184,6 +184,7 @@ discovery_dir(#{discovery := Dir}) ->
 start(#{data := Data} = Cluster, Name, Opts) ->
     {Shell, Before} = in_directory(Data, erl(Opts)),
     {ok, Peer, Node} = peer:start(test_vm:options(#{
+        wait_boot => ?BOOT_MS,
         exec => {Shell, Before},
         args => arguments(Cluster, Name, Opts),
         env => maps:get(os_env, Opts, [])

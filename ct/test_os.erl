@@ -27,6 +27,7 @@ start(#{name := Name, pa := Pa} = Opts) ->
             ["-epmd_module", "barrel_p2p_epmd", "-start_epmd", "false", "-kernel", "connect_all", "false"] ++
             ["-pa", Pa | maps:get(args, Opts, [])],
     {ok, Peer, _} = peer:start_link(test_vm:options(#{
+        wait_boot => 60000,
         exec => maps:get(exec, Opts),
         args => Args,
         env => maps:get(env, Opts, [])

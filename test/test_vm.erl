@@ -8,7 +8,6 @@
 -export([test/2, run/2, options/1, call/4]).
 
 -define(WAIT_MS, 50000).
--define(BOOT_MS, 120000).
 
 %% @doc Wraps {@link run/2} as an EUnit test with a timeout.
 -spec test(Arguments :: [string()], fun((Vm :: pid()) -> term())) -> {timeout, pos_integer(), fun(() -> term())}.
@@ -28,10 +27,10 @@ run(Options, Fun) ->
         peer:stop(Vm)
     end.
 
-%% @doc Adds the `peer' options that all VMs of tests and benchmarks share.
+%% @doc Adds the `peer' options that all VMs of tests and benchmarks share. A caller may pass its own `wait_boot'.
 -spec options(peer:start_options()) -> peer:start_options().
 options(Options) ->
-    Options#{connection => standard_io, wait_boot => ?BOOT_MS}.
+    maps:merge(#{connection => standard_io, wait_boot => ?WAIT_MS}, Options).
 
 -spec call(Vm :: pid(), module(), Function :: atom(), Arguments :: list()) -> term().
 call(Vm, Module, Function, Arguments) ->
