@@ -25,6 +25,7 @@
     a_node_behind_a_nat_dials_back/1,
     a_node_behind_a_nat_that_changes_ports_dials_back/1,
     a_node_behind_a_firewall_dials_back/1,
+    a_node_whose_first_dial_back_fails_is_asked_again/1,
     nodes_behind_two_nats_connect/1,
     nodes_behind_two_nats_that_reject_packets_connect/1,
     the_outside_address_of_another_port_is_not_announced/1
@@ -46,6 +47,7 @@ all() ->
         a_node_behind_a_nat_dials_back,
         a_node_behind_a_nat_that_changes_ports_dials_back,
         a_node_behind_a_firewall_dials_back,
+        a_node_whose_first_dial_back_fails_is_asked_again,
         nodes_behind_two_nats_connect,
         nodes_behind_two_nats_that_reject_packets_connect,
         the_outside_address_of_another_port_is_not_announced
@@ -130,6 +132,18 @@ a_node_behind_a_firewall_dials_back(Config) ->
     {Home, _D} = join_without_link(Config, {home, 'h@10.91.2.2'}, {d, ?D}),
     open_router(Config),
     ping(Home, ?D).
+
+%% The router rejects the dial of b, which ends it at once. The dial of d ignores rejections, and is still waiting.
+%% The NAT changes ports, because otherwise the failed dial would open it for d.
+a_node_whose_first_dial_back_fails_is_asked_again(Config) ->
+    masquerade(Config, home, "fully-random", "drop"),
+    {_B, D} = join_without_link(Config, {b, ?B}, {d, ?D}),
+    await_outside(D, ?B, ?HOME),
+    rules(Config, router, ["insert rule ip filter chosen iifname to_home oifname to_d udp sport != 9100 counter"]),
+    Ping = erpc:send_request(node(), fun() -> ping(D, ?B) end),
+    true = cluster:poll(fun() -> netns:count_packets(?config(machines, Config), router) > 0 end, 30000, 20),
+    open_router(Config),
+    erpc:receive_response(Ping).
 
 nodes_behind_two_nats_connect(Config) ->
     two_nats(Config, "drop").

@@ -17,7 +17,7 @@
 -include_lib("common_test/include/ct.hrl").
 
 -export([create/1, create_lan/1, delete/1, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
--export([start_member/5, join/2, await/2, await_members/1]).
+-export([count_packets/2, start_member/5, join/2, await/2, await_members/1]).
 
 -export_type([machines/0]).
 
@@ -131,6 +131,13 @@ has_rules() ->
 rules(Machines, Name, Command) ->
     "" = test_os:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", Command]),
     ok.
+
+%% @doc Returns the sum of the `counter' statements in the rules of a machine.
+-spec count_packets(machines(), atom()) -> non_neg_integer().
+count_packets(Machines, Name) ->
+    Rules = test_os:command(["ip", "netns", "exec", maps:get(Name, Machines), "nft", "list ruleset"]),
+    {match, Counts} = re:run(Rules, "counter packets ([0-9]+)", [global, {capture, all_but_first, list}]),
+    lists:sum([list_to_integer(Count) || [Count] <- Counts]).
 
 %% @doc Starts a node with the default configuration on a machine. If the same case starts it again, on any machine, it
 %% keeps its files.

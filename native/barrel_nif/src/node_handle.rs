@@ -208,10 +208,8 @@ impl Upper for Shared {
         self.running_gossip()?.outside_address(name)
     }
 
-    fn request_dial_back(&self, name: &NodeName, tag: &[u8]) {
-        if let Some(gossip) = self.running_gossip() {
-            gossip.request_dial_back(name, tag);
-        }
+    fn request_dial_back(&self, name: &NodeName, tag: &[u8]) -> Option<Duration> {
+        self.running_gossip()?.request_dial_back(name, tag)
     }
 
     fn up(&self, _link: LinkId, _peer: &Peer) {}

@@ -16,9 +16,17 @@ use crate::node::Node;
 use crate::topic::{MessageId, Topic};
 use crate::{NodeId, Now};
 
-/// After a request between two members, neither sends or follows another one for this time. Less
-/// than a dial lasts, so that each new dial has its request.
-const QUIET: Duration = Duration::from_secs(3);
+/// After a request between two members, neither sends one for gossip for this time. The dial that
+/// follows a request would otherwise cause a request in the other direction, without end.
+const GOSSIP_QUIET: Duration = Duration::from_secs(3);
+
+/// How often a waiting application repeats its request. A request can be over a rate limit, and
+/// the dial that it causes can fail, for example while the member knows no outside address.
+pub const DIAL_BACK_REPEAT: Duration = Duration::from_secs(1);
+
+/// Between two members, at most one request is sent and one is followed in this time. It is less
+/// than [`DIAL_BACK_REPEAT`], so that a delay of one request does not suppress the next.
+const SPACING: Duration = Duration::from_millis(500);
 
 /// Requests for applications, per node and second: a full mesh of 50 is connected at once.
 const APPLICATION_RATE: u32 = 10;
@@ -42,20 +50,36 @@ pub enum DialPurpose {
 /// The limits on requests.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DialBacks {
-    /// The end of [`QUIET`], at most one for each member.
-    quiet_until: BTreeMap<NodeId, Duration>,
+    sent: LastRequests,
+    followed: LastRequests,
     gossip: RateLimiter,
     application: RateLimiter,
 }
 
-impl DialBacks {
-    fn is_quiet(&self, now: Duration, member: NodeId) -> bool {
-        self.quiet_until.get(&member).is_some_and(|end| now < *end)
+/// The time of the last request for each member, kept for [`GOSSIP_QUIET`].
+#[derive(Clone, Debug, Default)]
+struct LastRequests(BTreeMap<NodeId, Duration>);
+
+impl LastRequests {
+    fn is_within(&self, now: Duration, member: NodeId, period: Duration) -> bool {
+        self.0.get(&member).is_some_and(|at| now < *at + period)
     }
 
-    fn start_quiet(&mut self, now: Duration, member: NodeId) {
-        self.quiet_until.retain(|_, end| now < *end);
-        self.quiet_until.insert(member, now + QUIET);
+    fn record(&mut self, now: Duration, member: NodeId) {
+        self.0.retain(|_, at| now < *at + GOSSIP_QUIET);
+        self.0.insert(member, now);
+    }
+}
+
+impl DialBacks {
+    fn is_too_soon(&self, now: Duration, member: NodeId, purpose: DialPurpose) -> bool {
+        match purpose {
+            DialPurpose::Application => self.sent.is_within(now, member, SPACING),
+            DialPurpose::Gossip => {
+                self.sent.is_within(now, member, GOSSIP_QUIET)
+                    || self.followed.is_within(now, member, GOSSIP_QUIET)
+            }
+        }
     }
 
     fn admit(&mut self, now: Duration, purpose: DialPurpose, members: usize) -> bool {
@@ -76,10 +100,11 @@ impl Node {
         let Some(member) = self.members.by_name(name) else {
             return;
         };
-        if self.is_dial_back_due(now, member)
+        if self.is_other_member_up(member)
+            && !self.dial_backs.is_too_soon(now.mono, member, purpose)
             && self.dial_backs.admit(now.mono, purpose, self.members.up())
         {
-            self.dial_backs.start_quiet(now.mono, member);
+            self.dial_backs.sent.record(now.mono, member);
             self.start_broadcast(now, Topic::DIAL_BACK, Bytes::copy_from_slice(&member.0));
         }
     }
@@ -99,23 +124,40 @@ impl Node {
         if !self.stores.cache.insert(now.mono, id, body) {
             return DeliveryOutcome::Duplicate;
         }
-        if is_for_me && self.is_dial_back_due(now, id.origin) {
-            self.dial_backs.start_quiet(now.mono, id.origin);
+        if is_for_me
+            && self.is_other_member_up(id.origin)
+            && !self
+                .dial_backs
+                .followed
+                .is_within(now.mono, id.origin, SPACING)
+        {
+            self.dial_backs.followed.record(now.mono, id.origin);
             self.probe(now, id.origin);
         }
         DeliveryOutcome::New
     }
 
-    fn is_dial_back_due(&self, now: Now, member: NodeId) -> bool {
-        member != self.id()
-            && self.members.is_up(member)
-            && !self.dial_backs.is_quiet(now.mono, member)
+    fn is_other_member_up(&self, member: NodeId) -> bool {
+        member != self.id() && self.members.is_up(member)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_for_gossip_delays_the_next_one_for_gossip_but_not_one_for_an_application() {
+        let member = NodeId(Default::default());
+        let (mut sender, mut follower) = (DialBacks::default(), DialBacks::default());
+        sender.sent.record(Duration::ZERO, member);
+        follower.followed.record(Duration::ZERO, member);
+        for limits in [sender, follower] {
+            assert!(!limits.is_too_soon(DIAL_BACK_REPEAT, member, DialPurpose::Application));
+            assert!(limits.is_too_soon(DIAL_BACK_REPEAT, member, DialPurpose::Gossip));
+            assert!(!limits.is_too_soon(GOSSIP_QUIET, member, DialPurpose::Gossip));
+        }
+    }
 
     #[test]
     fn requests_for_gossip_get_rarer_in_a_large_cluster_and_leave_applications_their_share() {

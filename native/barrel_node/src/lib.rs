@@ -82,7 +82,7 @@ pub use barrel_members::Status;
 pub use barrel_ormap::map::Config as MapConfig;
 pub use barrel_ormap::{LwwMap, Now, Pair, RemovalCause, hlc};
 pub use config::{Config, Dialect};
-pub use dial_back::DialPurpose;
+pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
 pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
 pub use keys::{KeyTrust, Keys, PublicKey, Signature};
 pub use maps::CorruptMap;

@@ -34,7 +34,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now, Saved, Topic, WriteError,
+    DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now, Saved,
+    Topic, WriteError,
 };
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -329,16 +330,17 @@ impl Gossip {
     }
 
     /// For [`Upper::request_dial_back`](crate::seam::Upper::request_dial_back).
-    pub fn request_dial_back(&self, name: &NodeName, tag: &[u8]) {
+    pub fn request_dial_back(&self, name: &NodeName, tag: &[u8]) -> Option<Duration> {
         let purpose = match tag {
             // Most likely the member has died, and many nodes are finding that out.
-            TAG if self.outside_address(name).is_none() => return,
+            TAG if self.outside_address(name).is_none() => return None,
             TAG => DialPurpose::Gossip,
             _ => DialPurpose::Application,
         };
         let name = name.clone();
         // If the gossip node is busy, the dial goes on without this help.
         let _ = self.call(move |node, now| node.request_dial_back(now, name.as_str(), purpose));
+        (purpose == DialPurpose::Application).then_some(DIAL_BACK_REPEAT)
     }
 
     /// Runs a write on the node thread. [`Notification::Written`] with this id follows the events for

@@ -436,8 +436,10 @@ pub trait Upper: Send + Sync + 'static {
         None
     }
     /// A stream with this tag waits for a member that does not answer the dial. A link that the
-    /// member dials would serve as well.
-    fn request_dial_back(&self, _name: &NodeName, _tag: &[u8]) {}
+    /// member dials would serve as well. Returns the time after which to call again, if any.
+    fn request_dial_back(&self, _name: &NodeName, _tag: &[u8]) -> Option<Duration> {
+        None
+    }
 }
 
 /// Statistics of one link.

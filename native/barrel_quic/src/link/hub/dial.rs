@@ -201,7 +201,9 @@ impl Hub {
         if self.upper.outside_address(&request.name).is_none() {
             sleep(DIAL_BACK_DELAY - NEXT_ADDRESS).await;
         }
-        self.upper.request_dial_back(&request.name, &request.tag);
+        while let Some(delay) = self.upper.request_dial_back(&request.name, &request.tag) {
+            sleep(delay).await;
+        }
         std::future::pending().await
     }
 
