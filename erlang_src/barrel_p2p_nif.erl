@@ -98,7 +98,9 @@
     gossip_sync_lags/2,
     gossip_register/4,
     gossip_unregister/3,
+    gossip_write_entries/3,
     gossip_broadcast/3,
+    gossip_broadcast_internal/3,
     gossip_take/2
 ]).
 %% The clock
@@ -270,7 +272,10 @@
     %% `Name' is empty if the node is already forgotten.
     | {service_down, Name :: binary(), Key :: binary(), Value :: binary(),
         removed | unreachable | left | restarted | forgotten}
-    %% The following events replay the whole registry.
+    %% An internal entry of another node. `Origin' is the id of that node's key. `Name' is empty if the node is forgotten.
+    | {entry_up, Origin :: binary(), Name :: binary(), Key :: binary(), Value :: binary()}
+    | {entry_down, Origin :: binary(), Name :: binary(), Key :: binary()}
+    %% The following events replay the whole registry: services and internal entries.
     | services_reset
     %% All services have been reported. Sent after a reset, and after the first completed sync.
     | services_complete
@@ -286,8 +291,9 @@
     %% Whether the store file is usable.
     | {disk, ok | {error, #{text := binary(), file := binary(), remedy := binary()}}}
     | {broadcast, Body :: binary()}
+    | {internal_broadcast, Body :: binary()}
     %% The result of a write. Follows the events for its changes.
-    | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted, [Key :: binary()]} | {error, write_error()}}
+    | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted | refused, [Key :: binary()]} | {error, write_error()}}
     %% A text to log.
     | {info, binary()}.
 %% `{disk, Text}': the write is visible but not durable. It is retried, and may be lost if this node stops.
@@ -597,6 +603,16 @@ gossip_register(_Node, _Id, _Key, _Value) -> not_loaded().
 
 -spec gossip_unregister(node_handle(), Id :: non_neg_integer(), Key :: binary()) -> ok | {error, busy | closed}.
 gossip_unregister(_Node, _Id, _Key) -> not_loaded().
+
+%% @doc Writes internal entries of this node in order; `undefined' removes one. The event `{written, Id, {refused, Keys}}'
+%% follows, with the keys that are not internal or did not fit the registry.
+-spec gossip_write_entries(node_handle(), Id :: non_neg_integer(), [{Key :: binary(), Value :: binary() | undefined}]) ->
+    ok | {error, busy | closed}.
+gossip_write_entries(_Node, _Id, _Writes) -> not_loaded().
+
+%% @doc Like {@link gossip_broadcast/3}, for at most 64 KiB. Other nodes get the event `internal_broadcast'.
+-spec gossip_broadcast_internal(node_handle(), Id :: non_neg_integer(), Body :: binary()) -> ok | {error, busy | closed}.
+gossip_broadcast_internal(_Node, _Id, _Body) -> not_loaded().
 
 %% @doc Broadcasts to all members. The event `{written, Id, Result}' follows, with `full' if too much is pending.
 -spec gossip_broadcast(node_handle(), Id :: non_neg_integer(), Body :: binary()) -> ok | {error, busy | closed}.

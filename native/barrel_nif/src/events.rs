@@ -39,6 +39,10 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             let keys: Vec<_> = keys.iter().map(|key| binary(env, key)).collect();
             (atoms::written(), id, (atoms::sorted(), keys)).encode(env)
         }
+        Notification::EntriesWritten { id, refused } => {
+            let keys: Vec<_> = refused.iter().map(|key| binary(env, key)).collect();
+            (atoms::written(), id, (atom(env, "refused"), keys)).encode(env)
+        }
     }
 }
 
@@ -136,6 +140,17 @@ fn event<'a>(
                 service_down_reason(env, *gone),
             )
                 .encode(env)
+        }
+        Event::EntryUp { origin, pair } => {
+            let (key, value) = (binary(env, pair.key()), binary(env, pair.value()));
+            (atoms::entry_up(), binary(env, &origin.0), name, key, value).encode(env)
+        }
+        Event::EntryDown { origin, pair } => {
+            let key = binary(env, pair.key());
+            (atoms::entry_down(), binary(env, &origin.0), name, key).encode(env)
+        }
+        Event::InternalBroadcast(body) => {
+            (atoms::internal_broadcast(), binary(env, body)).encode(env)
         }
         Event::ServicesReset => atoms::services_reset().encode(env),
         Event::ServicesComplete => atoms::services_complete().encode(env),

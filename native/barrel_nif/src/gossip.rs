@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
-use barrel_node::{Contact, Topic, WriteError};
+use barrel_node::{BroadcastError, Contact, MessageId, Topic, WriteError};
 use barrel_quic::gossip::{
     Announcement, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
 };
@@ -252,15 +252,55 @@ fn gossip_broadcast<'a>(
     let body = Bytes::copy_from_slice(body.as_slice());
     with_gossip(env, &node, |running| {
         running.gossip.write(id, move |node, now| {
-            node.broadcast(now, body)
-                .map(|_| ())
-                .map_err(|refused| match refused {
-                    barrel_node::BroadcastError::TooLarge => WriteError::TooLarge,
-                    barrel_node::BroadcastError::Busy => WriteError::Full,
-                })
+            as_write_result(node.broadcast(now, body))
         })?;
         Ok(atoms::ok().encode(env))
     })
+}
+
+#[rustler::nif]
+fn gossip_broadcast_internal<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    body: Binary<'a>,
+) -> Term<'a> {
+    let body = Bytes::copy_from_slice(body.as_slice());
+    with_gossip(env, &node, |running| {
+        running.gossip.write(id, move |node, now| {
+            as_write_result(node.broadcast_internal(now, body))
+        })?;
+        Ok(atoms::ok().encode(env))
+    })
+}
+
+fn as_write_result(result: Result<MessageId, BroadcastError>) -> Result<(), WriteError> {
+    result.map(|_| ()).map_err(|refused| match refused {
+        BroadcastError::TooLarge => WriteError::TooLarge,
+        BroadcastError::Busy => WriteError::Full,
+    })
+}
+
+/// `writes` holds pairs of key and value. The value `undefined` removes the entry.
+#[rustler::nif]
+fn gossip_write_entries<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    writes: Vec<(Binary<'a>, Term<'a>)>,
+) -> NifResult<Term<'a>> {
+    let copy = |bytes: Binary<'_>| Box::from(bytes.as_slice());
+    let decode = |(key, value): (Binary<'a>, Term<'a>)| {
+        if value == rustler::types::atom::undefined().encode(env) {
+            return Ok((copy(key), None));
+        }
+        Ok((copy(key), Some(copy(value.decode()?))))
+    };
+    let writes = writes.into_iter().map(decode).collect::<NifResult<_>>()?;
+    Ok(with_gossip(env, &node, |running| {
+        running.gossip.write_entries(id, writes)?;
+        Ok(atoms::ok().encode(env))
+    }))
 }
 
 #[rustler::nif]

@@ -40,6 +40,7 @@ impl Node {
                 self.emit(Event::Broadcast { id, body });
                 DeliveryOutcome::New
             }
+            Topic::INTERNAL => self.deliver_internal(now, id, body),
             Topic::DIAL_BACK => self.deliver_dial_back(now, id, body),
             topic if self.stores.is_replicated(topic) => self.deliver_piece(now, from, &id, body),
             topic if topic.is_map() => self.relay_piece(now, from, id, body),

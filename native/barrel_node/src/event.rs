@@ -154,14 +154,14 @@ pub enum Event {
         /// The node that keeps the name.
         to: NodeId,
     },
-    /// A registry entry became visible, or its value changed.
+    /// A service became visible, or its value changed.
     ServiceUp {
         /// The node that registered it.
         origin: NodeId,
         /// Its key and value.
         pair: Pair,
     },
-    /// A registry entry is no longer visible.
+    /// A service is no longer visible.
     ServiceDown {
         /// The node that registered it.
         origin: NodeId,
@@ -170,7 +170,22 @@ pub enum Event {
         /// The reason.
         gone: RemovalCause,
     },
-    /// Too many changes were pending. The following events replay the whole registry.
+    /// An internal entry of another node became visible, or its value changed.
+    EntryUp {
+        /// The node that wrote it.
+        origin: NodeId,
+        /// Its key and value.
+        pair: Pair,
+    },
+    /// An internal entry of another node is no longer visible.
+    EntryDown {
+        /// The node that wrote it.
+        origin: NodeId,
+        /// Its key and last value.
+        pair: Pair,
+    },
+    /// Too many changes were pending. The following events replay the whole registry: services
+    /// and internal entries.
     ServicesReset,
     /// All known services have been reported. Emitted at the end of the replay that follows
     /// [`ServicesReset`](Self::ServicesReset), and after the first sync of the registry.
@@ -198,6 +213,8 @@ pub enum Event {
         /// The payload.
         body: Bytes,
     },
+    /// The payload of a broadcast from [`Node::broadcast_internal`](crate::Node::broadcast_internal).
+    InternalBroadcast(Bytes),
     /// All batches up to this token are durable.
     Durable(u64),
     /// A peer has violated the protocol.

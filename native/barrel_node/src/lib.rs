@@ -51,6 +51,7 @@ mod config;
 mod contacts;
 mod deliver;
 mod dial_back;
+mod entries;
 mod event;
 mod exchange;
 mod frames;

@@ -26,6 +26,9 @@ use crate::{NodeId, Now};
 /// The first byte of the registry keys that are not services.
 pub(crate) const RESERVED: u8 = 0;
 
+/// The length of a key that announces a map: [`RESERVED`] and the map's topic.
+pub(crate) const REPLICA_KEY_LEN: usize = 9;
+
 /// How long an opened map waits for its first sync. A restarted node should recover its earlier
 /// writes before it acknowledges new ones. An estimate: a dial and a few round trips.
 const SYNC_WAIT: Duration = Duration::from_secs(2);
@@ -378,8 +381,8 @@ impl Replicas {
     }
 }
 
-fn replica_key(map: Topic) -> [u8; 9] {
-    let mut key = [RESERVED; 9];
+fn replica_key(map: Topic) -> [u8; REPLICA_KEY_LEN] {
+    let mut key = [RESERVED; REPLICA_KEY_LEN];
     key[1..].copy_from_slice(&map.0.to_be_bytes());
     key
 }

@@ -277,6 +277,15 @@ impl Node {
         if body.len() > wire::MAX_BODY {
             return Err(BroadcastError::TooLarge);
         }
+        self.broadcast_if_room(now, Topic::BROADCAST, body)
+    }
+
+    pub(crate) fn broadcast_if_room(
+        &mut self,
+        now: Now,
+        topic: Topic,
+        body: Bytes,
+    ) -> Result<MessageId, BroadcastError> {
         // Refuse only if no eager peer has room. The tree routes around a single full link.
         let len = body.len() + wire::MAX_FRAME - wire::MAX_BODY;
         let takes = |peer| self.links.has_room(peer, Class::Payload, len);
@@ -284,7 +293,7 @@ impl Node {
         if full || self.links.queued() > self.config.busy_above {
             return Err(BroadcastError::Busy);
         }
-        Ok(self.start_broadcast(now, Topic::BROADCAST, body))
+        Ok(self.start_broadcast(now, topic, body))
     }
 
     /// Broadcasts a message that belongs to no store.

@@ -260,6 +260,8 @@ impl Node {
 
     fn on_stores(&mut self, now: Now, output: StoreOutput) {
         match output {
+            StoreOutput::Event(Event::EntryUp { origin, .. } | Event::EntryDown { origin, .. })
+                if origin == self.id() => {}
             StoreOutput::Event(event) => self.emit(event),
             StoreOutput::Record(pair) => self.on_record(now, pair.value()),
             StoreOutput::NewReplica { map, replica } => self.on_new_replica(now, map, replica),

@@ -45,10 +45,20 @@ impl Node {
     /// If the key is reserved, the entry is too large or the registry is full. Nothing has
     /// changed.
     pub fn register(&mut self, now: Now, key: &[u8], value: &[u8]) -> Result<(), WriteError> {
-        let stamp = self.clock.now(now.wall_ms);
         if key.first() == Some(&RESERVED) {
             return Err(WriteError::Reserved);
         }
+        self.insert_own(now, key, value)
+    }
+
+    /// Inserts a service or an internal entry into this node's log.
+    pub(crate) fn insert_own(
+        &mut self,
+        now: Now,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), WriteError> {
+        let stamp = self.clock.now(now.wall_ms);
         self.stores
             .registry
             .insert(key, value, stamp)

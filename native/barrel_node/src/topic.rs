@@ -24,6 +24,8 @@ impl Topic {
     pub const BROADCAST: Self = Self(3);
     /// Requests to a member to dial the origin.
     pub const DIAL_BACK: Self = Self(4);
+    /// Broadcasts of the library's own features: delivered, not stored.
+    pub const INTERNAL: Self = Self(5);
     /// The first topic of a map.
     pub const RESERVED: u64 = 16;
 
@@ -56,6 +58,7 @@ impl fmt::Display for Topic {
             Self::REGISTRY => f.write_str("registry"),
             Self::BROADCAST => f.write_str("broadcast"),
             Self::DIAL_BACK => f.write_str("dial back"),
+            Self::INTERNAL => f.write_str("internal broadcast"),
             Self(map) => write!(f, "map {map:016x}"),
         }
     }

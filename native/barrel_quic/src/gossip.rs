@@ -185,7 +185,17 @@ pub enum Notification {
         /// The requested keys that have a value, the most recently written first.
         keys: Vec<Box<[u8]>>,
     },
+    /// The reply to [`Gossip::write_entries`].
+    EntriesWritten {
+        /// The id of the request.
+        id: u64,
+        /// The keys whose write was refused.
+        refused: Vec<Box<[u8]>>,
+    },
 }
+
+/// The key of an internal entry and its new value. `None` removes the entry.
+pub type EntryWrite = (Box<[u8]>, Option<Box<[u8]>>);
 
 /// Why a write failed or was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -358,6 +368,22 @@ impl Gossip {
             Some(Notification::Written { id, result })
         };
         self.submit(Box::new(write))
+    }
+
+    /// Writes internal entries in order. A refused write does not affect the others. The reply is
+    /// [`Notification::EntriesWritten`].
+    ///
+    /// # Errors
+    /// The request was not queued.
+    pub fn write_entries(&self, id: u64, writes: Vec<EntryWrite>) -> Result<(), Busy> {
+        self.submit(Box::new(move |node: &mut Node, now: Now| {
+            let refused = writes
+                .into_iter()
+                .filter(|(key, value)| node.write_entry(now, key, value.as_deref()).is_err())
+                .map(|(key, _)| key)
+                .collect();
+            Some(Notification::EntriesWritten { id, refused })
+        }))
     }
 
     /// Removes an unreachable member on all nodes. [`Notification::Written`] with this id follows the

@@ -6,6 +6,7 @@ use barrel_ormap::{LwwMap, Pair};
 
 use super::Stores;
 use crate::NodeId;
+use crate::entries::is_internal;
 use crate::event::Event;
 use crate::maps::RegistryChange;
 use crate::topic::Topic;
@@ -13,7 +14,7 @@ use crate::topic::Topic;
 /// A change of a store.
 #[derive(Clone, Debug)]
 pub(crate) enum StoreOutput {
-    /// A service or a map entry has changed.
+    /// A service, an internal entry or a map entry has changed.
     Event(Event),
     /// The directory has a new record.
     Record(Pair),
@@ -56,6 +57,15 @@ impl Stores {
         }
         loop {
             let event = match self.registry.poll_change()? {
+                barrel_ormap::Change::Added { origin, pair, .. }
+                | barrel_ormap::Change::Replaced { origin, pair, .. }
+                    if is_internal(pair.key()) =>
+                {
+                    return Some(StoreOutput::Event(Event::EntryUp { origin, pair }));
+                }
+                barrel_ormap::Change::Removed { origin, pair, .. } if is_internal(pair.key()) => {
+                    return Some(StoreOutput::Event(Event::EntryDown { origin, pair }));
+                }
                 barrel_ormap::Change::Added { origin, pair, .. }
                 | barrel_ormap::Change::Replaced { origin, pair, .. } => {
                     Event::ServiceUp { origin, pair }

@@ -108,9 +108,11 @@ fn payload_size(notification: &Notification) -> usize {
         return 0;
     };
     match event {
-        Event::Broadcast { body, .. } => body.len(),
+        Event::Broadcast { body, .. } | Event::InternalBroadcast(body) => body.len(),
         Event::ServiceUp { pair, .. }
         | Event::ServiceDown { pair, .. }
+        | Event::EntryUp { pair, .. }
+        | Event::EntryDown { pair, .. }
         | Event::MapPut { pair, .. } => pair.key().len() + pair.value().len(),
         Event::MapRemoved { key, .. } => key.len(),
         _ => 0,

@@ -29,7 +29,10 @@ impl Driver {
             | Event::ContactLeft(peer)
             | Event::Misbehaved { peer, .. }
             | Event::Incompatible { peer, .. } => Some(*peer),
-            Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. } => Some(*origin),
+            Event::ServiceUp { origin, .. }
+            | Event::ServiceDown { origin, .. }
+            | Event::EntryUp { origin, .. }
+            | Event::EntryDown { origin, .. } => Some(*origin),
             _ => None,
         };
         let error = match &event {

@@ -1,0 +1,86 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Internal entries and internal broadcasts, which carry features of the library such as groups.
+//!
+//! An internal entry is a registry entry that is not a service. It travels and is hidden like a
+//! service, and counts against the same limits. Its key begins with [`RESERVED`] and a kind byte,
+//! and does not have the length of a key that announces a map. This crate does not read the kind.
+
+use barrel_ormap::delta::MAX_CHUNK;
+use barrel_plumtree::DeliveryOutcome;
+use bytes::Bytes;
+
+use crate::Now;
+use crate::event::Event;
+use crate::maps::{REPLICA_KEY_LEN, RESERVED};
+use crate::node::{BroadcastError, Node};
+use crate::stores::WriteError;
+use crate::topic::{MessageId, Topic};
+
+/// The largest internal broadcast. A node that does not know the topic rejects a larger one.
+const MAX_INTERNAL_BODY: usize = MAX_CHUNK;
+
+/// Whether a registry key is that of an internal entry.
+pub(crate) fn is_internal(key: &[u8]) -> bool {
+    matches!(key, [RESERVED, _kind, ..]) && key.len() != REPLICA_KEY_LEN
+}
+
+impl Node {
+    /// Writes an internal entry of this node, or removes it if `value` is `None`. The change is
+    /// broadcast by the next [`Node::commit`]. Only other nodes emit an event for it.
+    ///
+    /// # Errors
+    /// If the key is not internal, the entry is too large or the registry is full. Nothing has
+    /// changed.
+    pub fn write_entry(
+        &mut self,
+        now: Now,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Result<(), WriteError> {
+        if !is_internal(key) {
+            return Err(WriteError::Reserved);
+        }
+        match value {
+            // Writers repeat their entries when they cannot know what this node has.
+            _ if self.stores.registry.own_value(key) == value => Ok(()),
+            Some(value) => self.insert_own(now, key, value),
+            None => {
+                self.stores.registry.remove(key);
+                self.pump(now);
+                Ok(())
+            }
+        }
+    }
+
+    /// Like [`Node::broadcast`], but other nodes emit [`Event::InternalBroadcast`].
+    ///
+    /// # Errors
+    /// If the body exceeds 64 KiB, or the links have no room. Nothing was sent.
+    pub fn broadcast_internal(
+        &mut self,
+        now: Now,
+        body: Bytes,
+    ) -> Result<MessageId, BroadcastError> {
+        if body.len() > MAX_INTERNAL_BODY {
+            return Err(BroadcastError::TooLarge);
+        }
+        self.broadcast_if_room(now, Topic::INTERNAL, body)
+    }
+
+    pub(crate) fn deliver_internal(
+        &mut self,
+        now: Now,
+        id: MessageId,
+        body: Bytes,
+    ) -> DeliveryOutcome {
+        if body.len() > MAX_INTERNAL_BODY {
+            return DeliveryOutcome::Rejected;
+        }
+        if !self.stores.cache.insert(now.mono, id, body.clone()) {
+            return DeliveryOutcome::Duplicate;
+        }
+        self.emit(Event::InternalBroadcast(body));
+        DeliveryOutcome::New
+    }
+}
