@@ -90,6 +90,8 @@ every_command_has_text_and_json_output(Config) ->
     [A, B] = [start(Config, Name, #{}) || Name <- [a, b]],
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
     {ok, _} = cluster:call(A, barrel_p2p, new_map, [users]),
+    {ok, _} = cluster:call(A, barrel_p2p_pg, start, [chat]),
+    ok = cluster:call(A, barrel_p2p_pg, join, [chat, lobby, cluster:call(A, erlang, whereis, [init])]),
     ok = cluster:call(B, barrel_p2p_streams, register_acceptor, [<<"files">>, cluster:call(B, erlang, whereis, [init])]),
     _ = cluster:run(A, fun() ->
         Caller = self(),
@@ -109,6 +111,8 @@ every_command_has_text_and_json_output(Config) ->
         {["views"], ?DONE, "active +" ++ NameB, "{\"active\":\\[\"" ++ NameB ++ "\"\\],\"passive\":\\[\\]}"},
         {["services"], ?DONE, "greeter +" ++ NameA, "\"name\":\"greeter\""},
         {["services", "absent"], ?NO, "NAME", "\\[\\]"},
+        {["groups"], ?DONE, "chat +lobby +1 +1 +1", "\"group\":\"lobby\""},
+        {["groups", "absent"], ?NO, "SCOPE", "\\[\\]"},
         {["maps"], ?DONE, "users +0 +false", "\"entries\":0"},
         {["streams"], ?DONE, "files +" ++ NameB, "\"tag\":\"files\""},
         {["metrics"], ?DONE, "barrel_p2p_members{status=\"up\"} 1\n", "barrel_p2p_members"},

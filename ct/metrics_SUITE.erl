@@ -42,6 +42,8 @@ init_per_suite(Config) ->
     {ok, _} = cluster:call(A, barrel_p2p, new_map, [users]),
     ok = cluster:call(A, barrel_p2p, map_put, [users, 1, one]),
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
+    {ok, _} = cluster:call(A, barrel_p2p_pg, start, [chat]),
+    ok = cluster:call(A, barrel_p2p_pg, join, [chat, lobby, cluster:call(A, erlang, whereis, [init])]),
     pong = cluster:ping(A, B),
     %% the nodes sync their services when they join
     true = cluster:await(A, fun() -> maps:is_key(services, barrel_p2p_gossip:sync_lags()) end, ?SOON),
@@ -64,6 +66,8 @@ the_samples_match_the_state_of_the_node(Config) ->
     ?assertEqual(1, Value(barrel_p2p_members, [up])),
     ?assertEqual(1, Value(barrel_p2p_map_entries, [users])),
     ?assertEqual(1, Value(barrel_p2p_services, [shown])),
+    ?assertEqual(1, Value(barrel_p2p_groups, [chat])),
+    ?assertEqual(1, Value(barrel_p2p_group_memberships, [chat, local])),
     ?assertEqual(1, Value(barrel_p2p_events_total, [node_up])),
     ?assertEqual(3, Value(erlang_vm_dist_node_state, [B])),
     ?assert(Value(barrel_p2p_handshakes_total, [accepted]) >= 1),

@@ -7,11 +7,11 @@
 -include("barrel_p2p.hrl").
 
 %% Commands
--export([status/2, members/2, views/2, services/2, maps/2, streams/2, metrics/2, doctor/2]).
+-export([status/2, members/2, views/2, services/2, groups/2, maps/2, streams/2, metrics/2, doctor/2]).
 %% Internal
 -export([carrier/0]).
 
-%% Service names per part of the reply.
+%% Service names or groups per part of the reply.
 -define(ROWS_PER_PART, 500).
 
 -spec status([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
@@ -114,6 +114,35 @@ entries(Name) ->
             [#{name => Name, node => node(Pid), pid => Pid, meta => Meta} || #service_entry{pid = Pid, meta = Meta} <- Entries];
         {error, not_found} ->
             []
+    end.
+
+-spec groups([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+groups([], _) ->
+    {rows, in_parts(group_rows())};
+groups([Text], _) ->
+    Term = parse_term(Text),
+    case [Row || #{group := Group} = Row <- group_rows(), {ok, Group} =:= Term orelse prints_as(Group, Text)] of
+        [] -> {failed, []};
+        Rows -> {ok, Rows}
+    end.
+
+group_rows() ->
+    Sizes = [
+        {-Members, Scope, Group, Local, OtherNodes + min(Local, 1)}
+     || {Scope, #{table := Table}} <- barrel_p2p_pg_scope:running(),
+        {Group, Members, Local, OtherNodes} <- barrel_p2p_pg_table:sizes(Table)
+    ],
+    [
+        #{scope => Scope, group => Group, members => -Negated, local => Local, nodes => Nodes}
+     || {Negated, Scope, Group, Local, Nodes} <- lists:sort(Sizes)
+    ].
+
+in_parts(Rows) ->
+    fun() ->
+        case lists:split(min(?ROWS_PER_PART, length(Rows)), Rows) of
+            {[], []} -> done;
+            {First, Others} -> {First, in_parts(Others)}
+        end
     end.
 
 -spec maps([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().

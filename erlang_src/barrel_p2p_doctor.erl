@@ -31,6 +31,7 @@ subjects() ->
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_terms,
+        barrel_p2p_doctor_groups,
         barrel_p2p_doctor_neighbours,
         barrel_p2p_doctor_mesh,
         barrel_p2p_doctor_trust

@@ -3,10 +3,10 @@
 %%%
 %%% @doc Draining: a node that is about to stop finishes its work and gets no new work.
 %%%
-%%% A draining node is not ready ({@link barrel_p2p_ready}), and other nodes do not find its services. It
-%%% neither opens nor accepts streams, and in a partial mesh it accepts no new distribution channels. Its
-%%% services stay visible locally, because the remaining work may need them. The node stays a member, and
-%%% open channels stay open.
+%%% A draining node is not ready ({@link barrel_p2p_ready}), and other nodes find neither its services nor its
+%%% members of groups. It neither opens nor accepts streams, and in a partial mesh it accepts no new distribution
+%%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
+%%% stays a member, and open channels stay open.
 %%%
 %%% This module has no process: {@link drain/1} waits in the caller, and the state is a persistent term.
 -module(barrel_p2p_drain).
@@ -46,15 +46,17 @@ drain(Options) when is_map(Options) ->
             persistent_term:put(?DRAINING, true),
             ok = barrel_p2p_streams:publish_tags(),
             ok = barrel_p2p_registry:withdraw(time_left(Deadline)),
+            ok = barrel_p2p_entries:withdraw(time_left(Deadline)),
             wait(Deadline, ?FIRST_PAUSE_MS)
     end.
 
-%% @doc Ends draining: other nodes find the services of this node again.
+%% @doc Ends draining: other nodes find the services and the group members of this node again.
 -spec cancel() -> ok.
 cancel() ->
     case is_draining() of
         true ->
             ok = barrel_p2p_registry:announce(),
+            ok = barrel_p2p_entries:announce(),
             ok = reset(),
             barrel_p2p_streams:publish_tags();
         false ->

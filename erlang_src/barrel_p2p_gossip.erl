@@ -6,7 +6,7 @@
 %%% This process starts the gossip node when an endpoint opens, and passes writes to it. It drains the
 %%% node's events in order ({@link barrel_p2p_nif:gossip_take/2}). Member and service events update the
 %%% tables of {@link barrel_p2p_directory} and {@link barrel_p2p_services}, of which it is the only writer.
-%%% Map events and broadcasts are forwarded to their processes.
+%%% Map events, internal entries and broadcasts are forwarded to their processes.
 %%%
 %%% It must not block: other nodes consider this node dead if its events are not drained for
 %%% `drain_timeout_ms'. Work that may block runs in spawned processes.
@@ -306,6 +306,7 @@ handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:request_refresh(),
     {noreply, State};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
+    _ = barrel_p2p_entries:notify([services_complete]),
     {noreply, expire_unconfirmed(handle_event(services_complete, State#state{unconfirmed = undefined}))};
 handle_info(_Message, State) ->
     {noreply, State}.
@@ -359,6 +360,7 @@ handle_restart(#state{unconfirmed = Old, present = Present} = State) ->
     ok = barrel_p2p_services:mark_stale(others),
     Replied = reply_to_writers({error, closed}, State),
     ok = barrel_p2p_registry:gossip_started(),
+    ok = barrel_p2p_entries:gossip_started(),
     LastSeen =
         case lists:keymember(node_up, 1, maps:keys(Present)) of
             true -> erlang:monotonic_time(millisecond);
@@ -474,7 +476,10 @@ drain(#state{handle = Handle} = State) ->
         [] ->
             State;
         Events ->
-            schedule_drain(Events, lists:foldl(fun handle_event/2, State, Events))
+            Handled = lists:foldl(fun handle_event/2, State, Events),
+            %% after the other events: `restarted' is the first of its batch, and must be handled first
+            HasEntries = barrel_p2p_entries:notify(Events),
+            schedule_drain(Events, HasEntries, Handled)
     end.
 
 %% Schedules the next batch behind the other messages of this process. It must be scheduled here, because
@@ -483,15 +488,16 @@ drain(#state{handle = Handle} = State) ->
 %% Draining pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
 %% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
 %% changes, until it calls `follow/1' and requests a replay.
-schedule_drain(Events, #state{behind = Behind} = State) ->
+schedule_drain(Events, HasEntries, #state{behind = Behind} = State) ->
     Written = lists:usort([Map || {map_put, Map, _, _} <- Events, not is_map_key(Map, Behind)]),
     Maps = [{Map, Pid, mailbox_size(Pid)} || Map <- Written, {ok, Pid} <- [barrel_p2p_map_sup:find_pid(Map)]],
     FarBehind = [Map || {Map, _, Size} <- Maps, Size > ?MAX_MAP_MAILBOX],
     lists:foreach(fun(Map) -> barrel_p2p_map:forward_event({map_behind, Map}) end, FarBehind),
     Slow = [{Pid, ?MAP_WAIT_MS} || {_, Pid, Size} <- Maps, Size > ?SLOW_MAILBOX, Size =< ?MAX_MAP_MAILBOX],
-    %% barrel_p2p_plumtree never blocks, so waiting for it needs no timeout
-    Tree = [Pid || lists:keymember(broadcast, 1, Events), Pid <- [whereis(barrel_p2p_plumtree)], is_pid(Pid)],
-    ok = drain_after(Slow ++ [{Pid, infinity} || Pid <- Tree, mailbox_size(Pid) > ?SLOW_MAILBOX]),
+    %% these servers never block, so waiting for them needs no timeout
+    Names = [barrel_p2p_plumtree || lists:keymember(broadcast, 1, Events)] ++ [barrel_p2p_entries || HasEntries],
+    Servers = [Pid || Name <- Names, Pid <- [whereis(Name)], is_pid(Pid)],
+    ok = drain_after(Slow ++ [{Pid, infinity} || Pid <- Servers, mailbox_size(Pid) > ?SLOW_MAILBOX]),
     State#state{behind = maps:merge(Behind, maps:from_keys(FarBehind, []))}.
 
 mailbox_size(Pid) ->

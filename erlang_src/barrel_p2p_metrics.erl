@@ -47,6 +47,11 @@ catalogue() ->
         {barrel_p2p_broadcast_pending, gauge, [], "messages that were announced but have not arrived yet"},
         {barrel_p2p_sync_lag_seconds, gauge, [store], "time since a store was last found equal to that of another node; for maps, the maximum"},
         {barrel_p2p_services, gauge, [state], "service names: shown, or hidden because they exceed max_remote_atoms"},
+        {barrel_p2p_groups, gauge, [scope], "process groups that have members"},
+        {barrel_p2p_group_memberships, gauge, [scope, state], "memberships: local, remote, hidden because they exceed max_remote_atoms, or refused as invalid"},
+        {barrel_p2p_group_unpublished, gauge, [], "local memberships that other nodes do not see, because the registry is full"},
+        {barrel_p2p_group_joins_refused_total, counter, [], "joins for which the registry had no room"},
+        {barrel_p2p_group_messages_dropped_total, counter, [], "messages from the broadcast tree that were dropped because their scope was too far behind"},
         {barrel_p2p_map_entries, gauge, [map], "entries of a replicated map"},
         {barrel_p2p_map_removals, gauge, [map], "removals that a replicated map remembers"},
         {barrel_p2p_map_removals_forgotten_total, counter, [map], "removals forgotten before tombstone_ttl_ms, because there were too many"},
@@ -81,7 +86,7 @@ text() ->
 %% metric that is currently unavailable is missing or has no samples.
 -spec samples() -> #{Name :: atom() => [sample()]}.
 samples() ->
-    lists:foldl(fun maps:merge/2, #{}, [endpoint(), links(), trust(), members(), tree(), stores(), streams(), channels()]).
+    lists:foldl(fun maps:merge/2, #{}, [endpoint(), links(), trust(), members(), tree(), stores(), groups(), streams(), channels()]).
 
 %%%===================================================================
 %%% Sources
@@ -169,6 +174,26 @@ stores() ->
         barrel_p2p_store_file_bytes => [{[], filelib:file_size(File)}],
         barrel_p2p_undecodable_total => [{[too_many_atoms], TooMany}, {[native_records], Records}, {[unreadable], Unreadable}],
         barrel_p2p_remote_atoms => [{[], Atoms}]
+    }.
+
+groups() ->
+    Scopes = [{Scope, Info, barrel_p2p_pg_table:sizes(Table)} || {Scope, #{table := Table} = Info} <- barrel_p2p_pg_scope:running()],
+    #{unpublished := Unpublished, refused := RefusedJoins, dropped := Dropped} = barrel_p2p_entries:stats(),
+    #{
+        barrel_p2p_groups => [{[Scope], length(Sizes)} || {Scope, _, Sizes} <- Scopes],
+        barrel_p2p_group_memberships => [
+            {[Scope, State], Count}
+         || {Scope, #{hidden := Hidden, refused := Refused}, Sizes} <- Scopes,
+            {State, Count} <- [
+                {local, lists:sum([Local || {_, _, Local, _} <- Sizes])},
+                {remote, lists:sum([Members - Local || {_, Members, Local, _} <- Sizes])},
+                {hidden, Hidden},
+                {refused, Refused}
+            ]
+        ],
+        barrel_p2p_group_unpublished => [{[], Unpublished}],
+        barrel_p2p_group_joins_refused_total => [{[], RefusedJoins}],
+        barrel_p2p_group_messages_dropped_total => [{[], Dropped}]
     }.
 
 streams() ->

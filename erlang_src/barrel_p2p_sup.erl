@@ -9,6 +9,7 @@
 %%%   barrel_p2p_events        sends neighbour and member events to subscribers
 %%%   barrel_p2p_plumtree      sends broadcasts to subscribers
 %%%   barrel_p2p_registry      monitors local services and sends service events
+%%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to the scopes of groups
 %%%   barrel_p2p_gossip        applies the events of the gossip node to the tables
 %%%   barrel_p2p_addresses     chooses the addresses that this node announces
 %%%   barrel_p2p_dist_gc       closes idle channels
@@ -42,6 +43,7 @@ init([]) ->
     ok = barrel_p2p_events:create_counters(),
     ok = barrel_p2p_directory:create_table(),
     ok = barrel_p2p_services:create_tables(),
+    ok = barrel_p2p_entries_table:create(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain:reset(),
     Children = [
@@ -49,6 +51,7 @@ init([]) ->
         worker(barrel_p2p_events),
         worker(barrel_p2p_plumtree),
         worker(barrel_p2p_registry),
+        worker(barrel_p2p_entries),
         worker(barrel_p2p_gossip),
         worker(barrel_p2p_addresses),
         worker(barrel_p2p_dist_gc),

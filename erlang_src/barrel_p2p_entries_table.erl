@@ -1,0 +1,70 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The ETS table of the internal entries of other nodes. Only {@link barrel_p2p_entries} uses it.
+%%%
+%%% Values stay encoded, so a node creates no atoms for a space that it does not use. Each row has the <em>origin</em>
+%%% that wrote it, because a node has two origins for a moment after a key rotation. It also has the <em>epoch</em> in
+%%% which the gossip node last reported it. Functions that change the table return the events for the owners.
+-module(barrel_p2p_entries_table).
+
+%% API
+-export([exists/0, list/1, new_epoch/0, put/4, remove/2, remove_older/1]).
+%% Internal
+-export([create/0]).
+
+-export_type([epoch/0]).
+
+-type epoch() :: integer().
+-type key() :: {barrel_p2p_entries:space(), barrel_p2p_entries:id(), node()}.
+-type events() :: [{barrel_p2p_entries:space(), barrel_p2p_entries:event()}].
+
+%% {key(), Origin, Value, epoch()}, ordered, so that a space is read without scanning the others
+-define(TABLE, ?MODULE).
+
+%% @doc Whether the table exists, which means that the application is running.
+-spec exists() -> boolean().
+exists() ->
+    ets:whereis(?TABLE) =/= undefined.
+
+%% @doc Returns the entries of a space, ordered by their numbers.
+-spec list(barrel_p2p_entries:space()) -> [{node(), barrel_p2p_entries:id(), Value :: binary()}].
+list(Space) ->
+    ets:select(?TABLE, [{{{Space, '$1', '$2'}, '_', '$3', '_'}, [], [{{'$2', '$1', '$3'}}]}]).
+
+%% @doc Returns an epoch that is later than that of every row.
+-spec new_epoch() -> epoch().
+new_epoch() ->
+    erlang:unique_integer([monotonic]).
+
+%% @doc Adds, changes or confirms an entry.
+-spec put(key(), Origin :: binary(), Value :: binary(), epoch()) -> events().
+put({Space, Id, Node} = Key, Origin, Value, Epoch) ->
+    Old = ets:lookup(?TABLE, Key),
+    true = ets:insert(?TABLE, {Key, Origin, Value, Epoch}),
+    case Old of
+        [{_, _, Value, _}] -> [];
+        _ -> [{Space, {put, Node, Id, Value}}]
+    end.
+
+%% @doc Removes an entry if `Origin' wrote it. The node is `unknown' if the gossip node has already forgotten its name.
+-spec remove(key(), Origin :: binary()) -> events().
+remove({Space, Id, unknown}, Origin) ->
+    remove_keys(ets:select(?TABLE, [{{{Space, Id, '_'}, Origin, '_', '_'}, [], [{element, 1, '$_'}]}]));
+remove(Key, Origin) ->
+    remove_keys([Key || {_, Writer, _, _} <- ets:lookup(?TABLE, Key), Writer =:= Origin]).
+
+%% @doc Removes the entries that were not reported in this epoch.
+-spec remove_older(epoch()) -> events().
+remove_older(Epoch) ->
+    remove_keys(ets:select(?TABLE, [{{'$1', '_', '_', '$2'}, [{'<', '$2', Epoch}], ['$1']}])).
+
+remove_keys(Keys) ->
+    lists:foreach(fun(Key) -> true = ets:delete(?TABLE, Key) end, Keys),
+    [{Space, {remove, Node, Id}} || {Space, Id, Node} <- Keys].
+
+%% @private The supervisor calls this and owns the table, so entries stay visible while the processes restart.
+-spec create() -> ok.
+create() ->
+    _ = exists() orelse ets:new(?TABLE, [ordered_set, named_table, public]),
+    ok.

@@ -1,0 +1,194 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Writes the internal entries of this node to the gossip node. Runs in {@link barrel_p2p_entries}.
+%%%
+%%% The writer holds the entries that should exist, and a queue of the keys that may differ in the gossip node. A key
+%%% is written with the value that it has when its turn comes, so a repeated write is harmless. One batch is in flight
+%%% at a time, and the keys that are queued meanwhile form the next one.
+%%%
+%%% Values are encoded for each write, because the encoding of a local pid changes with the name of the node.
+-module(barrel_p2p_entries_writer).
+
+%% API
+-export([new/1, put/4, remove/3, write_all/1, set_withdrawn/3, handle_info/2, stats/1]).
+
+-export_type([writer/0]).
+
+-type space() :: barrel_p2p_entries:space().
+-type id() :: barrel_p2p_entries:id().
+%% `confirm' and `reply' are answered when the writes before them are done.
+-type item() :: {write, space(), id()} | {confirm, space(), [id()], {pid(), Tag :: term()}} | {reply, gen_server:from()}.
+
+-record(writer, {
+    entries = #{} :: #{space() => #{id() => term()}},
+    queue = queue:new() :: queue:queue(item()),
+    %% the batch in flight, labelled with its items
+    requests :: gen_server:request_id_collection(),
+    %% the timer that runs while the gossip node is too busy for a batch
+    pause :: reference() | undefined,
+    %% the keys whose last write was refused, and the timer that retries them
+    unpublished = #{} :: #{{space(), id()} => []},
+    retry :: reference() | undefined,
+    refused = 0 :: non_neg_integer(),
+    %% a refusal has been logged
+    logged = false :: boolean(),
+    %% this node is draining: every key is written as a removal
+    withdrawn :: boolean()
+}).
+
+-opaque writer() :: #writer{}.
+
+%% A batch is small enough to be copied by a NIF on a normal scheduler.
+-define(BATCH_WRITES, 256).
+-define(BATCH_BYTES, 262144).
+%% Retry delay when the gossip thread's queue is full. It handles thousands of requests in that time.
+-define(BUSY_RETRY_MS, 10).
+%% How often entries are retried for which the registry had no room.
+-define(FULL_RETRY_MS, 5000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Returns a writer without entries.
+-spec new(Withdrawn :: boolean()) -> writer().
+new(Withdrawn) ->
+    #writer{requests = gen_server:reqids_new(), withdrawn = Withdrawn}.
+
+%% @doc Adds entries. A caller is answered as {@link barrel_p2p_entries:put/3} describes. Without a caller, entries
+%% that do not fit the registry are retried.
+-spec put(space(), [{id(), term()}], Caller :: {pid(), Tag :: term()} | none, writer()) -> writer().
+put(Space, Added, Caller, #writer{entries = Entries} = Writer) ->
+    Merged = maps:merge(maps:get(Space, Entries, #{}), maps:from_list(Added)),
+    Ids = [Id || {Id, _} <- Added],
+    Items = writes(Space, Ids) ++ [{confirm, Space, Ids, Caller} || Caller =/= none],
+    enqueue(Items, Writer#writer{entries = Entries#{Space => Merged}}).
+
+%% @doc Removes some or all entries of a space.
+-spec remove(space(), [id()] | all, writer()) -> writer().
+remove(Space, all, #writer{entries = Entries} = Writer) ->
+    remove(Space, lists:sort(maps:keys(maps:get(Space, Entries, #{}))), Writer);
+remove(Space, Ids, #writer{entries = Entries} = Writer) ->
+    Left =
+        case maps:without(Ids, maps:get(Space, Entries, #{})) of
+            Empty when map_size(Empty) =:= 0 -> maps:remove(Space, Entries);
+            Others -> Entries#{Space => Others}
+        end,
+    enqueue(writes(Space, Ids), Writer#writer{entries = Left}).
+
+%% @doc Writes all entries again.
+-spec write_all(writer()) -> writer().
+write_all(#writer{entries = Entries} = Writer) ->
+    enqueue(lists:append([writes(Space, lists:sort(maps:keys(Own))) || {Space, Own} <- maps:to_list(Entries)]), Writer).
+
+%% @doc Hides the entries from other nodes, or shows them again. `From' gets `ok' when that is written.
+-spec set_withdrawn(boolean(), gen_server:from(), writer()) -> writer().
+set_withdrawn(Withdrawn, From, Writer) ->
+    enqueue([{reply, From}], write_all(Writer#writer{withdrawn = Withdrawn})).
+
+%% @doc Handles the replies of the gossip process and the writer's timers. Ignores other messages.
+-spec handle_info(term(), writer()) -> writer().
+handle_info({timeout, Timer, pause}, #writer{pause = Timer} = Writer) ->
+    send_batch(Writer#writer{pause = undefined});
+handle_info({timeout, Timer, retry}, #writer{retry = Timer, unpublished = Unpublished} = Writer) ->
+    enqueue([{write, Space, Id} || {Space, Id} <- lists:sort(maps:keys(Unpublished))], Writer#writer{retry = undefined});
+handle_info(Message, #writer{requests = Requests} = Writer) ->
+    case gen_server:check_response(Message, Requests, true) of
+        {Response, Batch, Rest} -> send_batch(handle_response(Response, Batch, Writer#writer{requests = Rest}));
+        _ -> Writer
+    end.
+
+%% @doc Returns the counts that {@link barrel_p2p_entries:stats/0} describes.
+-spec stats(writer()) -> #{own | unpublished | refused => non_neg_integer()}.
+stats(#writer{entries = Entries, unpublished = Unpublished, refused = Refused}) ->
+    #{own => lists:sum([map_size(Own) || Own <- maps:values(Entries)]), unpublished => map_size(Unpublished), refused => Refused}.
+
+%%%===================================================================
+%%% Sending
+%%%===================================================================
+
+writes(Space, Ids) ->
+    [{write, Space, Id} || Id <- Ids].
+
+enqueue(Items, #writer{queue = Queue} = Writer) ->
+    send_batch(Writer#writer{queue = lists:foldl(fun queue:in/2, Queue, Items)}).
+
+send_batch(#writer{requests = Requests, queue = Queue, pause = Pause} = Writer) ->
+    case Pause =:= undefined andalso gen_server:reqids_size(Requests) =:= 0 andalso not queue:is_empty(Queue) of
+        true ->
+            {Batch, Writes, Rest} = take_batch(Queue, ?BATCH_WRITES, ?BATCH_BYTES, Writer, [], []),
+            Write = fun(Handle, Id) -> barrel_p2p_nif:gossip_write_entries(Handle, Id, Writes) end,
+            Writer#writer{queue = Rest, requests = barrel_p2p_gossip:request_write(Write, Batch, Requests)};
+        false ->
+            Writer
+    end.
+
+take_batch(Queue, Count, Bytes, Writer, Batch, Writes) ->
+    case queue:out(Queue) of
+        {{value, {write, Space, Id} = Item}, Rest} when Count > 0, Bytes > 0 ->
+            Write = {key(Space, Id), value(Space, Id, Writer)},
+            take_batch(Rest, Count - 1, Bytes - erlang:external_size(Write), Writer, [Item | Batch], [Write | Writes]);
+        {{value, Item}, Rest} when element(1, Item) =/= write ->
+            take_batch(Rest, Count, Bytes, Writer, [Item | Batch], Writes);
+        _ ->
+            {lists:reverse(Batch), lists:reverse(Writes), Queue}
+    end.
+
+key(Space, Id) ->
+    <<Space/binary, Id:64>>.
+
+value(Space, Id, #writer{entries = Entries, withdrawn = Withdrawn}) ->
+    case Entries of
+        #{Space := #{Id := Term}} when not Withdrawn -> barrel_p2p_term:encode(Term);
+        _ -> undefined
+    end.
+
+%%%===================================================================
+%%% Replies
+%%%===================================================================
+
+handle_response({reply, {error, busy}}, Batch, #writer{queue = Queue} = Writer) ->
+    Writer#writer{queue = lists:foldr(fun queue:in_r/2, Queue, Batch), pause = erlang:start_timer(?BUSY_RETRY_MS, self(), pause)};
+handle_response({reply, {refused, Keys}}, Batch, Writer) ->
+    finish_batch(Batch, maps:from_keys(Keys, []), log_refusal(Keys, Writer));
+%% There is no gossip node. All entries are written again when the next one starts.
+handle_response(_Error, Batch, Writer) ->
+    finish_batch(Batch, #{}, Writer).
+
+finish_batch(Batch, Refused, Writer) ->
+    schedule_retry(lists:foldl(fun(Item, W) -> finish_item(Item, Refused, W) end, Writer, Batch)).
+
+finish_item({write, Space, Id}, Refused, #writer{unpublished = Unpublished} = Writer) ->
+    case is_map_key(key(Space, Id), Refused) of
+        true -> Writer#writer{unpublished = Unpublished#{{Space, Id} => []}};
+        false -> Writer#writer{unpublished = maps:remove({Space, Id}, Unpublished)}
+    end;
+finish_item({confirm, Space, Ids, {Pid, Tag}}, _Refused, #writer{unpublished = Unpublished, refused = Count} = Writer) ->
+    Keys = [{Space, Id} || Id <- Ids],
+    case lists:any(fun(Key) -> is_map_key(Key, Unpublished) end, Keys) of
+        true ->
+            Pid ! {barrel_p2p_entries_written, Tag, {error, full}},
+            remove(Space, Ids, Writer#writer{unpublished = maps:without(Keys, Unpublished), refused = Count + 1});
+        false ->
+            Pid ! {barrel_p2p_entries_written, Tag, ok},
+            Writer
+    end;
+finish_item({reply, From}, _Refused, Writer) ->
+    gen_server:reply(From, ok),
+    Writer.
+
+schedule_retry(#writer{retry = undefined, unpublished = Unpublished} = Writer) when map_size(Unpublished) > 0 ->
+    Writer#writer{retry = erlang:start_timer(?FULL_RETRY_MS, self(), retry)};
+schedule_retry(Writer) ->
+    Writer.
+
+%% Code that was written for OTP's pg often ignores the result of a join.
+log_refusal([_ | _], #writer{logged = false} = Writer) ->
+    barrel_p2p_log:report(warning, "the registry has no room for a membership of a group", #{
+        reason => <<"the services and memberships of this node, or of the cluster, are at their limit; further refusals are counted">>,
+        remedy => <<"use fewer memberships or shorter names of groups; docs/groups.md has the limits">>
+    }),
+    Writer#writer{logged = true};
+log_refusal(_Keys, Writer) ->
+    Writer.

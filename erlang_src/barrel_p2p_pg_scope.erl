@@ -1,0 +1,280 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The process of one scope of {@link barrel_p2p_pg}.
+%%%
+%%% It monitors the local members, writes the scope's table, notifies monitors and delivers messages that other nodes
+%%% publish. Each membership is an internal entry ({@link barrel_p2p_entries}) in the space of the scope. A join takes
+%%% effect when the registry has accepted its entries. A leave takes effect at once.
+%%%
+%%% The process runs under a supervisor of the user, so it can start before the application and outlive it. Without
+%%% the application it serves local members only, and publishes them when the application starts.
+%%%
+%%% The process and its table are called `barrel_p2p_pg:Scope', because OTP's `pg' uses the plain name for both.
+-module(barrel_p2p_pg_scope).
+-behaviour(gen_server).
+
+%% API
+-export([start/2, name/1, space/1, running/0, deliver/3, encode_broadcast/2]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+-type id() :: barrel_p2p_entries:id().
+-type group() :: barrel_p2p_pg:group().
+
+-record(state, {
+    scope :: barrel_p2p_pg:scope(),
+    table :: atom(),
+    %% the numbers of hidden and refused entries, for metrics
+    counts :: atomics:atomics_ref(),
+    subscription :: {barrel_p2p_entries:subscription(), Monitor :: reference()} | undefined,
+    %% the entries of each local member, newest first
+    local = #{} :: #{pid() => {Monitor :: reference(), #{group() => [id(), ...]}}},
+    %% the joins that wait for the registry, by the number of their first entry
+    joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}]}},
+    remote = barrel_p2p_pg_remote:new() :: barrel_p2p_pg_remote:remote(),
+    monitors = barrel_p2p_pg_monitors:new() :: barrel_p2p_pg_monitors:monitors(),
+    %% runs while entries are hidden
+    hidden_timer :: reference() | undefined
+}).
+
+%% The persistent term `{Name, Counts}'. It outlives the process, because erasing it would make the VM scan all processes.
+-define(KEY(Scope), {?MODULE, Scope}).
+-define(HIDDEN, 1).
+-define(REFUSED, 2).
+%% How often the process tries to subscribe while the application is not running.
+-define(SUBSCRIBE_RETRY_MS, 200).
+%% How often hidden entries are retried.
+-define(HIDDEN_RETRY_MS, 5000).
+%% An atom has at most 255 characters, so the end of a longer scope is replaced by a hash in the name of the process.
+-define(MAX_PLAIN_CHARS, 200).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Starts the process of a scope.
+-spec start(barrel_p2p_pg:scope(), link | nolink) -> {ok, pid()} | {error, {already_started, pid()}}.
+start(Scope, link) -> gen_server:start_link({local, name(Scope)}, ?MODULE, Scope, []);
+start(Scope, nolink) -> gen_server:start({local, name(Scope)}, ?MODULE, Scope, []).
+
+%% @doc Returns the name of a scope's process and table, which is the same on all nodes.
+-spec name(barrel_p2p_pg:scope()) -> atom().
+name(Scope) ->
+    case persistent_term:get(?KEY(Scope), undefined) of
+        {Name, _} -> Name;
+        undefined -> list_to_atom("barrel_p2p_pg:" ++ shorten(atom_to_list(Scope)))
+    end.
+
+shorten(Chars) when length(Chars) =< ?MAX_PLAIN_CHARS ->
+    Chars;
+shorten(Chars) ->
+    Hash = binary:encode_hex(erlang:md5(unicode:characters_to_binary(Chars))),
+    lists:sublist(Chars, ?MAX_PLAIN_CHARS) ++ binary_to_list(Hash).
+
+%% @doc Returns the space of a scope's entries.
+-spec space(barrel_p2p_pg:scope()) -> barrel_p2p_entries:space().
+space(Scope) ->
+    barrel_p2p_entries:space(groups, atom_to_binary(Scope, utf8)).
+
+%% @doc Returns the scopes that run on this node, sorted, with their numbers of hidden and refused entries.
+-spec running() -> [{barrel_p2p_pg:scope(), #{table := atom(), hidden := non_neg_integer(), refused := non_neg_integer()}}].
+running() ->
+    lists:sort([
+        {Scope, #{table => Name, hidden => atomics:get(Counts, ?HIDDEN), refused => atomics:get(Counts, ?REFUSED)}}
+     || {?KEY(Scope), {Name, Counts}} <- persistent_term:get(), whereis(Name) =/= undefined
+    ]).
+
+%% @doc Sends a message to the local members of a group. Runs in the caller.
+-spec deliver(Table :: atom(), group(), Message :: term()) -> ok.
+deliver(Table, Group, Message) ->
+    send_all(barrel_p2p_pg_table:local_members(Table, Group), Message).
+
+%% @doc Encodes a message for the broadcast tree. The group is separate, so that only nodes with members decode the message.
+-spec encode_broadcast(group(), Message :: term()) -> iodata().
+encode_broadcast(Group, Message) ->
+    Encoded = barrel_p2p_term:encode(Group),
+    [<<(byte_size(Encoded)):32>>, Encoded, term_to_binary(Message, [{minor_version, 2}])].
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init(barrel_p2p_pg:scope()) -> {ok, #state{}}.
+init(Scope) ->
+    %% other nodes publish through this mailbox, and a long one on the heap would slow every garbage collection
+    _ = process_flag(message_queue_data, off_heap),
+    _ = persistent_term:get(?KEY(Scope), undefined) =:= undefined andalso
+        persistent_term:put(?KEY(Scope), {name(Scope), atomics:new(2, [])}),
+    {Table, Counts} = persistent_term:get(?KEY(Scope)),
+    ok = barrel_p2p_pg_table:create(Table),
+    {ok, subscribe(#state{scope = Scope, table = Table, counts = Counts})}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call({join, _Group, []}, _From, State) ->
+    {reply, ok, State};
+handle_call({join, Group, Pids}, From, #state{joining = Joining} = State) ->
+    [{Tag, _} | _] = Members = [{erlang:unique_integer([positive, monotonic]), Pid} || Pid <- Pids],
+    Waiting = State#state{joining = Joining#{Tag => {From, Group, Members}}},
+    case State#state.subscription of
+        {Subscription, _} ->
+            ok = barrel_p2p_entries:put(Subscription, Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]),
+            {noreply, Waiting};
+        undefined ->
+            {noreply, finish_join(Tag, ok, Waiting)}
+    end;
+handle_call({leave, Group, Pids}, _From, #state{local = Local} = State) ->
+    case lists:foldl(fun(Pid, Acc) -> take_membership(Group, Pid, Acc) end, {[], Local}, Pids) of
+        {[], _} -> {reply, not_joined, State};
+        {Taken, Rest} -> {reply, ok, remove_memberships(lists:reverse(Taken), State#state{local = Rest})}
+    end;
+handle_call({monitor, Target}, {Pid, _}, #state{table = Table, monitors = Monitors} = State) ->
+    {Ref, Added} = barrel_p2p_pg_monitors:add(Target, Pid, Monitors),
+    Current =
+        case Target of
+            scope -> barrel_p2p_pg_table:to_map(Table);
+            {group, Group} -> barrel_p2p_pg_table:members(Table, Group)
+        end,
+    {reply, {Ref, Current}, State#state{monitors = Added}};
+handle_call({demonitor, Ref}, _From, #state{monitors = Monitors} = State) ->
+    {Reply, Rest} = barrel_p2p_pg_monitors:remove(Ref, Monitors),
+    {reply, Reply, State#state{monitors = Rest}};
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({publish, Group, Message}, #state{table = Table} = State) ->
+    ok = deliver(Table, Group, Message),
+    {noreply, State};
+handle_info({barrel_p2p_entries, Update}, #state{subscription = {_, _}} = State) ->
+    {noreply, handle_update(Update, State)};
+handle_info({barrel_p2p_entries_written, Tag, Result}, #state{joining = Joining} = State) when is_map_key(Tag, Joining) ->
+    {noreply, finish_join(Tag, Result, State)};
+handle_info({member_down, Monitor, process, Pid, _Reason}, #state{local = Local} = State) ->
+    case maps:take(Pid, Local) of
+        {{Monitor, Groups}, Rest} ->
+            Memberships = [{Id, Group, Pid} || {Group, Ids} <- maps:to_list(Groups), Id <- Ids],
+            {noreply, remove_memberships(Memberships, State#state{local = Rest})};
+        _ ->
+            {noreply, State}
+    end;
+handle_info({subscriber_down, Ref, process, _Pid, _Reason}, #state{monitors = Monitors} = State) ->
+    {_, Rest} = barrel_p2p_pg_monitors:remove(Ref, Monitors),
+    {noreply, State#state{monitors = Rest}};
+handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{subscription = {_, Monitor}, joining = Joining} = State) ->
+    %% the next subscription publishes the joins that were waiting
+    Finish = fun(Tag, S) -> finish_join(Tag, ok, S) end,
+    {noreply, subscribe(lists:foldl(Finish, State#state{subscription = undefined}, lists:sort(maps:keys(Joining))))};
+handle_info(subscribe, #state{subscription = undefined} = State) ->
+    {noreply, subscribe(State)};
+handle_info({timeout, Timer, retry_hidden}, #state{hidden_timer = Timer, remote = Remote} = State) ->
+    {noreply, apply_remote(barrel_p2p_pg_remote:retry_hidden(Remote), State#state{hidden_timer = undefined})};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+%%%===================================================================
+%%% Local members
+%%%===================================================================
+
+finish_join(Tag, Result, #state{joining = Joining, local = Local} = State) ->
+    {{From, Group, Members}, Rest} = maps:take(Tag, Joining),
+    Finished =
+        case Result of
+            ok ->
+                ok = apply_changes(local, [{join, Group, Pid} || {_, Pid} <- Members], State),
+                State#state{local = lists:foldl(fun({Id, Pid}, L) -> add_membership(Id, Group, Pid, L) end, Local, Members)};
+            {error, _} ->
+                State
+        end,
+    gen_server:reply(From, Result),
+    Finished#state{joining = Rest}.
+
+add_membership(Id, Group, Pid, Local) ->
+    {Monitor, Groups} =
+        case Local of
+            #{Pid := Known} -> Known;
+            _ -> {erlang:monitor(process, Pid, [{tag, member_down}]), #{}}
+        end,
+    Local#{Pid => {Monitor, Groups#{Group => [Id | maps:get(Group, Groups, [])]}}}.
+
+take_membership(Group, Pid, {Taken, Local}) ->
+    case Local of
+        #{Pid := {Monitor, #{Group := [Id]} = Groups}} when map_size(Groups) =:= 1 ->
+            %% no flush, which would scan the mailbox: a late exit message is ignored
+            erlang:demonitor(Monitor),
+            {[{Id, Group, Pid} | Taken], maps:remove(Pid, Local)};
+        #{Pid := {Monitor, #{Group := [Id]} = Groups}} ->
+            {[{Id, Group, Pid} | Taken], Local#{Pid := {Monitor, maps:remove(Group, Groups)}}};
+        #{Pid := {Monitor, #{Group := [Id | Older]} = Groups}} ->
+            {[{Id, Group, Pid} | Taken], Local#{Pid := {Monitor, Groups#{Group := Older}}}};
+        _ ->
+            {Taken, Local}
+    end.
+
+remove_memberships(Memberships, State) ->
+    case State#state.subscription of
+        {Subscription, _} -> barrel_p2p_entries:remove(Subscription, [Id || {Id, _, _} <- Memberships]);
+        undefined -> ok
+    end,
+    ok = apply_changes(local, [{leave, Group, Pid} || {_, Group, Pid} <- Memberships], State),
+    State.
+
+apply_changes(Where, Changes, #state{table = Table, monitors = Monitors}) ->
+    barrel_p2p_pg_monitors:notify(barrel_p2p_pg_table:apply_changes(Table, Where, Changes), Monitors).
+
+%%%===================================================================
+%%% Other nodes
+%%%===================================================================
+
+%% Waits for the snapshot, so that the members of other nodes are visible when the start returns.
+subscribe(#state{scope = Scope, local = Local, remote = Remote} = State) ->
+    Own = [{Id, {Group, Pid}} || {Pid, {_, Groups}} <- maps:to_list(Local), {Group, Ids} <- maps:to_list(Groups), Id <- Ids],
+    case barrel_p2p_entries:subscribe(space(Scope), lists:keysort(1, Own)) of
+        {ok, Subscription, Monitor} ->
+            %% the snapshot was sent before the reply
+            receive
+                {barrel_p2p_entries, {snapshot, _} = Snapshot} ->
+                    handle_update(Snapshot, State#state{subscription = {Subscription, Monitor}})
+            end;
+        {error, Reason} ->
+            _ = erlang:send_after(?SUBSCRIBE_RETRY_MS, self(), subscribe),
+            case Reason of
+                restarting -> State;
+                not_started -> apply_remote(barrel_p2p_pg_remote:apply_update({snapshot, []}, Remote), State)
+            end
+    end.
+
+handle_update(Update, #state{subscription = {Subscription, _}, table = Table, remote = Remote} = State) ->
+    Applied = apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State),
+    _ = [deliver_broadcast(Table, Body) || {events, Events} <- [Update], {broadcast, Body} <- Events],
+    ok = barrel_p2p_entries:ack(Subscription),
+    Applied.
+
+apply_remote({Changes, Remote}, #state{counts = Counts, hidden_timer = Timer} = State) ->
+    ok = apply_changes(remote, Changes, State),
+    {Hidden, Refused} = barrel_p2p_pg_remote:counts(Remote),
+    ok = atomics:put(Counts, ?HIDDEN, Hidden),
+    ok = atomics:put(Counts, ?REFUSED, Refused),
+    case Hidden > 0 andalso Timer =:= undefined of
+        true -> State#state{remote = Remote, hidden_timer = erlang:start_timer(?HIDDEN_RETRY_MS, self(), retry_hidden)};
+        false -> State#state{remote = Remote}
+    end.
+
+%% barrel_p2p_term counts and logs a term that it refuses.
+deliver_broadcast(Table, <<Size:32, EncodedGroup:Size/binary, EncodedMessage/binary>>) ->
+    _ = [
+        send_all(Members, Message)
+     || {ok, Group} <- [barrel_p2p_term:decode(EncodedGroup)],
+        [_ | _] = Members <- [barrel_p2p_pg_table:local_members(Table, Group)],
+        {ok, Message} <- [barrel_p2p_term:decode(EncodedMessage)]
+    ],
+    ok;
+deliver_broadcast(_Table, _Malformed) ->
+    ok.
+
+send_all(Pids, Message) ->
+    lists:foreach(fun(Pid) -> Pid ! Message end, Pids).

@@ -1,0 +1,328 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Process groups on a single node, with the real native library. The tests supply the events of other nodes.
+-module(barrel_p2p_pg_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+%% The supervisor for the examples
+-export([init/1]).
+
+-import(test_groups, [remote_pid/2, report/1, await/1, kill/1]).
+
+-define(PG, barrel_p2p_pg).
+-define(SPACE, barrel_p2p_pg_scope:space(s)).
+-define(WAIT_MS, 30000).
+
+groups_test_() ->
+    Cases = [
+        fun random_calls_give_the_answers_of_otp/0,
+        fun bad_arguments_fail_as_in_otp/0,
+        fun a_scope_that_does_not_run_behaves_as_in_otp/0,
+        fun an_exit_ends_all_memberships_of_the_process/0,
+        fun monitors_get_each_change_once_until_they_end/0,
+        fun names_have_a_size_limit/0,
+        fun a_node_has_as_many_memberships_as_documented/0,
+        fun publish_reaches_each_local_membership/0,
+        fun publish_refuses_bad_input/0,
+        fun a_late_scope_shows_the_members_of_other_nodes/0,
+        fun changes_of_another_node_keep_their_order/0,
+        fun forged_and_unreadable_entries_are_refused/0,
+        fun groups_beyond_the_atom_budget_stay_hidden/0,
+        fun tree_messages_are_decoded_only_for_local_members/0,
+        fun a_scope_that_fell_behind_reports_the_difference/0,
+        fun groups_survive_a_crash_of_the_processes_of_the_application/0,
+        fun the_command_lists_the_largest_groups_first/0,
+        fun the_examples_of_the_manual_run/0
+    ],
+    Start = fun() ->
+        Sup = test_groups:start(),
+        {ok, _} = ?PG:start(s),
+        Sup
+    end,
+    {foreach, Start, fun test_groups:stop/1, [{spawn, {timeout, 120, Case}} || Case <- Cases]}.
+
+every_function_of_otp_exists_test() ->
+    Callbacks = [init, handle_call, handle_cast, handle_info, handle_continue, terminate, code_change],
+    Api = [{Function, Arity} || {Function, Arity} <- pg:module_info(exports), not lists:member(Function, Callbacks)],
+    ?assertEqual([], Api -- ?PG:module_info(exports)).
+
+a_scope_runs_before_and_after_the_application_test_() ->
+    {spawn, {timeout, 60, fun() ->
+        {ok, Scope} = ?PG:start_link(s),
+        ok = ?PG:join(s, g, self()),
+        ?assertEqual({error, not_listening}, ?PG:publish(s, g, news, #{via => tree})),
+        Sup = test_groups:start(),
+        await(fun() -> maps:get(own, barrel_p2p_entries:stats()) =:= 1 end),
+        {Ref, _} = ?PG:monitor(s, g),
+        report([up(a@h, 1, g)]),
+        ?assertEqual({join, g, [remote_pid(a@h, 1)]}, event(Ref)),
+        exit(Sup, shutdown),
+        ?assertEqual({leave, g, [remote_pid(a@h, 1)]}, event(Ref)),
+        ?assertEqual([self()], ?PG:get_members(s, g)),
+        kill(Scope),
+        test_groups:stop(Sup)
+    end}}.
+
+%% Both scopes have the same name.
+random_calls_give_the_answers_of_otp() ->
+    {ok, Otp} = pg:start_link(s),
+    Seed = erlang:system_time(),
+    _ = rand:seed(exsss, Seed),
+    Groups = [g, 1, 1.0, '_', '$1', {room, #{a => [1]}}, <<"text">>, self()],
+    Pids = [spawn_idle() || _ <- lists:seq(1, 4)],
+    Pick = fun(List) -> lists:nth(rand:uniform(length(List)), List) end,
+    Sorted = fun(List) -> lists:sort([term_to_binary(Term) || Term <- List]) end,
+    Observe = fun(Module, Function, Arguments) ->
+        Result = apply(Module, Function, Arguments),
+        Reads = [Sorted(Module:Read(s, Group)) || Read <- [get_members, get_local_members], Group <- Groups],
+        {Result, Sorted(Module:which_groups(s)), Sorted(Module:which_local_groups(s)), Reads}
+    end,
+    _ = [
+        ?assertEqual(Observe(pg, Function, Arguments), Observe(?PG, Function, Arguments), {seed, Seed, Function, Arguments})
+     || _ <- lists:seq(1, 500),
+        Function <- [Pick([join, leave, leave])],
+        Arguments <- [[s, Pick(Groups), Pick([Pick(Pids), [Pick(Pids) || _ <- lists:seq(1, rand:uniform(3))]])]]
+    ],
+    lists:foreach(fun test_groups:kill/1, [Otp | Pids]).
+
+bad_arguments_fail_as_in_otp() ->
+    Remote = remote_pid(a@h, 1),
+    _ = [
+        begin
+            ?assertError({nolocal, Remote}, ?PG:Function(s, g, [self(), Remote])),
+            ?assertError({nolocal, name}, ?PG:Function(s, g, [name])),
+            ?assertError(function_clause, apply(?PG, Function, [s, g, name]))
+        end
+     || Function <- [join, leave]
+    ],
+    ?assertEqual({ok, not_joined, []}, {?PG:join(s, g, []), ?PG:leave(s, g, []), ?PG:which_groups(s)}),
+    ?assertEqual({error, {already_started, scope()}}, ?PG:start(s)).
+
+a_scope_that_does_not_run_behaves_as_in_otp() ->
+    ?assertEqual({[], []}, {?PG:get_members(g), ?PG:get_local_members(g)}),
+    ?assertError(badarg, ?PG:which_groups()),
+    ?assertExit({noproc, _}, ?PG:join(g, self())),
+    ?assertEqual({error, not_started}, ?PG:publish(g, news)),
+    ?assertEqual({error, not_started}, ?PG:publish(pg, g, news, #{via => tree})).
+
+an_exit_ends_all_memberships_of_the_process() ->
+    Pid = spawn_idle(),
+    _ = [ok = ?PG:join(s, Group, Pid) || Group <- [g, g, h]],
+    {Ref, _} = ?PG:monitor_scope(s),
+    kill(Pid),
+    ?assertEqual([{leave, g, [Pid, Pid]}, {leave, h, [Pid]}], lists:sort([event(Ref), event(Ref)])),
+    ok = ?PG:join(s, g, Pid),
+    ?assertEqual([{join, g, [Pid]}, {leave, g, [Pid]}], [event(Ref), event(Ref)]),
+    ?assertEqual([], ?PG:which_groups(s)),
+    ?assertMatch(#{own := 0}, barrel_p2p_entries:stats()).
+
+monitors_get_each_change_once_until_they_end() ->
+    Self = self(),
+    ok = ?PG:join(s, g, Self),
+    {All, Groups} = ?PG:monitor_scope(s),
+    {One, Members} = ?PG:monitor(s, g),
+    ?assertEqual({#{g => [Self]}, [Self]}, {Groups, Members}),
+    ok = ?PG:join(s, h, [Self, Self]),
+    ok = ?PG:leave(s, g, [Self, Self]),
+    not_joined = ?PG:leave(s, g, Self),
+    ?assertEqual([{join, h, [Self, Self]}, {leave, g, [Self]}], [event(All), event(All)]),
+    ?assertEqual({leave, g, [Self]}, event(One)),
+    ok = ?PG:join(s, g, Self),
+    ?assertEqual([ok, ok, false], [?PG:demonitor(s, Ref) || Ref <- [All, One, One]]),
+    ok = ?PG:join(s, g, Self),
+    ?assertEqual([], mailbox()),
+    _ = spawn(fun() -> Self ! {?PG:monitor(s, g), ?PG:join(s, g, self())} end),
+    receive {_, ok} -> ok end,
+    await(fun() -> test_state:get(barrel_p2p_pg_scope, monitors, sys:get_state(scope())) =:= barrel_p2p_pg_monitors:new() end).
+
+names_have_a_size_limit() ->
+    ?assertEqual(ok, ?PG:join(s, binary:copy(<<1>>, 61400), self())),
+    ?assertEqual({error, too_large}, ?PG:join(s, binary:copy(<<1>>, 61440), self())),
+    ?assertEqual({error, too_large}, ?PG:join(s, lists:seq(1, 100000), self())),
+    ?assertEqual({error, full}, ?PG:join(s, lists:seq(1, 10000), lists:duplicate(60000, self()))),
+    [First, Second] = [list_to_atom(lists:duplicate(254, 16#1F600) ++ [Last]) || Last <- "12"],
+    _ = [{ok, _} = ?PG:start(Scope) || Scope <- [First, Second]],
+    ok = ?PG:join(First, g, self()),
+    ?assertEqual({[self()], []}, {?PG:get_members(First, g), ?PG:get_members(Second, g)}).
+
+a_node_has_as_many_memberships_as_documented() ->
+    ok = ?PG:join(s, g, lists:duplicate(65535, self())),
+    {Ref, []} = ?PG:monitor(s, h),
+    ?assertEqual({error, full}, ?PG:join(s, h, [self(), self()])),
+    ?assertEqual({[g], []}, {?PG:which_groups(s), mailbox()}),
+    ?assertEqual(ok, ?PG:join(s, h, self())),
+    ?assertEqual({join, h, [self()]}, event(Ref)),
+    ?assertMatch([#{id := memberships_near_limit}], findings()),
+    ok = ?PG:leave(s, h, self()),
+    ?assertEqual(ok, ?PG:join(s, other, self())).
+
+publish_reaches_each_local_membership() ->
+    ok = ?PG:join(s, g, [self(), self()]),
+    ok = ?PG:publish(s, g, one),
+    ok = ?PG:publish(s, g, two, #{via => tree}),
+    ok = ?PG:publish(s, empty, three, #{}),
+    ?assertEqual([one, one, two, two], mailbox()).
+
+publish_refuses_bad_input() ->
+    ok = ?PG:join(s, g, self()),
+    _ = [
+        ?assertError({bad_option, Option}, apply(?PG, publish, [s, g, news, maps:from_list([Option])]))
+     || Option <- [{via, mail}, {route, tree}]
+    ],
+    _ = [?assertEqual({error, too_large}, ?PG:publish(s, g, <<0:Size/unit:8>>, #{via => tree})) || Size <- [61440, 1000000]],
+    ?assertEqual([], mailbox()).
+
+a_late_scope_shows_the_members_of_other_nodes() ->
+    ok = ?PG:join(s, g, self()),
+    report([up(a@h, 1, g)]),
+    kill(scope()),
+    {ok, _} = ?PG:start(s),
+    ?assertEqual({[remote_pid(a@h, 1)], []}, {?PG:get_members(s, g), ?PG:which_local_groups(s)}),
+    ?assertMatch(#{own := 0}, barrel_p2p_entries:stats()).
+
+changes_of_another_node_keep_their_order() ->
+    {Ref, _} = ?PG:monitor(s, g),
+    [P1, P2, P3] = [remote_pid(a@h, Number) || Number <- [1, 2, 3]],
+    report([up(a@h, 1, g), up(a@h, 2, g), down(a@h, 1), up(a@h, 3, g), up(a@h, 2, h)]),
+    ?assertEqual([{join, g, [P1, P2]}, {leave, g, [P1]}, {join, g, [P3]}, {leave, g, [P2]}], [event(Ref) || _ <- lists:seq(1, 4)]),
+    ?assertEqual({[P3], [P2]}, {?PG:get_members(s, g), ?PG:get_members(s, h)}).
+
+forged_and_unreadable_entries_are_refused() ->
+    {Ref, _} = ?PG:monitor_scope(s),
+    Values =
+        [term_to_binary(Term) || Term <- [{g, self()}, {g, remote_pid(b@h, 1)}, {g, name}, g]] ++
+            [<<>>, <<131, 255>>, term_to_binary({lists:duplicate(999, 0), remote_pid(a@h, 1)}, [compressed])],
+    report([test_groups:entry_up(?SPACE, a@h, Id, Value) || {Id, Value} <- lists:enumerate(Values)] ++ [up(a@h, 99, valid)]),
+    ?assertMatch({join, valid, _}, event(Ref)),
+    ?assertEqual({[valid], 7}, {?PG:which_groups(s), memberships(refused)}),
+    report([down(a@h, Id) || Id <- lists:seq(1, 99)]),
+    ?assertMatch({leave, valid, _}, event(Ref)),
+    ?assertEqual(0, memberships(refused)).
+
+groups_beyond_the_atom_budget_stay_hidden() ->
+    {Ref, _} = ?PG:monitor_scope(s),
+    Name = new_atom_name(),
+    <<131, Pid/binary>> = term_to_binary(remote_pid(a@h, 1)),
+    Value = <<131, 104, 2, 119, (byte_size(Name)), Name/binary, Pid/binary>>,
+    ok = application:set_env(barrel_p2p, max_remote_atoms, 0),
+    try
+        report([test_groups:entry_up(?SPACE, a@h, Id, Value) || Id <- [1, 2]] ++ [down(a@h, 2), up(a@h, 3, g)]),
+        ?assertMatch({join, g, _}, event(Ref)),
+        ?assertError(badarg, binary_to_existing_atom(Name)),
+        ?assertEqual(1, memberships(hidden)),
+        ?assertMatch([#{id := memberships_hidden, details := #{scopes := #{s := 1}}}], findings())
+    after
+        application:unset_env(barrel_p2p, max_remote_atoms)
+    end,
+    %% the timer would take seconds
+    Timer = test_state:get(barrel_p2p_pg_scope, hidden_timer, sys:get_state(scope())),
+    ?assert(is_reference(Timer)),
+    scope() ! {timeout, Timer, retry_hidden},
+    {join, Group, Pids} = event(Ref),
+    ?assertEqual({Name, [remote_pid(a@h, 1)], 0}, {atom_to_binary(Group), Pids, memberships(hidden)}),
+    ?assertEqual([], findings()).
+
+tree_messages_are_decoded_only_for_local_members() ->
+    ok = ?PG:join(s, g, self()),
+    Name = new_atom_name(),
+    Body = fun(Group, Message) -> [<<(byte_size(term_to_binary(Group))):32>>, term_to_binary(Group), Message] end,
+    Bodies = [<<>>, <<9:32, "short">>, Body(g, <<"junk">>), Body(h, [131, 119, byte_size(Name), Name]), Body(g, term_to_binary(news))],
+    report([{internal_broadcast, iolist_to_binary([?SPACE, Bytes])} || Bytes <- Bodies]),
+    ?assertEqual(news, receive Message -> Message end),
+    ?assertError(badarg, binary_to_existing_atom(Name)).
+
+a_scope_that_fell_behind_reports_the_difference() ->
+    {Ref, _} = ?PG:monitor(s, g),
+    ok = sys:suspend(scope()),
+    report([up(a@h, Id, g) || Id <- [1, 2]]),
+    Large = {internal_broadcast, <<(?SPACE)/binary, 0:60000/unit:8>>},
+    report(lists:duplicate(600, Large) ++ [down(a@h, 1), up(a@h, 3, g), up(a@h, 4, g), down(a@h, 4)]),
+    ok = sys:resume(scope()),
+    [P1, P2, P3] = [remote_pid(a@h, Number) || Number <- [1, 2, 3]],
+    ?assertEqual([{join, g, [P1, P2]}, {leave, g, [P1]}, {join, g, [P3]}], [event(Ref) || _ <- lists:seq(1, 3)]),
+    ?assertEqual([P2, P3], lists:sort(?PG:get_members(s, g))).
+
+groups_survive_a_crash_of_the_processes_of_the_application() ->
+    {Ref, _} = ?PG:monitor(s, g),
+    report([up(a@h, 1, g)]),
+    {join, g, _} = event(Ref),
+    _ = [
+        begin
+            %% the join is in flight when the process dies
+            ok = sys:suspend(barrel_p2p_gossip),
+            Join = gen_server:send_request(scope(), {join, g, [self()]}),
+            _ = [sys:get_state(Server) || Server <- [scope(), barrel_p2p_entries]],
+            kill(whereis(Name)),
+            ?assertEqual({reply, ok}, gen_server:receive_response(Join, ?WAIT_MS)),
+            ?assertEqual({join, g, [self()]}, event(Ref)),
+            await(fun() -> maps:get(own, barrel_p2p_entries:stats()) =:= Count end),
+            %% the supervisor replies when it has restarted all children
+            _ = supervisor:which_children(barrel_p2p_sup)
+        end
+     || {Count, Name} <- lists:enumerate([barrel_p2p_gossip, barrel_p2p_entries, barrel_p2p_registry])
+    ],
+    ?assertEqual({4, []}, {length(?PG:get_members(s, g)), mailbox()}).
+
+the_command_lists_the_largest_groups_first() ->
+    ok = ?PG:join(s, {room, 1}, self()),
+    ok = ?PG:join(s, a, self()),
+    {Ref, _} = ?PG:monitor_scope(s),
+    report([up(a@h, 1, {room, 1}), up(a@h, 2, {room, 1})]),
+    {join, _, _} = event(Ref),
+    Room = #{scope => s, group => {room, 1}, members => 3, local => 1, nodes => 2},
+    {rows, Next} = barrel_p2p_admin_commands:run("groups", [], 1000),
+    ?assertMatch({[Room, #{group := a}], _}, Next()),
+    ?assertEqual({ok, [Room]}, barrel_p2p_admin_commands:run("groups", [<<"{room, 1}">>], 1000)),
+    ?assertEqual({2, 2}, {memberships(local), memberships(remote)}).
+
+the_examples_of_the_manual_run() ->
+    {ok, Text} = file:read_file(filename:join([barrel_p2p_boundary_tests:project_root(), "docs", "groups.md"])),
+    {match, Examples} = re:run(Text, "```erlang\n(.*?)```", [global, dotall, {capture, [1], list}]),
+    {ok, Sup} = supervisor:start_link(?MODULE, []),
+    _ = [
+        begin
+            {ok, Tokens, _} = erl_scan:string(Example),
+            {ok, Expressions} = erl_parse:parse_exprs(Tokens),
+            {value, _, _} = erl_eval:exprs(Expressions, [{'MySupervisor', Sup}])
+        end
+     || [Example] <- Examples
+    ],
+    ?assertEqual({4, []}, {length(Examples), mailbox()}),
+    _ = [ok = gen_server:stop(Server) || Server <- [Sup, barrel_p2p_pg_scope:name(pg)]].
+
+init([]) ->
+    {ok, {#{}, []}}.
+
+scope() ->
+    whereis(barrel_p2p_pg_scope:name(s)).
+
+%% The membership of the process with the number `Id'.
+up(Node, Id, Group) ->
+    test_groups:entry_up(?SPACE, Node, Id, term_to_binary({Group, remote_pid(Node, Id)})).
+
+down(Node, Id) ->
+    test_groups:entry_down(?SPACE, Node, Id).
+
+event(Ref) ->
+    receive
+        {Ref, Verb, Group, Pids} -> {Verb, Group, Pids}
+    after ?WAIT_MS -> error(no_event)
+    end.
+
+mailbox() ->
+    element(2, process_info(self(), messages)).
+
+memberships(State) ->
+    _ = sys:get_state(scope()),
+    proplists:get_value([s, State], maps:get(barrel_p2p_group_memberships, barrel_p2p_metrics:samples())).
+
+findings() ->
+    barrel_p2p_doctor_groups:findings(barrel_p2p_doctor_groups:facts()).
+
+new_atom_name() ->
+    <<"group_", (integer_to_binary(erlang:unique_integer([positive])))/binary>>.
+
+spawn_idle() ->
+    spawn(timer, sleep, [infinity]).
