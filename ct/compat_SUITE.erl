@@ -20,6 +20,7 @@
     public_functions_return_the_same_as_in_the_release/1,
     both_versions_form_one_cluster/1,
     both_versions_see_a_key_that_they_encode_differently/1,
+    groups_work_across_released_nodes_and_are_invisible_there/1,
     a_node_is_upgraded_in_place/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
@@ -46,6 +47,7 @@ groups() ->
             public_functions_return_the_same_as_in_the_release,
             both_versions_form_one_cluster,
             both_versions_see_a_key_that_they_encode_differently,
+            groups_work_across_released_nodes_and_are_invisible_there,
             a_node_is_upgraded_in_place,
             a_late_key_directory_is_accepted_by_a_released_node,
             each_tool_version_works_with_each_node_version
@@ -254,6 +256,42 @@ both_versions_see_a_key_that_they_encode_differently(Config) ->
     ok = cluster:call(New, barrel_p2p, map_remove, [shared, Key]),
     Sees(Old, New, not_found),
     ?assertEqual(not_found, cluster:call(New, barrel_p2p, map_get, [shared, Key])).
+
+%% The current nodes cannot reach each other, so everything between them passes the released node.
+groups_work_across_released_nodes_and_are_invisible_there(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, old(Config)),
+    [A, B] = [cluster:start(Cluster, Name, (new())#{env => [{listen_ip, {127, 0, 0, 1}}]}) || Name <- [a, b]],
+    _ = [
+        begin
+            {ok, Port} = cluster:call(Other, barrel_p2p_endpoint, port, []),
+            ok = cluster:call(Node, barrel_p2p_test_node, cut, [[{{127, 0, 0, 1}, Port}]]),
+            {ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg])
+        end
+     || {Node, Other} <- [{A, B}, {B, A}]
+    ],
+    Mailbox = fun(Pid) -> fun() -> element(2, process_info(Pid, messages)) end end,
+    [Observer, Early, Late] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- [Old, A, B]],
+    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_services, [Observer]),
+    %% one membership travels by sync, the other by broadcast
+    ok = cluster:call(A, barrel_p2p_pg, join, [group, Early]),
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- [A, B]],
+    await_members([Old, A, B]),
+    ok = cluster:call(B, barrel_p2p_pg, join, [group, Late]),
+    Members = fun() -> lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(group)]) end,
+    _ = [cluster:await_equal(Node, Members, [A, B], ?WAIT_MS) || Node <- [A, B]],
+    ok = cluster:call(A, barrel_p2p_pg, publish, [pg, group, news, #{via => tree}]),
+    cluster:await_equal(B, Mailbox(Late), [news], ?WAIT_MS),
+    ok = cluster:call(A, barrel_p2p_pg, leave, [group, Early]),
+    cluster:await_equal(B, Members, [B], ?WAIT_MS),
+    %% the released node has forwarded all of that, and reports only this marker
+    ok = cluster:call(A, barrel_p2p_plumtree, broadcast, [marker, 1]),
+    cluster:await_equal(Old, Mailbox(Observer), [{plumtree_broadcast, {marker, 1}}], ?WAIT_MS),
+    ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
+    ?assertMatch(#{undecodable := 0}, cluster:call(Old, barrel_p2p_plumtree, get_stats, [])),
+    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(Old)]),
+    ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- [A, B]]).
 
 a_node_is_upgraded_in_place(Config) ->
     Cluster = ?config(cluster, Config),

@@ -1,0 +1,335 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Process groups on real nodes, more than fit an active view.
+%%%
+%%% The cases of the group `six' share one cluster and leave it whole. Each uses a group of its own name. An
+%%% <em>observer</em> is a process that never reads its mailbox, so a case can compare all that it has received.
+-module(groups_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2]).
+-export([
+    every_node_sees_each_change_once_without_a_channel/1,
+    the_tree_reaches_each_member_once_without_a_channel/1,
+    direct_messages_keep_their_order/1,
+    a_restarted_scope_loses_only_its_own_members/1,
+    members_of_a_draining_node_are_hidden_from_others/1,
+    members_return_after_a_leave_and_a_gossip_restart/1,
+    members_of_a_paused_node_leave_and_return/1,
+    changes_during_a_partition_merge_after_healing/1,
+    members_of_a_killed_node_stay_gone/1,
+    many_memberships_reach_every_node/1,
+    a_renamed_node_publishes_its_members_again/1
+]).
+
+-define(CLUSTER, barrel_p2p_test_cluster).
+-define(PG, barrel_p2p_pg).
+%% Deadline for a change, including the detection of a failure on a loaded machine.
+-define(WAIT_MS, 120000).
+
+suite() ->
+    [prove:timetrap(5, 15)].
+
+all() ->
+    [{group, six}, a_renamed_node_publishes_its_members_again].
+
+groups() ->
+    [
+        {six, [sequence], [
+            every_node_sees_each_change_once_without_a_channel,
+            the_tree_reaches_each_member_once_without_a_channel,
+            direct_messages_keep_their_order,
+            a_restarted_scope_loses_only_its_own_members,
+            members_of_a_draining_node_are_hidden_from_others,
+            members_return_after_a_leave_and_a_gossip_restart,
+            members_of_a_paused_node_leave_and_return,
+            changes_during_a_partition_merge_after_healing,
+            members_of_a_killed_node_stay_gone,
+            many_memberships_reach_every_node
+        ]}
+    ].
+
+init_per_group(six, Config) ->
+    %% short periods, so that failures are detected in seconds
+    Env = [
+        {active_size, 3},
+        {shuffle_period, 1000},
+        {probe_period_ms, 1000},
+        {suspect_timeout_ms, 1000},
+        {keep_alive_ms, 500},
+        {idle_timeout_ms, 3000}
+    ],
+    Owner = spawn(timer, sleep, [infinity]),
+    {ok, Cluster} = ?CLUSTER:start(6, #{owner => Owner, dir => filename:join(?config(priv_dir, Config), "six"), env => Env}),
+    Nodes = ?CLUSTER:nodes(Cluster),
+    _ = [{ok, _} = ?CLUSTER:call(Cluster, Node, ?PG, start, [pg]) || Node <- Nodes],
+    [{cluster, Cluster}, {nodes, Nodes}, {owner, Owner} | Config].
+
+end_per_group(six, Config) ->
+    ok = ?CLUSTER:stop(?config(cluster, Config)),
+    exit(?config(owner, Config), kill).
+
+%%%===================================================================
+%%% Six nodes
+%%%===================================================================
+
+every_node_sees_each_change_once_without_a_channel(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A, B | _] = Nodes = ?config(nodes, Config),
+    Monitors = [monitor_group(Config, Node, Group) || Node <- Nodes],
+    [Twice, Other] = [observer(Config, Node) || Node <- [A, B]],
+    Steps = [
+        {A, fun() -> ?PG:join(Group, Twice) end, [Twice]},
+        {A, fun() -> ?PG:join(Group, Twice) end, [Twice, Twice]},
+        {B, fun() -> ?PG:join(Group, Other) end, [Twice, Twice, Other]},
+        {A, fun() -> ?PG:leave(Group, Twice) end, [Twice, Other]},
+        {B, fun() -> exit(Other, kill) end, [Twice]}
+    ],
+    _ = [
+        begin
+            _ = run(Config, Node, Step),
+            await_members(Config, Nodes, Group, Members)
+        end
+     || {Node, Step, Members} <- Steps
+    ],
+    Events = [{join, Twice}, {join, Twice}, {join, Other}, {leave, Twice}, {leave, Other}],
+    _ = [?assertEqual(Events, events(Config, Monitor)) || Monitor <- Monitors],
+    _ = [?assertEqual({[], []}, run(Config, Node, fun() -> {nodes(), barrel_p2p:list_services()} end)) || Node <- Nodes].
+
+the_tree_reaches_each_member_once_without_a_channel(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A | Others] = Nodes = ?config(nodes, Config),
+    Members = join_all(Config, Others, Group),
+    Numbers = lists:seq(1, 100),
+    _ = run(Config, A, fun() -> [ok = ?PG:publish(pg, Group, Number, #{via => tree}) || Number <- Numbers] end),
+    _ = [await_equal(Config, node(Pid), fun() -> lists:sort(mailbox(Pid)) end, Numbers) || Pid <- Members],
+    _ = [?assertEqual([], run(Config, Node, fun erlang:nodes/0)) || Node <- Nodes].
+
+direct_messages_keep_their_order(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A, B, C | _] = ?config(nodes, Config),
+    Members = join_all(Config, [A, B, B, C], Group),
+    %% the first messages wait for the channels, and one is too large for the tree
+    Messages = lists:seq(1, 500) ++ [<<0:200000/unit:8>> | lists:seq(501, 1000)],
+    _ = run(Config, A, fun() -> [ok = ?PG:publish(Group, Message) || Message <- Messages] end),
+    _ = [await_equal(Config, node(Pid), fun() -> mailbox(Pid) end, Messages) || Pid <- Members],
+    ?assertEqual([B, C], lists:sort(run(Config, A, fun erlang:nodes/0))).
+
+a_restarted_scope_loses_only_its_own_members(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A | _] = Nodes = ?config(nodes, Config),
+    [Own | Others] = join_all(Config, Nodes, Group),
+    AtStart = run(Config, A, fun() ->
+        ok = gen_server:stop(barrel_p2p_pg_scope:name(pg), {shutdown, crash}, infinity),
+        {ok, _} = ?PG:start(pg),
+        ?PG:get_members(Group)
+    end),
+    ?assertEqual(lists:sort(Others), lists:sort(AtStart)),
+    await_members(Config, Nodes, Group, Others),
+    ok = run(Config, A, fun() -> ?PG:join(Group, Own) end),
+    await_members(Config, Nodes, Group, [Own | Others]).
+
+members_of_a_draining_node_are_hidden_from_others(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A, B | _] = Nodes = ?config(nodes, Config),
+    [Early, Other] = join_all(Config, [A, B], Group),
+    {ok, _} = run(Config, A, fun() -> barrel_p2p:drain(#{timeout => ?WAIT_MS}) end),
+    Late = observer(Config, A),
+    ok = run(Config, A, fun() -> ?PG:join(Group, Late) end),
+    await_members(Config, tl(Nodes), Group, [Other]),
+    await_members(Config, [A], Group, [Early, Late, Other]),
+    ok = run(Config, B, fun() -> ?PG:publish(pg, Group, news, #{via => tree}) end),
+    await_equal(Config, A, fun() -> mailbox(Late) end, [news]),
+    ok = run(Config, A, fun barrel_p2p_drain:cancel/0),
+    await_members(Config, Nodes, Group, [Early, Late, Other]).
+
+members_return_after_a_leave_and_a_gossip_restart(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A, B | _] = Nodes = ?config(nodes, Config),
+    [Own | Others] = Members = join_all(Config, Nodes, Group),
+    ok = run(Config, A, fun barrel_p2p:leave/0),
+    await_members(Config, [A], Group, [Own]),
+    await_members(Config, tl(Nodes), Group, Others),
+    ok = run(Config, A, fun() -> barrel_p2p:join(B, #{await => ?WAIT_MS}) end),
+    await_members(Config, Nodes, Group, Members),
+    _ = lists:foldl(
+        fun(Restart, Before) ->
+            _ = run(Config, A, Restart),
+            %% only the new gossip node has this member, so the others must have its whole log
+            Added = observer(Config, A),
+            ok = run(Config, A, fun() -> ?PG:join(Group, Added) end),
+            await_members(Config, Nodes, Group, [Added | Before]),
+            [Added | Before]
+        end,
+        Members,
+        [fun() -> exit(whereis(barrel_p2p_entries), kill) end, fun() -> {ok, _} = barrel_p2p_rotate:rotate_identity() end]
+    ).
+
+members_of_a_paused_node_leave_and_return(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A, B | _] = Nodes = ?config(nodes, Config),
+    [Paused, Other] = join_all(Config, [B, A], Group),
+    Monitor = monitor_group(Config, A, Group),
+    ok = ?CLUSTER:suspend_node(?config(cluster, Config), B),
+    await_members(Config, Nodes -- [B], Group, [Other]),
+    ok = ?CLUSTER:resume_node(?config(cluster, Config), B),
+    await_members(Config, Nodes, Group, [Paused, Other]),
+    ?assertEqual([{leave, Paused}, {join, Paused}], events(Config, Monitor)).
+
+changes_during_a_partition_merge_after_healing(Config) ->
+    Group = ?FUNCTION_NAME,
+    Nodes = ?config(nodes, Config),
+    Members = join_all(Config, Nodes, Group),
+    Monitors = [monitor_group(Config, Node, Group) || Node <- Nodes],
+    Sides = tuple_to_list(lists:split(3, Nodes)),
+    ok = ?CLUSTER:partition(?config(cluster, Config), Sides),
+    Merged = lists:append([
+        begin
+            [Leaving | Staying] = [Pid || Pid <- Members, lists:member(node(Pid), Side)],
+            Joining = observer(Config, hd(Side)),
+            ok = run(Config, hd(Side), fun() -> ok = ?PG:leave(Group, Leaving), ?PG:join(Group, Joining) end),
+            await_members(Config, Side, Group, [Joining | Staying]),
+            [Joining | Staying]
+        end
+     || Side <- Sides
+    ]),
+    ok = ?CLUSTER:heal(?config(cluster, Config)),
+    await_members(Config, Nodes, Group, Merged),
+    _ = [?assertEqual(lists:sort(Merged), lists:sort(replay(events(Config, Monitor), Members))) || Monitor <- Monitors].
+
+members_of_a_killed_node_stay_gone(Config) ->
+    Group = ?FUNCTION_NAME,
+    Cluster = ?config(cluster, Config),
+    [A | Survivors] = Nodes = ?config(nodes, Config),
+    [_ | Others] = join_all(Config, Nodes, Group),
+    ok = ?CLUSTER:kill_node(Cluster, A),
+    await_members(Config, Survivors, Group, Others),
+    ok = ?CLUSTER:restart_node(Cluster, A),
+    ok = ?CLUSTER:await_members(Cluster, ?WAIT_MS),
+    {ok, _} = run(Config, A, fun() -> ?PG:start(pg) end),
+    New = observer(Config, A),
+    ok = run(Config, A, fun() -> ?PG:join(Group, New) end),
+    await_members(Config, Nodes, Group, [New | Others]).
+
+%% In `make prove': 100,000 memberships of 1,000 groups on three nodes.
+many_memberships_reach_every_node(Config) ->
+    Nodes = lists:sublist(?config(nodes, Config), 3),
+    {Groups, PerGroup} = {prove:rounds(30, 1000), 100},
+    Sizes = fun() ->
+        Found = [length(?PG:get_members(many, Group)) || Group <- ?PG:which_groups(many)],
+        {length(Found), lists:usort(Found)}
+    end,
+    prove:check("memberships of groups", Groups * PerGroup, fun() ->
+        _ = [{ok, _} = run(Config, Node, fun() -> ?PG:start(many) end) || Node <- Nodes],
+        Holders = cluster:parallel([
+            fun() -> run(Config, Node, fun() -> join_many(Groups, length(lists:seq(First, PerGroup, 3))) end) end
+         || {First, Node} <- lists:enumerate(Nodes)
+        ]),
+        _ = [await_equal(Config, Node, Sizes, {Groups, [PerGroup]}) || Node <- Nodes],
+        _ = [run(Config, node(Holder), fun() -> exit(Holder, kill) end) || Holder <- Holders],
+        _ = [await_equal(Config, Node, Sizes, {0, []}) || Node <- Nodes],
+        {0, []}
+    end).
+
+%% Runs on a node. Each of `Count' processes joins all groups. They are linked to the returned process.
+join_many(Groups, Count) ->
+    Caller = self(),
+    Member = fun() ->
+        _ = [ok = ?PG:join(many, {group, Number}, self()) || Number <- lists:seq(1, Groups)],
+        Caller ! {joined, self()},
+        timer:sleep(infinity)
+    end,
+    {Holder, Monitor} = spawn_monitor(fun() -> [spawn_link(Member) || _ <- lists:seq(1, Count)], timer:sleep(infinity) end),
+    _ = [
+        receive
+            {joined, _} -> ok;
+            {'DOWN', Monitor, process, Holder, Reason} -> error(Reason)
+        end
+     || _ <- lists:seq(1, Count)
+    ],
+    Holder.
+
+%%%===================================================================
+%%% Other clusters
+%%%===================================================================
+
+a_renamed_node_publishes_its_members_again(Config) ->
+    Cluster = cluster:new(Config),
+    try
+        [A, Ref] = cluster:parallel([
+            fun() -> cluster:start(Cluster, Name, #{start_app => true, nameless => Name =:= b}) end
+         || Name <- [a, b]
+        ]),
+        _ = [{ok, _} = cluster:call(Node, ?PG, start, [pg]) || Node <- [A, Ref]],
+        B = cluster:run(Ref, fun() ->
+            ok = ?PG:join(group, whereis(init)),
+            {ok, _} = net_kernel:start([b, shortnames]),
+            node()
+        end),
+        ok = cluster:call(Ref, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+        Members = [cluster:call(Ref, erlang, whereis, [init])],
+        ?assertEqual([B], [node(Pid) || Pid <- Members]),
+        _ = [cluster:await_equal(Node, {?PG, get_members, [group]}, Members, ?WAIT_MS) || Node <- [A, Ref]]
+    after
+        cluster:stop(Cluster)
+    end.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+run(Config, Node, Fun) ->
+    ?CLUSTER:call(?config(cluster, Config), Node, Fun, []).
+
+await_equal(Config, Node, Fun, Expected) ->
+    Condition = fun() ->
+        case Fun() of
+            Expected -> true;
+            Other -> {found, Other}
+        end
+    end,
+    ?assertEqual(ok, ?CLUSTER:await(?config(cluster, Config), Node, Condition, ?WAIT_MS), {Node, expected, Expected}).
+
+await_members(Config, Nodes, Group, Members) ->
+    _ = [await_equal(Config, Node, fun() -> lists:sort(?PG:get_members(Group)) end, lists:sort(Members)) || Node <- Nodes],
+    ok.
+
+observer(Config, Node) ->
+    run(Config, Node, fun() -> spawn(timer, sleep, [infinity]) end).
+
+%% Lets one observer join on each of `Nodes', and waits until the whole cluster sees them.
+join_all(Config, Nodes, Group) ->
+    Members = [observer(Config, Node) || Node <- Nodes],
+    _ = [ok = run(Config, node(Pid), fun() -> ?PG:join(Group, Pid) end) || Pid <- Members],
+    await_members(Config, ?config(nodes, Config), Group, Members),
+    Members.
+
+%% Returns an observer that monitors the group.
+monitor_group(Config, Node, Group) ->
+    run(Config, Node, fun() ->
+        Caller = self(),
+        Pid = spawn(fun() -> Caller ! {self(), ?PG:monitor(Group)}, timer:sleep(infinity) end),
+        receive {Pid, _} -> Pid end
+    end).
+
+%% The scope writes its table before it notifies, so this waits until the scope is idle.
+events(Config, Monitor) ->
+    run(Config, node(Monitor), fun() ->
+        _ = sys:get_state(barrel_p2p_pg_scope:name(pg)),
+        [{Verb, Pid} || {_, Verb, _, Pids} <- mailbox(Monitor), Pid <- Pids]
+    end).
+
+%% Applies events to a list of members. Each process has one membership.
+replay([], Members) ->
+    Members;
+replay([{Verb, Pid} | Events], Members) ->
+    case {Verb, lists:member(Pid, Members)} of
+        {join, false} -> replay(Events, [Pid | Members]);
+        {leave, true} -> replay(Events, Members -- [Pid])
+    end.
+
+mailbox(Pid) ->
+    element(2, process_info(Pid, messages)).
