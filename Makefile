@@ -43,7 +43,7 @@ soak: setup toolchain build ## MINUTES=10 of faults and work on real nodes, then
 demo: setup toolchain build ## eight nodes on this machine, narrated
 	@bash examples/demo/run.sh
 
-conformance: setup toolchain build ## OTP's own distribution_SUITE, beside inet_tcp
+conformance: setup toolchain build ## OTP's own distribution_SUITE, beside inet_tcp, and its pg_SUITE
 	@bash tools/conformance.sh
 
 compat: setup toolchain build ## the released version beside this one: its data, its functions, one cluster of both

@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# OTP's own distribution_SUITE, over inet_tcp and over this carrier, side by side.
-# The suite comes from the source package of the installed OTP. apt fetches it with
+# OTP's own distribution_SUITE, over inet_tcp and over this carrier, side by side, and then
+# OTP's pg_SUITE against barrel_p2p_pg.
+# The suites come from the source package of the installed OTP. apt fetches it with
 # private package lists and checks its signatures. The download is cached.
-# conformance_report decides whether the run has passed.
+# conformance_report and conformance_pg decide whether the runs have passed.
 #
-#   bash tools/conformance.sh               both carriers, all cases
-#   bash tools/conformance.sh CASE...       only these cases
+#   bash tools/conformance.sh               both suites, all cases
+#   bash tools/conformance.sh CASE...       only these cases of distribution_SUITE
+#   bash tools/conformance.sh pg_SUITE      only that suite
 #
 # BARREL_P2P_OTP_CACHE names another cache directory. BARREL_P2P_OTP_SOURCE names a
 # source tree of the installed OTP to take instead, on a system without apt.
@@ -25,6 +27,7 @@ parts=(
     '*/erts/emulator/test/erts_test_utils.erl'
     '*/lib/common_test/test_server/ts_install_cth.erl'
     '*/lib/kernel/examples/gen_tcp_dist/src/gen_tcp_dist.erl'
+    '*/lib/kernel/test/pg_SUITE.erl'
 )
 
 for application in common_test os_mon runtime_tools; do
@@ -50,8 +53,8 @@ source_lists() {
 # fetch VERSION DIRECTORY: unpacks the parts into the directory.
 fetch() {
     local upstream=${1%-*} into=$2 apt=$2.apt have version
-    rm -rf "$into" "$apt"
-    mkdir -p "$into" "$apt/lists/partial" "$apt/archives/partial"
+    rm -rf "$apt"
+    mkdir -p "$apt/lists/partial" "$apt/archives/partial"
     source_lists >"$apt/sources.list"
     if [ ! -s "$apt/sources.list" ]; then
         echo "conformance: apt has no signed package list of a distribution: apt-get update" >&2
@@ -68,6 +71,8 @@ fetch() {
         exit 1
     fi
     (cd "$apt" && apt-get "$@" source --download-only --tar-only "erlang=$version")
+    rm -rf "$into"
+    mkdir -p "$into"
     tar -C "$into" --strip-components=1 --wildcards -xf "$apt"/erlang_*.orig.tar.* "${parts[@]}"
     rm -rf "$apt"
     touch "$into/.complete"
@@ -85,8 +90,32 @@ fi
 
 (cd "$root" && rebar3 compile)
 ours=$build/default/lib/barrel_p2p/ebin
+carrier_flags="-pa '$ours' -proto_dist barrel_p2p -epmd_module barrel_p2p_epmd -start_epmd false -barrel_p2p listen_port 0"
+
+# Runs a patched copy of pg_SUITE, in a partial mesh.
+run_pg() {
+    local dir=$work/pg suite=$source/lib/kernel/test/pg_SUITE.erl
+    # A cache may be complete for distribution_SUITE only.
+    if [ ! -f "$suite" ] && [ -n "${installed:-}" ]; then fetch "$installed" "$source"; fi
+    mkdir -p "$dir/suite" "$dir/logs" "$dir/run"
+    chmod 700 "$dir/run"
+    sed -E -f "$root/tools/conformance/conformance_pg.sed" "$suite" >"$dir/suite/pg_SUITE.erl"
+    erlc -W0 -o "$dir/suite" "$dir/suite/pg_SUITE.erl" "$root/tools/conformance/conformance_pg.erl"
+    echo "==> pg_SUITE against barrel_p2p_pg"
+    (
+        cd "$dir"
+        unset ERL_AFLAGS ERL_ZFLAGS ERL_LIBS
+        ERL_FLAGS="$carrier_flags -pa '$dir/suite'" XDG_RUNTIME_DIR=$dir/run TMPDIR=$dir/run exec erl -noinput -sname conformance_pg \
+            -setcookie "$cookie" -kernel connect_all false -run conformance_pg main "$dir/suite" "$dir/logs"
+    )
+}
 
 rm -rf "$work"
+if [ "$*" = pg_SUITE ]; then
+    run_pg
+    exit
+fi
+
 mkdir -p "$work/suite" "$work/tools"
 cp -R "$source"/erts/emulator/test/distribution_SUITE* "$work/suite"
 cp "$source/erts/emulator/test/erts_test_utils.erl" "$source/lib/common_test/test_server/ts_install_cth.erl" \
@@ -129,6 +158,9 @@ run() {
 }
 
 run inet_tcp ""
-run barrel_p2p "-pa '$ours' -proto_dist barrel_p2p -epmd_module barrel_p2p_epmd -start_epmd false -barrel_p2p listen_port 0"
+run barrel_p2p "$carrier_flags"
 
-erl -noinput -pa "$work/tools" -run conformance_report main "$work/inet_tcp/results" "$work/barrel_p2p/results"
+status=0
+erl -noinput -pa "$work/tools" -run conformance_report main "$work/inet_tcp/results" "$work/barrel_p2p/results" || status=$?
+if [ $# -eq 0 ]; then run_pg; fi
+exit "$status"
