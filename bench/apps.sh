@@ -4,6 +4,7 @@
 # Measures the functions that applications call, on clusters of this machine.
 #
 #   bash bench/apps.sh services       services beside global and pg, then maps; about a minute
+#   bash bench/apps.sh groups         process groups beside pg: joining and publishing; about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
 #
@@ -24,7 +25,7 @@ usage() {
 part=${1:-}
 nodes=${2:-8}
 case "$part" in
-    services | streams | cluster) ;;
+    services | groups | streams | cluster) ;;
     *) usage ;;
 esac
 case "$nodes" in
@@ -35,6 +36,6 @@ case "$nodes" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,streams,cluster}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,streams,cluster}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main -nodes "$nodes"
