@@ -29,6 +29,23 @@ entries_test_() ->
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 60, Case}} || Case <- Cases]}.
 
+%% A mock takes the place of the gossip process.
+a_batch_is_repeated_while_the_gossip_node_is_busy_test_() ->
+    {spawn, {timeout, 60, fun() ->
+        Replies = [{error, busy}, {refused, [<<(?SPACE)/binary, 1:64>>]}],
+        Mock = spawn(fun() ->
+            _ = [receive {'$gen_call', From, {write, _}} -> gen_server:reply(From, Reply) end || Reply <- Replies],
+            timer:sleep(infinity)
+        end),
+        true = register(barrel_p2p_gossip, Mock),
+        Handle = fun(_Expected, Writer) -> receive Message -> barrel_p2p_entries_writer:handle_info(Message, Writer) end end,
+        Sent = barrel_p2p_entries_writer:put(?SPACE, [{1, value}], {self(), tag}, barrel_p2p_entries_writer:new(false)),
+        Refused = lists:foldl(Handle, Sent, [busy, end_of_pause, refused]),
+        ok = test_groups:kill(Mock),
+        ?assertEqual({error, full}, receive {barrel_p2p_entries_written, tag, Result} -> Result end),
+        ?assertMatch(#{own := 0, unpublished := 0}, barrel_p2p_entries_writer:stats(Refused))
+    end}}.
+
 an_owner_gets_a_snapshot_and_then_the_changes_of_its_space() ->
     Other = barrel_p2p_entries:space(groups, <<"tes">>),
     report([entry_up(?SPACE, a@h, 2, <<"two">>), entry_up(?SPACE, b@h, 1, <<"one">>), entry_up(Other, a@h, 3, <<>>)]),
