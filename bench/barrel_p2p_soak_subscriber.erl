@@ -145,6 +145,7 @@ event({barrel_p2p_service_event, {service_registered, Name, Node}}, State) -> ad
 event({barrel_p2p_service_event, {service_unregistered, Name, Node}}, State) -> remove_item({service, Name, Node}, State);
 event({barrel_p2p_service_event, {service_down, Name, Node, _}}, State) -> remove_item({service, Name, Node}, State);
 event({barrel_p2p_service_event, {service_updated, Name, Node}}, State) -> expect_item({service, Name, Node}, State);
+event({barrel_p2p_service_event, {service_conflict, _Name, _Node, _Holders}}, State) -> State;
 event({barrel_p2p_map, Map, {put, Key, Value}}, State) -> add_item({value, Map, Key}, erlang:phash2(Value), State);
 event({barrel_p2p_map, Map, {remove, Key}}, State) -> remove_item({value, Map, Key}, State);
 event({plumtree_broadcast, {_Tag, {Id, _Padding}}}, #state{deliveries = Deliveries} = State) ->

@@ -220,7 +220,8 @@ register_service(Name) ->
     register_service(Name, self(), #{}).
 
 %% @doc Registers the calling process, see {@link register_service/3}.
--spec register_service(Name :: term(), Meta :: map()) -> ok | {error, already_registered | too_large | full | not_listening}.
+-spec register_service(Name :: term(), Meta :: map()) ->
+    ok | {error, already_registered | too_large | reserved_key | full | not_listening}.
 register_service(Name, Meta) ->
     register_service(Name, self(), Meta).
 
@@ -230,16 +231,16 @@ register_service(Name, Meta) ->
 %% several nodes may register the same one.
 %%
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
-%% metadata exceed 60 KiB encoded, `full' if this node has 65,536 services or 32 MiB of them, `not_listening' if
-%% the gossip node could not be started.
+%% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if this node
+%% has 65,536 services or 32 MiB of them, `not_listening' if the gossip node could not be started.
 -spec register_service(Name :: term(), pid(), Meta :: map()) ->
-    ok | {error, already_registered | not_local | too_large | full | not_listening}.
+    ok | {error, already_registered | not_local | too_large | reserved_key | full | not_listening}.
 register_service(Name, Pid, Meta) ->
     barrel_p2p_registry:register_service(Name, Pid, Meta).
 
 %% @doc Replaces the metadata of a local service. Returns `not_found' if this node has not registered `Name'. The
 %% other errors are those of {@link register_service/3}.
--spec update_service(Name :: term(), Meta :: map()) -> ok | {error, not_found | too_large | full | not_listening}.
+-spec update_service(Name :: term(), Meta :: map()) -> ok | {error, not_found | too_large | reserved_key | full | not_listening}.
 update_service(Name, Meta) ->
     barrel_p2p_registry:update_service(Name, Meta).
 
@@ -312,9 +313,12 @@ unsubscribe_services(Pid) ->
     barrel_p2p_registry:unsubscribe(Pid).
 
 %% @doc Like `global:register_name/2', for `{via, barrel_p2p, Name}'. Returns `no' on any error.
+%%
+%% This is not a lock: another node can hold the same name, for example after a partition. Subscribers then get a
+%% `service_conflict' event, and the key `name_conflict' decides which process keeps the name.
 -spec register_name(Name :: term(), pid()) -> yes | no.
 register_name(Name, Pid) ->
-    case register_service(Name, Pid, #{}) of
+    case barrel_p2p_registry:register_name(Name, Pid) of
         ok -> yes;
         {error, _} -> no
     end.

@@ -118,6 +118,8 @@ schema() ->
         %% Dist channels
         {dist_gc_sweep_period_ms, ms(), 60000, "milliseconds between sweeps"},
         {dist_gc_min_age_ms, ms(), 300000, "silence after which a dist channel may be closed"},
+        %% Services
+        {name_conflict, conflict_mode, keep, "which process keeps a via name that two nodes hold"},
         %% Stores
         {replicated_maps, maps, [], "maps started at boot"},
         {barrel_p2p_map_data_dir, directory, {node_dir, "maps"}, "files of persistent maps"},

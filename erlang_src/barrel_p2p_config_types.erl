@@ -27,6 +27,7 @@
     | contacts
     | endpoints
     | backends
+    | conflict_mode
     | maps.
 
 %% @doc Returns the normalized value, or a description of the allowed values.
@@ -95,6 +96,11 @@ check(endpoints, Value) ->
     check_list(fun is_endpoint/1, Value, "{Host, Port}, one or a list");
 check(backends, Value) ->
     check_list(fun is_backend/1, Value, "a list of modules and {Module, Opts}");
+check(conflict_mode, Value) ->
+    case is_conflict_mode(Value) of
+        true -> {ok, Value};
+        false -> {error, "keep, oldest, or {Module, Function} for a function of two service entries"}
+    end;
 check(maps, Value) ->
     Allowed = "a list of {Name, Opts}, each Name once and an atom, Opts a map of options of barrel_p2p_map:new/2",
     case check_list(fun is_map_spec/1, Value, Allowed) of
@@ -191,6 +197,10 @@ is_port_number(Port) -> is_integer(Port) andalso Port > 0 andalso Port =< 65535.
 
 is_backend({Module, _Opts}) -> is_module_name(Module);
 is_backend(Module) -> is_module_name(Module).
+
+%% The module is not loaded here, because the validation runs in early boot.
+is_conflict_mode({Module, Function}) -> is_module_name(Module) andalso is_atom(Function);
+is_conflict_mode(Mode) -> Mode =:= keep orelse Mode =:= oldest.
 
 is_module_name(Module) ->
     is_atom(Module) andalso not lists:member(Module, [true, false, undefined, '']).

@@ -25,6 +25,8 @@
 %%% Writes are asynchronous requests, so this process never blocks and many writes can be in flight.
 %%% When the gossip node restarts (it failed, or the endpoint opened under another name), all local
 %%% services are written again and unanswered writes are repeated.
+%%%
+%%% {@link barrel_p2p_conflicts} finds the `via' names that another node holds too.
 -module(barrel_p2p_registry).
 -behaviour(gen_server).
 
@@ -33,6 +35,7 @@
 %% API
 -export([
     register_service/3,
+    register_name/2,
     update_service/2,
     unregister_service/1,
     lookup/1,
@@ -46,7 +49,7 @@
 %% Internal: draining
 -export([withdraw/1, announce/0]).
 %% Internal
--export([start_link/0, notify_changes/1, gossip_started/0]).
+-export([start_link/0, notify_changes/1, gossip_started/0, evict/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -54,7 +57,7 @@
 
 -type name() :: barrel_p2p_services:name().
 -type entry() :: #service_entry{}.
--type event() :: barrel_p2p_services:change().
+-type event() :: barrel_p2p_services:change() | barrel_p2p_conflict_resolver:event().
 %% `match' takes a match specification pattern for the name
 -type filter() :: all | {name, name()} | {match, ets:match_pattern() | term()}.
 -type options() :: #{retries => non_neg_integer(), strategy => local_first | random | nearest}.
@@ -91,13 +94,15 @@
     failed = [] :: [#op{}],
     subscribers = #{} :: #{pid() => {Monitor :: reference(), [filter_test()]}},
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
+    conflicts = barrel_p2p_conflicts:new() :: barrel_p2p_conflicts:state(),
     %% this node is draining: its services are visible only locally
     withdrawn :: boolean()
 }).
 
 -type filter_test() :: all | {name, name()} | {match, ets:match_pattern() | term(), ets:comp_match_spec()}.
 
-%% Limit for the encoded name and metadata. The gossip node allows a little more, for the pid and its node name.
+%% Limit for the encoded name and metadata. The gossip node allows a little more, for the pid, its node name and the
+%% registration time of a `via' name.
 -define(MAX_BYTES, 61440).
 %% Writes in flight. The gossip thread's queue holds 4096 requests and is shared with other writers.
 -define(MAX_IN_FLIGHT, 1024).
@@ -126,16 +131,25 @@ start_link() ->
 
 %% @doc Registers a local process. `full': this node has 65,536 services, or 32 MiB of them.
 %% `not_listening': the gossip node could not be started; the log has the reason.
--spec register_service(name(), pid(), map()) -> ok | {error, already_registered | not_local | too_large | full | not_listening}.
+-spec register_service(name(), pid(), map()) ->
+    ok | {error, already_registered | not_local | too_large | reserved_key | full | not_listening}.
 register_service(_Name, Pid, _Meta) when node(Pid) =/= node() ->
     {error, not_local};
 register_service(Name, Pid, Meta) when is_pid(Pid), is_map(Meta) ->
-    call_if_small(Name, Meta, fun(Normal) -> {register, Normal, Pid, Meta} end).
+    call_if_valid(Name, Meta, fun(Normal) -> {register, Normal, Pid, Meta} end).
+
+%% @doc Registers a local process under a `via' name, to which the key `name_conflict' applies. The errors are those
+%% of {@link register_service/3}.
+-spec register_name(name(), pid()) -> ok | {error, already_registered | not_local | too_large | full | not_listening}.
+register_name(_Name, Pid) when node(Pid) =/= node() ->
+    {error, not_local};
+register_name(Name, Pid) when is_pid(Pid) ->
+    call_if_valid(Name, #{}, fun(Normal) -> {register, Normal, Pid, via} end).
 
 %% @doc Replaces the metadata of a local service.
--spec update_service(name(), map()) -> ok | {error, not_found | too_large | full | not_listening}.
+-spec update_service(name(), map()) -> ok | {error, not_found | too_large | reserved_key | full | not_listening}.
 update_service(Name, Meta) when is_map(Meta) ->
-    call_if_small(Name, Meta, fun(Normal) -> {update, Normal, Meta} end).
+    call_if_valid(Name, Meta, fun(Normal) -> {update, Normal, Meta} end).
 
 %% @doc Unregisters a local service.
 -spec unregister_service(name()) -> ok.
@@ -237,6 +251,18 @@ notify_changes(Changes) -> gen_server:cast(?MODULE, {changed, Changes}).
 gossip_started() ->
     gen_server:cast(?MODULE, gossip_started).
 
+%% @private Takes a `via' name from the local process that lost a conflict, and sends it an exit signal. Returns `ok'
+%% also if that registration has already ended, and `outdated' if this node has begun to drain.
+-spec evict(name(), Loser :: barrel_p2p_conflict_rule:holder(), Winner :: pid()) -> ok | outdated.
+evict(Name, {Time, Pid}, Winner) when is_pid(Pid) ->
+    gen_server:call(?MODULE, {evict, barrel_p2p_key:normalize(Name), Time, Pid, Winner}, infinity).
+
+call_if_valid(Name, Meta, Request) ->
+    case barrel_p2p_services:is_marked_via(Meta) of
+        true -> {error, reserved_key};
+        false -> call_if_small(Name, Meta, Request)
+    end.
+
 %% A very large name or metadata is refused without encoding it.
 call_if_small(Name, Meta, Request) ->
     case
@@ -275,7 +301,8 @@ init([]) ->
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
     State = #state{requests = gen_server:reqids_new(), withdrawn = barrel_p2p_drain:is_draining()},
     _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
-    {ok, lists:foldl(fun({Name, Pid}, S) -> add_name(Name, Pid, S) end, State, Own)}.
+    ok = barrel_p2p_conflict_resolver:subscribe(),
+    {ok, lists:foldl(fun({Name, Pid}, S) -> restore_via(Name, Pid, add_name(Name, Pid, S)) end, State, Own)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({register, Name, Pid, Meta}, From, #state{own = Own} = State) ->
@@ -293,12 +320,22 @@ handle_call({register, Name, Pid, Meta}, From, #state{own = Own} = State) ->
     end;
 handle_call({update, Name, Meta}, From, #state{own = Own} = State) ->
     case Own of
-        #{Name := Pid} -> {noreply, submit(Name, {put, Pid, Meta}, From, State)};
+        #{Name := Pid} -> {noreply, submit(Name, {put, Pid, keep_via(Name, Meta, State)}, From, State)};
         _ -> {reply, {error, not_found}, State}
     end;
 handle_call({unregister, Name}, From, #state{own = Own} = State) ->
     case is_map_key(Name, Own) of
         true -> {noreply, submit(Name, remove, From, remove_name(Name, State))};
+        false -> {reply, ok, State}
+    end;
+handle_call({evict, _Name, _Time, _Pid, _Winner}, _From, #state{withdrawn = true} = State) ->
+    {reply, outdated, State};
+handle_call({evict, Name, Time, Pid, Winner}, From, #state{own = Own, conflicts = Conflicts} = State) ->
+    IsHolder = maps:find(Name, Own) =:= {ok, Pid} andalso barrel_p2p_conflicts:find_time(Name, Conflicts) =:= {ok, Time},
+    _ = IsHolder andalso exit(Pid, {name_conflict, Name, Winner}),
+    %% a process that traps exits survives, but loses the name
+    case IsHolder andalso is_process_alive(Pid) of
+        true -> handle_call({unregister, Name}, From, State);
         false -> {reply, ok, State}
     end;
 handle_call(withdraw, From, #state{own = Own} = State) ->
@@ -355,11 +392,11 @@ handle_info(Message, #state{requests = Requests} = State) ->
         _ -> {noreply, handle_other_info(Message, State)}
     end.
 
-handle_other_info({'DOWN', Monitor, process, Pid, Reason}, #state{pids = Pids, subscribers = Subscribers} = State) ->
+handle_other_info({'DOWN', Monitor, process, Pid, Reason} = Down, #state{pids = Pids, subscribers = Subscribers} = State) ->
     case {Pids, Subscribers} of
         {#{Pid := {Monitor, _}}, _} -> handle_owner_exit(Pid, Reason, State);
         {_, #{Pid := {Monitor, _}}} -> State#state{subscribers = maps:remove(Pid, Subscribers)};
-        _ -> State
+        _ -> State#state{conflicts = barrel_p2p_conflicts:handle_info(Down, State#state.conflicts)}
     end;
 handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Waiting} = State) ->
     case Waiting of
@@ -391,8 +428,10 @@ handle_other_info(retry_hidden, State) ->
     retry_hidden(),
     _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
     State;
-handle_other_info(_Message, State) ->
-    State.
+handle_other_info({plumtree_broadcast, Message}, State) ->
+    lists:foldl(fun notify_change/2, State, barrel_p2p_conflict_resolver:decode_broadcast(Message));
+handle_other_info(Message, #state{conflicts = Conflicts} = State) ->
+    State#state{conflicts = barrel_p2p_conflicts:handle_info(Message, Conflicts)}.
 
 retry_hidden() ->
     #{hidden := Hidden} = barrel_p2p_services:stats(),
@@ -403,8 +442,25 @@ retry_hidden() ->
 %%% Local registrations
 %%%===================================================================
 
+register(Name, Pid, via, From, #state{conflicts = Conflicts} = State) ->
+    Time = barrel_p2p_conflict_rule:registration_time(os:system_time(microsecond), barrel_p2p_services:holders(Name)),
+    Added = State#state{conflicts = barrel_p2p_conflicts:add(Name, {Time, Pid}, Conflicts)},
+    register(Name, Pid, barrel_p2p_services:mark_via(#{}, Time), From, Added);
 register(Name, Pid, Meta, From, State) ->
     submit(Name, {put, Pid, Meta}, From, add_name(Name, Pid, State)).
+
+%% The time does not come from the table, because the registration may still be in flight.
+keep_via(Name, Meta, #state{conflicts = Conflicts}) ->
+    case barrel_p2p_conflicts:find_time(Name, Conflicts) of
+        {ok, Time} -> barrel_p2p_services:mark_via(Meta, Time);
+        error -> Meta
+    end.
+
+restore_via(Name, Pid, #state{conflicts = Conflicts} = State) ->
+    case lists:keyfind(Pid, 2, barrel_p2p_services:holders(Name)) of
+        false -> State;
+        Holder -> State#state{conflicts = barrel_p2p_conflicts:check(Name, barrel_p2p_conflicts:add(Name, Holder, Conflicts))}
+    end.
 
 add_name(Name, Pid, #state{own = Own, pids = Pids} = State) ->
     {Monitor, Names} =
@@ -414,7 +470,8 @@ add_name(Name, Pid, #state{own = Own, pids = Pids} = State) ->
         end,
     State#state{own = Own#{Name => Pid}, pids = Pids#{Pid => {Monitor, Names#{Name => []}}}}.
 
-remove_name(Name, #state{own = Own, pids = Pids} = State) ->
+remove_name(Name, #state{own = Own, pids = Pids, conflicts = Conflicts} = Before) ->
+    State = Before#state{conflicts = barrel_p2p_conflicts:remove(Name, Conflicts)},
     {Pid, Rest} = maps:take(Name, Own),
     #{Pid := {Monitor, Names}} = Pids,
     Left = maps:remove(Name, Names),
@@ -586,13 +643,13 @@ retry_op(#op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
 %%%===================================================================
 
 notify_change(Change, State) ->
-    {Event, #state{subscribers = Subscribers} = Next} = with_exact_reason(Change, State),
+    {Event, #state{subscribers = Subscribers, conflicts = Conflicts} = Next} = with_exact_reason(Change, State),
     Name = element(2, Event),
     _ = [
         Pid ! {barrel_p2p_service_event, Event}
      || {Pid, {_, Filters}} <- maps:to_list(Subscribers), lists:any(fun(Filter) -> matches(Filter, Name) end, Filters)
     ],
-    wake_waiters(Event, Next).
+    wake_waiters(Event, Next#state{conflicts = barrel_p2p_conflicts:check(Name, Conflicts)}).
 
 %% For a local process, replaces the exit note's reason with the exact one.
 with_exact_reason({service_down, Name, Node, Reason}, #state{reasons = Reasons} = State) when Node =:= node() ->

@@ -19,14 +19,17 @@
 %%%
 %%% When a registered process exits, its node replaces the entry with an <em>exit note</em> for a while, so
 %%% that other nodes can distinguish an exit from an unregistration.
+%%%
+%%% The entry of a `via' name has its registration time in the metadata, under a reserved key. Nodes of earlier
+%%% versions refuse any other form of a value than `{Pid, Meta}'. The rows keep the key, and {@link entries/1} omits it.
 -module(barrel_p2p_services).
 
 %% Reading
--export([pids/1, entries/1, names/0, own/0, stats/0]).
+-export([pids/1, entries/1, holders/1, names/0, own/0, stats/0]).
 %% Writing
 -export([apply_event/1, mark_stale/1, insert_own/3, remove_own/1, retry_hidden/0]).
 %% Encoding
--export([entry/2, exit_note/1]).
+-export([entry/2, exit_note/1, mark_via/2, is_marked_via/1]).
 %% Internal
 -export([create_tables/0]).
 
@@ -47,6 +50,8 @@
 -define(STALE, barrel_p2p_services_stale).
 %% The first element of an exit note. A registration has a pid there.
 -define(EXIT_NOTE_TAG, down).
+%% The reserved key of the metadata. It is a binary, so it needs no atom on a node that does not know it.
+-define(VIA_KEY, <<"$barrel_p2p_via">>).
 
 %%%===================================================================
 %%% Reading
@@ -81,7 +86,13 @@ find(Find, None, Name) ->
 -spec entries(name()) -> [{pid(), map()}].
 entries(Name) ->
     {Pids, Metas} = find(fun row/1, {[], []}, Name),
-    lists:zip(Pids, Metas).
+    lists:zip(Pids, [maps:remove(?VIA_KEY, Meta) || Meta <- Metas]).
+
+%% @doc Returns the processes that have this name as a `via' name, with their registration times.
+-spec holders(name()) -> [barrel_p2p_conflict_rule:holder()].
+holders(Name) ->
+    {Pids, Metas} = find(fun row/1, {[], []}, Name),
+    [{Time, Pid} || {Pid, #{?VIA_KEY := Time}} <- lists:zip(Pids, Metas), barrel_p2p_conflict_rule:is_time(Time)].
 
 %% @doc Returns all names, sorted.
 -spec names() -> [name()].
@@ -89,7 +100,7 @@ names() ->
     %% not usort: 1 and 1.0 are two names
     lists:sort(select([{{'$1', '_', '_'}, [], ['$1']}])).
 
-%% @doc Returns the services of this node.
+%% @doc Returns the services of this node, with the metadata as it is published.
 -spec own() -> [{name(), pid(), map()}].
 own() ->
     Rows = select([{{'_', '$1', '_'}, [{'=:=', {node, {hd, '$1'}}, node()}], ['$_']}]),
@@ -323,6 +334,16 @@ node_of(Name) ->
 -spec entry(pid(), map()) -> binary().
 entry(Pid, Meta) ->
     barrel_p2p_term:encode({Pid, Meta}).
+
+%% @doc Returns the metadata to publish for a `via' name that was registered at `Time'.
+-spec mark_via(map(), barrel_p2p_conflict_rule:time()) -> map().
+mark_via(Meta, Time) ->
+    Meta#{?VIA_KEY => Time}.
+
+%% @doc Whether the metadata has the key that {@link mark_via/2} adds.
+-spec is_marked_via(map()) -> boolean().
+is_marked_via(Meta) ->
+    is_map_key(?VIA_KEY, Meta).
 
 %% @doc Encodes an exit note. To create no atom on other nodes, any reason other than the standard ones
 %% becomes `died'.

@@ -84,6 +84,8 @@ good_values_test_() ->
             {max_datagram, 1200, 1200},
             {congestion_control, bbr, bbr},
             {metrics_port, 0, 0},
+            {name_conflict, oldest, oldest},
+            {name_conflict, {not_loaded_yet, resolve}, {not_loaded_yet, resolve}},
             {log_level, debug, debug},
             {log_level, none, none}
         ]
@@ -118,6 +120,11 @@ bad_values_name_key_value_and_what_is_allowed_test_() ->
             {send_window, 1},
             {max_datagram, 1199},
             {congestion_control, reno},
+            {name_conflict, newest},
+            {name_conflict, {"carts", resolve}},
+            {name_conflict, {carts, "resolve"}},
+            {name_conflict, {carts, resolve, []}},
+            {name_conflict, fun erlang:min/2},
             {max_datagram, 8901},
             {contact_nodes, [a]},
             {contact_nodes, "a"},

@@ -1,0 +1,203 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Resolves one conflict of a `via' name as the key `name_conflict' says, and reports it.
+%%%
+%%% A resolver is a short-lived process on the node of the younger holder. The entry of another node may be out
+%%% of date: the name has just moved, or the gossip node has restarted. So the resolver first asks each holder's
+%%% own node whether the entry is current, and the node of the loser asks about the winner again before the exit.
+%%%
+%%% The event goes directly to the nodes of both holders, and as a broadcast to the other members. They cannot
+%%% derive it from their tables, because the loser may be gone before its entry reaches them.
+-module(barrel_p2p_conflict_resolver).
+
+-include("barrel_p2p.hrl").
+
+%% API
+-export([start/3, subscribe/0, decode_broadcast/1]).
+%% Internal: called from other nodes
+-export([is_current/2, evict/3]).
+%% Internal
+-export([run/3]).
+
+-export_type([event/0, outcome/0]).
+
+-type name() :: barrel_p2p_services:name().
+-type holder() :: barrel_p2p_conflict_rule:holder().
+%% The node is that of the younger holder.
+-type event() :: {service_conflict, name(), node(), #{older := pid(), younger := pid(), winner := pid() | none}}.
+%% `outdated' and `no_answer' mean that nothing was reported, and that the conflict needs another attempt.
+-type outcome() :: {evicted, Loser :: holder()} | {kept, Older :: holder()} | outdated | {no_answer, node(), Reason :: term()}.
+
+-define(TAG, {barrel_p2p, service_conflict}).
+%% Long enough to open a channel, which `net_setuptime' limits to 7 s by default.
+-define(CALL_MS, 10000).
+%% The time limit of the user's function, as for a `gen_server:call/2'.
+-define(CALLBACK_MS, 5000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Starts and monitors a resolver. It exits with an {@link outcome()} as its reason.
+-spec start(name(), Older :: holder(), Younger :: holder()) -> reference().
+start(Name, Older, Younger) ->
+    element(2, spawn_monitor(?MODULE, run, [Name, Older, Younger])).
+
+%% @doc Subscribes the caller to the broadcasts of resolvers, see {@link decode_broadcast/1}.
+-spec subscribe() -> ok.
+subscribe() ->
+    barrel_p2p_plumtree:subscribe(self(), ?TAG).
+
+%% @doc Returns the event in a broadcast. Returns `[]' if it is malformed, or if this node gets the event directly.
+-spec decode_broadcast(term()) -> [event()].
+decode_broadcast({?TAG, {Name, Older, Younger, Winner}}) when
+    node(Older) =/= node(), node(Younger) =/= node(), is_pid(Older), is_pid(Younger),
+    (Winner =:= Older orelse Winner =:= Younger orelse Winner =:= none)
+->
+    [event(barrel_p2p_key:normalize(Name), Older, Younger, Winner)];
+decode_broadcast(_Message) ->
+    [].
+
+%% @private Whether a process of this node is alive and still has this registration. A draining node has
+%% withdrawn its names, so they conflict with none.
+-spec is_current(name(), holder()) -> boolean().
+is_current(Name, {_, Pid} = Holder) ->
+    lists:member(Holder, barrel_p2p_services:holders(Name)) andalso is_process_alive(Pid) andalso
+        not barrel_p2p_drain:is_draining().
+
+%% @private Takes the name from a process of this node, if the winner still has it.
+-spec evict(name(), Loser :: holder(), Winner :: holder()) -> ok | outdated | {no_answer, node(), Reason :: term()}.
+evict(Name, Loser, {_, WinnerPid} = Winner) ->
+    case confirm(Name, [Winner]) of
+        ok -> barrel_p2p_registry:evict(Name, Loser, WinnerPid);
+        Undecided -> Undecided
+    end.
+
+%% @private
+-spec run(name(), Older :: holder(), Younger :: holder()) -> no_return().
+run(Name, Older, Younger) ->
+    case confirm(Name, [Younger, Older]) of
+        ok -> exit(resolve(Name, Older, Younger));
+        Undecided -> exit(Undecided)
+    end.
+
+%%%===================================================================
+%%% Deciding
+%%%===================================================================
+
+confirm(_Name, []) ->
+    ok;
+confirm(Name, [{_, Pid} = Holder | Holders]) ->
+    case call(node(Pid), is_current, [Name, Holder], ?CALL_MS) of
+        true -> confirm(Name, Holders);
+        false -> outdated;
+        NoAnswer -> NoAnswer
+    end.
+
+call(Node, Function, Arguments, Ms) ->
+    try
+        erpc:call(Node, ?MODULE, Function, Arguments, Ms)
+    catch
+        _:Reason -> {no_answer, Node, Reason}
+    end.
+
+resolve(Name, {_, OlderPid} = Older, {_, YoungerPid} = Younger) ->
+    Mode = barrel_p2p_config:get(name_conflict),
+    Report = fun(Decision) ->
+        log(Decision, #{name => Name, older => node(OlderPid), younger => node(YoungerPid), name_conflict => Mode}),
+        notify(Name, OlderPid, YoungerPid, winner(Decision))
+    end,
+    case decide(Mode, Name, OlderPid, YoungerPid) of
+        outdated ->
+            outdated;
+        {winner, Pid} = Decision ->
+            {value, Winner, [{_, LoserPid} = Loser]} = lists:keytake(Pid, 2, [Older, Younger]),
+            %% `evict' makes a call of its own
+            case call(node(LoserPid), evict, [Name, Loser, Winner], 2 * ?CALL_MS) of
+                ok ->
+                    ok = Report(Decision),
+                    {evicted, Loser};
+                Undecided ->
+                    Undecided
+            end;
+        Decision ->
+            ok = Report(Decision),
+            {kept, Older}
+    end.
+
+decide(keep, _Name, _Older, _Younger) ->
+    keep;
+decide(oldest, _Name, Older, _Younger) ->
+    {winner, Older};
+decide({Module, Function}, Name, Older, Younger) ->
+    Metas = maps:from_list(barrel_p2p_services:entries(Name)),
+    Entry = fun(Pid) -> #service_entry{name = Name, pid = Pid, node = node(Pid), meta = map_get(Pid, Metas)} end,
+    case is_map_key(Older, Metas) andalso is_map_key(Younger, Metas) of
+        true -> check_answer(run_callback(Module, Function, [Entry(Older), Entry(Younger)]), Older, Younger);
+        false -> outdated
+    end.
+
+check_answer({returned, keep}, _Older, _Younger) -> keep;
+check_answer({returned, Pid}, Older, Younger) when Pid =:= Older; Pid =:= Younger -> {winner, Pid};
+check_answer(Failure, _Older, _Younger) -> {failed, Failure}.
+
+winner({winner, Pid}) -> Pid;
+winner(_) -> none.
+
+%% The function has a process of its own, which can be killed and whose links do not affect the resolver.
+run_callback(Module, Function, Arguments) ->
+    Resolver = self(),
+    {Pid, Monitor} = spawn_monitor(fun() -> Resolver ! {self(), apply_callback(Module, Function, Arguments)} end),
+    receive
+        {Pid, Result} -> Result;
+        {'DOWN', Monitor, process, Pid, Reason} -> {exit, Reason}
+    after ?CALLBACK_MS ->
+        true = exit(Pid, kill),
+        timeout
+    end.
+
+apply_callback(Module, Function, Arguments) ->
+    try
+        {returned, apply(Module, Function, Arguments)}
+    catch
+        Class:Reason:Stack -> {Class, Reason, lists:sublist(Stack, 1)}
+    end.
+
+%%%===================================================================
+%%% Reporting
+%%%===================================================================
+
+notify(Name, Older, Younger, Winner) ->
+    Events = [event(Name, Older, Younger, Winner)],
+    ok = barrel_p2p_registry:notify_changes(Events),
+    ok = erpc:cast(node(Older), barrel_p2p_registry, notify_changes, [Events]),
+    %% A failure must not lead to another attempt, which would repeat the event on the holders' nodes.
+    try barrel_p2p_plumtree:broadcast(?TAG, {Name, Older, Younger, Winner}) of
+        _ -> ok
+    catch
+        exit:_GossipRestarts -> ok
+    end.
+
+event(Name, Older, Younger, Winner) ->
+    {service_conflict, Name, node(Younger), #{older => Older, younger => Younger, winner => Winner}}.
+
+log(keep, Fields) ->
+    barrel_p2p_log:report(warning, "two nodes hold the same via name, and both keep it", Fields#{
+        reason => cause(),
+        remedy => <<"stop one of the processes or set name_conflict to oldest; use register_service for a name on many nodes">>
+    });
+log({winner, Pid}, Fields) ->
+    barrel_p2p_log:report(warning, "two nodes held the same via name, and one process has lost it", Fields#{
+        winner => node(Pid),
+        reason => cause(),
+        remedy => <<"none, unless the state of the other process is needed: a function in name_conflict can merge it">>
+    });
+log({failed, Failure}, Fields) ->
+    barrel_p2p_log:report(error, "the function of name_conflict failed, and both nodes keep the via name", Fields#{
+        reason => Failure,
+        remedy => <<"stop one of the processes, and make the function return the pid of one entry or keep within 5 seconds">>
+    }).
+
+cause() ->
+    <<"both registered it, during a partition or at the same time">>.

@@ -1,0 +1,194 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc `via' names and their ages on a single node, with the real native library. Entries of other nodes are written
+%%% into the tables, and those nodes never answer.
+-module(barrel_p2p_conflicts_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+-include("barrel_p2p.hrl").
+
+-define(WAIT_MS, 10000).
+-define(KEY, <<"$barrel_p2p_via">>).
+-define(TAG, {barrel_p2p, service_conflict}).
+
+conflicts_test_() ->
+    Cases = [
+        fun only_a_via_name_has_an_age_and_lookup_hides_it/0,
+        fun the_age_survives_updates_draining_and_restarts/0,
+        fun an_update_keeps_the_age_of_a_registration_in_flight/0,
+        fun a_name_that_is_registered_again_as_a_service_has_no_age/0,
+        fun the_reserved_key_is_refused/0,
+        fun a_via_name_may_be_as_large_as_any_other/0,
+        fun a_registration_is_younger_than_a_visible_one_from_the_future/0,
+        fun an_invalid_age_of_another_node_is_ignored/0,
+        fun an_entry_that_its_node_does_not_confirm_ends_no_process/0,
+        fun an_eviction_spares_a_newer_registration_and_a_draining_node/0,
+        fun only_a_well_formed_broadcast_becomes_an_event/0
+    ],
+    {foreach, fun start/0, fun stop/1, Cases}.
+
+only_a_via_name_has_an_age_and_lookup_hides_it() ->
+    Self = self(),
+    yes = barrel_p2p:register_name(via, Self),
+    ok = barrel_p2p:register_service(service),
+    ?assertMatch([{_, Self}], barrel_p2p_services:holders(via)),
+    ?assertEqual([], barrel_p2p_services:holders(service)),
+    ?assertEqual({ok, [#service_entry{name = via, pid = Self, node = node(), meta = #{}}]}, barrel_p2p:lookup(via)).
+
+the_age_survives_updates_draining_and_restarts() ->
+    yes = barrel_p2p:register_name(name, self()),
+    [_] = Holders = barrel_p2p_services:holders(name),
+    Steps = [
+        fun() -> ok end,
+        fun() -> {ok, _} = barrel_p2p:drain() end,
+        fun barrel_p2p:undrain/0,
+        fun() -> restart(barrel_p2p_gossip) end,
+        fun() -> restart(barrel_p2p_registry) end
+    ],
+    Check = fun({N, Step}) ->
+        _ = Step(),
+        %% this write follows those that the step caused
+        ok = barrel_p2p:register_service({barrier, N}),
+        ?assertEqual(Holders, barrel_p2p_services:holders(name), N),
+        ok = barrel_p2p:update_service(name, #{step => N}),
+        ?assertEqual(Holders, barrel_p2p_services:holders(name), N),
+        ?assertEqual([{self(), #{step => N}}], barrel_p2p_services:entries(name))
+    end,
+    lists:foreach(Check, lists:enumerate(Steps)).
+
+an_update_keeps_the_age_of_a_registration_in_flight() ->
+    ok = sys:suspend(barrel_p2p_gossip),
+    Sent = [gen_server:send_request(barrel_p2p_registry, Request) || Request <- [{register, name, self(), via}, {update, name, #{v => 1}}]],
+    _ = sys:get_state(barrel_p2p_registry),
+    ok = sys:resume(barrel_p2p_gossip),
+    ?assertEqual([{reply, ok}, {reply, ok}], [gen_server:receive_response(Id, ?WAIT_MS) || Id <- Sent]),
+    ?assertMatch([_], barrel_p2p_services:holders(name)).
+
+a_name_that_is_registered_again_as_a_service_has_no_age() ->
+    yes = barrel_p2p:register_name(name, self()),
+    ok = barrel_p2p:unregister_name(name),
+    ok = barrel_p2p:register_service(name),
+    ?assertEqual(no, barrel_p2p:register_name(name, self())),
+    ok = barrel_p2p:update_service(name, #{v => 1}),
+    ?assertEqual([], barrel_p2p_services:holders(name)),
+    ?assertEqual(barrel_p2p_conflicts:new(), test_state:get(barrel_p2p_registry, conflicts)).
+
+the_reserved_key_is_refused() ->
+    ?assertEqual({error, reserved_key}, barrel_p2p:register_service(name, #{?KEY => 1})),
+    yes = barrel_p2p:register_name(name, self()),
+    ?assertEqual({error, reserved_key}, barrel_p2p:update_service(name, #{?KEY => 1})).
+
+a_via_name_may_be_as_large_as_any_other() ->
+    Max = binary:copy(<<0>>, 61440 - 6 - 6),
+    ?assertEqual(yes, barrel_p2p:register_name(Max, self())),
+    ?assertEqual(no, barrel_p2p:register_name(<<Max/binary, 0>>, self())).
+
+a_registration_is_younger_than_a_visible_one_from_the_future() ->
+    InAnHour = os:system_time(microsecond) + 3600000000,
+    Remote = add_remote(name, InAnHour),
+    yes = barrel_p2p:register_name(name, self()),
+    ?assertEqual({InAnHour, Remote}, barrel_p2p_conflict_rule:oldest(barrel_p2p_services:holders(name))).
+
+an_invalid_age_of_another_node_is_ignored() ->
+    [
+        begin
+            Remote = add_remote(name, Time),
+            ?assertEqual([], barrel_p2p_services:holders(name)),
+            ?assertEqual([{Remote, #{}}], barrel_p2p_services:entries(name))
+        end
+     || Time <- [-1, 1 bsl 4000, 0.5, yesterday]
+    ].
+
+%% There are more names than resolvers, so some of them wait in the queue.
+an_entry_that_its_node_does_not_confirm_ends_no_process() ->
+    ok = application:set_env(barrel_p2p, name_conflict, oldest),
+    Names = lists:seq(1, 100),
+    Holder = spawn(timer, sleep, [infinity]),
+    [yes = barrel_p2p:register_name(Name, Holder) || Name <- Names],
+    ok = barrel_p2p:subscribe_services(),
+    _ = [add_remote(Name, 1) || Name <- Names],
+    await(fun() -> conflicts(resolvers) =:= #{} end),
+    ?assert(is_process_alive(Holder)),
+    ?assertEqual([{service_registered, Name, a@h} || Name <- Names], events()),
+    %% nothing is left of names that end during their attempts
+    true = exit(Holder, kill),
+    await(fun() -> {conflicts(names), conflicts(resolvers), gb_trees:size(conflicts(queue))} =:= {#{}, #{}, 0} end).
+
+an_eviction_spares_a_newer_registration_and_a_draining_node() ->
+    {Pid, Monitor} = spawn_monitor(timer, sleep, [infinity]),
+    yes = barrel_p2p:register_name(name, Pid),
+    [{Time, Pid} = Holder] = barrel_p2p_services:holders(name),
+    ok = barrel_p2p_registry:evict(name, {Time - 1, Pid}, self()),
+    {ok, _} = barrel_p2p:drain(),
+    ?assertEqual(outdated, barrel_p2p_registry:evict(name, Holder, self())),
+    ok = barrel_p2p:undrain(),
+    ?assertEqual(Pid, barrel_p2p:whereis_name(name)),
+    ok = barrel_p2p_registry:evict(name, Holder, self()),
+    receive
+        {'DOWN', Monitor, process, Pid, Reason} -> ?assertEqual({name_conflict, name, self()}, Reason)
+    end.
+
+only_a_well_formed_broadcast_becomes_an_event() ->
+    [A, B] = [pid(Letter) || Letter <- "ab"],
+    ok = barrel_p2p:subscribe_services(self(), {match, {cart, '_'}}),
+    Ignored = [junk, {{cart, 1}, a, b, none}, {{cart, 1}, A, make_ref(), none}, {{cart, 1}, A, B, both}, {{cart, 1}, self(), B, none}],
+    [ok = barrel_p2p_plumtree:broadcast(?TAG, Payload) || Payload <- Ignored ++ [{filtered, A, B, A}, {{cart, 2}, A, B, A}]],
+    _ = sys:get_state(barrel_p2p_plumtree),
+    Event = {service_conflict, {cart, 2}, b@h, #{older => A, younger => B, winner => A}},
+    ?assertEqual([Event], events()),
+    ?assertMatch(
+        [#{event := service_conflict, service := {cart, 2}, node := b@h}],
+        barrel_p2p_admin_events:event({barrel_p2p_service_event, Event})
+    ).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+start() ->
+    ok = barrel_p2p_native:ensure_loaded(),
+    {ok, Sup} = barrel_p2p_sup:start_link(),
+    unlink(Sup),
+    %% the reply shows that the gossip node has started, so it marks no entry of a case as stale
+    ok = barrel_p2p:register_service(started, Sup, #{}),
+    Sup.
+
+stop(Sup) ->
+    ok = application:unset_env(barrel_p2p, name_conflict),
+    ok = gen_server:stop(Sup, shutdown, infinity).
+
+restart(Server) ->
+    Gossip = whereis(barrel_p2p_gossip),
+    true = exit(whereis(Server), kill),
+    await(fun() -> not lists:member(whereis(barrel_p2p_gossip), [Gossip, undefined]) end),
+    sys:get_state(barrel_p2p_gossip).
+
+add_remote(Name, Time) ->
+    Event = {service_up, <<"a@h">>, barrel_p2p_key:encode(Name), barrel_p2p_services:entry(pid($a), #{?KEY => Time})},
+    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(Event)),
+    pid($a).
+
+pid(Letter) ->
+    binary_to_term(<<131, 88, 119, 3, Letter, "@h", 1:32, 0:32, 1:32>>).
+
+conflicts(Field) ->
+    test_state:get(barrel_p2p_conflicts, Field, test_state:get(barrel_p2p_registry, conflicts)).
+
+events() ->
+    _ = sys:get_state(barrel_p2p_registry),
+    receive
+        {barrel_p2p_service_event, Event} -> [Event | events()]
+    after 0 -> []
+    end.
+
+await(Condition) ->
+    await(Condition, erlang:monotonic_time(millisecond) + ?WAIT_MS).
+
+await(Condition, Deadline) ->
+    Condition() orelse
+        begin
+            ?assert(erlang:monotonic_time(millisecond) < Deadline),
+            erlang:yield(),
+            await(Condition, Deadline)
+        end.
