@@ -23,6 +23,8 @@
     status = idle :: idle | {queued, Ticket :: integer()} | {running, Monitor :: reference()} | {waiting, Timer :: reference()},
     %% attempts in a row without a decision
     attempts = 0 :: non_neg_integer(),
+    %% those of them that got no answer from a node
+    unanswered = 0 :: non_neg_integer(),
     %% the older holders beside which this one was kept, at most one per member
     kept = #{} :: #{node() => holder()},
     %% holders that have lost the name, but whose entries are still visible
@@ -43,8 +45,8 @@
 %% The delay after an attempt without a decision. It doubles up to the maximum.
 -define(FIRST_RETRY_MS, 100).
 -define(MAX_RETRY_MS, 5000).
-%% The entry of a lost node disappears within seconds, so only this attempt is logged if it gets no answer.
--define(LOGGED_ATTEMPT, 6).
+%% The entry of a lost node disappears within seconds, so the warning comes after this many unanswered attempts.
+-define(WARN_AFTER, 6).
 
 %%%===================================================================
 %%% API
@@ -130,7 +132,7 @@ find_conflict(Name, #via{holder = Own, kept = Kept, evicted = Evicted} = Via) ->
     Older = [Holder || lists:member(Own, Holders), Holder <- barrel_p2p_conflict_rule:older_than(Own, Holders)],
     IsKept = fun({_, Pid} = Holder) -> maps:find(node(Pid), Kept) =:= {ok, Holder} end,
     case Older =:= [] orelse lists:any(IsKept, Older) of
-        true -> {none, keep_beside(Older, Via#via{attempts = 0, evicted = Gone})};
+        true -> {none, keep_beside(Older, Via#via{attempts = 0, unanswered = 0, evicted = Gone})};
         false -> {conflict, barrel_p2p_conflict_rule:oldest(Older)}
     end.
 
@@ -160,17 +162,20 @@ start_resolver(Name, #state{names = Names, resolvers = Resolvers} = State) ->
 apply_outcome({kept, Older}, _Name, Via) ->
     keep_beside([Older], Via#via{status = idle});
 apply_outcome({evicted, Loser}, _Name, #via{evicted = Evicted} = Via) ->
-    Via#via{status = idle, attempts = 0, evicted = [Loser | Evicted]};
-apply_outcome({no_answer, Node, Reason}, Name, #via{attempts = ?LOGGED_ATTEMPT} = Via) ->
-    barrel_p2p_log:report(warning, "a conflict of a via name cannot be resolved yet", #{
+    Via#via{status = idle, attempts = 0, unanswered = 0, evicted = [Loser | Evicted]};
+apply_outcome({no_answer, Node, Reason}, Name, #via{unanswered = Unanswered} = Via) ->
+    _ = Unanswered =:= ?WARN_AFTER andalso log_no_answer(Name, Node, Reason),
+    schedule_retry(Name, Via#via{unanswered = Unanswered + 1});
+apply_outcome(_Outdated, Name, Via) ->
+    schedule_retry(Name, Via).
+
+log_no_answer(Name, Node, Reason) ->
+    barrel_p2p_log:report(warning, "a conflict of a via name cannot be resolved, because a node does not answer", #{
         name => Name,
         node => Node,
         reason => Reason,
-        remedy => <<"make sure that this node can connect to that node: barrel_p2p doctor; the attempts continue">>
-    }),
-    schedule_retry(Name, Via);
-apply_outcome(_Undecided, Name, Via) ->
-    schedule_retry(Name, Via).
+        remedy => <<"find out with barrel_p2p ping and barrel_p2p doctor why this node cannot connect; the attempts continue">>
+    }).
 
 schedule_retry(Name, #via{attempts = Attempts} = Via) ->
     Delay = min(?MAX_RETRY_MS, ?FIRST_RETRY_MS bsl min(Attempts, 16)),

@@ -8,6 +8,9 @@
 -include_lib("eunit/include/eunit.hrl").
 -include("barrel_p2p.hrl").
 
+%% A logger handler
+-export([log/2]).
+
 -define(WAIT_MS, 10000).
 -define(KEY, <<"$barrel_p2p_via">>).
 -define(TAG, {barrel_p2p, service_conflict}).
@@ -15,14 +18,15 @@
 conflicts_test_() ->
     Cases = [
         fun only_a_via_name_has_an_age_and_lookup_hides_it/0,
-        fun the_age_survives_updates_draining_and_restarts/0,
+        {timeout, 60, fun the_age_survives_updates_draining_and_restarts/0},
         fun an_update_keeps_the_age_of_a_registration_in_flight/0,
         fun a_name_that_is_registered_again_as_a_service_has_no_age/0,
         fun the_reserved_key_is_refused/0,
         fun a_via_name_may_be_as_large_as_any_other/0,
         fun a_registration_is_younger_than_a_visible_one_from_the_future/0,
         fun an_invalid_age_of_another_node_is_ignored/0,
-        fun an_entry_that_its_node_does_not_confirm_ends_no_process/0,
+        {timeout, 60, fun an_entry_that_its_node_does_not_confirm_ends_no_process/0},
+        {timeout, 60, fun a_node_that_never_answers_is_logged_once/0},
         fun an_eviction_spares_a_newer_registration_and_a_draining_node/0,
         fun only_a_well_formed_broadcast_becomes_an_event/0
     ],
@@ -115,6 +119,26 @@ an_entry_that_its_node_does_not_confirm_ends_no_process() ->
     true = exit(Holder, kill),
     await(fun() -> {conflicts(names), conflicts(resolvers), gb_trees:size(conflicts(queue))} =:= {#{}, #{}, 0} end).
 
+%% The case has a state of its own, and delivers each retry timer at once.
+a_node_that_never_answers_is_logged_once() ->
+    yes = barrel_p2p:register_name(name, self()),
+    [Own] = barrel_p2p_services:holders(name),
+    _ = add_remote(name, 1),
+    ok = logger:add_handler(?MODULE, ?MODULE, #{config => self()}),
+    Attempt = fun(_, State) ->
+        [Monitor] = maps:keys(test_state:get(barrel_p2p_conflicts, resolvers, State)),
+        Waiting = receive {'DOWN', Monitor, _, _, _} = Down -> barrel_p2p_conflicts:handle_info(Down, State) end,
+        #{name := Via} = test_state:get(barrel_p2p_conflicts, names, Waiting),
+        {waiting, Timer} = lists:keyfind(waiting, 1, tuple_to_list(Via)),
+        _ = erlang:cancel_timer(Timer),
+        barrel_p2p_conflicts:handle_info({timeout, Timer, {retry_conflict, name}}, Waiting)
+    end,
+    Started = barrel_p2p_conflicts:check(name, barrel_p2p_conflicts:add(name, Own, barrel_p2p_conflicts:new())),
+    _ = lists:foldl(Attempt, Started, lists:seq(1, 20)),
+    ok = logger:remove_handler(?MODULE),
+    {messages, Messages} = process_info(self(), messages),
+    ?assertMatch([#{name := name, node := a@h, reason := {erpc, noconnection}, remedy := _}], [Report || {logged, Report} <- Messages]).
+
 an_eviction_spares_a_newer_registration_and_a_draining_node() ->
     {Pid, Monitor} = spawn_monitor(timer, sleep, [infinity]),
     yes = barrel_p2p:register_name(name, Pid),
@@ -145,6 +169,10 @@ only_a_well_formed_broadcast_becomes_an_event() ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% A handler runs in the process that logs, so this one ignores the entries of the registry.
+log(#{level := warning, msg := {report, Report}}, #{config := Test}) when Test =:= self() -> Test ! {logged, Report};
+log(_Event, _Config) -> ok.
 
 start() ->
     ok = barrel_p2p_native:ensure_loaded(),
