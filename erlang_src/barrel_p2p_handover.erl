@@ -1,0 +1,57 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Decides when a node acquires and releases its partitions. Pure; times are monotonic milliseconds.
+%%%
+%%% Each node publishes the partitions that it holds. A node releases a partition as soon as the ring assigns it to
+%%% another node. The new owner acquires it when no reachable node holds it, or after a time limit.
+-module(barrel_p2p_handover).
+
+%% API
+-export([new/0, update/4, held/1, deadline/1]).
+
+-export_type([handover/0, change/0]).
+
+-type partition() :: barrel_p2p_ring:partition().
+%% `forced' is an acquisition at the time limit.
+-type change() :: {released | acquired | forced, partition()}.
+
+-record(handover, {
+    held = [] :: ordsets:ordset(partition()),
+    %% the assigned partitions that another node still holds, with their time limits
+    waiting = #{} :: #{partition() => integer()}
+}).
+
+-opaque handover() :: #handover{}.
+
+-define(WAIT_MS, 5000).
+
+%% @doc Returns the state of a node that holds nothing.
+-spec new() -> handover().
+new() ->
+    #handover{}.
+
+%% @doc Takes the partitions that the ring assigns to this node, and those that other nodes hold. Returns the changes,
+%% the releases first. Call it after each change of either list, and at the {@link deadline/1}.
+-spec update(Now :: integer(), Assigned :: [partition()], Taken :: [partition()], handover()) -> {[change()], handover()}.
+update(Now, Assigned, Taken, #handover{held = Held, waiting = Waiting}) ->
+    Wanted = ordsets:from_list(Assigned),
+    Missing = ordsets:subtract(Wanted, Held),
+    Blocked = ordsets:intersection(Missing, ordsets:from_list(Taken)),
+    Limits = [{Partition, maps:get(Partition, Waiting, Now + ?WAIT_MS)} || Partition <- Blocked],
+    Later = [{Partition, Limit} || {Partition, Limit} <- Limits, Limit > Now],
+    Changes =
+        [{released, Partition} || Partition <- ordsets:subtract(Held, Wanted)] ++
+            [{acquired, Partition} || Partition <- ordsets:subtract(Missing, Blocked)] ++
+            [{forced, Partition} || {Partition, Limit} <- Limits, Limit =< Now],
+    {Changes, #handover{held = ordsets:subtract(Wanted, [Partition || {Partition, _} <- Later]), waiting = maps:from_list(Later)}}.
+
+%% @doc Returns the partitions between `acquired' and `released', sorted.
+-spec held(handover()) -> [partition()].
+held(#handover{held = Held}) ->
+    Held.
+
+%% @doc Returns the next time limit.
+-spec deadline(handover()) -> integer() | infinity.
+deadline(#handover{waiting = Waiting}) ->
+    lists:min([infinity | maps:values(Waiting)]).
