@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The main API: membership, services, replicated maps and node operation.
+%%% @doc The main API: membership, services, replicated maps, groups, leadership, placement, reminders and node operation.
 -module(barrel_p2p).
 
 %% Membership
@@ -52,6 +52,20 @@
     map_to_list/1,
     subscribe_map/1, subscribe_map/2,
     unsubscribe_map/1, unsubscribe_map/2
+]).
+%% Groups, in the default scope of barrel_p2p_pg
+-export([join_group/2, leave_group/2, group_members/1, publish/2]).
+%% Leadership
+-export([lead/1, lead/2, resign/1, leader/1, is_leader/1, fence/1]).
+%% Placement
+-export([place/1, owners/2, is_owner/1, partition/1, subscribe_shard/0, subscribe_shard/1, unsubscribe_shard/0, unsubscribe_shard/1]).
+%% Reminders
+-export([
+    remind/3,
+    remind_after/3,
+    cancel_reminder/1,
+    subscribe_reminders/0, subscribe_reminders/1,
+    unsubscribe_reminders/0, unsubscribe_reminders/1
 ]).
 %% Links
 -export([migrate_peer/1, migrate_peer/2]).
@@ -232,7 +246,7 @@ register_service(Name, Meta) ->
 %%
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
 %% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if this node
-%% has 65,536 services or 32 MiB of them, `not_listening' if the gossip node could not be started.
+%% has 65,535 services or 32 MiB of them, `not_listening' if the gossip node could not be started.
 -spec register_service(Name :: term(), pid(), Meta :: map()) ->
     ok | {error, already_registered | not_local | too_large | reserved_key | full | not_listening}.
 register_service(Name, Pid, Meta) ->
@@ -399,6 +413,124 @@ unsubscribe_map(Name) -> barrel_p2p_map:unsubscribe(Name).
 %% @equiv barrel_p2p_map:unsubscribe(Name, Pid)
 -spec unsubscribe_map(barrel_p2p_map:name(), pid()) -> ok | {error, no_such_map}.
 unsubscribe_map(Name, Pid) -> barrel_p2p_map:unsubscribe(Name, Pid).
+
+%%%===================================================================
+%%% Groups
+%%%===================================================================
+
+%% @equiv barrel_p2p_pg:join(Group, Pids)
+-spec join_group(barrel_p2p_pg:group(), pid() | [pid()]) -> ok | {error, too_large | full}.
+join_group(Group, Pids) -> barrel_p2p_pg:join(Group, Pids).
+
+%% @equiv barrel_p2p_pg:leave(Group, Pids)
+-spec leave_group(barrel_p2p_pg:group(), pid() | [pid()]) -> ok | not_joined.
+leave_group(Group, Pids) -> barrel_p2p_pg:leave(Group, Pids).
+
+%% @equiv barrel_p2p_pg:get_members(Group)
+-spec group_members(barrel_p2p_pg:group()) -> [pid()].
+group_members(Group) -> barrel_p2p_pg:get_members(Group).
+
+%% @equiv barrel_p2p_pg:publish(Group, Message)
+-spec publish(barrel_p2p_pg:group(), Message :: term()) -> ok | {error, not_started}.
+publish(Group, Message) -> barrel_p2p_pg:publish(Group, Message).
+
+%%%===================================================================
+%%% Leadership
+%%%===================================================================
+
+%% @equiv barrel_p2p_leader:lead(Name, #{})
+-spec lead(Name :: term()) ->
+    {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
+lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
+
+%% @equiv barrel_p2p_leader:lead(Name, Options)
+-spec lead(Name :: term(), barrel_p2p_leader:options()) ->
+    {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
+lead(Name, Options) -> barrel_p2p_leader:lead(Name, Options).
+
+%% @equiv barrel_p2p_leader:resign(Name)
+-spec resign(Name :: term()) -> ok.
+resign(Name) -> barrel_p2p_leader:resign(Name).
+
+%% @equiv barrel_p2p_leader:leader(Name)
+-spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader}.
+leader(Name) -> barrel_p2p_leader:leader(Name).
+
+%% @equiv barrel_p2p_leader:is_leader(Name)
+-spec is_leader(Name :: term()) -> boolean().
+is_leader(Name) -> barrel_p2p_leader:is_leader(Name).
+
+%% @equiv barrel_p2p_leader:fence(Name)
+-spec fence(Name :: term()) -> {ok, barrel_p2p_fences:fence()} | {error, not_leader}.
+fence(Name) -> barrel_p2p_leader:fence(Name).
+
+%%%===================================================================
+%%% Placement
+%%%===================================================================
+
+%% @equiv barrel_p2p_shard:place(Key)
+-spec place(Key :: term()) -> node() | undefined.
+place(Key) -> barrel_p2p_shard:place(Key).
+
+%% @equiv barrel_p2p_shard:owners(Key, N)
+-spec owners(Key :: term(), N :: non_neg_integer()) -> [node()].
+owners(Key, N) -> barrel_p2p_shard:owners(Key, N).
+
+%% @equiv barrel_p2p_shard:is_owner(Key)
+-spec is_owner(Key :: term()) -> boolean().
+is_owner(Key) -> barrel_p2p_shard:is_owner(Key).
+
+%% @equiv barrel_p2p_shard:partition(Key)
+-spec partition(Key :: term()) -> barrel_p2p_ring:partition().
+partition(Key) -> barrel_p2p_shard:partition(Key).
+
+%% @equiv barrel_p2p_shard:subscribe(self())
+-spec subscribe_shard() -> ok.
+subscribe_shard() -> barrel_p2p_shard:subscribe(self()).
+
+%% @equiv barrel_p2p_shard:subscribe(Pid)
+-spec subscribe_shard(pid()) -> ok.
+subscribe_shard(Pid) -> barrel_p2p_shard:subscribe(Pid).
+
+%% @equiv barrel_p2p_shard:unsubscribe(self())
+-spec unsubscribe_shard() -> ok.
+unsubscribe_shard() -> barrel_p2p_shard:unsubscribe(self()).
+
+%% @equiv barrel_p2p_shard:unsubscribe(Pid)
+-spec unsubscribe_shard(pid()) -> ok.
+unsubscribe_shard(Pid) -> barrel_p2p_shard:unsubscribe(Pid).
+
+%%%===================================================================
+%%% Reminders
+%%%===================================================================
+
+%% @equiv barrel_p2p_reminder:remind(Key, FireAtMs, Payload)
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
+remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload).
+
+%% @equiv barrel_p2p_reminder:remind_after(Key, DelayMs, Payload)
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
+remind_after(Key, DelayMs, Payload) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload).
+
+%% @equiv barrel_p2p_reminder:cancel(Key)
+-spec cancel_reminder(Key :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
+cancel_reminder(Key) -> barrel_p2p_reminder:cancel(Key).
+
+%% @equiv barrel_p2p_reminder:subscribe(self())
+-spec subscribe_reminders() -> ok.
+subscribe_reminders() -> barrel_p2p_reminder:subscribe(self()).
+
+%% @equiv barrel_p2p_reminder:subscribe(Pid)
+-spec subscribe_reminders(pid()) -> ok.
+subscribe_reminders(Pid) -> barrel_p2p_reminder:subscribe(Pid).
+
+%% @equiv barrel_p2p_reminder:unsubscribe(self())
+-spec unsubscribe_reminders() -> ok.
+unsubscribe_reminders() -> barrel_p2p_reminder:unsubscribe(self()).
+
+%% @equiv barrel_p2p_reminder:unsubscribe(Pid)
+-spec unsubscribe_reminders(pid()) -> ok.
+unsubscribe_reminders(Pid) -> barrel_p2p_reminder:unsubscribe(Pid).
 
 %%%===================================================================
 %%% Links

@@ -120,6 +120,8 @@ schema() ->
         {dist_gc_min_age_ms, ms(), 300000, "silence after which a dist channel may be closed"},
         %% Services
         {name_conflict, conflict_mode, keep, "which process keeps a via name that two nodes hold"},
+        %% Placement. The partitions of a node must fit one entry of the registry.
+        {ring_size, {integer, 1, 8192}, 64, "partitions of placement and reminders"},
         %% Stores
         {replicated_maps, maps, [], "maps started at boot"},
         {barrel_p2p_map_data_dir, directory, {node_dir, "maps"}, "files of persistent maps"},
@@ -147,13 +149,12 @@ legacy() ->
         router_max_in_flight => "lookups are local reads, nothing is routed",
         proxy_cast_max_in_flight => "there are no service proxies",
         route_cache_sweep_period_ms => "there is no route cache",
-        ring_size => "sharded placement is not part of this library",
         member_heartbeat_ms => "replaced by probe_period_ms",
         member_ttl_ms => "replaced by suspect_timeout_ms",
         member_skew_ms => "replaced by max_clock_drift_ms",
-        reminder_scan_ms => "reminders are not part of this library",
-        reminder_tombstone_ttl_ms => "reminders are not part of this library",
-        reminder_data_dir => "reminders are not part of this library",
+        reminder_scan_ms => "reminders are fired without a scan",
+        reminder_tombstone_ttl_ms => "replaced by barrel_p2p_map_tombstone_ttl_ms",
+        reminder_data_dir => "replaced by barrel_p2p_map_data_dir",
         barrel_p2p_map_scan_ms => "tombstones are dropped without a scan",
         churn_window_ms => "changes of membership are not collected before they are sent",
         passive_cleanup_period => "spare neighbours are replaced by the shuffles",

@@ -12,7 +12,7 @@
 -module(barrel_p2p_directory).
 
 %% Reading
--export([lookup/1, members/0, is_member/1, contacts/1, rows/0]).
+-export([lookup/1, members/0, is_member/1, contacts/1, rows/0, size/0]).
 %% Writing
 -export([put/2, delete/1, clear/0]).
 %% Internal
@@ -68,6 +68,14 @@ is_member(Node) ->
 contacts(Max) ->
     {Up, Unreachable} = lists:partition(fun({_Node, #{status := Status}}) -> Status =:= up end, rows()),
     lists:sublist([{Node, Address} || {Node, #{addresses := [Address | _]}} <- Up ++ Unreachable], Max).
+
+%% @doc Returns the number of other members, including the unreachable ones.
+-spec size() -> non_neg_integer().
+size() ->
+    case ets:info(?TABLE, size) of
+        undefined -> 0;
+        Size -> Size
+    end.
 
 %% @doc Returns all records.
 -spec rows() -> [{node(), member()}].

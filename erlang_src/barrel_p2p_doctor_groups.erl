@@ -46,7 +46,7 @@ room(#{unpublished := Unpublished}) when Unpublished > 0 ->
         barrel_p2p_finding:new(
             memberships_unpublished,
             error,
-            io_lib:format("other nodes do not see ~b memberships of this node, because the registry is full", [Unpublished]),
+            io_lib:format("other nodes do not see ~b memberships or candidacies of this node, because the registry is full", [Unpublished]),
             "let processes leave groups or unregister services; the memberships appear within seconds when there is room",
             #{unpublished => Unpublished}
         )

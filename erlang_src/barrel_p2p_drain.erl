@@ -6,7 +6,7 @@
 %%% A draining node is not ready ({@link barrel_p2p_ready}), and other nodes find neither its services nor its
 %%% members of groups. It neither opens nor accepts streams, and in a partial mesh it accepts no new distribution
 %%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
-%%% stays a member, and open channels stay open.
+%%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads.
 %%%
 %%% This module has no process: {@link drain/1} waits in the caller, and the state is a persistent term.
 -module(barrel_p2p_drain).
@@ -44,6 +44,7 @@ drain(Options) when is_map(Options) ->
             {error, not_started};
         _ ->
             persistent_term:put(?DRAINING, true),
+            ok = barrel_p2p_coordination:refresh(),
             ok = barrel_p2p_streams:publish_tags(),
             ok = barrel_p2p_registry:withdraw(time_left(Deadline)),
             ok = barrel_p2p_entries:withdraw(time_left(Deadline)),
@@ -58,6 +59,7 @@ cancel() ->
             ok = barrel_p2p_registry:announce(),
             ok = barrel_p2p_entries:announce(),
             ok = reset(),
+            ok = barrel_p2p_coordination:refresh(),
             barrel_p2p_streams:publish_tags();
         false ->
             ok

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Internal entries: registry entries that are not services. Features such as groups are built on them.
+%%% @doc Internal entries: registry entries that are not services. Groups, leadership and placement are built on them.
 %%%
 %%% An entry belongs to a <em>space</em>, which is a kind and a name, and has a number that is unique on its node.
 %%% On each node one process, the <em>owner</em>, subscribes to a space. It writes the entries of its node, which are
@@ -16,17 +16,17 @@
 -behaviour(gen_server).
 
 %% API
--export([space/2, subscribe/2, ack/1, put/3, remove/2, check_size/3, broadcast/2, stats/0]).
+-export([space/2, subscribe/2, ack/1, to_events/2, put/3, set/2, remove/2, check_size/3, broadcast/2, stats/0]).
 %% Internal: draining
 -export([withdraw/1, announce/0]).
 %% Internal
--export([start_link/0, notify/1, gossip_started/0]).
+-export([start_link/0, is_of_groups/1, notify/1, gossip_started/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -export_type([kind/0, space/0, id/0, subscription/0, update/0, event/0, stats/0]).
 
--type kind() :: groups.
+-type kind() :: groups | leaders | placement | reminders.
 %% The common prefix of the keys and broadcasts of a space.
 -type space() :: binary().
 -type id() :: 0..16#ffffffffffffffff.
@@ -35,7 +35,7 @@
 -type event() :: {put, node(), id(), Value :: binary()} | {remove, node(), id()} | {broadcast, Body :: binary()}.
 -type update() :: {snapshot, [{node(), id(), Value :: binary()}]} | {events, [event()]}.
 -type stats() :: #{
-    %% the entries of this node, and how many of them the registry has no room for
+    %% the memberships of this node, and the entries of any kind that the registry has no room for
     own := non_neg_integer(),
     unpublished := non_neg_integer(),
     %% calls of `put/3' that were answered with `full'
@@ -84,7 +84,15 @@ start_link() ->
 space(Kind, Name) when byte_size(Name) < 65536 ->
     <<0, (kind_byte(Kind)), (byte_size(Name)):16, Name/binary>>.
 
-kind_byte(groups) -> 1.
+kind_byte(groups) -> 1;
+kind_byte(leaders) -> 2;
+kind_byte(placement) -> 3;
+kind_byte(reminders) -> 4.
+
+%% @private
+-spec is_of_groups(space()) -> boolean().
+is_of_groups(<<0, Kind, _/binary>>) ->
+    Kind =:= kind_byte(groups).
 
 %% @doc Makes the caller the owner of a space, with `Own' as its entries. The caller must ensure that no other process
 %% owns the space, for example by a registered name. The monitor reports the end of the subscription.
@@ -106,12 +114,24 @@ subscribe(Space, Own) ->
 ack(Subscription) ->
     cast_as_owner(Subscription, ack).
 
+%% @doc Returns an update as events. A snapshot becomes the removal of the `Known' entries, and a `put' for each of its own.
+-spec to_events(update(), Known :: fun(() -> [{node(), id()}])) -> [event()].
+to_events({events, Events}, _Known) ->
+    Events;
+to_events({snapshot, Entries}, Known) ->
+    [{remove, Node, Id} || {Node, Id} <- Known()] ++ [{put, Node, Id, Value} || {Node, Id, Value} <- Entries].
+
 %% @doc Adds entries of this node. The owner then receives `{barrel_p2p_entries_written, Tag, ok | {error, full}}'.
 %% After `full' none of the entries exists. Without a gossip node the answer is `ok', and the entries are written
 %% when one starts.
 -spec put(subscription(), Tag :: term(), [{id(), term()}]) -> ok.
 put(Subscription, Tag, Entries) ->
     cast_as_owner(Subscription, {put, Tag, Entries}).
+
+%% @doc Adds or changes entries of this node, without an answer. Entries that do not fit the registry are retried.
+-spec set(subscription(), [{id(), term()}]) -> ok.
+set(Subscription, Entries) ->
+    cast_as_owner(Subscription, {set, Entries}).
 
 %% @doc Removes entries of this node. Asynchronous.
 -spec remove(subscription(), [id()]) -> ok.
@@ -153,7 +173,7 @@ stats() ->
         exit:{_, {gen_server, call, _}} -> #{own => 0, unpublished => 0, refused => 0, dropped => 0}
     end.
 
-%% @private Hides the current and future entries of this node from other nodes. Returns when the removals are
+%% @private Hides the current and future memberships of this node from other nodes. Returns when the removals are
 %% written, or after `Timeout' milliseconds.
 -spec withdraw(timeout()) -> ok.
 withdraw(Timeout) ->
@@ -241,6 +261,8 @@ handle_owner(ack, Space, Owner, #state{owners = Owners} = State) ->
     State#state{owners = Owners#{Space := send_update(Space, Owner#owner{busy = false})}};
 handle_owner({put, Tag, Entries}, Space, #owner{pid = Pid}, #state{writer = Writer} = State) ->
     State#state{writer = barrel_p2p_entries_writer:put(Space, Entries, {Pid, Tag}, Writer)};
+handle_owner({set, Entries}, Space, _Owner, #state{writer = Writer} = State) ->
+    State#state{writer = barrel_p2p_entries_writer:put(Space, Entries, none, Writer)};
 handle_owner({remove, Ids}, Space, _Owner, #state{writer = Writer} = State) ->
     State#state{writer = barrel_p2p_entries_writer:remove(Space, Ids, Writer)}.
 

@@ -33,7 +33,7 @@
     refused = 0 :: non_neg_integer(),
     %% a refusal has been logged
     logged = false :: boolean(),
-    %% this node is draining: every key is written as a removal
+    %% this node is draining: the keys of memberships are written as removals
     withdrawn :: boolean()
 }).
 
@@ -102,7 +102,8 @@ handle_info(Message, #writer{requests = Requests} = Writer) ->
 %% @doc Returns the counts that {@link barrel_p2p_entries:stats/0} describes.
 -spec stats(writer()) -> #{own | unpublished | refused => non_neg_integer()}.
 stats(#writer{entries = Entries, unpublished = Unpublished, refused = Refused}) ->
-    #{own => lists:sum([map_size(Own) || Own <- maps:values(Entries)]), unpublished => map_size(Unpublished), refused => Refused}.
+    Memberships = lists:sum([map_size(Own) || {Space, Own} <- maps:to_list(Entries), barrel_p2p_entries:is_of_groups(Space)]),
+    #{own => Memberships, unpublished => map_size(Unpublished), refused => Refused}.
 
 %%%===================================================================
 %%% Sending
@@ -139,8 +140,10 @@ key(Space, Id) ->
     <<Space/binary, Id:64>>.
 
 value(Space, Id, #writer{entries = Entries, withdrawn = Withdrawn}) ->
+    %% Draining leaders and owners stay visible, because their successors wait for them.
+    IsHidden = Withdrawn andalso barrel_p2p_entries:is_of_groups(Space),
     case Entries of
-        #{Space := #{Id := Term}} when not Withdrawn -> barrel_p2p_term:encode(Term);
+        #{Space := #{Id := Term}} when not IsHidden -> barrel_p2p_term:encode(Term);
         _ -> undefined
     end.
 
@@ -185,7 +188,7 @@ schedule_retry(Writer) ->
 
 %% Code that was written for OTP's pg often ignores the result of a join.
 log_refusal([_ | _], #writer{logged = false} = Writer) ->
-    barrel_p2p_log:report(warning, "the registry has no room for a membership of a group", #{
+    barrel_p2p_log:report(warning, "the registry has no room for a membership of a group or a candidacy", #{
         reason => <<"the services and memberships of this node, or of the cluster, are at their limit; further refusals are counted">>,
         remedy => <<"use fewer memberships or shorter names of groups; docs/groups.md has the limits">>
     }),

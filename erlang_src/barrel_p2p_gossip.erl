@@ -221,6 +221,7 @@ run_async(Fun) ->
 init([]) ->
     %% after a restart of this process the table still lists the members, but the neighbours are unknown
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
+    ok = barrel_p2p_coordination:set_left(false),
     {ok, #state{present = Present}, {continue, start_gossip}}.
 
 %% Runs before any request, because opening a map needs the gossip node.
@@ -243,7 +244,9 @@ handle_call({join_connected, Node}, From, #state{connected = Connected} = State)
     handle_call({join, Node, []}, From, State#state{connected = Connected#{atom_to_binary(Node, utf8) => []}});
 handle_call(leave, _From, #state{standalone = Standalone, left = Left} = State) ->
     Answer = with_handle(State, fun barrel_p2p_nif:gossip_leave/1),
-    {reply, Answer, State#state{left = Left orelse Answer =:= ok andalso not Standalone}};
+    HasLeft = Left orelse Answer =:= ok andalso not Standalone,
+    _ = HasLeft andalso barrel_p2p_coordination:set_left(true),
+    {reply, Answer, State#state{left = HasLeft}};
 handle_call(joining, _From, #state{left = Left, name_lost = Lost, failed = Failed} = State) ->
     Why =
         case {Left, Lost} of
@@ -266,6 +269,7 @@ handle_call(_Request, _From, State) ->
 handle_cast(opened, State) ->
     {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)};
 handle_cast(closed, State) ->
+    ok = barrel_p2p_coordination:set_left(false),
     %% node() changes only when net_kernel has exited
     {noreply, State#state{handle = undefined, left = false, net_kernel = erlang:monitor(process, net_kernel)}};
 handle_cast(failed, State) ->
@@ -361,6 +365,7 @@ handle_restart(#state{unconfirmed = Old, present = Present} = State) ->
     Replied = reply_to_writers({error, closed}, State),
     ok = barrel_p2p_registry:gossip_started(),
     ok = barrel_p2p_entries:gossip_started(),
+    ok = barrel_p2p_coordination:refresh(),
     LastSeen =
         case lists:keymember(node_up, 1, maps:keys(Present)) of
             true -> erlang:monotonic_time(millisecond);
@@ -557,6 +562,7 @@ handle_event({peer_down, Name, Reason}, State) ->
     notify_down({peer_up, node_of(Name)}, Reason, State);
 handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Connected} = State) ->
     _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
+    ok = barrel_p2p_coordination:contact_joined(),
     State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)};
 handle_event({join_failed, Name, Reason}, #state{connected = Connected} = State) ->
     Known = State#state{connected = maps:remove(Name, Connected)},
@@ -565,6 +571,7 @@ handle_event({join_failed, Name, Reason}, #state{connected = Connected} = State)
         false -> notify({join_failed, node_of(Name), Reason}, log_join_failure(Name, Reason, Known))
     end;
 handle_event(name_lost, State) ->
+    ok = barrel_p2p_coordination:set_left(true),
     %% only join/1 rejoins from now on
     State#state{left = true, name_lost = true};
 handle_event({broadcast, Body}, State) ->
@@ -573,7 +580,10 @@ handle_event({broadcast, Body}, State) ->
 handle_event({info, Text}, State) ->
     barrel_p2p_log:report(debug, "gossip", #{event => Text}),
     State;
-handle_event(Event, State) when Event =:= joined; Event =:= left; element(1, Event) =:= partitioned ->
+handle_event(joined, #state{left = Left} = State) ->
+    ok = barrel_p2p_coordination:set_left(Left),
+    notify(joined, State);
+handle_event(Event, State) when Event =:= left; element(1, Event) =:= partitioned ->
     notify(Event, State);
 handle_event({disk, Disk}, State) ->
     ok = barrel_p2p_map_sup:set_disk(Disk),

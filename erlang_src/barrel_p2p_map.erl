@@ -27,6 +27,7 @@
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
+-export([request_remove/4, foreach/2]).
 -export([check/2, with_defaults/1, forward_event/1, gossip_started/1, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
@@ -44,6 +45,8 @@
     prune_on_peer_down => boolean(),
     %% stores the entries on the disk of this node
     persist => boolean(),
+    %% not for applications: the library has opened the map, and reports its disk errors
+    internal => true,
     %% from the published 0.1 API; ignored
     scan_ms => term()
 }.
@@ -188,6 +191,21 @@ unsubscribe(Name, Pid) ->
 %%%===================================================================
 %%% Internal exports
 %%%===================================================================
+
+%% @private Asynchronous {@link remove/2}. The reply is a message for `gen_server:check_response/3'. Does nothing if
+%% the map is not open.
+-spec request_remove(name(), key(), Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
+request_remove(Name, Key, Label, Requests) ->
+    case barrel_p2p_map_sup:find(Name) of
+        {ok, #{pid := Pid}} -> gen_server:send_request(Pid, {remove, barrel_p2p_key:encode(Key)}, Label, Requests);
+        error -> Requests
+    end.
+
+%% @private Calls `Fun' for each entry, without a copy of the whole map.
+-spec foreach(name(), fun((key(), value()) -> ok)) -> ok.
+foreach(Name, Fun) ->
+    _ = read(Name, fun(Table) -> ets:foldl(fun({Key, Value}, ok) -> Fun(Key, Value) end, ok, Table) end),
+    ok.
 
 %% @private Validates a map's name and options. Pure.
 -spec check(term(), term()) -> ok | {error, invalid_map_name | {invalid_option, term()}}.

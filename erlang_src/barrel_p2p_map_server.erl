@@ -438,6 +438,8 @@ start_replay(#state{hidden = Hidden} = State) ->
 %% Does not log `not_listening' (logged elsewhere), an error that a waiting caller gets, or a repetition.
 log_open_error(not_listening, State) ->
     State;
+log_open_error({disk, _}, #state{map = #map{options = #{internal := true}}} = State) ->
+    State;
 log_open_error(Reason, #state{openers = [_ | _]} = State) ->
     State#state{last_error = Reason};
 log_open_error(Reason, #state{last_error = Reason} = State) ->

@@ -18,7 +18,7 @@
 -behaviour(supervisor).
 
 %% API
--export([start_link/0, await_files/1, start_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
+-export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
 -export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0]).
 %% supervisor
@@ -76,6 +76,14 @@ start_map(Name, Options) ->
             await_open(Pid);
         {error, Reason} ->
             {error, Reason}
+    end.
+
+%% @doc Starts a map unless it is running. Like a configured map, it stays even if it fails to open.
+-spec keep_map(barrel_p2p_map:name(), barrel_p2p_map:options()) -> {ok, pid()} | {error, term()}.
+keep_map(Name, Options) ->
+    case supervisor:start_child(?MODULE, child(Name, Options)) of
+        {error, {already_started, Pid}} -> {ok, Pid};
+        Result -> Result
     end.
 
 is_disk_error({error, {disk, _}}) -> true;

@@ -11,7 +11,7 @@
 %% API
 -export([ready/0, format_reason/1]).
 %% Internal
--export([start_link/0]).
+-export([start_link/0, is_joining/0]).
 %% Internal, exported for tests
 -export([boot/1]).
 %% gen_server
@@ -44,6 +44,12 @@ ready() ->
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
+
+%% @private Whether a contact may still answer. Also `true' until this process has started.
+-spec is_joining() -> boolean().
+is_joining() ->
+    Reasons = contacts(),
+    lists:member(not_started, Reasons) orelse lists:member({dns, joining}, Reasons) orelse lists:keymember(joining, 1, Reasons).
 
 %% @doc Returns a readable text for a reason.
 -spec format_reason(reason()) -> binary().

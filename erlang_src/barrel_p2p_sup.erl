@@ -6,10 +6,11 @@
 %%% <pre>
 %%% barrel_p2p_sup (rest_for_one, owns the tables)
 %%%   barrel_p2p_map_sup       owns the map tables and supervises one server per map
+%%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to their owners
+%%%   barrel_p2p_coordination_sup  leadership, placement and reminders
 %%%   barrel_p2p_events        sends neighbour and member events to subscribers
 %%%   barrel_p2p_plumtree      sends broadcasts to subscribers
 %%%   barrel_p2p_registry      monitors local services and sends service events
-%%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to the scopes of groups
 %%%   barrel_p2p_gossip        applies the events of the gossip node to the tables
 %%%   barrel_p2p_addresses     chooses the addresses that this node announces
 %%%   barrel_p2p_dist_gc       closes idle channels
@@ -22,6 +23,7 @@
 %%% </pre>
 %%%
 %%% The maps come first, so that no other child's crash restarts them: no other process knows which maps exist.
+%%% Coordination is next, because its restart ends all candidacies.
 %%%
 %%% The endpoint is under {@link barrel_p2p_dist_sup}, because with this library's carrier it starts before the
 %%% application and outlives it.
@@ -29,13 +31,23 @@
 -behaviour(supervisor).
 
 %% API
--export([start_link/0]).
+-export([start_link/0, stop_coordination/0]).
 %% supervisor
 -export([init/1]).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
 start_link() ->
     supervisor:start_link({local, ?MODULE}, ?MODULE, []).
+
+%% @doc Ends the candidacies and releases the partitions of this node, for good.
+-spec stop_coordination() -> ok.
+stop_coordination() ->
+    try supervisor:terminate_child(?MODULE, barrel_p2p_coordination_sup) of
+        _ -> ok
+    catch
+        %% the application stops because this supervisor has exited
+        exit:{_, {gen_server, call, _}} -> ok
+    end.
 
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
@@ -46,12 +58,14 @@ init([]) ->
     ok = barrel_p2p_entries_table:create(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain:reset(),
+    ok = barrel_p2p_coordination:create_table(),
     Children = [
-        maps(),
+        supervisor(barrel_p2p_map_sup),
+        worker(barrel_p2p_entries),
+        supervisor(barrel_p2p_coordination_sup),
         worker(barrel_p2p_events),
         worker(barrel_p2p_plumtree),
         worker(barrel_p2p_registry),
-        worker(barrel_p2p_entries),
         worker(barrel_p2p_gossip),
         worker(barrel_p2p_addresses),
         worker(barrel_p2p_dist_gc),
@@ -60,12 +74,12 @@ init([]) ->
         worker(barrel_p2p_dns_contacts),
         worker(barrel_p2p_ready),
         worker(barrel_p2p_admin),
-        (worker(barrel_p2p_metrics_http))#{type => supervisor}
+        supervisor(barrel_p2p_metrics_http)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}}.
 
 worker(Module) ->
     #{id => Module, start => {Module, start_link, []}}.
 
-maps() ->
-    #{id => barrel_p2p_map_sup, start => {barrel_p2p_map_sup, start_link, []}, type => supervisor}.
+supervisor(Module) ->
+    (worker(Module))#{type => supervisor}.

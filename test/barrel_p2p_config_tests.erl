@@ -417,7 +417,6 @@ legacy_keys() ->
         reminder_data_dir,
         reminder_scan_ms,
         reminder_tombstone_ttl_ms,
-        ring_size,
         route_cache_sweep_period_ms,
         router_max_in_flight
     ].

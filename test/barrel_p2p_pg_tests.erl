@@ -6,9 +6,6 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
-%% The supervisor for the examples
--export([init/1]).
-
 -import(test_groups, [remote_pid/2, report/1, await/1, kill/1]).
 
 -define(PG, barrel_p2p_pg).
@@ -148,7 +145,7 @@ names_have_a_size_limit() ->
     ?assertEqual({[self()], []}, {?PG:get_members(First, g), ?PG:get_members(Second, g)}).
 
 a_node_has_as_many_memberships_as_documented() ->
-    ok = ?PG:join(s, g, lists:duplicate(65535, self())),
+    ok = ?PG:join(s, g, lists:duplicate(65534, self())),
     {Ref, []} = ?PG:monitor(s, h),
     ?assertEqual({error, full}, ?PG:join(s, h, [self(), self()])),
     ?assertEqual({[g], []}, {?PG:which_groups(s), mailbox()}),
@@ -278,22 +275,8 @@ the_command_lists_the_largest_groups_first() ->
     ?assertEqual({2, 2}, {memberships(local), memberships(remote)}).
 
 the_examples_of_the_manual_run() ->
-    {ok, Text} = file:read_file(filename:join([barrel_p2p_boundary_tests:project_root(), "docs", "groups.md"])),
-    {match, Examples} = re:run(Text, "```erlang\n(.*?)```", [global, dotall, {capture, [1], list}]),
-    {ok, Sup} = supervisor:start_link(?MODULE, []),
-    _ = [
-        begin
-            {ok, Tokens, _} = erl_scan:string(Example),
-            {ok, Expressions} = erl_parse:parse_exprs(Tokens),
-            {value, _, _} = erl_eval:exprs(Expressions, [{'MySupervisor', Sup}])
-        end
-     || [Example] <- Examples
-    ],
-    ?assertEqual({4, []}, {length(Examples), mailbox()}),
-    _ = [ok = gen_server:stop(Server) || Server <- [Sup, barrel_p2p_pg_scope:name(pg)]].
-
-init([]) ->
-    {ok, {#{}, []}}.
+    ?assertEqual({4, []}, {test_examples:run("docs/groups.md"), mailbox()}),
+    ok = gen_server:stop(barrel_p2p_pg_scope:name(pg)).
 
 scope() ->
     whereis(barrel_p2p_pg_scope:name(s)).

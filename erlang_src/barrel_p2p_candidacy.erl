@@ -1,0 +1,316 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The process of one local candidacy. It applies {@link barrel_p2p_election} after each change of the candidates,
+%%% holds the lease if there is a quorum, and notifies the candidate. It exits with the candidate.
+-module(barrel_p2p_candidacy).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/1, enter/1, resign/1, confirm_stopped/1, quorum_size/1]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-export_type([args/0]).
+
+-type args() :: #{
+    name := term(),
+    key := barrel_p2p_candidates:key(),
+    pid := pid(),
+    priority := integer(),
+    quorum := barrel_p2p_election:quorum(),
+    %% if present, a revoked candidate calls confirm_stopped/1 within this time
+    stop_ms => timeout(),
+    %% if there are other members, the candidate waits this long for candidacies that began at the same moment
+    delay_ms => non_neg_integer()
+}.
+
+%% Times are monotonic milliseconds.
+-record(state, {
+    args :: args(),
+    own :: barrel_p2p_election:candidate(),
+    %% the candidacy is in the table, and the candidate has the result of `enter/1'
+    entered = false :: boolean(),
+    not_before :: integer(),
+    %% since when this candidate has waited for its predecessor; `forced' after the time limit
+    awaiting :: integer() | forced | undefined,
+    lease :: barrel_p2p_lease:lease() | undefined,
+    next_request = 0 :: integer(),
+    timer :: reference() | undefined
+}).
+
+%% A term lasts 8 s, so six requests in a row may be lost.
+-define(REQUEST_MS, 1000).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec start_link(args()) -> {ok, pid()} | {error, term()}.
+start_link(Args) ->
+    gen_server:start_link(?MODULE, Args, []).
+
+%% @doc Publishes the candidacy, and takes office if it can at once. After an error the process exits.
+-spec enter(pid()) -> {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, full | {exists, Candidacy :: pid()}}.
+enter(Candidacy) ->
+    gen_server:call(Candidacy, enter, infinity).
+
+%% @doc Ends the candidacy without a message to the candidate, and waits for the exit of the process.
+-spec resign(pid()) -> ok.
+resign(Candidacy) ->
+    Monitor = erlang:monitor(process, Candidacy),
+    ok = gen_server:cast(Candidacy, resign),
+    receive
+        {'DOWN', Monitor, process, _, _} -> ok
+    end.
+
+%% @doc Reports that the work of a revoked candidate has ended, so that its successor may begin.
+-spec confirm_stopped(pid()) -> ok.
+confirm_stopped(Candidacy) ->
+    gen_server:cast(Candidacy, stopped).
+
+%% @doc Returns how many grants a quorum needs now.
+-spec quorum_size(majority | pos_integer()) -> pos_integer().
+quorum_size(majority) -> (barrel_p2p_directory:size() + 1) div 2 + 1;
+quorum_size(Size) -> Size.
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init(args()) -> {ok, #state{}}.
+init(#{key := Key, pid := Pid} = Args) ->
+    _ = process_flag(trap_exit, true),
+    _ = erlang:monitor(process, Pid),
+    Own = (maps:with([pid, priority, quorum], Args))#{
+        since => barrel_p2p_election:since(os:system_time(microsecond), barrel_p2p_candidates:others(Key)),
+        status => waiting,
+        fence => 0,
+        stop_ms => maps:get(stop_ms, Args, 0),
+        draining => barrel_p2p_drain:is_draining()
+    },
+    {ok, #state{args = Args, own = Own, not_before = now_ms() + maps:get(delay_ms, Args, 0)}}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {stop, normal, term(), #state{}}.
+handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
+    case barrel_p2p_candidates:add(Key, Own) of
+        ok ->
+            Entered = (evaluate(State))#state{entered = true},
+            case Entered#state.own of
+                #{status := leading, fence := Fence} -> {reply, {ok, {leader, Fence}}, Entered};
+                _ -> {reply, {ok, follower}, Entered}
+            end;
+        {error, _} = Error ->
+            {stop, normal, Error, State}
+    end;
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
+handle_cast(resign, State) ->
+    {stop, normal, State};
+handle_cast(stopped, #state{own = #{status := stopping}} = State) ->
+    {noreply, evaluate(release_lease(update(#{status => waiting}, State)))};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
+handle_info(changed, State) ->
+    {noreply, evaluate(State)};
+handle_info({timeout, Timer, evaluate}, #state{timer = Timer} = State) ->
+    {noreply, evaluate(State)};
+handle_info({barrel_p2p_grant, Grant}, #state{lease = Lease, own = #{status := Status, quorum := Quorum}} = State) when
+    Lease =/= undefined, Status =/= stopping
+->
+    {Outcome, Counted} = barrel_p2p_lease:handle_grant(now_ms(), Grant, quorum_size(Quorum), Lease),
+    {noreply, apply_outcome(Outcome, State#state{lease = Counted})};
+handle_info({'DOWN', _Monitor, process, Pid, _Reason}, #state{args = #{pid := Pid}} = State) ->
+    {stop, normal, State};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+%% The lease of a candidate that was not asked to stop is left to expire, because its work may still be running.
+-spec terminate(term(), #state{}) -> ok.
+terminate(Reason, #state{own = #{status := Status}} = State) ->
+    Ended =
+        case Status of
+            leading -> update(#{status => stopping}, State);
+            _ -> State
+        end,
+    _ = [notify(revoked, Ended) || Status =:= leading, Reason =/= normal],
+    _ = [release_lease(Ended) || Status =:= waiting orelse Reason =:= normal],
+    ok.
+
+%%%===================================================================
+%%% The election
+%%%===================================================================
+
+evaluate(#state{timer = Timer} = State) ->
+    _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
+    Current = update(#{draining => barrel_p2p_drain:is_draining()}, end_expired_lease(State#state{timer = undefined})),
+    apply_decision(decide(Current), Current).
+
+decide(#state{args = #{key := Key}, own = #{status := Status} = Own}) ->
+    case barrel_p2p_coordination:status() of
+        Outside when Outside =:= left, Status =:= leading -> step_down;
+        Outside when Outside =:= left orelse Outside =:= joining, Status =/= leading -> follow;
+        _ -> barrel_p2p_election:decide(Own, barrel_p2p_candidates:others(Key))
+    end.
+
+apply_decision(follow, #state{own = #{status := stopping}} = State) ->
+    State;
+apply_decision(follow, State) ->
+    release_lease(State#state{awaiting = undefined});
+apply_decision(stay, #state{lease = undefined} = State) ->
+    State;
+apply_decision(stay, State) ->
+    request_lease(State);
+apply_decision(raise_fence, State) ->
+    take_office_alone(raise_fence, State);
+apply_decision(step_down, State) ->
+    evaluate(step_down(State));
+apply_decision({await, _, _} = Decision, #state{awaiting = forced} = State) ->
+    campaign(Decision, State);
+apply_decision({await, _, _} = Decision, #state{awaiting = undefined} = State) ->
+    apply_decision(Decision, State#state{awaiting = now_ms()});
+apply_decision({await, _, infinity}, State) ->
+    release_lease(State);
+apply_decision({await, Nodes, Ms} = Decision, #state{awaiting = Since} = State) ->
+    case now_ms() >= Since + Ms of
+        true ->
+            ok = log_forced(Nodes, Ms, State),
+            campaign(Decision, State#state{awaiting = forced});
+        false ->
+            evaluate_at(Since + Ms, release_lease(State))
+    end;
+apply_decision(take_office, #state{not_before = NotBefore} = State) ->
+    case now_ms() < NotBefore andalso barrel_p2p_directory:members() =/= [] of
+        true -> evaluate_at(NotBefore, State);
+        false -> campaign(take_office, State#state{awaiting = undefined})
+    end.
+
+campaign(Decision, #state{own = #{quorum := none}} = State) ->
+    take_office_alone(Decision, State);
+campaign(_Decision, #state{lease = undefined} = State) ->
+    request_lease(State#state{lease = barrel_p2p_lease:new(erlang:unique_integer()), next_request = now_ms()});
+campaign(_Decision, State) ->
+    request_lease(State).
+
+%% The candidates may change while the fence is written, so the decision is checked afterwards.
+take_office_alone(Decision, #state{args = #{key := Key}, own = Own} = State) ->
+    Fence = barrel_p2p_fences:issue(barrel_p2p_election:highest_fence([Own | barrel_p2p_candidates:others(Key)])),
+    case decide(State) of
+        Decision -> take_office(Fence, State);
+        Changed -> apply_decision(Changed, State)
+    end.
+
+take_office(Fence, #state{args = #{name := Name}} = State) ->
+    Leading = update(#{status => leading, fence => Fence}, State#state{awaiting = undefined}),
+    ok = barrel_p2p_coordination:count(elections),
+    ok = barrel_p2p_log:report(info, "this node has become the leader", #{name => Name, fence => Fence}),
+    ok = notify({elected, Fence}, Leading),
+    Leading.
+
+step_down(#state{args = #{name := Name} = Args} = State) ->
+    Stopping = show(#{status => stopping}, State),
+    ok = barrel_p2p_log:report(info, "this node is no longer the leader", #{name => Name}),
+    ok = notify(revoked, Stopping),
+    case Args of
+        #{stop_ms := _} -> update(#{status => stopping}, State);
+        _ -> release_lease(update(#{status => waiting}, State))
+    end.
+
+%%%===================================================================
+%%% The lease
+%%%===================================================================
+
+request_lease(#state{args = #{key := Key}, lease = Lease, next_request = Next} = State) ->
+    case now_ms() of
+        Now when Now >= Next ->
+            ok = barrel_p2p_grantor:request(Key, barrel_p2p_lease:request(Now, Lease)),
+            request_lease(State#state{next_request = Now + ?REQUEST_MS});
+        _ ->
+            %% `undefined' compares greater than any number
+            evaluate_at(min(Next, barrel_p2p_lease:expiry(Lease)), State)
+    end.
+
+apply_outcome(none, State) ->
+    State;
+apply_outcome({learned, Highest}, #state{args = #{key := Key}, lease = Lease} = State) ->
+    Seen = barrel_p2p_election:highest_fence(barrel_p2p_candidates:others(Key)),
+    Proposed = barrel_p2p_lease:propose(barrel_p2p_fences:successor(max(Highest, Seen)), Lease),
+    evaluate(State#state{lease = Proposed, next_request = now_ms()});
+apply_outcome({acquired, Fence}, State) ->
+    evaluate(take_office(Fence, State));
+apply_outcome(renewed, State) ->
+    show(#{}, State).
+
+end_expired_lease(#state{lease = undefined} = State) ->
+    State;
+end_expired_lease(#state{lease = Lease, own = #{status := Status}} = State) ->
+    case barrel_p2p_lease:is_expired(now_ms(), Lease) of
+        true when Status =:= leading ->
+            Revoked = step_down(State),
+            ok = log_expired(Revoked),
+            Revoked;
+        true when Status =:= waiting ->
+            State#state{lease = undefined};
+        _ ->
+            State
+    end.
+
+release_lease(#state{lease = undefined} = State) ->
+    State;
+release_lease(#state{args = #{key := Key}} = State) ->
+    ok = barrel_p2p_grantor:release(Key),
+    State#state{lease = undefined}.
+
+%%%===================================================================
+%%% Output
+%%%===================================================================
+
+%% Changes the state of the candidate on all nodes.
+update(Changes, #state{args = #{key := Key}, own = Before} = State) ->
+    #state{own = Own} = Shown = show(Changes, State),
+    _ = Own =:= Before orelse barrel_p2p_candidates:publish(Key, Own),
+    Shown.
+
+%% Changes the state of the candidate on this node.
+show(Changes, #state{args = #{key := Key}, own = Before, lease = Lease} = State) ->
+    Own = maps:merge(Before, Changes),
+    Expiry =
+        case Lease =/= undefined andalso barrel_p2p_lease:expiry(Lease) of
+            Time when is_integer(Time) -> Time;
+            _ -> infinity
+        end,
+    ok = barrel_p2p_candidates:set_own(Key, Own, Expiry),
+    State#state{own = Own}.
+
+notify(_Event, #state{entered = false}) ->
+    ok;
+notify(Event, #state{args = #{name := Name, pid := Pid}}) ->
+    Pid ! {barrel_p2p_leader, Name, Event},
+    ok.
+
+log_forced(Nodes, Ms, #state{args = #{name := Name}}) ->
+    ok = barrel_p2p_coordination:count(forced_elections),
+    barrel_p2p_log:report(warning, "the former leader has not stopped in time, and this node takes over", #{
+        name => Name,
+        nodes => Nodes,
+        waited_ms => Ms,
+        remedy => <<"check whether those nodes are overloaded; only the fence protects a resource from both leaders">>
+    }).
+
+log_expired(#state{args = #{name := Name, quorum := Quorum}}) ->
+    ok = barrel_p2p_coordination:count(expired_leases),
+    barrel_p2p_log:report(warning, "the lease of a leader has expired", #{
+        name => Name,
+        quorum => quorum_size(Quorum),
+        remedy => <<"restore the connection to that many nodes; run barrel_p2p forget for a member that will not return">>
+    }).
+
+evaluate_at(Time, State) ->
+    State#state{timer = erlang:start_timer(Time, self(), evaluate, [{abs, true}])}.
+
+now_ms() ->
+    erlang:monotonic_time(millisecond).

@@ -1,0 +1,35 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Opens the persistent maps of fences and reminders. Runs in the caller.
+%%%
+%%% They are opened on first use, so a cluster that uses neither writes no file for them and does not sync them.
+-module(barrel_p2p_coordination_map).
+
+%% API
+-export([open/1, to_result/1]).
+
+%% @doc Opens a map, and waits until it has the entries of its file and of a first sync. If this node has no file, the
+%% map works in memory, so that the node still serves the entries of the others.
+-spec open(barrel_p2p_map:name()) -> {ok, pid()} | {error, term()}.
+open(Name) ->
+    case barrel_p2p_map_sup:keep_map(Name, barrel_p2p_map:with_defaults(#{persist => true, internal => true})) of
+        {ok, Pid} ->
+            _ = barrel_p2p_map_server:await_open(Pid),
+            %% Writes wait for the first sync, and the removal of an unknown key changes nothing.
+            _ = barrel_p2p_map:remove(Name, unknown),
+            {ok, Pid};
+        {error, _} = Error ->
+            Error
+    end.
+
+%% @doc Takes the result of an operation on such a map, and drops the disk error of a VM that is no member and has no
+%% configured directory. The unit tests of applications run in such VMs.
+-spec to_result(ok | {error, Reason}) -> ok | {error, Reason}.
+to_result({error, {disk, _}} = Error) ->
+    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse barrel_p2p_config:configured(barrel_p2p_map_data_dir) of
+        true -> Error;
+        false -> ok
+    end;
+to_result(Result) ->
+    Result.

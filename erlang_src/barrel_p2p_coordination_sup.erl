@@ -1,0 +1,51 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The supervisor of leadership, placement and reminders.
+%%%
+%%% <pre>
+%%% barrel_p2p_coordination_sup (rest_for_one)
+%%%   barrel_p2p_fences           keeps the highest fence on disk
+%%%   barrel_p2p_grantor          grants leases to the candidates of all nodes
+%%%   barrel_p2p_shard_server     acquires and releases partitions
+%%%   barrel_p2p_candidates       holds the candidates of all nodes
+%%%   barrel_p2p_candidacy_sup    one barrel_p2p_candidacy for each local candidate
+%%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
+%%%   barrel_p2p_coordination     ends the status `joining'
+%%% </pre>
+-module(barrel_p2p_coordination_sup).
+-behaviour(supervisor).
+
+%% API
+-export([start_link/0, start_candidacy/1]).
+%% supervisor
+-export([init/1]).
+
+-define(CANDIDACY_SUP, barrel_p2p_candidacy_sup).
+
+-spec start_link() -> supervisor:startlink_ret().
+start_link() ->
+    supervisor:start_link({local, ?MODULE}, ?MODULE, top).
+
+%% @doc Starts the process of a candidacy. Exits if the application is not running.
+-spec start_candidacy(barrel_p2p_candidacy:args()) -> supervisor:startchild_ret().
+start_candidacy(Args) ->
+    supervisor:start_child(?CANDIDACY_SUP, [Args]).
+
+-spec init(top | candidacies) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
+init(top) ->
+    Children = [
+        worker(barrel_p2p_fences),
+        worker(barrel_p2p_grantor),
+        worker(barrel_p2p_shard_server),
+        worker(barrel_p2p_candidates),
+        #{id => ?CANDIDACY_SUP, start => {supervisor, start_link, [{local, ?CANDIDACY_SUP}, ?MODULE, candidacies]}, type => supervisor},
+        worker(barrel_p2p_reminder_server),
+        worker(barrel_p2p_coordination)
+    ],
+    {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}};
+init(candidacies) ->
+    {ok, {#{strategy => simple_one_for_one}, [(worker(barrel_p2p_candidacy))#{restart => temporary}]}}.
+
+worker(Module) ->
+    #{id => Module, start => {Module, start_link, []}}.

@@ -1,0 +1,164 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Leadership: one process of the cluster leads under a name. docs/leadership.md has the rules.
+%%%
+%%% The functions run in the caller. Reads are ETS lookups. Each local candidate has a {@link barrel_p2p_candidacy}.
+-module(barrel_p2p_leader).
+
+%% API
+-export([lead/2, resign/1, leader/1, is_leader/1, fence/1, list/0]).
+%% Internal
+-export([check_options/1, enter/2]).
+
+-export_type([options/0, error/0, event/0, info/0]).
+
+-type fence() :: barrel_p2p_fences:fence().
+-type options() :: #{
+    %% the highest wins; a signed integer of 64 bits, 0 by default
+    priority => integer(),
+    %% the number of nodes that must grant a lease; `none' by default
+    quorum => barrel_p2p_election:quorum()
+}.
+-type error() :: already_candidate | {invalid_option, term()} | too_large | full | not_started.
+-type event() :: {barrel_p2p_leader, Name :: term(), {elected, fence()} | revoked}.
+-type info() :: #{
+    %% `hidden' if the name needs more atoms than `max_remote_atoms' allows
+    name := {ok, term()} | hidden,
+    leader := barrel_p2p_election:candidate() | undefined,
+    candidates := [barrel_p2p_election:candidate()]
+}.
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Makes the caller a candidate until it resigns or exits. It gets an {@type event()} for each later change.
+%%
+%% Errors: `already_candidate' if a process of this node is one, `too_large' if the name exceeds 59 KiB encoded,
+%% `full' if the registry has no room, `not_started' if the application is not running.
+-spec lead(Name :: term(), options()) -> {ok, {leader, fence()} | follower} | {error, error()}.
+lead(Name, Options) ->
+    case check_options(Options) of
+        ok ->
+            case enter(Name, Options) of
+                {ok, _Candidacy, Role} -> {ok, Role};
+                {error, _} = Error -> Error
+            end;
+        {error, _} = Error ->
+            Error
+    end.
+
+%% @doc Ends the candidacy of this node, if it has one. The candidate gets no `revoked' for it.
+-spec resign(Name :: term()) -> ok.
+resign(Name) ->
+    case find_own(Name) of
+        {ok, Candidacy, _} -> barrel_p2p_candidacy:resign(Candidacy);
+        error -> ok
+    end.
+
+%% @doc Returns the leader as this node sees it.
+-spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader}.
+leader(Name) ->
+    case find_leader([Candidate || {ok, Key} <- [barrel_p2p_candidates:key(Name)], Candidate <- candidates(Key)]) of
+        #{pid := Pid} -> {ok, node(Pid), Pid};
+        undefined -> {error, no_leader}
+    end.
+
+%% @doc Whether the candidate of this node leads.
+-spec is_leader(Name :: term()) -> boolean().
+is_leader(Name) ->
+    fence(Name) =/= {error, not_leader}.
+
+%% @doc Returns the fence of the current term, if the candidate of this node leads.
+-spec fence(Name :: term()) -> {ok, fence()} | {error, not_leader}.
+fence(Name) ->
+    case find_own(Name) of
+        {ok, _, #{status := leading, fence := Fence}} -> {ok, Fence};
+        _ -> {error, not_leader}
+    end.
+
+%% @doc Returns all names that have a candidate on a reachable node.
+-spec list() -> [info()].
+list() ->
+    [
+        #{name => decode_name(Key), leader => find_leader(Candidates), candidates => Candidates}
+     || Key <- barrel_p2p_candidates:keys(), [_ | _] = Candidates <- [candidates(Key)]
+    ].
+
+%%%===================================================================
+%%% Internal exports
+%%%===================================================================
+
+%% @private Returns the first invalid option.
+-spec check_options(term()) -> ok | {error, {invalid_option, term()}}.
+check_options(Options) when is_map(Options) ->
+    case [Option || Option <- maps:to_list(Options), not is_option(Option)] of
+        [] -> ok;
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end;
+check_options(Options) ->
+    {error, {invalid_option, Options}}.
+
+is_option({priority, Priority}) -> is_integer(Priority) andalso Priority >= -(1 bsl 63) andalso Priority < 1 bsl 63;
+is_option({quorum, Size}) when is_integer(Size) -> Size > 0 andalso Size < 1 bsl 32;
+is_option({quorum, Quorum}) -> Quorum =:= none orelse Quorum =:= majority;
+is_option(_) -> false.
+
+%% @private Like {@link lead/2}, with checked options from {@link barrel_p2p_candidacy:args()}. Also returns the
+%% process of the candidacy.
+-spec enter(Name :: term(), Options :: map()) -> {ok, Candidacy :: pid(), {leader, fence()} | follower} | {error, error()}.
+enter(Name, Options) ->
+    case barrel_p2p_candidates:key(Name) of
+        {ok, Key} ->
+            try
+                start_candidacy(maps:merge(#{name => Name, key => Key, pid => self(), priority => 0, quorum => none}, Options))
+            catch
+                exit:{_, {gen_server, call, _}} -> {error, not_started}
+            end;
+        {error, _} = Error ->
+            Error
+    end.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+start_candidacy(#{key := Key} = Args) ->
+    {ok, Candidacy} = barrel_p2p_coordination_sup:start_candidacy(Args),
+    case barrel_p2p_candidacy:enter(Candidacy) of
+        {ok, Role} ->
+            {ok, Candidacy, Role};
+        {error, {exists, Other}} ->
+            %% A supervisor can restart a candidate before its candidacy has handled the exit.
+            case [Pid || {ok, _, #{pid := Pid}} <- [barrel_p2p_candidates:find_own(Key)], is_process_alive(Pid)] of
+                [_] ->
+                    {error, already_candidate};
+                [] ->
+                    ok = barrel_p2p_candidacy:resign(Other),
+                    start_candidacy(Args)
+            end;
+        {error, full} = Error ->
+            Error
+    end.
+
+find_own(Name) ->
+    case barrel_p2p_candidates:key(Name) of
+        {ok, Key} -> barrel_p2p_candidates:find_own(Key);
+        {error, too_large} -> error
+    end.
+
+candidates(Key) ->
+    [Own || {ok, _, Own} <- [barrel_p2p_candidates:find_own(Key)]] ++ barrel_p2p_candidates:others(Key).
+
+find_leader(Candidates) ->
+    case barrel_p2p_election:leader(Candidates) of
+        {ok, Leader} -> Leader;
+        error -> undefined
+    end.
+
+decode_name(Key) ->
+    case barrel_p2p_key:decode(Key) of
+        {ok, Name, _} -> {ok, Name};
+        {error, _} -> hidden
+    end.
