@@ -25,6 +25,8 @@
     a_renamed_node_publishes_its_members_again/1
 ]).
 
+-import(six_nodes, [run/3, await_equal/4]).
+
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(PG, barrel_p2p_pg).
 %% Deadline for a change, including the detection of a failure on a loaded machine.
@@ -52,25 +54,13 @@ groups() ->
         ]}
     ].
 
-init_per_group(six, Config) ->
-    %% short periods, so that failures are detected in seconds
-    Env = [
-        {active_size, 3},
-        {shuffle_period, 1000},
-        {probe_period_ms, 1000},
-        {suspect_timeout_ms, 1000},
-        {keep_alive_ms, 500},
-        {idle_timeout_ms, 3000}
-    ],
-    Owner = spawn(timer, sleep, [infinity]),
-    {ok, Cluster} = ?CLUSTER:start(6, #{owner => Owner, dir => filename:join(?config(priv_dir, Config), "six"), env => Env}),
-    Nodes = ?CLUSTER:nodes(Cluster),
-    _ = [{ok, _} = ?CLUSTER:call(Cluster, Node, ?PG, start, [pg]) || Node <- Nodes],
-    [{cluster, Cluster}, {nodes, Nodes}, {owner, Owner} | Config].
+init_per_group(six, Before) ->
+    Config = six_nodes:start(Before),
+    _ = [{ok, _} = run(Config, Node, fun() -> ?PG:start(pg) end) || Node <- ?config(nodes, Config)],
+    Config.
 
 end_per_group(six, Config) ->
-    ok = ?CLUSTER:stop(?config(cluster, Config)),
-    exit(?config(owner, Config), kill).
+    six_nodes:stop(Config).
 
 %%%===================================================================
 %%% Six nodes
@@ -280,18 +270,6 @@ a_renamed_node_publishes_its_members_again(Config) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
-
-run(Config, Node, Fun) ->
-    ?CLUSTER:call(?config(cluster, Config), Node, Fun, []).
-
-await_equal(Config, Node, Fun, Expected) ->
-    Condition = fun() ->
-        case Fun() of
-            Expected -> true;
-            Other -> {found, Other}
-        end
-    end,
-    ?assertEqual(ok, ?CLUSTER:await(?config(cluster, Config), Node, Condition, ?WAIT_MS), {Node, expected, Expected}).
 
 await_members(Config, Nodes, Group, Members) ->
     _ = [await_equal(Config, Node, fun() -> lists:sort(?PG:get_members(Group)) end, lists:sort(Members)) || Node <- Nodes],

@@ -1,0 +1,45 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc A cluster that is larger than its active views and detects failures in seconds, shared by the cases of a suite.
+-module(six_nodes).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+-export([start/1, stop/1, run/3, await_equal/4]).
+
+%% Deadline for a change, including the detection of a failure on a loaded machine.
+-define(WAIT_MS, 120000).
+
+%% @doc Starts the cluster, and adds `cluster' and `nodes' to the configuration.
+start(Config) ->
+    Env = [
+        {active_size, 3},
+        {shuffle_period, 1000},
+        {probe_period_ms, 1000},
+        {suspect_timeout_ms, 1000},
+        {keep_alive_ms, 500},
+        {idle_timeout_ms, 3000}
+    ],
+    Owner = spawn(timer, sleep, [infinity]),
+    Dir = filename:join(?config(priv_dir, Config), "six" ++ integer_to_list(erlang:unique_integer([positive]))),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(6, #{owner => Owner, dir => Dir, env => Env}),
+    [{cluster, Cluster}, {nodes, barrel_p2p_test_cluster:nodes(Cluster)}, {owner, Owner} | Config].
+
+stop(Config) ->
+    ok = barrel_p2p_test_cluster:stop(?config(cluster, Config)),
+    exit(?config(owner, Config), kill).
+
+run(Config, Node, Fun) ->
+    barrel_p2p_test_cluster:call(?config(cluster, Config), Node, Fun, []).
+
+%% @doc Waits until `Fun' returns `Expected' on the node.
+await_equal(Config, Node, Fun, Expected) ->
+    Condition = fun() ->
+        case Fun() of
+            Expected -> true;
+            Other -> {found, Other}
+        end
+    end,
+    ?assertEqual(ok, barrel_p2p_test_cluster:await(?config(cluster, Config), Node, Condition, ?WAIT_MS), {Node, expected, Expected}).
