@@ -10,10 +10,12 @@
 -export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
 -export([
     a_clock_an_hour_ahead_does_no_harm_and_is_logged/1,
-    a_clock_an_hour_behind_does_no_harm/1
+    a_clock_an_hour_behind_does_no_harm/1,
+    fences_grow_after_a_leader_whose_clock_is_ahead/1,
+    a_candidate_whose_clock_is_behind_takes_no_office_away/1
 ]).
 %% on the nodes
--export([serve/1]).
+-export([serve/1, lead/0]).
 
 -define(WAIT_MS, 20000).
 -define(HOUR_MS, "3600000").
@@ -24,7 +26,9 @@ suite() ->
 all() ->
     [
         a_clock_an_hour_ahead_does_no_harm_and_is_logged,
-        a_clock_an_hour_behind_does_no_harm
+        a_clock_an_hour_behind_does_no_harm,
+        fences_grow_after_a_leader_whose_clock_is_ahead,
+        a_candidate_whose_clock_is_behind_takes_no_office_away
     ].
 
 init_per_suite(Config) ->
@@ -79,9 +83,37 @@ a_clock_an_hour_behind_does_no_harm(Config) ->
     _ = [?assertEqual(lists:sort(Nodes), call(Node, members, [])) || Node <- Nodes],
     ok.
 
+%% After the restart only the disk knows that the fences are ahead of the clock.
+fences_grow_after_a_leader_whose_clock_is_ahead(Config) ->
+    [A, B, Ahead] = start_three_nodes("clock:" ++ ?HOUR_MS, Config),
+    {ok, {leader, First}} = cluster:call(Ahead, ?MODULE, lead, []),
+    {ok, Second} = succeed(A, Ahead, fun() -> cluster:kill(Ahead) end),
+    _ = [cluster:kill(Node) || Node <- [A, B]],
+    A = cluster:restart(?config(cluster, Config), A),
+    {ok, {leader, Third}} = cluster:call(A, ?MODULE, lead, []),
+    ?assertEqual([First + 1, First + 2], [Second, Third]).
+
+a_candidate_whose_clock_is_behind_takes_no_office_away(Config) ->
+    [A, _B, Behind] = start_three_nodes("clock:-" ++ ?HOUR_MS, Config),
+    {ok, {leader, First}} = cluster:call(A, ?MODULE, lead, []),
+    {ok, Second} = succeed(Behind, A, fun() -> call(A, resign, [name]) end),
+    ?assertEqual(First + 1, Second).
+
+%% Starts a follower on `Node', ends the term of `Leader', and returns the next fence.
+succeed(Node, Leader, EndTerm) ->
+    cluster:await_equal(Node, fun() -> element(2, barrel_p2p:leader(name)) end, Leader, ?WAIT_MS),
+    {ok, follower} = cluster:call(Node, ?MODULE, lead, []),
+    ok = EndTerm(),
+    cluster:await(Node, {barrel_p2p, fence, [name]}, 3 * ?WAIT_MS).
+
 %%%===================================================================
 %%% On the nodes
 %%%===================================================================
+
+lead() ->
+    Caller = self(),
+    Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(name)}, timer:sleep(infinity) end),
+    receive {Pid, Role} -> Role end.
 
 serve(Name) ->
     Pid = spawn(fun() -> receive stop -> ok end end),

@@ -23,7 +23,7 @@ suite() ->
     [prove:timetrap(5, 60)].
 
 all() ->
-    [{group, six}].
+    [{group, six}, a_node_that_gets_its_name_late_takes_part, a_node_waits_for_its_contacts].
 
 groups() ->
     [
@@ -52,8 +52,8 @@ end_per_group(six, Config) ->
     six_nodes:stop(Config).
 
 end_per_testcase(_Case, Config) ->
-    case overlaps(terms(Config, quorum)) of
-        [] -> ok;
+    case lists:keymember(journal, 1, Config) andalso overlaps(terms(Config, quorum)) of
+        None when None =:= []; None =:= false -> ok;
         Overlaps -> {fail, {overlapping_leases_or_falling_fences, Overlaps}}
     end.
 
@@ -218,6 +218,60 @@ random_fault(Config, Round, MaxMs) ->
         end,
     _ = [begin ok = Step(), timer:sleep(rand:uniform(MaxMs)) end || Step <- [Begin, End]],
     Keys.
+
+%%%===================================================================
+%%% Other clusters
+%%%===================================================================
+
+a_node_that_gets_its_name_late_takes_part(Config) ->
+    with_cluster(Config, fun(Cluster, Journal) ->
+        [A, Ref] = cluster:parallel([
+            fun() -> cluster:start(Cluster, Name, #{start_app => true, nameless => Name =:= b}) end
+         || Name <- [a, b]
+        ]),
+        B = cluster:run(Ref, fun() ->
+            ok = coordination_node:start_candidate(Journal, name, #{}),
+            {ok, _} = net_kernel:start([b, shortnames]),
+            node()
+        end),
+        ok = cluster:call(Ref, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+        Leader = {ok, B, cluster:call(Ref, erlang, whereis, [name])},
+        _ = [cluster:await_equal(Node, {barrel_p2p, leader, [name]}, Leader, ?WAIT_MS) || Node <- [A, Ref]],
+        _ = [cluster:await_equal(Node, fun() -> lists:sort(barrel_p2p:owners(key, 3)) end, [A, B], ?WAIT_MS) || Node <- [A, Ref]],
+        ok = cluster:call(Ref, barrel_p2p, remind_after, [key, ?HOUR_MS, payload]),
+        cluster:await_equal(A, fun() -> map_get(stored, barrel_p2p_reminder:stats()) end, 1, ?WAIT_MS)
+    end).
+
+%% The contact is paused, so the join stays pending until the case resumes it.
+a_node_waits_for_its_contacts(Config) ->
+    with_cluster(Config, fun(Cluster, Journal) ->
+        A = cluster:start(Cluster, a, #{start_app => true}),
+        ok = cluster:call(A, coordination_node, start_candidate, [Journal, name, #{}]),
+        ok = cluster:signal(A, "STOP"),
+        B = cluster:start(Cluster, b, #{env => [{contact_nodes, [A]}, {auth_handshake_timeout, ?WAIT_MS}]}),
+        Joining = cluster:run(B, fun() ->
+            {ok, _} = application:ensure_all_started(barrel_p2p),
+            ok = coordination_node:start_candidate(Journal, name, #{}),
+            {barrel_p2p:leader(name), barrel_p2p:place(key)}
+        end),
+        ?assertEqual({{error, no_leader}, undefined}, Joining),
+        ok = cluster:signal(A, "CONT"),
+        cluster:await_equal(B, {barrel_p2p_coordination, status, []}, active, ?WAIT_MS),
+        ?assertMatch({ok, A, _}, cluster:call(B, barrel_p2p, leader, [name])),
+        %% the application revokes its leader when it stops
+        ok = cluster:call(A, application, stop, [barrel_p2p]),
+        cluster:await_equal(B, {barrel_p2p, is_leader, [name]}, true, ?WAIT_MS),
+        ?assertEqual(follower, cluster:call(A, coordination_node, role, [name])),
+        ?assertMatch(#{elections := 1}, cluster:call(B, barrel_p2p_coordination, counts, []))
+    end).
+
+with_cluster(Config, Fun) ->
+    Cluster = cluster:new(Config),
+    try
+        Fun(Cluster, filename:join(cluster:dir(Cluster), "journal"))
+    after
+        cluster:stop(Cluster)
+    end.
 
 %%%===================================================================
 %%% Steps

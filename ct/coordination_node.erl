@@ -9,7 +9,7 @@
 -module(coordination_node).
 -behaviour(gen_server).
 
--export([start/1, start_candidate/3, view/0, read_journal/1, start_child/2, start_child/3]).
+-export([start/1, start_candidate/3, view/0, role/1, read_journal/1, start_child/2, start_child/3]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -define(SAMPLE_MS, 50).
@@ -74,6 +74,7 @@ view() ->
         children => [Partition || {Partition, _} <- barrel_p2p_shard_children:which_children(whereis(shards))]
     }.
 
+%% @doc Returns the role of a candidate according to the messages that it has received.
 role(Name) ->
     Name ! {role, self()},
     receive

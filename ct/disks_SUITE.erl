@@ -15,6 +15,7 @@
 -export([
     a_full_disk_blocks_no_peer/1,
     a_read_only_disk_blocks_no_peer/1,
+    on_a_full_disk_a_node_leads_and_its_reminders_fire/1,
     a_node_does_not_start_on_a_full_disk_and_keeps_its_identity/1,
     a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity/1,
     losing_the_key_directory_loses_the_identity/1,
@@ -30,6 +31,7 @@ all() ->
     [
         a_full_disk_blocks_no_peer,
         a_read_only_disk_blocks_no_peer,
+        on_a_full_disk_a_node_leads_and_its_reminders_fire,
         a_node_does_not_start_on_a_full_disk_and_keeps_its_identity,
         a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity,
         losing_the_key_directory_loses_the_identity,
@@ -62,6 +64,23 @@ a_full_disk_blocks_no_peer(Config) ->
 
 a_read_only_disk_blocks_no_peer(Config) ->
     assert_peers_connect(Config, fun read_only/1, fun writable/1, "Read-only").
+
+on_a_full_disk_a_node_leads_and_its_reminders_fire(Config) ->
+    Disk = ?config(disk, Config),
+    fill(Disk),
+    Env = [{barrel_p2p_map_data_dir, filename:join(Disk, "maps")}],
+    A = cluster:start(?config(cluster, Config), a, #{start_app => true, env => Env}),
+    ?assertMatch({ok, {leader, _}}, cluster:call(A, barrel_p2p, lead, [name])),
+    _ = cluster:await_log(A, cluster:has_text(["fence of a leader cannot be kept", "No space left"]), ?WAIT_MS),
+    %% without its file the node cannot know the highest fence, so it must not answer for a lease
+    Learn = fun() -> gen_server:receive_response(barrel_p2p_fences:request(0, learn, gen_server:reqids_new()), ?WAIT_MS, true) end,
+    ?assertMatch({{reply, {error, {disk, _}}}, learn, _}, cluster:run(A, Learn)),
+    Remind = fun() ->
+        ok = barrel_p2p:subscribe_reminders(),
+        Result = barrel_p2p:remind(key, 0, payload),
+        receive {barrel_p2p_reminder, key, payload, _} -> Result end
+    end,
+    ?assertMatch({error, {disk, _}}, cluster:run(A, Remind)).
 
 assert_peers_connect(Config, Break, Repair, Words) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},

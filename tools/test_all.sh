@@ -153,12 +153,13 @@ eunit() {
     row eunit $((all - bad - ignored)) $((bad + cancelled)) "$ignored" $code $((SECONDS - from))
 }
 
-# Common Test waits most of the time, so it runs in four parts side by side, three of them in build
+# Common Test waits most of the time, so it runs in five parts side by side, four of them in build
 # directories of their own. Their suites are named here; all others are the first part.
 beside_ct=(
-    " carrier clusters deaths disks frozen liveness map_files maps newcomers ports races replica services "
-    " boot cli identity lifecycle membership metrics on_demand packaging relay replacement rotate streams "
-    " controller dns_contacts epmd lan mesh nat native_build netns path routers "
+    " carrier clusters deaths disks map_files maps ports races replica services "
+    " boot cli identity membership metrics on_demand packaging relay replacement rotate streams "
+    " controller dns_contacts epmd lan lifecycle mesh nat native_build netns path routers "
+    " coordination frozen groups liveness name_conflicts newcomers "
 )
 
 ct() {
