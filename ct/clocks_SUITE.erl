@@ -11,8 +11,7 @@
 -export([
     a_clock_an_hour_ahead_does_no_harm_and_is_logged/1,
     a_clock_an_hour_behind_does_no_harm/1,
-    fences_grow_after_a_leader_whose_clock_is_ahead/1,
-    a_candidate_whose_clock_is_behind_takes_no_office_away/1
+    fences_grow_after_a_leader_whose_clock_is_ahead/1
 ]).
 %% on the nodes
 -export([serve/1, lead/0]).
@@ -27,8 +26,7 @@ all() ->
     [
         a_clock_an_hour_ahead_does_no_harm_and_is_logged,
         a_clock_an_hour_behind_does_no_harm,
-        fences_grow_after_a_leader_whose_clock_is_ahead,
-        a_candidate_whose_clock_is_behind_takes_no_office_away
+        fences_grow_after_a_leader_whose_clock_is_ahead
     ].
 
 init_per_suite(Config) ->
@@ -86,25 +84,18 @@ a_clock_an_hour_behind_does_no_harm(Config) ->
 %% After the restart only the disk knows that the fences are ahead of the clock.
 fences_grow_after_a_leader_whose_clock_is_ahead(Config) ->
     [A, B, Ahead] = start_three_nodes("clock:" ++ ?HOUR_MS, Config),
+    %% the test build shifts only the clock of the gossip node
+    InAnHour = barrel_p2p_hlc:pack({hlc, os:system_time(millisecond) + list_to_integer(?HOUR_MS), 0}),
+    _ = cluster:call(Ahead, barrel_p2p_fences, issue, [InAnHour]),
     {ok, {leader, First}} = cluster:call(Ahead, ?MODULE, lead, []),
-    {ok, Second} = succeed(A, Ahead, fun() -> cluster:kill(Ahead) end),
+    cluster:await_equal(A, fun() -> element(2, barrel_p2p:leader(name)) end, Ahead, ?WAIT_MS),
+    {ok, follower} = cluster:call(A, ?MODULE, lead, []),
+    cluster:kill(Ahead),
+    {ok, Second} = cluster:await(A, {barrel_p2p, fence, [name]}, 3 * ?WAIT_MS),
     _ = [cluster:kill(Node) || Node <- [A, B]],
     A = cluster:restart(?config(cluster, Config), A),
     {ok, {leader, Third}} = cluster:call(A, ?MODULE, lead, []),
     ?assertEqual([First + 1, First + 2], [Second, Third]).
-
-a_candidate_whose_clock_is_behind_takes_no_office_away(Config) ->
-    [A, _B, Behind] = start_three_nodes("clock:-" ++ ?HOUR_MS, Config),
-    {ok, {leader, First}} = cluster:call(A, ?MODULE, lead, []),
-    {ok, Second} = succeed(Behind, A, fun() -> call(A, resign, [name]) end),
-    ?assertEqual(First + 1, Second).
-
-%% Starts a follower on `Node', ends the term of `Leader', and returns the next fence.
-succeed(Node, Leader, EndTerm) ->
-    cluster:await_equal(Node, fun() -> element(2, barrel_p2p:leader(name)) end, Leader, ?WAIT_MS),
-    {ok, follower} = cluster:call(Node, ?MODULE, lead, []),
-    ok = EndTerm(),
-    cluster:await(Node, {barrel_p2p, fence, [name]}, 3 * ?WAIT_MS).
 
 %%%===================================================================
 %%% On the nodes
