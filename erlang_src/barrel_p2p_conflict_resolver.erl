@@ -7,18 +7,18 @@
 %%% of date: the name has just moved, or the gossip node has restarted. So the resolver first asks each holder's
 %%% own node whether the entry is current, and the node of the loser asks about the winner again before the exit.
 %%%
-%%% The event goes directly to the nodes of both holders, and as a broadcast to the other members. They cannot
-%%% derive it from their tables, because the loser may be gone before its entry reaches them.
+%%% The event goes directly to the nodes of both holders, and as an internal broadcast to the other members. They
+%%% cannot derive it from their tables, because the loser may be gone before its entry reaches them.
 -module(barrel_p2p_conflict_resolver).
 
 -include("barrel_p2p.hrl").
 
 %% API
--export([start/3, subscribe/0, decode_broadcast/1]).
+-export([start/3, subscribe/0, handle_update/2, counts/0]).
 %% Internal: called from other nodes
 -export([is_current/2, evict/3]).
 %% Internal
--export([run/3]).
+-export([create_counters/0, run/3]).
 
 -export_type([event/0, outcome/0]).
 
@@ -29,7 +29,8 @@
 %% `outdated' and `no_answer' mean that nothing was reported, and that the conflict needs another attempt.
 -type outcome() :: {evicted, Loser :: holder()} | {kept, Older :: holder()} | outdated | {no_answer, node(), Reason :: term()}.
 
--define(TAG, {barrel_p2p, service_conflict}).
+-define(COUNTERS, {?MODULE, counters}).
+-define(COUNTED, [{kept, 1}, {resolved, 2}, {failed, 3}]).
 %% Long enough to open a channel, which `net_setuptime' limits to 7 s by default.
 -define(CALL_MS, 10000).
 %% The time limit of the user's function, as for a `gen_server:call/2'.
@@ -44,20 +45,40 @@
 start(Name, Older, Younger) ->
     element(2, spawn_monitor(?MODULE, run, [Name, Older, Younger])).
 
-%% @doc Subscribes the caller to the broadcasts of resolvers, see {@link decode_broadcast/1}.
--spec subscribe() -> ok.
+%% @doc Subscribes the caller to the broadcasts of resolvers. It must pass each `{barrel_p2p_entries, Update}' to
+%% {@link handle_update/2}. It needs no monitor if its supervisor restarts it with {@link barrel_p2p_entries}.
+-spec subscribe() -> barrel_p2p_entries:subscription().
 subscribe() ->
-    barrel_p2p_plumtree:subscribe(self(), ?TAG).
+    {ok, Subscription, Monitor} = barrel_p2p_entries:subscribe(space(), []),
+    true = erlang:demonitor(Monitor, [flush]),
+    Subscription.
 
-%% @doc Returns the event in a broadcast. Returns `[]' if it is malformed, or if this node gets the event directly.
--spec decode_broadcast(term()) -> [event()].
-decode_broadcast({?TAG, {Name, Older, Younger, Winner}}) when
-    node(Older) =/= node(), node(Younger) =/= node(), is_pid(Older), is_pid(Younger),
-    (Winner =:= Older orelse Winner =:= Younger orelse Winner =:= none)
-->
-    [event(barrel_p2p_key:normalize(Name), Older, Younger, Winner)];
-decode_broadcast(_Message) ->
-    [].
+%% @doc Acknowledges an update and returns its events, without malformed ones and those that this node gets directly.
+-spec handle_update(barrel_p2p_entries:update(), barrel_p2p_entries:subscription()) -> [event()].
+handle_update(Update, Subscription) ->
+    ok = barrel_p2p_entries:ack(Subscription),
+    [
+        event(barrel_p2p_key:normalize(Name), Older, Younger, Winner)
+     || {broadcast, Body} <- barrel_p2p_entries:to_events(Update, fun() -> [] end),
+        {ok, {Name, Older, Younger, Winner}} <- [barrel_p2p_term:decode(Body)],
+        is_pid(Older), is_pid(Younger), node(Older) =/= node(), node(Younger) =/= node(),
+        lists:member(Winner, [Older, Younger, none])
+    ].
+
+%% @doc Returns how many conflicts this node has decided since the VM started. `failed' counts failures of the function
+%% in `name_conflict'.
+-spec counts() -> [{kept | resolved | failed, non_neg_integer()}].
+counts() ->
+    Counters = persistent_term:get(?COUNTERS),
+    [{Result, counters:get(Counters, Index)} || {Result, Index} <- ?COUNTED].
+
+%% @private Creates the counters unless they exist.
+-spec create_counters() -> ok.
+create_counters() ->
+    case persistent_term:get(?COUNTERS, undefined) of
+        undefined -> persistent_term:put(?COUNTERS, counters:new(length(?COUNTED), []));
+        _ -> ok
+    end.
 
 %% @private Whether a process of this node is alive and still has this registration. A draining node has
 %% withdrawn its names, so they conflict with none.
@@ -105,6 +126,7 @@ call(Node, Function, Arguments, Ms) ->
 resolve(Name, {_, OlderPid} = Older, {_, YoungerPid} = Younger) ->
     Mode = barrel_p2p_config:get(name_conflict),
     Report = fun(Decision) ->
+        ok = count(Decision),
         log(Decision, #{name => Name, older => node(OlderPid), younger => node(YoungerPid), name_conflict => Mode}),
         notify(Name, OlderPid, YoungerPid, winner(Decision))
     end,
@@ -173,11 +195,18 @@ notify(Name, Older, Younger, Winner) ->
     ok = barrel_p2p_registry:notify_changes(Events),
     ok = erpc:cast(node(Older), barrel_p2p_registry, notify_changes, [Events]),
     %% A failure must not lead to another attempt, which would repeat the event on the holders' nodes.
-    try barrel_p2p_plumtree:broadcast(?TAG, {Name, Older, Younger, Winner}) of
-        _ -> ok
-    catch
-        exit:_GossipRestarts -> ok
-    end.
+    _ = barrel_p2p_entries:broadcast(space(), barrel_p2p_term:encode({Name, Older, Younger, Winner})),
+    ok.
+
+space() ->
+    barrel_p2p_entries:space(conflicts, <<>>).
+
+count(Decision) ->
+    counters:add(persistent_term:get(?COUNTERS), proplists:get_value(result(Decision), ?COUNTED), 1).
+
+result(keep) -> kept;
+result({winner, _}) -> resolved;
+result({failed, _}) -> failed.
 
 event(Name, Older, Younger, Winner) ->
     {service_conflict, Name, node(Younger), #{older => Older, younger => Younger, winner => Winner}}.

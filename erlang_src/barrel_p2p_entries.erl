@@ -26,7 +26,7 @@
 
 -export_type([kind/0, space/0, id/0, subscription/0, update/0, event/0, stats/0]).
 
--type kind() :: groups | leaders | placement | reminders.
+-type kind() :: groups | leaders | placement | reminders | conflicts.
 %% The common prefix of the keys and broadcasts of a space.
 -type space() :: binary().
 -type id() :: 0..16#ffffffffffffffff.
@@ -63,6 +63,8 @@
 
 %% Limit for a space's name and an encoded term. The gossip node allows 1 KiB more, for the number and a pid.
 -define(MAX_BYTES, 61440).
+%% The gossip node's limit for a broadcast. It holds the largest name of a service and three pids.
+-define(MAX_BROADCAST_BYTES, 65536).
 %% The limits of one node's log in the registry.
 -define(MAX_LOG_ENTRIES, 65536).
 -define(MAX_LOG_BYTES, 32 bsl 20).
@@ -87,7 +89,8 @@ space(Kind, Name) when byte_size(Name) < 65536 ->
 kind_byte(groups) -> 1;
 kind_byte(leaders) -> 2;
 kind_byte(placement) -> 3;
-kind_byte(reminders) -> 4.
+kind_byte(reminders) -> 4;
+kind_byte(conflicts) -> 5.
 
 %% @private
 -spec is_of_groups(space()) -> boolean().
@@ -148,11 +151,16 @@ check_size(Space, Term, Count) ->
     end.
 
 %% @doc Sends `Body' along the broadcast tree to the owners of the space on the other nodes. The errors are those of
-%% {@link barrel_p2p_plumtree:broadcast/2}, but the limit is 60 KiB.
+%% {@link barrel_p2p_plumtree:broadcast/2}, but the limit is 60 KiB for groups and 64 KiB otherwise.
 -spec broadcast(space(), Body :: iodata()) -> ok | {error, busy | too_large | not_listening}.
 broadcast(Space, Body) ->
+    Limit =
+        case is_of_groups(Space) of
+            true -> ?MAX_BYTES;
+            false -> ?MAX_BROADCAST_BYTES
+        end,
     case iolist_to_binary([Space, Body]) of
-        Bytes when byte_size(Bytes) > ?MAX_BYTES ->
+        Bytes when byte_size(Bytes) > Limit ->
             {error, too_large};
         Bytes ->
             try barrel_p2p_gossip:write(fun(Handle, Id) -> barrel_p2p_nif:gossip_broadcast_internal(Handle, Id, Bytes) end) of

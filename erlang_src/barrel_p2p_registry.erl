@@ -95,6 +95,7 @@
     subscribers = #{} :: #{pid() => {Monitor :: reference(), [filter_test()]}},
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
     conflicts = barrel_p2p_conflicts:new() :: barrel_p2p_conflicts:state(),
+    conflict_broadcasts :: barrel_p2p_entries:subscription(),
     %% this node is draining: its services are visible only locally
     withdrawn :: boolean()
 }).
@@ -299,9 +300,13 @@ compile(all) -> all.
 init([]) ->
     %% registrations survive a restart of this process
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
-    State = #state{requests = gen_server:reqids_new(), withdrawn = barrel_p2p_drain:is_draining()},
+    State = #state{
+        requests = gen_server:reqids_new(),
+        conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
+        withdrawn = barrel_p2p_drain:is_draining()
+    },
     _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
-    ok = barrel_p2p_conflict_resolver:subscribe(),
+    ok = barrel_p2p_conflict_resolver:create_counters(),
     {ok, lists:foldl(fun({Name, Pid}, S) -> restore_via(Name, Pid, add_name(Name, Pid, S)) end, State, Own)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
@@ -428,8 +433,8 @@ handle_other_info(retry_hidden, State) ->
     retry_hidden(),
     _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
     State;
-handle_other_info({plumtree_broadcast, Message}, State) ->
-    lists:foldl(fun notify_change/2, State, barrel_p2p_conflict_resolver:decode_broadcast(Message));
+handle_other_info({barrel_p2p_entries, Update}, #state{conflict_broadcasts = Subscription} = State) ->
+    lists:foldl(fun notify_change/2, State, barrel_p2p_conflict_resolver:handle_update(Update, Subscription));
 handle_other_info(Message, #state{conflicts = Conflicts} = State) ->
     State#state{conflicts = barrel_p2p_conflicts:handle_info(Message, Conflicts)}.
 

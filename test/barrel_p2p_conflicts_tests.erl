@@ -13,7 +13,6 @@
 
 -define(WAIT_MS, 10000).
 -define(KEY, <<"$barrel_p2p_via">>).
--define(TAG, {barrel_p2p, service_conflict}).
 
 conflicts_test_() ->
     Cases = [
@@ -157,10 +156,25 @@ only_a_well_formed_broadcast_becomes_an_event() ->
     [A, B] = [pid(Letter) || Letter <- "ab"],
     ok = barrel_p2p:subscribe_services(self(), {match, {cart, '_'}}),
     Ignored = [junk, {{cart, 1}, a, b, none}, {{cart, 1}, A, make_ref(), none}, {{cart, 1}, A, B, both}, {{cart, 1}, self(), B, none}],
-    [ok = barrel_p2p_plumtree:broadcast(?TAG, Payload) || Payload <- Ignored ++ [{filtered, A, B, A}, {{cart, 2}, A, B, A}]],
-    _ = sys:get_state(barrel_p2p_plumtree),
+    Bodies = [<<>>, <<131, 255>> | [term_to_binary(Term) || Term <- Ignored ++ [{filtered, A, B, A}, {{cart, 2}, A, B, A}]]],
+    Space = barrel_p2p_entries:space(conflicts, <<>>),
     Event = {service_conflict, {cart, 2}, b@h, #{older => A, younger => B, winner => A}},
-    ?assertEqual([Event], events()),
+    Check = fun() ->
+        test_groups:report([test_groups:entry_up(Space, a@h, 0, <<>>)]),
+        [test_groups:report([{internal_broadcast, <<Space/binary, Body/binary>>}]) || Body <- Bodies],
+        ?assertEqual(Event, receive {barrel_p2p_service_event, First} -> First after ?WAIT_MS -> late end),
+        ?assertEqual([], events())
+    end,
+    Check(),
+    %% the registry subscribes again when either process restarts
+    [
+        begin
+            _ = restart(Server),
+            ok = barrel_p2p:subscribe_services(self(), {match, {cart, '_'}}),
+            Check()
+        end
+     || Server <- [barrel_p2p_registry, barrel_p2p_entries]
+    ],
     ?assertMatch(
         [#{event := service_conflict, service := {cart, 2}, node := b@h}],
         barrel_p2p_admin_events:event({barrel_p2p_service_event, Event})
