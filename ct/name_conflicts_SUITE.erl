@@ -19,6 +19,7 @@
     oldest_leaves_one_holder_of_three_parts/1,
     a_function_chooses_the_winner_after_a_partition/1,
     every_node_gets_one_event_for_each_additional_holder/1,
+    a_conflict_is_counted_and_hidden_from_subscribers_of_all_tags/1,
     the_documented_function_merges_the_state_of_the_loser/1,
     a_failing_function_keeps_both_and_does_not_block_the_registry/1,
     a_loser_that_traps_exits_loses_only_the_name/1,
@@ -40,6 +41,7 @@ suite() ->
 all() ->
     [
         every_node_gets_one_event_for_each_additional_holder,
+        a_conflict_is_counted_and_hidden_from_subscribers_of_all_tags,
         the_documented_function_merges_the_state_of_the_loser,
         a_failing_function_keeps_both_and_does_not_block_the_registry,
         a_loser_that_traps_exits_loses_only_the_name,
@@ -155,6 +157,35 @@ every_node_gets_one_event_for_each_additional_holder(Config) ->
     ok = run(Config, D, fun() -> gen_server:stop(First) end),
     await_pids(Config, many, Others),
     assert_events(Config, Nodes, many, Events).
+
+%% The names have nearly the largest size, so that a name and its pids exceed 60 KiB.
+a_conflict_is_counted_and_hidden_from_subscribers_of_all_tags(Config) ->
+    [A, B | _] = Nodes = all_nodes(Config),
+    Observe = fun() ->
+        Pid = spawn(timer, sleep, [infinity]),
+        ok = barrel_p2p_plumtree:subscribe(Pid),
+        Pid
+    end,
+    Observers = [run(Config, Node, Observe) || Node <- Nodes],
+    Counts = fun() -> [run(Config, Node, fun() -> maps:get(barrel_p2p_name_conflicts_total, barrel_p2p_metrics:samples()) end) || Node <- [A, B]] end,
+    [OfA, OfB] = Counts(),
+    Conflict = fun(Mode) ->
+        set_mode(Config, Mode),
+        Name = {internal, {Mode, binary:copy(<<0>>, 61380)}},
+        [Older, Younger] = hold_in_order(Config, [A, B], Name),
+        [await(Config, Node, fun() -> lists:keymember(Name, 2, records({event, internal})) end) || Node <- Nodes],
+        event(Name, Older, Younger, maps:get(Mode, #{oldest => Older}, none))
+    end,
+    assert_events(Config, Nodes, internal, lists:map(Conflict, [keep, oldest, {missing, f}])),
+    ?assertEqual([OfA, [{Labels, Count + 1} || {Labels, Count} <- OfB]], Counts()),
+    ok = run(Config, B, fun() -> barrel_p2p_plumtree:broadcast(marker, 1) end),
+    [
+        begin
+            await(Config, node(Pid), fun() -> process_info(Pid, messages) =:= {messages, [{plumtree_broadcast, {marker, 1}}]} end),
+            true = run(Config, node(Pid), fun() -> exit(Pid, kill) end)
+        end
+     || Pid <- Observers
+    ].
 
 the_documented_function_merges_the_state_of_the_loser(Config) ->
     [A, B | _] = Nodes = all_nodes(Config),

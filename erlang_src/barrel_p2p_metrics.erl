@@ -52,6 +52,21 @@ catalogue() ->
         {barrel_p2p_group_unpublished, gauge, [], "local memberships that other nodes do not see, because the registry is full"},
         {barrel_p2p_group_joins_refused_total, counter, [], "joins for which the registry had no room"},
         {barrel_p2p_group_messages_dropped_total, counter, [], "messages from the broadcast tree that were dropped because their scope was too far behind"},
+        {barrel_p2p_name_conflicts_total, counter, [outcome], "conflicts of via names that this node has decided: kept, resolved, or failed if the function of name_conflict did"},
+        {barrel_p2p_leader_names, gauge, [state], "names that have a candidate on a reachable node: led or leaderless"},
+        {barrel_p2p_leader_candidacies, gauge, [status], "candidates of this node: leading, waiting or stopping"},
+        {barrel_p2p_leader_elections_total, counter, [], "terms that candidates of this node have begun"},
+        {barrel_p2p_leader_forced_elections_total, counter, [], "times that a candidate of this node stopped waiting for the former leader"},
+        {barrel_p2p_leader_expired_leases_total, counter, [], "terms on this node that ended because a quorum did not renew the lease"},
+        {barrel_p2p_partitions, gauge, [], "partitions that this node holds"},
+        {barrel_p2p_partition_nodes, gauge, [], "nodes among which the partitions are divided"},
+        {barrel_p2p_partition_size_mismatches, gauge, [], "reachable nodes with another ring_size"},
+        {barrel_p2p_partitions_acquired_total, counter, [], "partitions that this node has acquired"},
+        {barrel_p2p_partitions_forced_total, counter, [], "partitions that this node has acquired before the former owner released them"},
+        {barrel_p2p_reminders, gauge, [state], "pending reminders: stored are those of the cluster, owned those that this node has to fire"},
+        {barrel_p2p_reminder_subscribers, gauge, [], "subscribers to reminders on this node"},
+        {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
+        {barrel_p2p_reminders_fired_total, counter, [], "reminders that have fired on this node"},
         {barrel_p2p_map_entries, gauge, [map], "entries of a replicated map"},
         {barrel_p2p_map_removals, gauge, [map], "removals that a replicated map remembers"},
         {barrel_p2p_map_removals_forgotten_total, counter, [map], "removals forgotten before tombstone_ttl_ms, because there were too many"},
@@ -86,7 +101,9 @@ text() ->
 %% metric that is currently unavailable is missing or has no samples.
 -spec samples() -> #{Name :: atom() => [sample()]}.
 samples() ->
-    lists:foldl(fun maps:merge/2, #{}, [endpoint(), links(), trust(), members(), tree(), stores(), groups(), streams(), channels()]).
+    lists:foldl(fun maps:merge/2, #{}, [
+        endpoint(), links(), trust(), members(), tree(), stores(), groups(), leaders(), partitions(), reminders(), streams(), channels()
+    ]).
 
 %%%===================================================================
 %%% Sources
@@ -164,6 +181,7 @@ stores() ->
     #{
         barrel_p2p_sync_lag_seconds => [{[Store], Ms / 1000} || {Store, Ms} <- Lags],
         barrel_p2p_services => [{[shown], Names}, {[hidden], Hidden}],
+        barrel_p2p_name_conflicts_total => [{[Outcome], Count} || {Outcome, Count} <- barrel_p2p_conflict_resolver:counts()],
         barrel_p2p_map_entries => [
             {[Name], ets:info(Table, size)}
          || Name <- barrel_p2p_map_sup:names(), {ok, #{table := Table}} <- [barrel_p2p_map_sup:find(Name)]
@@ -194,6 +212,44 @@ groups() ->
         barrel_p2p_group_unpublished => [{[], Unpublished}],
         barrel_p2p_group_joins_refused_total => [{[], RefusedJoins}],
         barrel_p2p_group_messages_dropped_total => [{[], Dropped}]
+    }.
+
+%% Not `barrel_p2p_leader:list/0': it decodes the names, which creates atoms or counts a refusal at each request.
+leaders() ->
+    Names = [
+        {[Own || {ok, _, Own} <- [barrel_p2p_candidates:find_own(Key)]], barrel_p2p_candidates:others(Key)}
+     || Key <- barrel_p2p_candidates:keys()
+    ],
+    Led = length([1 || {Own, Others} <- Names, barrel_p2p_election:leader(Own ++ Others) =/= error]),
+    Statuses = [Status || {[#{status := Status}], _} <- Names],
+    #{elections := Elections, forced_elections := Forced, expired_leases := Expired} = barrel_p2p_coordination:counts(),
+    #{
+        barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
+        barrel_p2p_leader_candidacies => [{[S], length([1 || Status <- Statuses, Status =:= S])} || S <- [leading, waiting, stopping]],
+        barrel_p2p_leader_elections_total => [{[], Elections}],
+        barrel_p2p_leader_forced_elections_total => [{[], Forced}],
+        barrel_p2p_leader_expired_leases_total => [{[], Expired}]
+    }.
+
+partitions() ->
+    #{held := Held, nodes := Nodes, other_sizes := OtherSizes} = barrel_p2p_shard:info(),
+    #{acquired_partitions := Acquired, forced_partitions := Forced} = barrel_p2p_coordination:counts(),
+    #{
+        barrel_p2p_partitions => [{[], length(Held)}],
+        barrel_p2p_partition_nodes => [{[], length(Nodes)}],
+        barrel_p2p_partition_size_mismatches => [{[], length(OtherSizes)}],
+        barrel_p2p_partitions_acquired_total => [{[], Acquired}],
+        barrel_p2p_partitions_forced_total => [{[], Forced}]
+    }.
+
+reminders() ->
+    #{stored := Stored, owned := Owned, next_at := Next, subscribers := Subscribers} = barrel_p2p_reminder:stats(),
+    OverdueMs = lists:max([0 | [os:system_time(millisecond) - Next || Next =/= undefined]]),
+    #{
+        barrel_p2p_reminders => [{[stored], Stored}, {[owned], Owned}],
+        barrel_p2p_reminder_subscribers => [{[], Subscribers}],
+        barrel_p2p_reminder_overdue_seconds => [{[], OverdueMs / 1000}],
+        barrel_p2p_reminders_fired_total => [{[], maps:get(fired_reminders, barrel_p2p_coordination:counts())}]
     }.
 
 streams() ->
