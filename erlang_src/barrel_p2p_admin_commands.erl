@@ -20,8 +20,8 @@
 %% How the tool parses an argument, see barrel_p2p_cli:argument/2.
 -type argument() :: node | name | endpoint | key | module | function | arguments.
 %% How the tool prints a result: a map or list of maps with these keys first, a binary verbatim, any term,
-%% or a special format.
--type shape() :: [atom()] | text | term | findings | shell.
+%% or a special format. `table' is a map with a list of rows under `Key', which is printed before the other keys.
+-type shape() :: [atom()] | {table, Key :: atom(), Columns :: [atom()]} | text | term | findings | shell.
 -type answer() ::
     {ok, Data :: term()}
     %% the command ran, and the result is negative
@@ -54,6 +54,12 @@ table() ->
         {"groups", [{optional, name}], [scope, group, members, local, nodes],
             fun barrel_p2p_admin_state:groups/2,
             "process groups, the largest first, or those called NAME"},
+        {"leaders", [{optional, name}], [name, leader, fence, quorum, candidates],
+            fun barrel_p2p_admin_state:leaders/2,
+            "names that have candidates, and their leaders; or those called NAME"},
+        {"reminders", [{number, limit}], {table, next, [key, time, owner, payload]},
+            fun barrel_p2p_admin_reminders:reminders/2,
+            "the next N reminders of the cluster (default 20), and their total"},
         {"maps", [], [name, entries, persist, removals],
             fun barrel_p2p_admin_state:maps/2,
             "the replicated maps of this node"},

@@ -7,11 +7,11 @@
 -include("barrel_p2p.hrl").
 
 %% Commands
--export([status/2, members/2, views/2, services/2, groups/2, maps/2, streams/2, metrics/2, doctor/2]).
+-export([status/2, members/2, views/2, services/2, groups/2, leaders/2, maps/2, streams/2, metrics/2, doctor/2]).
 %% Internal
 -export([carrier/0]).
 
-%% Service names or groups per part of the reply.
+%% Service names, groups or leaders per part of the reply.
 -define(ROWS_PER_PART, 500).
 
 -spec status([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
@@ -136,6 +136,29 @@ group_rows() ->
         #{scope => Scope, group => Group, members => -Negated, local => Local, nodes => Nodes}
      || {Negated, Scope, Group, Local, Nodes} <- lists:sort(Sizes)
     ].
+
+%% @doc Lists the names that have candidates. The quorum is that of the leader, or else of the first candidate.
+-spec leaders([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+leaders([], _) ->
+    {rows, in_parts(leader_rows(barrel_p2p_leader:list()))};
+leaders([Text], _) ->
+    Term = parse_term(Text),
+    case [Info || #{name := {ok, Name}} = Info <- barrel_p2p_leader:list(), {ok, Name} =:= Term orelse prints_as(Name, Text)] of
+        [] -> {failed, []};
+        Infos -> {ok, leader_rows(Infos)}
+    end.
+
+leader_rows(Infos) ->
+    Sorted = lists:keysort(1, [{Name, Info} || #{name := Name} = Info <- Infos]),
+    [maps:merge(name_cells(Name), leader_cells(Info)) || {Name, Info} <- Sorted].
+
+name_cells({ok, Name}) -> #{name => Name, hidden => false};
+name_cells(hidden) -> #{name => undefined, hidden => true}.
+
+leader_cells(#{leader := #{pid := Pid, fence := Fence, quorum := Quorum}, candidates := Candidates}) ->
+    #{leader => node(Pid), fence => Fence, quorum => Quorum, candidates => length(Candidates)};
+leader_cells(#{leader := undefined, candidates := [#{quorum := Quorum} | _] = Candidates}) ->
+    #{leader => undefined, fence => undefined, quorum => Quorum, candidates => length(Candidates)}.
 
 in_parts(Rows) ->
     fun() ->

@@ -1,11 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Converts node names, keys and addresses to and from the text that operators use.
+%%% @doc Converts node names, keys, addresses and terms to and from the text that operators use.
 -module(barrel_p2p_admin_text).
 
 %% API
--export([node_of/1, fingerprint/1, address/1]).
+-export([node_of/1, fingerprint/1, address/1, short_term/1]).
+
+%% Enough to recognize a term, and two of them fit a wide terminal.
+-define(MAX_TERM_CHARS, 80).
 
 %% @doc Converts a node name to an atom. Creating an atom is safe, because the operator controls this node anyway.
 -spec node_of(Name :: binary()) -> node().
@@ -23,3 +26,13 @@ address({Ip, Port}) when tuple_size(Ip) =:= 8 ->
     iolist_to_binary(["[", inet:ntoa(Ip), "]:", integer_to_list(Port)]);
 address({Ip, Port}) ->
     iolist_to_binary([inet:ntoa(Ip), ":", integer_to_list(Port)]).
+
+%% @doc Formats a term in Erlang syntax, on one line of at most 80 characters. `...' marks what was cut.
+-spec short_term(term()) -> binary().
+short_term(Term) ->
+    %% `chars_limit' is approximate, and does not cut atoms and numbers
+    Line = barrel_p2p_text:line(io_lib:format("~0tp", [Term], [{chars_limit, 2 * ?MAX_TERM_CHARS}])),
+    case length(Line) > ?MAX_TERM_CHARS of
+        true -> unicode:characters_to_binary([lists:sublist(Line, ?MAX_TERM_CHARS - 3), "..."]);
+        false -> unicode:characters_to_binary(Line)
+    end.

@@ -65,9 +65,9 @@ run(Name, Arguments, Shape, #{node := Node, timeout := Timeout} = Options) ->
             ?EXIT_NO_NODE
     end.
 
-%% The lists of services and groups can be very long, so they are requested in parts. An older node ignores the
-%% timeout of `services' and sends a single reply.
-request_time(Name, Timeout) when Name =:= "services"; Name =:= "groups" -> {Timeout, parts};
+%% The lists of services, groups and leaders can be very long, so they are requested in parts. An older node ignores
+%% the timeout of `services' and sends a single reply.
+request_time(Name, Timeout) when Name =:= "services"; Name =:= "groups"; Name =:= "leaders" -> {Timeout, parts};
 request_time(_Name, Timeout) -> Timeout.
 
 handle_reply(Socket, Wait, Shape, Options) ->

@@ -29,6 +29,8 @@ text(findings, Findings) ->
         [atom_to_list(Level), ": ", barrel_p2p_text:line(What), "\n    ", barrel_p2p_text:line(Remedy), "\n"]
      || #{level := Level, what := What, remedy := Remedy} <- Findings
     ];
+text({table, Key, Columns}, Map) ->
+    [text(Columns, maps:get(Key, Map)), "\n", text([], maps:remove(Key, Map))];
 text({event, Columns}, Event) ->
     [lists:join("  ", [cell(maps:get(Column, Event)) || Column <- Columns, is_map_key(Column, Event)]), "\n"];
 text(Columns, Map) when is_map(Map) ->

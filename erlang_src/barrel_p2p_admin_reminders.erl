@@ -1,0 +1,45 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The admin command that lists reminders. Runs in the command's process, and does not open the map of reminders.
+-module(barrel_p2p_admin_reminders).
+
+%% Commands
+-export([reminders/2]).
+
+-define(DEFAULT_LIMIT, 20).
+%% The rows are sent in one reply.
+-define(MAX_LIMIT, 1000).
+%% The end of the year 9999, in milliseconds since 1970.
+-define(MAX_DATE_MS, 253402300799999).
+
+%% @doc Lists the earliest reminders of the cluster, with shortened keys and payloads, and their total.
+-spec reminders([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+reminders([], Timeout) ->
+    reminders([#{limit => ?DEFAULT_LIMIT}], Timeout);
+reminders([#{limit := Limit}], _) when Limit > ?MAX_LIMIT ->
+    {error, io_lib:format("--limit is at most ~b; barrel_p2p_reminder:list/1 returns more", [?MAX_LIMIT])};
+reminders([#{limit := Limit}], _) ->
+    case barrel_p2p_map_sup:find(barrel_p2p_reminder:map()) of
+        {ok, _} ->
+            Rows = [row(Reminder) || Reminder <- barrel_p2p_reminder:list(Limit)],
+            {ok, #{next => Rows, total => maps:get(stored, barrel_p2p_reminder:stats())}};
+        error ->
+            Note = <<"no reachable node has used reminders since it started; any on disk appear when a process subscribes or sets one">>,
+            {ok, #{next => [], total => undefined, note => Note}}
+    end.
+
+row(#{key := Key, at := At, payload := Payload, fence := Fence}) ->
+    #{
+        key => barrel_p2p_admin_text:short_term(Key),
+        time => format_time(At),
+        at_ms => At,
+        owner => barrel_p2p_shard:place(Key),
+        payload => barrel_p2p_admin_text:short_term(Payload),
+        fence => Fence
+    }.
+
+format_time(Ms) when Ms >= 0, Ms =< ?MAX_DATE_MS ->
+    list_to_binary(calendar:system_time_to_rfc3339(Ms, [{unit, millisecond}, {offset, "Z"}]));
+format_time(Ms) ->
+    <<(integer_to_binary(Ms))/binary, " ms">>.
