@@ -20,6 +20,7 @@
     a_long_answer_is_written_part_by_part/1,
     a_shell_opens_on_another_node_and_shows_no_cookie/1,
     the_doctor_names_what_is_wrong_and_its_remedy/1,
+    the_doctor_awaits_an_election_and_names_a_missing_quorum/1,
     a_node_that_lost_its_port_reports_it/1,
     a_node_that_lost_its_endpoint_file_writes_it_again/1,
     a_node_is_found_wherever_its_socket_is/1,
@@ -52,6 +53,7 @@ all() ->
         a_long_answer_is_written_part_by_part,
         a_shell_opens_on_another_node_and_shows_no_cookie,
         the_doctor_names_what_is_wrong_and_its_remedy,
+        the_doctor_awaits_an_election_and_names_a_missing_quorum,
         a_node_that_lost_its_port_reports_it,
         a_node_that_lost_its_endpoint_file_writes_it_again,
         a_node_is_found_wherever_its_socket_is,
@@ -103,6 +105,10 @@ every_command_has_text_and_json_output(Config) ->
     [NameA, NameB] = [atom_to_list(Node) || Node <- [A, B]],
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     _ = [cluster:await(N, fun() -> length(barrel_p2p:members()) =:= 2 end, ?WAIT_MS) || N <- [A, B]],
+    _ = start_candidate(A, billing, #{}),
+    cluster:await(A, fun() -> barrel_p2p:is_leader(billing) end, ?WAIT_MS),
+    assert_command(Config, ["reminders", "--node", "a"], ?DONE, "note +no reachable node has used reminders.*total +-"),
+    ok = cluster:call(A, barrel_p2p, remind, [{invoice, 7}, 4102444800000, overdue]),
     Rows = [
         %% arguments, exit code, pattern for the text output, pattern for the JSON output
         {["join", NameB], ?DONE, "joined +" ++ NameB, "{\"joined\":\"" ++ NameB ++ "\"}"},
@@ -113,6 +119,10 @@ every_command_has_text_and_json_output(Config) ->
         {["services", "absent"], ?NO, "NAME", "\\[\\]"},
         {["groups"], ?DONE, "chat +lobby +1 +1 +1", "\"group\":\"lobby\""},
         {["groups", "absent"], ?NO, "SCOPE", "\\[\\]"},
+        {["leaders"], ?DONE, "billing +" ++ NameA ++ " +\\d+ +none +1\n", "\"leader\":\"" ++ NameA ++ "\",\"name\":\"billing\""},
+        {["leaders", "absent"], ?NO, "LEADER", "\\[\\]"},
+        {["reminders"], ?DONE, "{invoice,7} +2100-01-01T00:00:00.000Z +[ab]@\\S+ +overdue\n\ntotal +1\n", "\"at_ms\":4102444800000.*\"total\":1}"},
+        {["reminders", "--limit", "1001"], ?NO, "at most 1000", "at most 1000"},
         {["maps"], ?DONE, "users +0 +false", "\"entries\":0"},
         {["streams"], ?DONE, "files +" ++ NameB, "\"tag\":\"files\""},
         {["metrics"], ?DONE, "barrel_p2p_members{status=\"up\"} 1\n", "barrel_p2p_members"},
@@ -244,6 +254,17 @@ the_doctor_names_what_is_wrong_and_its_remedy(Config) ->
     assert_command(Config, ["doctor"], ?NO, "connect_all is true.*connect_all false"),
     assert_command(Config, ["doctor"], ?NO, "secret key can be read.*chmod 600 "),
     assert_command(Config, ["doctor", "--json"], ?NO, "\"id\":\"directory_writable\"").
+
+%% The election with a quorum lasts until the second node has run for 12 s.
+the_doctor_awaits_an_election_and_names_a_missing_quorum(Config) ->
+    A = start(Config, a, #{}),
+    _ = start_candidate(A, ledger, #{quorum => 2}),
+    assert_command(Config, ["doctor"], ?NO, "no leader for ledger, because the quorum needs 2 nodes.*start or reconnect"),
+    B = start(Config, b, #{}),
+    ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    cluster:await(A, fun() -> lists:member(B, maps:get(participants, barrel_p2p_shard:info())) end, ?WAIT_MS),
+    assert_command(Config, ["doctor", "--node", "a"], ?DONE, "nothing is wrong"),
+    ?assert(cluster:call(A, barrel_p2p, is_leader, [ledger])).
 
 a_node_that_lost_its_port_reports_it(Config) ->
     Port = cluster:free_port(),
@@ -449,6 +470,13 @@ start(Config, Name, Options) ->
     Node = cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)),
     _ = cluster:call(Node, sys, get_state, [barrel_p2p_admin]),
     Node.
+
+start_candidate(Node, Name, Options) ->
+    cluster:run(Node, fun() ->
+        Caller = self(),
+        Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(Name, Options)}, timer:sleep(infinity) end),
+        receive {Pid, {ok, _}} -> Pid end
+    end).
 
 %% Sends the `monitor' command without starting the tool.
 monitor_events(File) ->

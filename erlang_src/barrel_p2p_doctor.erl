@@ -32,12 +32,16 @@ subjects() ->
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_terms,
         barrel_p2p_doctor_groups,
+        barrel_p2p_doctor_leaders,
+        barrel_p2p_doctor_placement,
+        barrel_p2p_doctor_reminders,
         barrel_p2p_doctor_neighbours,
         barrel_p2p_doctor_mesh,
         barrel_p2p_doctor_trust
     ].
 
-%% @doc Collects the data. Takes a few seconds if addresses or neighbours do not answer.
+%% @doc Collects the data. Takes a few seconds if addresses or neighbours do not answer, and up to 20 s more during
+%% an election.
 -spec facts() -> facts().
 facts() ->
     #{

@@ -4,6 +4,7 @@
 %%% @doc Findings about this node and its neighbours: reachability, clocks and versions.
 %%%
 %%% Neighbours are queried over distribution. A node with another carrier or without neighbours is examined alone.
+%%% Clocks are also compared with other members, because each of them owns reminders.
 -module(barrel_p2p_doctor_neighbours).
 
 -behaviour(barrel_p2p_finding).
@@ -23,7 +24,7 @@
     left_out := [barrel_p2p_discovery:address()],
     %% where peers see this node, if it is behind a NAT
     outside := [barrel_p2p_discovery:address()],
-    %% the minimum offset of each neighbour's clock in milliseconds; positive if it is ahead
+    %% the minimum offset of each queried member's clock in milliseconds; positive if it is ahead
     clocks := [{node(), integer()}],
     max_clock_drift_ms := pos_integer(),
     versions := [{node(), Version :: string()}],
@@ -32,13 +33,17 @@
 }.
 
 -define(CALL_TIMEOUT_MS, 5000).
+%% The members besides the neighbours whose clock is read. Each needs a channel.
+-define(MAX_OTHER_CLOCKS, 32).
 
 %% @doc Queries the neighbours. Takes a few seconds if one does not answer.
 -spec facts() -> facts().
 facts() ->
     Neighbours = barrel_p2p:active_view(),
-    Requests = [{Node, erpc:send_request(node(), ?MODULE, query_neighbour, [Node])} || Node <- Neighbours],
-    Answers = [{Node, erpc:receive_response(Request)} || {Node, Request} <- Requests],
+    Others = lists:sublist(lists:sort(barrel_p2p_directory:members()) -- Neighbours, ?MAX_OTHER_CLOCKS),
+    Requests = [{Node, erpc:send_request(node(), ?MODULE, query_neighbour, [Node])} || Node <- Neighbours ++ Others],
+    All = [{Node, erpc:receive_response(Request)} || {Node, Request} <- Requests],
+    Answers = lists:sublist(All, length(Neighbours)),
     {ok, Version} = application:get_key(barrel_p2p, vsn),
     #{
         node => node(),
@@ -49,7 +54,7 @@ facts() ->
             end,
         left_out => barrel_p2p_addresses:left_out(),
         outside => barrel_p2p_addresses:outside(),
-        clocks => [{Node, Ahead} || {Node, {Ahead, _}} <- Answers],
+        clocks => [{Node, Ahead} || {Node, {Ahead, _}} <- All],
         max_clock_drift_ms => barrel_p2p_config:get(max_clock_drift_ms),
         versions => [{node(), Version} | [{Node, Theirs} || {Node, {_, Theirs}} <- Answers]],
         silent => [Node || {Node, silent} <- Answers]
@@ -124,17 +129,35 @@ silent(#{silent := Silent}) ->
      || Node <- Silent
     ].
 
+%% If most of the compared nodes differ from this one in the same direction, the clock of this node is the wrong one.
 clocks_agree(#{clocks := Clocks, max_clock_drift_ms := Max}) ->
-    [
-        barrel_p2p_finding:new(
-            clock_skew,
-            warning,
-            io_lib:format("the clock of ~ts differs by ~b ms or more", [Node, abs(Ahead)]),
-            "run NTP on both machines: the newest value of a map is decided by clocks",
-            #{neighbour => Node, ahead_ms => Ahead}
-        )
-     || {Node, Ahead} <- Clocks, abs(Ahead) > Max
-    ].
+    Ahead = [Clock || {_, Ms} = Clock <- Clocks, Ms > Max],
+    Behind = [Clock || {_, Ms} = Clock <- Clocks, Ms < -Max],
+    Half = (length(Clocks) + 1) div 2,
+    if
+        length(Ahead) > Half -> [own_clock("behind", Ahead)];
+        length(Behind) > Half -> [own_clock("ahead of", Behind)];
+        true -> [other_clock(Node, Ms) || {Node, Ms} <- Ahead ++ Behind]
+    end.
+
+own_clock(Direction, Clocks) ->
+    {Ms, Theirs} = lists:min([{abs(Ahead), Ahead} || {_, Ahead} <- Clocks]),
+    barrel_p2p_finding:new(
+        own_clock_skew,
+        warning,
+        io_lib:format("the clock of this node is ~ts those of ~b other nodes by ~b ms or more", [Direction, length(Clocks), Ms]),
+        "run NTP on this machine: clocks decide the newest value of a map, and when reminders fire",
+        #{ahead_ms => -Theirs}
+    ).
+
+other_clock(Node, Ahead) ->
+    barrel_p2p_finding:new(
+        clock_skew,
+        warning,
+        io_lib:format("the clock of ~ts differs by ~b ms or more", [Node, abs(Ahead)]),
+        "run NTP on both machines: clocks decide the newest value of a map, and when reminders fire",
+        #{neighbour => Node, ahead_ms => Ahead}
+    ).
 
 versions(#{node := Node, versions := Versions}) ->
     Own = proplists:get_value(Node, Versions),
@@ -153,14 +176,15 @@ text(Address) ->
     barrel_p2p_admin_text:address(Address).
 
 %% @private Returns a neighbour's clock offset and version. A correct clock shows a time between the request and
-%% the reply, so the offset is the distance from that interval.
+%% the reply, so the offset is the distance from that interval. Maps and reminders use the time of the operating system,
+%% which Erlang's system time does not follow after a step.
 -spec query_neighbour(node()) -> {Ahead :: integer(), Version :: string()} | silent.
 query_neighbour(Node) ->
     try
         {ok, Version} = erpc:call(Node, application, get_key, [barrel_p2p, vsn], ?CALL_TIMEOUT_MS),
-        SentAt = erlang:system_time(millisecond),
-        Time = erpc:call(Node, erlang, system_time, [millisecond], ?CALL_TIMEOUT_MS),
-        RepliedAt = erlang:system_time(millisecond),
+        SentAt = os:system_time(millisecond),
+        Time = erpc:call(Node, os, system_time, [millisecond], ?CALL_TIMEOUT_MS),
+        RepliedAt = os:system_time(millisecond),
         {max(0, Time - RepliedAt) + min(0, Time - SentAt), Version}
     catch
         %% also a node that is still starting and has no version yet

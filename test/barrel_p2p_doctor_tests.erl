@@ -43,6 +43,9 @@ faults_between_neighbours_are_found_test_() ->
             {address_dead, #{reach => [{a, [{?HERE, {ok, 1}}, {?THERE, {error, timeout}}]}]}},
             {unreachable, #{reach => [{b, [{?HERE, {error, timeout}}, {?THERE, {error, timeout}}]}]}},
             {clock_skew, #{clocks => [{b, -501}]}},
+            {clock_skew, #{clocks => [{b, 501}, {c, 0}]}},
+            {own_clock_skew, #{clocks => [{b, 501}, {c, 600}]}},
+            {own_clock_skew, #{clocks => [{b, -501}, {c, -600}, {d, -700}, {e, 0}]}},
             {addresses_left_out, #{left_out => [?THERE]}},
             {behind_nat, #{outside => [?THERE]}},
             {version_differs, #{versions => [{a, "0.1.0"}, {b, "0.2.0"}]}}
