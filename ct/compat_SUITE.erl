@@ -21,6 +21,8 @@
     both_versions_form_one_cluster/1,
     both_versions_see_a_key_that_they_encode_differently/1,
     groups_work_across_released_nodes_and_are_invisible_there/1,
+    coordination_works_across_a_released_node_that_takes_no_part/1,
+    a_via_name_of_a_released_node_takes_no_part_in_a_conflict/1,
     a_node_is_upgraded_in_place/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
@@ -48,6 +50,8 @@ groups() ->
             both_versions_form_one_cluster,
             both_versions_see_a_key_that_they_encode_differently,
             groups_work_across_released_nodes_and_are_invisible_there,
+            coordination_works_across_a_released_node_that_takes_no_part,
+            a_via_name_of_a_released_node_takes_no_part_in_a_conflict,
             a_node_is_upgraded_in_place,
             a_late_key_directory_is_accepted_by_a_released_node,
             each_tool_version_works_with_each_node_version
@@ -261,15 +265,8 @@ both_versions_see_a_key_that_they_encode_differently(Config) ->
 groups_work_across_released_nodes_and_are_invisible_there(Config) ->
     Cluster = ?config(cluster, Config),
     Old = cluster:start(Cluster, old, old(Config)),
-    [A, B] = [cluster:start(Cluster, Name, (new())#{env => [{listen_ip, {127, 0, 0, 1}}]}) || Name <- [a, b]],
-    _ = [
-        begin
-            {ok, Port} = cluster:call(Other, barrel_p2p_endpoint, port, []),
-            ok = cluster:call(Node, barrel_p2p_test_node, cut, [[{{127, 0, 0, 1}, Port}]]),
-            {ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg])
-        end
-     || {Node, Other} <- [{A, B}, {B, A}]
-    ],
+    [A, B] = start_apart(Cluster),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- [A, B]],
     Mailbox = fun(Pid) -> fun() -> element(2, process_info(Pid, messages)) end end,
     [Observer, Early, Late] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- [Old, A, B]],
     ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
@@ -285,13 +282,104 @@ groups_work_across_released_nodes_and_are_invisible_there(Config) ->
     cluster:await_equal(B, Mailbox(Late), [news], ?WAIT_MS),
     ok = cluster:call(A, barrel_p2p_pg, leave, [group, Early]),
     cluster:await_equal(B, Members, [B], ?WAIT_MS),
-    %% the released node has forwarded all of that, and reports only this marker
-    ok = cluster:call(A, barrel_p2p_plumtree, broadcast, [marker, 1]),
-    cluster:await_equal(Old, Mailbox(Observer), [{plumtree_broadcast, {marker, 1}}], ?WAIT_MS),
+    assert_only_a_marker_arrives(A, Old, Observer),
     ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
-    ?assertMatch(#{undecodable := 0}, cluster:call(Old, barrel_p2p_plumtree, get_stats, [])),
-    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(Old)]),
     ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- [A, B]]).
+
+%% Until the lease, the current nodes cannot reach each other, so everything between them passes the released node.
+coordination_works_across_a_released_node_that_takes_no_part(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, old(Config)),
+    [A, B] = Current = start_apart(Cluster),
+    Observer = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
+    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_services, [Observer]),
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- Current],
+    await_members([Old, A, B]),
+    AwaitAll = fun(Read, Expected) -> [cluster:await_equal(Node, Read, Expected, ?WAIT_MS) || Node <- Current] end,
+    %% placement
+    AwaitAll(fun() -> lists:usort([barrel_p2p:place(Key) || Key <- lists:seq(1, 1000)]) end, Current),
+    AwaitAll(fun() -> lists:all(fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end, lists:seq(1, 1000)) end, true),
+    AwaitAll(fun() -> lists:sort(maps:get(participants, barrel_p2p_shard:info())) end, Current),
+    %% leadership
+    First = start_candidate(A, job, #{}),
+    AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, A, First}),
+    {ok, Fence} = cluster:call(A, barrel_p2p, fence, [job]),
+    Second = start_candidate(B, job, #{}),
+    ok = cluster:call(A, barrel_p2p, resign, [job]),
+    AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, B, Second}),
+    ?assertMatch({ok, Next} when Next > Fence, cluster:call(B, barrel_p2p, fence, [job])),
+    %% reminders, which each node sets for the other one
+    [OnA, OnB] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Current],
+    _ = [ok = cluster:call(node(Pid), barrel_p2p, subscribe_reminders, [Pid]) || Pid <- [OnA, OnB]],
+    _ = [
+        begin
+            Key = cluster:run(From, fun() -> hd([K || K <- lists:seq(1, 1000), barrel_p2p:place(K) =:= node(Pid)]) end),
+            ok = cluster:call(From, barrel_p2p, remind_after, [Key, 0, From]),
+            Fired = fun() -> [{K, Payload} || {barrel_p2p_reminder, K, Payload, _} <- element(2, process_info(Pid, messages))] end,
+            cluster:await_equal(node(Pid), Fired, [{Key, From}], ?WAIT_MS)
+        end
+     || {From, Pid} <- [{A, OnB}, {B, OnA}]
+    ],
+    AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
+    ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- Current]),
+    %% leases: two nodes grant, and the third does not
+    _ = [ok = cluster:call(Node, barrel_p2p_test_node, cut, [[]]) || Node <- Current],
+    _ = start_candidate(A, three, #{quorum => 3}),
+    Holder = start_candidate(A, two, #{quorum => 2}),
+    AwaitAll(fun() -> barrel_p2p:leader(two) end, {ok, A, Holder}),
+    ?assertEqual({error, no_leader}, cluster:call(A, barrel_p2p, leader, [three])),
+    ?assertMatch(
+        [#{id := leader_no_quorum, details := #{names := [<<"three">>]}}],
+        cluster:run(A, fun() -> barrel_p2p_doctor_leaders:findings(barrel_p2p_doctor_leaders:facts()) end)
+    ),
+    assert_only_a_marker_arrives(A, Old, Observer),
+    ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
+    ?assertEqual({ok, []}, cluster:call(Old, barrel_p2p_admin_commands, run, ["maps", [], ?WAIT_MS])).
+
+%% A via name of a released node has no age, so it takes no part in a conflict. That node accepts the entries of current
+%% nodes even without any atoms left, and shows their age in the metadata.
+a_via_name_of_a_released_node_takes_no_part_in_a_conflict(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, (old(Config))#{env => [{max_remote_atoms, 0}]}),
+    [A, B] = [cluster:start(Cluster, Name, (new())#{env => [{name_conflict, oldest}]}) || Name <- [a, b]],
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- [A, B]],
+    await_members([Old, A, B]),
+    Observer = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
+    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
+    AwaitPids = fun(Pids) ->
+        Sees = fun() -> lists:sort(barrel_p2p_services:pids(<<"cart">>)) =:= lists:sort(Pids) end,
+        [cluster:await(Node, Sees, ?WAIT_MS) || Node <- [Old, A, B]]
+    end,
+    Hold = fun() ->
+        Pid = spawn(timer, sleep, [infinity]),
+        yes = barrel_p2p:register_name(<<"cart">>, Pid),
+        Pid
+    end,
+    OfOld = cluster:run(Old, Hold),
+    AwaitPids([OfOld]),
+    OfA = cluster:run(A, Hold),
+    AwaitPids([OfOld, OfA]),
+    Event = cluster:run(B, fun() ->
+        ok = barrel_p2p:subscribe_services(),
+        _ = Hold(),
+        receive
+            {barrel_p2p_service_event, {service_conflict, _, _, _} = Conflict} -> Conflict
+        after ?WAIT_MS -> late
+        end
+    end),
+    ?assertMatch({service_conflict, <<"cart">>, B, #{older := OfA, winner := OfA}}, Event),
+    AwaitPids([OfOld, OfA]),
+    ?assertMatch(
+        {ok, [{service_entry, _, OfOld, Old, _}, {service_entry, _, OfA, A, #{<<"$barrel_p2p_via">> := _}}]},
+        cluster:call(Old, barrel_p2p, lookup, [<<"cart">>])
+    ),
+    ?assertEqual(
+        {ok, [{service_entry, <<"cart">>, OfA, A, #{}}, {service_entry, <<"cart">>, OfOld, Old, #{}}]},
+        cluster:call(A, barrel_p2p, lookup, [<<"cart">>])
+    ),
+    ?assertMatch(#{hidden := 0, refused := 0}, cluster:call(Old, barrel_p2p_services, stats, [])),
+    assert_only_a_marker_arrives(B, Old, Observer).
 
 a_node_is_upgraded_in_place(Config) ->
     Cluster = ?config(cluster, Config),
@@ -385,6 +473,32 @@ old(Config) ->
 
 new() ->
     #{longnames => true, start_app => true}.
+
+%% Starts two current nodes that cannot reach each other.
+start_apart(Cluster) ->
+    [A, B] = [cluster:start(Cluster, Name, (new())#{env => [{listen_ip, {127, 0, 0, 1}}]}) || Name <- [a, b]],
+    _ = [
+        begin
+            {ok, Port} = cluster:call(Other, barrel_p2p_endpoint, port, []),
+            ok = cluster:call(Node, barrel_p2p_test_node, cut, [[{{127, 0, 0, 1}, Port}]])
+        end
+     || {Node, Other} <- [{A, B}, {B, A}]
+    ],
+    [A, B].
+
+start_candidate(Node, Name, Options) ->
+    cluster:run(Node, fun() ->
+        Caller = self(),
+        Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(Name, Options)}, timer:sleep(infinity) end),
+        receive {Pid, {ok, _}} -> Pid end
+    end).
+
+%% The released node has forwarded all earlier traffic, and has neither shown it to its observer nor logged an error.
+assert_only_a_marker_arrives(From, Old, Observer) ->
+    ok = cluster:call(From, barrel_p2p_plumtree, broadcast, [marker, 1]),
+    cluster:await_equal(Old, fun() -> process_info(Observer, messages) end, {messages, [{plumtree_broadcast, {marker, 1}}]}, ?WAIT_MS),
+    ?assertMatch(#{undecodable := 0}, cluster:call(Old, barrel_p2p_plumtree, get_stats, [])),
+    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(Old)]).
 
 tool(Config, Name, Sources, Ebin) ->
     Tool = filename:join(?config(priv_dir, Config), Name ++ "_tool"),
