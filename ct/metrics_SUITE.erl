@@ -85,7 +85,8 @@ pending_bytes_of_a_channel_are_reported(Config) ->
     ?assertEqual(0, cluster:run(A, Waiting)),
     {Holder, [_]} = cluster:stop_reading(B),
     Sender = cluster:run(A, fun() -> spawn(fun Send() -> {unregistered, B} ! binary:copy(<<7>>, 1_000_000), Send() end) end),
-    true = cluster:await(A, fun() -> Waiting() > 1_000_000 end, ?SOON),
+    %% the limit of a saturated queue follows the rate of the link, and the sender resumes at 64 KiB or more
+    true = cluster:await(A, fun() -> Waiting() >= 65536 end, ?SOON),
     [true = cluster:call(N, erlang, exit, [Pid, kill]) || {N, Pid} <- [{A, Sender}, {B, Holder}]],
     true = cluster:await(A, fun() -> Waiting() =:= 0 end, ?SOON).
 
