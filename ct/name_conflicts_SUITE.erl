@@ -285,7 +285,11 @@ an_outdated_entry_ends_no_process(Config) ->
         [Old] = hold_in_order(Config, [A], Name),
         [{Time, Old}] = run(Config, A, fun() -> barrel_p2p_services:holders(Name) end),
         _ = run(Config, A, fun() -> End(Name, Old) end),
-        await(Config, B, fun() -> not lists:member({Time, Old}, barrel_p2p_services:holders(Name)) end),
+        %% B must have the current entry first, because a later arrival would be a real conflict
+        Holders = fun() -> barrel_p2p_services:holders(Name) end,
+        await(Config, A, fun() -> not lists:member({Time, Old}, Holders()) end),
+        Current = run(Config, A, Holders),
+        await(Config, B, fun() -> Holders() =:= Current end),
         New = run(Config, B, fun() ->
             Value = barrel_p2p_services:entry(Old, barrel_p2p_services:mark_via(#{}, Time)),
             [_] = barrel_p2p_services:apply_event({service_up, atom_to_binary(A), barrel_p2p_key:encode(Name), Value}),
