@@ -11,8 +11,32 @@ MIX_REBAR3=$(command -v rebar3)
 export MIX_REBAR3 PATH=$debian/usr/lib/elixir/bin:$PATH
 export RELEASE_DISTRIBUTION=name RELEASE_NODE=$node CLUSTER_SECRET=$secret
 
-build_release() {
+origin=https://github.com/barrel-p2p/barrel_p2p
+
+# copy_project DIRECTORY NAME: leaves out what a build in the checkout has made.
+copy_project() {
+    mkdir -p "$2"
+    tar -C "$root/$1" -c --exclude _build --exclude deps --exclude data --exclude mix.lock . | tar -C "$2" -x
+}
+
+# The projects run unchanged, because git takes their dependencies from $work/repository.
+prepare_projects() {
+    copy_project integrations/elixir repository/integrations/elixir
     make_repository
+    git config --global "url.file://$work/repository.insteadOf" $origin
+    copy_project integrations/elixir integration
+}
+
+# passes_its_tests DIRECTORY
+passes_its_tests() {
+    cd "$1"
+    mix format --check-formatted
+    mix deps.get
+    MIX_ENV=test mix compile --warnings-as-errors
+    mix test --warnings-as-errors
+}
+
+build_release() {
     mkdir rel
     sample README.md '{:barrel_p2p,' >dependency.exs
     sample docs/operations.md '# rel/vm.args.eex' >rel/vm.args.eex
@@ -88,6 +112,9 @@ shell_starts_cleanly() {
     in_terminal "$1" ")1> " 'IO.puts(inspect(:barrel_p2p_dist.listen_port()))' "{:ok, 9200}"
     output_lacks "CLEAR TEXT" "[error]" native_not_loaded
 }
+
+require "the projects are copied" prepare_projects
+require "the PubSub adapter and the libcluster topology pass their tests" passes_its_tests integration
 
 cp -r "$root/tools/foreign/elixir" my_app
 mkfifo started

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+defmodule BarrelP2P.PubSub do
+  @moduledoc """
+  An adapter for `Phoenix.PubSub` 2 on `:barrel_p2p_pg`.
+
+  The default adapter of Phoenix reaches directly connected nodes. This one reaches every
+  member of the cluster that runs a PubSub of the same name.
+
+      {Phoenix.PubSub, name: MyApp.PubSub, adapter: BarrelP2P.PubSub}
+
+  The option `:via` selects the path of a broadcast:
+
+    * `:direct`, the default, uses a distribution channel to each node. The messages of one
+      sender keep their order.
+    * `:tree` uses the broadcast tree. It opens no channel, does not keep the order, and
+      takes at most 60 KiB.
+
+  Each node runs the same number of receivers, so nodes may differ in `:pool_size` and `:via`.
+  """
+
+  # `@behaviour Phoenix.PubSub.Adapter` is left out, because it would need Phoenix to compile.
+  use Supervisor
+
+  alias BarrelP2P.PubSub.Receiver
+
+  @typedoc "The name that Phoenix gives the adapter. Also the name of its scope and its table."
+  @type adapter_name :: atom()
+  @type option :: {:name | :adapter_name, atom()} | {:via, :direct | :tree} | {atom(), term()}
+
+  # A sender selects the receiver on other nodes, so this number is part of the protocol.
+  @receivers 8
+
+  @doc "Returns the child specification. Phoenix calls this with its options and `:adapter_name`."
+  @spec child_spec([option()]) :: Supervisor.child_spec()
+  def child_spec(options) do
+    %{id: __MODULE__, start: {__MODULE__, :start_link, [options]}, type: :supervisor}
+  end
+
+  @doc "Starts the adapter. Raises `ArgumentError` for an invalid `:via`."
+  @spec start_link([option()]) :: Supervisor.on_start()
+  def start_link(options) do
+    pubsub = Keyword.fetch!(options, :name)
+    adapter_name = Keyword.fetch!(options, :adapter_name)
+    via = Keyword.get(options, :via, :direct)
+
+    if via not in [:direct, :tree] do
+      raise ArgumentError, "the option :via must be :direct or :tree, got: #{inspect(via)}"
+    end
+
+    Supervisor.start_link(__MODULE__, {pubsub, adapter_name, via}, name: adapter_name)
+  end
+
+  @doc "Returns the name under which `direct_broadcast/5` reaches this node."
+  @spec node_name(adapter_name()) :: node()
+  def node_name(_adapter_name), do: node()
+
+  @doc """
+  Sends a message to the subscribers on all other nodes. Phoenix serves those of this node.
+
+  `:ok` does not confirm delivery. After an error no node gets the message. The errors
+  other than `:not_started` come only from `via: :tree`.
+  """
+  @spec broadcast(adapter_name(), binary(), term(), module()) ::
+          :ok | {:error, :barrel_p2p_pg.publish_error()}
+  def broadcast(adapter_name, topic, message, dispatcher) do
+    with {:ok, receiver, via} <- select_receiver(adapter_name) do
+      publish(via, adapter_name, receiver, {:broadcast, node(), topic, message, dispatcher})
+    end
+  end
+
+  @doc """
+  Sends a message to the subscribers on one node, which may be this one.
+
+  It uses a distribution channel with either `:via`. `:ok` does not confirm delivery.
+  """
+  @spec direct_broadcast(adapter_name(), node(), binary(), term(), module()) ::
+          :ok | {:error, :not_started | {:invalid_node_name, term()}}
+  def direct_broadcast(adapter_name, node_name, topic, message, dispatcher)
+      when is_atom(node_name) do
+    # By name, because a reply can be due before the membership of its target has arrived.
+    with {:ok, receiver, _via} <- select_receiver(adapter_name) do
+      send({receiver, node_name}, {:direct, topic, message, dispatcher})
+      :ok
+    end
+  end
+
+  def direct_broadcast(_adapter_name, node_name, _topic, _message, _dispatcher) do
+    {:error, {:invalid_node_name, node_name}}
+  end
+
+  @impl true
+  def init({pubsub, adapter_name, via}) do
+    names = for index <- 1..@receivers, do: Module.concat(adapter_name, "Receiver#{index}")
+    :ets.new(adapter_name, [:named_table, read_concurrency: true])
+    :ets.insert(adapter_name, Enum.with_index(names, fn name, index -> {index, name, via} end))
+
+    receivers =
+      for name <- names do
+        Supervisor.child_spec({Receiver, {pubsub, adapter_name, name}}, id: name)
+      end
+
+    # The receivers must join again after a restart of the scope.
+    scope = %{id: :scope, start: {:barrel_p2p_pg, :start_link, [adapter_name]}}
+    Supervisor.init([scope | receivers], strategy: :rest_for_one)
+  end
+
+  # A process always uses the same receiver, which keeps the order of its messages.
+  defp select_receiver(adapter_name) do
+    [{_index, receiver, via}] = :ets.lookup(adapter_name, :erlang.phash2(self(), @receivers))
+    {:ok, receiver, via}
+  rescue
+    _ in [ArgumentError, MatchError] -> {:error, :not_started}
+  end
+
+  # A group has one member on each node. `:barrel_p2p_pg.publish/3` would save no copy, and
+  # would pass the messages of all receivers through the process of the scope.
+  defp publish(:direct, scope, group, envelope) do
+    for pid <- :barrel_p2p_pg.get_members(scope, group), node(pid) != node() do
+      send(pid, envelope)
+    end
+
+    :ok
+  end
+
+  defp publish(:tree, scope, group, envelope) do
+    :barrel_p2p_pg.publish(scope, group, envelope, %{via: :tree})
+  end
+end

@@ -1,0 +1,99 @@
+# SPDX-License-Identifier: Apache-2.0
+defmodule BarrelP2P.PubSubClusterTest do
+  use ExUnit.Case
+  alias :barrel_p2p_test_cluster, as: Cluster
+
+  @deadline 60_000
+
+  setup_all do
+    # More nodes than an active view holds, so some are not neighbours.
+    {:ok, cluster} = Cluster.start(5, %{env: [active_size: 3]})
+    on_exit(fn -> Cluster.stop(cluster) end)
+    %{cluster: cluster, nodes: Cluster.nodes(cluster)}
+  end
+
+  test "every subscriber gets each broadcast once, in the order of its sender", context do
+    %{cluster: cluster, nodes: [first | _] = nodes} = context
+    start_pubsub(cluster, nodes, name: Ordered)
+    :ok = Cluster.call(cluster, first, Subscriber, :broadcast_series, [Ordered, 20, 50])
+
+    for node <- nodes do
+      series = Enum.group_by(take(cluster, node, Ordered, 1000), &elem(&1, 0), &elem(&1, 1))
+      assert series == Map.new(1..20, &{&1, Enum.to_list(1..50)})
+    end
+  end
+
+  test "the tree reaches every subscriber once, and opens no channel", context do
+    %{cluster: cluster, nodes: nodes} = context
+    sender = List.last(nodes)
+    start_pubsub(cluster, nodes, name: Tree, via: :tree)
+
+    for peer <- Cluster.call(cluster, sender, Node, :list, []) do
+      Cluster.call(cluster, sender, Node, :disconnect, [peer])
+    end
+
+    large = :binary.copy("x", 70_000)
+    assert pubsub(cluster, sender, :broadcast, [Tree, "news", large]) == {:error, :too_large}
+    :ok = Cluster.call(cluster, sender, Subscriber, :broadcast_series, [Tree, 10, 5])
+    expected = for process <- 1..10, n <- 1..5, do: {process, n}
+    for node <- nodes, do: assert(Enum.sort(take(cluster, node, Tree, 50)) == expected)
+    assert take(cluster, sender, Tree, 0) == []
+    assert Cluster.call(cluster, sender, Node, :list, []) == []
+  end
+
+  test "a message reaches only its node, topic and PubSub, by its dispatcher", context do
+    %{cluster: cluster, nodes: [first, second | others] = nodes} = context
+    start_pubsub(cluster, nodes, name: One)
+    start_pubsub(cluster, nodes, name: Two)
+    target = pubsub(cluster, second, :node_name, [One])
+
+    :ok = pubsub(cluster, first, :direct_broadcast, [target, One, "news", :direct, Subscriber])
+    assert take(cluster, second, One, 1) == [{:marked, :direct}]
+    :ok = pubsub(cluster, first, :broadcast, [One, "sport", :other_topic])
+    :ok = pubsub(cluster, first, :broadcast, [Two, "news", :two])
+    :ok = pubsub(cluster, first, :broadcast, [One, "news", :one, Subscriber])
+
+    for node <- [first, second | others] do
+      assert take(cluster, node, Two, 1) == [:two]
+      assert take(cluster, node, One, 1) == [{:marked, :one}]
+    end
+  end
+
+  test "broadcasts go on without a killed node, and reach it after its restart", context do
+    %{cluster: cluster, nodes: [first, victim | others] = nodes} = context
+    start_pubsub(cluster, nodes, name: Faults)
+    :ok = Cluster.kill_node(cluster, victim)
+    await_receivers(cluster, [first | others], Faults)
+    :ok = pubsub(cluster, first, :broadcast, [Faults, "news", :without])
+    for node <- [first | others], do: assert(take(cluster, node, Faults, 1) == [:without])
+
+    :ok = Cluster.restart_node(cluster, victim)
+    {:ok, _} = Cluster.call(cluster, victim, Subscriber, :start, [[name: Faults]])
+    await_receivers(cluster, nodes, Faults)
+    :ok = pubsub(cluster, first, :broadcast, [Faults, "news", :with])
+    for node <- nodes, do: assert(take(cluster, node, Faults, 1) == [:with])
+  end
+
+  defp start_pubsub(cluster, nodes, options) do
+    for {node, size} <- Enum.with_index(nodes, 1) do
+      {:ok, _} = Cluster.call(cluster, node, Subscriber, :start, [[pool_size: size] ++ options])
+    end
+
+    await_receivers(cluster, nodes, options[:name])
+  end
+
+  defp await_receivers(cluster, nodes, name) do
+    for node <- nodes do
+      assert Cluster.await(cluster, node, {Subscriber, :reaches?, [name, nodes]}, @deadline) ==
+               :ok
+    end
+  end
+
+  defp pubsub(cluster, node, function, arguments) do
+    Cluster.call(cluster, node, Phoenix.PubSub, function, arguments)
+  end
+
+  defp take(cluster, node, name, count) do
+    Cluster.call(cluster, node, Subscriber, :take, [name, count])
+  end
+end
