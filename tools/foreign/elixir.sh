@@ -36,6 +36,14 @@ passes_its_tests() {
     mix test --warnings-as-errors
 }
 
+# page_is_right PAGE: on a node of its own, with the integration and its stand-in for Phoenix.PubSub.
+page_is_right() {
+    cd "$(mktemp -d)"
+    ERL_LIBS=$work/integration/_build/test/lib elixir --erl "-args_file $library/barrel_p2p/priv/barrel_p2p.args" --sname page \
+        "$root/tools/foreign/elixir_docs.exs" "$root/$1" "$root/examples/elixir"
+    rm -r "$PWD"
+}
+
 build_release() {
     mkdir rel
     sample README.md '{:barrel_p2p,' >dependency.exs
@@ -115,6 +123,9 @@ shell_starts_cleanly() {
 
 require "the projects are copied" prepare_projects
 require "the PubSub adapter and the libcluster topology pass their tests" passes_its_tests integration
+check "the scripts are formatted" mix format --check-formatted "$root"/tools/foreign/*.exs
+pages=$(cd "$root" && grep -rlE --include '*.md' '^ *```(elixir|eex)' docs | sort)
+for page in $pages; do check "the Elixir blocks of $page" page_is_right "$page"; done
 
 cp -r "$root/tools/foreign/elixir" my_app
 mkfifo started
