@@ -13,6 +13,7 @@
 -export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2]).
 -export([
     every_node_sees_each_change_once_without_a_channel/1,
+    the_events_of_a_burst_add_up_to_the_members/1,
     the_tree_reaches_each_member_once_without_a_channel/1,
     direct_messages_keep_their_order/1,
     a_restarted_scope_loses_only_its_own_members/1,
@@ -42,6 +43,7 @@ groups() ->
     [
         {six, [sequence], [
             every_node_sees_each_change_once_without_a_channel,
+            the_events_of_a_burst_add_up_to_the_members,
             the_tree_reaches_each_member_once_without_a_channel,
             direct_messages_keep_their_order,
             a_restarted_scope_loses_only_its_own_members,
@@ -88,6 +90,26 @@ every_node_sees_each_change_once_without_a_channel(Config) ->
     Events = [{join, Twice}, {join, Twice}, {join, Other}, {leave, Twice}, {leave, Other}],
     _ = [?assertEqual(Events, events(Config, Monitor)) || Monitor <- Monitors],
     _ = [?assertEqual({[], []}, run(Config, Node, fun() -> {nodes(), barrel_p2p:list_services()} end)) || Node <- Nodes].
+
+%% Each process leaves after the next one has joined. Other nodes may miss a process, and may see another order.
+the_events_of_a_burst_add_up_to_the_members(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A | _] = Nodes = ?config(nodes, Config),
+    [Local | Remote] = [monitor_group(Config, Node, Group) || Node <- Nodes],
+    Pids = run(Config, A, fun() -> [spawn(timer, sleep, [infinity]) || _ <- lists:seq(1, 200)] end),
+    Handovers = [[{join, New}, {leave, Old}] || {Old, New} <- lists:zip(lists:droplast(Pids), tl(Pids))],
+    Changes = [{join, hd(Pids)} | lists:append(Handovers)],
+    _ = run(Config, A, fun() -> [ok = ?PG:Verb(Group, Pid) || {Verb, Pid} <- Changes] end),
+    await_members(Config, Nodes, Group, [lists:last(Pids)]),
+    ?assertEqual(Changes, events(Config, Local)),
+    %% a batch that arrives late adds a join, and then its leave
+    _ = [
+        await_equal(Config, node(Monitor), fun() ->
+            Events = [{Verb, Pid} || {_, Verb, _, Changed} <- mailbox(Monitor), Pid <- Changed],
+            {replay(Events, []), Events -- Changes}
+        end, {[lists:last(Pids)], []})
+     || Monitor <- Remote
+    ].
 
 the_tree_reaches_each_member_once_without_a_channel(Config) ->
     Group = ?FUNCTION_NAME,
