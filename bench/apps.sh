@@ -4,7 +4,9 @@
 # Measures the functions that applications call, on clusters of this machine.
 #
 #   bash bench/apps.sh services       services beside global and pg, then maps; about a minute
-#   bash bench/apps.sh groups         process groups beside pg: joining and publishing; about half a minute
+#   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
+#   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
+#   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
 #
@@ -23,19 +25,31 @@ usage() {
 }
 
 part=${1:-}
-nodes=${2:-8}
+arguments=()
 case "$part" in
-    services | groups | streams | cluster) ;;
-    *) usage ;;
-esac
-case "$nodes" in
-    *[!0-9]* | 0 | 1)
-        echo "bench: the number of nodes must be 2 or more: make cluster N=50" >&2
-        exit 2
+    services | groups | leaders | streams) ;;
+    reminders)
+        case "${2:-100000}" in
+            10000 | 100000 | 1000000) arguments=(-reminders "${2:-100000}") ;;
+            *)
+                echo "bench: the number of reminders must be 10000, 100000 or 1000000" >&2
+                exit 2
+                ;;
+        esac
         ;;
+    cluster)
+        case "${2:-8}" in
+            *[!0-9]* | 0 | 1)
+                echo "bench: the number of nodes must be 2 or more: make cluster N=50" >&2
+                exit 2
+                ;;
+        esac
+        arguments=(-nodes "${2:-8}")
+        ;;
+    *) usage ;;
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,streams,cluster}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,leaders,reminders,streams,cluster,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
-run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main -nodes "$nodes"
+run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}

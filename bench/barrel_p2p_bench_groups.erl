@@ -1,20 +1,29 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Compares barrel_p2p_pg with OTP's `pg' on the same five nodes: joining, and publishing to 1,000 members.
+%%% @doc Compares barrel_p2p_pg with `pg', `global' and the service registry on the same five nodes: joining, and
+%%% publishing to 1,000 members.
 %%%
-%%% `pg' needs a full mesh, so the nodes run with `connect_all true'. `pg' has no publish, so its sender loops over
-%%% the members. A time ends when the sender has a confirmation from each node.
+%%% `pg' and `global' need a full mesh, so the nodes run with `connect_all true'. In `global' and in the registry each
+%%% member has a name of its own. Only barrel_p2p_pg can publish, so the other senders loop over the members. A time
+%%% ends when the sender has a confirmation from each node.
 -module(barrel_p2p_bench_groups).
 
 -export([main/0]).
 %% On the nodes
--export([is_ready/0, join_rate/2, start_listener/2, join_times/2, start_members/1, has_all_members/1, publish_times/1]).
+-export([is_ready/0, join_rate/2, start_listener/2, join_times/2, start_members/2, has_all_members/1, publish_times/1]).
 
+-type kind() :: barrel_p2p_pg | pg | global | registry.
+
+-define(CLUSTER, barrel_p2p_test_cluster).
 -define(NODES, 5).
 -define(JOINS, 5000).
+%% `global' registers only some hundred names a second.
+-define(GLOBAL_JOINS, 500).
 -define(CALLERS, 20).
 -define(MEMBERS, 1000).
+-define(PER_NODE, (?MEMBERS div ?NODES)).
+-define(WARM_UP, 20).
 -define(SAMPLES, 200).
 -define(WAIT_MS, 60000).
 
@@ -24,97 +33,131 @@ main() ->
 
 run() ->
     Args = ["-kernel", "connect_all", "true", "prevent_overlapping_partitions", "false"],
-    {ok, Cluster} = barrel_p2p_test_cluster:start(?NODES, #{args => Args, name => groups}),
-    [First | Others] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
-    Call = fun(Node, Function, Arguments) -> barrel_p2p_test_cluster:call(Cluster, Node, ?MODULE, Function, Arguments) end,
-    Await = fun(Node, Function, Arguments) -> ok = barrel_p2p_test_cluster:await(Cluster, Node, {?MODULE, Function, Arguments}, ?WAIT_MS) end,
-    Modules = [barrel_p2p_pg, pg],
-    _ = [{ok, _} = barrel_p2p_test_cluster:call(Cluster, Node, Module, start, [pg]) || Node <- Nodes, Module <- Modules],
+    {ok, Cluster} = ?CLUSTER:start(?NODES, #{args => Args, name => groups}),
+    [First | Others] = Nodes = ?CLUSTER:nodes(Cluster),
+    Call = fun(Node, Function, Arguments) -> ?CLUSTER:call(Cluster, Node, ?MODULE, Function, Arguments) end,
+    Await = fun(Node, Function, Arguments) -> ok = ?CLUSTER:await(Cluster, Node, {?MODULE, Function, Arguments}, ?WAIT_MS) end,
+    Kinds = [pg, barrel_p2p_pg, registry, global],
+    _ = [{ok, _} = ?CLUSTER:call(Cluster, Node, Module, start, [pg]) || Node <- Nodes, Module <- [barrel_p2p_pg, pg]],
+    %% `global' completes the mesh
+    _ = [pong = ?CLUSTER:call(Cluster, Node, net_adm, ping, [First]) || Node <- Others],
     _ = [Await(Node, is_ready, []) || Node <- Nodes],
-    _ = [Call(Node, start_members, [Module]) || Node <- Nodes, Module <- Modules],
-    _ = [Await(Node, has_all_members, [Module]) || Node <- Nodes, Module <- Modules],
-    io:format("Erlang/OTP ~s, ~b nodes~n~n", [erlang:system_info(otp_release), ?NODES]),
-    io:format("~-24s ~12s ~12s~n", ["to 1,000 members", "p50, us", "p99, us"]),
-    _ = [
-        io:format("~-24s ~12b ~12b~n", [Label | Call(First, publish_times, [Way])])
-     || {Label, Way} <- [{"barrel_p2p_pg, direct", direct}, {"barrel_p2p_pg, tree", tree}, {"pg, a loop", pg}]
-    ],
-    io:format("~n~-24s ~12s ~12s ~12s ~12s~n", ["joins", "a second, 1", integer_to_list(?CALLERS) ++ " callers", "seen p50, us", "p99, us"]),
-    Times = [
-        Call(First, join_times, [Module, length([Call(Node, start_listener, [Module, First]) || Node <- Others])])
-     || Module <- Modules
-    ],
-    _ = [
-        io:format("~-24s ~12b ~12b ~12b ~12b~n", [Module, Call(First, join_rate, [Module, 1]), Call(First, join_rate, [Module, ?CALLERS]) | Seen])
-     || {Module, Seen} <- lists:zip(Modules, Times)
-    ],
-    barrel_p2p_test_cluster:stop(Cluster).
+    _ = [Call(Node, start_members, [Kind, Index]) || {Index, Node} <- lists:enumerate(Nodes), Kind <- Kinds],
+    _ = [Await(Node, has_all_members, [Kind]) || Node <- Nodes, Kind <- Kinds],
+    io:format("Erlang/OTP ~s, ~b nodes~n", [erlang:system_info(otp_release), ?NODES]),
+    [{_, [PgP50, _]} | _] = Published = [{Way, Call(First, publish_times, [Way])} || Way <- [pg, direct, tree, registry, global]],
+    barrel_p2p_bench_table:print(
+        ["a message to 1,000 members", "p50, us", "/ `pg`", "p99, us"],
+        [[label(Way), P50, P50 / PgP50, P99] || {Way, [P50, P99]} <- Published]
+    ),
+    %% `global:register_name/2' returns when all nodes have the name, so it needs no listeners.
+    Seen = [Call(First, join_times, [Kind, [Call(Node, start_listener, [Kind, First]) || Kind =/= global, Node <- Others]]) || Kind <- Kinds],
+    [[PgOne, PgMany] | _] = Rates = [[Call(First, join_rate, [Kind, Callers]) || Callers <- [1, ?CALLERS]] || Kind <- Kinds],
+    barrel_p2p_bench_table:print(
+        ["joins", "a second, 1 caller", "/ `pg`", "20 callers", "/ `pg`", "seen by all, p50, us", "p99, us"],
+        [[label(Kind), One, One / PgOne, Many, Many / PgMany | Times] || {Kind, [One, Many], Times} <- lists:zip3(Kinds, Rates, Seen)]
+    ),
+    ?CLUSTER:stop(Cluster).
+
+label(registry) -> "the registry";
+label(Via) when Via =:= direct; Via =:= tree -> "`barrel_p2p_pg`, `" ++ atom_to_list(Via) ++ "`";
+label(Module) -> "`" ++ atom_to_list(Module) ++ "`".
 
 %%%===================================================================
 %%% On the nodes
 %%%===================================================================
 
+%% @doc Whether this node has a channel to all others, and knows them as members.
+-spec is_ready() -> boolean().
 is_ready() ->
     length(nodes()) =:= ?NODES - 1 andalso length(barrel_p2p:members()) =:= ?NODES.
 
-%% Joins per second. Each join is to another group.
-join_rate(Module, Callers) ->
-    Holder = whereis(init),
-    Join = fun(First) -> [ok = Module:join({Callers, N}, Holder) || N <- lists:seq(First, ?JOINS, Callers)] end,
+%% @doc Returns the joins per second. Each join has a process and a group of its own.
+-spec join_rate(kind(), Callers :: pos_integer()) -> non_neg_integer().
+join_rate(Kind, Callers) ->
+    Joins = maps:get(Kind, #{global => ?GLOBAL_JOINS}, ?JOINS),
+    Shares = [[{{rate, Callers, N}, spawn_idle()} || N <- lists:seq(First, Joins, Callers)] || First <- lists:seq(1, Callers)],
     {Us, _} = timer:tc(fun() ->
-        Running = [spawn_monitor(fun() -> Join(First) end) || First <- lists:seq(1, Callers)],
+        Running = [spawn_monitor(fun() -> [join(Kind, Group, Pid) || {Group, Pid} <- Share] end) || Share <- Shares],
         [receive {'DOWN', Monitor, process, Pid, Reason} -> normal = Reason end || {Pid, Monitor} <- Running]
     end),
-    ?JOINS * 1000000 div Us.
+    Joins * 1000000 div Us.
 
-%% Starts a process that confirms each join of the group `timed' to the sender.
-start_listener(Module, Sender) ->
+%% @doc Starts a process that confirms each join of {@link join_times/2} to the sender, and then exits.
+-spec start_listener(kind(), Sender :: node()) -> pid().
+start_listener(Kind, Sender) ->
     Caller = self(),
     Pid = spawn(fun() ->
-        Caller ! {self(), Module:monitor(timed)},
-        confirm_joins(Sender)
+        Caller ! {self(), subscribe(Kind)},
+        [confirm_join({timed, N}, Sender) || N <- lists:seq(1, ?WARM_UP + ?SAMPLES)]
     end),
     receive
-        {Pid, {_, []}} -> Pid
+        {Pid, _} -> Pid
     end.
 
-confirm_joins(Sender) ->
+subscribe(registry) -> barrel_p2p:subscribe_services();
+subscribe(Module) -> Module:monitor_scope().
+
+confirm_join(Group, Sender) ->
     receive
-        {_, join, timed, _} -> {?MODULE, Sender} ! confirmed
+        {_, join, Group, _} -> ok;
+        {barrel_p2p_service_event, {service_registered, Group, _}} -> ok
     end,
-    confirm_joins(Sender).
+    {?MODULE, Sender} ! confirmed.
 
-join_times(Module, Listeners) ->
-    sample(fun() -> ok = Module:join(timed, whereis(init)) end, Listeners).
+%% @doc Returns p50 and p99 of the microseconds until all listeners have confirmed a join.
+-spec join_times(kind(), Listeners :: [pid()]) -> [non_neg_integer()].
+join_times(Kind, Listeners) ->
+    sample(fun(N) -> join(Kind, {timed, N}, spawn_idle()) end, length(Listeners)).
 
-%% The last member of this node that gets a message confirms it.
-start_members(Module) ->
+%% @doc Starts the members of the node with this index. The last of them that gets a message confirms it.
+-spec start_members(kind(), Index :: pos_integer()) -> ok.
+start_members(Kind, Index) ->
     Received = atomics:new(1, []),
-    ok = Module:join(members, [spawn(fun() -> count_messages(Received) end) || _ <- lists:seq(1, ?MEMBERS div ?NODES)]).
+    Join = fun(N) -> join(Kind, member_group(Kind, N), spawn(fun() -> count_messages(Received) end)) end,
+    lists:foreach(Join, lists:seq(Index, ?MEMBERS, ?NODES)).
+
+member_group(Kind, N) when Kind =:= global; Kind =:= registry -> {member, N};
+member_group(_Module, _N) -> members.
 
 count_messages(Received) ->
     receive
-        {Sender, _Payload} -> _ = atomics:add_get(Received, 1, 1) rem (?MEMBERS div ?NODES) =:= 0 andalso (Sender ! confirmed)
+        {Sender, _Payload} -> _ = atomics:add_get(Received, 1, 1) rem ?PER_NODE =:= 0 andalso (Sender ! confirmed)
     end,
     count_messages(Received).
 
-has_all_members(Module) ->
-    length(Module:get_members(members)) =:= ?MEMBERS.
+%% @doc Whether this node sees the members of all nodes.
+-spec has_all_members(kind()) -> boolean().
+has_all_members(Kind) ->
+    length([Pid || Pid <- members(Kind), is_pid(Pid)]) =:= ?MEMBERS.
 
+%% @doc Returns p50 and p99 of the microseconds until all members have a message of 100 bytes.
+-spec publish_times(direct | tree | pg | global | registry) -> [non_neg_integer()].
 publish_times(Way) ->
     Message = {self(), <<0:100/unit:8>>},
-    sample(fun() -> publish(Way, Message) end, ?NODES).
+    sample(fun(_N) -> publish(Way, Message) end, ?NODES).
 
-publish(pg, Message) -> lists:foreach(fun(Pid) -> Pid ! Message end, pg:get_members(members));
-publish(Via, Message) -> ok = barrel_p2p_pg:publish(pg, members, Message, #{via => Via}).
+publish(Via, Message) when Via =:= direct; Via =:= tree -> ok = barrel_p2p_pg:publish(pg, members, Message, #{via => Via});
+publish(Kind, Message) -> lists:foreach(fun(Pid) -> Pid ! Message end, members(Kind)).
+
+members(global) -> [global:whereis_name({member, N}) || N <- lists:seq(1, ?MEMBERS)];
+members(registry) -> [barrel_p2p:whereis_name({member, N}) || N <- lists:seq(1, ?MEMBERS)];
+members(Module) -> Module:get_members(members).
+
+join(global, Name, Pid) -> yes = global:register_name(Name, Pid);
+join(registry, Name, Pid) -> ok = barrel_p2p:register_service(Name, Pid, #{});
+join(Module, Group, Pid) -> ok = Module:join(Group, Pid).
+
+spawn_idle() ->
+    spawn(timer, sleep, [infinity]).
 
 %% The median and the 99th percentile of the microseconds from the action until all confirmations have arrived.
 sample(Action, Confirmations) ->
     true = register(?MODULE, self()),
-    Once = fun() ->
-        Action(),
-        [receive confirmed -> ok end || _ <- lists:seq(1, Confirmations)]
+    Once = fun(N) ->
+        _ = Action(N),
+        [receive confirmed -> ok after ?WAIT_MS -> error(not_confirmed) end || _ <- lists:seq(1, Confirmations)]
     end,
-    Times = lists:sort([element(1, timer:tc(Once)) || _ <- lists:seq(1, ?SAMPLES)]),
+    Times = lists:sort(lists:nthtail(?WARM_UP, [element(1, timer:tc(Once, [N])) || N <- lists:seq(1, ?WARM_UP + ?SAMPLES)])),
     true = unregister(?MODULE),
     [lists:nth(?SAMPLES div 2, Times), lists:nth(?SAMPLES * 99 div 100, Times)].
