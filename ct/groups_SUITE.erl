@@ -13,7 +13,7 @@
 -export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2]).
 -export([
     every_node_sees_each_change_once_without_a_channel/1,
-    the_events_of_a_burst_add_up_to_the_members/1,
+    every_node_sees_a_burst_in_its_order/1,
     the_tree_reaches_each_member_once_without_a_channel/1,
     direct_messages_keep_their_order/1,
     a_restarted_scope_loses_only_its_own_members/1,
@@ -43,7 +43,7 @@ groups() ->
     [
         {six, [sequence], [
             every_node_sees_each_change_once_without_a_channel,
-            the_events_of_a_burst_add_up_to_the_members,
+            every_node_sees_a_burst_in_its_order,
             the_tree_reaches_each_member_once_without_a_channel,
             direct_messages_keep_their_order,
             a_restarted_scope_loses_only_its_own_members,
@@ -91,25 +91,17 @@ every_node_sees_each_change_once_without_a_channel(Config) ->
     _ = [?assertEqual(Events, events(Config, Monitor)) || Monitor <- Monitors],
     _ = [?assertEqual({[], []}, run(Config, Node, fun() -> {nodes(), barrel_p2p:list_services()} end)) || Node <- Nodes].
 
-%% Each process leaves after the next one has joined. Other nodes may miss a process, and may see another order.
-the_events_of_a_burst_add_up_to_the_members(Config) ->
+%% Each process leaves after the next one has joined.
+every_node_sees_a_burst_in_its_order(Config) ->
     Group = ?FUNCTION_NAME,
     [A | _] = Nodes = ?config(nodes, Config),
-    [Local | Remote] = [monitor_group(Config, Node, Group) || Node <- Nodes],
-    Pids = run(Config, A, fun() -> [spawn(timer, sleep, [infinity]) || _ <- lists:seq(1, 200)] end),
+    Monitors = [monitor_group(Config, Node, Group) || Node <- Nodes],
+    Pids = run(Config, A, fun() -> [spawn(timer, sleep, [infinity]) || _ <- lists:seq(1, 1000)] end),
     Handovers = [[{join, New}, {leave, Old}] || {Old, New} <- lists:zip(lists:droplast(Pids), tl(Pids))],
     Changes = [{join, hd(Pids)} | lists:append(Handovers)],
     _ = run(Config, A, fun() -> [ok = ?PG:Verb(Group, Pid) || {Verb, Pid} <- Changes] end),
     await_members(Config, Nodes, Group, [lists:last(Pids)]),
-    ?assertEqual(Changes, events(Config, Local)),
-    %% a batch that arrives late adds a join, and then its leave
-    _ = [
-        await_equal(Config, node(Monitor), fun() ->
-            Events = [{Verb, Pid} || {_, Verb, _, Changed} <- mailbox(Monitor), Pid <- Changed],
-            {replay(Events, []), Events -- Changes}
-        end, {[lists:last(Pids)], []})
-     || Monitor <- Remote
-    ].
+    _ = [?assertEqual(Changes, events(Config, Monitor)) || Monitor <- Monitors].
 
 the_tree_reaches_each_member_once_without_a_channel(Config) ->
     Group = ?FUNCTION_NAME,

@@ -5,7 +5,8 @@
 %%%
 %%% It monitors the local members, writes the scope's table, notifies monitors and delivers messages that other nodes
 %%% publish. Each membership is an internal entry ({@link barrel_p2p_entries}) in the space of the scope. A join takes
-%%% effect when the registry has accepted its entries. A leave takes effect at once.
+%%% effect when the registry has accepted its entries. A leave takes effect at once, and leaves a note for
+%%% {@link barrel_p2p_pg_order}.
 %%%
 %%% The process runs under a supervisor of the user, so it can start before the application and outlive it. Without
 %%% the application it serves local members only, and publishes them when the application starts.
@@ -25,13 +26,18 @@
 -record(state, {
     scope :: barrel_p2p_pg:scope(),
     table :: atom(),
-    %% the numbers of hidden and refused entries, for metrics
+    %% the numbers of hidden and refused entries, for metrics, and the number of the last change
     counts :: atomics:atomics_ref(),
     subscription :: {barrel_p2p_entries:subscription(), Monitor :: reference()} | undefined,
     %% the entries of each local member, newest first
     local = #{} :: #{pid() => {Monitor :: reference(), #{group() => [id(), ...]}}},
     %% the joins that wait for the registry, by the number of their first entry
-    joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}]}},
+    joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}], Attempt :: first | last}},
+    %% the entries that are leave notes, by the timer that removes them
+    notes = #{} :: #{reference() => [id()]},
+    order = barrel_p2p_pg_order:new() :: barrel_p2p_pg_order:order(),
+    %% runs while changes of other nodes wait for earlier ones
+    order_timer :: reference() | undefined,
     remote = barrel_p2p_pg_remote:new() :: barrel_p2p_pg_remote:remote(),
     monitors = barrel_p2p_pg_monitors:new() :: barrel_p2p_pg_monitors:monitors(),
     %% runs while entries are hidden
@@ -42,6 +48,9 @@
 -define(KEY(Scope), {?MODULE, Scope}).
 -define(HIDDEN, 1).
 -define(REFUSED, 2).
+-define(LAST_CHANGE, 3).
+%% How long a leave note stays: longer than other nodes wait for a missing change.
+-define(NOTE_MS, 2000).
 %% How often the process tries to subscribe while the application is not running.
 -define(SUBSCRIBE_RETRY_MS, 200).
 %% How often hidden entries are retried.
@@ -105,24 +114,21 @@ init(Scope) ->
     %% other nodes publish through this mailbox, and a long one on the heap would slow every garbage collection
     _ = process_flag(message_queue_data, off_heap),
     _ = persistent_term:get(?KEY(Scope), undefined) =:= undefined andalso
-        persistent_term:put(?KEY(Scope), {name(Scope), atomics:new(2, [])}),
+        persistent_term:put(?KEY(Scope), {name(Scope), new_counts()}),
     {Table, Counts} = persistent_term:get(?KEY(Scope)),
     ok = barrel_p2p_pg_table:create(Table),
     {ok, subscribe(#state{scope = Scope, table = Table, counts = Counts})}.
 
+new_counts() ->
+    Counts = atomics:new(3, []),
+    ok = atomics:put(Counts, ?LAST_CHANGE, barrel_p2p_pg_order:first_number()),
+    Counts.
+
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({join, _Group, []}, _From, State) ->
     {reply, ok, State};
-handle_call({join, Group, Pids}, From, #state{joining = Joining} = State) ->
-    [{Tag, _} | _] = Members = [{erlang:unique_integer([positive, monotonic]), Pid} || Pid <- Pids],
-    Waiting = State#state{joining = Joining#{Tag => {From, Group, Members}}},
-    case State#state.subscription of
-        {Subscription, _} ->
-            ok = barrel_p2p_entries:put(Subscription, Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]),
-            {noreply, Waiting};
-        undefined ->
-            {noreply, finish_join(Tag, ok, Waiting)}
-    end;
+handle_call({join, Group, Pids}, From, State) ->
+    {noreply, start_join(From, Group, Pids, first, State)};
 handle_call({leave, Group, Pids}, _From, #state{local = Local} = State) ->
     case lists:foldl(fun(Pid, Acc) -> take_membership(Group, Pid, Acc) end, {[], Local}, Pids) of
         {[], _} -> {reply, not_joined, State};
@@ -152,6 +158,13 @@ handle_info({publish, Group, Message}, #state{table = Table} = State) ->
     {noreply, State};
 handle_info({barrel_p2p_entries, Update}, #state{subscription = {_, _}} = State) ->
     {noreply, handle_update(Update, State)};
+%% Notes take room in the registry, so they are removed early for a second attempt.
+handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = Joining, notes = Notes} = State) when
+    element(4, map_get(Tag, Joining)) =:= first
+->
+    {{From, Group, Members, first}, Rest} = maps:take(Tag, Joining),
+    Emptied = remove_notes(maps:keys(Notes), State#state{joining = Rest}),
+    {noreply, start_join(From, Group, [Pid || {_, Pid} <- Members], last, Emptied)};
 handle_info({barrel_p2p_entries_written, Tag, Result}, #state{joining = Joining} = State) when is_map_key(Tag, Joining) ->
     {noreply, finish_join(Tag, Result, State)};
 handle_info({member_down, Monitor, process, Pid, _Reason}, #state{local = Local} = State) ->
@@ -171,6 +184,10 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{subscription = {_,
     {noreply, subscribe(lists:foldl(Finish, State#state{subscription = undefined}, lists:sort(maps:keys(Joining))))};
 handle_info(subscribe, #state{subscription = undefined} = State) ->
     {noreply, subscribe(State)};
+handle_info({timeout, Timer, remove_notes}, State) ->
+    {noreply, remove_notes([Timer], State)};
+handle_info({timeout, Timer, order}, #state{order_timer = Timer, order = Order} = State) ->
+    {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(now_ms(), Order), State#state{order_timer = undefined})};
 handle_info({timeout, Timer, retry_hidden}, #state{hidden_timer = Timer, remote = Remote} = State) ->
     {noreply, apply_remote(barrel_p2p_pg_remote:retry_hidden(Remote), State#state{hidden_timer = undefined})};
 handle_info(_Message, State) ->
@@ -180,8 +197,19 @@ handle_info(_Message, State) ->
 %%% Local members
 %%%===================================================================
 
+start_join(From, Group, Pids, Attempt, #state{joining = Joining} = State) ->
+    [{Tag, _} | _] = Members = [{next_number(State), Pid} || Pid <- Pids],
+    Waiting = State#state{joining = Joining#{Tag => {From, Group, Members, Attempt}}},
+    case State#state.subscription of
+        {Subscription, _} ->
+            ok = barrel_p2p_entries:put(Subscription, Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]),
+            Waiting;
+        undefined ->
+            finish_join(Tag, ok, Waiting)
+    end.
+
 finish_join(Tag, Result, #state{joining = Joining, local = Local} = State) ->
-    {{From, Group, Members}, Rest} = maps:take(Tag, Joining),
+    {{From, Group, Members, _Attempt}, Rest} = maps:take(Tag, Joining),
     Finished =
         case Result of
             ok ->
@@ -216,12 +244,24 @@ take_membership(Group, Pid, {Taken, Local}) ->
     end.
 
 remove_memberships(Memberships, State) ->
-    case State#state.subscription of
-        {Subscription, _} -> barrel_p2p_entries:remove(Subscription, [Id || {Id, _, _} <- Memberships]);
-        undefined -> ok
-    end,
+    Noted = write_notes(Memberships, State),
     ok = apply_changes(local, [{leave, Group, Pid} || {_, Group, Pid} <- Memberships], State),
-    State.
+    Noted.
+
+write_notes(_Memberships, #state{subscription = undefined} = State) ->
+    State;
+write_notes(Memberships, #state{subscription = {Subscription, _}, notes = Notes} = State) ->
+    Entries = [{Id, barrel_p2p_pg_order:leave_note(next_number(State), {Group, Pid})} || {Id, Group, Pid} <- Memberships],
+    ok = barrel_p2p_entries:set(Subscription, Entries),
+    State#state{notes = Notes#{erlang:start_timer(?NOTE_MS, self(), remove_notes) => [Id || {Id, _} <- Entries]}}.
+
+remove_notes(Timers, #state{notes = Notes} = State) ->
+    Ids = lists:append(maps:values(maps:with(Timers, Notes))),
+    _ = [barrel_p2p_entries:remove(Subscription, Ids) || {Subscription, _} <- [State#state.subscription]],
+    State#state{notes = maps:without(Timers, Notes)}.
+
+next_number(#state{counts = Counts}) ->
+    atomics:add_get(Counts, ?LAST_CHANGE, 1).
 
 apply_changes(Where, Changes, #state{table = Table, monitors = Monitors}) ->
     barrel_p2p_pg_monitors:notify(barrel_p2p_pg_table:apply_changes(Table, Where, Changes), Monitors).
@@ -231,7 +271,7 @@ apply_changes(Where, Changes, #state{table = Table, monitors = Monitors}) ->
 %%%===================================================================
 
 %% Waits for the snapshot, so that the members of other nodes are visible when the start returns.
-subscribe(#state{scope = Scope, local = Local, remote = Remote} = State) ->
+subscribe(#state{scope = Scope, local = Local} = State) ->
     Own = [{Id, {Group, Pid}} || {Pid, {_, Groups}} <- maps:to_list(Local), {Group, Ids} <- maps:to_list(Groups), Id <- Ids],
     case barrel_p2p_entries:subscribe(space(Scope), lists:keysort(1, Own)) of
         {ok, Subscription, Monitor} ->
@@ -244,15 +284,27 @@ subscribe(#state{scope = Scope, local = Local, remote = Remote} = State) ->
             _ = erlang:send_after(?SUBSCRIBE_RETRY_MS, self(), subscribe),
             case Reason of
                 restarting -> State;
-                not_started -> apply_remote(barrel_p2p_pg_remote:apply_update({snapshot, []}, Remote), State)
+                not_started -> apply_ordered({{snapshot, []}, barrel_p2p_pg_order:new()}, State)
             end
     end.
 
-handle_update(Update, #state{subscription = {Subscription, _}, table = Table, remote = Remote} = State) ->
-    Applied = apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State),
+handle_update(Update, #state{subscription = {Subscription, _}, table = Table, order = Order} = State) ->
+    Applied = apply_ordered(barrel_p2p_pg_order:apply_update(now_ms(), Update, Order), State),
     _ = [deliver_broadcast(Table, Body) || {events, Events} <- [Update], {broadcast, Body} <- Events],
     ok = barrel_p2p_entries:ack(Subscription),
     Applied.
+
+%% Deadlines only move later, so a running timer is never too late.
+apply_ordered({Update, Order}, #state{remote = Remote, order_timer = Running} = State) ->
+    Timer =
+        case barrel_p2p_pg_order:deadline(Order) of
+            Deadline when is_integer(Deadline), Running =:= undefined -> erlang:start_timer(Deadline, self(), order, [{abs, true}]);
+            _ -> Running
+        end,
+    apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State#state{order = Order, order_timer = Timer}).
+
+now_ms() ->
+    erlang:monotonic_time(millisecond).
 
 apply_remote({Changes, Remote}, #state{counts = Counts, hidden_timer = Timer} = State) ->
     ok = apply_changes(remote, Changes, State),

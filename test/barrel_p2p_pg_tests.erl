@@ -25,6 +25,7 @@ groups_test_() ->
         fun publish_refuses_bad_input/0,
         fun a_late_scope_shows_the_members_of_other_nodes/0,
         fun changes_of_another_node_keep_their_order/0,
+        fun a_change_waits_for_a_late_one_but_not_for_ever/0,
         fun forged_and_unreadable_entries_are_refused/0,
         fun groups_beyond_the_atom_budget_stay_hidden/0,
         fun tree_messages_are_decoded_only_for_local_members/0,
@@ -113,7 +114,7 @@ an_exit_ends_all_memberships_of_the_process() ->
     ok = ?PG:join(s, g, Pid),
     ?assertEqual([{join, g, [Pid]}, {leave, g, [Pid]}], [event(Ref), event(Ref)]),
     ?assertEqual([], ?PG:which_groups(s)),
-    ?assertMatch(#{own := 0}, barrel_p2p_entries:stats()).
+    await(fun() -> maps:get(own, barrel_p2p_entries:stats()) =:= 0 end).
 
 monitors_get_each_change_once_until_they_end() ->
     Self = self(),
@@ -185,6 +186,24 @@ changes_of_another_node_keep_their_order() ->
     report([up(a@h, 1, g), up(a@h, 2, g), down(a@h, 1), up(a@h, 3, g), up(a@h, 2, h)]),
     ?assertEqual([{join, g, [P1, P2]}, {leave, g, [P1]}, {join, g, [P3]}, {leave, g, [P2]}], [event(Ref) || _ <- lists:seq(1, 4)]),
     ?assertEqual({[P3], [P2]}, {?PG:get_members(s, g), ?PG:get_members(s, h)}).
+
+a_change_waits_for_a_late_one_but_not_for_ever() ->
+    {Ref, _} = ?PG:monitor(s, g),
+    [P1, P2, P3, P9] = [remote_pid(a@h, Number) || Number <- [1, 2, 3, 9]],
+    Note = fun(Id, Number) ->
+        test_groups:entry_up(?SPACE, a@h, Id, term_to_binary(barrel_p2p_pg_order:leave_note(Number, {g, remote_pid(a@h, Id)})))
+    end,
+    report([up(a@h, 1, g)]),
+    ?assertEqual({join, g, [P1]}, event(Ref)),
+    %% the join of P3 was replaced before it was sent, and that of P2 is late
+    report([Note(1, 5), Note(3, 4), up(a@h, 2, g)]),
+    ?assertEqual([{join, g, [P2, P3]}, {leave, g, [P3, P1]}], [event(Ref), event(Ref)]),
+    report([Note(3, 4), down(a@h, 1), up(a@h, 9, g)]),
+    ?assertEqual({join, g, [P9]}, event(Ref)),
+    %% a scope that starts does not show the notes
+    kill(scope()),
+    {ok, _} = ?PG:start(s),
+    ?assertEqual({[P2, P9], []}, {lists:sort(?PG:get_members(s, g)), mailbox()}).
 
 forged_and_unreadable_entries_are_refused() ->
     {Ref, _} = ?PG:monitor_scope(s),
