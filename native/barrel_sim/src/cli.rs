@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::run::Job;
 use crate::scenarios::{self, FEW_WHOLE, Kind, Plan, Scenario};
@@ -9,7 +9,8 @@ use crate::scenarios::{self, FEW_WHOLE, Kind, Plan, Scenario};
 pub const USAGE: &str = "\
 usage: barrel_sim --scenario NAME [--nodes N] [--seed S] [--seeds K]    one scenario
        barrel_sim --table [--reduced] [--seeds K] [--rows H1,H2]        the acceptance table
-  --nodes N      nodes of the world (as in the table)
+       barrel_sim --trace FILE [--nodes N] [--seed S]                   a trace of member events
+  --nodes N      nodes of the world (as in the table, and 1000 for a trace)
   --seed S       the first seed (1)
   --seeds K      number of seeds (1, and 3 for the table)
   --reduced      small worlds
@@ -27,6 +28,7 @@ Exit 1 when a row fails.";
 pub struct Request {
     scenario: Option<String>,
     table: bool,
+    trace: Option<PathBuf>,
     reduced: bool,
     kind: Option<Kind>,
     nodes: Option<u32>,
@@ -58,6 +60,7 @@ impl Request {
             match arg.as_str() {
                 "--scenario" => request.scenario = Some(value()?.clone()),
                 "--table" => request.table = true,
+                "--trace" => request.trace = Some(value()?.into()),
                 "--reduced" => request.reduced = true,
                 "--whole" => request.kind = Some(Kind::Whole),
                 "--bare" => request.kind = Some(Kind::Bare),
@@ -76,10 +79,9 @@ impl Request {
     }
 
     fn check(self) -> Result<Self, String> {
-        match (&self.scenario, self.table) {
-            (Some(_), true) => return Err("--scenario or --table, not both".into()),
-            (None, false) => return Err("--scenario or --table?".into()),
-            _ => {}
+        let commands = [self.scenario.is_some(), self.table, self.trace.is_some()];
+        if commands.iter().filter(|given| **given).count() != 1 {
+            return Err("give one of --scenario, --table and --trace".into());
         }
         if let Some(name) = self
             .scenario
@@ -107,6 +109,13 @@ impl Request {
             return Err(format!("--nodes is 10 to {MAX_NODES}"));
         }
         Ok(self)
+    }
+
+    /// The file, the number of nodes and the seed, if the request is for a trace.
+    #[must_use]
+    pub fn trace(&self) -> Option<(&Path, u32, u64)> {
+        let file = self.trace.as_deref()?;
+        Some((file, self.nodes.unwrap_or(1000), self.seed.unwrap_or(1)))
     }
 
     /// The number of concurrent runs.
@@ -220,7 +229,8 @@ mod tests {
     #[test]
     fn invalid_arguments_are_reported() {
         for (line, part) in [
-            ("", "--scenario or --table?"),
+            ("", "give one of"),
+            ("--table --trace file", "give one of"),
             ("--scenario", "needs a value"),
             ("--scenario weather", "no scenario weather"),
             ("--table --rows X9", "row X9"),

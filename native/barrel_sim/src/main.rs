@@ -13,7 +13,7 @@ use std::time::Instant;
 use barrel_sim::cli::{Request, USAGE};
 use barrel_sim::report::{Chart, Findings, Row, csv, json, table};
 use barrel_sim::run::{Job, run};
-use barrel_sim::scenarios::Kind;
+use barrel_sim::scenarios::{Kind, write_trace};
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -41,6 +41,11 @@ fn print_error(text: &str) {
 
 /// Runs the request and writes the reports. Returns whether all rows pass.
 fn execute(request: &Request) -> io::Result<bool> {
+    if let Some((file, nodes, seed)) = request.trace() {
+        let name_file = |error| io::Error::other(format!("{}: {error}", file.display()));
+        let mut out = io::BufWriter::new(fs::File::create(file).map_err(name_file)?);
+        return write_trace(nodes, seed, &mut out).map(|()| true);
+    }
     let begun = Instant::now();
     let jobs = request.jobs();
     let found = run(&jobs, request.threads(), |job, findings| {

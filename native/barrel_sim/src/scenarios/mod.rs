@@ -22,6 +22,7 @@ mod registry;
 mod resets;
 mod services;
 mod storm;
+mod trace;
 mod worlds;
 
 use crate::adapter::SimNode;
@@ -29,6 +30,7 @@ use crate::overlay::Overlay;
 use crate::report::Findings;
 use crate::subject::Profile;
 
+pub use trace::write_trace;
 pub use worlds::Worlds;
 
 /// The parameters of one run.
