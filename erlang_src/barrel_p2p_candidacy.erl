@@ -192,7 +192,7 @@ apply_decision(take_office, #state{not_before = NotBefore} = State) ->
 campaign(Decision, #state{own = #{quorum := none}} = State) ->
     take_office_alone(Decision, State);
 campaign(_Decision, #state{lease = undefined} = State) ->
-    request_lease(State#state{lease = barrel_p2p_lease:new(erlang:unique_integer()), next_request = now_ms()});
+    request_lease(State#state{lease = barrel_p2p_lease:new(erlang:unique_integer([monotonic])), next_request = now_ms()});
 campaign(_Decision, State) ->
     request_lease(State).
 
@@ -211,10 +211,10 @@ take_office(Fence, #state{args = #{name := Name}} = State) ->
     ok = notify({elected, Fence}, Leading),
     Leading.
 
+%% The candidate is notified first, because a log handler can block.
 step_down(#state{args = #{name := Name} = Args} = State) ->
-    Stopping = show(#{status => stopping}, State),
+    ok = notify(revoked, show(#{status => stopping}, State)),
     ok = barrel_p2p_log:report(info, "this node is no longer the leader", #{name => Name}),
-    ok = notify(revoked, Stopping),
     case Args of
         #{stop_ms := _} -> update(#{status => stopping}, State);
         _ -> release_lease(update(#{status => waiting}, State))
@@ -261,8 +261,8 @@ end_expired_lease(#state{lease = Lease, own = #{status := Status}} = State) ->
 
 release_lease(#state{lease = undefined} = State) ->
     State;
-release_lease(#state{args = #{key := Key}} = State) ->
-    ok = barrel_p2p_grantor:release(Key),
+release_lease(#state{args = #{key := Key}, lease = Lease} = State) ->
+    ok = barrel_p2p_grantor:release(Key, barrel_p2p_lease:attempt(Lease)),
     State#state{lease = undefined}.
 
 %%%===================================================================

@@ -30,7 +30,7 @@
     _ => _
 }.
 -type decision() ::
-    %% for a leader. `raise_fence': it stays, but another candidate has led with a higher fence.
+    %% for a leader. `raise_fence': it stays, but another candidate has led with a fence that is not lower.
     stay | raise_fence | step_down
     %% for the others. `await': take office when these nodes are done, or after this time.
     | follow | take_office | {await, [node()], Ms :: timeout()}.
@@ -44,12 +44,12 @@ decide(#{status := stopping}, _Others) ->
     follow;
 %% A lease proves that no other candidate leads. One that seems to has not published the end of its term yet.
 decide(#{status := leading, quorum := Quorum} = Own, Others) when Quorum =/= none ->
-    case is_winner(Own, [Other#{status := waiting} || Other <- Others]) of
+    case is_winner(Own, [Other#{status := waiting} || #{status := Status} = Other <- Others, Status =/= stopping]) of
         true -> stay;
         false -> step_down
     end;
 decide(#{status := leading, fence := Fence} = Own, Others) ->
-    case {is_winner(Own, Others), highest_fence(Others) > Fence} of
+    case {is_winner(Own, Others), highest_fence(Others) >= Fence} of
         {true, false} -> stay;
         {true, true} -> raise_fence;
         {false, _} -> step_down
@@ -98,9 +98,10 @@ is_candidate(#{
 is_candidate(_) ->
     false.
 
+%% A candidate that is stopping cannot take office. If it outranked the others, none would lead while it hangs.
 is_winner(Own, Others) ->
     Rank = rank(Own),
-    lists:all(fun(Other) -> rank(Other) < Rank end, Others).
+    lists:all(fun(#{status := Status} = Other) -> Status =:= stopping orelse rank(Other) < Rank end, Others).
 
 %% The greatest rank wins.
 rank(#{draining := Draining, priority := Priority, status := Status, since := Since, pid := Pid}) ->

@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([request/2, release/1]).
+-export([request/2, release/2]).
 %% Internal
 -export([start_link/0]).
 %% gen_server
@@ -37,10 +37,10 @@
 request(Key, Request) ->
     send_all({request, Key, self(), Request}).
 
-%% @doc Returns the caller's lease. The caller must no longer lead.
--spec release(key()) -> ok.
-release(Key) ->
-    send_all({release, Key, self()}).
+%% @doc Returns the caller's lease. The caller must no longer lead, and must not use the attempt again.
+-spec release(key(), Attempt :: integer()) -> ok.
+release(Key, Attempt) ->
+    send_all({release, Key, self(), Attempt}).
 
 %% A full channel must not suspend the candidate, which has to end its term on time. Such a message is dropped.
 send_all(Message) ->
@@ -68,13 +68,15 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({request, Key, Holder, {_, _, _} = Request}, #state{grants = Grants} = State) when is_binary(Key), is_pid(Holder) ->
-    case barrel_p2p_grants:grant(now_ms(), Key, Holder, Grants) of
+handle_info({request, Key, Holder, {Attempt, Phase, _} = Request}, #state{grants = Grants} = State) when
+    is_binary(Key), is_pid(Holder), is_integer(Attempt)
+->
+    case is_phase(Phase) andalso barrel_p2p_grants:grant(now_ms(), Key, {Holder, Attempt}, Grants) of
         {ok, Granted} -> {noreply, answer(Key, Holder, Request, schedule_sweep(State#state{grants = Granted}))};
-        refused -> {noreply, State}
+        _ -> {noreply, State}
     end;
-handle_info({release, Key, Holder}, #state{grants = Grants} = State) ->
-    {noreply, State#state{grants = barrel_p2p_grants:release(Key, Holder, Grants)}};
+handle_info({release, Key, Holder, Attempt}, #state{grants = Grants} = State) when is_integer(Attempt) ->
+    {noreply, State#state{grants = barrel_p2p_grants:release(Key, {Holder, Attempt}, Grants)}};
 handle_info({timeout, Timer, sweep}, #state{sweep = Timer, grants = Grants} = State) ->
     {noreply, schedule_sweep(State#state{sweep = undefined, grants = barrel_p2p_grants:remove_expired(now_ms(), Grants)})};
 handle_info(Message, #state{requests = Requests, storing = Storing} = State) ->
@@ -86,6 +88,9 @@ handle_info(Message, #state{requests = Requests, storing = Storing} = State) ->
             {noreply, State}
     end.
 
+is_phase({store, Fence}) -> barrel_p2p_fences:is_fence(Fence);
+is_phase(Phase) -> Phase =:= learn orelse Phase =:= renew.
+
 answer(_Key, Holder, {_, renew, _} = Request, State) ->
     ok = send_grant(Holder, Request, 0),
     State;
@@ -94,18 +99,18 @@ answer(Key, _Holder, _Request, #state{storing = Storing} = State) when is_map_ke
 answer(Key, Holder, {_, learn, _} = Request, State) ->
     store(0, Key, Holder, Request, State);
 answer(Key, Holder, {_, {store, Fence}, _} = Request, State) ->
-    case barrel_p2p_fences:is_fence(Fence) of
-        true -> store(Fence, Key, Holder, Request, State);
-        false -> State
-    end;
-answer(_Key, _Holder, _Malformed, State) ->
-    State.
+    store(Fence, Key, Holder, Request, State).
 
 store(Fence, Key, Holder, Request, #state{requests = Requests, storing = Storing} = State) ->
     State#state{requests = barrel_p2p_fences:request(Fence, {Key, Holder, Request}, Requests), storing = Storing#{Key => []}}.
 
 send_grant(Holder, Request, Highest) ->
-    _ = erlang:send(Holder, {barrel_p2p_grant, {node(), Request, Highest}}, [nosuspend]),
+    Grantor =
+        case node(Holder) =:= node() of
+            true -> local;
+            false -> node()
+        end,
+    _ = erlang:send(Holder, {barrel_p2p_grant, {Grantor, Request, Highest}}, [nosuspend]),
     ok.
 
 schedule_sweep(#state{sweep = undefined, grants = Grants} = State) ->

@@ -9,11 +9,14 @@
 %% API
 -export([new/1, grant/4, release/3, remove_expired/2, count/1]).
 
--export_type([grants/0]).
+-export_type([grants/0, holder/0]).
+
+%% A candidate, and the attempt of its {@type barrel_p2p_lease:lease()}.
+-type holder() :: {Candidate :: term(), Attempt :: integer()}.
 
 -record(grants, {
     silent_until :: integer(),
-    leases = #{} :: #{Name :: term() => {Holder :: term(), Expiry :: integer()}}
+    leases = #{} :: #{Name :: term() => {holder(), Expiry :: integer()}}
 }).
 
 -opaque grants() :: #grants{}.
@@ -27,21 +30,25 @@
 new(Now) ->
     #grants{silent_until = Now + ?SILENT_MS}.
 
-%% @doc Grants or extends the lease of a name, unless another holder has it.
--spec grant(Now :: integer(), Name :: term(), Holder :: term(), grants()) -> {ok, grants()} | refused.
+%% @doc Grants or extends the lease of a name, unless another candidate has it.
+-spec grant(Now :: integer(), Name :: term(), holder(), grants()) -> {ok, grants()} | refused.
 grant(Now, _Name, _Holder, #grants{silent_until = Until}) when Now < Until ->
     refused;
-grant(Now, Name, Holder, #grants{leases = Leases} = Grants) ->
+grant(Now, Name, {Candidate, Attempt} = Holder, #grants{leases = Leases} = Grants) ->
     case Leases of
-        #{Name := {Other, Expiry}} when Other =/= Holder, Now < Expiry -> refused;
-        _ -> {ok, Grants#grants{leases = Leases#{Name => {Holder, Now + ?LEASE_MS}}}}
+        #{Name := {{Candidate, Known}, _}} -> extend(Now, Name, {Candidate, max(Attempt, Known)}, Grants);
+        #{Name := {_Other, Expiry}} when Now < Expiry -> refused;
+        _ -> extend(Now, Name, Holder, Grants)
     end.
 
-%% @doc Ends a lease early. Does nothing if `Holder' does not have it.
--spec release(Name :: term(), Holder :: term(), grants()) -> grants().
-release(Name, Holder, #grants{leases = Leases} = Grants) ->
+extend(Now, Name, Holder, #grants{leases = Leases} = Grants) ->
+    {ok, Grants#grants{leases = Leases#{Name => {Holder, Now + ?LEASE_MS}}}}.
+
+%% @doc Ends a lease early. Does nothing if another candidate has it, or a later attempt of the same one.
+-spec release(Name :: term(), holder(), grants()) -> grants().
+release(Name, {Candidate, Attempt}, #grants{leases = Leases} = Grants) ->
     case Leases of
-        #{Name := {Holder, _}} -> Grants#grants{leases = maps:remove(Name, Leases)};
+        #{Name := {{Candidate, Known}, _}} when Known =< Attempt -> Grants#grants{leases = maps:remove(Name, Leases)};
         _ -> Grants
     end.
 

@@ -18,7 +18,7 @@
 -module(barrel_p2p_lease).
 
 %% API
--export([new/1, request/2, handle_grant/4, propose/2, expiry/1, is_expired/2]).
+-export([new/1, attempt/1, request/2, handle_grant/4, propose/2, expiry/1, is_expired/2]).
 
 -export_type([lease/0, request/0, phase/0, grant/0]).
 
@@ -26,13 +26,15 @@
 -type phase() :: learn | {store, fence()} | renew.
 -type request() :: {Attempt :: integer(), phase(), Sent :: integer()}.
 %% The fence is 0 in the phase `renew'.
--type grant() :: {node(), request(), Highest :: fence()}.
+-type grant() :: {grantor(), request(), Highest :: fence()}.
+%% The candidate's own node is `local', so that it counts once even if its name changes.
+-type grantor() :: node() | local.
 
 -record(lease, {
     attempt :: integer(),
     phase = learn :: phase(),
     %% for each node, when the latest request of this phase was sent that the node has granted
-    granted = #{} :: #{node() => integer()},
+    granted = #{} :: #{grantor() => integer()},
     highest = 0 :: fence(),
     expiry :: integer() | undefined
 }).
@@ -43,10 +45,15 @@
 %% differ by 10 %.
 -define(TERM_MS, 8000).
 
-%% @doc Returns a lease without grants. `Attempt' must differ from that of the candidate's earlier leases.
+%% @doc Returns a lease without grants. `Attempt' must be greater than that of the candidate's earlier leases.
 -spec new(Attempt :: integer()) -> lease().
 new(Attempt) ->
     #lease{attempt = Attempt}.
+
+%% @doc Returns the argument of {@link new/1}.
+-spec attempt(lease()) -> integer().
+attempt(#lease{attempt = Attempt}) ->
+    Attempt.
 
 %% @doc Returns the request to send now.
 -spec request(Now :: integer(), lease()) -> request().
@@ -54,9 +61,12 @@ request(Now, #lease{attempt = Attempt, phase = Phase}) ->
     {Attempt, Phase, Now}.
 
 %% @doc Counts a grant. After `learned' the caller must call {@link propose/2}. After `acquired' the candidate leads.
--spec handle_grant(Now :: integer(), grant(), Quorum :: pos_integer(), lease()) ->
+%% An outdated or malformed grant is ignored.
+-spec handle_grant(Now :: integer(), grant() | term(), Quorum :: pos_integer(), lease()) ->
     {none | {learned, Highest :: fence()} | {acquired, fence()} | renewed, lease()}.
-handle_grant(Now, {Node, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) ->
+handle_grant(Now, {Node, {Attempt, Phase, Sent}, Highest}, Quorum, #lease{attempt = Attempt, phase = Phase} = Lease) when
+    is_atom(Node), is_integer(Sent), Sent =< Now, is_integer(Highest)
+->
     Granted = maps:update_with(Node, fun(Known) -> max(Known, Sent) end, Sent, Lease#lease.granted),
     Counted = Lease#lease{granted = Granted, highest = max(Highest, Lease#lease.highest)},
     case not is_expired(Now, Lease) andalso map_size(Granted) >= Quorum andalso quorum_expiry(Granted, Quorum) of

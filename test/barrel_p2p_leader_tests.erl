@@ -24,6 +24,12 @@ leader_test_() ->
         fun a_higher_priority_revokes_the_leader/0,
         fun the_survivor_of_two_leaders_gets_a_higher_fence/0,
         fun a_predecessor_that_does_not_stop_is_replaced/0,
+        fun a_leader_with_the_fence_of_another_gets_a_higher_one/0,
+        fun an_older_candidate_that_hangs_in_its_stop_is_replaced/0,
+        fun a_blocked_logger_does_not_delay_the_revocation/0,
+        fun a_late_release_does_not_end_the_next_lease/0,
+        fun the_own_grant_does_not_depend_on_the_name_of_the_node/0,
+        fun a_malformed_request_takes_no_lease/0,
         fun malformed_entries_and_requests_are_ignored/0,
         fun leaders_are_revoked_when_the_candidates_process_crashes/0,
         fun a_singleton_stops_its_child_before_it_hands_over/0,
@@ -104,6 +110,62 @@ a_predecessor_that_does_not_stop_is_replaced() ->
     ?assertMatch({elected, _}, event()),
     ?assertMatch(#{forced_elections := 1, elections := 1}, barrel_p2p_coordination:counts()).
 
+a_leader_with_the_fence_of_another_gets_a_higher_one() ->
+    {ok, {leader, Fence}} = barrel_p2p:lead(name),
+    publish(#{status => leading, fence => Fence}),
+    ?assertMatch({elected, Higher} when Higher > Fence, event()).
+
+an_older_candidate_that_hangs_in_its_stop_is_replaced() ->
+    publish(#{status => stopping, since => 0, priority => 1}),
+    ?assertEqual({ok, follower}, barrel_p2p:lead(name)),
+    ?assertMatch({elected, _}, event()),
+    publish(#{status => stopping, since => 1, priority => 1}),
+    _ = sys:get_state(candidacy()),
+    ?assert(barrel_p2p:is_leader(name)),
+    publish(#{priority => 1}),
+    ?assertEqual(revoked, event()).
+
+a_blocked_logger_does_not_delay_the_revocation() ->
+    {ok, {leader, _}} = barrel_p2p:lead(name),
+    {Test, Candidacy} = {self(), candidacy()},
+    Block = fun
+        (_Event, _) when self() =:= Candidacy -> Test ! blocked, receive continue -> stop end;
+        (_Event, _) -> ignore
+    end,
+    #{level := Level} = logger:get_primary_config(),
+    ok = logger:add_primary_filter(?MODULE, {Block, none}),
+    ok = logger:set_primary_config(level, info),
+    try
+        publish(#{priority => 1}),
+        receive blocked -> ?assertEqual({messages, [{barrel_p2p_leader, name, revoked}]}, process_info(self(), messages)) end
+    after
+        ok = logger:set_primary_config(level, Level),
+        ok = logger:remove_primary_filter(?MODULE),
+        Candidacy ! continue
+    end.
+
+a_late_release_does_not_end_the_next_lease() ->
+    end_silent_start(),
+    ok = barrel_p2p_grantor:request(<<"name">>, {2, renew, 0}),
+    ?assertMatch([_], grants()),
+    ok = barrel_p2p_grantor:release(<<"name">>, 1),
+    ?assertEqual([], request_as_other(<<"name">>)),
+    ok = barrel_p2p_grantor:release(<<"name">>, 2),
+    ?assertMatch([_], request_as_other(<<"name">>)).
+
+the_own_grant_does_not_depend_on_the_name_of_the_node() ->
+    end_silent_start(),
+    ok = barrel_p2p_grantor:request(<<"name">>, {1, renew, 0}),
+    ?assertEqual([{local, {1, renew, 0}, 0}], grants()),
+    {ok, follower} = barrel_p2p:lead(name, #{quorum => 1}),
+    ?assertMatch({elected, _}, event()).
+
+a_malformed_request_takes_no_lease() ->
+    end_silent_start(),
+    _ = [barrel_p2p_grantor:request(<<"name">>, Request) || Request <- [{1, other, 0}, {1, {store, -1}, 0}, {one, renew, 0}]],
+    ?assertEqual([], grants()),
+    ?assertMatch([_], request_as_other(<<"name">>)).
+
 malformed_entries_and_requests_are_ignored() ->
     {ok, {leader, _}} = barrel_p2p:lead(name),
     Before = barrel_p2p_leader:list(),
@@ -111,7 +173,7 @@ malformed_entries_and_requests_are_ignored() ->
     _ = [publish(#{priority => 9, Key => Value}) || {Key, Value} <- Invalid],
     report([test_groups:entry_up(?SPACE, b@h, Id, Value) || {Id, Value} <- [{2, <<"text">>}, {3, term_to_binary({1, 2})}]]),
     Grantor = whereis(barrel_p2p_grantor),
-    _ = [Grantor ! Message || Message <- [{request, 1, 2, 3}, {request, <<>>, self(), {1, {store, x}, 3}}, {release, 1, 2}, other]],
+    _ = [Grantor ! Message || Message <- [{request, 1, 2, 3}, {request, <<>>, self(), {1, {store, x}, 3}}, {release, 1, 2, x}, other]],
     _ = [sys:get_state(Server) || Server <- [barrel_p2p_candidates, Grantor]],
     ?assertEqual(Before, barrel_p2p_leader:list()).
 
@@ -183,6 +245,27 @@ event() ->
         {barrel_p2p_leader, name, Event} -> Event
     after ?WAIT_MS -> error(no_event)
     end.
+
+candidacy() ->
+    {ok, Key} = barrel_p2p_candidates:key(name),
+    {ok, Candidacy, _} = barrel_p2p_candidates:find_own(Key),
+    Candidacy.
+
+%% Spares the test the first 12 s of the grantor.
+end_silent_start() ->
+    Grants = barrel_p2p_grants:new(erlang:monotonic_time(millisecond) - 12000),
+    sys:replace_state(barrel_p2p_grantor, fun(State) -> setelement(2, State, Grants) end).
+
+%% Returns the grants for the caller's renewals.
+grants() ->
+    _ = sys:get_state(barrel_p2p_grantor),
+    receive
+        {barrel_p2p_grant, Grant} -> [Grant | grants()]
+    after 0 -> []
+    end.
+
+request_as_other(Key) ->
+    erpc:call(node(), fun() -> ok = barrel_p2p_grantor:request(Key, {1, renew, 0}), grants() end, ?WAIT_MS).
 
 own_status() ->
     hd([Status || #{candidates := All} <- barrel_p2p_leader:list(), #{pid := Pid, status := Status} <- All, node(Pid) =:= node()]).
