@@ -131,7 +131,7 @@ cp /etc/hosts "$chroot/etc/hosts"
 mount_all
 
 # The root has no Rust, so the programs that suites need are built here. A COMMAND gets only
-# the impairment tool, which the long runs need; the rest takes minutes to build.
+# the impairment tool and the simulator, which the long runs need; the rest takes minutes to build.
 extras=""
 build_extras() {
     local cargo target
@@ -148,10 +148,11 @@ build_extras() {
         unset BARREL_P2P_PREBUILT
         PATH=$(dirname -- "$cargo"):$PATH
         cargo build --quiet --release --locked --package barrel_impair
+        cargo build --quiet --release --locked --package barrel_sim
         [ "$1" != all ] || cargo build --quiet --locked --workspace --all-features --lib --example attack
     )
-    cp "$target/release/barrel_impair" "$chroot/tmp"
-    extras=BARREL_P2P_IMPAIR=/tmp/barrel_impair
+    cp "$target/release/barrel_impair" "$target/release/barrel_sim" "$chroot/tmp"
+    extras="BARREL_P2P_IMPAIR=/tmp/barrel_impair BARREL_P2P_SIM=/tmp/barrel_sim"
     [ "$1" = all ] || return 0
     cp "$target/debug/examples/attack" "$chroot/tmp"
     cp "$target/debug/libbarrel_p2p_nif.so" "$chroot/tmp/barrel_p2p_nif_faults.so"
