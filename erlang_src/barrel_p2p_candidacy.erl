@@ -114,7 +114,7 @@ handle_cast(stopped, #state{own = #{status := stopping}} = State) ->
 handle_cast(_Message, State) ->
     {noreply, State}.
 
--spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
+-spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal | shutdown, #state{}}.
 handle_info(changed, State) ->
     {noreply, evaluate(State)};
 handle_info({timeout, Timer, evaluate}, #state{timer = Timer} = State) ->
@@ -124,6 +124,9 @@ handle_info({barrel_p2p_grant, Grant}, #state{lease = Lease, own = #{status := S
 ->
     {Outcome, Counted} = barrel_p2p_lease:handle_grant(now_ms(), Grant, quorum_size(Quorum), Lease),
     {noreply, apply_outcome(Outcome, State#state{lease = Counted})};
+%% A singleton that was killed has not stopped its child, so its lease must run out.
+handle_info({'DOWN', _Monitor, process, Pid, killed}, #state{args = #{pid := Pid, stop_ms := _}} = State) ->
+    {stop, shutdown, State};
 handle_info({'DOWN', _Monitor, process, Pid, _Reason}, #state{args = #{pid := Pid}} = State) ->
     {stop, normal, State};
 handle_info(_Message, State) ->

@@ -136,11 +136,14 @@ handle_info(_Message, State) ->
 
 start_joining(joined) ->
     case ets:lookup_element(?TABLE, joining, 2) of
-        true -> schedule_check(#joining{deadline = erlang:monotonic_time(millisecond) + ?MAX_JOINING_MS});
+        true -> schedule_check(new_joining());
         false -> joined
     end;
-start_joining(State) ->
-    State.
+start_joining(#joining{}) ->
+    new_joining().
+
+new_joining() ->
+    #joining{deadline = erlang:monotonic_time(millisecond) + ?MAX_JOINING_MS}.
 
 check(Now, #joining{deadline = Deadline}) when Now >= Deadline ->
     finish_joining();
