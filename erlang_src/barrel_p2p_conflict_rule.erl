@@ -15,7 +15,7 @@
 -define(MAX_TIME, 16#FFFFFFFFFFFFFFFF).
 
 %% Microseconds since 1970.
--type time() :: 0..?MAX_TIME.
+-type time() :: non_neg_integer().
 %% One registration of a `via' name. A name has at most one per node.
 -type holder() :: {time(), pid()}.
 
