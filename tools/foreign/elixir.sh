@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# The project in tools/foreign/elixir with the samples of the documents: its release, `iex -S mix' and ExUnit.
+# integrations/elixir, the Elixir blocks of the manual, and examples/elixir: its tests, its release and `iex -S mix'.
 . "$(dirname -- "$0")/common.sh"
 
 node=my_app@$address
@@ -9,9 +9,10 @@ release=$work/release
 my_app=$release/bin/my_app
 MIX_REBAR3=$(command -v rebar3)
 export MIX_REBAR3 PATH=$debian/usr/lib/elixir/bin:$PATH
-export RELEASE_DISTRIBUTION=name RELEASE_NODE=$node CLUSTER_SECRET=$secret
-
+export RELEASE_NODE=$node CLUSTER_SECRET=$secret LISTEN_PORT=9200
 origin=https://github.com/barrel-p2p/barrel_p2p
+guide=docs/how-to/elixir.md
+tutorial=docs/tutorials/elixir-application.md
 
 # copy_project DIRECTORY NAME: leaves out what a build in the checkout has made.
 copy_project() {
@@ -25,6 +26,9 @@ prepare_projects() {
     make_repository
     git config --global "url.file://$work/repository.insteadOf" $origin
     copy_project integrations/elixir integration
+    copy_project examples/elixir my_app
+    mkfifo started
+    echo "-eval 'file:write_file(\"$work/started\", \"\\n\")'" >started.args
 }
 
 # passes_its_tests DIRECTORY
@@ -36,6 +40,27 @@ passes_its_tests() {
     mix test --warnings-as-errors
 }
 
+# A new project with the two dependencies of the guide. It has neither Phoenix nor libcluster.
+integration_is_a_dependency() {
+    local dependencies
+    dependencies="$(sample $guide '{:barrel_p2p,'), $(sample $guide '{:barrel_p2p_elixir,')"
+    mkdir dependent
+    cd dependent
+    # `sample' fills in the address of the repository, which must equal that in the integration's mix.exs.
+    cat >mix.exs <<EOF
+defmodule Dependent do
+  use Mix.Project
+  def project, do: [app: :dependent, version: "0.1.0", deps: [
+    ${dependencies//"file://$work/repository"/$origin}
+  ]]
+end
+EOF
+    mix deps.get
+    exits 0 mix run -e 'IO.inspect(BarrelP2P.PubSub.node_name(:adapter))'
+    output_has :nonode@nohost
+    output_lacks warning
+}
+
 # page_is_right PAGE: on a node of its own, with the integration and its stand-in for Phoenix.PubSub.
 page_is_right() {
     cd "$(mktemp -d)"
@@ -44,21 +69,31 @@ page_is_right() {
     rm -r "$PWD"
 }
 
-build_release() {
-    mkdir rel
-    sample README.md '{:barrel_p2p,' >dependency.exs
-    sample docs/operations.md '# rel/vm.args.eex' >rel/vm.args.eex
-    sample docs/operations.md '# rel/remote.vm.args.eex' >rel/remote.vm.args.eex
-    sample docs/operations.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
-    mix deps.get
-    mix release --path "$release"
+# The blocks that name a file are compared by page_is_right.
+example_has_the_samples() {
+    for file in $(find lib config rel -type f); do sample $tutorial "# $file" >/dev/null; done
+    sample README.md '{:barrel_p2p,' | sed "s|file://$work/repository|$origin|" | grep -Ff - mix.exs
+    diff <(sample docs/operations.md '# rel/vm.args.eex' | grep -v '^#') <(grep -v '^#' rel/vm.args.eex)
 }
 
-# start_node COMMAND TRUST_MODE: returns when the application of the project has started.
+build_release() {
+    MIX_ENV=prod mix compile --warnings-as-errors
+    MIX_ENV=prod mix release --path "$release"
+    sample docs/operations.md '# rel/remote.vm.args.eex' >"$work/remote.args"
+    sample docs/operations.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
+}
+
+# with_secret_file COMMAND...: with the flags of docs/operations.md, which name the file remote.config.
+with_secret_file() {
+    export RELEASE_REMOTE_VM_ARGS=$work/remote.args
+    "$@"
+}
+
+# start_node COMMAND TRUST_MODE: returns when the applications of the release have started.
 start_node() {
-    exec 3<>"$work/started"
-    STARTED_FIFO=$work/started TRUST_MODE=$2 "$my_app" "$1" >"$work/node.output" 2>&1 &
-    read -r -t $deadline -u 3
+    exec 4<>"$work/started"
+    ERL_AFLAGS="-args_file $work/started.args" TRUST_MODE=$2 "$my_app" "$1" >"$work/node.output" 2>&1 &
+    read -r -t $deadline -u 4
 }
 
 stops() {
@@ -81,12 +116,15 @@ rpc_is_refused() {
 
 # use_remote_args_without FLAG
 use_remote_args_without() {
-    grep -v "^$1" rel/remote.vm.args.eex >"$work/other.args"
+    grep -v "^$1" "$release"/releases/*/remote.vm.args >"$work/other.args"
     export RELEASE_REMOTE_VM_ARGS=$work/other.args
 }
 
 rpc_needs_the_secret() {
-    use_remote_args_without -config
+    CLUSTER_SECRET=another-$secret rpc_is_refused
+    exits 2 env -u CLUSTER_SECRET "$my_app" rpc 1
+    output_has "CLUSTER_SECRET: set it"
+    use_remote_args_without -configfd
     rpc_is_refused
 }
 
@@ -98,7 +136,7 @@ calls_leave_nothing() {
 }
 
 tool_works_in_dependency() {
-    for directory in deps _build/dev/lib; do
+    for directory in deps _build/prod/lib; do
         exits 0 "$directory/barrel_p2p/priv/bin/barrel_p2p" status
         output_has "$node"
     done
@@ -121,19 +159,58 @@ shell_starts_cleanly() {
     output_lacks "CLEAR TEXT" "[error]" native_not_loaded
 }
 
+# await_on NODE CONDITION: the reader of the tutorial waits here.
+await_on() {
+    prints :ok "$1" rpc "IO.inspect(:barrel_p2p_test_node.await(fn -> $2 end, ${deadline}_000))"
+}
+
+# replays TEXT: each command in that block of the tutorial prints the line below it.
+replays() {
+    local block command expected
+    block=$(sample $tutorial "$1")
+    while read -r command && read -r expected; do prints "$expected" eval "${command#\$ } </dev/null"; done <<<"$block"
+}
+
+follows_the_tutorial() {
+    local settled='MyApp.Orders.subscribers() == [MyApp.Sales.whereis()]' pid
+    unset RELEASE_NODE LISTEN_PORT
+    eval "$(sample $tutorial 'mix release')"
+    exec 4<>"$work/started"
+    ERL_AFLAGS="-args_file $work/started.args" eval "$(sample $tutorial 'a daemon')"
+    for _ in a b; do read -r -t $deadline -u 4; done
+    for name in a b; do await_on $name "length(:barrel_p2p.members()) == 2 and $settled"; done
+    replays ':barrel_p2p.members()'
+    replays 'MyApp.Cart.open'
+    for name in a b; do await_on $name 'MyApp.Prices.fetch("tea") == {:ok, 450} and is_pid(MyApp.Cart.whereis("ada"))'; done
+    replays 'MyApp.Cart.checkout'
+    await_on b 'MyApp.Sales.total() > 0'
+    replays 'MyApp.Sales.total'
+    in_terminal "RELEASE_NODE=b@127.0.0.1 bin/my_app remote" "(b@127.0.0.1)1> " 'MyApp.Sales.total() + 1000' 1450
+    pid=$(a pid)
+    eval "$(sample $tutorial 'a stop')"
+    await_exit "$pid"
+    await_on b "length(:barrel_p2p.members()) == 1 and $settled"
+    replays 'MyApp.Sales.whereis()))'
+    pid=$(b pid)
+    b stop
+    await_exit "$pid"
+}
+
 require "the projects are copied" prepare_projects
-require "the PubSub adapter and the libcluster topology pass their tests" passes_its_tests integration
 check "the scripts are formatted" mix format --check-formatted "$root"/tools/foreign/*.exs
+require "the PubSub adapter and the libcluster topology pass their tests" passes_its_tests integration
+check "the integration compiles as a git dependency, without Phoenix" integration_is_a_dependency
 pages=$(cd "$root" && grep -rlE --include '*.md' '^ *```(elixir|eex)' docs | sort)
 for page in $pages; do check "the Elixir blocks of $page" page_is_right "$page"; done
 
-cp -r "$root/tools/foreign/elixir" my_app
-mkfifo started
+check "the example passes its tests, with test clusters" passes_its_tests my_app
 cd my_app
+check "the example and the documents have the same files" example_has_the_samples
 require "a release is built with Elixir $(elixir --short-version)" build_release
 
 require "daemon" start_node daemon tofu
 check "rpc prints its result and nothing else" evaluates ':barrel_p2p.members()' "[:\"$node\"]"
+check "rpc with the secret in a file" with_secret_file evaluates 1 1
 check "rpc without the cluster_secret of runtime.exs is refused" rpc_needs_the_secret
 check "remote" in_terminal "$my_app remote" "($node)1> " 'IO.puts(inspect(:barrel_p2p.members()))' "[:\"$node\"]"
 check "rpc calls leave no key directory and no pin" calls_leave_nothing
@@ -141,14 +218,19 @@ check "the tool of the release needs no installed Erlang" tool_works_in_release 
 check "the tool works in the dependency" tool_works_in_dependency
 require "pid and stop" stops
 
+export RELEASE_REMOTE_VM_ARGS=$work/remote.args
 require "start, with strict in runtime.exs" start_node start strict
 check "strict: a client without a placed key is refused" strict_refuses_a_client
 require "strict: a client with a placed key is admitted" strict_admits_a_placed_key
 check "strict: the port is that of runtime.exs" evaluates ':barrel_p2p_dist.listen_port()' '{:ok, 9200}'
 require "strict: pid and stop" stops
+unset RELEASE_REMOTE_VM_ARGS
 
+check "two released nodes do what the tutorial shows" follows_the_tutorial
+
+require "the example compiles for development" mix compile --warnings-as-errors
 check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample README.md 'iex --erl' | grep '^iex')"
+check "the guide has the same command" prints "$(sample README.md 'iex --erl' | grep '^iex')" sample $guide 'iex --erl'
 check "iex -S mix without the flags logs a command that works" \
     warns_of_clear_text "iex --sname a -S mix" ")1> " 'IO.puts("flushed #{Logger.flush()}")' "flushed ok" shell_starts_cleanly
 check "h shows the documentation" in_terminal "iex -S mix run --no-start" "iex(1)> " 'h :barrel_p2p.join' "Joins through one or more contacts"
-check "ExUnit stops a test cluster in on_exit" env MIX_ENV=dev mix test --no-start
