@@ -25,7 +25,7 @@
 %%% B = impaired:start_node(Config, Far, "b", [])
 %%% '''
 %%%
-%%% The settings are explained in docs/impairment.md.
+%%% The settings are explained in docs/how-to/impairment.md.
 -module(impaired).
 
 %% Paths

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Traces of faults and member events: those of the simulator (docs/simulation.md), and random ones.
+%%% @doc Traces of faults and member events: those of the simulator (docs/how-to/simulation.md), and random ones.
 -module(member_trace).
 
 -export([unavailable/0, simulate/3, random/3, nodes/1, name/1]).

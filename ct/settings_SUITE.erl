@@ -256,7 +256,7 @@ a_change_while_the_application_runs_is_a_finding(Config) ->
 %%% Secrets
 %%%===================================================================
 
-%% `bin/app rpc' of an Elixir release, with the flags of docs/operations.md. Elixir has a lower log level.
+%% `bin/app rpc' of an Elixir release, with the flags of docs/how-to/production.md. Elixir has a lower log level.
 a_tool_that_knows_the_secret_prints_only_its_result(Config) ->
     Cluster = ?config(cluster, Config),
     Secret = <<"the secret of this cluster">>,
@@ -272,7 +272,7 @@ a_tool_that_knows_the_secret_prints_only_its_result(Config) ->
     ?assertEqual([], cluster:call(A, barrel_p2p_dist_keys, list_trusted, [])),
     ?assertNot(lists:member("tool", [hd(string:lexemes(Dir, "@")) || Dir <- list_dir(filename:join(cluster:dir(Cluster), "data"))])).
 
-%% The three steps of docs/configuration.md, from one secret to another and from the cookie to a secret. Nodes at
+%% The three steps of docs/reference/configuration.md, from one secret to another and from the cookie to a secret. Nodes at
 %% adjacent steps can connect.
 a_secret_is_changed_node_by_node(Config) ->
     Cluster = ?config(cluster, Config),

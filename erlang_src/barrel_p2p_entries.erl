@@ -5,7 +5,7 @@
 %%%
 %%% An entry belongs to a <em>space</em>, which is a kind and a name, and has a number that is unique on its node.
 %%% On each node one process, the <em>owner</em>, subscribes to a space. It writes the entries of its node, which are
-%%% removed when it exits, and receives those of the other nodes. docs/wire.md has the format.
+%%% removed when it exits, and receives those of the other nodes. docs/reference/wire.md has the format.
 %%%
 %%% The owner receives `{barrel_p2p_entries, Update}' and calls {@link ack/1} when it has handled the update. Only
 %%% then is the next one sent. The first update is a snapshot. So is the next one after the owner has fallen too far

@@ -190,7 +190,7 @@ schedule_retry(Writer) ->
 log_refusal([_ | _], #writer{logged = false} = Writer) ->
     barrel_p2p_log:report(warning, "the registry has no room for a membership of a group or a candidacy", #{
         reason => <<"the services and memberships of this node, or of the cluster, are at their limit; further refusals are counted">>,
-        remedy => <<"use fewer memberships or shorter names of groups; docs/groups.md has the limits">>
+        remedy => <<"use fewer memberships or shorter names of groups; docs/concepts/groups.md has the limits">>
     }),
     Writer#writer{logged = true};
 log_refusal(_Keys, Writer) ->

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Leadership: one process of the cluster leads under a name. docs/leadership.md has the rules.
+%%% @doc Leadership: one process of the cluster leads under a name. docs/concepts/leadership.md has the rules.
 %%%
 %%% The functions run in the caller. Reads are ETS lookups. Each local candidate has a {@link barrel_p2p_candidacy}.
 -module(barrel_p2p_leader).

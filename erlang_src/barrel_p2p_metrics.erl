@@ -3,7 +3,7 @@
 %%%
 %%% @doc The metrics of this node, as terms or in the Prometheus text format.
 %%%
-%%% {@link catalogue/0} defines all metrics, and a test compares it with docs/metrics.md. Values are counted
+%%% {@link catalogue/0} defines all metrics, and a test compares it with docs/reference/metrics.md. Values are counted
 %%% where they arise, in Rust and Erlang atomics, and are read on request in the calling process. Metrics add
 %%% no work per message.
 %%%

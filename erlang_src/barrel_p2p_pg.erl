@@ -9,7 +9,7 @@
 %%%
 %%% A scope is a process that the application of the user starts. The default scope is `pg'. Reads are ETS lookups in
 %%% the calling process. A change is visible on this node when its call returns, and on other nodes some round trips
-%%% later. docs/groups.md has the limits, and the differences from `pg'.
+%%% later. docs/concepts/groups.md has the limits, and the differences from `pg'.
 -module(barrel_p2p_pg).
 
 -compile({no_auto_import, [monitor/2, demonitor/1, demonitor/2]}).

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Durable reminders: a message at a given time, on the node that owns its key. docs/reminders.md has the rules.
+%%% @doc Durable reminders: a message at a given time, on the node that owns its key. docs/concepts/reminders.md has the rules.
 %%%
 %%% Writes run in the caller, and go to a persistent map. The key of the map is `{Key, Fence}', so each reminder is an
 %%% entry of its own. Removing a reminder that has fired therefore never removes the one that has replaced it meanwhile.

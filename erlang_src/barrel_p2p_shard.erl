@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Placement: each key belongs to a partition, and each partition to one node. docs/placement.md has the rules.
+%%% @doc Placement: each key belongs to a partition, and each partition to one node. docs/concepts/placement.md has the rules.
 %%%
 %%% Reads are ETS lookups in the caller. {@link barrel_p2p_shard_server} writes the table.
 -module(barrel_p2p_shard).

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs one child for each partition that this node owns. docs/placement.md has an example.
+%%% @doc Runs one child for each partition that this node owns. docs/concepts/placement.md has an example.
 %%%
 %%% The next owner of a partition starts its child when this process has stopped the previous one.
 -module(barrel_p2p_shard_children).

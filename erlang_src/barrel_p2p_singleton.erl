@@ -4,7 +4,7 @@
 %%% @doc Runs one child in the whole cluster, on the node of the leader of a name.
 %%%
 %%% Each node that may run the child has this process in a supervisor. The process is the candidate. It starts the child
-%%% when it is elected, and stops the child when it is revoked. docs/leadership.md has an example.
+%%% when it is elected, and stops the child when it is revoked. docs/concepts/leadership.md has an example.
 -module(barrel_p2p_singleton).
 -behaviour(gen_server).
 

@@ -10,7 +10,7 @@
 every_metric_has_one_row_test() ->
     Rows = [
         {Name, Type, string:lexemes(Labels, " `,"), string:trim(Help)}
-     || Line <- string:lexemes(read("docs/metrics.md"), "\n"),
+     || Line <- string:lexemes(read("docs/reference/metrics.md"), "\n"),
         {match, [Name, Type, Labels, Help]} <- [
             re:run(Line, "^\\| `(\\w+)` \\| (\\w+) \\|([^|]*)\\|(.*)\\|$", [{capture, all_but_first, list}])
         ]
@@ -23,7 +23,7 @@ every_metric_has_one_row_test() ->
 
 %% The samples for systemd and Kubernetes.
 commands_in_the_samples_for_operators_are_right_test() ->
-    Text = read("docs/operations.md"),
+    Text = read("docs/how-to/production.md"),
     Shell = "(?:ExecStop=-\\S*/|^)barrel_p2p ([a-z].*)$",
     Yaml = "command: \\[barrel_p2p, ([^\\]]*)\\]",
     {match, Commands} = re:run(Text, Shell, [global, multiline, {capture, [1], list}]),
@@ -34,7 +34,7 @@ commands_in_the_samples_for_operators_are_right_test() ->
     [?assertMatch({run, _, _, _}, barrel_p2p_cli:parse(W), W) || W <- Words].
 
 %%%===================================================================
-%%% docs/configuration.md
+%%% docs/reference/configuration.md
 %%%===================================================================
 
 every_key_of_the_schema_has_exactly_one_row_test() ->
@@ -62,7 +62,7 @@ every_key_has_an_effect_test() ->
     ?assertEqual([], [Key || {Key, _, _, _} <- barrel_p2p_config:schema()] -- read_keys()).
 
 ignored_keys_are_named_test() ->
-    Text = read("docs/configuration.md"),
+    Text = read("docs/reference/configuration.md"),
     [_, Section] = string:split(Text, "## Keys of the published 0.1 API"),
     [Ignored, Refused] = string:split(Section, "`cookie_only_nodes` stops the start"),
     {match, Matches} = re:run(Ignored, "`([a-z_]+)`", [global, {capture, [1], list}]),
@@ -73,11 +73,11 @@ ignored_keys_are_named_test() ->
     ?assertNotEqual(<<>>, Refused).
 
 %%%===================================================================
-%%% docs/boundary.md
+%%% docs/reference/boundary.md
 %%%===================================================================
 
 every_function_of_the_boundary_has_one_row_test() ->
-    Text = read("docs/boundary.md"),
+    Text = read("docs/reference/boundary.md"),
     {match, Matches} = re:run(Text, "^\\| `(\\w+)/(\\d)` \\|", [global, multiline, {capture, [1, 2], list}]),
     Documented = [{list_to_atom(F), list_to_integer(A)} || [F, A] <- Matches],
     Exported = barrel_p2p_nif:module_info(exports) -- [{module_info, 0}, {module_info, 1}],
@@ -85,7 +85,7 @@ every_function_of_the_boundary_has_one_row_test() ->
 
 %% In Rust, an attribute above a NIF selects the dirty scheduler.
 documented_dirty_functions_match_the_rust_attributes_test() ->
-    Marked = matches("docs/boundary.md", "^\\| `(\\w+)/\\d` \\| dirty \\|"),
+    Marked = matches("docs/reference/boundary.md", "^\\| `(\\w+)/\\d` \\| dirty \\|"),
     Sources = filelib:wildcard(filename:join([root(), "native", "barrel_nif", "src", "*.rs"])),
     Dirty = lists:append([
         matches_in(File, "schedule = \"DirtyIo\"\\)\\]\\s*fn (\\w+)") || File <- Sources
@@ -94,16 +94,16 @@ documented_dirty_functions_match_the_rust_attributes_test() ->
 
 every_signal_of_the_boundary_module_is_in_the_document_test() ->
     Table = matches("erlang_src/barrel_p2p_nif.erl", "^%%% (?:node|stream|log) +(\\{?\\w+)"),
-    Documented = matches("docs/boundary.md", "^\\| (?:node|stream|`log`) \\| `(\\{?\\w+)"),
+    Documented = matches("docs/reference/boundary.md", "^\\| (?:node|stream|`log`) \\| `(\\{?\\w+)"),
     ?assertEqual(lists:sort(Table), lists:sort(Documented)).
 
 %%%===================================================================
-%%% docs/wire.md
+%%% docs/reference/wire.md
 %%%===================================================================
 
 every_close_code_has_its_number_test() ->
     Source = matches_pairs("native/barrel_quic/src/seam.rs", "\\((\\d+), Code::\\w+, \"(\\w+)\"\\)"),
-    [_, Codes] = string:split(read("docs/wire.md"), "## Codes of CONNECTION_CLOSE"),
+    [_, Codes] = string:split(read("docs/reference/wire.md"), "## Codes of CONNECTION_CLOSE"),
     Documented = pairs_in(Codes, "^\\| (\\d+) \\| `(\\w+)` \\|"),
     ?assertNotEqual([], Source),
     ?assertEqual(Source, Documented).
@@ -130,7 +130,7 @@ links_between_documents_lead_to_a_file_and_a_heading_test_() ->
 
 documents() ->
     ["README.md", "ARCHITECTURE.md", "SECURITY.md", "CHANGELOG.md", "CONTRIBUTING.md"] ++
-        ["docs/" ++ filename:basename(F) || F <- filelib:wildcard(filename:join([root(), "docs", "*.md"]))].
+        filelib:wildcard("docs/**/*.md", root()).
 
 broken_links(File) ->
     Links = matches(File, "\\]\\(([^)\\s]+)\\)"),
@@ -164,7 +164,7 @@ anchors(File) ->
     ].
 
 configuration_rows() ->
-    [Row || {Key, _} = Row <- rows(read("docs/configuration.md")), is_key(Key)].
+    [Row || {Key, _} = Row <- rows(read("docs/reference/configuration.md")), is_key(Key)].
 
 %% Rows of three columns that begin with a name in back quotes.
 rows(Text) ->

@@ -222,7 +222,7 @@ bad_options_of_a_singleton_are_refused() ->
     ?assertEqual({error, {invalid_option, name}}, barrel_p2p_singleton:start_link([name])).
 
 the_examples_of_the_manual_run() ->
-    ?assertEqual(3, test_examples:run("docs/leadership.md")).
+    ?assertEqual(3, test_examples:run("docs/concepts/leadership.md")).
 
 %%%===================================================================
 %%% Helpers

@@ -279,7 +279,7 @@ validators(Vm) ->
 
 too_large(Vm) ->
     {ok, _} = call(Vm, new_map, [large]),
-    {ok, Document} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/maps.md")),
+    {ok, Document} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/concepts/maps.md")),
     {match, [KiB]} = re:run(Document, "have more than ([0-9]+) KiB", [{capture, all_but_first, list}]),
     %% four bytes for the key, six for the binary's header
     Max = list_to_integer(KiB) * 1024 - 4 - 6,
@@ -290,7 +290,7 @@ too_large(Vm) ->
     Encoders = [{Module, encode, 1} || Module <- [barrel_p2p_key, barrel_p2p_term]],
     ?assertEqual({{error, too_large}, []}, test_vm:call(Vm, test_calls, during, [Put, Encoders])).
 
-%% Compares docs/maps.md with the Rust constants, because filling a map takes too long.
+%% Compares docs/concepts/maps.md with the Rust constants, because filling a map takes too long.
 the_limits_of_a_map_are_those_of_the_gossip_test() ->
     File = fun(Name) ->
         {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), Name)),
@@ -299,7 +299,7 @@ the_limits_of_a_map_are_those_of_the_gossip_test() ->
     Rust = File("native/barrel_ormap/src/map/config.rs"),
     ?assertMatch({match, _}, re:run(Rust, "max_entries: 1_000_000,")),
     ?assertMatch({match, _}, re:run(Rust, "max_bytes: 256 \\* 1024 \\* 1024,")),
-    ?assertMatch({match, _}, re:run(File("docs/maps.md"), "`\\{error, full\\}` \\| a million entries, or 256 MiB")).
+    ?assertMatch({match, _}, re:run(File("docs/concepts/maps.md"), "`\\{error, full\\}` \\| a million entries, or 256 MiB")).
 
 events(Vm) ->
     {ok, _} = call(Vm, new_map, [watched]),

@@ -294,7 +294,7 @@ the_command_lists_the_largest_groups_first() ->
     ?assertEqual({2, 2}, {memberships(local), memberships(remote)}).
 
 the_examples_of_the_manual_run() ->
-    ?assertEqual({4, []}, {test_examples:run("docs/groups.md"), mailbox()}),
+    ?assertEqual({4, []}, {test_examples:run("docs/concepts/groups.md"), mailbox()}),
     ok = gen_server:stop(barrel_p2p_pg_scope:name(pg)).
 
 scope() ->

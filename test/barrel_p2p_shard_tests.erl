@@ -90,7 +90,7 @@ bad_options_of_children_are_refused() ->
     ?assertEqual({error, {invalid_option, {name, x}}}, barrel_p2p_shard_children:start_link(#{start => {m, f, []}, name => x})).
 
 the_examples_of_the_manual_run() ->
-    ?assertEqual(3, test_examples:run("docs/placement.md")).
+    ?assertEqual(3, test_examples:run("docs/concepts/placement.md")).
 
 subscribe() ->
     ok = barrel_p2p:subscribe_shard(),

@@ -9,7 +9,7 @@ use barrel_quic::identity::Identity;
 use barrel_quic::identity::name::{NodeName, PeerName};
 use libfuzzer_sys::fuzz_target;
 
-/// The offsets of the exporter and the key, as in docs/wire.md.
+/// The offsets of the exporter and the key, as in docs/reference/wire.md.
 const EXPORTER_AT: usize = 26;
 const KEY_AT: usize = EXPORTER_AT + EXPORTER_SIZE;
 const BODY_MIN: usize = KEY_AT + 32;

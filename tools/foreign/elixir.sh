@@ -73,17 +73,17 @@ page_is_right() {
 example_has_the_samples() {
     for file in $(find lib config rel -type f); do sample $tutorial "# $file" >/dev/null; done
     sample README.md '{:barrel_p2p,' | sed "s|file://$work/repository|$origin|" | grep -Ff - mix.exs
-    diff <(sample docs/operations.md '# rel/vm.args.eex' | grep -v '^#') <(grep -v '^#' rel/vm.args.eex)
+    diff <(sample docs/how-to/production.md '# rel/vm.args.eex' | grep -v '^#') <(grep -v '^#' rel/vm.args.eex)
 }
 
 build_release() {
     MIX_ENV=prod mix compile --warnings-as-errors
     MIX_ENV=prod mix release --path "$release"
-    sample docs/operations.md '# rel/remote.vm.args.eex' >"$work/remote.args"
-    sample docs/operations.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
+    sample docs/how-to/production.md '# rel/remote.vm.args.eex' >"$work/remote.args"
+    sample docs/how-to/production.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
 }
 
-# with_secret_file COMMAND...: with the flags of docs/operations.md, which name the file remote.config.
+# with_secret_file COMMAND...: with the flags of docs/how-to/production.md, which name the file remote.config.
 with_secret_file() {
     export RELEASE_REMOTE_VM_ARGS=$work/remote.args
     "$@"
@@ -149,8 +149,8 @@ strict_refuses_a_client() {
 
 strict_admits_a_placed_key() {
     cd "$release"
-    sample docs/operations.md 'barrel_p2p_gen_cert /etc/my_app' | sh -e
-    sample docs/operations.md '{auth_key_dir, "/etc/my_app' >"$work/remote.config"
+    sample docs/how-to/production.md 'barrel_p2p_gen_cert /etc/my_app' | sh -e
+    sample docs/how-to/production.md '{auth_key_dir, "/etc/my_app' >"$work/remote.config"
     evaluates ':barrel_p2p_dist_keys.get_trust_mode()' :strict
 }
 

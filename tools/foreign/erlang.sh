@@ -26,7 +26,7 @@ build_release() {
 
 configure_secret() {
     sample README.md cluster_secret >"$release/releases/0.1.0/sys.config"
-    sample docs/operations.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
+    sample docs/how-to/production.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
     sed -i "/^-epmd_module/s|\$| -config $work/remote|" "$release/releases/0.1.0/vm.args"
 }
 
@@ -37,7 +37,7 @@ is_not_running() {
 
 lists_versions() {
     cd "$release"
-    exits 0 sh -c "$(sample docs/operations.md 'my_app versions')"
+    exits 0 sh -c "$(sample docs/how-to/production.md 'my_app versions')"
     output_has permanent
 }
 

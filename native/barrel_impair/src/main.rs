@@ -1,4 +1,4 @@
-//! `barrel_impair`: see `USAGE` and docs/impairment.md.
+//! `barrel_impair`: see `USAGE` and docs/how-to/impairment.md.
 
 #![forbid(unsafe_code)]
 

@@ -80,7 +80,7 @@ fn zero_id() -> NodeId {
     barrel_ormap::OriginKey([0; 16])
 }
 
-/// The figure in docs/maps.md, without the key.
+/// The figure in docs/concepts/maps.md, without the key.
 #[test]
 fn a_removal_takes_less_than_three_hundred_bytes() {
     use barrel_ormap::{Clock, LwwMap, Now, map::Config};

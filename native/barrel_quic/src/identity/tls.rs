@@ -109,7 +109,7 @@ pub(crate) fn export<const N: usize>(
 
 #[allow(
     deprecated,
-    reason = "ring has no post-quantum key exchange; docs/decisions.md says why it is used"
+    reason = "ring has no post-quantum key exchange; docs/reference/decisions.md says why it is used"
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     use rustls::crypto::ring::{default_provider, kx_group};

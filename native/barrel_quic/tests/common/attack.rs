@@ -19,7 +19,7 @@ use ring::hmac;
 
 use super::{DEADLINE, Node, Raw, SECRET, Watched};
 
-/// A hello encoded by hand from docs/wire.md, independently of the product's encoder. Any field
+/// A hello encoded by hand from docs/reference/wire.md, independently of the product's encoder. Any field
 /// values are signed and proven, even invalid ones.
 #[derive(Clone)]
 pub(crate) struct Forged {

@@ -1,6 +1,6 @@
 //! Writes the member events that whole nodes report through a series of faults.
 //!
-//! The tests of leadership and placement replay the trace. `docs/simulation.md` has its format.
+//! The tests of leadership and placement replay the trace. `docs/how-to/simulation.md` has its format.
 
 use std::io::{self, Write};
 use std::time::Duration;
