@@ -29,7 +29,7 @@ step() {
 
 shell_scripts() {
     bad=0
-    for script in .ci/run $(find native erlang_src c_src_stub tools bench examples docker -name '*.sh' -type f) priv/bin/* priv/relx/*; do
+    for script in .ci/run $(find native erlang_src c_src_stub tools bench examples docker -name _build -prune -o -name '*.sh' -type f -print) priv/bin/* priv/relx/*; do
         case "$(head -n 1 "$script")" in
             *bash*) bash -n "$script" || bad=1 ;;
             *) sh -n "$script" || bad=1 ;;
@@ -44,6 +44,20 @@ edoc() {
     code=$?
     echo "$output"
     [ $code -eq 0 ] && ! echo "$output" | grep -Eq 'error:|warning:'
+}
+
+# The example applications, against the library and the PLT of the steps before. Their own rebar3 would build both again.
+examples() {
+    build=${REBAR_BASE_DIR:-_build}
+    rm -rf "$build/examples"
+    mkdir -p "$build/examples/src" "$build/examples/test"
+    otp=$(erl -noinput -eval '
+        {ok, Version} = file:read_file(filename:join([code:root_dir(), "releases", erlang:system_info(otp_release), "OTP_VERSION"])),
+        io:put_chars(string:trim(Version)), halt().')
+    erlc -Werror +debug_info +warn_missing_spec -o "$build/examples/src" examples/chat/src/*.erl examples/quickstart/src/*.erl &&
+        erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl &&
+        dialyzer --quiet --no_check_plt --plt "_build/plt/barrel_p2p_${otp}_plt" -Wunmatched_returns -Werror_handling -Wunknown \
+            "$build/examples/src" "$build/default/lib/barrel_p2p/ebin"
 }
 
 cargo=$(sh native/build.sh --find-cargo) || cargo=""
@@ -80,6 +94,7 @@ if [ "$part" != rust ]; then
     step "erlang warnings" rebar3 as lint compile
     step "xref" rebar3 xref
     step "dialyzer" rebar3 dialyzer
+    step "examples" examples
     step "edoc" edoc
     step "shell scripts" shell_scripts
 fi
