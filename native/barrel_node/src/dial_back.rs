@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_request_for_gossip_delays_the_next_one_for_gossip_but_not_one_for_an_application() {
-        let member = NodeId(Default::default());
+        let member = NodeId::from(1u128);
         let (mut sender, mut follower) = (DialBacks::default(), DialBacks::default());
         sender.sent.record(Duration::ZERO, member);
         follower.followed.record(Duration::ZERO, member);
