@@ -3,7 +3,7 @@
 #
 # Runs other projects' software over this library. Each part is a script in tools/foreign:
 #
-#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir]
+#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [examples]
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed'.
@@ -32,14 +32,14 @@ unpack() {
     for package in "$work"/apt/*.deb; do dpkg -x "$package" "$work/debian"; done
 }
 
-[ $# -gt 0 ] || set -- rabbitmq erlang elixir
+[ $# -gt 0 ] || set -- rabbitmq erlang elixir examples
 packages=()
 for part; do
     case $part in
         rabbitmq) packages+=(rabbitmq-server erlang-os-mon erlang-eldap) ;;
         elixir) packages+=(elixir) ;;
-        erlang) ;;
-        *) fail "there is no part $part; the parts are rabbitmq, erlang and elixir" ;;
+        erlang | examples) ;;
+        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir and examples" ;;
     esac
 done
 [ -f "$BARREL_P2P_LIBS/barrel_p2p/priv/barrel_p2p_nif.so" ] || fail "the library is not built: make build"
