@@ -19,6 +19,7 @@
     a_stalled_reader_blocks_only_its_writer/1,
     a_failed_open_reports_its_cause/1,
     a_reset_delivers_its_code/1,
+    a_reset_that_overtakes_the_answer_delivers_its_code/1,
     a_stream_ends_with_its_owner/1,
     unread_data_is_not_reported_as_delivered/1,
     a_thousand_streams_at_once/1,
@@ -52,8 +53,9 @@ groups() ->
             a_stalled_reader_blocks_only_its_writer,
             a_failed_open_reports_its_cause,
             a_reset_delivers_its_code,
+            a_reset_that_overtakes_the_answer_delivers_its_code,
             a_stream_ends_with_its_owner,
-        unread_data_is_not_reported_as_delivered,
+            unread_data_is_not_reported_as_delivered,
             a_thousand_streams_at_once,
             busy_streams_all_make_progress,
             a_busy_peer_blocks_no_other_peer,
@@ -228,6 +230,23 @@ a_reset_delivers_its_code(Config) ->
     ?assertEqual({Stream, {reset, 42}}, next_event(Opener)),
     ?assertEqual({error, {reset, 42}}, in(Opener, fun() -> barrel_p2p_streams:send(Stream, <<"x">>) end)),
     ?assertEqual({error, closed}, in(Acceptor, fun() -> barrel_p2p_streams:send(Other, <<"x">>) end)).
+
+%% QUIC drops the unread bytes of a stream that is reset, which can include the byte that accepts it.
+a_reset_that_overtakes_the_answer_delivers_its_code(Config) ->
+    {A, B} = ?config(nodes, Config),
+    Refuse = fun Refuse() ->
+        receive {barrel_p2p_stream, Stream, {opened, _, _}} -> barrel_p2p_streams:reset(Stream, 42) end,
+        Refuse()
+    end,
+    ok = cluster:run(B, fun() -> barrel_p2p_streams:register_acceptor(<<"refusing">>, spawn(Refuse)) end),
+    Open = fun() ->
+        case barrel_p2p_streams:open(<<"refusing">>, B) of
+            {ok, Stream} -> receive {barrel_p2p_stream, Stream, Event} -> Event end;
+            Error -> Error
+        end
+    end,
+    Ends = cluster:run(A, fun() -> cluster:parallel([fun() -> [Open() || _ <- lists:seq(1, 50)] end || _ <- lists:seq(1, 20)]) end),
+    ?assertEqual([{reset, 42}], lists:usort(lists:append(Ends))).
 
 a_stream_ends_with_its_owner(Config) ->
     {{A, {_, Pid} = Opener}, {B, Acceptor}} = pair(Config, #{}),

@@ -9,7 +9,7 @@ mod table;
 
 use std::sync::{Arc, Weak};
 
-use barrel_quic::seam::{StreamEnd, StreamEvents};
+use barrel_quic::seam::{APPLICATION_CODE_BASE, StreamEnd, StreamEvents};
 use barrel_quic::stream::OWN_TAGS;
 use barrel_quic::stream::pipe::{Pipe, SendResult, TakeResult};
 use rustler::{
@@ -20,9 +20,7 @@ use crate::dist::{OpenTarget, queue_binary};
 use crate::node_handle::NodeHandle;
 use crate::signal::{self, atoms, build};
 use active::Active;
-use handle::{
-    APPLICATION_CODE_BASE, MAX_MESSAGE_BYTES, StreamContext, StreamHandle, binary, closed_error,
-};
+use handle::{MAX_MESSAGE_BYTES, StreamContext, StreamHandle, binary, closed_error};
 pub(crate) use table::StreamTable;
 
 /// Checks that an application may use this tag.

@@ -207,6 +207,9 @@ pub enum StreamEnd {
     Panicked,
 }
 
+/// Offset of the application's reset codes. Lower codes belong to the transport.
+pub const APPLICATION_CODE_BASE: u64 = 1 << 16;
+
 /// Why a stream could not be opened. The state of this side did not change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpenError {

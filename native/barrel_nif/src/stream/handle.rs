@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Weak};
 
-use barrel_quic::seam::{Peer, StreamEnd};
+use barrel_quic::seam::{APPLICATION_CODE_BASE, Peer, StreamEnd};
 use barrel_quic::stream::channel::StreamNotifier;
 use barrel_quic::stream::frame::Chunks;
 use barrel_quic::stream::pipe::{Pipe, TakeResult};
@@ -22,9 +22,6 @@ use crate::signal::{self, atoms, build};
 
 /// Maximum size of one data message to the owner. Copying it takes a few microseconds.
 pub(super) const MAX_MESSAGE_BYTES: usize = 64 << 10;
-
-/// Offset of the application's reset codes. Lower codes belong to the transport.
-pub(super) const APPLICATION_CODE_BASE: u64 = 1 << 16;
 
 /// Handle of an application stream.
 pub(crate) struct StreamHandle {

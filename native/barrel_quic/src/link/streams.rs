@@ -7,7 +7,9 @@ use tokio::time::timeout;
 
 use super::{Counts, Link};
 use crate::engine::{RecvStream, SendStream};
-use crate::seam::{Code, LinkEnd, OpenError, StreamEnd, StreamEvents, Upper};
+use crate::seam::{
+    APPLICATION_CODE_BASE, Code, LinkEnd, OpenError, StreamEnd, StreamEvents, Upper,
+};
 use crate::stream::{self, Answer, Stream};
 use crate::util::panics::{catch_panic, catch_panic_async};
 
@@ -36,6 +38,13 @@ impl Link {
             Ok(Answer::Accepted) => {}
             Ok(Answer::NoAcceptor) => return Err(OpenError::NoAcceptor),
             Err(StreamEnd::Link(end)) => return Err(OpenError::Link(end)),
+            // The acceptor's application has reset the stream, and QUIC has dropped the answer.
+            Err(StreamEnd::Reset(code)) if code >= APPLICATION_CODE_BASE => {
+                started(Stream::new(tag));
+                let end = StreamEnd::Reset(code);
+                drop(CloseGuard { events, end });
+                return Ok(());
+            }
             Err(_) => return Err(OpenError::NoAcceptor),
         }
         let stream = Stream::new(tag);
