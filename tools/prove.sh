@@ -58,7 +58,7 @@ schedules() {
     cargo=$(sh native/build.sh --find-cargo) || failed=1
     # Twenty small programs: linked as a whole, each would take longer to build than to run.
     [ $failed -eq 1 ] || BARREL_SCHEDULES=100000 CARGO_PROFILE_RELEASE_LTO=off "$cargo" test --locked --release --all-features \
-        -p barrel_hyparview -p barrel_plumtree -p barrel_ormap -p barrel_members -p barrel_node || failed=1
+        --no-fail-fast -p barrel_hyparview -p barrel_plumtree -p barrel_ormap -p barrel_members -p barrel_node || failed=1
     row "schedules of the gossip core" 100000 $failed $((SECONDS - from))
 }
 
