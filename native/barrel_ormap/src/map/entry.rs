@@ -167,10 +167,10 @@ impl Entry {
         self.moved_from().unwrap_or(here)
     }
 
-    /// Returns true if both entries are copies of the same write.
+    /// Returns true if both entries are copies of the same write. The stamp alone does not tell: a
+    /// writer that restarts without its clock floor can use a stamp twice.
     pub(super) fn is_same_write(&self, other: &Self) -> bool {
-        (self.hlc, self.writer(), self.is_removal())
-            == (other.hlc, other.writer(), other.is_removal())
+        (self.hlc, self.writer(), &self.pair) == (other.hlc, other.writer(), &other.pair)
     }
 
     /// Returns the entry as it is sent to peers.

@@ -9,7 +9,7 @@ use barrel_ormap::{Clock, LwwMap, Now};
 use proptest::prelude::*;
 
 use crate::cluster::{Cluster, NODES, START, Step, key_of, schedules};
-use crate::schedules::{check_beyond_horizon, long_partitions};
+use crate::schedules::{check_beyond_horizon, long_config, long_partitions};
 
 fn at(ms: u64) -> Now {
     Now {
@@ -99,8 +99,32 @@ fn few_removals(mode: Mode) -> Config {
     Config {
         mode,
         max_removals: 3,
-        ..crate::schedules::long_config(mode)
+        ..long_config(mode)
     }
+}
+
+fn assert_removals_hold(steps: &[Step]) {
+    for mode in [Mode::LastWrite, Mode::ObservedRemove] {
+        for config in [long_config(mode), few_removals(mode)] {
+            let result = check_beyond_horizon(steps, config, |_| ());
+            assert_eq!(result, Ok(()), "{mode:?} {steps:?}");
+        }
+    }
+}
+
+/// Node 0 gives two values the same stamp and removes the second, which node 2 then moves.
+#[test]
+fn a_removed_value_is_not_mistaken_for_another_with_the_same_stamp() {
+    use Step::{Depart, Pass, Put, Remove, Sync, Unplug};
+    assert_removals_hold(&[
+        Put(0, 2),
+        Unplug(0),
+        Put(0, 2),
+        Sync(2, 0),
+        Depart(2, 0),
+        Remove(0, 2),
+        Pass(120_000),
+    ]);
 }
 
 proptest! {
