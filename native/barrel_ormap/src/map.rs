@@ -224,6 +224,9 @@ pub struct LwwMap {
     /// Peers whose collected removals this replica has taken over without having caught up with
     /// them yet, and since when.
     unsure: BTreeMap<OriginKey, Duration>,
+    /// A mark in `unsure` was dropped without a confirmation, and no peer has had the same root
+    /// since.
+    unsure_expired: bool,
     /// The progress of the repair of each log that differs from a peer's copy.
     repaired: BTreeMap<LogName, u64>,
     view: view::View,
@@ -274,6 +277,7 @@ impl LwwMap {
             epoch: 0,
             resets: Resets::default(),
             unsure: BTreeMap::new(),
+            unsure_expired: false,
             repaired: BTreeMap::new(),
             view: view::View::default(),
             departed: BTreeMap::new(),

@@ -26,6 +26,9 @@ impl LwwMap {
         };
         let size = budget.min(MAX_CHUNK);
         if let Some(above) = want.repair {
+            if self.may_hold_removed_values() {
+                return Vec::new();
+            }
             return self.repair_delta(name, above, size).into_iter().collect();
         }
         if want.base >= MAX_SEQ {

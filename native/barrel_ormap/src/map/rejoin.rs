@@ -145,6 +145,8 @@ impl LwwMap {
         let unsure = std::mem::take(&mut self.unsure);
         stored.pull_from(now, &mut clock.clone(), self);
         self.unsure = unsure;
+        // The stored replica has just caught up, and must answer the requests for repairs.
+        stored.unsure.clear();
         for _ in 0..MAX_ROUNDS {
             let wants = self.repairs(self.me.origin, stored.buckets(), &self.different(stored));
             if !self.apply_answers(now, clock, stored, &wants) {

@@ -16,7 +16,9 @@
 //! - An old entry of the log arrives from a different node.
 //!
 //! A replica that has only partly caught up advertises epoch 0: it has applied operations, but
-//! not yet all their removals.
+//! not yet all their removals. A third node or its own file can still give it a value that one of
+//! those removals removed. In an audit that value looks like one that the peer has lost. So such a
+//! replica sends no repairs, and asks for the peer's live sets when an audit finds a difference.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,6 +52,8 @@ struct Reset {
     since: Now,
     /// Logs that the peer has not fully confirmed, each with the last confirmed operation.
     pending: BTreeMap<LogName, u64>,
+    /// An audit started the reset. Further audits do not restart it.
+    by_audit: bool,
 }
 
 /// The resets in progress, and finished resets that are still valid.
@@ -183,7 +187,28 @@ impl LwwMap {
             epoch,
             since,
             pending,
+            by_audit: false,
         });
+    }
+
+    /// Returns true if this replica may hold a value although it has applied the removal of it.
+    pub(super) fn may_hold_removed_values(&self) -> bool {
+        !self.unsure.is_empty() || self.unsure_expired
+    }
+
+    /// Makes a peer that has the same operations but different values confirm all logs. Returns true
+    /// if that has started a reset.
+    pub(super) fn begin_audit_reset(&mut self, peer: OriginKey) -> bool {
+        let is_enough = |reset: &mut Reset| reset.by_audit || !reset.pending.is_empty();
+        if self.resets.get_mut(peer).is_some_and(is_enough) {
+            return false;
+        }
+        self.resets.0.retain(|reset| reset.peer != peer);
+        self.begin_reset(peer, 0);
+        if let Some(reset) = self.resets.get_mut(peer) {
+            reset.by_audit = true;
+        }
+        true
     }
 
     /// Applies a peer's live set: drops the entries that the peer has applied and does not hold.
@@ -307,6 +332,7 @@ impl LwwMap {
     pub(super) fn mark_unsure(&mut self, peer: OriginKey) {
         if self.unsure.len() >= MAX_UNSURE {
             self.unsure.pop_first();
+            self.unsure_expired = true;
         }
         self.unsure.insert(peer, self.now.mono);
     }
@@ -329,8 +355,10 @@ impl LwwMap {
     /// Clears unsure marks that are older than the horizon.
     pub(super) fn expire_unsure(&mut self) {
         let (now, horizon) = (self.now.mono, self.config.horizon);
+        let marks = self.unsure.len();
         self.unsure
             .retain(|_, since| since.saturating_add(horizon) > now);
+        self.unsure_expired |= self.unsure.len() < marks;
     }
 
     pub(super) fn advertised_epoch(&self) -> u64 {

@@ -9,7 +9,8 @@
 //! is compared only with a peer that has applied exactly the same operations in all logs
 //! ([`LwwMap::repairs`]). A difference then means that one replica has lost a value. For example,
 //! a node may have sent a log without a replaced value, and died before sending the replacement.
-//! The replica that lacks the value copies it from the other.
+//! The replica that lacks the value copies it from the other, unless the other may hold removed
+//! values; see [`reset`](super::reset).
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -60,10 +61,7 @@ impl LwwMap {
     /// peer needs. `summaries` must consist of whole buckets.
     pub fn wants(&mut self, from: OriginKey, summaries: &[Summary]) -> Vec<Want> {
         self.renew_resets();
-        let unconfirmed = self.unconfirmed(from).into_iter();
-        let mut wants: Vec<Want> = unconfirmed
-            .map(|(name, above)| Self::live_set_request(name, above))
-            .collect();
+        let mut wants = self.reset_requests(from);
         for theirs in summaries {
             let name = LogName {
                 origin: theirs.origin,
@@ -119,8 +117,16 @@ impl LwwMap {
         {
             return Vec::new();
         }
+        let mut repairs = self.audit(buckets, summaries, open);
+        // This node's own records, which `rejoin` merges, cannot confirm its values.
+        if from != self.me.origin && self.may_hold_removed_values() {
+            if buckets == self.buckets() {
+                self.unsure_expired = false;
+            } else if !repairs.is_empty() && self.begin_audit_reset(from) {
+                repairs.extend(self.reset_requests(from));
+            }
+        }
         self.handle_caught_up(from);
-        let repairs = self.audit(buckets, summaries, open);
         self.close_surplus_logs(buckets);
         repairs
     }
@@ -161,6 +167,14 @@ impl LwwMap {
             })
         };
         different.into_iter().filter_map(repair).collect()
+    }
+
+    /// Returns requests for the live sets that the reset with this peer still needs.
+    fn reset_requests(&self, peer: OriginKey) -> Vec<Want> {
+        let unconfirmed = self.unconfirmed(peer).into_iter();
+        unconfirmed
+            .map(|(name, above)| Self::live_set_request(name, above))
+            .collect()
     }
 
     /// Builds a request for the live set above an operation, without any entries.

@@ -127,6 +127,46 @@ fn a_removed_value_is_not_mistaken_for_another_with_the_same_stamp() {
     ]);
 }
 
+/// Node 0 removes a value of node 3 and collects the removal.
+const COLLECTED: [Step; 4] = [
+    Step::Put(3, 7),
+    Step::Sync(0, 3),
+    Step::Remove(0, 7),
+    Step::Pass(60_000),
+];
+
+/// Node 3 applies only the log with the collected removal, and then reads the value from its disk.
+#[test]
+fn a_value_from_the_disk_does_not_return_after_a_partial_sync() {
+    use Step::{Pass, Plug, Pull, Restart, Unplug};
+    let endings: [&[Step]; 5] = [
+        &[Plug(3)],
+        &[Plug(3), Restart(3)],
+        &[Plug(3), Pass(60_000)],
+        &[Pass(60_000), Plug(3)],
+        &[Plug(3), Restart(3), Pass(60_000)],
+    ];
+    for ending in endings {
+        assert_removals_hold(&[&COLLECTED[..], &[Unplug(3), Pull(3, 0, 1)], ending].concat());
+    }
+}
+
+/// Node 2 applies only the log with the collected removal, and then gets the value from node 3.
+#[test]
+fn a_value_from_a_third_node_does_not_return_after_a_partial_sync() {
+    use Step::{Flush, Pass, Pull, Restart, Sync};
+    let endings: [&[Step]; 5] = [
+        &[Sync(2, 3)],
+        &[Sync(2, 3), Flush(2), Restart(2)],
+        &[Flush(2), Restart(2), Sync(2, 3)],
+        &[Sync(2, 3), Pass(60_000)],
+        &[Pass(60_000), Sync(2, 3)],
+    ];
+    for ending in endings {
+        assert_removals_hold(&[&COLLECTED[..], &[Pull(2, 0, 1)], ending].concat());
+    }
+}
+
 proptest! {
     #![proptest_config(schedules())]
 
