@@ -199,10 +199,12 @@ pub(crate) fn check_beyond_horizon(
         if alone && !write.value.is_empty() && shown != Some(&write.value) {
             return Err(format!("{write:?} is lost: {shown:?}"));
         }
-        // A key that was never removed has its last value.
+        // A key that was never removed has a value with the greatest stamp. A writer that restarts
+        // without its disk can use that stamp twice, and the map promises no order between the two.
         let never = own.clone().all(|other| !other.value.is_empty());
-        let last = own.max_by_key(|other| other.stamp);
-        if never && shown != last.map(|last| &last.value[..]) {
+        let last = own.clone().max_by_key(|other| other.stamp);
+        let mut latest = own.filter(|other| Some(other.stamp) == last.map(|last| last.stamp));
+        if never && !latest.any(|other| shown == Some(&other.value)) {
             return Err(format!("{shown:?} instead of {last:?}"));
         }
     }
@@ -353,4 +355,23 @@ fn a_moved_value_does_not_override_a_later_write_on_the_disk() {
             Ok(())
         );
     }
+}
+
+/// Node 2 gives two values the same stamp, and node 3 moves the first.
+#[test]
+fn replicas_agree_on_one_of_two_values_with_the_same_stamp() {
+    use Step::{Depart, Pass, Put, Sync, Unplug};
+    let steps = [
+        Depart(3, 2),
+        Put(2, 6),
+        Sync(3, 2),
+        Unplug(2),
+        Put(2, 6),
+        Pass(120_000),
+        Sync(2, 3),
+    ];
+    assert_eq!(
+        check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()),
+        Ok(())
+    );
 }
