@@ -35,12 +35,15 @@
 //! the other values, and only then continues. Its own new writes stay, because the peer has not
 //! applied them.
 //!
-//! The horizon has a cost: a removed value can reappear in two cases.
+//! The horizon has a cost: a removed value can reappear in three cases.
 //!
 //! - The value was written concurrently with the removal, has a lower stamp, and arrives after
 //!   the removal was collected. A replica that still has the removal then writes it again.
 //! - The value was replaced and then removed. A replica that was away for longer than the horizon
 //!   sends it to a replica that has only seen the removal.
+//! - A replica applied the collected removal, but not the value, in a sync that was interrupted.
+//!   It then reached no informed replica for another horizon, and syncs with one that still has
+//!   the value.
 //!
 //! # Clock errors
 //!

@@ -18,7 +18,7 @@
 //! A replica that has only partly caught up advertises epoch 0: it has applied operations, but
 //! not yet all their removals. A third node or its own file can still give it a value that one of
 //! those removals removed. In an audit that value looks like one that the peer has lost. So such a
-//! replica sends no repairs, and asks for the peer's live sets when an audit finds a difference.
+//! replica sends no repairs, and asks for the live sets again when it has caught up with a peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -52,8 +52,9 @@ struct Reset {
     since: Now,
     /// Logs that the peer has not fully confirmed, each with the last confirmed operation.
     pending: BTreeMap<LogName, u64>,
-    /// An audit started the reset. Further audits do not restart it.
-    by_audit: bool,
+    /// The reset started after this replica had caught up with the peer, so no dead value that the
+    /// peer has applied can arrive later.
+    is_final: bool,
 }
 
 /// The resets in progress, and finished resets that are still valid.
@@ -187,7 +188,7 @@ impl LwwMap {
             epoch,
             since,
             pending,
-            by_audit: false,
+            is_final: false,
         });
     }
 
@@ -196,17 +197,17 @@ impl LwwMap {
         !self.unsure.is_empty() || self.unsure_expired
     }
 
-    /// Makes a peer that has the same operations but different values confirm all logs. Returns true
-    /// if that has started a reset.
-    pub(super) fn begin_audit_reset(&mut self, peer: OriginKey) -> bool {
-        let is_enough = |reset: &mut Reset| reset.by_audit || !reset.pending.is_empty();
+    /// Makes a peer whose operations are all applied here confirm all logs once more. Returns true if
+    /// that has started a reset.
+    pub(super) fn begin_final_reset(&mut self, peer: OriginKey) -> bool {
+        let is_enough = |reset: &mut Reset| reset.is_final || !reset.pending.is_empty();
         if self.resets.get_mut(peer).is_some_and(is_enough) {
             return false;
         }
         self.resets.0.retain(|reset| reset.peer != peer);
         self.begin_reset(peer, 0);
         if let Some(reset) = self.resets.get_mut(peer) {
-            reset.by_audit = true;
+            reset.is_final = true;
         }
         true
     }

@@ -120,9 +120,11 @@ impl LwwMap {
         let mut repairs = self.audit(buckets, summaries, open);
         // This node's own records, which `rejoin` merges, cannot confirm its values.
         if from != self.me.origin && self.may_hold_removed_values() {
+            // The peer may know the removals although the audit could not compare the values.
+            let may_know = self.unsure_expired || self.unsure.contains_key(&from);
             if buckets == self.buckets() {
                 self.unsure_expired = false;
-            } else if !repairs.is_empty() && self.begin_audit_reset(from) {
+            } else if (may_know || !repairs.is_empty()) && self.begin_final_reset(from) {
                 repairs.extend(self.reset_requests(from));
             }
         }

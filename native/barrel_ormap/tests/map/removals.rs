@@ -167,6 +167,39 @@ fn a_value_from_a_third_node_does_not_return_after_a_partial_sync() {
     }
 }
 
+/// Node 0 meets node 2 again after the horizon. No audit compares them, because node 0 is ahead.
+#[test]
+fn a_value_does_not_return_through_a_replica_that_is_ahead() {
+    use Step::{Pass, Pull, Put, Remove, Sync};
+    assert_removals_hold(&[
+        Put(1, 4),
+        Sync(2, 1),
+        Remove(2, 4),
+        Put(1, 5),
+        Pass(60_000),
+        Pull(0, 2, 1),
+        Pass(60_000),
+    ]);
+}
+
+/// Node 0 forgets a removal early, so the value is still young when node 2 gets it from node 3.
+#[test]
+fn a_young_value_does_not_return_after_a_partial_sync() {
+    use Step::{Pull, Put, Remove, Sync};
+    let mut steps = vec![Put(3, 7), Sync(0, 3), Remove(0, 7)];
+    steps.extend((0..3).flat_map(|key| [Put(0, key), Remove(0, key)]));
+    steps.extend([Pull(2, 0, 1), Sync(2, 3), Put(2, 5), Sync(2, 0)]);
+    assert_removals_hold(&steps);
+}
+
+/// Node 3 takes the collected removal from node 2, which never learned what it removed.
+#[test]
+#[ignore = "fails: the third exception in the documentation of `map`"]
+fn a_value_does_not_return_through_a_replica_that_never_caught_up() {
+    use Step::{Pass, Pull, Sync};
+    assert_removals_hold(&[&COLLECTED[..], &[Pull(2, 0, 1), Pass(60_000), Sync(3, 2)]].concat());
+}
+
 proptest! {
     #![proptest_config(schedules())]
 
