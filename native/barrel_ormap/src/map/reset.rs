@@ -46,8 +46,8 @@ const MAX_UNSURE: usize = 64;
 #[derive(Clone, Debug)]
 struct Reset {
     peer: OriginKey,
-    /// The peer's epoch; 0 until it is known.
-    epoch: u64,
+    /// The peer's epoch, once it is known. Confirmations under epoch 0 do not count for a later one.
+    epoch: Option<u64>,
     /// When the reset started. Both clocks are checked, because the monotonic one may stand still.
     since: Now,
     /// Logs that the peer has not fully confirmed, each with the last confirmed operation.
@@ -86,11 +86,11 @@ impl Resets {
 
     /// Records the peer's epoch. Discards its reset if that was for a different epoch.
     pub(super) fn set_epoch(&mut self, peer: OriginKey, epoch: u64) {
-        if let Some(reset) = self.get_mut(peer).filter(|reset| reset.epoch == 0) {
-            reset.epoch = epoch;
+        if let Some(reset) = self.get_mut(peer) {
+            reset.epoch.get_or_insert(epoch);
         }
         self.0
-            .retain(|reset| reset.peer != peer || reset.epoch == epoch);
+            .retain(|reset| reset.peer != peer || reset.epoch == Some(epoch));
     }
 
     fn get_mut(&mut self, peer: OriginKey) -> Option<&mut Reset> {
@@ -125,7 +125,7 @@ impl LwwMap {
         };
         let begins = self.resets.get_mut(from).is_none();
         if begins {
-            self.begin_reset(from, delta.collected.epoch);
+            self.begin_reset(from, Some(delta.collected.epoch));
         }
         match self.resets.get_mut(from) {
             Some(reset) if reset.pending.is_empty() => Ok(()),
@@ -174,7 +174,7 @@ impl LwwMap {
         entry.hlc.wall_time().saturating_add(trusted) <= self.now.wall_ms
     }
 
-    fn begin_reset(&mut self, peer: OriginKey, epoch: u64) {
+    fn begin_reset(&mut self, peer: OriginKey, epoch: Option<u64>) {
         let pending = self.to_confirm();
         if !pending.is_empty() {
             self.stats.resets += 1;
@@ -205,7 +205,7 @@ impl LwwMap {
             return false;
         }
         self.resets.0.retain(|reset| reset.peer != peer);
-        self.begin_reset(peer, 0);
+        self.begin_reset(peer, None);
         if let Some(reset) = self.resets.get_mut(peer) {
             reset.is_final = true;
         }
@@ -349,7 +349,7 @@ impl LwwMap {
                 self.unsure.remove(&peer);
             }
             Some(_) => {}
-            None => self.begin_reset(peer, 0),
+            None => self.begin_reset(peer, None),
         }
     }
 

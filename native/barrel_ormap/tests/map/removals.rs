@@ -192,6 +192,47 @@ fn a_young_value_does_not_return_after_a_partial_sync() {
     assert_removals_hold(&steps);
 }
 
+/// Node 0 confirms the value to node 2 under epoch 0, and learns of its removal afterwards.
+#[test]
+fn a_confirmation_under_epoch_zero_does_not_count_for_a_later_epoch() {
+    use Step::{Deliver, Heal, Lose, Pass, Pull, Put, Remove, Restart, Split, Sync};
+    assert_removals_hold(&[
+        Put(0, 0),
+        Put(0, 3),
+        Deliver(0),
+        Put(0, 0),
+        Put(0, 0),
+        Put(2, 0),
+        Deliver(3_016_218_749_208_563_113),
+        Remove(0, 0),
+        Deliver(17_156_800_906_934_057_758),
+        Put(2, 5),
+        Deliver(99_081_633_629_377_111),
+        Deliver(15_566_260_363_833_565_145),
+        Split(9),
+        Put(2, 0),
+        Lose(214_595_771_622_840),
+        Put(1, 4),
+        Deliver(178_086_038_464_192_858),
+        Put(0, 5),
+        Lose(1_728_250_042_112),
+        Put(0, 5),
+        Deliver(211_138),
+        Put(2, 0),
+        Put(2, 7),
+        Deliver(1_678_843_180_455_634_645),
+        Put(0, 6),
+        Split(58),
+        Sync(3, 1),
+        Remove(3, 4),
+        Pass(60_000),
+        Heal,
+        Pull(2, 0, 5),
+        Sync(3, 0),
+        Restart(0),
+    ]);
+}
+
 /// Node 3 takes the collected removal from node 2, which never learned what it removed.
 #[test]
 #[ignore = "fails: the third exception in the documentation of `map`"]
