@@ -131,6 +131,7 @@ schema() ->
         {admin_socket, boolean, true, "local socket for operators"},
         {metrics_port, optional_port, undefined, "TCP port of the pages for metrics and readiness"},
         {metrics_ip, listen_ip, {127, 0, 0, 1}, "address of these pages"},
+        {live_page, boolean, false, "live page of the cluster on metrics_port, for loopback clients"},
         {log_level, {one_of, [none, error, warning, notice, info, debug]}, notice, "least severe level logged"}
     ].
 

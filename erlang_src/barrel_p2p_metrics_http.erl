@@ -4,7 +4,8 @@
 %%% @doc Serves `/metrics' and `/ready' on `metrics_port' with OTP's `httpd'.
 %%%
 %%% The server binds to `metrics_ip'. The default is loopback, because the pages list members and have no
-%%% authentication. Without `metrics_port' nothing is started.
+%%% authentication. Without `metrics_port' nothing is started. With `live_page' the same server also runs
+%%% {@link barrel_p2p_page}.
 -module(barrel_p2p_metrics_http).
 
 -include_lib("inets/include/httpd.hrl").
@@ -20,12 +21,13 @@
 %% @doc Starts the server. If that fails, logs a warning and returns `ignore': the node works without it.
 -spec start_link() -> {ok, pid()} | ignore.
 start_link() ->
+    Page = barrel_p2p_page:httpd_modules(),
     case barrel_p2p_config:get(metrics_port) of
         undefined -> ignore;
-        Port -> start_link(Port)
+        Port -> start_link(Port, Page ++ [?MODULE])
     end.
 
-start_link(Port) ->
+start_link(Port, Modules) ->
     %% httpd requires these directories, but serves nothing from them
     Dir = filename:dirname(code:which(?MODULE)),
     Started =
@@ -38,7 +40,7 @@ start_link(Port) ->
                     {server_name, "barrel_p2p"},
                     {server_root, Dir},
                     {document_root, Dir},
-                    {modules, [?MODULE]}
+                    {modules, Modules}
                 ], stand_alone);
             {error, _} = Error ->
                 Error

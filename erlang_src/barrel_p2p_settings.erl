@@ -113,7 +113,7 @@ pending_for_application(Started) ->
 
 %% Keys that are read when the application starts.
 start_keys() ->
-    gossip_keys() ++ [replicated_maps, ring_size, metrics_port, metrics_ip, admin_socket].
+    gossip_keys() ++ [replicated_maps, ring_size, metrics_port, metrics_ip, live_page, admin_socket].
 
 %% Keys that are read when the gossip node starts: with the application, and each time the endpoint opens.
 gossip_keys() ->

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+//
+// Reads the frames of the node from /live, one JSON document per line, and draws each.
+
+import {drawGraph} from './graph.js';
+import {HISTORY, drawEvents, drawTables} from './tables.js';
+import {formatCount, formatRate, formatUptime, nameShortener, setText, sparkline} from './text.js';
+
+const RETRY_MS = 2000;
+// The node sends a frame at least every few seconds.
+const SILENCE_MS = 20000;
+// A tab that is hidden for this long disconnects, which frees its place among the viewers.
+const HIDDEN_MS = 300000;
+// Frames that follow events come sooner than this, and would give uneven rates.
+const RATE_WINDOW_MS = 900;
+
+const byId = id => document.getElementById(id);
+
+// Rates in bytes per second, by the name of the peer. The node's own name has those of the endpoint.
+let rates = new Map();
+let sample = null;
+let hiddenAt = performance.now();
+
+function updateRates(frame) {
+  const elapsed = sample ? frame.clock_ms - sample.clock : Infinity;
+  if (elapsed < RATE_WINDOW_MS) return;
+  const counters = new Map([[frame.node, frame.traffic], ...frame.links.rows.map(link => [link.name, link])]);
+  const next = new Map();
+  for (const [name, now] of counters) {
+    const before = sample?.counters.get(name);
+    if (!before) continue;
+    // The counters of a new link to the same peer begin at 0.
+    const [sent, received] = ['sent', 'received'].map(key => 1000 * Math.max(0, now[key] - before[key]) / elapsed);
+    next.set(name, {sent, received, history: [...rates.get(name)?.history ?? [], sent + received].slice(-HISTORY)});
+  }
+  rates = next;
+  sample = {clock: frame.clock_ms, counters};
+}
+
+function drawTotals(frame) {
+  const {members, neighbours, channels, services, groups, maps} = frame;
+  const totals = {members: members.total - members.unreachable, neighbours, channels, services: services.total, groups: groups.total, maps: maps.total};
+  for (const [name, total] of Object.entries(totals)) setText(byId(`total-${name}`), formatCount(total));
+  setText(byId('total-unreachable'), members.unreachable ? `${formatCount(members.unreachable)} down` : '');
+  const traffic = rates.get(frame.node);
+  setText(byId('total-traffic'), traffic ? formatRate(traffic.sent + traffic.received) : '–');
+  byId('traffic-history').replaceChildren(sparkline(traffic?.history ?? [], HISTORY));
+}
+
+function draw(frame) {
+  const shorten = nameShortener(frame.members.rows.map(member => member.name));
+  document.title = `${frame.node} · barrel_p2p`;
+  setText(byId('node'), frame.node);
+  setText(byId('about'), `barrel_p2p · OTP ${frame.otp} · up ${formatUptime(frame.uptime_s)}`);
+  showStatus(frame.draining ? 'draining' : 'live');
+  updateRates(frame);
+  drawTotals(frame);
+  drawGraph(frame, rates, shorten);
+  drawTables(frame, rates, shorten);
+  drawEvents(frame.events, shorten);
+}
+
+function showStatus(status, problem = '') {
+  document.body.dataset.status = status;
+  setText(byId('status'), status);
+  setText(byId('problem'), problem);
+  byId('problem').hidden = !problem;
+}
+
+const isPaused = () => document.hidden && performance.now() - hiddenAt > HIDDEN_MS;
+
+// Returns when the response ends or the tab is paused. The result is the text of a refusal, if there was one.
+async function readFrames() {
+  const abort = new AbortController();
+  let watchdog = setTimeout(() => abort.abort(), SILENCE_MS);
+  try {
+    const response = await fetch('live', {signal: abort.signal, cache: 'no-store'});
+    if (!response.ok) return await response.text();
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let pending = '';
+    for (let part = await reader.read(); !part.done && !isPaused(); part = await reader.read()) {
+      clearTimeout(watchdog);
+      watchdog = setTimeout(() => abort.abort(), SILENCE_MS);
+      const lines = (pending + part.value).split('\n');
+      pending = lines.pop();
+      if (lines.length) draw(JSON.parse(lines.at(-1)));
+    }
+  } catch (error) {
+    console.warn(error);
+  } finally {
+    clearTimeout(watchdog);
+    abort.abort();
+  }
+}
+
+document.addEventListener('visibilitychange', () => { hiddenAt = performance.now(); });
+
+for (;;) {
+  const refusal = isPaused() ? undefined : await readFrames();
+  sample = null;
+  if (isPaused()) showStatus('paused');
+  else showStatus('offline', `${refusal ?? 'The node does not answer.'} This page keeps trying.`);
+  await new Promise(resolve => setTimeout(resolve, RETRY_MS));
+}
