@@ -4,7 +4,7 @@
 %%% @doc The steps of the demo, each printed and checked. It runs eight nodes with three neighbours each.
 %%%
 %%% This module runs in a node without a name, and controls a `barrel_p2p_test_cluster'.
-%%% The code that runs inside those nodes is in {@link demo_node}.
+%%% The code that runs inside those nodes is in {@link demo_node} and {@link demo_shop}.
 %%%
 %%% If a step fails, the demo prints the logs of the nodes and exits with code 1.
 -module(demo).
@@ -15,7 +15,7 @@
 -define(NODES, 8).
 -define(NEIGHBOURS, 3).
 -define(WAIT_MS, 30000).
-%% The time limit of the whole demo, which takes about 20 s.
+%% The time limit of the whole demo, which takes about 20 s. It does not apply while the demo waits for Enter.
 -define(LIMIT_MS, 180000).
 -define(ROUND_TRIPS, 1000).
 
@@ -26,12 +26,17 @@
 %% @doc Runs the demo, then halts this node.
 -spec main() -> no_return().
 main() ->
-    {Runner, Monitor} = spawn_monitor(fun run_steps/0),
+    Main = self(),
+    {Runner, Monitor} = spawn_monitor(fun() -> run_steps(Main) end),
+    await_end(Runner, Monitor, ?LIMIT_MS).
+
+await_end(Runner, Monitor, Limit) ->
     receive
+        {Runner, waits_for_user} -> await_end(Runner, Monitor, infinity);
         {'DOWN', Monitor, process, Runner, normal} -> halt(0);
         {'DOWN', Monitor, process, Runner, {failed, Why}} -> failed(Why);
         {'DOWN', Monitor, process, Runner, Reason} -> failed(io_lib:format("~tp", [Reason]))
-    after ?LIMIT_MS ->
+    after Limit ->
         failed(io_lib:format("the demo did not end within ~b s", [?LIMIT_MS div 1000]))
     end.
 
@@ -39,11 +44,13 @@ main() ->
 %%% Steps
 %%%===================================================================
 
-run_steps() ->
+run_steps(Main) ->
     print("~nbarrel_p2p: a cluster of ~b Erlang nodes on this machine, over authenticated QUIC~n", [?NODES]),
     print("OTP ~s, no epmd, no certificates to hand out, no leader~n", [erlang:system_info(otp_release)]),
     step(1, "Eight nodes boot, each alone"),
     Cluster = boot(),
+    Port = demo_page:enable(Cluster),
+    print("    Watch the next steps in a browser: ~s~n", [page_address(Port)]),
     joining(Cluster),
     trust(Cluster),
     service(Cluster),
@@ -51,7 +58,8 @@ run_steps() ->
     broadcast(Cluster),
     killed(Cluster),
     partition(Cluster),
-    step(9, "The end"),
+    live_page(Cluster, Port, Main),
+    step(10, "The end"),
     ok = barrel_p2p_test_cluster:stop(Cluster),
     print("    All nodes have ended.~n").
 
@@ -199,6 +207,26 @@ partition(Cluster) ->
     print("    ~.1f s after it is healed they are eight again, without a call to join.~n", [Healed / 1.0e6]),
     [await_value(Cluster, Nodes, Key, Cups) || {Key, Cups} <- [{milk, 2}, {sugar, 3}, {tea, 7}]],
     print("    On each of them the map holds milk, sugar and tea.~n").
+
+live_page(Cluster, Port, Main) ->
+    step(9, "The live page of the first node"),
+    ok = demo_page:start_shop(Cluster),
+    Names = [atom_to_binary(Name) || Name <- [payments, prices, orders, billing | nodes_of(Cluster)]],
+    check(demo_page:await_text(Port, Names) =:= ok, "the live page does not show the cluster"),
+    print("    The nodes now run a small shop: services, groups, a map of orders, a leader and traffic.~n"),
+    print("~n        ~s~n~n", [page_address(Port)]),
+    case os:getenv("BARREL_P2P_DEMO_WAIT", "") of
+        "" ->
+            print("    On a terminal the demo waits here for Enter.~n");
+        _ ->
+            print("    Open that address. Twice a minute ~s is killed, and boots again.~n", [short(lists:last(nodes_of(Cluster)))]),
+            print("    Press Enter to end the demo.~n"),
+            Main ! {self(), waits_for_user},
+            demo_page:run_until_enter(Cluster)
+    end.
+
+page_address(Port) ->
+    io_lib:format("http://127.0.0.1:~b/", [Port]).
 
 %%%===================================================================
 %%% Nodes

@@ -2,7 +2,8 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # Eight Erlang nodes on this machine form a cluster over authenticated QUIC. The demo
-# shows joining, keys, a service, a map, a broadcast, a killed node and a network partition.
+# shows joining, keys, a service, a map, a broadcast, a killed node, a network partition
+# and the live page. On a terminal it waits for Enter before it ends.
 #
 #   bash examples/demo/run.sh         in a built checkout; `make demo' builds it first
 #
@@ -26,8 +27,12 @@ bold=""
 if [ -t 1 ] && [ -z "${NO_COLOR:-}" ]; then
     bold=yes
 fi
+wait=""
+if [ -t 0 ] && [ -t 1 ]; then
+    wait=yes
+fi
 begin_erlang demo "${ERL:-erl}"
-environment=("BARREL_P2P_DEMO_BOLD=$bold")
+environment=("BARREL_P2P_DEMO_BOLD=$bold" "BARREL_P2P_DEMO_WAIT=$wait")
 goodbye="    No process is left, and no file."
 compile_erl "$here"/*.erl
 # The nodes of the demo inherit the code path of this node.
