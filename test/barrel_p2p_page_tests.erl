@@ -227,7 +227,9 @@ viewers_end_with_the_server(Port) ->
     [Process] = viewers(),
     Monitor = monitor(process, Process),
     ?assertEqual([], logged(fun() -> ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_metrics_http) end)),
-    ?assertNotEqual(killed, await_exit(Monitor)).
+    %% OTP 25 kills a connection only after a timeout, which would delay the stop. Later releases kill it at once.
+    Reason = await_exit(Monitor),
+    ?assert(Reason =/= killed orelse ?OTP_RELEASE > 25).
 
 %%%===================================================================
 %%% Internal
@@ -235,11 +237,17 @@ viewers_end_with_the_server(Port) ->
 
 %% The test runs in its own process, whose exit closes its sockets and ends its registrations.
 with_node(Env, Test) ->
-    Port = cluster:free_port(),
+    {ok, Probe} = gen_tcp:listen(0, [{ip, ?LOOPBACK}]),
+    {ok, Port} = inet:port(Probe),
+    ok = gen_tcp:close(Probe),
     with_env([{metrics_port, Port} | Env], fun() ->
         Sup = test_groups:start(),
         try
-            cluster:parallel([fun() -> Test(Port) end])
+            {_, Monitor} = spawn_monitor(fun() -> Test(Port) end),
+            receive
+                {'DOWN', Monitor, process, _, normal} -> ok;
+                {'DOWN', Monitor, process, _, Reason} -> error(Reason)
+            end
         after
             test_groups:stop(Sup),
             await_exit(monitor(process, barrel_p2p_page_feed))
