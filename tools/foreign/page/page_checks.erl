@@ -1,0 +1,174 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The checks of tools/foreign/page.sh. They run in order, on four nodes and one browser tab that is loaded once.
+-module(page_checks).
+
+-include_lib("stdlib/include/assert.hrl").
+
+%% API
+-export([main/1]).
+%% Internal, runs on the nodes
+-export([start_service/1, join_group/1]).
+
+-import(page_browser, [await/2, command/3, evaluate/2]).
+
+%% The network namespace has no other listener.
+-define(PORT, 9101).
+-define(HOSTILE, [<<"<script>window.injected=1</script>">>, <<"<img src=x onerror=window.injected=1>">>]).
+-define(ENV, [
+    {probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {keep_alive_ms, 500}, {idle_timeout_ms, 3000},
+    {dist_gc_sweep_period_ms, 1000}, {dist_gc_min_age_ms, 3000}
+]).
+-define(PAGE_ENV, [{metrics_port, ?PORT}, {metrics_ip, any}, {live_page, true}]).
+
+%% @doc Appends one line per check to the file of results, and halts. `Address' is a local address outside loopback.
+-spec main([string()]) -> no_return().
+main([Program, Address, Results]) ->
+    {ok, Cluster} = barrel_p2p_test_cluster:start(4, #{env => ?ENV, join => false}),
+    [First | Others] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
+    Context = #{cluster => Cluster, nodes => Nodes, address => Address, browser => page_browser:open(Program)},
+    ok = call(Context, First, application, stop, [barrel_p2p]),
+    ok = call(Context, First, application, set_env, [[{barrel_p2p, ?PAGE_ENV}]]),
+    start_application(Context, First),
+    [ok = call(Context, Node, barrel_p2p, join, [First]) || Node <- Others],
+    Checks = [
+        {"the graph shows all members, with round-trip times", fun shows_members/1},
+        {"services, groups, maps, leaders and throughput appear", fun shows_contents/1},
+        {"names that look like HTML stay text", fun keeps_text/1},
+        {"looking opens no channel, and an idle one closes", fun shows_channels/1},
+        {"a killed node disappears without a reload", fun drops_killed_node/1},
+        {"nothing is wider than a window of 380 pixels", fun fits_narrow_window/1},
+        {"the browser loads nothing else, and refuses to parse strings as HTML", fun enforces_policy/1},
+        {"a client outside loopback gets the metrics, but not the page", fun refuses_other_addresses/1},
+        {"the page reports a stopped application, and resumes after its start", fun reconnects/1}
+    ],
+    [run_check(Name, Check, Context, Results) || {Name, Check} <- Checks],
+    ok = barrel_p2p_test_cluster:stop(Cluster),
+    halt(0).
+
+run_check(Name, Check, Context, Results) ->
+    {Verdict, Details} =
+        try Check(Context) of
+            _ -> {"passed", ""}
+        catch
+            Class:Reason:Stack -> {"FAILED", io_lib:format("    ~tp~n", [{Class, Reason, Stack}])}
+        end,
+    Line = [Verdict, ": page: ", Name, "\n"],
+    ok = file:write_file(Results, Line, [append]),
+    io:put_chars([Line, Details]).
+
+%%%===================================================================
+%%% Checks
+%%%===================================================================
+
+shows_members(#{browser := Browser, nodes := Nodes}) ->
+    command(Browser, 'Page.navigate', #{url => iolist_to_binary(["http://127.0.0.1:", integer_to_list(?PORT), "/"])}),
+    [await(Browser, in_graph(Node)) || Node <- Nodes],
+    await(Browser, "document.querySelectorAll('#graph .node.neighbour').length === 3"),
+    await(Browser, "[...document.querySelectorAll('#graph .rtt')].filter(e => /^[0-9.]+ .?s$/.test(e.textContent)).length === 3"),
+    evaluate(Browser, "window.loadedOnce = true").
+
+shows_contents(#{browser := Browser, nodes := [First, Second, _, Last]} = Context) ->
+    ok = call(Context, Last, ?MODULE, start_service, [greeter]),
+    [ok = call(Context, Node, ?MODULE, join_group, [lobby]) || Node <- [First, Second]],
+    {ok, _} = call(Context, First, barrel_p2p, new_map, [users]),
+    ok = call(Context, First, barrel_p2p, map_put, [users, ada, password]),
+    await(Browser, has_row(services, "greeter,node04")),
+    await(Browser, has_row(groups, "lobby,chat,2,1,2")),
+    await(Browser, has_row(maps, "users,in memory,1")),
+    await(Browser, has_row(leaders, "greeter,node04,1")),
+    await(Browser, "/[1-9][0-9.]* (Ki)?B.s/.test(document.querySelector('#links').innerText)"),
+    await(Browser, has_text(events, "greeter registered on node04")).
+
+keeps_text(#{browser := Browser, nodes := [First, Second | _]} = Context) ->
+    [ok = call(Context, Second, ?MODULE, start_service, [Name]) || Name <- ?HOSTILE],
+    [ok = call(Context, First, ?MODULE, join_group, [Name]) || Name <- ?HOSTILE],
+    [{ok, _} = call(Context, First, barrel_p2p, new_map, [binary_to_atom(Name)]) || Name <- ?HOSTILE],
+    [await(Browser, has_text(Section, Name)) || Section <- [services, groups, maps, leaders, events], Name <- ?HOSTILE],
+    ?assertEqual(<<"0,">>, evaluate(Browser, "[document.querySelectorAll('main script, main img').length, window.injected]")).
+
+shows_channels(#{browser := Browser, nodes := [First, Second | _] = Nodes} = Context) ->
+    ?assertEqual([], lists:append([call(Context, Node, erlang, nodes, [connected]) || Node <- Nodes])),
+    %% the monitor of a pending call keeps the channel open until the page has shown it
+    Caller = call(Context, First, erlang, spawn, [erpc, call, [Second, timer, sleep, [infinity]]]),
+    await(Browser, ["document.querySelector('#graph .edge.open') && ", has_text(events, "Channel to node02 opened")]),
+    true = call(Context, First, erlang, exit, [Caller, kill]),
+    await(Browser, ["!document.querySelector('#graph .edge.open') && ", has_text(events, "Channel to node02 closed")]).
+
+drops_killed_node(#{browser := Browser, cluster := Cluster, nodes := Nodes}) ->
+    Victim = lists:last(Nodes),
+    ok = barrel_p2p_test_cluster:kill_node(Cluster, Victim),
+    await(Browser, has_text(events, "node04 is down")),
+    await(Browser, ["!", in_graph(Victim), " && !", has_text(services, "greeter"), " && !", has_text(links, "node04")]),
+    Summary = "[window.loadedOnce, document.querySelectorAll('#graph .node').length, document.querySelector('#total-members').textContent]",
+    ?assertEqual(<<"true,3,3">>, evaluate(Browser, Summary)).
+
+fits_narrow_window(#{browser := Browser, nodes := [First | _]} = Context) ->
+    ok = call(Context, First, ?MODULE, start_service, [binary:copy(<<"w">>, 5000)]),
+    command(Browser, 'Emulation.setDeviceMetricsOverride', #{width => 380, height => 800, deviceScaleFactor => 1, mobile => false}),
+    await(Browser, ["innerWidth === 380 && ", has_text(services, "www")]),
+    Wider = "[...document.querySelectorAll('html, section, .scroll')].filter(e => e.scrollWidth > e.clientWidth).length",
+    ?assertEqual(<<"0">>, evaluate(Browser, Wider)).
+
+enforces_policy(#{browser := Browser}) ->
+    Foreign = "performance.getEntriesByType('resource').filter(e => !e.name.startsWith(location.origin)).length",
+    ?assertEqual(<<"0">>, evaluate(Browser, Foreign)),
+    Parse = "(async () => { document.createElement('p').innerHTML = '<b>'; })().catch(e => e.name)",
+    ?assertEqual(<<"TypeError">>, evaluate(Browser, Parse)).
+
+refuses_other_addresses(#{address := Address}) ->
+    {ok, Outer} = inet:parse_address(Address),
+    Loopback = {127, 0, 0, 1},
+    [
+        ?assertEqual([403, 403, 403, 200, 200], [status(From, To, Path) || Path <- ["/", "/live", "/page.js", "/metrics", "/ready"]])
+     || {From, To} <- [{Outer, Outer}, {Outer, Loopback}, {Loopback, Outer}]
+    ].
+
+reconnects(#{browser := Browser, nodes := [First | _]} = Context) ->
+    ok = call(Context, First, application, stop, [barrel_p2p]),
+    await(Browser, has_text(problem, "does not answer")),
+    start_application(Context, First),
+    ok = call(Context, First, ?MODULE, start_service, [restarted]),
+    await(Browser, [has_text(status, "live"), " && ", has_text(services, "restarted"), " && window.loadedOnce"]).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+call(#{cluster := Cluster}, Node, Module, Function, Arguments) ->
+    barrel_p2p_test_cluster:call(Cluster, Node, Module, Function, Arguments).
+
+start_application(Context, Node) ->
+    {ok, _} = call(Context, Node, application, ensure_all_started, [barrel_p2p]).
+
+in_graph(Node) ->
+    ["document.querySelector('#graph [data-node=\"", atom_to_list(Node), "\"]')"].
+
+has_text(Id, Text) ->
+    ["document.getElementById('", atom_to_list(Id), "')?.textContent.includes('", Text, "')"].
+
+has_row(Id, Cells) ->
+    ["[...document.querySelectorAll('#", atom_to_list(Id), " tr')].some(r => [...r.cells].map(c => c.textContent).join() === '", Cells, "')"].
+
+status(From, To, Path) ->
+    {ok, Socket} = gen_tcp:connect(To, ?PORT, [{ip, From}, {active, false}, {packet, http}]),
+    ok = gen_tcp:send(Socket, ["GET ", Path, " HTTP/1.1\r\nHost: localhost\r\n\r\n"]),
+    {ok, {http_response, _, Code, _}} = gen_tcp:recv(Socket, 0, 60000),
+    ok = gen_tcp:close(Socket),
+    Code.
+
+%% @private Registers a process, which is also a candidate for this name.
+-spec start_service(Name :: term()) -> ok.
+start_service(Name) ->
+    Pid = spawn(fun() ->
+        {ok, _} = barrel_p2p:lead(Name),
+        timer:sleep(infinity)
+    end),
+    barrel_p2p:register_service(Name, Pid, #{}).
+
+%% @private
+-spec join_group(Group :: term()) -> ok.
+join_group(Group) ->
+    _ = barrel_p2p_pg:start(chat),
+    barrel_p2p_pg:join(chat, Group, whereis(init)).
