@@ -49,7 +49,7 @@ conformance: setup toolchain build ## OTP's own distribution_SUITE, beside inet_
 compat: setup toolchain build ## the released version beside this one: its data, its functions, one cluster of both
 	@bash tools/compat.sh
 
-foreign: setup toolchain build ## RabbitMQ, an Erlang release and an Elixir release over this library
+foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tutorials, and the live page in Chromium
 	@bash tools/foreign.sh
 
 otp27: setup toolchain build ## eunit and ct on OTP 27 (needs root)

@@ -3,7 +3,7 @@
 #
 # Runs other projects' software over this library. Each part is a script in tools/foreign:
 #
-#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [examples]
+#   bash tools/foreign.sh [rabbitmq] [erlang] [elixir] [examples] [page]
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed'.
@@ -27,19 +27,29 @@ unpack() {
     mkdir -p "$work/apt/lists/partial"
     echo "foreign: downloading $*"
     # An update also fails because of sources that are not needed here.
-    (cd "$work/apt" && { "${apt[@]}" update || true; } && "${apt[@]}" download "$@") >"$work/apt.log" 2>&1 ||
+    (cd "$work/apt" && { "${apt[@]}" update || true; } && "${apt[@]}" download "$@" && download_libraries) >"$work/apt.log" 2>&1 ||
         fail "$(tail -n 5 "$work/apt.log")"
     for package in "$work"/apt/*.deb; do dpkg -x "$package" "$work/debian"; done
 }
 
-[ $# -gt 0 ] || set -- rabbitmq erlang elixir examples
+# Adds the dependencies of the packages in `with_libraries' that this system lacks. Uses `apt' of the caller.
+download_libraries() {
+    [ ${#with_libraries[@]} -gt 0 ] || return 0
+    mkdir -p archives/partial &&
+        "${apt[@]}" -o Debug::NoLocking=1 install -y --download-only --no-install-recommends "${with_libraries[@]}" &&
+        find archives -name '*.deb' -exec mv -t . {} +
+}
+
+[ $# -gt 0 ] || set -- rabbitmq erlang elixir examples page
 packages=()
+with_libraries=()
 for part; do
     case $part in
         rabbitmq) packages+=(rabbitmq-server erlang-os-mon erlang-eldap) ;;
         elixir) packages+=(elixir) ;;
+        page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
         erlang | examples) ;;
-        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir and examples" ;;
+        *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, examples and page" ;;
     esac
 done
 [ -f "$BARREL_P2P_LIBS/barrel_p2p/priv/barrel_p2p_nif.so" ] || fail "the library is not built: make build"

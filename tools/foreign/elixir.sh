@@ -229,8 +229,8 @@ unset RELEASE_REMOTE_VM_ARGS
 check "two released nodes do what the tutorial shows" follows_the_tutorial
 
 require "the example compiles for development" mix compile --warnings-as-errors
-check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample README.md 'iex --erl' | grep '^iex')"
-check "the guide has the same command" prints "$(sample README.md 'iex --erl' | grep '^iex')" sample $guide 'iex --erl'
+check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample docs/overview/getting-started.md 'iex --erl' | grep '^iex')"
+check "the guide has the same command" prints "$(sample docs/overview/getting-started.md 'iex --erl' | grep '^iex')" sample $guide 'iex --erl'
 check "iex -S mix without the flags logs a command that works" \
     warns_of_clear_text "iex --sname a -S mix" ")1> " 'IO.puts("flushed #{Logger.flush()}")' "flushed ok" shell_starts_cleanly
 check "h shows the documentation" in_terminal "iex -S mix run --no-start" "iex(1)> " 'h :barrel_p2p.join' "Joins through one or more contacts"
