@@ -9,7 +9,7 @@
 #   bash tools/soak.sh [MINUTES [SEED]]      in a built checkout; `make soak' builds it first
 #
 # Prints the seed: the same seed makes the same choices. Nothing is left behind, also after
-# Ctrl-C; when something is broken, the logs of the nodes are kept and named. docs/how-to/test-your-application.md
+# Ctrl-C; when something is broken, the logs of the nodes are kept and named. docs/how-to/run-the-tests.md
 # says what is done and what must hold.
 #
 # Environment: ERL, another erl.

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# An Erlang project made of the samples in README.md: its release, the start script of relx, and `rebar3 shell'.
+# An Erlang project made of the samples in README.md and docs/how-to/production.md: its release, the start script of relx,
+# and `rebar3 shell'.
 . "$(dirname -- "$0")/common.sh"
 
 node=my_app@$address
