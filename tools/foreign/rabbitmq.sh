@@ -6,6 +6,9 @@
 
 home=$(echo "$debian"/usr/lib/rabbitmq/lib/rabbitmq_server-*)
 epmd_port=14369
+page=docs/how-to/rabbitmq.md
+flags=$(sample $page RABBITMQ_CTL_ERL_ARGS)
+eval "$flags"
 
 # exec_rabbitmq NAME PROGRAM ARGUMENT...: replaces the shell with a program of RabbitMQ for this node. All nodes and tools
 # use OTP's own epmd module. With `RUNNING_UNDER_SYSTEMD' the server runs without a wrapper script.
@@ -20,8 +23,6 @@ exec_rabbitmq() {
         RABBITMQ_NODE_IP_ADDRESS=127.0.0.1 RABBITMQ_NODE_PORT=$port RABBITMQ_CONFIG_FILE="$work/rabbitmq.conf" \
         RABBITMQ_MNESIA_BASE="$work/$name/mnesia" RABBITMQ_LOG_BASE="$work/$name/log" \
         RABBITMQ_ENABLED_PLUGINS_FILE="$work/plugins" \
-        RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="-proto_dist barrel_p2p -start_epmd false" \
-        RABBITMQ_CTL_ERL_ARGS="-proto_dist barrel_p2p -start_epmd false" \
         "$home/sbin/$program" "$@"
 }
 
@@ -46,7 +47,11 @@ client() {
 }
 
 is_carried() {
-    rabbitmqctl a eval '[N || #{node := N} <- barrel_p2p_dist_ctrl:channels()].' | grep 'b@127.0.0.1'
+    eval "$(sample $page 'rabbitmqctl eval' | sed 's/^rabbitmqctl/& a/')" | grep 'b@127.0.0.1'
+}
+
+has_the_documented_settings() {
+    prints "{{ok,35001},30000}" rabbitmqctl a eval '{barrel_p2p_dist:listen_port(), barrel_p2p_config:get(idle_timeout_ms)}.'
 }
 
 is_mirrored() {
@@ -76,6 +81,7 @@ ERL_EPMD_PORT= epmd -port $epmd_port -address 127.0.0.1 &
 require "a node starts" start_node a
 require "a second node joins it" start_node b
 check "they are connected over this library" is_carried
+check "the UDP port and the idle timeout are as documented" has_the_documented_settings
 check "a queue is mirrored by policy" rabbitmqctl a set_policy all '^mirrored$' '{"ha-mode":"all"}'
 check "a message is published at one node" client publish 15001 one
 check "another one follows" client publish 15001 two
