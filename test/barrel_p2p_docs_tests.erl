@@ -21,17 +21,85 @@ every_metric_has_one_row_test() ->
     ],
     ?assertEqual(Catalogue, Rows).
 
-%% The samples for systemd and Kubernetes.
-commands_in_the_samples_for_operators_are_right_test() ->
-    Text = read("docs/how-to/production.md"),
-    Shell = "(?:ExecStop=-\\S*/|^)barrel_p2p ([a-z].*)$",
-    Yaml = "command: \\[barrel_p2p, ([^\\]]*)\\]",
-    {match, Commands} = re:run(Text, Shell, [global, multiline, {capture, [1], list}]),
-    {match, Lists} = re:run(Text, Yaml, [global, {capture, [1], list}]),
-    Words = [string:lexemes(Command, " ") || [Command] <- Commands] ++ [string:lexemes(List, " ,\"") || [List] <- Lists],
-    ?assert(lists:member(["drain", "--timeout", "30"], Words)),
-    ?assert(lists:member(["ready"], Words)),
-    [?assertMatch({run, _, _, _}, barrel_p2p_cli:parse(W), W) || W <- Words].
+%%%===================================================================
+%%% What operators type and read
+%%%===================================================================
+
+every_command_of_the_tool_parses_test() ->
+    %% The labels of the wire format also begin with `barrel_p2p'.
+    Files = documents() -- ["docs/reference/wire.md"],
+    Commands = [{File, Words} || File <- Files, Words <- tool_commands(read(File))],
+    %% One of each kind: a line of a block, inline code, systemd, Kubernetes.
+    ?assertEqual([], [
+        {"docs/how-to/authentication.md", ["identity", "rotate"]},
+        {"docs/how-to/observe.md", ["monitor"]},
+        {"docs/how-to/production.md", ["drain", "--timeout", "30"]},
+        {"docs/how-to/production.md", ["drain", "--timeout", "30"]},
+        {"docs/how-to/containers.md", ["ready"]}
+    ] -- Commands),
+    ?assertEqual([], [
+        {File, Words, unicode:characters_to_list(Why)}
+     || {File, Words} <- Commands, {usage_error, Why} <- [parse_command(Words)]
+    ]).
+
+every_make_target_exists_test() ->
+    Targets = matches("Makefile", "^([a-z0-9-]+):"),
+    Named = [
+        {File, Target}
+     || File <- documents(),
+        Code <- code_lines(read(File)),
+        [Words] <- captures(Code, "^(?:\\$ )?make((?: [a-z][a-z0-9-]*)+)"),
+        Target <- string:lexemes(Words, " ")
+    ],
+    ?assert(lists:member({"docs/how-to/run-the-tests.md", "soak"}, Named)),
+    ?assertEqual([], [Use || {_, Target} = Use <- Named, not lists:member(Target, Targets)]).
+
+%% In a quotation, `...' stands for a variable part.
+quoted_log_entries_exist_in_the_sources_test() ->
+    Files = filelib:wildcard("erlang_src/*.erl", root()) ++ filelib:wildcard("native/barrel_{quic,nif}/src/**/*.rs", root()),
+    Sources = re:replace([read(File) || File <- Files], "\\\\\\n *", "", [global, {return, binary}]),
+    Quoted =
+        matches("docs/how-to/troubleshoot.md", "\"([^\"\\n]+)\"") ++
+            matches("docs/how-to/failures.md", "Log: \"([^\"\\n]+)\""),
+    Parts = [string:trim(Part) || Quotation <- Quoted, Part <- string:split(Quotation, "...", all), Part =/= ""],
+    ?assertNotEqual([], Parts),
+    ?assertEqual([], [Part || Part <- Parts, binary:match(Sources, list_to_binary(Part)) =:= nomatch]).
+
+the_upgrade_page_names_every_new_key_test() ->
+    {ok, Api} = file:consult(filename:join(root(), "ct/compat_SUITE_data/api.eterm")),
+    Released = proplists:get_keys(proplists:get_value(keys, Api)),
+    New = [atom_to_list(Key) || {Key, _, _, _} <- barrel_p2p_config:schema(), not lists:member(Key, Released)],
+    ?assertEqual([], New -- matches("docs/how-to/upgrade.md", "`(\\w+)`")).
+
+%% Returns the arguments of each call of the tool in a document.
+tool_commands(Text) ->
+    Call = "(?:^|^\\$ |bin/| exec \\w+ )barrel_p2p ([a-z-].*?)(?:  | [|#>].*|$)",
+    Shell = [
+        [string:trim(Word, both, "'") || [Word] <- captures(Line, "('[^']*'|\\S+)")]
+     || Code <- code_lines(Text), [Line] <- captures(Code, Call)
+    ],
+    Shell ++ [string:lexemes(List, " ,\"") || [List] <- captures(Text, "command: \\[barrel_p2p, ([^\\]]*)\\]")].
+
+%% Text may name a command without its arguments. Placeholders and key files are replaced by values.
+parse_command(Words) ->
+    Key = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a",
+    Values = #{"NODE" => "a@host", "KEY" => Key, "node.pub" => Key, "N" => "1"},
+    case lists:keymember(lists:flatten(lists:join(" ", Words)), 1, barrel_p2p_admin_commands:table()) of
+        true -> name_only;
+        false -> barrel_p2p_cli:parse([maps:get(filename:basename(Word), Values, Word) || Word <- Words])
+    end.
+
+%% Returns the lines of the fenced blocks, and the inline code of the text between them.
+code_lines(Text) ->
+    Parts = lists:enumerate(re:split(Text, "^ *```.*$", [multiline, {return, list}])),
+    [string:trim(Line) || {N, Block} <- Parts, N rem 2 =:= 0, Line <- string:lexemes(Block, "\n")] ++
+        [Code || {N, Prose} <- Parts, N rem 2 =:= 1, [Code] <- captures(Prose, "`([^`]+)`")].
+
+captures(Text, Pattern) ->
+    case re:run(Text, Pattern, [global, {capture, [1], list}]) of
+        {match, Matches} -> Matches;
+        nomatch -> []
+    end.
 
 %%%===================================================================
 %%% docs/reference/configuration.md
