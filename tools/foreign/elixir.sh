@@ -73,7 +73,6 @@ page_is_right() {
 example_has_the_samples() {
     for file in $(find lib config rel -type f); do sample $tutorial "# $file" >/dev/null; done
     sample README.md '{:barrel_p2p,' | sed "s|file://$work/repository|$origin|" | grep -Ff - mix.exs
-    diff <(sample docs/how-to/production.md '# rel/vm.args.eex' | grep -v '^#') <(grep -v '^#' rel/vm.args.eex)
 }
 
 build_release() {

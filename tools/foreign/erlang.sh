@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# An Erlang project made of the samples in README.md and docs/how-to/production.md: its release, the start script of relx,
+# An Erlang project made of the samples in docs/overview/getting-started.md and docs/how-to/production.md: its release, the start script of relx,
 # and `rebar3 shell'.
 . "$(dirname -- "$0")/common.sh"
 
@@ -13,10 +13,10 @@ export PIPE_DIR=$work/pipes/
 build_release() {
     make_repository
     mkdir src config
-    echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample README.md '{applications,')]}." >src/my_app.app.src
-    sample README.md '{deps,' >rebar.config
-    sample README.md '{relx,' >>rebar.config
-    sample README.md '-name my_app@' >config/vm.args
+    echo "{application, my_app, [{description, \"A user\"}, {vsn, \"0.1.0\"}, $(sample docs/overview/getting-started.md '{applications,')]}." >src/my_app.app.src
+    sample docs/overview/getting-started.md '{deps,' >rebar.config
+    sample docs/overview/getting-started.md '{relx,' >>rebar.config
+    sample docs/overview/getting-started.md '-name my_app@' >config/vm.args
     # for the release handler
     sed -i 's/\[my_app\]/[my_app, sasl]/' rebar.config
     echo '[].' | tee config/sys.config >"$work/remote.config"
@@ -26,7 +26,7 @@ build_release() {
 }
 
 configure_secret() {
-    sample README.md cluster_secret >"$release/releases/0.1.0/sys.config"
+    sample docs/overview/getting-started.md cluster_secret >"$release/releases/0.1.0/sys.config"
     sample docs/how-to/production.md '[{barrel_p2p, [{cluster_secret' >"$work/remote.config"
     sed -i "/^-epmd_module/s|\$| -config $work/remote|" "$release/releases/0.1.0/vm.args"
 }
@@ -103,7 +103,7 @@ configure_secret
 check_start_script cluster_secret
 check "relx finds the sources in mode dev" build_dev_release
 check "the start script works in mode dev" control_dev_release
-check "rebar3 shell starts cleanly" shell_starts_cleanly "$(sample README.md 'rebar3 shell' | grep rebar3)"
+check "rebar3 shell starts cleanly" shell_starts_cleanly "$(sample docs/overview/getting-started.md 'rebar3 shell' | grep rebar3)"
 check "rebar3 shell without the flags logs a command that works" \
     warns_of_clear_text "rebar3 shell --sname a" "Booted my_app" '{flushed, logger_std_h:filesync(default)}.' "{flushed,ok}" shell_starts_cleanly
 check "h/1 and h/2 show the documentation" shows_documentation
