@@ -24,6 +24,7 @@
     coordination_works_across_a_released_node_that_takes_no_part/1,
     a_via_name_of_a_released_node_takes_no_part_in_a_conflict/1,
     a_node_is_upgraded_in_place/1,
+    a_downgrade_keeps_the_key_maps_and_reminders/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
 ]).
@@ -53,6 +54,7 @@ groups() ->
             coordination_works_across_a_released_node_that_takes_no_part,
             a_via_name_of_a_released_node_takes_no_part_in_a_conflict,
             a_node_is_upgraded_in_place,
+            a_downgrade_keeps_the_key_maps_and_reminders,
             a_late_key_directory_is_accepted_by_a_released_node,
             each_tool_version_works_with_each_node_version
         ]}
@@ -403,6 +405,22 @@ a_node_is_upgraded_in_place(Config) ->
     B = cluster:start(Cluster, b, maps:merge(new(), Env)),
     await_members([A, B]),
     ?assertEqual([{1, new} | Squares], lists:sort(cluster:call(B, barrel_p2p, map_to_list, [kept]))).
+
+a_downgrade_keeps_the_key_maps_and_reminders(Config) ->
+    Cluster = ?config(cluster, Config),
+    Env = #{env => [{replicated_maps, [{kept, #{persist => true}}]}]},
+    A = cluster:start(Cluster, a, maps:merge(new(), Env)),
+    Key = cluster:call(A, barrel_p2p_dist_auth, get_public_key, []),
+    ok = cluster:call(A, barrel_p2p, map_put, [kept, written, before]),
+    ok = cluster:call(A, barrel_p2p, remind, [key, 0, payload]),
+    ok = cluster:stop(A, init_stop),
+    A = cluster:start(Cluster, a, maps:merge(old(Config), Env)),
+    ?assertEqual(Key, cluster:call(A, barrel_p2p_dist_auth, get_public_key, [])),
+    ok = cluster:call(A, barrel_p2p, map_put, [kept, added, between]),
+    ok = cluster:stop(A, init_stop),
+    A = cluster:start(Cluster, a, maps:merge(new(), Env)),
+    ?assertEqual([{added, between}, {written, before}], lists:sort(cluster:call(A, barrel_p2p, map_to_list, [kept]))),
+    ok = cluster:run(A, fun() -> barrel_p2p:subscribe_reminders(), receive {barrel_p2p_reminder, key, payload, _} -> ok end end).
 
 %% `config/runtime.exs' sets a new key directory, which gives the node a new identity. The released node refuses it,
 %% and the command that its log suggests works.
