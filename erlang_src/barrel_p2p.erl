@@ -1,7 +1,34 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The main API: membership, services, replicated maps, groups, leadership, placement, reminders and node operation.
+%%% @doc The main API of barrel_p2p: Erlang clusters over authenticated QUIC.
+%%%
+%%% Start each node with `-args_file priv/barrel_p2p.args' (the file is in this application), and start the application
+%%% `barrel_p2p'. Messages, links, monitors and `rpc' then work as over TCP. A node joins a cluster through any member:
+%%%
+%%% <pre>
+%%% ok = barrel_p2p:join('a@192.0.2.10', #{await => 5000}),
+%%% barrel_p2p:members().
+%%% </pre>
+%%%
+%%% Where to begin for each subject:
+%%%
+%%% <ul>
+%%% <li>Membership: {@link join/2}, {@link members/0}, {@link subscribe/1}.</li>
+%%% <li>Services, which are processes found by name: {@link register_service/3}, {@link whereis_service/1}, and
+%%% `{via, barrel_p2p, Name}' as the name of a `gen_server'.</li>
+%%% <li>Replicated maps: {@link new_map/2}, {@link map_put/3}, {@link map_get/2}.</li>
+%%% <li>Process groups: {@link join_group/2}, {@link publish/2}. {@link barrel_p2p_pg} has the API of `pg'.</li>
+%%% <li>One process per cluster: {@link lead/2}, or {@link barrel_p2p_singleton} in a supervisor.</li>
+%%% <li>One node per key: {@link place/1}. Durable timers: {@link remind/3}.</li>
+%%% <li>Byte streams between nodes: {@link barrel_p2p_streams}.</li>
+%%% <li>Operation: {@link info/0}, {@link ready/0}, {@link drain/1}.</li>
+%%% <li>Clusters for your tests: {@link barrel_p2p_test_cluster}.</li>
+%%% </ul>
+%%%
+%%% Reads use the copy on this node. A write is visible on this node when it returns, and on other nodes shortly after.
+%%%
+%%% In the shell, `h(barrel_p2p, join)' describes a function. The manual begins at `docs/README.md'.
 -module(barrel_p2p).
 
 %% Membership
@@ -214,7 +241,7 @@ subscribe() ->
 subscribe(Pid) ->
     barrel_p2p_events:subscribe(Pid).
 
-%% @equiv unsubscribe(self())
+%% @doc Unsubscribes the calling process, see {@link unsubscribe/1}.
 -spec unsubscribe() -> ok.
 unsubscribe() ->
     unsubscribe(self()).
@@ -302,7 +329,7 @@ whereis_service(Name, Options) ->
 subscribe_services() ->
     subscribe_services(self(), all).
 
-%% @equiv subscribe_services(Pid, all)
+%% @doc Subscribes `Pid' to all service events, see {@link subscribe_services/2}.
 -spec subscribe_services(pid()) -> ok.
 subscribe_services(Pid) ->
     subscribe_services(Pid, all).
@@ -316,7 +343,7 @@ subscribe_services(Pid) ->
 subscribe_services(Pid, Filter) ->
     barrel_p2p_registry:subscribe(Pid, Filter).
 
-%% @equiv unsubscribe_services(self())
+%% @doc Unsubscribes the calling process, see {@link unsubscribe_services/1}.
 -spec unsubscribe_services() -> ok.
 unsubscribe_services() ->
     unsubscribe_services(self()).
@@ -364,53 +391,63 @@ send(Name, Message) ->
 %%% Replicated maps
 %%%===================================================================
 
-%% @equiv barrel_p2p_map:new(Name)
+%% @doc Opens a replicated map with the default options, see {@link new_map/2}.
 -spec new_map(barrel_p2p_map:name()) -> {ok, pid()} | {error, invalid_map_name | term()}.
 new_map(Name) -> barrel_p2p_map:new(Name).
 
-%% @equiv barrel_p2p_map:new(Name, Options)
+%% @doc Opens the replicated map `Name', an atom, on this node and returns its process. Each node that opens a map holds a
+%% full copy and may write to it. The last write wins. A map that is already open keeps its options.
+%%
+%% Options: `persist' stores the entries on this node's disk, `validator' rejects values, `prune_on_peer_down' hides
+%% values whose writer is not a live member, and `tombstone_ttl_ms' is how long a removal is remembered.
+%% See {@link barrel_p2p_map:new/2}.
 -spec new_map(barrel_p2p_map:name(), barrel_p2p_map:options()) -> {ok, pid()} | {error, invalid_map_name | term()}.
 new_map(Name, Options) -> barrel_p2p_map:new(Name, Options).
 
-%% @equiv barrel_p2p_map:delete_map(Name)
+%% @doc Closes a map on this node and deletes it from the disk. Other nodes keep their copies.
 -spec delete_map(barrel_p2p_map:name()) -> ok | {error, barrel_p2p_map:error()}.
 delete_map(Name) -> barrel_p2p_map:delete_map(Name).
 
-%% @equiv barrel_p2p_map:put(Name, Key, Value)
+%% @doc Writes a value. Returns when it is visible on this node and, with `persist', on disk.
+%%
+%% Errors include `no_such_map' if the map is not open, `invalid_value' if the validator rejects the value, and
+%% `too_large' if key and value exceed 61 KiB encoded. See {@link barrel_p2p_map:error()}.
 -spec map_put(barrel_p2p_map:name(), barrel_p2p_map:key(), barrel_p2p_map:value()) ->
     ok | {error, invalid_value | barrel_p2p_map:error()}.
 map_put(Name, Key, Value) -> barrel_p2p_map:put(Name, Key, Value).
 
-%% @equiv barrel_p2p_map:remove(Name, Key)
+%% @doc Removes a key on all nodes. Succeeds also if the key has no value.
 -spec map_remove(barrel_p2p_map:name(), barrel_p2p_map:key()) -> ok | {error, barrel_p2p_map:error()}.
 map_remove(Name, Key) -> barrel_p2p_map:remove(Name, Key).
 
-%% @equiv barrel_p2p_map:get(Name, Key)
+%% @doc Reads a value from the copy on this node. Returns `not_found' also if the map is not open.
+%% See {@link barrel_p2p_map:get/2} for the error.
 -spec map_get(barrel_p2p_map:name(), barrel_p2p_map:key()) ->
     {ok, barrel_p2p_map:value()} | not_found | {error, {disk, Text :: binary()}}.
 map_get(Name, Key) -> barrel_p2p_map:get(Name, Key).
 
-%% @equiv barrel_p2p_map:keys(Name)
+%% @doc Returns all keys of a map, unordered, or `[]' if the map is not open.
 -spec map_keys(barrel_p2p_map:name()) -> [barrel_p2p_map:key()].
 map_keys(Name) -> barrel_p2p_map:keys(Name).
 
-%% @equiv barrel_p2p_map:to_list(Name)
+%% @doc Returns all keys of a map with their values, unordered, or `[]' if the map is not open.
 -spec map_to_list(barrel_p2p_map:name()) -> [{barrel_p2p_map:key(), barrel_p2p_map:value()}].
 map_to_list(Name) -> barrel_p2p_map:to_list(Name).
 
-%% @equiv barrel_p2p_map:subscribe(Name)
+%% @doc Subscribes the calling process, see {@link subscribe_map/2}.
 -spec subscribe_map(barrel_p2p_map:name()) -> ok | {error, no_such_map}.
 subscribe_map(Name) -> barrel_p2p_map:subscribe(Name).
 
-%% @equiv barrel_p2p_map:subscribe(Name, Pid)
+%% @doc Sends `Pid' the message `{barrel_p2p_map, Name, {put, Key, Value}}' or `{barrel_p2p_map, Name, {remove, Key}}'
+%% for each change that becomes visible on this node.
 -spec subscribe_map(barrel_p2p_map:name(), pid()) -> ok | {error, no_such_map}.
 subscribe_map(Name, Pid) -> barrel_p2p_map:subscribe(Name, Pid).
 
-%% @equiv barrel_p2p_map:unsubscribe(Name)
+%% @doc Unsubscribes the calling process, see {@link unsubscribe_map/2}.
 -spec unsubscribe_map(barrel_p2p_map:name()) -> ok | {error, no_such_map}.
 unsubscribe_map(Name) -> barrel_p2p_map:unsubscribe(Name).
 
-%% @equiv barrel_p2p_map:unsubscribe(Name, Pid)
+%% @doc Stops the events of a map to `Pid'. Earlier events may still be in its mailbox.
 -spec unsubscribe_map(barrel_p2p_map:name(), pid()) -> ok | {error, no_such_map}.
 unsubscribe_map(Name, Pid) -> barrel_p2p_map:unsubscribe(Name, Pid).
 
@@ -418,19 +455,21 @@ unsubscribe_map(Name, Pid) -> barrel_p2p_map:unsubscribe(Name, Pid).
 %%% Groups
 %%%===================================================================
 
-%% @equiv barrel_p2p_pg:join(Group, Pids)
+%% @doc Adds local processes to a group of the default scope, until they leave or exit. A process may join several
+%% times, and must then leave as often. See {@link barrel_p2p_pg:join/3} for the errors.
 -spec join_group(barrel_p2p_pg:group(), pid() | [pid()]) -> ok | {error, too_large | full}.
 join_group(Group, Pids) -> barrel_p2p_pg:join(Group, Pids).
 
-%% @equiv barrel_p2p_pg:leave(Group, Pids)
+%% @doc Removes one membership of each local process. Returns `not_joined' if none of them is a member.
 -spec leave_group(barrel_p2p_pg:group(), pid() | [pid()]) -> ok | not_joined.
 leave_group(Group, Pids) -> barrel_p2p_pg:leave(Group, Pids).
 
-%% @equiv barrel_p2p_pg:get_members(Group)
+%% @doc Returns the members of a group on all nodes, unordered. A process appears once for each join.
 -spec group_members(barrel_p2p_pg:group()) -> [pid()].
 group_members(Group) -> barrel_p2p_pg:get_members(Group).
 
-%% @equiv barrel_p2p_pg:publish(Group, Message)
+%% @doc Sends `Message' unchanged to every member of a group. One copy travels to each node. `ok' does not confirm
+%% delivery. {@link barrel_p2p_pg:publish/4} takes options.
 -spec publish(barrel_p2p_pg:group(), Message :: term()) -> ok | {error, not_started}.
 publish(Group, Message) -> barrel_p2p_pg:publish(Group, Message).
 
@@ -438,29 +477,37 @@ publish(Group, Message) -> barrel_p2p_pg:publish(Group, Message).
 %%% Leadership
 %%%===================================================================
 
-%% @equiv barrel_p2p_leader:lead(Name, #{})
+%% @doc Makes the caller a candidate for leading `Name', with the default options. See {@link lead/2}.
 -spec lead(Name :: term()) ->
     {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
 lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
 
-%% @equiv barrel_p2p_leader:lead(Name, Options)
+%% @doc Makes the caller a candidate for leading `Name', until it resigns or exits. Returns its current role.
+%%
+%% For each later change the caller gets `{barrel_p2p_leader, Name, {elected, Fence}}' or
+%% `{barrel_p2p_leader, Name, revoked}'. `Fence' is the number of the term. Send it with each write, so that the
+%% receiver can refuse the writes of a former leader.
+%%
+%% Options: `priority' (default 0; the highest wins), and `quorum', the number of nodes that must grant a lease.
+%% Without a quorum, each side of a network partition elects a leader. See {@link barrel_p2p_leader:lead/2} for the
+%% errors.
 -spec lead(Name :: term(), barrel_p2p_leader:options()) ->
     {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
 lead(Name, Options) -> barrel_p2p_leader:lead(Name, Options).
 
-%% @equiv barrel_p2p_leader:resign(Name)
+%% @doc Ends this node's candidacy for `Name', if it has one. The candidate gets no `revoked' for it.
 -spec resign(Name :: term()) -> ok.
 resign(Name) -> barrel_p2p_leader:resign(Name).
 
-%% @equiv barrel_p2p_leader:leader(Name)
+%% @doc Returns the leader of `Name' as this node sees it.
 -spec leader(Name :: term()) -> {ok, node(), pid()} | {error, no_leader}.
 leader(Name) -> barrel_p2p_leader:leader(Name).
 
-%% @equiv barrel_p2p_leader:is_leader(Name)
+%% @doc Whether the candidate of this node leads `Name'.
 -spec is_leader(Name :: term()) -> boolean().
 is_leader(Name) -> barrel_p2p_leader:is_leader(Name).
 
-%% @equiv barrel_p2p_leader:fence(Name)
+%% @doc Returns the fence of the current term, if the candidate of this node leads `Name'.
 -spec fence(Name :: term()) -> {ok, barrel_p2p_fences:fence()} | {error, not_leader}.
 fence(Name) -> barrel_p2p_leader:fence(Name).
 
@@ -468,35 +515,37 @@ fence(Name) -> barrel_p2p_leader:fence(Name).
 %%% Placement
 %%%===================================================================
 
-%% @equiv barrel_p2p_shard:place(Key)
+%% @doc Returns the node that a key is assigned to. Returns `undefined' if the application is not running, or while
+%% this node is joining or has left and sees no other node.
 -spec place(Key :: term()) -> node() | undefined.
 place(Key) -> barrel_p2p_shard:place(Key).
 
-%% @equiv barrel_p2p_shard:owners(Key, N)
+%% @doc Returns at most `N' nodes for a key: its owner, then the nodes that would succeed it.
 -spec owners(Key :: term(), N :: non_neg_integer()) -> [node()].
 owners(Key, N) -> barrel_p2p_shard:owners(Key, N).
 
-%% @equiv barrel_p2p_shard:is_owner(Key)
+%% @doc Whether this node has acquired the partition of a key, and not released it since.
 -spec is_owner(Key :: term()) -> boolean().
 is_owner(Key) -> barrel_p2p_shard:is_owner(Key).
 
-%% @equiv barrel_p2p_shard:partition(Key)
+%% @doc Returns the partition of a key, from 0 to `ring_size' - 1.
 -spec partition(Key :: term()) -> barrel_p2p_ring:partition().
 partition(Key) -> barrel_p2p_shard:partition(Key).
 
-%% @equiv barrel_p2p_shard:subscribe(self())
+%% @doc Subscribes the calling process, see {@link subscribe_shard/1}.
 -spec subscribe_shard() -> ok.
 subscribe_shard() -> barrel_p2p_shard:subscribe(self()).
 
-%% @equiv barrel_p2p_shard:subscribe(Pid)
+%% @doc Sends `Pid' the message `{barrel_p2p_shard, {acquired | released, Partition}}' for each change on this node,
+%% beginning with `acquired' for each partition that it holds.
 -spec subscribe_shard(pid()) -> ok.
 subscribe_shard(Pid) -> barrel_p2p_shard:subscribe(Pid).
 
-%% @equiv barrel_p2p_shard:unsubscribe(self())
+%% @doc Unsubscribes the calling process, see {@link unsubscribe_shard/1}.
 -spec unsubscribe_shard() -> ok.
 unsubscribe_shard() -> barrel_p2p_shard:unsubscribe(self()).
 
-%% @equiv barrel_p2p_shard:unsubscribe(Pid)
+%% @doc Stops placement events to `Pid'. Earlier events may still be in its mailbox.
 -spec unsubscribe_shard(pid()) -> ok.
 unsubscribe_shard(Pid) -> barrel_p2p_shard:unsubscribe(Pid).
 
@@ -504,31 +553,34 @@ unsubscribe_shard(Pid) -> barrel_p2p_shard:unsubscribe(Pid).
 %%% Reminders
 %%%===================================================================
 
-%% @equiv barrel_p2p_reminder:remind(Key, FireAtMs, Payload)
+%% @doc Sets a reminder for a time in milliseconds since 1970, and replaces any other with this key. Returns when it is
+%% on the disk of this node. It fires on the node that owns `Key' at that time, see {@link subscribe_reminders/1}.
+%% See {@link barrel_p2p_reminder:remind/3} for the errors.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload).
 
-%% @equiv barrel_p2p_reminder:remind_after(Key, DelayMs, Payload)
+%% @doc Like {@link remind/3}, for `DelayMs' milliseconds after the current time of this node.
 -spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 remind_after(Key, DelayMs, Payload) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload).
 
-%% @equiv barrel_p2p_reminder:cancel(Key)
+%% @doc Cancels the reminder with this key, if this node knows one.
 -spec cancel_reminder(Key :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 cancel_reminder(Key) -> barrel_p2p_reminder:cancel(Key).
 
-%% @equiv barrel_p2p_reminder:subscribe(self())
+%% @doc Subscribes the calling process, see {@link subscribe_reminders/1}.
 -spec subscribe_reminders() -> ok.
 subscribe_reminders() -> barrel_p2p_reminder:subscribe(self()).
 
-%% @equiv barrel_p2p_reminder:subscribe(Pid)
+%% @doc Sends `Pid' the message `{barrel_p2p_reminder, Key, Payload, Fence}' for each reminder that fires on this node.
+%% Subscribe on every node, because any node can own a key.
 -spec subscribe_reminders(pid()) -> ok.
 subscribe_reminders(Pid) -> barrel_p2p_reminder:subscribe(Pid).
 
-%% @equiv barrel_p2p_reminder:unsubscribe(self())
+%% @doc Unsubscribes the calling process, see {@link unsubscribe_reminders/1}.
 -spec unsubscribe_reminders() -> ok.
 unsubscribe_reminders() -> barrel_p2p_reminder:unsubscribe(self()).
 
-%% @equiv barrel_p2p_reminder:unsubscribe(Pid)
+%% @doc Stops reminders to `Pid'. Reminders in its mailbox count as delivered.
 -spec unsubscribe_reminders(pid()) -> ok.
 unsubscribe_reminders(Pid) -> barrel_p2p_reminder:unsubscribe(Pid).
 
@@ -536,11 +588,15 @@ unsubscribe_reminders(Pid) -> barrel_p2p_reminder:unsubscribe(Pid).
 %%% Links
 %%%===================================================================
 
-%% @equiv barrel_p2p_migration:migrate_peer(Node, #{})
+%% @doc Moves this node's end of the link to `Node' to another port, see {@link migrate_peer/2}.
 -spec migrate_peer(node()) -> ok | {error, barrel_p2p_migration:error()}.
 migrate_peer(Node) -> barrel_p2p_migration:migrate_peer(Node, #{}).
 
-%% @equiv barrel_p2p_migration:migrate_peer(Node, Options)
+%% @doc Moves this node's end of the link to `Node' to another address or port, and returns when the peer uses the new
+%% path. Channels and streams are not affected.
+%%
+%% Options: `local', the new `{Ip, Port}', and `timeout' in milliseconds (default 5000). See
+%% {@link barrel_p2p_migration:error()} for the errors.
 -spec migrate_peer(node(), barrel_p2p_migration:options()) -> ok | {error, barrel_p2p_migration:error()}.
 migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, Options).
 
@@ -565,7 +621,7 @@ info() ->
 ready() ->
     barrel_p2p_ready:ready().
 
-%% @equiv drain(#{})
+%% @doc Prepares this node for a stop and waits up to 10 seconds for open work, see {@link drain/1}.
 -spec drain() -> {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled}.
 drain() ->
     drain(#{}).
