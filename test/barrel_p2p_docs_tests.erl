@@ -129,16 +129,20 @@ default_directories_are_shown_with_the_node_name_test() ->
 every_key_has_an_effect_test() ->
     ?assertEqual([], [Key || {Key, _, _, _} <- barrel_p2p_config:schema()] -- read_keys()).
 
-ignored_keys_are_named_test() ->
-    Text = read("docs/reference/configuration.md"),
-    [_, Section] = string:split(Text, "## Keys of the published 0.1 API"),
-    [Ignored, Refused] = string:split(Section, "`cookie_only_nodes` stops the start"),
-    {match, Matches} = re:run(Ignored, "`([a-z_]+)`", [global, {capture, [1], list}]),
-    Names = [list_to_atom(Name) || [Name] <- Matches],
+%%%===================================================================
+%%% docs/reference/published-api.md
+%%%===================================================================
+
+the_ignored_keys_are_those_of_the_code_test() ->
+    [_, Rest] = string:split(read("docs/reference/published-api.md"), "## Ignored keys"),
+    [Section, _] = string:split(Rest, "\n## "),
+    Rows = pairs_in(Section, "^\\| (`[^|]+) \\| (.+) \\|$"),
+    Names = lists:sort([list_to_atom(Name) || [Keys, _Instead] <- Rows, Name <- string:lexemes(Keys, "`, ")]),
     {ok, _, Warnings} = barrel_p2p_config:validate([{Name, 1} || Name <- Names]),
-    ?assertEqual(lists:sort(Names), lists:sort([Key || {Key, _Reason} <- Warnings])),
-    ?assertMatch({error, [#{problem := refused}]}, barrel_p2p_config:validate([{cookie_only_nodes, [a@b]}])),
-    ?assertNotEqual(<<>>, Refused).
+    ?assertEqual(Names, lists:sort([Key || {Key, _Reason} <- Warnings])),
+    [Legacy] = matches("erlang_src/barrel_p2p_config.erl", "^legacy\\(\\) ->([^}]+)"),
+    ?assertEqual(Names, lists:sort([list_to_atom(Key) || [Key, _] <- pairs_in(Legacy, "^ +(\\w+) => (.)")])),
+    ?assertMatch({error, [#{problem := refused}]}, barrel_p2p_config:validate([{cookie_only_nodes, [a@b]}])).
 
 %%%===================================================================
 %%% docs/reference/boundary.md
