@@ -18,7 +18,8 @@
 %%% <li>Services, which are processes found by name: {@link register_service/3}, {@link whereis_service/1}, and
 %%% `{via, barrel_p2p, Name}' as the name of a `gen_server'.</li>
 %%% <li>Replicated maps: {@link new_map/2}, {@link map_put/3}, {@link map_get/2}.</li>
-%%% <li>Process groups: {@link join_group/2}, {@link publish/2}. {@link barrel_p2p_pg} has the API of `pg'.</li>
+%%% <li>Process groups: start a scope with {@link barrel_p2p_pg:start_link/0}, then {@link join_group/2} and
+%%% {@link publish/2}.</li>
 %%% <li>One process per cluster: {@link lead/2}, or {@link barrel_p2p_singleton} in a supervisor.</li>
 %%% <li>One node per key: {@link place/1}. Durable timers: {@link remind/3}.</li>
 %%% <li>Byte streams between nodes: {@link barrel_p2p_streams}.</li>
@@ -456,7 +457,8 @@ unsubscribe_map(Name, Pid) -> barrel_p2p_map:unsubscribe(Name, Pid).
 %%%===================================================================
 
 %% @doc Adds local processes to a group of the default scope, until they leave or exit. A process may join several
-%% times, and must then leave as often. See {@link barrel_p2p_pg:join/3} for the errors.
+%% times, and must then leave as often. The library starts no scope: add {@link barrel_p2p_pg:start_link/0} to one of
+%% your supervisors. See {@link barrel_p2p_pg:join/3} for the errors.
 -spec join_group(barrel_p2p_pg:group(), pid() | [pid()]) -> ok | {error, too_large | full}.
 join_group(Group, Pids) -> barrel_p2p_pg:join(Group, Pids).
 
