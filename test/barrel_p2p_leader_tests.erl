@@ -132,14 +132,15 @@ a_blocked_logger_does_not_delay_the_revocation() ->
         (_Event, _) when self() =:= Candidacy -> Test ! blocked, receive continue -> stop end;
         (_Event, _) -> ignore
     end,
-    #{level := Level} = logger:get_primary_config(),
+    Levels = logger:get_module_level(barrel_p2p_log),
     ok = logger:add_primary_filter(?MODULE, {Block, none}),
-    ok = logger:set_primary_config(level, info),
+    ok = logger:set_module_level(barrel_p2p_log, info),
     try
         publish(#{priority => 1}),
         receive blocked -> ?assertEqual({messages, [{barrel_p2p_leader, name, revoked}]}, process_info(self(), messages)) end
     after
-        ok = logger:set_primary_config(level, Level),
+        ok = logger:unset_module_level(barrel_p2p_log),
+        _ = [logger:set_module_level(Module, Level) || {Module, Level} <- Levels],
         ok = logger:remove_primary_filter(?MODULE),
         Candidacy ! continue
     end.
