@@ -194,6 +194,9 @@ echo() ->
 
 metrics(Other) ->
     _ = call(barrel_p2p_metrics, catalogue, []),
+    %% a store has a lag once it was found equal, which takes a second sync if the first one had to repair it
+    HasLag = fun() -> lists:keymember([services], 1, maps:get(barrel_p2p_sync_lag_seconds, barrel_p2p_metrics:samples())) end,
+    true = cluster:poll(HasLag, 3 * ?WAIT_MS, 100),
     _ = call(barrel_p2p_metrics, samples, []),
     true = iolist_size(call(barrel_p2p_metrics, text, [])) > 0,
     {ok, _} = call(barrel_p2p_path_stats, summary, [Other]),
