@@ -556,7 +556,8 @@ handle_event({node_up, Name}, #state{failed = Failed} = State) ->
 handle_event({peer_up, Name}, State) ->
     notify_up({peer_up, node_of(Name)}, State);
 handle_event({node_down, Name, Reason}, State) ->
-    ok = log_lost_contact(node_of(Name), Reason),
+    %% a node that leaves loses all its contacts on purpose
+    _ = State#state.left orelse log_lost_contact(node_of(Name), Reason),
     notify_down({node_up, node_of(Name)}, Reason, State);
 handle_event({peer_down, Name, Reason}, State) ->
     notify_down({peer_up, node_of(Name)}, Reason, State);

@@ -110,7 +110,7 @@ report(Node, Reason) ->
 %% @doc Returns readable texts for the reason of a `join_failed' event.
 -spec explain(node(), Reason :: term()) -> {Cause :: unicode:chardata(), Remedy :: unicode:chardata()}.
 explain(_Node, no_address) ->
-    {"no discovery backend knows its address",
+    {"it is not running yet, or no discovery backend knows its address",
         "start it, with the same discovery_dir on this machine; or join({Node, {Host, Port}})"};
 explain(_Node, {connect, {unreachable, []}}) ->
     {"there was no answer", "start it, and let UDP pass"};
@@ -138,7 +138,8 @@ explain(_Node, not_distributed) ->
 explain(_Node, no_acceptor) ->
     {"it runs without the application barrel_p2p", "start the application there"};
 explain(_Node, left) ->
-    {"it has left its cluster, and accepts no joins", "join through another node, or let it join first"};
+    {"it is stopping or has left its cluster, and accepts no joins",
+        "start it if it was stopped; else join through another node, or let it join first"};
 explain(_Node, timeout) ->
     {"it did not answer in time", "check whether it is frozen, or configure a larger auth_handshake_timeout"};
 explain(_Node, closed) ->
