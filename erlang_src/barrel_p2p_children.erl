@@ -84,15 +84,24 @@ start(Id, Extra, #children{supervisor = Supervisor} = Children) ->
 
 attempt(Id, Extra, Number, #children{supervisor = Supervisor, spec = Spec, delayed = Delayed} = Children) ->
     #{start := {Module, Function, Arguments}} = Spec,
-    case supervisor:start_child(Supervisor, Spec#{id => Id, start := {Module, Function, Arguments ++ Extra}}) of
-        {error, {{already_started, Pid}, _Child}} when node(Pid) =/= node() ->
+    case start_child(Supervisor, Spec#{id => Id, start := {Module, Function, Arguments ++ Extra}}) of
+        {error, {already_started, Pid}} when node(Pid) =/= node() ->
             _ = Number =:= ?LOGGED_ATTEMPT andalso log_delay(Id, Pid),
             Timer = erlang:start_timer(?RETRY_MS, self(), {?MODULE, Id, Extra, Number + 1}),
             {ok, Children#children{delayed = Delayed#{Id => Timer}}};
-        {error, {Reason, _Child}} ->
+        {error, Reason} ->
             {error, {child_failed, Reason}};
-        _ ->
+        ok ->
             {ok, Children}
+    end.
+
+%% A supervisor adds the child to the error of its start function. OTP 27 does not for `already_started'.
+start_child(Supervisor, Spec) ->
+    case supervisor:start_child(Supervisor, Spec) of
+        {error, {already_started, Pid}} when is_pid(Pid) -> {error, {already_started, Pid}};
+        {error, {Reason, _Child}} -> {error, Reason};
+        {error, _} = Error -> Error;
+        _ -> ok
     end.
 
 log_delay(Id, Pid) ->
