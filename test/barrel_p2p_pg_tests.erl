@@ -42,8 +42,9 @@ groups_test_() ->
     {foreach, Start, fun test_groups:stop/1, [{spawn, {timeout, 120, Case}} || Case <- Cases]}.
 
 every_function_of_otp_exists_test() ->
-    Callbacks = [init, handle_call, handle_cast, handle_info, handle_continue, terminate, code_change],
-    Api = [{Function, Arity} || {Function, Arity} <- pg:module_info(exports), not lists:member(Function, Callbacks)],
+    %% pg declares no behaviour. On OTP 29 it is a callback module of data_publisher.
+    Behaviours = [Module || Module <- [gen_server, data_publisher], code:which(Module) =/= non_existing],
+    Api = pg:module_info(exports) -- lists:append([Behaviour:behaviour_info(callbacks) || Behaviour <- Behaviours]),
     ?assertEqual([], Api -- ?PG:module_info(exports)).
 
 a_scope_runs_before_and_after_the_application_test_() ->
