@@ -53,6 +53,8 @@
     %% the true times of the model's timer, and of the pending reaction to a change
     timer :: integer() | undefined,
     reaction :: integer() | undefined,
+    %% above the versions of the node's earlier runs, and below those of this one
+    incarnation = erlang:unique_integer([monotonic]) :: integer(),
     own = {0, none} :: {Version :: integer(), Entry :: term()},
     up = #{} :: #{node() => []},
     %% the latest entries that have arrived, and those of them whose node is up
@@ -119,11 +121,19 @@ apply_event({split, Names}, World) ->
 apply_event(heal, World) ->
     World#world{minority = #{}};
 apply_event({up, Name, Members}, #world{now = Now, nodes = Nodes} = World) when is_map_key(Name, Nodes) ->
-    %% The node shows the entries that it has kept, until a sync brings the current ones.
-    #node{up = Up, received = Received, others = Others, joining_until = Until} = Node = map_get(Name, Nodes),
-    Kept = maps:from_list([{Member, Entry} || Member <- Members, #{Member := {_, Entry}} <- [Received]]),
+    %% The node shows the entries that it has kept, until a sync brings the current ones. Like the registry, it drops those
+    %% of an earlier incarnation.
+    #node{up = Up, others = Others, joining_until = Until} = Node = map_get(Name, Nodes),
+    Starts = maps:from_list([{Member, {Start, none}} || Member <- Members, #{Member := #node{incarnation = Start}} <- [Nodes]]),
+    Received = maps:merge_with(fun(_Member, Known, Start) -> max(Known, Start) end, Node#node.received, Starts),
+    Kept = maps:from_list([{Member, Entry} || Member <- Members, #{Member := {_, Entry}} <- [Received], Entry =/= none]),
     Joined = min(Until, Now + ?SYNC_MS),
-    Shown = Node#node{up = maps:merge(Up, maps:from_keys(Members, [])), others = maps:merge(Others, Kept), joining_until = Joined},
+    Shown = Node#node{
+        up = maps:merge(Up, maps:from_keys(Members, [])),
+        received = Received,
+        others = maps:merge(maps:without(Members, Others), Kept),
+        joining_until = Joined
+    },
     Current = [{Member, Own} || Member <- Members, #{Member := #node{own = {_, Entry} = Own}} <- [Nodes], Entry =/= none],
     Syncing = schedule(Now + rand:uniform(?ENTRY_MS), Name, {entries, Current}, react(Name, Shown, World)),
     case Joined < Until of
