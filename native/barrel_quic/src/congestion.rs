@@ -1,6 +1,6 @@
 //! Congestion control. This file wraps quinn's Cubic or BBR controller. `loss` decides which losses
-//! mean congestion, `backlog` limits the queueing delay on slow lines, `flight` limits the bytes in
-//! flight on fast ones, and `rtt` keeps statistics.
+//! mean congestion, `boost` regains the window afterwards, `backlog` limits the queueing delay on slow
+//! lines, `flight` limits the bytes in flight on fast ones, and `rtt` keeps statistics.
 //!
 //! The wrapper also works around a bug of quinn-proto 0.11.19 (quinn issue 2785, fixed after that
 //! release), which holds CONNECTION_CLOSE back while the window is full or the pacer waits. A closed
@@ -9,7 +9,10 @@
 //! [`Meter::open_window`] lifts the limit for a closed connection, which sends nothing else.
 
 pub(crate) mod backlog;
+pub(crate) mod boost;
 pub(crate) mod flight;
+#[cfg(test)]
+mod line_tests;
 pub(crate) mod loss;
 pub(crate) mod rtt;
 
@@ -22,6 +25,7 @@ use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetr
 use quinn_proto::RttEstimator;
 
 use crate::congestion::backlog::Backlog;
+use crate::congestion::boost::{Boost, Signal};
 use crate::congestion::flight::Flight;
 use crate::congestion::loss::LossClassifier;
 use crate::congestion::rtt::RttStats;
@@ -142,6 +146,7 @@ impl ControllerFactory for Factory {
             inner,
             classifier: self.patient.then(|| LossClassifier::new(current_mtu)),
             backlog: self.patient.then(|| Backlog::new(current_mtu)),
+            boost: Boost::new(now),
             rtt_stats: RttStats::default(),
             flight: Flight::new(now),
             meter: Arc::clone(&self.meter),
@@ -155,14 +160,25 @@ struct MeteredController {
     /// Decides which losses reach `inner`. With `None`, all do.
     classifier: Option<LossClassifier>,
     backlog: Option<Backlog>,
+    /// Stays zero without a classifier.
+    boost: Boost,
     rtt_stats: RttStats,
     flight: Flight,
     meter: Arc<Meter>,
 }
 
 impl MeteredController {
+    fn boosted_window(&self) -> u64 {
+        self.inner.window().saturating_add(self.boost.bytes())
+    }
+
+    fn is_in_slow_start(&self) -> bool {
+        let metrics = self.inner.metrics();
+        metrics.ssthresh > Some(metrics.congestion_window)
+    }
+
     fn usable_window(&self) -> u64 {
-        let window = self.inner.window();
+        let window = self.boosted_window();
         self.backlog
             .as_ref()
             .map_or(window, |backlog| backlog.apply(window))
@@ -187,14 +203,26 @@ impl Controller for MeteredController {
     ) {
         self.rtt_stats.handle_ack(now, sent, rtt.get());
         self.flight.handle_ack(now, sent, bytes);
-        if let Some(classifier) = &mut self.classifier {
-            classifier.handle_ack(now, sent, bytes, self.inner.window());
-        }
+        let window = self.boosted_window();
         if let Some(backlog) = &mut self.backlog {
-            backlog.handle_ack(now, sent, bytes, self.inner.window());
+            backlog.handle_ack(now, sent, bytes, window);
         }
         // A window that is not used must not grow.
-        let is_unused = app_limited || self.usable_window() < self.inner.window();
+        let is_unused = app_limited || self.usable_window() < window;
+        let has_enough = is_unused || self.is_in_slow_start();
+        if let Some(classifier) = &mut self.classifier {
+            classifier.handle_ack(now, sent, bytes, window);
+            let signal = if classifier.is_congested() {
+                Signal::Full
+            } else if has_enough {
+                Signal::Enough
+            } else if classifier.has_room() {
+                Signal::Room
+            } else {
+                Signal::Unclear
+            };
+            self.boost.handle_ack(now, bytes, window, signal);
+        }
         self.inner.on_ack(now, sent, bytes, is_unused, rtt);
     }
 
@@ -223,15 +251,22 @@ impl Controller for MeteredController {
         self.meter.lost.fetch_add(lost_bytes, Ordering::Relaxed);
         let in_flight = self.meter.in_flight().saturating_sub(lost_bytes);
         self.meter.in_flight.store(in_flight, Ordering::Relaxed);
+        let window = self.boosted_window();
         let is_congested = match &mut self.classifier {
-            Some(classifier) => classifier.handle_loss(lost_bytes, self.inner.window()),
+            Some(classifier) => classifier.handle_loss(lost_bytes, window),
             None => true,
         };
         // An event without lost bytes is an ECN mark, which always means congestion.
         let marked = lost_bytes == 0;
         if marked || is_persistent_congestion || is_congested {
+            self.boost.end_search(now, window);
+            if !marked && !is_persistent_congestion && self.boost.has_answered(sent) {
+                return;
+            }
+            let before = self.inner.window();
             self.inner
                 .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+            self.boost.handle_reduction(before, self.inner.window());
         }
     }
 
@@ -263,6 +298,7 @@ impl Controller for MeteredController {
             inner: self.inner.clone_box(),
             classifier: self.classifier.clone(),
             backlog: self.backlog.clone(),
+            boost: self.boost.clone(),
             rtt_stats: self.rtt_stats,
             flight: self.flight.clone(),
             meter: Arc::clone(&self.meter),

@@ -72,7 +72,17 @@ impl LossClassifier {
     /// Records a loss, and returns whether it means congestion.
     pub(crate) fn handle_loss(&mut self, bytes: u64, window: u64) -> bool {
         self.remember(0, bytes, window);
-        self.is_queueing() || self.has_heavy_loss()
+        self.is_congested()
+    }
+
+    pub(crate) fn is_congested(&self) -> bool {
+        self.queue_delay() > self.delay_limit() || self.loses_more_than_one_in(TOLERATED_LOSS)
+    }
+
+    /// Whether delay and loss are below half of what means congestion.
+    pub(crate) fn has_room(&self) -> bool {
+        self.queue_delay() <= self.delay_limit() / 2
+            && !self.loses_more_than_one_in(2 * TOLERATED_LOSS)
     }
 
     fn remember(&mut self, acked: u64, lost: u64, window: u64) {
@@ -84,16 +94,19 @@ impl LossClassifier {
         }
     }
 
-    /// Whether recent packets were delayed by a queue.
-    fn is_queueing(&self) -> bool {
-        let latest = self.shortest[0].min(self.shortest[1]);
-        latest != Duration::MAX
-            && latest > self.base.saturating_add(MIN_QUEUE_DELAY.max(self.base / 4))
+    /// The shortest time that a recent packet has spent in queues.
+    fn queue_delay(&self) -> Duration {
+        self.shortest[0]
+            .min(self.shortest[1])
+            .saturating_sub(self.base)
     }
 
-    /// Whether the loss rate is too high to be random.
-    fn has_heavy_loss(&self) -> bool {
-        self.lost > MIN_LOST * self.mtu && self.lost * TOLERATED_LOSS > self.acked + self.lost
+    fn delay_limit(&self) -> Duration {
+        MIN_QUEUE_DELAY.max(self.base / 4)
+    }
+
+    fn loses_more_than_one_in(&self, bytes: u64) -> bool {
+        self.lost > MIN_LOST * self.mtu && self.lost * bytes > self.acked + self.lost
     }
 }
 
