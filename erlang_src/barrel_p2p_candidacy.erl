@@ -7,7 +7,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, enter/1, resign/1, confirm_stopped/1, quorum_size/1]).
+-export([start_link/1, enter/1, resign/1, await_exit/1, confirm_stopped/1, quorum_size/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -21,6 +21,8 @@
     quorum := barrel_p2p_election:quorum(),
     %% if present, a revoked candidate calls confirm_stopped/1 within this time
     stop_ms => timeout(),
+    %% with `stop_ms': the process that stops the work if the candidate is killed, and then exits
+    supervisor => pid(),
     %% if there are other members, the candidate waits this long for candidacies that began at the same moment
     delay_ms => non_neg_integer()
 }.
@@ -31,6 +33,8 @@
     own :: barrel_p2p_election:candidate(),
     %% the candidacy is in the table, and the candidate has the result of `enter/1'
     entered = false :: boolean(),
+    %% the candidacy ends when the work of the candidate has stopped
+    ending = false :: boolean(),
     not_before :: integer(),
     %% since when this candidate has waited for its predecessor; `forced' after the time limit
     awaiting :: integer() | forced | undefined,
@@ -55,11 +59,22 @@ start_link(Args) ->
 enter(Candidacy) ->
     gen_server:call(Candidacy, enter, infinity).
 
-%% @doc Ends the candidacy without a message to the candidate, and waits for the exit of the process.
+%% @doc Ends the candidacy, and waits for the exit of the process.
+%%
+%% A leader with `stop_ms' is revoked first. The call does not wait for its work to stop, because the caller may be that work.
 -spec resign(pid()) -> ok.
 resign(Candidacy) ->
+    try gen_server:call(Candidacy, resign, infinity) of
+        stopping -> ok;
+        ended -> await_exit(Candidacy)
+    catch
+        exit:{_, {gen_server, call, _}} -> ok
+    end.
+
+%% @doc Waits for the exit of the process.
+-spec await_exit(pid()) -> ok.
+await_exit(Candidacy) ->
     Monitor = erlang:monitor(process, Candidacy),
-    ok = gen_server:cast(Candidacy, resign),
     receive
         {'DOWN', Monitor, process, _, _} -> ok
     end.
@@ -103,18 +118,24 @@ handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
         {error, _} = Error ->
             {stop, normal, Error, State}
     end;
+handle_call(resign, _From, #state{args = #{stop_ms := _}, own = #{status := leading}} = State) ->
+    {reply, stopping, step_down(State#state{ending = true})};
+handle_call(resign, _From, #state{own = #{status := stopping}} = State) ->
+    {reply, stopping, State#state{ending = true}};
+handle_call(resign, _From, State) ->
+    {stop, normal, ended, State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
-handle_cast(resign, State) ->
+handle_cast(stopped, #state{ending = true} = State) ->
     {stop, normal, State};
 handle_cast(stopped, #state{own = #{status := stopping}} = State) ->
     {noreply, evaluate(release_lease(update(#{status => waiting}, State)))};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
--spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal | shutdown, #state{}}.
+-spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
 handle_info(changed, State) ->
     {noreply, evaluate(State)};
 handle_info({timeout, Timer, evaluate}, #state{timer = Timer} = State) ->
@@ -124,10 +145,13 @@ handle_info({barrel_p2p_grant, Grant}, #state{lease = Lease, own = #{status := S
 ->
     {Outcome, Counted} = barrel_p2p_lease:handle_grant(now_ms(), Grant, quorum_size(Quorum), Lease),
     {noreply, apply_outcome(Outcome, State#state{lease = Counted})};
-%% A singleton that was killed has not stopped its child, so its lease must run out.
-handle_info({'DOWN', _Monitor, process, Pid, killed}, #state{args = #{pid := Pid, stop_ms := _}} = State) ->
-    {stop, shutdown, State};
-handle_info({'DOWN', _Monitor, process, Pid, _Reason}, #state{args = #{pid := Pid}} = State) ->
+%% A candidate that was killed has not stopped its work.
+handle_info({'DOWN', _, process, Pid, _}, #state{args = #{pid := Pid, supervisor := Supervisor}, own = #{status := Status}} = State) when
+    Status =/= waiting
+->
+    _ = erlang:monitor(process, Supervisor),
+    {noreply, update(#{status => stopping}, State)};
+handle_info({'DOWN', _Monitor, process, _CandidateOrSupervisor, _Reason}, State) ->
     {stop, normal, State};
 handle_info(_Message, State) ->
     {noreply, State}.

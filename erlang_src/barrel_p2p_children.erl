@@ -9,7 +9,7 @@
 -behaviour(supervisor).
 
 %% API
--export([parse_options/1, new/1, start/3, stop/2, list/1, handle_info/2, terminate/1]).
+-export([parse_options/1, new/1, supervisor/1, start/3, stop/2, list/1, handle_info/2, terminate/1]).
 %% supervisor
 -export([init/1]).
 
@@ -68,6 +68,11 @@ is_option(_) -> false.
 new(Spec) ->
     {ok, Supervisor} = supervisor:start_link(?MODULE, []),
     #children{supervisor = Supervisor, spec = Spec}.
+
+%% @doc Returns the supervisor. If the calling process exits, it stops the children and exits too.
+-spec supervisor(children()) -> pid().
+supervisor(#children{supervisor = Supervisor}) ->
+    Supervisor.
 
 %% @doc Starts a child unless it runs. `Extra' is appended to the arguments of its start function.
 %%

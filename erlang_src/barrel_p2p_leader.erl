@@ -50,6 +50,7 @@ lead(Name, Options) ->
     end.
 
 %% @doc Ends the candidacy of this node, if it has one. The candidate gets no `revoked' for it.
+%% A singleton stops its child first, which the call does not wait for, and then exits.
 -spec resign(Name :: term()) -> ok.
 resign(Name) ->
     case find_own(Name) of
@@ -130,12 +131,12 @@ start_candidacy(#{key := Key} = Args) ->
         {ok, Role} ->
             {ok, Candidacy, Role};
         {error, {exists, Other}} ->
-            %% A supervisor can restart a candidate before its candidacy has handled the exit.
+            %% A supervisor can restart a candidate before its candidacy has ended.
             case [Pid || {ok, _, #{pid := Pid}} <- [barrel_p2p_candidates:find_own(Key)], is_process_alive(Pid)] of
                 [_] ->
                     {error, already_candidate};
                 [] ->
-                    ok = barrel_p2p_candidacy:resign(Other),
+                    ok = barrel_p2p_candidacy:await_exit(Other),
                     start_candidacy(Args)
             end;
         {error, full} = Error ->

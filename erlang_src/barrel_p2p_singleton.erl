@@ -92,11 +92,13 @@ whereis(Name) ->
 -spec init({Name :: term(), barrel_p2p_leader:options(), barrel_p2p_children:spec()}) -> {ok, #state{}} | {stop, term()}.
 init({Name, Election, #{shutdown := Shutdown} = Spec}) ->
     _ = process_flag(trap_exit, true),
-    case barrel_p2p_leader:enter(Name, Election#{stop_ms => stop_ms(Shutdown), delay_ms => ?DELAY_MS}) of
+    Children = barrel_p2p_children:new(Spec),
+    Options = Election#{stop_ms => stop_ms(Shutdown), supervisor => barrel_p2p_children:supervisor(Children), delay_ms => ?DELAY_MS},
+    case barrel_p2p_leader:enter(Name, Options) of
         {ok, Candidacy, Role} ->
             _ = erlang:monitor(process, Candidacy),
             _ = [self() ! {barrel_p2p_leader, Name, {elected, Fence}} || {leader, Fence} <- [Role]],
-            {ok, #state{name = Name, candidacy = Candidacy, children = barrel_p2p_children:new(Spec)}};
+            {ok, #state{name = Name, candidacy = Candidacy, children = Children}};
         {error, Reason} ->
             {stop, Reason}
     end.
@@ -136,7 +138,6 @@ handle_info(Message, #state{children = Children} = State) ->
 continue({ok, Children}, State) -> {noreply, State#state{children = Children}};
 continue({error, Reason}, State) -> {stop, Reason, State}.
 
-%% The candidacy ends with this process, so the successor starts after the child has exited.
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{children = Children}) ->
     barrel_p2p_children:terminate(Children).

@@ -33,6 +33,10 @@ leader_test_() ->
         fun malformed_entries_and_requests_are_ignored/0,
         fun leaders_are_revoked_when_the_candidates_process_crashes/0,
         fun a_singleton_stops_its_child_before_it_hands_over/0,
+        fun a_resigned_singleton_is_a_candidate_until_its_child_has_stopped/0,
+        fun a_singleton_may_resign_while_its_child_stops/0,
+        fun a_killed_singleton_is_a_candidate_until_its_child_has_stopped/0,
+        fun a_restarted_singleton_waits_for_its_former_child/0,
         fun a_singleton_restarts_its_child_and_then_gives_up/0,
         fun a_singleton_waits_for_a_name_of_another_node/0,
         fun bad_options_of_a_singleton_are_refused/0,
@@ -185,7 +189,7 @@ leaders_are_revoked_when_the_candidates_process_crashes() ->
     await(fun() -> element(1, barrel_p2p:lead(name)) =:= ok end).
 
 a_singleton_stops_its_child_before_it_hands_over() ->
-    {ok, Singleton} = barrel_p2p_singleton:start_link([{name, name}, {start, {?MODULE, start_child, [self()]}}, {shutdown, infinity}]),
+    Singleton = start_singleton(self(), []),
     Child = started(),
     ?assertEqual(Child, barrel_p2p_singleton:whereis(name)),
     publish(#{priority => 1}),
@@ -198,6 +202,52 @@ a_singleton_stops_its_child_before_it_hands_over() ->
     Second ! finish,
     ok = gen_server:stop(Singleton),
     ?assertNot(is_process_alive(Second)).
+
+a_resigned_singleton_is_a_candidate_until_its_child_has_stopped() ->
+    assert_lease_is_held_until_the_child_has_stopped(fun(_Singleton) -> ok = barrel_p2p:resign(name) end),
+    ?assertEqual({shutdown, {candidacy_ended, normal}}, receive {'EXIT', _Singleton, Reason} -> Reason end).
+
+a_singleton_may_resign_while_its_child_stops() ->
+    assert_lease_is_held_until_the_child_has_stopped(fun(_Singleton) ->
+        publish(#{priority => 1}),
+        await(fun() -> own_status() =:= stopping end),
+        ok = barrel_p2p:resign(name),
+        report([test_groups:entry_down(?SPACE, b@h, 1)])
+    end).
+
+a_killed_singleton_is_a_candidate_until_its_child_has_stopped() ->
+    assert_lease_is_held_until_the_child_has_stopped(fun(Singleton) -> exit(Singleton, kill) end).
+
+assert_lease_is_held_until_the_child_has_stopped(End) ->
+    process_flag(trap_exit, true),
+    end_silent_start(),
+    Singleton = start_singleton(self(), [{quorum, 1}]),
+    Child = started(),
+    {{ok, Key}, Candidacy} = {barrel_p2p_candidates:key(name), candidacy()},
+    End(Singleton),
+    receive {stopping, Child} -> await(fun() -> own_status() =:= stopping end) end,
+    _ = sys:get_state(Candidacy),
+    ?assertEqual([], request_as_other(Key)),
+    Child ! finish,
+    await(fun() -> barrel_p2p_leader:list() =:= [] end),
+    ?assertMatch([_], request_as_other(Key)).
+
+a_restarted_singleton_waits_for_its_former_child() ->
+    process_flag(trap_exit, true),
+    Test = self(),
+    Singleton = start_singleton(Test, []),
+    {Child, Candidacy} = {started(), candidacy()},
+    kill(Singleton),
+    Parent = spawn_link(fun() -> start_singleton(Test, []), receive stop -> exit(shutdown) end end),
+    await(fun() -> is_awaited(Candidacy) end),
+    ?assertNot(barrel_p2p:is_leader(name)),
+    Child ! finish,
+    started() ! finish,
+    Parent ! stop.
+
+is_awaited(Candidacy) ->
+    {monitored_by, Processes} = process_info(Candidacy, monitored_by),
+    lists:any(fun(Pid) -> process_info(Pid, current_function) =:= {current_function, {barrel_p2p_candidacy, await_exit, 1}} end, Processes).
 
 a_singleton_restarts_its_child_and_then_gives_up() ->
     process_flag(trap_exit, true),
@@ -270,6 +320,10 @@ request_as_other(Key) ->
 
 own_status() ->
     hd([Status || #{candidates := All} <- barrel_p2p_leader:list(), #{pid := Pid, status := Status} <- All, node(Pid) =:= node()]).
+
+start_singleton(Test, Options) ->
+    {ok, Singleton} = barrel_p2p_singleton:start_link([{name, name}, {start, {?MODULE, start_child, [Test]}}, {shutdown, infinity} | Options]),
+    Singleton.
 
 %% The child stops only when the test lets it.
 start_child(Test) ->
