@@ -105,7 +105,7 @@ every_command_has_text_and_json_output(Config) ->
     [NameA, NameB] = [atom_to_list(Node) || Node <- [A, B]],
     ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
     _ = [cluster:await(N, fun() -> length(barrel_p2p:members()) =:= 2 end, ?WAIT_MS) || N <- [A, B]],
-    _ = start_candidate(A, billing, #{}),
+    _ = cluster:start_candidate(A, billing, #{}),
     cluster:await(A, fun() -> barrel_p2p:is_leader(billing) end, ?WAIT_MS),
     assert_command(Config, ["reminders", "--node", "a"], ?DONE, "note +no reachable node has used reminders.*total +-"),
     ok = cluster:call(A, barrel_p2p, remind, [{invoice, 7}, 4102444800000, overdue]),
@@ -258,7 +258,7 @@ the_doctor_names_what_is_wrong_and_its_remedy(Config) ->
 %% The election with a quorum lasts until the second node has run for 12 s.
 the_doctor_awaits_an_election_and_names_a_missing_quorum(Config) ->
     A = start(Config, a, #{}),
-    _ = start_candidate(A, ledger, #{quorum => 2}),
+    _ = cluster:start_candidate(A, ledger, #{quorum => 2}),
     assert_command(Config, ["doctor"], ?NO, "no leader for ledger, because the quorum needs 2 nodes.*start or reconnect"),
     B = start(Config, b, #{}),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
@@ -470,13 +470,6 @@ start(Config, Name, Options) ->
     Node = cluster:start(?config(cluster, Config), Name, maps:merge(Defaults, Options)),
     _ = cluster:call(Node, sys, get_state, [barrel_p2p_admin]),
     Node.
-
-start_candidate(Node, Name, Options) ->
-    cluster:run(Node, fun() ->
-        Caller = self(),
-        Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(Name, Options)}, timer:sleep(infinity) end),
-        receive {Pid, {ok, _}} -> Pid end
-    end).
 
 %% Sends the `monitor' command without starting the tool.
 monitor_events(File) ->

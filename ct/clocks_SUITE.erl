@@ -14,7 +14,7 @@
     fences_grow_after_a_leader_whose_clock_is_ahead/1
 ]).
 %% on the nodes
--export([serve/1, lead/0]).
+-export([serve/1]).
 
 -define(WAIT_MS, 20000).
 -define(HOUR_MS, "3600000").
@@ -87,24 +87,19 @@ fences_grow_after_a_leader_whose_clock_is_ahead(Config) ->
     %% the test build shifts only the clock of the gossip node
     InAnHour = barrel_p2p_hlc:pack({hlc, os:system_time(millisecond) + list_to_integer(?HOUR_MS), 0}),
     _ = cluster:call(Ahead, barrel_p2p_fences, issue, [InAnHour]),
-    {ok, {leader, First}} = cluster:call(Ahead, ?MODULE, lead, []),
+    {_, {leader, First}} = cluster:start_candidate(Ahead, name, #{}),
     cluster:await_equal(A, fun() -> element(2, barrel_p2p:leader(name)) end, Ahead, ?WAIT_MS),
-    {ok, follower} = cluster:call(A, ?MODULE, lead, []),
+    {_, follower} = cluster:start_candidate(A, name, #{}),
     cluster:kill(Ahead),
     {ok, Second} = cluster:await(A, {barrel_p2p, fence, [name]}, 3 * ?WAIT_MS),
     _ = [cluster:kill(Node) || Node <- [A, B]],
     A = cluster:restart(?config(cluster, Config), A),
-    {ok, {leader, Third}} = cluster:call(A, ?MODULE, lead, []),
+    {_, {leader, Third}} = cluster:start_candidate(A, name, #{}),
     ?assertEqual([First + 1, First + 2], [Second, Third]).
 
 %%%===================================================================
 %%% On the nodes
 %%%===================================================================
-
-lead() ->
-    Caller = self(),
-    Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(name)}, timer:sleep(infinity) end),
-    receive {Pid, Role} -> Role end.
 
 serve(Name) ->
     Pid = spawn(fun() -> receive stop -> ok end end),

@@ -33,6 +33,7 @@
     run/2,
     run/3,
     connect/2,
+    start_candidate/3,
     stop_reading/1,
     ping/2,
     parallel/1,
@@ -332,6 +333,16 @@ run(Ref, Fun) ->
 -spec run(node_ref(), fun((...) -> Result), list()) -> Result.
 run(Ref, Fun, Args) ->
     call(Ref, erlang, apply, [Fun, Args]).
+
+%% @doc Starts a process that is a candidate until it is killed. Returns it with its first role.
+-spec start_candidate(node_ref(), Name :: term(), barrel_p2p_leader:options()) -> {pid(), {leader, integer()} | follower}.
+start_candidate(Ref, Name, Options) ->
+    run(Ref, fun() ->
+        Caller = self(),
+        Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(Name, Options)}, timer:sleep(infinity) end),
+        {ok, Role} = receive {Pid, Result} -> Result end,
+        {Pid, Role}
+    end).
 
 %% @doc Stops reading the channels of a node until `Holder' exits. `Readers' are the paused processes or ports.
 -spec stop_reading(node_ref()) -> {Holder :: pid(), Readers :: [pid() | port()]}.

@@ -304,10 +304,10 @@ coordination_works_across_a_released_node_that_takes_no_part(Config) ->
     AwaitAll(fun() -> lists:all(fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end, lists:seq(1, 1000)) end, true),
     AwaitAll(fun() -> lists:sort(maps:get(participants, barrel_p2p_shard:info())) end, Current),
     %% leadership
-    First = start_candidate(A, job, #{}),
+    {First, _} = cluster:start_candidate(A, job, #{}),
     AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, A, First}),
     {ok, Fence} = cluster:call(A, barrel_p2p, fence, [job]),
-    Second = start_candidate(B, job, #{}),
+    {Second, _} = cluster:start_candidate(B, job, #{}),
     ok = cluster:call(A, barrel_p2p, resign, [job]),
     AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, B, Second}),
     ?assertMatch({ok, Next} when Next > Fence, cluster:call(B, barrel_p2p, fence, [job])),
@@ -327,8 +327,8 @@ coordination_works_across_a_released_node_that_takes_no_part(Config) ->
     ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- Current]),
     %% leases: two nodes grant, and the third does not
     _ = [ok = cluster:call(Node, barrel_p2p_test_node, cut, [[]]) || Node <- Current],
-    _ = start_candidate(A, three, #{quorum => 3}),
-    Holder = start_candidate(A, two, #{quorum => 2}),
+    _ = cluster:start_candidate(A, three, #{quorum => 3}),
+    {Holder, _} = cluster:start_candidate(A, two, #{quorum => 2}),
     AwaitAll(fun() -> barrel_p2p:leader(two) end, {ok, A, Holder}),
     ?assertEqual({error, no_leader}, cluster:call(A, barrel_p2p, leader, [three])),
     ?assertMatch(
@@ -503,13 +503,6 @@ start_apart(Cluster) ->
      || {Node, Other} <- [{A, B}, {B, A}]
     ],
     [A, B].
-
-start_candidate(Node, Name, Options) ->
-    cluster:run(Node, fun() ->
-        Caller = self(),
-        Pid = spawn(fun() -> Caller ! {self(), barrel_p2p:lead(Name, Options)}, timer:sleep(infinity) end),
-        receive {Pid, {ok, _}} -> Pid end
-    end).
 
 %% The released node has forwarded all earlier traffic, and has neither shown it to its observer nor logged an error.
 assert_only_a_marker_arrives(From, Old, Observer) ->
