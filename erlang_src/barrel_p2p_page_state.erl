@@ -129,7 +129,7 @@ link_row(#{name := Name, sent_bytes := Sent, received_bytes := Received} = Link)
 
 services() ->
     #{names := Total} = barrel_p2p_services:stats(),
-    Names = select_first(barrel_p2p_services, [{'_', [], [{element, 1, '$_'}]}], ?MAX_ROWS),
+    Names = barrel_p2p_services:some_names(?MAX_ROWS),
     Rows = [
         #{name => label(Name), count => length(Pids), nodes => [label(node(Pid)) || Pid <- lists:sublist(Pids, ?MAX_NODES)]}
      || Name <- Names, [_ | _] = Pids <- [barrel_p2p_services:pids(Name)]
@@ -141,10 +141,9 @@ groups() ->
     #{total => lists:sum([table_size(Table) || {_, Table} <- Scopes]), rows => group_rows(Scopes, ?MAX_ROWS)}.
 
 group_rows([{Scope, Table} | Scopes], Left) when Left > 0 ->
-    Sizes = [{{'$1', '$2', '$3', '$4'}, [], [{{'$1', {length, '$2'}, {length, '$3'}, {map_size, '$4'}}}]}],
     Rows = [
         #{scope => label(Scope), name => label(Group), members => Members, local => Local, nodes => OtherNodes + min(Local, 1)}
-     || {Group, Members, Local, OtherNodes} <- select_first(Table, Sizes, Left)
+     || {Group, Members, Local, OtherNodes} <- barrel_p2p_pg_table:sizes(Table, Left)
     ],
     Rows ++ group_rows(Scopes, Left - length(Rows));
 group_rows(_Scopes, _Left) ->
@@ -178,15 +177,7 @@ leader_row(#{name := {ok, Name}, leader := Leader, candidates := Candidates}) ->
         end,
     #{name => label(Name), node => Node, candidates => length(Candidates)}.
 
-%% The listing functions of the tables copy all rows. A table may be deleted at any time.
-select_first(Table, Spec, Limit) ->
-    try ets:select(Table, Spec, Limit) of
-        {Rows, _Continuation} -> Rows;
-        '$end_of_table' -> []
-    catch
-        error:badarg -> []
-    end.
-
+%% A table may be deleted at any time.
 table_size(Table) ->
     case ets:info(Table, size) of
         undefined -> 0;

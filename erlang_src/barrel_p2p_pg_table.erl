@@ -9,7 +9,7 @@
 -module(barrel_p2p_pg_table).
 
 %% Reading
--export([members/2, local_members/2, remote_nodes/2, groups/1, local_groups/1, to_map/1, sizes/1]).
+-export([members/2, local_members/2, remote_nodes/2, groups/1, local_groups/1, to_map/1, sizes/1, sizes/2]).
 %% Writing
 -export([create/1, apply_changes/3]).
 
@@ -19,6 +19,9 @@
 -type change() :: {join | leave, group(), pid()}.
 %% Consecutive changes of one group with the same verb.
 -type notice() :: {join | leave, group(), [pid(), ...]}.
+-type size() :: {group(), Members :: pos_integer(), Local :: non_neg_integer(), OtherNodes :: non_neg_integer()}.
+
+-define(SIZES, [{{'$1', '$2', '$3', '$4'}, [], [{{'$1', {length, '$2'}, {length, '$3'}, {map_size, '$4'}}}]}]).
 
 %%%===================================================================
 %%% Reading
@@ -62,10 +65,20 @@ to_map(Table) ->
     maps:from_list(ets:select(Table, [{{'$1', '$2', '_', '_'}, [], [{{'$1', '$2'}}]}])).
 
 %% @doc Returns the size of each group without copying its members, or `[]' if the table does not exist.
--spec sizes(atom()) -> [{group(), Members :: pos_integer(), Local :: non_neg_integer(), OtherNodes :: non_neg_integer()}].
+-spec sizes(atom()) -> [size()].
 sizes(Table) ->
     try
-        ets:select(Table, [{{'$1', '$2', '$3', '$4'}, [], [{{'$1', {length, '$2'}, {length, '$3'}, {map_size, '$4'}}}]}])
+        ets:select(Table, ?SIZES)
+    catch
+        error:badarg -> []
+    end.
+
+%% @doc Like {@link sizes/1}, for at most `Limit' groups.
+-spec sizes(atom(), Limit :: pos_integer()) -> [size()].
+sizes(Table, Limit) ->
+    try ets:select(Table, ?SIZES, Limit) of
+        {Sizes, _Continuation} -> Sizes;
+        '$end_of_table' -> []
     catch
         error:badarg -> []
     end.

@@ -25,7 +25,7 @@
 -module(barrel_p2p_services).
 
 %% Reading
--export([pids/1, entries/1, holders/1, names/0, own/0, stats/0]).
+-export([pids/1, entries/1, holders/1, names/0, some_names/1, own/0, stats/0]).
 %% Writing
 -export([apply_event/1, mark_stale/1, insert_own/3, remove_own/1, retry_hidden/0]).
 %% Encoding
@@ -99,6 +99,16 @@ holders(Name) ->
 names() ->
     %% not usort: 1 and 1.0 are two names
     lists:sort(select([{{'$1', '_', '_'}, [], ['$1']}])).
+
+%% @doc Returns at most `Limit' names, in no order.
+-spec some_names(Limit :: pos_integer()) -> [name()].
+some_names(Limit) ->
+    try ets:select(?SERVICES, [{{'$1', '_', '_'}, [], ['$1']}], Limit) of
+        {Names, _Continuation} -> Names;
+        '$end_of_table' -> []
+    catch
+        error:badarg -> []
+    end.
 
 %% @doc Returns the services of this node, with the metadata as it is published.
 -spec own() -> [{name(), pid(), map()}].
