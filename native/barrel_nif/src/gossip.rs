@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
-use barrel_node::{BroadcastError, Contact, MessageId, Topic, WriteError};
+use barrel_node::{BroadcastError, Contact, MessageId, Node, Now, Topic, WriteError};
 use barrel_quic::gossip::{
     Announcement, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
 };
@@ -249,13 +249,7 @@ fn gossip_broadcast<'a>(
     id: u64,
     body: Binary<'a>,
 ) -> Term<'a> {
-    let body = Bytes::copy_from_slice(body.as_slice());
-    with_gossip(env, &node, |running| {
-        running.gossip.write(id, move |node, now| {
-            as_write_result(node.broadcast(now, body))
-        })?;
-        Ok(atoms::ok().encode(env))
-    })
+    broadcast_with(env, &node, id, body, Node::broadcast)
 }
 
 #[rustler::nif]
@@ -265,10 +259,20 @@ fn gossip_broadcast_internal<'a>(
     id: u64,
     body: Binary<'a>,
 ) -> Term<'a> {
+    broadcast_with(env, &node, id, body, Node::broadcast_internal)
+}
+
+fn broadcast_with<'a>(
+    env: Env<'a>,
+    node: &NodeHandle,
+    id: u64,
+    body: Binary<'a>,
+    broadcast: fn(&mut Node, Now, Bytes) -> Result<MessageId, BroadcastError>,
+) -> Term<'a> {
     let body = Bytes::copy_from_slice(body.as_slice());
-    with_gossip(env, &node, |running| {
+    with_gossip(env, node, |running| {
         running.gossip.write(id, move |node, now| {
-            as_write_result(node.broadcast_internal(now, body))
+            as_write_result(broadcast(node, now, body))
         })?;
         Ok(atoms::ok().encode(env))
     })
