@@ -38,7 +38,7 @@
 -define(CHECK_MS, 50).
 %% A contact that does not answer fails within `auth_handshake_timeout', 10 s by default.
 -define(MAX_JOINING_MS, 15000).
-%% A node that was joined by another one is not told of the end of the first sync, so it waits this long.
+%% A node that was joined by another one gets no event at the end of the first sync, so it waits this long.
 -define(SYNC_MS, 2000).
 
 %%%===================================================================
