@@ -1,7 +1,8 @@
 //! Limits the bytes that a link has in flight to what its path holds.
 //!
 //! A congestion controller sends more until a queue overflows, and the buffer of a socket holds
-//! megabytes. This limit grows while round trips stay short, and falls when they get longer.
+//! megabytes. This limit grows while round trips stay short, and falls when they get longer. A queue
+//! delays every packet. A pause of either machine delays only some, and does not lower the limit.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +20,18 @@ pub(crate) struct Flight {
     /// The shortest round trip seen.
     base: Duration,
     round_start: Instant,
-    /// The packets acknowledged in this round: the sum of their round trips, their number and bytes.
+    round: Round,
+}
+
+/// The packets that were acknowledged in one round.
+#[derive(Clone, Default)]
+struct Round {
+    /// The sum of their round trips.
     total: Duration,
     packets: u32,
-    acked: u64,
+    bytes: u64,
+    /// One of them has waited for at most half of the accepted time.
+    has_prompt_packet: bool,
 }
 
 impl Flight {
@@ -31,9 +40,7 @@ impl Flight {
             limit: FLOOR,
             base: Duration::MAX,
             round_start: now,
-            total: Duration::ZERO,
-            packets: 0,
-            acked: 0,
+            round: Round::default(),
         }
     }
 
@@ -45,20 +52,27 @@ impl Flight {
     pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64) {
         let rtt = now.saturating_duration_since(sent);
         self.base = self.base.min(rtt);
-        self.total += rtt;
-        self.packets += 1;
-        self.acked += bytes;
+        let accepted = self.base / QUEUE_SHARE;
+        self.round.total += rtt;
+        self.round.packets += 1;
+        self.round.bytes += bytes;
+        self.round.has_prompt_packet |= rtt <= self.base + accepted / 2;
         if sent < self.round_start {
             return;
         }
-        let target = self.base + self.base / QUEUE_SHARE;
-        let factor =
-            target.div_duration_f64((self.total / self.packets).max(Duration::from_micros(1)));
-        // A limit that is not used must not grow.
-        if factor < 1.0 || self.acked > self.limit / 4 * 3 {
+        self.round_start = now;
+        let round = std::mem::take(&mut self.round);
+        let mean = (round.total / round.packets).max(Duration::from_micros(1));
+        let factor = (self.base + accepted).div_duration_f64(mean);
+        let applies = if factor < 1.0 {
+            !round.has_prompt_packet
+        } else {
+            // A limit that is not used must not grow.
+            round.bytes > self.limit / 4 * 3
+        };
+        if applies {
             self.limit = FLOOR.max((self.limit as f64 * factor.max(0.875)) as u64);
         }
-        (self.round_start, self.total, self.packets, self.acked) = (now, Duration::ZERO, 0, 0);
     }
 }
 
@@ -88,6 +102,21 @@ mod tests {
     fn a_long_path_is_filled_and_its_queue_stays_short() {
         let limit = limit_on(200e6, Duration::from_millis(20), u64::MAX);
         assert!((4_000_000..=5_000_000).contains(&limit), "{limit}");
+    }
+
+    #[test]
+    fn pauses_that_delay_some_packets_do_not_keep_the_limit_low() {
+        let ms = Duration::from_millis;
+        let mut now = Instant::now();
+        let mut flight = Flight::new(now);
+        for round in 0..30 {
+            let (sent, half) = (now, flight.limit() / 2);
+            let pause = ms(if round % 3 == 0 { 0 } else { 15 });
+            flight.handle_ack(sent + ms(19), sent - ms(1), half);
+            now += ms(20) + pause;
+            flight.handle_ack(now, sent, half);
+        }
+        assert!(flight.limit() > 4 * FLOOR, "{}", flight.limit());
     }
 
     #[test]
