@@ -28,7 +28,7 @@
     held := [partition()]
 }.
 
-%% {size, Size}, {partition(), node()}, {{held, partition()}, true}, and one row for each key of info()
+%% {size, Size}, {partition(), node()}, {{held, partition()}, boolean()}, and one row for each key of info()
 -define(TABLE, ?MODULE).
 
 %%%===================================================================
@@ -93,11 +93,11 @@ read(Key, Default) ->
 %%% Writing
 %%%===================================================================
 
-%% @private
+%% @private Each partition has its row from the start, so the table does not grow while partitions move.
 -spec create_table(Size :: pos_integer()) -> ok.
 create_table(Size) ->
     ?TABLE = ets:new(?TABLE, [named_table, protected, {read_concurrency, true}]),
-    true = ets:insert(?TABLE, {size, Size}),
+    true = ets:insert(?TABLE, [{size, Size} | [{{held, Partition}, false} || Partition <- lists:seq(0, Size - 1)]]),
     ok.
 
 %% @private
