@@ -145,6 +145,8 @@ soak(Minutes, Seed) ->
         nodes = maps:from_list([{Node, {up, 0}} || Node <- Nodes]),
         began = now_ms()
     },
+    %% A late load would look like growth. Other nodes skip this, because it can stall a joining node for seconds.
+    _ = [ok = on(Soak, Node, {growth, load_all_code}, []) || Node <- permanent_nodes(Soak)],
     Listening = lists:foldl(fun(Node, S) -> set_processes(Node, prepare(S, Node), S) end, Soak, Nodes),
     _ = erlang:send_after(?SUMMARY_MS, self(), summary),
     _ = erlang:send_after(?TICK_MS, self(), tick),

@@ -33,10 +33,9 @@
 %%% The permanent processes
 %%%===================================================================
 
-%% @doc Starts the permanent processes. Loads all code first, because a late load would look like growth.
+%% @doc Starts the permanent processes.
 -spec start([barrel_p2p_map:name()], Tag :: term()) -> ok.
 start(Maps, Tag) ->
-    ok = growth:load_all_code(),
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
         true = erlang:register(?MODULE, self()),
