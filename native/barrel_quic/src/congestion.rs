@@ -172,16 +172,28 @@ impl MeteredController {
         self.inner.window().saturating_add(self.boost.bytes())
     }
 
-    fn is_in_slow_start(&self) -> bool {
-        let metrics = self.inner.metrics();
-        metrics.ssthresh > Some(metrics.congestion_window)
-    }
-
     fn usable_window(&self) -> u64 {
         let window = self.boosted_window();
         self.backlog
             .as_ref()
             .map_or(window, |backlog| backlog.apply(window))
+    }
+}
+
+fn is_in_slow_start(controller: &dyn Controller) -> bool {
+    let metrics = controller.metrics();
+    metrics.ssthresh > Some(metrics.congestion_window)
+}
+
+fn boost_signal(classifier: &LossClassifier, has_enough: bool) -> Signal {
+    if classifier.is_congested() {
+        Signal::Full
+    } else if has_enough {
+        Signal::Enough
+    } else if classifier.has_room() {
+        Signal::Room
+    } else {
+        Signal::Unclear
     }
 }
 
@@ -209,18 +221,9 @@ impl Controller for MeteredController {
         }
         // A window that is not used must not grow.
         let is_unused = app_limited || self.usable_window() < window;
-        let has_enough = is_unused || self.is_in_slow_start();
         if let Some(classifier) = &mut self.classifier {
             classifier.handle_ack(now, sent, bytes, window);
-            let signal = if classifier.is_congested() {
-                Signal::Full
-            } else if has_enough {
-                Signal::Enough
-            } else if classifier.has_room() {
-                Signal::Room
-            } else {
-                Signal::Unclear
-            };
+            let signal = boost_signal(classifier, is_unused || is_in_slow_start(&*self.inner));
             self.boost.handle_ack(now, bytes, window, signal);
         }
         self.inner.on_ack(now, sent, bytes, is_unused, rtt);

@@ -16,6 +16,9 @@ const GROWTH: u64 = 8;
 /// round trips until a full path shows together give a factor below 2.
 const GAIN: u64 = 3;
 
+/// The part of its window that Cubic gives up for a loss (RFC 9438, section 4.6).
+const CUBIC_REDUCTION: f64 = 0.3;
+
 /// The time between two searches. It is four times as long after each failure.
 const MIN_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(16);
@@ -100,10 +103,9 @@ impl Boost {
         if window / GAIN >= start.window {
             self.pause = MIN_PAUSE;
         } else {
-            let gain = self.bytes - start.boost.min(self.bytes);
+            let gain = self.bytes.saturating_sub(start.boost);
             self.bytes -= gain;
-            // Cubic would take three tenths.
-            self.returned = (gain >= window / 10 * 3).then_some(now);
+            self.returned = (gain as f64 >= window as f64 * CUBIC_REDUCTION).then_some(now);
         }
         (self.full_window, self.next_search) = (window, now + self.pause);
         self.pause = MAX_PAUSE.min(4 * self.pause);

@@ -211,8 +211,7 @@ impl Line {
     }
 }
 
-/// Asserts that a line with 1 % loss is full again soon after a disturbance. Cubic alone reaches less
-/// than half in that time.
+/// Asserts that a line with 1 % loss is full again soon after a disturbance.
 fn assert_recovers_from(loss: f64, pause: Duration, time: Duration) {
     let mut line = Line::new(&[Congestion::Patient], 20 * MS, 0.01);
     line.run(200 * MS);
