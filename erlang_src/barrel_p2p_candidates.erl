@@ -73,11 +73,7 @@ find_own(Key) ->
 %% @doc Returns the names that have a candidate on a reachable node.
 -spec keys() -> [key()].
 keys() ->
-    try
-        lists:usort(ets:select(?TABLE, [{'_', [], [{element, 2, {element, 1, '$_'}}]}]))
-    catch
-        error:badarg -> []
-    end.
+    lists:usort(barrel_p2p_ets:select(?TABLE, [{'_', [], [{element, 2, {element, 1, '$_'}}]}])).
 
 remote_row(Key) ->
     case lookup({remote, Key}) of

@@ -49,11 +49,7 @@ lookup(Node) ->
 %% @doc Returns the reachable members, without this node.
 -spec members() -> [node()].
 members() ->
-    try
-        ets:select(?TABLE, [{{'$1', #{status => up}}, [], ['$1']}])
-    catch
-        error:badarg -> []
-    end.
+    barrel_p2p_ets:select(?TABLE, [{{'$1', #{status => up}}, [], ['$1']}]).
 
 %% @doc Whether a node is a reachable member other than this node.
 -spec is_member(node()) -> boolean().

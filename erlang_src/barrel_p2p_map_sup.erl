@@ -162,11 +162,7 @@ find_pid(Id) ->
 
 -spec pids() -> [pid()].
 pids() ->
-    try
-        ets:select(?MAPS, [{{{id, '_'}, '$1'}, [], ['$1']}])
-    catch
-        error:badarg -> []
-    end.
+    barrel_p2p_ets:select(?MAPS, [{{{id, '_'}, '$1'}, [], ['$1']}]).
 
 %% @doc Returns the names of the open maps, sorted.
 -spec names() -> [barrel_p2p_map:name()].
@@ -231,12 +227,7 @@ set_hidden(Name, Count) ->
 %% @doc Returns for each map how many entries are hidden because they exceed `max_remote_atoms'.
 -spec hidden() -> [{barrel_p2p_map:name(), non_neg_integer()}].
 hidden() ->
-    try
-        lists:sort(ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]))
-    catch
-        %% the application is not running
-        error:badarg -> []
-    end.
+    lists:sort(barrel_p2p_ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}])).
 
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->

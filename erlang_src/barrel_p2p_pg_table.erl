@@ -67,21 +67,12 @@ to_map(Table) ->
 %% @doc Returns the size of each group without copying its members, or `[]' if the table does not exist.
 -spec sizes(atom()) -> [size()].
 sizes(Table) ->
-    try
-        ets:select(Table, ?SIZES)
-    catch
-        error:badarg -> []
-    end.
+    barrel_p2p_ets:select(Table, ?SIZES).
 
 %% @doc Like {@link sizes/1}, for at most `Limit' groups.
 -spec sizes(atom(), Limit :: pos_integer()) -> [size()].
 sizes(Table, Limit) ->
-    try ets:select(Table, ?SIZES, Limit) of
-        {Sizes, _Continuation} -> Sizes;
-        '$end_of_table' -> []
-    catch
-        error:badarg -> []
-    end.
+    barrel_p2p_ets:select(Table, ?SIZES, Limit).
 
 %%%===================================================================
 %%% Writing

@@ -103,12 +103,7 @@ names() ->
 %% @doc Returns at most `Limit' names, in no order.
 -spec some_names(Limit :: pos_integer()) -> [name()].
 some_names(Limit) ->
-    try ets:select(?SERVICES, [{{'$1', '_', '_'}, [], ['$1']}], Limit) of
-        {Names, _Continuation} -> Names;
-        '$end_of_table' -> []
-    catch
-        error:badarg -> []
-    end.
+    barrel_p2p_ets:select(?SERVICES, [{{'$1', '_', '_'}, [], ['$1']}], Limit).
 
 %% @doc Returns the services of this node, with the metadata as it is published.
 -spec own() -> [{name(), pid(), map()}].
@@ -132,10 +127,7 @@ stats() ->
     end.
 
 select(Spec) ->
-    case ets:whereis(?SERVICES) of
-        undefined -> [];
-        Table -> ets:select(Table, Spec)
-    end.
+    barrel_p2p_ets:select(?SERVICES, Spec).
 
 row(Name) ->
     case select_row(Name) of

@@ -1,0 +1,29 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Reads ETS tables that exist only while their owner runs. A missing table counts as empty.
+%%%
+%%% The functions run in the caller.
+-module(barrel_p2p_ets).
+
+%% API
+-export([select/2, select/3]).
+
+%% @doc Like `ets:select/2'.
+-spec select(ets:table(), ets:match_spec()) -> [term()].
+select(Table, Spec) ->
+    try
+        ets:select(Table, Spec)
+    catch
+        error:badarg -> []
+    end.
+
+%% @doc Returns at most `Limit' matches, without reading the rest of the table.
+-spec select(ets:table(), ets:match_spec(), Limit :: pos_integer()) -> [term()].
+select(Table, Spec, Limit) ->
+    try ets:select(Table, Spec, Limit) of
+        {Matches, _Continuation} -> Matches;
+        '$end_of_table' -> []
+    catch
+        error:badarg -> []
+    end.
