@@ -37,6 +37,7 @@
 %% An hour: only sweep_now/0 sweeps.
 -define(MANUAL_SWEEP, [{dist_gc_sweep_period_ms, 3600000}]).
 -define(OLD, 20).
+-define(FIRST_SPAN_US, 2000).
 
 suite() ->
     [prove:timetrap(5, 30)].
@@ -378,52 +379,36 @@ sink_loop(Got, Senders) ->
 race(Other, Closes) ->
     ok = net_kernel:monitor_nodes(true, [nodedown_reason]),
     Zero = #{closes => 0, sent => 0, lost_here => 0, lost_there => 0, twice => 0},
-    Result = race(Other, Closes, erlang:unique_integer([positive]), Zero),
+    Result = race(Other, Closes, ?FIRST_SPAN_US, Zero),
     ok = net_kernel:monitor_nodes(false, [nodedown_reason]),
     Result.
 
-race(_Other, Closes, _N, #{closes := Done} = Result) when Done >= Closes ->
+%% Each message is sent within `SpanUs' after the sweep.
+race(_Other, Closes, _SpanUs, #{closes := Done} = Result) when Done >= Closes ->
     Result;
-race(Other, Closes, N, #{closes := Done, sent := Sent} = Result) ->
-    %% measure an undisturbed close, to choose send times that overlap with one
-    Us = time_undisturbed_close(Other),
-    ok = call_with_retry({sink, Other}, {go, N, ?OLD * 1000 + rand:uniform(2 * Us)}),
+race(Other, Closes, SpanUs, #{closes := Done, sent := Sent} = Result) ->
+    N = erlang:unique_integer([positive]),
+    ok = call_with_retry({sink, Other}, {go, N, ?OLD * 1000 + rand:uniform(SpanUs)}),
     ok = await_old(Other),
     ok = barrel_p2p_dist_gc:sweep_now(),
-    spin(rand:uniform(2 * Us)),
+    spin(rand:uniform(SpanUs)),
     {sink, Other} ! {number, N},
     Arrived = call_with_retry({sink, Other}, {taken, N}),
     ok = call_with_retry({sink, Other}, {sent, N}),
     Received = call_with_retry(sink, {taken, N}),
-    race(Other, Closes, N + 1, Result#{
-        closes := Done + count_closes(Other, 0),
+    Closed = count_closes(Other, 0),
+    race(Other, Closes, adapt_span(SpanUs, Closed), Result#{
+        closes := Done + Closed,
         sent := Sent + 2,
         lost_here := maps:get(lost_here, Result) + max(0, 1 - Arrived),
         lost_there := maps:get(lost_there, Result) + max(0, 1 - Received),
         twice := maps:get(twice, Result) + max(0, Arrived - 1) + max(0, Received - 1)
     }).
 
-%% Microseconds from the end of a sweep to the end of the channel.
-time_undisturbed_close(Other) ->
-    _ = call_with_retry({sink, Other}, {taken, 0}),
-    %% flush the events of earlier rounds
-    _ = count_closes(Other, 0),
-    ok = await_old(Other),
-    ok = barrel_p2p_dist_gc:sweep_now(),
-    Began = erlang:monotonic_time(microsecond),
-    case await_idle(Other) of
-        idle -> max(200, erlang:monotonic_time(microsecond) - Began);
-        %% the other end did not yet count the channel as idle
-        kept -> time_undisturbed_close(Other)
-    end.
-
-await_idle(Other) ->
-    receive
-        {nodedown, Other, Info} ->
-            idle = proplists:get_value(nodedown_reason, Info),
-            idle
-    after 1000 -> kept
-    end.
+%% An early message cancels the close. The span follows the time that a close takes on this machine, so that about half
+%% of the rounds close.
+adapt_span(SpanUs, _Closed = 0) -> ceil(SpanUs * 1.25);
+adapt_span(SpanUs, _Closed) -> ceil(SpanUs / 1.25).
 
 count_closes(Other, Count) ->
     receive
