@@ -195,7 +195,7 @@ await(Condition, Ms) ->
     %% A separate process, so that the subscription and its events end with it.
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
-        ok = barrel_p2p:subscribe(),
+        ok = subscribe_if_running(),
         Caller ! {self(), poll_condition(Condition, deadline(Ms))}
     end),
     receive
@@ -213,6 +213,14 @@ knows(Nodes) ->
     case barrel_p2p:members() of
         Expected -> true;
         Others -> Others
+    end.
+
+%% Events only shorten the wait, so a test can also wait while the application is stopped or restarts its processes.
+subscribe_if_running() ->
+    try
+        barrel_p2p:subscribe()
+    catch
+        exit:{_Reason, {gen_server, call, _}} -> ok
     end.
 
 poll_condition(Condition, Deadline) ->

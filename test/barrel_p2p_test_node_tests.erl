@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests a failed boot. `ct/membership_SUITE' tests running nodes.
+%%% @doc Tests a failed boot, and waiting without the application. `ct/membership_SUITE' tests running nodes.
 -module(barrel_p2p_test_node_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -24,3 +24,9 @@ a_vm_that_does_not_boot_is_an_error_test_() ->
         ?assertMatch({error, _}, barrel_p2p_test_node:await_up(Keeper)),
         ok = file:del_dir_r(Dir)
     end}.
+
+a_condition_is_polled_while_the_application_is_down_test() ->
+    ?assertEqual(undefined, whereis(barrel_p2p_events)),
+    Calls = atomics:new(1, []),
+    ?assertEqual(ok, barrel_p2p_test_node:await(fun() -> atomics:add_get(Calls, 1, 1) =:= 2 end, infinity)),
+    ?assertEqual({error, {timeout, false}}, barrel_p2p_test_node:await(fun() -> false end, 0)).
