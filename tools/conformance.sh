@@ -123,6 +123,8 @@ cp "$source/erts/emulator/test/erts_test_utils.erl" "$source/lib/common_test/tes
 # Beside the suite, because the nodes that it starts have only that directory in their code path.
 cp "$root/tools/conformance/conformance_port.erl" "$work/suite"
 sed -i 's/prim_inet:send(/conformance_port:send(/' "$work/suite/distribution_SUITE.erl"
+# A newer OTP cannot compile for the old releases that the sources name. All nodes of the run have one release.
+sed -i -E '/^-compile\(r[0-9]+\)\./d' "$work/suite/erts_test_utils.erl"
 erlc -W0 -o "$work/suite" "$work"/suite/*.erl
 erlc -W0 -o "$work/suite/distribution_SUITE_data" "$work"/suite/distribution_SUITE_data/*.erl
 erlc -o "$work/tools" "$root"/tools/conformance/*.erl
