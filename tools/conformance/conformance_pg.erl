@@ -94,10 +94,11 @@ flush(Scope, Monitor) ->
     _ = sys:get_state(barrel_p2p_pg_scope:name(Scope)),
     gen_server:call(Monitor, flush).
 
-%% Only an expression that reads members is repeated. Any other is evaluated once.
+%% Only a read of members or of a peer's connections is repeated: the peer learns of a closed channel a moment later.
+%% Any other expression is evaluated once.
 assert_equal(Expected, Read, Text, Line) ->
     Wait =
-        case re:run(Text, "get_(local_)?members") of
+        case re:run(Text, "get_(local_)?members|erlang , nodes") of
             nomatch -> 0;
             _ -> ?WAIT_MS
         end,
