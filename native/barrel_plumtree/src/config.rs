@@ -60,7 +60,8 @@ pub struct Config {
     /// about 1 % of a processor and exceeds the message rate of a cluster.
     pub ids_per_second: u32,
     /// Maximum number of missing messages tracked per announcer; further announcements are
-    /// dropped. With the default, all of them take less than a megabyte.
+    /// dropped. With the default, all of them take less than a megabyte. The messages whose
+    /// announcers have all gone down share one more such limit.
     pub max_missing_per_neighbor: usize,
     /// Maximum number of unanswered GRAFTs per neighbour; further ones wait. About what a
     /// neighbour can send in one round trip, and below the rate at which it refuses.

@@ -194,6 +194,15 @@ impl<P: Copy + Ord, I: Clone + Ord> Missing<P, I> {
         }
     }
 
+    /// The messages that count against no neighbour's limit, because all their announcers were
+    /// removed.
+    pub(crate) fn orphans(&self) -> impl Iterator<Item = &I> {
+        self.entries
+            .iter()
+            .filter(|(_, entry)| entry.announcers.is_empty() && entry.asked.is_none())
+            .map(|(id, _)| id)
+    }
+
     fn decrement(&mut self, peer: P, change: impl FnOnce(&mut PeerCounts)) {
         if let Some(counts) = self.counts_by_peer.get_mut(&peer) {
             change(counts);
@@ -203,8 +212,8 @@ impl<P: Copy + Ord, I: Clone + Ord> Missing<P, I> {
         }
     }
 
-    /// Checks that the deadline index and the per-neighbour counts match the entries, and that no
-    /// count exceeds `limit`.
+    /// Checks that the deadline index and the per-neighbour counts match the entries, and that
+    /// neither a count nor the number of orphans exceeds `limit`.
     pub(crate) fn check(&self, limit: usize) -> Result<(), String> {
         let mut counts_by_peer = BTreeMap::<P, PeerCounts>::new();
         for (id, entry) in &self.entries {
@@ -230,6 +239,9 @@ impl<P: Copy + Ord, I: Clone + Ord> Missing<P, I> {
             .any(|s| s.announced + s.asked > limit)
         {
             return Err("a neighbour has announced too many".into());
+        }
+        if self.orphans().count() > limit {
+            return Err("too many missing messages have no announcer".into());
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     /// tree, otherwise lazy. If `peer` is already a neighbour, its state is reset, because
     /// messages in flight on the old link are lost.
     pub fn handle_neighbor_up(&mut self, now: Duration, peer: P) {
-        self.missing.forget_peer(now, peer);
+        self.forget_announcer(now, peer);
         self.remove_neighbor(peer);
         self.add_neighbor(now, peer);
         self.debug_check();
@@ -88,7 +88,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
 
     /// Removes a neighbour. Its pending GRAFTs are sent to other announcers.
     pub fn handle_neighbor_down(&mut self, now: Duration, peer: P) {
-        self.missing.forget_peer(now, peer);
+        self.forget_announcer(now, peer);
         self.remove_neighbor(peer);
         self.debug_check();
     }
@@ -239,7 +239,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
 
     /// Checks the invariants. Debug builds call this after each input.
     ///
-    /// - All announcers are neighbours and within their limit.
+    /// - All announcers are neighbours and within their limit, as are the messages without one.
     /// - Each missing message has a deadline and is not among the recent messages.
     /// - Each announcement queue is shorter than a batch, and has a deadline unless it is empty.
     /// - All anchors are eager, and there are no more than wanted.

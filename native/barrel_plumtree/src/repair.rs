@@ -136,6 +136,18 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         }
     }
 
+    /// Removes a neighbour's announcements. A message that is left without an announcer may still
+    /// arrive through the tree, so it keeps its deadline. Such messages share one limit, and the
+    /// rest are lost at once. Otherwise each new link of a peer would add to the table.
+    pub(crate) fn forget_announcer(&mut self, now: Duration, peer: P) {
+        self.missing.forget_peer(now, peer);
+        let limit = self.config.max_missing_per_neighbor;
+        let excess: Vec<_> = self.missing.orphans().skip(limit).cloned().collect();
+        for id in excess {
+            self.report_lost(now, id);
+        }
+    }
+
     /// Makes the sender eager, and sends the requested message if it is stored and the rate
     /// limits allow it.
     pub(crate) fn handle_graft(

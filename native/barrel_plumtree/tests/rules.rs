@@ -348,6 +348,29 @@ fn missing_messages_are_limited_per_neighbor() {
 }
 
 #[test]
+fn missing_messages_of_former_links_are_limited_together() {
+    let config = Config {
+        max_missing_per_neighbor: 2,
+        ..Config::default()
+    };
+    for goes_down in [false, true] {
+        let mut node = TestNode::new(&config, "ab");
+        node.announce('b', 99);
+        let mut outputs = Vec::new();
+        for id in [0, 2, 4] {
+            node.receive('a', ihave(&[(id, 1), (id + 1, 1)]));
+            if goes_down {
+                node.tree.handle_neighbor_down(node.now, 'a');
+            }
+            outputs.extend(node.neighbor_up('a'));
+            assert_eq!(node.tree.stats().pending, 3);
+        }
+        outputs.retain(|output| matches!(output, Output::Event(_)));
+        assert_eq!(outputs, [2, 3, 4, 5].map(|id| lost(id, 0)));
+    }
+}
+
+#[test]
 fn an_announcement_that_is_too_large_is_an_error() {
     let mut node = TestNode::new(&Config::default(), "a");
     let ids = vec![(1, 1); 1025];

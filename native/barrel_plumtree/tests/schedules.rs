@@ -280,7 +280,7 @@ proptest! {
             node.apply(input);
             node.drain();
             let stats = node.tree.stats();
-            prop_assert!(stats.pending <= 9 * 5);
+            prop_assert!(stats.pending <= 9 * (node.neighbors.len() + 1));
             prop_assert!(stats.cached <= 20);
             prop_assert_eq!(stats.eager + stats.lazy, node.neighbors.len());
         }
