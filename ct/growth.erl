@@ -78,7 +78,7 @@ since(Before, Sample, Deadline) ->
 %% Tolerated growth.
 tolerance() ->
     #{
-        %% the I/O runtime keeps up to four threads for files, for some seconds
+        %% the I/O runtime keeps up to four threads for files
         threads => 4,
         %% varies by tens of kilobytes between samples
         memory => 512 * ?KIB,

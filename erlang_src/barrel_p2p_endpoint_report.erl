@@ -75,6 +75,8 @@ explain(Spec, duplicate_name) ->
     {<<"another node of this name runs on this machine">>, <<"stop it or choose another name", File/binary>>};
 explain(_Spec, {bind, Text}) when is_binary(Text) ->
     {Text, <<"configure listen_port and listen_ip for a port and an address that this user may have">>};
+explain(_Spec, {system, Text}) when is_binary(Text) ->
+    {Text, <<"raise the limit of threads (pids.max, TasksMax, ulimit -u) or of open files (ulimit -n)">>};
 explain(#{mode := member} = Spec, Reason) ->
     #{auth_key_dir := KeyDir, quic_cert_dir := CertDir} = barrel_p2p_settings:read(Spec),
     {text_of(Reason),

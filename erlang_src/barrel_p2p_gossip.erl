@@ -40,6 +40,8 @@
     name_lost = false :: boolean(),
     %% monitors net_kernel after the endpoint closed, to detect the end of distribution
     net_kernel :: reference() | undefined,
+    %% timer of the next attempt to start the gossip node
+    retry :: reference() | undefined,
     %% the callers of writes in flight, by write id
     writes = #{} :: #{non_neg_integer() => gen_server:from()},
     last_id = 0 :: non_neg_integer(),
@@ -75,6 +77,8 @@
 -define(UNCONFIRMED_MS, 30000).
 %% How many previous members a restarted gossip node tries to join. One success is enough.
 -define(MAX_REJOINS, 8).
+%% Time between two attempts to start the gossip node while the system refuses its threads.
+-define(RETRY_START_MS, 1000).
 %% Timeout for queries to the gossip thread, which never blocks.
 -define(REPLY_TIMEOUT_MS, 5000).
 
@@ -300,6 +304,8 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{net_kernel = Monit
     {noreply, start_gossip(barrel_p2p_endpoint:handle(), State#state{net_kernel = undefined})};
 handle_info({barrel_p2p, Handle, events}, #state{handle = Handle} = State) ->
     {noreply, drain(State)};
+handle_info({timeout, Timer, start_gossip}, #state{retry = Timer} = State) ->
+    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)};
 handle_info(drain, State) ->
     {noreply, drain(State)};
 handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
@@ -335,14 +341,16 @@ start_gossip({ok, Handle}, State) ->
     case barrel_p2p_nif:gossip_start(Handle, gossip_options(member)) of
         ok ->
             ok = barrel_p2p_addresses:request_refresh(),
-            rejoin(set_handle(Handle, State));
+            rejoin(set_handle(Handle, State#state{retry = undefined}));
         %% a client is not a member
         {error, closed} ->
             start_standalone(State);
         {error, Reason} ->
-            barrel_p2p_log:report(error, "the gossip cannot be started", #{reason => Reason}),
+            Remedy = "raise the limit of threads (pids.max, TasksMax, ulimit -u); the node retries by itself",
+            _ = State#state.retry =:= undefined andalso
+                barrel_p2p_log:report(error, "the gossip cannot be started", #{reason => Reason, remedy => Remedy}),
             ok = barrel_p2p_directory:clear(),
-            set_handle(undefined, State)
+            set_handle(undefined, State#state{retry = erlang:start_timer(?RETRY_START_MS, self(), start_gossip)})
     end;
 start_gossip({error, closed}, #state{standalone = true, handle = Standalone} = State) when Standalone =/= undefined ->
     State;

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use barrel_quic::util::pool::BACKGROUND;
 use parking_lot::Mutex;
 use rustler::{Atom, Encoder, Env, Error, LocalPid, NifResult, Term};
 use tracing_core::field::{Field, Visit};
@@ -137,13 +138,13 @@ impl Subscriber for Bridge {
 /// Sends `ready` to the log process.
 ///
 /// A scheduler inside a NIF may send only with the NIF's environment, which is not available
-/// here. In that case a short-lived thread sends the message.
+/// here. In that case a background thread sends the message.
 fn notify_ready(pid: LocalPid) {
     let send = move || signal::send(&pid, atoms::log(), atoms::ready());
     if signal::on_native_thread() {
         send();
     } else {
-        std::thread::spawn(send);
+        BACKGROUND.submit(send);
     }
 }
 

@@ -14,6 +14,7 @@ use barrel_quic::identity::trust::TrustStore;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretAnswer, SecretRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
 use barrel_quic::stream::channel::Limits;
+use barrel_quic::util::pool::BACKGROUND;
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, LocalPid, Monitor, Resource, ResourceArc, Term};
 
@@ -83,7 +84,7 @@ impl Resource for NodeHandle {
         if pid == self.shared.owner {
             // Closing blocks, which an ERTS callback must not do.
             let shared = Arc::clone(&self.shared);
-            std::thread::spawn(move || shared.close(OWNER_EXIT_TIMEOUT));
+            BACKGROUND.submit(move || shared.close(OWNER_EXIT_TIMEOUT));
         } else {
             let mut acceptor = self.shared.acceptor.lock();
             if acceptor.pid == Some(pid) {

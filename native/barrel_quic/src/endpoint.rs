@@ -36,6 +36,7 @@ use crate::socket;
 use crate::socket::cut::Cut;
 use crate::stream::Stream;
 use crate::util::panics::catch_panic_async;
+use crate::util::pool::BACKGROUND;
 
 /// An I/O thread that still runs this long after the shutdown limit is considered stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(1);
@@ -72,6 +73,7 @@ impl Endpoint {
     pub fn start(config: Config, upper: Arc<dyn Upper>) -> Result<Self, StartError> {
         #[cfg(feature = "faults")]
         crate::util::faults::arm_from_environment();
+        BACKGROUND.reserve().map_err(StartError::System)?;
         let (report_start, started) = std_mpsc::sync_channel(1);
         let (stop, stopping) = mpsc::channel(1);
         let (ending, ended) = std_mpsc::sync_channel(0);
@@ -168,7 +170,7 @@ impl Endpoint {
         self.runtime.spawn(catch_panic_async("task", task));
     }
 
-    /// Runs a closure on a thread of this endpoint, or on a new thread if the endpoint has closed.
+    /// Runs a closure on a thread of this endpoint, or on another thread if the endpoint has closed.
     /// The closure must be short.
     pub fn run(&self, task: impl FnOnce() + Send + 'static) {
         let mut task = Callback::new(|()| task(), || ());

@@ -99,7 +99,7 @@ impl Engine {
             router: Mutex::new(Router::new(endpoint, config.listen)),
             sizes: Mutex::new(Sizes::new(config.max_datagram)),
             watcher: Watcher::new(),
-            workers: Workers::new().map_err(StartError::System)?,
+            workers: Workers::new(),
             attempted: Notify::new(),
             settled: Notify::new(),
         });

@@ -1,5 +1,5 @@
 //! Helpers that the other folders share: atomic files, a limit on log entries, panic
-//! reporting, and hooks for tests and fuzzers.
+//! reporting, pools of threads, and hooks for tests and fuzzers.
 
 #[cfg(feature = "faults")]
 pub mod faults;
@@ -9,3 +9,4 @@ pub mod fsutil;
 pub mod fuzzing;
 pub mod log_limit;
 pub mod panics;
+pub mod pool;

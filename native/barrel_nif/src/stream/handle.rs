@@ -10,6 +10,7 @@ use barrel_quic::seam::{APPLICATION_CODE_BASE, Peer, StreamEnd};
 use barrel_quic::stream::channel::StreamNotifier;
 use barrel_quic::stream::frame::Chunks;
 use barrel_quic::stream::pipe::{Pipe, TakeResult};
+use barrel_quic::util::pool::BACKGROUND;
 use parking_lot::Mutex;
 use rustler::env::SavedTerm;
 use rustler::{
@@ -222,7 +223,7 @@ impl StreamHandle {
         match endpoint {
             Some(endpoint) => endpoint.run(deliver),
             // The endpoint has closed, so its I/O thread is gone.
-            None => drop(std::thread::spawn(deliver)),
+            None => BACKGROUND.submit(deliver),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Delivers the result of an asynchronous operation, even if the endpoint closes first.
 
 use crate::util::panics::catch_panic;
+use crate::util::pool::BACKGROUND;
 
 /// A callback that is called exactly once, even if its task panics or is dropped with the runtime.
 pub(super) struct Callback<T: 'static, F: FnOnce(T) + Send + 'static> {
@@ -8,7 +9,7 @@ pub(super) struct Callback<T: 'static, F: FnOnce(T) + Send + 'static> {
     /// Makes the argument for the case that the callback is dropped.
     closed: fn() -> T,
     /// The task has started. If not, a stopped runtime has dropped it on the caller's thread. The
-    /// callback then needs a new thread, because it must not run inside the caller's own call.
+    /// callback then needs another thread, because it must not run inside the caller's own call.
     on_io_thread: bool,
 }
 
@@ -46,11 +47,6 @@ impl<T: 'static, F: FnOnce(T) + Send + 'static> Drop for Callback<T, F> {
         let Some(call) = self.call.take() else {
             return;
         };
-        let notify = move || {
-            let _ = catch_panic("callback", || call(closed()));
-        };
-        if std::thread::Builder::new().spawn(notify).is_err() {
-            tracing::error!("cannot start a thread to report that the endpoint is closed");
-        }
+        BACKGROUND.submit(move || call(closed()));
     }
 }

@@ -31,6 +31,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the shutdown waits for the other threads of the runtime.
 const RUNTIME_SHUTDOWN: Duration = Duration::from_millis(50);
 
+/// A thread of a new runtime that has not run within this time was refused by the system.
+const THREAD_START: Duration = Duration::from_secs(10);
+
 /// Tasks that run between two polls of the socket. This bounds the wait of an incoming datagram on a
 /// busy link: each task may take 50 us, and tokio's default is 61.
 const TASKS_PER_POLL: u32 = 4;
@@ -54,7 +57,7 @@ pub(super) fn run_io_thread(
     report_start: std_mpsc::SyncSender<Result<Started, StartError>>,
     mut stop: mpsc::Receiver<()>,
 ) {
-    let runtime = match build_runtime(config.threads) {
+    let runtime = match start_runtime(config.threads) {
         Ok(runtime) => runtime,
         Err(error) => {
             let _ = report_start.send(Err(StartError::System(error)));
@@ -84,6 +87,24 @@ pub(super) fn run_io_thread(
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN);
 }
 
+/// Builds the runtime and starts one thread of its blocking pool. That thread never ends, so a
+/// handshake can read the trust store while the system refuses new threads.
+fn start_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    let refused = || std::io::Error::other("a thread cannot be started");
+    // tokio panics if its first thread is refused, and queues the work of a later one.
+    let start = || {
+        let runtime = build_runtime(threads)?;
+        let (report, started) = std_mpsc::sync_channel(1);
+        runtime.spawn_blocking(move || report.send(()));
+        if started.recv_timeout(THREAD_START).is_err() {
+            runtime.shutdown_background();
+            return Err(refused());
+        }
+        Ok(runtime)
+    };
+    std::panic::catch_unwind(start).unwrap_or_else(|_| Err(refused()))
+}
+
 fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
     let mut builder = if threads > 1 {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -99,6 +120,7 @@ fn build_runtime(threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
         .event_interval(TASKS_PER_POLL)
         .global_queue_interval(TASKS_PER_REMOTE_CHECK)
         .max_blocking_threads(4)
+        .thread_keep_alive(Duration::MAX)
         .build()
 }
 

@@ -3,11 +3,12 @@
 //! One such link is fastest on the I/O thread, which has its datagrams in its cache. The threads
 //! start when a second link needs a processor, and end after ten seconds without work.
 
-use std::io;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+
+use crate::util::pool::Pool;
 
 /// One thread reads the socket for all workers, and cannot keep more of them busy.
 const MAX_THREADS: usize = 8;
@@ -16,23 +17,18 @@ const MAX_THREADS: usize = 8;
 const OVERLAP: Duration = Duration::from_millis(10);
 
 pub(super) struct Workers {
-    /// Only its blocking pool is used. The I/O thread's own pool may be waiting for a disk.
-    pool: Option<Runtime>,
+    pool: Pool,
     /// Guards the two links that had bulk last, and when; the latest first.
     latest: Mutex<[Option<(usize, Instant)>; 2]>,
 }
 
 impl Workers {
-    pub(super) fn new() -> io::Result<Self> {
+    pub(super) fn new() -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let pool = Builder::new_current_thread()
-            .thread_name("barrel link")
-            .max_blocking_threads(threads.min(MAX_THREADS))
-            .build()?;
-        Ok(Self {
-            pool: Some(pool),
+        Self {
+            pool: Pool::new("barrel link", threads.min(MAX_THREADS)),
             latest: Mutex::default(),
-        })
+        }
     }
 
     /// Notes a bulk turn of a link. If another link carries bulk too, returns the time until which this
@@ -50,22 +46,13 @@ impl Workers {
             .map(|_| now + OVERLAP)
     }
 
-    /// `None` if the work did not run.
+    /// `None` if the work did not run, because the system has refused every thread.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let pool = self.pool.as_ref()?;
-        // tokio panics if the system refuses the first thread.
-        let started = crate::util::panics::catch_panic("worker", || pool.spawn_blocking(work));
-        started.ok()?.await.ok()
-    }
-}
-
-impl Drop for Workers {
-    fn drop(&mut self) {
-        if let Some(pool) = self.pool.take() {
-            pool.shutdown_background();
-        }
+        let (done, result) = oneshot::channel();
+        self.pool.submit_or_drop(move || drop(done.send(work())));
+        result.await.ok()
     }
 }
