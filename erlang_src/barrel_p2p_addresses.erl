@@ -151,10 +151,10 @@ refresh(#state{choice = Before, timer = Timer} = State) ->
     end.
 
 compute_choice(#{announced := Announced, outside := Outside}, Resolve) ->
-    case {barrel_p2p_endpoint:port(), inet:getifaddrs()} of
+    case {barrel_p2p_endpoint:port(), barrel_p2p_interfaces:list()} of
         {undefined, _} ->
             {ok, ?NO_ADDRESSES};
-        {{ok, Port}, {ok, Interfaces}} ->
+        {{ok, Port}, {Listing, Interfaces}} when is_list(Interfaces) ->
             {Used, Seen} = sources(),
             {ok,
                 choose(#{
@@ -162,12 +162,7 @@ compute_choice(#{announced := Announced, outside := Outside}, Resolve) ->
                         [{Ip, At} || {Host, At} <- barrel_p2p_config:get(advertise), Ip <- host_ips(Host, Resolve)],
                     port => Port,
                     bound => barrel_p2p_settings:bind_ip(),
-                    interfaces => [
-                        Ip
-                     || {_Name, Options} <- Interfaces,
-                        lists:member(up, proplists:get_value(flags, Options, [])),
-                        {addr, Ip} <- Options
-                    ],
+                    interfaces => [Ip || {Ip, up} <- Interfaces] ++ [Ip || Listing =:= partial, Ip <- Used],
                     named => ip(barrel_p2p_host:host_of(barrel_p2p_endpoint:name(node()))),
                     used => Used,
                     seen => Seen,

@@ -63,9 +63,9 @@ is_loopback({0, 0, 0, 0, 0, 0, 0, 1}) -> true;
 is_loopback(_) -> false.
 
 interface_addresses() ->
-    case inet:getifaddrs() of
-        {ok, Interfaces} -> [Ip || {_, Options} <- Interfaces, {addr, Ip} <- Options];
-        {error, _} -> []
+    case barrel_p2p_interfaces:list() of
+        {error, _} -> [];
+        {_Listing, Interfaces} -> [Ip || {Ip, _State} <- Interfaces]
     end.
 
 own_names() ->

@@ -1,0 +1,132 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Nodes whose container or service manager refuses threads or netlink sockets. `restrict.c' imposes the restrictions.
+-module(restricted_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% Common Test
+-export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+%% Cases
+-export([
+    links_open_and_carry_bulk_without_a_new_thread/1,
+    the_gossip_and_the_endpoint_return_when_threads_are_available_again/1,
+    addresses_are_announced_without_netlink/1
+]).
+
+-define(WAIT_MS, 30000).
+
+suite() ->
+    [{timetrap, {minutes, 3}}].
+
+all() ->
+    [
+        links_open_and_carry_bulk_without_a_new_thread,
+        the_gossip_and_the_endpoint_return_when_threads_are_available_again,
+        addresses_are_announced_without_netlink
+    ].
+
+init_per_suite(Config) ->
+    Library = filename:join(?config(priv_dir, Config), "restrict.so"),
+    Source = filename:join(?config(data_dir, Config), "restrict.c"),
+    case os:type() of
+        {unix, linux} ->
+            _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source, "-ldl"]),
+            [{preload, Library} | Config];
+        _ ->
+            {skip, "needs Linux"}
+    end.
+
+end_per_suite(_Config) ->
+    ok.
+
+init_per_testcase(_Case, Config) ->
+    [{cluster, cluster:new(Config)} | Config].
+
+end_per_testcase(_Case, Config) ->
+    cluster:stop(?config(cluster, Config)).
+
+%%%===================================================================
+%%% Cases
+%%%===================================================================
+
+links_open_and_carry_bulk_without_a_new_thread(Config) ->
+    [A, B, C] = start(Config, [{a, restricted(Config, [])}, {b, #{}}, {c, #{}}]),
+    ok = restrict(Config, "no_threads"),
+    ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    ok = cluster:call(A, barrel_p2p, join, [C, #{await => ?WAIT_MS}]),
+    ?assertEqual([pong, pong], [cluster:ping(B, A), cluster:ping(A, C)]),
+    Piece = rand:bytes(3000000),
+    Echo = fun(Peer) -> Piece = erpc:call(Peer, erlang, hd, [[Piece]]) end,
+    Senders = cluster:run(A, fun() -> [spawn(fun Loop() -> Echo(Peer), Loop() end) || Peer <- [B, C]] end),
+    IsRefusal = cluster:has_text(["the system refused a thread", "barrel link", "pids.max"]),
+    Refusal = cluster:await_log(A, IsRefusal, ?WAIT_MS),
+    ok = cluster:run(A, fun() -> lists:foreach(Echo, [B, C, B, C]) end),
+    ?assert(cluster:run(A, fun() -> lists:all(fun(Pid) -> is_process_alive(Pid) andalso exit(Pid, kill) end, Senders) end)),
+    ?assertMatch([#{level := warning}], [Refusal]),
+    ?assertEqual([Refusal], lists:filter(IsRefusal, cluster:logs(A))),
+    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(A)]),
+    ?assertEqual([], [Event || {nodedown, _, _} = Event <- cluster:events(A)]).
+
+the_gossip_and_the_endpoint_return_when_threads_are_available_again(Config) ->
+    [A, B] = start(Config, [{a, restricted(Config, [{idle_timeout_ms, 600000}])}, {b, #{}}]),
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
+    ok = cluster:call(B, barrel_p2p, register_service, [beacon, cluster:call(B, erlang, whereis, [init]), #{}]),
+    Kill = fun(Name) -> true = cluster:run(A, fun() -> exit(whereis(Name), kill) end) end,
+    AwaitGossip = fun(Marker) ->
+        Register = fun() -> barrel_p2p:register_service(Marker, whereis(init), #{}) end,
+        true = cluster:await_equal(A, Register, ok, ?WAIT_MS),
+        {ok, _} = cluster:await(B, {barrel_p2p, lookup, [Marker]}, ?WAIT_MS)
+    end,
+    ok = restrict(Config, "no_threads"),
+    Kill(barrel_p2p_gossip),
+    _ = cluster:await_log(A, cluster:has_text(["the gossip cannot be started", "pids.max"]), ?WAIT_MS),
+    ok = lift(Config, "no_threads"),
+    AwaitGossip(first),
+    %% the endpoint of a dead owner closes without a new thread
+    ok = cluster:connect(A, B),
+    ok = restrict(Config, "no_threads"),
+    Kill(barrel_p2p_endpoint),
+    ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?WAIT_MS)),
+    _ = cluster:await_log(A, cluster:has_text(["the system refused", "raise the limit of threads"]), ?WAIT_MS),
+    ok = lift(Config, "no_threads"),
+    {ok, _} = cluster:await(A, {barrel_p2p_endpoint, port, []}, ?WAIT_MS),
+    ?assertEqual(pong, cluster:ping(A, B)),
+    AwaitGossip(second),
+    ?assertEqual([], lists:filter(cluster:has_text(["panicked"]), cluster:logs(A))).
+
+addresses_are_announced_without_netlink(Config) ->
+    Advertised = {{127, 0, 0, 7}, 19100},
+    ok = restrict(Config, "no_netlink"),
+    [A, B] = start(Config, [{a, restricted(Config, [{advertise, Advertised}])}, {b, #{}}]),
+    ?assertMatch({error, _}, cluster:call(A, inet, getifaddrs, [])),
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
+    {ok, Port} = cluster:call(A, barrel_p2p_dist, listen_port, []),
+    ?assertMatch([Advertised, {{127, 0, 0, 1}, Port} | _], cluster:call(A, barrel_p2p_addresses, announced, [])),
+    {ok, #{addresses := Known}} = cluster:await(B, {barrel_p2p, member_info, [A]}, ?WAIT_MS),
+    ?assertMatch([Advertised, {{127, 0, 0, 1}, Port} | _], Known),
+    %% both nodes find the same first IPv4 address of each interface
+    {ok, Interfaces} = cluster:call(B, inet, getifaddrs, []),
+    Firsts = [Ip || {_, Options} <- Interfaces, Ip <- lists:sublist([Ip || {addr, {_, _, _, _} = Ip} <- Options], 1)],
+    ?assertEqual([], [Ip || Ip <- Firsts, not cluster:call(A, barrel_p2p_host, is_local, [inet:ntoa(Ip)])]).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+start(Config, Nodes) ->
+    cluster:parallel([
+        fun() -> cluster:start(?config(cluster, Config), Name, Options#{longnames => true, start_app => true}) end
+     || {Name, Options} <- Nodes
+    ]).
+
+restricted(Config, Env) ->
+    #{env => Env, os_env => [{"LD_PRELOAD", ?config(preload, Config)}]}.
+
+restrict(Config, Restriction) ->
+    file:write_file(filename:join(cluster:dir(?config(cluster, Config)), Restriction), <<>>).
+
+lift(Config, Restriction) ->
+    file:delete(filename:join(cluster:dir(?config(cluster, Config)), Restriction)).
