@@ -21,6 +21,8 @@
     bulk_on_several_links_uses_several_threads/1,
     many_bulk_senders_do_not_starve_a_caller/1,
     the_memory_of_a_full_queue_returns_to_the_system/1,
+    inet_reads_the_statistics_and_addresses_of_a_port/1,
+    inet_sets_options_of_a_port_without_effect/1,
     the_driver_refuses_wrong_arguments/1
 ]).
 
@@ -50,6 +52,8 @@ groups() ->
             bulk_on_several_links_uses_several_threads,
             many_bulk_senders_do_not_starve_a_caller,
             the_memory_of_a_full_queue_returns_to_the_system,
+            inet_reads_the_statistics_and_addresses_of_a_port,
+            inet_sets_options_of_a_port_without_effect,
             the_driver_refuses_wrong_arguments
         ]}
     ].
@@ -233,17 +237,81 @@ the_memory_of_a_full_queue_returns_to_the_system(Config) ->
     true = cluster:call(B, erlang, exit, [Holder, kill]),
     true = cluster:await(B, fun() -> Resident() < Before + Window div 2 end, ?WAIT_MS).
 
+inet_reads_the_statistics_and_addresses_of_a_port(Config) ->
+    [A, B] = start(Config, [a, b], #{longnames => true, start_app => true}),
+    Ask = fun(Node, Peer, Function) -> cluster:run(Node, fun() -> inet:Function(controller(Peer)) end) end,
+    Statistics = fun(Node, Peer) -> {ok, Values} = Ask(Node, Peer, getstat), maps:from_list(Values) end,
+    #{send_cnt := Count, send_oct := Bytes} = Statistics(A, B),
+    ok = cluster:run(A, fun() -> _ = [{absent, B} ! <<0:Size/unit:8>> || Size <- [10, 10000, 30000]], calls(B, 1) end),
+    #{send_cnt := Packets, send_oct := Total, send_max := Largest, send_avg := Average} = Statistics(A, B),
+    ?assertMatch({P, T} when P >= 4 andalso T > 40010 andalso T < 45000, {Packets - Count, Total - Bytes}),
+    ?assertMatch({L, V} when L > 30000 andalso L < 31000 andalso V =:= Total div Packets, {Largest, Average}),
+    ?assertMatch(
+        #{recv_cnt := Packets, recv_oct := Total, recv_max := Largest, recv_avg := Average, recv_dvi := D, send_pend := _} when D > 0,
+        Statistics(B, A)
+    ),
+    #{states := States, counters := #{recv_oct := Total}} = Ask(B, A, info),
+    ?assertEqual([bound, connected, open], lists:sort(States)),
+    [{ok, PortA}, {ok, PortB}] = [cluster:call(Node, barrel_p2p_dist, listen_port, []) || Node <- [A, B]],
+    Addresses = fun(Node, Peer) -> [Ask(Node, Peer, Function) || Function <- [sockname, peername]] end,
+    [OfA, OfB] = [{ok, {{127, 0, 0, 1}, Port}} || Port <- [PortA, PortB]],
+    ?assertEqual({[OfA, OfB], [OfB, OfA]}, {Addresses(A, B), Addresses(B, A)}),
+    ?assertEqual({ok, [{{127, 0, 0, 1}, PortB}]}, Ask(A, B, peernames)),
+    ok = cluster:call(A, barrel_p2p, migrate_peer, [B]),
+    [Moved, OfB] = Addresses(A, B),
+    ?assertNotEqual(OfA, Moved),
+    true = cluster:await_equal(B, fun() -> ok = calls(A, 1), inet:peername(controller(A)) end, Moved, ?WAIT_MS),
+    ?assertEqual(
+        [{name, "barrel_p2p"}, {name, "barrel_p2p"}],
+        [cluster:run(Node, fun() -> erlang:port_info(controller(Peer), name) end) || {Node, Peer} <- [{A, B}, {B, A}]]
+    ).
+
+inet_sets_options_of_a_port_without_effect(Config) ->
+    [A, B] = start(Config, [a, b], #{env => [{send_window, 1000000}, {receive_window, 2000000}]}),
+    ok = cluster:run(A, fun() ->
+        Port = controller(B),
+        Assert = fun(Options) -> ?assertEqual({ok, Options}, inet:getopts(Port, [Name || {Name, _} <- Options])) end,
+        Fixed = [{active, true}, {packet, 4}, {mode, binary}, {deliver, port}, {header, 0}],
+        Assert([{sndbuf, 1000000}, {recbuf, 2000000}, {nodelay, true}, {linger, {false, 0}}, {send_timeout, infinity} | Fixed]),
+        Set = [
+            {sndbuf, 393216}, {recbuf, 786432}, {buffer, 1}, {nodelay, false}, {keepalive, true}, {linger, {true, 3}},
+            {high_watermark, 4}, {low_watermark, 2}, {high_msgq_watermark, 8}, {low_msgq_watermark, 6}, {priority, 1},
+            {tos, 16}, {delay_send, true}, {send_timeout, 500}, {send_timeout_close, true}
+        ],
+        ok = inet:setopts(Port, Fixed ++ [{raw, 6, 13, <<"cubic">>} | Set]),
+        [
+            ?assertEqual({Option, {error, einval}}, {Option, inet:setopts(Port, [{sndbuf, 1}, Option, {recbuf, 1}])})
+         || Option <- [{active, false}, {active, 5}, {packet, 0}, list, {deliver, term}, {header, 2}, {bind_to_device, <<"lo">>}]
+        ],
+        Assert(Set ++ Fixed),
+        ?assertEqual({ok, [{buffer, 1}]}, inet:getopts(Port, [{raw, 6, 11, 92}, {raw, 6, 13, <<0:128>>}, bind_to_device, buffer])),
+        Piece = rand:bytes(1000000),
+        ?assertEqual(Piece, erpc:call(B, erlang, hd, [[Piece]])),
+        ?assertEqual(Port, controller(B))
+    end).
+
 the_driver_refuses_wrong_arguments(Config) ->
     [A, B] = start(Config, [a, b], #{}),
     ok = cluster:run(A, fun() ->
         [
             ?assertError(badarg, open_port({spawn_driver, "barrel_p2p " ++ Arguments}, []))
-         || Arguments <- ["x", "1", "1 0", "99 0", "-1 0", "1 x", [255]]
+         || Arguments <- ["x", "1 0", [255]]
         ],
         ?assertError(badarg, port_control(controller(B), 99, [])),
         Plain = open_port({spawn_driver, "barrel_p2p"}, []),
         true = port_command(Plain, <<"ignored">>),
-        ?assertError(badarg, port_control(Plain, 0, []))
+        ?assertError(badarg, port_control(Plain, 0, [])),
+        %% no token, a used one, an unknown one, and a port that has its channel
+        [
+            ?assertError(badarg, port_control(Port, 7, Arguments))
+         || Port <- [Plain, controller(B)], Arguments <- [<<>>, <<1:64>>, <<1:64, 0:192>>, <<99:64, 0:192>>, <<0:264>>]
+        ],
+        %% truncated requests of setopts and getopts
+        [
+            ?assertEqual([0 | "einval"], port_control(controller(B), 16#03f1a300 + Request, Data))
+         || {Request, Data} <- [{7, <<6, 0>>}, {7, <<34, 0:64, -1:32>>}, {8, <<34, 0>>}, {8, <<34, 0:64, 1, 9:32>>}, {11, <<99>>}]
+        ],
+        ok
     end),
     ?assertEqual(pong, cluster:ping(A, B)).
 

@@ -27,6 +27,8 @@
 -define(STATS, 5).
 %% Fetch up to `pull_budget' bytes from ERTS, however slow the link is.
 -define(FLUSH, 6).
+%% Give a new port its channel. The data are a token, `busy_poll_us' and the two windows, with 64 bits each.
+-define(ATTACH, 7).
 
 %% How often a terminating channel yields while its port empties the ERTS queue. Senders may never stop.
 -define(MAX_FLUSH_YIELDS, 100000).
@@ -98,8 +100,11 @@ init(Owner, Stream) ->
 
 open(Stream) ->
     Token = barrel_p2p_nif:dist_port_token(Stream),
+    Settings = [barrel_p2p_config:get(Key) || Key <- [busy_poll_us, send_window, receive_window]],
     try
-        open_port({spawn_driver, lists:concat([?DRIVER, " ", Token, " ", barrel_p2p_config:get(busy_poll_us)])}, [binary])
+        Port = open_port({spawn_driver, ?DRIVER}, [binary]),
+        [] = erlang:port_control(Port, ?ATTACH, [<<Number:64>> || Number <- [Token | Settings]]),
+        Port
     catch
         error:Reason ->
             ok = report_no_port(Reason),

@@ -12,7 +12,7 @@
 -spec send(port(), iodata()) -> ok | {error, term()}.
 send(Port, Packet) ->
     case erlang:port_info(Port, name) of
-        {name, "barrel_p2p" ++ _} -> command(Port, Packet);
+        {name, "barrel_p2p"} -> command(Port, Packet);
         _ -> prim_inet:send(Port, Packet)
     end.
 

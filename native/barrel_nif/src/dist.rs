@@ -95,6 +95,11 @@ impl ChannelNotifier {
         self.port_owner.set(owner).ok()
     }
 
+    /// Whether this end is the initiator of the link. `None` before the channel has a stream.
+    pub(crate) fn has_dialled(&self) -> Option<bool> {
+        Some(self.owners.lock().peer.as_ref()?.dialled)
+    }
+
     fn notify_owner(&self, select_owner: impl Fn(&Owners) -> LocalPid, message: impl Encoder) {
         if let Some(owner) = self
             .port_owner

@@ -9,6 +9,8 @@
 //! packets or queue space for another port sends a message to that port's owner
 //! (`barrel_p2p_dist_port`), which then issues the command [`WAKE`].
 
+mod inet;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -20,6 +22,7 @@ use barrel_quic::stream::frame::{COPY_BELOW, Reader};
 use barrel_quic::stream::{Demand, Watch};
 use parking_lot::Mutex;
 
+use self::inet::{Facts, Options, Traffic};
 use crate::dist::ChannelNotifier;
 use crate::raw::driver::{NewBinary, Packet, Port, Process, Selected};
 
@@ -31,6 +34,7 @@ const HOLD: u32 = 3;
 const RELEASE: u32 = 4;
 const STATS: u32 = 5;
 const TAKE_ALL: u32 = 6;
+pub(crate) const ATTACH: u32 = 7;
 
 /// Limits on what one task delivers to ERTS. The bytes take about 0.1 ms. A packet takes up to
 /// 5 us if ERTS wakes another scheduler for it.
@@ -81,33 +85,36 @@ pub(crate) struct Controller {
     is_busy: bool,
     is_scheduled: bool,
     has_output: bool,
-    /// Packets from ERTS, without ticks.
-    sent: u64,
+    sent: Traffic,
+    options: Options,
     used_at: Instant,
 }
 
 #[derive(Default)]
 struct Input {
-    /// Packets for ERTS, without ticks.
-    received: u64,
+    received: Traffic,
     /// A packet that takes several tasks to copy.
     partial: Option<NewBinary>,
 }
 
 impl Controller {
-    /// The arguments are a token and `busy_poll_us`. `None` for a token that was not issued, or was used.
-    pub(crate) fn start(port: &Port, arguments: &str) -> Option<Self> {
-        let (token, poll_us) = arguments.split_once(' ')?;
-        let channel = TOKENS.lock().1.remove(&token.parse().ok()?)?.upgrade()?;
+    /// Handles [`ATTACH`]. `None` for bad arguments, or a token that was not issued or was used.
+    pub(crate) fn start(port: &Port, arguments: &[u8]) -> Option<Self> {
+        let (&[token, poll_us, send_window, receive_window], []) = arguments.as_chunks() else {
+            return None;
+        };
+        let poll_us = Some(u64::from_be_bytes(poll_us)).filter(|us| *us <= 1000)?;
+        // `inet` reads a size as a signed number of 32 bits.
+        let to_size = |bytes| u64::from_be_bytes(bytes).min(i32::MAX as u64) as u32;
+        let token = u64::from_be_bytes(token);
+        let channel = TOKENS.lock().1.remove(&token)?.upgrade()?;
         channel.notifier().set_port_owner(port.owner())?;
         Some(Self {
             channel,
             owner: port.owner(),
             watch: None,
             demand: Demand::default(),
-            polling: Polling::new(Duration::from_micros(
-                poll_us.parse().ok().filter(|us| *us <= 1000)?,
-            )),
+            polling: Polling::new(Duration::from_micros(poll_us)),
             fairness: Fairness::default(),
             is_reopened: false,
             expects_answer: false,
@@ -117,7 +124,8 @@ impl Controller {
             is_busy: false,
             is_scheduled: false,
             has_output: false,
-            sent: 0,
+            sent: Traffic::default(),
+            options: Options::new(to_size(send_window), to_size(receive_window)),
             used_at: Instant::now(),
         })
     }
@@ -134,7 +142,7 @@ impl Controller {
         #[cfg(feature = "faults")]
         barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Port);
         let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
-        self.sent += u64::from(packet.len() > 0);
+        self.sent.count(packet.len());
         if sent == Sent::Busy {
             self.set_busy(port, true);
             port.consume_timeslice();
@@ -186,7 +194,12 @@ impl Controller {
     }
 
     /// Returns the reply, or `None` for an unknown command.
-    pub(crate) fn handle_command(&mut self, port: &Port, command: u32) -> Option<Vec<u8>> {
+    pub(crate) fn handle_command(
+        &mut self,
+        port: &Port,
+        command: u32,
+        data: &[u8],
+    ) -> Option<Vec<u8>> {
         match command {
             WAKE => {}
             READ => {
@@ -202,8 +215,8 @@ impl Controller {
             STATS => {
                 let silent_ms = self.used_at.elapsed().as_millis() as u64;
                 let stats = [
-                    self.input.received,
-                    self.sent,
+                    self.input.received.packets,
+                    self.sent.packets,
                     silent_ms,
                     self.is_busy.into(),
                 ];
@@ -213,11 +226,26 @@ impl Controller {
                 self.channel.restore_budget();
                 self.set_busy(port, self.is_held || self.channel.is_blocked());
             }
-            _ => return None,
+            _ => return self.answer_inet(command, data),
         }
         // Deferred to a task: the owner has high priority, and receivers must get their share of time.
         self.schedule(port);
         Some(Vec::new())
+    }
+
+    fn answer_inet(&mut self, command: u32, data: &[u8]) -> Option<Vec<u8>> {
+        let channel = &self.channel;
+        let facts = Facts {
+            received: &self.input.received,
+            sent: &self.sent,
+            queued: channel.stat().queued,
+            addresses: &|| {
+                channel
+                    .stream()?
+                    .addresses(channel.notifier().has_dialled()?)
+            },
+        };
+        self.options.answer(command, data, &facts)
     }
 
     fn schedule(&mut self, port: &Port) {
@@ -249,14 +277,14 @@ impl Controller {
     /// Acts on everything that a turn of the link may have changed.
     fn process_pending(&mut self, port: &Port) {
         self.wake_others(port);
-        let before = self.input.received;
+        let before = self.input.received.packets;
         if self.is_reading {
             self.deliver(port);
         }
-        let delivered = self.input.received > before;
+        let delivered = self.input.received.packets > before;
         if delivered {
             self.used_at = Instant::now();
-            self.expects_answer = self.input.received == before + 1;
+            self.expects_answer = self.input.received.packets == before + 1;
         }
         if self.polling.is_active() {
             self.polling.handle_read(Instant::now(), delivered);
@@ -341,7 +369,7 @@ impl Input {
                 self.partial = Some(binary);
                 break;
             }
-            self.received += 1;
+            self.received.count(binary.len());
             port.deliver_binary(binary);
         }
         false
@@ -353,7 +381,7 @@ impl Input {
             let number = u32::from_be_bytes([a, b, c, d]);
             return port.send(owner, c"word", Some((word.into(), number)));
         }
-        self.received += u64::from(!packet.is_empty());
+        self.received.count(packet.len());
         port.deliver(packet);
     }
 }

@@ -16,6 +16,7 @@
 //!
 //! The lock of the router and that of a connection are never held together.
 
+mod addresses;
 mod close_repeat;
 mod connection;
 mod halves;

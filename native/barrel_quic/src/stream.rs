@@ -15,6 +15,7 @@ pub mod channel;
 pub mod frame;
 pub mod pipe;
 
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, Weak};
@@ -133,6 +134,11 @@ impl Stream {
         on_revoke: impl FnOnce() + Send + 'static,
     ) -> Option<(Watch, OwnedFd)> {
         self.link()?.0.engine()?.request_watch(demand, on_revoke)
+    }
+
+    /// The current local and remote address of the link, if it exists. `dialled`: this end is its initiator.
+    pub fn addresses(&self, dialled: bool) -> Option<(SocketAddr, SocketAddr)> {
+        self.link()?.0.addresses(dialled)
     }
 
     /// Bytes that the layer above must queue to keep a full link busy.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{RTLD_DEFAULT, dlsym};
-use crate::port::Controller;
+use crate::port::{ATTACH, Controller};
 use crate::timing;
 
 const NAME: &CStr = c"barrel_p2p";
@@ -59,6 +59,7 @@ macro_rules! erts_functions {
 
 erts_functions! {
     add_driver_entry(*mut Entry);
+    driver_alloc(usize) -> *mut u8;
     driver_alloc_binary(usize) -> *mut RawBinary;
     driver_binary_inc_refc(*mut RawBinary) -> isize;
     driver_connected(Pointer) -> usize;
@@ -150,6 +151,18 @@ unsafe fn dispatch<T>(
     instance: *const Instance,
     callback: impl FnOnce(&mut Controller, &Port) -> T,
 ) -> Option<T> {
+    // SAFETY: the same contract.
+    unsafe { with_slot(instance, |slot, port| Some(callback(slot.as_mut()?, port))) }
+}
+
+/// Like [`dispatch`], but also for a port without a channel.
+///
+/// # Safety
+/// See [`dispatch`].
+unsafe fn with_slot<T>(
+    instance: *const Instance,
+    callback: impl FnOnce(&mut Option<Controller>, &Port) -> Option<T>,
+) -> Option<T> {
     // SAFETY: `start` made it from an `Arc` that lives until `stop`, which may run within this call.
     let instance = unsafe {
         Arc::increment_strong_count(instance);
@@ -157,31 +170,25 @@ unsafe fn dispatch<T>(
     };
     let port = Port(instance.port as Pointer);
     let mut slot = instance.controller.try_lock()?;
-    let controller = slot.as_mut()?;
-    let result = timing::measure(|| catch_panic("port", || callback(controller, &port)));
+    let result = timing::measure(|| catch_panic("port", || callback(&mut slot, &port)));
     drop(slot);
     if result.is_err() {
         // SAFETY: the port is locked during its callback.
         unsafe { (erts().driver_failure_atom)(port.0, c"connection_closed".as_ptr()) };
     }
-    result.ok()
+    result.ok()?
 }
 
 unsafe extern "C" fn start(port: Pointer, command: *const c_char) -> Pointer {
     // SAFETY: ERTS passes the command of `open_port/2` as a C string.
-    let command = unsafe { CStr::from_ptr(command) }.to_string_lossy();
-    let controller = match command.split_once(' ') {
-        None => None,
-        Some((_, arguments)) => {
-            match catch_panic("port", || Controller::start(&Port(port), arguments)) {
-                Ok(Some(controller)) => Some(controller),
-                _ => return BADARG as Pointer,
-            }
-        }
-    };
+    let command = unsafe { CStr::from_ptr(command) };
+    // The command is also the name of the port, so the arguments come with `ATTACH`.
+    if command != NAME {
+        return BADARG as Pointer;
+    }
     let instance = Instance {
         port: port as usize,
-        controller: Mutex::new(controller),
+        controller: Mutex::new(None),
     };
     Arc::into_raw(Arc::new(instance)) as Pointer
 }
@@ -220,25 +227,39 @@ unsafe extern "C" fn outputv(instance: *const Instance, packet: *const Packet) {
 unsafe extern "C" fn control(
     instance: *const Instance,
     command: c_uint,
-    _data: Pointer,
-    _len: usize,
+    data: Pointer,
+    len: usize,
     reply: *mut *mut u8,
     capacity: usize,
 ) -> isize {
-    // SAFETY: called by ERTS.
-    let answer = unsafe {
-        dispatch(instance, |controller, port| {
-            controller.handle_command(port, command)
-        })
+    let data = match len {
+        0 => &[],
+        // SAFETY: ERTS passes `len` bytes that are valid during the call.
+        _ => unsafe { std::slice::from_raw_parts(data.cast::<u8>(), len) },
     };
-    match answer.flatten() {
-        Some(answer) if answer.len() <= capacity => {
-            // SAFETY: ERTS provides `capacity` bytes at `*reply`.
-            unsafe { (*reply).copy_from_nonoverlapping(answer.as_ptr(), answer.len()) };
-            answer.len() as isize
+    let handle = |slot: &mut Option<Controller>, port: &Port| match slot {
+        Some(controller) => controller.handle_command(port, command, data),
+        None if command == ATTACH => {
+            *slot = Some(Controller::start(port, data)?);
+            Some(Vec::new())
         }
-        _ => -1,
+        None => None,
+    };
+    // SAFETY: called by ERTS.
+    let Some(answer) = (unsafe { with_slot(instance, handle) }) else {
+        return -1;
+    };
+    // SAFETY: ERTS provides `capacity` bytes at `*reply`, and frees a buffer that replaces them.
+    unsafe {
+        if answer.len() > capacity {
+            let Some(larger) = NonNull::new((erts().driver_alloc)(answer.len())) else {
+                return -1;
+            };
+            *reply = larger.as_ptr();
+        }
+        (*reply).copy_from_nonoverlapping(answer.as_ptr(), answer.len());
     }
+    answer.len() as isize
 }
 
 unsafe extern "C" fn stop_select(descriptor: isize, _reserved: Pointer) {
@@ -424,6 +445,10 @@ impl NewBinary {
             size,
             filled: 0,
         })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.size
     }
 
     pub(crate) fn missing(&self) -> usize {
