@@ -12,6 +12,7 @@
     the_controller_is_the_configured_one_and_has_metrics/1,
     a_crash_dump_that_never_ends_is_noticed/1,
     a_killed_controller_ends_its_channel_only/1,
+    reloading_all_modules_and_upgrading_an_application_end_no_channel/1,
     a_message_just_before_a_halt_arrives/1,
     a_node_restarts_as_soon_as_a_peer_sees_it_down/1,
     the_schedulers_poll_the_socket_while_small_messages_flow/1,
@@ -39,6 +40,7 @@ groups() ->
         the_controller_is_the_configured_one_and_has_metrics,
         a_crash_dump_that_never_ends_is_noticed,
         a_killed_controller_ends_its_channel_only,
+        reloading_all_modules_and_upgrading_an_application_end_no_channel,
         a_node_restarts_as_soon_as_a_peer_sees_it_down
     ],
     [
@@ -107,6 +109,43 @@ a_killed_controller_ends_its_channel_only(Config) ->
     ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?WAIT_MS)),
     ?assertEqual(Other, cluster:run(A, fun() -> controller(C) end)),
     ?assertEqual(pong, cluster:ping(A, B)).
+
+reloading_all_modules_and_upgrading_an_application_end_no_channel(Config) ->
+    [A, B] = start(Config, [a, b], #{start_app => true}),
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?WAIT_MS}]),
+    Carrier = fun() ->
+        {links, Linked} = process_info(whereis(net_kernel), links),
+        {controller(B), barrel_p2p_endpoint:handle(), supervisor:which_children(barrel_p2p_dist_sup), lists:sort(Linked)}
+    end,
+    Before = cluster:run(A, Carrier),
+    ?assertEqual({error, sticky_directory}, cluster:call(A, c, l, [barrel_p2p_dist_port])),
+    ?assertEqual({module, barrel_p2p_map}, cluster:call(A, c, l, [barrel_p2p_map])),
+    {ok, Modules} = cluster:call(A, application, get_key, [barrel_p2p, modules]),
+    ok = cluster:run(A, fun() -> lists:foreach(fun c:l/1, Modules ++ Modules) end),
+    [First, Second] = [write_application(cluster:dir(?config(cluster, Config)), Version) || Version <- ["1", "2"]],
+    ok = cluster:run(A, fun() ->
+        true = code:add_patha(filename:join(First, "ebin")),
+        {ok, _} = application:ensure_all_started(shop),
+        ?assertEqual("1", shop:version()),
+        ?assertEqual({ok, []}, release_handler:upgrade_app(shop, Second)),
+        ?assertEqual("2", shop:version()),
+        calls(B, 1)
+    end),
+    ?assertEqual(Before, cluster:run(A, Carrier)),
+    ?assertEqual([], [Event || Node <- [A, B], {nodedown, _, _} = Event <- cluster:events(Node)]),
+    ?assertEqual([A, B], cluster:call(A, barrel_p2p, members, [])).
+
+%% Writes a version of the application `shop', which depends on the library. Returns its directory.
+write_application(Root, Version) ->
+    Dir = filename:join(Root, "shop-" ++ Version),
+    File = fun(Extension) -> filename:join([Dir, "ebin", "shop" ++ Extension]) end,
+    Write = fun(Extension, Term) -> ok = file:write_file(File(Extension), io_lib:format("~p.", [Term])) end,
+    ok = filelib:ensure_dir(File("")),
+    ok = file:write_file(File(".erl"), ["-module(shop). -export([version/0]). version() -> \"", Version, "\"."]),
+    {ok, shop} = compile:file(File(".erl"), [{outdir, filename:dirname(File(""))}]),
+    Write(".app", {application, shop, [{description, ""}, {vsn, Version}, {modules, [shop]}, {registered, []}, {applications, [barrel_p2p]}]}),
+    Write(".appup", {Version, [{"1", [{load_module, shop}]}], []}),
+    Dir.
 
 %% ERTS may halt before it hands a message to any port, also to that of TCP. A request to the port waits for that.
 a_message_just_before_a_halt_arrives(Config) ->

@@ -32,6 +32,24 @@
 
 -define(ENVIRONMENT, "BARREL_P2P_NIF").
 
+%% The modules that cannot be reloaded once the library is loaded. A reload of the first would unload its NIFs. The
+%% processes of a channel and of the endpoint wait in the others, and a purge would kill them.
+-define(STICKY, [
+    barrel_p2p_nif,
+    barrel_p2p_dial,
+    barrel_p2p_discovery,
+    barrel_p2p_dist,
+    barrel_p2p_dist_ctrl,
+    barrel_p2p_dist_idle,
+    barrel_p2p_dist_port,
+    barrel_p2p_dist_proc,
+    barrel_p2p_dist_sup,
+    barrel_p2p_endpoint,
+    barrel_p2p_endpoint_open,
+    barrel_p2p_endpoint_reconfigure,
+    barrel_p2p_secret
+]).
+
 %%%===================================================================
 %%% API
 %%%===================================================================
@@ -121,10 +139,8 @@ load(File) ->
             end
     end.
 
-%% Reloading the module would unload its NIFs and end every distribution channel of this node.
 make_sticky() ->
-    _ = code:stick_mod(barrel_p2p_nif),
-    ok.
+    lists:foreach(fun code:stick_mod/1, ?STICKY).
 
 check_functions(File, Options) ->
     case missing_nifs() of
