@@ -93,10 +93,16 @@ a_crash_dump_that_never_ends_is_noticed(Config) ->
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     ok = cluster:run(B, fun() -> barrel_p2p:register_service(doomed, whereis(init), #{}) end),
     true = cluster:await(A, fun() -> barrel_p2p:list_services() =/= [] end, ?WAIT_MS),
-    ok = peer:cast(cluster:peer(B), erlang, halt, ["on purpose"]),
+    {ok, Port} = cluster:call(B, barrel_p2p_dist, listen_port, []),
+    %% a port that polls has its own descriptor of the socket
+    Crash = fun() -> _ = is_port(controller(A)) andalso call_until_polling(A), calls(A, 30), halt("on purpose") end,
+    ok = peer:cast(cluster:peer(B), erlang, apply, [Crash, []]),
     try
         ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?WAIT_MS)),
-        true = cluster:await(A, fun() -> barrel_p2p:list_services() =:= [] end, ?WAIT_MS)
+        true = cluster:await(A, fun() -> barrel_p2p:list_services() =:= [] end, ?WAIT_MS),
+        {ok, Socket} = cluster:poll({gen_udp, open, [Port]}, ?WAIT_MS, 10),
+        ok = gen_udp:close(Socket),
+        ?assert(is_process_alive(cluster:peer(B)))
     after
         cluster:kill(B)
     end.

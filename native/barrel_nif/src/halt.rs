@@ -1,10 +1,15 @@
 //! Closes all links of this OS process when the VM halts or crashes.
 
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixDatagram;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_quic::endpoint::Endpoint;
 use parking_lot::Mutex;
+
+use crate::raw;
 
 /// How long peers may take to receive what a VM has sent before it halted.
 const HALT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,15 +34,26 @@ pub(crate) fn shut_down_endpoints() {
     }
 }
 
-/// Closes the links and sockets at once. Runs before the VM writes a crash dump, which may take long.
+/// Closes the links and sockets at once. ERTS calls it for each port before it writes a crash dump,
+/// which may take long.
+///
+/// Members that check on this node must find its port closed, and its successor must be able to bind
+/// it. The schedulers are suspended and will never release their references to a socket. So each
+/// descriptor is closed in place.
 pub(crate) fn abort_endpoints() {
+    static HAS_RUN: AtomicBool = AtomicBool::new(false);
+    if HAS_RUN.swap(true, Ordering::SeqCst) {
+        return;
+    }
     let deadline = Instant::now() + CRASH_TIMEOUT;
+    let placeholder = UnixDatagram::unbound().ok();
+    let placeholder = placeholder.filter(|socket| socket.set_nonblocking(true).is_ok());
+    let close = |descriptor| raw::close_in_place(descriptor, placeholder.as_ref());
     let open = OPEN
         .try_lock_until(deadline)
         .map(|mut open| std::mem::take(&mut *open));
     for endpoint in open.iter().flatten().filter_map(Weak::upgrade) {
-        endpoint.abort(deadline);
-        // Members that check on this node must find its port closed. The dump does not wait for that.
-        let _ = std::thread::Builder::new().spawn(move || endpoint.halt(CRASH_TIMEOUT));
+        endpoint.abort(deadline, |socket| close(socket.as_raw_fd()));
     }
+    raw::driver::for_each_selected(deadline, close);
 }

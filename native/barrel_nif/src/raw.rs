@@ -4,6 +4,7 @@ pub(crate) mod allocator;
 pub(crate) mod driver;
 
 use std::ffi::{c_char, c_int, c_void};
+use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::Bytes;
 use rustler::sys::{
@@ -113,6 +114,21 @@ extern "C" fn run_halt_handler() {
     if let Some(handler) = HALT_HANDLER.get() {
         // A panic must not unwind into C, and cannot be handled at exit.
         let _ = std::panic::catch_unwind(handler);
+    }
+}
+
+/// Closes the file behind a descriptor that another value owns. Only for a VM that is crashing.
+///
+/// The number then refers to `placeholder`, so that the owner cannot use or close an unrelated file.
+/// Without a placeholder the number becomes free.
+pub(crate) fn close_in_place(descriptor: RawFd, placeholder: Option<&impl AsRawFd>) {
+    // SAFETY: the caller keeps the owner from closing the descriptor during this call. The owner's
+    // later calls fail, which it must expect of any socket.
+    unsafe {
+        match placeholder {
+            Some(placeholder) => nix::libc::dup2(placeholder.as_raw_fd(), descriptor),
+            None => nix::libc::close(descriptor),
+        };
     }
 }
 

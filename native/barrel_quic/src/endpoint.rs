@@ -13,6 +13,7 @@ mod io_thread;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::mpsc as std_mpsc;
 use std::time::{Duration, Instant};
@@ -241,14 +242,15 @@ impl Endpoint {
     }
 
     /// Sends CONNECTION_CLOSE on every link from the calling thread. This is for a crashing process,
-    /// whose other threads may be suspended, so it waits for no lock beyond `deadline`.
-    pub fn abort(&self, deadline: Instant) {
+    /// whose other threads may be suspended, so it waits for no lock beyond `deadline`. Then calls
+    /// `close` for each socket.
+    pub fn abort(&self, deadline: Instant, close: impl Fn(BorrowedFd<'_>)) {
         if let Some(hub) = self
             .hub
             .try_lock_until(deadline)
             .and_then(|hub| hub.clone())
         {
-            hub.engine.abort(deadline);
+            hub.engine.abort(deadline, close);
         }
     }
 

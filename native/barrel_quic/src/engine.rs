@@ -35,6 +35,7 @@ mod watcher;
 mod workers;
 
 use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -256,12 +257,14 @@ impl Engine {
     }
 
     /// Sends CONNECTION_CLOSE on every connection from the calling thread, for a crashing VM. Its other
-    /// threads may be suspended while they hold a lock, so no wait goes beyond `deadline`.
-    pub(crate) fn abort(&self, deadline: Instant) {
+    /// threads may be suspended while they hold a lock, so no wait goes beyond `deadline`. Then calls
+    /// `close` for each socket.
+    pub(crate) fn abort(&self, deadline: Instant, close: impl Fn(BorrowedFd<'_>)) {
         self.watcher.close();
         let router = self.router.try_lock_until(deadline);
         for core in router.map(|mut router| router.close()).unwrap_or_default() {
             core.abort(self, deadline);
         }
+        self.socket.paths().for_each_socket(deadline, close);
     }
 }

@@ -3,10 +3,12 @@
 //! The library adds the driver itself instead of using `erl_ddll`. So its file may have any name,
 //! and the driver is available before the file server starts.
 
+use std::collections::BTreeSet;
 use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
 use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
 use barrel_quic::util::panics::catch_panic;
@@ -77,6 +79,16 @@ erts_functions! {
 }
 
 static FUNCTIONS: OnceLock<Functions> = OnceLock::new();
+
+/// Guards the descriptors that ERTS has for polling. Held while one of them is closed.
+static SELECTED: Mutex<BTreeSet<RawFd>> = Mutex::new(BTreeSet::new());
+
+/// Calls `visit` for each descriptor that a port polls, unless the lock is held until `deadline`.
+pub(crate) fn for_each_selected(deadline: Instant, visit: impl FnMut(RawFd)) {
+    if let Some(selected) = SELECTED.try_lock_until(deadline) {
+        selected.iter().copied().for_each(visit);
+    }
+}
 
 fn erts() -> &'static Functions {
     FUNCTIONS.get().expect("set before the driver is added")
@@ -263,6 +275,8 @@ unsafe extern "C" fn control(
 }
 
 unsafe extern "C" fn stop_select(descriptor: isize, _reserved: Pointer) {
+    let mut selected = SELECTED.lock();
+    selected.remove(&(descriptor as RawFd));
     // SAFETY: `Port::select` gave up this descriptor, and ERTS returns it once.
     drop(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) });
 }
@@ -309,6 +323,7 @@ impl Port {
     /// Makes ERTS call [`Controller::handle_input`] while the descriptor is readable.
     pub(crate) fn select(&self, descriptor: OwnedFd) -> Option<Selected> {
         let raw = descriptor.into_raw_fd();
+        SELECTED.lock().insert(raw);
         // SAFETY: see the type. The descriptor stays open until `stop_select`.
         unsafe {
             if (erts().driver_select)(self.0, raw as isize, READ_AND_USE, 1) == 0 {

@@ -20,8 +20,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit};
@@ -143,6 +145,15 @@ impl Paths {
     /// The socket that all links begin with.
     pub(crate) fn main(&self) -> &Arc<UdpIo> {
         &self.main
+    }
+
+    /// Calls `visit` for each socket. Skips the additional ones if their lock is held until `deadline`.
+    pub(crate) fn for_each_socket(&self, deadline: Instant, visit: impl Fn(BorrowedFd<'_>)) {
+        visit(self.main.descriptor());
+        if let Some(table) = self.table.try_lock_until(deadline) {
+            let extra = table.extra_sockets.values();
+            extra.for_each(|extra| visit(extra.udp.descriptor()));
+        }
     }
 
     /// The closed-port reports, if `icmp_hints` is on.

@@ -142,6 +142,10 @@ impl UdpIo {
         register(self.io.as_fd(), Interest::READABLE | Interest::ERROR)
     }
 
+    pub(crate) fn descriptor(&self) -> BorrowedFd<'_> {
+        self.io.as_fd()
+    }
+
     /// Another descriptor of the socket.
     pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
         self.io.as_fd().try_clone_to_owned()
