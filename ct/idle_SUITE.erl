@@ -22,6 +22,7 @@
     a_scope_of_pg_keeps_the_channel/1,
     the_minimum_age_of_both_ends_applies/1,
     both_ends_may_ask_at_once/1,
+    a_message_that_is_lost_in_a_close_is_logged/1,
     closes_race_with_messages_from_both_sides/1
 ]).
 %% Cases with their own nodes
@@ -55,12 +56,14 @@ groups() ->
             a_scope_of_pg_keeps_the_channel,
             the_minimum_age_of_both_ends_applies,
             both_ends_may_ask_at_once,
+            a_message_that_is_lost_in_a_close_is_logged,
             closes_race_with_messages_from_both_sides
         ]},
         {process_controller, [], [
             an_idle_channel_is_closed_by_agreement,
             a_link_keeps_the_channel,
             both_ends_may_ask_at_once,
+            a_message_that_is_lost_in_a_close_is_logged,
             closes_race_with_messages_from_both_sides
         ]},
         {more, [], [
@@ -180,9 +183,15 @@ was_asked() ->
 %% One end is configured to keep the channel longer.
 the_minimum_age_of_both_ends_applies(Config) ->
     [A, B] = ?config(nodes, Config),
-    ok = cluster:call(B, application, set_env, [barrel_p2p, dist_gc_min_age_ms, 3600000]),
-    ok = await_both_old(A, B),
-    ok = request_close(A, B),
+    _ = [
+        begin
+            ok = cluster:call(B, application, set_env, [barrel_p2p, dist_gc_min_age_ms, MinAge]),
+            ?assertEqual(MinAge, cluster:call(B, barrel_p2p_config, get, [dist_gc_min_age_ms])),
+            ok = await_both_old(A, B),
+            ok = request_close(A, B)
+        end
+     || MinAge <- [3600000, infinity]
+    ],
     ?assertEqual([], [E || {nodedown, _, _} = E <- cluster:events(A) ++ cluster:events(B)]),
     ok = cluster:call(B, application, set_env, [barrel_p2p, dist_gc_min_age_ms, ?OLD]),
     %% the refused request does not block the next one
@@ -205,6 +214,42 @@ both_ends_may_ask_at_once(Config) ->
         end
      || _ <- lists:seq(1, prove:rounds(10, 200))
     ].
+
+%% The output processes are suspended in turn, so that the message is sent between `commit' and FIN.
+a_message_that_is_lost_in_a_close_is_logged(Config) ->
+    [A, B] = ?config(nodes, Config),
+    IsLoss = cluster:has_text(["a message was lost", atom_to_list(B), "dist_gc_min_age_ms"]),
+    ok = await_both_old(A, B),
+    ?assertEqual([], lists:filter(IsLoss, cluster:logs(A))),
+    ok = cluster:call(B, sys, suspend, [barrel_p2p_dist_gc]),
+    ok = cluster:run(A, fun() -> await_idle_event({collect, '_'}, fun barrel_p2p_dist_gc:sweep_now/0) end),
+    HoldsA = cluster:run(A, fun suspend_output/0),
+    ok = cluster:run(B, fun() -> await_idle_event({checked, '_', unused}, fun() -> sys:resume(barrel_p2p_dist_gc) end) end),
+    HoldsB = cluster:run(B, fun suspend_output/0),
+    late = cluster:run(A, fun() -> ok = await_idle_event({word, '_', '_'}, fun() -> exit(HoldsA, kill) end), {absent, B} ! late end),
+    true = cluster:call(B, erlang, exit, [HoldsB, kill]),
+    ?assertEqual(idle, cluster:await_nodedown(A, B, ?SOON)),
+    ?assertEqual(idle, cluster:await_nodedown(B, A, ?SOON)),
+    ?assertMatch(#{level := warning}, cluster:await_log(A, IsLoss, ?SOON)).
+
+%% Calls `Action', and waits until the only output process of this node has handled an event of this pattern.
+await_idle_event(Pattern, Action) ->
+    [{_, Output}] = barrel_p2p_dist_ctrl:outputs(),
+    1 = erlang:trace_pattern({barrel_p2p_dist_idle, handle_event, 3}, [{[Pattern, '_', '_'], [], [{return_trace}]}], []),
+    1 = erlang:trace(Output, true, [call]),
+    _ = Action(),
+    receive
+        {trace, Output, return_from, _, _} -> 1 = erlang:trace(Output, false, [call])
+    end,
+    ok.
+
+%% The output process stays suspended until the returned process exits.
+suspend_output() ->
+    {Caller, [{_, Output}]} = {self(), barrel_p2p_dist_ctrl:outputs()},
+    Holder = spawn(fun() -> Caller ! {self(), erlang:suspend_process(Output)}, timer:sleep(infinity) end),
+    receive
+        {Holder, true} -> Holder
+    end.
 
 %% In each round each side sends one message at a random moment around the close. A message may be lost if it enters
 %% the ERTS queue of the requesting side during the round trip between the last check of that queue and the close. No

@@ -117,7 +117,7 @@ schema() ->
             "this node is registered with the epmd daemon; auto: where the epmd module is OTP's"},
         %% Dist channels
         {dist_gc_sweep_period_ms, ms(), 60000, "milliseconds between sweeps"},
-        {dist_gc_min_age_ms, ms(), 300000, "silence after which a dist channel may be closed"},
+        {dist_gc_min_age_ms, {or_infinity, ms()}, 300000, "silence after which a dist channel may be closed"},
         %% Services
         {name_conflict, conflict_mode, keep, "which process keeps a via name that two nodes hold"},
         %% Placement. The partitions of a node must fit one entry of the registry.

@@ -17,6 +17,7 @@
 -type type() ::
     boolean
     | {integer, Min :: integer(), Max :: integer()}
+    | {or_infinity, type()}
     | {one_of, [atom()]}
     | listen_port
     | listen_ip
@@ -40,6 +41,13 @@ check({integer, Min, Max}, Value) when is_integer(Value), Value >= Min, Value =<
     {ok, Value};
 check({integer, Min, Max}, _) ->
     {error, io_lib:format("an integer from ~w to ~w", [Min, Max])};
+check({or_infinity, _Type}, infinity) ->
+    {ok, infinity};
+check({or_infinity, Type}, Value) ->
+    case check(Type, Value) of
+        {ok, _} = Ok -> Ok;
+        {error, Allowed} -> {error, [Allowed, ", or infinity"]}
+    end;
 check({one_of, Allowed}, Value) ->
     case lists:member(Value, Allowed) of
         true -> {ok, Value};

@@ -145,7 +145,7 @@ usage(false) -> in_use.
 
 idle_channels() ->
     MinAge = barrel_p2p_config:get(dist_gc_min_age_ms),
-    [Channel || #{silent_ms := Silent} = Channel <- barrel_p2p_dist_ctrl:channels(), Silent >= MinAge].
+    [Channel || #{silent_ms := Silent} = Channel <- barrel_p2p_dist_ctrl:channels(), MinAge =/= infinity, Silent >= MinAge].
 
 settings() ->
     #{

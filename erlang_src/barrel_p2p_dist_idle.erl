@@ -23,7 +23,7 @@
 -module(barrel_p2p_dist_idle).
 
 %% API
--export([is_supported/1, new/3, handle_event/3]).
+-export([is_supported/1, new/3, handle_event/3, report_loss/1]).
 
 -export_type([state/0, event/0]).
 
@@ -77,6 +77,15 @@ handle_event(Event, Counts, State) ->
         #state{phase = {committed, _}} = Next -> {committed, Next};
         Next -> {open, Next}
     end.
+
+%% @doc Logs a warning if ERTS holds packets, which the exit of the caller will discard. The closing end calls it after FIN.
+-spec report_loss(state()) -> ok.
+report_loss(#state{node = Node, handle = DHandle}) ->
+    Fields = #{peer => Node, remedy => "set dist_gc_min_age_ms to infinity, or monitor a process of the peer"},
+    %% Another process logs, because further messages are lost until the caller exits.
+    _ = barrel_p2p_dist_ctrl:has_pending(DHandle) andalso
+        spawn(barrel_p2p_log, report, [warning, "a message was lost, because it was sent while its idle channel closed", Fields]),
+    ok.
 
 %%%===================================================================
 %%% Internal

@@ -125,6 +125,7 @@ loop(#state{port = Port, stream = Stream, phase = Phase} = State) ->
             ok = command(Port, ?WAKE),
             loop(State);
         finished when Phase =:= committed ->
+            ok = barrel_p2p_dist_idle:report_loss(State#state.idle),
             exit(idle);
         End when End =:= finished; End =:= failed ->
             exit(connection_closed);

@@ -154,15 +154,18 @@ output_idle_event(Event, #output{stats = Stats, idle = Idle} = Output) ->
 %% Packets stay in ERTS until the peer has decided.
 output_committed(#output{stream = Stream} = Output) ->
     receive
-        {barrel_p2p, Stream, {closed, _Reason}} -> exit(committed_reason(await_input_end()));
-        {input_ended, Reason} -> exit(committed_reason(Reason));
+        {barrel_p2p, Stream, {closed, _Reason}} -> exit(committed_reason(await_input_end(), Output));
+        {input_ended, Reason} -> exit(committed_reason(Reason, Output));
         net_kernel_terminated -> exit(net_kernel_terminated);
         {word, _, _} = Event -> output_idle_event(Event, Output);
         {commit_timeout, _} = Event -> output_idle_event(Event, Output)
     end.
 
-committed_reason(finished) -> idle;
-committed_reason(_Reason) -> connection_closed.
+committed_reason(finished, #output{idle = Idle}) ->
+    ok = barrel_p2p_dist_idle:report_loss(Idle),
+    idle;
+committed_reason(_Reason, _Output) ->
+    connection_closed.
 
 gather(_DHandle, Packets, Size) when Size >= ?SEND_BATCH_BYTES ->
     {more, lists:reverse(Packets)};
