@@ -1,9 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Compatibility with the earlier release: its data opens, its API exists, and its nodes work with current ones. The
-%%% group `released' needs a build of the release, which `make compat' creates and passes in BARREL_P2P_RELEASED.
-%%% Without it the group is skipped.
+%%% Compatibility with the earlier releases: their data opens, their API exists, and their nodes work with current ones.
+%%%
+%%% Each release has a group and a data directory, both named by its commit. Most cases need a build of the release, which
+%%% `make compat' creates and passes in BARREL_P2P_RELEASED_<commit>. Without it they are skipped.
 -module(compat_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -11,14 +12,20 @@
 
 %% common_test
 -export([
-    suite/0, all/0, groups/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2
+    suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2
 ]).
 %% Cases
 -export([
     released_data_opens_with_its_contents/1,
+    released_pin_records_reminders_and_fences_open/1,
     released_functions_keys_metrics_and_commands_exist/1,
     public_functions_return_the_same_as_in_the_release/1,
     both_versions_form_one_cluster/1,
+    a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
+    a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
+    a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
+    a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
+    both_versions_share_groups_leaders_partitions_and_reminders/1,
     both_versions_see_a_key_that_they_encode_differently/1,
     groups_work_across_released_nodes_and_are_invisible_there/1,
     coordination_works_across_a_released_node_that_takes_no_part/1,
@@ -33,43 +40,68 @@
 
 -define(WAIT_MS, 30000).
 -define(COOKIE, "released_fixture_cookie").
+%% The cases that need no build of a release.
+-define(WITHOUT_BUILD, [
+    released_data_opens_with_its_contents,
+    released_pin_records_reminders_and_fences_open,
+    released_functions_keys_metrics_and_commands_exist
+]).
+%% Long enough for a sender to fill all windows.
+-define(BLOCKED_MS, 5000).
+%% Eight times the default `receive_window'. A sender of bulk passes that in a fraction of a second.
+-define(MAX_GROWTH, (64 bsl 20)).
 
 suite() ->
     [{timetrap, {minutes, 10}}].
 
 all() ->
-    [
-        released_data_opens_with_its_contents,
-        released_functions_keys_metrics_and_commands_exist,
-        {group, released}
-    ].
+    [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
+    Common = [
+        released_data_opens_with_its_contents,
+        released_functions_keys_metrics_and_commands_exist,
+        public_functions_return_the_same_as_in_the_release,
+        both_versions_form_one_cluster,
+        a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
+        a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
+        a_blocked_receiver_loses_no_bulk_of_a_released_sender,
+        a_released_receiver_gets_bulk_and_mixed_messages_in_order,
+        a_node_is_upgraded_in_place,
+        a_downgrade_keeps_the_key_maps_and_reminders,
+        each_tool_version_works_with_each_node_version
+    ],
     [
-        {released, [], [
-            public_functions_return_the_same_as_in_the_release,
-            both_versions_form_one_cluster,
+        {release_3a7d25a, [], Common ++ [
             both_versions_see_a_key_that_they_encode_differently,
             groups_work_across_released_nodes_and_are_invisible_there,
             coordination_works_across_a_released_node_that_takes_no_part,
             a_via_name_of_a_released_node_takes_no_part_in_a_conflict,
-            a_node_is_upgraded_in_place,
-            a_downgrade_keeps_the_key_maps_and_reminders,
-            a_late_key_directory_is_accepted_by_a_released_node,
-            each_tool_version_works_with_each_node_version
+            a_late_key_directory_is_accepted_by_a_released_node
+        ]},
+        {release_84335d5, [], Common ++ [
+            released_pin_records_reminders_and_fences_open,
+            both_versions_share_groups_leaders_partitions_and_reminders
         ]}
     ].
 
-init_per_suite(Config) ->
-    {ok, Api} = file:consult(filename:join(?config(data_dir, Config), "api.eterm")),
-    [{api, maps:from_list(Api)}, {released, os:getenv("BARREL_P2P_RELEASED")} | Config].
+init_per_group(Group, Config) ->
+    "release_" ++ Release = atom_to_list(Group),
+    Dir = filename:join(?config(data_dir, Config), Release),
+    {ok, Api} = file:consult(filename:join(Dir, "api.eterm")),
+    [
+        {release, Release},
+        {api, maps:from_list(Api)},
+        {archive, filename:join(Dir, "data.tgz")},
+        {released, os:getenv("BARREL_P2P_RELEASED_" ++ Release)}
+        | Config
+    ].
 
-end_per_suite(_Config) ->
+end_per_group(_Group, _Config) ->
     ok.
 
 init_per_testcase(Case, Config) ->
-    {released, _, Cases} = lists:keyfind(released, 1, groups()),
-    case lists:member(Case, Cases) andalso ?config(released, Config) =:= false of
+    case ?config(released, Config) =:= false andalso not lists:member(Case, ?WITHOUT_BUILD) of
         true -> {skip, "run by `make compat'"};
         false -> [{cluster, cluster:new(Config)} | Config]
     end.
@@ -83,9 +115,7 @@ end_per_testcase(_Case, Config) ->
 
 released_data_opens_with_its_contents(Config) ->
     Cluster = ?config(cluster, Config),
-    Archive = filename:join(?config(data_dir, Config), "data.tgz"),
-    Unpacked = cluster:dir(Cluster),
-    {0, _} = test_os:command(["tar", "-xzf", Archive, "-C", Unpacked, "--strip-components=1"], []),
+    Unpacked = unpack_data(Config),
     File = fun(Node, Name) ->
         {ok, Bytes} = file:read_file(filename:join([Unpacked, "data", Node, "keys", Name])),
         Bytes
@@ -118,6 +148,36 @@ released_data_opens_with_its_contents(Config) ->
     Again = cluster:restart(Cluster, Keeper),
     ?assertEqual(length(prices()) - 1, length(cluster:call(Again, barrel_p2p, map_keys, [prices]))).
 
+released_pin_records_reminders_and_fences_open(Config) ->
+    _ = unpack_data(Config),
+    Options = #{longnames => true, cookie => ?COOKIE, start_app => true},
+    %% one node at a time, so that each shows only its own files
+    Records = fun(Node) ->
+        [maps:with([name, origin, added_at, last_seen], Pin) || Pin <- cluster:call(Node, barrel_p2p_dist_keys, list_pins, [])]
+    end,
+    Other = cluster:start(?config(cluster, Config), other, Options),
+    ?assertEqual([#{name => <<"keeper@127.0.0.1">>, origin => tofu, added_at => 1798314080, last_seen => 1798314080}], Records(Other)),
+    ok = cluster:stop(Other, init_stop),
+    Keeper = cluster:start(?config(cluster, Config), keeper, Options),
+    ?assertEqual([#{name => <<"other@127.0.0.1">>, origin => tofu, added_at => 1798314071, last_seen => 1798314071}], Records(Keeper)),
+    %% a node opens its reminders at the first write or subscription
+    ok = cluster:call(Keeper, barrel_p2p, cancel_reminder, [absent]),
+    Invoices = [{{invoice, I}, 4102444800000 + I, #{amount => I}} || I <- lists:seq(11, 40)],
+    Reminders = fun() -> [{Key, At, Payload} || #{key := Key, at := At, payload := Payload} <- barrel_p2p_reminder:list(100)] end,
+    cluster:await_equal(Keeper, Reminders, [{<<"overdue">>, 1000, late} | Invoices], ?WAIT_MS),
+    ?assertMatch({barrel_p2p_reminder, <<"overdue">>, late, _}, cluster:run(Keeper, fun() ->
+        ok = barrel_p2p:subscribe_reminders(),
+        receive Fired -> Fired after ?WAIT_MS -> timeout end
+    end)),
+    cluster:await_equal(Keeper, Reminders, Invoices, ?WAIT_MS),
+    %% the clock alone would give a greater fence, so the stored one is read too
+    Stored = 117854311388872704,
+    ?assertMatch({{reply, {ok, Stored}}, _, _}, cluster:run(Keeper, fun() ->
+        gen_server:receive_response(barrel_p2p_fences:request(0, read, gen_server:reqids_new()), ?WAIT_MS, true)
+    end)),
+    _ = cluster:start_candidate(Keeper, importer, #{}),
+    ?assertMatch({ok, Fence} when Fence > Stored, cluster:await(Keeper, {barrel_p2p, fence, [importer]}, ?WAIT_MS)).
+
 released_functions_keys_metrics_and_commands_exist(Config) ->
     #{functions := Modules, keys := Keys, metrics := Metrics, commands := Commands} = ?config(api, Config),
     ?assertEqual([], [
@@ -130,7 +190,7 @@ released_functions_keys_metrics_and_commands_exist(Config) ->
     Defaults = barrel_p2p_config:defaults(),
     %% The windows are upper limits, which a link uses only on a long path.
     ?assertEqual(
-        [{receive_window, {ok, 8388608}}, {send_window, {ok, 8388608}}],
+        [{Key, {ok, 8388608}} || ?config(release, Config) =:= "3a7d25a", Key <- [receive_window, send_window]],
         lists:sort([{Key, Found} || {Key, Default} <- Keys, Found <- [maps:find(Key, Defaults)], Found =/= {ok, Default}])
     ),
     Names = [element(1, Metric) || Metric <- barrel_p2p_metrics:catalogue()],
@@ -138,21 +198,28 @@ released_functions_keys_metrics_and_commands_exist(Config) ->
     Table = [{element(1, Command), element(2, Command)} || Command <- barrel_p2p_admin_commands:table()],
     ?assertEqual([], [
         Command
-     || {Name, Arguments} = Command <- Commands, not accepts_arguments(string:lexemes(Arguments, " "), lists:keyfind(Name, 1, Table))
+     || {Name, Arguments} = Command <- Commands, not accepts_arguments(words(Arguments), lists:keyfind(Name, 1, Table))
     ]).
 
-%% Whether a command still takes these arguments; further ones must be optional, as flags are.
+%% Whether a command still takes these arguments and options; further ones must be optional.
 accepts_arguments(_Released, false) ->
     false;
 accepts_arguments(Released, {_Name, Arguments}) ->
-    Current = [
-        case Argument of
-            {optional, Word} -> "[" ++ string:uppercase(atom_to_list(Word)) ++ "]";
-            Word -> string:uppercase(atom_to_list(Word))
-        end
-     || Argument <- Arguments, not is_tuple(Argument) orelse element(1, Argument) =/= flag
-    ],
-    lists:prefix(Released, Current) andalso lists:all(fun(Word) -> hd(Word) =:= $[ end, lists:nthtail(length(Released), Current)).
+    {Options, Positional} = lists:partition(fun(Word) -> lists:prefix("[--", Word) end, Released),
+    {CurrentOptions, Current} = lists:partition(fun(Word) -> lists:prefix("[--", Word) end, lists:map(fun usage/1, Arguments)),
+    Options -- CurrentOptions =:= [] andalso lists:prefix(Positional, Current) andalso
+        lists:all(fun(Word) -> hd(Word) =:= $[ end, lists:nthtail(length(Positional), Current)).
+
+words(Arguments) ->
+    [Word || Word <- re:split(Arguments, " (?!N\\])", [{return, list}]), Word =/= ""].
+
+usage({optional, Word}) -> "[" ++ usage(Word) ++ "]";
+usage({flag, Word}) -> "[--" ++ option_name(Word) ++ "]";
+usage({number, Word}) -> "[--" ++ option_name(Word) ++ " N]";
+usage(Word) -> string:uppercase(atom_to_list(Word)).
+
+option_name(Word) ->
+    lists:flatten(string:replace(atom_to_list(Word), "_", "-", all)).
 
 %%%===================================================================
 %%% Cases with nodes of the release
@@ -164,7 +231,7 @@ public_functions_return_the_same_as_in_the_release(Config) ->
         begin
             Cluster = cluster:new(Config, Prefix),
             [A, B] = [cluster:start(Cluster, Name, Options) || Name <- [a, b]],
-            Calls = cluster:run(A, fun public_calls:run/1, [B]),
+            Calls = cluster:run(A, fun public_calls:run/2, [B, ?config(release, Config)]),
             ok = cluster:stop(Cluster),
             Calls
         end
@@ -232,6 +299,91 @@ both_versions_form_one_cluster(Config) ->
     ok = cluster:stop(O2, init_stop),
     ok = cluster:stop(N2, init_stop),
     await_members([O1, N1]).
+
+a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender(Config) ->
+    send_to_blocked_receiver(Config, mixed).
+
+a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender(Config) ->
+    send_to_blocked_receiver(Config, tiny).
+
+a_blocked_receiver_loses_no_bulk_of_a_released_sender(Config) ->
+    send_to_blocked_receiver(Config, bulk).
+
+send_to_blocked_receiver(Config, Kind) ->
+    [Old, New] = start_pair(Config),
+    _ = cluster:call(New, erts_debug, set_internal_state, [available_internal_state, true]),
+    Receiver = cluster:call(New, compat_traffic, start_receiver, [Kind]),
+    Before = resident(New),
+    Sender = cluster:call(Old, compat_traffic, start_sender, [Kind, Receiver]),
+    {_, Blocked} = spawn_monitor(cluster, call, [New, erts_debug, set_internal_state, [block, ?BLOCKED_MS]]),
+    Growth = await_peak(New, Blocked, Before) - Before,
+    Sent = cluster:call(Old, compat_traffic, stop_sender, [Sender]),
+    assert_delivered(Old, New, Receiver, Sent),
+    ?assert(Growth < ?MAX_GROWTH, Growth),
+    {comment, io_lib:format("~b messages; the receiver grew by ~b kB", [Sent, Growth div 1000])}.
+
+a_released_receiver_gets_bulk_and_mixed_messages_in_order(Config) ->
+    [Old, New] = start_pair(Config),
+    lists:foreach(
+        fun({Kind, Count}) ->
+            Receiver = cluster:call(Old, compat_traffic, start_receiver, [Kind]),
+            ok = cluster:call(New, compat_traffic, send, [Kind, Receiver, Count]),
+            assert_delivered(New, Old, Receiver, Count)
+        end,
+        [{bulk, 1000}, {mixed, 20000}, {tiny, 20000}]
+    ).
+
+%% Each part runs in both directions.
+both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
+    [Old, New] = Nodes = start_pair(Config),
+    AwaitAll = fun(Read, Expected) -> [cluster:await_equal(Node, Read, Expected, ?WAIT_MS) || Node <- Nodes] end,
+    AwaitMessage = fun(Pid, Matches) ->
+        cluster:await(node(Pid), fun() -> lists:any(Matches, element(2, process_info(Pid, messages))) end, ?WAIT_MS)
+    end,
+    [OnOld, OnNew] = Pids = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Nodes],
+    Directions = [{Old, OnNew}, {New, OnOld}],
+    %% groups
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- Nodes],
+    _ = [ok = cluster:call(node(Pid), barrel_p2p_pg, join, [group, Pid]) || Pid <- Pids],
+    AwaitAll(fun() -> lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(group)]) end, lists:sort(Nodes)),
+    _ = [
+        begin
+            ok = cluster:call(From, barrel_p2p_pg, publish, [pg, group, {From, Via}, #{via => Via}]),
+            AwaitMessage(Pid, fun(Message) -> Message =:= {From, Via} end)
+        end
+     || {From, Pid} <- Directions, Via <- [direct, tree]
+    ],
+    %% placement
+    AwaitAll(fun() -> lists:sort(maps:get(participants, barrel_p2p_shard:info())) end, lists:sort(Nodes)),
+    Keys = lists:seq(1, 1000),
+    AwaitAll(fun() -> lists:all(fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end, Keys) end, true),
+    Places = fun() -> [{barrel_p2p:place(Key), Key} || Key <- Keys] end,
+    AwaitAll(Places, cluster:run(Old, Places)),
+    %% reminders, which each node sets for the other one
+    _ = [ok = cluster:call(node(Pid), barrel_p2p, subscribe_reminders, [Pid]) || Pid <- Pids],
+    _ = [
+        begin
+            Key = proplists:get_value(node(Pid), cluster:run(From, Places)),
+            ok = cluster:call(From, barrel_p2p, remind_after, [Key, 0, From]),
+            AwaitMessage(Pid, fun({barrel_p2p_reminder, K, Payload, _}) -> {K, Payload} =:= {Key, From}; (_) -> false end)
+        end
+     || {From, Pid} <- Directions
+    ],
+    AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
+    %% leadership, for which the other version must grant a lease
+    _ = [
+        begin
+            {Leader, _} = cluster:start_candidate(First, First, #{quorum => 2}),
+            AwaitAll(fun() -> barrel_p2p:leader(First) end, {ok, First, Leader}),
+            {ok, Fence} = cluster:call(First, barrel_p2p, fence, [First]),
+            {Successor, _} = cluster:start_candidate(Second, First, #{quorum => 2}),
+            ok = cluster:call(First, barrel_p2p, resign, [First]),
+            AwaitAll(fun() -> barrel_p2p:leader(First) end, {ok, Second, Successor}),
+            ?assertMatch({ok, Next} when Next > Fence, cluster:call(Second, barrel_p2p, fence, [First]))
+        end
+     || {First, Second} <- [{Old, New}, {New, Old}]
+    ],
+    ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
 
 %% On OTP 26 and newer the release encodes some map keys in another order. This case forces that order.
 both_versions_see_a_key_that_they_encode_differently(Config) ->
@@ -467,7 +619,9 @@ each_tool_version_works_with_each_node_version(Config) ->
     _ = [cluster:run(Node, fun ?MODULE:squares/0) || Node <- [A, B]],
     _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- [A, B]],
     _ = [cluster:await(Node, fun() -> length(barrel_p2p:list_services()) =:= 2 end, ?WAIT_MS) || Node <- [A, B]],
-    Commands = ["status", "members", "views", "services", "maps", "streams", "trust list", "identity show"],
+    #{commands := Offered} = ?config(api, Config),
+    Reading = ["status", "members", "views", "services", "groups", "leaders", "reminders", "maps", "streams", "trust list", "identity show"],
+    Commands = [Command || Command <- Reading, lists:keymember(Command, 1, Offered)],
     Fields = fun(Tool, Node, Command) ->
         Words = string:lexemes(Command, " ") ++ ["--json", "--node", atom_to_list(Node)],
         {0, Output} = test_os:command(["escript", Tool | Words], [{"XDG_RUNTIME_DIR", Runtime}]),
@@ -491,6 +645,43 @@ old(Config) ->
 
 new() ->
     #{longnames => true, start_app => true}.
+
+%% Returns the directory that holds `data'.
+unpack_data(Config) ->
+    Dir = cluster:dir(?config(cluster, Config)),
+    {0, _} = test_os:command(["tar", "-xzf", ?config(archive, Config), "-C", Dir, "--strip-components=1"], []),
+    Dir.
+
+%% Starts a released and a current member that have a channel and the map `shared'.
+start_pair(Config) ->
+    [Old, New] = Nodes = [cluster:start(?config(cluster, Config), Name, Options) || {Name, Options} <- [{old, old(Config)}, {new, new()}]],
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    await_members(Nodes),
+    ok = cluster:connect(Old, New),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- Nodes],
+    Nodes.
+
+%% All messages have arrived in order over one channel, and gossip flows in both directions.
+assert_delivered(From, To, Receiver, Count) ->
+    Received = cluster:call(From, compat_traffic, stop_receiver, [Receiver]),
+    ?assertEqual([], [Event || Node <- [From, To], {nodedown, _, _} = Event <- cluster:events(Node)]),
+    ?assertEqual({in_order, Count}, Received),
+    Marker = make_ref(),
+    _ = [ok = cluster:call(Node, barrel_p2p, map_put, [shared, Node, Marker]) || Node <- [From, To]],
+    _ = [cluster:await_equal(Node, {barrel_p2p, map_get, [shared, Writer]}, {ok, Marker}, ?WAIT_MS) || {Node, Writer} <- [{From, To}, {To, From}]],
+    ok.
+
+%% Returns the highest resident memory of a node until the monitored process has ended.
+await_peak(Node, Monitor, Peak) ->
+    Sample = resident(Node),
+    receive
+        {'DOWN', Monitor, process, _, Reason} -> normal = Reason, Peak
+    after 100 -> await_peak(Node, Monitor, max(Peak, Sample))
+    end.
+
+%% In bytes. Read from outside, because the node may be blocked.
+resident(Node) ->
+    1024 * list_to_integer(string:trim(test_os:command(["ps", "-o", "rss=", "-p", cluster:os_pid(Node)]))).
 
 %% Starts two current nodes that cannot reach each other.
 start_apart(Cluster) ->

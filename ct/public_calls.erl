@@ -5,31 +5,23 @@
 %%% compared.
 -module(public_calls).
 
--export([run/1, differences/2]).
+-export([run/2, differences/2]).
+%% The start function of a child
+-export([start_child/1]).
 %% Callbacks of barrel_p2p_replica
 -export([replica_merge_delta/2, replica_apply_full_sync/2, replica_full_sync_snapshot/1, replica_remove_node/2]).
 
 -define(WAIT_MS, 30000).
 -define(CALLS, {?MODULE, calls}).
 
-%% @doc Makes the calls on this node and returns them in order. `Other' is an otherwise idle node, which this one
-%% joins.
-run(Other) ->
+%% @doc Makes the calls that `Release' offers on this node and returns them in order. `Other' is an otherwise idle node,
+%% which this one joins.
+run(Other, Release) ->
     _ = put(?CALLS, []),
-    lists:foreach(fun(Part) -> Part(Other) end, [
-        fun clock/1,
-        fun members/1,
-        fun services/1,
-        fun maps/1,
-        fun replica/1,
-        fun broadcasts/1,
-        fun streams/1,
-        fun metrics/1,
-        fun keys/1,
-        fun identity/1,
-        fun leave/1,
-        fun test_cluster/1
-    ]),
+    First = [fun clock/1, fun members/1, fun services/1, fun maps/1, fun replica/1, fun broadcasts/1, fun streams/1, fun metrics/1, fun keys/1],
+    Second = [fun groups/1, fun leaders/1, fun placement/1, fun reminders/1, fun discovery/1, fun operation/1],
+    Last = [fun identity/1, fun leave/1, fun test_cluster/1],
+    lists:foreach(fun(Part) -> Part(Other) end, First ++ [Part || Release =/= "3a7d25a", Part <- Second] ++ Last),
     lists:reverse(erase(?CALLS)).
 
 %% @doc Returns the calls whose result lacks something that `Old' has. `New' may have more, such as extra map keys.
@@ -231,6 +223,147 @@ keys(Other) ->
     strict = call(barrel_p2p_dist_keys, get_trust_mode, []),
     ok = call(barrel_p2p_dist_keys, set_trust_mode, [tofu]).
 
+groups(_) ->
+    {error, not_started} = call(barrel_p2p_pg, publish, [absent, group, news]),
+    {ok, _} = call(barrel_p2p_pg, start_link, []),
+    {ok, _} = call(barrel_p2p_pg, start_link, [linked]),
+    {ok, _} = call(barrel_p2p_pg, start, [scope]),
+    {error, {already_started, _}} = call(barrel_p2p_pg, start, [scope]),
+    %% each function of the default scope, and then of a named one
+    lists:foreach(
+        fun(Scope) ->
+            {OfScope, _} = call(barrel_p2p_pg, monitor_scope, Scope),
+            ok = call(barrel_p2p_pg, join, Scope ++ [group, self()]),
+            message(OfScope, joined),
+            ok = call(barrel_p2p_pg, demonitor, Scope ++ [OfScope]),
+            {OfGroup, [_]} = call(barrel_p2p_pg, monitor, Scope ++ [group]),
+            [[_] = call(barrel_p2p_pg, Function, Scope ++ [group]) || Function <- [get_members, get_local_members]],
+            [[group] = call(barrel_p2p_pg, Function, Scope) || Function <- [which_groups, which_local_groups]],
+            ok = call(barrel_p2p_pg, publish, Scope ++ [group, {news, 1}]),
+            message(news),
+            ok = call(barrel_p2p_pg, leave, Scope ++ [group, [self()]]),
+            message(OfGroup, left),
+            not_joined = call(barrel_p2p_pg, leave, Scope ++ [group, self()]),
+            ok = call(barrel_p2p_pg, demonitor, Scope ++ [OfGroup])
+        end,
+        [[], [scope]]
+    ),
+    ok = call(barrel_p2p, join_group, [group, self()]),
+    [_] = call(barrel_p2p, group_members, [group]),
+    ok = call(barrel_p2p, publish, [group, {news, 2}]),
+    message(news),
+    ok = call(barrel_p2p_pg, publish, [pg, group, {news, 3}, #{via => tree}]),
+    message(news),
+    ok = call(barrel_p2p, leave_group, [group, self()]).
+
+leaders(_) ->
+    %% The first role depends on the time since the join.
+    Lead = fun(Module, Arguments) ->
+        {ok, _} = apply(Module, lead, Arguments),
+        {ok, _} = cluster:poll({Module, fence, [job]}, ?WAIT_MS, 10),
+        {error, _} = call(Module, lead, Arguments),
+        {ok, _, _} = call(Module, leader, [job]),
+        true = call(Module, is_leader, [job]),
+        {ok, _} = call(Module, fence, [job]),
+        [_] = call(barrel_p2p_leader, list, []),
+        ok = call(Module, resign, [job]),
+        {error, no_leader} = call(Module, leader, [none]),
+        {error, not_leader} = call(Module, fence, [none])
+    end,
+    Lead(barrel_p2p, [job]),
+    Lead(barrel_p2p, [job, #{priority => 1}]),
+    Lead(barrel_p2p_leader, [job, #{quorum => 2}]),
+    Options = #{name => single, start => {?MODULE, start_child, [single]}},
+    _ = call(barrel_p2p_singleton, child_spec, [Options]),
+    {error, {missing_option, start}} = call(barrel_p2p_singleton, start_link, [#{name => single}]),
+    {ok, Singleton} = call(barrel_p2p_singleton, start_link, [Options]),
+    true = cluster:poll(fun() -> is_pid(barrel_p2p_singleton:whereis(single)) end, ?WAIT_MS, 10),
+    true = is_pid(call(barrel_p2p_singleton, whereis, [single])),
+    undefined = call(barrel_p2p_singleton, whereis, [none]),
+    ok = gen_server:stop(Singleton).
+
+placement(_) ->
+    Key = own_key(),
+    [
+        begin
+            _ = call(Module, place, [Key]),
+            [_, _] = call(Module, owners, [Key, 3]),
+            _ = call(Module, partition, [Key]),
+            true = call(Module, is_owner, [Key])
+        end
+     || Module <- [barrel_p2p, barrel_p2p_shard]
+    ],
+    ok = call(barrel_p2p, subscribe_shard, []),
+    message(barrel_p2p_shard),
+    ok = call(barrel_p2p, unsubscribe_shard, []),
+    [ok = call(barrel_p2p, Function, [self()]) || Function <- [subscribe_shard, unsubscribe_shard]],
+    [ok = call(barrel_p2p_shard, Function, [self()]) || Function <- [subscribe, unsubscribe]],
+    _ = call(barrel_p2p_shard, info, []),
+    Options = #{start => {?MODULE, start_child, []}},
+    _ = call(barrel_p2p_shard_children, child_spec, [Options]),
+    {ok, Children} = call(barrel_p2p_shard_children, start_link, [Options]),
+    true = cluster:poll(fun() -> barrel_p2p_shard_children:which_children(Children) =/= [] end, ?WAIT_MS, 10),
+    [_ | _] = call(barrel_p2p_shard_children, which_children, [Children]),
+    ok = gen_server:stop(Children).
+
+%% Waits until both nodes take part, and returns a key that this one holds.
+own_key() ->
+    true = cluster:poll(fun() -> length(barrel_p2p:owners(key, 2)) =:= 2 end, ?WAIT_MS, 10),
+    [Key | _] = [K || K <- lists:seq(1, 1000), barrel_p2p:place(K) =:= node()],
+    true = cluster:poll({barrel_p2p, is_owner, [Key]}, ?WAIT_MS, 10),
+    Key.
+
+start_child(_Argument) ->
+    gen_event:start_link().
+
+reminders(_) ->
+    {Key, Later} = {own_key(), erlang:system_time(millisecond) + 3600000},
+    [
+        begin
+            ok = call(Module, remind, [Key, Later, payload]),
+            ok = call(Module, remind_after, [Key, 3600000, #{amount => 1}]),
+            {error, too_large} = call(Module, remind, [large, Later, binary:copy(<<"x">>, 100000)]),
+            [_] = call(barrel_p2p_reminder, list, [10]),
+            _ = call(barrel_p2p_reminder, stats, []),
+            ok = call(Module, Cancel, [Key])
+        end
+     || {Module, Cancel} <- [{barrel_p2p, cancel_reminder}, {barrel_p2p_reminder, cancel}]
+    ],
+    ok = call(barrel_p2p, subscribe_reminders, []),
+    ok = barrel_p2p:remind_after(Key, 0, payload),
+    message(barrel_p2p_reminder),
+    ok = call(barrel_p2p, unsubscribe_reminders, []),
+    [ok = call(barrel_p2p, Function, [self()]) || Function <- [subscribe_reminders, unsubscribe_reminders]],
+    [ok = call(barrel_p2p_reminder, Function, [self()]) || Function <- [subscribe, unsubscribe]].
+
+discovery(Other) ->
+    {ok, State} = call(barrel_p2p_discovery, init, [#{}]),
+    {ok, Port} = barrel_p2p_dist:listen_port(),
+    _ = call(barrel_p2p_discovery, register, [node(), Port, State]),
+    {ok, _} = call(barrel_p2p_discovery, lookup, [Other, "127.0.0.1"]),
+    {ok, [_ | _]} = call(barrel_p2p_discovery, list_nodes, ["127.0.0.1"]).
+
+operation(Other) ->
+    [_] = call(barrel_p2p_dist_keys, list_pins, []),
+    [] = call(barrel_p2p_dist_keys, list_refused, []),
+    {ok, _} = call(barrel_p2p_dist_keys, counts, []),
+    [_] = call(barrel_p2p_dist_keys, present, []),
+    [_] = call(barrel_p2p_dist_ctrl, channels, []),
+    _ = call(barrel_p2p_text, line, ["two\nlines"]),
+    ok = call(barrel_p2p_test_node, cut, [[]]),
+    true = call(barrel_p2p, connect_node, [Other]),
+    true = call(barrel_p2p, disconnect_node, [Other]),
+    {error, up} = call(barrel_p2p, forget, [Other]),
+    {error, not_found} = call(barrel_p2p, forget, [absent@nowhere]),
+    true = cluster:poll(fun() -> barrel_p2p:ready() =:= ok end, ?WAIT_MS, 10),
+    ok = call(barrel_p2p, ready, []),
+    {ok, _} = call(barrel_p2p, drain, []),
+    {ok, _} = call(barrel_p2p, drain, [#{timeout => ?WAIT_MS}]),
+    {error, [_ | _]} = call(barrel_p2p, ready, []),
+    ok = call(barrel_p2p, undrain, []),
+    ok = call(barrel_p2p_endpoint, renew, []),
+    ok = barrel_p2p:join(Other, #{await => ?WAIT_MS}).
+
 identity(_) ->
     Dir = filename:absname("spare_keys"),
     {Public, Secret} = barrel_p2p_dist_auth:generate_keypair(),
@@ -302,9 +435,13 @@ call(Module, Function, Arguments) ->
 
 %% The next message whose first element is `Kind'.
 message(Kind) ->
+    message(Kind, Kind).
+
+%% The same, recorded under `Name'.
+message(Kind, Name) ->
     receive
-        Message when element(1, Message) =:= Kind -> record({message, Kind}, Message)
-    after ?WAIT_MS -> error({no_message, Kind})
+        Message when element(1, Message) =:= Kind -> record({message, Name}, Message)
+    after ?WAIT_MS -> error({no_message, Name})
     end.
 
 record(What, Term) ->

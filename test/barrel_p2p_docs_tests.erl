@@ -66,7 +66,7 @@ quoted_log_entries_exist_in_the_sources_test() ->
     ?assertEqual([], [Part || Part <- Parts, binary:match(Sources, list_to_binary(Part)) =:= nomatch]).
 
 the_upgrade_page_names_every_new_key_test() ->
-    {ok, Api} = file:consult(filename:join(root(), "ct/compat_SUITE_data/api.eterm")),
+    {ok, Api} = file:consult(filename:join(root(), "ct/compat_SUITE_data/3a7d25a/api.eterm")),
     Released = proplists:get_keys(proplists:get_value(keys, Api)),
     New = [atom_to_list(Key) || {Key, _, _, _} <- barrel_p2p_config:schema(), not lists:member(Key, Released)],
     ?assertEqual([], New -- matches("docs/how-to/upgrade.md", "`(\\w+)`")).
