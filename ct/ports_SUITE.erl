@@ -16,6 +16,8 @@
     a_taken_port_stops_the_boot_and_is_named/1,
     ports_stay_in_the_range_of_the_kernel_parameters/1,
     the_interface_of_the_kernel_parameter_is_used/1,
+    a_restarted_node_finds_a_contact_that_moved_before_its_stop/1,
+    a_restarted_node_discovers_a_contact_that_moved_after_its_stop/1,
     ipv6_only_nodes_connect/1
 ]).
 
@@ -29,6 +31,8 @@ all() ->
         a_taken_port_stops_the_boot_and_is_named,
         ports_stay_in_the_range_of_the_kernel_parameters,
         the_interface_of_the_kernel_parameter_is_used,
+        a_restarted_node_finds_a_contact_that_moved_before_its_stop,
+        a_restarted_node_discovers_a_contact_that_moved_after_its_stop,
         ipv6_only_nodes_connect
     ].
 
@@ -68,6 +72,43 @@ two_on_auto(C, Opts) ->
     ?assertEqual(2, length(lists:usort(Ports))),
     ok = cluster:connect(A, B),
     Ports.
+
+%% Without discovery only the saved record has the new port.
+a_restarted_node_finds_a_contact_that_moved_before_its_stop(Config) ->
+    {Restart, A, B} = start_joined(Config, [{discovery_backends, [barrel_p2p_discovery_static]}]),
+    ok = cluster:stop(A, init_stop),
+    A = Restart(a),
+    await_members([A, B]),
+    ok = cluster:stop(B, init_stop),
+    B = Restart(b),
+    await_members([A, B]).
+
+%% The contact keeps its key but loses its stores, so it does not look for the other node.
+a_restarted_node_discovers_a_contact_that_moved_after_its_stop(Config) ->
+    {Restart, A, B} = start_joined(Config, []),
+    _ = [ok = cluster:stop(Node, init_stop) || Node <- [B, A]],
+    ok = file:del_dir_r(filename:join([cluster:dir(?config(cluster, Config)), "data", A, "maps"])),
+    [A, B] = [Restart(Name) || Name <- [a, b]],
+    await_members([A, B]).
+
+%% Returns a function that starts a node on a new port, and two members.
+start_joined(Config, Env) ->
+    Ports = cluster:free_ports(4),
+    Used = atomics:new(1, []),
+    Start = fun(Name) ->
+        Port = lists:nth(atomics:add_get(Used, 1, 1), Ports),
+        cluster:start(?config(cluster, Config), Name, #{longnames => true, start_app => true, env => [{listen_port, Port} | Env]})
+    end,
+    [A, B] = [Start(Name) || Name <- [a, b]],
+    ok = cluster:call(B, barrel_p2p, join, [{A, {"127.0.0.1", hd(Ports)}}, #{await => 30000}]),
+    await_members([A, B]),
+    {Start, A, B}.
+
+%% Compares only the number, because a name in the condition would create its atom on the node.
+await_members(Nodes) ->
+    Count = length(Nodes),
+    _ = [cluster:await(Node, fun() -> length(barrel_p2p:members()) =:= Count end, 30000) || Node <- Nodes],
+    ok.
 
 a_configured_port_is_used(Config) ->
     C = ?config(cluster, Config),

@@ -55,7 +55,6 @@ reply_to_gossip(Handle, Id, Name, Contact) ->
 %%% Internal
 %%%===================================================================
 
-%% A name that is not an existing atom cannot be in the configuration, so only its record has addresses.
 gossip_addresses(Name, Contact) ->
     try binary_to_existing_atom(Name, utf8) of
         Node ->
@@ -66,8 +65,20 @@ gossip_addresses(Name, Contact) ->
                 {error, _} -> Given
             end
     catch
-        error:badarg -> []
+        error:badarg -> former_member_addresses(Name)
     end.
+
+%% The name is from a record that was saved before a restart, and the peer may have moved since. Discovery needs an
+%% atom, which is charged to `max_remote_atoms'.
+former_member_addresses(Name) ->
+    Encoded = <<131, 118, (byte_size(Name)):16, Name/binary>>,
+    [
+        Address
+     || barrel_p2p_term:is_affordable(Encoded),
+        {ok, Node} <- [barrel_p2p_term:decode(Encoded)],
+        {ok, Found} <- [barrel_p2p_discovery:resolve(Node, ?NAME_MS)],
+        Address <- Found
+    ].
 
 contact_addresses({ok, {Host, Port}}, Ms) ->
     [{Ip, Port} || Ip <- barrel_p2p_host:addresses(barrel_p2p_host:text(Host), Ms, [])];

@@ -99,6 +99,8 @@ pub(super) struct Persistence {
     /// The peer list that was written last, and the ids of the records written with it.
     peers: Vec<NodeId>,
     records: BTreeSet<NodeId>,
+    /// The bytes of those records. A peer that restarts may keep its id and change its address.
+    record_bytes: Vec<Bytes>,
     peers_checked_at: Instant,
 }
 
@@ -121,6 +123,7 @@ impl Persistence {
             awaiting_read: Vec::new(),
             peers: Vec::new(),
             records: BTreeSet::new(),
+            record_bytes: Vec::new(),
             peers_checked_at: Instant::now(),
         };
         // The incarnation must be on disk before any entry that is written in it.
@@ -160,9 +163,10 @@ impl Persistence {
     pub(super) fn save_peers(&mut self, saved: &Saved) {
         let lost = saved.peers.lost.iter().map(|(peer, _)| *peer);
         let peers: Vec<NodeId> = lost.chain(saved.peers.seeds.iter().copied()).collect();
-        let records = saved.records.iter().map(|record| record.id()).collect();
-        if self.disk.is_ok() && (peers != self.peers || self.records != records) {
-            self.peers = peers;
+        let records = saved.records.iter().map(|record| record.bytes().clone());
+        let records: Vec<Bytes> = records.collect();
+        if self.disk.is_ok() && (peers != self.peers || records != self.record_bytes) {
+            (self.peers, self.record_bytes) = (peers, records);
             let batch = peers_row(saved, &mut self.records);
             self.write(batch);
         }
