@@ -18,9 +18,11 @@
 
 mod close_repeat;
 mod connection;
+mod credit;
 mod halves;
 mod ids;
 mod pump;
+mod reassembly;
 mod receive_window;
 mod router;
 mod sender;

@@ -92,11 +92,14 @@ impl Connection {
         self.core().close(code);
     }
 
-    /// Gives an authenticated peer the configured receive window.
+    /// Gives an authenticated peer the configured receive window, and a stream for its credits.
     pub(crate) fn admit(&self) {
         if let Some(engine) = self.core().engine() {
             let window = ReceiveWindow::new(Instant::now(), engine.settings.receive_window);
-            self.update(|state| state.window = Some(window));
+            self.update(|state| {
+                state.window = Some(window);
+                (state.quic).set_max_concurrent_streams(Dir::Uni, VarInt::from_u32(1));
+            });
         }
     }
 

@@ -11,6 +11,8 @@ use quinn_proto::{FinishError, ReadError, StreamEvent, StreamId, WriteError};
 use tokio::sync::oneshot;
 
 use super::Connection;
+use super::credit::Granted;
+use super::reassembly::Reassembly;
 use super::state::{State, varint};
 use crate::seam::{LinkEnd, StreamEnd, StreamEvents};
 use crate::stream::{Source, Stream};
@@ -25,11 +27,16 @@ pub(crate) struct SendStream {
 pub(crate) struct RecvStream {
     conn: Connection,
     id: StreamId,
+    /// Bytes that `fill` was asked for.
+    offset: u64,
 }
 
 pub(super) fn pair(conn: &Connection, id: StreamId) -> (SendStream, RecvStream) {
-    let (one, other) = (conn.clone(), conn.clone());
-    (SendStream { conn: one, id }, RecvStream { conn: other, id })
+    let (one, conn, offset) = (conn.clone(), conn.clone(), 0);
+    (
+        SendStream { conn: one, id },
+        RecvStream { conn, id, offset },
+    )
 }
 
 type WriteDone = oneshot::Sender<Result<(), StreamEnd>>;
@@ -150,8 +157,11 @@ impl RecvStream {
     ) -> StreamEnd {
         let (ended, end) = oneshot::channel();
         stream.bind(self.conn.core(), self.id);
+        let engine = self.conn.core().engine();
+        let window = engine.map_or(0, |engine| engine.settings.receive_window);
         self.conn.update(|state| {
-            state.pump.insert(self.id, stream.clone(), events, ended);
+            let inbound = (Reassembly::new(self.offset), Granted::new(window));
+            (state.pump).insert(self.id, stream.clone(), inbound, events, ended);
             if state.end.is_some() {
                 state.pump.handle_link_end();
             }
@@ -198,6 +208,7 @@ impl RecvStream {
 
 impl Source for RecvStream {
     async fn fill(&mut self, mut target: &mut [u8]) -> Result<(), StreamEnd> {
+        self.offset += target.len() as u64;
         poll_fn(|cx| {
             let fill = |state: &mut State| self.poll_fill(state, cx.waker(), &mut target);
             self.conn.core().with_state(fill).map_err(StreamEnd::Link)?

@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use quinn_proto::{Connection, ReadError, StreamEvent, StreamId, WriteError};
+use quinn_proto::{Connection, StreamEvent, StreamId, WriteError};
 use tokio::sync::oneshot;
 
+use super::credit::{Credits, Granted};
+use super::reassembly::{Held, Reassembly};
 use super::receive_window::STALL;
 use super::turn::Runner;
 use crate::seam::{LinkEnd, Offer, StreamEnd, StreamEvents};
@@ -28,6 +30,9 @@ pub(super) struct Pump {
     latest_ticket: u64,
     /// When each paused stream was paused, that is, when `want` returned 0.
     paused: BTreeMap<StreamId, Instant>,
+    /// What the reassemblies of all streams hold.
+    held: Held,
+    credits: Credits,
 }
 
 struct ServedStream {
@@ -42,6 +47,10 @@ struct ServedStream {
     ticket: u64,
     is_readable: bool,
     sent: u64,
+    /// The peer's latest credit. The last slice may take `sent` beyond it.
+    limit: u64,
+    reassembly: Reassembly,
+    granted: Granted,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,6 +80,7 @@ impl Pump {
         &mut self,
         id: StreamId,
         stream: Stream,
+        (reassembly, granted): (Reassembly, Granted),
         events: Arc<dyn StreamEvents>,
         ended: oneshot::Sender<StreamEnd>,
     ) {
@@ -84,6 +94,9 @@ impl Pump {
             ticket: self.latest_ticket,
             is_readable: false,
             sent: 0,
+            limit: u64::MAX,
+            reassembly,
+            granted,
         };
         self.streams.insert(id, Box::new(served));
         self.mark(id);
@@ -91,7 +104,9 @@ impl Pump {
 
     pub(super) fn remove(&mut self, id: StreamId, end: StreamEnd) {
         self.paused.remove(&id);
+        self.credits.forget(id);
         if let Some(served) = self.streams.remove(&id) {
+            self.held.replace(served.reassembly.held(), Held::default());
             // The task of the stream may have ended it itself.
             let _ = served.ended.send(end);
         }
@@ -143,6 +158,17 @@ impl Pump {
         }
     }
 
+    pub(super) fn receive_credits(&mut self, quic: &mut Connection) {
+        let mut credits = std::mem::take(&mut self.credits);
+        credits.receive(quic, |id, limit| {
+            if let Some(served) = self.streams.get_mut(&id) {
+                served.limit = limit;
+                self.enqueue(id, Writing::Blocked);
+            }
+        });
+        self.credits = credits;
+    }
+
     pub(super) fn handle_link_end(&mut self) {
         for id in self.streams.keys().copied().collect::<Vec<_>>() {
             self.end_writing(id);
@@ -162,6 +188,30 @@ impl Pump {
         self.paused.values().map(|since| *since + STALL)
     }
 
+    /// Received bytes that the layer above has not taken.
+    pub(super) fn held(&self) -> u64 {
+        self.held.bytes
+    }
+
+    /// Takes what has arrived from quinn. Returns whether the peer waits for a frame that is queued now.
+    pub(super) fn collect(&mut self, quic: &mut Connection) -> bool {
+        let (mut must_transmit, mut refused) = (false, Vec::new());
+        for &id in &self.readable {
+            if let Some(served) = self.streams.get_mut(&id) {
+                let before = served.reassembly.held();
+                must_transmit |= served.reassembly.collect(quic, id);
+                self.held.replace(before, served.reassembly.held());
+                if self.held.is_too_fragmented() && served.reassembly.held().bytes > before.bytes {
+                    refused.push(id);
+                }
+            }
+        }
+        for id in refused {
+            self.remove(id, StreamEnd::Protocol("too many gaps"));
+        }
+        must_transmit
+    }
+
     /// Delivers what has arrived, on the streams that `runner` may serve.
     pub(super) fn read(
         &mut self,
@@ -170,18 +220,30 @@ impl Pump {
         runner: Runner,
         link_end: Option<&LinkEnd>,
     ) -> Delivery {
-        let mut delivery = Delivery::default();
+        let mut delivery = Delivery {
+            bytes: 0,
+            must_transmit: self.collect(quic),
+        };
         let mut readable = std::mem::take(&mut self.readable);
         readable.retain(|&id| {
             let Some(served) = self.streams.get_mut(&id) else {
                 return false;
             };
-            if !runner.may_serve(&served.stream) {
-                return true;
+            let (before, held) = (delivery.bytes, served.reassembly.held());
+            let read = runner.may_serve(&served.stream).then(|| {
+                served.is_readable = false;
+                catch_panic("stream", || served.read(quic, link_end, &mut delivery))
+            });
+            let reassembly = &mut served.reassembly;
+            reassembly.compact();
+            self.held.replace(held, reassembly.held());
+            let credit = (served.granted).update(reassembly.delivered(), reassembly.held().bytes);
+            if let Some(limit) = credit {
+                self.credits.grant(id, limit);
             }
-            served.is_readable = false;
-            let before = delivery.bytes;
-            let read = catch_panic("stream", || served.read(quic, link_end, &mut delivery));
+            let Some(read) = read else {
+                return true;
+            };
             match read.unwrap_or(Err(StreamEnd::Panicked)) {
                 Err(end) => self.remove(id, end),
                 Ok(Reading::Drained) => drop(self.paused.remove(&id)),
@@ -191,6 +253,7 @@ impl Pump {
             false
         });
         self.readable = readable;
+        delivery.must_transmit |= self.credits.send(quic);
         delivery
     }
 
@@ -240,7 +303,7 @@ impl ServedStream {
         link_end: Option<&LinkEnd>,
         delivery: &mut Delivery,
     ) -> Result<Reading, StreamEnd> {
-        let reading = self.deliver(quic, delivery)?;
+        let reading = self.deliver(delivery)?;
         match (&reading, link_end, self.writing) {
             (Reading::Drained, Some(end), _) => return Err(StreamEnd::Link(end.clone())),
             (_, _, Writing::Over) if self.stream.is_decided() => return Err(StreamEnd::Local),
@@ -256,13 +319,7 @@ impl ServedStream {
         Ok(reading)
     }
 
-    fn deliver(
-        &self,
-        quic: &mut Connection,
-        delivery: &mut Delivery,
-    ) -> Result<Reading, StreamEnd> {
-        let mut stream = quic.recv_stream(self.id);
-        let mut chunks = stream.read(true).map_err(|_| StreamEnd::Local)?;
+    fn deliver(&mut self, delivery: &mut Delivery) -> Result<Reading, StreamEnd> {
         let (before, mut wanted) = (delivery.bytes, 0);
         let result = loop {
             if wanted == 0 {
@@ -275,20 +332,18 @@ impl ServedStream {
             if wanted == 0 {
                 break Ok(Reading::Paused);
             }
-            match chunks.next(usize::MAX) {
-                Ok(Some(chunk)) => {
+            match self.reassembly.pop() {
+                Ok(Some(bytes)) => {
                     #[cfg(feature = "faults")]
                     crate::util::faults::inject(crate::util::faults::Fault::Read);
-                    wanted = wanted.saturating_sub(chunk.bytes.len());
-                    delivery.bytes += chunk.bytes.len() as u64;
-                    self.events.data(chunk.bytes);
+                    wanted = wanted.saturating_sub(bytes.len());
+                    delivery.bytes += bytes.len() as u64;
+                    self.events.data(bytes);
                 }
-                Ok(None) => break Err(StreamEnd::Finished),
-                Err(ReadError::Blocked) => break Ok(Reading::Drained),
-                Err(ReadError::Reset(code)) => break Err(StreamEnd::Reset(code.into_inner())),
+                Ok(None) => break Ok(Reading::Drained),
+                Err(end) => break Err(end),
             }
         };
-        delivery.must_transmit |= chunks.finalize().should_transmit();
         if delivery.bytes > before && wanted > 0 {
             self.events.flush();
         }
@@ -305,6 +360,9 @@ impl ServedStream {
             self.flush(quic, written)?;
             if *written >= slice {
                 return Ok(Writing::Queued);
+            }
+            if self.sent > self.limit {
+                return Err(WriteError::Blocked);
             }
             // Check before filling the offer, so that all data queued before `finish` is sent.
             let is_decided = self.stream.is_decided();

@@ -20,14 +20,38 @@ const STREAM_WINDOWS: u64 = 4;
 /// A stream that is not read for this time gets extra window, so that it does not block the others.
 pub(super) const STALL: Duration = Duration::from_millis(50);
 
+/// A peer that gets no [credits](super::credit) fills any window with a stalled stream. Its streams
+/// take turns, so gossip gets through if the window opens by `TRICKLE` bytes at this interval.
+const TRICKLE_INTERVAL: Duration = Duration::from_millis(100);
+const TRICKLE: u64 = 8 << 10;
+
+/// How far those steps may take the window beyond its limit: enough for about a minute, after which
+/// `net_ticktime` ends the channel of a VM that is stuck.
+const TRICKLE_RESERVE: u64 = 10 << 20;
+
+/// The streams of a link after a turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// Bytes that readers have taken in this turn.
+    pub(super) read: u64,
+    /// Bytes that were taken from quinn and still wait. quinn counts them as read.
+    pub(super) held: u64,
+    pub(super) stalled: u64,
+}
+
 pub(super) struct ReceiveWindow {
     stream_window: u64,
-    /// The size that quinn uses.
+    /// The limit of bytes that the peer has sent and readers have not taken.
     size: u64,
+    /// The size that quinn uses: `size` without the held bytes.
+    open: u64,
+    held: u64,
     /// The size that the path needs.
     needed: u64,
     /// Credit that the peer still has from a larger window. It cannot be taken back.
     excess: u64,
+    /// While a stream is stalled: the least size, and when it is raised next.
+    trickle: Option<(u64, Instant)>,
     period_start: Instant,
     period_bytes: u64,
 }
@@ -37,37 +61,68 @@ impl ReceiveWindow {
         Self {
             stream_window: stream_window.into(),
             size: 0,
+            open: 0,
+            held: 0,
             needed: FLOOR,
             excess: 0,
+            trickle: None,
             period_start: now,
             period_bytes: 0,
         }
     }
 
-    /// Counts bytes that were read. Returns the new size if it changes.
-    pub(super) fn update(
-        &mut self,
-        now: Instant,
-        rtt: Duration,
-        read: u64,
-        stalled: u64,
-    ) -> Option<u64> {
+    /// When [`update`](Self::update) must be called even if nothing is read.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.trickle.map(|(_, at)| at)
+    }
+
+    /// Returns the new size for quinn if it changes.
+    pub(super) fn update(&mut self, now: Instant, rtt: Duration, usage: Usage) -> Option<u64> {
+        self.measure(now, rtt, usage.read);
+        // Held bytes have used their credit earlier.
+        let was_held = self.held.saturating_sub(usage.held);
+        self.excess = (self.excess).saturating_sub(usage.read.saturating_sub(was_held));
+        self.held = usage.held;
+        let is_step = usage.stalled > 0 && self.deadline().is_none_or(|at| at <= now);
+        if is_step {
+            self.trickle = Some((self.held + TRICKLE, now + TRICKLE_INTERVAL));
+        } else if usage.stalled == 0 {
+            self.trickle = None;
+        }
+        let size = self.choose_size(usage.stalled);
+        let has_grown = size > self.size;
+        if has_grown || self.excess == 0 {
+            self.excess += self.size.saturating_sub(size);
+            self.size = size;
+        }
+        let open = self.size.saturating_sub(self.held);
+        // Each increase costs a frame, so small ones are collected.
+        let is_due = is_step || has_grown || open >= self.open + self.size / 8;
+        (open < self.open || open > self.open && is_due).then(|| {
+            self.open = open;
+            open
+        })
+    }
+
+    fn measure(&mut self, now: Instant, rtt: Duration, read: u64) {
         self.period_bytes += read;
-        self.excess = self.excess.saturating_sub(read);
         let period = now.saturating_duration_since(self.period_start);
         if period >= rtt.max(MIN_PERIOD) {
             let measured = self.period_bytes as f64 * ROUND_TRIPS * rtt.div_duration_f64(period);
             self.needed = FLOOR.max(measured as u64).max(self.needed / 8 * 7);
             (self.period_start, self.period_bytes) = (now, 0);
         }
-        let limit = STREAM_WINDOWS * self.stream_window - self.excess;
-        let size = limit.min(self.needed + stalled * self.stream_window);
-        if size == self.size || size < self.size && self.excess > 0 {
-            return None;
-        }
-        self.excess += self.size.saturating_sub(size);
-        self.size = size;
-        Some(size)
+    }
+
+    fn choose_size(&self, stalled: u64) -> u64 {
+        let limit = STREAM_WINDOWS * self.stream_window;
+        let wanted = self.needed + stalled * self.stream_window;
+        let least = self.trickle.map_or(0, |(least, _)| least);
+        let least = least.min((limit + TRICKLE_RESERVE).saturating_sub(self.excess));
+        let floor = FLOOR.min(limit);
+        wanted
+            .min(limit.saturating_sub(self.excess).max(floor))
+            .max(least)
     }
 }
 
@@ -77,43 +132,126 @@ mod tests {
     use proptest::prelude::*;
 
     const STREAM: u32 = 8 << 20;
+    const LIMIT: u64 = 4 * STREAM as u64;
 
     /// The size after a second at 100 MB/s.
     fn size_at(rtt: Duration) -> u64 {
         let start = Instant::now();
         let mut window = ReceiveWindow::new(start, STREAM);
+        let usage = Usage {
+            read: 100_000,
+            ..Usage::default()
+        };
         for ms in 1..=1000 {
-            window.update(start + Duration::from_millis(ms), rtt, 100_000, 0);
+            window.update(start + Duration::from_millis(ms), rtt, usage);
         }
         window.size
+    }
+
+    /// A window, quinn's accounting of it, and a peer that gets no credits.
+    struct Link {
+        window: ReceiveWindow,
+        now: Instant,
+        /// Bytes that the peer may still send.
+        credit: u64,
+        /// quinn's window, and the reads that return no credit because that window has shrunk.
+        open: u64,
+        debt: u64,
+        held: u64,
+    }
+
+    impl Link {
+        fn new() -> Self {
+            let now = Instant::now();
+            Self {
+                window: ReceiveWindow::new(now, STREAM),
+                now,
+                credit: 0,
+                open: 0,
+                debt: 0,
+                held: 0,
+            }
+        }
+
+        /// One turn, in which at most `arriving` bytes arrive and at most `read` are read.
+        fn turn(&mut self, arriving: u64, read: u64, stalled: u64) {
+            self.now += MIN_PERIOD;
+            let arrived = arriving.min(self.credit);
+            let paid = arrived.min(self.debt);
+            (self.credit, self.debt) = (self.credit - paid, self.debt - paid);
+            let read = read.min(self.held + arrived);
+            self.held = self.held + arrived - read;
+            let held = self.held;
+            let usage = Usage {
+                read,
+                held,
+                stalled,
+            };
+            if let Some(open) = self.window.update(self.now, MIN_PERIOD, usage) {
+                self.credit += open.saturating_sub(self.open);
+                self.debt += self.open.saturating_sub(open);
+                self.open = open;
+            }
+        }
     }
 
     #[test]
     fn the_window_grows_with_the_round_trip_up_to_its_limit() {
         assert_eq!(size_at(Duration::from_micros(100)), FLOOR);
         assert_eq!(size_at(Duration::from_millis(20)), 8_000_000);
-        assert_eq!(size_at(Duration::from_millis(200)), 4 * u64::from(STREAM));
+        assert_eq!(size_at(Duration::from_millis(200)), LIMIT);
     }
 
     #[test]
     fn a_stalled_stream_leaves_room_for_the_others() {
-        let now = Instant::now();
-        let size = ReceiveWindow::new(now, STREAM).update(now, Duration::ZERO, 0, 1);
-        assert_eq!(size, Some(u64::from(STREAM) + FLOOR));
+        let mut link = Link::new();
+        link.turn(0, 0, 1);
+        assert_eq!(link.credit, u64::from(STREAM) + FLOOR);
+    }
+
+    #[test]
+    fn a_peer_without_credits_can_send_in_every_interval_of_a_stall_until_the_reserve_is_used() {
+        let (mut link, mut open_intervals) = (Link::new(), 0);
+        loop {
+            let before = link.held;
+            (0..10).for_each(|_| link.turn(64 << 10, 0, 1));
+            if link.held == before {
+                break;
+            }
+            open_intervals += 1;
+        }
+        assert!(open_intervals * TRICKLE_INTERVAL > Duration::from_mins(3));
+        assert!(link.held <= LIMIT + TRICKLE_RESERVE + (64 << 10));
     }
 
     proptest! {
         #[test]
-        fn the_credit_of_the_peer_never_exceeds_the_limit(
+        fn held_bytes_and_the_credit_of_the_peer_stay_within_the_limit_and_the_window_reopens(
+            steps in prop::collection::vec(
+                (0..4_000_000u64, prop_oneof![Just(0), 0..8_000_000u64], 0..6u64),
+                1..300,
+            ),
+        ) {
+            let mut link = Link::new();
+            for (arriving, read, stalled) in steps {
+                link.turn(arriving, read, stalled);
+                prop_assert!(link.window.size >= FLOOR);
+                // quinn returns the credit for the bytes of one turn before the window can shrink.
+                prop_assert!(link.held + link.credit <= LIMIT + TRICKLE_RESERVE + 4_000_000);
+            }
+            link.turn(0, u64::MAX, 0);
+            prop_assert!(link.credit >= FLOOR / 8 * 7);
+        }
+
+        #[test]
+        fn the_credit_of_the_peer_never_exceeds_the_limit_while_nothing_is_held(
             steps in prop::collection::vec((0..4_000_000u64, 0..6u64), 1..100),
         ) {
-            let mut now = Instant::now();
-            let mut window = ReceiveWindow::new(now, STREAM);
+            let mut link = Link::new();
             for (read, stalled) in steps {
-                now += MIN_PERIOD;
-                window.update(now, MIN_PERIOD, read, stalled);
-                prop_assert!(window.size >= FLOOR);
-                prop_assert!(window.size + window.excess <= 4 * u64::from(STREAM));
+                link.turn(read, read, stalled);
+                prop_assert!(link.window.size >= FLOOR);
+                prop_assert!(link.credit <= LIMIT);
             }
         }
     }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quinn_proto::{ConnectionError, EndpointEvent, Event, StreamEvent, VarInt};
+use quinn_proto::{ConnectionError, Dir, EndpointEvent, Event, StreamEvent, VarInt};
 
 use super::Engine;
 use super::close_repeat::CloseRepeater;
 use super::halves::Waiters;
 use super::pump::Pump;
-use super::receive_window::ReceiveWindow;
+use super::receive_window::{ReceiveWindow, Usage};
 use super::sender::{Sender, Stop};
 use super::sizes::Search;
 use super::timer::Timer;
@@ -20,6 +20,10 @@ use crate::seam::{Code, LinkEnd};
 
 /// How long an acknowledgement may wait for a reply to travel with: QUIC's `max_ack_delay`.
 const ACK_DELAY: Duration = Duration::from_millis(25);
+
+/// After this many bytes of datagrams their stream data is taken from quinn, which allows a stream
+/// only 1024 pieces. The frame of a small message has about 40 bytes.
+const COLLECT_AFTER: usize = 16 << 10;
 
 pub(super) struct State {
     pub(super) quic: quinn_proto::Connection,
@@ -66,16 +70,14 @@ impl State {
 
     pub(super) fn turn(&mut self, engine: &Engine, now: Instant, runner: Runner) -> Stop {
         let datagrams = self.mail.events.len();
-        for event in self.mail.events.drain(..) {
-            self.quic.handle_event(event);
-        }
+        let mut has_written = self.handle_datagrams();
         for id in self.mail.marked.drain(..) {
             self.pump.mark(id);
         }
         if runner == Runner::Task {
             self.handle_timeout(engine, now);
         }
-        let has_written = self.dispatch_events();
+        has_written |= self.dispatch_events();
         let delivery = (self.pump).read(&mut self.quic, now, runner, self.end.as_ref());
         let has_resized = self.resize_window(now, delivery.bytes);
         let is_pending = has_written
@@ -99,6 +101,22 @@ impl State {
         stop
     }
 
+    /// Returns whether there is something to send.
+    fn handle_datagrams(&mut self) -> bool {
+        let (mut events, mut uncollected) = (std::mem::take(&mut self.mail.events), 0);
+        let mut has_written = false;
+        for (event, cost) in events.drain(..) {
+            if uncollected >= COLLECT_AFTER {
+                has_written |= self.dispatch_events() | self.pump.collect(&mut self.quic);
+                uncollected = 0;
+            }
+            self.quic.handle_event(event);
+            uncollected += cost;
+        }
+        self.mail.events = events;
+        has_written
+    }
+
     fn handle_timeout(&mut self, engine: &Engine, now: Instant) {
         // quinn's timer is suspended while the close is repeated: a drained connection would miss the answer.
         if let Some(close_repeat) = &mut self.sender.close_repeat {
@@ -119,6 +137,12 @@ impl State {
             match event {
                 Event::Connected => (self.is_connected, self.has_news) = (true, true),
                 Event::ConnectionLost { reason } => self.set_end(end_of(&reason)),
+                Event::Stream(StreamEvent::Opened { dir: Dir::Uni }) => {
+                    self.pump.receive_credits(&mut self.quic);
+                }
+                Event::Stream(StreamEvent::Readable { id }) if id.dir() == Dir::Uni => {
+                    self.pump.receive_credits(&mut self.quic);
+                }
                 Event::Stream(StreamEvent::Opened { .. } | StreamEvent::Available { .. }) => {
                     self.has_news = true;
                 }
@@ -133,9 +157,13 @@ impl State {
     }
 
     pub(super) fn resize_window(&mut self, now: Instant, read: u64) -> bool {
-        let stalled = self.pump.stall_times().filter(|at| *at <= now).count() as u64;
+        let usage = Usage {
+            read,
+            held: self.pump.held(),
+            stalled: self.pump.stall_times().filter(|at| *at <= now).count() as u64,
+        };
         let rtt = self.quic.min_rtt();
-        let size = (self.window.as_mut()).and_then(|window| window.update(now, rtt, read, stalled));
+        let size = (self.window.as_mut()).and_then(|window| window.update(now, rtt, usage));
         if let Some(size) = size {
             self.quic.set_receive_window(varint(size));
         }
@@ -151,6 +179,7 @@ impl State {
         stalls
             .chain(self.quic.poll_timeout())
             .chain(self.deferred)
+            .chain(self.window.as_ref().and_then(ReceiveWindow::deadline))
             .min()
     }
 

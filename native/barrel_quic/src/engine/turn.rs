@@ -42,7 +42,8 @@ impl Runner {
 /// Work for the next turn.
 #[derive(Default)]
 pub(super) struct Mail {
-    pub(super) events: Vec<ConnectionEvent>,
+    /// Each with its cost in bytes.
+    pub(super) events: Vec<(ConnectionEvent, usize)>,
     /// Streams that the layer above has marked, each once.
     pub(super) marked: Vec<StreamId>,
     bytes: usize,
@@ -107,7 +108,7 @@ impl Core {
         let mut mail = self.mail.lock();
         if mail.bytes + bytes <= MAX_MAIL {
             mail.bytes += bytes;
-            mail.events.push(event);
+            mail.events.push((event, bytes));
         }
     }
 
