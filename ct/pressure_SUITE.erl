@@ -235,9 +235,7 @@ kept() ->
     persistent_term:get(?MODULE).
 
 resident(Node) ->
-    {ok, Status} = file:read_file("/proc/" ++ cluster:os_pid(Node) ++ "/status"),
-    {match, [KiB]} = re:run(Status, "VmRSS:\\s+(\\d+) kB", [{capture, all_but_first, list}]),
-    list_to_integer(KiB) * 1024.
+    test_os:memory(cluster:os_pid(Node), "VmRSS").
 
 busy_loop(Seen, Waiting) ->
     receive

@@ -12,7 +12,7 @@
 %% API
 -export([
     start/1, stop/1, call/4, call/5, watch/2, nodedown_reason/2, is_root/0, create_namespace/1, delete_namespace/1, erl_inside/2, mount/2, mount_image/2, command/1,
-    command/2, library/0, cookie/0, source_root/0
+    command/2, library/0, cookie/0, source_root/0, memory/2
 ]).
 %% Internal: run on the nodes, which need this module in their code path
 -export([start_watcher/1, ask_watcher/0]).
@@ -184,3 +184,9 @@ search_up(Dir) ->
         {false, Dir} -> [];
         {false, Parent} -> search_up(Parent)
     end.
+
+%% The bytes in a field of the status of a process, such as "VmRSS".
+memory(OsPid, Field) ->
+    {ok, Status} = file:read_file("/proc/" ++ OsPid ++ "/status"),
+    {match, [KiB]} = re:run(Status, Field ++ ":\\s+(\\d+) kB", [{capture, all_but_first, list}]),
+    list_to_integer(KiB) * 1024.

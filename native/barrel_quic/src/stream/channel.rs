@@ -19,7 +19,7 @@
 //! | sender | distribution queue in ERTS | `+zdbbl` (1 MiB) | ERTS suspends the senders, or `nosuspend` returns false |
 //! | sender | [`Outbox`] of this channel | `pull_budget` (4 MiB); see below for a port | [`Sent::Busy`]: the controller takes no more from ERTS |
 //! | sender | unacknowledged bytes in quinn | what the path holds (`congestion/flight.rs`), at most `send_window` | the transport takes no more from the outbox |
-//! | receiver | unread bytes in quinn | the link's receive window, at least 1 MiB (`engine/receive_window.rs`) | QUIC flow control stops the sender |
+//! | receiver | unread bytes in `engine/reassembly.rs` | the link's receive window, at least 1 MiB (`engine/receive_window.rs`), or the stream's credit (`engine/credit.rs`) | flow control stops the sender |
 //! | receiver | incoming packets of this channel | [`Limits::inbox`] (512 KiB) | [`want`](StreamEvents::want) returns 0, and the stream is not read |
 //! | receiver | mailbox of the process | none | never full |
 //!
