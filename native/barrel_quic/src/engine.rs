@@ -19,9 +19,11 @@
 mod addresses;
 mod close_repeat;
 mod connection;
+mod credit;
 mod halves;
 mod ids;
 mod pump;
+mod reassembly;
 mod receive_window;
 mod router;
 mod sender;
