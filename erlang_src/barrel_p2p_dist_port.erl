@@ -100,7 +100,7 @@ init(Owner, Stream) ->
 
 open(Stream) ->
     Token = barrel_p2p_nif:dist_port_token(Stream),
-    Settings = [barrel_p2p_config:get(Key) || Key <- [busy_poll_us, send_window, receive_window]],
+    Settings = [barrel_p2p_config:get(busy_poll_us), barrel_p2p_config:get(send_window), barrel_p2p_config:get(receive_window)],
     try
         Port = open_port({spawn_driver, ?DRIVER}, [binary]),
         [] = erlang:port_control(Port, ?ATTACH, [<<Number:64>> || Number <- [Token | Settings]]),

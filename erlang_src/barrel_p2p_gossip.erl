@@ -305,7 +305,11 @@ handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{net_kernel = Monit
 handle_info({barrel_p2p, Handle, events}, #state{handle = Handle} = State) ->
     {noreply, drain(State)};
 handle_info({timeout, Timer, start_gossip}, #state{retry = Timer} = State) ->
-    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)};
+    case barrel_p2p_endpoint:handle() of
+        {ok, _} = Open -> {noreply, start_gossip(Open, State)};
+        %% `opened' starts the gossip node
+        {error, closed} -> {noreply, State}
+    end;
 handle_info(drain, State) ->
     {noreply, drain(State)};
 handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
