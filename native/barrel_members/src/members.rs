@@ -185,13 +185,20 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.debug_check();
     }
 
+    /// Reports that this process has not run for up to `pause`. Suspects and probed members get that
+    /// time back, up to a whole suspect timeout: they may have paused too.
+    pub fn handle_pause(&mut self, now: Duration, pause: Duration) {
+        let until = now + pause.min(self.suspect_timeout());
+        self.grace_until = self.grace_until.max(until);
+    }
+
     /// Handles expired deadlines.
     pub fn handle_timeout(&mut self, now: Duration) {
         self.start_timers(now);
         let due = self.poll_timeout();
         if due.is_some_and(|due| now > due + LATE) {
             self.stats.late += 1;
-            self.grace_until = now + GRACE;
+            self.grace_until = self.grace_until.max(now + GRACE);
             // Records may have been renewed meanwhile. Give sync time to deliver them.
             let later = now + self.config.early_claim_ttl;
             self.sweep_at = self.sweep_at.map(|at| at.max(later));

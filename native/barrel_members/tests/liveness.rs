@@ -403,6 +403,22 @@ fn a_late_timeout_delays_confirmations_by_a_second() {
 }
 
 #[test]
+fn a_pause_of_this_node_does_not_shorten_the_time_for_a_refutation() {
+    for pause in [millis(2_900), millis(3_400), secs(12), secs(600)] {
+        let mut node = TestNode::with_members(3);
+        node.up(1);
+        node.fail_link(1);
+        node.now += pause;
+        node.members.handle_pause(node.now, pause);
+        node.members.handle_timeout(node.now);
+        node.wait(millis(2_800));
+        assert_eq!(node.status(1), Some(Status::Suspect), "{pause:?}");
+        node.wait(millis(400));
+        assert_eq!(node.status(1), Some(Status::Unreachable), "{pause:?}");
+    }
+}
+
+#[test]
 fn a_majority_lost_at_once_is_a_partition_until_a_majority_is_back() {
     let mut node = TestNode::with_members(5);
     for member in 1..4 {

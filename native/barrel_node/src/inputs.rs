@@ -157,6 +157,11 @@ impl Node {
         self.pump(now);
     }
 
+    /// Reports that this process has not run for up to `pause`. Call it before the timers run.
+    pub fn handle_pause(&mut self, now: Now, pause: Duration) {
+        self.members.handle_pause(now.mono, pause);
+    }
+
     /// Runs the expired timers.
     pub fn handle_timeout(&mut self, now: Now) {
         let is_due = |at: Option<Duration>| at.is_some_and(|at| at <= now.mono);
