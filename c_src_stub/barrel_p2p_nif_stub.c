@@ -51,6 +51,7 @@
     F(node_sources,           2) \
     F(node_identify,          4) \
     F(node_migrate,           5) \
+    F(node_idle_timeout,      2) \
     F(node_cut,               2) \
     F(node_distrust,          2) \
     F(node_write_key,         2) \

@@ -13,7 +13,8 @@
 -export([
     a_joining_node_receives_a_map_once/1,
     a_node_killed_right_after_a_join_returns_from_another_machine/1,
-    the_smallest_active_view_holds_machines_together/1
+    the_smallest_active_view_holds_machines_together/1,
+    dials_to_switched_off_hosts_do_not_fill_the_socket/1
 ]).
 
 suite() ->
@@ -23,7 +24,8 @@ all() ->
     [
         a_joining_node_receives_a_map_once,
         a_node_killed_right_after_a_join_returns_from_another_machine,
-        the_smallest_active_view_holds_machines_together
+        the_smallest_active_view_holds_machines_together,
+        dials_to_switched_off_hosts_do_not_fill_the_socket
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -80,9 +82,36 @@ the_smallest_active_view_holds_machines_together(Config) ->
     netns:await_members(Vms),
     [netns:await(Vm, fun() -> length(barrel_p2p:active_view()) =:= 2 end) || Vm <- Vms].
 
+%% Datagrams that wait for ARP count against their socket. By default Linux gives it twice 212992 bytes.
+dials_to_switched_off_hosts_do_not_fill_the_socket(Config) ->
+    [A, {_, B}] = [start(Config, a, 1, []), start(Config, b, 2, [])],
+    Off = [list_to_atom("off@10.91.0." ++ integer_to_list(N)) || N <- lists:seq(100, 249)],
+    {Joined, Results, Queued} = test_os:call(A, erlang, apply, [
+        fun() ->
+            Pings = [erpc:send_request(node(), net_adm, ping, [Node]) || Node <- Off],
+            Join = erpc:send_request(node(), barrel_p2p, join, [{B, {{10, 91, 0, 2}, 9100}}, #{await => 30000}]),
+            {Pongs, Most} = lists:mapfoldl(fun watch_send_queue/2, 0, Pings),
+            {erpc:receive_response(Join), lists:usort(Pongs), Most}
+        end,
+        []
+    ]),
+    ?assertEqual({ok, [pang]}, {Joined, Results}),
+    ?assert(Queued > 0 andalso Queued < 100000, {queued, Queued}).
+
 %%%===================================================================
 %%% Steps
 %%%===================================================================
+
+%% Returns the result of a request, and the most bytes that the socket of the endpoint has held until then.
+watch_send_queue(Request, Most) ->
+    {ok, Sockets} = file:read_file("/proc/net/udp6"),
+    %% 238C is the default port
+    {match, [Hex]} = re:run(Sockets, ":238C \\S+ \\S+ ([0-9A-F]+):", [{capture, all_but_first, list}]),
+    Queued = max(Most, list_to_integer(Hex, 16)),
+    case erpc:wait_response(Request, 20) of
+        {response, Result} -> {Result, Queued};
+        no_response -> watch_send_queue(Request, Queued)
+    end.
 
 start(Config, Machine, N, Env) ->
     Name = list_to_atom(lists:concat([n, N, "@lan.test"])),

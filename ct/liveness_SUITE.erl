@@ -13,6 +13,8 @@
 -export([
     idle_connections_stay_up_by_ticks/1,
     a_stopped_process_is_a_closed_connection/1,
+    with_net_ticktime_channels_outlast_the_suspicion_of_a_stopped_member/1,
+    nodes_that_pause_together_stay_connected/1,
     a_stopped_process_is_a_tick_timeout_when_quic_waits_longer/1,
     a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives/1,
     every_end_of_a_node_is_a_closed_connection/1,
@@ -34,6 +36,8 @@ all() ->
     [
         idle_connections_stay_up_by_ticks,
         a_stopped_process_is_a_closed_connection,
+        with_net_ticktime_channels_outlast_the_suspicion_of_a_stopped_member,
+        nodes_that_pause_together_stay_connected,
         a_stopped_process_is_a_tick_timeout_when_quic_waits_longer,
         a_hung_vm_is_a_tick_timeout_while_its_endpoint_lives,
         every_end_of_a_node_is_a_closed_connection,
@@ -96,7 +100,60 @@ a_stopped_process_is_a_closed_connection(Config) ->
     ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?SOON)),
     ok = cluster:signal(B, "CONT"),
     ?assertEqual(connection_closed, cluster:await_nodedown(B, A, ?SOON)),
-    ok = cluster:connect(A, B).
+    ok = cluster:connect(A, B),
+    [
+        begin
+            IsLoss = cluster:has_text(["a link was lost", atom_to_list(Peer), "idle_timeout_ms", "net_ticktime"]),
+            ?assertMatch(#{level := warning}, cluster:await_log(Node, IsLoss, ?SOON)),
+            ?assertMatch(#{losses := [{Cause, 1}]}, cluster:call(Node, barrel_p2p_endpoint, info, [])),
+            Findings = cluster:run(Node, fun() -> barrel_p2p_doctor_links:findings(barrel_p2p_doctor_links:facts()) end),
+            Name = atom_to_binary(Peer),
+            ?assertMatch([#{details := #{peer := Name, causes := #{Cause := 1}}}], Findings)
+        end
+     || {Node, Peer, Cause} <- [{A, B, idle_timeout}, {B, A, peer_timeout}]
+    ].
+
+%% The tick time is set in each possible way. In two of them it has OTP's default value.
+with_net_ticktime_channels_outlast_the_suspicion_of_a_stopped_member(Config) ->
+    C = ?config(cluster, Config),
+    File = filename:join(cluster:dir(C), "ticks.config"),
+    ok = file:write_file(File, "[{kernel, [{net_ticktime, 60}]}]."),
+    [A, B] = [cluster:start(C, Name, #{start_app => true, args => ["-kernel", "net_ticktime", "60"]}) || Name <- [a, b]],
+    ByFile = cluster:start(C, by_file, #{args => ["-config", File]}),
+    ByCall = cluster:start(C, by_call, #{kernel => [{net_ticktime, 4}]}),
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?SOON}]),
+    ok = cluster:connect(A, B),
+    ok = cluster:connect(ByFile, B),
+    change_initiated = cluster:run(ByCall, fun() ->
+        true = net_kernel:connect_node(B),
+        net_kernel:set_net_ticktime(120)
+    end),
+    Knows = fun(Members) -> cluster:await_equal(A, fun() -> lists:sort(barrel_p2p:members()) end, Members, ?SOON) end,
+    Knows([A, B]),
+    ok = cluster:signal(B, "STOP"),
+    Knows([A]),
+    ok = cluster:signal(B, "CONT"),
+    Knows([A, B]),
+    [assert_never_lost(Node, B) || Node <- [A, ByFile, ByCall]].
+
+%% `Clock' has the default timeout, so the pause is longer than that of the others when it reports them.
+nodes_that_pause_together_stay_connected(Config) ->
+    C = ?config(cluster, Config),
+    Opts = #{start_app => true, env => [{idle_timeout_ms, 4000}, {keep_alive_ms, 200}]},
+    [A, B] = Pair = [cluster:start(C, Name, Opts) || Name <- [a, b]],
+    Clock = cluster:start(C, clock, #{}),
+    ok = cluster:call(A, barrel_p2p, join, [B, #{await => ?SOON}]),
+    [ok = cluster:connect(Node, B) || Node <- [A, Clock]],
+    [ok = cluster:signal(Node, "STOP") || Node <- Pair],
+    connection_closed = cluster:await_nodedown(Clock, B, ?SOON),
+    [ok = cluster:signal(Node, "CONT") || Node <- Pair],
+    assert_never_lost(A, B),
+    assert_never_lost(B, A),
+    [?assertEqual(Pair, lists:sort(cluster:call(Node, barrel_p2p, members, []))) || Node <- Pair].
+
+assert_never_lost(Node, Peer) ->
+    ?assertEqual(Peer, cluster:call(Node, erpc, call, [Peer, erlang, node, []])),
+    ?assertEqual({Node, []}, {Node, [Event || {nodedown, Of, _} = Event <- cluster:events(Node), Of =:= Peer]}).
 
 a_stopped_process_is_a_tick_timeout_when_quic_waits_longer(Config) ->
     C = ?config(cluster, Config),

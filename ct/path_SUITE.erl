@@ -326,20 +326,19 @@ a_long_blackout_is_nodedown_on_both_sides_and_they_connect_again(Config) ->
         ]
     end).
 
-%% One direction is dropped until the far side times out. The near side receives packets until then, and learns of the
-%% close when its own packets arrive again.
+%% One direction is dropped until the far side times out. The near side receives packets until then, and the
+%% close with its cause.
 a_link_that_one_side_gave_up_is_not_reported_as_a_restart(Config) ->
     Env = [{idle_timeout_ms, 3000}, {keep_alive_ms, 300}, {log_level, info}],
     with_udp_path(Config, #{}, Env, fun(Path, [#{node := A}, #{node := B}]) ->
         ok = impaired:set(Path, forward, blackout, true),
         connection_closed = cluster:await_nodedown(B, A, ?WAIT_MS),
-        ok = impaired:set(Path, forward, blackout, false),
         connection_closed = cluster:await_nodedown(A, B, ?WAIT_MS),
         [
             cluster:await_log(Node, cluster:has_text(["link down", atom_to_list(Peer), Reason]), ?WAIT_MS)
          || {Node, Peer, Reason} <- [
                 {B, A, "nothing heard for the idle timeout"},
-                {A, B, "the peer has no state for this link"}
+                {A, B, "closed by the peer: idle_timeout"}
             ]
         ]
     end).

@@ -314,7 +314,7 @@ strict_without_pins(#{auth_enabled := false, auth_trust_mode := strict}) ->
 strict_without_pins(_) ->
     [].
 
-%% QUIC closes a link after idle_timeout_ms less one keep-alive period, but at least half of idle_timeout_ms.
+%% Older peers close a link after idle_timeout_ms less one keep-alive period, but at least half of idle_timeout_ms.
 %% A keep-alive must arrive within that time.
 keep_alive(#{keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when 2 * KeepAlive >= Idle ->
     [{keep_alive_ms, io_lib:format("it must be less than half of idle_timeout_ms (~w), or a silent link dies", [Idle])}];

@@ -398,6 +398,7 @@ endpoint(Node, MyNode) ->
 %%%===================================================================
 
 handshake_data(Kernel, MyNode, Stream, Peer, Timer) ->
+    ok = barrel_p2p_ticktime:follow(),
     {Output, Controller} = barrel_p2p_dist_ctrl:start(Stream),
     #hs_data{
         kernel_pid = Kernel,
@@ -461,6 +462,7 @@ tick(Stream) ->
 %% @private
 -spec getstat(barrel_p2p_nif:stream()) -> {ok, non_neg_integer(), non_neg_integer(), non_neg_integer()}.
 getstat(Stream) ->
+    ok = barrel_p2p_ticktime:follow(),
     barrel_p2p_nif:dist_stat(Stream).
 
 %% @private

@@ -15,7 +15,7 @@
     %% the errors from {@link barrel_p2p_config:load/0}
     invalid := barrel_p2p_config:report() | [],
     pending := [barrel_p2p_settings:pending()],
-    %% the value of the open endpoint, else the configured one
+    %% the timeout in force, which `net_ticktime' may have set
     idle_timeout_ms := pos_integer(),
     %% how many secrets are accepted from peers besides this node's own
     accepted_secrets := non_neg_integer(),
@@ -37,7 +37,7 @@ facts() ->
                 {error, Report} -> Report
             end,
         pending => barrel_p2p_settings:pending(),
-        idle_timeout_ms => barrel_p2p_settings:value(idle_timeout_ms),
+        idle_timeout_ms => barrel_p2p_ticktime:idle_timeout_ms(),
         accepted_secrets => length(barrel_p2p_config:get(accepted_secrets)),
         mnesia_nodes => mnesia_nodes(mnesia)
     }.
@@ -111,7 +111,10 @@ mnesia(#{mnesia_nodes := [_, _ | _] = Nodes, idle_timeout_ms := Ms}) when Ms < ?
             mnesia_idle_timeout,
             notice,
             io_lib:format("a node that pauses for ~b ms loses its connections, and its Mnesia tables then diverge", [Ms]),
-            io_lib:format("configure {idle_timeout_ms, ~b} on all nodes, and start them again", [?MNESIA_IDLE_MS]),
+            io_lib:format(
+                "on all nodes set the kernel's net_ticktime and no idle_timeout_ms, or {idle_timeout_ms, ~b}; then start them again",
+                [?MNESIA_IDLE_MS]
+            ),
             #{idle_timeout_ms => Ms, nodes => Nodes}
         )
     ];

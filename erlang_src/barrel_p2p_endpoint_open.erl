@@ -179,6 +179,7 @@ finish_open(#{mode := Mode} = Spec, #{handle := Handle, port := Port} = Open) ->
             %% If the acceptor has just exited, its 'DOWN' will arrive.
             {true, Pid} -> barrel_p2p_nif:node_acceptor(Handle, Pid)
         end,
+    ok = barrel_p2p_ticktime:follow(),
     ok = barrel_p2p_endpoint_report:forget_failure(),
     ok = barrel_p2p_dist_port:open_crash_port(),
     barrel_p2p_endpoint_report:opened(info),

@@ -29,6 +29,7 @@ catalogue() ->
         {barrel_p2p_udp_sent_bytes_total, counter, [], "UDP payload sent"},
         {barrel_p2p_udp_received_bytes_total, counter, [], "UDP payload received"},
         {barrel_p2p_handshakes_total, counter, [outcome], "handshakes by outcome: accepted, or the refusal code"},
+        {barrel_p2p_links_lost_total, counter, [cause], "links and channels that ended without an orderly close"},
         {barrel_p2p_migrations_total, counter, [outcome], "migrations of the local end of a link to another address: moved or failed"},
         {barrel_p2p_link_rtt_seconds, gauge, [peer], "smoothed round trip"},
         {barrel_p2p_link_sent_bytes_total, counter, [peer], "UDP payload sent to a peer"},
@@ -111,11 +112,12 @@ samples() ->
 
 endpoint() ->
     case barrel_p2p_endpoint:info() of
-        #{sent_bytes := Sent, received_bytes := Received, handshakes := Handshakes, migrations := Migrations} ->
+        #{sent_bytes := Sent, received_bytes := Received, handshakes := Handshakes, migrations := Migrations, losses := Losses} ->
             #{
                 barrel_p2p_udp_sent_bytes_total => [{[], Sent}],
                 barrel_p2p_udp_received_bytes_total => [{[], Received}],
                 barrel_p2p_handshakes_total => [{[Outcome], Count} || {Outcome, Count} <- Handshakes],
+                barrel_p2p_links_lost_total => [{[Cause], Count} || {Cause, Count} <- Losses],
                 barrel_p2p_migrations_total => [{[Outcome], Count} || {Outcome, Count} <- Migrations]
             };
         {error, closed} ->

@@ -80,6 +80,7 @@
     node_sources/2,
     node_identify/4,
     node_migrate/5,
+    node_idle_timeout/2,
     node_cut/2,
     node_distrust/2,
     node_write_key/2,
@@ -500,7 +501,8 @@ node_acceptor(_Node, _Pid) -> not_loaded().
 node_secret(_Node, _Id, _Secrets) -> not_loaded().
 
 %% @doc Returns `address', `links' (a count), `small_buffer', `handshakes' and `migrations' (counts by outcome), and the
-%% socket's `sent_bytes' and `received_bytes'.
+%% socket's `sent_bytes' and `received_bytes'. `losses' counts by cause the links and channels that ended without an orderly
+%% close, and `recent_losses' has `{Peer, Cause, Count, Remedy}' for those of the last hour.
 -spec node_info(node_handle()) -> map() | {error, closed}.
 node_info(_Node) -> not_loaded().
 
@@ -533,6 +535,10 @@ node_identify(_Node, _Tag, _Address, _Secret) -> not_loaded().
     TimeoutMs :: pos_integer()
 ) -> ok | {error, closed}.
 node_migrate(_Node, _Tag, _Name, _Local, _TimeoutMs) -> not_loaded().
+
+%% @doc Changes the idle timeout, also of the links that are up.
+-spec node_idle_timeout(node_handle(), Ms :: pos_integer()) -> ok | {error, closed}.
+node_idle_timeout(_Node, _Ms) -> not_loaded().
 
 %% @doc Simulates a partition in tests: drops every datagram to or from these addresses. Replaces the previous list.
 %% No network message can trigger this.

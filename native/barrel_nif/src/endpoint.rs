@@ -377,6 +377,15 @@ fn node_migrate<'a>(
     Ok(atoms::ok().encode(env))
 }
 
+#[rustler::nif]
+fn node_idle_timeout<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, ms: u64) -> Term<'a> {
+    let Some(endpoint) = node.endpoint() else {
+        return (atoms::error(), atoms::closed()).encode(env);
+    };
+    endpoint.set_idle_timeout(Duration::from_millis(ms));
+    atoms::ok().encode(env)
+}
+
 /// Drops all datagrams to and from these addresses. For tests.
 #[rustler::nif]
 fn node_cut<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, addresses: Addresses) -> Term<'a> {

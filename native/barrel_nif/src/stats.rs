@@ -21,6 +21,16 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
         .collect();
     let (moved, failed) = endpoint.migrations();
     let migrations = [(atoms::moved(), moved), (atoms::failed(), failed)];
+    let losses = endpoint.losses();
+    let lost = losses.total.into_iter();
+    let lost: Vec<_> = lost
+        .map(|(cause, count)| (signal::atom(env, cause), count))
+        .collect();
+    let recent = losses.recent.into_iter().map(|((peer, cause), count)| {
+        let (peer, remedy) = (signal::text(env, &peer), signal::text(env, cause.remedy));
+        (peer, signal::atom(env, cause.name), count, remedy)
+    });
+    let recent: Vec<_> = recent.collect();
     let small_buffer = match endpoint.small_buffer() {
         Some(bytes) => bytes.encode(env),
         None => atoms::undefined().encode(env),
@@ -35,6 +45,8 @@ fn node_info<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
             (atoms::links(), endpoint.link_count().encode(env)),
             (atoms::small_buffer(), small_buffer),
             (atoms::handshakes(), handshakes.encode(env)),
+            (atoms::losses(), lost.encode(env)),
+            (atoms::recent_losses(), recent.encode(env)),
             (atoms::migrations(), migrations.encode(env)),
             (atoms::sent_bytes(), read(&counters.sent_bytes).encode(env)),
             (

@@ -31,7 +31,9 @@ use crate::identity::hello::Secret;
 use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
 use crate::link::hub::{CLOSE_REPEATED, Hub};
-use crate::seam::{LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer, Upper};
+use crate::seam::{
+    LinkEnd, LinkStats, LossCounts, MigrateError, OpenError, OpenRequest, Peer, Upper,
+};
 use crate::socket;
 use crate::socket::cut::Cut;
 use crate::stream::Stream;
@@ -117,6 +119,13 @@ impl Endpoint {
     /// previous set.
     pub fn cut(&self, addresses: impl IntoIterator<Item = SocketAddr>) {
         self.cut.set(addresses);
+    }
+
+    /// Changes the idle timeout, also of the links that are up.
+    pub fn set_idle_timeout(&self, timeout: Duration) {
+        if let Some(hub) = &*self.hub.lock() {
+            hub.engine.set_idle_timeout(timeout);
+        }
     }
 
     /// Opens a tagged stream. `started` gets the stream before its first event,
@@ -283,6 +292,12 @@ impl Endpoint {
     pub fn handshakes(&self) -> BTreeMap<&'static str, u64> {
         let hub = self.hub.lock().clone();
         hub.map(|hub| hub.handshakes()).unwrap_or_default()
+    }
+
+    /// The links and channels that ended without an orderly close.
+    pub fn losses(&self) -> LossCounts {
+        let hub = self.hub.lock().clone();
+        hub.map(|hub| hub.losses.counts()).unwrap_or_default()
     }
 
     /// Shuts down and waits for it. Streams send their queued data for at most `limit`, as long as

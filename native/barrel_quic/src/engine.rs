@@ -25,6 +25,7 @@ mod receive_window;
 mod router;
 mod sender;
 mod settings;
+mod silence;
 mod sizes;
 mod state;
 mod task;
@@ -36,7 +37,7 @@ mod workers;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn_proto::{ConnectError, ConnectionHandle, Incoming};
@@ -47,6 +48,8 @@ pub(crate) use self::connection::Connection;
 pub(crate) use self::halves::{RecvStream, SendStream};
 use self::router::Router;
 use self::settings::Settings;
+pub(crate) use self::silence::SILENT_AFTER;
+use self::silence::Silence;
 use self::sizes::{Search, Sizes};
 use self::state::State;
 pub(crate) use self::turn::{BULK, Core};
@@ -132,6 +135,11 @@ impl Engine {
         self.settings.set_certificate(material)
     }
 
+    /// Changes the idle timeout of all connections.
+    pub(crate) fn set_idle_timeout(&self, timeout: Duration) {
+        self.settings.timeouts.lock().idle = timeout;
+    }
+
     /// Starts the handshake of an initiator.
     ///
     /// # Errors
@@ -213,7 +221,8 @@ impl Engine {
         meter: Arc<Meter>,
         search: Search,
     ) -> Connection {
-        let core = Core::new(self, State::new(quic, meter, search));
+        let silence = Silence::new(Instant::now(), *self.settings.timeouts.lock());
+        let core = Core::new(self, State::new(quic, meter, search, silence));
         router.connections.insert(handle, Arc::clone(&core));
         let task = task::run(Arc::clone(self), handle, Arc::clone(&core));
         let engine = Arc::clone(self);

@@ -8,6 +8,7 @@ pub mod gate;
 pub(crate) mod handshake;
 pub(crate) mod hub;
 pub(crate) mod liveness;
+pub(crate) mod losses;
 pub(crate) mod migration;
 mod path;
 pub(crate) mod refusal;
@@ -28,6 +29,7 @@ use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::link::control::Control;
 use crate::link::liveness::{Liveness, LivenessCheck};
+use crate::link::losses::Losses;
 use crate::link::migration::Migrator;
 use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd, Upper};
 use crate::socket::paths::Paths;
@@ -74,6 +76,7 @@ pub(crate) struct Link {
     /// Guards the address of this end as the peer has reported it.
     seen: Mutex<Option<SocketAddr>>,
     paths: Arc<Paths>,
+    losses: Arc<Losses>,
     /// `None` if either end has disabled migration.
     migrator: Option<Arc<Migrator>>,
 }
@@ -131,6 +134,7 @@ impl Link {
         previous_keys: Vec<PublicKey>,
         conn: Connection,
         paths: Arc<Paths>,
+        losses: Arc<Losses>,
     ) -> Arc<Self> {
         let migrator = (peer.features & FEATURE_MIGRATION != 0)
             .then(|| Migrator::new(&conn, peer.dialled))
@@ -152,6 +156,7 @@ impl Link {
             report_address: Notify::new(),
             seen: Mutex::default(),
             paths,
+            losses,
             migrator,
         })
     }
@@ -170,6 +175,12 @@ impl Link {
     /// Whether either side has started to drain the link.
     pub(crate) fn is_draining(&self) -> bool {
         self.counts.lock().draining
+    }
+
+    /// Whether nothing has arrived for [`SILENT_AFTER`](crate::engine::SILENT_AFTER). A silent link
+    /// keeps its channels and application streams. It carries no gossip, and gets no new streams.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.conn.is_silent()
     }
 
     /// Allows streams to be opened, and raises the peer's stream and window limits from those of an

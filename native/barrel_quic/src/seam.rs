@@ -30,6 +30,7 @@ pub use crate::congestion::rtt::RttStats;
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 use crate::identity::name::{NodeName, PeerName};
+pub use crate::link::losses::{Cause, LossCounts};
 use crate::stream::Stream;
 
 /// Identifies one link for the lifetime of the process. A reused slot has a new generation.
@@ -128,6 +129,8 @@ pub enum Code {
     Unanswered,
     /// The operator does not trust the key of the peer any more.
     Distrusted,
+    /// Nothing has arrived from the peer for the idle timeout.
+    IdleTimeout,
     /// A code this version does not know.
     Other(u64),
 }
@@ -148,6 +151,7 @@ const CODES: &[(u64, Code, &str)] = &[
     (12, Code::Protocol, "protocol"),
     (13, Code::Unanswered, "unanswered"),
     (14, Code::Distrusted, "distrusted"),
+    (15, Code::IdleTimeout, "idle_timeout"),
 ];
 
 impl Code {

@@ -78,6 +78,30 @@ impl Connection {
         end
     }
 
+    /// Whether nothing has arrived for [`SILENT_AFTER`](super::SILENT_AFTER). Does not wait for the lock.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.core().is_silent.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the connection [is silent](Self::is_silent). Never returns if it ends before.
+    pub(crate) async fn silent(&self) {
+        self.wait_for_silence(true).await;
+    }
+
+    /// Waits until the connection is not silent. Never returns if it ends before.
+    pub(crate) async fn answered(&self) {
+        self.wait_for_silence(false).await;
+    }
+
+    async fn wait_for_silence(&self, is_silent: bool) {
+        let is_reached =
+            |state: &State| state.end.is_none() && state.silence.is_silent() == is_silent;
+        let reached = self.wait_for(|state| is_reached(state).then_some(()));
+        if reached.await.is_err() {
+            std::future::pending().await
+        }
+    }
+
     pub(crate) async fn open_bi(&self) -> Result<(SendStream, RecvStream), LinkEnd> {
         let id = self.wait_for(|state| state.quic.streams().open(Dir::Bi));
         Ok(halves::pair(self, id.await?))

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quinn::{
-    ClientConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig, TransportConfig,
-    VarInt,
+    ClientConfig, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt,
 };
 use ring::hmac;
 
 use super::ids::ConnectionIds;
+use super::silence::Timeouts;
 use crate::congestion::{self, Congestion, Meter};
 use crate::endpoint::Config;
 use crate::identity::certs::TlsMaterial;
@@ -33,8 +33,8 @@ const INITIAL_RTT: Duration = Duration::from_millis(100);
 pub(super) struct Settings {
     pub(super) receive_window: u32,
     send_window: u64,
-    keep_alive: Duration,
-    idle_timeout: Duration,
+    /// Guards the timeouts, which also apply to existing connections.
+    pub(super) timeouts: Mutex<Timeouts>,
     max_datagram: u16,
     congestion: Congestion,
     /// Guards the configurations that hold the certificate.
@@ -53,8 +53,10 @@ impl Settings {
         Ok(Self {
             receive_window: config.receive_window,
             send_window: config.send_window,
-            keep_alive: config.keep_alive,
-            idle_timeout: quic_idle_timeout(config),
+            timeouts: Mutex::new(Timeouts {
+                keep_alive: config.keep_alive,
+                idle: config.idle_timeout,
+            }),
             max_datagram: config.max_datagram,
             congestion: config.congestion,
             tls: Mutex::new((server, client)),
@@ -86,11 +88,10 @@ impl Settings {
         if let Some(size) = known {
             transport.initial_mtu(size);
         }
-        let idle_timeout = IdleTimeout::try_from(self.idle_timeout).unwrap_or(VarInt::MAX.into());
         let controllers = congestion::Factory::new(self.congestion, Arc::clone(meter));
         transport
-            .max_idle_timeout(Some(idle_timeout))
-            .keep_alive_interval(Some(self.keep_alive))
+            // See `silence`. quinn still applies a timeout that the peer announces.
+            .max_idle_timeout(None)
             .initial_rtt(INITIAL_RTT)
             .congestion_controller_factory(Arc::new(controllers))
             .mtu_discovery_config(Some(search))
@@ -121,11 +122,4 @@ pub(super) fn endpoint_config(config: &Config) -> EndpointConfig {
     // Refuses only sizes under 1200, which the configuration excludes.
     let _ = endpoint.max_udp_payload_size(config.max_datagram.max(1472));
     endpoint
-}
-
-/// QUIC restarts the idle timeout with the first keep-alive after a silence. So the keep-alive interval
-/// is subtracted, at most down to half, and the total is as long as configured.
-fn quic_idle_timeout(config: &Config) -> Duration {
-    let rest = config.idle_timeout.saturating_sub(config.keep_alive);
-    rest.max(config.idle_timeout / 2)
 }

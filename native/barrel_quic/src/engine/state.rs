@@ -12,6 +12,7 @@ use super::halves::Waiters;
 use super::pump::Pump;
 use super::receive_window::ReceiveWindow;
 use super::sender::{Sender, Stop};
+use super::silence::Silence;
 use super::sizes::Search;
 use super::timer::Timer;
 use super::turn::{Mail, Runner};
@@ -38,6 +39,7 @@ pub(super) struct State {
     /// Events that the task passes to the router.
     pub(super) for_router: Vec<EndpointEvent>,
     pub(super) timer: Timer,
+    pub(super) silence: Silence,
     /// The mail of the current turn. Kept for its allocations.
     pub(super) mail: Mail,
     /// Until when sending was put off.
@@ -45,7 +47,12 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(quic: quinn_proto::Connection, meter: Arc<Meter>, search: Search) -> Self {
+    pub(super) fn new(
+        quic: quinn_proto::Connection,
+        meter: Arc<Meter>,
+        search: Search,
+        silence: Silence,
+    ) -> Self {
         Self {
             quic,
             pump: Pump::default(),
@@ -59,6 +66,7 @@ impl State {
             has_news: false,
             for_router: Vec::new(),
             timer: Timer::default(),
+            silence,
             mail: Mail::default(),
             deferred: None,
         }
@@ -88,6 +96,12 @@ impl State {
         let stop = if is_request && !is_pending && self.deferred.is_none() && self.sender.is_idle()
         {
             self.deferred = Some(now + ACK_DELAY);
+            Stop::Done
+        } else if self.silence.may_wait_for_neighbour()
+            && engine.socket.paths().main().is_half_full()
+        {
+            // The other half is for links whose peers answer. The next probe tries again.
+            self.deferred = None;
             Stop::Done
         } else {
             self.deferred = None;
@@ -151,6 +165,7 @@ impl State {
         stalls
             .chain(self.quic.poll_timeout())
             .chain(self.deferred)
+            .chain(self.end.is_none().then(|| self.silence.deadline()))
             .min()
     }
 

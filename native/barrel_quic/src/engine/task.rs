@@ -11,9 +11,10 @@ use tokio::time::{sleep, sleep_until};
 
 use super::Engine;
 use super::sender::Stop;
+use super::silence::Action;
 use super::state::State;
 use super::turn::{Core, Runner};
-use crate::seam::Code;
+use crate::seam::{Code, LinkEnd};
 
 /// What a turn leaves for the task to do outside the lock.
 struct Outcome {
@@ -86,14 +87,10 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
         state.close(Code::Shutdown);
     }
     let now = Instant::now();
-    let (has_expired, sent) = (state.timer.has_expired(now), state.sender.sent);
+    let has_expired = state.timer.has_expired(now);
     let mut stop = core.turn(state, engine, now, Runner::Task);
-    let is_keep_alive = has_expired && state.timer.is_idle() && state.sender.sent > sent;
-    if is_keep_alive && stop == Stop::Done && state.window.is_some() && state.end.is_none() {
-        // QUIC acknowledges two packets at once, and a single one after 25 ms. That delay would
-        // wake both nodes a second time, which costs more than the packet.
-        state.quic.ping();
-        stop = core.turn(state, engine, now, Runner::Task);
+    if state.end.is_none() && state.silence.deadline() <= now {
+        stop = handle_silence(engine, core, state, now).unwrap_or(stop);
     }
     if state.pump.has_reads() {
         core.wake_task();
@@ -119,6 +116,39 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
             && state.sender.close_repeat.is_none()
             && stop == Stop::Done,
     }
+}
+
+/// Sends a keep-alive or a probe, or closes the connection, if that is due. Returns why the last
+/// turn stopped, if it took any.
+fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant) -> Option<Stop> {
+    state.silence.timeouts = *engine.settings.timeouts.lock();
+    let is_admitted = state.window.is_some();
+    let pings = match state.silence.handle_timeout(now, state.quic.rtt())? {
+        Action::Close => {
+            state.close(if is_admitted {
+                Code::IdleTimeout
+            } else {
+                Code::Shutdown
+            });
+            // One close is enough for a peer that has not answered any probe.
+            (state.end, state.sender.close_repeat) = (Some(LinkEnd::Timeout), None);
+            return Some(core.turn(state, engine, now, Runner::Task));
+        }
+        // quinn repeats the packets of a handshake.
+        _ if !state.is_connected => 0,
+        // QUIC acknowledges two packets at once, and a single one after 25 ms. That delay would
+        // wake both nodes a second time, which costs more than the packet.
+        Action::KeepAlive if is_admitted && state.timer.is_idle() => 2,
+        Action::KeepAlive | Action::Probe => 1,
+    };
+    let mut stop = None;
+    for _ in 0..pings {
+        state.quic.ping();
+        // Unacknowledged data may fill the window.
+        state.sender.meter.allow_one_transmit();
+        stop = Some(core.turn(state, engine, now, Runner::Task));
+    }
+    stop
 }
 
 /// Returns whether the router still knows the connection.

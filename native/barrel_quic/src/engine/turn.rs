@@ -66,6 +66,8 @@ pub(crate) struct Core {
     pub(super) is_dropped: AtomicBool,
     /// The connection has ended and has nothing more to send.
     pub(super) settled: AtomicBool,
+    /// A copy of [`Silence::is_silent`](super::silence::Silence::is_silent), changed under the lock.
+    pub(super) is_silent: AtomicBool,
     /// One of its streams is or was direct, so schedulers may take turns.
     has_direct: AtomicBool,
 }
@@ -82,6 +84,7 @@ impl Core {
             news: Notify::new(),
             is_dropped: AtomicBool::new(false),
             settled: AtomicBool::new(false),
+            is_silent: AtomicBool::new(false),
             has_direct: AtomicBool::new(false),
         })
     }
@@ -164,6 +167,11 @@ impl Core {
         }
         let (remote, sent) = (state.quic.remote_address(), state.sender.sent);
         let stop = state.turn(engine, now, runner);
+        state.silence.observe(now, (&state.quic.stats()).into());
+        if state.silence.is_silent() != self.is_silent.load(Ordering::Relaxed) {
+            self.is_silent.fetch_not(Ordering::Relaxed);
+            state.has_news = true;
+        }
         if state.quic.remote_address() != remote {
             *self.remote.lock() = state.quic.remote_address();
         }

@@ -20,6 +20,7 @@ use super::keys::NodeKeys;
 use super::maps::{MapRequest, Opening, Persistence};
 use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
 use crate::endpoint::Endpoint;
+use crate::engine::SILENT_AFTER;
 use crate::identity::name::NodeName;
 use crate::persist::{Disk, DiskError, Report, Rows};
 use crate::seam::{Code, OpenError, StreamEnd};
@@ -132,8 +133,9 @@ impl Driver {
             incarnation,
         };
         let keys = Arc::new(NodeKeys::new(settings));
-        #[cfg_attr(not(feature = "faults"), expect(unused_mut))]
         let mut config = settings.node.clone();
+        // A gossip stream ends when its link falls silent.
+        config.members.link_timeout = config.members.link_timeout.min(SILENT_AFTER);
         #[cfg(feature = "faults")]
         {
             config.dialect = crate::util::faults::POSE.dialect(config.dialect);
@@ -236,6 +238,11 @@ impl Driver {
 
     fn on_timeout(&mut self, shared: &Arc<Shared>) {
         let now = self.now();
+        let late = self.housekeeping_at.elapsed();
+        if late > HOUSEKEEPING_PERIOD / 2 {
+            // The pause began at some time after the previous housekeeping.
+            self.node.handle_pause(now, late + HOUSEKEEPING_PERIOD);
+        }
         if self.node.poll_timeout().is_some_and(|due| due <= now.mono) {
             self.node.handle_timeout(now);
         }

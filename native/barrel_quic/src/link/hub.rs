@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use self::dial::Dial;
+use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
 use crate::engine::Engine;
 use crate::identity::name::{NodeName, PeerName};
@@ -27,6 +28,7 @@ use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
 use crate::link::control::FEATURE_SEEN;
 use crate::link::handshake::LocalNode;
+use crate::link::losses::Losses;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_MIGRATION, Link};
 use crate::seam::{Code, LinkId, Upper};
@@ -67,8 +69,11 @@ pub(crate) struct Hub {
     reports: Mutex<LogLimiter>,
     /// Guards the counts of unanswered dials.
     unanswered: Mutex<UnansweredDials>,
+    /// See [`MAX_UNCHECKED_DIALS`].
+    unchecked_dials: Semaphore,
     /// Guards the handshake counts by outcome.
     handshakes: Mutex<BTreeMap<&'static str, u64>>,
+    pub(crate) losses: Arc<Losses>,
     started: Instant,
     closing: AtomicBool,
     /// Counts trust changes, so that an admission in progress can detect one.
@@ -109,7 +114,9 @@ impl Hub {
             }),
             reports: Mutex::new(LogLimiter::new(Duration::from_secs(60), 256)),
             unanswered: Mutex::default(),
+            unchecked_dials: Semaphore::new(MAX_UNCHECKED_DIALS),
             handshakes: Mutex::default(),
+            losses: Arc::new(Losses::new()),
             started: Instant::now(),
             closing: AtomicBool::new(false),
             trust_changes: AtomicU64::new(0),
@@ -201,10 +208,28 @@ impl Table {
         links
     }
 
+    /// The link for new streams. For a silent one, a dial shows whether the peer has another path.
     fn preferred(&mut self, name: &NodeName) -> Option<Arc<Link>> {
         let key = self.links.holder(name)?;
         self.sync_draining(&key);
-        self.live.get(&self.links.preferred(name)?).cloned()
+        let link = self.live.get(&self.links.preferred(name)?)?;
+        (!link.is_silent()).then(|| Arc::clone(link))
+    }
+
+    /// The link that would be preferred if it were not silent.
+    fn silent(&self, name: &NodeName) -> Option<Arc<Link>> {
+        let link = self.live.get(&self.links.preferred(name)?)?;
+        link.is_silent().then(|| Arc::clone(link))
+    }
+
+    /// Drains the silent links of a peer that has answered on another path, so that they win no tie.
+    fn drain_silent(&self, key: &PublicKey) {
+        let ids = self.links.links_of(key).iter();
+        for link in ids.filter_map(|id| self.live.get(id)) {
+            if link.is_silent() {
+                link.drain();
+            }
+        }
     }
 
     /// Marks the peer's draining links in the table. A link can start to drain by itself or at the

@@ -160,7 +160,7 @@ impl fmt::Display for HandshakeFailure {
 }
 
 /// The remedy for a node that a peer has refused with this code.
-fn remedy(code: Code) -> &'static str {
+pub(super) fn remedy(code: Code) -> &'static str {
     match code {
         Code::Refused => {
             "give both nodes the same cookie (or cluster_secret), and check that the address is that of the dialled \

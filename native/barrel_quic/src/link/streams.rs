@@ -1,5 +1,6 @@
 //! Opens and accepts the streams of a link, and keeps each counted while it lives.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,7 +52,8 @@ impl Link {
         active.register(&stream, tag);
         started(stream.clone());
         let ending = CloseGuard::new(events);
-        tokio::spawn(serve_stream(active, stream, send, recv, ending));
+        let kind = Kind::of(tag);
+        tokio::spawn(serve_stream(active, stream, kind, send, recv, ending));
         Ok(())
     }
 
@@ -181,7 +183,7 @@ async fn accept_stream(
             active.register(&stream, &tag);
             // `serve_stream` sees the same failure and reports it.
             let _ = stream::answer(&mut send, Answer::Accepted).await;
-            serve_stream(active, stream, send, recv, ending).await;
+            serve_stream(active, stream, Kind::of(&tag), send, recv, ending).await;
         }
         Ok(None) => {
             let _ = stream::answer(&mut send, Answer::NoAcceptor).await;
@@ -190,16 +192,52 @@ async fn accept_stream(
     }
 }
 
+/// What a stream carries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Channel,
+    Gossip,
+    Application,
+}
+
+impl Kind {
+    fn of(tag: &[u8]) -> Self {
+        match tag {
+            crate::gossip::TAG => Self::Gossip,
+            _ if tag.starts_with(stream::OWN_TAGS) => Self::Channel,
+            _ => Self::Application,
+        }
+    }
+}
+
 async fn serve_stream(
     active: ActiveStream,
     stream: Stream,
+    kind: Kind,
     send: SendStream,
     recv: RecvStream,
     mut ending: CloseGuard,
 ) {
     let events = Arc::clone(&ending.events);
-    let served = catch_panic_async("stream", stream::serve(&stream, send, recv, events)).await;
-    ending.end = served.unwrap_or(StreamEnd::Panicked);
+    let link = &active.link;
+    let served = catch_panic_async("stream", async {
+        let mut serving = pin!(stream::serve(&stream, send, recv, events));
+        tokio::select! {
+            biased;
+            end = &mut serving => end,
+            // For the gossip node a silent link has failed, so it suspects the peer and finds
+            // another neighbour. The other streams wait for the idle timeout.
+            () = link.conn.silent(), if kind == Kind::Gossip => {
+                stream.reset(Code::IdleTimeout.to_wire());
+                serving.await;
+                StreamEnd::Link(LinkEnd::Timeout)
+            }
+        }
+    });
+    ending.end = served.await.unwrap_or(StreamEnd::Panicked);
+    if kind == Kind::Channel {
+        (link.losses).report_channel(&link.peer, &ending.end, stream.is_reset());
+    }
     if ending.end == StreamEnd::Panicked {
         active.link.close(Code::Internal);
     }

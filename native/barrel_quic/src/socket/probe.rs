@@ -5,17 +5,23 @@
 //! also sends single bytes from a separate socket and waits for a report. QUIC drops such a byte as
 //! too short for a packet.
 //!
+//! The probe also shows whether datagrams leave this machine. Those for a switched-off host of the
+//! local network wait seconds for ARP, and fill the buffer of their socket meanwhile. See [`await_departure`].
+//!
 //! ICMP is not authenticated. A forged report must guess the port of the probe. It fails one dial to
 //! one address, and cannot affect a link.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
+use socket2::SockRef;
+use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
 
-use crate::socket::errqueue;
+use crate::socket::{errqueue, udp};
 
 /// When the probe is repeated, in milliseconds. A network may lose one, and a node that is stopping
 /// ignores dials for a while before its port closes.
@@ -23,6 +29,14 @@ use crate::socket::errqueue;
 /// The times avoid those of repeated QUIC packets (300, 900 and 2100 ms), because a simple relay sends
 /// the answer to the port of the latest datagram.
 const REPEATS_MS: [u64; 4] = [250, 800, 1500, 3000];
+
+/// A datagram that fills half of the smallest send buffer of Linux, so that its socket is not writable
+/// until it has left. QUIC drops it, because the fixed bit is not set.
+const FILLER: [u8; 1000] = [0; 1000];
+
+/// A datagram that is gone within this time was sent. The system drops one after three seconds without
+/// an answer to ARP.
+const DEPARTURE_TIME: Duration = Duration::from_secs(1);
 
 /// `EACCES` and `EINVAL` on every Unix: the errors of a prohibit route and of a blackhole route.
 const ROUTE_REFUSES: [i32; 2] = [13, 22];
@@ -68,7 +82,38 @@ pub(crate) async fn refused(local: IpAddr, address: SocketAddr) -> Refusal {
     }
 }
 
-async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
+/// Waits until datagrams from `local` to `address` leave this machine. Returns at once if the system
+/// does not show that. The caller must limit the time.
+///
+/// # Errors
+/// The address is reported to refuse datagrams.
+pub(crate) async fn await_departure(local: IpAddr, address: SocketAddr) -> Result<(), Refusal> {
+    let error = send_fillers(local, address).await.err();
+    error.as_ref().and_then(Refusal::of).map_or(Ok(()), Err)
+}
+
+async fn send_fillers(local: IpAddr, address: SocketAddr) -> io::Result<()> {
+    let Some(socket) = connect(local, address)? else {
+        return Ok(());
+    };
+    // The system raises this to its minimum.
+    SockRef::from(&socket).set_send_buffer_size(1)?;
+    let send = async || {
+        let sent_at = Instant::now();
+        socket.send(&FILLER)?;
+        // A new registration reports the current state, not an earlier event.
+        let registered = udp::register(socket.as_fd(), Interest::WRITABLE)?;
+        let _ready = registered.writable().await?;
+        io::Result::Ok(sent_at.elapsed())
+    };
+    // The first one proves nothing: it may be dropped soon, with those of an earlier dial.
+    send().await?;
+    while send().await? > DEPARTURE_TIME {}
+    Ok(())
+}
+
+/// A socket that reports the errors of datagrams to `address`. `None` if it cannot be bound.
+fn connect(local: IpAddr, address: SocketAddr) -> io::Result<Option<std::net::UdpSocket>> {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -80,12 +125,21 @@ async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
         any
     };
     // A failure to bind says nothing about the remote address.
-    let Ok(socket) = UdpSocket::bind((from, 0)).await else {
-        return Ok(());
+    let Ok(socket) = std::net::UdpSocket::bind((from, 0)) else {
+        return Ok(None);
     };
     // Without it Linux reports closed ports only.
     let _ = errqueue::enable(&socket, SocketAddr::new(from, 0));
-    socket.connect(address).await?;
+    socket.set_nonblocking(true)?;
+    socket.connect(address)?;
+    Ok(Some(socket))
+}
+
+async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
+    let Some(socket) = connect(local, address)? else {
+        return Ok(());
+    };
+    let socket = UdpSocket::from_std(socket)?;
     socket.send(&[0]).await?;
     let start = Instant::now();
     for ms in REPEATS_MS {
@@ -144,6 +198,14 @@ mod tests {
         let address = "127.255.255.255:9".parse().unwrap();
         let refusal = tokio::time::timeout(Duration::from_secs(5), refused(ANY, address));
         assert_eq!(refusal.await, Ok(Refusal::NoRoute));
+    }
+
+    #[tokio::test]
+    async fn datagrams_to_a_host_that_is_up_depart_even_without_an_answer() {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let departure = await_departure(ANY, socket.local_addr().unwrap());
+        let departed = tokio::time::timeout(Duration::from_secs(20), departure);
+        assert_eq!(departed.await, Ok(Ok(())));
     }
 
     #[test]

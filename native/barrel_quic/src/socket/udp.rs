@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
@@ -228,6 +229,15 @@ impl UdpIo {
         self.full.load(Ordering::Relaxed)
     }
 
+    /// Whether half of the send buffer is in use. The system then no longer reports the socket as
+    /// writable, although it accepts the other half.
+    pub(crate) fn is_half_full(&self) -> bool {
+        let mut socket = [PollFd::new(self.io.as_fd(), PollFlags::POLLOUT)];
+        let is_writable = |events: PollFlags| events.contains(PollFlags::POLLOUT);
+        poll(&mut socket, PollTimeout::ZERO).is_ok()
+            && !socket[0].revents().is_some_and(is_writable)
+    }
+
     /// Waits until the socket takes a datagram again, or for [`FULL_PAUSE`] if that cannot be observed.
     ///
     /// The socket is registered only for this wait. Otherwise each send would wake the I/O thread.
@@ -275,7 +285,10 @@ impl UdpIo {
     deprecated,
     reason = "its successor is unsafe because a descriptor could be closed too early; a borrowed one cannot"
 )]
-fn register(descriptor: BorrowedFd<'_>, interest: Interest) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
+pub(super) fn register(
+    descriptor: BorrowedFd<'_>,
+    interest: Interest,
+) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
     AsyncFd::with_interest(descriptor, interest)
 }
 

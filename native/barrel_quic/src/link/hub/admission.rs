@@ -107,6 +107,7 @@ impl Hub {
                 return Err(HandshakeFailure::Ended(LinkEnd::Local(Code::Shutdown)));
             }
             let mut displaced = table.close_rotated_links(&peer.name, &previous_keys);
+            table.drain_silent(&peer.key);
             table.sync_draining(&peer.key);
             let admission = table
                 .links
@@ -118,6 +119,7 @@ impl Hub {
                 previous_keys,
                 conn.clone(),
                 Arc::clone(&self.paths),
+                Arc::clone(&self.losses),
             );
             table.live.insert(admission.id, Arc::clone(&link));
             let admitted = Admitted {
@@ -289,6 +291,7 @@ impl Drop for LinkDownGuard {
         hub.remove_link(link);
         link.mark_ended();
         tracing::info!(peer = %link.peer.name, reason = %end, "link down");
+        hub.losses.report_link(&link.peer, end);
         // A panic in `down` is logged; there is nothing left to close.
         let _ = catch_panic("link down", || hub.upper.down(link.id, &link.peer, end));
     }

@@ -36,6 +36,10 @@ const NEXT_ADDRESS: Duration = Duration::from_millis(250);
 /// handshake.
 const DIAL_BACK_DELAY: Duration = Duration::from_secs(2);
 
+/// Dials that may wait for an answer without a check that their datagrams leave this machine. Each can
+/// hold 20 kB of the buffer that all links share. Further dials make that check first.
+pub(super) const MAX_UNCHECKED_DIALS: usize = 2;
+
 /// A dial under way.
 pub(super) struct Dial {
     addresses: Vec<SocketAddr>,
@@ -91,7 +95,12 @@ impl Hub {
             let opening = link.open(&request.tag, Arc::clone(&request.events), |stream| {
                 started(stream, &link.peer)
             });
-            match opening.await {
+            let opened = tokio::select! {
+                biased;
+                opened = opening => opened,
+                () = link.conn.silent() => continue,
+            };
+            match opened {
                 // Retry on another link. A reused link may have died because the peer restarted.
                 // Any link may have just been superseded, or drained as idle.
                 Err(OpenError::Link(end)) if known || was_retired(&end) => {
@@ -241,15 +250,26 @@ impl Hub {
         }
     }
 
-    /// Dials a member and notifies the requests that wait for it.
+    /// Dials a member and notifies the requests that wait for it. The dial ends early if a silent link
+    /// to the member recovers.
     async fn dial(self: Arc<Self>, name: NodeName, target: Target, addresses: Vec<SocketAddr>) {
-        let result = self.race_in_time(&target, addresses).await;
+        let is_expected = |link: &Arc<Link>| target.key.is_none_or(|key| link.matches_key(&key));
+        let silent = self.table.lock().silent(&name).filter(is_expected);
+        let recovered = async {
+            let link = silent?;
+            link.conn.answered().await;
+            Some(link)
+        };
+        let result = tokio::select! {
+            biased;
+            Some(link) = recovered => Ok(link),
+            result = self.race_in_time(&target, addresses) => result,
+        };
         let (dial, link) = {
             let mut table = self.table.lock();
             (table.dials.remove(&name), table.preferred(&name))
         };
         // A link that the peer dialled meanwhile serves as well.
-        let is_expected = |link: &Arc<Link>| target.key.is_none_or(|key| link.matches_key(&key));
         let result = link.filter(is_expected).map_or(result, Ok);
         for waiter in dial.into_iter().flat_map(|dial| dial.waiting) {
             // The request may have timed out.
@@ -315,14 +335,22 @@ impl Hub {
         if is_outside {
             return self.connect_from(false, address).await;
         }
+        let local = self.paths.main().address().ip();
+        let to_error = |refusal| match refusal {
+            Refusal::ClosedPort => OpenError::ClosedPort(address),
+            Refusal::NoRoute => OpenError::NoRoute(address),
+        };
+        let unchecked = self.unchecked_dials.try_acquire();
+        if unchecked.is_err() {
+            let departure = timeout(self.attempt_time(), probe::await_departure(local, address));
+            let departed = departure.await;
+            (departed.map_err(|_| OpenError::Unreachable(vec![address]))?).map_err(to_error)?;
+        }
         let own_port = self.unanswered.lock().needs_port(address);
         let connected = tokio::select! {
             biased;
             connected = self.connect_from(own_port, address) => connected,
-            refusal = probe::refused(self.paths.main().address().ip(), address) => Err(match refusal {
-                Refusal::ClosedPort => OpenError::ClosedPort(address),
-                Refusal::NoRoute => OpenError::NoRoute(address),
-            }),
+            refusal = probe::refused(local, address) => Err(to_error(refusal)),
         };
         match &connected {
             Ok(_) => self.unanswered.lock().note_answer(address),
@@ -330,6 +358,12 @@ impl Hub {
             Err(_) => {}
         }
         connected
+    }
+
+    /// How long one address may take to answer. 4 s by default, independent of the idle timeout: the
+    /// caller has other addresses to try within `net_setuptime` (7 s).
+    fn attempt_time(&self) -> Duration {
+        self.handshake_timeout * 2 / 5
     }
 
     /// Whether datagrams to that address reach this endpoint itself. Other machines may announce the
@@ -359,9 +393,7 @@ impl Hub {
             .map_err(|error| OpenError::Handshake(error.to_string()))?;
         let connected = tokio::select! {
             connected = conn.established() => connected,
-            // 4 s by default, independent of the idle timeout: the caller has other addresses
-            // to try within `net_setuptime` (7 s).
-            () = sleep(self.handshake_timeout * 2 / 5) => {
+            () = sleep(self.attempt_time()) => {
                 return Err(OpenError::Unreachable(vec![address]));
             }
         };

@@ -1,0 +1,205 @@
+//! Decides what a connection does while nothing arrives: keep-alives, probes, and the idle timeout.
+//!
+//! QUIC's idle timer is not used. It counts a pause of this process against the peer, and its probes
+//! back off exponentially, so none may be sent between the end of an outage and the timeout.
+//!
+//! ```text
+//!  last frame      first unanswered packet                   + idle timeout
+//!      │ keep-alive    │ probe     probe     probe     probe    │ last probes │
+//!      ├───────────────┼─────────┬─────────┬─────────┬──────────┼─┬─┬─┬─┬─┬───┤ close
+//! ```
+//!
+//! An outage begins at most a round trip after the first unanswered packet was sent. So one that is
+//! shorter than the idle timeout ends before the last probes do.
+
+use std::time::{Duration, Instant};
+
+use quinn_proto::ConnectionStats;
+
+/// After this much silence a link counts as *silent*, however long its idle timeout is. Its peer is
+/// then suspected. It equals the default idle timeout.
+pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(5);
+
+/// The longest time between two probes, and so the longest delay after an outage.
+const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Duration of the last probes, plus two round trips. It allows for a peer that has just resumed.
+const LAST_PROBES_TIME: Duration = Duration::from_millis(300);
+
+/// Several, because the path may also lose packets.
+const LAST_PROBES: u32 = 6;
+
+/// Upper limit for the round trip used here. A longer one is caused by a queue or a pause.
+const MAX_RTT: Duration = Duration::from_secs(2);
+
+/// A timer that fires later than this, and than half its interval, shows that this process has paused.
+const LATE: Duration = Duration::from_millis(50);
+
+/// Linux keeps sending to a silent neighbour for at least this long. Afterwards it may hold
+/// datagrams back until the neighbour answers ARP.
+const NEIGHBOUR_LIFETIME: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    pub(super) keep_alive: Duration,
+    pub(super) idle: Duration,
+}
+
+/// Frame counts of a connection. Only authenticated packets change them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Frames {
+    received: u64,
+    /// Sent frames that the peer must acknowledge. MTU probes do not count: a healthy path drops them.
+    sent: u64,
+}
+
+impl From<&ConnectionStats> for Frames {
+    fn from(stats: &ConnectionStats) -> Self {
+        let (rx, tx) = (&stats.frame_rx, &stats.frame_tx);
+        Self {
+            received: rx.acks + rx.stream + rx.ping + rx.crypto,
+            sent: (tx.stream + tx.ping + tx.crypto).saturating_sub(stats.path.sent_plpmtud_probes),
+        }
+    }
+}
+
+/// What is due at the [deadline](Silence::deadline).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    KeepAlive,
+    Probe,
+    Close,
+}
+
+pub(super) struct Silence {
+    pub(super) timeouts: Timeouts,
+    frames: Frames,
+    received_at: Instant,
+    wait: Option<Wait>,
+}
+
+/// The wait for an answer. Its durations exclude the pauses of this process.
+struct Wait {
+    /// The silence before the first unanswered packet.
+    before: Duration,
+    /// The time from that packet to the latest probe.
+    unanswered: Duration,
+    /// The time from the latest probe to `due`.
+    interval: Duration,
+    due: Instant,
+}
+
+impl Silence {
+    pub(super) fn new(now: Instant, timeouts: Timeouts) -> Self {
+        Self {
+            timeouts,
+            frames: Frames::default(),
+            received_at: now,
+            wait: None,
+        }
+    }
+
+    /// Takes the frame counts after a turn.
+    pub(super) fn observe(&mut self, now: Instant, frames: Frames) {
+        let old = std::mem::replace(&mut self.frames, frames);
+        if frames.received != old.received {
+            (self.received_at, self.wait) = (now, None);
+        }
+        if frames.sent != old.sent && self.wait.is_none() {
+            self.start_wait(now);
+        }
+    }
+
+    /// When to call [`handle_timeout`](Self::handle_timeout).
+    pub(super) fn deadline(&self) -> Instant {
+        let keep_alive = self.received_at + self.timeouts.keep_alive;
+        self.wait.as_ref().map_or(keep_alive, |wait| wait.due)
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant, rtt: Duration) -> Option<Action> {
+        if now < self.deadline() {
+            return None;
+        }
+        let Some(mut wait) = self.wait.take() else {
+            self.start_wait(now);
+            return Some(Action::KeepAlive);
+        };
+        // After a pause, an answer may wait in the socket, or the peer may have paused as well.
+        let has_paused = is_late(now, wait.due, wait.interval);
+        if !has_paused {
+            wait.unanswered += wait.interval;
+        }
+        let last_probes = LAST_PROBES_TIME + 2 * rtt.min(MAX_RTT);
+        let is_over = !has_paused && wait.unanswered >= self.timeouts.idle + last_probes;
+        wait.interval = if wait.unanswered < self.timeouts.idle {
+            self.next_interval(wait.before, wait.unanswered)
+        } else {
+            last_probes / LAST_PROBES
+        };
+        wait.due = now + wait.interval;
+        self.wait = Some(wait);
+        Some(if is_over {
+            Action::Close
+        } else {
+            Action::Probe
+        })
+    }
+
+    /// Whether nothing has arrived for [`SILENT_AFTER`], or for a shorter idle timeout.
+    pub(super) fn is_silent(&self) -> bool {
+        self.duration() >= self.silent_after()
+    }
+
+    /// Whether the system may hold datagrams to the peer back, at the cost of the socket's buffer.
+    pub(super) fn may_wait_for_neighbour(&self) -> bool {
+        self.duration() >= NEIGHBOUR_LIFETIME
+    }
+
+    fn duration(&self) -> Duration {
+        let wait = self.wait.as_ref();
+        wait.map_or(Duration::ZERO, |wait| wait.before + wait.unanswered)
+    }
+
+    fn silent_after(&self) -> Duration {
+        self.timeouts.idle.min(SILENT_AFTER)
+    }
+
+    fn probe_interval(&self) -> Duration {
+        self.timeouts.keep_alive.min(MAX_PROBE_INTERVAL)
+    }
+
+    fn start_wait(&mut self, now: Instant) {
+        // The silence between two rare keep-alives says nothing about the peer.
+        let before = if is_late(now, self.deadline(), self.probe_interval()) {
+            Duration::ZERO
+        } else {
+            (now - self.received_at).min(self.probe_interval())
+        };
+        let interval = self.next_interval(before, Duration::ZERO);
+        self.wait = Some(Wait {
+            before,
+            unanswered: Duration::ZERO,
+            interval,
+            due: now + interval,
+        });
+    }
+
+    /// The probe interval, shortened so that a probe falls on each of the two limits.
+    fn next_interval(&self, before: Duration, unanswered: Duration) -> Duration {
+        let limits = [
+            self.silent_after().saturating_sub(before),
+            self.timeouts.idle,
+        ];
+        let ahead = limits.into_iter().filter(|limit| *limit > unanswered);
+        ahead.fold(self.probe_interval(), |interval, limit| {
+            interval.min(limit - unanswered)
+        })
+    }
+}
+
+fn is_late(now: Instant, due: Instant, interval: Duration) -> bool {
+    now > due + LATE.max(interval / 2)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,123 @@
+//! Links during an outage of their path. `engine/silence` tests the timing in virtual time.
+#![allow(clippy::unwrap_used)]
+
+mod common;
+
+use std::time::Duration;
+
+use barrel_quic::gossip;
+use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
+use barrel_quic::stream::channel::Sent;
+use common::{DEADLINE, Node, Plan, poll_until};
+
+/// A node whose links outlast every deadline of a test.
+fn patient(name: &str) -> Plan {
+    Plan {
+        keep_alive: Duration::from_millis(20),
+        idle_timeout: 4 * DEADLINE,
+        ..Plan::member(name)
+    }
+}
+
+/// QUIC's own probes back off, and would number fewer than thirty within the deadline.
+#[test]
+fn probes_continue_while_unacknowledged_data_fills_the_window() {
+    let (a, b) = (patient("a@127.0.0.1").start(), Node::start("b@127.0.0.1"));
+    let (near, far) = a.pair(&b);
+    b.endpoint.cut([a.address()]);
+    let mut queued = 1;
+    while near.offer(&[1; 100_000]) == Sent::Ok {
+        queued += 1;
+    }
+    let sent = || a.endpoint.links()[0].sent_packets;
+    for _ in 0..50 {
+        let before = sent();
+        poll_until("another probe", || (sent() > before).then_some(()));
+    }
+    b.endpoint.cut([]);
+    for _ in 0..queued {
+        assert_eq!(far.recv().unwrap(), [1; 100_000]);
+    }
+}
+
+#[test]
+fn a_silent_link_ends_only_its_gossip_and_is_used_again_when_it_recovers() {
+    let (a, b) = (
+        patient("a@127.0.0.1").start(),
+        patient("b@127.0.0.1").start(),
+    );
+    let (near, far) = a.pair(&b);
+    let (mut request, handle) = a.request(&b.name(), &[]);
+    request.tag = gossip::TAG.to_vec();
+    let (gossip, _) = a.opening(request, handle).wait().unwrap();
+    let _far_gossip = b.accepted();
+    a.endpoint.cut([b.address()]);
+    near.send(b"sent in the outage");
+    assert_eq!(gossip.ended(), StreamEnd::Link(LinkEnd::Timeout));
+
+    let (request, handle) = a.request(&b.name(), &[]);
+    let failed = a.opening(request, handle).wait().err();
+    assert_eq!(failed, Some(OpenError::NoAddress));
+
+    // Only the old link can serve this open.
+    let mute = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (request, handle) = a.request(&b.name(), &[mute.local_addr().unwrap()]);
+    let opening = a.opening(request, handle);
+    mute.set_read_timeout(Some(DEADLINE)).unwrap();
+    mute.recv(&mut [0; 2000]).unwrap();
+    a.endpoint.cut([]);
+    opening.wait().unwrap();
+    assert_eq!(far.recv().unwrap(), b"sent in the outage");
+    assert_eq!(a.endpoint.links().len(), 1);
+    assert!(a.endpoint.losses().total.is_empty());
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_open_on_a_silent_link_dials_another_address_and_the_old_streams_stay() {
+    let b = Plan {
+        ip: None,
+        ..patient("b@127.0.0.1")
+    };
+    let (a, b) = (patient("a@127.0.0.1").start(), b.start());
+    let (near, far) = a.pair(&b);
+    a.endpoint.cut([b.address()]);
+    let other = ([127, 0, 0, 2], b.address().port()).into();
+    let (request, handle) = a.request(&b.name(), &[other]);
+    let (_new, peer) = a.opening(request, handle).wait().unwrap();
+    assert_eq!(peer.address, other);
+    a.endpoint.cut([]);
+    near.send(b"still there");
+    assert_eq!(far.recv().unwrap(), b"still there");
+}
+
+#[test]
+fn a_changed_timeout_applies_to_existing_links() {
+    let (a, b) = (
+        patient("a@127.0.0.1").start(),
+        patient("b@127.0.0.1").start(),
+    );
+    let _streams = a.pair(&b);
+    b.endpoint.cut([a.address()]);
+    a.endpoint.set_idle_timeout(Duration::from_millis(100));
+    assert_eq!(a.down(), LinkEnd::Timeout);
+    assert_eq!(a.endpoint.losses().total, [("idle_timeout", 1)].into());
+}
+
+#[test]
+fn a_channel_that_is_reset_counts_as_lost_on_both_nodes_and_a_closed_one_does_not() {
+    let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
+    let (near, far) = a.pair(&b);
+    near.close();
+    assert_eq!(
+        (far.ended(), near.ended()),
+        (StreamEnd::Finished, StreamEnd::Local)
+    );
+    let (near, far) = a.pair(&b);
+    near.channel().reset(Code::Protocol.to_wire());
+    near.ended();
+    far.ended();
+    for node in [a, b] {
+        assert_eq!(node.endpoint.losses().total, [("channel_reset", 1)].into());
+    }
+}
