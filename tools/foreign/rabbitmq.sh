@@ -51,7 +51,7 @@ is_carried() {
 }
 
 has_the_documented_settings() {
-    prints "{{ok,35001},30000}" rabbitmqctl a eval '{barrel_p2p_dist:listen_port(), barrel_p2p_config:get(idle_timeout_ms)}.'
+    prints "{{ok,35001},75000}" rabbitmqctl a eval '{barrel_p2p_dist:listen_port(), barrel_p2p_ticktime:idle_timeout_ms()}.'
 }
 
 is_mirrored() {

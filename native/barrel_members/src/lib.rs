@@ -68,7 +68,8 @@
 //! If a neighbour survives, all nodes know of a failure within the link timeout plus the suspect
 //! timeout plus about a second. Otherwise it takes a few probe periods more. A node that freezes
 //! for less than the link timeout is never reported, because a failed probe also waits for the
-//! link timeout before it becomes a suspicion.
+//! link timeout before it becomes a suspicion. A freeze of this node is not counted against others:
+//! see [`Members::handle_pause`].
 //!
 //! # Records
 //!

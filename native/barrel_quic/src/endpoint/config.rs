@@ -41,7 +41,7 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// Interval of keep-alive packets on a silent link.
     pub keep_alive: Duration,
-    /// Silence after which a link is dead.
+    /// The longest outage that a link survives.
     pub idle_timeout: Duration,
     /// Start a liveness check when ICMP reports a peer's port as closed.
     pub icmp_hints: bool,
