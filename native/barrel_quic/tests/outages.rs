@@ -6,6 +6,7 @@ mod common;
 use std::time::Duration;
 
 use barrel_quic::gossip;
+use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::Sent;
 use common::{DEADLINE, Node, Plan, poll_until};
@@ -89,6 +90,27 @@ fn an_open_on_a_silent_link_dials_another_address_and_the_old_streams_stay() {
     a.endpoint.cut([]);
     near.send(b"still there");
     assert_eq!(far.recv().unwrap(), b"still there");
+}
+
+#[test]
+fn without_pins_a_silent_link_gives_its_name_to_a_node_with_another_key() {
+    let a = Plan {
+        trust: common::trust(Mode::Off),
+        ..patient("a@127.0.0.1")
+    };
+    let (a, old) = (a.start(), patient("b@127.0.0.1").start());
+    let (near, _far) = a.pair(&old);
+    let (mut request, handle) = a.request(&old.name(), &[]);
+    request.tag = gossip::TAG.to_vec();
+    let (gossip, _) = a.opening(request, handle).wait().unwrap();
+    let new = Node::start("b@127.0.0.1");
+    let refused = new.open(&a).err();
+    assert_eq!(refused, Some(OpenError::RefusedByPeer(Code::Conflict)));
+    a.endpoint.cut([old.address()]);
+    gossip.ended();
+    new.open(&a).unwrap();
+    let superseded = LinkEnd::Local(Code::Superseded);
+    assert_eq!(near.ended(), StreamEnd::Link(superseded));
 }
 
 #[test]

@@ -31,7 +31,7 @@ use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_MIGRATION, Link};
-use crate::seam::{Code, LinkId, Upper};
+use crate::seam::{Code, LinkId, Peer, Upper};
 use crate::socket::paths::Paths;
 use crate::socket::routes::canonical;
 use crate::socket::unanswered::UnansweredDials;
@@ -186,15 +186,16 @@ impl Hub {
 }
 
 impl Table {
-    /// If the member has rotated its key, closes and returns its links under the previous key. They
-    /// are dead.
-    fn close_rotated_links(
-        &mut self,
-        name: &PeerName,
-        previous_keys: &[PublicKey],
-    ) -> Vec<Arc<Link>> {
-        let holder = name.member().and_then(|name| self.links.holder(name));
-        let Some(old) = holder.filter(|holder| previous_keys.contains(holder)) else {
+    /// Closes and returns the links that hold the name of a trusted peer under another key, if they
+    /// are dead: the peer has rotated that key, or they are silent.
+    fn close_replaced_links(&mut self, peer: &Peer, previous_keys: &[PublicKey]) -> Vec<Arc<Link>> {
+        let holder = peer.name.member().and_then(|name| self.links.holder(name));
+        let is_silent = |id| self.live.get(id).is_some_and(|link| link.is_silent());
+        let is_replaced = |holder: &PublicKey| {
+            previous_keys.contains(holder)
+                || *holder != peer.key && self.links.links_of(holder).iter().all(is_silent)
+        };
+        let Some(old) = holder.filter(is_replaced) else {
             return Vec::new();
         };
         let ids = self.links.links_of(&old).to_vec();

@@ -20,7 +20,7 @@
 //! | 10b | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
 //! | 10c | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
 //! | 10d | the trust store is usable, and has room for a new pin | `trust_store` | `identity/trust.rs` |
-//! | 11 | no live link has this name with another key, or this key with another name | `conflict` | `link/table.rs` |
+//! | 11 | no live link that is not silent has this name with another key, or this key with another name | `conflict` | `link/table.rs` |
 //! | 12 | no live link is from a later start (incarnation) of the peer | `stale` | `link/table.rs` |
 //!
 //! Up to check 7 the peer is unauthenticated, so all causes except the version share one code. The

@@ -106,7 +106,7 @@ impl Hub {
             if self.is_closing() {
                 return Err(HandshakeFailure::Ended(LinkEnd::Local(Code::Shutdown)));
             }
-            let mut displaced = table.close_rotated_links(&peer.name, &previous_keys);
+            let mut displaced = table.close_replaced_links(&peer, &previous_keys);
             table.drain_silent(&peer.key);
             table.sync_draining(&peer.key);
             let admission = table
