@@ -98,17 +98,22 @@ async fn send_fillers(local: IpAddr, address: SocketAddr) -> io::Result<()> {
     };
     // The system raises this to its minimum.
     SockRef::from(&socket).set_send_buffer_size(1)?;
-    let send = async || {
+    // A single quick departure proves nothing: the system may have dropped the datagram together
+    // with earlier ones for that host.
+    let mut departed = 0;
+    while departed < 2 {
         let sent_at = Instant::now();
         socket.send(&FILLER)?;
         // A new registration reports the current state, not an earlier event.
         let registered = udp::register(socket.as_fd(), Interest::WRITABLE)?;
         let _ready = registered.writable().await?;
-        io::Result::Ok(sent_at.elapsed())
-    };
-    // The first one proves nothing: it may be dropped soon, with those of an earlier dial.
-    send().await?;
-    while send().await? > DEPARTURE_TIME {}
+        // An error also ends that wait.
+        if let Some(error) = socket.take_error()? {
+            return Err(error);
+        }
+        let is_quick = sent_at.elapsed() <= DEPARTURE_TIME;
+        departed = if is_quick { departed + 1 } else { 0 };
+    }
     Ok(())
 }
 
