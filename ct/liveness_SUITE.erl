@@ -105,7 +105,8 @@ a_stopped_process_is_a_closed_connection(Config) ->
         begin
             IsLoss = cluster:has_text(["a link was lost", atom_to_list(Peer), "idle_timeout_ms", "net_ticktime"]),
             ?assertMatch(#{level := warning}, cluster:await_log(Node, IsLoss, ?SOON)),
-            ?assertMatch(#{losses := [{Cause, 1}]}, cluster:call(Node, barrel_p2p_endpoint, info, [])),
+            #{losses := Losses} = cluster:call(Node, barrel_p2p_endpoint, info, []),
+            ?assertEqual([{Cause, 1}], [Loss || {_, Count} = Loss <- Losses, Count > 0]),
             Findings = cluster:run(Node, fun() -> barrel_p2p_doctor_links:findings(barrel_p2p_doctor_links:facts()) end),
             Name = atom_to_binary(Peer),
             ?assertMatch([#{details := #{peer := Name, causes := #{Cause := 1}}}], Findings)

@@ -337,7 +337,7 @@ keep_alive(#{keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when 3 * Keep
         barrel_p2p_finding:new(
             keep_alive,
             warning,
-            "keep_alive_ms is a third of idle_timeout_ms or more: a silent link ends when one keep-alive is lost",
+            "keep_alive_ms is a third of idle_timeout_ms or more: a silent link to an older version ends when one keep-alive is lost",
             io_lib:format("configure keep_alive_ms below ~b, or a longer idle_timeout_ms", [Idle div 3]),
             #{keep_alive_ms => KeepAlive, idle_timeout_ms => Idle}
         )

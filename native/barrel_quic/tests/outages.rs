@@ -20,6 +20,11 @@ fn patient(name: &str) -> Plan {
     }
 }
 
+fn losses(node: &Node) -> Vec<(&'static str, u64)> {
+    let total = node.endpoint.losses().total.into_iter();
+    total.filter(|(_, count)| *count > 0).collect()
+}
+
 /// QUIC's own probes back off, and would number fewer than thirty within the deadline.
 #[test]
 fn probes_continue_while_unacknowledged_data_fills_the_window() {
@@ -70,7 +75,7 @@ fn a_silent_link_ends_only_its_gossip_and_is_used_again_when_it_recovers() {
     opening.wait().unwrap();
     assert_eq!(far.recv().unwrap(), b"sent in the outage");
     assert_eq!(a.endpoint.links().len(), 1);
-    assert!(a.endpoint.losses().total.is_empty());
+    assert!(losses(&a).is_empty());
 }
 
 #[cfg(target_os = "linux")]
@@ -123,7 +128,7 @@ fn a_changed_timeout_applies_to_existing_links() {
     b.endpoint.cut([a.address()]);
     a.endpoint.set_idle_timeout(Duration::from_millis(100));
     assert_eq!(a.down(), LinkEnd::Timeout);
-    assert_eq!(a.endpoint.losses().total, [("idle_timeout", 1)].into());
+    assert_eq!(losses(&a), [("idle_timeout", 1)]);
 }
 
 #[test]
@@ -140,6 +145,6 @@ fn a_channel_that_is_reset_counts_as_lost_on_both_nodes_and_a_closed_one_does_no
     near.ended();
     far.ended();
     for node in [a, b] {
-        assert_eq!(node.endpoint.losses().total, [("channel_reset", 1)].into());
+        assert_eq!(losses(&node), [("channel_reset", 1)]);
     }
 }

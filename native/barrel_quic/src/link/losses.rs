@@ -17,6 +17,21 @@ const RECENT: Duration = Duration::from_secs(3600);
 /// Most recent losses that are kept: several for each peer of a full mesh. The oldest is dropped.
 const MAX_RECENT: usize = 256;
 
+/// The names of all causes. Their counts start at 0, so that monitoring sees the first loss as an increase.
+const NAMES: [&str; 11] = [
+    "idle_timeout",
+    "peer_timeout",
+    "unanswered",
+    "reset",
+    "superseded",
+    "distrusted",
+    "refused",
+    "transport",
+    "protocol",
+    "internal",
+    "channel_reset",
+];
+
 const LONGER_TIMEOUT: &str = "check whether the peer's machine runs, and the network; if nodes may pause or be cut off \
     for this long, raise idle_timeout_ms on all nodes, or remove it and set net_ticktime";
 const PEER_PAUSED: &str = "check whether this node was paused or its packets were dropped; if that may happen for this \
@@ -147,7 +162,7 @@ impl State {
     fn new() -> Self {
         Self {
             log: LogLimiter::new(Duration::from_secs(60), MAX_RECENT),
-            total: BTreeMap::new(),
+            total: NAMES.map(|name| (name, 0)).into(),
             recent: VecDeque::new(),
         }
     }
@@ -192,6 +207,7 @@ mod tests {
             let is_orderly = matches!(code, Code::Shutdown | Code::Drained);
             for end in [LinkEnd::Local(code), LinkEnd::PeerClosed(code)] {
                 assert_eq!(Cause::of(&end).is_none(), is_orderly, "{end}");
+                assert!(Cause::of(&end).is_none_or(|cause| NAMES.contains(&cause.name)));
             }
         }
         assert_eq!(Cause::of(&LinkEnd::PeerShutdown), None);
@@ -213,7 +229,7 @@ mod tests {
             [0, 10, 59, 60].map(|at| state.count(Duration::from_secs(at), &peer(1), cause));
         assert_eq!(logged, [Some(0), None, None, Some(2)]);
         let counts = state.counts(RECENT + Duration::from_secs(30));
-        assert_eq!(counts.total, [("idle_timeout", 4)].into());
+        assert_eq!(counts.total["idle_timeout"], 4);
         assert_eq!(counts.recent, [(("n1@h".into(), cause), 2)].into());
     }
 
