@@ -12,6 +12,7 @@ use super::halves::Waiters;
 use super::pump::Pump;
 use super::receive_window::{ReceiveWindow, Usage};
 use super::sender::{Sender, Stop};
+use super::silence::Silence;
 use super::sizes::Search;
 use super::timer::Timer;
 use super::turn::{Mail, Runner};
@@ -42,6 +43,7 @@ pub(super) struct State {
     /// Events that the task passes to the router.
     pub(super) for_router: Vec<EndpointEvent>,
     pub(super) timer: Timer,
+    pub(super) silence: Silence,
     /// The mail of the current turn. Kept for its allocations.
     pub(super) mail: Mail,
     /// Until when sending was put off.
@@ -49,7 +51,12 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn new(quic: quinn_proto::Connection, meter: Arc<Meter>, search: Search) -> Self {
+    pub(super) fn new(
+        quic: quinn_proto::Connection,
+        meter: Arc<Meter>,
+        search: Search,
+        silence: Silence,
+    ) -> Self {
         Self {
             quic,
             pump: Pump::default(),
@@ -63,6 +70,7 @@ impl State {
             has_news: false,
             for_router: Vec::new(),
             timer: Timer::default(),
+            silence,
             mail: Mail::default(),
             deferred: None,
         }
@@ -90,6 +98,12 @@ impl State {
         let stop = if is_request && !is_pending && self.deferred.is_none() && self.sender.is_idle()
         {
             self.deferred = Some(now + ACK_DELAY);
+            Stop::Done
+        } else if self.silence.may_wait_for_neighbour()
+            && engine.socket.paths().main().is_half_full()
+        {
+            // The other half is for links whose peers answer. The next probe tries again.
+            self.deferred = None;
             Stop::Done
         } else {
             self.deferred = None;
@@ -180,6 +194,7 @@ impl State {
             .chain(self.quic.poll_timeout())
             .chain(self.deferred)
             .chain(self.window.as_ref().and_then(ReceiveWindow::deadline))
+            .chain(self.end.is_none().then(|| self.silence.deadline()))
             .min()
     }
 

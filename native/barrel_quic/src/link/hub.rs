@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use self::dial::Dial;
+use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
 use crate::engine::Engine;
 use crate::identity::name::{NodeName, PeerName};
@@ -27,9 +28,10 @@ use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
 use crate::link::control::FEATURE_SEEN;
 use crate::link::handshake::LocalNode;
+use crate::link::losses::Losses;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_MIGRATION, Link};
-use crate::seam::{Code, LinkId, Upper};
+use crate::seam::{Code, LinkId, Peer, Upper};
 use crate::socket::paths::Paths;
 use crate::socket::routes::canonical;
 use crate::socket::unanswered::UnansweredDials;
@@ -67,8 +69,11 @@ pub(crate) struct Hub {
     reports: Mutex<LogLimiter>,
     /// Guards the counts of unanswered dials.
     unanswered: Mutex<UnansweredDials>,
+    /// See [`MAX_UNCHECKED_DIALS`].
+    unchecked_dials: Semaphore,
     /// Guards the handshake counts by outcome.
     handshakes: Mutex<BTreeMap<&'static str, u64>>,
+    pub(crate) losses: Arc<Losses>,
     started: Instant,
     closing: AtomicBool,
     /// Counts trust changes, so that an admission in progress can detect one.
@@ -109,7 +114,9 @@ impl Hub {
             }),
             reports: Mutex::new(LogLimiter::new(Duration::from_secs(60), 256)),
             unanswered: Mutex::default(),
+            unchecked_dials: Semaphore::new(MAX_UNCHECKED_DIALS),
             handshakes: Mutex::default(),
+            losses: Arc::new(Losses::new()),
             started: Instant::now(),
             closing: AtomicBool::new(false),
             trust_changes: AtomicU64::new(0),
@@ -179,15 +186,16 @@ impl Hub {
 }
 
 impl Table {
-    /// If the member has rotated its key, closes and returns its links under the previous key. They
-    /// are dead.
-    fn close_rotated_links(
-        &mut self,
-        name: &PeerName,
-        previous_keys: &[PublicKey],
-    ) -> Vec<Arc<Link>> {
-        let holder = name.member().and_then(|name| self.links.holder(name));
-        let Some(old) = holder.filter(|holder| previous_keys.contains(holder)) else {
+    /// Closes and returns the links that hold the name of a trusted peer under another key, if they
+    /// are dead: the peer has rotated that key, or they are silent.
+    fn close_replaced_links(&mut self, peer: &Peer, previous_keys: &[PublicKey]) -> Vec<Arc<Link>> {
+        let holder = peer.name.member().and_then(|name| self.links.holder(name));
+        let is_silent = |id| self.live.get(id).is_some_and(|link| link.is_silent());
+        let is_replaced = |holder: &PublicKey| {
+            previous_keys.contains(holder)
+                || *holder != peer.key && self.links.links_of(holder).iter().all(is_silent)
+        };
+        let Some(old) = holder.filter(is_replaced) else {
             return Vec::new();
         };
         let ids = self.links.links_of(&old).to_vec();
@@ -201,10 +209,28 @@ impl Table {
         links
     }
 
+    /// The link for new streams. For a silent one, a dial shows whether the peer has another path.
     fn preferred(&mut self, name: &NodeName) -> Option<Arc<Link>> {
         let key = self.links.holder(name)?;
         self.sync_draining(&key);
-        self.live.get(&self.links.preferred(name)?).cloned()
+        let link = self.live.get(&self.links.preferred(name)?)?;
+        (!link.is_silent()).then(|| Arc::clone(link))
+    }
+
+    /// The link that would be preferred if it were not silent.
+    fn silent(&self, name: &NodeName) -> Option<Arc<Link>> {
+        let link = self.live.get(&self.links.preferred(name)?)?;
+        link.is_silent().then(|| Arc::clone(link))
+    }
+
+    /// Drains the silent links of a peer that has answered on another path, so that they win no tie.
+    fn drain_silent(&self, key: &PublicKey) {
+        let ids = self.links.links_of(key).iter();
+        for link in ids.filter_map(|id| self.live.get(id)) {
+            if link.is_silent() {
+                link.drain();
+            }
+        }
     }
 
     /// Marks the peer's draining links in the table. A link can start to drain by itself or at the

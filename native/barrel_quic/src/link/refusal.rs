@@ -20,7 +20,7 @@
 //! | 10b | with strict trust, a key is stored for the name | `unknown_key` | `identity/trust.rs` |
 //! | 10c | the key is not pinned to another name | `conflict` | `identity/trust.rs` |
 //! | 10d | the trust store is usable, and has room for a new pin | `trust_store` | `identity/trust.rs` |
-//! | 11 | no live link has this name with another key, or this key with another name | `conflict` | `link/table.rs` |
+//! | 11 | no live link that is not silent has this name with another key, or this key with another name | `conflict` | `link/table.rs` |
 //! | 12 | no live link is from a later start (incarnation) of the peer | `stale` | `link/table.rs` |
 //!
 //! Up to check 7 the peer is unauthenticated, so all causes except the version share one code. The
@@ -160,7 +160,7 @@ impl fmt::Display for HandshakeFailure {
 }
 
 /// The remedy for a node that a peer has refused with this code.
-fn remedy(code: Code) -> &'static str {
+pub(super) fn remedy(code: Code) -> &'static str {
     match code {
         Code::Refused => {
             "give both nodes the same cookie (or cluster_secret), and check that the address is that of the dialled \
