@@ -1,41 +1,28 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The `httpd' module of the live page: checks each request, and serves the files in `priv/page'.
+%%% @doc The requests of the live page: checks each one, and serves the files in `priv/page'.
 %%%
-%%% The path `/live' is the data of the page, see {@link barrel_p2p_page_viewer}. Requests for other paths go on to the next
-%%% module unchecked. Runs in the `httpd' process of the connection.
+%%% The path `/live' is the data of the page, see {@link barrel_p2p_page_viewer}. Runs in the process of the connection.
 -module(barrel_p2p_page).
 
--include_lib("inets/include/httpd.hrl").
-
 %% API
--export([httpd_modules/0, check/1]).
-%% httpd callback
--export([do/1]).
+-export([is_enabled/0, has_path/1, respond/1, check/1]).
 
--export_type([request/0, refusal/0]).
+-export_type([refusal/0]).
 
--type request() :: #{
-    method := string(),
-    path := string(),
-    %% with names in lower case
-    headers := [{string(), string()}],
-    %% the addresses of both ends of the connection
-    ends := [inet:ip_address() | unknown]
-}.
 -type refusal() :: not_loopback | foreign_host | method | foreign_site.
 
--define(DATA_PATH, "/live").
+-define(DATA_PATH, <<"/live">>).
 -define(SCRIPT, "text/javascript; charset=utf-8").
 -define(FILES, #{
-    "/" => {"index.html", "text/html; charset=utf-8"},
-    "/page.css" => {"page.css", "text/css; charset=utf-8"},
-    "/icon.svg" => {"icon.svg", "image/svg+xml"},
-    "/page.js" => {"page.js", ?SCRIPT},
-    "/graph.js" => {"graph.js", ?SCRIPT},
-    "/tables.js" => {"tables.js", ?SCRIPT},
-    "/text.js" => {"text.js", ?SCRIPT}
+    <<"/">> => {"index.html", "text/html; charset=utf-8"},
+    <<"/page.css">> => {"page.css", "text/css; charset=utf-8"},
+    <<"/icon.svg">> => {"icon.svg", "image/svg+xml"},
+    <<"/page.js">> => {"page.js", ?SCRIPT},
+    <<"/graph.js">> => {"graph.js", ?SCRIPT},
+    <<"/tables.js">> => {"tables.js", ?SCRIPT},
+    <<"/text.js">> => {"text.js", ?SCRIPT}
 }).
 %% With trusted types required and none allowed, the browser refuses to parse any string of a script as HTML.
 -define(HEADERS, [
@@ -52,15 +39,24 @@
 %%% API
 %%%===================================================================
 
-%% @doc Returns this module if `live_page' is on. Logs a warning if the other settings let no browser reach the page.
--spec httpd_modules() -> [module()].
-httpd_modules() ->
-    case barrel_p2p_config:get(live_page) of
-        true ->
-            warn_if_unreachable(barrel_p2p_config:get(metrics_port), barrel_p2p_config:get(metrics_ip)),
-            [?MODULE];
-        false ->
-            []
+%% @doc Returns whether `live_page' is on. Logs a warning if the other settings let no browser reach the page.
+-spec is_enabled() -> boolean().
+is_enabled() ->
+    IsOn = barrel_p2p_config:get(live_page),
+    _ = IsOn andalso warn_if_unreachable(barrel_p2p_config:get(metrics_port), barrel_p2p_config:get(metrics_ip)),
+    IsOn.
+
+%% @doc Returns whether a path belongs to the page.
+-spec has_path(binary()) -> boolean().
+has_path(Path) ->
+    Path =:= ?DATA_PATH orelse is_map_key(Path, ?FILES).
+
+%% @doc Answers a request for a path of the page.
+-spec respond(barrel_p2p_http:request()) -> barrel_p2p_http:response().
+respond(#{method := Method, path := Path} = Request) ->
+    case check(Request) of
+        ok -> serve(Method, Path);
+        {error, Refusal} -> refuse(Refusal)
     end.
 
 %% @doc Decides whether a request for the page or its data is served.
@@ -68,36 +64,18 @@ httpd_modules() ->
 %% Both ends must be loopback addresses: the proxy of a service mesh connects from loopback to the outer address.
 %% `Host' must name loopback, because a web site can point its own DNS name at 127.0.0.1. Its port is free, for tunnels.
 %% Another site may link to the page, but may not request the data, which would use up the viewers.
--spec check(request()) -> ok | {error, refusal()}.
+-spec check(barrel_p2p_http:request()) -> ok | {error, refusal()}.
 check(#{method := Method, path := Path, headers := Headers, ends := Ends}) ->
-    Sites = proplists:get_all_values("sec-fetch-site", Headers),
+    Sites = proplists:get_all_values(<<"sec-fetch-site">>, Headers),
     Checks = [
         {not_loopback, lists:all(fun is_loopback/1, Ends)},
-        {foreign_host, names_loopback(proplists:get_all_values("host", Headers))},
-        {method, Method =:= "GET"},
-        {foreign_site, Path =/= ?DATA_PATH orelse Sites -- ["same-origin", "none"] =:= []}
+        {foreign_host, names_loopback(proplists:get_all_values(<<"host">>, Headers))},
+        {method, Method =:= <<"GET">> orelse Method =:= <<"HEAD">>},
+        {foreign_site, Path =/= ?DATA_PATH orelse Sites -- [<<"same-origin">>, <<"none">>] =:= []}
     ],
     case lists:keyfind(false, 2, Checks) of
         false -> ok;
         {Refusal, false} -> {error, Refusal}
-    end.
-
-%%%===================================================================
-%%% httpd callback
-%%%===================================================================
-
-%% @private
--spec do(#mod{}) -> {proceed | break, list()} | done.
-do(#mod{request_uri = Uri, method = Method, parsed_header = Headers, socket = Socket, data = Data}) ->
-    case hd(string:split(Uri, "?")) of
-        Path when Path =:= ?DATA_PATH; is_map_key(Path, ?FILES) ->
-            Ends = [address(inet:peername(Socket)), address(inet:sockname(Socket))],
-            case check(#{method => Method, path => Path, headers => Headers, ends => Ends}) of
-                ok -> serve(Path, Socket);
-                {error, Refusal} -> refuse(Refusal)
-            end;
-        _ ->
-            {proceed, Data}
     end.
 
 %%%===================================================================
@@ -115,9 +93,6 @@ warn_if_unreachable(_Port, Ip) ->
 warn(Fields) ->
     barrel_p2p_log:report(warning, "live_page is on, but the page cannot be opened", Fields).
 
-address({ok, {Ip, _Port}}) -> Ip;
-address({error, _}) -> unknown.
-
 is_loopback({127, _, _, _}) -> true;
 is_loopback({0, 0, 0, 0, 0, 0, 0, 1}) -> true;
 is_loopback({0, 0, 0, 0, 0, 16#FFFF, High, _}) -> High bsr 8 =:= 127;
@@ -129,16 +104,19 @@ names_loopback([Host]) ->
 names_loopback(_) ->
     false.
 
-serve(?DATA_PATH, Socket) ->
-    case barrel_p2p_page_viewer:run(Socket, ?HEADERS) of
-        ok -> done;
+serve(Method, ?DATA_PATH) ->
+    Headers = [{"content-type", "application/x-ndjson"} | ?HEADERS],
+    case Method =:= <<"GET">> andalso barrel_p2p_page_feed:join() of
+        %% HEAD takes no viewer's place.
+        false -> {200, Headers, {stream, fun(_Socket) -> ok end}};
+        {ok, Feed} -> {200, Headers, {stream, fun(Socket) -> barrel_p2p_page_viewer:run(Socket, Feed) end}};
         {error, {full, Max}} -> respond_text(503, io_lib:format("The page has ~b viewers already. Close one of them.", [Max]))
     end;
-serve(Path, _Socket) ->
+serve(_Method, Path) ->
     {Name, Type} = maps:get(Path, ?FILES),
     case file:read_file(filename:join([barrel_p2p_native:priv_dir(), "page", Name])) of
         {ok, Bytes} ->
-            respond(200, [{content_type, Type}], Bytes);
+            {200, [{"content-type", Type} | ?HEADERS], Bytes};
         {error, Reason} ->
             respond_text(500, ["Cannot read priv/page/", Name, " of barrel_p2p: ", file:format_error(Reason), ". Install that directory."])
     end.
@@ -146,14 +124,10 @@ serve(Path, _Socket) ->
 refuse(not_loopback) -> respond_text(403, "This page is served on loopback only. From another machine, use a tunnel such as ssh -L.");
 refuse(foreign_host) -> respond_text(403, "Open this page as localhost, 127.0.0.1 or [::1].");
 refuse(foreign_site) -> respond_text(403, "Another site may not request this data. Open the page itself.");
-refuse(method) -> respond_text(405, [{"allow", "GET"}], "This page accepts GET only.").
+refuse(method) -> respond_text(405, [{"allow", "GET, HEAD"}], "This page accepts GET and HEAD only.").
 
 respond_text(Code, Text) ->
     respond_text(Code, [], Text).
 
 respond_text(Code, Headers, Text) ->
-    respond(Code, [{content_type, "text/plain; charset=utf-8"} | Headers], iolist_to_binary([Text, "\n"])).
-
-respond(Code, Headers, Body) ->
-    Head = [{code, Code}, {content_length, integer_to_list(byte_size(Body))} | Headers] ++ ?HEADERS,
-    {break, [{response, {response, Head, [Body]}}]}.
+    {Code, [{"content-type", "text/plain; charset=utf-8"} | Headers] ++ ?HEADERS, [Text, "\n"]}.

@@ -74,7 +74,7 @@ init([]) ->
         worker(barrel_p2p_dns_contacts),
         worker(barrel_p2p_ready),
         worker(barrel_p2p_admin),
-        supervisor(barrel_p2p_metrics_http)
+        worker(barrel_p2p_metrics_http)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}}.
 

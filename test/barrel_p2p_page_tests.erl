@@ -40,11 +40,13 @@ another_site_may_link_to_the_page_but_not_request_its_data_test() ->
     [?assertEqual({error, foreign_site}, Check("/live", Site)) || Site <- ["cross-site", "same-site"]].
 
 check(Changes) ->
-    Request = #{method => "GET", path => "/", headers => [{"host", "localhost"}], ends => [?LOOPBACK, ?LOOPBACK]},
-    barrel_p2p_page:check(maps:merge(Request, Changes)).
+    Default = #{method => <<"GET">>, path => "/", headers => [{"host", "localhost"}], ends => [?LOOPBACK, ?LOOPBACK]},
+    #{path := Path, headers := Headers} = Request = maps:merge(Default, Changes),
+    Fields = [{list_to_binary(Name), list_to_binary(Value)} || {Name, Value} <- Headers],
+    barrel_p2p_page:check(Request#{path := list_to_binary(Path), headers := Fields}).
 
 settings_that_let_no_browser_reach_the_page_are_logged_test() ->
-    Warnings = fun(Env) -> with_env([{live_page, true} | Env], fun() -> logged(fun barrel_p2p_page:httpd_modules/0) end) end,
+    Warnings = fun(Env) -> with_env([{live_page, true} | Env], fun() -> logged(fun barrel_p2p_page:is_enabled/0) end) end,
     ?assertMatch([{report, #{remedy := <<"set metrics_port", _/binary>>}}], Warnings([])),
     ?assertMatch([{report, #{remedy := <<"set metrics_ip", _/binary>>}}], Warnings([{metrics_port, 1}, {metrics_ip, {192, 0, 2, 1}}])),
     [?assertEqual([], Warnings([{metrics_port, 1}, {metrics_ip, Ip}])) || Ip <- [any, "0.0.0.0", "::", "::1", ?LOOPBACK]].
@@ -79,7 +81,11 @@ server_test_() ->
     Tests = [
         fun every_file_is_served_with_a_strict_policy/1,
         fun the_checks_apply_to_the_page_but_not_to_metrics_and_readiness/1,
+        fun head_is_answered_like_get_without_content/1,
+        fun a_query_does_not_change_the_page/1,
+        fun metrics_and_readiness_name_their_methods/1,
         fun the_seventeenth_viewer_is_refused_until_one_leaves/1,
+        fun idle_connections_displace_neither_a_viewer_nor_a_probe/1,
         fun nothing_runs_without_viewers/1,
         fun hostile_names_stay_inside_json_strings/1,
         fun values_metadata_and_exit_reasons_are_not_shown/1,
@@ -110,14 +116,46 @@ the_checks_apply_to_the_page_but_not_to_metrics_and_readiness(Port) ->
     Foreign = "Host: example.com\r\n",
     [?assertMatch({403, _, <<"Open this page as", _/binary>>}, request(Port, "GET", Path, Foreign)) || Path <- ["/", "/live", "/page.js"]],
     [
-        ?assertMatch({405, #{<<"allow">> := <<"GET">>}, _}, request(Port, Method, Path, ?HOST "Content-Length: 0\r\n"))
-     || Method <- ["HEAD", "POST", "PUT", "DELETE", "PATCH"], Path <- ["/", "/live"]
+        ?assertMatch({405, #{<<"allow">> := <<"GET, HEAD">>}, _}, request(Port, Method, Path, ?HOST "Content-Length: 0\r\n"))
+     || Method <- ["POST", "PUT", "DELETE", "PATCH"], Path <- ["/", "/live"]
     ],
     ?assertMatch({403, _, _}, request(Port, "GET", "/live", ?HOST "Sec-Fetch-Site: cross-site\r\n")),
     ?assertEqual(undefined, whereis(barrel_p2p_page_feed)),
     ?assertMatch({200, _, <<"# HELP", _/binary>>}, request(Port, "GET", "/metrics", Foreign)),
     %% this node has no endpoint, so it is not ready
     [?assertMatch({503, _, _}, request(Port, Method, "/ready", Foreign)) || Method <- ["GET", "HEAD"]].
+
+head_is_answered_like_get_without_content(Port) ->
+    [
+        begin
+            {Status, Fields, <<_, _/binary>>} = request(Port, "GET", Path, ?HOST),
+            {Status, HeadFields, <<>>} = request(Port, "HEAD", Path, ?HOST),
+            Varying = [<<"date">> | [<<"content-length">> || Path =:= "/metrics"]],
+            ?assertEqual(maps:without(Varying, Fields), maps:without(Varying, HeadFields))
+        end
+     || Path <- ["/metrics", "/ready", "/", "/page.js", "/other"]
+    ],
+    ?assertMatch({200, #{<<"content-type">> := <<"application/x-ndjson">>}, <<>>}, request(Port, "HEAD", "/live", ?HOST)),
+    ?assertEqual(undefined, whereis(barrel_p2p_page_feed)).
+
+a_query_does_not_change_the_page(Port) ->
+    Ready = ["/ready?x", "/ready?", "/ready?a=/metrics?b", "/%72eady", "/x/../ready", "http://localhost/ready?x"],
+    [?assertMatch({503, _, <<"the node", _/binary>>}, request(Port, "GET", Path, ?HOST), Path) || Path <- Ready],
+    ?assertMatch({200, _, <<"# HELP", _/binary>>}, request(Port, "GET", "/metrics?name[]=a", ?HOST)),
+    ?assertMatch({403, _, _}, request(Port, "GET", "http://example.com/", ?HOST)).
+
+metrics_and_readiness_name_their_methods(Port) ->
+    [
+        ?assertMatch({405, #{<<"allow">> := <<"GET, HEAD">>}, _}, request(Port, Method, Path, ?HOST))
+     || Method <- ["POST", "DELETE", "get"], Path <- ["/metrics", "/ready"]
+    ].
+
+idle_connections_displace_neither_a_viewer_nor_a_probe(Port) ->
+    Viewer = view_events(Port),
+    [{ok, _} = gen_tcp:connect(?LOOPBACK, Port, [{active, false}]) || _ <- lists:seq(1, 150)],
+    ?assertMatch({503, _, <<"the node", _/binary>>}, request(Port, "GET", "/ready", ?HOST)),
+    ok = barrel_p2p:register_service(later),
+    await_frame(Viewer, [<<"\"name\":\"later\"">>]).
 
 the_seventeenth_viewer_is_refused_until_one_leaves(Port) ->
     [First | Others] = [view(Port) || _ <- lists:seq(1, 16)],
@@ -227,9 +265,18 @@ viewers_end_with_the_server(Port) ->
     [Process] = viewers(),
     Monitor = monitor(process, Process),
     ?assertEqual([], logged(fun() -> ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_metrics_http) end)),
-    %% OTP 25 kills a connection only after a timeout, which would delay the stop. Later releases kill it at once.
-    Reason = await_exit(Monitor),
-    ?assert(Reason =/= killed orelse ?OTP_RELEASE > 25).
+    ?assertEqual(shutdown, await_exit(Monitor)).
+
+an_httpd_of_the_application_can_serve_metrics_and_readiness_test() ->
+    with_node([], fun(_) ->
+        {ok, _} = application:ensure_all_started(inets),
+        Options = [{port, 0}, {bind_address, ?LOOPBACK}, {server_name, "own"}, {server_root, "."}, {document_root, "."}],
+        {ok, Server} = inets:start(httpd, [{modules, [barrel_p2p_metrics_http]} | Options]),
+        [{port, Port}] = httpd:info(Server, [port]),
+        ?assertMatch({200, _, <<"# HELP", _/binary>>}, request(Port, "GET", "/metrics?x", ?HOST)),
+        ?assertMatch({503, _, <<>>}, request(Port, "HEAD", "/ready", ?HOST)),
+        ok = inets:stop(httpd, Server)
+    end).
 
 %%%===================================================================
 %%% Internal
