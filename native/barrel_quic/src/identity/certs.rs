@@ -203,7 +203,7 @@ fn read_dir_content(dir: &Path, now: SystemTime) -> Result<DirContent, CertError
 
 /// Generates or renews the certificate under the lock, unless another process has just done so.
 fn generate_or_renew(dir: &Path, now: SystemTime) -> Result<TlsMaterial, CertError> {
-    fsutil::ensure_dir(dir)?;
+    fsutil::ensure_key_dir(dir)?;
     let _lock = DirLock::take(dir)?;
     let key = match read_dir_content(dir, now)? {
         DirContent::Pair(material) if !material.renew_due(now) => return Ok(material),

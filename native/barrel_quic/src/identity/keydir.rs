@@ -7,6 +7,7 @@
 //! <dir>/node.voucher       vouchers by earlier keys, see the module `voucher`
 //! <dir>/backups/           the files before each change of the key
 //! <dir>/trusted/           pins, see the module `trust`
+//! <dir>/.gitignore         excludes the directory from git, if this library created it
 //! ```
 //!
 //! The secret seed is the identity. If a crash kept the public key from being written, it is
@@ -89,7 +90,7 @@ pub fn load(dir: &Path) -> Result<Identity, KeyDirError> {
 
 /// Writes an identity to `dir`, replacing any existing one. Creates the directory if needed.
 pub fn save(dir: &Path, identity: &Identity) -> Result<(), KeyDirError> {
-    fsutil::ensure_dir(dir)?;
+    fsutil::ensure_key_dir(dir)?;
     let _lock = DirLock::take(dir)?;
     write_pair(dir, identity)
 }
@@ -99,7 +100,7 @@ pub fn save(dir: &Path, identity: &Identity) -> Result<(), KeyDirError> {
 pub fn load_or_generate(dir: &Path) -> Result<Identity, KeyDirError> {
     // Without the lock first: the directory may be mounted read-only.
     match read_pair(dir) {
-        Ok(None) => fsutil::ensure_dir(dir)?,
+        Ok(None) => fsutil::ensure_key_dir(dir)?,
         Ok(Some(identity)) => return Ok(identity),
         // Another process may be between writing the two files. Retry under the lock.
         Err(KeyDirError::HalfPresent { .. } | KeyDirError::KeyMismatch { .. }) => {}
@@ -156,7 +157,7 @@ pub(crate) fn write_first(
 /// directory, returns `wall_ms`.
 pub fn next_incarnation(dir: Option<&Path>, wall_ms: u64) -> Result<u64, KeyDirError> {
     let Some(dir) = dir else { return Ok(wall_ms) };
-    fsutil::ensure_dir(dir)?;
+    fsutil::ensure_key_dir(dir)?;
     let _lock = DirLock::take(dir)?;
     let path = dir.join(INCARNATION_FILE);
     let next = match fsutil::read(&path, MAX_INCARNATION_FILE, Links::Refuse)? {

@@ -84,7 +84,7 @@ impl NewKey {
         if claimed.is_some() {
             return Ok(());
         }
-        fsutil::ensure_dir(&self.dir)?;
+        fsutil::ensure_key_dir(&self.dir)?;
         let identity_lock = keydir::lock_identity(&self.dir)?;
         {
             let _lock = DirLock::take(&self.dir)?;

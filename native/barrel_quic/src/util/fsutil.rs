@@ -301,6 +301,24 @@ pub(crate) fn ensure_dir(dir: &Path) -> Result<(), FileFault> {
     check_dir(dir).map(|_| ())
 }
 
+/// Like [`ensure_dir`], for a directory of keys. A new one gets a `.gitignore` that excludes all of
+/// it, because the default directories are in the working directory of a project. An existing one
+/// may hold files of the operator, and is left as it is.
+pub(crate) fn ensure_key_dir(dir: &Path) -> Result<(), FileFault> {
+    let existed = dir.exists();
+    ensure_dir(dir)?;
+    if existed {
+        return Ok(());
+    }
+    let path = dir.join(".gitignore");
+    fs::write(&path, "*\n").map_err(|error| {
+        // The next attempt must create the directory again. It stays if it has other files by now.
+        let _ = fs::remove_file(&path);
+        let _ = fs::remove_dir(dir);
+        FileFault::io("write", &path)(error)
+    })
+}
+
 /// Returns whether `dir` exists. Fails if it is not a directory or is world-writable.
 pub(crate) fn check_dir(dir: &Path) -> Result<bool, FileFault> {
     match fs::metadata(dir) {

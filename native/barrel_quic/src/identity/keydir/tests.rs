@@ -309,3 +309,17 @@ proptest! {
         prop_assert_eq!(parse_incarnation(format!("{n}\n").as_bytes()), Some(n));
     }
 }
+
+#[test]
+fn only_a_directory_that_is_created_for_keys_ignores_itself() {
+    let root = tempfile::tempdir().unwrap();
+    let ignored = |dir: &Path| fs::read_to_string(dir.join(".gitignore")).ok();
+    let [saved, generated] = ["a/keys", "b"].map(|name| root.path().join(name));
+    save(&saved, &Identity::from_seed(&[7; 32])).unwrap();
+    load_or_generate(&generated).unwrap();
+    load_or_generate(root.path()).unwrap();
+    assert_eq!(ignored(&saved).as_deref(), Some("*\n"));
+    assert_eq!(ignored(&generated).as_deref(), Some("*\n"));
+    assert_eq!(ignored(&root.path().join("a")), None);
+    assert_eq!(ignored(root.path()), None);
+}

@@ -191,6 +191,9 @@ impl PinStorage {
         match &self.backend {
             Backend::Memory(..) => Ok(None),
             Backend::Disk(trusted) => {
+                if let Some(key_dir) = trusted.parent() {
+                    fsutil::ensure_key_dir(key_dir)?;
+                }
                 fsutil::ensure_dir(trusted)?;
                 DirLock::take_within(trusted, LOCK_TIMEOUT).map(Some)
             }
