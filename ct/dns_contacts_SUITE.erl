@@ -14,6 +14,7 @@
     nodes_form_a_cluster_as_their_records_appear/1,
     service_records_name_the_ports/1,
     a_node_that_is_refused_is_not_ready_until_its_secret_is_right/1,
+    a_node_is_not_ready_until_a_lookup_has_succeeded/1,
     a_node_that_left_stops_looking_for_contacts/1
 ]).
 
@@ -27,6 +28,7 @@ all() ->
         nodes_form_a_cluster_as_their_records_appear,
         service_records_name_the_ports,
         a_node_that_is_refused_is_not_ready_until_its_secret_is_right,
+        a_node_is_not_ready_until_a_lookup_has_succeeded,
         a_node_that_left_stops_looking_for_contacts
     ].
 
@@ -77,6 +79,27 @@ a_node_that_is_refused_is_not_ready_until_its_secret_is_right(Config) ->
     await_ready(B, {error, [{dns, refused}]}),
     await_findings(B, [{alone, notice}, {contact_refused, warning}]),
     ok = test_os:call(B, application, set_env, [barrel_p2p, cluster_secret, "the secret of this cluster"]),
+    netns:await_members([A, B]),
+    await_ready(B, ok).
+
+a_node_is_not_ready_until_a_lookup_has_succeeded(Config) ->
+    Dns = start_dns(Config, #{{?NAME, a} => servfail}),
+    A = start(Config, Dns, a, []),
+    await_ready(A, {error, [{dns, unresolved}]}),
+    await_findings(A, [{alone, notice}, {dns_failed, warning}]),
+    set_zone(Dns, #{{?NAME, a} => [ip(1)]}),
+    await_ready(A, ok),
+    %% a later failure does not take a working node out of service
+    set_zone(Dns, #{{?NAME, a} => servfail}),
+    await_findings(A, [{alone, notice}, {dns_failed, warning}]),
+    ?assertEqual(ok, test_os:call(A, barrel_p2p, ready, [])),
+    %% the target that can be resolved is joined
+    set_zone(Dns, #{
+        {"_barrel-p2p._udp." ?NAME, srv} => [{0, 0, 9100, "broken.test"}, {1, 0, 9100, "one.test"}],
+        {"broken.test", a} => servfail,
+        {"one.test", a} => [ip(1)]
+    }),
+    B = start(Config, Dns, b, []),
     netns:await_members([A, B]),
     await_ready(B, ok).
 

@@ -56,7 +56,7 @@
 %% For lookup/2 and list_nodes/1 of the published API, which take no timeout.
 -define(DEFAULT_TIMEOUT, 5000).
 -define(DEFAULT_PORT, 9100).
-%% Extra time for the worker of resolve_dns/3, whose lookup may wait this long for the second address family.
+%% Extra time for the worker of resolve_dns/3, whose last queries end with its timeout.
 -define(DNS_GRACE_MS, 500).
 
 %%%===================================================================
@@ -90,13 +90,13 @@ resolve([{Module, Opts} | Backends], Node, Host, Local, Deadline, Tried) ->
     end.
 
 %% @doc Returns the addresses of all nodes behind a DNS name. SRV records are queried only if `Port' is `undefined'.
--spec resolve_dns(Host :: string(), inet:port_number() | undefined, TimeoutMs :: pos_integer()) -> [address()].
+-spec resolve_dns(Host :: string(), inet:port_number() | undefined, TimeoutMs :: pos_integer()) -> barrel_p2p_discovery_dns:found().
 resolve_dns(Host, Port, TimeoutMs) ->
     Dns = barrel_p2p_discovery_dns,
     Opts = proplists:get_value(Dns, backends(), #{}),
     case run_backend(Dns, fun() -> Dns:lookup_all(Host, Port, Opts, TimeoutMs) end, now_ms() + TimeoutMs + ?DNS_GRACE_MS) of
-        {ok, Addresses} -> lists:uniq(Addresses);
-        {error, _} -> []
+        #{} = Found -> Found;
+        {error, Reason} -> #{groups => [], failures => [Reason]}
     end.
 
 %% @doc Returns the statically configured addresses of a node. Uses the network only to resolve configured host names.

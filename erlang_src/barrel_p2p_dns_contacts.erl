@@ -6,6 +6,8 @@
 %%% DNS returns addresses, not node names. Each round therefore resolves the names, dials a few addresses that
 %%% belong to no member, and joins those nodes under the names that they authenticate with. A round runs in
 %%% its own process, `contact_retry_ms' after the previous one. The server keeps the last result.
+%%%
+%%% While the lookup of a name fails, its earlier addresses are used.
 -module(barrel_p2p_dns_contacts).
 -behaviour(gen_server).
 
@@ -22,16 +24,27 @@
     pending := boolean(),
     %% names without any address
     empty := [Host :: string()],
+    %% names whose lookup failed, in whole or in part
+    unresolved := [{Host :: string(), Reason :: atom()}],
+    %% one of those names has never been looked up without a failure, so it may stand for a cluster that is not known yet
+    incomplete := boolean(),
     %% addresses that belong to no member, and why the last attempt failed
     failed := [{address(), Reason :: term()}]
 }.
 -type outcome() :: {ok, node()} | {error, Reason :: term()}.
+-type name() :: {Host :: string(), inet:port_number() | undefined}.
+
+-define(NO_STATUS, #{pending => false, empty => [], unresolved => [], incomplete => false, failed => []}).
 
 -record(state, {
     round = 0 :: non_neg_integer(),
     %% the last attempt for each address that is still in DNS
     attempts = #{} :: #{address() => {Round :: pos_integer(), outcome()}},
-    status = #{pending => false, empty => [], failed => []} :: status()
+    %% the addresses of the last lookup of each name that did not fail in whole
+    found = #{} :: #{name() => Groups :: [[address()]]},
+    %% the names that have been looked up without a failure
+    resolved = [] :: [name()],
+    status = ?NO_STATUS :: status()
 }).
 
 %% Dials per round. One successful join yields all members of that cluster, so nodes that start together
@@ -56,7 +69,7 @@ status() ->
         gen_server:call(?MODULE, status)
     catch
         %% the application is not running
-        exit:{noproc, _} -> (#state{})#state.status
+        exit:{noproc, _} -> ?NO_STATUS
     end.
 
 %% @doc Returns cause and remedy of a failed attempt, with a placeholder for the unknown node name.
@@ -71,7 +84,7 @@ explain(Reason) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     self() ! start_round,
-    {ok, #state{status = #{pending => true, empty => [], failed => []}}}.
+    {ok, #state{status = maps:put(pending, true, ?NO_STATUS)}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, status() | {error, unknown_call}, #state{}}.
 handle_call(status, _From, #state{status = Status} = State) ->
@@ -114,20 +127,31 @@ try_round(Names, State) ->
         exit:{timeout, _} -> State
     end.
 
-run_round(Names, #state{round = Last, attempts = Before, status = Logged}) ->
-    Found = parallel(fun({Host, Port}) -> {Host, barrel_p2p_discovery:resolve_dns(Host, Port, ?LOOKUP_MS)} end, Names),
-    Addresses = lists:usort([Address || {_, OfHost} <- Found, Address <- OfHost]),
-    Due = lists:sublist(least_recent_first(not_members(Addresses, Before), Before), ?MAX_DIALS),
+run_round(Names, #state{round = Last, attempts = Before, status = Logged} = State) ->
+    Lookups = parallel(fun({Host, Port} = Name) -> {Name, barrel_p2p_discovery:resolve_dns(Host, Port, ?LOOKUP_MS)} end, Names),
+    Fresh = [{Name, Groups} || {Name, #{groups := Groups, failures := Failures}} <- Lookups, Groups =/= [] orelse Failures =:= []],
+    Found = maps:merge(maps:with(Names, State#state.found), maps:from_list(Fresh)),
+    Resolved = [Name || {Name, #{failures := Failures}} <- Lookups, Failures =:= [] orelse lists:member(Name, State#state.resolved)],
+    Ranks = ranks(maps:values(Found)),
+    Addresses = lists:sort(maps:keys(Ranks)),
+    Due = lists:sublist(least_recent_first(not_members(Addresses, Before), Before, Ranks), ?MAX_DIALS),
     New = parallel(fun(Address) -> {Address, {Last + 1, join_address(Address)}} end, Due),
     Attempts = maps:merge(maps:with(Addresses, Before), maps:from_list(New)),
     Open = not_members(Addresses, Attempts),
     Status = #{
         pending => Open -- maps:keys(Attempts) =/= [],
-        empty => [Host || {Host, []} <- Found],
+        empty => [Host || {{Host, _}, []} <- Fresh],
+        unresolved => [{Host, Reason} || {{Host, _}, #{failures := [Reason | _]}} <- Lookups],
+        incomplete => Names -- Resolved =/= [],
         failed => [{Address, Reason} || Address <- Open, #{Address := {_, {error, Reason}}} <- [Attempts]]
     },
     ok = log_changes(Logged, Status),
-    #state{round = Last + 1, attempts = Attempts, status = Status}.
+    #state{round = Last + 1, attempts = Attempts, found = Found, resolved = Resolved, status = Status}.
+
+%% The number of the first group that has the address.
+ranks(GroupsOfNames) ->
+    Ranked = [{Address, Rank} || Groups <- GroupsOfNames, {Rank, Group} <- lists:enumerate(Groups), Address <- Group],
+    maps:from_list(lists:reverse(lists:sort(Ranked))).
 
 %% DNS may list a member under an address that it does not announce, so earlier attempts count too.
 not_members(Addresses, Attempts) ->
@@ -138,10 +162,10 @@ not_members(Addresses, Attempts) ->
     ],
     Addresses -- (barrel_p2p_addresses:announced() ++ Announced ++ Proven).
 
-%% Ties are broken randomly, which spreads the joins of nodes that start together.
-least_recent_first(Addresses, Attempts) ->
-    Ranked = [{element(1, maps:get(Address, Attempts, {0, none})), rand:uniform(), Address} || Address <- Addresses],
-    [Address || {_, _, Address} <- lists:sort(Ranked)].
+%% Ties are broken by the order of the SRV records, and then randomly, which spreads the joins of nodes that start together.
+least_recent_first(Addresses, Attempts, Ranks) ->
+    Ranked = [{element(1, maps:get(Address, Attempts, {0, none})), maps:get(Address, Ranks), rand:uniform(), Address} || Address <- Addresses],
+    [Address || {_, _, _, Address} <- lists:sort(Ranked)].
 
 join_address(Address) ->
     case identify(Address) of
@@ -173,9 +197,17 @@ parallel(Fun, Items) ->
     Requests = [erpc:send_request(node(), erlang, apply, [Fun, [Item]]) || Item <- Items],
     [erpc:receive_response(Request) || Request <- Requests].
 
-log_changes(#{empty := WasEmpty, failed := HadFailed}, #{empty := Empty, failed := Failed}) ->
+log_changes(#{empty := WasEmpty, unresolved := WasUnresolved, failed := HadFailed}, #{empty := Empty, unresolved := Unresolved, failed := Failed}) ->
+    lists:foreach(fun log_unresolved/1, [Lookup || {Host, _} = Lookup <- Unresolved, not lists:keymember(Host, 1, WasUnresolved)]),
     lists:foreach(fun log_empty/1, Empty -- WasEmpty),
     lists:foreach(fun log_failure/1, Failed -- HadFailed).
+
+log_unresolved({Host, Reason}) ->
+    barrel_p2p_log:report(warning, "the lookup of a name in contact_nodes failed", #{
+        name => unicode:characters_to_binary(Host),
+        reason => Reason,
+        remedy => <<"repair the name server of this name and of its SRV targets; this node keeps trying">>
+    }).
 
 log_empty(Host) ->
     barrel_p2p_log:report(notice, "DNS has no address for a name in contact_nodes", #{

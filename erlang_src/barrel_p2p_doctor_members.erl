@@ -123,8 +123,9 @@ alone(#{others := 0, missing := Missing}) ->
 alone(_) ->
     [].
 
-dns(#{dns := #{empty := Empty, failed := Failed}, others := Others}) ->
+dns(#{dns := #{empty := Empty, unresolved := Unresolved, failed := Failed}, others := Others}) ->
     [empty_name(Host, Others) || Host <- Empty] ++
+        [unresolved_name(Host, Reason, Others) || {Host, Reason} <- Unresolved] ++
         [
             not_joined(barrel_p2p_admin_text:address(Address), Reason, barrel_p2p_dns_contacts:explain(Reason), Others)
          || {Address, Reason} <- Failed
@@ -137,6 +138,15 @@ empty_name(Host, Others) ->
         ["DNS has no address for ", Host, " of contact_nodes"],
         "correct the name, or add A, AAAA or SRV records for the nodes; this node keeps trying",
         #{name => unicode:characters_to_binary(Host)}
+    ).
+
+unresolved_name(Host, Reason, Others) ->
+    barrel_p2p_finding:new(
+        dns_failed,
+        level(Others),
+        io_lib:format("the lookup of ~ts of contact_nodes, or of one of its SRV targets, fails: ~0tp", [Host, Reason]),
+        "repair the name server; this node keeps trying",
+        #{name => unicode:characters_to_binary(Host), reason => Reason}
     ).
 
 not_joined(Contact, Reason, {Cause, Remedy}, Others) ->

@@ -30,8 +30,8 @@
     | {joining, [node()]}
     %% contacts that were reached but refused in authentication; no contact was joined
     | {refused, [node()]}
-    %% `joining' and `refused' for contacts from DNS
-    | {dns, joining | refused}
+    %% `joining' and `refused' for contacts from DNS; `unresolved' until their lookup has succeeded once
+    | {dns, joining | refused | unresolved}
     | draining.
 
 -type state() :: joined | #{Contact :: node() => waiting | unreachable | refused}.
@@ -49,7 +49,8 @@ ready() ->
 -spec is_joining() -> boolean().
 is_joining() ->
     Reasons = contacts(),
-    lists:member(not_started, Reasons) orelse lists:member({dns, joining}, Reasons) orelse lists:keymember(joining, 1, Reasons).
+    lists:member(not_started, Reasons) orelse lists:member({dns, joining}, Reasons) orelse lists:member({dns, unresolved}, Reasons) orelse
+        lists:keymember(joining, 1, Reasons).
 
 %% @doc Returns a readable text for a reason.
 -spec format_reason(reason()) -> binary().
@@ -62,6 +63,7 @@ format_reason({joining, Nodes}) -> names("the node is joining ", Nodes);
 format_reason({refused, Nodes}) -> names("the node was not joined with ", Nodes);
 format_reason({dns, joining}) -> <<"the node is joining its contacts from DNS">>;
 format_reason({dns, refused}) -> <<"the node was not joined with its contacts from DNS">>;
+format_reason({dns, unresolved}) -> <<"the lookup of the node's contacts in DNS fails">>;
 format_reason(draining) -> <<"the node is draining">>.
 
 names(Text, Nodes) ->
@@ -140,7 +142,8 @@ apply_event({join_failed, Node, Reason}, Contacts) when is_map_key(Node, Contact
 apply_event(_Event, State) -> State.
 
 dns(#{pending := true}) -> [{dns, joining}];
-dns(#{failed := Failed}) -> [{dns, refused} || lists:member(refused, [outcome(Reason) || {_, Reason} <- Failed])].
+dns(#{failed := Failed, incomplete := Incomplete}) ->
+    [{dns, refused} || lists:member(refused, [outcome(Reason) || {_, Reason} <- Failed])] ++ [{dns, unresolved} || Incomplete].
 
 outcome({auth, _}) -> refused;
 outcome(_) -> unreachable.

@@ -6,6 +6,8 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
+-define(SERVICE, "_barrel-p2p._udp.app.test").
+
 an_address_needs_no_server_test() ->
     Silent = #{nameservers => [{{127, 0, 0, 1}, 1}]},
     ?assertEqual({ok, {{203, 0, 113, 1}, 9100}}, lookup("203.0.113.1", Silent)),
@@ -61,12 +63,55 @@ lookup_all_uses_the_given_port_or_service_records_test() ->
         {"_own._udp.app.test", srv} => [{0, 0, 7, "app.test"}]
     },
     with_server(Zone, fun(Opts) ->
-        All = fun(Host, Port) -> barrel_p2p_discovery_dns:lookup_all(Host, Port, Opts, 5000) end,
-        ?assertEqual({ok, [{Ip, Port} || Port <- lists:seq(1, 6)]}, All("app.test", undefined)),
-        ?assertEqual({ok, [{Ip, 7}]}, All("_own._udp.app.test", undefined)),
-        ?assertEqual({ok, [{Ip, 8}]}, All("app.test", 8)),
-        ?assertEqual({ok, [{Ip, 9100}]}, All("203.0.113.1", undefined))
+        All = fun(Host, Port) ->
+            #{groups := [Addresses], failures := []} = barrel_p2p_discovery_dns:lookup_all(Host, Port, Opts, 5000),
+            Addresses
+        end,
+        ?assertEqual([{Ip, Port} || Port <- lists:seq(1, 6)], All("app.test", undefined)),
+        ?assertEqual([{Ip, 7}], All("_own._udp.app.test", undefined)),
+        ?assertEqual([{Ip, 8}], All("app.test", 8)),
+        ?assertEqual([{Ip, 9100}], All("203.0.113.1", undefined))
     end).
+
+heavier_targets_come_first_within_a_priority_test() ->
+    Ip = {127, 0, 0, 1},
+    Records = [{1, 900, 1}, {0, 0, 2}, {0, 10, 3}, {0, 60, 4}, {0, 10, 5}],
+    Zone = #{{"one.test", a} => [Ip], {?SERVICE, srv} => [{Priority, Weight, Port, "one.test"} || {Priority, Weight, Port} <- Records]},
+    with_server(Zone, fun(Opts) ->
+        ?assertEqual({ok, [{Ip, Port} || Port <- [4, 3, 5, 2]]}, lookup("app.test", Opts)),
+        ?assertMatch(#{groups := [[{_, 4}], [{_, 3}, {_, 5}], [{_, 2}], [{_, 1}]]}, lookup_all(Opts, 5000))
+    end).
+
+%% The silent target is the preferred one, and the name itself gets no answer either.
+a_silent_target_does_not_hide_the_others_test_() ->
+    Ip = {127, 0, 0, 1},
+    Silent = maps:from_keys([{Name, Type} || Name <- ["silent.test", "app.test"], Type <- [a, aaaa]], silence),
+    Zone = Silent#{{?SERVICE, srv} => [{0, 0, 1, "silent.test"}, {1, 0, 2, "one.test"}], {"one.test", a} => [Ip]},
+    Tests = [
+        fun(Opts) -> ?assertEqual(#{groups => [[{Ip, 2}]], failures => [timeout]}, lookup_all(Opts, 3000)) end,
+        fun(Opts) -> ?assertEqual({ok, [{Ip, 2}]}, lookup("app.test", Opts)) end
+    ],
+    {inparallel, [{timeout, 60, fun() -> with_server(Zone, Test) end} || Test <- Tests]}.
+
+%% One after the other, the waits for AAAA would exceed the timeout.
+a_server_that_ignores_aaaa_gives_all_targets_test_() ->
+    Targets = [{"n" ++ integer_to_list(N) ++ ".test", {127, 0, 0, N}} || N <- lists:seq(1, 16)],
+    Hosts = maps:from_list([Entry || {Name, Ip} <- Targets, Entry <- [{{Name, a}, [Ip]}, {{Name, aaaa}, silence}]]),
+    Zone = Hosts#{{?SERVICE, srv} => [{0, 0, 1, Name} || {Name, _} <- Targets], {"app.test", aaaa} => silence},
+    {timeout, 60, fun() ->
+        #{groups := [Addresses], failures := []} = with_server(Zone, fun(Opts) -> lookup_all(Opts, 5000) end),
+        ?assertEqual([{Ip, 1} || {_, Ip} <- Targets], lists:sort(Addresses))
+    end}.
+
+a_failed_lookup_differs_from_a_name_without_records_test() ->
+    Failures = fun(Zone) ->
+        #{groups := [], failures := Found} = with_server(Zone, fun(Opts) -> lookup_all(Opts, 5000) end),
+        Found
+    end,
+    ?assertEqual([], Failures(#{})),
+    ?assertEqual([], Failures(#{{"app.test", a} => nxdomain, {"app.test", aaaa} => servfail, {?SERVICE, srv} => nxdomain})),
+    [?assertEqual([servfail], Failures(#{Query => servfail})) || Query <- [{"app.test", a}, {"app.test", aaaa}, {?SERVICE, srv}]],
+    ?assertEqual([servfail], Failures(#{{?SERVICE, srv} => [{0, 0, 1, "one.test"}], {"one.test", a} => servfail})).
 
 an_unknown_name_is_not_found_test() ->
     with_server(#{}, fun(Opts) -> ?assertEqual({error, not_found}, lookup("unknown.test", Opts)) end).
@@ -78,18 +123,11 @@ a_server_that_never_answers_for_services_does_not_hide_addresses_test() ->
     end).
 
 a_silent_server_gives_not_found_within_the_timeout_test() ->
-    {ok, Socket} = gen_udp:open(0, [binary, {ip, {127, 0, 0, 1}}, {active, true}]),
-    {ok, Port} = inet:port(Socket),
-    try
-        ?assertEqual(
-            {error, not_found},
-            barrel_p2p_discovery_dns:lookup('n@host.test', "host.test", #{
-                opts => #{nameservers => [{{127, 0, 0, 1}, Port}]}, timeout_ms => 50, local => false
-            })
-        )
-    after
-        gen_udp:close(Socket)
-    end.
+    Zone = maps:from_keys([{"host.test", a}, {"host.test", aaaa}, {"_barrel-p2p._udp.host.test", srv}], silence),
+    with_server(Zone, fun(Opts) ->
+        Context = #{opts => Opts, timeout_ms => 50, local => false},
+        ?assertEqual({error, not_found}, barrel_p2p_discovery_dns:lookup('n@host.test', "host.test", Context))
+    end).
 
 the_system_resolver_knows_localhost_test() ->
     ?assert(lists:member({127, 0, 0, 1}, barrel_p2p_host:addresses("localhost", 5000, []))).
@@ -103,10 +141,14 @@ lookup(Host, Opts) ->
         opts => Opts, timeout_ms => 5000, local => false
     }).
 
+lookup_all(Opts, TimeoutMs) ->
+    barrel_p2p_discovery_dns:lookup_all("app.test", undefined, Opts, TimeoutMs).
+
 with_server(Zone, Fun) ->
     {Server, Address} = test_dns:start({127, 0, 0, 1}, Zone),
     try
-        Fun(#{nameservers => [Address]})
+        %% A process of its own, as in barrel_p2p_discovery: replies may arrive after a lookup has returned.
+        erpc:call(node(), fun() -> Fun(#{nameservers => [Address]}) end, 60000)
     after
         exit(Server, kill)
     end.

@@ -5,7 +5,7 @@
 -include_lib("eunit/include/eunit.hrl").
 
 ids(Facts) ->
-    Dns = #{pending => false, empty => [], failed => []},
+    Dns = #{pending => false, empty => [], unresolved => [], incomplete => false, failed => []},
     Healthy = #{member => true, left => false, others => 2, missing => [], dns => Dns, configured => true},
     Findings = barrel_p2p_doctor_members:findings(maps:merge(Healthy, Facts)),
     [?assertNotEqual(<<>>, Remedy) || #{remedy := Remedy} <- Findings],

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A name server for tests. A zone maps `{Name, Type}' to a list of records, or to `silence'.
+%%% A name server for tests. A zone maps `{Name, Type}' to a list of records, to `silence', or to
+%%% the error `nxdomain' or `servfail'.
 -module(test_dns).
 
 -export([start/2, set_zone/2]).
@@ -35,13 +36,17 @@ serve(Socket, Zone) ->
                 silence ->
                     ok;
                 Data ->
-                    Header = inet_dns:make_header(inet_dns:msg(Query, header), [{qr, true}, {ra, true}]),
+                    Header = inet_dns:make_header(inet_dns:msg(Query, header), [{qr, true}, {ra, true}, {rcode, rcode(Data)}]),
                     Answers = [
                         inet_dns:make_rr([{domain, Domain}, {type, Type}, {class, in}, {ttl, 1}, {data, D}])
-                     || D <- Data
+                     || is_list(Data), D <- Data
                     ],
                     Reply = inet_dns:make_msg(Query, [{header, Header}, {anlist, Answers}, {arlist, []}]),
                     ok = gen_udp:send(Socket, Ip, Port, inet_dns:encode(Reply))
             end,
             serve(Socket, Zone)
     end.
+
+rcode(servfail) -> 2;
+rcode(nxdomain) -> 3;
+rcode(_Records) -> 0.
