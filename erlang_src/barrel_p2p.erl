@@ -150,7 +150,8 @@ join(Contacts, #{await := Timeout}) ->
     barrel_p2p_join:await(Contacts, Timeout);
 join([], #{}) ->
     {error, no_contact};
-join(Contacts, #{}) ->
+join(Contacts, #{} = Options) ->
+    _ = lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Contacts, Options]),
     Results = [join(Contact) || Contact <- Contacts],
     case lists:member(ok, Results) of
         true -> ok;
@@ -257,13 +258,13 @@ unsubscribe(Pid) ->
 %%%===================================================================
 
 %% @doc Registers the calling process with empty metadata, see {@link register_service/3}.
--spec register_service(Name :: term()) -> ok | {error, already_registered | too_large | full | not_listening}.
+-spec register_service(Name :: term()) -> ok | {error, already_registered | too_large | too_deep | full | not_listening}.
 register_service(Name) ->
     register_service(Name, self(), #{}).
 
 %% @doc Registers the calling process, see {@link register_service/3}.
 -spec register_service(Name :: term(), Meta :: map()) ->
-    ok | {error, already_registered | too_large | reserved_key | full | not_listening}.
+    ok | {error, already_registered | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Meta) ->
     register_service(Name, self(), Meta).
 
@@ -276,13 +277,13 @@ register_service(Name, Meta) ->
 %% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if this node
 %% has 65,535 services or 32 MiB of them, `not_listening' if the gossip node could not be started.
 -spec register_service(Name :: term(), pid(), Meta :: map()) ->
-    ok | {error, already_registered | not_local | too_large | reserved_key | full | not_listening}.
+    ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Pid, Meta) ->
     barrel_p2p_registry:register_service(Name, Pid, Meta).
 
 %% @doc Replaces the metadata of a local service. Returns `not_found' if this node has not registered `Name'. The
 %% other errors are those of {@link register_service/3}.
--spec update_service(Name :: term(), Meta :: map()) -> ok | {error, not_found | too_large | reserved_key | full | not_listening}.
+-spec update_service(Name :: term(), Meta :: map()) -> ok | {error, not_found | too_large | too_deep | reserved_key | full | not_listening}.
 update_service(Name, Meta) ->
     barrel_p2p_registry:update_service(Name, Meta).
 
@@ -635,8 +636,9 @@ drain() ->
 %% milliseconds (default 10000). It returns the `calls' and `streams' that are still open. The node stays a member
 %% until it stops or leaves.
 %%
-%% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile.
--spec drain(#{timeout => timeout()}) -> {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled}.
+%% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
+%% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.
+-spec drain(#{timeout => timeout()}) -> {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) ->
     barrel_p2p_drain:drain(Options).
 

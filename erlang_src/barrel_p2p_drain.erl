@@ -36,9 +36,14 @@
 %% @doc Drains this node. Waits until calls from other nodes are answered and streams are closed, for at most
 %% `timeout' milliseconds (default 10000), and returns what is still open. The node keeps draining until it
 %% stops or {@link cancel/0} is called.
--spec drain(#{timeout => timeout()}) -> {ok, open()} | {error, not_started | cancelled}.
+-spec drain(#{timeout => timeout()}) -> {ok, open()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) when is_map(Options) ->
-    Deadline = deadline(maps:get(timeout, Options, ?DEFAULT_MS)),
+    case maps:get(timeout, Options, ?DEFAULT_MS) of
+        Ms when Ms =:= infinity; is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 -> drain_until(deadline(Ms));
+        Invalid -> {error, {invalid_option, {timeout, Invalid}}}
+    end.
+
+drain_until(Deadline) ->
     case whereis(barrel_p2p_registry) of
         undefined ->
             {error, not_started};
@@ -96,7 +101,7 @@ wait(Deadline, Pause) ->
     end.
 
 deadline(infinity) -> infinity;
-deadline(Ms) when is_integer(Ms), Ms >= 0 -> erlang:monotonic_time(millisecond) + Ms.
+deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.
 
 time_left(infinity) -> infinity;
 time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

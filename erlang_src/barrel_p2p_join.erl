@@ -43,6 +43,8 @@ join(Contact, Join) ->
 -spec await([contact()], timeout()) -> ok | {error, timeout | no_contact | refusal() | term()}.
 await([], _Timeout) ->
     {error, no_contact};
+await(_Contacts, Timeout) when Timeout =/= infinity, not (is_integer(Timeout) andalso Timeout < 1 bsl 32) ->
+    {error, {invalid_option, {await, Timeout}}};
 await(Contacts, Timeout) ->
     _ = lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Contacts, Timeout]),
     run_isolated(fun() -> join_and_wait(Contacts, fun barrel_p2p_gossip:join_and_notify/1, Timeout) end).
@@ -180,10 +182,13 @@ refused_locally(Node, changed_key) ->
         "if its key changed on purpose, the log of this node has the command that accepts it"};
 refused_locally(Node, unknown_key) ->
     {"this node admits placed keys only, and not its", ["place its node.pub here as trusted/", atom_to_list(Node), ".pub"]};
+refused_locally(_Node, not_allowed) ->
+    {"net_kernel:allow/1 excludes it on this node", "allow its name here, or do not join it"};
 refused_locally(_Node, wrong_name) ->
     {"another node answers at this address", "correct the address"};
 refused_locally(_Node, refused) ->
-    {"it did not prove the secret of this node", "give both the same cookie or cluster_secret"};
+    {"it did not prove the secret of this node, or net_kernel:allow/1 excludes it",
+        "give both the same cookie or cluster_secret; the log of this node says more"};
 refused_locally(_Node, Code) ->
     {io_lib:format("this node refused it: ~0tp", [Code]), "the log of this node says more"}.
 

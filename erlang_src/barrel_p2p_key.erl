@@ -16,11 +16,14 @@
 -module(barrel_p2p_key).
 
 %% API
--export([encode/1, normalize/1, decode/1, has_map_keys/1]).
+-export([encode/1, normalize/1, decode/1, has_map_keys/1, check/3, is_too_deep/1]).
 
 %% The creator pid in the encoding of a fun: <0.0.0> of `nonode@nohost'. The value is arbitrary, but must be
 %% the same on every node.
 -define(NO_PID, <<88, 119, 13, "nonode@nohost", 0:96>>).
+%% The time of encoding grows with the square of the depth, and the servers of maps and services encode keys too.
+%% Parsers of JSON have similar limits.
+-define(MAX_DEPTH, 128).
 
 %%%===================================================================
 %%% API
@@ -73,6 +76,28 @@ has_map(Map) when is_map(Map) -> true;
 has_map([Element | Rest]) -> has_map(Element) orelse has_map(Rest);
 has_map(Tuple) when is_tuple(Tuple) -> has_map(tuple_to_list(Tuple));
 has_map(_) -> false.
+
+%% @doc Checks the key of a new write without encoding it. The caller checks the exact size, see
+%% {@link barrel_p2p_term:is_larger/2}.
+-spec check(Key :: term(), Value :: term(), MaxBytes :: pos_integer()) -> ok | {error, too_large | too_deep}.
+check(Key, Value, MaxBytes) ->
+    case barrel_p2p_term:is_larger({Key, Value}, MaxBytes) of
+        true -> {error, too_large};
+        false -> hd([{error, too_deep} || is_too_deep(Key)] ++ [ok])
+    end.
+
+%% @doc Whether more than 128 maps or funs are nested in each other. Such a key is refused in new writes, but is still
+%% read from files and from other nodes.
+-spec is_too_deep(term()) -> boolean().
+is_too_deep(Term) ->
+    is_deeper(Term, ?MAX_DEPTH).
+
+is_deeper(Term, 0) when is_map(Term); is_function(Term) -> true;
+is_deeper(Map, Depth) when is_map(Map) -> is_deeper(maps:to_list(Map), Depth - 1);
+is_deeper(Fun, Depth) when is_function(Fun) -> is_deeper(erlang:fun_info(Fun, env), Depth - 1);
+is_deeper([Element | Rest], Depth) -> is_deeper(Element, Depth) orelse is_deeper(Rest, Depth);
+is_deeper(Tuple, Depth) when is_tuple(Tuple) -> is_deeper(tuple_to_list(Tuple), Depth);
+is_deeper(_, _) -> false.
 
 %%%===================================================================
 %%% Encoding

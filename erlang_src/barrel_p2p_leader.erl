@@ -20,7 +20,7 @@
     %% the number of nodes that must grant a lease; `none' by default
     quorum => barrel_p2p_election:quorum()
 }.
--type error() :: already_candidate | {invalid_option, term()} | too_large | full | not_started.
+-type error() :: already_candidate | {invalid_option, term()} | too_large | too_deep | full | not_started.
 -type event() :: {barrel_p2p_leader, Name :: term(), {elected, fence()} | revoked}.
 -type info() :: #{
     %% `hidden' if the name needs more atoms than `max_remote_atoms' allows
@@ -110,7 +110,9 @@ is_option(_) -> false.
 %% process of the candidacy.
 -spec enter(Name :: term(), Options :: map()) -> {ok, Candidacy :: pid(), {leader, fence()} | follower} | {error, error()}.
 enter(Name, Options) ->
-    case barrel_p2p_candidates:key(Name) of
+    case barrel_p2p_key:is_too_deep(Name) orelse barrel_p2p_candidates:key(Name) of
+        true ->
+            {error, too_deep};
         {ok, Key} ->
             try
                 start_candidacy(maps:merge(#{name => Name, key => Key, pid => self(), priority => 0, quorum => none}, Options))

@@ -53,6 +53,8 @@
 -type error() ::
     no_such_map
     | too_large
+    %% more than 128 maps are nested in the key
+    | too_deep
     %% the map has a million entries, or 256 MiB
     | full
     %% too many writes are in flight, or the disk cannot keep up
@@ -108,15 +110,19 @@ put(Name, Key, Value) ->
 
 %% Refuses a very large term without encoding it. The gossip node checks the exact limit.
 put_if_small(Name, Key, Value) ->
-    case barrel_p2p_term:is_larger({Key, Value}, ?MAX_BYTES) of
-        true -> {error, too_large};
-        false -> call(Name, {put, barrel_p2p_key:encode(Key), barrel_p2p_term:encode(Value)})
+    case barrel_p2p_key:check(Key, Value, ?MAX_BYTES) of
+        ok -> call(Name, {put, barrel_p2p_key:encode(Key), barrel_p2p_term:encode(Value)});
+        {error, _} = Error -> Error
     end.
 
 %% @doc Removes a key. Succeeds also if the key has no value.
 -spec remove(name(), key()) -> ok | {error, error()}.
 remove(Name, Key) ->
-    call(Name, {remove, barrel_p2p_key:encode(Key)}).
+    %% A removal is a write, but a deep key from an older node must stay removable.
+    case barrel_p2p_key:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
+        true -> {error, too_deep};
+        false -> call(Name, {remove, barrel_p2p_key:encode(Key)})
+    end.
 
 %% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
 %% `persist' is being read or is unreadable, a missing key gives `{error, {disk, Text}}', because the

@@ -92,7 +92,7 @@ text() ->
     [
         [
             ["# HELP ", atom_to_list(Name), " ", Help, "\n# TYPE ", atom_to_list(Name), " ", atom_to_list(Type), "\n"],
-            [[atom_to_list(Name), labels(Labels, Values), " ", number(Value), "\n"] || {Values, Value} <- maps:get(Name, Samples)]
+            [[atom_to_list(Name), labels(Labels, Values), " ", number(Value), "\n"] || {Values, Value} <- distinct(maps:get(Name, Samples))]
         ]
      || {Name, Type, Labels, Help} <- catalogue(), maps:get(Name, Samples, []) =/= []
     ].
@@ -288,6 +288,10 @@ state(up) -> 3.
 %%% Text format
 %%%===================================================================
 
+%% While a channel replaces another, its peer has two samples. Prometheus refuses a series that occurs twice.
+distinct(Samples) ->
+    lists:uniq(fun({Values, _}) -> Values end, Samples).
+
 labels([], []) ->
     "";
 labels(Labels, Values) ->
@@ -295,7 +299,7 @@ labels(Labels, Values) ->
     ["{", lists:join(",", Pairs), "}"].
 
 escaped(Atom) when is_atom(Atom) -> escaped(atom_to_binary(Atom));
-escaped(Text) -> [escape(C) || C <- barrel_p2p_text:lines(Text)].
+escaped(Text) -> [escape(C) || C <- barrel_p2p_text:distinct_lines(Text)].
 
 escape($\\) -> "\\\\";
 escape($") -> "\\\"";

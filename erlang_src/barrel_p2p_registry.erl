@@ -133,7 +133,7 @@ start_link() ->
 %% @doc Registers a local process. `full': this node has 65,535 services, or 32 MiB of them.
 %% `not_listening': the gossip node could not be started; the log has the reason.
 -spec register_service(name(), pid(), map()) ->
-    ok | {error, already_registered | not_local | too_large | reserved_key | full | not_listening}.
+    ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(_Name, Pid, _Meta) when node(Pid) =/= node() ->
     {error, not_local};
 register_service(Name, Pid, Meta) when is_pid(Pid), is_map(Meta) ->
@@ -141,14 +141,14 @@ register_service(Name, Pid, Meta) when is_pid(Pid), is_map(Meta) ->
 
 %% @doc Registers a local process under a `via' name, to which the key `name_conflict' applies. The errors are those
 %% of {@link register_service/3}.
--spec register_name(name(), pid()) -> ok | {error, already_registered | not_local | too_large | full | not_listening}.
+-spec register_name(name(), pid()) -> ok | {error, already_registered | not_local | too_large | too_deep | full | not_listening}.
 register_name(_Name, Pid) when node(Pid) =/= node() ->
     {error, not_local};
 register_name(Name, Pid) when is_pid(Pid) ->
     call_if_valid(Name, #{}, fun(Normal) -> {register, Normal, Pid, via} end).
 
 %% @doc Replaces the metadata of a local service.
--spec update_service(name(), map()) -> ok | {error, not_found | too_large | reserved_key | full | not_listening}.
+-spec update_service(name(), map()) -> ok | {error, not_found | too_large | too_deep | reserved_key | full | not_listening}.
 update_service(Name, Meta) when is_map(Meta) ->
     call_if_valid(Name, Meta, fun(Normal) -> {update, Normal, Meta} end).
 
@@ -258,18 +258,16 @@ gossip_started() ->
 evict(Name, {Time, Pid}, Winner) when is_pid(Pid) ->
     gen_server:call(?MODULE, {evict, barrel_p2p_key:normalize(Name), Time, Pid, Winner}, infinity).
 
+%% A very large name or metadata is refused without encoding it.
 call_if_valid(Name, Meta, Request) ->
-    case barrel_p2p_services:is_marked_via(Meta) of
+    case barrel_p2p_services:is_marked_via(Meta) orelse barrel_p2p_key:check(Name, Meta, ?MAX_BYTES) of
         true -> {error, reserved_key};
-        false -> call_if_small(Name, Meta, Request)
+        ok -> call_if_small(Name, Meta, Request);
+        {error, _} = Error -> Error
     end.
 
-%% A very large name or metadata is refused without encoding it.
 call_if_small(Name, Meta, Request) ->
-    case
-        barrel_p2p_term:is_larger({Name, Meta}, ?MAX_BYTES) orelse
-            byte_size(barrel_p2p_key:encode(Name)) + byte_size(barrel_p2p_term:encode(Meta)) > ?MAX_BYTES
-    of
+    case byte_size(barrel_p2p_key:encode(Name)) + byte_size(barrel_p2p_term:encode(Meta)) > ?MAX_BYTES of
         true -> {error, too_large};
         false -> gen_server:call(?MODULE, Request(barrel_p2p_key:normalize(Name)), infinity)
     end.

@@ -18,7 +18,7 @@
 -type fence() :: barrel_p2p_fences:fence().
 -type event() :: {barrel_p2p_reminder, Key :: term(), Payload :: term(), fence()}.
 %% After `disk' the change is made, but it is not durable on this node.
--type error() :: too_large | full | busy | not_listening | not_started | {disk, Text :: binary()}.
+-type error() :: too_large | too_deep | full | busy | not_listening | not_started | {disk, Text :: binary()}.
 %% `at' is in milliseconds since 1970.
 -type reminder() :: #{key := term(), at := integer(), payload := term(), fence := fence()}.
 -type stats() :: #{
@@ -46,7 +46,9 @@
 %% Errors: `too_large' if key and payload exceed 60 KiB encoded, `full' with a million reminders or 256 MiB of them.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, error()}.
 remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
-    case find_fences(Key) of
+    case barrel_p2p_key:is_too_deep(Key) orelse find_fences(Key) of
+        true ->
+            {error, too_deep};
         {ok, Older} ->
             Fence = barrel_p2p_fences:successor(lists:max([0 | Older])),
             case barrel_p2p_map:put(?MAP, {Key, Fence}, {?FORMAT, FireAtMs, Payload}) of

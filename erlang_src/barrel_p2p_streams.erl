@@ -439,7 +439,8 @@ await(Stream, Signal, Deadline) ->
     end.
 
 deadline(infinity) -> infinity;
-deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.
+%% `receive' waits for at most 49 days.
+deadline(Ms) when is_integer(Ms) -> erlang:monotonic_time(millisecond) + min(Ms, 16#FFFFFFFF).
 
 remaining_ms(infinity) -> infinity;
 remaining_ms(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

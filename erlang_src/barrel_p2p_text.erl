@@ -9,7 +9,7 @@
 -module(barrel_p2p_text).
 
 %% API
--export([line/1, lines/1, joined/1, value/1, term/1, is_printable/1]).
+-export([line/1, lines/1, distinct_lines/1, joined/1, value/1, term/1, is_printable/1]).
 
 %% @doc Escapes every unprintable character, including line breaks, and every byte that is not valid UTF-8.
 -spec line(unicode:chardata()) -> string().
@@ -20,6 +20,20 @@ line(Text) ->
 -spec lines(unicode:chardata()) -> string().
 lines(Text) ->
     escape_all(Text, fun(Char) -> Char =:= $\n orelse is_printable(Char) end).
+
+%% @doc Like {@link lines/1}, but different texts stay different: a backslash is doubled where it would seem to begin an
+%% escape sequence. `Text' must be valid UTF-8.
+-spec distinct_lines(unicode:chardata()) -> string().
+distinct_lines(Text) ->
+    lines(double_backslashes(unicode:characters_to_list(Text))).
+
+double_backslashes([$\\, Next | Rest]) ->
+    IsAmbiguous = lists:member(Next, "\\ertx") orelse Next =/= $\n andalso not is_printable(Next),
+    [$\\ || IsAmbiguous] ++ [$\\ | double_backslashes([Next | Rest])];
+double_backslashes([Char | Rest]) ->
+    [Char | double_backslashes(Rest)];
+double_backslashes([]) ->
+    [].
 
 %% @doc Joins the lines of a trusted text into one line for a log entry. Escapes nothing.
 -spec joined(unicode:chardata()) -> binary().

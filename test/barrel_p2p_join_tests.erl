@@ -55,7 +55,7 @@ the_cause_names_the_pinned_fingerprint_test() ->
     end.
 
 every_reason_has_a_cause_and_a_remedy_test_() ->
-    Codes = [refused, changed_key, unknown_key, wrong_name, version, stale, conflict],
+    Codes = [refused, changed_key, unknown_key, wrong_name, version, stale, conflict, not_allowed],
     Reasons =
         [no_address, no_acceptor, timeout, closed, {auth, no_secret}, {something, new}] ++
             [{connect, Why} || Why <- [{unreachable, []}, {handshake, <<"no QUIC">>}, idle_timeout]] ++

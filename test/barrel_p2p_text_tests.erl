@@ -18,6 +18,12 @@ harmful_characters_are_escaped_test_() ->
      || Char <- ?HARMFUL
     ].
 
+different_texts_stay_different_test() ->
+    Chars = [$\\, $e, $x, $n, $a, $\e, $\n, 1],
+    Texts = ["\\x{1}" | [[A] || A <- Chars] ++ [[A, B] || A <- Chars, B <- Chars] ++ [[A, B, C] || A <- Chars, B <- Chars, C <- Chars]],
+    ?assertEqual(length(Texts), length(lists:usort([barrel_p2p_text:distinct_lines(Text) || Text <- Texts]))),
+    ?assertEqual("a\\b\\", barrel_p2p_text:distinct_lines("a\\b\\")).
+
 printable_text_is_unchanged_test_() ->
     [?_assertEqual(Text, barrel_p2p_text:line(Text)) || Text <- ["", "a b\\n", "grün", "名前", "نام", [16#1F600], "می" ++ [16#200C] ++ "خواهم"]].
 
