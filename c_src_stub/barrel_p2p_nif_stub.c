@@ -53,6 +53,7 @@
     F(node_migrate,           5) \
     F(node_cut,               2) \
     F(node_distrust,          2) \
+    F(node_exclude,           2) \
     F(node_write_key,         2) \
     F(rotate_certificate,     2) \
     /* gossip */                 \

@@ -164,7 +164,7 @@ compute_choice(#{announced := Announced, outside := Outside}, Resolve) ->
                     bound => barrel_p2p_settings:bind_ip(),
                     interfaces => [
                         Ip
-                     || {_Name, Options} <- Interfaces,
+                     || {_Name, Options} <- barrel_p2p_listen_options:interfaces(Interfaces),
                         lists:member(up, proplists:get_value(flags, Options, [])),
                         {addr, Ip} <- Options
                     ],

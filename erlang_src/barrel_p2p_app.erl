@@ -16,7 +16,7 @@
 -behaviour(application).
 
 %% application
--export([start/2, prep_stop/1, stop/1]).
+-export([start/2, prep_stop/1, stop/1, config_change/3]).
 
 %% How long the start waits for configured maps to load from disk. A full map of a million entries takes about 20
 %% seconds, and service managers allow 90 seconds for a start.
@@ -59,6 +59,10 @@ prep_stop(State) ->
 stop(State) ->
     close_endpoint(State),
     stop_processes(State).
+
+-spec config_change(Changed :: list(), New :: list(), Removed :: [atom()]) -> ok.
+config_change(_Changed, _New, Removed) ->
+    barrel_p2p_safeguard:upgraded(Removed).
 
 %%%===================================================================
 %%% Internal

@@ -43,6 +43,7 @@
     %% Secret key files and their permission bits.
     key_files := [{file:name_all(), Mode :: non_neg_integer()}],
     auth_enabled := boolean(),
+    socket_options => barrel_p2p_listen_options:facts(),
     %% The command that would start this node with this carrier.
     start_command := unicode:chardata()
 }.
@@ -84,6 +85,7 @@ facts() ->
                 not lists:member(cookie, barrel_p2p_config:get(accepted_secrets)),
         key_files => key_files(),
         auth_enabled => barrel_p2p_config:get(auth_enabled),
+        socket_options => barrel_p2p_listen_options:facts(),
         start_command => barrel_p2p_start_command:text()
     }.
 
@@ -95,6 +97,7 @@ findings(Facts) ->
         fun key_modes/1,
         fun auth_enabled/1,
         fun cookie/1,
+        fun socket_options/1,
         fun full_mesh/1,
         fun auto_connect/1,
         fun epmd_module/1,
@@ -178,6 +181,9 @@ carrier(#{proto_dist := {ok, [Protocols]}}) ->
     ];
 carrier(_) ->
     [].
+
+socket_options(#{socket_options := Facts}) -> barrel_p2p_listen_options:findings(Facts);
+socket_options(_) -> [].
 
 %%%===================================================================
 %%% Keys and secrets

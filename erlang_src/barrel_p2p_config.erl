@@ -404,14 +404,15 @@ next_row(Ch, [B | Bs], [Diagonal, Above | Row], [Left | _] = Done) ->
 
 environment() ->
     %% `included_applications' is put there by the application controller.
-    Env = lists:keydelete(included_applications, 1, application:get_all_env(?APP)),
+    All = lists:keydelete(included_applications, 1, application:get_all_env(?APP)),
+    Env = lists:keydelete(barrel_p2p_safeguard:marker(), 1, All),
     Flags = [{Key, Value} || Key <- [listen_port, quic_cert_dir], {ok, Value} <- [flag(Key)]],
     lists:ukeymerge(1, lists:ukeysort(1, Flags), lists:ukeysort(1, Env)).
 
 raw(Key) ->
     case flag(Key) of
         {ok, _} = Ok -> Ok;
-        undefined -> application:get_env(?APP, Key)
+        undefined -> barrel_p2p_safeguard:get_env(?APP, Key)
     end.
 
 %% A port that is not a number stays a string, so that the validation reports it.

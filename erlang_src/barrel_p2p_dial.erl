@@ -33,7 +33,8 @@
 -spec open(node(), open(Stream), Time :: fun(() -> pos_integer())) ->
     {ok, Stream, barrel_p2p_nif:peer()} | {error, Reason :: term()}.
 open(Node, Open, Time) ->
-    case barrel_p2p_secret:find_secret(Node) of
+    case barrel_p2p_allow:is_allowed(Node) andalso barrel_p2p_secret:find_secret(Node) of
+        false -> {error, {auth, not_allowed}};
         {ok, Secret} -> try_routes(routes(Node), #target{node = Node, open = Open, time = Time, secret = Secret}, unknown);
         {error, no_secret} -> {error, no_secret}
     end.
@@ -44,9 +45,9 @@ open(Node, Open, Time) ->
     Contact :: {ok, {inet:hostname() | inet:ip_address(), inet:port_number()}} | error.
 reply_to_gossip(Handle, Id, Name, Contact) ->
     {Addresses, Secret} =
-        case barrel_p2p_secret:find_secret(Name) of
+        case barrel_p2p_allow:is_allowed(Name) andalso barrel_p2p_secret:find_secret(Name) of
             {ok, Found} -> {gossip_addresses(Name, Contact), Found};
-            {error, no_secret} -> {[], <<>>}
+            _ -> {[], <<>>}
         end,
     _ = barrel_p2p_secret:call_redacted(fun() -> barrel_p2p_nif:gossip_dial_info(Handle, Id, Addresses, Secret) end),
     ok.

@@ -12,6 +12,8 @@
 %%%     barrel_p2p_log          forwards Rust's log entries to logger
 %%%     barrel_p2p_publisher    maintains the endpoint files
 %%%     barrel_p2p_epmd_client  registers this node with an epmd daemon, if configured
+%%%     barrel_p2p_allow        closes the links that net_kernel:allow/1 excludes
+%%%     barrel_p2p_safeguard    restores security settings that were lost
 %%%   barrel_p2p_epmd, auth, net_kernel (OTP)
 %%% </pre>
 %%%
@@ -58,6 +60,7 @@ childspec() ->
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
     ok = barrel_p2p_endpoint_table:create(),
+    ok = barrel_p2p_safeguard:create_table(),
     Flags = #{strategy => rest_for_one, intensity => 20, period => 10},
     Workers = [
         barrel_p2p_secret,
@@ -65,7 +68,9 @@ init([]) ->
         barrel_p2p_key_writer,
         barrel_p2p_log,
         barrel_p2p_publisher,
-        barrel_p2p_epmd_client
+        barrel_p2p_epmd_client,
+        barrel_p2p_allow,
+        barrel_p2p_safeguard
     ],
     {ok, {Flags, [worker(Module) || Module <- Workers]}}.
 

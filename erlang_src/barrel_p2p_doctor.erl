@@ -26,6 +26,7 @@ subjects() ->
         barrel_p2p_doctor_settings,
         barrel_p2p_doctor_machine,
         barrel_p2p_doctor_members,
+        barrel_p2p_doctor_allow,
         barrel_p2p_doctor_files,
         barrel_p2p_doctor_drain,
         barrel_p2p_doctor_map_file,

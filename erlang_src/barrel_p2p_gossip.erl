@@ -565,7 +565,8 @@ handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Conne
     _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
     ok = barrel_p2p_coordination:contact_joined(),
     State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)};
-handle_event({join_failed, Name, Reason}, #state{connected = Connected} = State) ->
+handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State) ->
+    Reason = barrel_p2p_allow:refine_failure(Name, Failure),
     Known = State#state{connected = maps:remove(Name, Connected)},
     case is_map_key(Name, Connected) andalso lists:member(Reason, [no_acceptor, left]) of
         true -> Known;

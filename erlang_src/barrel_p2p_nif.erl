@@ -82,6 +82,7 @@
     node_migrate/5,
     node_cut/2,
     node_distrust/2,
+    node_exclude/2,
     node_write_key/2,
     rotate_certificate/2
 ]).
@@ -184,6 +185,8 @@
     %% The node name of a member, or only the host for a client.
     name := binary(),
     client := boolean(),
+    %% The interface to which the sockets are bound. Linux only.
+    device => binary() | undefined,
     %% `undefined' keeps the identity in memory.
     key_dir := binary() | undefined,
     %% `undefined' keeps the certificate in memory.
@@ -495,7 +498,7 @@ node_close(_Node, _Ms) -> not_loaded().
 -spec node_acceptor(node_handle(), pid()) -> ok | {error, closed}.
 node_acceptor(_Node, _Pid) -> not_loaded().
 
-%% @doc Replies to `{secret, Id, Name}' with the secrets that the peer may prove.
+%% @doc Replies to `{secret, Id, Name}' with the secrets that the peer may prove. `[]' excludes the peer.
 -spec node_secret(node_handle(), Id :: non_neg_integer(), Secrets :: [binary()]) -> ok.
 node_secret(_Node, _Id, _Secrets) -> not_loaded().
 
@@ -543,6 +546,10 @@ node_cut(_Node, _Addresses) -> not_loaded().
 %% whose key is now refused. Call it after a change of the trust store.
 -spec node_distrust(node_handle(), Name :: binary() | undefined) -> ok | {error, closed}.
 node_distrust(_Node, _Name) -> not_loaded().
+
+%% @doc Closes the links to a member, or to the clients of a host.
+-spec node_exclude(node_handle(), Name :: binary()) -> ok.
+node_exclude(_Node, _Name) -> not_loaded().
 
 %% @doc Writes the key and certificate of a new node, which are only in memory before.
 -spec node_write_key(node_handle(), CertDir :: binary() | undefined) -> ok | {error, closed | term()}.

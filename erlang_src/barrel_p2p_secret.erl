@@ -6,13 +6,13 @@
 %%% This node proves `cluster_secret' if it is configured, else its cookie for the peer, else its own cookie
 %%% ({@link find_secret/1}, called by the process that dials). A peer may prove that secret or one of
 %%% `accepted_secrets' ({@link accepted/1}). Rust asks this server once per incoming handshake and nothing is cached,
-%%% because cookies and configuration change at run time.
+%%% because cookies and configuration change at run time. A peer that `net_kernel:allow/1' excludes gets no secret.
 %%%
 %%% The name of an unauthenticated peer is never converted to a new atom. A node without a secret does not reply, and the
 %%% handshake times out: an empty or well-known secret would admit any node.
 %%%
-%%% Requests are served sequentially. They call only the kernel's `auth' server, which never blocks, so one handshake
-%%% cannot delay another.
+%%% Requests are served sequentially. They call only `auth' and `net_kernel', which never wait for the network, so one
+%%% handshake cannot delay another.
 -module(barrel_p2p_secret).
 -behaviour(gen_server).
 
@@ -41,10 +41,10 @@ find_secret(Peer) ->
     end.
 
 untrimmed(Secret) ->
-    case barrel_p2p_config_types:secret_bytes(application:get_env(barrel_p2p, cluster_secret, undefined)) of
-        {ok, Bytes} -> Bytes;
-        %% The key was unset concurrently.
-        error -> Secret
+    case [barrel_p2p_config_types:secret_bytes(Given) || {ok, Given} <- [barrel_p2p_safeguard:get_env(barrel_p2p, cluster_secret)]] of
+        [{ok, Bytes}] -> Bytes;
+        %% The key was changed concurrently.
+        _ -> Secret
     end.
 
 %% @doc Returns the secrets that a peer may prove: that of {@link find_secret/1} and `accepted_secrets'. Returns `[]' if
@@ -92,7 +92,8 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), State) -> {noreply, State}.
 handle_info({barrel_p2p, Endpoint, {secret, Id, Name}}, State) ->
-    case accepted(Name) of
+    case barrel_p2p_allow:is_allowed(Name) andalso accepted(Name) of
+        false -> ok = barrel_p2p_nif:node_secret(Endpoint, Id, []);
         [] -> report_no_secret(Name);
         Secrets -> ok = call_redacted(fun() -> barrel_p2p_nif:node_secret(Endpoint, Id, Secrets) end)
     end,

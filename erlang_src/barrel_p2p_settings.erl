@@ -22,7 +22,8 @@
 -export_type([settings/0, pending/0]).
 
 %% Values by configuration key. `auth_trust_mode' is the result of {@link trust_mode/0}, and `listen_port' the list of
-%% ports to try. The additional key `cookie_admits' says whether the cookie is an accepted secret.
+%% ports to try. The additional key `cookie_admits' says whether the cookie is an accepted secret, and
+%% `bind_to_device' is the option of the kernel parameter `inet_dist_listen_options'.
 -type settings() :: #{barrel_p2p_config:key() => term()}.
 -type pending() :: #{
     key := barrel_p2p_config:key(),
@@ -155,7 +156,6 @@ read(Spec) ->
     maps:merge(by_mode(Spec), #{
         auth_trust_mode => trust_mode(),
         cookie_admits => Get(cluster_secret) =:= undefined orelse lists:member(cookie, Get(accepted_secrets)),
-        listen_ip => bind_ip(),
         discovery_dir => Get(discovery_dir),
         max_pins => Get(max_pins),
         auth_handshake_timeout => Get(auth_handshake_timeout),
@@ -179,12 +179,14 @@ by_mode(#{mode := client}) ->
             true -> barrel_p2p_config:get(auth_key_dir);
             false -> undefined
         end,
-    #{auth_key_dir => KeyDir, quic_cert_dir => undefined, listen_port => [0]};
+    #{auth_key_dir => KeyDir, quic_cert_dir => undefined, listen_port => [0], listen_ip => bind_ip(client), bind_to_device => undefined};
 by_mode(#{mode := member} = Spec) ->
     Node = barrel_p2p_endpoint:node_name(Spec),
     #{
         auth_key_dir => barrel_p2p_config:get(auth_key_dir, Node),
         quic_cert_dir => barrel_p2p_config:get(quic_cert_dir, Node),
+        listen_ip => bind_ip(member),
+        bind_to_device => barrel_p2p_listen_options:device(),
         listen_port =>
             ports(barrel_p2p_config:get(listen_port), kernel_env(inet_dist_listen_min), kernel_env(inet_dist_listen_max))
     }.
@@ -208,6 +210,7 @@ options(Settings) ->
             {key_dir, auth_key_dir},
             {cert_dir, quic_cert_dir},
             {ip, listen_ip},
+            {device, bind_to_device},
             {ports, listen_port},
             {handshake_timeout_ms, auth_handshake_timeout},
             {keep_alive_ms, keep_alive_ms},
@@ -309,12 +312,12 @@ is_connected(#{handle := Handle, trust := Trust, spec := Spec}) ->
 -spec must_close_links(Changed :: [barrel_p2p_config:key()], InEffect :: settings(), Wanted :: settings()) -> boolean().
 must_close_links(Changed, #{cookie_admits := Admits}, #{cookie_admits := WantedAdmits}) ->
     revokes_cookie(Admits, WantedAdmits) orelse
-        lists:any(fun(Key) -> lists:member(Key, [auth_key_dir, listen_ip]) end, Changed).
+        lists:any(fun(Key) -> lists:member(Key, [auth_key_dir, listen_ip, bind_to_device]) end, Changed).
 
 %% @doc Returns the keys that must be in effect for a node to run: its identity, its trust mode and its bound address.
 -spec security_keys() -> [barrel_p2p_config:key()].
 security_keys() ->
-    [auth_key_dir, auth_trust_mode, listen_ip].
+    [auth_key_dir, auth_trust_mode, listen_ip, bind_to_device].
 
 %% @doc Returns the keys that can change without reopening the endpoint.
 -spec in_place_keys() -> [barrel_p2p_config:key()].
@@ -335,12 +338,15 @@ trust_mode() ->
             end
     end.
 
-%% @doc The address that an endpoint is bound to.
+%% @doc The address that the endpoint of a member is bound to.
 -spec bind_ip() -> any | inet:ip_address().
 bind_ip() ->
-    case {barrel_p2p_config:configured(listen_ip), application:get_env(kernel, inet_dist_use_interface)} of
-        {false, {ok, Ip}} when is_tuple(Ip) -> Ip;
-        _ -> barrel_p2p_config:get(listen_ip)
+    bind_ip(member).
+
+bind_ip(Mode) ->
+    case barrel_p2p_config:configured(listen_ip) of
+        true -> barrel_p2p_config:get(listen_ip);
+        false -> barrel_p2p_listen_options:ip(Mode)
     end.
 
 %% @private Returns the ports to try, in order: only the configured port; else the kernel's `inet_dist_listen_min' to

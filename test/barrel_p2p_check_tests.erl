@@ -183,6 +183,7 @@ good() ->
         keep_alive_ms => 1000,
         cookie => 'a cookie that the user chose',
         start_command => "erl -args_file x",
+        socket_options => #{wanted => [], ip => any, device => undefined},
         cluster_secret => false,
         key_files => [{<<"/k/node.key">>, 8#100600}],
         auth_enabled => true

@@ -11,11 +11,13 @@ the_child_specification_is_valid_test() ->
     with_sup(fun(Sup) ->
         ?assertEqual(
             [
+                barrel_p2p_allow,
                 barrel_p2p_endpoint,
                 barrel_p2p_epmd_client,
                 barrel_p2p_key_writer,
                 barrel_p2p_log,
                 barrel_p2p_publisher,
+                barrel_p2p_safeguard,
                 barrel_p2p_secret
             ],
             lists:sort(maps:keys(children(Sup)))

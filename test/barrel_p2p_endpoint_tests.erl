@@ -214,8 +214,7 @@ concurrent_callers_share_one_client_endpoint_test() ->
     end).
 
 a_client_has_an_identity_in_memory_test() ->
-    with_processes([], fun(_) ->
-        application:unset_env(barrel_p2p, auth_key_dir),
+    with_processes([{auth_key_dir, unset}], fun(_) ->
         {ok, _} = barrel_p2p_endpoint:ensure_client('undefined@localhost'),
         {ok, First} = barrel_p2p_endpoint:key(),
         ok = barrel_p2p_endpoint:close(),
@@ -271,7 +270,7 @@ with_processes(Env, Fun) ->
             {auth_key_dir, filename:join(Dir, "keys")},
             {quic_cert_dir, filename:join(Dir, "quic")}
         ] ++ Env,
-    [ok = application:set_env(barrel_p2p, Key, Value) || {Key, Value} <- All],
+    [ok = application:set_env(barrel_p2p, Key, Value) || {Key, Value} <- maps:to_list(maps:from_list(All)), Value =/= unset],
     {ok, Sup} = barrel_p2p_dist_sup:start_link(),
     unlink(Sup),
     try

@@ -128,6 +128,17 @@ a_client_that_does_not_read_is_disconnected({_, Port}) ->
     test_groups:await(fun() -> sockets(Port) =:= [] end),
     ?assert(byte_size(read_all(Socket)) < byte_size(large())).
 
+an_ipv6_address_can_be_bound_test_() ->
+    Ip = {0, 0, 0, 0, 0, 0, 0, 1},
+    Test = fun() ->
+        {ok, Server} = barrel_p2p_http:start_link(#{ip => Ip, port => 0, handler => fun(_) -> {200, [], ""} end, timeout_ms => ?NEVER_MS}),
+        {ok, Socket} = gen_tcp:connect(Ip, port(Server), [binary, {active, false}]),
+        ok = gen_tcp:send(Socket, "GET / HTTP/1.0\r\n\r\n"),
+        ?assertEqual([200], statuses(read_all(Socket))),
+        ok = gen_server:stop(Server)
+    end,
+    [{spawn, Test} || {ok, Interfaces} <- [inet:getifaddrs()], {_, Options} <- Interfaces, lists:member({addr, Ip}, Options)].
+
 a_port_in_use_is_an_error_test() ->
     with_server(?NEVER_MS, fun({_, Port}) -> ?assertEqual({error, eaddrinuse}, start(Port, ?NEVER_MS)) end).
 
@@ -137,14 +148,17 @@ a_port_in_use_is_an_error_test() ->
 
 with_server(TimeoutMs, Test) ->
     {ok, Server} = start(0, TimeoutMs),
-    {links, Links} = process_info(Server, links),
-    [{ok, Port}] = [inet:port(Link) || Link <- Links, is_port(Link)],
     try
-        Test({Server, Port})
+        Test({Server, port(Server)})
     after
         unlink(Server),
         gen_server:stop(Server, shutdown, ?WAIT_MS)
     end.
+
+port(Server) ->
+    {links, Links} = process_info(Server, links),
+    [{ok, Port}] = [inet:port(Link) || Link <- Links, is_port(Link)],
+    Port.
 
 start(Port, TimeoutMs) ->
     Large = large(),

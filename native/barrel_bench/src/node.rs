@@ -59,6 +59,7 @@ impl Node {
             cert_dir: None,
             trust,
             ip: Some(at.ip()),
+            device: None,
             ports: vec![at.port()],
             listen: true,
             handshake_timeout: HANDSHAKE_TIMEOUT,

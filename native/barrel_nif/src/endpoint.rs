@@ -126,6 +126,12 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
             .map(|dir| (dir, CERTIFICATE_CHECK_INTERVAL)),
         trust: options.trust,
         ip: decode_bind_ip(opts.map_get(atoms::ip())?)?,
+        device: opts
+            .map_get(atoms::device())
+            .ok()
+            .and_then(defined)
+            .map(Term::decode)
+            .transpose()?,
         ports: field(opts, atoms::ports())?,
         listen,
         handshake_timeout: millis(opts, atoms::handshake_timeout_ms())?,
@@ -347,6 +353,15 @@ fn node_distrust<'a>(
         let _ = running.gossip.recheck_trust(name);
     }
     Ok(atoms::ok().encode(env))
+}
+
+/// Closes the links to a name. Dirty, because closing waits for the lock of each link.
+#[rustler::nif(schedule = "DirtyIo")]
+fn node_exclude(node: ResourceArc<NodeHandle>, name: &str) -> rustler::Atom {
+    if let Some(endpoint) = node.endpoint() {
+        endpoint.close_excluded(name);
+    }
+    atoms::ok()
 }
 
 /// Replies with `{barrel_p2p, Node, {migrated, Tag, Result}}`.

@@ -25,6 +25,7 @@ pub(crate) mod atoms {
         key_dir, cert_dir, trust, ip, ports, listen, owner, secrets, handshake_timeout_ms, keep_alive_ms,
         idle_timeout_ms, icmp_hints, migration, path_watchdog_ms, threads, send_window, receive_window, pull_budget, max_datagram,
         congestion, patient, cubic, bbr,
+        device,
         addresses, timeout_ms, small_buffer, links, fingerprint, added_at,
         input, output, both, tofu, strict, strict_vouched, off, new, replace,
         // application streams

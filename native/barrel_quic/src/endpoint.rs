@@ -206,6 +206,14 @@ impl Endpoint {
         }
     }
 
+    /// Closes the links to a member, or to the clients of a host, with [`crate::seam::Code::Refused`].
+    pub fn close_excluded(&self, name: &str) {
+        let hub = self.hub.lock().clone();
+        if let Some(hub) = hub {
+            hub.close_excluded(name);
+        }
+    }
+
     /// Moves this end of the links to a member to another socket, at this address or on any
     /// port. `done` is called with the result on a thread of this endpoint.
     pub fn migrate(

@@ -414,7 +414,7 @@ pub trait StreamEvents: Send + Sync + 'static {
 pub struct SecretRequest {
     /// The name in the hello. The signature is verified, the secret not yet.
     pub name: PeerName,
-    /// Receives the secrets.
+    /// Receives the secrets. An empty list excludes the peer.
     pub answer: SecretAnswer,
 }
 

@@ -38,6 +38,8 @@ pub struct Bound {
     pub(crate) socket: std::net::UdpSocket,
     /// Where it is bound.
     pub address: SocketAddr,
+    /// The network interface to which it is bound.
+    pub(crate) device: Option<String>,
     /// The size of the smaller socket buffer in bytes, if the system granted less than requested.
     pub small_buffer: Option<usize>,
 }
@@ -48,13 +50,22 @@ pub struct Bound {
 /// # Errors
 /// The error of the last port tried, with the address in its text.
 pub fn bind(ip: Option<IpAddr>, ports: &[u16]) -> Result<Bound, BindError> {
+    bind_on(None, ip, ports)
+}
+
+/// Like [`bind`]. With a `device`, the socket sends and receives on that network interface only.
+pub(crate) fn bind_on(
+    device: Option<&str>,
+    ip: Option<IpAddr>,
+    ports: &[u16],
+) -> Result<Bound, BindError> {
     let mut last = BindError {
         address: None,
         cause: io::Error::other("no port was given"),
         others: Vec::new(),
     };
     for (tried, &port) in ports.iter().enumerate() {
-        match bind_one(ip, port) {
+        match bind_one(device, ip, port) {
             Ok(bound) => return Ok(bound),
             Err(error) => {
                 last = BindError {
@@ -92,7 +103,7 @@ impl fmt::Display for BindError {
     }
 }
 
-fn bind_one(ip: Option<IpAddr>, port: u16) -> Result<Bound, BindError> {
+fn bind_one(device: Option<&str>, ip: Option<IpAddr>, port: u16) -> Result<Bound, BindError> {
     let candidates: &[IpAddr] = match &ip {
         Some(ip) => std::slice::from_ref(ip),
         // A host without IPv6 refuses the first, so fall back to IPv4 only.
@@ -104,7 +115,7 @@ fn bind_one(ip: Option<IpAddr>, port: u16) -> Result<Bound, BindError> {
     let mut last = None;
     for candidate in candidates {
         let address = SocketAddr::new(*candidate, port);
-        match open(address, ip.is_none()) {
+        match open(device, address, ip.is_none()) {
             Ok(bound) => return Ok(bound),
             Err(cause) => {
                 let taken = cause.kind() == io::ErrorKind::AddrInUse;
@@ -127,11 +138,21 @@ fn bind_one(ip: Option<IpAddr>, port: u16) -> Result<Bound, BindError> {
 }
 
 /// Binds an additional socket. It is dual-stack if the address is `::`.
-pub(crate) fn bind_at(address: SocketAddr) -> io::Result<Bound> {
-    open(address, address.ip() == Ipv6Addr::UNSPECIFIED)
+pub(crate) fn bind_at(device: Option<&str>, address: SocketAddr) -> io::Result<Bound> {
+    open(device, address, address.ip() == Ipv6Addr::UNSPECIFIED)
 }
 
-fn open(address: SocketAddr, dual: bool) -> io::Result<Bound> {
+#[cfg(target_os = "linux")]
+fn bind_device(socket: &Socket, device: &str) -> io::Result<()> {
+    socket.bind_device(Some(device.as_bytes()))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn bind_device(_socket: &Socket, _device: &str) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bound> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::DGRAM,
@@ -141,6 +162,14 @@ fn open(address: SocketAddr, dual: bool) -> io::Result<Bound> {
         socket.set_only_v6(!dual)?;
     }
     socket.set_nonblocking(true)?;
+    if let Some(device) = device {
+        bind_device(&socket, device).map_err(|cause| {
+            io::Error::new(
+                cause.kind(),
+                format!("bind_to_device {device:?} of inet_dist_listen_options: {cause}"),
+            )
+        })?;
+    }
     socket.bind(&address.into())?;
     let small_buffer = enlarge_buffers(&SockRef::from(&socket));
     let socket = std::net::UdpSocket::from(socket);
@@ -148,6 +177,7 @@ fn open(address: SocketAddr, dual: bool) -> io::Result<Bound> {
     Ok(Bound {
         socket,
         address,
+        device: device.map(str::to_owned),
         small_buffer,
     })
 }

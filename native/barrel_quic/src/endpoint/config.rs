@@ -33,6 +33,8 @@ pub struct Config {
     pub trust: Arc<TrustStore>,
     /// Address to bind; `None` is every address of both IP versions.
     pub ip: Option<IpAddr>,
+    /// The network interface to which all sockets are bound. Linux only.
+    pub device: Option<String>,
     /// Ports to try, in order; 0 is any free port.
     pub ports: Vec<u16>,
     /// Accept connections.

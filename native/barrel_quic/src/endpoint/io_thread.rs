@@ -108,7 +108,8 @@ fn start_tasks(
     config: &Config,
     upper: Arc<dyn Upper>,
 ) -> Result<(Started, impl Future<Output = String> + use<>), StartError> {
-    let bound = socket::bind(config.ip, &config.ports).map_err(StartError::Bind)?;
+    let bound = socket::bind_on(config.device.as_deref(), config.ip, &config.ports)
+        .map_err(StartError::Bind)?;
     let (address, small_buffer) = (bound.address, bound.small_buffer);
     let socket = EndpointSocket::new(bound, config.icmp_hints).map_err(StartError::System)?;
     let socket = Arc::new(socket);

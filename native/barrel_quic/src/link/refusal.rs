@@ -13,7 +13,7 @@
 //! | 4 | its fields and names are valid | `refused` | `identity/hello.rs` |
 //! | 5 | it was made for this role and TLS session, and is signed by a key other than this node's | `refused` | `identity/hello.rs` |
 //! | 6 | the peer does not claim this node's name, and did not mean to dial another node | `refused` | `identity/hello.rs` |
-//! | 7 | this node has a secret (cookie or `cluster_secret`) for the peer, and the peer proves it | `refused` | `link/hub/admission.rs` |
+//! | 7 | `net_kernel:allow/1` does not exclude the peer, this node has a secret (cookie or `cluster_secret`) for it, and the peer proves it | `refused` | `link/hub/admission.rs` |
 //! | 8 | initiator only: the node that answered is the one that was dialled | `wrong_name` | `link/hub/dial.rs` |
 //! | 9 | initiator only: it has the key that the request expects | `changed_key` | `link/hub/dial.rs` |
 //! | 10a | the name is not pinned to another key | `changed_key` | `identity/trust.rs` |
@@ -30,7 +30,7 @@
 //! `distrusted` when its key loses trust.
 //!
 //! On an admitted link, `barrel_p2p_dist` may still refuse a distribution channel, and logs why: the
-//! node is draining, `net_kernel:allow/1` excludes the peer, or a client uses a member's name.
+//! node is draining, or a client uses a member's name or one that `net_kernel:allow/1` excludes.
 
 use std::fmt;
 
@@ -61,6 +61,8 @@ pub(crate) enum HandshakeFailure {
     Table(TableConflict, PeerName, PublicKey),
     /// This node has no secret for that name, or the request for it was dropped.
     NoSecret(PeerName),
+    /// The layer above accepts no secret from that name.
+    NotAllowed(PeerName),
     /// The peer closed the connection, or it broke.
     Ended(LinkEnd),
     /// The hello was incomplete, too long or late. The text says which.
@@ -91,9 +93,11 @@ impl HandshakeFailure {
             Self::Rejected(Reject::Version { .. }, _) => Code::Version,
             // The only rejection that comes after the proof of the secret.
             Self::Rejected(Reject::NotDialled, _) => Code::WrongName,
-            Self::Rejected(..) | Self::NoSecret(_) | Self::Malformed(_) | Self::Internal(_) => {
-                Code::Refused
-            }
+            Self::Rejected(..)
+            | Self::NoSecret(_)
+            | Self::NotAllowed(_)
+            | Self::Malformed(_)
+            | Self::Internal(_) => Code::Refused,
             Self::UnexpectedKey { .. } => Code::ChangedKey,
             Self::Distrusted(distrust, ..) => match **distrust {
                 Distrust::Changed { .. } => Code::ChangedKey,
@@ -147,6 +151,9 @@ impl fmt::Display for HandshakeFailure {
             }
             Self::NoSecret(_) => f.write_str(
                 "this node has no secret for that name; set a cookie, or cluster_secret",
+            ),
+            Self::NotAllowed(_) => f.write_str(
+                "net_kernel:allow/1 excludes it; if it belongs to the cluster, allow its name on this node",
             ),
             Self::Ended(LinkEnd::PeerClosed(code)) => write!(f, "{code}; {}", remedy(*code)),
             Self::Ended(end) => write!(f, "{end}; see the log of the peer"),

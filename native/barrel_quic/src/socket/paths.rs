@@ -185,7 +185,7 @@ impl Paths {
             Some(local) => local,
             None => SocketAddr::new(self.main.address().ip(), 0),
         };
-        let bound = socket::bind_at(local)?;
+        let bound = socket::bind_at(self.main.device(), local)?;
         let address = bound.address;
         let udp = Arc::new(UdpIo::new(bound, self.icmp.clone())?);
         let number = {

@@ -83,6 +83,7 @@ pub(crate) struct UdpIo {
     /// Guards the time of that detection.
     detected_at: Mutex<Instant>,
     address: SocketAddr,
+    device: Option<String>,
     /// The latest send found the socket full.
     full: AtomicBool,
     /// `None` if `icmp_hints` is off.
@@ -102,10 +103,16 @@ impl UdpIo {
             state: RwLock::new(UdpSocketState::new((&bound.socket).into())?),
             detected_at: Mutex::new(Instant::now()),
             address: bound.address,
+            device: bound.device,
             io: bound.socket,
             full: AtomicBool::new(false),
             icmp,
         })
+    }
+
+    /// The network interface to which the socket is bound.
+    pub(crate) fn device(&self) -> Option<&str> {
+        self.device.as_deref()
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

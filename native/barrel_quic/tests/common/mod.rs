@@ -431,6 +431,7 @@ impl Plan {
             cert_dir: self.cert_dir.clone(),
             trust: Arc::clone(&self.trust),
             ip: self.ip,
+            device: None,
             ports: vec![self.port],
             listen: self.name.member().is_some(),
             handshake_timeout: self.handshake_timeout,

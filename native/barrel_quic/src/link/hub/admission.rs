@@ -67,14 +67,21 @@ impl Hub {
         Ok(())
     }
 
-    async fn request_secrets(&self, name: &PeerName) -> Result<Vec<Secret>, HandshakeFailure> {
+    /// Asks the layer above, which may also exclude the name.
+    pub(super) async fn request_secrets(
+        &self,
+        name: &PeerName,
+    ) -> Result<Vec<Secret>, HandshakeFailure> {
         let (answer, waiting) = oneshot::channel();
         self.upper.secret(SecretRequest {
             name: name.clone(),
             answer,
         });
-        let secrets = waiting.await.ok().filter(|secrets| !secrets.is_empty());
-        secrets.ok_or_else(|| HandshakeFailure::NoSecret(name.clone()))
+        match waiting.await {
+            Ok(secrets) if secrets.is_empty() => Err(HandshakeFailure::NotAllowed(name.clone())),
+            Ok(secrets) => Ok(secrets),
+            Err(_) => Err(HandshakeFailure::NoSecret(name.clone())),
+        }
     }
 
     /// Checks the key of an authenticated peer against the trust store, and inserts its link into the
@@ -228,6 +235,17 @@ impl Hub {
             guard.finish(end);
         });
         link
+    }
+
+    /// Closes the links to a peer that the layer above no longer admits.
+    pub(crate) fn close_excluded(&self, name: &str) {
+        let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
+        for link in links
+            .iter()
+            .filter(|link| link.peer.name.to_string() == name)
+        {
+            link.close(Code::Refused);
+        }
     }
 
     /// Closes the links whose key is no longer trusted. Checks the links to `name`, or all links for

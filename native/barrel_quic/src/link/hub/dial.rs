@@ -316,10 +316,12 @@ impl Hub {
             return self.connect_from(false, address).await;
         }
         let own_port = self.unanswered.lock().needs_port(address);
+        // The socket of a probe is bound to no interface, so it may have other routes.
+        let can_probe = self.paths.main().device().is_none();
         let connected = tokio::select! {
             biased;
             connected = self.connect_from(own_port, address) => connected,
-            refusal = probe::refused(self.paths.main().address().ip(), address) => Err(match refusal {
+            refusal = probe::refused(self.paths.main().address().ip(), address), if can_probe => Err(match refusal {
                 Refusal::ClosedPort => OpenError::ClosedPort(address),
                 Refusal::NoRoute => OpenError::NoRoute(address),
             }),
@@ -439,6 +441,10 @@ impl Hub {
         is_dialled.map_err(|reject| {
             HandshakeFailure::Rejected(reject, Some((hello.name().clone(), *hello.key())))
         })?;
+        if target.name.is_none() {
+            // The layer above could not check the name before the dial.
+            self.request_secrets(hello.name()).await?;
+        }
         let previous_keys = predecessors(&hello);
         let is_expected = |key: &PublicKey| key == hello.key() || previous_keys.contains(key);
         // Keep the connection of a peer that already has a link. The peer may have replaced that link

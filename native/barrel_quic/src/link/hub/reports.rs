@@ -101,7 +101,9 @@ impl Hub {
             HandshakeFailure::UnexpectedKey { name, key, .. }
             | HandshakeFailure::Distrusted(_, name, key)
             | HandshakeFailure::Table(_, name, key) => (Some(name.clone()), Some(*key)),
-            HandshakeFailure::NoSecret(name) => (Some(name.clone()), None),
+            HandshakeFailure::NoSecret(name) | HandshakeFailure::NotAllowed(name) => {
+                (Some(name.clone()), None)
+            }
             HandshakeFailure::Ended(_)
             | HandshakeFailure::Malformed(_)
             | HandshakeFailure::Internal(_) => (None, None),
