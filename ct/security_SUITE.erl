@@ -72,12 +72,14 @@ a_later_exclusion_closes_the_links_without_a_channel(Config) ->
     [A, Connected, X] = start(Config, [a, connected, x], #{start_app => true}),
     ok = join(X, A),
     ok = cluster:connect(Connected, A),
-    ?assertEqual([Connected, X], linked(A)),
+    [Client] = start(Config, [client], #{listen => false}),
+    ok = cluster:connect(Client, A),
+    ?assertEqual(['127.0.0.1', Connected, X], linked(A)),
     ok = cluster:call(A, net_kernel, allow, [[friend@host]]),
-    cluster:await_equal(A, fun linked/0, [Connected], ?WAIT_MS),
+    cluster:await_equal(A, fun linked/0, ['127.0.0.1', Connected], ?WAIT_MS),
     cluster:await_equal(A, {barrel_p2p, members, []}, [A], ?WAIT_MS),
-    ?assertEqual([Connected], cluster:call(A, erlang, nodes, [])),
-    true = cluster:call(A, erlang, disconnect_node, [Connected]),
+    ?assertEqual([Client, Connected], lists:sort(cluster:call(A, erlang, nodes, [connected]))),
+    [true = cluster:call(A, erlang, disconnect_node, [Node]) || Node <- [Client, Connected]],
     cluster:await_equal(A, fun linked/0, [], ?WAIT_MS).
 
 %%%===================================================================

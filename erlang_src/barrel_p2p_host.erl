@@ -131,7 +131,7 @@ resolve(Host, TimeoutMs, Servers) ->
 -spec query(string(), a | aaaa | srv, TimeoutMs :: pos_integer(), servers()) -> {ok, Data :: list()} | {error, Reason :: atom()}.
 query(Name, Type, TimeoutMs, Servers) ->
     %% The first attempt gets half of `timeout' for each server, and the second all of it.
-    Options = [{nameservers, Servers} || Servers =/= []] ++ [{retry, 2}, {timeout, TimeoutMs * 2 div 3 + 1}, {servfail_retry_timeout, 100}],
+    Options = [{nameservers, Servers} || Servers =/= []] ++ [{retry, 2}, {timeout, TimeoutMs * 2 div 3 + 1}],
     case inet_res:resolve(Name, in, Type, Options, TimeoutMs) of
         {ok, Reply} -> {ok, [inet_dns:rr(Record, data) || Record <- inet_dns:msg(Reply, anlist), inet_dns:rr(Record, type) =:= Type]};
         {error, {Reason, _Reply}} -> {error, Reason};

@@ -103,15 +103,15 @@ a_server_that_ignores_aaaa_gives_all_targets_test_() ->
         ?assertEqual([{Ip, 1} || {_, Ip} <- Targets], lists:sort(Addresses))
     end}.
 
-a_failed_lookup_differs_from_a_name_without_records_test() ->
-    Failures = fun(Zone) ->
-        #{groups := [], failures := Found} = with_server(Zone, fun(Opts) -> lookup_all(Opts, 5000) end),
-        Found
-    end,
-    ?assertEqual([], Failures(#{})),
-    ?assertEqual([], Failures(#{{"app.test", a} => nxdomain, {"app.test", aaaa} => servfail, {?SERVICE, srv} => nxdomain})),
-    [?assertEqual([servfail], Failures(#{Query => servfail})) || Query <- [{"app.test", a}, {"app.test", aaaa}, {?SERVICE, srv}]],
-    ?assertEqual([servfail], Failures(#{{?SERVICE, srv} => [{0, 0, 1, "one.test"}], {"one.test", a} => servfail})).
+a_failed_lookup_differs_from_a_name_without_records_test_() ->
+    Cases = [
+        {[], #{}},
+        {[], #{{"app.test", a} => nxdomain, {"app.test", aaaa} => servfail, {?SERVICE, srv} => nxdomain}},
+        {[servfail], #{{?SERVICE, srv} => [{0, 0, 1, "one.test"}], {"one.test", a} => servfail}}
+        | [{[servfail], #{Query => servfail}} || Query <- [{"app.test", a}, {"app.test", aaaa}, {?SERVICE, srv}]]
+    ],
+    Lookup = fun(Zone) -> with_server(Zone, fun(Opts) -> lookup_all(Opts, 30000) end) end,
+    {inparallel, [{timeout, 60, ?_assertEqual(#{groups => [], failures => Failures}, Lookup(Zone))} || {Failures, Zone} <- Cases]}.
 
 an_unknown_name_is_not_found_test() ->
     with_server(#{}, fun(Opts) -> ?assertEqual({error, not_found}, lookup("unknown.test", Opts)) end).

@@ -172,7 +172,7 @@ impl Upper for Shared {
             secret_requests.insert(*next, request.answer);
             *next
         };
-        let name = request.name.to_string();
+        let name = request.name.as_str().to_owned();
         self.send_signal(
             &self.secrets,
             build(|env| (atoms::secret(), id, text(env, &name)).encode(env)),

@@ -240,10 +240,7 @@ impl Hub {
     /// Closes the links to a peer that the layer above no longer admits.
     pub(crate) fn close_excluded(&self, name: &str) {
         let links: Vec<Arc<Link>> = self.table.lock().live.values().cloned().collect();
-        for link in links
-            .iter()
-            .filter(|link| link.peer.name.to_string() == name)
-        {
+        for link in links.iter().filter(|link| link.peer.name.as_str() == name) {
             link.close(Code::Refused);
         }
     }
