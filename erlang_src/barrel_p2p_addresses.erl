@@ -151,7 +151,7 @@ refresh(#state{choice = Before, timer = Timer} = State) ->
     end.
 
 compute_choice(#{announced := Announced, outside := Outside}, Resolve) ->
-    case {barrel_p2p_endpoint:port(), barrel_p2p_interfaces:list()} of
+    case {barrel_p2p_endpoint:port(), barrel_p2p_interfaces:list(fun barrel_p2p_listen_options:interfaces/1)} of
         {undefined, _} ->
             {ok, ?NO_ADDRESSES};
         {{ok, Port}, {Listing, Interfaces}} when is_list(Interfaces) ->

@@ -68,9 +68,15 @@ impl Refusal {
     }
 }
 
-/// Ends when `address` is reported to refuse datagrams from `local`, the address of the endpoint; never ends
-/// otherwise.
-pub(crate) async fn refused(local: IpAddr, address: SocketAddr) -> Refusal {
+/// The address and the interface to which the endpoint is bound. They decide the route of a probe.
+#[derive(Clone, Copy)]
+pub(crate) struct Local<'a> {
+    pub(crate) ip: IpAddr,
+    pub(crate) device: Option<&'a str>,
+}
+
+/// Ends when `address` is reported to refuse datagrams from `local`; never ends otherwise.
+pub(crate) async fn refused(local: Local<'_>, address: SocketAddr) -> Refusal {
     let refusal = match probe(local, address).await {
         Err(error) => Refusal::of(&error),
         Ok(()) => None,
@@ -87,12 +93,12 @@ pub(crate) async fn refused(local: IpAddr, address: SocketAddr) -> Refusal {
 ///
 /// # Errors
 /// The address is reported to refuse datagrams.
-pub(crate) async fn await_departure(local: IpAddr, address: SocketAddr) -> Result<(), Refusal> {
+pub(crate) async fn await_departure(local: Local<'_>, address: SocketAddr) -> Result<(), Refusal> {
     let error = send_fillers(local, address).await.err();
     error.as_ref().and_then(Refusal::of).map_or(Ok(()), Err)
 }
 
-async fn send_fillers(local: IpAddr, address: SocketAddr) -> io::Result<()> {
+async fn send_fillers(local: Local<'_>, address: SocketAddr) -> io::Result<()> {
     let Some(socket) = connect(local, address)? else {
         return Ok(());
     };
@@ -118,14 +124,14 @@ async fn send_fillers(local: IpAddr, address: SocketAddr) -> io::Result<()> {
 }
 
 /// A socket that reports the errors of datagrams to `address`. `None` if it cannot be bound.
-fn connect(local: IpAddr, address: SocketAddr) -> io::Result<Option<std::net::UdpSocket>> {
+fn connect(local: Local<'_>, address: SocketAddr) -> io::Result<Option<std::net::UdpSocket>> {
     let any: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let local = local.to_canonical();
-    let from = if local.is_ipv4() == any.is_ipv4() {
-        local
+    let ip = local.ip.to_canonical();
+    let from = if ip.is_ipv4() == any.is_ipv4() {
+        ip
     } else {
         any
     };
@@ -133,6 +139,11 @@ fn connect(local: IpAddr, address: SocketAddr) -> io::Result<Option<std::net::Ud
     let Ok(socket) = std::net::UdpSocket::bind((from, 0)) else {
         return Ok(None);
     };
+    if let Some(device) = local.device
+        && super::bind_device(&SockRef::from(&socket), device).is_err()
+    {
+        return Ok(None);
+    }
     // Without it Linux reports closed ports only.
     let _ = errqueue::enable(&socket, SocketAddr::new(from, 0));
     socket.set_nonblocking(true)?;
@@ -140,7 +151,7 @@ fn connect(local: IpAddr, address: SocketAddr) -> io::Result<Option<std::net::Ud
     Ok(Some(socket))
 }
 
-async fn probe(local: IpAddr, address: SocketAddr) -> io::Result<()> {
+async fn probe(local: Local<'_>, address: SocketAddr) -> io::Result<()> {
     let Some(socket) = connect(local, address)? else {
         return Ok(());
     };
@@ -169,7 +180,10 @@ async fn next_error(socket: &UdpSocket) -> io::Error {
 mod tests {
     use super::*;
 
-    const ANY: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+    const ANY: Local<'_> = Local {
+        ip: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+        device: None,
+    };
 
     #[tokio::test]
     async fn a_closed_port_is_noticed() {

@@ -335,7 +335,11 @@ impl Hub {
         if is_outside {
             return self.connect_from(false, address).await;
         }
-        let local = self.paths.main().address().ip();
+        let main = self.paths.main();
+        let local = probe::Local {
+            ip: main.address().ip(),
+            device: main.device(),
+        };
         let to_error = |refusal| match refusal {
             Refusal::ClosedPort => OpenError::ClosedPort(address),
             Refusal::NoRoute => OpenError::NoRoute(address),
@@ -471,6 +475,10 @@ impl Hub {
         is_dialled.map_err(|reject| {
             HandshakeFailure::Rejected(reject, Some((hello.name().clone(), *hello.key())))
         })?;
+        if target.name.is_none() {
+            // The layer above could not check the name before the dial.
+            self.request_secrets(hello.name()).await?;
+        }
         let previous_keys = predecessors(&hello);
         let is_expected = |key: &PublicKey| key == hello.key() || previous_keys.contains(key);
         // Keep the connection of a peer that already has a link. The peer may have replaced that link
