@@ -105,7 +105,7 @@ impl DiskError {
         match error {
             E::DatabaseAlreadyOpen | E::LockProtocolMismatch => Self::InUse(path.into()),
             E::UpgradeRequired(version) => Self::Format(path.into(), *version),
-            E::Io(error) if !is_content_error(error.kind()) => Self::io(path, error),
+            E::Io(error) if !is_content_error(error) => Self::io(path, error),
             E::Io(_)
             | E::Corrupted(_)
             | E::TableTypeMismatch { .. }
@@ -150,10 +150,12 @@ fn remedy_of(error: &io::Error) -> &'static str {
     }
 }
 
-/// Whether redb uses this error kind for a truncated file or a wrong header.
-fn is_content_error(kind: io::ErrorKind) -> bool {
+/// Whether redb has made this error for a truncated file or a wrong header. An error of the
+/// operating system can have the same kind.
+fn is_content_error(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
-    matches!(kind, InvalidData | InvalidInput | UnexpectedEof)
+    error.raw_os_error().is_none()
+        && matches!(error.kind(), InvalidData | InvalidInput | UnexpectedEof)
 }
 
 impl fmt::Display for DiskError {

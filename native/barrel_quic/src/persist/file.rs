@@ -166,7 +166,7 @@ impl StoreFile {
         };
         match open.monitor.status() {
             Ok(FileStatus::Unchanged) => Ok(Content::Known),
-            Ok(FileStatus::Moved) => self.restore(known),
+            Ok(FileStatus::Moved) => self.restore(known).map_err(|error| self.cause_of(error)),
             Ok(FileStatus::Overwritten) => {
                 tracing::error!(
                     file = %self.path.display(),
@@ -186,15 +186,23 @@ impl StoreFile {
     /// All rows of a table.
     pub(super) fn rows(&mut self, table: Table) -> Result<Rows, DiskError> {
         let read = read(&self.opened()?.database, &name(table));
-        read.map_err(|error| DiskError::from_redb(&self.path, &error))
+        read.map_err(|error| self.cause_of(DiskError::from_redb(&self.path, &error)))
+    }
+
+    /// Applies [`cause_of`] to a failure in the open file.
+    pub(super) fn cause_of(&self, error: DiskError) -> DiskError {
+        match &self.open {
+            Some(open) => cause_of(error, &open.monitor),
+            None => error,
+        }
     }
 
     /// Writes everything in one transaction, and empties the backlog once it is durable.
     pub(super) fn commit(&mut self, backlog: &mut Backlog) -> Result<(), DiskError> {
         let path = self.path.clone();
         let open = self.opened()?;
-        let written =
-            write(&open.database, backlog).map_err(|error| DiskError::from_redb(&path, &error));
+        let written = write(&open.database, backlog)
+            .map_err(|error| cause_of(DiskError::from_redb(&path, &error), &open.monitor));
         let written = written.and_then(|()| open.record_own_write(&path));
         match &written {
             Ok(()) => *backlog = Backlog::default(),
@@ -270,7 +278,7 @@ impl StoreFile {
                     |table: &str| !known.iter().any(|map| table == name(Table::Map(*map)));
                 let mut there = there;
                 copy(ours, &there.database, unknown)
-                    .map_err(|e| DiskError::from_redb(&path, &e))?;
+                    .map_err(|e| cause_of(DiskError::from_redb(&path, &e), &there.monitor))?;
                 there.record_own_write(&path)?;
                 (there, Content::Unknown)
             }
@@ -330,6 +338,14 @@ fn builder() -> Builder {
     builder
 }
 
+/// Replaces a report of corruption with the error of the operating system that came before it.
+fn cause_of(error: DiskError, monitor: &FileMonitor) -> DiskError {
+    match (&error, monitor.system_error()) {
+        (DiskError::Corrupt(path, _), Some(cause)) => DiskError::io(path, &cause),
+        _ => error,
+    }
+}
+
 /// Opens and verifies the file, if it exists. redb may panic on foreign content.
 fn open(path: &Path) -> Result<Option<Open>, DiskError> {
     let io = |error: &std::io::Error| DiskError::io(path, error);
@@ -341,15 +357,16 @@ fn open(path: &Path) -> Result<Option<Open>, DiskError> {
     if size == 0 {
         return Err(DiskError::Corrupt(path.into(), "it is empty".into()));
     }
-    if let Some(version) = foreign_format(path, FORMAT) {
+    if let Some(version) = foreign_format(path, FORMAT).map_err(|error| io(&error))? {
         return Err(DiskError::Format(path.into(), version));
     }
     let (monitor, storage) = FileMonitor::open(path).map_err(|error| io(&error))?;
-    match catch_panic("disk", || builder().create_with_backend(storage)) {
-        Ok(Ok(database)) => Open::new(database, monitor, path).map(Some),
-        Ok(Err(error)) => Err(DiskError::from_redb(path, &redb::Error::from(error))),
-        Err(_) => Err(DiskError::Corrupt(path.into(), "it made redb panic".into())),
-    }
+    let error = match catch_panic("disk", || builder().create_with_backend(storage)) {
+        Ok(Ok(database)) => return Open::new(database, monitor, path).map(Some),
+        Ok(Err(error)) => DiskError::from_redb(path, &redb::Error::from(error)),
+        Err(_) => DiskError::Corrupt(path.into(), "it made redb panic".into()),
+    };
+    Err(cause_of(error, &monitor))
 }
 
 /// Creates the file under a temporary name and renames it, so that it is never seen incomplete.
@@ -375,8 +392,13 @@ fn create_as(
     fs::File::create(new).map_err(io)?;
     let (mut monitor, storage) = FileMonitor::open(new).map_err(io)?;
     let database = builder().create_with_backend(storage);
-    let database = database.map_err(|error| DiskError::from_redb(path, &error.into()))?;
-    fill(&database).map_err(|error| DiskError::from_redb(path, &error))?;
+    let failed = |error: redb::Error| cause_of(DiskError::from_redb(path, &error), &monitor);
+    let database = database.map_err(|error| failed(error.into()))?;
+    fill(&database).map_err(failed)?;
+    // A network file system may have denied the existence of a file only for a moment.
+    if path.try_exists().map_err(io)? {
+        return Err(io(std::io::ErrorKind::AlreadyExists.into()));
+    }
     fs::rename(new, path).map_err(io)?;
     sync_dir(path.parent().unwrap_or(path)).map_err(io)?;
     monitor.rename(path);
@@ -389,7 +411,7 @@ fn wait_for_copy(path: &Path) {
     let mut seen = None;
     while since.elapsed() < COPY_TIMEOUT {
         let now = file_stamp(path);
-        if now.is_none() || now == seen {
+        if matches!(path.try_exists(), Ok(false)) || now.is_some() && now == seen {
             return;
         }
         seen = now;

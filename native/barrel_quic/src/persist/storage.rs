@@ -3,6 +3,9 @@
 //! Other programs may remove, move, replace or overwrite the file while it is open. redb does not
 //! notice, and would keep writing to an unlinked file or into foreign content. [`FileMonitor`] checks
 //! for this before and after each transaction.
+//!
+//! The backend also records errors of the operating system. After one, redb may report corruption
+//! or panic although the content is intact.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,7 +13,7 @@ use std::ops::Bound;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
@@ -32,7 +35,15 @@ pub(super) struct FileMonitor {
     header: Vec<u8>,
     /// The directory where the volume of the file is mounted.
     volume: PathBuf,
-    abandoned: Arc<AtomicBool>,
+    shared: Arc<Shared>,
+}
+
+/// The state that the monitor shares with the backend.
+#[derive(Debug, Default)]
+struct Shared {
+    abandoned: AtomicBool,
+    /// The number of the first error of the operating system, or 0.
+    errno: AtomicI32,
 }
 
 /// What other programs have done to the file.
@@ -52,17 +63,17 @@ impl FileMonitor {
     /// Opens a file, and also returns the storage backend for redb.
     pub(super) fn open(path: &Path) -> io::Result<(Self, Storage)> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
-        let abandoned = Arc::new(AtomicBool::new(false));
+        let shared = Arc::new(Shared::default());
         let storage = Storage {
             file: FileBackend::new(file).map_err(|error| io::Error::other(error.to_string()))?,
-            abandoned: Arc::clone(&abandoned),
+            shared: Arc::clone(&shared),
         };
         let monitor = Self {
             path: path.into(),
             file: File::open(path)?,
             header: Vec::new(),
             volume: volume(path)?,
-            abandoned,
+            shared,
         };
         Ok((monitor, storage))
     }
@@ -101,7 +112,13 @@ impl FileMonitor {
     /// Makes all further writes fail, including those on close, because the content now belongs
     /// to another program.
     pub(super) fn abandon(&self) {
-        self.abandoned.store(true, Ordering::Relaxed);
+        self.shared.abandoned.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the first error of the operating system that redb has met in this file.
+    pub(super) fn system_error(&self) -> Option<io::Error> {
+        let errno = self.shared.errno.load(Ordering::Relaxed);
+        (errno != 0).then(|| io::Error::from_raw_os_error(errno))
     }
 }
 
@@ -128,13 +145,13 @@ pub(super) fn file_stamp(path: &Path) -> Option<FileStamp> {
 
 /// Returns the file's format version if it differs from ours. Both header slots must agree; a
 /// single differing slot means corruption.
-pub(super) fn foreign_format(path: &Path, ours: u8) -> Option<u8> {
-    let header = header(&File::open(path).ok()?).ok()?;
+pub(super) fn foreign_format(path: &Path, ours: u8) -> io::Result<Option<u8>> {
+    let header = header(&File::open(path)?)?;
     if header.len() < HEADER || !header.starts_with(MAGIC) {
-        return None;
+        return Ok(None);
     }
     let [one, other] = VERSIONS.map(|at| header[at]);
-    (one == other && one != ours && one != 0).then_some(one)
+    Ok((one == other && one != ours && one != 0).then_some(one))
 }
 
 /// Reads the header, or as much of it as the file has.
@@ -142,7 +159,7 @@ fn header(file: &File) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; HEADER];
     let mut filled = 0;
     while filled < HEADER {
-        match file.read_at(&mut bytes[filled..], filled as u64) {
+        match system_call(|| file.read_at(&mut bytes[filled..], filled as u64)) {
             Ok(0) => break,
             Ok(read) => filled += read,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -151,6 +168,13 @@ fn header(file: &File) -> io::Result<Vec<u8>> {
     }
     bytes.truncate(filled);
     Ok(bytes)
+}
+
+/// Makes a system call on the file. Tests can make it fail.
+fn system_call<T>(call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    #[cfg(test)]
+    super::tests::fail_if_due()?;
+    call()
 }
 
 /// The directory where the volume of a file is mounted.
@@ -174,41 +198,55 @@ pub(super) fn is_mount_point(dir: &Path) -> bool {
 #[derive(Debug)]
 pub(super) struct Storage {
     file: FileBackend,
-    abandoned: Arc<AtomicBool>,
+    shared: Arc<Shared>,
 }
 
 impl Storage {
     fn check(&self) -> io::Result<()> {
-        if self.abandoned.load(Ordering::Relaxed) {
+        if self.shared.abandoned.load(Ordering::Relaxed) {
             return Err(io::Error::other(
                 "another program has written into the file",
             ));
         }
         Ok(())
     }
+
+    fn record_error<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        system_call(call).inspect_err(|error| {
+            if let Some(errno) = error.raw_os_error() {
+                let (first, order) = (&self.shared.errno, Ordering::Relaxed);
+                // A later error is usually a consequence of the first.
+                let _ = first.compare_exchange(0, errno, order, order);
+            }
+        })
+    }
 }
 
 impl StorageBackend for Storage {
     fn len(&self) -> io::Result<u64> {
-        self.file.len()
+        self.record_error(|| self.file.len())
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read(offset, out)
+        // Only damaged content names such an offset, and the system would refuse it as invalid.
+        if offset.saturating_add(out.len() as u64) > i64::MAX as u64 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.record_error(|| self.file.read(offset, out))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.check()?;
-        self.file.set_len(len)
+        self.record_error(|| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.record_error(|| self.file.sync_data())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.check()?;
-        self.file.write(offset, data)
+        self.record_error(|| self.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {

@@ -1,3 +1,4 @@
+use std::cell::Cell;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write as _};
 use std::path::Path;
@@ -440,6 +441,93 @@ fn each_refusal_names_its_remedy() {
     assert!(remedy(Errno::ENOSPC).contains("room"));
     let none = DiskError::from_redb(Path::new("x"), &redb::Error::Unsupported);
     assert!(none.remedy().contains("nolock"));
+}
+
+thread_local! {
+    /// The number of this thread's calls on a store file that succeed before one fails, and its error.
+    static FAULT: Cell<Option<(usize, i32)>> = const { Cell::new(None) };
+}
+
+pub(super) fn fail_if_due() -> std::io::Result<()> {
+    match FAULT.take() {
+        Some((0, errno)) => return Err(std::io::Error::from_raw_os_error(errno)),
+        fault => FAULT.set(fault.map(|(calls, errno)| (calls - 1, errno))),
+    }
+    Ok(())
+}
+
+/// Fails each call of `act` on a file with these bytes in turn, until `act` makes no more calls.
+fn fail_each_call(
+    bytes: &[u8],
+    act: impl Fn(&Path) -> Result<(), DiskError>,
+    check: impl Fn(&Path),
+) {
+    use nix::errno::Errno;
+    for calls in 0.. {
+        for errno in [Errno::EINVAL, Errno::EIO] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join(FILE), bytes).unwrap();
+            FAULT.set(Some((calls, errno as i32)));
+            let result = act(dir.path());
+            if FAULT.take().is_some() {
+                return assert!(calls > 0, "no call has failed");
+            }
+            let is_system_error = matches!(result, Ok(()) | Err(DiskError::Io { .. }));
+            assert!(is_system_error, "{errno} after {calls} calls: {result:?}");
+            assert!(kept_aside(dir.path()).is_empty(), "{errno}, {calls} calls");
+            check(dir.path());
+        }
+    }
+}
+
+fn commit(file: &mut StoreFile, key: &str) -> Result<(), DiskError> {
+    let mut backlog = Backlog::default();
+    backlog.add([put(MAP, key, "value")]);
+    file.commit(&mut backlog)
+}
+
+#[test]
+fn an_error_of_the_system_at_any_call_is_not_corruption_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(FILE);
+    let mut file = StoreFile::open(dir.path()).unwrap();
+    commit(&mut file, "first").unwrap();
+    commit(&mut file, "last").unwrap();
+    let killed = fs::read(&path).unwrap();
+    drop(file);
+    let closed = fs::read(&path).unwrap();
+    let act = |dir: &Path| {
+        let mut file = StoreFile::open(dir)?;
+        assert_eq!(file.rows(Table::Map(MAP))?.len(), 2);
+        commit(&mut file, "new")
+    };
+    let check = |dir: &Path| {
+        let rows = StoreFile::open(dir).unwrap().rows(Table::Map(MAP)).unwrap();
+        let keys: Vec<_> = rows.iter().map(|(key, _)| key).take(2).collect();
+        assert_eq!(keys, ["first", "last"]);
+    };
+    for bytes in [&killed, &closed] {
+        fail_each_call(bytes, act, check);
+    }
+}
+
+#[test]
+fn an_error_of_the_system_does_not_make_another_format_corrupt() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(StoreFile::open(dir.path()).unwrap());
+    let mut foreign = fs::read(dir.path().join(FILE)).unwrap();
+    (foreign[64], foreign[192]) = (4, 4);
+    let check = |dir: &Path| assert!(fs::read(dir.join(FILE)).unwrap() == foreign);
+    fail_each_call(&foreign, |dir| StoreFile::open(dir).map(drop), check);
+}
+
+#[test]
+fn no_error_number_of_the_system_means_corruption() {
+    for errno in 1..200 {
+        let error = redb::Error::Io(std::io::Error::from_raw_os_error(errno));
+        let error = DiskError::from_redb(Path::new("x"), &error);
+        assert!(matches!(error, DiskError::Io { .. }), "{error}");
+    }
 }
 
 #[test]

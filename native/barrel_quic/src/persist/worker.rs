@@ -261,19 +261,17 @@ impl Worker {
         self.known.clear();
     }
 
-    /// Treats a panic in `act` as corruption: closes the file, so that the next attempt reopens
-    /// and verifies it.
+    /// Closes the file after a panic in `act`, so that the next attempt reopens and verifies it.
     fn guard<T>(
         &mut self,
         act: impl FnOnce(&mut Self) -> Result<T, DiskError>,
     ) -> Result<T, DiskError> {
         let result = catch_panic("disk", || act(self));
         result.unwrap_or_else(|_| {
+            let panic = DiskError::Corrupt(self.file.path().into(), "a panic".into());
+            let error = self.file.cause_of(panic);
             self.file.close();
-            Err(DiskError::Corrupt(
-                self.file.path().into(),
-                "a panic".into(),
-            ))
+            Err(error)
         })
     }
 }
