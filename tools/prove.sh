@@ -50,7 +50,8 @@ hints() {
     row "hints, forged reports about live peers" 1000 $failed $((SECONDS - from))
 }
 
-# A hundred thousand random schedules of each property of the gossip core.
+# A hundred thousand random schedules of each property of the gossip core; ten thousand of whole
+# nodes, for the convergence of maps and of the registry.
 schedules() {
     local from=$SECONDS failed=0 cargo
     echo

@@ -214,6 +214,7 @@ impl Node {
             Some(self.sync_at),
             self.repair_at,
             self.catch_up_at(),
+            self.divergences.retry_at(),
             self.exchanges.check_at(),
             self.contacts.due_at(self.is_alone()),
         ]

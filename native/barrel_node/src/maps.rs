@@ -166,6 +166,7 @@ impl Node {
             self.stores.opening.remove(&map);
             self.stores.unsynced.remove(&map);
             self.rounds.drop_topic(map);
+            self.divergences.drop_map(map);
         }
         self.pump(now);
     }

@@ -26,7 +26,7 @@ use crate::record::{Record, RecordClaims};
 use crate::record_cache::{Newcomers, RecordCache};
 use crate::saved::Saved;
 use crate::stores::Stores;
-use crate::sync::Rounds;
+use crate::sync::{Divergences, Rounds};
 use crate::topic::{MessageId, Topic};
 use crate::wire;
 use crate::{NodeId, Now};
@@ -65,6 +65,7 @@ pub struct Node {
     pub(crate) exchanges: Exchanges,
     pub(crate) dial_backs: DialBacks,
     pub(crate) rounds: Rounds,
+    pub(crate) divergences: Divergences,
     pub(crate) rng: ChaCha8Rng,
     /// The time of the next periodic sync.
     pub(crate) sync_at: Duration,
@@ -160,6 +161,7 @@ impl Node {
             repair_attempts: 0,
             links: Links::default(),
             rounds: Rounds::default(),
+            divergences: Divergences::default(),
             synced_at: BTreeMap::new(),
             broadcast_seq: 0,
             joined: false,
@@ -241,6 +243,7 @@ impl Node {
             self.forget_member(now, member);
         }
         self.rounds = Rounds::default();
+        self.divergences = Divergences::default();
         self.pump(now);
     }
 

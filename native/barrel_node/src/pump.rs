@@ -242,6 +242,8 @@ impl Node {
                 });
             }
             MembersEvent::IdentityClash { theirs } => {
+                // After a sync, the stores would have found the operations of another start.
+                self.stores.may_be_reused |= !self.synced_at.contains_key(&Topic::REGISTRY);
                 self.emit(Event::Clash {
                     incarnation: theirs,
                 });

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use barrel_ormap::delta::MAX_CHUNK;
+use barrel_ormap::delta::{MAX_CHUNK, MAX_SEQ};
 use barrel_ormap::digest::MAX_HAVE;
 use barrel_ormap::{Clock, Delta, Hlc, LwwMap, MapDelta, Pair, Registry, Removes, Summary, Want};
 use barrel_plumtree::IdCache;
@@ -57,6 +57,8 @@ pub(crate) struct Stores {
     /// For each closed map, the incarnation that wrote last and its number of operations.
     /// Bounded by the map names that the application uses.
     pub(crate) closed: BTreeMap<Topic, (u64, u64)>,
+    /// Another start of this node may have written under its current incarnation.
+    pub(crate) may_be_reused: bool,
     /// Only in simulations: shares equal entries between nodes.
     pub(crate) pool: Option<Arc<Pool>>,
 }
@@ -120,6 +122,7 @@ impl Stores {
             unsynced: BTreeSet::new(),
             incomplete: BTreeSet::new(),
             closed: BTreeMap::new(),
+            may_be_reused: false,
             pool: None,
         }
     }
@@ -165,14 +168,34 @@ impl Stores {
             .map(Box::new)
     }
 
-    /// The buckets that differ from a peer's.
-    pub(crate) fn differing(&self, topic: Topic, theirs: &[u64; 256]) -> Vec<u8> {
+    /// The buckets that differ from a peer's, and those of the logs that it has yet to confirm.
+    pub(crate) fn buckets_to_compare(
+        &self,
+        topic: Topic,
+        peer: NodeId,
+        theirs: &[u64; 256],
+    ) -> Vec<u8> {
         let Some(ours) = self.buckets(topic) else {
             return Vec::new();
         };
+        let map = self.maps.get(&topic).into_iter();
+        let unconfirmed: BTreeSet<u8> = map.flat_map(|map| map.unconfirmed_buckets(peer)).collect();
+        let differs = |at: &u8| ours[usize::from(*at)] != theirs[usize::from(*at)];
         (0..=u8::MAX)
-            .filter(|at| ours[usize::from(*at)] != theirs[usize::from(*at)])
+            .filter(|at| differs(at) || unconfirmed.contains(at))
             .collect()
+    }
+
+    /// Advances the reset of a map by the logs that the peer's summaries omit.
+    pub(crate) fn confirm_unknown_logs(
+        &mut self,
+        topic: Topic,
+        peer: NodeId,
+        remote: &RemoteState,
+    ) {
+        if let Some(map) = self.maps.get_mut(&topic) {
+            map.confirm_unknown_logs(peer, &remote.requested, &remote.summaries);
+        }
     }
 
     pub(crate) fn summaries(&self, topic: Topic, buckets: &[u8]) -> Vec<Summary> {
@@ -219,8 +242,10 @@ impl Stores {
         }
     }
 
-    /// Returns the next piece that answers `want`, and advances `want` past it.
-    pub(crate) fn answer(&self, topic: Topic, want: &mut Want) -> Option<Piece> {
+    /// Returns the next piece that answers the `open` want. The want is advanced past the piece, or
+    /// cleared if the piece is the last.
+    pub(crate) fn answer(&self, topic: Topic, open: &mut Option<Want>) -> Option<Piece> {
+        let want = open.as_mut()?;
         let piece = if let Some(log) = self.log(topic) {
             Piece::Log(log.answer(want, MAX_CHUNK).into_iter().next()?)
         } else {
@@ -232,7 +257,10 @@ impl Stores {
                     .next()?,
             )
         };
-        advance_want(want, piece.delta()).then_some(piece)
+        if !advance_want(want, piece.delta()) {
+            *open = None;
+        }
+        Some(piece)
     }
 
     /// Applies a piece. Returns whether it contained anything new.
@@ -279,7 +307,7 @@ impl Stores {
 
     /// Whether a record confirms this incarnation of `origin`. Always true without a directory.
     /// Map entries outlive the records of their writers, so the sync of a map may also bring
-    /// origins without a record.
+    /// origins without a record, and later incarnations of an unreachable origin.
     pub(crate) fn is_known_incarnation(
         &self,
         topic: Topic,
@@ -292,7 +320,9 @@ impl Stores {
         };
         match directory.context(origin) {
             Some((known, _)) if topic == Topic::REGISTRY => incarnation == known,
-            Some((known, _)) => incarnation <= known,
+            Some((known, _)) => {
+                incarnation <= known || arrival == Arrival::Answer && !self.registry.shows(origin)
+            }
             None if topic == Topic::REGISTRY => false,
             None if directory.has_left(origin, incarnation) => true,
             None if arrival == Arrival::Broadcast => false,
@@ -420,12 +450,17 @@ impl Stores {
 
     /// Continues under a new incarnation of this node, with all entries of the old one.
     pub(crate) fn restart(&mut self, incarnation: u64) {
+        let may_be_reused = std::mem::take(&mut self.may_be_reused);
         if let Some(directory) = &mut self.directory {
             directory.restart(incarnation);
         }
         self.registry.restart(incarnation);
         for map in self.maps.values_mut() {
-            map.reincarnate(incarnation);
+            if may_be_reused {
+                map.reincarnate(incarnation);
+            } else {
+                map.start_log(incarnation);
+            }
         }
     }
 
@@ -493,8 +528,11 @@ fn directory_config(config: &Config) -> barrel_ormap::Config {
     config
 }
 
-/// Advances `want` past a piece of its answer. Returns `false` if that made no progress. The
-/// peer requests any remainder in its next round.
+/// Advances `want` past a piece of its answer. Returns `false` if no piece follows: the answer is
+/// complete, or the want has not changed. The peer requests any remainder in its next round.
+///
+/// The piece itself is sent in either case. An empty live set changes no want, but the peer's
+/// reset waits for it.
 fn advance_want(want: &mut Want, delta: &Delta) -> bool {
     let progress = |want: &Want| {
         let beyond = (want.have.len(), want.have.last().copied());
@@ -509,6 +547,9 @@ fn advance_want(want: &mut Want, delta: &Delta) -> bool {
         if set.above <= want.sweep.upto {
             want.sweep.upto = want.sweep.upto.max(set.until);
             want.sweep.as_of = set.complete;
+        }
+        if want.base >= MAX_SEQ && set.until == set.complete {
+            return false;
         }
     }
     if delta.from <= want.base {

@@ -26,8 +26,10 @@
 //!
 //! This file has the messages and the state of the rounds. `sync/handler.rs` schedules syncs and
 //! handles the messages. `sync/backlog.rs` catches up peers whose send queue was full.
+//! `sync/divergence.rs` handles replicas of a map that a sync has left different.
 
 mod backlog;
+mod divergence;
 mod handler;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +44,7 @@ use crate::stores::Piece;
 use crate::topic::Topic;
 
 pub(crate) use backlog::Backlog;
+pub(crate) use divergence::Divergences;
 
 /// Summaries in one message: 48 to 64 bytes each, so that a message is at most 64 KiB.
 pub(crate) const MAX_SUMMARIES: usize = 1000;
@@ -140,7 +143,7 @@ impl SyncMessage {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rounds {
     running: BTreeMap<(NodeId, Topic), Round>,
-    served: BTreeMap<NodeId, BTreeMap<WantKey, Want>>,
+    served: BTreeMap<NodeId, Served>,
     /// Syncs and announcements that wait for room on a link.
     pub(crate) backlog: Backlog,
 }
@@ -148,6 +151,9 @@ pub(crate) struct Rounds {
 /// Identifies a want: store, whether it requests operations, origin and incarnation. A want for
 /// the live set (`false`) sorts first, because operations may be refused without the live set.
 type WantKey = (Topic, bool, NodeId, u64);
+
+/// The pending wants of one peer. A want is `None` from its last piece until it is removed.
+type Served = BTreeMap<WantKey, Option<Want>>;
 
 fn want_key(topic: Topic, want: &Want) -> WantKey {
     (topic, want.base < MAX_SEQ, want.origin, want.inc)
@@ -157,8 +163,12 @@ fn want_key(topic: Topic, want: &Want) -> WantKey {
 #[derive(Clone, Debug)]
 pub(crate) struct RemoteState {
     pub(crate) buckets: Box<[u64; 256]>,
-    /// The summaries of all differing buckets.
+    /// The buckets whose summaries were requested, in ascending order. They include all that
+    /// differed.
+    pub(crate) requested: Vec<u8>,
     pub(crate) summaries: Vec<Summary>,
+    /// The last summaries have arrived.
+    is_complete: bool,
 }
 
 /// One running sync, on either side.
@@ -204,15 +214,31 @@ impl Rounds {
     }
 
     /// Stores the peer's buckets, and starts to collect its summaries.
-    pub(crate) fn store_buckets(&mut self, peer: NodeId, topic: Topic, buckets: Box<[u64; 256]>) {
+    pub(crate) fn store_buckets(
+        &mut self,
+        peer: NodeId,
+        topic: Topic,
+        buckets: Box<[u64; 256]>,
+        requested: &[u8],
+    ) {
         if let Some(round) = self.running.get_mut(&(peer, topic)) {
-            let summaries = Vec::new();
-            round.remote = Some(RemoteState { buckets, summaries });
+            round.remote = Some(RemoteState {
+                buckets,
+                requested: requested.to_vec(),
+                summaries: Vec::new(),
+                is_complete: false,
+            });
         }
     }
 
     /// Adds to the collected summaries of the peer.
-    pub(crate) fn store_summaries(&mut self, peer: NodeId, topic: Topic, more: &[Summary]) {
+    pub(crate) fn store_summaries(
+        &mut self,
+        peer: NodeId,
+        topic: Topic,
+        more: &[Summary],
+        last: bool,
+    ) {
         if let Some(round) = self.running.get_mut(&(peer, topic))
             && let Some(remote) = &mut round.remote
         {
@@ -220,13 +246,15 @@ impl Rounds {
                 round.remote = None;
             } else {
                 remote.summaries.extend_from_slice(more);
+                remote.is_complete = last;
             }
         }
     }
 
-    /// Takes the buckets and summaries that were collected in this round.
-    pub(crate) fn take_remote_state(&mut self, peer: NodeId, topic: Topic) -> Option<RemoteState> {
-        self.running.get_mut(&(peer, topic))?.remote.take()
+    /// The buckets and summaries of this round, if all have arrived.
+    pub(crate) fn remote_state(&self, peer: NodeId, topic: Topic) -> Option<&RemoteState> {
+        let remote = self.running.get(&(peer, topic))?.remote.as_ref();
+        remote.filter(|remote| remote.is_complete)
     }
 
     /// Records that wants are sent to this peer.
@@ -269,6 +297,13 @@ impl Rounds {
             round.has_new_data |= is_new;
             round.until = now + ROUND_TIMEOUT;
         }
+    }
+
+    /// Whether a chunk of this round has changed the local store.
+    pub(crate) fn has_new_data(&self, peer: NodeId, topic: Topic) -> bool {
+        self.running
+            .get(&(peer, topic))
+            .is_some_and(|round| round.has_new_data)
     }
 
     /// Ends a round. Returns whether it brought new data, in which case another should follow.
@@ -319,11 +354,11 @@ impl Rounds {
         let mut ranges = ranges_of(open);
         for want in wants {
             let key = want_key(topic, &want);
-            let (known, replaced) = open.get(&key).map_or((0, 0), |old| (1, old.have.len()));
+            let (known, replaced) = open.get(&key).map_or((0, 0), |old| (1, ranges_in(old)));
             let after = ranges - replaced + want.have.len();
             if open.len() - known < MAX_SERVED && after <= MAX_SERVED_RANGES {
                 ranges = after;
-                open.insert(key, want);
+                open.insert(key, Some(want));
             }
         }
         if open.is_empty() {
@@ -332,7 +367,7 @@ impl Rounds {
     }
 
     /// The next want of this peer to answer.
-    pub(crate) fn next_served(&mut self, peer: NodeId) -> Option<(Topic, &mut Want)> {
+    pub(crate) fn next_served(&mut self, peer: NodeId) -> Option<(Topic, &mut Option<Want>)> {
         let ((topic, ..), want) = self.served.get_mut(&peer)?.iter_mut().next()?;
         Some((*topic, want))
     }
@@ -390,8 +425,12 @@ impl Rounds {
     }
 }
 
-fn ranges_of(open: &BTreeMap<WantKey, Want>) -> usize {
-    open.values().map(|want| want.have.len()).sum()
+fn ranges_of(open: &Served) -> usize {
+    open.values().map(ranges_in).sum()
+}
+
+fn ranges_in(want: &Option<Want>) -> usize {
+    want.as_ref().map_or(0, |want| want.have.len())
 }
 
 /// Splits wants into batches that each fit into a message.

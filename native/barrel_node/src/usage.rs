@@ -13,6 +13,7 @@
 //! | ranges in these wants | 33,000 of 16 B | |
 //! | announced messages that are missing | 4,096 of about 200 B | |
 //! | summaries of a map, during a sync | 16,000 of 72 B for each map | |
+//! | logs that differ from a replica's | | 64 of 48 B for 16 replicas of each map |
 //! | frames that wait for a dial | | 64 dials of 64 KiB |
 //! | cached records | | views, links and dials, and 130, of at most 1.5 KiB |
 //! | broadcasts of applications | | 32,768 ids, 8 MiB of bodies |

@@ -53,6 +53,7 @@
 mod answer;
 mod apply;
 mod check;
+mod compare;
 mod config;
 mod delta;
 mod entry;
@@ -86,6 +87,7 @@ use log::Log;
 use reset::Resets;
 
 pub use apply::{Applied, ApplyError};
+pub use compare::Difference;
 pub use config::{Config, Mode};
 pub use delta::{Collected, MapDelta};
 pub use entry::{Birth, LogName};
@@ -153,6 +155,8 @@ pub struct Stats {
     pub ahead: u64,
     /// Removals forgotten before the horizon, because there were too many.
     pub shed: u64,
+    /// Full comparisons begun.
+    pub full_comparisons: u64,
 }
 
 /// A live entry that is ordered by its key only.
@@ -196,9 +200,13 @@ pub struct LwwMap {
     /// A dropped replica of this incarnation wrote the operations up to this one. They are
     /// fetched back from peers.
     lost: u64,
+    /// After a write that reused the number of such an operation: the last one fetched before it.
+    fetched: u64,
     logs: BTreeMap<LogName, Log>,
     /// Logs up to this incarnation that are not in `logs` are closed.
     floors: BTreeMap<OriginKey, u64>,
+    /// The floors of peers that this replica has handled, where they were above its own.
+    seen_floors: BTreeMap<OriginKey, u64>,
     /// The winning entry of each key. Includes removals and excludes parked entries.
     current: BTreeSet<ByKey>,
     /// Live entries with a stamp too far in the future, earliest first.
@@ -230,6 +238,8 @@ pub struct LwwMap {
     /// A mark in `unsure` was dropped without a confirmation, and no peer has had the same root
     /// since.
     unsure_expired: bool,
+    /// Peers with which a full comparison has begun, until this replica has caught up with them.
+    comparing: BTreeSet<OriginKey>,
     /// The progress of the repair of each log that differs from a peer's copy.
     repaired: BTreeMap<LogName, u64>,
     view: view::View,
@@ -263,8 +273,10 @@ impl LwwMap {
             seq: 0,
             published: 0,
             lost: 0,
+            fetched: 0,
             logs: BTreeMap::new(),
             floors: BTreeMap::new(),
+            seen_floors: BTreeMap::new(),
             current: BTreeSet::new(),
             parked: BTreeMap::new(),
             removals: BTreeSet::new(),
@@ -281,6 +293,7 @@ impl LwwMap {
             resets: Resets::default(),
             unsure: BTreeMap::new(),
             unsure_expired: false,
+            comparing: BTreeSet::new(),
             repaired: BTreeMap::new(),
             view: view::View::default(),
             departed: BTreeMap::new(),
@@ -540,7 +553,7 @@ impl LwwMap {
         if seq <= self.lost {
             // Peers have a different operation with this number.
             self.clash = self.clash.max(Some(self.me.inc));
-            self.lost = 0;
+            (self.fetched, self.lost) = (self.seq, 0);
         }
         let log = self.open(self.me);
         let entry = entry(&log.name, seq, now);

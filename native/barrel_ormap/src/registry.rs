@@ -236,7 +236,7 @@ impl Registry {
     }
 
     /// Whether readers see the origin's entries.
-    fn shows(&self, origin: OriginKey) -> bool {
+    pub fn shows(&self, origin: OriginKey) -> bool {
         !self.absent.contains_key(&origin)
     }
 

@@ -27,9 +27,12 @@ pub(crate) enum StoreOutput {
 impl Stores {
     /// The next change: first of the directory, then of the registry, then of the maps.
     pub(crate) fn poll_output(&mut self) -> Option<StoreOutput> {
-        self.poll_directory()
+        let output = self
+            .poll_directory()
             .or_else(|| self.poll_registry())
-            .or_else(|| self.poll_maps())
+            .or_else(|| self.poll_maps());
+        self.may_be_reused |= matches!(output, Some(StoreOutput::Clash(_)));
+        output
     }
 
     fn poll_directory(&mut self) -> Option<StoreOutput> {

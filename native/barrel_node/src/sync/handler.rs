@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use barrel_members::{ClaimOutcome, MAX_REFUTATION_SEQ};
-use barrel_ormap::Summary;
+use barrel_ormap::{LwwMap, Summary};
 use bytes::Bytes;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
@@ -72,9 +72,11 @@ impl Node {
             return;
         }
         self.catch_up(now);
+        self.retry_divergent(now);
         if self.sync_at <= now.mono {
             self.sync_at = self.next_sync_at(now.mono);
             self.rounds.expire(now.mono);
+            self.divergences.retain_replicas(&self.stores.replicas);
             if let Some(peer) = self.partner() {
                 self.sync_all(now, peer);
             }
@@ -100,10 +102,18 @@ impl Node {
         }
     }
 
-    /// Syncs a map with a random replica.
+    /// Syncs a map with a random replica, and with one that it has only partly caught up with.
     fn sync_with_replica(&mut self, now: Now, map: Topic) {
         let me = self.id();
         if let Some(replica) = self.stores.replicas.partner(map, me, &mut self.rng) {
+            self.start_sync(now, replica, map);
+        }
+        let store = self.stores.maps.get(&map).into_iter();
+        let unfinished = store.flat_map(LwwMap::unfinished_peers);
+        let unfinished: Vec<_> = unfinished
+            .filter(|peer| self.is_shared_with(map, *peer))
+            .collect();
+        if let Some(replica) = unfinished.into_iter().choose(&mut self.rng) {
             self.start_sync(now, replica, map);
         }
     }
@@ -159,17 +169,16 @@ impl Node {
             }
             SyncMessage::Equal { topic } => {
                 self.rounds.end(peer, topic);
-                self.stores.on_equal_root(topic, peer);
-                self.mark_synced(now, topic);
+                self.on_equal_root(now, peer, topic);
                 self.on_sync_finished(now, peer, topic, false);
             }
             SyncMessage::Buckets { topic, buckets } => {
                 if self.rounds.extend_timeout(now.mono, peer, topic) {
-                    let differing = self.stores.differing(topic, &buckets);
+                    let requested = self.stores.buckets_to_compare(topic, peer, &buckets);
                     if topic.is_map() {
-                        self.rounds.store_buckets(peer, topic, buckets);
+                        self.rounds.store_buckets(peer, topic, buckets, &requested);
                     }
-                    self.send_summaries(now, peer, topic, false, &differing);
+                    self.send_summaries(now, peer, topic, false, &requested);
                 }
             }
             SyncMessage::Summaries {
@@ -180,7 +189,10 @@ impl Node {
                 summaries,
             } => {
                 if answer {
-                    self.rounds.store_summaries(peer, topic, &summaries);
+                    self.rounds.store_summaries(peer, topic, &summaries, last);
+                    if let Some(remote) = self.rounds.remote_state(peer, topic) {
+                        self.stores.confirm_unknown_logs(topic, peer, remote);
+                    }
                 }
                 self.on_summaries(now, peer, topic, &summaries, answer && last);
                 if last && !self.rounds.is_wanting(peer, topic) {
@@ -200,11 +212,15 @@ impl Node {
             }
             SyncMessage::Chunk { topic, piece } => self.on_chunk(now, peer, topic, piece),
             SyncMessage::Done { topic } => {
+                let is_compared = self.check_divergence(now, peer, topic);
                 let is_new = self.rounds.end(peer, topic);
                 if is_new {
                     self.start_sync(now, peer, topic);
-                } else {
+                } else if !topic.is_map() {
                     self.mark_synced(now, topic);
+                } else if !is_compared {
+                    // Without the peer's summaries, the replicas are not known to be equal.
+                    self.mark_map_ready(topic);
                 }
                 self.on_sync_finished(now, peer, topic, is_new);
             }
@@ -212,9 +228,15 @@ impl Node {
         }
     }
 
+    fn on_equal_root(&mut self, now: Now, peer: NodeId, topic: Topic) {
+        self.stores.on_equal_root(topic, peer);
+        self.divergences.remove(topic, peer);
+        self.mark_synced(now, topic);
+    }
+
     /// Records that a store equals a peer's. After the initial sync, data from a sync is probably
     /// new to the neighbours too, so `on_chunk` announces it.
-    fn mark_synced(&mut self, now: Now, topic: Topic) {
+    pub(super) fn mark_synced(&mut self, now: Now, topic: Topic) {
         // The peer may have named a store that is not open here.
         if self.stores.root(topic).is_some() {
             self.synced_at.insert(topic, now.mono);
@@ -240,11 +262,11 @@ impl Node {
 
     fn on_root(&mut self, now: Now, peer: NodeId, topic: Topic, theirs: u128) {
         match self.root(topic) {
-            // The store is not open here, so there is nothing to sync.
+            // The store is not open here. `Equal` would confirm the peer's values of a map.
+            None if topic.is_map() => self.send_sync(now, peer, SyncMessage::Done { topic }),
             None => self.send_sync(now, peer, SyncMessage::Equal { topic }),
             Some(ours) if ours == theirs => {
-                self.stores.on_equal_root(topic, peer);
-                self.mark_synced(now, topic);
+                self.on_equal_root(now, peer, topic);
                 self.send_sync(now, peer, SyncMessage::Equal { topic });
                 self.on_sync_finished(now, peer, topic, false);
             }
@@ -283,10 +305,10 @@ impl Node {
         }
         let nothing_wanted = wants.is_empty() && !self.rounds.is_wanting(peer, topic);
         if last && nothing_wanted {
-            let remote = self.rounds.take_remote_state(peer, topic);
-            wants =
-                remote.map_or_else(Vec::new, |remote| self.stores.repairs(topic, peer, &remote));
+            let remote = self.rounds.remote_state(peer, topic);
+            wants = remote.map_or_else(Vec::new, |remote| self.stores.repairs(topic, peer, remote));
             if wants.is_empty() {
+                self.check_divergence(now, peer, topic);
                 self.rounds.end(peer, topic);
             }
         }

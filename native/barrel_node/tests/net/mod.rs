@@ -7,6 +7,7 @@
 
 pub mod attack;
 pub mod frames;
+pub mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use barrel_node::{
     CloseReason, Config, Contact, Event, Identity, KeyTrust, Keys, Link, LinkDown, Node, NodeId,
-    Now, Output, PublicKey, RecordClaims, Signature, Table,
+    Now, Output, PublicKey, RecordClaims, Saved, Signature, Table, Write,
 };
 use bytes::Bytes;
 
@@ -99,6 +100,12 @@ pub struct Net {
     pub frames: Vec<(NodeId, NodeId, Bytes)>,
     /// The one-way delay. With zero, frames arrive before time advances.
     pub delay: Duration,
+    /// The most frames in flight in one direction of a link. It needs a delay.
+    pub window: usize,
+    /// The state that a node gets at its next start.
+    pub saved: BTreeMap<NodeId, Saved>,
+    /// Selects frames that are dropped.
+    pub drops: fn(&[u8]) -> bool,
     /// Frames in flight, ordered by arrival time.
     in_flight: VecDeque<(Duration, NodeId, Link, Bytes)>,
 }
@@ -122,6 +129,9 @@ impl Default for Net {
             disks: BTreeMap::new(),
             frames: Vec::new(),
             delay: Duration::ZERO,
+            window: usize::MAX,
+            saved: BTreeMap::new(),
+            drops: |_| false,
             in_flight: VecDeque::new(),
         }
     }
@@ -158,7 +168,8 @@ impl Net {
             incarnation,
         };
         let seed = u64::from(number) * 1000 + incarnation;
-        let node = Node::new(config, identity, keys, seed, self.now, None);
+        let saved = self.saved.remove(&id_of(&key));
+        let node = Node::new(config, identity, keys, seed, self.now, saved);
         let id = node.id();
         self.nodes.insert(id, node);
         self.events.entry(id).or_default();
@@ -301,7 +312,12 @@ impl Net {
             let Some((_, to, link, frame)) = self.in_flight.pop_front() else {
                 return;
             };
-            if self.ends.contains_key(&(to, link)) && self.nodes.contains_key(&to) {
+            if let Some(sender) = self.ends.get(&(to, link))
+                && self.nodes.contains_key(&to)
+            {
+                if self.window < usize::MAX {
+                    self.ready.push_back(*sender);
+                }
                 self.act(to, |node| node.handle_message(now, link, frame));
             }
         }
@@ -316,14 +332,18 @@ impl Net {
         {
             return;
         }
-        while let Some(frame) = self
-            .nodes
-            .get_mut(&from)
-            .and_then(|node| node.poll_send(link))
+        while self.has_window(from, link)
+            && let Some(frame) = self
+                .nodes
+                .get_mut(&from)
+                .and_then(|node| node.poll_send(link))
         {
             let Some((to, theirs)) = self.ends.get(&(from, link)).copied() else {
                 continue;
             };
+            if (self.drops)(&frame) {
+                continue;
+            }
             self.frames.push((from, to, frame.clone()));
             if !self.delay.is_zero() {
                 let at = now.mono + self.delay;
@@ -332,6 +352,13 @@ impl Net {
                 node.handle_message(now, theirs, frame);
             }
         }
+    }
+
+    fn has_window(&self, from: NodeId, link: Link) -> bool {
+        let end = self.ends.get(&(from, link));
+        let in_flight = self.in_flight.iter();
+        let in_flight = in_flight.filter(|(_, to, theirs, _)| end == Some(&(*to, *theirs)));
+        self.window == usize::MAX || in_flight.count() < self.window
     }
 
     fn on_output(&mut self, id: NodeId, output: Output) {
@@ -352,18 +379,22 @@ impl Net {
                 }
             }
             Output::Persist { token, batch } => {
-                let disk = self.disks.entry(id).or_default();
-                for write in batch {
-                    match write.value {
-                        Some(value) => disk.insert((write.table, write.key), value),
-                        None => disk.remove(&(write.table, write.key)),
-                    };
-                }
+                self.write_disk(id, batch);
                 if let Some(node) = self.nodes.get_mut(&id) {
                     node.handle_persisted(token);
                 }
             }
             Output::Event(event) => self.events.entry(id).or_default().push(event),
+        }
+    }
+
+    pub fn write_disk(&mut self, id: NodeId, batch: Vec<Write>) {
+        let disk = self.disks.entry(id).or_default();
+        for write in batch {
+            match write.value {
+                Some(value) => disk.insert((write.table, write.key), value),
+                None => disk.remove(&(write.table, write.key)),
+            };
         }
     }
 

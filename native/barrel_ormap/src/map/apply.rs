@@ -93,6 +93,12 @@ impl LwwMap {
             return Err(ApplyError::Clash);
         }
         if name == self.me && delta.delta.from > self.seq {
+            if from.is_some_and(|from| self.comparing.contains(&from)) && self.seq < self.lost {
+                // The dropped replica took the missing operations with it. Only a log that this
+                // replica no longer writes can have a hole.
+                self.clash = self.clash.max(Some(name.inc));
+                self.fetched = self.seq;
+            }
             return Err(ApplyError::TooManyHoles);
         }
         self.set_time(now, clock);
@@ -126,13 +132,13 @@ impl LwwMap {
         delta: &MapDelta,
         set: &LiveSet,
     ) -> Applied {
+        let mut new = self.vacate_reused_dots(name, &delta.delta.adds);
         let Some(log) = self.logs.get(&name) else {
             return Applied::default();
         };
         let log_name = log.name.clone();
         let lost = |add: &&Add| log.applied.contains(add.seq) && !log.live.contains_key(&add.seq);
         let lost: Vec<Add> = delta.delta.adds.iter().filter(lost).cloned().collect();
-        let mut new = false;
         for add in lost {
             let one = [(add.pair.key(), Some(add.pair.bytes()), true)];
             let room = self.has_room(one.into_iter());
@@ -162,6 +168,31 @@ impl LwwMap {
         }
         let latest = Hlc::ZERO;
         Applied { new, latest }
+    }
+
+    /// Moves the entries under whose dots a peer has other values to this replica's log, so that
+    /// both are kept. Their writer has used the numbers twice, and stopped before it took a new
+    /// incarnation. Returns true if there were any.
+    fn vacate_reused_dots(&mut self, name: LogName, theirs: &[Add]) -> bool {
+        let values = theirs.iter().filter(|add| !add.pair.value().is_empty());
+        let reused = values.filter_map(|add| {
+            let ours = self.logs.get(&name)?.live.get(&add.seq)?;
+            let is_parked = self.parked.contains_key(&(ours.hlc, name, add.seq));
+            (ours.add() != *add && !is_parked).then(|| Arc::clone(ours))
+        });
+        let reused: Vec<_> = reused.collect();
+        if reused.is_empty() || !self.has_room_for_log(self.me) {
+            return false;
+        }
+        for entry in reused {
+            self.append(|log, seq, _| entry.moved(log, seq));
+            // A replaced removal is still there.
+            let log = self.logs.get(&name);
+            if log.is_some_and(|log| log.live.contains_key(&entry.seq)) {
+                self.drop_live(&entry);
+            }
+        }
+        true
     }
 
     /// Returns the removal that beats this value here. The peer still shows the value, so it has
@@ -262,6 +293,10 @@ impl LwwMap {
             self.raise_collected(name, forgotten);
             self.raise_epoch();
             peer.into_iter().for_each(|peer| self.mark_unsure(peer));
+            if delta.collected.epoch == 0 {
+                // Catching up with the peer does not clear this mark.
+                self.mark_unsure(self.me.origin);
+            }
         }
         let (now, wall_ms) = (self.now.mono, self.now.wall_ms);
         let (mut latest, mut old) = (Hlc::ZERO, false);

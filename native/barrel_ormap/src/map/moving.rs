@@ -22,6 +22,7 @@ use crate::key::OriginKey;
 
 use super::LwwMap;
 use super::entry::{Entry, LogName};
+use super::record::RecordId;
 
 /// The interval between batches when a writer moves its own old values. An estimate.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,20 +58,30 @@ impl LwwMap {
         self.clash.take().filter(|inc| *inc >= self.me.inc)
     }
 
-    /// Continues with a new incarnation, after [`ApplyError::Clash`](super::ApplyError::Clash) or after
-    /// the node has taken a new one. The live entries of the old incarnation are rewritten, because
-    /// peers may have different operations under their dots.
-    pub fn reincarnate(&mut self, inc: u64) {
+    /// Continues with a new incarnation and keeps the old log, as a restart does. Only this replica
+    /// may have written that log.
+    pub fn start_log(&mut self, inc: u64) {
         debug_assert!(inc > self.me.inc, "incarnations must increase");
-        if inc <= self.me.inc {
+        if inc > self.me.inc {
+            self.me.inc = inc;
+            (self.seq, self.published, self.lost, self.fetched) = (0, 0, 0, 0);
+            self.disowned = false;
+        }
+    }
+
+    /// Continues with a new incarnation after a [clash](LwwMap::poll_clash). The live entries of the
+    /// old incarnation are rewritten, because peers may have different operations under their dots.
+    /// The old log is fetched again, so a value of it whose removal was collected can reappear.
+    pub fn reincarnate(&mut self, inc: u64) {
+        let (old, fetched) = (self.me, self.fetched);
+        self.start_log(inc);
+        if self.me == old {
             return;
         }
-        let old = self.me;
-        self.me.inc = inc;
-        (self.seq, self.published, self.lost) = (0, 0, 0);
-        self.disowned = false;
-        let live = self.logs.get(&old).map(|log| log.live.values().cloned());
-        let live: Vec<Arc<Entry>> = live.into_iter().flatten().collect();
+        let live = self.logs.get(&old).map(|log| log.live.range(fetched + 1..));
+        let live: Vec<Arc<Entry>> = (live.into_iter().flatten())
+            .map(|(_, entry)| Arc::clone(entry))
+            .collect();
         for entry in live {
             self.append(|log, seq, _| entry.rewritten(log, seq));
             let left = self
@@ -82,7 +93,14 @@ impl LwwMap {
             }
         }
         // Peers may have different entries under these dots, so fetch the old log like any other.
-        self.forget_log(old);
+        match self.logs.get_mut(&old) {
+            Some(log) if fetched > 0 => {
+                (log.applied.base, log.collected) = (fetched, log.collected.min(fetched));
+                self.touched.insert(old);
+                self.mark_unsaved(RecordId::Log(old));
+            }
+            _ => self.forget_log(old),
+        }
         self.finish_update();
     }
 

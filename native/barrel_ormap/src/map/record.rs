@@ -177,9 +177,8 @@ impl LwwMap {
                 }
             }
             RecordId::Floor(origin) => Record::Floor(*self.floors.get(&origin)?),
-            RecordId::Map => Record::Map {
-                epoch: self.advertised_epoch(),
-            },
+            RecordId::Map if self.may_hold_removed_values() => Record::Map { epoch: 0 },
+            RecordId::Map => Record::Map { epoch: self.epoch },
         })
     }
 

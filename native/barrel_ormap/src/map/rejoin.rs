@@ -77,7 +77,8 @@ impl LwwMap {
         )
         .map_err(RejoinError::Corrupt)?;
         // The stored replica has no peer to catch up with, so its live sets must count.
-        let unsure = !std::mem::take(&mut stored.unsure).is_empty();
+        let unsure = !std::mem::take(&mut stored.unsure).is_empty()
+            || self.unsure.contains_key(&self.me.origin);
         let rewritten = self.writes_behind_stored(&stored);
         self.config = config;
         let joined = self.sync_with_stored(now, clock, &mut stored);
@@ -153,8 +154,7 @@ impl LwwMap {
                 break;
             }
         }
-        // Discard the reset with the stored replica. A changed epoch does that.
-        self.resets.set_epoch(self.me.origin, 0);
+        self.resets.discard(self.me.origin);
         let mut logs = stored.logs.values();
         let joined = logs.all(|log| self.has_applied(log));
         joined.then_some(()).ok_or(RejoinError::Refused)

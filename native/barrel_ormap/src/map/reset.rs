@@ -19,6 +19,11 @@
 //! not yet all their removals. A third node or its own file can still give it a value that one of
 //! those removals removed. In an audit that value looks like one that the peer has lost. So such a
 //! replica sends no repairs, and asks for the live sets again when it has caught up with a peer.
+//!
+//! Its peers refuse its operations with collected removals, and fetch them from a better informed
+//! replica. There may be none, or two replicas may each have partly caught up with the other. So in
+//! a [full comparison](LwwMap::begin_full_comparison) a replica accepts epoch 0. It then advertises
+//! epoch 0 itself for a horizon, because it cannot tell whose removals it has taken over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,6 +98,27 @@ impl Resets {
             .retain(|reset| reset.peer != peer || reset.epoch == Some(epoch));
     }
 
+    /// Discards the reset with a peer.
+    pub(super) fn discard(&mut self, peer: OriginKey) {
+        self.0.retain(|reset| reset.peer != peer);
+    }
+
+    /// Confirms the logs of which the peer has applied nothing.
+    pub(super) fn confirm_unknown(
+        &mut self,
+        peer: OriginKey,
+        is_unknown: impl Fn(LogName) -> bool,
+    ) {
+        let Some(reset) = self.get_mut(peer).filter(|reset| !reset.pending.is_empty()) else {
+            return;
+        };
+        reset.pending.retain(|log, _| !is_unknown(*log));
+        if reset.pending.is_empty() {
+            // Without a live set the epoch stays unknown, so the reset counts for no later one.
+            reset.epoch.get_or_insert(0);
+        }
+    }
+
     fn get_mut(&mut self, peer: OriginKey) -> Option<&mut Reset> {
         self.0.iter_mut().find(|reset| reset.peer == peer)
     }
@@ -120,7 +146,8 @@ impl LwwMap {
         if forgotten <= first || known {
             return Ok(());
         }
-        let Some(from) = from.filter(|_| delta.collected.epoch > 0) else {
+        let is_reliable = delta.collected.epoch > 0;
+        let Some(from) = from.filter(|from| is_reliable || self.comparing.contains(from)) else {
             return Err(ApplyError::Unconfirmed);
         };
         let begins = self.resets.get_mut(from).is_none();
@@ -204,7 +231,7 @@ impl LwwMap {
         if self.resets.get_mut(peer).is_some_and(is_enough) {
             return false;
         }
-        self.resets.0.retain(|reset| reset.peer != peer);
+        self.resets.discard(peer);
         self.begin_reset(peer, None);
         if let Some(reset) = self.resets.get_mut(peer) {
             reset.is_final = true;
@@ -336,6 +363,23 @@ impl LwwMap {
             self.unsure_expired = true;
         }
         self.unsure.insert(peer, self.now.mono);
+        self.mark_unsaved(RecordId::Map);
+    }
+
+    /// Handles the news that a peer has closed a writer's logs up to `floor`. This replica may have
+    /// missed removals in them, and no operation will say so. It takes them over as collected.
+    pub(super) fn handle_floor(&mut self, peer: OriginKey, floor: LogName) {
+        let known = self.floors.get(&floor.origin);
+        let known = known.max(self.seen_floors.get(&floor.origin));
+        if peer == self.me.origin || known >= Some(&floor.inc) {
+            return;
+        }
+        if self.seen_floors.len() >= self.config.max_logs {
+            self.seen_floors.pop_first();
+        }
+        self.seen_floors.insert(floor.origin, floor.inc);
+        self.raise_epoch();
+        self.mark_unsure(peer);
     }
 
     /// Called when this replica has applied all operations of the peer. Clears the unsure mark if
@@ -347,10 +391,27 @@ impl LwwMap {
         match self.resets.get_mut(peer) {
             Some(reset) if reset.pending.is_empty() => {
                 self.unsure.remove(&peer);
+                self.mark_unsaved(RecordId::Map);
             }
             Some(_) => {}
             None => self.begin_reset(peer, None),
         }
+    }
+
+    /// Called when the peer has the same operations and values, which confirms all logs.
+    pub(super) fn handle_equal_root(&mut self, peer: OriginKey) {
+        if self.resets.unconfirmed(peer).next().is_some() {
+            self.resets.discard(peer);
+        }
+        if self.unsure.remove(&peer).is_some() | std::mem::take(&mut self.unsure_expired) {
+            self.mark_unsaved(RecordId::Map);
+        }
+    }
+
+    /// Iterates over the peers with which this replica has only partly caught up.
+    pub fn unfinished_peers(&self) -> impl Iterator<Item = OriginKey> {
+        let peers = self.unsure.keys().copied();
+        peers.filter(|peer| *peer != self.me.origin)
     }
 
     /// Clears unsure marks that are older than the horizon.

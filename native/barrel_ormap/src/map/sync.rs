@@ -25,7 +25,7 @@ use super::log::{Log, has_more};
 
 /// A summary with this base means: the writer's logs up to this incarnation are closed, except
 /// for those that have a summary of their own.
-const CLOSED: u64 = u64::MAX;
+pub(super) const CLOSED: u64 = u64::MAX;
 
 impl LwwMap {
     /// Returns the sum over all summaries. It is equal on replicas with the same operations and
@@ -62,6 +62,7 @@ impl LwwMap {
     pub fn wants(&mut self, from: OriginKey, summaries: &[Summary]) -> Vec<Want> {
         self.renew_resets();
         let mut wants = self.reset_requests(from);
+        let mut finished = Vec::new();
         for theirs in summaries {
             let name = LogName {
                 origin: theirs.origin,
@@ -72,19 +73,23 @@ impl LwwMap {
                     self.disowned = true;
                     self.clash = self.clash.max(Some(name.inc));
                 }
+                self.handle_floor(from, name);
                 let listed = |log: &LogName| {
                     let same = |s: &Summary| (s.origin, s.inc) == (log.origin, log.inc);
                     summaries.iter().any(|s| s.base != CLOSED && same(s))
                 };
                 let older = self.logs_of(name.origin).filter(|log| *log <= name);
-                let finished: Vec<_> = older.filter(|log| !listed(log)).collect();
-                for log in finished {
-                    if !self.close_if_empty(log) {
-                        wants.push(Self::live_set_request(log, 0));
-                    }
-                }
+                finished.extend(older.filter(|log| !listed(log)));
             } else if !self.is_closed(name) {
                 wants.extend(self.want(name, theirs));
+            }
+        }
+        // A missing operation may carry a value that has moved out of a finished log. Once that log
+        // is closed, the value counts as dead.
+        let is_behind = wants.iter().any(|want| want.base < MAX_SEQ);
+        for log in finished {
+            if is_behind || !self.close_if_empty(log) {
+                wants.push(Self::live_set_request(log, 0));
             }
         }
         self.finish_update();
@@ -119,15 +124,17 @@ impl LwwMap {
         }
         let mut repairs = self.audit(buckets, summaries, open);
         // This node's own records, which `rejoin` merges, cannot confirm its values.
-        if from != self.me.origin && self.may_hold_removed_values() {
+        let is_peer = from != self.me.origin;
+        if is_peer && buckets == self.buckets() {
+            self.handle_equal_root(from);
+        } else if is_peer && self.may_hold_removed_values() {
             // The peer may know the removals although the audit could not compare the values.
             let may_know = self.unsure_expired || self.unsure.contains_key(&from);
-            if buckets == self.buckets() {
-                self.unsure_expired = false;
-            } else if (may_know || !repairs.is_empty()) && self.begin_final_reset(from) {
+            if (may_know || !repairs.is_empty()) && self.begin_final_reset(from) {
                 repairs.extend(self.reset_requests(from));
             }
         }
+        self.comparing.remove(&from);
         self.handle_caught_up(from);
         self.close_surplus_logs(buckets);
         repairs
@@ -227,7 +234,7 @@ fn writer_range(bucket: u8) -> RangeInclusive<OriginKey> {
 }
 
 /// Returns the range of the log names in a bucket.
-fn log_range(bucket: u8) -> RangeInclusive<LogName> {
+pub(super) fn log_range(bucket: u8) -> RangeInclusive<LogName> {
     let (first, last) = writer_range(bucket).into_inner();
     let first = LogName {
         origin: first,
