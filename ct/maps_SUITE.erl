@@ -23,6 +23,7 @@
     kill_9_in_a_write_loop_loses_nothing_acknowledged/1,
     a_restart_of_the_whole_cluster_keeps_all_values/1,
     removed_keys_stay_removed_and_do_not_count_as_entries/1,
+    files_that_were_written_apart_for_longer_than_the_ttl_converge/1,
     the_doctors_remedy_for_a_nearly_full_map_works/1,
     the_doctors_remedy_for_many_removals_works/1,
     a_full_disk_is_an_error_to_the_caller/1,
@@ -51,6 +52,7 @@ all() ->
         kill_9_in_a_write_loop_loses_nothing_acknowledged,
         a_restart_of_the_whole_cluster_keeps_all_values,
         removed_keys_stay_removed_and_do_not_count_as_entries,
+        files_that_were_written_apart_for_longer_than_the_ttl_converge,
         the_doctors_remedy_for_a_nearly_full_map_works,
         the_doctors_remedy_for_many_removals_works,
         a_full_disk_is_an_error_to_the_caller,
@@ -329,6 +331,32 @@ removed_keys_stay_removed_and_do_not_count_as_entries(Config) ->
             ?assertMatch(#{barrel_p2p_map_entries := [{[m], 0}], barrel_p2p_map_removals := [{[m], 2000}]}, Samples)
         end,
         [A, B]
+    ).
+
+%% Neither node knows a write of the other, and each has forgotten a removal.
+files_that_were_written_apart_for_longer_than_the_ttl_converge(Config) ->
+    Cluster = ?config(cluster, Config),
+    Env = [{replicated_maps, [{m, #{persist => true, tombstone_ttl_ms => 200}}]}],
+    Write = fun(Name) ->
+        Node = cluster:start(Cluster, Name, #{start_app => true, env => Env}),
+        [ok = call(Node, map_put, [m, Key, 1]) || Key <- [Name, removed]],
+        ok = call(Node, map_remove, [m, removed]),
+        await_equal(Node, fun() -> maps:get(removals, maps:get(m, barrel_p2p_map_stats:all())) end, 0),
+        cluster:stop(Node, init_stop),
+        Node
+    end,
+    Nodes = [Write(Name) || Name <- [a, b]],
+    Nodes = [cluster:restart(Cluster, Node, #{env => [{contact_nodes, Nodes} | Env]}) || Node <- Nodes],
+    lists:foreach(
+        fun(Node) ->
+            await_all(Node, m, [{a, 1}, {b, 1}]),
+            ?assertEqual([], findings(Node)),
+            #{barrel_p2p_map_divergent_replicas := Divergent, barrel_p2p_map_full_comparisons_total := Comparisons} =
+                cluster:call(Node, barrel_p2p_metrics, samples, []),
+            ?assertEqual({[m], 0}, lists:keyfind([m], 1, Divergent)),
+            ?assertMatch({[m], _}, lists:keyfind([m], 1, Comparisons))
+        end,
+        Nodes
     ).
 
 %% 216 MB are 80 % of what a map may hold.

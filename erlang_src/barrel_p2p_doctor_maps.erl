@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about replicated maps that are at or near their limits.
+%%% @doc Findings about replicated maps that are at or near their limits, or whose replicas stay different.
 -module(barrel_p2p_doctor_maps).
 
 -behaviour(barrel_p2p_finding).
@@ -24,7 +24,25 @@ facts() ->
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Stats) ->
-    lists:append([values(Name, Map) ++ removals(Name, Map) || {Name, Map} <- lists:sort(maps:to_list(Stats))]).
+    lists:append([values(Name, Map) ++ removals(Name, Map) ++ divergence(Name, Map) || {Name, Map} <- lists:sort(maps:to_list(Stats))]).
+
+divergence(_Name, #{divergent := []}) ->
+    [];
+divergence(Name, #{divergent := Divergent}) ->
+    {Nodes, Times} = lists:unzip(lists:sort(Divergent)),
+    [
+        barrel_p2p_finding:new(
+            map_divergent,
+            warning,
+            io_lib:format(
+                "the map ~tw has differed from its replica on ~ts for ~b s, although the nodes sync and have compared it in full",
+                [Name, lists:join(", ", [barrel_p2p_text:line(Node) || Node <- Nodes]), lists:max(Times) div 1000]
+            ),
+            "run doctor on those nodes too: remove entries if the map is full on one of them, correct a clock that is wrong, and upgrade"
+            " a node that runs an older version. The nodes repeat the comparison by themselves",
+            #{map => Name, nodes => Nodes}
+        )
+    ].
 
 values(Name, #{values := Values, max_values := MaxValues, value_bytes := Bytes, max_value_bytes := MaxBytes} = Stats) ->
     case max(percent(Values, MaxValues), percent(Bytes, MaxBytes)) of

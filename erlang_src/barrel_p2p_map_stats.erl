@@ -10,7 +10,8 @@
 -export_type([stats/0]).
 
 %% Values are counted in encoded form and include hidden ones. `forgotten' counts removals that were
-%% dropped before `tombstone_ttl_ms' because there were too many.
+%% dropped before `tombstone_ttl_ms' because there were too many. `divergent' lists the nodes whose replica
+%% has stayed different from this one in spite of a full comparison, each with the time for which it has.
 -type stats() :: #{
     values := non_neg_integer(),
     max_values := pos_integer(),
@@ -20,7 +21,9 @@
     max_removals := pos_integer(),
     removal_bytes := non_neg_integer(),
     max_removal_bytes := pos_integer(),
-    forgotten := non_neg_integer()
+    forgotten := non_neg_integer(),
+    full_comparisons := non_neg_integer(),
+    divergent := [{Node :: binary(), Ms :: non_neg_integer()}]
 }.
 
 -define(REPLY_TIMEOUT_MS, 5000).

@@ -24,6 +24,13 @@ each_map_has_findings_of_its_own_test() ->
     [#{what := What} | _] = Findings,
     ?assertMatch({match, _}, re:run(What, "the map a uses 100 % .*1000000 entries, 256 MiB")).
 
+replicas_that_stay_different_are_named_test() ->
+    ?assertEqual([], findings(#{full_comparisons => 3})),
+    Divergent = [{<<"c@host">>, 31000}, {<<"b\e@host">>, 95500}],
+    [#{id := map_divergent, level := warning, what := What, details := #{map := m}}] =
+        barrel_p2p_doctor_maps:findings(#{m => stats(#{divergent => Divergent})}),
+    ?assertMatch({match, _}, re:run(What, "the map m has differed from its replica on b[^\e]+@host, c@host for 95 s")).
+
 findings(Used) ->
     [{Id, Level} || #{id := Id, level := Level} <- barrel_p2p_doctor_maps:findings(#{m => stats(Used)})].
 
@@ -38,7 +45,9 @@ stats(Used) ->
             max_removals => 1000000,
             removal_bytes => 0,
             max_removal_bytes => 64 bsl 20,
-            forgotten => 0
+            forgotten => 0,
+            full_comparisons => 0,
+            divergent => []
         },
         Used
     ).

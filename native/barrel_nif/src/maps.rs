@@ -13,6 +13,7 @@ mod stat_atoms {
     rustler::atoms! {
         map_stats, values, max_values, value_bytes, max_value_bytes,
         removals, max_removals, removal_bytes, max_removal_bytes, forgotten,
+        full_comparisons, divergent,
     }
 }
 
@@ -190,14 +191,17 @@ fn map_stats<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<
         running.gossip.call(move |node, _| {
             let maps: Vec<_> = node
                 .maps()
-                .map(|(topic, map)| (topic.0, stats_of(map)))
+                .map(|(topic, map)| (topic.0, stats_of(map), divergent_replicas(node, topic)))
                 .collect();
             signal::send(
                 &caller,
                 handle,
                 build(|env| {
-                    let maps = maps.iter().map(|(map, stats)| {
-                        let stats = stats.map(|(name, value)| (name, value.encode(env)));
+                    let maps = maps.iter().map(|(map, stats, divergent)| {
+                        let mut stats = stats
+                            .map(|(name, value)| (name, value.encode(env)))
+                            .to_vec();
+                        stats.push((stat_atoms::divergent(), divergent.encode(env)));
                         (*map, signal::map(env, &stats))
                     });
                     let maps: Vec<_> = maps.collect();
@@ -209,7 +213,16 @@ fn map_stats<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, tag: u64) -> Term<
     })
 }
 
-fn stats_of(map: &LwwMap) -> [(Atom, u64); 9] {
+/// The names of the replicas that stay different from this one, each with the milliseconds for
+/// which it has.
+fn divergent_replicas(node: &Node, map: Topic) -> Vec<(String, u64)> {
+    let replicas = node.divergent_replicas(map);
+    replicas
+        .filter_map(|(peer, time)| Some((node.name(peer)?.to_string(), time.as_millis() as u64)))
+        .collect()
+}
+
+fn stats_of(map: &LwwMap) -> [(Atom, u64); 10] {
     let (stats, limits) = (map.stats(), map.config());
     [
         (
@@ -230,5 +243,6 @@ fn stats_of(map: &LwwMap) -> [(Atom, u64); 9] {
             limits.max_removal_bytes as u64,
         ),
         (stat_atoms::forgotten(), stats.shed),
+        (stat_atoms::full_comparisons(), stats.full_comparisons),
     ]
 }
