@@ -2,13 +2,13 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # The long runs: every suite of ct/ that takes its number of rounds from prove.erl, with
-# all rounds; a thousand forged ICMP messages; the schedules of the gossip core; `make fuzz'.
+# all rounds; a thousand forged ICMP messages; simulated lines; the schedules of the gossip core; `make fuzz'.
 # Continues after a failure, prints a table, and as its last line
 #
 #   N kinds proven, N failed
 #
 #   bash tools/prove.sh              all
-#   bash tools/prove.sh order races  these suites alone; hints, schedules and fuzz, too
+#   bash tools/prove.sh order races  these suites alone; hints, lines, schedules and fuzz, too
 set -u
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -62,6 +62,17 @@ schedules() {
     row "schedules of the gossip core" 100000 $failed $((SECONDS - from))
 }
 
+# Congestion control on every simulated line of the grid.
+lines() {
+    local from=$SECONDS failed=0 cargo
+    echo
+    echo "==> congestion control from 1 Mbit/s to 1 Gbit/s, in virtual time"
+    cargo=$(sh native/build.sh --find-cargo) || failed=1
+    [ $failed -eq 1 ] || CARGO_PROFILE_RELEASE_LTO=off "$cargo" test --locked --release -p barrel_quic --lib line_tests::grid \
+        -- --ignored --show-output || failed=1
+    row "congestion control on simulated lines" 1 $failed $((SECONDS - from))
+}
+
 fuzz() {
     local from=$SECONDS failed=0
     echo
@@ -73,7 +84,7 @@ fuzz() {
 if [ $# -gt 0 ]; then
     for name in "$@"; do
         case $name in
-            hints | schedules | fuzz) "$name" ;;
+            hints | lines | schedules | fuzz) "$name" ;;
             *) suite "$name" ;;
         esac
     done
@@ -83,6 +94,7 @@ else
         suite "$name"
     done
     if [ "$(id -u)" -eq 0 ]; then hints; fi
+    lines
     schedules
     fuzz
 fi

@@ -1,6 +1,7 @@
-//! Congestion control. This file wraps quinn's Cubic or BBR controller. `loss` decides which losses
-//! mean congestion, `boost` regains the window afterwards, `backlog` limits the queueing delay on slow
-//! lines, `flight` limits the bytes in flight on fast ones, and `rtt` keeps statistics.
+//! Congestion control. This file wraps the controller of a path: `patient`, which builds on `cubic`
+//! and `loss`, or quinn's Cubic or BBR. `delay` tells queues from a long route, `backlog` limits the
+//! queueing delay on slow lines, `flight` limits the bytes in flight on fast ones, and `rtt` keeps
+//! statistics. `engine/line_tests` tests them together.
 //!
 //! The wrapper also works around a bug of quinn-proto 0.11.19 (quinn issue 2785, fixed after that
 //! release), which holds CONNECTION_CLOSE back while the window is full or the pacer waits. A closed
@@ -9,25 +10,25 @@
 //! [`Meter::open_window`] lifts the limit for a closed connection, which sends nothing else.
 
 pub(crate) mod backlog;
-pub(crate) mod boost;
+pub(crate) mod cubic;
+pub(crate) mod delay;
 pub(crate) mod flight;
-#[cfg(test)]
-mod line_tests;
 pub(crate) mod loss;
+pub(crate) mod patient;
 pub(crate) mod rtt;
 
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use quinn::congestion::{BbrConfig, Controller, ControllerFactory, ControllerMetrics, CubicConfig};
+use quinn::congestion::{BbrConfig, Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 
 use crate::congestion::backlog::Backlog;
-use crate::congestion::boost::{Boost, Signal};
+use crate::congestion::delay::Delay;
 use crate::congestion::flight::Flight;
-use crate::congestion::loss::LossClassifier;
+use crate::congestion::patient::{Ack, Patient};
 use crate::congestion::rtt::RttStats;
 
 /// The initial window: an MTU probe and three datagrams of 8900 bytes. A probe would fill quinn's
@@ -35,10 +36,13 @@ use crate::congestion::rtt::RttStats;
 /// section 7.2 recommends 10, and web servers use 32 or more.
 const INITIAL_WINDOW: u64 = 4 * 8900;
 
+/// A base that has risen by less than this is noise of the machines, and the route is the same.
+const MIN_ROUTE_CHANGE: Duration = Duration::from_millis(5);
+
 /// The congestion controller of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Congestion {
-    /// Cubic that ignores random loss. It slows down for loss with queueing, heavy loss, or a long queue.
+    /// Cubic that learns the random loss of a path and ignores it, and keeps the queue of a slow line short.
     #[default]
     Patient,
     /// RFC 9438, as in most TCP stacks: each loss makes it slower.
@@ -60,6 +64,12 @@ pub(crate) struct Meter {
     lost: AtomicU64,
     in_flight: AtomicU64,
     flight_limit: AtomicU64,
+    /// See [`delay`].
+    draining: AtomicBool,
+    /// The size of the latest probe of the datagram size.
+    probe: AtomicU64,
+    /// Microseconds; see [`route_rtt`](Self::route_rtt).
+    longer_route: AtomicU64,
 }
 
 impl Meter {
@@ -99,6 +109,20 @@ impl Meter {
     pub(crate) fn flight_limit(&self) -> u64 {
         self.flight_limit.load(Ordering::Relaxed).max(flight::FLOOR)
     }
+
+    /// Whether the link must send no new data, until an acknowledgement shows that its flight is empty.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_probe(&self, bytes: usize) {
+        self.probe.store(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// The round trip of the current route. quinn's `min_rtt` never rises.
+    pub(crate) fn route_rtt(&self, min_rtt: Duration) -> Duration {
+        min_rtt + Duration::from_micros(self.longer_route.load(Ordering::Relaxed))
+    }
 }
 
 /// The round-trip statistics of a controller's path.
@@ -112,88 +136,102 @@ pub(crate) fn rtt_stats(controller: &dyn Controller) -> RttStats {
 
 /// Makes the controller of each path of one connection.
 pub(crate) struct Factory {
-    controllers: Arc<dyn ControllerFactory + Send + Sync>,
-    patient: bool,
+    congestion: Congestion,
     meter: Arc<Meter>,
 }
 
 impl Factory {
     pub(crate) fn new(congestion: Congestion, meter: Arc<Meter>) -> Self {
-        let controllers: Arc<dyn ControllerFactory + Send + Sync> = match congestion {
-            Congestion::Patient | Congestion::Cubic => {
-                let mut cubic = CubicConfig::default();
-                cubic.initial_window(INITIAL_WINDOW);
-                Arc::new(cubic)
-            }
-            Congestion::Bbr => {
-                let mut bbr = BbrConfig::default();
-                bbr.initial_window(INITIAL_WINDOW);
-                Arc::new(bbr)
-            }
-        };
-        Self {
-            controllers,
-            patient: congestion == Congestion::Patient,
-            meter,
-        }
+        Self { congestion, meter }
     }
 }
 
 impl ControllerFactory for Factory {
-    fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let inner = Arc::clone(&self.controllers).build(now, current_mtu);
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        let inner = match self.congestion {
+            Congestion::Patient => {
+                Inner::Patient(Patient::new(now, INITIAL_WINDOW, mtu), Backlog::new(mtu))
+            }
+            Congestion::Cubic => {
+                let mut cubic = CubicConfig::default();
+                cubic.initial_window(INITIAL_WINDOW);
+                Inner::Quinn(Arc::new(cubic).build(now, mtu))
+            }
+            Congestion::Bbr => {
+                let mut bbr = BbrConfig::default();
+                bbr.initial_window(INITIAL_WINDOW);
+                Inner::Quinn(Arc::new(bbr).build(now, mtu))
+            }
+        };
         Box::new(MeteredController {
             inner,
-            classifier: self.patient.then(|| LossClassifier::new(current_mtu)),
-            backlog: self.patient.then(|| Backlog::new(current_mtu)),
-            boost: Boost::new(now),
+            is_bbr: self.congestion == Congestion::Bbr,
+            mtu,
+            delay: Delay::new(now),
+            flight: Flight::new(),
+            peaks: [0; 2],
             rtt_stats: RttStats::default(),
-            flight: Flight::new(now),
             meter: Arc::clone(&self.meter),
         })
     }
 }
 
-/// Wraps one of quinn's controllers, adds the limits of this module, and reports to the [`Meter`].
+#[allow(clippy::large_enum_variant, reason = "the large one is the default")]
+enum Inner {
+    Patient(Patient, Backlog),
+    Quinn(Box<dyn Controller>),
+}
+
+impl Clone for Inner {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Patient(patient, backlog) => Self::Patient(patient.clone(), backlog.clone()),
+            Self::Quinn(inner) => Self::Quinn(inner.clone_box()),
+        }
+    }
+}
+
+/// Wraps a controller, adds the limits of this module, and reports to the [`Meter`].
+#[derive(Clone)]
 struct MeteredController {
-    inner: Box<dyn Controller>,
-    /// Decides which losses reach `inner`. With `None`, all do.
-    classifier: Option<LossClassifier>,
-    backlog: Option<Backlog>,
-    /// Stays zero without a classifier.
-    boost: Boost,
-    rtt_stats: RttStats,
+    inner: Inner,
+    is_bbr: bool,
+    mtu: u16,
+    delay: Delay,
     flight: Flight,
+    /// The most bytes in flight in the current round and in the previous one.
+    peaks: [u64; 2],
+    rtt_stats: RttStats,
     meter: Arc<Meter>,
 }
 
 impl MeteredController {
-    fn boosted_window(&self) -> u64 {
-        self.inner.window().saturating_add(self.boost.bytes())
+    fn peak(&self) -> u64 {
+        self.peaks[0].max(self.peaks[1])
     }
 
-    fn usable_window(&self) -> u64 {
-        let window = self.boosted_window();
-        self.backlog
-            .as_ref()
-            .map_or(window, |backlog| backlog.apply(window))
+    /// A window that is not used must not grow (RFC 9002, section 7.8). quinn takes a sender that waits
+    /// for the pacer for one that uses its window.
+    fn is_used(&self, window: u64) -> bool {
+        self.peak() > window / 2
     }
-}
 
-fn is_in_slow_start(controller: &dyn Controller) -> bool {
-    let metrics = controller.metrics();
-    metrics.ssthresh > Some(metrics.congestion_window)
-}
+    /// Whether at most one packet of data is in flight. quinn does not report the loss of a probe, so
+    /// a drain must not wait for one.
+    fn is_flight_empty(&self) -> bool {
+        self.meter.in_flight() <= u64::from(self.mtu) + self.meter.probe.load(Ordering::Relaxed)
+    }
 
-fn boost_signal(classifier: &LossClassifier, has_enough: bool) -> Signal {
-    if classifier.is_congested() {
-        Signal::Full
-    } else if has_enough {
-        Signal::Enough
-    } else if classifier.has_room() {
-        Signal::Room
-    } else {
-        Signal::Unclear
+    fn set_in_flight(&mut self, now: Instant, bytes: u64) {
+        self.meter.in_flight.store(bytes, Ordering::Relaxed);
+        if self.is_flight_empty() {
+            self.delay.handle_empty(now);
+        } else {
+            let is_limited = matches!(self.inner, Inner::Patient(..))
+                && self.delay.recent() > backlog::target(&self.delay);
+            self.delay.consider_drain(now, is_limited);
+        }
+        (self.meter.draining).store(self.delay.is_draining(), Ordering::Relaxed);
     }
 }
 
@@ -202,7 +240,13 @@ impl Controller for MeteredController {
         #[cfg(feature = "faults")]
         crate::util::faults::inject(crate::util::faults::Fault::Quic);
         self.meter.one.store(false, Ordering::Relaxed);
-        self.inner.on_sent(now, bytes, last_packet_number);
+        self.peaks[0] = self.peaks[0].max(self.meter.in_flight() + bytes);
+        if !self.is_flight_empty() {
+            self.delay.handle_load(now);
+        }
+        if let Inner::Quinn(inner) = &mut self.inner {
+            inner.on_sent(now, bytes, last_packet_number);
+        }
     }
 
     fn on_ack(
@@ -214,19 +258,40 @@ impl Controller for MeteredController {
         rtt: &RttEstimator,
     ) {
         self.rtt_stats.handle_ack(now, sent, rtt.get());
-        self.flight.handle_ack(now, sent, bytes);
-        let window = self.boosted_window();
-        if let Some(backlog) = &mut self.backlog {
-            backlog.handle_ack(now, sent, bytes, window);
+        let sample = now.saturating_duration_since(sent);
+        let is_new_round = self.delay.handle_ack(now, sent);
+        if is_new_round {
+            self.peaks = [0, self.peaks[0]];
         }
-        // A window that is not used must not grow.
-        let is_unused = app_limited || self.usable_window() < window;
-        if let Some(classifier) = &mut self.classifier {
-            classifier.handle_ack(now, sent, bytes, window);
-            let signal = boost_signal(classifier, is_unused || is_in_slow_start(&*self.inner));
-            self.boost.handle_ack(now, bytes, window, signal);
+        (self.flight).handle_ack(sample, bytes, is_new_round, &self.delay);
+        let is_used = self.is_used(match &self.inner {
+            Inner::Patient(patient, _) => patient.window(),
+            Inner::Quinn(inner) => inner.window(),
+        });
+        match &mut self.inner {
+            Inner::Patient(patient, backlog) => {
+                let window = patient.window();
+                backlog.handle_ack(sample, backlog::target(&self.delay), bytes, window);
+                let ack = Ack {
+                    now,
+                    sent,
+                    bytes,
+                    is_new_round,
+                    is_window_used: is_used && backlog.apply(window) == window,
+                };
+                patient.handle_ack(&ack, &self.delay);
+            }
+            // BBR keeps its window at twice the flight on purpose.
+            Inner::Quinn(inner) => {
+                inner.on_ack(
+                    now,
+                    sent,
+                    bytes,
+                    app_limited || !is_used && !self.is_bbr,
+                    rtt,
+                );
+            }
         }
-        self.inner.on_ack(now, sent, bytes, is_unused, rtt);
     }
 
     fn on_end_acks(
@@ -237,11 +302,15 @@ impl Controller for MeteredController {
         largest_packet_num_acked: Option<u64>,
     ) {
         self.rtt_stats.in_flight = in_flight;
-        self.meter.in_flight.store(in_flight, Ordering::Relaxed);
+        self.set_in_flight(now, in_flight);
         let limit = self.flight.limit();
         self.meter.flight_limit.store(limit, Ordering::Relaxed);
-        self.inner
-            .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
+        let added = Some(self.delay.added()).filter(|added| *added >= MIN_ROUTE_CHANGE);
+        let micros = added.unwrap_or_default().as_micros() as u64;
+        self.meter.longer_route.store(micros, Ordering::Relaxed);
+        if let Inner::Quinn(inner) = &mut self.inner {
+            inner.on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
+        }
     }
 
     fn on_congestion_event(
@@ -252,35 +321,30 @@ impl Controller for MeteredController {
         lost_bytes: u64,
     ) {
         self.meter.lost.fetch_add(lost_bytes, Ordering::Relaxed);
-        let in_flight = self.meter.in_flight().saturating_sub(lost_bytes);
-        self.meter.in_flight.store(in_flight, Ordering::Relaxed);
-        let window = self.boosted_window();
-        let is_congested = match &mut self.classifier {
-            Some(classifier) => classifier.handle_loss(lost_bytes, window),
-            None => true,
-        };
-        // An event without lost bytes is an ECN mark, which always means congestion.
-        let marked = lost_bytes == 0;
-        if marked || is_persistent_congestion || is_congested {
-            self.boost.end_search(now, window);
-            if !marked && !is_persistent_congestion && self.boost.has_answered(sent) {
-                return;
+        self.set_in_flight(now, self.meter.in_flight().saturating_sub(lost_bytes));
+        let delay = &self.delay;
+        match &mut self.inner {
+            Inner::Quinn(inner) => {
+                inner.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
             }
-            let before = self.inner.window();
-            self.inner
-                .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
-            self.boost.handle_reduction(before, self.inner.window());
+            Inner::Patient(patient, _) if is_persistent_congestion => patient.handle_outage(now),
+            // An event without lost bytes is an ECN mark.
+            Inner::Patient(patient, _) if lost_bytes == 0 => {
+                patient.handle_mark((now, sent), delay);
+            }
+            Inner::Patient(patient, _) => patient.handle_loss((now, sent), lost_bytes, delay),
         }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        if let Some(classifier) = &mut self.classifier {
-            classifier.set_mtu(new_mtu);
+        self.mtu = new_mtu;
+        match &mut self.inner {
+            Inner::Patient(patient, backlog) => {
+                patient.set_mtu(new_mtu);
+                backlog.set_mtu(new_mtu);
+            }
+            Inner::Quinn(inner) => inner.on_mtu_update(new_mtu),
         }
-        if let Some(backlog) = &mut self.backlog {
-            backlog.set_mtu(new_mtu);
-        }
-        self.inner.on_mtu_update(new_mtu);
     }
 
     fn window(&self) -> u64 {
@@ -289,27 +353,18 @@ impl Controller for MeteredController {
             // At this size quinn does not pace either.
             return u64::MAX;
         }
-        self.usable_window()
-    }
-
-    fn metrics(&self) -> ControllerMetrics {
-        self.inner.metrics()
+        match &self.inner {
+            Inner::Patient(patient, backlog) => backlog.apply(patient.window()),
+            Inner::Quinn(inner) => inner.window(),
+        }
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self {
-            inner: self.inner.clone_box(),
-            classifier: self.classifier.clone(),
-            backlog: self.backlog.clone(),
-            boost: self.boost.clone(),
-            rtt_stats: self.rtt_stats,
-            flight: self.flight.clone(),
-            meter: Arc::clone(&self.meter),
-        })
+        Box::new(self.clone())
     }
 
     fn initial_window(&self) -> u64 {
-        self.inner.initial_window()
+        INITIAL_WINDOW
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

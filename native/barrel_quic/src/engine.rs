@@ -21,6 +21,8 @@ mod connection;
 mod credit;
 mod halves;
 mod ids;
+#[cfg(test)]
+mod line_tests;
 mod pump;
 mod reassembly;
 mod receive_window;

@@ -2,20 +2,19 @@
 //!
 //! Cubic sends more until the queue overflows. On a slow line that queue holds seconds of data. Every
 //! call during a large transfer waits in it, and again for each retransmission. So when
-//! round trips exceed a target, the window shrinks in proportion, as in LEDBAT (RFC 6817). If even
-//! the smallest window does not shorten them, other traffic or a longer route is the cause, and the
-//! target rises.
+//! round trips exceed a target, the window shrinks in proportion, as in LEDBAT (RFC 6817). The target
+//! rises with the queue of other traffic, so that a flow without such a limit does not take the line.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use super::delay::Delay;
 
 /// The accepted queueing delay; up to twice as much on a long path. It is far above the delays of
 /// fast lines and busy machines, which are therefore not limited.
 const ACCEPTED_DELAY: Duration = Duration::from_millis(100);
 
-/// Time at the smallest window before the target rises. It is longer than a burst of other links,
-/// such as the handshakes of a join. A target that rose by mistake would stay, because this link
-/// then keeps the queue that long itself.
-const RISE_AFTER: Duration = Duration::from_secs(2);
+/// This link may queue so many times as much as other traffic, whose queue varies.
+const SHARED_FACTOR: u32 = 4;
 
 /// The smallest window, in datagrams: enough to detect a loss without a timer.
 const MIN_DATAGRAMS: u64 = 4;
@@ -24,21 +23,15 @@ const MIN_DATAGRAMS: u64 = 4;
 #[derive(Clone)]
 pub(crate) struct Backlog {
     floor: u64,
-    /// The round trip without queueing caused by this link.
-    base: Duration,
     /// The largest window in bytes, while it is below that of the controller.
     limit: Option<u64>,
-    /// Since when the limit is at the floor.
-    floor_since: Option<Instant>,
 }
 
 impl Backlog {
     pub(crate) fn new(mtu: u16) -> Self {
         Self {
             floor: MIN_DATAGRAMS * u64::from(mtu),
-            base: Duration::MAX,
             limit: None,
-            floor_since: None,
         }
     }
 
@@ -54,17 +47,9 @@ impl Backlog {
 
     /// A packet was acknowledged. Over one round trip the limit moves by the factor between the target
     /// and that round trip.
-    pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64, window: u64) {
-        let rtt = now.saturating_duration_since(sent);
-        let caused_by_others = self
-            .floor_since
-            .is_some_and(|since| sent > since + RISE_AFTER);
-        if rtt < self.base || caused_by_others && rtt > self.target() {
-            self.base = rtt;
-        }
-        let target = self.target();
+    pub(crate) fn handle_ack(&mut self, rtt: Duration, target: Duration, bytes: u64, window: u64) {
         if rtt <= target && self.apply(window) == window {
-            (self.limit, self.floor_since) = (None, None);
+            self.limit = None;
             return;
         }
         let scaled = (bytes as f64 * target.div_duration_f64(rtt)) as u64;
@@ -73,13 +58,13 @@ impl Backlog {
             .saturating_add(scaled)
             .saturating_sub(bytes);
         self.limit = Some(limit);
-        self.floor_since = (limit <= self.floor).then(|| self.floor_since.unwrap_or(now));
     }
+}
 
-    fn target(&self) -> Duration {
-        self.base
-            .saturating_add(ACCEPTED_DELAY + self.base.min(ACCEPTED_DELAY))
-    }
+/// The longest accepted round trip.
+pub(crate) fn target(delay: &Delay) -> Duration {
+    let accepted = ACCEPTED_DELAY + delay.lowest().min(ACCEPTED_DELAY);
+    (delay.lowest()).saturating_add(accepted + delay.shared() * (1 + SHARED_FACTOR))
 }
 
 #[cfg(test)]
@@ -93,23 +78,21 @@ mod tests {
     /// A line of 20 ms in virtual time, with a sender that always fills its window.
     struct Line {
         backlog: Backlog,
-        now: Instant,
     }
 
     impl Line {
         fn new() -> Self {
-            let (mut backlog, now) = (Backlog::new(MTU as u16), Instant::now());
-            backlog.handle_ack(now + 20 * MS, now, MTU, WINDOW);
-            Self { backlog, now }
+            let backlog = Backlog::new(MTU as u16);
+            Self { backlog }
         }
 
         /// Simulates round trips, and returns the window after them.
         fn run(&mut self, rounds: u32, delay: Duration, bytes_per_ms: u64) -> u64 {
             for _ in 0..rounds {
-                let (sent, window) = (self.now + MS, self.backlog.apply(WINDOW));
-                self.now = sent + delay.max(Duration::from_millis(window / bytes_per_ms));
+                let window = self.backlog.apply(WINDOW);
+                let rtt = delay.max(Duration::from_millis(window / bytes_per_ms));
                 for _ in 0..window / MTU {
-                    self.backlog.handle_ack(self.now, sent, MTU, WINDOW);
+                    self.backlog.handle_ack(rtt, 140 * MS, MTU, WINDOW);
                 }
             }
             self.backlog.apply(WINDOW)
@@ -131,24 +114,10 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_of_other_traffic_does_not_raise_the_target() {
-        let mut line = Line::new();
-        line.run(20, 20 * MS, 125);
-        line.run(4, 400 * MS, 125);
-        let window = line.run(20, 20 * MS, 125);
-        assert!(window / 125 <= 150, "{window}");
-    }
-
-    #[test]
     fn a_queue_that_has_drained_is_not_filled_with_the_whole_window_again() {
         let mut line = Line::new();
         line.run(1, 9000 * MS, 125);
         let window = line.run(1, 20 * MS, 125);
         assert!(window / 125 <= 150, "{window}");
-    }
-
-    #[test]
-    fn a_delay_that_the_link_does_not_cause_does_not_keep_it_slow() {
-        assert_eq!(Line::new().run(30, 600 * MS, 6250), WINDOW);
     }
 }

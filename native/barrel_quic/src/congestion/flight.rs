@@ -4,22 +4,22 @@
 //! megabytes. This limit grows while round trips stay short, and falls when they get longer. A queue
 //! delays every packet. A pause of either machine delays only some, and does not lower the limit.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use super::delay::Delay;
 
 /// The smallest limit: enough for full speed within a machine or a rack. Below it the congestion
 /// controller alone decides, so a link keeps its share of a slow line that others fill.
 pub(crate) const FLOOR: u64 = 1 << 20;
 
-/// Accepted time in queues is the round trip of the empty path divided by this.
+/// Accepted time in queues is the base divided by this. Beside a queue of other traffic it is up to
+/// one round trip of the empty path longer, so that a link keeps a share of a fast line.
 const QUEUE_SHARE: u32 = 6;
 
 /// The limit of one path.
 #[derive(Clone)]
 pub(crate) struct Flight {
     limit: u64,
-    /// The shortest round trip seen.
-    base: Duration,
-    round_start: Instant,
     round: Round,
 }
 
@@ -35,11 +35,9 @@ struct Round {
 }
 
 impl Flight {
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             limit: FLOOR,
-            base: Duration::MAX,
-            round_start: now,
             round: Round::default(),
         }
     }
@@ -48,22 +46,26 @@ impl Flight {
         self.limit
     }
 
-    /// Counts an acknowledged packet. The first that was sent in the current round ends the round.
-    pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64) {
-        let rtt = now.saturating_duration_since(sent);
-        self.base = self.base.min(rtt);
-        let accepted = self.base / QUEUE_SHARE;
+    /// Counts an acknowledged packet. One that starts a round is the last of the previous one.
+    pub(crate) fn handle_ack(
+        &mut self,
+        rtt: Duration,
+        bytes: u64,
+        is_new_round: bool,
+        delay: &Delay,
+    ) {
+        let base = delay.base();
+        let accepted = base / QUEUE_SHARE + delay.added().min(delay.lowest());
         self.round.total += rtt;
         self.round.packets += 1;
         self.round.bytes += bytes;
-        self.round.has_prompt_packet |= rtt <= self.base + accepted / 2;
-        if sent < self.round_start {
+        self.round.has_prompt_packet |= rtt <= base + accepted / 2;
+        if !is_new_round {
             return;
         }
-        self.round_start = now;
         let round = std::mem::take(&mut self.round);
         let mean = (round.total / round.packets).max(Duration::from_micros(1));
-        let factor = (self.base + accepted).div_duration_f64(mean);
+        let factor = (base + accepted).div_duration_f64(mean);
         let applies = if factor < 1.0 {
             !round.has_prompt_packet
         } else {
@@ -78,24 +80,32 @@ impl Flight {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
+
+    fn ack((flight, delay): &mut (Flight, Delay), now: Instant, sent: Instant, bytes: u64) {
+        let is_new_round = delay.handle_ack(now, sent);
+        delay.handle_load(sent);
+        flight.handle_ack(now - sent, bytes, is_new_round, delay);
+    }
 
     /// The limit after 100 rounds on a line with an endless queue, for a sender of at most `offered`
     /// bytes a round.
     fn limit_on(rate: f64, base: Duration, offered: u64) -> u64 {
         let mut now = Instant::now();
-        let mut flight = Flight::new(now);
+        let mut path = (Flight::new(), Delay::new(now));
         for round in 0..100 {
             let bytes = if round == 0 {
                 1200
             } else {
-                flight.limit().min(offered)
+                path.0.limit().min(offered)
             };
             let sent = now;
             now += base.max(Duration::from_secs_f64(bytes as f64 / rate));
-            flight.handle_ack(now, sent, bytes);
+            ack(&mut path, now, sent, bytes);
         }
-        flight.limit()
+        path.0.limit()
     }
 
     #[test]
@@ -108,15 +118,15 @@ mod tests {
     fn pauses_that_delay_some_packets_do_not_keep_the_limit_low() {
         let ms = Duration::from_millis;
         let mut now = Instant::now();
-        let mut flight = Flight::new(now);
+        let mut path = (Flight::new(), Delay::new(now));
         for round in 0..30 {
-            let (sent, half) = (now, flight.limit() / 2);
+            let (sent, half) = (now, path.0.limit() / 2);
             let pause = ms(if round % 3 == 0 { 0 } else { 15 });
-            flight.handle_ack(sent + ms(19), sent - ms(1), half);
+            ack(&mut path, sent + ms(19), sent - ms(1), half);
             now += ms(20) + pause;
-            flight.handle_ack(now, sent, half);
+            ack(&mut path, now, sent, half);
         }
-        assert!(flight.limit() > 4 * FLOOR, "{}", flight.limit());
+        assert!(path.0.limit() > 4 * FLOOR, "{}", path.0.limit());
     }
 
     #[test]

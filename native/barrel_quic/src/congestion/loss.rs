@@ -1,112 +1,128 @@
-//! Decides whether a packet loss means congestion, for the `patient` controller.
+//! Estimates the *background* loss of a path, for the `patient` controller: the loss that has other
+//! causes than this link, such as radio, a bad cable, or packets that arrive very late.
 //!
-//! Cubic (RFC 9438) cuts its rate at each loss. It is therefore very slow on a path that loses 1% of
-//! its packets for other reasons, such as radio or a bad cable. But a queue delays packets before it
-//! overflows. So a loss counts as congestion only in two cases:
-//!
-//! * The packets of the latest round trip were delayed (as in TCP Veno, Fu and Liew 2003).
-//! * The loss rate is too high to be random (as in BBR version 2). This bounds the loss on lines
-//!   whose queue is too short to measure.
-//!
-//! On a path with an ordinary queue, the result behaves and shares bandwidth like Cubic.
+//! Loss that a link causes stops when its window is reduced. So the estimate counts only packets that
+//! were sent with a window well below the one at the latest congestion.
 
-use std::time::{Duration, Instant};
+/// Loss up to this multiple of the background is tolerated, because random loss varies.
+const MARGIN: f64 = 2.0;
 
-/// A delay indicates a queue if it exceeds both a quarter of the round trip and this time, which
-/// scheduling and delayed acknowledgements can cause.
-const MIN_QUEUE_DELAY: Duration = Duration::from_millis(5);
+/// The loss that is tolerated without an estimate while the window doubles. A full path then causes far more.
+const DOUBLING_TOLERANCE: f64 = 0.05;
 
-/// Losing more than one in this many bytes means congestion.
-const TOLERATED_LOSS: u64 = 20;
+/// A higher loss always means congestion.
+const MAX_TOLERANCE: f64 = 0.15;
 
-/// Up to this many lost packets are too few to estimate a loss rate.
-const MIN_LOST: u64 = 3;
+/// Lost packets beyond the tolerance that chance can explain.
+const SLACK: f64 = 6.0;
 
-/// The byte counts are halved when they exceed both this many packets and two windows.
-const MIN_HISTORY: u64 = 200;
+/// The counts are halved when they exceed this many lost packets, so that they follow the path.
+const HISTORY: f64 = 32.0;
 
-/// The recent delay and loss of one path.
-#[derive(Clone)]
-pub(crate) struct LossClassifier {
-    mtu: u64,
-    /// The shortest round trip seen.
-    base: Duration,
-    /// The shortest round trips of the current round and of the previous one.
-    shortest: [Duration; 2],
-    round: Option<Instant>,
-    /// Bytes recently acknowledged and lost.
-    acked: u64,
-    lost: u64,
+/// Losses are reported in batches, so the counts also cover at least so many windows.
+const MIN_WINDOWS: f64 = 16.0;
+
+/// The estimate holds only if it has losses of so many different windows. A queue that overflows
+/// drops many packets of one.
+const MIN_EVENTS: f64 = 3.0;
+
+/// The estimate is halved when so many losses that it predicts have not happened.
+const MISSED_LOSSES: f64 = 4.0;
+
+/// The state of the controller at an acknowledgement or a loss.
+#[derive(Clone, Copy)]
+pub(crate) struct Load {
+    pub(crate) window: f64,
+    /// The window is too small to cause loss.
+    pub(crate) is_safe: bool,
+    pub(crate) is_doubling: bool,
 }
 
-impl LossClassifier {
-    pub(crate) fn new(mtu: u16) -> Self {
-        Self {
-            mtu: u64::from(mtu),
-            base: Duration::MAX,
-            shortest: [Duration::MAX; 2],
-            round: None,
-            acked: 0,
-            lost: 0,
+/// The recent loss of one path. All counts are in packets of the full size.
+#[derive(Clone, Default)]
+pub(crate) struct Loss {
+    /// The counts of the estimate.
+    acked: f64,
+    lost: f64,
+    /// The windows that had a part of `lost`, and the packets until a loss belongs to the next one.
+    events: f64,
+    until_next_event: f64,
+    /// Losses beyond the tolerance. Each acknowledgement cancels a part.
+    excess: f64,
+    /// The part of `lost` since `excess` was last zero.
+    doubtful: f64,
+    /// Acknowledged since the latest loss.
+    streak: f64,
+    /// Acknowledged and lost since the latest congestion.
+    cycle: (f64, f64),
+}
+
+impl Loss {
+    /// The part of the packets that is lost whatever this link does.
+    pub(crate) fn background(&self) -> f64 {
+        if self.events < MIN_EVENTS {
+            0.0
+        } else {
+            self.ratio()
         }
     }
 
-    /// The datagram size has changed.
-    pub(crate) fn set_mtu(&mut self, mtu: u16) {
-        self.mtu = u64::from(mtu);
+    fn ratio(&self) -> f64 {
+        (self.lost - self.doubtful) / (self.acked + self.lost).max(1.0)
     }
 
-    /// Records the acknowledgement of `bytes` that were sent at `sent`.
-    pub(crate) fn handle_ack(&mut self, now: Instant, sent: Instant, bytes: u64, window: u64) {
-        // The first acknowledged packet that was sent in the current round starts the next one.
-        if self.round.is_none_or(|began| sent >= began) {
-            self.round = Some(now);
-            self.shortest = [Duration::MAX, self.shortest[0]];
+    fn tolerance(&self, load: Load) -> f64 {
+        let least = if load.is_doubling {
+            DOUBLING_TOLERANCE
+        } else {
+            0.0
+        };
+        (MARGIN * self.background()).clamp(least, MAX_TOLERANCE)
+    }
+
+    pub(crate) fn handle_ack(&mut self, packets: f64, load: Load) {
+        if load.is_safe {
+            self.acked += packets;
         }
-        let rtt = now.saturating_duration_since(sent);
-        self.shortest[0] = self.shortest[0].min(rtt);
-        self.base = self.base.min(rtt);
-        self.remember(bytes, 0, window);
-    }
-
-    /// Records a loss, and returns whether it means congestion.
-    pub(crate) fn handle_loss(&mut self, bytes: u64, window: u64) -> bool {
-        self.remember(0, bytes, window);
-        self.is_congested()
-    }
-
-    pub(crate) fn is_congested(&self) -> bool {
-        self.queue_delay() > self.delay_limit() || self.loses_more_than_one_in(TOLERATED_LOSS)
-    }
-
-    /// Whether delay and loss are below half of what means congestion.
-    pub(crate) fn has_room(&self) -> bool {
-        self.queue_delay() <= self.delay_limit() / 2
-            && !self.loses_more_than_one_in(2 * TOLERATED_LOSS)
-    }
-
-    fn remember(&mut self, acked: u64, lost: u64, window: u64) {
-        self.acked += acked;
-        self.lost += lost;
-        if self.acked + self.lost > (MIN_HISTORY * self.mtu).max(2 * window) {
-            self.acked /= 2;
-            self.lost /= 2;
+        self.cycle.0 += packets;
+        self.excess -= packets * self.tolerance(load);
+        if self.excess <= 0.0 {
+            (self.excess, self.doubtful) = (0.0, 0.0);
+        }
+        self.streak += packets;
+        self.until_next_event -= packets;
+        if self.streak * self.ratio() > MISSED_LOSSES && self.streak > load.window {
+            (self.lost, self.doubtful, self.streak) = (self.lost / 2.0, self.doubtful / 2.0, 0.0);
+            self.events /= 2.0;
         }
     }
 
-    /// The shortest time that a recent packet has spent in queues.
-    fn queue_delay(&self) -> Duration {
-        self.shortest[0]
-            .min(self.shortest[1])
-            .saturating_sub(self.base)
+    /// Counts a loss, and returns whether the background explains it.
+    pub(crate) fn handle_loss(&mut self, packets: f64, load: Load) -> bool {
+        if load.is_safe {
+            self.lost += packets;
+            self.doubtful += packets;
+            if self.until_next_event <= 0.0 {
+                (self.events, self.until_next_event) = (self.events + 1.0, load.window);
+            }
+        }
+        self.cycle.1 += packets;
+        (self.excess, self.streak) = (self.excess + packets, 0.0);
+        if self.lost - self.doubtful > HISTORY && self.acked > MIN_WINDOWS * load.window {
+            (self.acked, self.events) = (self.acked / 2.0, self.events / 2.0);
+            self.lost = self.lost.midpoint(self.doubtful);
+        }
+        let tolerance = self.tolerance(load);
+        tolerance > 0.0 && self.excess <= SLACK + tolerance * load.window / 2.0
     }
 
-    fn delay_limit(&self) -> Duration {
-        MIN_QUEUE_DELAY.max(self.base / 4)
-    }
-
-    fn loses_more_than_one_in(&self, bytes: u64) -> bool {
-        self.lost > MIN_LOST * self.mtu && self.lost * bytes > self.acked + self.lost
+    /// Starts a new cycle, because the window is reduced. `is_overflow`: this link has filled a queue.
+    pub(crate) fn handle_congestion(&mut self, is_overflow: bool) {
+        let (acked, lost) = std::mem::take(&mut self.cycle);
+        if is_overflow || lost > 1.0 + MAX_TOLERANCE * (acked + lost) {
+            self.lost -= self.doubtful;
+        }
+        (self.excess, self.doubtful) = (0.0, 0.0);
     }
 }
 
@@ -114,78 +130,56 @@ impl LossClassifier {
 mod tests {
     use super::*;
 
-    const MTU: u64 = 1200;
-    const BASE: Duration = Duration::from_millis(20);
+    const SAFE: Load = Load {
+        window: 10.0,
+        is_safe: true,
+        is_doubling: false,
+    };
 
-    /// A path in virtual time.
-    struct Path {
-        classifier: LossClassifier,
-        now: Instant,
-    }
-
-    impl Path {
-        fn new() -> Self {
-            let mut path = Self {
-                classifier: LossClassifier::new(MTU as u16),
-                now: Instant::now(),
-            };
-            path.is_congested(100, 0, BASE);
-            path
-        }
-
-        /// Simulates a round trip in which the last `handle_loss` packets are lost. Returns whether that counts
-        /// as congestion.
-        fn is_congested(&mut self, packets: u64, lost: u64, rtt: Duration) -> bool {
-            let (sent, window) = (self.now, packets * MTU);
-            self.now += rtt;
-            for _ in lost..packets {
-                self.classifier.handle_ack(self.now, sent, MTU, window);
+    /// Loses one packet in `interval`, so many times. Returns how often that meant congestion.
+    fn lose(loss: &mut Loss, times: u32, interval: u32) -> u32 {
+        let mut congestions = 0;
+        for _ in 0..times {
+            (1..interval).for_each(|_| loss.handle_ack(1.0, SAFE));
+            if !loss.handle_loss(1.0, SAFE) {
+                loss.handle_congestion(false);
+                congestions += 1;
             }
-            self.now += Duration::from_micros(1);
-            lost > 0 && self.classifier.handle_loss(lost * MTU, window)
+        }
+        congestions
+    }
+
+    #[test]
+    fn steady_loss_is_learned_and_then_tolerated() {
+        for interval in [1000, 100, 10] {
+            let mut loss = Loss::default();
+            assert!((1..=5).contains(&lose(&mut loss, 50, interval)));
+            assert_eq!(lose(&mut loss, 200, interval), 0);
+            let found = loss.background() * f64::from(interval);
+            assert!((0.8..=1.1).contains(&found), "{found}");
         }
     }
 
     #[test]
-    fn a_loss_without_a_queue_is_not_congestion() {
-        let mut path = Path::new();
-        assert!((0..100).all(|_| !path.is_congested(100, 1, BASE)));
+    fn heavy_loss_stays_congestion() {
+        let mut loss = Loss::default();
+        lose(&mut loss, 100, 3);
+        assert!(lose(&mut loss, 200, 3) >= 8);
     }
 
     #[test]
-    fn a_loss_with_a_queue_is_congestion() {
-        let mut path = Path::new();
-        path.is_congested(100, 0, 2 * BASE);
-        assert!(path.is_congested(100, 1, 2 * BASE));
-    }
-
-    #[test]
-    fn a_queue_that_is_gone_is_forgotten() {
-        let mut path = Path::new();
-        path.is_congested(100, 0, 2 * BASE);
-        path.is_congested(100, 0, BASE);
-        assert!(!path.is_congested(100, 1, BASE));
-    }
-
-    #[test]
-    fn heavy_loss_is_congestion_without_a_queue() {
-        assert!(Path::new().is_congested(100, 40, BASE));
-    }
-
-    #[test]
-    fn old_losses_are_forgotten() {
-        let mut path = Path::new();
-        path.is_congested(100, 40, BASE);
-        for _ in 0..30 {
-            path.is_congested(100, 0, BASE);
-        }
-        assert!(!path.is_congested(100, 1, BASE));
-    }
-
-    #[test]
-    fn a_few_early_losses_are_not_congestion() {
-        let mut classifier = LossClassifier::new(MTU as u16);
-        assert!(!classifier.handle_loss(MIN_LOST * MTU, 10 * MTU));
-        assert!(classifier.handle_loss(MTU, 10 * MTU));
+    fn a_loss_that_has_ended_is_forgotten() {
+        let mut loss = Loss::default();
+        lose(&mut loss, 100, 100);
+        (0..100_000).for_each(|_| {
+            loss.handle_ack(
+                1.0,
+                Load {
+                    is_safe: false,
+                    ..SAFE
+                },
+            )
+        });
+        assert_eq!(loss.background(), 0.0);
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct Sender {
     refused: Option<(Transmit, Vec<u8>)>,
     /// quinn has something to send that the congestion window or the pacer holds back.
     is_held_back: bool,
+    /// See [`Search::probe_limit`](super::sizes::Search::probe_limit).
+    probe_limit: Option<(u16, Instant)>,
     pub(super) close_repeat: Option<Box<CloseRepeater>>,
 }
 
@@ -56,13 +58,14 @@ pub(super) enum Stop {
 }
 
 impl Sender {
-    pub(super) fn new(meter: Arc<Meter>) -> Self {
+    pub(super) fn new(meter: Arc<Meter>, probe_limit: Option<(u16, Instant)>) -> Self {
         Self {
             meter,
             unsent: 0,
             sent: 0,
             refused: None,
             is_held_back: false,
+            probe_limit,
             close_repeat: None,
         }
     }
@@ -86,7 +89,6 @@ impl Sender {
             }
             self.refused = None;
         }
-        self.unsent += self.meter.take_lost();
         let mut budget = if runner == Runner::Scheduler {
             BULK
         } else {
@@ -96,20 +98,12 @@ impl Sender {
         BUFFER.with_borrow_mut(|buffer| {
             while budget > 0 {
                 let stop = self.fill(quic, pump, runner);
-                buffer.clear();
-                self.meter.take_consulted();
-                let Some(transmit) = quic.poll_transmit(now, segments, buffer) else {
-                    self.is_held_back = self.meter.take_consulted();
-                    // If the estimate was too high, there is room for another slice.
-                    if !self.is_held_back
-                        && std::mem::take(&mut self.unsent) > 0
-                        && pump.has_writes()
-                    {
+                let Some(transmit) = self.poll_transmit(quic, now, segments, buffer) else {
+                    if self.correct_unsent() && pump.has_writes() {
                         continue;
                     }
                     return stop;
                 };
-                self.count_sent(&transmit);
                 budget = budget.saturating_sub(transmit.size);
                 if socket.send(&transmit, buffer).is_err() {
                     self.refused = Some((transmit, buffer.clone()));
@@ -123,6 +117,50 @@ impl Sender {
         })
     }
 
+    /// Writes the next datagrams to `buffer`.
+    pub(super) fn poll_transmit(
+        &mut self,
+        quic: &mut Connection,
+        now: Instant,
+        segments: usize,
+        buffer: &mut Vec<u8>,
+    ) -> Option<Transmit> {
+        self.count_lost();
+        buffer.clear();
+        self.meter.take_consulted();
+        let Some(transmit) = quic.poll_transmit(now, segments, buffer) else {
+            self.is_held_back = self.meter.take_consulted();
+            return None;
+        };
+        if transmit.segment_size.is_none() && transmit.size > quic.current_mtu().into() {
+            self.meter.note_probe(transmit.size);
+            let is_beyond = |(size, until): (u16, _)| transmit.size > size.into() && now < until;
+            if self.probe_limit.is_some_and(is_beyond) {
+                // quinn makes a probe only if it can send nothing else.
+                self.is_held_back = self.meter.take_consulted();
+                return None;
+            }
+        }
+        self.count_sent(&transmit);
+        Some(transmit)
+    }
+
+    /// Call it when quinn has no more datagrams. Returns whether the estimate of unsent bytes was too
+    /// high, so that there is room for another slice.
+    pub(super) fn correct_unsent(&mut self) -> bool {
+        !self.is_held_back && std::mem::take(&mut self.unsent) > 0
+    }
+
+    fn count_lost(&mut self) {
+        if self.meter.has_lost() {
+            self.unsent += self.meter.take_lost();
+        }
+    }
+
+    pub(super) fn count_written(&mut self, bytes: usize) {
+        self.unsent += bytes as u64;
+    }
+
     fn count_sent(&mut self, transmit: &Transmit) {
         let datagrams = transmit
             .segment_size
@@ -134,26 +172,36 @@ impl Sender {
         self.meter.add_in_flight(payload);
     }
 
-    /// Keeps one slice ready in quinn, within the limit of bytes in flight.
+    /// The bytes that a stream may write now. It keeps one slice ready in quinn, within the limit of
+    /// bytes in flight.
     ///
     /// That limit is not a congestion window, because quinn holds acknowledgements back behind data
     /// that waits for the window.
+    pub(super) fn next_slice(&mut self, quic: &Connection, is_own: bool) -> Option<usize> {
+        self.count_lost();
+        let slice = (self.window(quic) / 4).clamp(MIN_SLICE, MAX_SLICE);
+        // Applications leave room for distribution and gossip.
+        let limit = self.meter.flight_limit() + if is_own { slice } else { 0 };
+        let has_room = self.unsent < slice && self.meter.in_flight() + self.unsent < limit;
+        (has_room && !self.meter.is_draining()).then_some(slice as usize)
+    }
+
+    fn window(&self, quic: &Connection) -> u64 {
+        let window = quic.congestion_state().window();
+        window.min(self.meter.flight_limit())
+    }
+
     fn fill(&mut self, quic: &mut Connection, pump: &mut Pump, runner: Runner) -> Stop {
         while let Some(stream) = pump.next_writer() {
-            let limit = self.meter.flight_limit();
-            let window = quic.congestion_state().window().min(limit);
-            let slice = (window / 4).clamp(MIN_SLICE, MAX_SLICE);
-            // Applications leave room for distribution and gossip.
-            let reserve = if stream.is_own() { slice } else { 0 };
-            if self.unsent >= slice || self.meter.in_flight() + self.unsent >= limit + reserve {
+            let Some(slice) = self.next_slice(quic, stream.is_own()) else {
                 let per_queue_time = QUEUE_TIME.div_duration_f64(quic.rtt().max(QUEUE_TIME));
-                stream.set_queue_target((window as f64 * per_queue_time) as usize);
+                stream.set_queue_target((self.window(quic) as f64 * per_queue_time) as usize);
                 break;
-            }
+            };
             if !runner.may_serve(stream) {
                 return Stop::NotDirect;
             }
-            self.unsent += pump.write(quic, slice as usize) as u64;
+            self.count_written(pump.write(quic, slice));
         }
         Stop::Done
     }

@@ -29,6 +29,17 @@ const QUIC_VERSION: u32 = 1;
 /// recommends 333 ms, which allows for the slowest paths of the Internet.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
+/// A packet is lost when a later one is acknowledged and this many round trips have passed. TCP's RACK
+/// (RFC 8985) adapts this between 1.25 and 2, which quinn cannot.
+const LOST_AFTER_ROUND_TRIPS: f32 = 1.6;
+
+/// A packet is also lost when this many have overtaken it, because quinn discards it then.
+const LOST_AFTER_PACKETS: u32 = 130;
+
+/// When large datagrams seem not to arrive, quinn falls back to 1200 bytes, and searches again after
+/// this time. A burst of loss can cause that too, and quinn's default is a minute.
+const SEARCH_AFTER_LOSS: Duration = Duration::from_secs(3);
+
 /// The settings of new connections.
 pub(super) struct Settings {
     pub(super) receive_window: u32,
@@ -77,12 +88,13 @@ impl Settings {
         self.tls.lock().1.clone()
     }
 
-    /// The transport of one connection. With a `known` datagram size it searches only after
-    /// datagrams of that size were lost.
+    /// The transport of one connection, which starts with a `known` datagram size.
     pub(super) fn transport(&self, meter: &Arc<Meter>, known: Option<u16>) -> Arc<TransportConfig> {
         let mut transport = TransportConfig::default();
         let mut search = MtuDiscoveryConfig::default();
-        search.upper_bound(known.unwrap_or(self.max_datagram));
+        search
+            .upper_bound(self.max_datagram)
+            .black_hole_cooldown(SEARCH_AFTER_LOSS);
         if let Some(size) = known {
             transport.initial_mtu(size);
         }
@@ -92,6 +104,8 @@ impl Settings {
             .max_idle_timeout(Some(idle_timeout))
             .keep_alive_interval(Some(self.keep_alive))
             .initial_rtt(INITIAL_RTT)
+            .packet_threshold(LOST_AFTER_PACKETS)
+            .time_threshold(LOST_AFTER_ROUND_TRIPS)
             .congestion_controller_factory(Arc::new(controllers))
             .mtu_discovery_config(Some(search))
             .send_window(self.send_window)
@@ -101,6 +115,24 @@ impl Settings {
             .max_concurrent_uni_streams(VarInt::from_u32(0))
             .datagram_receive_buffer_size(None);
         Arc::new(transport)
+    }
+}
+
+#[cfg(test)]
+impl Settings {
+    /// The default settings of a node.
+    pub(super) fn with_defaults(material: &TlsMaterial, congestion: Congestion) -> Self {
+        let server = ServerConfig::with_crypto(tls::server_crypto(material).expect("TLS"));
+        let client = ClientConfig::new(tls::client_crypto(material).expect("TLS"));
+        Self {
+            receive_window: 8 << 20,
+            send_window: 8 << 20,
+            keep_alive: Duration::from_secs(1),
+            idle_timeout: Duration::from_secs(5),
+            max_datagram: 8900,
+            congestion,
+            tls: Mutex::new((server, client)),
+        }
     }
 }
 

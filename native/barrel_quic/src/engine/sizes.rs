@@ -1,6 +1,7 @@
 //! Remembers the datagram size of paths, so that a new link need not search for it.
 //!
 //! A search costs about ten padded probes in each direction, far more than a short gossip link carries.
+//! A link that lives long searches upwards every ten minutes (RFC 8899, section 5.2).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,6 +22,10 @@ const PRECISION: u16 = 64;
 
 /// A search is over when it has sent no probe for this time, while the peer acknowledged packets.
 const SEARCH_PAUSE: Duration = Duration::from_secs(3);
+
+/// quinn starts a search with every connection. For this time its probes beyond a remembered size are
+/// not sent, which ends that search.
+const TRUST_TIME: Duration = Duration::from_mins(1);
 
 pub(super) struct Sizes {
     /// A size of at least this applies to every port of a host. A smaller one may be the limit of one
@@ -43,6 +48,11 @@ impl Search {
     /// The size that the connection starts with, if it need not search.
     pub(super) fn known(&self) -> Option<u16> {
         self.known
+    }
+
+    /// The largest probe that a new connection may send, and until when that holds.
+    pub(super) fn probe_limit(&self) -> Option<(u16, Instant)> {
+        self.known.map(|size| (size, self.progress.1 + TRUST_TIME))
     }
 
     pub(super) fn is_for(&self, remote: SocketAddr) -> bool {
@@ -87,6 +97,7 @@ impl Sizes {
             self.known.remove(&search.remote);
             self.known.remove(&host(search.remote));
         }
+        search.known.take_if(|size| path.current_mtu > *size);
         if search.known.is_some() || search.black_holes > 0 {
             return;
         }
@@ -148,5 +159,17 @@ mod tests {
             assert_eq!(sizes.plan_search(at, address(1)).known(), known);
         }
         assert_eq!(sizes.plan_search(later, address(2)).known(), None);
+    }
+
+    #[test]
+    fn a_wider_path_that_a_link_has_found_is_remembered() {
+        let (now, mut sizes) = (Instant::now(), Sizes::new(8900));
+        sizes
+            .known
+            .insert(canonical(address(1)), (1452, now + LIFETIME));
+        let mut search = sizes.plan_search(now, address(1));
+        assert_eq!(search.probe_limit(), Some((1452, now + TRUST_TIME)));
+        sizes.observe(now, &mut search, &path(8900, 0), 9);
+        assert_eq!(sizes.plan_search(now, address(2)).known(), Some(8900));
     }
 }

@@ -53,7 +53,7 @@ impl State {
         Self {
             quic,
             pump: Pump::default(),
-            sender: Sender::new(meter),
+            sender: Sender::new(meter, search.probe_limit()),
             waiters: Waiters::default(),
             search,
             on_worker_until: None,
@@ -162,7 +162,7 @@ impl State {
             held: self.pump.held(),
             stalled: self.pump.stall_times().filter(|at| *at <= now).count() as u64,
         };
-        let rtt = self.quic.min_rtt();
+        let rtt = self.sender.meter.route_rtt(self.quic.min_rtt());
         let size = (self.window.as_mut()).and_then(|window| window.update(now, rtt, usage));
         if let Some(size) = size {
             self.quic.set_receive_window(varint(size));
