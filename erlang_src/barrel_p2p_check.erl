@@ -37,6 +37,7 @@
     net_ticktime := non_neg_integer(),
     idle_timeout_ms := pos_integer(),
     keep_alive_ms := pos_integer(),
+    congestion_control := patient | cubic | bbr,
     cookie := atom(),
     %% Whether `cluster_secret' is set and the cookie is not an accepted secret.
     cluster_secret := boolean(),
@@ -78,6 +79,7 @@ facts() ->
         net_ticktime => net_ticktime(),
         idle_timeout_ms => barrel_p2p_settings:value(idle_timeout_ms),
         keep_alive_ms => barrel_p2p_settings:value(keep_alive_ms),
+        congestion_control => barrel_p2p_settings:value(congestion_control),
         cookie => erlang:get_cookie(),
         cluster_secret =>
             barrel_p2p_config:get(cluster_secret) =/= undefined andalso
@@ -99,6 +101,7 @@ findings(Facts) ->
         fun auto_connect/1,
         fun epmd_module/1,
         fun hidden/1,
+        fun congestion_control/1,
         fun net_ticktime/1,
         fun keep_alive/1
     ],
@@ -308,6 +311,19 @@ hidden(#{alive := true, carrier_active := true, hidden := true, listens := true}
         )
     ];
 hidden(_) ->
+    [].
+
+congestion_control(#{congestion_control := bbr}) ->
+    [
+        barrel_p2p_finding:new(
+            bbr,
+            warning,
+            "congestion_control is bbr: a bulk transfer takes almost all of a line that it shares with TCP connections",
+            "remove congestion_control, unless the cluster has its lines to itself; the default also keeps its rate on lossy paths",
+            #{congestion_control => bbr}
+        )
+    ];
+congestion_control(_) ->
     [].
 
 %% The idle timeout detects dead links, and ticks detect a hung VM. A tick time below the idle timeout ends the channels

@@ -75,6 +75,7 @@ settings_that_hinder_connections_have_findings_test_() ->
             {epmd_module, #{epmd_module => erl_epmd, epmd => {failed, econnrefused}}},
             {epmd_not_registered, #{epmd => {failed, econnrefused}}},
             {hidden, #{hidden => true}},
+            {bbr, #{congestion_control => bbr}},
             {net_ticktime, #{net_ticktime => 5}},
             {keep_alive, #{keep_alive_ms => 1667}}
         ]
@@ -181,6 +182,7 @@ good() ->
         net_ticktime => 60,
         idle_timeout_ms => 5000,
         keep_alive_ms => 1000,
+        congestion_control => patient,
         cookie => 'a cookie that the user chose',
         start_command => "erl -args_file x",
         cluster_secret => false,
