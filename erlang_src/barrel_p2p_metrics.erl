@@ -28,6 +28,7 @@ catalogue() ->
     [
         {barrel_p2p_udp_sent_bytes_total, counter, [], "UDP payload sent"},
         {barrel_p2p_udp_received_bytes_total, counter, [], "UDP payload received"},
+        {barrel_p2p_udp_dropped_total, counter, [], "datagrams that the kernel dropped at the socket, mostly because its buffer was full; on Linux"},
         {barrel_p2p_handshakes_total, counter, [outcome], "handshakes by outcome: accepted, or the refusal code"},
         {barrel_p2p_migrations_total, counter, [outcome], "migrations of the local end of a link to another address: moved or failed"},
         {barrel_p2p_link_rtt_seconds, gauge, [peer], "smoothed round trip"},
@@ -111,10 +112,11 @@ samples() ->
 
 endpoint() ->
     case barrel_p2p_endpoint:info() of
-        #{sent_bytes := Sent, received_bytes := Received, handshakes := Handshakes, migrations := Migrations} ->
+        #{sent_bytes := Sent, received_bytes := Received, handshakes := Handshakes, migrations := Migrations} = Info ->
             #{
                 barrel_p2p_udp_sent_bytes_total => [{[], Sent}],
                 barrel_p2p_udp_received_bytes_total => [{[], Received}],
+                barrel_p2p_udp_dropped_total => [{[], Count} || {ok, Count} <- [barrel_p2p_socket_drops:count(maps:get(address, Info))]],
                 barrel_p2p_handshakes_total => [{[Outcome], Count} || {Outcome, Count} <- Handshakes],
                 barrel_p2p_migrations_total => [{[Outcome], Count} || {Outcome, Count} <- Migrations]
             };
