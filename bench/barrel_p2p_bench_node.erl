@@ -137,7 +137,7 @@ first_contact(Node) ->
 
 %% @doc Makes round trips to these processes in rotation, and returns the sorted times in nanoseconds. The last
 %% round trip counts even if it ends after `RunMs'.
--spec round_trips(Echoes :: [pid(), ...], WarmMs :: non_neg_integer(), RunMs :: pos_integer()) ->
+-spec round_trips(Echoes :: [pid(), ...], WarmMs :: non_neg_integer(), RunMs :: non_neg_integer()) ->
     [non_neg_integer(), ...].
 round_trips(Echoes, WarmMs, RunMs) ->
     _ = WarmMs > 0 andalso round_trips_until(Echoes, now_ns() + WarmMs * 1000000, []),

@@ -5,7 +5,7 @@
 %%% namespaces with an impaired path between them.
 -module(barrel_p2p_bench_place).
 
--export([loopback/0, host/1, command/2, unavailable/0, with_path/2, tcp_has/1]).
+-export([loopback/0, host/1, command/2, unavailable/0, with_path/2, change_path/2, tcp_has/1]).
 -export([boot/4, stop/1, kill/1, call/5, name/1, os_pid/1]).
 
 -export_type([place/0, vm/0]).
@@ -15,7 +15,8 @@
     %% the command prefix that enters the namespace
     enter := [string()],
     %% a part of the names of log files
-    tag := string()
+    tag := string(),
+    path => impaired:path()
 }.
 -opaque vm() :: #{peer := pid(), name := node(), os_pid := string()}.
 
@@ -169,9 +170,14 @@ tcp_has(Name) ->
 with_path(Settings, Fun) ->
     Path = impaired:start(tun, #{mtu => 1500, settings => Settings}),
     {Near, Far} = impaired:places(Path),
-    Result = Fun({inside(Near), inside(Far)}),
+    Result = Fun({(inside(Near))#{path => Path}, (inside(Far))#{path => Path}}),
     ok = impaired:stop(Path),
     Result.
+
+%% @doc Changes a setting of the path that ends at this place.
+-spec change_path(place(), impaired:setting()) -> ok.
+change_path(#{path := Path}, {Direction, Key, Value}) ->
+    impaired:set(Path, Direction, Key, Value).
 
 inside(#{v4 := Host} = Place) ->
     {Program, Words} = impaired:inside(Place),

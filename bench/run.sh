@@ -8,6 +8,7 @@
 #   bash bench/run.sh                 about 15 minutes
 #   bash bench/run.sh --quick         about 4 minutes: does everything work?
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
+#   bash bench/run.sh --paths         instead, 5 minutes: difficult paths beside inet_tcp (needs root)
 #
 # Options, each with its environment variable:
 #   --quick            QUICK=1        fewer and shorter measurements
@@ -17,7 +18,8 @@
 #   --carriers A,B     CARRIERS=A,B   some of barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll
 #   --only A,B         ONLY=A,B       some of rtt,messages,bulk,rtt_under_bulk,first_contact,
-#                                     rtt_links,rtt_computing,turns,idle,links,path,fairness
+#                                     rtt_links,rtt_computing,turns,idle,links,path,fairness; with --paths some of
+#                                     reordering,longer_lossy,longer,deep_queue,short_queue,bbr,many_senders
 #   --flags FLAGS      VM_FLAGS=FLAGS further flags of erl for all nodes, such as "+sbwt none"
 #   --out DIR          OUT=DIR        where the results go, else bench/out
 #   --name NAME        NAME=NAME      the name of the result files, else the time
@@ -53,6 +55,7 @@ while [ $# -gt 0 ]; do
     case "$1" in
         --quick) quick=1 ;;
         --join) main=barrel_p2p_bench_join BARREL_P2P_BARE=none ;;
+        --paths) main=barrel_p2p_bench_paths BARREL_P2P_BARE=none ;;
         --rounds | --otp | --otp-erl | --carriers | --only | --flags | --out | --name)
             [ $# -ge 2 ] || usage
             case "$1" in
