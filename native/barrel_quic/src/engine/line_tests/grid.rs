@@ -135,6 +135,9 @@ fn the_named_paths_hold_for_many_seeds() {
         let lossy = Path::new(1000.0, 20.0, 30.0).losing(0.03).pausing(8.0);
         let rate = measure(lossy, &[PATIENT], (1.0, 2.0), seed).rates[0];
         table.add(format!("3 % lost, seed {seed}"), rate, 0.5..);
+        let radio = Path::new(100.0, 20.0, 40.0).losing(0.01).jittering(5.0);
+        let rate = measure(radio, &[PATIENT], (4.0, 6.0), seed).rates[0];
+        table.add(format!("1 % lost with jitter, seed {seed}"), rate, 0.4..);
         let deep = Path::new(20.0, 20.0, 600.0);
         ours += late_rate(deep, PATIENT, 12.0, seed);
         theirs += late_rate(deep, Kind::Reference, 12.0, seed);
