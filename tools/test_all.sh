@@ -159,7 +159,7 @@ beside_ct=(
     " carrier clusters deaths disks map_files maps ports races replica services "
     " boot cli identity membership metrics on_demand packaging relay replacement rotate streams "
     " controller dns_contacts epmd lan lifecycle mesh nat native_build netns path routers "
-    " coordination examples frozen groups liveness name_conflicts newcomers "
+    " coordination examples frozen groups liveness name_conflicts newcomers restricted security weather "
 )
 
 ct() {

@@ -128,8 +128,10 @@ impl Settings {
         Self {
             receive_window: 8 << 20,
             send_window: 8 << 20,
-            keep_alive: Duration::from_secs(1),
-            idle_timeout: Duration::from_secs(5),
+            timeouts: Mutex::new(Timeouts {
+                keep_alive: Duration::from_secs(1),
+                idle: Duration::from_secs(5),
+            }),
             max_datagram: 8900,
             congestion,
             tls: Mutex::new((server, client)),
