@@ -9,8 +9,9 @@ pub(crate) const BETA: f64 = 0.7;
 /// The steepness of the curve, in packets and seconds.
 const C: f64 = 0.4;
 
-/// The growth in each round trip with which the mean rate equals that of Reno.
-const ALPHA: f64 = 3.0 * (1.0 - BETA) / (1.0 + BETA);
+/// The least growth in each round trip: half of what equals Reno. Linux's TCP sends in bursts, so a
+/// short queue drops its packets more often, and with equal growth it would get under a third of a line.
+const ALPHA: f64 = 1.5 * (1.0 - BETA) / (1.0 + BETA);
 
 /// The curve since the latest reduction.
 #[derive(Clone, Default)]
@@ -18,7 +19,7 @@ pub(crate) struct Cubic {
     /// The window at which the curve is flat, and the seconds until then.
     plateau: f64,
     until_plateau: f64,
-    /// The window that Reno would have.
+    /// The window with the least growth.
     reno: f64,
 }
 
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_window_on_a_short_path_grows_like_that_of_reno() {
+    fn a_small_window_on_a_short_path_grows_linearly() {
         let window = window_after(10.0, 100, 0.001);
         assert!((window - 7.0 - 100.0 * ALPHA).abs() < 0.01, "{window}");
     }

@@ -90,6 +90,8 @@ pub(crate) struct Patient {
     best_rate: f64,
     /// The window that carries the best rate on the current route.
     best_window: f64,
+    /// The base in the previous round.
+    base: Duration,
     next_search: Instant,
     pause: Duration,
 }
@@ -110,6 +112,7 @@ impl Patient {
             rate: 0.0,
             best_rate: 0.0,
             best_window: 0.0,
+            base: Duration::MAX,
             next_search: now,
             pause: MIN_PAUSE,
         }
@@ -211,8 +214,10 @@ impl Patient {
         // Cubic regains a small window quickly enough.
         let has_collapsed =
             self.window < COLLAPSED * best_window && best_window > 2.0 * SMALL_WINDOW;
+        let is_new_route = delay.base() / 2 > std::mem::replace(&mut self.base, delay.base());
         match self.phase {
             Phase::SlowStart => {}
+            _ if is_new_route => self.phase = Phase::Regain,
             // The path is full without a loss, so no other flow was disturbed.
             Phase::Search(_) | Phase::Regain if !delay.has_room() && self.keeps_gain() => {
                 (self.phase, self.cubic) = (Phase::Cubic, Cubic::starting_at(self.window));
@@ -265,7 +270,12 @@ impl Patient {
             return;
         }
         let packets = bytes as f64 / self.mtu;
+        let had_background = self.loss.background() > 0.0;
         let is_explained = self.loss.handle_loss(packets, self.load(delay));
+        if !had_background && self.loss.background() > 0.0 {
+            // Earlier searches have failed for losses that are tolerated now.
+            self.next_search = now;
+        }
         let is_tolerant = self.phase != Phase::Cubic || self.is_lossy();
         // A link that sends next to nothing cannot relieve a path.
         let is_quiet = !self.is_window_used && self.delivered() + packets < MIN_WINDOW;
