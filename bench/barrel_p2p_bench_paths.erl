@@ -165,7 +165,7 @@ repeat_until(Fun, End) ->
 dropped(Vm) ->
     case ?PLACE:call(Vm, barrel_p2p_endpoint, info, [], ?TIMEOUT_MS) of
         #{address := Address} ->
-            {ok, Count} = barrel_p2p_socket_drops:count(Address),
+            {ok, Count} = ?PLACE:call(Vm, barrel_p2p_socket_drops, count, [Address], ?TIMEOUT_MS),
             Count;
         {error, closed} ->
             ""
