@@ -410,3 +410,21 @@ fn a_removal_in_a_closed_log_holds_on_all_replicas_that_missed_it() {
     ];
     assert_eq!(check(&TIGHT, &steps.concat()), Ok(()));
 }
+
+/// The write reuses a number that the peers know as removed, and a reset precedes the new incarnation.
+#[test]
+fn a_write_just_after_a_map_was_opened_again_survives_a_reset() {
+    use Step::{Add, Delete, Flap, PassHorizon, PassMs, Reopen, Split};
+    let setup = Setup {
+        nodes: 5,
+        horizon_s: 4,
+        delay_ms: 5,
+        window: 1,
+        is_tight: false,
+    };
+    let steps = [
+        [Split(1), Add(2, false), PassMs(3110), Delete(4, 0), Flap(2)].as_slice(),
+        &[PassHorizon, PassHorizon, Reopen(2), Add(2, false)],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}

@@ -201,7 +201,7 @@ pub struct LwwMap {
     /// fetched back from peers.
     lost: u64,
     /// After a write that reused the number of such an operation: the last one fetched before it.
-    fetched: u64,
+    fetched: Option<u64>,
     logs: BTreeMap<LogName, Log>,
     /// Logs up to this incarnation that are not in `logs` are closed.
     floors: BTreeMap<OriginKey, u64>,
@@ -273,7 +273,7 @@ impl LwwMap {
             seq: 0,
             published: 0,
             lost: 0,
-            fetched: 0,
+            fetched: None,
             logs: BTreeMap::new(),
             floors: BTreeMap::new(),
             seen_floors: BTreeMap::new(),
@@ -553,7 +553,7 @@ impl LwwMap {
         if seq <= self.lost {
             // Peers have a different operation with this number.
             self.clash = self.clash.max(Some(self.me.inc));
-            (self.fetched, self.lost) = (self.seq, 0);
+            (self.fetched, self.lost) = (Some(self.seq), 0);
         }
         let log = self.open(self.me);
         let entry = entry(&log.name, seq, now);

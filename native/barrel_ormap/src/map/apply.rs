@@ -97,7 +97,7 @@ impl LwwMap {
                 // The dropped replica took the missing operations with it. Only a log that this
                 // replica no longer writes can have a hole.
                 self.clash = self.clash.max(Some(name.inc));
-                self.fetched = self.seq;
+                self.fetched = Some(self.seq);
             }
             return Err(ApplyError::TooManyHoles);
         }

@@ -64,7 +64,7 @@ impl LwwMap {
         debug_assert!(inc > self.me.inc, "incarnations must increase");
         if inc > self.me.inc {
             self.me.inc = inc;
-            (self.seq, self.published, self.lost, self.fetched) = (0, 0, 0, 0);
+            (self.seq, self.published, self.lost, self.fetched) = (0, 0, 0, None);
             self.disowned = false;
         }
     }
@@ -73,7 +73,7 @@ impl LwwMap {
     /// old incarnation are rewritten, because peers may have different operations under their dots.
     /// The old log is fetched again, so a value of it whose removal was collected can reappear.
     pub fn reincarnate(&mut self, inc: u64) {
-        let (old, fetched) = (self.me, self.fetched);
+        let (old, fetched) = (self.me, self.fetched.unwrap_or(0));
         self.start_log(inc);
         if self.me == old {
             return;
