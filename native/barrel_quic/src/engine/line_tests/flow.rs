@@ -139,9 +139,14 @@ impl Flow {
             Kind::Link(congestion) => Settings::with_defaults(&material, congestion),
             Kind::Reference => Settings::with_defaults(&material, Congestion::Cubic),
         };
-        let transport = |meter| match kind {
-            Kind::Link(_) => settings.transport(meter, known),
-            Kind::Reference => reference_transport(),
+        let transport = |meter| {
+            let mut transport = match kind {
+                Kind::Link(_) => Arc::into_inner(settings.transport(meter, known)).expect("new"),
+                Kind::Reference => reference_transport(),
+            };
+            // The task of a link sends its keep-alives, and does not run here.
+            transport.keep_alive_interval(Some(Duration::from_secs(1)));
+            Arc::new(transport)
         };
         let meters: [Arc<Meter>; 2] = Default::default();
         let (mut client, mut server) = (settings.client(), settings.server());
@@ -224,12 +229,11 @@ impl Flow {
 }
 
 /// Linux limits the unacknowledged bytes of a TCP connection to 4 MiB by default.
-fn reference_transport() -> Arc<TransportConfig> {
+fn reference_transport() -> TransportConfig {
     let mut transport = TransportConfig::default();
     transport
         .initial_mtu(1452)
-        .keep_alive_interval(Some(Duration::from_secs(1)))
         .send_window(4 << 20)
         .stream_receive_window(VarInt::MAX);
-    Arc::new(transport)
+    transport
 }
