@@ -141,7 +141,7 @@ struct Outgoing {
     offered: usize,
     /// Set after `Busy`: the queue size at which `writable` fires.
     blocked: Option<usize>,
-    /// When [`Channel::enqueue`] last returned `Busy`.
+    /// When [`Channel::enqueue`] last returned `Busy`, or the wait after that ended.
     saturated_at: Option<Instant>,
     closed: bool,
 }
@@ -413,7 +413,12 @@ impl<B: StreamNotifier> StreamEvents for Channel<B> {
             }
             out.offered = offered;
             let queued = out.outbox.queued() + offered;
-            out.blocked.take_if(|low| queued <= *low).is_some()
+            let is_released = out.blocked.take_if(|low| queued <= *low).is_some();
+            if is_released && out.saturated_at.is_some() {
+                // On a slow line the wait itself is longer than a channel counts as saturated.
+                out.saturated_at = Some(Instant::now());
+            }
+            is_released
         };
         if notify {
             self.notifier.writable();

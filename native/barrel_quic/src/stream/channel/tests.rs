@@ -480,3 +480,23 @@ proptest! {
         prop_assert_eq!(model.channel.waiting.load(Ordering::SeqCst), 0);
     }
 }
+
+#[test]
+fn a_burst_that_drains_slowly_is_not_followed_by_another() {
+    let channel = Channel::new(Counter::default(), Limits::new(4 << 20, 64 << 10));
+    let packet = vec![0; 16 << 10];
+    let fill_until_busy = || {
+        let enqueue = |outbox: &mut Outbox| {
+            outbox.start(packet.len());
+            outbox.copy(&packet);
+        };
+        while channel.enqueue(enqueue) == Sent::Ok {}
+        channel.stat().queued
+    };
+    assert!(fill_until_busy() >= 4 << 20);
+    channel.out.lock().saturated_at = Some(Instant::now() - Duration::from_secs(5));
+    while channel.is_blocked() {
+        channel.write(&mut Offer::new(16 << 10));
+    }
+    assert!(fill_until_busy() < 256 << 10);
+}
