@@ -40,6 +40,8 @@ pub(super) struct Sender {
     refused: Option<(Transmit, Vec<u8>)>,
     /// quinn has something to send that the congestion window or the pacer holds back.
     is_held_back: bool,
+    /// The PING frames that had arrived by the latest turn.
+    pings: u64,
     /// See [`Search::probe_limit`](super::sizes::Search::probe_limit).
     probe_limit: Option<(u16, Instant)>,
     pub(super) close_repeat: Option<Box<CloseRepeater>>,
@@ -65,9 +67,22 @@ impl Sender {
             sent: 0,
             refused: None,
             is_held_back: false,
+            pings: 0,
             probe_limit,
             close_repeat: None,
         }
+    }
+
+    /// Takes the number of PING frames that have arrived. Returns whether a new one needs another turn.
+    ///
+    /// quinn holds acknowledgements back behind data that waits for the window, until its own probe
+    /// timeout. That can be later than the peer's idle timeout, so one transmit passes the window.
+    pub(super) fn must_answer_pings(&mut self, pings: u64) -> bool {
+        let must_answer = std::mem::replace(&mut self.pings, pings) != pings && self.is_held_back;
+        if must_answer {
+            self.meter.allow_one_transmit();
+        }
+        must_answer
     }
 
     /// Whether there is no unsent, held-back or lost data.

@@ -167,8 +167,12 @@ impl Core {
             std::mem::swap(&mut *mail, &mut state.mail);
         }
         let (remote, sent) = (state.quic.remote_address(), state.sender.sent);
-        let stop = state.turn(engine, now, runner);
-        state.silence.observe(now, (&state.quic.stats()).into());
+        let mut stop = state.turn(engine, now, runner);
+        let stats = state.quic.stats();
+        state.silence.observe(now, (&stats).into());
+        if state.sender.must_answer_pings(stats.frame_rx.ping) && stop == Stop::Done {
+            stop = Stop::Budget;
+        }
         if state.silence.is_silent() != self.is_silent.load(Ordering::Relaxed) {
             self.is_silent.fetch_not(Ordering::Relaxed);
             state.has_news = true;
