@@ -82,6 +82,10 @@ impl Meter {
         self.one.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn allows_one_transmit(&self) -> bool {
+        self.one.load(Ordering::Relaxed)
+    }
+
     /// Whether the window was read since the last call. quinn reads it only if it has frames to
     /// send, and shows that in no other way.
     pub(crate) fn take_consulted(&self) -> bool {

@@ -214,6 +214,27 @@ fn a_keep_alive_has_two_packets_and_one_answer() {
     });
 }
 
+/// QUIC's own probes back off, and would number fewer than thirty within the deadline.
+#[test]
+fn a_node_whose_window_is_full_answers_the_probes_of_its_peer() {
+    let b = Plan {
+        keep_alive: Duration::from_millis(20),
+        ..quiet("b@127.0.0.1")
+    };
+    let (a, b) = (quiet("a@127.0.0.1").start(), b.start());
+    let (router, near, far) = Router::connect(&a, &b);
+    router.to_drop.store(usize::MAX, SeqCst);
+    let packet = common::noise(1, 900_000);
+    near.send(&packet);
+    let sent = || a.endpoint.links()[0].sent_packets;
+    for _ in 0..50 {
+        let before = sent();
+        poll_until("another answer", || (sent() > before).then_some(()));
+    }
+    router.to_drop.store(0, SeqCst);
+    assert!(far.recv().unwrap() == packet);
+}
+
 /// Keep-alives are off, so nothing else would send a packet that was left in the queue.
 #[test]
 fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {

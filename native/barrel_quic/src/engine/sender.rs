@@ -113,6 +113,12 @@ impl Sender {
         BUFFER.with_borrow_mut(|buffer| {
             while budget > 0 {
                 let stop = self.fill(quic, pump, runner);
+                // A probe or its answer must not add a whole burst to a full path.
+                let segments = if self.meter.allows_one_transmit() {
+                    1
+                } else {
+                    segments
+                };
                 let Some(transmit) = self.poll_transmit(quic, now, segments, buffer) else {
                     if self.correct_unsent() && pump.has_writes() {
                         continue;
