@@ -11,6 +11,7 @@ use ring::hmac;
 
 use super::ids::ConnectionIds;
 use super::silence::Timeouts;
+use super::sizes::PRECISION;
 use crate::congestion::{self, Congestion, Meter};
 use crate::endpoint::Config;
 use crate::identity::certs::TlsMaterial;
@@ -94,8 +95,9 @@ impl Settings {
     pub(super) fn transport(&self, meter: &Arc<Meter>, known: Option<u16>) -> Arc<TransportConfig> {
         let mut transport = TransportConfig::default();
         let mut search = MtuDiscoveryConfig::default();
+        let full = known.filter(|size| self.max_datagram.saturating_sub(*size) <= PRECISION);
         search
-            .upper_bound(self.max_datagram)
+            .upper_bound(full.unwrap_or(self.max_datagram))
             .black_hole_cooldown(SEARCH_AFTER_LOSS);
         if let Some(size) = known {
             transport.initial_mtu(size);

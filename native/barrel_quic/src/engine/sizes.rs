@@ -18,7 +18,7 @@ const LIFETIME: Duration = Duration::from_hours(1);
 const MAX_PATHS: usize = 16_384;
 
 /// A search that ends this close to `max_datagram` has found no path limit.
-const PRECISION: u16 = 64;
+pub(super) const PRECISION: u16 = 64;
 
 /// A search is over when it has sent no probe for this time, while the peer acknowledged packets.
 const SEARCH_PAUSE: Duration = Duration::from_secs(3);
