@@ -13,7 +13,7 @@ use super::delay::Delay;
 /// fast lines and busy machines, which are therefore not limited.
 const ACCEPTED_DELAY: Duration = Duration::from_millis(100);
 
-/// This link may queue so many times as much as other traffic, whose queue varies.
+/// This link may queue this many times as much as other traffic, whose queue varies.
 const SHARED_FACTOR: u32 = 4;
 
 /// The smallest window, in datagrams: enough to detect a loss without a timer.

@@ -60,7 +60,7 @@ impl Cubic {
 mod tests {
     use super::*;
 
-    /// The window after a reduction from `window` and so many rounds.
+    /// The window after a reduction from `window` and the given rounds.
     fn window_after(window: f64, rounds: u32, rtt: f64) -> f64 {
         let mut cubic = Cubic::default();
         let reduced = cubic.reduce(window);

@@ -19,14 +19,14 @@ const SLACK: f64 = 6.0;
 /// The counts are halved when they exceed this many lost packets, so that they follow the path.
 const HISTORY: f64 = 32.0;
 
-/// Losses are reported in batches, so the counts also cover at least so many windows.
+/// Losses are reported in batches, so the counts also cover at least this many windows.
 const MIN_WINDOWS: f64 = 16.0;
 
-/// The estimate holds only if it has losses of so many different windows. A queue that overflows
+/// The estimate holds only if it has losses of this many different windows. A queue that overflows
 /// drops many packets of one.
 const MIN_EVENTS: f64 = 3.0;
 
-/// The estimate is halved when so many losses that it predicts have not happened.
+/// The estimate is halved when this many losses that it predicts have not happened.
 const MISSED_LOSSES: f64 = 4.0;
 
 /// The state of the controller at an acknowledgement or a loss.
@@ -136,7 +136,7 @@ mod tests {
         is_doubling: false,
     };
 
-    /// Loses one packet in `interval`, so many times. Returns how often that meant congestion.
+    /// Loses one packet in `interval`, repeatedly. Returns how often that meant congestion.
     fn lose(loss: &mut Loss, times: u32, interval: u32) -> u32 {
         let mut congestions = 0;
         for _ in 0..times {

@@ -41,11 +41,11 @@ const MAX_PAUSE: Duration = Duration::from_secs(16);
 /// leaves more.
 const COLLAPSED: f64 = 0.6;
 
-/// A rate is the mean of about four rounds and at least so many seconds, because a policer lets
+/// A rate is the mean of about four rounds and at least this many seconds, because a policer lets
 /// bursts pass.
 const RATE_SPAN: f64 = 0.25;
 
-/// The best rate falls to half in so many seconds of sending.
+/// The best rate falls to half in this many seconds of sending.
 const RATE_HALF_LIFE: f64 = 8.0;
 
 #[derive(Clone, Copy, PartialEq)]
