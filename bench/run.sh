@@ -137,5 +137,5 @@ environment=(
     "BARREL_P2P_BENCH_BARE=$bare"
     "BARREL_P2P_IMPAIR=$impair"
 )
-compile_erl "$here"/*.erl "$root/ct/impaired.erl" "$root/test/test_vm.erl"
+compile_erl "$here"/*.erl "$root/ct/support/impaired.erl" "$root/test/support/test_vm.erl"
 run_erl -s "$main" main

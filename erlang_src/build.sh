@@ -28,7 +28,7 @@ for out in "${REBAR_BARE_COMPILER_OUTPUT_DIR:-}" "${REBAR_DEPS_DIR:-}/barrel_p2p
         beams=$(find "$out/ebin" -name '*.beam')
     fi
     [ -n "$beams" ] || continue
-    sources=$(for beam in $beams; do echo "erlang_src/$(basename "$beam" .beam).erl"; done)
+    sources=$(for beam in $beams; do find erlang_src -name "$(basename "$beam" .beam).erl"; done)
     mkdir -p "$out/doc/chunks"
     # shellcheck disable=SC2086 # a list of words
     if erl -noinput -eval '

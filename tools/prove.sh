@@ -30,8 +30,8 @@ suite() {
     local from=$SECONDS before after
     before=$(failures)
     echo
-    echo "==> ct/$1_SUITE"
-    if rebar3 ct --suite "ct/$1_SUITE"; then return; fi
+    echo "==> $1_SUITE"
+    if rebar3 ct --suite "$(echo ct/*/"$1"_SUITE.erl)"; then return; fi
     after=$(failures)
     [ "$after" -gt "$before" ] || row "$1, a case without rounds" 1 1 $((SECONDS - from))
 }
@@ -90,7 +90,7 @@ if [ $# -gt 0 ]; then
         esac
     done
 else
-    for file in $(grep -l 'prove:check(' ct/*_SUITE.erl); do
+    for file in $(grep -l 'prove:check(' ct/*/*_SUITE.erl); do
         name=$(basename "$file" _SUITE.erl)
         suite "$name"
     done

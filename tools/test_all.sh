@@ -164,7 +164,7 @@ beside_ct=(
 
 ct() {
     local from=$SECONDS code=0 name file part log=$work/ct suites=() first="" running=()
-    for file in ct/*_SUITE.erl; do
+    for file in ct/*/*_SUITE.erl; do
         name=$(basename "$file" _SUITE.erl)
         for part in "${!beside_ct[@]}"; do
             case ${beside_ct[$part]} in

@@ -1,4 +1,4 @@
-//! Attacks on a running node, for `ct/attacks_SUITE`.
+//! Attacks on a running node, for `ct/transport/attacks_SUITE`.
 //!
 //! ```text
 //! attack deaf      ADDRESS COUNT               Initial packets from COUNT addresses; ignores replies

@@ -21,7 +21,7 @@ use common::{Node, Plan, Raw, Watched, poll_until};
 /// The number of Initial packets.
 const FLOOD: usize = 2000;
 
-/// The number of handshakes that stop before the hello. `ct/attacks_SUITE` uses more.
+/// The number of handshakes that stop before the hello. `ct/transport/attacks_SUITE` uses more.
 const HALF_OPEN: usize = 600;
 
 /// The number of log entries allowed since `since`: [`BUDGET`] per minute.

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests the registration of acceptors. `ct/streams_SUITE' tests streams between nodes.
+%%% @doc Tests the registration of acceptors. `ct/carrier/streams_SUITE' tests streams between nodes.
 -module(barrel_p2p_streams_tests).
 
 -include_lib("eunit/include/eunit.hrl").

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Finds, checks and runs the Erlang examples of the manual. `ct/manual_SUITE.erl' applies it to all pages.
+%%% @doc Finds, checks and runs the Erlang examples of the manual. `ct/manual/manual_SUITE.erl' applies it to all pages.
 %%%
 %%% Every fenced block of the language `erlang' is handled according to its content:
 %%%

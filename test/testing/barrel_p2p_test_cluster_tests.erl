@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests starting and stopping test clusters. `ct/membership_SUITE' tests partitions.
+%%% @doc Tests starting and stopping test clusters. `ct/cluster/membership_SUITE' tests partitions.
 -module(barrel_p2p_test_cluster_tests).
 
 -include_lib("eunit/include/eunit.hrl").

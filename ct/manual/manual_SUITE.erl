@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% Runs the Erlang examples of README.md and of docs/, except the tutorials, on a cluster of two nodes.
-%%% test/test_examples.erl describes how a block is handled. `BARREL_P2P_PAGES' selects pages by wildcards.
+%%% test/support/test_examples.erl describes how a block is handled. `BARREL_P2P_PAGES' selects pages by wildcards.
 -module(manual_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -13,10 +13,10 @@
 
 %% The examples of these pages assume a cluster of one node. The named tests run them with test_examples:run/1.
 -define(SINGLE_NODE_PAGES, #{
-    "docs/concepts/groups.md" => "test/barrel_p2p_pg_tests.erl",
-    "docs/concepts/leadership.md" => "test/barrel_p2p_leader_tests.erl",
-    "docs/concepts/placement.md" => "test/barrel_p2p_shard_tests.erl",
-    "docs/concepts/reminders.md" => "test/barrel_p2p_reminder_tests.erl"
+    "docs/concepts/groups.md" => "test/groups/barrel_p2p_pg_tests.erl",
+    "docs/concepts/leadership.md" => "test/coordination/barrel_p2p_leader_tests.erl",
+    "docs/concepts/placement.md" => "test/coordination/barrel_p2p_shard_tests.erl",
+    "docs/concepts/reminders.md" => "test/coordination/barrel_p2p_reminder_tests.erl"
 }).
 
 suite() ->

@@ -56,7 +56,7 @@ every_make_target_exists_test() ->
 
 %% In a quotation, `...' stands for a variable part.
 quoted_log_entries_exist_in_the_sources_test() ->
-    Files = filelib:wildcard("erlang_src/*.erl", root()) ++ filelib:wildcard("native/barrel_{quic,nif}/src/**/*.rs", root()),
+    Files = filelib:wildcard("erlang_src/**/*.erl", root()) ++ filelib:wildcard("native/barrel_{quic,nif}/src/**/*.rs", root()),
     Sources = re:replace([read(File) || File <- Files], "\\\\\\n *", "", [global, {return, binary}]),
     Quoted =
         matches("docs/how-to/troubleshoot.md", "\"([^\"\\n]+)\"") ++
@@ -66,7 +66,7 @@ quoted_log_entries_exist_in_the_sources_test() ->
     ?assertEqual([], [Part || Part <- Parts, binary:match(Sources, list_to_binary(Part)) =:= nomatch]).
 
 the_upgrade_page_names_every_new_key_test() ->
-    {ok, Api} = file:consult(filename:join(root(), "ct/compat_SUITE_data/3a7d25a/api.eterm")),
+    {ok, Api} = file:consult(filename:join(root(), "ct/releases/compat_SUITE_data/3a7d25a/api.eterm")),
     Released = proplists:get_keys(proplists:get_value(keys, Api)),
     New = [atom_to_list(Key) || {Key, _, _, _} <- barrel_p2p_config:schema(), not lists:member(Key, Released)],
     ?assertEqual([], New -- matches("docs/how-to/upgrade.md", "`(\\w+)`")).
@@ -140,7 +140,7 @@ the_ignored_keys_are_those_of_the_code_test() ->
     Names = lists:sort([list_to_atom(Name) || [Keys, _Instead] <- Rows, Name <- string:lexemes(Keys, "`, ")]),
     {ok, _, Warnings} = barrel_p2p_config:validate([{Name, 1} || Name <- Names]),
     ?assertEqual(Names, lists:sort([Key || {Key, _Reason} <- Warnings])),
-    [Legacy] = matches("erlang_src/barrel_p2p_config.erl", "^legacy\\(\\) ->([^}]+)"),
+    [Legacy] = matches("erlang_src/base/barrel_p2p_config.erl", "^legacy\\(\\) ->([^}]+)"),
     ?assertEqual(Names, lists:sort([list_to_atom(Key) || [Key, _] <- pairs_in(Legacy, "^ +(\\w+) => (.)")])),
     ?assertMatch({error, [#{problem := refused}]}, barrel_p2p_config:validate([{cookie_only_nodes, [a@b]}])).
 
@@ -165,7 +165,7 @@ documented_dirty_functions_match_the_rust_attributes_test() ->
     ?assertEqual(lists:sort(Dirty), lists:sort(Marked)).
 
 every_signal_of_the_boundary_module_is_in_the_document_test() ->
-    Table = matches("erlang_src/barrel_p2p_nif.erl", "^%%% (?:node|stream|log) +(\\{?\\w+)"),
+    Table = matches("erlang_src/base/barrel_p2p_nif.erl", "^%%% (?:node|stream|log) +(\\{?\\w+)"),
     Documented = matches("docs/reference/boundary.md", "^\\| (?:node|stream|`log`) \\| `(\\{?\\w+)"),
     ?assertEqual(lists:sort(Table), lists:sort(Documented)).
 
@@ -252,7 +252,7 @@ is_key(Key) ->
 
 %% The keys that are read outside barrel_p2p_config and barrel_p2p_nif.
 read_keys() ->
-    Sources = filelib:wildcard(filename:join([root(), "erlang_src", "*.erl"])),
+    Sources = filelib:wildcard(filename:join([root(), "erlang_src", "**", "*.erl"])),
     lists:usort([
         list_to_atom(Key)
      || File <- Sources,

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The edge cases of the pure rules of elections, leases and placement. ct/coordination_properties_SUITE has their properties.
+%%% @doc The edge cases of the pure rules of elections, leases and placement. ct/coordination/coordination_properties_SUITE has their properties.
 -module(barrel_p2p_coordination_rules_tests).
 
 -include_lib("eunit/include/eunit.hrl").

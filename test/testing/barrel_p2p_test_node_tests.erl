@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests a failed boot, and waiting without the application. `ct/membership_SUITE' tests running nodes.
+%%% @doc Tests a failed boot, and waiting without the application. `ct/cluster/membership_SUITE' tests running nodes.
 -module(barrel_p2p_test_node_tests).
 
 -include_lib("eunit/include/eunit.hrl").

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests the scan for links and monitors on a single node. `ct/idle_SUITE' tests it with other nodes.
+%%% @doc Tests the scan for links and monitors on a single node. `ct/carrier/idle_SUITE' tests it with other nodes.
 -module(barrel_p2p_dist_usage_tests).
 
 -include_lib("eunit/include/eunit.hrl").

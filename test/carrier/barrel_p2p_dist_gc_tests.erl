@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests when idle channels may be closed, and the replies to close requests. `ct/idle_SUITE' tests real channels.
+%%% @doc Tests when idle channels may be closed, and the replies to close requests. `ct/carrier/idle_SUITE' tests real channels.
 -module(barrel_p2p_dist_gc_tests).
 
 -include_lib("eunit/include/eunit.hrl").

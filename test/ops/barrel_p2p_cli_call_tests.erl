@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The options that relx's start script gives to erl_call; calls to a node are in ct/packaging_SUITE.
+%%% @doc The options that relx's start script gives to erl_call; calls to a node are in ct/releases/packaging_SUITE.
 -module(barrel_p2p_cli_call_tests).
 
 -include_lib("eunit/include/eunit.hrl").

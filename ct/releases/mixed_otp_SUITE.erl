@@ -337,8 +337,8 @@ compile_in(Root) ->
     Dir = Root ++ Inside,
     Source = test_os:source_root(),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
-    Files = [filelib:wildcard(filename:join(Source, Some)) || Some <- ["erlang_src/*.erl", "include/*.hrl"]],
-    Own = [filename:join([Source, "ct", atom_to_list(Module) ++ ".erl"]) || Module <- [?MODULE, test_os]],
+    Files = [filelib:wildcard(filename:join(Source, Some)) || Some <- ["erlang_src/**/*.erl", "include/*.hrl"]],
+    Own = filelib:wildcard(filename:join(Source, "ct/*/{mixed_otp_SUITE,test_os}.erl")),
     _ = [copy(File, Dir) || File <- lists:append(Files) ++ Own],
     copy(filename:join(filename:dirname(code:which(barrel_p2p)), "barrel_p2p.app"), Dir),
     {test_os:command([chroot(), Root, "/bin/sh", "-c", "cd " ++ Inside ++ " && erlc -I . *.erl"], []), Dir}.

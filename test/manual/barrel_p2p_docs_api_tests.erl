@@ -60,7 +60,7 @@ every_extra_but_the_front_pages_is_in_one_group_test() ->
 ex_doc_shows_and_groups_the_public_modules_test() ->
     Grouped = lists:sort(lists:append([Modules || {_Title, Modules} <- ex_doc_option(groups_for_modules)])),
     Filter = ex_doc_option(filter_modules),
-    All = [filename:basename(File, ".erl") || File <- filelib:wildcard("erlang_src/*.erl", root())],
+    All = [filename:basename(File, ".erl") || File <- filelib:wildcard("erlang_src/**/*.erl", root())],
     ?assertEqual(Grouped, lists:sort([list_to_atom(Name) || Name <- All, re:run(Name, Filter) =/= nomatch])),
     %% Users implement the behaviour of barrel_p2p_discovery.
     Public = [barrel_p2p_discovery | modules_of(functions_in(read(?API))) -- ?PARTLY_PUBLIC],
@@ -113,7 +113,7 @@ public_functions(Module) ->
 
 %% The functions whose comment has a line that begins with Tag.
 tagged(Module, Tag) ->
-    File = "erlang_src/" ++ atom_to_list(Module) ++ ".erl",
+    [File] = filelib:wildcard("erlang_src/**/" ++ atom_to_list(Module) ++ ".erl", root()),
     {ok, Forms} = epp:parse_file(filename:join(root(), File), [{includes, [filename:join(root(), "include")]}]),
     Functions = [{erl_anno:line(Anno), {Module, Name, Arity}} || {function, Anno, Name, Arity, _} <- Forms],
     [

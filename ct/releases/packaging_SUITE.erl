@@ -58,7 +58,7 @@ the_package_has_all_sources_and_no_build_output(Config) ->
         "README.md",
         "rebar.config",
         "erlang_src/barrel_p2p.app.src",
-        "erlang_src/barrel_p2p_nif.erl",
+        "erlang_src/base/barrel_p2p_nif.erl",
         "native/build.sh",
         "native/barrel_nif/Cargo.toml",
         "native/barrel_nif/src/lib.rs",

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc One replica, and the merge; replicas of several nodes are in ct/replica_SUITE.
+%%% @doc One replica, and the merge; replicas of several nodes are in ct/maps/replica_SUITE.
 -module(barrel_p2p_replica_tests).
 
 -include_lib("eunit/include/eunit.hrl").
