@@ -214,9 +214,9 @@ impl Sender {
 
     fn fill(&mut self, quic: &mut Connection, pump: &mut Pump, runner: Runner) -> Stop {
         while let Some(stream) = pump.next_writer() {
+            let per_queue_time = QUEUE_TIME.div_duration_f64(quic.rtt().max(QUEUE_TIME));
+            stream.set_queue_target((self.window(quic) as f64 * per_queue_time) as usize);
             let Some(slice) = self.next_slice(quic, stream.is_own()) else {
-                let per_queue_time = QUEUE_TIME.div_duration_f64(quic.rtt().max(QUEUE_TIME));
-                stream.set_queue_target((self.window(quic) as f64 * per_queue_time) as usize);
                 break;
             };
             if !runner.may_serve(stream) {

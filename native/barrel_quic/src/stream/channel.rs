@@ -19,7 +19,7 @@
 //! | sender | distribution queue in ERTS | `+zdbbl` (1 MiB) | ERTS suspends the senders, or `nosuspend` returns false |
 //! | sender | [`Outbox`] of this channel | `pull_budget` (4 MiB); see below for a port | [`Sent::Busy`]: the controller takes no more from ERTS |
 //! | sender | unacknowledged bytes in quinn | what the path holds (`congestion/flight.rs`), at most `send_window` | the transport takes no more from the outbox |
-//! | receiver | unread bytes in `engine/reassembly.rs` | the link's receive window, at least 1 MiB (`engine/receive_window.rs`), or the stream's credit (`engine/credit.rs`) | flow control stops the sender |
+//! | receiver | unread bytes in `engine/reassembly.rs` | the link's receive window, at least 256 KiB (`engine/receive_window.rs`), or the stream's credit (`engine/credit.rs`) | flow control stops the sender |
 //! | receiver | incoming packets of this channel | [`Limits::inbox`] (512 KiB) | [`want`](StreamEvents::want) returns 0, and the stream is not read |
 //! | receiver | mailbox of the process | none | never full |
 //!
@@ -27,10 +27,10 @@
 //! *network* fills those of the sender. No message is dropped. If the peer's VM has stopped,
 //! `net_ticktime` ends the channel.
 //!
-//! A driver port uses the whole `pull_budget` only for a burst. Under sustained load it keeps the
-//! outbox short: about 0.4 ms of sending, but at least 128 KiB ([`Channel::enqueue`]). A few more
-//! packets are accepted so that small senders do not starve ([`Fairness`]). Application streams
-//! have their own window; see [`pipe`](super::pipe).
+//! A driver port uses `pull_budget` only for a burst, and only for 0.1 s of sending. Under sustained
+//! load it keeps the outbox short: about 0.4 ms of sending. Both limits are at least 128 KiB
+//! ([`Channel::enqueue`]). A few more packets are accepted so that small senders do not starve
+//! ([`Fairness`]). Application streams have their own window; see [`pipe`](super::pipe).
 //!
 //! # Notifications
 //!
@@ -143,6 +143,8 @@ struct Outgoing {
     blocked: Option<usize>,
     /// When [`Channel::enqueue`] last returned `Busy`, or the wait after that ended.
     saturated_at: Option<Instant>,
+    /// See [`Channel::restore_budget`].
+    is_flushing: bool,
     closed: bool,
 }
 

@@ -13,6 +13,9 @@ use crate::stream::frame::{Outbox, Reader};
 /// The shortest queue: two fragments of a large message.
 const MIN_QUEUE: usize = 128 << 10;
 
+/// A burst is at most this many short queues, which the link sends in 0.1 s.
+const BURST_QUEUES: usize = 250;
+
 /// A channel counts as saturated for this time after it was busy.
 const SATURATED: Duration = Duration::from_secs(1);
 
@@ -24,8 +27,8 @@ impl<B: StreamNotifier> Channel<B> {
 
     /// Queues one packet, which waits for [`send_now`](Self::send_now).
     ///
-    /// A burst may use the whole budget. When senders are faster than the link for longer, a full
-    /// queue would only add delay. The limit is then what the link sends in a short time.
+    /// A burst may use the budget, as far as the link sends it soon. When senders are faster than the
+    /// link for longer, a full queue would only add delay. The limit is then a short queue.
     pub fn enqueue(&self, fill: impl FnOnce(&mut Outbox)) -> Sent {
         let mut out = self.out.lock();
         if out.closed || self.closing.load(Ordering::Acquire) {
@@ -33,15 +36,24 @@ impl<B: StreamNotifier> Channel<B> {
         }
         fill(&mut out.outbox);
         self.sent.fetch_add(1, Ordering::Relaxed);
-        let target = self.stream().map_or(0, Stream::queue_target);
-        let short = target.max(MIN_QUEUE).min(self.limits.high);
+        let short = self.queue_limit(1);
         let queued = out.outbox.queued() + out.offered;
-        let is_saturated = || out.saturated_at.is_some_and(|at| at.elapsed() < SATURATED);
-        if queued < short || queued < self.limits.high && !is_saturated() {
+        let burst = || match out.saturated_at {
+            _ if out.is_flushing => self.limits.high,
+            Some(at) if at.elapsed() < SATURATED => 0,
+            _ => self.queue_limit(BURST_QUEUES),
+        };
+        if queued < short || queued < burst() {
             return Sent::Ok;
         }
         (out.blocked, out.saturated_at) = (Some(short / 2), Some(Instant::now()));
         Sent::Busy
+    }
+
+    /// The bytes of a number of short queues at the rate of the link, within the budget.
+    fn queue_limit(&self, queues: usize) -> usize {
+        let target = self.stream().map_or(0, Stream::queue_target);
+        (target.saturating_mul(queues).max(MIN_QUEUE)).min(self.limits.high)
     }
 
     /// Sends what is queued: on the calling thread, unless it is bulk.
@@ -59,15 +71,15 @@ impl<B: StreamNotifier> Channel<B> {
         out.blocked.is_some() && !out.closed
     }
 
-    /// Whether less than the burst budget, [`Limits::high`](super::Limits::high), is queued.
+    /// Whether less than a burst is queued.
     pub fn has_budget(&self) -> bool {
-        self.stat().queued < self.limits.high
+        self.stat().queued < self.queue_limit(BURST_QUEUES)
     }
 
-    /// Lets the next burst use the whole budget.
+    /// Allows the whole budget however slow the link is, for the last packets of a node that stops.
     pub fn restore_budget(&self) {
         let mut out = self.out.lock();
-        (out.blocked, out.saturated_at) = (None, None);
+        (out.blocked, out.is_flushing) = (None, true);
     }
 
     /// Lets `take` read whole packets; `take` returns whether it has read all of them. Returns true if

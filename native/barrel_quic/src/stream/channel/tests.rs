@@ -481,22 +481,44 @@ proptest! {
     }
 }
 
+/// A channel with a budget of 4 MiB, on a link that sends this many bytes a second.
+fn channel_at(rate: usize) -> Channel<Counter> {
+    let channel = Channel::new(Counter::default(), Limits::new(4 << 20, 64 << 10));
+    let stream = Stream::new(b"barrel_p2p:test");
+    stream.set_queue_target(rate / 2500);
+    channel.attach(stream);
+    channel
+}
+
+/// Returns the KiB that are queued when the channel is busy.
+fn fill_until_busy(channel: &Channel<Counter>) -> usize {
+    let packet = vec![0; 16 << 10];
+    let enqueue = |outbox: &mut Outbox| {
+        outbox.start(packet.len());
+        outbox.copy(&packet);
+    };
+    while channel.enqueue(enqueue) == Sent::Ok {}
+    channel.stat().queued >> 10
+}
+
 #[test]
 fn a_burst_that_drains_slowly_is_not_followed_by_another() {
-    let channel = Channel::new(Counter::default(), Limits::new(4 << 20, 64 << 10));
-    let packet = vec![0; 16 << 10];
-    let fill_until_busy = || {
-        let enqueue = |outbox: &mut Outbox| {
-            outbox.start(packet.len());
-            outbox.copy(&packet);
-        };
-        while channel.enqueue(enqueue) == Sent::Ok {}
-        channel.stat().queued
-    };
-    assert!(fill_until_busy() >= 4 << 20);
+    let channel = channel_at(100 << 20);
+    assert!(fill_until_busy(&channel) >= 4096);
     channel.out.lock().saturated_at = Some(Instant::now() - Duration::from_secs(5));
     while channel.is_blocked() {
         channel.write(&mut Offer::new(16 << 10));
     }
-    assert!(fill_until_busy() < 256 << 10);
+    assert!(fill_until_busy(&channel) < 256);
+}
+
+#[test]
+fn a_burst_is_what_the_link_sends_in_a_tenth_of_a_second_unless_the_node_stops() {
+    for (rate, kib) in [(250_000, 128), (10 << 20, 1024), (1 << 30, 4097)] {
+        let channel = channel_at(rate);
+        assert_eq!(fill_until_busy(&channel), kib, "{rate}");
+        assert!(!channel.has_budget());
+        channel.restore_budget();
+        assert!(fill_until_busy(&channel) >= 4096);
+    }
 }
