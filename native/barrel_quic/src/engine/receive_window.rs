@@ -5,8 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-/// The smallest window: enough for full speed within a machine or a rack.
+/// The smallest window of a single busy link: enough for full speed within a machine or a rack.
 const FLOOR: u64 = 1 << 20;
+
+/// The bulk of all links waits in one socket, in front of the calls of other peers. So up to this
+/// many links divide the floor. A smaller part makes the sender wait for every update of the window.
+const MAX_SHARING: u64 = 4;
 
 /// Round trips of data that fit: one in flight, and the rest behind a packet that is lost twice.
 const ROUND_TRIPS: f64 = 4.0;
@@ -54,6 +58,8 @@ pub(super) struct ReceiveWindow {
     trickle: Option<(u64, Instant)>,
     period_start: Instant,
     period_bytes: u64,
+    /// The most links of this node that carried bulk at once in this period.
+    sharing: u64,
 }
 
 impl ReceiveWindow {
@@ -68,7 +74,13 @@ impl ReceiveWindow {
             trickle: None,
             period_start: now,
             period_bytes: 0,
+            sharing: 1,
         }
+    }
+
+    /// Notes that this link is one of `links` that carry bulk now.
+    pub(super) fn share_floor(&mut self, links: usize) {
+        self.sharing = self.sharing.max(links as u64).min(MAX_SHARING);
     }
 
     /// When [`update`](Self::update) must be called even if nothing is read.
@@ -109,7 +121,8 @@ impl ReceiveWindow {
         let period = now.saturating_duration_since(self.period_start);
         if period >= rtt.max(MIN_PERIOD) {
             let measured = self.period_bytes as f64 * ROUND_TRIPS * rtt.div_duration_f64(period);
-            self.needed = FLOOR.max(measured as u64).max(self.needed / 8 * 7);
+            let floor = FLOOR / std::mem::replace(&mut self.sharing, 1);
+            self.needed = floor.max(measured as u64).max(self.needed / 8 * 7);
             (self.period_start, self.period_bytes) = (now, 0);
         }
     }
@@ -136,6 +149,11 @@ mod tests {
 
     /// The size after a second at 100 MB/s.
     fn size_at(rtt: Duration) -> u64 {
+        shared_size_at(rtt, |_| 1)
+    }
+
+    /// The same, with the number of busy links for each millisecond.
+    fn shared_size_at(rtt: Duration, links: impl Fn(u64) -> usize) -> u64 {
         let start = Instant::now();
         let mut window = ReceiveWindow::new(start, STREAM);
         let usage = Usage {
@@ -143,6 +161,7 @@ mod tests {
             ..Usage::default()
         };
         for ms in 1..=1000 {
+            window.share_floor(links(ms));
             window.update(start + Duration::from_millis(ms), rtt, usage);
         }
         window.size
@@ -200,6 +219,16 @@ mod tests {
         assert_eq!(size_at(Duration::from_micros(100)), FLOOR);
         assert_eq!(size_at(Duration::from_millis(20)), 8_000_000);
         assert_eq!(size_at(Duration::from_millis(200)), LIMIT);
+    }
+
+    #[test]
+    fn busy_links_share_the_floor_but_keep_what_their_paths_need() {
+        let (short, long) = (Duration::from_micros(100), Duration::from_millis(20));
+        assert_eq!(shared_size_at(short, |_| 2), FLOOR / 2);
+        assert_eq!(shared_size_at(short, |_| 8), FLOOR / 4);
+        assert_eq!(shared_size_at(long, |_| 8), size_at(long));
+        let until_980_ms = |ms| if ms < 980 { 4 } else { 1 };
+        assert_eq!(shared_size_at(short, until_980_ms), FLOOR);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use super::Engine;
 use super::sender::Stop;
 use super::state::State;
+use super::workers::OVERLAP;
 use crate::seam::{Code, LinkEnd};
 use crate::stream::Stream;
 use crate::util::panics::catch_panic;
@@ -183,9 +184,11 @@ impl Core {
         let moved = std::mem::take(&mut state.mail.bytes) as u64 + state.sender.sent - sent;
         if moved >= BULK as u64 {
             engine.watcher.note_bulk();
-            state.on_worker_until = engine
-                .workers
-                .note_bulk(std::ptr::from_ref(self).addr(), now);
+            let links = (engine.workers).note_bulk(std::ptr::from_ref(self).addr(), now);
+            state.on_worker_until = (links > 1).then(|| now + OVERLAP);
+            if let Some(window) = &mut state.window {
+                window.share_floor(links);
+            }
         } else {
             state.on_worker_until.take_if(|until| now > *until);
         }
