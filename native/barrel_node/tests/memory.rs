@@ -2,6 +2,7 @@
 
 //! A decoder allocates at most a small multiple of its input size.
 
+#[path = "node/net/mod.rs"]
 mod net;
 
 use std::alloc::{GlobalAlloc, Layout, System};

@@ -10,14 +10,12 @@
 //! The seed is fixed, unless `BARREL_SCHEDULES` gives a number of new schedules. A schedule here
 //! costs as much as [`COST`] of the other crates, so the number is divided by that.
 
-mod net;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::net::Net;
+use crate::net::replicas::{Contents, Replicas, id, name, topic};
 use barrel_node::{Config, MapConfig};
-use net::Net;
-use net::replicas::{Contents, Replicas, id, name, topic};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

@@ -2,12 +2,10 @@
 
 //! Requests to dial back.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::Net;
 use barrel_node::{Config, DialPurpose, NodeId};
-use net::Net;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,15 +3,13 @@
 //! A peer that sends invalid data is reported, is banned if it continues, and does not harm the
 //! other nodes.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::attack::Attack;
+use crate::net::frames::{self, Claim, DIRECTORY, Delta, REGISTRY, Record};
+use crate::net::{frames::LEFT, frames::UNREACHABLE, key_of};
 use barrel_node::{CloseReason, Config, Event, NodeId, Violation};
 use barrel_ormap::Registry;
-use net::attack::Attack;
-use net::frames::{self, Claim, DIRECTORY, Delta, REGISTRY, Record};
-use net::{frames::LEFT, frames::UNREACHABLE, key_of};
 
 /// The highest sequence number.
 const MAX_SEQ: u64 = 1 << 62;

@@ -3,13 +3,11 @@
 //! Arbitrary inputs in any order cause no panic, violate no invariant and exceed no limit, and
 //! node-up and node-down events alternate.
 
-mod node;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::node::{TestNode, claim};
 use barrel_members::{Claim, Config, Event, Members, Message, Output, RecordSummary, Status};
-use node::{TestNode, claim};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 

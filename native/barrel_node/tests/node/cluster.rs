@@ -2,17 +2,15 @@
 
 //! Small clusters of complete nodes: membership, services, broadcasts and maps.
 
-mod net;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::net::{Net, ToyKeys, key_of};
 use barrel_node::{
     Config, Contact, Event, KeyTrust, Keys, NodeId, PublicKey, RecordClaims, Signature, Topic,
 };
 use bytes::Bytes;
-use net::{Net, ToyKeys, key_of};
 
 fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)
@@ -475,7 +473,7 @@ fn a_map_value_reaches_all_replicas_and_no_other_node() {
 fn a_contact_that_does_not_answer_is_reported_and_dialled_again() {
     let mut net = Net::default();
     let alone = net.start(1, Config::default());
-    let missing = net::id_of(&net::key_of(2));
+    let missing = crate::net::id_of(&crate::net::key_of(2));
     net.join(alone, missing);
     let failed = |event: &Event| matches!(event, Event::JoinFailed(Contact::Seed(_)));
     assert_eq!(net.count(alone, failed), 1);
@@ -490,7 +488,7 @@ fn a_contact_that_does_not_answer_is_reported_and_dialled_again() {
 #[test]
 fn clusters_that_began_apart_become_one() {
     let mut net = Net::default();
-    let contacts = [1, 4].map(|number| net::id_of(&net::key_of(number)));
+    let contacts = [1, 4].map(|number| crate::net::id_of(&crate::net::key_of(number)));
     let names = ["n1@host", "n4@host"].map(|name| Bytes::from_static(name.as_bytes()));
     let config = Config {
         configured_contacts: names.to_vec(),

@@ -6,13 +6,11 @@
 //! `BARREL_SCHEDULES=100000 cargo test --release -p barrel_members` runs many. A failure
 //! prints its schedule.
 
-mod net;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::net::{Id, Net, millis};
 use barrel_members::{Claim, Config, Status};
-use net::{Id, Net, millis};
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Cases, TestRunner};
 

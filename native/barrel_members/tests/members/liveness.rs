@@ -2,12 +2,10 @@
 
 //! Suspicion, refutation and probing.
 
-mod node;
-
+use crate::node::{TestNode, claim, direct_claim, events, millis, secs};
 use barrel_members::{
     Claim, ClaimOutcome, DownReason, Event, MAX_REFUTATION_SEQ, Message, Output, Status, Violation,
 };
-use node::{TestNode, claim, direct_claim, events, millis, secs};
 
 fn request(to: u32, member: u32) -> Output<u32> {
     let msg = Message::ProbeRequest { member };

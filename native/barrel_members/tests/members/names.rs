@@ -2,10 +2,8 @@
 
 //! Conflicts between two keys with the same name.
 
-mod node;
-
+use crate::node::{TestNode, claim, direct_claim, events, secs, summary};
 use barrel_members::{Claim, Event, Output, RecordError, RecordSummary, Status};
-use node::{TestNode, claim, direct_claim, events, secs, summary};
 
 /// The name of member 1 is claimed by node 9, whose incarnation is 5.
 fn contested(members: u32) -> TestNode {

@@ -3,16 +3,14 @@
 //! The overlay is connected, random and symmetric, also after failures.
 //!
 //! These tests use up to 1,000 nodes. For 10,000, run
-//! `cargo test --release -p barrel_hyparview --test overlay -- --ignored`. For all metrics, run
+//! `cargo test --release -p barrel_hyparview overlay:: -- --ignored`. For all metrics, run
 //! `bash tools/sim.sh --scenario overlay --nodes 10000 --bare`.
-
-mod net;
 
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use crate::net::Net;
 use barrel_hyparview::Config;
-use net::Net;
 
 /// The interval between two joins.
 const JOIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,10 +3,8 @@
 //! Redundancy and latency of the tree in simulated networks of up to 1,000 nodes with five
 //! neighbours each.
 
-mod network;
-
+use crate::network::{Latency, Loss, Network, Report, Summary, ms};
 use barrel_plumtree::Config;
-use network::{Latency, Loss, Network, Summary, ms};
 
 fn network(latency: Latency, seed: u64) -> Network {
     Network::random(1000, latency, &Config::default(), seed)
@@ -26,7 +24,7 @@ fn send(network: &mut Network, count: usize, origin: Option<usize>) -> Summary {
         network.run();
     }
     let reports = &network.reports[first..];
-    assert!(reports.iter().all(network::Report::is_complete));
+    assert!(reports.iter().all(Report::is_complete));
     Summary::of(reports)
 }
 
@@ -95,7 +93,7 @@ fn concurrent_broadcasts_keep_the_tree() {
     }
     network.run();
     let reports = &network.reports[first..];
-    assert!(reports.iter().all(network::Report::is_complete));
+    assert!(reports.iter().all(Report::is_complete));
     assert_is_a_tree(Summary::of(reports));
 }
 
@@ -157,7 +155,7 @@ fn sync_does_not_cut_the_tree() {
         fetched > 30,
         "{fetched} synced messages are too few for this test"
     );
-    assert!(reports.iter().all(network::Report::is_complete));
+    assert!(reports.iter().all(Report::is_complete));
     let summary = Summary::of(reports);
     assert_is_a_tree(summary);
     assert!(summary.worst_ms <= 700.0, "{summary}");

@@ -2,14 +2,12 @@
 
 //! Maps whose records are unreadable when they are opened, and readable later.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::Net;
 use barrel_node::{Config, NodeId, Table, Topic, Write};
 use barrel_ormap::map;
 use bytes::Bytes;
-use net::Net;
 
 type Rows = Vec<(Bytes, Bytes)>;
 

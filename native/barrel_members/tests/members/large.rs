@@ -2,13 +2,11 @@
 
 //! Detection times and false positives in a simulated cluster of 1,000 members.
 
-mod net;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::net::{Id, Net, millis};
 use barrel_members::{Config, DownReason};
-use net::{Id, Net, millis};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 

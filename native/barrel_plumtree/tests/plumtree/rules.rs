@@ -5,16 +5,14 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may fail")]
 
-mod network;
-
 use std::time::Duration;
 
+use crate::network::{Latency, Network, Summary, ms};
 use barrel_plumtree::{
     CacheConfig, Config, DeliveryOutcome, Event, IdCache, Message, Misbehaved, Output, Plumtree,
     Seen,
 };
 use bytes::Bytes;
-use network::{Latency, Network, Summary, ms};
 
 type Out = Output<char, u32>;
 

@@ -2,14 +2,12 @@
 
 //! How often a node checks the signature of a record.
 
-mod net;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::net::{Net, ToyKeys, key_of};
 use barrel_node::{Config, KeyTrust, Keys, NodeId, PublicKey, RecordClaims, Signature};
-use net::{Net, ToyKeys, key_of};
 
 struct CountingKeys {
     keys: ToyKeys,

@@ -2,12 +2,10 @@
 
 //! Records, names, incarnations and departures.
 
-mod node;
-
+use crate::node::{TestNode, claim, direct_claim, events, millis, secs, summary};
 use barrel_members::{
     Claim, ClaimOutcome, Config, DownReason, Event, Output, RecordError, RecordSummary, Status,
 };
-use node::{TestNode, claim, direct_claim, events, millis, secs, summary};
 
 fn up(member: u32, incarnation: u64) -> Event<u32> {
     Event::NodeUp {

@@ -2,13 +2,11 @@
 
 //! The first exchange with a contact: when a join ends, and what the node knows by then.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::Net;
 use barrel_node::{Config, Event, NodeId};
 use bytes::Bytes;
-use net::Net;
 
 fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)

@@ -2,17 +2,15 @@
 
 //! The entries of a map when its writers join, leave and restart.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::Net;
+use crate::net::attack::Attack;
+use crate::net::frames::{self, BroadcastId, Builder, Delta};
 use barrel_node::{Config, Contact, Event, NodeId, Table, Topic, WriteError};
 use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::map;
 use bytes::Bytes;
-use net::Net;
-use net::attack::Attack;
-use net::frames::{self, BroadcastId, Builder, Delta};
 
 fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)

@@ -2,14 +2,12 @@
 
 //! Nodes that restart without their data, so that a new key claims an old name.
 
-mod net;
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::net::{Net, ToyKeys, key_of};
 use barrel_node::{Config, Event, ForgetError, KeyTrust, Keys, NodeId, PublicKey, Signature};
 use bytes::Bytes;
-use net::{Net, ToyKeys, key_of};
 
 fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)

@@ -3,15 +3,13 @@
 //! Property tests with random schedules. The seed is fixed, unless `BARREL_SCHEDULES` gives a
 //! number of new schedules to run. A failing schedule is shrunk and printed.
 
-mod network;
-
 use std::env;
 
+use crate::network::{Loss, Network, ms};
 use barrel_plumtree::{
     CacheConfig, Config, DeliveryOutcome, IdCache, Message, Misbehaved, Output, Plumtree, Seen,
 };
 use bytes::Bytes;
-use network::{Loss, Network, ms};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

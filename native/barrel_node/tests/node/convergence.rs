@@ -2,14 +2,12 @@
 
 //! Replicas of a map that were apart for longer than the horizon, and replicas that stay different.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::Net;
+use crate::net::replicas::{Replicas, id, topic};
 use barrel_node::{Config, MapConfig, Table};
 use bytes::Bytes;
-use net::Net;
-use net::replicas::{Replicas, id, topic};
 
 const HORIZON: Duration = Duration::from_secs(1200);
 

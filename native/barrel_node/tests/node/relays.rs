@@ -2,15 +2,13 @@
 
 //! An honest node is not reported for forwarding another peer's invalid data.
 
-mod net;
-
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::net::attack::Attack;
+use crate::net::frames::{self, BROADCAST, BroadcastId, DIRECTORY, Delta, REGISTRY, Record};
+use crate::net::{Net, ToyKeys, key_of};
 use barrel_node::{Config, KeyTrust, Keys, NodeId, PublicKey, Signature, Topic, Violation};
-use net::attack::Attack;
-use net::frames::{self, BROADCAST, BroadcastId, DIRECTORY, Delta, REGISTRY, Record};
-use net::{Net, ToyKeys, key_of};
 
 fn seconds(n: u64) -> Duration {
     Duration::from_secs(n)

@@ -2,16 +2,14 @@
 
 //! A peer that sends too much, requests too much, or does not read.
 
-mod net;
-
 use std::time::Duration;
 
-use barrel_node::{BroadcastError, CloseReason, Config, Event, NodeId, Violation};
-use bytes::Bytes;
-use net::attack::Attack;
-use net::frames::{
+use crate::net::attack::Attack;
+use crate::net::frames::{
     self, BROADCAST, BroadcastId, Claim, DIRECTORY, LEFT, REGISTRY, Record, SUSPECT, UNREACHABLE,
 };
+use barrel_node::{BroadcastError, CloseReason, Config, Event, NodeId, Violation};
+use bytes::Bytes;
 
 fn millis(n: u64) -> Duration {
     Duration::from_millis(n)
@@ -288,7 +286,7 @@ fn neighbours_that_do_not_read_block_broadcasts_only_briefly() {
         attack.net.inject(
             other,
             first,
-            frames::greeting(&Record::of(net::key_of(number), "deaf@host").bytes()),
+            frames::greeting(&Record::of(crate::net::key_of(number), "deaf@host").bytes()),
         );
         attack.net.inject(other, first, frames::join(&[]));
         attack.net.inject(other, first, frames::graft_link());

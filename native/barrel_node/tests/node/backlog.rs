@@ -2,14 +2,12 @@
 
 //! A peer stops reading for a while, and more is written than its send queue holds.
 
-mod net;
-
 use std::time::Duration;
 
+use crate::net::Net;
 use barrel_node::{Config, Event, NodeId, Topic};
 use barrel_ormap::map;
 use bytes::Bytes;
-use net::Net;
 
 const SECOND: Duration = Duration::from_secs(1);
 

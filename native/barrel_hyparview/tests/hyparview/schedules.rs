@@ -6,13 +6,11 @@
 //! `BARREL_SCHEDULES` sets the number of schedules (default 2,000) and `BARREL_SEED` their seed. A
 //! failing schedule is shrunk and printed.
 
-mod world;
-
 use proptest::prelude::*;
 use proptest::test_runner::{Config as Runs, RngAlgorithm, TestError, TestRng, TestRunner};
 
+use crate::world::{Step, World};
 use barrel_hyparview::{AntiHub, Config, EvictionCap, Switch};
-use world::{Step, World};
 
 fn number(name: &str, default: u32) -> u32 {
     let value = std::env::var(name).ok();

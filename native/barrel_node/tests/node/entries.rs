@@ -2,14 +2,12 @@
 
 //! Internal entries and internal broadcasts in small clusters of complete nodes.
 
-mod net;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::net::Net;
 use barrel_node::{BroadcastError, Config, Event, NodeId, WriteError};
 use bytes::Bytes;
-use net::Net;
 
 const KEY: &[u8] = b"\0\x01key";
 

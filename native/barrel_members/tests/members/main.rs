@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Tests of the member directory. They are one program, so that their helpers are compiled once.
+
+mod directory;
+mod hostile;
+mod large;
+mod liveness;
+mod names;
+mod net;
+mod node;
+mod schedules;

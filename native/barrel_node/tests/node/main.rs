@@ -1,0 +1,19 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Tests of whole gossip nodes. They are one program, so that their helpers are compiled once.
+
+mod backlog;
+mod cluster;
+mod convergence;
+mod dial_back;
+mod entries;
+mod exchange;
+mod floods;
+mod hostile;
+mod maps;
+mod names;
+mod net;
+mod relays;
+mod schedules;
+mod signatures;
+mod unread;
