@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint test prove sim bench cluster fuzz soak demo conformance compat foreign otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint check test prove sim bench cluster fuzz soak demo conformance compat foreign otp otp27 otp29 docker-test package clean
 
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
@@ -17,10 +17,13 @@ build: ## compile Rust and Erlang, and make the command-line tool
 	@escript tools/cli.escript _build/default/lib/barrel_p2p/ebin _build/default/bin/barrel_p2p
 
 lint: ## rustfmt, clippy, rustdoc, compiler warnings, xref, dialyzer, edoc, sh -n
-	@sh tools/lint.sh
+	@sh tools/quick.sh sh tools/lint.sh
+
+check: setup toolchain ## after a small change: lint, unit tests and one real cluster
+	@sh tools/quick.sh bash tools/test_all.sh check
 
 test: setup toolchain ## everything: setup, toolchain, lint, cargo, eunit, ct
-	@bash tools/test_all.sh
+	@sh tools/quick.sh bash tools/test_all.sh
 
 prove: setup toolchain build ## the long runs: order, races, restarts, growth, fuzzing
 	@bash tools/prove.sh
@@ -52,11 +55,14 @@ compat: setup toolchain build ## each released version beside this one: its data
 foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tutorials, and the live page in Chromium
 	@bash tools/foreign.sh
 
-otp27: setup toolchain build ## eunit and ct on OTP 27 (needs root)
-	@bash tools/otp_root.sh 27
+otp: setup toolchain ## OTP=28: eunit and ct on that release, from OTP_DIR or else from conda-forge
+	@bash tools/otp_root.sh $(OTP)
 
-otp29: setup toolchain build ## eunit and ct on OTP 29 (needs root)
-	@bash tools/otp_root.sh 29
+otp27: ## the same as OTP=27
+	@$(MAKE) --no-print-directory otp OTP=27
+
+otp29: ## the same as OTP=29
+	@$(MAKE) --no-print-directory otp OTP=29
 
 docker-test: ## five nodes in containers: formation, authentication, partition
 	@bash docker/scripts/all.sh

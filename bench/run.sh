@@ -13,7 +13,7 @@
 # Options, each with its environment variable:
 #   --quick            QUICK=1        fewer and shorter measurements
 #   --rounds N         ROUNDS=N       measurements of each kind and carrier
-#   --otp 27|29                       in the root that tools/otp_root.sh makes (needs root)
+#   --otp 27|28|29                    on the OTP that tools/otp_root.sh finds or installs
 #   --otp-erl PATH     ERL=PATH       the erl of another OTP
 #   --carriers A,B     CARRIERS=A,B   some of barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll
@@ -102,25 +102,11 @@ if [ -z "$commit" ]; then
     [ -z "$(git -C "$root" status --porcelain -uno 2>/dev/null)" ] || commit=$commit+
 fi
 
-# For another OTP, run this script again in that root's copy of the checkout, with the
-# programs that were built here.
+# For another OTP, compile with it and run this script again.
 if [ -n "$otp" ]; then
-    inside=$(bash "$root/tools/otp_root.sh" "$otp" --root | tail -n 1)
-    programs=$inside/tmp/barrel_p2p_bench
-    mkdir -p "$programs"
-    for program in "$bare" "$impair"; do
-        [ -z "$program" ] || cp "$program" "$programs/"
-    done
-    there() { if [ -n "$1" ]; then echo "/tmp/barrel_p2p_bench/$(basename -- "$1")"; else echo none; fi; }
-    status=0
-    bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" VM_FLAGS="$flags" \
-        CARRIERS="$carriers" NAME="$name" OUT=/tmp/barrel_p2p_bench/out BARREL_P2P_COMMIT="$commit" \
-        BARREL_P2P_BARE="$(there "$bare")" BARREL_P2P_IMPAIR="$(there "$impair")" \
-        sh -c 'rebar3 compile && bash bench/run.sh' || status=$?
-    if [ "$status" -eq 0 ]; then cp "$programs/out"/* "$out/"; fi
-    rm -rf "$programs"
-    [ "$status" -ne 0 ] || echo "and copied to $out"
-    exit "$status"
+    exec bash "$root/tools/otp_root.sh" "$otp" env QUICK="$quick" ROUNDS="$rounds" ONLY="$only" VM_FLAGS="$flags" \
+        CARRIERS="$carriers" NAME="$name" OUT="$out" BARREL_P2P_BARE="${bare:-none}" BARREL_P2P_IMPAIR="${impair:-none}" \
+        sh -c 'rebar3 compile && bash bench/run.sh'
 fi
 
 begin_erlang bench "$erl"

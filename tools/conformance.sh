@@ -80,7 +80,8 @@ fetch() {
 
 if [ -n "${BARREL_P2P_OTP_SOURCE:-}" ]; then
     source=$BARREL_P2P_OTP_SOURCE
-elif command -v apt-get >/dev/null 2>&1 && installed=$(dpkg-query -W -f '${source:Version}' erlang-base 2>/dev/null); then
+elif [ "$(erl -noinput -eval 'io:put_chars(code:root_dir()), halt().')" = /usr/lib/erlang ] &&
+    command -v apt-get >/dev/null 2>&1 && installed=$(dpkg-query -W -f '${source:Version}' erlang-base 2>/dev/null); then
     source=$cache/otp_source/${installed#*:}
     if [ ! -f "$source/.complete" ]; then fetch "$installed" "$source"; fi
 else

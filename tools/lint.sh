@@ -46,16 +46,22 @@ edoc() {
     [ $code -eq 0 ] && ! echo "$output" | grep -Eq 'error:|warning:'
 }
 
-# The example applications, against the library and the PLT of the steps before. Their own rebar3 would build both again.
+build=${REBAR_BASE_DIR:-_build}
+
+# The example applications. Their own rebar3 would build the library again.
 examples() {
-    build=${REBAR_BASE_DIR:-_build}
     rm -rf "$build/examples"
     mkdir -p "$build/examples/src" "$build/examples/test"
+    erlc -Werror +debug_info +warn_missing_spec -o "$build/examples/src" examples/chat/src/*.erl examples/quickstart/src/*.erl &&
+        erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl
+}
+
+# One analysis of the library and the examples, with the warnings of rebar.config. rebar3 only updates the PLT.
+types() {
     otp=$(erl -noinput -eval '
         {ok, Version} = file:read_file(filename:join([code:root_dir(), "releases", erlang:system_info(otp_release), "OTP_VERSION"])),
         io:put_chars(string:trim(Version)), halt().')
-    erlc -Werror +debug_info +warn_missing_spec -o "$build/examples/src" examples/chat/src/*.erl examples/quickstart/src/*.erl &&
-        erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl &&
+    rebar3 dialyzer --succ-typings=false &&
         dialyzer --quiet --no_check_plt --plt "_build/plt/barrel_p2p_${otp}_plt" -Wunmatched_returns -Werror_handling -Wunknown \
             "$build/examples/src" "$build/default/lib/barrel_p2p/ebin"
 }
@@ -93,8 +99,8 @@ fi
 if [ "$part" != rust ]; then
     step "erlang warnings" rebar3 as lint compile
     step "xref" rebar3 xref
-    step "dialyzer" rebar3 dialyzer
     step "examples" examples
+    step "dialyzer" types
     step "edoc" edoc
     step "shell scripts" shell_scripts
 fi

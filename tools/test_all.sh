@@ -1,8 +1,13 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# The whole test run: lint, cargo, the simulator, the C stub, EUnit, Common Test. Continues
-# after a failure, repeats the failures at the end (so that a truncated log still shows them),
+# The test runs of the Makefile, which starts them through tools/quick.sh:
+#
+#   bash tools/test_all.sh          lint, cargo, the simulator, the C stub, EUnit, Common Test
+#   bash tools/test_all.sh check    lint, the unit tests of Rust and Erlang, one suite
+#   bash tools/test_all.sh erlang   EUnit and Common Test
+#
+# Continues after a failure, repeats the failures at the end (so that a truncated log still shows them),
 # prints a table, and as its last line
 #
 #   N passed, N failed[, N skipped]
@@ -14,24 +19,23 @@ set -u
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
 cd "$root" || exit 1
 
+target=${CARGO_TARGET_DIR:-target}
+case $target in /*) ;; *) target=$root/$target ;; esac
+library_target=${BARREL_P2P_TARGET_DIR:-$target}
+if cargo=$(sh native/build.sh --find-cargo); then PATH=$(dirname -- "$cargo"):$PATH; fi
+unset BARREL_P2P_NIF
+
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-passed=0
-failed=0
-skipped=0
-rows=()
-failure_reports=()
-unset BARREL_P2P_NIF
+touch "$work/rows" "$work/failures"
+niceness=0
 
 # row NAME PASSED FAILED SKIPPED EXIT_CODE SECONDS
 row() {
     local bad=$3
     if [ "$5" -ne 0 ] && [ "$bad" -eq 0 ]; then bad=1; fi
     if [ "$2" -eq 0 ] && [ "$bad" -eq 0 ] && [ "$4" -eq 0 ]; then bad=1; fi
-    passed=$((passed + $2))
-    failed=$((failed + bad))
-    skipped=$((skipped + $4))
-    rows+=("$(printf '%-22s %6d passed %5d failed %5d skipped %6d s' "$1" "$2" "$bad" "$4" "$6")")
+    printf '%-22s %6d passed %5d failed %5d skipped %6d s\n' "$1" "$2" "$bad" "$4" "$6" >>"$work/rows"
 }
 
 # run LOG COMMAND...: the output goes to the terminal and, without colours, to LOG.
@@ -40,10 +44,30 @@ run() {
     shift
     echo
     echo "==> $*"
-    "$@" 2>&1 | tee "$log.raw"
+    nice -n $niceness "$@" 2>&1 | tee "$log.raw"
     code=${PIPESTATUS[0]}
     sed 's/\x1b\[[0-9;]*m//g' "$log.raw" >"$log"
     return "$code"
+}
+
+# beside NAME NICENESS FUNCTION...: runs the function in the background, until `finish NAME'.
+beside() {
+    local name=$1 niceness=$2
+    shift 2
+    {
+        # Ctrl-C must end it, too.
+        trap - INT
+        "$@"
+        touch "$work/$name.ended"
+    } >"$work/$name.output" 2>&1 &
+    echo $! >"$work/$name.pid"
+}
+
+# finish NAME: waits for that function and prints its output.
+finish() {
+    wait "$(cat "$work/$1.pid")"
+    cat "$work/$1.output"
+    [ -f "$work/$1.ended" ] || row "$1, not finished" 0 1 0 1 0
 }
 
 # sum LOG REGEX: adds up what the one group of REGEX matches.
@@ -67,42 +91,28 @@ save_failures() {
             if (all > 40) print "    and " all - 40 " more"
         }' "$2")
     if [ -z "$output" ]; then output=$(tail -n 20 "$2" | cut -c 1-200 | sed 's/^/    /'); fi
-    failure_reports+=("$1:"$'\n'"$output")
+    printf '\n==> failed in %s:\n%s\n' "$1" "$output" >>"$work/failures"
 }
 
 # lint PART: `rust' or `erlang'.
 lint() {
-    local from=$SECONDS code
-    : >"$work/lint.$1.rows"
-    run "$work/lint.$1" sh tools/lint.sh "$work/lint.$1.rows" "$1"
+    local from=$SECONDS code log=$work/lint.$1
+    : >"$log.steps"
+    run "$log" sh tools/lint.sh "$log.steps" "$1"
     code=$?
-    echo "$code $((SECONDS - from))" >"$work/lint.$1.end"
+    [ $code -eq 0 ] || save_failures "lint of $1" "$log" '^==> lint: .* FAILED$' '^==> lint: '
+    row "lint of $1" "$(grep -c '^passed' "$log.steps")" "$(grep -c '^failed' "$log.steps")" 0 $code $((SECONDS - from))
 }
 
-# Counts the steps of both parts. A part that did not finish is a failure.
-lint_row() {
-    local part code took worst=0 longest=0
-    for part in rust erlang; do
-        read -r code took <"$work/lint.$part.end" || code=1 took=0
-        [ "$code" -eq 0 ] || save_failures "lint of $part" "$work/lint.$part" '^==> lint: .* FAILED$' '^==> lint: '
-        [ "$code" -eq 0 ] || worst=1
-        longest=$((took > longest ? took : longest))
-    done
-    cat "$work"/lint.*.rows >"$work/lint.rows"
-    row lint "$(grep -c '^passed' "$work/lint.rows")" "$(grep -c '^failed' "$work/lint.rows")" 0 $worst $longest
-}
-
+# cargo_tests TARGETS...
 cargo_tests() {
-    local from=$SECONDS code cargo log=$work/cargo
+    local from=$SECONDS code log=$work/cargo
     local names='^ +(FAIL|TIMEOUT|SIG[A-Z]+|ABORT|LEAK-FAIL) \\[|^test .* FAILED$|^ *thread .* panicked at '
     local rest='^ *$|^ *std(out|err) |^ *stack backtrace:|^ *note: '
-    if ! cargo=$(sh native/build.sh --find-cargo); then
-        row cargo 0 1 0 1 0
-        return
-    fi
-    PATH=$(dirname -- "$cargo"):$PATH
+    # The tests with sockets wait for half of their time.
+    local threads=$((2 * $(getconf _NPROCESSORS_ONLN)))
     if cargo nextest --version >/dev/null 2>&1; then
-        run "$log" cargo nextest run --workspace --all-features --locked --no-fail-fast
+        run "$log" cargo nextest run --workspace --all-features --locked --no-fail-fast --test-threads $threads "$@"
         code=$?
         [ $code -eq 0 ] || save_failures "cargo nextest" "$log" "$names" "$rest"
         row "cargo nextest" \
@@ -110,7 +120,7 @@ cargo_tests() {
             "$(($(sum "$log" '^ *Summary .* ([0-9]+) failed.*') + $(sum "$log" '^ *Summary .* ([0-9]+) timed out.*')))" \
             "$(sum "$log" '^ *Summary .* ([0-9]+) skipped.*')" $code $((SECONDS - from))
     else
-        run "$log" cargo test --workspace --all-features --locked --no-fail-fast
+        run "$log" cargo test --workspace --all-features --locked --no-fail-fast "$@" -- --test-threads $threads
         code=$?
         [ $code -eq 0 ] || save_failures "cargo test" "$log" "$names" "$rest"
         row "cargo test" \
@@ -122,23 +132,44 @@ cargo_tests() {
 
 # build NAME COMMAND...: counts one.
 build() {
-    local from=$SECONDS name=$1
+    local from=$SECONDS name=$1 log=$work/build.$1
     shift
-    if run "$work/build" "$@"; then
+    if run "$log" "$@"; then
         row "$name" 1 0 0 0 $((SECONDS - from))
     else
-        save_failures "$name" "$work/build" '[Ee]rror(\\[E[0-9]+\\])?:|===> Compiling .* failed' '^ *$'
+        save_failures "$name" "$log" '[Ee]rror(\\[E[0-9]+\\])?:|===> Compiling .* failed' '^ *$'
         row "$name" 0 1 0 1 $((SECONDS - from))
     fi
 }
 
-# build_ahead PACKAGE...: programs that later parts need. Those parts report a failure.
-build_ahead() {
-    local cargo package
-    cargo=$(sh native/build.sh --find-cargo) || return 0
-    for package in "$@"; do
-        PATH=$(dirname -- "$cargo"):$PATH nice "$cargo" build --quiet --release --locked --package "$package"
-    done
+# The programs that suites need. A suite that ran cargo itself would wait for the builds in the background.
+# Each command selects the features of dependencies that the library or the Rust tests have, and shares their build.
+build_programs() {
+    local release=(cargo build --release --locked --target-dir "$library_target")
+    build "simulator's program" "${release[@]}" --package barrel_nif --package barrel_sim
+    build "impairment tool" "${release[@]}" --package barrel_impair
+    build "faults and attacker" cargo build --workspace --all-features --locked --lib --example attack
+    # ct/support/user_build.erl compiles the library again, with the same dependencies.
+    if [ ! -d target/packaging ] && [ "$library_target" != "$target" ]; then
+        mkdir -p target && cp -Rp "$library_target" target/packaging
+    fi
+}
+
+use_programs() {
+    finish programs
+    export BARREL_P2P_SIM=$library_target/release/barrel_sim BARREL_P2P_IMPAIR=$library_target/release/barrel_impair
+    export BARREL_P2P_NIF_FAULTS=$target/debug/libbarrel_p2p_nif.so BARREL_P2P_ATTACKER=$target/debug/examples/attack
+}
+
+# prepare_rust TARGETS...: the commands share a lock of cargo, so they run in turn. cargo_tests reports a failed build.
+prepare_rust() {
+    run "$work/cargo.build" cargo test --workspace --all-features --locked --quiet --no-run "$@"
+    lint rust
+}
+
+lint_erlang() {
+    # The library is built. With a low priority, cargo would hold its lock for long.
+    BARREL_P2P_PREBUILT=$root/priv/barrel_p2p_nif.so lint erlang
 }
 
 eunit() {
@@ -153,38 +184,11 @@ eunit() {
     row eunit $((all - bad - ignored)) $((bad + cancelled)) "$ignored" $code $((SECONDS - from))
 }
 
-# Common Test waits most of the time, so it runs in five parts side by side, four of them in build
-# directories of their own. Their suites are named here; all others are the first part.
-beside_ct=(
-    " carrier clusters deaths disks map_files maps ports races replica services "
-    " boot cli identity membership metrics on_demand packaging relay replacement rotate streams "
-    " controller dns_contacts epmd lan lifecycle mesh nat native_build netns path routers "
-    " coordination examples frozen groups liveness name_conflicts newcomers restricted security weather "
-)
-
+# ct SUITE...: all without a name.
 ct() {
-    local from=$SECONDS code=0 name file part log=$work/ct suites=() first="" running=()
-    for file in ct/*/*_SUITE.erl; do
-        name=$(basename "$file" _SUITE.erl)
-        for part in "${!beside_ct[@]}"; do
-            case ${beside_ct[$part]} in
-                *" $name "*)
-                    suites[part]+=,${file%.erl}
-                    continue 2
-                    ;;
-            esac
-        done
-        first+=,${file%.erl}
-    done
-    for part in "${!beside_ct[@]}"; do
-        REBAR_BASE_DIR=$root/_build/ct$part rebar3 ct --suite "${suites[$part]#,}" >"$work/ct.$part" 2>&1 &
-        running+=($!)
-    done
-    run "$log" rebar3 ct --suite "${first#,}" || code=$?
-    for part in "${!beside_ct[@]}"; do
-        wait "${running[$part]}" || code=$?
-        sed 's/\x1b\[[0-9;]*m//g' "$work/ct.$part" | tee -a "$log"
-    done
+    local from=$SECONDS code log=$work/ct
+    run "$log" bash tools/ct.sh "$@"
+    code=$?
     # includes cases that were skipped because their setup failed
     sed -E '/: SKIPPED$/ { N; s/(\n.*\{tc_auto_skip)/ AFTER A FAILURE\1/ }' "$log" | grep -v ' ==> *$' >"$log.failures"
     [ $code -eq 0 ] || save_failures "common test" "$log.failures" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
@@ -198,39 +202,59 @@ ct() {
 # except C2, which measures time. `make sim' runs that and the large clusters.
 simulator() {
     local from=$SECONDS code bad log=$work/sim
-    run "$log" bash tools/sim.sh --table --reduced --seeds 1 --rows H1,H7,H12,H13,H14,P1,P6,P7,C3,M1,M2,D1
+    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H1,H7,H12,H13,H14,P1,P6,P7,C3,M1,M2,D1
     code=$?
     bad=$(sum "$log" '^[0-9]+ figures, ([0-9]+) fail.*')
     [ $code -eq 0 ] || save_failures simulator "$log" 'FAIL|fails; again: |panicked at' '^'
     row simulator $(($(sum "$log" '^([0-9]+) figures, .*') - bad)) "$bad" 0 $code $((SECONDS - from))
 }
 
-# Linking the library and dialyzer use one processor each, and many tests wait.
-lint rust >"$work/beside" 2>&1 &
-beside=$!
-build "native library" rebar3 compile
-wait $beside
-{
-    lint erlang
-    build_ahead barrel_sim barrel_impair
-} >>"$work/beside" 2>&1 &
-beside=$!
-cargo_tests
-simulator
-wait $beside
-cat "$work/beside"
-lint_row
-build "C stub" rebar3 as stub compile
-eunit
-ct
+# Tests with real nodes wait much and depend on timing, so they run in the foreground. The parts that only compute take
+# the rest of the processors, with the lowest priority.
+case ${1:-all} in
+    all)
+        build "native library" rebar3 compile
+        beside programs 10 build_programs
+        beside erlang 19 lint_erlang
+        eunit
+        build "C stub" rebar3 as stub compile
+        use_programs
+        beside rust 19 prepare_rust
+        ct
+        finish rust
+        beside simulator 19 simulator
+        cargo_tests
+        finish simulator
+        finish erlang
+        ;;
+    check)
+        beside rust 19 prepare_rust --lib --bins
+        build "native library" rebar3 compile
+        beside erlang 19 lint_erlang
+        eunit
+        ct services
+        finish rust
+        cargo_tests --lib --bins
+        finish erlang
+        ;;
+    erlang)
+        build "native library" rebar3 compile
+        beside programs 10 build_programs
+        eunit
+        use_programs
+        ct
+        ;;
+    *)
+        echo "usage: $0 [check | erlang]" >&2
+        exit 2
+        ;;
+esac
 
-for report in ${failure_reports[@]+"${failure_reports[@]}"}; do
-    printf '\n==> failed in %s\n' "$report"
-done
+cat "$work/failures"
 echo
-printf '%s\n' "${rows[@]}"
-echo
-line="$passed passed, $failed failed"
-if [ "$skipped" -gt 0 ]; then line="$line, $skipped skipped"; fi
-echo "$line"
-[ "$failed" -eq 0 ]
+awk '
+    { print; passed += $(NF - 7); failed += $(NF - 5); skipped += $(NF - 3) }
+    END {
+        printf "\n%d passed, %d failed%s\n", passed, failed, skipped ? ", " skipped " skipped" : ""
+        exit failed > 0
+    }' "$work/rows"

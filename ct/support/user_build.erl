@@ -4,7 +4,8 @@
 %%% @doc Builds the library as a user does: from a package, in another directory, without the variables of the test run.
 %%%
 %%% All builds share the cargo directory `target/packaging'. It is separate from that of the checkout, because cargo
-%%% distinguishes workspaces of the same name only by time stamps. The builds are not optimised.
+%%% distinguishes workspaces of the same name only by time stamps. Only dependencies are optimised, so that
+%%% `make test' can start the directory as a copy of its own build.
 %%%
 %%% Runs in the process of the test case.
 -module(user_build).
@@ -85,9 +86,10 @@ unpack_package_with_library(Config) ->
 
 %% Returns the exit status and the output, and logs both.
 command(Config, Dir, Command, Environment) ->
+    Crates = filelib:wildcard("barrel_*", filename:join(?config(root, Config), "native")),
+    text(?config(dir, Config), ".cargo/config.toml", [["profile.release.package.", Crate, ".opt-level = 0\n"] || Crate <- Crates]),
     Target = [
         {"BARREL_P2P_TARGET_DIR", filename:join(?config(root, Config), "target/packaging")},
-        {"CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"},
         {"CARGO_PROFILE_RELEASE_LTO", "off"},
         {"CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"}
     ],
