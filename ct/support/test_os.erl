@@ -179,7 +179,7 @@ source_root() ->
     Root.
 
 search_up(Dir) ->
-    case {filelib:is_regular(filename:join([Dir, "tools", "otp_root.sh"])), filename:dirname(Dir)} of
+    case {filelib:is_regular(filename:join([Dir, "native", "build.sh"])), filename:dirname(Dir)} of
         {true, _} -> [Dir];
         {false, Dir} -> [];
         {false, Parent} -> search_up(Parent)
