@@ -34,7 +34,7 @@ case "$seed" in
 esac
 
 begin_erlang soak "${ERL:-erl}"
-compile_erl "$root"/ct/soak/*.erl "$root/ct/support/growth.erl"
+compile_erl "$root"/ct/soak/*.erl "$root"/ct/support/{growth,test_os}.erl
 
 # After a failure the logs of the nodes are kept for debugging.
 keep_logs() {

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     a_drained_node_finishes_its_work_and_gets_no_more/1,
@@ -38,12 +38,6 @@ all() ->
         a_node_is_not_ready_while_its_contact_refuses,
         the_http_page_reports_readiness
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases

@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 -include("barrel_p2p.hrl").
 
--export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0, init_per_suite/1, end_per_suite/1]).
 -export([
     a_panic_while_reading_closes_the_channel_and_is_reported/1,
     a_panic_while_writing_closes_the_channel_and_is_reported/1,
@@ -48,12 +48,6 @@ init_per_suite(Config) ->
 
 end_per_suite(_Config) ->
     ok.
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 a_panic_while_reading_closes_the_channel_and_is_reported(Config) ->
     assert_panic_is_contained("panic_read", Config).

@@ -12,7 +12,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     senders_to_a_frozen_peer_wait_and_its_channel_times_out/1,
@@ -51,12 +51,6 @@ all() ->
         a_short_freeze_loses_nothing,
         a_node_stops_though_its_peer_is_frozen
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases
@@ -297,9 +291,7 @@ in_flight(Node) ->
     ]).
 
 resident(Node) ->
-    {ok, Status} = file:read_file("/proc/" ++ cluster:os_pid(Node) ++ "/status"),
-    {match, [KiB]} = re:run(Status, "VmRSS:\\s+(\\d+) kB", [{capture, all_but_first, list}]),
-    list_to_integer(KiB) * 1024.
+    test_os:memory(cluster:os_pid(Node), "VmRSS").
 
 binaries() ->
     _ = [erlang:garbage_collect(Pid) || Pid <- processes()],

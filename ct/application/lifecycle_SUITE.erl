@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, groups/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, groups/0]).
 %% Cases
 -export([
     a_node_that_returns_and_dials_displaces_its_dead_connection/1,
@@ -65,12 +65,6 @@ all() ->
 
 groups() ->
     [{process_controller, [], [the_end_of_distribution_is_announced, messages_sent_before_a_stop_arrive]}].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Restarts

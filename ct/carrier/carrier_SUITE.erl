@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0]).
 %% Ways to start
 -export([
     two_nodes_with_the_three_flags_connect/1,
@@ -84,16 +84,6 @@ groups() ->
             unknown_names_are_not_reached
         ]}
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    catch
-        error:Reason -> {fail, Reason}
-    end.
 
 %%%===================================================================
 %%% Ways to start

@@ -9,7 +9,7 @@
 -include_lib("common_test/include/ct_event.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0]).
 -export([
     the_port_sends_raw_packets/1,
     raw_packets_are_subject_to_back_pressure/1,
@@ -31,12 +31,6 @@ all() ->
 
 suite() ->
     [{timetrap, {minutes, 2}}].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 the_port_sends_raw_packets(Config) ->
     [A, B] = pair(Config),

@@ -7,7 +7,7 @@
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
--export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0]).
 -export([
     the_controller_is_the_configured_one_and_has_metrics/1,
     a_crash_dump_that_never_ends_is_noticed/1,
@@ -59,12 +59,6 @@ groups() ->
             the_driver_refuses_wrong_arguments
         ]}
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 the_controller_is_the_configured_one_and_has_metrics(Config) ->
     [A, B] = start(Config, [a, b], #{start_app => true}),

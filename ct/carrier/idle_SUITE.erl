@@ -12,7 +12,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2, init_per_testcase/2]).
 %% Two nodes
 -export([
     an_idle_channel_is_closed_by_agreement/1,
@@ -80,25 +80,17 @@ init_per_group(Group, Config) when Group =/= more ->
 init_per_group(more, Config) ->
     Config.
 
-end_per_group(Group, Config) when Group =/= more ->
-    cluster:stop(?config(cluster, Config));
-end_per_group(more, _Config) ->
+end_per_group(_Group, _Config) ->
     ok.
 
 init_per_testcase(_Case, Config) ->
     case ?config(nodes, Config) of
         undefined ->
-            [{of_case, cluster:new(Config)} | Config];
+            Config;
         [A, B] ->
             ok = cluster:connect(A, B),
             _ = [ok = cluster:forget_events(Node) || Node <- [A, B]],
             Config
-    end.
-
-end_per_testcase(_Case, Config) ->
-    case ?config(of_case, Config) of
-        undefined -> ok;
-        Cluster -> cluster:stop(Cluster)
     end.
 
 %%%===================================================================
@@ -279,7 +271,7 @@ closes_race_with_messages_from_both_sides(Config) ->
 
 %% One node calls all others. After a while only the channel that it still uses is open.
 only_channels_in_use_stay_open(Config) ->
-    Cluster = ?config(of_case, Config),
+    Cluster = ?config(cluster, Config),
     Env = [{dist_gc_min_age_ms, 500}, {dist_gc_sweep_period_ms, 100}, {active_size, 3}, {small_cluster_size, 0}],
     [A, B | _] = Nodes = start(Cluster, [a, b, c, d, e, f], Env, []),
     Others = Nodes -- [A],
@@ -294,7 +286,7 @@ only_channels_in_use_stay_open(Config) ->
     ?assertEqual([pong || _ <- Others], [cluster:ping(A, Node) || Node <- Others]).
 
 with_connect_all_nothing_is_closed_and_global_and_pg_work(Config) ->
-    Cluster = ?config(of_case, Config),
+    Cluster = ?config(cluster, Config),
     Kernel = [{connect_all, true}, {prevent_overlapping_partitions, false}],
     [A, B, C, D] = Nodes = start(Cluster, [a, b, c, d], [{dist_gc_min_age_ms, ?OLD} | ?MANUAL_SWEEP], Kernel),
     %% one connection each is enough: global makes the rest
@@ -319,7 +311,7 @@ with_connect_all_nothing_is_closed_and_global_and_pg_work(Config) ->
     [_] = [E || #{msg := {report, #{finding := full_mesh}}} = E <- cluster:logs(A)].
 
 with_dist_auto_connect_nothing_is_closed(Config) ->
-    Cluster = ?config(of_case, Config),
+    Cluster = ?config(cluster, Config),
     Env = [{dist_gc_min_age_ms, ?OLD} | ?MANUAL_SWEEP],
     [A, B] = start(Cluster, [a, b], Env, [{dist_auto_connect, once}]),
     ok = cluster:connect(A, B),

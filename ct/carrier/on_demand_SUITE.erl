@@ -11,7 +11,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2, init_per_testcase/2]).
 %% Six members
 -export([
     every_member_is_called_by_name_from_every_other/1,
@@ -67,24 +67,16 @@ init_per_group(six, Config) ->
 init_per_group(changing, Config) ->
     Config.
 
-end_per_group(six, Config) ->
-    cluster:stop(?config(cluster, Config));
-end_per_group(changing, _Config) ->
+end_per_group(_Group, _Config) ->
     ok.
 
 init_per_testcase(_Case, Config) ->
     case ?config(nodes, Config) of
         undefined ->
-            [{of_case, cluster:new(Config)} | Config];
+            Config;
         Nodes ->
             ok = disconnect_all(Nodes),
             Config
-    end.
-
-end_per_testcase(_Case, Config) ->
-    case ?config(of_case, Config) of
-        undefined -> ok;
-        Cluster -> cluster:stop(Cluster)
     end.
 
 %%%===================================================================
@@ -212,7 +204,7 @@ the_directory_recovers_after_the_gossip_process_is_killed(Config) ->
 %%%===================================================================
 
 a_member_restarted_on_another_port_is_found(Config) ->
-    Cluster = ?config(of_case, Config),
+    Cluster = ?config(cluster, Config),
     [A, B, _C] = start_cluster(Cluster, [a, b, c], []),
     {ok, #{incarnation := First}} = cluster:call(B, barrel_p2p, member_info, [A]),
     {ok, Old} = cluster:call(B, barrel_p2p_dist, listen_port, []),
@@ -230,7 +222,7 @@ a_member_restarted_on_another_port_is_found(Config) ->
 %% One node's directory is stale: one old address is closed and the other does not answer. The node then falls back to
 %% the discovery backends.
 a_stale_address_falls_back_to_discovery(Config) ->
-    Cluster = ?config(of_case, Config),
+    Cluster = ?config(cluster, Config),
     [A, _B, C] = start_cluster(Cluster, [a, b, c], [{idle_timeout_ms, 60000}]),
     {ok, Port} = cluster:call(C, barrel_p2p_dist, listen_port, []),
     {ok, Silent} = gen_udp:open(0, [{ip, {127, 0, 0, 1}}]),
@@ -253,7 +245,7 @@ lookup(_Node, _Host) ->
 %% The impostor has the member's name, cookie and address. This node has no pin for the member, so only the key in the
 %% member record exposes the impostor.
 an_impostor_at_the_address_of_a_member_is_refused(Config) ->
-    Cluster = ?config(of_case, Config),
+    Cluster = ?config(cluster, Config),
     [A, _B] = start_cluster(Cluster, [a, b], []),
     Other = cluster:new(Config, "impostor"),
     [_, Host] = string:split(atom_to_list(A), "@"),
@@ -271,8 +263,7 @@ an_impostor_at_the_address_of_a_member_is_refused(Config) ->
     ?assertMatch({match, _}, re:run(maps:get(<<"cause">>, Fields), "store_key")),
     %% the impostor's key was not pinned
     {error, not_found} = cluster:call(A, barrel_p2p_dist_keys, lookup_key, [Victim]),
-    ok = cluster:call(A, barrel_p2p_directory, delete, [Victim]),
-    cluster:stop(Other).
+    ok = cluster:call(A, barrel_p2p_directory, delete, [Victim]).
 
 %%%===================================================================
 %%% On the nodes

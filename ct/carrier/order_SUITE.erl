@@ -68,8 +68,7 @@ init_per_group(impaired, Config) ->
             {skip, Why};
         false ->
             {Cluster, {A, B} = Nodes} = pair(Config),
-            %% This process exits before the first case, so the node's `peer' process owns the path.
-            Path = impaired:between(A, B, #{owner => cluster:peer(A), settings => settings()}),
+            Path = impaired:between(A, B, #{owner => ?config(owner, Config), settings => settings()}),
             ok = cluster:connect(A, B),
             [{cluster, Cluster}, {nodes, Nodes}, {path, Path}, {rounds, prove:rounds(300, 10000)} | Config]
     end.
@@ -89,8 +88,7 @@ end_per_group(_Group, Config) ->
     case ?config(path, Config) of
         undefined -> ok;
         Path -> ok = impaired:stop(Path)
-    end,
-    cluster:stop(?config(cluster, Config)).
+    end.
 
 %%%===================================================================
 %%% Cases

@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0]).
 %% Order and pressure
 -export([
     order_is_kept_over_pid_name_and_alias/1,
@@ -55,16 +55,6 @@ groups() ->
             last_messages_arrive_before_the_end
         ]}
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    catch
-        error:Reason -> {fail, Reason}
-    end.
 
 %%%===================================================================
 %%% Order and pressure

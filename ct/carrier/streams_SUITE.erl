@@ -70,8 +70,8 @@ init_per_group(pair, Config) ->
     [A, B] = cluster:parallel([fun() -> cluster:start(Cluster, Name, #{start_app => true}) end || Name <- [a, b]]),
     [{cluster, Cluster}, {nodes, {A, B}} | Config].
 
-end_per_group(pair, Config) ->
-    cluster:stop(?config(cluster, Config)).
+end_per_group(_Group, _Config) ->
+    ok.
 
 %%%===================================================================
 %%% Cases

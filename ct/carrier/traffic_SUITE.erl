@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, groups/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0]).
 %% Messages
 -export([
     binaries_of_every_size_arrive_whole/1,
@@ -78,16 +78,6 @@ groups() ->
             global_and_pg_agree_in_a_full_mesh
         ]}
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    catch
-        error:Reason -> {fail, Reason}
-    end.
 
 %%%===================================================================
 %%% Messages

@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2]).
 %% Cases
 -export([
     a_receiver_with_a_blocked_scheduler_loses_nothing/1,
@@ -45,14 +45,7 @@ init_per_testcase(_Case, Config) ->
     Seed = list_to_integer(os:getenv("BARREL_P2P_SEED", integer_to_list(rand:uniform(1 bsl 32)))),
     ct:pal("BARREL_P2P_SEED=~b", [Seed]),
     _ = rand:seed(exsss, Seed),
-    [{cluster, cluster:new(Config)}, {seed, Seed} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    catch
-        error:Reason -> {fail, Reason}
-    end.
+    [{seed, Seed} | Config].
 
 %%%===================================================================
 %%% Cases

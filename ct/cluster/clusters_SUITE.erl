@@ -57,20 +57,10 @@ groups() ->
     ].
 
 init_per_group(twelve, Config) ->
-    %% the cluster needs an owner, because this process exits before the first case
-    Owner = spawn(fun() ->
-        receive
-            stop -> ok
-        end
-    end),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(?NODES, #{
-        owner => Owner, dir => filename:join(?config(priv_dir, Config), "twelve"), env => env()
-    }),
-    [{cluster, Cluster}, {owner, Owner} | Config].
+    [{cluster, cluster:start_joined(Config, ?NODES, env())} | Config].
 
-end_per_group(twelve, Config) ->
-    ok = barrel_p2p_test_cluster:stop(?config(cluster, Config)),
-    ?config(owner, Config) ! stop.
+end_per_group(_Group, _Config) ->
+    ok.
 
 %% Short periods, so that what takes minutes in production takes seconds.
 env() ->

@@ -65,8 +65,8 @@ start_setup(Carrier, Config) ->
     Opts = #{carrier => Carrier, env => ?NEVER_IDLE},
     #{carrier => Carrier, cluster => Cluster, opts => Opts, a => cluster:start(Cluster, Carrier, Opts)}.
 
-end_per_suite(Config) ->
-    lists:foreach(fun(#{cluster := Cluster}) -> cluster:stop(Cluster) end, ?config(setups, Config)).
+end_per_suite(_Config) ->
+    ok.
 
 %%%===================================================================
 %%% A node ends

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     nodes_form_a_cluster_as_their_records_appear/1,
@@ -33,13 +33,10 @@ all() ->
     ].
 
 init_per_testcase(_Case, Config) ->
-    case netns:create_lan([a, b, c, dns]) of
+    case netns:create_lan(Config, [a, b, c, dns]) of
         {ok, Machines} -> [{machines, Machines} | Config];
         {error, Why} -> {skip, Why}
     end.
-
-end_per_testcase(_Case, Config) ->
-    netns:delete(?config(machines, Config)).
 
 %%%===================================================================
 %%% Cases
@@ -58,7 +55,7 @@ nodes_form_a_cluster_as_their_records_appear(Config) ->
     set_zone(Dns, #{{?NAME, a} => [ip(2)], {?NAME, aaaa} => [{16#fd91, 0, 0, 0, 0, 0, 0, 3}]}),
     netns:await_members([A, B, C]),
     await_findings(A, []),
-    ?assertEqual(pong, test_os:call(C, net_adm, ping, [element(2, A)])).
+    ?assertEqual(pong, cluster:call(C, net_adm, ping, [A])).
 
 service_records_name_the_ports(Config) ->
     Dns = start_dns(Config, #{
@@ -70,7 +67,7 @@ service_records_name_the_ports(Config) ->
     await_findings(A, [{alone, notice}]),
     B = start(Config, Dns, b, []),
     await_ready(B, ok),
-    ?assertEqual([Node || {_, Node} <- [A, B]], test_os:call(B, barrel_p2p, members, [])).
+    ?assertEqual([A, B], cluster:call(B, barrel_p2p, members, [])).
 
 a_node_that_is_refused_is_not_ready_until_its_secret_is_right(Config) ->
     Dns = start_dns(Config, #{{?NAME, a} => [ip(1)]}),
@@ -78,7 +75,7 @@ a_node_that_is_refused_is_not_ready_until_its_secret_is_right(Config) ->
     B = start(Config, Dns, b, [{cluster_secret, "the secret of another one"}]),
     await_ready(B, {error, [{dns, refused}]}),
     await_findings(B, [{alone, notice}, {contact_refused, warning}]),
-    ok = test_os:call(B, application, set_env, [barrel_p2p, cluster_secret, "the secret of this cluster"]),
+    ok = cluster:call(B, application, set_env, [barrel_p2p, cluster_secret, "the secret of this cluster"]),
     netns:await_members([A, B]),
     await_ready(B, ok).
 
@@ -92,7 +89,7 @@ a_node_is_not_ready_until_a_lookup_has_succeeded(Config) ->
     %% a later failure does not take a working node out of service
     set_zone(Dns, #{{?NAME, a} => servfail}),
     await_findings(A, [{alone, notice}, {dns_failed, warning}]),
-    ?assertEqual(ok, test_os:call(A, barrel_p2p, ready, [])),
+    ?assertEqual(ok, cluster:call(A, barrel_p2p, ready, [])),
     %% the target that can be resolved is joined
     set_zone(Dns, #{
         {"_barrel-p2p._udp." ?NAME, srv} => [{0, 0, 9100, "broken.test"}, {1, 0, 9100, "one.test"}],
@@ -108,10 +105,10 @@ a_node_that_left_stops_looking_for_contacts(Config) ->
     [A, B] = [start(Config, Dns, Machine, []) || Machine <- [a, b]],
     netns:await_members([A, B]),
     await_failed(B, fun(Failed) -> lists:keymember({ip(3), 9100}, 1, Failed) end),
-    ok = test_os:call(B, barrel_p2p, leave, []),
+    ok = cluster:call(B, barrel_p2p, leave, []),
     await_failed(B, fun(Failed) -> Failed =:= [] end),
     await_failed(A, fun(Failed) -> lists:member({{ip(2), 9100}, left}, Failed) end),
-    [?assertEqual([Node], test_os:call(Vm, barrel_p2p, members, [])) || {_, Node} = Vm <- [A, B]].
+    [?assertEqual([Node], cluster:call(Node, barrel_p2p, members, [])) || Node <- [A, B]].
 
 %%%===================================================================
 %%% Steps
@@ -122,11 +119,12 @@ ip(N) ->
 
 start_dns(Config, Zone) ->
     Vm = netns:start_node(Config, ?config(machines, Config), dns, "dns@dns.test", ["-barrel_p2p", "listen_port", "0"]),
-    {Server, Address} = test_os:call(Vm, test_dns, start, [ip(4), Zone]),
+    true = cluster:call(Vm, code, add_pathz, [filename:dirname(code:which(test_dns))]),
+    {Server, Address} = cluster:call(Vm, test_dns, start, [ip(4), Zone]),
     {Vm, Server, Address}.
 
 set_zone({Vm, Server, _Address}, Zone) ->
-    ok = test_os:call(Vm, test_dns, set_zone, [Server, Zone]).
+    ok = cluster:call(Vm, test_dns, set_zone, [Server, Zone]).
 
 start(Config, {_Vm, _Server, Address}, Machine, Env) ->
     Defaults = [

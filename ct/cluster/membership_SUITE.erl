@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     a_join_is_reported_on_both_sides/1,
@@ -62,12 +62,6 @@ all() ->
         everything_works_beside_tcp_distribution
     ].
 
-init_per_testcase(_Case, Config) ->
-    [{nodes, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(nodes, Config)).
-
 %%%===================================================================
 %%% Cases
 %%%===================================================================
@@ -94,7 +88,7 @@ a_join_is_reported_on_both_sides(Config) ->
 
 the_state_of_the_contact_is_visible_when_join_returns(Config) ->
     {A, B} = pair(Config),
-    C = start(?config(nodes, Config), c, []),
+    C = start(?config(cluster, Config), c, []),
     ok = cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
     _ = [ok = cluster:call(Node, barrel_p2p, register_service, [{service, Node}, cluster:call(Node, erlang, whereis, [init]), #{}]) || Node <- [A, B]],
     [{ok, Other, _} = cluster:call(Node, barrel_p2p, whereis_service, [{service, Other}, #{retries => 100}]) || {Node, Other} <- [{A, B}, {B, A}]],
@@ -195,7 +189,7 @@ a_contact_finds_its_neighbours_after_a_restart(Config) ->
     await_event(A, {node_up, B}),
     ok = cluster:stop(A, init_stop),
     await_event(B, {node_down, A, left}),
-    A = cluster:restart(?config(nodes, Config), A),
+    A = cluster:restart(?config(cluster, Config), A),
     {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
     await_members([A, B]).
 
@@ -206,12 +200,12 @@ a_contact_killed_right_after_a_join_finds_its_neighbours(Config) ->
     await_event(A, {node_up, B}),
     ok = cluster:stop(A, sigkill),
     await_event(B, {node_down, A, unreachable}),
-    A = cluster:restart(?config(nodes, Config), A),
+    A = cluster:restart(?config(cluster, Config), A),
     {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
     await_members([A, B]).
 
 the_smallest_active_view_holds_a_cluster_together(Config) ->
-    [A | Others] = All = [start(?config(nodes, Config), Name, [{active_size, 1}]) || Name <- [a, b, c, d]],
+    [A | Others] = All = [start(?config(cluster, Config), Name, [{active_size, 1}]) || Name <- [a, b, c, d]],
     [ok = cluster:call(N, barrel_p2p, join, [A, #{await => ?WAIT_MS}]) || N <- Others],
     await_members(All),
     [?assert(cluster:await(N, {?MODULE, has_neighbours, [3]}, ?WAIT_MS), N) || N <- All].
@@ -232,7 +226,7 @@ one_contact_of_several_is_enough(Config) ->
 
 %% The contact is found again after it restarts.
 a_contact_that_comes_up_later_is_found(Config) ->
-    Nodes = ?config(nodes, Config),
+    Nodes = ?config(cluster, Config),
     A = start(Nodes, a, [{contact_nodes, ['b@127.0.0.1']}, {contact_retry_ms, 200}]),
     _ = await_event(A, {join_failed, 'b@127.0.0.1', '_'}),
     B = start(Nodes, b, []),
@@ -252,7 +246,7 @@ a_contact_is_given_with_its_address(Config) ->
     await_members([A, B]).
 
 an_impossible_join_is_refused_at_once(Config) ->
-    Nodes = ?config(nodes, Config),
+    Nodes = ?config(cluster, Config),
     Nameless = cluster:start(Nodes, x, #{nameless => true, start_app => true}),
     ?assertEqual({error, not_distributed}, cluster:call(Nameless, barrel_p2p, join, ['b@127.0.0.1'])),
     ?assertEqual({error, not_distributed}, cluster:call(Nameless, barrel_p2p, join, ['b@127.0.0.1', #{await => ?WAIT_MS}])),
@@ -264,7 +258,7 @@ an_impossible_join_is_refused_at_once(Config) ->
     ?assertEqual({error, no_contact}, cluster:call(A, barrel_p2p, join, [[], #{await => ?WAIT_MS}])).
 
 a_failed_join_reports_its_cause(Config) ->
-    Nodes = ?config(nodes, Config),
+    Nodes = ?config(cluster, Config),
     A = start(Nodes, a, [{contact_retry_ms, 60000}]),
     Join = fun(Contact) -> cluster:call(A, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]) end,
     %% the name does not resolve
@@ -373,7 +367,7 @@ pair(Config) ->
     pair(Config, []).
 
 pair(Config, Env) ->
-    Nodes = ?config(nodes, Config),
+    Nodes = ?config(cluster, Config),
     [A, B] = cluster:parallel([fun() -> start(Nodes, Name, Env) end || Name <- [a, b]]),
     {A, B}.
 

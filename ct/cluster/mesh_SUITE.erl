@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2]).
 %% Cases
 -export([
     members_are_connected_when_they_come_up/1,
@@ -79,15 +79,12 @@ init_per_group(Group, Config) ->
     [ok = cluster:call(Node, barrel_p2p, join, [A, #{await => ?WAIT_MS}]) || Node <- Others],
     [{cluster, Cluster}, {nodes, Nodes}, {opts, Opts} | Config].
 
-end_per_group(_Group, Config) ->
-    cluster:stop(?config(cluster, Config)).
+end_per_group(_Group, _Config) ->
+    ok.
 
 init_per_testcase(_Case, Config) ->
     await_mesh(?config(nodes, Config)),
     Config.
-
-end_per_testcase(_Case, _Config) ->
-    ok.
 
 %%%===================================================================
 %%% Cases

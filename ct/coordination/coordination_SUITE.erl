@@ -48,8 +48,8 @@ init_per_group(six, Before) ->
     _ = [ok = run(Config, Node, fun() -> coordination_node:start(Journal) end) || Node <- ?config(nodes, Config)],
     Config.
 
-end_per_group(six, Config) ->
-    six_nodes:stop(Config).
+end_per_group(_Group, _Config) ->
+    ok.
 
 end_per_testcase(_Case, Config) ->
     case lists:keymember(journal, 1, Config) andalso overlaps(terms(Config, quorum)) of
@@ -266,12 +266,8 @@ a_node_waits_for_its_contacts(Config) ->
     end).
 
 with_cluster(Config, Fun) ->
-    Cluster = cluster:new(Config),
-    try
-        Fun(Cluster, filename:join(cluster:dir(Cluster), "journal"))
-    after
-        cluster:stop(Cluster)
-    end.
+    Cluster = ?config(cluster, Config),
+    Fun(Cluster, filename:join(cluster:dir(Cluster), "journal")).
 
 %%%===================================================================
 %%% Steps

@@ -61,8 +61,8 @@ init_per_group(six, Before) ->
     _ = [{ok, _} = run(Config, Node, fun() -> ?PG:start(pg) end) || Node <- ?config(nodes, Config)],
     Config.
 
-end_per_group(six, Config) ->
-    six_nodes:stop(Config).
+end_per_group(_Group, _Config) ->
+    ok.
 
 %%%===================================================================
 %%% Six nodes
@@ -261,25 +261,21 @@ join_many(Groups, Count) ->
 %%%===================================================================
 
 a_renamed_node_publishes_its_members_again(Config) ->
-    Cluster = cluster:new(Config),
-    try
-        [A, Ref] = cluster:parallel([
-            fun() -> cluster:start(Cluster, Name, #{start_app => true, nameless => Name =:= b}) end
-         || Name <- [a, b]
-        ]),
-        _ = [{ok, _} = cluster:call(Node, ?PG, start, [pg]) || Node <- [A, Ref]],
-        B = cluster:run(Ref, fun() ->
-            ok = ?PG:join(group, whereis(init)),
-            {ok, _} = net_kernel:start([b, shortnames]),
-            node()
-        end),
-        ok = cluster:call(Ref, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
-        Members = [cluster:call(Ref, erlang, whereis, [init])],
-        ?assertEqual([B], [node(Pid) || Pid <- Members]),
-        _ = [cluster:await_equal(Node, {?PG, get_members, [group]}, Members, ?WAIT_MS) || Node <- [A, Ref]]
-    after
-        cluster:stop(Cluster)
-    end.
+    Cluster = ?config(cluster, Config),
+    [A, Ref] = cluster:parallel([
+        fun() -> cluster:start(Cluster, Name, #{start_app => true, nameless => Name =:= b}) end
+     || Name <- [a, b]
+    ]),
+    _ = [{ok, _} = cluster:call(Node, ?PG, start, [pg]) || Node <- [A, Ref]],
+    B = cluster:run(Ref, fun() ->
+        ok = ?PG:join(group, whereis(init)),
+        {ok, _} = net_kernel:start([b, shortnames]),
+        node()
+    end),
+    ok = cluster:call(Ref, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    Members = [cluster:call(Ref, erlang, whereis, [init])],
+    ?assertEqual([B], [node(Pid) || Pid <- Members]),
+    _ = [cluster:await_equal(Node, {?PG, get_members, [group]}, Members, ?WAIT_MS) || Node <- [A, Ref]].
 
 %%%===================================================================
 %%% Internal

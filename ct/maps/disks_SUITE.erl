@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_full_disk_blocks_no_peer/1,
@@ -39,20 +39,14 @@ all() ->
     ].
 
 init_per_testcase(_Case, Config) ->
-    Cluster = cluster:new(Config),
-    Disk = filename:join(cluster:dir(Cluster), "disk"),
+    Disk = filename:join(cluster:dir(?config(cluster, Config)), "disk"),
     ok = file:make_dir(Disk),
     case test_os:mount(Disk, "128k") of
-        ok -> [{cluster, Cluster}, {disk, Disk} | Config];
-        {error, Why} -> {skip, Why}
-    end.
-
-end_per_testcase(_Case, Config) ->
-    %% stop the nodes first: they hold locks on the disk
-    try
-        cluster:stop(?config(cluster, Config))
-    after
-        test_os:command(["umount", ?config(disk, Config)])
+        ok ->
+            ok = suite_hook:on_exit(Config, fun() -> test_os:command(["umount", Disk]) end),
+            [{disk, Disk} | Config];
+        {error, Why} ->
+            {skip, Why}
     end.
 
 %%%===================================================================

@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_map_with_an_unreadable_file_gets_its_entries_from_peers/1,
@@ -37,11 +37,7 @@ all() ->
     ].
 
 init_per_testcase(_Case, Config) ->
-    Cluster = cluster:new(Config),
-    [{cluster, Cluster}, {dir, filename:join(cluster:dir(Cluster), "maps")} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
+    [{dir, filename:join(cluster:dir(?config(cluster, Config)), "maps")} | Config].
 
 %%%===================================================================
 %%% When the node starts

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     a_write_reaches_all_nodes_and_subscribers/1,
@@ -59,12 +59,6 @@ all() ->
         a_corrupted_file_is_kept_aside_and_entries_come_from_peers,
         a_second_node_on_the_same_directory_reports_an_error
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Between nodes

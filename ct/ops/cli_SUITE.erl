@@ -11,7 +11,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2]).
 %% Cases
 -export([
     every_command_has_text_and_json_output/1,
@@ -78,11 +78,8 @@ end_per_suite(_Config) ->
 
 init_per_testcase(_Case, Config) ->
     Runtime = string:trim(os:cmd("mktemp -d /tmp/bp2p.XXXXXX")),
-    [{cluster, cluster:new(Config)}, {runtime, Runtime} | Config].
-
-end_per_testcase(_Case, Config) ->
-    ok = cluster:stop(?config(cluster, Config)),
-    ok = file:del_dir_r(?config(runtime, Config)).
+    ok = suite_hook:on_exit(Config, fun() -> ok = file:del_dir_r(Runtime) end),
+    [{runtime, Runtime} | Config].
 
 %%%===================================================================
 %%% Cases

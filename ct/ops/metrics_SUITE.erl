@@ -49,8 +49,8 @@ init_per_suite(Config) ->
     true = cluster:await(A, fun() -> maps:is_key(services, barrel_p2p_gossip:sync_lags()) end, ?SOON),
     [{cluster, Cluster}, {nodes, {A, B}}, {port, Port} | Config].
 
-end_per_suite(Config) ->
-    cluster:stop(?config(cluster, Config)).
+end_per_suite(_Config) ->
+    ok.
 
 every_metric_has_a_sample(Config) ->
     {A, _} = ?config(nodes, Config),

@@ -12,7 +12,7 @@
 
 %% common_test
 -export([
-    suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2
+    suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2
 ]).
 %% Cases
 -export([
@@ -103,11 +103,8 @@ end_per_group(_Group, _Config) ->
 init_per_testcase(Case, Config) ->
     case ?config(released, Config) =:= false andalso not lists:member(Case, ?WITHOUT_BUILD) of
         true -> {skip, "run by `make compat'"};
-        false -> [{cluster, cluster:new(Config)} | Config]
+        false -> Config
     end.
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases that need no build of the release

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% A cluster of nodes on different OTP releases: the one that runs the test, and those in Debian chroots
-%%% (tools/otp_root.sh). Needs root; the first run on a machine also needs the network.
+%%% A cluster of nodes on different OTP releases: the one that runs the test, and each other one that is in `OTP_DIR' or
+%%% that `make otp' has installed.
 -module(mixed_otp_SUITE).
 -behaviour(gen_server).
 
@@ -11,7 +11,7 @@
 
 %% common_test
 -export([
-    suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2
+    suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2
 ]).
 %% Cases
 -export([
@@ -47,7 +47,7 @@ suite() ->
     [{timetrap, {minutes, 5}}].
 
 all() ->
-    [{group, otp27}, {group, otp29}].
+    [{group, Group} || {Group, _, _} <- groups()].
 
 groups() ->
     Cases = [
@@ -61,27 +61,30 @@ groups() ->
         keys_of_every_kind_are_the_same_on_both,
         a_killed_node_is_noticed
     ],
-    [{otp27, [], Cases}, {otp29, [], Cases}].
+    [{Group, [], Cases} || Group <- [otp27, otp28, otp29]].
 
 %% A skip here would hide the number of skipped cases, so each case checks the outcome itself.
 init_per_group(Group, Config) ->
     "otp" ++ Version = atom_to_list(Group),
-    Root = root(Version),
-    [{version, Version}, {root, Root}, {compiled, [compile_in(Dir) || {ok, Dir} <- [Root]]} | Config].
+    case find_erl(Version) of
+        {ok, Erl} ->
+            Library = filename:join([?config(priv_dir, Config), Group, "barrel_p2p"]),
+            [{version, Version}, {options, compile_with(Erl, Library)} | Config];
+        {skip, _} = Skip ->
+            [Skip | Config]
+    end.
 
-end_per_group(_Group, Config) ->
-    _ = [test_os:command(["rm", "-rf", Dir]) || {_Outcome, Dir} <- ?config(compiled, Config)],
+end_per_group(_Group, _Config) ->
     ok.
 
 init_per_testcase(_Case, Config) ->
-    case ?config(root, Config) of
-        {ok, Root} -> start_two(Root, Config);
-        {skip, _} = Skip -> Skip
+    case lists:keyfind(skip, 1, Config) of
+        false ->
+            Start = fun(Name, Options) -> {Name, cluster:start(?config(cluster, Config), Name, Options#{longnames => true})} end,
+            [Start(here, #{}), Start(there, ?config(options, Config)) | Config];
+        Skip ->
+            Skip
     end.
-
-end_per_testcase(_Case, Config) ->
-    [test_os:stop(Vm) || Key <- [here, there], {_, Vm} <- [lists:keyfind(Key, 1, Config)]],
-    test_os:command(["rm", "-rf", ?config(shared, Config)]).
 
 %%%===================================================================
 %%% Cases
@@ -90,30 +93,31 @@ end_per_testcase(_Case, Config) ->
 the_releases_differ(Config) ->
     {Here, There} = both(Config),
     Version = ?config(version, Config),
-    ?assertEqual(Version, test_os:call(There, erlang, system_info, [otp_release])),
-    ?assertNotEqual(Version, test_os:call(Here, erlang, system_info, [otp_release])).
+    ?assertEqual(Version, cluster:call(There, erlang, system_info, [otp_release])),
+    ?assert(lists:prefix(?config(priv_dir, Config), cluster:call(There, code, which, [barrel_p2p_dist]))),
+    ?assertNotEqual(Version, cluster:call(Here, erlang, system_info, [otp_release])).
 
 each_pings_the_other(Config) ->
-    [?assertEqual(pong, test_os:call(From, net_adm, ping, [To])) || {From, To} <- directions(Config)].
+    [?assertEqual(pong, cluster:call(From, net_adm, ping, [To])) || {From, To} <- directions(Config)].
 
 messages_arrive_in_order(Config) ->
-    [?assertEqual(ok, test_os:call(From, ?MODULE, in_order, [To, 20000])) || {From, To} <- directions(Config)].
+    [?assertEqual(ok, cluster:call(From, ?MODULE, in_order, [To, 20000])) || {From, To} <- directions(Config)].
 
 servers_answer_calls(Config) ->
-    [?assertEqual(ok, test_os:call(From, ?MODULE, call_servers, [To, 500])) || {From, To} <- directions(Config)].
+    [?assertEqual(ok, cluster:call(From, ?MODULE, call_servers, [To, 500])) || {From, To} <- directions(Config)].
 
 monitors_and_links_deliver_the_exit_reason(Config) ->
     [
         begin
-            ?assertEqual(on_purpose, test_os:call(From, ?MODULE, end_of_monitored, [To])),
-            ?assertEqual(on_purpose, test_os:call(From, ?MODULE, end_of_linked, [To]))
+            ?assertEqual(on_purpose, cluster:call(From, ?MODULE, end_of_monitored, [To])),
+            ?assertEqual(on_purpose, cluster:call(From, ?MODULE, end_of_linked, [To]))
         end
      || {From, To} <- directions(Config)
     ].
 
 big_binaries_come_back_whole(Config) ->
     [
-        ?assertEqual({Bytes, ok}, {Bytes, test_os:call(From, ?MODULE, echo_binary, [To, Bytes])})
+        ?assertEqual({Bytes, ok}, {Bytes, cluster:call(From, ?MODULE, echo_binary, [To, Bytes])})
      || Bytes <- [1, 65536, 1 bsl 20, 32 bsl 20], {From, To} <- directions(Config)
     ].
 
@@ -138,7 +142,7 @@ atoms_and_terms_of_every_kind_come_back_equal(Config) ->
     ],
     [
         [
-            ?assertEqual([], test_os:call(From, ?MODULE, round_trips, [To, Terms]))
+            ?assertEqual([], cluster:call(From, ?MODULE, round_trips, [To, Terms]))
          || {From, To} <- directions(Config)
         ]
      || _ <- [first, with_a_warm_atom_cache]
@@ -147,22 +151,21 @@ atoms_and_terms_of_every_kind_come_back_equal(Config) ->
 %% Keys are compared as bytes, so both releases must encode them identically. Maps are the hard case, because their
 %% order in memory differs between releases.
 keys_of_every_kind_are_the_same_on_both(Config) ->
-    {{_, HereNode} = Here, There} = both(Config),
-    _ = [{ok, _} = test_os:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [Here, There]],
-    ok = test_os:call(There, barrel_p2p, join, [HereNode, #{await => ?WAIT_MS}]),
-    _ = [{ok, _} = test_os:call(Vm, barrel_p2p, new_map, [kinds]) || Vm <- [Here, There]],
+    {Here, There} = both(Config),
+    _ = [{ok, _} = cluster:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [Here, There]],
+    ok = cluster:call(There, barrel_p2p, join, [Here, #{await => ?WAIT_MS}]),
+    _ = [{ok, _} = cluster:call(Vm, barrel_p2p, new_map, [kinds]) || Vm <- [Here, There]],
     _ = [
         begin
-            {_, FromNode} = From,
-            ok = test_os:call(From, ?MODULE, register_all, [keys()]),
-            ?assertEqual([], test_os:call(To, ?MODULE, missing_services, [FromNode, keys()])),
-            Pairs = [{Key, {FromNode, N}} || {N, Key} <- lists:enumerate(keys())],
-            _ = [ok = test_os:call(From, barrel_p2p, map_put, [kinds, Key, Value]) || {Key, Value} <- Pairs],
+            ok = cluster:call(From, ?MODULE, register_all, [keys()]),
+            ?assertEqual([], cluster:call(To, ?MODULE, missing_services, [From, keys()])),
+            Pairs = [{Key, {From, N}} || {N, Key} <- lists:enumerate(keys())],
+            _ = [ok = cluster:call(From, barrel_p2p, map_put, [kinds, Key, Value]) || {Key, Value} <- Pairs],
             %% the second writer overwrites every key and creates no duplicate
             Holds = {?MODULE, holds, [Pairs]},
-            ?assertEqual(ok, test_os:call(To, barrel_p2p_test_node, await, [Holds, ?WAIT_MS]))
+            ?assertEqual(ok, cluster:call(To, barrel_p2p_test_node, await, [Holds, ?WAIT_MS]))
         end
-     || {From, To} <- [{Here, There}, {There, Here}]
+     || {From, To} <- directions(Config)
     ].
 
 keys() ->
@@ -185,10 +188,10 @@ keys() ->
     ].
 
 a_killed_node_is_noticed(Config) ->
-    {Here, {_, Node} = There} = both(Config),
-    test_os:watch(Here, Node),
-    test_os:command(["kill", "-9", test_os:call(There, os, getpid, [])]),
-    ?assertEqual(connection_closed, test_os:nodedown_reason(Here, ?WAIT_MS)).
+    {Here, There} = both(Config),
+    pong = cluster:ping(Here, There),
+    ok = cluster:kill(There),
+    ?assertEqual(connection_closed, cluster:await_nodedown(Here, There, ?WAIT_MS)).
 
 %%%===================================================================
 %%% Run on the nodes
@@ -296,87 +299,35 @@ round_trips(Node, Terms) ->
 both(Config) ->
     {?config(here, Config), ?config(there, Config)}.
 
-%% Returns `{CallingVm, TargetNode}' for both directions.
 directions(Config) ->
-    {{_, HereNode} = Here, {_, ThereNode} = There} = both(Config),
-    [{Here, ThereNode}, {There, HereNode}].
+    {Here, There} = both(Config),
+    [{Here, There}, {There, Here}].
 
-%% Both nodes share one directory, under different paths. It contains the discovery files and the library.
-start_two(Root, Config) ->
-    Unique = "barrel_p2p_mixed" ++ os:getpid() ++ "x" ++ integer_to_list(erlang:unique_integer([positive])),
-    Inside = "/tmp/" ++ Unique,
-    Shared = filename:join([Root, "tmp", Unique]),
-    [ok = filelib:ensure_dir(filename:join([Shared, Sub, "x"])) || Sub <- ["ebin", "here", "there", "d"]],
-    ok = file:change_mode(filename:join(Shared, "d"), 8#700),
-    [{{0, _}, Compiled}] = ?config(compiled, Config),
-    [copy(Beam, filename:join(Shared, "ebin")) || Beam <- filelib:wildcard(filename:join(Compiled, "*.{beam,app}"))],
-    copy(test_os:library(), Shared),
-    Shell = fun(Dir) -> "cd '" ++ Dir ++ "' && exec erl \"$@\"" end,
-    Here = test_os:start(#{
-        name => "here@127.0.0.1",
-        exec => {"/bin/sh", ["-c", Shell(filename:join(Shared, "here")), "sh"]},
-        env => [{"BARREL_P2P_NIF", test_os:library()}],
-        pa => filename:dirname(code:which(barrel_p2p)),
-        args => ["-pa", filename:dirname(code:which(?MODULE)) | environment(filename:join(Shared, "d"))]
-    }),
-    There = test_os:start(#{
-        name => "there@127.0.0.1",
-        exec => {chroot(), [Root, "/bin/sh", "-c", Shell(Inside ++ "/there"), "sh"]},
-        env => [{"BARREL_P2P_NIF", Inside ++ "/barrel_p2p_nif.so"}, {"HOME", "/root"}, {"LANG", "C.UTF-8"}],
-        pa => Inside ++ "/ebin",
-        args => environment(Inside ++ "/d")
-    }),
-    [{here, Here}, {there, There}, {shared, Shared} | Config].
-
-environment(Discovery) ->
-    ["-barrel_p2p", "listen_port", "0", "-barrel_p2p", "discovery_dir", "\"" ++ Discovery ++ "\""].
+%% Returns the `erl' of that release.
+find_erl(Version) ->
+    Cache = os:getenv("BARREL_P2P_OTP_CACHE", filename:basedir(user_cache, "barrel_p2p", #{os => linux})),
+    Dirs = [Dir || Dir <- [os:getenv("OTP_DIR")], Dir =/= false] ++ [filename:join(Cache, "otp" ++ Version)],
+    Print = ["-noinput", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt()."],
+    Found = [
+        Erl
+     || Dir <- Dirs, Erl <- [filename:join([Dir, "bin", "erl"])], filelib:is_regular(Erl),
+        test_os:command([Erl | Print], []) =:= {0, Version}
+    ],
+    case {erlang:system_info(otp_release), Found} of
+        {Version, _} -> {skip, "this test runs on OTP " ++ Version};
+        {_, []} -> {skip, "OTP " ++ Version ++ " is not installed: make otp OTP=" ++ Version};
+        {_, [First | _]} -> {ok, First}
+    end.
 
 %% Uses the compiler of that release, as users do: a newer VM cannot load everything that an older compiler wrote.
-compile_in(Root) ->
-    Inside = "/tmp/barrel_p2p_compiled" ++ os:getpid(),
-    Dir = Root ++ Inside,
-    Source = test_os:source_root(),
-    ok = filelib:ensure_dir(filename:join(Dir, "x")),
-    Files = [filelib:wildcard(filename:join(Source, Some)) || Some <- ["erlang_src/**/*.erl", "include/*.hrl"]],
-    Own = filelib:wildcard(filename:join(Source, "ct/*/{mixed_otp_SUITE,test_os}.erl")),
-    _ = [copy(File, Dir) || File <- lists:append(Files) ++ Own],
-    copy(filename:join(filename:dirname(code:which(barrel_p2p)), "barrel_p2p.app"), Dir),
-    {test_os:command([chroot(), Root, "/bin/sh", "-c", "cd " ++ Inside ++ " && erlc -I . *.erl"], []), Dir}.
-
-copy(File, Dir) ->
-    {ok, _} = file:copy(File, filename:join(Dir, filename:basename(File))),
-    ok.
-
-chroot() ->
-    [File | _] = [F || Dir <- ["/usr/sbin", "/usr/bin", "/sbin"], F <- [Dir ++ "/chroot"], filelib:is_regular(F)],
-    File.
-
-%% Creates a missing chroot for OTP 27, which the project promises to support; that needs the network and several
-%% minutes. The chroot of any other release must exist already.
-root(Version) ->
-    case test_os:is_root() of
-        false ->
-            {skip, "needs root"};
-        true ->
-            Script = filename:join([test_os:source_root(), "tools", "otp_root.sh"]),
-            case Version =:= "27" orelse is_made(Version) of
-                true -> parse_root(Version, test_os:command(["bash", Script, Version, "--root"], []));
-                false -> {skip, "there is no root with OTP " ++ Version ++ ": make otp" ++ Version ++ " makes it"}
-            end
-    end.
-
-parse_root(_Version, {0, Output}) ->
-    {ok, lists:last(string:lexemes(Output, "\n"))};
-parse_root(Version, {_, Output}) ->
-    {skip, "no root with OTP " ++ Version ++ ": " ++ lists:last(["" | string:lexemes(Output, "\n")])}.
-
-is_made(Version) ->
-    filelib:is_regular(filename:join([cache(), "otp" ++ Version, ".complete"])).
-
-%% As in tools/otp_root.sh.
-cache() ->
-    case {os:getenv("BARREL_P2P_OTP_CACHE"), os:getenv("XDG_CACHE_HOME")} of
-        {Dir, _} when is_list(Dir), Dir =/= "" -> Dir;
-        {_, Dir} when is_list(Dir), Dir =/= "" -> filename:join(Dir, "barrel_p2p");
-        {_, _} -> filename:join([os:getenv("HOME"), ".cache", "barrel_p2p"])
-    end.
+%% Returns the options of a node that runs the result.
+compile_with(Erl, Library) ->
+    Ebin = filename:join(Library, "ebin"),
+    ok = filelib:ensure_path(Ebin),
+    Root = test_os:source_root(),
+    Patterns = ["erlang_src/**/*.erl", "ct/*/{mixed_otp_SUITE,cluster,cluster_collector}.erl"],
+    Files = lists:append([filelib:wildcard(filename:join(Root, Pattern)) || Pattern <- Patterns]),
+    Erlc = filename:join(filename:dirname(Erl), "erlc"),
+    {0, _} = test_os:command([Erlc, "-I", filename:join(Root, "include"), "-o", Ebin | Files], []),
+    {ok, _} = file:copy(code:where_is_file("barrel_p2p.app"), filename:join(Ebin, "barrel_p2p.app")),
+    #{erl => Erl, library => Library, os_env => [{"BARREL_P2P_NIF", test_os:library()}]}.

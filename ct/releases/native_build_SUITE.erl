@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_machine_without_rust_gets_instructions/1,
@@ -41,9 +41,6 @@ all() ->
 
 init_per_testcase(Case, Config) ->
     user_build:make_dir(Case, Config).
-
-end_per_testcase(_Case, Config) ->
-    user_build:delete_dir(Config).
 
 %%%===================================================================
 %%% Cases

@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0, init_per_testcase/2]).
 %% Cases
 -export([
     the_package_has_all_sources_and_no_build_output/1,
@@ -41,9 +41,6 @@ all() ->
 
 init_per_testcase(Case, Config) ->
     user_build:make_dir(Case, Config).
-
-end_per_testcase(_Case, Config) ->
-    user_build:delete_dir(Config).
 
 %%%===================================================================
 %%% The package

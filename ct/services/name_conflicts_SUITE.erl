@@ -55,8 +55,6 @@ all() ->
     ].
 
 init_per_suite(Config) ->
-    %% the cluster needs an owner, because this process exits before the first case
-    Owner = spawn(timer, sleep, [infinity]),
     Env = [
         {active_size, 3},
         {shuffle_period, 1000},
@@ -65,15 +63,12 @@ init_per_suite(Config) ->
         {keep_alive_ms, 500},
         {idle_timeout_ms, 3000}
     ],
-    Dir = filename:join(?config(priv_dir, Config), "six"),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(6, #{owner => Owner, dir => Dir, env => Env}),
-    Started = [{cluster, Cluster}, {owner, Owner} | Config],
+    Started = [{cluster, cluster:start_joined(Config, 6, Env)} | Config],
     on_all(Started, fun start_recorder/0),
     Started.
 
-end_per_suite(Config) ->
-    ok = barrel_p2p_test_cluster:stop(?config(cluster, Config)),
-    exit(?config(owner, Config), kill).
+end_per_suite(_Config) ->
+    ok.
 
 init_per_testcase(_Case, Config) ->
     heal(Config),

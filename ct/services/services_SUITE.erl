@@ -11,7 +11,7 @@
 -include_lib("stdlib/include/assert.hrl").
 -include_lib("barrel_p2p/include/barrel_p2p.hrl").
 
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0]).
 -export([
     each_node_gets_each_event_once/1,
     the_exit_of_a_process_is_reported_on_all_nodes/1,
@@ -58,12 +58,6 @@ all() ->
         an_expiring_exit_note_does_not_remove_a_new_registration,
         a_broadcast_comes_to_each_subscriber_once
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases

@@ -7,9 +7,10 @@
 %%% directory of the nodes (their `data', a crash dump) and one text log per node. Its nodes share a cookie. Clusters
 %%% are isolated from each other, so each may have nodes called `a' and `b'.
 %%%
-%%% Nodes are started with OTP's `peer'. The control channel is their standard
-%%% input and output, so {@link call/4} works whatever happens to the
-%%% distribution, and the test node itself may be `nonode@nohost'.
+%%% {@link suite_hook} gives each case a cluster, and stops every cluster when the case, group or suite that made it ends.
+%%%
+%%% {@link barrel_p2p_test_node} starts the nodes. The control channel is their standard input and output, so
+%%% {@link call/4} works whatever happens to the distribution, and the test node itself may be `nonode@nohost'.
 %%%
 %%% From boot on, {@link cluster_collector} collects the log events of every node ({@link logs/1}, {@link await_log/3})
 %%% and its `nodeup' and `nodedown' ({@link await_nodeup/3}, {@link await_nodedown/3}). The await functions also match
@@ -23,7 +24,7 @@
 -include_lib("kernel/include/file.hrl").
 
 %% Clusters
--export([new/1, new/2, stop/1, dir/1, discovery_dir/1]).
+-export([new/1, new/2, start_joined/3, other_machine/2, stop/1, dir/1, discovery_dir/1]).
 %% Nodes
 -export([start/3, stop/2, kill/1, restart/2, restart/3, boot_fails/3, os_pid/1, peer/1, signal/2, await_exit/2]).
 %% Calls and events
@@ -60,7 +61,7 @@
 
 -type cluster() :: #{
     dir := file:filename(),
-    discovery := file:filename(),
+    discovery := file:filename() | default,
     data := file:filename(),
     cookie := string(),
     controller := port | process
@@ -92,6 +93,8 @@
     cookie => string(),
     %% path of the erl executable
     erl => file:filename(),
+    %% the network namespace of the node
+    namespace => string(),
     %% use another build of the library; the path is its `code:lib_dir(barrel_p2p)'
     library => file:filename(),
     %% environment of the operating system
@@ -124,13 +127,32 @@ new(Config, Prefix) ->
     ok = filelib:ensure_dir(filename:join(Discovery, "x")),
     ok = filelib:ensure_dir(filename:join(Data, "x")),
     ok = file:change_mode(Discovery, 8#700),
-    #{
+    Cluster = #{
         dir => Dir,
         discovery => Discovery,
         data => Data,
         controller => controller(Config),
         cookie => binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(16)))
-    }.
+    },
+    ok = suite_hook:on_exit(Config, fun() -> stop(Cluster) end),
+    Cluster.
+
+%% @doc Starts a {@link barrel_p2p_test_cluster} of `N' members, which lives as long as the case, group or suite.
+-spec start_joined(Config :: list(), N :: pos_integer(), Env :: [{atom(), term()}]) -> barrel_p2p_test_cluster:cluster().
+start_joined(Config, N, Env) ->
+    Dir = filename:join(?config(priv_dir, Config), "j" ++ integer_to_list(erlang:unique_integer([positive]))),
+    {ok, Cluster} = barrel_p2p_test_cluster:start(N, #{owner => ?config(owner, Config), dir => Dir, env => Env}),
+    ok = suite_hook:on_exit(Config, fun() -> barrel_p2p_test_cluster:stop(Cluster) end),
+    Cluster.
+
+%% @doc Returns the cluster as another machine has it. A node that is started in the result has the default
+%% configuration and the working directory `Name', and stops with `Cluster'.
+-spec other_machine(cluster(), Name :: string()) -> cluster().
+other_machine(#{data := Data} = Cluster, Name) ->
+    Dir = filename:join(Data, Name),
+    ok = filelib:ensure_path(Dir),
+    ok = file:change_mode(Dir, 8#700),
+    Cluster#{data := Dir, discovery := default}.
 
 %% Cases in a group named `process_controller' use the process controller.
 controller(Config) ->
@@ -144,10 +166,10 @@ controller(Config) ->
 -spec stop(cluster()) -> ok.
 stop(#{dir := Dir, data := Data}) ->
     Nodes = [N || #node{cluster = #{dir := D}} = N <- all_nodes(), D =:= Dir],
-    Stuck = [N#node.ref || N <- Nodes, not halt_node(N)],
+    Stuck = lists:append(parallel([fun() -> [N#node.ref || not halt_node(N)] end || N <- Nodes])),
     lists:foreach(fun forget/1, Nodes),
     Left = [N#node.ref || N <- Nodes, is_running(N#node.os_pid)],
-    Crashes = filelib:wildcard(filename:join(Data, "erl_crash.dump")),
+    Crashes = [File || Pattern <- ["erl_crash.dump", "*@*/erl_crash.dump"], File <- filelib:wildcard(Pattern, Data)],
     case {Stuck, Left, Crashes} of
         {[], [], []} -> ok;
         _ -> error({cluster_not_clean, #{stuck => Stuck, left => Left, crash_dumps => Crashes}})
@@ -183,19 +205,21 @@ discovery_dir(#{discovery := Dir}) ->
 %% @doc Starts a node. Returns its name, or the `peer' process if the node has no name after boot.
 -spec start(cluster(), Name :: atom(), options()) -> node_ref().
 start(#{data := Data} = Cluster, Name, Opts) ->
-    {Shell, Before} = in_directory(Data, erl(Opts)),
-    {ok, Peer, Node} = peer:start(test_vm:options(#{
-        wait_boot => ?BOOT_MS,
-        exec => {Shell, Before},
+    Keeper = barrel_p2p_test_node:start(#{
+        dir => Data,
+        command => command(Opts),
         args => arguments(Cluster, Name, Opts),
-        env => maps:get(os_env, Opts, [])
-    })),
+        os_env => maps:get(os_env, Opts, []),
+        boot_ms => ?BOOT_MS
+    }),
+    {ok, #{peer := Peer, node := Node, os_pid := OsPid}} = barrel_p2p_test_node:await_up(Keeper),
+    %% the node outlives the caller, which may be a configuration function
+    true = unlink(Keeper),
     Ref =
         case Node of
             'nonode@nohost' -> Peer;
             _ -> Node
         end,
-    OsPid = peer:call(Peer, os, getpid, [], ?CALL_MS),
     Known = #node{ref = Ref, peer = Peer, os_pid = OsPid, cluster = Cluster, name = Name, opts = Opts},
     true = ets:insert(?MODULE, [{Ref, Known}, {Peer, Known}]),
     case Opts of
@@ -277,7 +301,7 @@ restart(Cluster, Ref, More) ->
 %% booted.
 -spec boot_fails(cluster(), Name :: atom(), options()) -> {Status :: non_neg_integer(), Output :: string()}.
 boot_fails(#{data := Data} = Cluster, Name, Opts) ->
-    {Shell, Before} = in_directory(Data, erl(Opts)),
+    {Shell, Before} = barrel_p2p_test_node:in_directory(Data, command(Opts)),
     Booted =
         case Opts of
             #{start_app := true} -> "{ok, _} = application:ensure_all_started(barrel_p2p), erlang:halt(0).";
@@ -381,14 +405,7 @@ ping(From, To) ->
 %% @doc Runs the funs concurrently. Returns their results in the same order.
 -spec parallel([fun(() -> Result)]) -> [Result].
 parallel(Funs) ->
-    Running = [spawn_monitor(fun() -> exit({done, Fun()}) end) || Fun <- Funs],
-    [
-        receive
-            {'DOWN', Monitor, process, Pid, {done, Result}} -> Result;
-            {'DOWN', Monitor, process, Pid, Reason} -> error(Reason)
-        end
-     || {Pid, Monitor} <- Running
-    ].
+    barrel_p2p_test_cluster:in_parallel(Funs).
 
 %% @doc Polls `Condition' on the node until it returns `true' or `{ok, _}', and returns that. Use it where no event
 %% signals the condition. An argument of the form `{M, F, A}' is evaluated on every poll.
@@ -525,8 +542,10 @@ erl(Opts) ->
 %% @doc Returns a command and its first arguments that run `Program' in `Dir', without the flags of the test VM.
 -spec in_directory(file:filename(), Program :: file:filename()) -> {file:filename(), [string()]}.
 in_directory(Dir, Program) ->
-    Script = "unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS && cd \"$0\" && exec \"$@\"",
-    {"/bin/sh", ["-c", Script, Dir, Program]}.
+    barrel_p2p_test_node:in_directory(Dir, [Program]).
+
+command(#{namespace := Ns} = Opts) -> [test_os:executable("ip"), "netns", "exec", Ns, erl(Opts)];
+command(Opts) -> [erl(Opts)].
 
 %% @doc The arguments with which {@link start/3} starts a node.
 -spec arguments(cluster(), Name :: atom(), options()) -> [string()].
@@ -536,13 +555,11 @@ arguments(#{data := Data} = Cluster, Name, Opts) ->
     plain_arguments(Cluster, Name, Opts#{kernel => [{logger, [Handler]} | maps:get(kernel, Opts, [])]}).
 
 plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
-    lists:append([
-        ["-pa", library(Opts), "-pa", ebin(?MODULE)],
+    Args = lists:append([
+        ["-pa", library(Opts), "-pz", ebin(?MODULE)],
         name(Name, Opts),
-        ["-setcookie", maps:get(cookie, Opts, Cookie)],
         carrier(maps:get(carrier, Opts, barrel_p2p), Cluster),
-        %% never start an epmd daemon
-        ["-epmd_module", atom_to_list(maps:get(epmd_module, Opts, barrel_p2p_epmd)), "-start_epmd", "false"],
+        ["-epmd_module", atom_to_list(maps:get(epmd_module, Opts, barrel_p2p_epmd))],
         ["-hidden" || maps:get(hidden, Opts, false)],
         case maps:get(listen, Opts, true) of
             true -> [];
@@ -551,11 +568,14 @@ plain_arguments(#{cookie := Cookie} = Cluster, Name, Opts) ->
         flags("-kernel", [{connect_all, false}], maps:get(kernel, Opts, [])),
         flags("-barrel_p2p", environment(Cluster), maps:get(env, Opts, [])),
         maps:get(args, Opts, [])
-    ]).
+    ]),
+    barrel_p2p_test_node:flags(maps:get(cookie, Opts, Cookie), barrel_p2p, Args).
 
 %% The system assigns the ports, so that concurrent runs on one machine do not collide.
 environment(#{controller := process} = Cluster) ->
     lists:sort([{dist_controller, process} | environment(Cluster#{controller := port})]);
+environment(#{discovery := default}) ->
+    [];
 environment(#{discovery := Discovery}) ->
     [{admin_socket, false}, {discovery_dir, Discovery}, {listen_port, 0}].
 

@@ -47,13 +47,8 @@ resources() ->
         %% bytes allocated by the VM; of a NIF resource only the handle counts
         memory => erlang:memory(total) - erlang:memory(code),
         %% resident set size: the Erlang and native heaps, including what their allocators retain
-        resident => resident()
+        resident => test_os:memory("self", "VmRSS")
     }.
-
-resident() ->
-    {ok, Status} = file:read_file("/proc/self/status"),
-    {match, [Kib]} = re:run(Status, "VmRSS:\\s+([0-9]+) kB", [{capture, all_but_first, list}]),
-    list_to_integer(Kib) * ?KIB.
 
 %% @doc Returns the resources that are still above `Before', plus a tolerance, after the settling time.
 -spec since(Before :: resources(), Sample :: fun(() -> resources())) -> [grown()].

@@ -185,21 +185,10 @@ inside(#{ns := Ns}) ->
     Ip = os:find_executable("ip", os:getenv("PATH") ++ ":/usr/sbin:/sbin"),
     {Ip, ["netns", "exec", Ns]}.
 
-%% @doc Starts a node with the default configuration. It has its own directories below `priv_dir'.
--spec start_node(Config :: list(), place(), Name :: string(), Arguments :: [string()]) -> {Peer :: pid(), node()}.
-start_node(Config, #{ns := Ns, v4 := V4} = Place, Name, Arguments) ->
-    Dir = filename:join(proplists:get_value(priv_dir, Config), Ns ++ Name),
-    ok = filelib:ensure_dir(filename:join(Dir, "x")),
-    ok = file:change_mode(Dir, 8#700),
-    {Ip, Words} = inside(Place),
-    Erl = filename:join([code:root_dir(), "bin", "erl"]),
-    test_os:start(#{
-        name => Name ++ "@" ++ V4,
-        exec => {Ip, Words ++ ["sh", "-c", "cd \"$0\" && exec \"$@\"", Dir, Erl]},
-        env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", test_os:library()}],
-        pa => filename:dirname(code:which(barrel_p2p)),
-        args => ["-pa", filename:dirname(code:which(?MODULE)) | Arguments]
-    }).
+%% @doc Starts a node with the default configuration, as {@link netns:start_node/5} does.
+-spec start_node(Config :: list(), place(), Name :: string(), Arguments :: [string()]) -> node().
+start_node(Config, #{ns := Ns, v4 := V4}, Name, Arguments) ->
+    netns:start_node(Config, #{place => Ns}, place, Name ++ "@" ++ V4, Arguments).
 
 %%%===================================================================
 %%% The program

@@ -4,7 +4,7 @@
 %%% Simulated machines: network namespaces, veth cables between them, and nodes in them. Needs root.
 %%%
 %%% ```
-%%% {ok, Machines} = netns:create([a, router, b]),
+%%% {ok, Machines} = netns:create(Config, [a, router, b]),
 %%% ok = netns:connect(Machines, {a, "10.91.1.2/24"}, {router, "10.91.1.1/24"}),
 %%% ok = netns:connect(Machines, {b, "10.91.2.2/24"}, {router, "10.91.2.1/24"}),
 %%% ok = netns:route(Machines, [{a, "10.91.1.1"}, {b, "10.91.2.1"}]),
@@ -16,7 +16,7 @@
 
 -include_lib("common_test/include/ct.hrl").
 
--export([create/1, create_lan/1, delete/1, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
+-export([create/2, create_lan/2, connect/3, connect/4, route/2, ip/3, interface/1, sysctl/4, has_rules/0, rules/3, start_node/5]).
 -export([count_packets/2, start_member/5, join/2, await/2, await_members/1]).
 
 -export_type([machines/0]).
@@ -26,26 +26,31 @@
 %% The namespace of each machine.
 -type machines() :: #{Machine :: atom() => string()}.
 
-%% @doc Creates machines that have only a loopback interface.
--spec create([atom()]) -> {ok, machines()} | {error, string()}.
-create(Names) ->
-    create(Names, #{}).
+%% @doc Creates machines that have only a loopback interface. They are removed when the case ends.
+-spec create(Config :: list(), [atom()]) -> {ok, machines()} | {error, string()}.
+create(Config, Names) ->
+    create(Config, Names, #{}).
 
-create([], Machines) ->
+create(_Config, [], Machines) ->
     {ok, Machines};
-create([Name | Names], Machines) ->
-    case test_os:create_namespace("bp") of
-        {ok, Ns} ->
-            create(Names, Machines#{Name => Ns});
-        {error, _} = Error ->
-            ok = delete(Machines),
-            Error
+create(Config, [Name | Names], Machines) ->
+    %% with the OS pid of this VM, so that concurrent runs do not collide
+    Ns = lists:concat([bp, os:getpid(), x, erlang:unique_integer([positive])]),
+    case test_os:is_root() andalso test_os:command(["ip", "netns", "add", Ns], []) of
+        false ->
+            {error, "needs root"};
+        {0, _} ->
+            ok = suite_hook:on_exit(Config, fun() -> test_os:command(["ip", "netns", "delete", Ns]) end),
+            "" = test_os:command(["ip", "-n", Ns, "link", "set", "lo", "up"]),
+            create(Config, Names, Machines#{Name => Ns});
+        {_, Output} ->
+            {error, "network namespaces are not available: " ++ Output}
     end.
 
 %% @doc Creates machines connected to the machine `switch'. The Nth has the addresses 10.91.0.N and fd91::N.
--spec create_lan([atom()]) -> {ok, machines()} | {error, string()}.
-create_lan(Names) ->
-    case create([switch | Names]) of
+-spec create_lan(Config :: list(), [atom()]) -> {ok, machines()} | {error, string()}.
+create_lan(Config, Names) ->
+    case create(Config, [switch | Names]) of
         {ok, Machines} ->
             ip(Machines, switch, ["link", "add", "lan", "up", "type", "bridge"]),
             [plug(Machines, Name, integer_to_list(N)) || {N, Name} <- lists:enumerate(Names)],
@@ -57,12 +62,6 @@ create_lan(Names) ->
 plug(Machines, Name, N) ->
     ok = connect(Machines, {Name, ["10.91.0." ++ N ++ "/24", "fd91::" ++ N ++ "/64"]}, {switch, []}),
     ip(Machines, switch, ["link", "set", interface(Name), "master", "lan"]).
-
-%% @doc Removes the machines with their cables, and stops the members that this process has started.
--spec delete(machines()) -> ok.
-delete(Machines) ->
-    [test_os:stop(Vm) || {{?MODULE, Vm}, member} <- get()],
-    lists:foreach(fun test_os:delete_namespace/1, maps:values(Machines)).
 
 %% @doc Like {@link connect/4}, with packets of up to 1500 bytes.
 -spec connect(machines(), {atom(), string() | [string()]}, {atom(), string() | [string()]}) -> ok.
@@ -139,44 +138,35 @@ count_packets(Machines, Name) ->
     {match, Counts} = re:run(Rules, "counter packets ([0-9]+)", [global, {capture, all_but_first, list}]),
     lists:sum([list_to_integer(Count) || [Count] <- Counts]).
 
-%% @doc Starts a node with the default configuration on a machine. If the same case starts it again, on any machine, it
-%% keeps its files.
--spec start_node(Config :: list(), machines(), atom(), Name :: string(), Args :: [string()]) -> {pid(), node()}.
+%% @doc Starts a node with the default configuration on a machine, in the {@link cluster} of the case. If the case starts
+%% it again, on any machine, it keeps its files.
+-spec start_node(Config :: list(), machines(), atom(), Name :: string(), Args :: [string()]) -> node().
 start_node(Config, Machines, Machine, Name, Args) ->
-    Case = integer_to_list(erlang:phash2(self())),
-    Dir = filename:join([?config(priv_dir, Config), Case, Name]),
-    ok = filelib:ensure_dir(filename:join(Dir, "x")),
-    ok = file:change_mode(Dir, 8#700),
-    %% directories are relative to the current one, so each node has its own
-    Erl = "cd '" ++ Dir ++ "' && exec erl \"$@\"",
-    test_os:start(#{
-        name => Name,
-        exec => {os:find_executable("ip"), ["netns", "exec", maps:get(Machine, Machines), "sh", "-c", Erl, "sh"]},
-        env => [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", test_os:library()}],
-        pa => filename:dirname(code:which(barrel_p2p)),
-        args => ["-pa", filename:dirname(code:which(?MODULE)), filename:dirname(code:which(test_dns)) | Args]
-    }).
+    start(Config, maps:get(Machine, Machines), Name, #{args => Args, key_in_memory => true}).
 
-%% @doc Starts a node and the application with the environment `Env'. {@link delete/1} stops it.
--spec start_member(Config :: list(), machines(), atom(), node(), Env :: [{atom(), term()}]) -> {pid(), node()}.
+%% @doc Like {@link start_node/5}, and starts the application with the environment `Env'.
+-spec start_member(Config :: list(), machines(), atom(), node(), Env :: [{atom(), term()}]) -> node().
 start_member(Config, Machines, Machine, Name, Env) ->
-    Args = [["-barrel_p2p", atom_to_list(Key), lists:flatten(io_lib:format("~0p", [Value]))] || {Key, Value} <- Env],
-    Vm = start_node(Config, Machines, Machine, atom_to_list(Name), lists:append(Args)),
-    put({?MODULE, Vm}, member),
-    {ok, _} = test_os:call(Vm, application, ensure_all_started, [barrel_p2p]),
-    Vm.
+    start(Config, maps:get(Machine, Machines), atom_to_list(Name), #{env => Env, start_app => true}).
+
+start(Config, Ns, Name, Opts) ->
+    [Alive, Host] = string:split(Name, "@"),
+    Cluster = cluster:other_machine(?config(cluster, Config), Name),
+    Dir = cluster:dir(Cluster),
+    OsEnv = [{"XDG_RUNTIME_DIR", Dir}, {"TMPDIR", Dir}, {"BARREL_P2P_NIF", test_os:library()}],
+    cluster:start(Cluster, list_to_atom(Alive), Opts#{namespace => Ns, host => Host, longnames => true, os_env => OsEnv}).
 
 %% @doc Joins `Contact' and waits for the join to complete.
--spec join({pid(), node()}, Contact :: term()) -> ok.
-join(Vm, Contact) ->
-    ok = test_os:call(Vm, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]).
+-spec join(node(), Contact :: term()) -> ok.
+join(Node, Contact) ->
+    ok = cluster:call(Node, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]).
 
 %% @doc Waits until a condition holds on a node.
--spec await({pid(), node()}, barrel_p2p_test_node:condition()) -> ok.
-await(Vm, Condition) ->
-    ok = test_os:call(Vm, barrel_p2p_test_node, await, [Condition, ?WAIT_MS]).
+-spec await(node(), barrel_p2p_test_node:condition()) -> ok.
+await(Node, Condition) ->
+    ok = cluster:call(Node, barrel_p2p_test_node, await, [Condition, ?WAIT_MS]).
 
 %% @doc Waits until the members of each node are exactly the given nodes.
--spec await_members([{pid(), node()}]) -> ok.
-await_members(Vms) ->
-    lists:foreach(fun(Vm) -> await(Vm, {barrel_p2p_test_node, knows, [[Node || {_, Node} <- Vms]]}) end, Vms).
+-spec await_members([node()]) -> ok.
+await_members(Nodes) ->
+    lists:foreach(fun(Node) -> await(Node, {barrel_p2p_test_node, knows, [Nodes]}) end, Nodes).

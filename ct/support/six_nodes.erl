@@ -7,7 +7,7 @@
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
--export([start/1, stop/1, run/3, await_equal/4]).
+-export([start/1, run/3, await_equal/4]).
 
 %% Deadline for a change, including the detection of a failure on a loaded machine.
 -define(WAIT_MS, 120000).
@@ -22,14 +22,8 @@ start(Config) ->
         {keep_alive_ms, 500},
         {idle_timeout_ms, 3000}
     ],
-    Owner = spawn(timer, sleep, [infinity]),
-    Dir = filename:join(?config(priv_dir, Config), "six" ++ integer_to_list(erlang:unique_integer([positive]))),
-    {ok, Cluster} = barrel_p2p_test_cluster:start(6, #{owner => Owner, dir => Dir, env => Env}),
-    [{cluster, Cluster}, {nodes, barrel_p2p_test_cluster:nodes(Cluster)}, {owner, Owner} | Config].
-
-stop(Config) ->
-    ok = barrel_p2p_test_cluster:stop(?config(cluster, Config)),
-    exit(?config(owner, Config), kill).
+    Cluster = cluster:start_joined(Config, 6, Env),
+    [{cluster, Cluster}, {nodes, barrel_p2p_test_cluster:nodes(Cluster)} | Config].
 
 run(Config, Node, Fun) ->
     barrel_p2p_test_cluster:call(?config(cluster, Config), Node, Fun, []).

@@ -23,7 +23,7 @@ main([Suite]) ->
         {suite, Suite},
         {auto_compile, false},
         {logopts, [no_src]},
-        {ct_hooks, [?MODULE]}
+        {ct_hooks, [suite_hook, ?MODULE]}
     ]),
     case {Result, persistent_term:get(?MODULE, 0)} of
         {{Passed, 0, {0, 0}}, 0} when Passed > 0 ->

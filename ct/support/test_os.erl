@@ -1,114 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% Helpers that use the operating system: nodes in a network namespace or a Debian chroot, mounts, and commands. Nodes
-%%% are controlled by `peer' over standard input and output, so only the carrier under test connects them.
-%%%
-%%% Not a process: {@link start/1} links the peer to its caller.
+%%% Helpers that use the operating system: mounts, commands and the memory of processes.
 -module(test_os).
 
--include_lib("stdlib/include/assert.hrl").
-
-%% API
--export([
-    start/1, stop/1, call/4, call/5, watch/2, nodedown_reason/2, is_root/0, create_namespace/1, delete_namespace/1, erl_inside/2, mount/2, mount_image/2, command/1,
-    command/2, library/0, cookie/0, source_root/0, memory/2
-]).
-%% Internal: run on the nodes, which need this module in their code path
--export([start_watcher/1, ask_watcher/0]).
-
--define(CALL_MS, 60000).
-
-%% Opts: `name' (including the host), `exec' (a command and arguments that end in an `erl'), `args' (extra flags),
-%% `env', and `pa' (the ebin directory as the node sees it).
-start(#{name := Name, pa := Pa} = Opts) ->
-    Args =
-        ["-name", Name, "-setcookie", cookie(), "-proto_dist", "barrel_p2p"] ++
-            ["-epmd_module", "barrel_p2p_epmd", "-start_epmd", "false", "-kernel", "connect_all", "false"] ++
-            ["-pa", Pa | maps:get(args, Opts, [])],
-    {ok, Peer, _} = peer:start_link(test_vm:options(#{
-        wait_boot => 60000,
-        exec => maps:get(exec, Opts),
-        args => Args,
-        env => maps:get(env, Opts, [])
-    })),
-    Node = list_to_atom(Name),
-    ?assertEqual(Node, test_vm:call(Peer, erlang, node, [])),
-    {Peer, Node}.
-
-%% The case may have killed the node already.
-stop({Peer, _Node}) ->
-    case is_process_alive(Peer) of
-        true -> peer:stop(Peer);
-        false -> ok
-    end.
-
-call(Vm, Module, Function, Args) ->
-    call(Vm, Module, Function, Args, ?CALL_MS).
-
-call({Peer, _Node}, Module, Function, Args, Ms) ->
-    peer:call(Peer, Module, Function, Args, Ms).
-
-%% Connects `Vm' to `Node' and starts a process on `Vm' that waits for its `nodedown'.
-watch(Vm, Node) ->
-    ?assertEqual(connected, call(Vm, ?MODULE, start_watcher, [Node])).
-
-%% Waits until the watched node goes down and returns the reason.
-nodedown_reason(Vm, Ms) ->
-    call(Vm, ?MODULE, ask_watcher, [], Ms).
-
-start_watcher(Node) ->
-    Self = self(),
-    Pid = spawn(fun() ->
-        ok = net_kernel:monitor_nodes(true, [nodedown_reason]),
-        Self ! {self(), net_adm:ping(Node)},
-        receive
-            {nodedown, Node, Info} ->
-                receive
-                    {From, reason} -> From ! {self(), proplists:get_value(nodedown_reason, Info)}
-                end
-        end
-    end),
-    true = register(?MODULE, Pid),
-    receive
-        {Pid, pong} -> connected;
-        {Pid, pang} -> not_connected
-    end.
-
-ask_watcher() ->
-    Watcher = whereis(?MODULE),
-    Watcher ! {self(), reason},
-    receive
-        {Watcher, Reason} -> Reason
-    end.
+-export([is_root/0, mount/2, mount_image/2, command/1, command/2, executable/1, library/0, source_root/0, memory/2]).
 
 is_root() ->
     string:trim(os:cmd("id -u")) =:= "0".
-
-%% Creates a network namespace that has only a loopback interface. Its name contains the OS pid of this VM, so that
-%% concurrent runs do not collide.
-create_namespace(Prefix) ->
-    Ns = Prefix ++ os:getpid() ++ "x" ++ integer_to_list(erlang:unique_integer([positive]) rem 1000),
-    case is_root() andalso command(["ip", "netns", "add", Ns], []) of
-        false ->
-            {error, "needs root"};
-        {0, _} ->
-            "" = command(["ip", "-n", Ns, "link", "set", "lo", "up"]),
-            {ok, Ns};
-        {_, Output} ->
-            {error, "network namespaces are not available: " ++ Output}
-    end.
-
-delete_namespace(Ns) ->
-    command(["ip", "netns", "delete", Ns]).
-
-%% Writes a script to `Dir' that runs erl in the namespace. Returns its path.
-erl_inside(Ns, Dir) ->
-    File = filename:join(Dir, "erl"),
-    Script = ["#!/bin/sh\nexec ip netns exec ", Ns, " '", cluster:erl(#{}), "' \"$@\"\n"],
-    ok = file:write_file(File, Script),
-    ok = file:change_mode(File, 8#700),
-    File.
 
 %% Mounts a tmpfs on `Dir'. `Size' has the syntax of `mount'. The caller runs `umount'.
 mount(Dir, Size) ->
@@ -167,9 +66,6 @@ collect(Port, Acc) ->
 %% The native library of this run.
 library() ->
     filename:absname(barrel_p2p_native:file()).
-
-cookie() ->
-    "elsewhere_0123456789abcdef".
 
 %% Returns the root of the checkout, independent of the working directory and of where rebar3 copied the sources.
 source_root() ->

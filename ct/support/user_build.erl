@@ -14,7 +14,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% The directory of a case
--export([make_dir/2, delete_dir/1, text/3, read/1]).
+-export([make_dir/2, text/3, read/1]).
 %% Packages
 -export([package/1, unpack_package/1, unpack_package_with_library/1]).
 %% Commands
@@ -31,12 +31,9 @@
 make_dir(Case, Config) ->
     Dir = filename:join(?config(priv_dir, Config), Case),
     ok = filelib:ensure_dir(filename:join(Dir, "x")),
-    [{dir, Dir}, {root, test_os:source_root()} | Config].
-
-delete_dir(Config) ->
     %% Releases with their own ERTS are large; the logs stay.
-    _ = file:del_dir_r(?config(dir, Config)),
-    ok.
+    ok = suite_hook:on_exit(Config, fun() -> file:del_dir_r(Dir) end),
+    [{dir, Dir}, {root, test_os:source_root()} | Config].
 
 text(Dir, Name, Text) ->
     File = filename:join(Dir, Name),

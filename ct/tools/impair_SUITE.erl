@@ -8,8 +8,8 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, groups/0, init_per_suite/1, end_per_suite/1, init_per_group/2, end_per_group/2]).
--export([init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, groups/0, init_per_suite/1, end_per_suite/1]).
+-export([init_per_testcase/2]).
 %% Cases
 -export([
     loss_duplication_and_reordering_match_the_counters/1,
@@ -76,21 +76,12 @@ init_per_suite(Config) ->
 end_per_suite(_Config) ->
     ok.
 
-init_per_group(_Group, Config) ->
-    Config.
-
-end_per_group(_Group, _Config) ->
-    ok.
-
 %% Skips each case instead of the group, so that the skips are counted.
 init_per_testcase(Case, Config) ->
     case lists:member(Case, tun()) andalso impaired:unavailable(tun) of
         false -> Config;
         {true, Why} -> {skip, Why}
     end.
-
-end_per_testcase(_Case, _Config) ->
-    ok.
 
 %%%===================================================================
 %%% UDP

@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_missing_address_stops_the_boot/1,
@@ -29,22 +29,12 @@ all() ->
     ].
 
 init_per_testcase(a_removed_address_ends_its_links_until_it_returns, Config) ->
-    case network() of
-        {ok, Network} -> [{network, Network}, {cluster, cluster:new(Config)} | Config];
+    case network(Config) of
+        {ok, Network} -> [{network, Network} | Config];
         {error, Why} -> {skip, Why}
     end;
 init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    after
-        case ?config(network, Config) of
-            undefined -> ok;
-            #{ns := Ns} -> test_os:delete_namespace(Ns)
-        end
-    end.
+    Config.
 
 %%%===================================================================
 %%% Cases
@@ -100,7 +90,7 @@ start_node(Config, Name, Number, Ip) ->
     Cluster = ?config(cluster, Config),
     Address = address(Network, Number),
     cluster:start(Cluster, Name, #{
-        erl => test_os:erl_inside(Ns, cluster:dir(Cluster)),
+        namespace => Ns,
         longnames => true,
         host => Address,
         kernel => [{net_setuptime, 4}],
@@ -140,9 +130,9 @@ call_result(On, Pid) ->
 %%% The network
 %%%===================================================================
 
-network() ->
-    case test_os:create_namespace("bpad") of
-        {ok, Ns} ->
+network(Config) ->
+    case netns:create(Config, [machine]) of
+        {ok, #{machine := Ns}} ->
             Network = #{ns => Ns, prefix => "10.92.7."},
             [add_address(Network, Number) || Number <- [1, 2, 3]],
             {ok, Network};

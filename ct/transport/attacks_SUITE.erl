@@ -11,7 +11,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0, init_per_suite/1, end_per_suite/1]).
 %% Cases
 -export([
     first_packets_from_two_thousand_addresses_cost_nothing/1,
@@ -57,12 +57,6 @@ init_per_suite(Config) ->
 
 end_per_suite(_Config) ->
     ok.
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Unauthenticated peers
@@ -210,8 +204,7 @@ a_relay_between_two_nodes_gets_nothing(Config) ->
     {ok, RealPort} = cluster:call(Victim, barrel_p2p_dist, listen_port, []),
     ok = set_contact(Initiator, Victim, RealPort),
     ?assertEqual(pong, cluster:call(Initiator, net_adm, ping, [Victim])),
-    _ = stop_attack(Attack),
-    cluster:stop(Separate).
+    _ = stop_attack(Attack).
 
 set_contact(Node, Other, Port) ->
     cluster:call(Node, application, set_env, [barrel_p2p, contact_nodes, [{Other, {{127, 0, 0, 1}, Port}}]]).
@@ -249,11 +242,9 @@ assert_honest_node_connects(Config, Victim, Name) ->
 
 resource_usage(Node) ->
     OsPid = cluster:os_pid(Node),
-    {ok, Status} = file:read_file("/proc/" ++ OsPid ++ "/status"),
-    {match, [Rss]} = re:run(Status, "VmRSS:\\s+(\\d+)", [{capture, all_but_first, list}]),
     {ok, Files} = file:list_dir("/proc/" ++ OsPid ++ "/fd"),
     (cluster:call(Node, ?MODULE, resource_usage, []))#{
-        rss => list_to_integer(Rss) div 1024, files => length(Files), at => erlang:monotonic_time(second)
+        rss => test_os:memory(OsPid, "VmRSS") div 1024 div 1024, files => length(Files), at => erlang:monotonic_time(second)
     }.
 
 resource_usage() ->

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_node_with_the_epmd_module_of_otp_is_registered/1,
@@ -33,10 +33,7 @@ all() ->
     ].
 
 init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)}, {epmd_port, cluster:free_port()} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
+    [{epmd_port, cluster:free_port()} | Config].
 
 %%%===================================================================
 %%% Cases

@@ -12,7 +12,7 @@
 -include("barrel_p2p.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     the_first_boot_creates_keys_with_private_modes/1,
@@ -75,12 +75,6 @@ all() ->
         an_expired_certificate_is_renewed,
         secret_keys_appear_nowhere
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Keys on the disk

@@ -10,7 +10,7 @@
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% On the nodes
 -export([put_bytes/2]).
 -export([
@@ -30,12 +30,6 @@ all() ->
         after_a_sync_all_nodes_read_the_latest_write_of_a_key,
         entries_that_wait_for_atoms_appear_when_the_bound_is_raised
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases

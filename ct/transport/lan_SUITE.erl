@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_joining_node_receives_a_map_once/1,
@@ -29,13 +29,10 @@ all() ->
     ].
 
 init_per_testcase(_Case, Config) ->
-    case netns:create_lan([a, b, c]) of
+    case netns:create_lan(Config, [a, b, c]) of
         {ok, Machines} -> [{machines, Machines} | Config];
         {error, Why} -> {skip, Why}
     end.
-
-end_per_testcase(_Case, Config) ->
-    netns:delete(?config(machines, Config)).
 
 %%%===================================================================
 %%% Cases
@@ -44,11 +41,11 @@ end_per_testcase(_Case, Config) ->
 %% Seven nodes with the map on one machine, the joining node on the second, a member without the map on the third.
 a_joining_node_receives_a_map_once(Config) ->
     Keeps = [{replicated_maps, [{m, #{}}]}],
-    [{_, Contact} = First | _] = Keepers = [start(Config, a, N, Keeps) || N <- lists:seq(1, 7)],
+    [Contact | _] = Keepers = [start(Config, a, N, Keeps) || N <- lists:seq(1, 7)],
     Other = start(Config, c, 8, []),
     [netns:join(Vm, contact(Contact)) || Vm <- tl(Keepers) ++ [Other]],
     Fill = fun() -> [ok = barrel_p2p:map_put(m, Key, rand:bytes(1000)) || Key <- lists:seq(1, 2300)] end,
-    test_os:call(First, erlang, apply, [Fill, []]),
+    cluster:run(Contact, Fill),
     HasAll = fun() -> length(barrel_p2p:map_keys(m)) =:= 2300 end,
     [netns:await(Vm, HasAll) || Vm <- Keepers],
     {OtherIn, OtherOut} = traffic(Other),
@@ -62,31 +59,27 @@ a_joining_node_receives_a_map_once(Config) ->
 
 %% The other node cannot know the new address, and the killed node has no configured contact.
 a_node_killed_right_after_a_join_returns_from_another_machine(Config) ->
-    [{Peer, Name} = Killed, Other] = [start(Config, a, 1, []), start(Config, b, 2, [])],
-    netns:join(Other, contact(Name)),
+    [Killed, Other] = [start(Config, a, 1, []), start(Config, b, 2, [])],
+    netns:join(Other, contact(Killed)),
     netns:await_members([Killed, Other]),
     %% disk writes are ordered, so after this one the neighbour is stored too
-    {ok, _} = test_os:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
-    ok = test_os:call(Killed, barrel_p2p, map_put, [m, key, value]),
-    Monitor = erlang:monitor(process, Peer),
-    test_os:command(["kill", "-9", test_os:call(Killed, os, getpid, [])]),
-    receive
-        {'DOWN', Monitor, process, Peer, _} -> ok
-    end,
+    {ok, _} = cluster:call(Killed, barrel_p2p, new_map, [m, #{persist => true}]),
+    ok = cluster:call(Killed, barrel_p2p, map_put, [m, key, value]),
+    ok = cluster:kill(Killed),
     netns:await_members([start(Config, c, 1, []), Other]),
-    ?assertEqual(pong, test_os:call(Other, net_adm, ping, [Name])).
+    ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Killed])).
 
 the_smallest_active_view_holds_machines_together(Config) ->
-    [{_, Contact} | Others] = Vms = [start(Config, Machine, N, [{active_size, 1}]) || {N, Machine} <- lists:enumerate([a, b, c])],
+    [Contact | Others] = Vms = [start(Config, Machine, N, [{active_size, 1}]) || {N, Machine} <- lists:enumerate([a, b, c])],
     [netns:join(Vm, contact(Contact)) || Vm <- Others],
     netns:await_members(Vms),
     [netns:await(Vm, fun() -> length(barrel_p2p:active_view()) =:= 2 end) || Vm <- Vms].
 
 %% Datagrams that wait for ARP count against their socket. By default Linux gives it twice 212992 bytes.
 dials_to_switched_off_hosts_do_not_fill_the_socket(Config) ->
-    [A, {_, B}] = [start(Config, a, 1, []), start(Config, b, 2, [])],
+    [A, B] = [start(Config, a, 1, []), start(Config, b, 2, [])],
     Off = [list_to_atom("off@10.91.0." ++ integer_to_list(N)) || N <- lists:seq(100, 249)],
-    {Joined, Results, Queued} = test_os:call(A, erlang, apply, [
+    {Joined, Results, Queued} = cluster:call(A, erlang, apply, [
         fun() ->
             Pings = [erpc:send_request(node(), net_adm, ping, [Node]) || Node <- Off],
             Join = erpc:send_request(node(), barrel_p2p, join, [{B, {{10, 91, 0, 2}, 9100}}, #{await => 30000}]),
@@ -122,5 +115,5 @@ contact(Node) ->
     {Node, {{10, 91, 0, 1}, 9100}}.
 
 traffic(Vm) ->
-    #{received_bytes := In, sent_bytes := Out} = test_os:call(Vm, barrel_p2p_endpoint, info, []),
+    #{received_bytes := In, sent_bytes := Out} = cluster:call(Vm, barrel_p2p_endpoint, info, []),
     {In, Out}.

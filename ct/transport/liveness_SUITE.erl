@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0]).
 %% Cases
 -export([
     idle_connections_stay_up_by_ticks/1,
@@ -46,16 +46,6 @@ all() ->
         a_restarted_node_is_reached_at_once,
         handed_over_streams_no_longer_monitor_the_acceptor
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    catch
-        error:Reason -> {fail, Reason}
-    end.
 
 %%%===================================================================
 %%% Cases

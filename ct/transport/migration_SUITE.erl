@@ -8,7 +8,7 @@
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0]).
 -export([
     a_hundred_migrations_under_load_disturb_nothing/1,
     a_link_moves_to_a_given_address/1,
@@ -30,12 +30,6 @@ all() ->
         a_link_moves_to_a_given_address,
         a_failed_migration_reports_why_and_keeps_the_link
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases

@@ -18,7 +18,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_node_is_reached_where_it_advertises/1,
@@ -53,15 +53,8 @@ all() ->
         the_outside_address_of_another_port_is_not_announced
     ].
 
-%% Without root each case is skipped instead of the suite, so that the skips are counted.
-init_per_suite(Config) ->
-    Config.
-
-end_per_suite(_Config) ->
-    ok.
-
 init_per_testcase(_Case, Config) ->
-    case netns:has_rules() andalso netns:create([a, b, c, d, home, office, router]) of
+    case netns:has_rules() andalso netns:create(Config, [a, b, c, d, home, office, router]) of
         {ok, Machines} ->
             Cables = [
                 {{a, "10.91.1.2/24"}, {router, "10.91.1.1/24"}},
@@ -84,9 +77,6 @@ init_per_testcase(_Case, Config) ->
         {error, Output} ->
             {skip, Output}
     end.
-
-end_per_testcase(_Case, Config) ->
-    netns:delete(?config(machines, Config)).
 
 %%%===================================================================
 %%% Cases
@@ -123,7 +113,7 @@ dials_back(Config, Ports) ->
     await_outside(D, ?B, ?HOME),
     open_router(Config),
     ping(D, ?B),
-    Findings = test_os:call(B, barrel_p2p_doctor, findings, [test_os:call(B, barrel_p2p_doctor, facts, [])]),
+    Findings = cluster:call(B, barrel_p2p_doctor, findings, [cluster:call(B, barrel_p2p_doctor, facts, [])]),
     ?assertMatch([#{id := behind_nat, level := notice}], [F || #{id := Id} = F <- Findings, Id =:= behind_nat orelse Id =:= unreachable]).
 
 %% No address is translated, so the record of d does not show that it cannot be dialled.
@@ -159,7 +149,7 @@ two_nats(Config, Verdict) ->
     open_router(Config),
     ping(C, ?B),
     %% neither has dialled itself at the private address of the other
-    [?assertMatch(#{handshakes := [{accepted, _}]}, test_os:call(Vm, barrel_p2p_endpoint, info, [])) || Vm <- [B, C]].
+    [?assertMatch(#{handshakes := [{accepted, _}]}, cluster:call(Vm, barrel_p2p_endpoint, info, [])) || Vm <- [B, C]].
 
 %% The router drops what b sends from its main port, so that its third dial, from another port, makes the link.
 the_outside_address_of_another_port_is_not_announced(Config) ->
@@ -168,10 +158,10 @@ the_outside_address_of_another_port_is_not_announced(Config) ->
     A = start(Config, a, ?A, []),
     B = start(Config, b, ?B, [{auth_handshake_timeout, 2500}, {contact_nodes, [?A]}, {contact_retry_ms, 100}]),
     netns:await_members([A, B]),
-    ?assertEqual([], test_os:call(B, barrel_p2p_addresses, outside, [])),
+    ?assertEqual([], cluster:call(B, barrel_p2p_addresses, outside, [])),
     _D = start(Config, d, ?D, []),
     netns:join(B, ?D),
-    ?assertEqual([{?HOME, 9100}], test_os:call(B, barrel_p2p_addresses, outside, [])).
+    ?assertEqual([{?HOME, 9100}], cluster:call(B, barrel_p2p_addresses, outside, [])).
 
 %%%===================================================================
 %%% Steps
@@ -226,6 +216,6 @@ await_outside(Vm, Node, Ip) ->
     end).
 
 ping(Vm, Node) ->
-    {Us, Answer} = test_os:call(Vm, timer, tc, [net_adm, ping, [Node]]),
+    {Us, Answer} = cluster:call(Vm, timer, tc, [net_adm, ping, [Node]]),
     ct:log("~p after ~b ms", [Answer, Us div 1000]),
     ?assertEqual(pong, Answer).

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     nodes_named_by_ipv4_addresses_connect/1,
@@ -42,20 +42,13 @@ all() ->
         a_black_hole_ends_the_connection
     ].
 
-%% Without root each case is skipped instead of the suite, so that the skips are counted.
-init_per_suite(Config) ->
-    Config.
-
-end_per_suite(_Config) ->
-    ok.
-
 init_per_testcase(Case, Config) ->
     Mtu =
         case Case of
             mtu_discovery_stops_at_a_cable_of_1500_bytes -> 1500;
             _ -> 9000
         end,
-    case netns:create([a, b]) of
+    case netns:create(Config, [a, b]) of
         {ok, Machines} ->
             ok = netns:connect(Machines, {a, ["10.91.1.1/24", "fd91::1/64"]}, {b, ["10.91.1.2/24", "fd91::2/64"]}, Mtu),
             [{machines, Machines} | Config];
@@ -63,35 +56,29 @@ init_per_testcase(Case, Config) ->
             {skip, Output}
     end.
 
-end_per_testcase(_Case, Config) ->
-    netns:delete(?config(machines, Config)).
-
 %%%===================================================================
 %%% Cases
 %%%===================================================================
 
 nodes_named_by_ipv4_addresses_connect(Config) ->
-    with_nodes(Config, v4, [], fun(A, B) ->
-        connect(A, B),
-        exchange(A, B, 16 bsl 20),
-        %% both use the default port
-        [?assertEqual({ok, 9100}, test_os:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
-    end).
+    {A, B} = start_pair(Config, v4),
+    connect(A, B),
+    exchange(A, B, 16 bsl 20),
+    %% both use the default port
+    [?assertEqual({ok, 9100}, cluster:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]].
 
 nodes_named_by_ipv6_addresses_connect(Config) ->
-    with_nodes(Config, v6, [], fun(A, B) ->
-        connect(A, B),
-        exchange(A, B, 16 bsl 20)
-    end).
+    {A, B} = start_pair(Config, v6),
+    connect(A, B),
+    exchange(A, B, 16 bsl 20).
 
 nodes_join_by_address_alone(Config) ->
-    with_nodes(Config, v4, [], fun({_, Seed} = A, {_, Joiner} = B) ->
-        [{ok, _} = test_os:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [A, B]],
-        ?assertEqual(ok, test_os:call(B, barrel_p2p, join, [Seed, #{await => ?WAIT_MS}])),
-        Knows = {barrel_p2p_test_node, knows, [[Seed, Joiner]]},
-        [?assertEqual(ok, test_os:call(Vm, barrel_p2p_test_node, await, [Knows, ?WAIT_MS])) || Vm <- [A, B]],
-        [?assertEqual({ok, 9100}, test_os:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]]
-    end).
+    {A, B} = start_pair(Config, v4),
+    [{ok, _} = cluster:call(Vm, application, ensure_all_started, [barrel_p2p]) || Vm <- [A, B]],
+    ?assertEqual(ok, cluster:call(B, barrel_p2p, join, [A, #{await => ?WAIT_MS}])),
+    Knows = {barrel_p2p_test_node, knows, [[A, B]]},
+    [?assertEqual(ok, cluster:call(Vm, barrel_p2p_test_node, await, [Knows, ?WAIT_MS])) || Vm <- [A, B]],
+    [?assertEqual({ok, 9100}, cluster:call(Vm, barrel_p2p_dist, listen_port, [])) || Vm <- [A, B]].
 
 %% The local machine has no route to the first three addresses; the router has none to the other two. Without an ICMP
 %% error, a connect would take 4 s to fail.
@@ -105,92 +92,73 @@ an_address_without_a_route_fails_at_once(Config) ->
     Add(b, ["prohibit", "10.93.2.0/24"]),
     %% by default Linux sends one ICMP error per second
     [ok = netns:sysctl(Machines, b, Key, Value) || {Key, Value} <- [{"ip_forward", "1"}, {"icmp_ratelimit", "0"}]],
-    A = start(Config, a, v4, []),
-    try
-        [
-            begin
-                Ip = {10, Second, Third, 1},
-                Node = list_to_atom("b@" ++ inet:ntoa(Ip)),
-                {Us, Result} = timer:tc(fun() -> test_os:call(A, barrel_p2p_streams, open, [<<"any">>, Node]) end),
-                ?assertMatch({Node, {error, {connect, {no_route, {Ip, 9100}}}}}, {Node, Result}),
-                ?assert(Us < 2000000, {Node, Us})
-            end
-         || {Second, Third} <- [{92, 1}, {92, 2}, {92, 3}, {93, 1}, {93, 2}]
-        ]
-    after
-        test_os:stop(A)
-    end.
+    A = start(Config, a, v4),
+    [
+        begin
+            Ip = {10, Second, Third, 1},
+            Node = list_to_atom("b@" ++ inet:ntoa(Ip)),
+            {Us, Result} = timer:tc(fun() -> cluster:call(A, barrel_p2p_streams, open, [<<"any">>, Node]) end),
+            ?assertMatch({Node, {error, {connect, {no_route, {Ip, 9100}}}}}, {Node, Result}),
+            ?assert(Us < 2000000, {Node, Us})
+        end
+     || {Second, Third} <- [{92, 1}, {92, 2}, {92, 3}, {93, 1}, {93, 2}]
+    ].
 
 mtu_discovery_stops_at_a_cable_of_1500_bytes(Config) ->
-    with_nodes(Config, v4, [], fun(A, B) ->
-        connect(A, B),
-        exchange(A, B, 16 bsl 20),
-        %% 20 bytes of IPv4 and 8 of UDP
-        Mtu = await_mtu(A, B, 1400),
-        ct:pal("datagrams of ~b bytes over a cable of 1500", [Mtu]),
-        ?assert(Mtu =< 1472)
-    end).
+    {A, B} = start_pair(Config, v4),
+    connect(A, B),
+    exchange(A, B, 16 bsl 20),
+    %% 20 bytes of IPv4 and 8 of UDP
+    Mtu = await_mtu(A, B, 1400),
+    ct:pal("datagrams of ~b bytes over a cable of 1500", [Mtu]),
+    ?assert(Mtu =< 1472).
 
 mtu_discovery_uses_a_cable_of_9000_bytes(Config) ->
-    with_nodes(Config, v4, [], fun(A, B) ->
-        connect(A, B),
-        exchange(A, B, 16 bsl 20),
-        Mtu = await_mtu(A, B, 8500),
-        ct:pal("datagrams of ~b bytes over a cable of 9000", [Mtu]),
-        ?assert(Mtu =< 8972)
-    end).
+    {A, B} = start_pair(Config, v4),
+    connect(A, B),
+    exchange(A, B, 16 bsl 20),
+    Mtu = await_mtu(A, B, 8500),
+    ct:pal("datagrams of ~b bytes over a cable of 9000", [Mtu]),
+    ?assert(Mtu =< 8972).
 
 a_cable_that_shrinks_does_not_end_the_connection(Config) ->
-    with_nodes(Config, v4, [], fun(A, {_, NodeB} = B) ->
-        connect(A, B),
-        exchange(A, B, 4 bsl 20),
-        _ = await_mtu(A, B, 8500),
-        set_link(Config, a, ["mtu", "1500"]),
-        set_link(Config, b, ["mtu", "1500"]),
-        exchange(A, B, 4 bsl 20),
-        Mtu = test_os:call(A, ?MODULE, measured_mtu, [NodeB]),
-        ct:pal("datagrams of ~b bytes after the cable shrank to 1500", [Mtu]),
-        ?assert(Mtu =< 1472)
-    end).
+    {A, B} = start_pair(Config, v4),
+    connect(A, B),
+    exchange(A, B, 4 bsl 20),
+    _ = await_mtu(A, B, 8500),
+    set_link(Config, a, ["mtu", "1500"]),
+    set_link(Config, b, ["mtu", "1500"]),
+    exchange(A, B, 4 bsl 20),
+    Mtu = cluster:call(A, ?MODULE, measured_mtu, [B]),
+    ct:pal("datagrams of ~b bytes after the cable shrank to 1500", [Mtu]),
+    ?assert(Mtu =< 1472).
 
 a_cable_that_is_cut_ends_the_connection(Config) ->
-    with_nodes(Config, v4, [], fun(A, B) ->
-        connect(A, B),
-        Both = [watch(A, B), watch(B, A)],
-        set_link(Config, a, ["down"]),
-        [nodedown(Vm, Node, connection_closed) || {Vm, Node} <- Both]
-    end).
+    {A, B} = start_pair(Config, v4),
+    connect(A, B),
+    Both = [watch(A, B), watch(B, A)],
+    set_link(Config, a, ["down"]),
+    [nodedown(Vm, Node, connection_closed) || {Vm, Node} <- Both].
 
 %% Both interfaces stay up and report no error, but send to a MAC address that does not exist.
 a_black_hole_ends_the_connection(Config) ->
-    with_nodes(Config, v4, [], fun(A, B) ->
-        connect(A, B),
-        Both = [watch(A, B), watch(B, A)],
-        misdirect(Config, a),
-        misdirect(Config, b),
-        [nodedown(Vm, Node, connection_closed) || {Vm, Node} <- Both]
-    end).
+    {A, B} = start_pair(Config, v4),
+    connect(A, B),
+    Both = [watch(A, B), watch(B, A)],
+    misdirect(Config, a),
+    misdirect(Config, b),
+    [nodedown(Vm, Node, connection_closed) || {Vm, Node} <- Both].
 
 %%%===================================================================
 %%% Steps
 %%%===================================================================
 
-with_nodes(Config, Family, Args, Fun) ->
-    A = start(Config, a, Family, Args),
-    try
-        B = start(Config, b, Family, Args),
-        try
-            Fun(A, B)
-        after
-            test_os:stop(B)
-        end
-    after
-        test_os:stop(A)
-    end.
+start_pair(Config, Family) ->
+    {start(Config, a, Family), start(Config, b, Family)}.
 
-start(Config, Machine, Family, Args) ->
+start(Config, Machine, Family) ->
     Name = atom_to_list(Machine) ++ "@" ++ address(Machine, Family),
-    netns:start_node(Config, ?config(machines, Config), Machine, Name, Args).
+    netns:start_node(Config, ?config(machines, Config), Machine, Name, []).
 
 address(a, v4) -> "10.91.1.1";
 address(b, v4) -> "10.91.1.2";
@@ -200,11 +168,11 @@ address(b, v6) -> "fd91::2".
 other(a) -> b;
 other(b) -> a.
 
-connect(A, {_, NodeB}) ->
-    ?assertEqual(pong, test_os:call(A, net_adm, ping, [NodeB])).
+connect(A, B) ->
+    ?assertEqual(pong, cluster:call(A, net_adm, ping, [B])).
 
-exchange({_, NodeA} = A, {_, NodeB} = B, Bytes) ->
-    [?assertEqual(ok, test_os:call(From, ?MODULE, echo_binary, [To, Bytes])) || {From, To} <- [{A, NodeB}, {B, NodeA}]].
+exchange(A, B, Bytes) ->
+    [?assertEqual(ok, cluster:call(From, ?MODULE, echo_binary, [To, Bytes])) || {From, To} <- [{A, B}, {B, A}]].
 
 %% Echoes data without a repeating pattern. It is generated on the node, because the control channel is slow.
 echo_binary(Node, Bytes) ->
@@ -215,12 +183,13 @@ echo_binary(Node, Bytes) ->
         {Other, Back} -> {spoiled, Sum, Other, erlang:md5(Back)}
     end.
 
-watch(Vm, {_, Node}) ->
-    test_os:watch(Vm, Node),
+watch(Vm, Node) ->
+    ok = cluster:forget_events(Vm),
+    connect(Vm, Node),
     {Vm, Node}.
 
 nodedown(Vm, Node, Reason) ->
-    ?assertEqual({Node, Reason}, {Node, test_os:nodedown_reason(Vm, ?WAIT_MS)}).
+    ?assertEqual({Node, Reason}, {Node, cluster:await_nodedown(Vm, Node, ?WAIT_MS)}).
 
 measured_mtu(Node) ->
     Name = atom_to_binary(Node),
@@ -231,13 +200,13 @@ measured_mtu(Node) ->
 await_mtu(A, B, AtLeast) ->
     await_mtu(A, B, AtLeast, erlang:monotonic_time(millisecond) + ?WAIT_MS).
 
-await_mtu(A, {_, NodeB} = B, AtLeast, Deadline) ->
-    case test_os:call(A, ?MODULE, measured_mtu, [NodeB]) of
+await_mtu(A, B, AtLeast, Deadline) ->
+    case cluster:call(A, ?MODULE, measured_mtu, [B]) of
         Mtu when Mtu >= AtLeast ->
             Mtu;
         Mtu ->
             ?assert(erlang:monotonic_time(millisecond) < Deadline, {stuck_at, Mtu}),
-            pong = test_os:call(A, net_adm, ping, [NodeB]),
+            pong = cluster:call(A, net_adm, ping, [B]),
             await_mtu(A, B, AtLeast, Deadline)
     end.
 

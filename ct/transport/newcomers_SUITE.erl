@@ -10,7 +10,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     tools_leave_no_directory_and_no_pin/1,
@@ -42,12 +42,6 @@ all() ->
         old_pins_are_pruned_and_others_stay,
         a_full_trust_store_evicts_old_pins_for_new_nodes
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Tools

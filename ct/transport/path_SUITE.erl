@@ -12,8 +12,8 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, groups/0, init_per_suite/1, end_per_suite/1, init_per_group/2, end_per_group/2]).
--export([init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, groups/0, init_per_suite/1, end_per_suite/1]).
+-export([init_per_testcase/2]).
 %% Cases
 -export([
     messages_arrive_in_order_despite_loss_reordering_and_duplication/1,
@@ -85,21 +85,12 @@ init_per_suite(Config) ->
 end_per_suite(_Config) ->
     ok.
 
-init_per_group(_Group, Config) ->
-    Config.
-
-end_per_group(_Group, _Config) ->
-    ok.
-
 %% Skips each case instead of the group, so that the skips are counted.
 init_per_testcase(Case, Config) ->
     case lists:member(Case, tun()) andalso impaired:unavailable(tun) of
-        false -> [{cluster, cluster:new(Config)} | Config];
+        false -> Config;
         {true, Why} -> {skip, Why}
     end.
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Loss, delay
@@ -360,14 +351,11 @@ with_udp_path(Config, Opts, Env, Fun) ->
 with_tunnel(Config, Fun) ->
     Path = impaired:start(tun, #{}),
     {Near, Far} = impaired:places(Path),
-    {_, A} = VmA = impaired:start_node(Config, Near, "a", []),
-    {_, B} = VmB = impaired:start_node(Config, Far, "b", []),
-    pong = test_os:call(VmA, net_adm, ping, [B]),
-    _ = Fun(Path, [
-        #{node => N, call => fun(F, As) -> test_os:call(Vm, ?MODULE, F, As) end}
-     || {N, Vm} <- [{A, VmA}, {B, VmB}]
-    ]),
-    [ok = test_os:stop(Vm) || Vm <- [VmA, VmB]],
+    A = impaired:start_node(Config, Near, "a", []),
+    B = impaired:start_node(Config, Far, "b", []),
+    pong = cluster:ping(A, B),
+    _ = Fun(Path, [#{node => N, call => fun(F, As) -> cluster:call(N, ?MODULE, F, As) end} || N <- [A, B]]),
+    [cluster:stop(N, halt) || N <- [A, B]],
     ok = impaired:stop(Path).
 
 call(#{call := Call}, Function, Arguments) ->

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0]).
 %% Cases
 -export([
     auto_takes_the_well_known_port_when_it_is_free/1,
@@ -36,16 +36,6 @@ all() ->
         ipv6_only_nodes_connect
     ].
 
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    try
-        cluster:stop(?config(cluster, Config))
-    catch
-        error:Reason -> {fail, Reason}
-    end.
-
 %%%===================================================================
 %%% Cases
 %%%===================================================================
@@ -53,14 +43,10 @@ end_per_testcase(_Case, Config) ->
 %% Uses a network namespace if possible: outside of one, another program may bind or release the port at any time.
 auto_takes_the_well_known_port_when_it_is_free(Config) ->
     C = ?config(cluster, Config),
-    case test_os:create_namespace("bpca") of
-        {ok, Ns} ->
-            try
-                [First, _] = two_on_auto(C, #{erl => test_os:erl_inside(Ns, cluster:dir(C))}),
-                ?assertEqual(9100, First)
-            after
-                test_os:delete_namespace(Ns)
-            end;
+    case netns:create(Config, [machine]) of
+        {ok, #{machine := Ns}} ->
+            [First, _] = two_on_auto(C, #{namespace => Ns}),
+            ?assertEqual(9100, First);
         {error, Why} ->
             ct:comment("the first port is not looked at: " ++ Why),
             two_on_auto(C, #{})

@@ -13,7 +13,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, groups/0, suite/0, init_per_group/2, end_per_group/2]).
 %% Races
 -export([
     both_dial_at_once/1,
@@ -78,22 +78,8 @@ racers(Carrier, Rounds, Config) ->
     Nodes = [cluster:start(Cluster, Name, #{carrier => Carrier, kernel => ?ONLY_WHEN_ASKED}) || Name <- [a, b, c]],
     [{cluster, Cluster}, {nodes, Nodes}, {carrier, Carrier}, {rounds, Rounds} | Config].
 
-end_per_group(repeated, _Config) ->
-    ok;
-end_per_group(_Group, Config) ->
-    cluster:stop(?config(cluster, Config)).
-
-init_per_testcase(_Case, Config) ->
-    case ?config(cluster, Config) of
-        undefined -> [{cluster_of_case, cluster:new(Config)} | Config];
-        _ -> Config
-    end.
-
-end_per_testcase(_Case, Config) ->
-    case ?config(cluster_of_case, Config) of
-        undefined -> ok;
-        Cluster -> cluster:stop(Cluster)
-    end.
+end_per_group(_Group, _Config) ->
+    ok.
 
 %%%===================================================================
 %%% Races
@@ -272,7 +258,7 @@ a_node_restarted_on_another_port_is_reached_at_once(Config) ->
 
 %% Two peers that stay up reconnect after each restart.
 restarts(Kind, Config, Restart) ->
-    Cluster = ?config(cluster_of_case, Config),
+    Cluster = ?config(cluster, Config),
     [A | Others] = [
         cluster:start(Cluster, Name, #{env => [{listen_port, Port} | ?NEVER_IDLE]})
      || {Name, Port} <- lists:zip([a, b, c], cluster:free_ports(3))
@@ -339,7 +325,7 @@ new_links_leak_nothing(Config) ->
     leak_nothing("connects over new links", Nodes, Cycles, prove:rounds(20, 100), prove:rounds(60, 1000)).
 
 two(Config) ->
-    Cluster = ?config(cluster_of_case, Config),
+    Cluster = ?config(cluster, Config),
     [cluster:start(Cluster, Name, #{env => ?NEVER_IDLE, kernel => ?ONLY_WHEN_ASKED}) || Name <- [a, b]].
 
 leak_nothing(Kind, Nodes, Cycles, WarmUp, Count) ->

@@ -43,7 +43,6 @@ init_per_suite(Config) ->
     [{cluster, Cluster}, {nodes, {A, B}}, {relay, Relay}, {node_port, NodePort} | Config].
 
 end_per_suite(Config) ->
-    cluster:stop(?config(cluster, Config)),
     stop_relay(?config(relay, Config)).
 
 %% The address in a member's record may be unreachable from other networks.

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0, init_per_suite/1, end_per_suite/1]).
 %% Cases
 -export([
     links_open_and_carry_bulk_without_a_new_thread/1,
@@ -41,12 +41,6 @@ init_per_suite(Config) ->
 
 end_per_suite(_Config) ->
     ok.
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Cases

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     a_node_changes_its_key_and_stays_a_member/1,
@@ -37,12 +37,6 @@ all() ->
         a_new_certificate_ends_no_link,
         the_script_provisions_strict_trust
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% The identity

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_suite/1, end_per_suite/1, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0, init_per_testcase/2]).
 %% Cases
 -export([
     a_router_that_rejects_packets_ends_no_link/1,
@@ -38,16 +38,9 @@ all() ->
         the_record_of_a_node_follows_its_network
     ].
 
-%% Without root each case is skipped instead of the suite, so that the skips are counted.
-init_per_suite(Config) ->
-    Config.
-
-end_per_suite(_Config) ->
-    ok.
-
 %% a - router - b
 init_per_testcase(_Case, Config) ->
-    case netns:has_rules() andalso netns:create([a, router, b]) of
+    case netns:has_rules() andalso netns:create(Config, [a, router, b]) of
         {ok, Machines} ->
             ok = netns:connect(Machines, {a, "10.91.1.2/24"}, {router, "10.91.1.1/24"}),
             ok = netns:connect(Machines, {b, "10.91.2.2/24"}, {router, "10.91.2.1/24"}),
@@ -58,9 +51,6 @@ init_per_testcase(_Case, Config) ->
         {error, Output} ->
             {skip, Output}
     end.
-
-end_per_testcase(_Case, Config) ->
-    netns:delete(?config(machines, Config)).
 
 %%%===================================================================
 %%% Rejected packets
@@ -81,20 +71,19 @@ a_local_packet_filter_ends_no_link(Config) ->
 %% A call that is pending while packets are rejected is answered.
 assert_call_survives_rejects(Config, Machine, Hook, Seconds) ->
     Machines = ?config(machines, Config),
-    with_nodes(Config, fun(A, {_, NodeB}) ->
-        ok = install_reject_rule(Machines, Machine, Hook),
-        Self = self(),
-        Caller = spawn_link(fun() ->
-            Self ! {self(), test_os:call(A, ?MODULE, work, [NodeB, 1000 * (Seconds + 1)])}
-        end),
-        true = test_os:call(A, net_kernel, connect_node, [NodeB]),
-        %% the kernel expires the element on time, even on a loaded machine
-        ok = netns:rules(Machines, Machine, io_lib:format("add element inet filter rejected { 17 timeout ~bs }", [Seconds])),
-        receive
-            {Caller, Answer} -> ?assertEqual(worked, Answer)
-        after ?WAIT_MS -> error(no_answer)
-        end
-    end).
+    {A, B} = start_pair(Config),
+    ok = install_reject_rule(Machines, Machine, Hook),
+    Self = self(),
+    Caller = spawn_link(fun() ->
+        Self ! {self(), cluster:call(A, ?MODULE, work, [B, 1000 * (Seconds + 1)])}
+    end),
+    true = cluster:call(A, net_kernel, connect_node, [B]),
+    %% the kernel expires the element on time, even on a loaded machine
+    ok = netns:rules(Machines, Machine, io_lib:format("add element inet filter rejected { 17 timeout ~bs }", [Seconds])),
+    receive
+        {Caller, Answer} -> ?assertEqual(worked, Answer)
+    after ?WAIT_MS -> error(no_answer)
+    end.
 
 %% Installs a rule that rejects the protocols in the set `assert_call_survives_rejects', which starts empty.
 install_reject_rule(Machines, Machine, Hook) ->
@@ -120,17 +109,15 @@ work(Node, Ms) ->
     ).
 
 a_killed_node_is_noticed_by_icmp_from_its_host(Config) ->
-    with_nodes(Config, fun(A, {_, NodeB} = B) ->
-        test_os:watch(A, NodeB),
-        Pid = test_os:call(B, os, getpid, []),
-        Begin = erlang:monotonic_time(millisecond),
-        test_os:command(["kill", "-9", Pid]),
-        ?assertEqual(connection_closed, test_os:nodedown_reason(A, ?WAIT_MS)),
-        Ms = erlang:monotonic_time(millisecond) - Begin,
-        ct:pal("noticed after ~b ms", [Ms]),
-        %% the idle timeout is a minute
-        ?assert(Ms < 10000)
-    end).
+    {A, B} = start_pair(Config),
+    pong = cluster:ping(A, B),
+    Begin = erlang:monotonic_time(millisecond),
+    ok = cluster:signal(B, "KILL"),
+    ?assertEqual(connection_closed, cluster:await_nodedown(A, B, ?WAIT_MS)),
+    Ms = erlang:monotonic_time(millisecond) - Begin,
+    ct:pal("noticed after ~b ms", [Ms]),
+    %% the idle timeout is a minute
+    ?assert(Ms < 10000).
 
 %%%===================================================================
 %%% Translated addresses
@@ -140,42 +127,28 @@ a_killed_node_is_noticed_by_icmp_from_its_host(Config) ->
 %% datagrams from the port of a to the silent b, for as long as they keep arriving.
 a_machine_behind_a_translated_address_can_be_replaced(Config) ->
     Machines = ?config(machines, Config),
-    {ok, Others} = netns:create([c]),
-    try
-        All = maps:merge(Machines, Others),
-        ok = netns:connect(All, {c, "10.91.3.2/24"}, {router, "10.91.3.1/24"}),
-        ok = netns:route(All, [{c, "10.91.3.1"}]),
-        replace(Config, All)
-    after
-        netns:delete(Others)
-    end.
+    {ok, Others} = netns:create(Config, [c]),
+    All = maps:merge(Machines, Others),
+    ok = netns:connect(All, {c, "10.91.3.2/24"}, {router, "10.91.3.1/24"}),
+    ok = netns:route(All, [{c, "10.91.3.1"}]),
+    replace(Config, All).
 
 replace(Config, Machines) ->
     Name = "b@10.91.1.1",
-    Node = list_to_atom(Name),
     %% each dial waits for two fifths of this timeout
     A = netns:start_node(Config, Machines, a, "a@10.91.1.2", ["-barrel_p2p", "auth_handshake_timeout", "2500"]),
-    try
-        ok = translate(Machines, "10.91.2.2"),
-        B = netns:start_node(Config, Machines, b, Name, []),
-        ?assertEqual(pong, test_os:call(A, net_adm, ping, [Node])),
-        test_os:watch(A, Node),
-        netns:ip(Machines, b, ["link", "set", netns:interface(router), "down"]),
-        %% a fixed ARP entry keeps the router from reporting the host as unreachable
-        Unused = ["lladdr", "02:00:00:00:00:99", "dev", netns:interface(b), "nud", "permanent"],
-        netns:ip(Machines, router, ["neigh", "replace", "10.91.2.2" | Unused]),
-        ?assertEqual(connection_closed, test_os:nodedown_reason(A, ?WAIT_MS)),
-        test_os:stop(B),
-        ok = translate(Machines, "10.91.3.2"),
-        C = netns:start_node(Config, Machines, c, Name, []),
-        try
-            ?assertEqual([pang, pang, pong], [test_os:call(A, net_adm, ping, [Node]) || _ <- lists:seq(1, 3)])
-        after
-            test_os:stop(C)
-        end
-    after
-        test_os:stop(A)
-    end.
+    ok = translate(Machines, "10.91.2.2"),
+    Node = netns:start_node(Config, Machines, b, Name, []),
+    ?assertEqual(pong, cluster:call(A, net_adm, ping, [Node])),
+    netns:ip(Machines, b, ["link", "set", netns:interface(router), "down"]),
+    %% a fixed ARP entry keeps the router from reporting the host as unreachable
+    Unused = ["lladdr", "02:00:00:00:00:99", "dev", netns:interface(b), "nud", "permanent"],
+    netns:ip(Machines, router, ["neigh", "replace", "10.91.2.2" | Unused]),
+    ?assertEqual(connection_closed, cluster:await_nodedown(A, Node, ?WAIT_MS)),
+    ok = cluster:stop(Node, halt),
+    ok = translate(Machines, "10.91.3.2"),
+    Node = netns:start_node(Config, Machines, c, Name, []),
+    ?assertEqual([pang, pang, pong], [cluster:call(A, net_adm, ping, [Node]) || _ <- lists:seq(1, 3)]).
 
 translate(Machines, To) ->
     lists:foreach(
@@ -194,46 +167,36 @@ translate(Machines, To) ->
 
 a_node_that_moves_to_another_network_keeps_its_channel(Config) ->
     Machines = ?config(machines, Config),
-    with_nodes(Config, fun(A, {_, NodeB}) ->
-        Channel = fun() ->
-            NodeB = test_os:call(A, erpc, call, [NodeB, erlang, node, [], ?WAIT_MS]),
-            test_os:call(A, erlang, system_info, [dist_ctrl])
-        end,
-        Before = Channel(),
-        netns:ip(Machines, a, ["link", "delete", netns:interface(router)]),
-        ok = netns:connect(Machines, {a, "10.91.5.2/24"}, {router, "10.91.5.1/24"}),
-        ok = netns:route(Machines, [{a, "10.91.5.1"}]),
-        ?assertEqual(Before, Channel())
-    end).
+    {A, B} = start_pair(Config),
+    Channel = fun() ->
+        B = cluster:call(A, erpc, call, [B, erlang, node, [], ?WAIT_MS]),
+        cluster:call(A, erlang, system_info, [dist_ctrl])
+    end,
+    Before = Channel(),
+    netns:ip(Machines, a, ["link", "delete", netns:interface(router)]),
+    ok = netns:connect(Machines, {a, "10.91.5.2/24"}, {router, "10.91.5.1/24"}),
+    ok = netns:route(Machines, [{a, "10.91.5.1"}]),
+    ?assertEqual(Before, Channel()).
 
 %% The node starts without a network. Container bridges appear first, then the cable to the other nodes.
 the_record_of_a_node_follows_its_network(Config) ->
-    {ok, Others} = netns:create([late]),
+    {ok, Others} = netns:create(Config, [late]),
     Machines = maps:merge(?config(machines, Config), Others),
     Late = netns:start_node(Config, Machines, late, "late@late.test", []),
-    try
-        {ok, _} = test_os:call(Late, application, ensure_all_started, [barrel_p2p]),
-        ok = await(Late, announces, [[{127, 0, 0, 1}, {0, 0, 0, 0, 0, 0, 0, 1}]]),
-        Bridges = ["172.17.0.1", "172.18.0.1", "172.19.0.1", "172.20.0.1", "172.21.0.1"],
-        [bridge(Machines, late, Ip) || Ip <- Bridges],
-        First = lists:sublist([parse(Ip) || Ip <- Bridges], 4),
-        ok = await(Late, announces, [First]),
-        ok = netns:connect(Machines, {late, "10.91.4.2/24"}, {router, "10.91.4.1/24"}),
-        ok = netns:route(Machines, [{late, "10.91.4.1"}]),
-        A = netns:start_node(Config, Machines, a, "a@10.91.1.2", []),
-        try
-            {ok, _} = test_os:call(A, application, ensure_all_started, [barrel_p2p]),
-            ?assertEqual(ok, test_os:call(Late, barrel_p2p, join, ['a@10.91.1.2', #{await => ?WAIT_MS}])),
-            ok = await(A, is_first, ['late@late.test', {10, 91, 4, 2}]),
-            Left = test_os:call(Late, barrel_p2p_addresses, left_out, []),
-            ?assertEqual([{172, 20, 0, 1}, {172, 21, 0, 1}], [Ip || {Ip, _} <- Left])
-        after
-            test_os:stop(A)
-        end
-    after
-        test_os:stop(Late),
-        netns:delete(Others)
-    end.
+    {ok, _} = cluster:call(Late, application, ensure_all_started, [barrel_p2p]),
+    ok = await(Late, announces, [[{127, 0, 0, 1}, {0, 0, 0, 0, 0, 0, 0, 1}]]),
+    Bridges = ["172.17.0.1", "172.18.0.1", "172.19.0.1", "172.20.0.1", "172.21.0.1"],
+    [bridge(Machines, late, Ip) || Ip <- Bridges],
+    First = lists:sublist([parse(Ip) || Ip <- Bridges], 4),
+    ok = await(Late, announces, [First]),
+    ok = netns:connect(Machines, {late, "10.91.4.2/24"}, {router, "10.91.4.1/24"}),
+    ok = netns:route(Machines, [{late, "10.91.4.1"}]),
+    A = netns:start_node(Config, Machines, a, "a@10.91.1.2", []),
+    {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
+    ?assertEqual(ok, cluster:call(Late, barrel_p2p, join, ['a@10.91.1.2', #{await => ?WAIT_MS}])),
+    ok = await(A, is_first, ['late@late.test', {10, 91, 4, 2}]),
+    Left = cluster:call(Late, barrel_p2p_addresses, left_out, []),
+    ?assertEqual([{172, 20, 0, 1}, {172, 21, 0, 1}], [Ip || {Ip, _} <- Left]).
 
 bridge(Machines, Machine, Ip) ->
     Name = "br" ++ integer_to_list(erlang:phash2(Ip)),
@@ -266,19 +229,9 @@ is_first(Node, Ip) ->
 %%% Steps
 %%%===================================================================
 
-with_nodes(Config, Fun) ->
+start_pair(Config) ->
     Start = fun(Machine, Name) ->
         Args = ["-barrel_p2p", "idle_timeout_ms", "60000"],
         netns:start_node(Config, ?config(machines, Config), Machine, Name, Args)
     end,
-    A = Start(a, "a@10.91.1.2"),
-    try
-        B = Start(b, "b@10.91.2.2"),
-        try
-            Fun(A, B)
-        after
-            test_os:stop(B)
-        end
-    after
-        test_os:stop(A)
-    end.
+    {Start(a, "a@10.91.1.2"), Start(b, "b@10.91.2.2")}.

@@ -8,7 +8,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% Common Test
--export([all/0, suite/0, init_per_testcase/2, end_per_testcase/2]).
+-export([all/0, suite/0]).
 %% Cases
 -export([
     an_excluded_node_gets_no_link_but_is_counted_if_another_member_admits_it/1,
@@ -34,12 +34,6 @@ all() ->
         the_interface_of_the_listen_options_is_bound,
         git_ignores_the_keys_of_a_new_node
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% net_kernel:allow/1
@@ -113,29 +107,21 @@ the_address_of_the_listen_options_is_bound(Config) ->
 
 %% The node has two cables, and binds to the first.
 the_interface_of_the_listen_options_is_bound(Config) ->
-    case netns:create([a, inside, outside]) of
+    case netns:create(Config, [a, inside, outside]) of
         {error, Why} ->
             {skip, Why};
         {ok, Machines} ->
-            try
-                ok = netns:connect(Machines, {a, "10.91.0.1/24"}, {inside, "10.91.0.2/24"}),
-                ok = netns:connect(Machines, {a, "10.92.0.1/24"}, {outside, "10.92.0.2/24"}),
-                Options = io_lib:format("~w", [[{bind_to_device, list_to_binary(netns:interface(inside))}]]),
-                A = netns:start_node(Config, Machines, a, "a@10.91.0.1", ["-kernel", "inet_dist_listen_options", lists:flatten(Options)]),
-                try
-                    {ok, _} = test_os:call(A, application, ensure_all_started, [barrel_p2p]),
-                    ?assertEqual([], [Ip || {{10, 92, _, _} = Ip, _} <- test_os:call(A, barrel_p2p_addresses, announced, [])]),
-                    Inside = netns:start_member(Config, Machines, inside, 'b@10.91.0.2', []),
-                    Outside = netns:start_member(Config, Machines, outside, 'c@10.92.0.2', []),
-                    ok = netns:join(Inside, 'a@10.91.0.1'),
-                    Join = [{'a@10.91.0.1', {"10.92.0.1", 9100}}, #{await => ?WAIT_MS}],
-                    ?assertMatch({error, {connect, _}}, test_os:call(Outside, barrel_p2p, join, Join))
-                after
-                    test_os:stop(A)
-                end
-            after
-                netns:delete(Machines)
-            end
+            ok = netns:connect(Machines, {a, "10.91.0.1/24"}, {inside, "10.91.0.2/24"}),
+            ok = netns:connect(Machines, {a, "10.92.0.1/24"}, {outside, "10.92.0.2/24"}),
+            Options = io_lib:format("~w", [[{bind_to_device, list_to_binary(netns:interface(inside))}]]),
+            A = netns:start_node(Config, Machines, a, "a@10.91.0.1", ["-kernel", "inet_dist_listen_options", lists:flatten(Options)]),
+            {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
+            ?assertEqual([], [Ip || {{10, 92, _, _} = Ip, _} <- cluster:call(A, barrel_p2p_addresses, announced, [])]),
+            Inside = netns:start_member(Config, Machines, inside, 'b@10.91.0.2', []),
+            Outside = netns:start_member(Config, Machines, outside, 'c@10.92.0.2', []),
+            ok = netns:join(Inside, 'a@10.91.0.1'),
+            Join = [{'a@10.91.0.1', {"10.92.0.1", 9100}}, #{await => ?WAIT_MS}],
+            ?assertMatch({error, {connect, _}}, cluster:call(Outside, barrel_p2p, join, Join))
     end.
 
 git_ignores_the_keys_of_a_new_node(Config) ->

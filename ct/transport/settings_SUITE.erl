@@ -9,7 +9,7 @@
 -include_lib("stdlib/include/assert.hrl").
 
 %% common_test
--export([suite/0, all/0, init_per_testcase/2, end_per_testcase/2]).
+-export([suite/0, all/0]).
 %% Cases
 -export([
     late_settings_are_in_effect_when_the_application_has_started/1,
@@ -46,12 +46,6 @@ all() ->
         a_secret_is_changed_node_by_node,
         white_space_around_a_secret_does_not_count
     ].
-
-init_per_testcase(_Case, Config) ->
-    [{cluster, cluster:new(Config)} | Config].
-
-end_per_testcase(_Case, Config) ->
-    cluster:stop(?config(cluster, Config)).
 
 %%%===================================================================
 %%% Nothing is connected

@@ -59,7 +59,7 @@
     heal/1
 ]).
 %% For tests
--export([node_name/2, in_order/1]).
+-export([node_name/2, in_order/1, in_parallel/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -531,7 +531,8 @@ all_ok([Step | Steps]) ->
         {error, _} = Error -> Error
     end.
 
-%% Runs the funs in parallel and returns their results in order.
+%% @private Runs the funs in parallel and returns their results in order.
+-spec in_parallel([fun(() -> Result)]) -> [Result].
 in_parallel(Funs) ->
     Caller = self(),
     Running = [spawn_monitor(fun() -> Caller ! {self(), Fun()} end) || Fun <- Funs],

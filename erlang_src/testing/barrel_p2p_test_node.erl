@@ -9,24 +9,28 @@
 -module(barrel_p2p_test_node).
 
 %% API
--export([start/1, await_up/1, finish/2, signal/2]).
+-export([start/1, await_up/1, finish/2, signal/2, flags/3, in_directory/2]).
 %% On the node
 -export([address/0, cut/1, await/2, knows/1]).
 
 -export_type([spec/0, up/0, condition/0]).
 
 -type spec() :: #{
-    node := node(),
     %% The working directory of the VM.
     dir := file:filename(),
-    discovery_dir := file:filename(),
-    cookie := string(),
-    carrier := barrel_p2p | inet_tcp,
-    env := [{atom(), term()}],
     args := [string()],
-    boot_ms := pos_integer()
+    boot_ms := pos_integer(),
+    %% Replaces the `erl' of this VM.
+    command => [string()],
+    os_env => [{string(), string()}],
+    %% With `node' the next keys are required. Without it, `args' is the whole command line.
+    node => node(),
+    discovery_dir => file:filename(),
+    cookie => string(),
+    carrier => barrel_p2p | inet_tcp,
+    env => [{atom(), term()}]
 }.
--type up() :: #{peer := pid(), os_pid := string()}.
+-type up() :: #{peer := pid(), os_pid := string(), node := node()}.
 %% A condition holds when it returns `true'.
 -type condition() :: fun(() -> term()) | {module(), atom(), [term()]}.
 
@@ -82,17 +86,15 @@ keeper_init(Cluster, Spec) ->
     end.
 
 boot(#{dir := Dir, boot_ms := BootMs} = Spec) ->
-    Erl = filename:join([code:root_dir(), "bin", "erl"]),
-    %% The node must not inherit the flags of the test VM.
-    Script = "unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS && cd \"$0\" && exec \"$@\"",
     Options = #{
         connection => standard_io,
-        exec => {"/bin/sh", ["-c", Script, Dir, Erl]},
+        exec => in_directory(Dir, maps:get(command, Spec, [filename:join([code:root_dir(), "bin", "erl"])])),
         args => arguments(Spec),
+        env => maps:get(os_env, Spec, []),
         wait_boot => BootMs
     },
     try peer:start_link(Options) of
-        {ok, Peer, _Node} -> {ok, #{peer => Peer, os_pid => peer:call(Peer, os, getpid, [], BootMs)}};
+        {ok, Peer, Node} -> {ok, #{peer => Peer, node => Node, os_pid => peer:call(Peer, os, getpid, [], BootMs)}};
         {error, _} = Error -> Error
     catch
         exit:Reason -> {error, Reason}
@@ -130,23 +132,30 @@ await_exit(#{peer := Peer} = Up) ->
 %%% The command line
 %%%===================================================================
 
-%% The caller's arguments take precedence: its flags replace the ones here, the last emulator flag wins, and application
-%% parameters on the command line override the configuration file.
-arguments(#{node := Node, cookie := Cookie, carrier := Carrier, args := Args} = Spec) ->
+%% @private Returns a program and its arguments that run `Command' in `Dir', without the flags of the test VM.
+-spec in_directory(file:filename(), Command :: [string()]) -> {file:filename(), [string()]}.
+in_directory(Dir, Command) ->
+    {"/bin/sh", ["-c", "unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS ERL_LIBS && cd \"$0\" && exec \"$@\"", Dir | Command]}.
+
+%% @private Puts the flags that every node needs before `Args'. `Args' take precedence: their flags replace the ones
+%% here, and the last emulator flag wins.
+-spec flags(Cookie :: string(), Carrier :: atom(), Args :: [string()]) -> [string()].
+flags(Cookie, Carrier, Args) ->
     Flags = [
         ["-setcookie", Cookie],
         ["-proto_dist", atom_to_list(Carrier)],
         ["-epmd_module", "barrel_p2p_epmd"],
         ["-start_epmd", "false"]
     ],
-    lists:append([
-        ["-pa" | own_code()],
-        ["-name", atom_to_list(Node), "-config", configuration(Spec)],
-        lists:append([Given || [Flag, _] = Given <- Flags, not lists:member(Flag, Args)]),
-        %% many VMs share a machine: none may wait by spinning
-        ["+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none", "+S", "2:2"],
-        Args
-    ]).
+    %% many VMs share a machine: none may wait by spinning
+    Emulator = ["+sbwt", "none", "+sbwtdcpu", "none", "+sbwtdio", "none", "+S", "2:2"],
+    lists:append([Given || [Flag, _] = Given <- Flags, not lists:member(Flag, Args)]) ++ Emulator ++ Args.
+
+%% Application parameters in the caller's arguments override the configuration file.
+arguments(#{node := Node, cookie := Cookie, carrier := Carrier, args := Args} = Spec) ->
+    ["-pa" | own_code()] ++ ["-name", atom_to_list(Node), "-config", configuration(Spec) | flags(Cookie, Carrier, Args)];
+arguments(#{args := Args}) ->
+    Args.
 
 %% The code path of this VM outside OTP: the library, the user's application and its tests.
 own_code() ->

@@ -1,0 +1,110 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The Common Test hook of all suites: gives each case a cluster, and cleans up after suites, groups and cases.
+%%%
+%%% The hook adds two keys to the configuration before the suite's own `init_per_*' function runs:
+%%%
+%%% <ul>
+%%% <li>`cluster': an empty {@link cluster} for each case, unless its group or suite has set this key.</li>
+%%% <li>`owner': a process that lives as long as the case, group or suite. The configuration functions do not.</li>
+%%% </ul>
+%%%
+%%% `rebar.config' and {@link suite_runner} install the hook.
+-module(suite_hook).
+
+%% API
+-export([on_exit/2]).
+%% Callbacks of Common Test
+-export([init/2, terminate/1]).
+-export([pre_init_per_suite/3, post_init_per_suite/4, post_end_per_suite/4]).
+-export([pre_init_per_group/4, post_init_per_group/5, post_end_per_group/5]).
+-export([pre_init_per_testcase/4, post_init_per_testcase/5, post_end_per_testcase/5]).
+
+%% @doc Runs `Fun' when the case, group or suite of `Config' has ended, also after a failure, a skip or a timetrap. Funs
+%% run in the order of these calls, so the cluster of a case stops first. An exception fails the case.
+-spec on_exit(Config :: list(), fun(() -> term())) -> ok.
+on_exit(Config, Fun) ->
+    {owner, Owner} = lists:keyfind(owner, 1, Config),
+    Owner ! {on_exit, Fun},
+    ok.
+
+%%%===================================================================
+%%% Callbacks. The state maps each running suite, group and case to its owner.
+%%%===================================================================
+
+init(_Id, _Options) ->
+    {ok, #{}}.
+
+terminate(Owners) ->
+    lists:foreach(fun clean_up/1, maps:values(Owners)).
+
+pre_init_per_suite(Suite, Config, Owners) ->
+    open({suite, Suite}, Config, Owners).
+
+post_init_per_suite(Suite, _Config, Result, Owners) ->
+    close_unless_started({suite, Suite}, Result, Owners).
+
+post_end_per_suite(Suite, Config, Result, Owners) ->
+    close({suite, Suite}, Config, Result, Owners).
+
+pre_init_per_group(_Suite, Group, Config, Owners) ->
+    open({group, Group}, Config, Owners).
+
+post_init_per_group(_Suite, Group, _Config, Result, Owners) ->
+    close_unless_started({group, Group}, Result, Owners).
+
+post_end_per_group(_Suite, Group, Config, Result, Owners) ->
+    close({group, Group}, Config, Result, Owners).
+
+pre_init_per_testcase(_Suite, Case, Before, Owners) ->
+    {Config, Opened} = open({testcase, Case}, Before, Owners),
+    case is_list(Config) andalso not lists:keymember(cluster, 1, Config) of
+        true -> {[{cluster, cluster:new(Config)} | Config], Opened};
+        false -> {Config, Opened}
+    end.
+
+post_init_per_testcase(_Suite, Case, _Config, Result, Owners) ->
+    close_unless_started({testcase, Case}, Result, Owners).
+
+post_end_per_testcase(_Suite, Case, Config, Result, Owners) ->
+    close({testcase, Case}, Config, Result, Owners).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+open(Scope, Config, Owners) when is_list(Config) ->
+    Owner = spawn(timer, sleep, [infinity]),
+    {[{owner, Owner} | lists:keydelete(owner, 1, Config)], Owners#{Scope => Owner}};
+open(_Scope, SkippedOrFailed, Owners) ->
+    {SkippedOrFailed, Owners}.
+
+%% Common Test calls no end function after an init function that skipped or failed.
+close_unless_started(_Scope, Result, Owners) when is_list(Result); Result =:= ok ->
+    {Result, Owners};
+close_unless_started(Scope, Result, Owners) ->
+    close(Scope, [], Result, Owners).
+
+%% The failure of a case is more telling than that of its clean-up, so it stays.
+close(Scope, Config, Result, Owners) ->
+    Errors = [Error || #{Scope := Owner} <- [Owners], Error <- clean_up(Owner)],
+    case {Errors, proplists:get_value(tc_status, Config)} of
+        {[], _} -> {Result, maps:remove(Scope, Owners)};
+        {_, {failed, _}} -> {Result, maps:remove(Scope, Owners)};
+        {_, _} -> {{fail, {clean_up, Errors}}, maps:remove(Scope, Owners)}
+    end.
+
+%% The mailbox of the owner holds the funs.
+clean_up(Owner) ->
+    {messages, Messages} = process_info(Owner, messages),
+    Errors = lists:append([run(Fun) || {on_exit, Fun} <- Messages]),
+    exit(Owner, kill),
+    Errors.
+
+run(Fun) ->
+    try Fun() of
+        _ -> []
+    catch
+        Class:Reason:Stack -> [{Class, Reason, Stack}]
+    end.
