@@ -42,7 +42,11 @@ build_all() {
     mkdir -p "$lib"
     ln -sfn "$root/priv" "$root/include" "$lib/"
     compile "$lib/ebin" $(find erlang_src -name '*.erl' | sort)
-    compile "$lib/ct" $(find ct test/support -name '*.erl' | sort)
+    # with the EUnit modules that the suites call
+    compile "$lib/ct" $({
+        find ct test/support -name '*.erl'
+        grep -rhoE '[a-z0-9_]+_tests:' ct test/support --include '*.erl' | sort -u | sed 's/:/.erl/' | xargs -r -n 1 find test -name
+    } | sort)
     local modules
     modules=$(cd "$lib/ebin" && echo *.beam | sed 's/\.beam//g; s/ /, /g')
     sed "s/{modules, *\[\]}/{modules, [$modules]}/" erlang_src/barrel_p2p.app.src >"$lib/ebin/barrel_p2p.app"

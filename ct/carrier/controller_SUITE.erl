@@ -207,15 +207,19 @@ channels_that_end_while_they_poll_leave_no_descriptor(Config) ->
         fun() -> port_close(controller(B)) end,
         fun() -> erpc:cast(B, erlang, disconnect_node, [A]) end
     ],
-    [
-        begin
-            _ = cluster:run(A, fun() -> ok = call_until_polling(B), End() end),
-            _ = [cluster:await_nodedown(X, Y, ?WAIT_MS) || {X, Y} <- [{A, B}, {B, A}]],
-            true = cluster:call(A, net_kernel, connect_node, [B])
-        end
-     || _ <- lists:seq(1, 250), End <- Ends
-    ],
-    true = cluster:await(A, fun() -> Count() =:= Before end, ?WAIT_MS),
+    Rounds = prove:rounds(25, 250),
+    prove:check("channels that end while they poll", Rounds, fun() ->
+        [
+            begin
+                _ = cluster:run(A, fun() -> ok = call_until_polling(B), End() end),
+                _ = [cluster:await_nodedown(X, Y, ?WAIT_MS) || {X, Y} <- [{A, B}, {B, A}]],
+                true = cluster:call(A, net_kernel, connect_node, [B])
+            end
+         || _ <- lists:seq(1, Rounds), End <- Ends
+        ],
+        true = cluster:await(A, fun() -> Count() =:= Before end, ?WAIT_MS),
+        {0, []}
+    end),
     ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(A)]).
 
 %% The socket moves repeatedly between the I/O thread and the schedulers, while statistics calls compete for the link

@@ -3,6 +3,8 @@
 %%%
 %%% @doc The package, and an application outside the tree that depends on the library by git or in `_checkouts'. Two
 %%% nodes of its release boot in embedded mode and connect. `make foreign' tests start scripts, shells and Elixir.
+%%%
+%%% `make prove' builds the native library of the releases from its sources. `make test' gives them the one of this run.
 -module(packaging_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -15,6 +17,7 @@
 -export([
     the_package_has_all_sources_and_no_build_output/1,
     the_checksum_of_the_package_is_that_of_hex/1,
+    cargo_resolves_the_workspace_of_the_package/1,
     the_stub_library_stays_out_of_the_sources/1,
     two_nodes_of_a_release_with_a_git_dependency_talk/1,
     a_release_from_the_package_holds_the_library/1,
@@ -33,6 +36,7 @@ all() ->
     [
         the_package_has_all_sources_and_no_build_output,
         the_checksum_of_the_package_is_that_of_hex,
+        cargo_resolves_the_workspace_of_the_package,
         the_stub_library_stays_out_of_the_sources,
         two_nodes_of_a_release_with_a_git_dependency_talk,
         a_release_from_the_package_holds_the_library,
@@ -106,6 +110,23 @@ the_checksum_of_the_package_is_that_of_hex(Config) ->
     ),
     ?assertEqual(read(File), read(package(Config))).
 
+%% The package lacks some crates of Cargo.lock. The build script gets a cargo that stops before it compiles.
+cargo_resolves_the_workspace_of_the_package(Config) ->
+    Sources = unpack_package(Config),
+    case command(Config, Sources, "sh native/build.sh --find-cargo", []) of
+        {0, Found} ->
+            Cargo = string:trim(Found),
+            Bin = filename:join(?config(dir, Config), "bin"),
+            Tree = [quote(Cargo), " tree --package barrel_nif $locked && exit 70\n"],
+            text(Bin, "cargo", ["#!/bin/sh\ncase \"$*\" in *--locked*) locked=--locked ;; esac\n", Tree]),
+            ok = file:change_mode(filename:join(Bin, "cargo"), 8#755),
+            Path = lists:flatten(lists:join(":", [Bin, filename:dirname(Cargo), os:getenv("PATH")])),
+            {70, Output} = command(Config, Sources, "sh native/build.sh", [{"PATH", Path}, {"BARREL_P2P_PREBUILT", false}]),
+            assert_contains(Output, ["barrel_nif", "barrel_quic", "barrel_node"]);
+        {_, _} ->
+            {skip, "needs a Rust toolchain"}
+    end.
+
 the_stub_library_stays_out_of_the_sources(Config) ->
     Sources = unpack_package(Config),
     Bin = bare_path(Config),
@@ -135,10 +156,7 @@ two_nodes_of_a_release_with_a_git_dependency_talk(Config) ->
             Ref = string:trim(Line),
             Url = "file://" ++ ?config(root, Config),
             App = application(Config, {git, Url, {ref, Ref}}),
-            ok = rebar3(Config, App, "release", []),
-            Release = release(App),
-            ?assert(holds_the_library(Release)),
-            two_nodes_talk(Config, Release);
+            two_nodes_talk(Config, build_release("a release with a git dependency", Config, App));
         no_git ->
             {skip, "needs a git checkout"}
     end.
@@ -151,8 +169,7 @@ a_release_from_the_package_holds_the_library(Config) ->
     Checkout = filename:join([App, "_checkouts", "barrel_p2p"]),
     ok = filelib:ensure_dir(Checkout),
     ok = file:rename(Sources, Checkout),
-    ok = rebar3(Config, App, "release", []),
-    ?assert(holds_the_library(release(App))).
+    build_release("a release from the package", Config, App).
 
 a_package_with_the_library_needs_no_rust(Config) ->
     App = application(Config, checkouts),
@@ -266,8 +283,15 @@ application(Config, Source) ->
     ),
     Dir.
 
-release(App) ->
-    filename:join([App, "_build", "default", "rel", "downstream"]).
+%% Returns the directory of the release, which must hold the native library.
+build_release(Kind, Config, App) ->
+    Release = filename:join([App, "_build", "default", "rel", "downstream"]),
+    ok = prove:check(Kind, 1, fun() ->
+        ok = rebar3(Config, App, "release", [{"BARREL_P2P_PREBUILT", test_os:library()} || not prove:is_full()]),
+        ?assert(holds_the_library(Release)),
+        {0, []}
+    end),
+    Release.
 
 holds_the_library(Release) ->
     case filelib:wildcard(filename:join([Release, "lib", "barrel_p2p-*", "priv", "barrel_p2p_nif.so"])) of
@@ -338,10 +362,17 @@ await_exit(Port) ->
 %%% Internal: commands
 %%%===================================================================
 
+%% A rebar3 that was compiled for OTP 25 does not load on every later release.
 rebar3(Config, Dir, Arguments, Environment) ->
-    case command(Config, Dir, quote(os:find_executable("rebar3")) ++ " " ++ Arguments, Environment) of
-        {0, _} -> ok;
-        {Status, Output} -> error({rebar3, Arguments, Status, Output})
+    Rebar3 = quote(os:find_executable("rebar3")),
+    case command(Config, Dir, Rebar3 ++ " " ++ Arguments, Environment) of
+        {0, _} ->
+            ok;
+        {Status, Output} ->
+            case command(Config, ?config(dir, Config), Rebar3 ++ " version", []) of
+                {0, _} -> error({rebar3, Arguments, Status, Output});
+                {_, _} -> throw({skip, "rebar3 does not run on this release of OTP"})
+            end
     end.
 
 git(Config, Arguments) ->

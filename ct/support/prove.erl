@@ -5,10 +5,10 @@
 %%%
 %%% Only this module reads `BARREL_P2P_PROVE' (`full', or unset). A case passes both numbers to {@link rounds/2} and
 %%% counts its failures with {@link check/3}, which also writes a row for the table of `tools/prove.sh'. `make prove'
-%%% runs the suites that this script lists.
+%%% runs every suite that calls `check/3'.
 -module(prove).
 
--export([rounds/2, timetrap/2, check/3]).
+-export([is_full/0, rounds/2, timetrap/2, check/3]).
 
 -export_type([failures/0]).
 
@@ -18,13 +18,19 @@
 %% The environment variable that names the file for the rows.
 -define(TABLE, "BARREL_P2P_PROVE_TABLE").
 
+-spec is_full() -> boolean().
+is_full() ->
+    case os:getenv("BARREL_P2P_PROVE", "") of
+        "" -> false;
+        "full" -> true;
+        Other -> error({bad_value, 'BARREL_P2P_PROVE', Other})
+    end.
+
 -spec rounds(Reduced :: pos_integer(), Full :: pos_integer()) -> pos_integer().
 rounds(Reduced, Full) ->
-    case os:getenv("BARREL_P2P_PROVE") of
-        false -> Reduced;
-        "" -> Reduced;
-        "full" -> Full;
-        Other -> error({bad_value, 'BARREL_P2P_PROVE', Other})
+    case is_full() of
+        true -> Full;
+        false -> Reduced
     end.
 
 %% @doc Like {@link rounds/2}, for the timetrap of a suite, in minutes.

@@ -89,6 +89,7 @@ command(Config, Dir, Command, Environment) ->
         {"BARREL_P2P_TARGET_DIR", filename:join(?config(root, Config), "target/packaging")},
         {"CARGO_PROFILE_RELEASE_LTO", "off"},
         {"CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"}
+        | [{"ERL_COMPILER_OPTIONS", "[no_copt, no_ssa_opt, no_postopt]"} || not prove:is_full()]
     ],
     Port = open_port({spawn_executable, "/bin/sh"}, [
         {args, ["-c", Command]},
