@@ -7,7 +7,7 @@
 #   bash tools/ct.sh                 all suites of ct/
 #   bash tools/ct.sh carrier maps    these suites
 #
-# BARREL_P2P_JOBS is the number of suites that run at once. Suites mostly wait, so the default is three per processor.
+# BARREL_P2P_JOBS is the number of suites that run at once. Suites mostly wait, so the default is four per processor.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -89,4 +89,4 @@ done
 build_all
 # The largest source first, so that the short suites fill the end of the run.
 # shellcheck disable=SC2011,SC2016 # plain file names; bash expands $1
-ls -S "${suites[@]}" | xargs -P "${BARREL_P2P_JOBS:-$((3 * processors))}" -n 1 bash -c 'run_suite "$1"' ct || exit 1
+ls -S "${suites[@]}" | xargs -P "${BARREL_P2P_JOBS:-$((4 * processors))}" -n 1 bash -c 'run_suite "$1"' ct || exit 1

@@ -84,7 +84,7 @@ a_node_that_returns_and_dials_displaces_its_dead_connection(Config) ->
             ?assertEqual({Round, connection_closed}, {Round, cluster:await_nodedown(B, A, ?WAIT_MS)}),
             ?assertEqual({Round, ok}, {Round, cluster:await_nodeup(B, A, ?WAIT_MS)})
         end,
-        lists:seq(1, 5)
+        lists:seq(1, prove:rounds(2, 5))
     ).
 
 %% A link outlives its channel for a while. The peer restarts unnoticed, so the next connect tries the dead link first.
@@ -109,7 +109,7 @@ a_dead_link_to_a_restarted_node_is_replaced_at_once(Config) ->
             ct:pal("round ~b: ~p after ~b us", [Round, Answer, Micros]),
             ?assertEqual({Round, true}, {Round, Answer})
         end,
-        lists:seq(1, 5)
+        lists:seq(1, prove:rounds(2, 5))
     ).
 
 %% `init:restart/0' restarts all applications in the same OS process.
@@ -207,7 +207,7 @@ an_orderly_stop_is_announced_during_a_transfer(Config) ->
             ?assertEqual({Name, connection_closed}, {Name, cluster:await_nodedown(A, B, ?WAIT_MS)}),
             ?assertEqual({Name, <<"the peer shut down">>}, {Name, await_link_down(A, B)})
         end
-     || {Name, How} <- [{b, halt}, {c, sigterm}, {d, halt}, {e, init_stop}, {f, halt}]
+     || {Name, How} <- lists:sublist([{b, halt}, {c, sigterm}, {d, init_stop}, {e, halt}, {f, halt}], prove:rounds(3, 5))
     ].
 
 send_forever(Sink, Bytes) ->

@@ -256,6 +256,7 @@ count_loop(Last, Left, Size) ->
 %% The bulk transfer runs until all small messages are done.
 small_messages_get_through_beside_bulk(Config) ->
     {A, B} = pair(Config),
+    Rounds = prove:rounds(100, 300),
     Done = cluster:run(A, fun() ->
         Sink = spawn(B, traffic_helpers, echo, []),
         Echo = spawn(B, traffic_helpers, echo, []),
@@ -270,14 +271,14 @@ small_messages_get_through_beside_bulk(Config) ->
                 {max(Max, Micros), Sum + Micros}
             end,
             {0, 0},
-            lists:seq(1, 300)
+            lists:seq(1, Rounds)
         ),
         true = lists:all(fun is_process_alive/1, Bulk),
         [exit(P, kill) || P <- Bulk],
-        {Longest, Total div 300}
+        {Longest, Total div Rounds}
     end),
     {Longest, Mean} = Done,
-    ct:comment("300 round trips beside bulk: mean ~b us, longest ~b us", [Mean, Longest]).
+    ct:comment("~b round trips beside bulk: mean ~b us, longest ~b us", [Rounds, Mean, Longest]).
 
 bulk_loop(Sink, Bytes) ->
     Sink ! {bulk, Bytes},
@@ -366,7 +367,7 @@ last_messages_arrive_before_the_end(Config) ->
             ok = cluster:connect(A, B),
             ok = cluster:await_rpc_hello(A, B)
         end
-     || How <- [halt, init_stop, sigterm], Slow <- [slow, fast, slow]
+     || How <- [halt, init_stop, sigterm], Slow <- [slow, fast] ++ [slow || prove:is_full()]
     ].
 
 last_loop(Count) ->

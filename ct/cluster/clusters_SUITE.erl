@@ -175,6 +175,8 @@ a_rolling_restart_loses_no_member_service_or_value(Config) ->
     Values = maps:from_list([{{Node, N}, first} || Node <- Nodes, N <- lists:seq(1, 20)]),
     [write(Cluster, Node, restarts, own(Node, Values)) || Node <- Nodes],
     await_values(Cluster, Nodes, restarts, Values),
+    %% the first three are the contacts
+    Restarted = lists:sublist(Nodes, prove:rounds(5, ?NODES)),
     All = lists:foldl(
         fun(Node, Expected) ->
             ok = barrel_p2p_test_cluster:restart_node(Cluster, Node),
@@ -190,9 +192,9 @@ a_rolling_restart_loses_no_member_service_or_value(Config) ->
             maps:merge(Expected, Again)
         end,
         Values,
-        Nodes
+        Restarted
     ),
-    ?assertEqual(?NODES, length([Key || {Key, second} <- maps:to_list(All)])),
+    ?assertEqual(length(Restarted), length([Key || {Key, second} <- maps:to_list(All)])),
     await_services(Cluster, Nodes, Nodes),
     await_full_views(Cluster).
 

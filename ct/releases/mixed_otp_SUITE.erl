@@ -61,17 +61,18 @@ groups() ->
         keys_of_every_kind_are_the_same_on_both,
         a_killed_node_is_noticed
     ],
-    [{Group, [], Cases} || Group <- [otp27, otp28, otp29]].
+    Versions = lists:usort(["27", "29" | maps:keys(installed())]) -- [erlang:system_info(otp_release)],
+    [{list_to_atom("otp" ++ Version), [], Cases} || Version <- Versions].
 
 %% A skip here would hide the number of skipped cases, so each case checks the outcome itself.
 init_per_group(Group, Config) ->
     "otp" ++ Version = atom_to_list(Group),
-    case find_erl(Version) of
-        {ok, Erl} ->
+    case installed() of
+        #{Version := Erl} ->
             Library = filename:join([?config(priv_dir, Config), Group, "barrel_p2p"]),
             [{version, Version}, {options, compile_with(Erl, Library)} | Config];
-        {skip, _} = Skip ->
-            [Skip | Config]
+        #{} ->
+            [{skip, "OTP " ++ Version ++ " is not installed: make otp OTP=" ++ Version} | Config]
     end.
 
 end_per_group(_Group, _Config) ->
@@ -303,21 +304,16 @@ directions(Config) ->
     {Here, There} = both(Config),
     [{Here, There}, {There, Here}].
 
-%% Returns the `erl' of that release.
-find_erl(Version) ->
+%% Returns the `erl' of each installed release but that of this VM.
+installed() ->
     Cache = os:getenv("BARREL_P2P_OTP_CACHE", filename:basedir(user_cache, "barrel_p2p", #{os => linux})),
-    Dirs = [Dir || Dir <- [os:getenv("OTP_DIR")], Dir =/= false] ++ [filename:join(Cache, "otp" ++ Version)],
+    Dirs = filelib:wildcard(filename:join(Cache, "*")) ++ [Dir || Dir <- [os:getenv("OTP_DIR")], Dir =/= false],
     Print = ["-noinput", "-eval", "io:put_chars(erlang:system_info(otp_release)), halt()."],
-    Found = [
-        Erl
+    maps:from_list([
+        {Version, Erl}
      || Dir <- Dirs, Erl <- [filename:join([Dir, "bin", "erl"])], filelib:is_regular(Erl),
-        test_os:command([Erl | Print], []) =:= {0, Version}
-    ],
-    case {erlang:system_info(otp_release), Found} of
-        {Version, _} -> {skip, "this test runs on OTP " ++ Version};
-        {_, []} -> {skip, "OTP " ++ Version ++ " is not installed: make otp OTP=" ++ Version};
-        {_, [First | _]} -> {ok, First}
-    end.
+        {0, Version} <- [test_os:command([Erl | Print], [])], Version =/= erlang:system_info(otp_release)
+    ]).
 
 %% Uses the compiler of that release, as users do: a newer VM cannot load everything that an older compiler wrote.
 %% Returns the options of a node that runs the result.

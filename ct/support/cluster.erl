@@ -107,6 +107,7 @@
 -define(BOOT_MS, 60000).
 -define(CALL_MS, 120000).
 -define(END_MS, 30000).
+-define(BLOCK_PORTS, 100).
 
 %%%===================================================================
 %%% Clusters
@@ -503,15 +504,34 @@ free_port() ->
     [Port] = free_ports(1),
     Port.
 
-%% @doc Returns consecutive ports that are free for both UDP and TCP. They lie outside the ephemeral range, so the
-%% system does not assign them in the meantime.
+%% @doc Returns consecutive ports that are free for both UDP and TCP. They lie outside the ephemeral range and in a block
+%% of this VM, so neither the system nor another suite takes them in the meantime.
 -spec free_ports(Count :: pos_integer()) -> [inet:port_number()].
 free_ports(Count) ->
-    First = 20000 + rand:uniform(10000),
-    Ports = lists:seq(First, First + Count - 1),
+    Block = port_block(),
+    Last = Block + ets:update_counter(?MODULE, port_block, {3, Count, ?BLOCK_PORTS - 1, Count}),
+    Ports = lists:seq(Last - Count + 1, Last),
     case lists:all(fun is_free/1, Ports) of
         true -> Ports;
         false -> free_ports(Count)
+    end.
+
+%% A VM owns the block on whose first port it listens.
+port_block() ->
+    ok = ensure_table(),
+    case ets:lookup(?MODULE, port_block) of
+        [{_, First, _Used}] ->
+            First;
+        [] ->
+            First = 20000 + ?BLOCK_PORTS * rand:uniform(100),
+            case gen_tcp:listen(First, [{ip, loopback}]) of
+                {ok, Socket} ->
+                    ok = gen_tcp:controlling_process(Socket, ets:info(?MODULE, owner)),
+                    ets:insert_new(?MODULE, {port_block, First, 0});
+                {error, eaddrinuse} ->
+                    false
+            end,
+            port_block()
     end.
 
 %% @doc Returns kernel parameters for a few nodes with a TCP carrier. Their endpoints bind the same port numbers for

@@ -5,7 +5,7 @@
 %%%
 %%% Only this module reads `BARREL_P2P_PROVE' (`full', or unset). A case passes both numbers to {@link rounds/2} and
 %%% counts its failures with {@link check/3}, which also writes a row for the table of `tools/prove.sh'. `make prove'
-%%% runs every suite that calls `check/3'.
+%%% runs every suite that calls `check/3', `rounds/2' or `is_full/0'.
 -module(prove).
 
 -export([is_full/0, rounds/2, timetrap/2, check/3]).

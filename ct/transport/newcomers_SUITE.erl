@@ -25,7 +25,6 @@
 ]).
 
 -define(WAIT_MS, 30000).
--define(TOOLS, 12).
 
 suite() ->
     [{timetrap, {minutes, 3}}].
@@ -53,7 +52,7 @@ tools_leave_no_directory_and_no_pin(Config) ->
     A = cluster:start(Cluster, a, #{start_app => true}),
     Ask = lists:flatten(io_lib:format("pong = net_adm:ping('~ts'), ~p = rpc:call('~ts', erlang, node, []).", [A, A, A])),
     Tool = fun(Name) -> cluster:boot_fails(Cluster, Name, #{args => ["-eval", Ask]}) end,
-    Names = [list_to_atom("tool" ++ integer_to_list(N)) || N <- lists:seq(1, ?TOOLS)],
+    Names = [list_to_atom("tool" ++ integer_to_list(N)) || N <- lists:seq(1, prove:rounds(3, 12))],
     Ended = [Tool(Name) || Name <- Names ++ [same || _ <- Names]],
     ?assertEqual([], [Output || {Status, Output} <- Ended, Status =/= 0]),
     ?assertEqual([atom_to_list(A)], listed(filename:join(cluster:dir(Cluster), "data"))),

@@ -263,7 +263,7 @@ restarts(Kind, Config, Restart) ->
         cluster:start(Cluster, Name, #{env => [{listen_port, Port} | ?NEVER_IDLE]})
      || {Name, Port} <- lists:zip([a, b, c], cluster:free_ports(3))
     ],
-    Rounds = prove:rounds(10, 200),
+    Rounds = prove:rounds(6, 200),
     prove:check(Kind, Rounds, fun() ->
         [?assertEqual(pong, cluster:ping(Other, A)) || Other <- Others],
         Failed = [
