@@ -57,7 +57,7 @@ init([]) ->
     ok = barrel_p2p_services:create_tables(),
     ok = barrel_p2p_entries_table:create(),
     ok = barrel_p2p_streams:create_table(),
-    ok = barrel_p2p_drain:reset(),
+    ok = barrel_p2p_drain_flag:clear(),
     ok = barrel_p2p_coordination:create_table(),
     Children = [
         supervisor(barrel_p2p_map_sup),

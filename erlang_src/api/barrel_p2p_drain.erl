@@ -8,13 +8,11 @@
 %%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
 %%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads.
 %%%
-%%% This module has no process: {@link drain/1} waits in the caller, and the state is a persistent term.
+%%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_drain_flag}.
 -module(barrel_p2p_drain).
 
 %% API
--export([drain/1, cancel/0, is_draining/0]).
-%% Internal
--export([reset/0]).
+-export([drain/1, cancel/0]).
 %% Internal: runs in one process per node
 -export([calls_from/1]).
 
@@ -25,7 +23,6 @@
 %% A remote process that is waiting for a reply from a local process.
 -type call() :: #{caller := pid(), process := pid() | atom()}.
 
--define(DRAINING, {?MODULE, draining}).
 -define(DEFAULT_MS, 10000).
 %% The first and the maximum interval between polls.
 -define(FIRST_PAUSE_MS, 20).
@@ -48,7 +45,7 @@ drain_until(Deadline) ->
         undefined ->
             {error, not_started};
         _ ->
-            persistent_term:put(?DRAINING, true),
+            ok = barrel_p2p_drain_flag:set(),
             ok = barrel_p2p_coordination:refresh(),
             ok = barrel_p2p_streams:publish_tags(),
             ok = barrel_p2p_registry:withdraw(time_left(Deadline)),
@@ -59,27 +56,16 @@ drain_until(Deadline) ->
 %% @doc Ends draining: other nodes find the services and the group members of this node again.
 -spec cancel() -> ok.
 cancel() ->
-    case is_draining() of
+    case barrel_p2p_drain_flag:is_set() of
         true ->
             ok = barrel_p2p_registry:announce(),
             ok = barrel_p2p_entries:announce(),
-            ok = reset(),
+            ok = barrel_p2p_drain_flag:clear(),
             ok = barrel_p2p_coordination:refresh(),
             barrel_p2p_streams:publish_tags();
         false ->
             ok
     end.
-
-%% @doc Whether this node is draining.
--spec is_draining() -> boolean().
-is_draining() ->
-    persistent_term:get(?DRAINING, false).
-
-%% @private Clears the flag, at application start and when draining ends.
--spec reset() -> ok.
-reset() ->
-    _ = persistent_term:erase(?DRAINING),
-    ok.
 
 %%%===================================================================
 %%% Waiting
@@ -87,7 +73,7 @@ reset() ->
 
 wait(Deadline, Pause) ->
     Open = #{calls => calls(), streams => barrel_p2p_streams:list()},
-    case {is_draining(), Open, time_left(Deadline)} of
+    case {barrel_p2p_drain_flag:is_set(), Open, time_left(Deadline)} of
         {false, _, _} ->
             {error, cancelled};
         {true, #{calls := [], streams := []}, _} ->

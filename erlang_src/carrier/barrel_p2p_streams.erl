@@ -142,7 +142,7 @@ open(Tag, Node, Options) when is_atom(Node), is_map(Options) ->
         {true, {error, closed}} -> {error, {connect, no_endpoint}};
         {true, {ok, _}} when Node =:= node() -> {error, {connect, self}};
         {true, {ok, Endpoint}} ->
-            case {barrel_p2p_dist:is_node_name(Node), barrel_p2p_drain:is_draining()} of
+            case {barrel_p2p_dist:is_node_name(Node), barrel_p2p_drain_flag:is_set()} of
                 {true, false} -> open(Endpoint, Tag, Node, Options);
                 {true, true} -> {error, draining};
                 {false, _} -> {error, {connect, bad_name}}
@@ -395,7 +395,7 @@ publish_all_tags() ->
 %% Does nothing without an endpoint. opened/0 registers all tags later.
 set_tag_receiver(Tag, Server) ->
     Pid =
-        case barrel_p2p_drain:is_draining() of
+        case barrel_p2p_drain_flag:is_set() of
             true -> undefined;
             false -> Server
         end,

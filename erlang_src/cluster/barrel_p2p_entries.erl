@@ -224,7 +224,7 @@ cast_as_owner({Server, Space}, Request) ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    Writer = barrel_p2p_entries_writer:new(barrel_p2p_drain:is_draining()),
+    Writer = barrel_p2p_entries_writer:new(barrel_p2p_drain_flag:is_set()),
     {ok, #state{writer = Writer, epoch = barrel_p2p_entries_table:new_epoch()}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.

@@ -92,7 +92,7 @@ contacts() ->
     end.
 
 drain() ->
-    [draining || barrel_p2p_drain:is_draining()].
+    [draining || barrel_p2p_drain_flag:is_set()].
 
 %%%===================================================================
 %%% gen_server

@@ -48,7 +48,7 @@
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.
 -spec status() -> status().
 status() ->
-    case {ets:lookup_element(?TABLE, left, 2), ets:lookup_element(?TABLE, joining, 2), barrel_p2p_drain:is_draining()} of
+    case {ets:lookup_element(?TABLE, left, 2), ets:lookup_element(?TABLE, joining, 2), barrel_p2p_drain_flag:is_set()} of
         {true, _, _} -> left;
         {_, true, _} -> joining;
         {_, _, true} -> draining;

@@ -301,7 +301,7 @@ init([]) ->
     State = #state{
         requests = gen_server:reqids_new(),
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
-        withdrawn = barrel_p2p_drain:is_draining()
+        withdrawn = barrel_p2p_drain_flag:is_set()
     },
     _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
     ok = barrel_p2p_conflict_resolver:create_counters(),

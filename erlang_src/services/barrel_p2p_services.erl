@@ -158,7 +158,7 @@ apply_event({service_down, <<>>, Key, Value, Why}) ->
 apply_event({service_down, NodeName, Key, _Value, Why}) ->
     Node = node_of(NodeName),
     %% a draining node withdraws its services from other nodes only
-    case Node =:= node() andalso barrel_p2p_drain:is_draining() of
+    case Node =:= node() andalso barrel_p2p_drain_flag:is_set() of
         true -> [];
         false -> service_down(Node, Key, Why)
     end;
@@ -177,7 +177,7 @@ mark_stale(Which) ->
     true = ets:delete_all_objects(?HIDDEN),
     true = ets:delete_all_objects(?STALE),
     %% the gossip node cannot confirm local services while they are withdrawn
-    Own = Which =:= all andalso not barrel_p2p_drain:is_draining(),
+    Own = Which =:= all andalso not barrel_p2p_drain_flag:is_set(),
     Mark = fun({Name, Pids, _}, ok) ->
         Nodes = [node(Pid) || Pid <- Pids, Own orelse node(Pid) =/= node()],
         true = ets:insert(?STALE, [{{Node, Name}} || Node <- Nodes]),

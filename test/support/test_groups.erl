@@ -22,7 +22,7 @@ start() ->
 -spec stop(pid()) -> ok.
 stop(Sup) ->
     _ = [kill(whereis(Name)) || {_, #{table := Name}} <- barrel_p2p_pg_scope:running()],
-    ok = barrel_p2p_drain:reset(),
+    ok = barrel_p2p_drain_flag:clear(),
     exit_and_wait(Sup, shutdown).
 
 %% @doc Kills a process and waits for its exit.

@@ -102,7 +102,7 @@ init(#{key := Key, pid := Pid} = Args) ->
         status => waiting,
         fence => 0,
         stop_ms => maps:get(stop_ms, Args, 0),
-        draining => barrel_p2p_drain:is_draining()
+        draining => barrel_p2p_drain_flag:is_set()
     },
     {ok, #state{args = Args, own = Own, not_before = now_ms() + maps:get(delay_ms, Args, 0)}}.
 
@@ -174,7 +174,7 @@ terminate(Reason, #state{own = #{status := Status}} = State) ->
 
 evaluate(#state{timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    Current = update(#{draining => barrel_p2p_drain:is_draining()}, end_expired_lease(State#state{timer = undefined})),
+    Current = update(#{draining => barrel_p2p_drain_flag:is_set()}, end_expired_lease(State#state{timer = undefined})),
     apply_decision(decide(Current), Current).
 
 decide(#state{args = #{key := Key}, own = #{status := Status} = Own}) ->

@@ -12,7 +12,7 @@
 %% @doc Whether this node is draining.
 -spec facts() -> boolean().
 facts() ->
-    barrel_p2p_drain:is_draining().
+    barrel_p2p_drain_flag:is_set().
 
 %% @doc Evaluates the fact.
 -spec findings(IsDraining :: boolean()) -> [barrel_p2p_finding:finding()].

@@ -40,7 +40,7 @@ read() ->
         clock_ms => erlang:monotonic_time(millisecond),
         uptime_s => erlang:convert_time_unit(erlang:monotonic_time() - erlang:system_info(start_time), native, second),
         otp => list_to_binary(erlang:system_info(otp_release)),
-        draining => barrel_p2p_drain:is_draining(),
+        draining => barrel_p2p_drain_flag:is_set(),
         traffic => traffic(),
         neighbours => map_size(Neighbours),
         channels => map_size(Channels),
