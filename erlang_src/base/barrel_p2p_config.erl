@@ -436,7 +436,7 @@ to_integer(Text) ->
 
 current_node() ->
     case node() of
-        'nonode@nohost' -> barrel_p2p_endpoint:name('nonode@nohost');
+        'nonode@nohost' -> barrel_p2p_endpoint_table:name('nonode@nohost');
         Node -> Node
     end.
 

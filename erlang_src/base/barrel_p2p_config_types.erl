@@ -213,7 +213,7 @@ is_conflict_mode(Mode) -> Mode =:= keep orelse Mode =:= oldest.
 is_module_name(Module) ->
     is_atom(Module) andalso not lists:member(Module, [true, false, undefined, '']).
 
-is_map_spec({Name, Opts}) -> barrel_p2p_map:check(Name, Opts) =:= ok;
+is_map_spec({Name, Opts}) -> barrel_p2p_map_options:check(Name, Opts) =:= ok;
 is_map_spec(_) -> false.
 
 parse_ip(Ip) when is_tuple(Ip) ->

@@ -15,7 +15,7 @@
 -module(barrel_p2p_endpoint_table).
 
 %% API
--export([create/0, exists/0, lookup/1, insert/2, delete/1]).
+-export([create/0, exists/0, lookup/1, name/1, insert/2, delete/1]).
 
 -export_type([key/0]).
 
@@ -41,6 +41,14 @@ lookup(Key) ->
         [] -> undefined
     catch
         error:badarg -> undefined
+    end.
+
+%% @doc See {@link barrel_p2p_endpoint:name/1}.
+-spec name(Default) -> node() | Default when Default :: node().
+name(Default) ->
+    case lookup(open) of
+        #{node := Node} when Node =/= undefined -> Node;
+        _ -> Default
     end.
 
 -spec insert(key(), term()) -> ok.

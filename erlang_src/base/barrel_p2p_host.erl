@@ -7,7 +7,8 @@
 -module(barrel_p2p_host).
 
 %% API
--export([host_of/1, split_node/1, parse_ip/1, text/1, is_local/1, addresses/3, resolve/3, query/4, confirm_absent/2]).
+-export([host_of/1, split_node/1, parse_ip/1, text/1, format_address/1, is_local/1]).
+-export([addresses/3, resolve/3, query/4, confirm_absent/2]).
 
 -export_type([servers/0]).
 
@@ -50,6 +51,13 @@ text(Ip) when is_tuple(Ip) -> inet:ntoa(Ip);
 text(Text) when is_atom(Text) -> atom_to_list(Text);
 text(Text) -> unicode:characters_to_list(Text).
 
+%% @doc Formats an address and port, with brackets around an IPv6 address.
+-spec format_address({inet:ip_address(), inet:port_number()}) -> binary().
+format_address({Ip, Port}) when tuple_size(Ip) =:= 8 ->
+    iolist_to_binary(["[", inet:ntoa(Ip), "]:", integer_to_list(Port)]);
+format_address({Ip, Port}) ->
+    iolist_to_binary([inet:ntoa(Ip), ":", integer_to_list(Port)]).
+
 %%%===================================================================
 %%% This machine
 %%%===================================================================
@@ -80,7 +88,7 @@ own_names() ->
             [_ | _] = Domain -> [Bare ++ "." ++ string:lowercase(Domain)];
             _ -> []
         end,
-    OfNode = [string:lowercase(host_of(Node)) || Node <- [barrel_p2p_endpoint:name(node())], Node =/= 'nonode@nohost'],
+    OfNode = [string:lowercase(host_of(Node)) || Node <- [barrel_p2p_endpoint_table:name(node())], Node =/= 'nonode@nohost'],
     ["localhost", "localhost.localdomain", Bare | WithDomain ++ OfNode].
 
 %%%===================================================================

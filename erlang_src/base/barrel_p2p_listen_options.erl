@@ -63,12 +63,12 @@ restrictions(_) ->
 %% @doc Collects the input of {@link findings/1}. Nothing is wanted of an endpoint that is closed.
 -spec facts() -> facts().
 facts() ->
-    case barrel_p2p_endpoint:opened_with() of
-        {ok, #{settings := #{listen_ip := Ip, bind_to_device := Device}, spec := Spec}} ->
+    case barrel_p2p_endpoint_table:lookup(open) of
+        #{settings := #{listen_ip := Ip, bind_to_device := Device}, spec := Spec} ->
             %% Another carrier makes the connections with these options itself.
             Connecting = [Wanted || maps:get(dist, Spec, true), Wanted <- parameter(inet_dist_connect_options)],
             #{wanted => listening(maps:get(mode, Spec)) ++ Connecting, ip => Ip, device => Device};
-        {error, closed} ->
+        undefined ->
             #{wanted => [], ip => any, device => undefined}
     end.
 

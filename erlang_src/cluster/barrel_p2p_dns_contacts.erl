@@ -218,7 +218,7 @@ log_empty(Host) ->
 log_failure({Address, Reason}) ->
     {Cause, Remedy} = explain(Reason),
     barrel_p2p_log:report(warning, "a contact from DNS was not joined", #{
-        address => barrel_p2p_admin_text:address(Address),
+        address => barrel_p2p_host:format_address(Address),
         cause => unicode:characters_to_binary(Cause),
         remedy => unicode:characters_to_binary(Remedy)
     }).

@@ -8,7 +8,7 @@
 -module(barrel_p2p_join).
 
 %% API
--export([contact_node/1, join/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
+-export([join/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
 -export([report/2, explain/2]).
 
 -type contact() :: barrel_p2p_gossip:contact().
@@ -20,11 +20,6 @@
 %% Ample time for a leave, which the gossip node handles in its next turn.
 -define(LEAVE_MS, 5000).
 
-%% @doc Returns the node name of a contact.
--spec contact_node(contact()) -> node().
-contact_node({Node, _Address}) -> Node;
-contact_node(Node) -> Node.
-
 %% @doc Starts a join. The outcome is reported by events. Raises `badarg' for an invalid contact.
 -spec join(contact()) -> ok | {error, refusal()}.
 join(Contact) ->
@@ -32,7 +27,7 @@ join(Contact) ->
     join(Contact, fun barrel_p2p_gossip:join/1).
 
 join(Contact, Join) ->
-    case {node(), contact_node(Contact)} of
+    case {node(), barrel_p2p_contacts:name(Contact)} of
         {'nonode@nohost', _} -> {error, not_distributed};
         {Node, Node} -> {error, cannot_join_self};
         _ -> Join(Contact)
@@ -81,7 +76,7 @@ disconnect_node(Node) ->
 -spec leave() -> ok.
 leave() ->
     run_isolated(fun() ->
-        ok = barrel_p2p:subscribe(),
+        ok = barrel_p2p_events:subscribe(self()),
         case barrel_p2p_gossip:leave() of
             ok -> await_left();
             {error, _} -> ok
@@ -198,10 +193,8 @@ own_fingerprint() ->
         {error, closed} -> "this one"
     end.
 
-address({Ip, Port}) when tuple_size(Ip) =:= 8 ->
-    ["[", inet:ntoa(Ip), "]:", integer_to_list(Port)];
-address({Ip, Port}) ->
-    [inet:ntoa(Ip), ":", integer_to_list(Port)].
+address(Address) ->
+    barrel_p2p_host:format_address(Address).
 
 %%%===================================================================
 %%% Waiting
@@ -220,9 +213,9 @@ run_isolated(Fun) ->
     end.
 
 join_and_wait(Contacts, Join, Timeout) ->
-    ok = barrel_p2p:subscribe(),
+    ok = barrel_p2p_events:subscribe(self()),
     Monitor = erlang:monitor(process, barrel_p2p_gossip),
-    Results = [{contact_node(Contact), join(Contact, Join)} || Contact <- Contacts],
+    Results = [{barrel_p2p_contacts:name(Contact), join(Contact, Join)} || Contact <- Contacts],
     case [Node || {Node, ok} <- Results] of
         [] -> element(2, hd(Results));
         Pending -> await_joined(Pending, Monitor, deadline(Timeout))

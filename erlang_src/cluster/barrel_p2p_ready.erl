@@ -105,7 +105,7 @@ start_link() ->
 -spec init([]) -> {ok, state()}.
 init([]) ->
     ok = barrel_p2p_events:subscribe(self()),
-    case barrel_p2p:members() of
+    case barrel_p2p_gossip:members() of
         %% a member may have joined before this process started
         [_] -> {ok, maps:from_keys(barrel_p2p_contacts:names() -- [node()], waiting)};
         _ -> {ok, joined}

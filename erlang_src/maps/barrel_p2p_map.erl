@@ -28,7 +28,7 @@
 ]).
 %% Internal
 -export([request_remove/4, foreach/2]).
--export([check/2, with_defaults/1, forward_event/1, gossip_started/1, is_valid/2]).
+-export([with_defaults/1, forward_event/1, gossip_started/1, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
 
@@ -67,9 +67,6 @@
 %% The gossip node's limit for the encoded key and value together.
 -define(MAX_BYTES, 62464).
 
-%% One year, the same limit as in the configuration.
--define(MAX_MS, 31536000000).
-
 %%%===================================================================
 %%% API
 %%%===================================================================
@@ -84,7 +81,7 @@ new(Name) ->
 %% `Name' must be a non-empty atom. `{invalid_option, Option}' names the first invalid option.
 -spec new(name(), options()) -> {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
-    case check(Name, Options) of
+    case barrel_p2p_map_options:check(Name, Options) of
         ok -> barrel_p2p_map_sup:start_map(Name, with_defaults(Options));
         {error, _} = Error -> Error
     end.
@@ -212,27 +209,6 @@ request_remove(Name, Key, Label, Requests) ->
 foreach(Name, Fun) ->
     _ = read(Name, fun(Table) -> ets:foldl(fun({Key, Value}, ok) -> Fun(Key, Value) end, ok, Table) end),
     ok.
-
-%% @private Validates a map's name and options. Pure.
--spec check(term(), term()) -> ok | {error, invalid_map_name | {invalid_option, term()}}.
-check(Name, _Options) when not is_atom(Name); Name =:= '' ->
-    {error, invalid_map_name};
-check(_Name, Options) when is_map(Options) ->
-    case [Option || {Key, Value} = Option <- maps:to_list(Options), not is_option(Key, Value)] of
-        [] -> ok;
-        [Invalid | _] -> {error, {invalid_option, Invalid}}
-    end;
-check(_Name, Options) ->
-    {error, {invalid_option, Options}}.
-
-is_option(validator, {Module, Function}) -> is_atom(Module) andalso is_atom(Function);
-is_option(validator, Fun) -> is_function(Fun, 1);
-is_option(tombstone_ttl_ms, Ms) -> is_integer(Ms) andalso Ms > 0 andalso Ms =< ?MAX_MS;
-is_option(prune_on_peer_down, Value) -> is_boolean(Value);
-is_option(persist, Value) -> is_boolean(Value);
-%% from the published 0.1 API
-is_option(scan_ms, _) -> true;
-is_option(_, _) -> false.
 
 %% @private Adds the defaults of missing options.
 -spec with_defaults(options()) -> options().

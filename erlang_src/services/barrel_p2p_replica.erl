@@ -197,10 +197,10 @@ handle_info(_Message, State) ->
 attach(Tag, Deadline) ->
     Monitors = [erlang:monitor(process, Dependency) || Dependency <- [barrel_p2p_events, barrel_p2p_plumtree, barrel_p2p_registry]],
     try
-        ok = barrel_p2p:subscribe(),
+        ok = barrel_p2p_events:subscribe(self()),
         ok = barrel_p2p_plumtree:subscribe(self(), Tag),
-        ok = barrel_p2p:subscribe_services(self(), {name, Tag}),
-        barrel_p2p:register_service(Tag, self(), #{})
+        ok = barrel_p2p_registry:subscribe(self(), {name, Tag}),
+        barrel_p2p_registry:register_service(Tag, self(), #{})
     catch
         exit:{_Gone, {gen_server, call, _}} = Reason ->
             [erlang:demonitor(Monitor, [flush]) || Monitor <- Monitors],
@@ -220,7 +220,7 @@ attach(Tag, Deadline) ->
 
 %% The pids of the known replicas on other nodes.
 other_replicas(Name) ->
-    case barrel_p2p:lookup(tag(Name)) of
+    case barrel_p2p_registry:lookup(tag(Name)) of
         {ok, Entries} -> [Pid || #service_entry{pid = Pid} <- Entries, node(Pid) =/= node()];
         {error, not_found} -> []
     end.

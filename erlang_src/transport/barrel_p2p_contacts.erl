@@ -7,7 +7,7 @@
 -module(barrel_p2p_contacts).
 
 %% API
--export([named/0, names/0, dns/0]).
+-export([named/0, names/0, name/1, dns/0]).
 
 %% @doc The entries that name a node.
 -spec named() -> [barrel_p2p_gossip:contact()].
@@ -17,7 +17,12 @@ named() ->
 %% @doc The names of those nodes, sorted.
 -spec names() -> [node()].
 names() ->
-    lists:usort([barrel_p2p_join:contact_node(Contact) || Contact <- named()]).
+    lists:usort([name(Contact) || Contact <- named()]).
+
+%% @doc Returns the node name of a contact.
+-spec name(barrel_p2p_gossip:contact()) -> node().
+name({Node, _Address}) -> Node;
+name(Node) -> Node.
 
 %% @doc The DNS names, each with its port if one is given.
 -spec dns() -> [{Host :: string(), inet:port_number() | undefined}].

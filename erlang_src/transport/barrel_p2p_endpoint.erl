@@ -187,11 +187,7 @@ port() ->
 %% @doc Returns the node name of the open member endpoint, which is known before `node()' is set.
 -spec name(Default) -> node() | Default when Default :: node().
 name(Default) ->
-    case field(node) of
-        {ok, undefined} -> Default;
-        {ok, Node} -> Node;
-        {error, closed} -> Default
-    end.
+    barrel_p2p_endpoint_table:name(Default).
 
 %% @doc Returns the state of the open endpoint, merged with {@link barrel_p2p_nif:node_info/1}.
 -spec info() -> map() | {error, closed}.

@@ -8,8 +8,8 @@
 -define(AT, {{192, 0, 2, 1}, 9100}).
 
 a_contact_has_a_name_with_and_without_an_address_test() ->
-    ?assertEqual(?PEER, barrel_p2p_join:contact_node(?PEER)),
-    ?assertEqual(?PEER, barrel_p2p_join:contact_node({?PEER, {"192.0.2.1", 9100}})).
+    ?assertEqual(?PEER, barrel_p2p_contacts:name(?PEER)),
+    ?assertEqual(?PEER, barrel_p2p_contacts:name({?PEER, {"192.0.2.1", 9100}})).
 
 awaiting_no_contacts_is_an_error_test() ->
     ?assertEqual({error, no_contact}, barrel_p2p_join:await([], infinity)).

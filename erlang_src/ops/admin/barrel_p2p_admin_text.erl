@@ -22,10 +22,8 @@ fingerprint(Key) ->
 
 %% @doc Formats an address and port, with brackets around an IPv6 address.
 -spec address(barrel_p2p_discovery:address()) -> binary().
-address({Ip, Port}) when tuple_size(Ip) =:= 8 ->
-    iolist_to_binary(["[", inet:ntoa(Ip), "]:", integer_to_list(Port)]);
-address({Ip, Port}) ->
-    iolist_to_binary([inet:ntoa(Ip), ":", integer_to_list(Port)]).
+address(Address) ->
+    barrel_p2p_host:format_address(Address).
 
 %% @doc Formats a term in Erlang syntax, on one line of at most 80 characters. `...' marks what was cut.
 -spec short_term(term()) -> binary().
