@@ -11,7 +11,7 @@
 -include_lib("kernel/include/file.hrl").
 
 %% API
--export([ensure_loaded/0, ensure_loaded/1, file/0, priv_dir/0, version/0, format_error/1]).
+-export([ensure_loaded/0, ensure_loaded/1, file/0, priv_dir/0, version/0, open_driver/1, format_error/1]).
 
 -export_type([options/0, reason/0]).
 
@@ -58,6 +58,11 @@
 -spec ensure_loaded() -> ok | {error, reason()}.
 ensure_loaded() ->
     ensure_loaded(#{}).
+
+%% @doc Opens a port of the library's driver. Raises like `open_port/2'.
+-spec open_driver([binary]) -> port().
+open_driver(Options) ->
+    open_port({spawn_driver, "barrel_p2p"}, Options).
 
 -spec ensure_loaded(options()) -> ok | {error, reason()}.
 ensure_loaded(Options) ->

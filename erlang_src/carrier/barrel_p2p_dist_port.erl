@@ -8,11 +8,9 @@
 -module(barrel_p2p_dist_port).
 
 %% API
--export([start/1, open_crash_port/0, stats/1, set_reading/2]).
+-export([start/1, stats/1, set_reading/2]).
 %% Process entry point
 -export([init/2]).
-
--define(DRIVER, "barrel_p2p").
 
 %% Commands of the port.
 %% Deliver received packets, and fetch from ERTS if there is room.
@@ -53,17 +51,6 @@ start(Stream) ->
         {Output, Port} when is_port(Port) -> {Output, Port}
     end.
 
-%% @doc Opens a port without a channel, for as long as the calling process lives. ERTS notifies the drivers of open
-%% ports before it writes a crash dump, and this driver then closes all links.
--spec open_crash_port() -> ok.
-open_crash_port() ->
-    try
-        _ = get(?MODULE) =:= undefined andalso put(?MODULE, open_port({spawn_driver, ?DRIVER}, [])),
-        ok
-    catch
-        error:Reason -> report_no_port(Reason)
-    end.
-
 -spec stats(port()) -> barrel_p2p_dist_ctrl:stats() | closed.
 stats(Port) ->
     case control(Port, ?STATS) of
@@ -102,19 +89,14 @@ open(Stream) ->
     Token = barrel_p2p_nif:dist_port_token(Stream),
     Settings = [barrel_p2p_config:get(busy_poll_us), barrel_p2p_config:get(send_window), barrel_p2p_config:get(receive_window)],
     try
-        Port = open_port({spawn_driver, ?DRIVER}, [binary]),
+        Port = barrel_p2p_native:open_driver([binary]),
         [] = erlang:port_control(Port, ?ATTACH, [<<Number:64>> || Number <- [Token | Settings]]),
         Port
     catch
         error:Reason ->
-            ok = report_no_port(Reason),
+            ok = barrel_p2p_endpoint_report:no_port(Reason),
             exit({no_port, Reason})
     end.
-
-report_no_port(Reason) ->
-    barrel_p2p_log:report(error, "a driver port cannot be opened", #{
-        cause => Reason, remedy => "raise the limit of ports with +Q, or set dist_controller to process"
-    }).
 
 loop(#state{port = Port, stream = Stream, phase = Phase} = State) ->
     receive

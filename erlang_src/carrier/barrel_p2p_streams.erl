@@ -47,7 +47,7 @@
     list/1
 ]).
 %% Internal
--export([start_link/0, opened/0, publish_tags/0, create_table/0]).
+-export([start_link/0, publish_tags/0, create_table/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -299,11 +299,6 @@ list(Node) ->
 %%% Internal API
 %%%===================================================================
 
-%% @private Registers the tags with a newly opened endpoint. Asynchronous.
--spec opened() -> ok.
-opened() ->
-    gen_server:cast(?MODULE, opened).
-
 %% @private Updates the tags that the endpoint accepts. It accepts none while this node drains.
 -spec publish_tags() -> ok.
 publish_tags() ->
@@ -325,7 +320,8 @@ start_link() ->
 
 -spec init([]) -> {ok, #{reference() => tag()}}.
 init([]) ->
-    opened(),
+    ok = barrel_p2p_endpoint:add_listener(?MODULE),
+    gen_server:cast(self(), {endpoint, opened}),
     {ok, maps:from_list([{erlang:monitor(process, Pid), Tag} || {Tag, Pid, _} <- ets:tab2list(?TABLE)])}.
 
 -spec handle_call(term(), gen_server:from(), map()) -> {reply, term(), map()}.
@@ -349,7 +345,7 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), map()) -> {noreply, map()}.
-handle_cast(opened, State) ->
+handle_cast({endpoint, opened}, State) ->
     publish_all_tags(),
     {noreply, State};
 handle_cast(_Message, State) ->
@@ -392,7 +388,7 @@ remove_acceptor(Tag) ->
 publish_all_tags() ->
     lists:foreach(fun({Tag, _, _}) -> set_tag_receiver(Tag, self()) end, ets:tab2list(?TABLE)).
 
-%% Does nothing without an endpoint. opened/0 registers all tags later.
+%% Does nothing without an endpoint. All tags are registered when one opens.
 set_tag_receiver(Tag, Server) ->
     Pid =
         case barrel_p2p_drain_flag:is_set() of

@@ -20,7 +20,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, opened/0, failed/0, closed/0, join/1, join_and_notify/1, join_found/1, join_connected/1]).
+-export([start_link/0, join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1, joining/0]).
 -export([members/0, views/0, find_views/0, sync_lags/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, forget_service/1, follow/1]).
@@ -89,21 +89,6 @@
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
-
-%% @doc Reports that an endpoint has opened, so that its gossip node is started. Asynchronous.
--spec opened() -> ok.
-opened() ->
-    gen_server:cast(?MODULE, opened).
-
-%% @doc Reports that the endpoint has failed. Pending writes return `not_listening'. Asynchronous.
--spec failed() -> ok.
-failed() ->
-    gen_server:cast(?MODULE, failed).
-
-%% @doc Reports that the endpoint was closed and will not be reopened. Asynchronous.
--spec closed() -> ok.
-closed() ->
-    gen_server:cast(?MODULE, closed).
 
 %% @doc Starts to join through a contact. The outcome is reported by events.
 -spec join(contact()) -> ok | {error, not_listening | busy}.
@@ -223,6 +208,7 @@ run_async(Fun) ->
 
 -spec init([]) -> {ok, #state{}, {continue, start_gossip}}.
 init([]) ->
+    ok = barrel_p2p_endpoint:add_listener(?MODULE),
     %% after a restart of this process the table still lists the members, but the neighbours are unknown
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
     ok = barrel_p2p_coordination:set_left(false),
@@ -270,13 +256,13 @@ handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
-handle_cast(opened, State) ->
+handle_cast({endpoint, opened}, State) ->
     {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)};
-handle_cast(closed, State) ->
+handle_cast({endpoint, closed}, State) ->
     ok = barrel_p2p_coordination:set_left(false),
     %% node() changes only when net_kernel has exited
     {noreply, State#state{handle = undefined, left = false, net_kernel = erlang:monitor(process, net_kernel)}};
-handle_cast(failed, State) ->
+handle_cast({endpoint, failed}, State) ->
     {noreply, reply_to_writers({error, not_listening}, State)};
 handle_cast(retry_services, State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:retry_hidden()),

@@ -23,6 +23,7 @@
     open/1,
     ensure_client/1,
     acceptor/1,
+    add_listener/1,
     close/0,
     renew/0,
     reconfigure/0,
@@ -39,7 +40,7 @@
 %% gen_server
 -export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 %% Internal
--export([backoff/1, node_name/1]).
+-export([backoff/1, node_name/1, notify_listeners/1, open_crash_port/0]).
 
 -export_type([spec/0, opened/0, open/0]).
 
@@ -90,6 +91,8 @@
 -define(SAME_PORT_ATTEMPTS, 6).
 %% Limit of `refused'. Further peers are logged on every attempt.
 -define(MAX_REFUSED, 100).
+%% A persistent term, because the table ends with the distribution, and the listeners outlive it.
+-define(LISTENERS, {?MODULE, listeners}).
 
 %%%===================================================================
 %%% API
@@ -125,6 +128,13 @@ acceptor(Pid) ->
             barrel_p2p_endpoint_table:insert(acceptor, Pid),
             call({acceptor, Pid})
     end.
+
+%% @doc Makes the server that is registered as `Name' receive the cast `{endpoint, Event}', for as long as the VM runs:
+%% `opened' when the endpoint of a member has opened, `failed' when it has failed and will be reopened, and `closed' when
+%% it will not be reopened. Adding a name again has no effect. Two calls must not run at the same time.
+-spec add_listener(Name :: atom()) -> ok.
+add_listener(Name) ->
+    persistent_term:put(?LISTENERS, lists:uniq(persistent_term:get(?LISTENERS, []) ++ [Name])).
 
 %% @doc Closes the endpoint and its links, and does not reopen it. Unpublishes the node name unless another carrier
 %% uses it.
@@ -309,7 +319,7 @@ handle_call(renew, _From, State) ->
     Reply =
         case {barrel_p2p_endpoint_table:lookup(wanted), Renewed} of
             {#{}, #state{handle = undefined}} ->
-                barrel_p2p_gossip:failed(),
+                notify_listeners(failed),
                 {error, not_opened};
             %% The endpoint of a client opens with its next connection.
             _ -> ok
@@ -324,7 +334,7 @@ handle_call(reconfigure, _From, #state{handle = Handle} = State) ->
         end,
     {reply, Reply, State#state{handle = NewHandle}};
 handle_call(close, _From, State) ->
-    barrel_p2p_gossip:closed(),
+    notify_listeners(closed),
     {reply, ok, forget_wanted(do_close(State))};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
@@ -336,7 +346,7 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p, Handle, {down, Reason}}, #state{handle = Handle} = State) ->
     barrel_p2p_log:report(error, "the endpoint failed and is opened again", #{reason => Reason}),
-    barrel_p2p_gossip:failed(),
+    notify_listeners(failed),
     barrel_p2p_endpoint_table:delete(open),
     {noreply, reopen(State#state{handle = undefined})};
 handle_info(reopen, #state{handle = undefined} = State) ->
@@ -405,6 +415,22 @@ forget_wanted(State) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+%% @private See {@link add_listener/1}.
+-spec notify_listeners(opened | failed | closed) -> ok.
+notify_listeners(Event) ->
+    lists:foreach(fun(Name) -> gen_server:cast(Name, {endpoint, Event}) end, persistent_term:get(?LISTENERS, [])).
+
+%% @private Opens a port without a channel, for as long as the calling process lives. ERTS notifies the drivers of open
+%% ports before it writes a crash dump, and this driver then closes all links.
+-spec open_crash_port() -> ok.
+open_crash_port() ->
+    try
+        _ = get(crash_port) =:= undefined andalso put(crash_port, barrel_p2p_native:open_driver([])),
+        ok
+    catch
+        error:Reason -> barrel_p2p_endpoint_report:no_port(Reason)
+    end.
 
 %% @private Returns the name that peers see. For a client that is only its host.
 -spec node_name(spec()) -> binary().

@@ -181,14 +181,13 @@ finish_open(#{mode := Mode} = Spec, #{handle := Handle, port := Port} = Open) ->
         end,
     ok = barrel_p2p_ticktime:follow(),
     ok = barrel_p2p_endpoint_report:forget_failure(),
-    ok = barrel_p2p_dist_port:open_crash_port(),
+    ok = barrel_p2p_endpoint:open_crash_port(),
     barrel_p2p_endpoint_report:opened(info),
     %% Synchronous, because other programs may query epmd as soon as the distribution runs.
     _ = barrel_p2p_epmd_client:renew(),
     %% These notifications have no effect before the application starts.
-    Mode =:= member andalso barrel_p2p_gossip:opened(),
+    Mode =:= member andalso barrel_p2p_endpoint:notify_listeners(opened),
     Mode =:= member andalso barrel_p2p_settings:record_gossip_values(),
-    Mode =:= member andalso barrel_p2p_streams:opened(),
     {ok, Handle, maps:with([port, key, incarnation], Open)}.
 
 check(Part, {error, Reason}) -> throw({failed, {Part, Reason}});

@@ -5,7 +5,7 @@
 -module(barrel_p2p_endpoint_report).
 
 %% API
--export([opened/1, open_failed/2, forget_failure/0, format_error/1, explain/2]).
+-export([opened/1, open_failed/2, no_port/1, forget_failure/0, format_error/1, explain/2]).
 
 %%%===================================================================
 %%% API
@@ -27,6 +27,13 @@ opened(Level) ->
                 discovery_dir => barrel_p2p_config:get(discovery_dir)
             })
     end.
+
+%% @doc Logs that a driver port cannot be opened.
+-spec no_port(Reason :: term()) -> ok.
+no_port(Reason) ->
+    barrel_p2p_log:report(error, "a driver port cannot be opened", #{
+        cause => Reason, remedy => "raise the limit of ports with +Q, or set dist_controller to process"
+    }).
 
 %% @doc Logs a failure to open, unless it repeats the previous failure in this process. A client retries with every
 %% connection.

@@ -358,7 +358,7 @@ a_new_gossip_node_gets_all_services() ->
     [ok = barrel_p2p:register_service({service, N}) || N <- lists:seq(1, 10)],
     ok = barrel_p2p:subscribe_services(),
     Old = handle(),
-    ok = barrel_p2p_gossip:closed(),
+    ok = gen_server:cast(barrel_p2p_gossip, {endpoint, closed}),
     exit(whereis(barrel_p2p_gossip), kill),
     ok = barrel_p2p:register_service({service, 11}),
     ?assertNotEqual(Old, handle()),
