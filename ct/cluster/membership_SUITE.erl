@@ -144,7 +144,7 @@ a_restarted_gossip_node_reports_only_changes(Config) ->
     ok = cluster:call(A, barrel_p2p_endpoint, renew, []),
     cluster:await(A, {erlang, '=:=', [[A], {barrel_p2p, members, []}]}, ?WAIT_MS),
     %% trigger the timeout that otherwise fires after 30 seconds
-    Timer = test_state:get(barrel_p2p_gossip, unconfirmed, cluster:call(A, sys, get_state, [barrel_p2p_gossip])),
+    Timer = test_state:get(barrel_p2p_dispatcher, unconfirmed, cluster:call(A, sys, get_state, [barrel_p2p_gossip])),
     _ = cluster:run(A, fun() -> barrel_p2p_gossip ! {timeout, Timer, unconfirmed} end),
     await_event(A, {peer_down, B, nodedown}),
     await_event(A, {node_down, B, unreachable}),

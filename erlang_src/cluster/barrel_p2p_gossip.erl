@@ -3,12 +3,12 @@
 %%%
 %%% @doc The Erlang client of the gossip node, the Rust state machine that holds members, services and maps.
 %%%
-%%% This process starts the gossip node when an endpoint opens, and passes writes to it. It drains the
-%%% node's events in order ({@link barrel_p2p_nif:gossip_take/2}). Member and service events update the
-%%% tables of {@link barrel_p2p_directory} and {@link barrel_p2p_services}, of which it is the only writer.
-%%% Map events, internal entries and broadcasts are forwarded to their processes.
+%%% The process `barrel_p2p_gossip' starts the gossip node when an endpoint opens, passes writes to it and takes
+%%% its events. This module has the requests to that process, and handles what concerns members and joins. It is
+%%% the only writer of {@link barrel_p2p_directory}. The loop of the process is {@link barrel_p2p_dispatcher},
+%%% which applies the other events and each {@type output()}.
 %%%
-%%% It must not block: other nodes consider this node dead if its events are not drained for
+%%% The process must not block: other nodes consider this node dead if its events are not taken for
 %%% `drain_timeout_ms'. Work that may block runs in spawned processes.
 %%%
 %%% If this VM is not distributed, or is only a client, a standalone gossip node without an endpoint
@@ -17,18 +17,21 @@
 %%% The gossip node restarts with empty stores when it fails and when this process restarts. This process
 %%% then rejoins the previous members.
 -module(barrel_p2p_gossip).
--behaviour(gen_server).
 
 %% API
--export([start_link/0, join/1, join_and_notify/1, join_found/1, join_connected/1]).
+-export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1, joining/0]).
 -export([members/0, views/0, find_views/0, sync_lags/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, forget_service/1, follow/1]).
-%% gen_server
--export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
+%% Internal: run in the process
+-export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
+-export([take_events/1, handle_event/2, expire_unconfirmed/1, take_outputs/1]).
 
 -type contact() :: node() | {node(), {inet:hostname() | inet:ip_address(), inet:port_number()}}.
--export_type([contact/0]).
+%% `restarted': the gossip node is new or absent, and has no services, entries or open maps. `LastSeen' is when
+%% another member was last up, in monotonic milliseconds.
+-type output() :: {restarted, LastSeen :: integer() | undefined} | {left, boolean()} | contact_joined.
+-export_type([contact/0, state/0, output/0]).
 
 -record(state, {
     handle :: barrel_p2p_nif:node_handle() | undefined,
@@ -45,8 +48,6 @@
     %% the callers of writes in flight, by write id
     writes = #{} :: #{non_neg_integer() => gen_server:from()},
     last_id = 0 :: non_neg_integer(),
-    %% timer that removes the services and members that a restarted gossip node has not confirmed
-    unconfirmed :: reference() | undefined,
     %% processes that are notified when a contact was joined
     joiners = #{} :: #{Name :: binary() => [pid()]},
     %% pending joins from `join_connected/1'
@@ -59,22 +60,16 @@
     last_seen :: integer() | undefined,
     %% the last logged join failure of each contact, until it becomes a member
     failed = #{} :: #{binary() => term()},
-    %% maps whose changes are dropped until they call `follow/1'
-    behind = #{} :: #{Map :: non_neg_integer() => []}
+    %% newest first
+    outputs = [] :: [output()]
 }).
+
+-opaque state() :: #state{}.
 
 %% With one or two neighbours each, nodes form pairs or rings, and the cluster partitions repeatedly.
 -define(MIN_ACTIVE_SIZE, 3).
 %% Events drained at a time. Other messages are handled between batches.
 -define(DRAIN_BATCH, 500).
-%% Draining pauses for a receiver with a longer mailbox, because one broadcast can be 1 MiB.
-%% For a map the pause is at most ?MAP_WAIT_MS.
--define(SLOW_MAILBOX, 100).
--define(MAP_WAIT_MS, 200).
-%% The changes of a map with a longer mailbox are dropped.
--define(MAX_MAP_MAILBOX, 4096).
-%% How long unconfirmed services and members are kept after a restart: about the time needed to rejoin and sync.
--define(UNCONFIRMED_MS, 30000).
 %% How many previous members a restarted gossip node tries to join. One success is enough.
 -define(MAX_REJOINS, 8).
 %% Time between two attempts to start the gossip node while the system refuses its threads.
@@ -85,10 +80,6 @@
 %%%===================================================================
 %%% API
 %%%===================================================================
-
--spec start_link() -> {ok, pid()} | {error, term()}.
-start_link() ->
-    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
 %% @doc Starts to join through a contact. The outcome is reported by events.
 -spec join(contact()) -> ok | {error, not_listening | busy}.
@@ -203,23 +194,32 @@ run_async(Fun) ->
     gen_server:cast(?MODULE, {run_async, Fun}).
 
 %%%===================================================================
-%%% gen_server
+%%% The process
 %%%===================================================================
 
--spec init([]) -> {ok, #state{}, {continue, start_gossip}}.
-init([]) ->
+%% @private Returns the state of a process that has just started.
+-spec new() -> state().
+new() ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     %% after a restart of this process the table still lists the members, but the neighbours are unknown
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
-    ok = barrel_p2p_coordination:set_left(false),
-    {ok, #state{present = Present}, {continue, start_gossip}}.
+    output({left, false}, #state{present = Present}).
 
-%% Runs before any request, because opening a map needs the gossip node.
--spec handle_continue(start_gossip, #state{}) -> {noreply, #state{}}.
-handle_continue(start_gossip, State) ->
-    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)}.
+%% @private Starts the gossip node of the open endpoint, or a standalone one.
+-spec start(state()) -> state().
+start(State) ->
+    start_gossip(barrel_p2p_endpoint:handle(), State).
 
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+%% @private Returns the outputs since the last call, oldest first.
+-spec take_outputs(state()) -> {[output()], state()}.
+take_outputs(#state{outputs = Outputs} = State) ->
+    {lists:reverse(Outputs), State#state{outputs = []}}.
+
+output(Output, #state{outputs = Outputs} = State) ->
+    State#state{outputs = [Output | Outputs]}.
+
+%% @private
+-spec handle_call(term(), gen_server:from(), state()) -> {reply, term(), state()} | {noreply, state()}.
 handle_call({join, _Contact, _Joiners}, _From, #state{standalone = true} = State) ->
     {reply, {error, not_listening}, State};
 handle_call({join, Contact, Joiners}, _From, State) ->
@@ -235,8 +235,10 @@ handle_call({join_connected, Node}, From, #state{connected = Connected} = State)
 handle_call(leave, _From, #state{standalone = Standalone, left = Left} = State) ->
     Answer = with_handle(State, fun barrel_p2p_nif:gossip_leave/1),
     HasLeft = Left orelse Answer =:= ok andalso not Standalone,
-    _ = HasLeft andalso barrel_p2p_coordination:set_left(true),
-    {reply, Answer, State#state{left = HasLeft}};
+    case HasLeft of
+        true -> {reply, Answer, output({left, true}, State#state{left = true})};
+        false -> {reply, Answer, State}
+    end;
 handle_call(joining, _From, #state{left = Left, name_lost = Lost, failed = Failed} = State) ->
     Why =
         case {Left, Lost} of
@@ -255,61 +257,47 @@ handle_call({write, Fun}, From, #state{writes = Writes, last_id = LastId} = Stat
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
--spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+%% @private
+-spec handle_cast(term(), state()) -> state().
 handle_cast({endpoint, opened}, State) ->
-    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State)};
+    start(State);
 handle_cast({endpoint, closed}, State) ->
-    ok = barrel_p2p_coordination:set_left(false),
     %% node() changes only when net_kernel has exited
-    {noreply, State#state{handle = undefined, left = false, net_kernel = erlang:monitor(process, net_kernel)}};
+    output({left, false}, State#state{handle = undefined, left = false, net_kernel = erlang:monitor(process, net_kernel)});
 handle_cast({endpoint, failed}, State) ->
-    {noreply, reply_to_writers({error, not_listening}, State)};
-handle_cast(retry_services, State) ->
-    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:retry_hidden()),
-    {noreply, State};
-handle_cast({forget_service, Change}, State) ->
-    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:remove_own(Change)),
-    {noreply, State};
+    reply_to_writers({error, not_listening}, State);
 handle_cast({run_async, Fun}, State) ->
     _ = with_handle(State, Fun),
-    {noreply, State};
-handle_cast({announce, _Choice}, #state{standalone = true} = State) ->
-    {noreply, State};
-handle_cast({announce, #{announced := Addresses, outside := Outside}}, State) ->
+    State;
+handle_cast({announce, #{announced := Addresses, outside := Outside}}, #state{standalone = false} = State) ->
     _ = with_handle(State, fun(Handle) ->
         barrel_p2p_nif:gossip_addresses(Handle, Addresses, Outside, barrel_p2p_flags:is_hidden())
     end),
-    {noreply, State};
-handle_cast({follow, Map}, #state{behind = Behind} = State) ->
-    {noreply, State#state{behind = maps:remove(Map, Behind)}};
+    State;
 handle_cast(_Message, State) ->
-    {noreply, State}.
+    State.
 
--spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+%% @private Returns `events' if the message says that the gossip node has new events.
+-spec handle_info(term(), state()) -> {ok, state()} | events.
 handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{net_kernel = Monitor} = State) ->
-    {noreply, start_gossip(barrel_p2p_endpoint:handle(), State#state{net_kernel = undefined})};
-handle_info({barrel_p2p, Handle, events}, #state{handle = Handle} = State) ->
-    {noreply, drain(State)};
+    {ok, start(State#state{net_kernel = undefined})};
+handle_info({barrel_p2p, Handle, events}, #state{handle = Handle}) ->
+    events;
 handle_info({timeout, Timer, start_gossip}, #state{retry = Timer} = State) ->
     case barrel_p2p_endpoint:handle() of
-        {ok, _} = Open -> {noreply, start_gossip(Open, State)};
+        {ok, _} = Open -> {ok, start_gossip(Open, State)};
         %% `opened' starts the gossip node
-        {error, closed} -> {noreply, State}
+        {error, closed} -> {ok, State}
     end;
-handle_info(drain, State) ->
-    {noreply, drain(State)};
 handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle, contacts = Contacts} = State) ->
     %% discovery may block on DNS
     _ = spawn(fun() -> barrel_p2p_dial:reply_to_gossip(Handle, Id, Name, maps:find(Name, Contacts)) end),
-    {noreply, State};
+    {ok, State};
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:request_refresh(),
-    {noreply, State};
-handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
-    _ = barrel_p2p_entries:notify([services_complete]),
-    {noreply, expire_unconfirmed(handle_event(services_complete, State#state{unconfirmed = undefined}))};
+    {ok, State};
 handle_info(_Message, State) ->
-    {noreply, State}.
+    {ok, State}.
 
 %%%===================================================================
 %%% Starting the gossip node
@@ -356,26 +344,15 @@ start_standalone(State) ->
 set_handle(Handle, State) ->
     handle_restart(State#state{handle = Handle, standalone = false}).
 
-%% Handles the loss of the gossip node's state. Services of other nodes stay visible until they are confirmed
-%% or ?UNCONFIRMED_MS has passed. Pending writes may be lost and get `{error, closed}', in order.
-handle_restart(#state{unconfirmed = Old, present = Present} = State) ->
-    ok = barrel_p2p_services:mark_stale(others),
-    Replied = reply_to_writers({error, closed}, State),
-    ok = barrel_p2p_registry:gossip_started(),
-    ok = barrel_p2p_entries:gossip_started(),
-    ok = barrel_p2p_coordination:refresh(),
+%% Handles the loss of the gossip node's state. Pending writes may be lost and get `{error, closed}', in order.
+handle_restart(#state{present = Present} = State) ->
     LastSeen =
         case lists:keymember(node_up, 1, maps:keys(Present)) of
             true -> erlang:monotonic_time(millisecond);
             false -> State#state.last_seen
         end,
-    ok = barrel_p2p_map:gossip_started(LastSeen),
-    _ = Old =:= undefined orelse erlang:cancel_timer(Old),
-    Replied#state{
-        last_seen = LastSeen,
-        unconfirmed = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed),
-        present = maps:map(fun(_Up, _) -> false end, Present)
-    }.
+    Replied = reply_to_writers({error, closed}, State),
+    output({restarted, LastSeen}, Replied#state{last_seen = LastSeen, present = maps:map(fun(_Up, _) -> false end, Present)}).
 
 reply_to_writers(Answer, #state{writes = Writes} = State) ->
     lists:foreach(fun({_Id, From}) -> gen_server:reply(From, Answer) end, lists:sort(maps:to_list(Writes))),
@@ -470,63 +447,18 @@ with_handle(#state{handle = Handle}, Fun) ->
 %%% Events
 %%%===================================================================
 
-drain(#state{handle = undefined} = State) ->
-    State;
-drain(#state{handle = Handle} = State) ->
+%% @private Returns the next batch of events. The gossip node reports new events only after this has returned `[]'.
+-spec take_events(state()) -> [barrel_p2p_nif:gossip_event()].
+take_events(#state{handle = undefined}) ->
+    [];
+take_events(#state{handle = Handle}) ->
     case barrel_p2p_nif:gossip_take(Handle, ?DRAIN_BATCH) of
-        {error, closed} ->
-            State;
-        [] ->
-            State;
-        Events ->
-            Handled = lists:foldl(fun handle_event/2, State, Events),
-            %% after the other events: `restarted' is the first of its batch, and must be handled first
-            HasEntries = barrel_p2p_entries:notify(Events),
-            schedule_drain(Events, HasEntries, Handled)
+        {error, closed} -> [];
+        Events -> Events
     end.
 
-%% Schedules the next batch behind the other messages of this process. It must be scheduled here, because
-%% the gossip node notifies again only after `gossip_take' has returned `[]'.
-%%
-%% Draining pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
-%% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
-%% changes, until it calls `follow/1' and requests a replay.
-schedule_drain(Events, HasEntries, #state{behind = Behind} = State) ->
-    Written = lists:usort([Map || {map_put, Map, _, _} <- Events, not is_map_key(Map, Behind)]),
-    Maps = [{Map, Pid, mailbox_size(Pid)} || Map <- Written, {ok, Pid} <- [barrel_p2p_map_sup:find_pid(Map)]],
-    FarBehind = [Map || {Map, _, Size} <- Maps, Size > ?MAX_MAP_MAILBOX],
-    lists:foreach(fun(Map) -> barrel_p2p_map:forward_event({map_behind, Map}) end, FarBehind),
-    Slow = [{Pid, ?MAP_WAIT_MS} || {_, Pid, Size} <- Maps, Size > ?SLOW_MAILBOX, Size =< ?MAX_MAP_MAILBOX],
-    %% these servers never block, so waiting for them needs no timeout
-    Names = [barrel_p2p_plumtree || lists:keymember(broadcast, 1, Events)] ++ [barrel_p2p_entries || HasEntries],
-    Servers = [Pid || Name <- Names, Pid <- [whereis(Name)], is_pid(Pid)],
-    ok = drain_after(Slow ++ [{Pid, infinity} || Pid <- Servers, mailbox_size(Pid) > ?SLOW_MAILBOX]),
-    State#state{behind = maps:merge(Behind, maps:from_keys(FarBehind, []))}.
-
-mailbox_size(Pid) ->
-    case process_info(Pid, message_queue_len) of
-        {message_queue_len, Size} -> Size;
-        undefined -> 0
-    end.
-
-drain_after([]) ->
-    self() ! drain,
-    ok;
-drain_after(Readers) ->
-    Server = self(),
-    _ = spawn_link(fun() ->
-        %% any reply shows that the receiver has handled its earlier messages
-        Now = erlang:monotonic_time(millisecond),
-        Requests = [{gen_server:send_request(Pid, read), Ms} || {Pid, Ms} <- Readers],
-        Until = fun
-            (infinity) -> infinity;
-            (Ms) -> {abs, Now + Ms}
-        end,
-        _ = [gen_server:receive_response(Request, Until(Ms)) || {Request, Ms} <- Requests],
-        Server ! drain
-    end),
-    ok.
-
+%% @private Applies an event about members, joins or writes, and ignores all others.
+-spec handle_event(barrel_p2p_nif:gossip_event(), state()) -> state().
 handle_event(restarted, State) ->
     rejoin(handle_restart(State));
 handle_event({written, Id, Result}, #state{writes = Writes} = State) ->
@@ -561,8 +493,7 @@ handle_event({peer_down, Name, Reason}, State) ->
     notify_down({peer_up, node_of(Name)}, Reason, State);
 handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Connected} = State) ->
     _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
-    ok = barrel_p2p_coordination:contact_joined(),
-    State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)};
+    output(contact_joined, State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)});
 handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State) ->
     Reason = barrel_p2p_allow:refine_failure(Name, Failure),
     Known = State#state{connected = maps:remove(Name, Connected)},
@@ -571,41 +502,15 @@ handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State
         false -> notify({join_failed, node_of(Name), Reason}, log_join_failure(Name, Reason, Known))
     end;
 handle_event(name_lost, State) ->
-    ok = barrel_p2p_coordination:set_left(true),
     %% only join/1 rejoins from now on
-    State#state{left = true, name_lost = true};
-handle_event({broadcast, Body}, State) ->
-    barrel_p2p_plumtree:received(Body),
-    State;
+    output({left, true}, State#state{left = true, name_lost = true});
 handle_event({info, Text}, State) ->
     barrel_p2p_log:report(debug, "gossip", #{event => Text}),
     State;
 handle_event(joined, #state{left = Left} = State) ->
-    ok = barrel_p2p_coordination:set_left(Left),
-    notify(joined, State);
+    notify(joined, output({left, Left}, State));
 handle_event(Event, State) when Event =:= left; element(1, Event) =:= partitioned ->
     notify(Event, State);
-handle_event({disk, Disk}, State) ->
-    ok = barrel_p2p_map_sup:set_disk(Disk),
-    State;
-handle_event(Event, State) when
-    element(1, Event) =:= map_ready; element(1, Event) =:= map_unread; element(1, Event) =:= map_read
-->
-    barrel_p2p_map:forward_event(Event),
-    State;
-handle_event(Change, #state{behind = Behind} = State) when
-    element(1, Change) =:= map_put; element(1, Change) =:= map_removed
-->
-    _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
-    State;
-handle_event(Service, State) when
-    element(1, Service) =:= service_up;
-    element(1, Service) =:= service_down;
-    Service =:= services_reset;
-    Service =:= services_complete
-->
-    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(Service)),
-    State;
 handle_event(_Other, State) ->
     State.
 
@@ -648,7 +553,8 @@ notify_down({Kind, Node} = Up, Reason, #state{present = Present} = State) ->
     Now = erlang:monotonic_time(millisecond),
     notify({Down, Node, Reason}, State#state{present = maps:remove(Up, Present), last_seen = Now}).
 
-%% Sends down events for the nodes that the new gossip node has not confirmed, `peer_down' before `node_down'.
+%% @private Sends down events for the nodes that the new gossip node has not confirmed, `peer_down' before `node_down'.
+-spec expire_unconfirmed(state()) -> state().
 expire_unconfirmed(#state{present = Present} = State) ->
     Unconfirmed = lists:reverse(lists:sort([Up || {Up, false} <- maps:to_list(Present)])),
     lists:foldl(

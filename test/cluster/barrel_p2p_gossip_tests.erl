@@ -165,7 +165,7 @@ member() ->
 %% Whether the gossip node runs on the endpoint.
 is_member() ->
     {ok, Handle} = barrel_p2p_endpoint:handle(),
-    test_state:get(barrel_p2p_gossip, handle) =:= Handle.
+    test_state:gossip_handle() =:= Handle.
 
 await(Condition) ->
     true = poll(Condition, erlang:monotonic_time(millisecond) + ?WAIT_MS).

@@ -441,7 +441,7 @@ normalized({service_down, Name, Node, noproc}) -> {service_down, Name, Node, kil
 normalized(Event) -> Event.
 
 handle() ->
-    test_state:get(barrel_p2p_gossip, handle).
+    test_state:gossip_handle().
 
 is_waiting(Name) ->
     is_map_key(Name, test_state:get(barrel_p2p_registry, waiting)).

@@ -5,7 +5,7 @@
 %%% the module's debug information, so a test does not depend on the order of the fields.
 -module(test_state).
 
--export([get/2, get/3, set/4]).
+-export([get/2, get/3, set/4, gossip_handle/0]).
 
 %% @doc A field of the server that is registered under the name of its module.
 -spec get(module(), Field :: atom()) -> term().
@@ -19,6 +19,11 @@ get(Module, Field, State) ->
 -spec set(module(), Field :: atom(), Value :: term(), State :: tuple()) -> tuple().
 set(Module, Field, Value, State) ->
     setelement(position(Module, Field), State, Value).
+
+%% @doc The handle of the gossip node that the process `barrel_p2p_gossip' serves.
+-spec gossip_handle() -> barrel_p2p_nif:node_handle() | undefined.
+gossip_handle() ->
+    get(barrel_p2p_gossip, handle, get(barrel_p2p_dispatcher, gossip, sys:get_state(barrel_p2p_gossip, infinity))).
 
 position(Module, Field) ->
     {Module, Beam, _} = code:get_object_code(Module),

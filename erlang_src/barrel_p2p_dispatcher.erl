@@ -1,0 +1,190 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The loop of the process `barrel_p2p_gossip': passes the events of the gossip node, in order, to the
+%%% modules that they concern.
+%%%
+%%% Service events update the tables of {@link barrel_p2p_services}, of which this process is the only writer. Map
+%%% events, internal entries and broadcasts are forwarded to their processes. All other events and messages go to
+%%% {@link barrel_p2p_gossip}, which also says why this process must not block.
+-module(barrel_p2p_dispatcher).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/0]).
+%% gen_server
+-export([init/1, handle_continue/2, handle_call/3, handle_cast/2, handle_info/2]).
+
+-record(state, {
+    gossip :: barrel_p2p_gossip:state(),
+    %% timer that removes the services and members that a restarted gossip node has not confirmed
+    unconfirmed :: reference() | undefined,
+    %% maps whose changes are dropped until they call `barrel_p2p_gossip:follow/1'
+    behind = #{} :: #{Map :: non_neg_integer() => []}
+}).
+
+%% Draining pauses for a receiver with a longer mailbox, because one broadcast can be 1 MiB.
+%% For a map the pause is at most ?MAP_WAIT_MS.
+-define(SLOW_MAILBOX, 100).
+-define(MAP_WAIT_MS, 200).
+%% The changes of a map with a longer mailbox are dropped.
+-define(MAX_MAP_MAILBOX, 4096).
+%% How long unconfirmed services and members are kept after a restart: about the time needed to rejoin and sync.
+-define(UNCONFIRMED_MS, 30000).
+
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, barrel_p2p_gossip}, ?MODULE, [], []).
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init([]) -> {ok, #state{}, {continue, start_gossip}}.
+init([]) ->
+    Gossip = barrel_p2p_gossip:new(),
+    {ok, set_gossip(Gossip, #state{gossip = Gossip}), {continue, start_gossip}}.
+
+%% Runs before any request, because opening a map needs the gossip node.
+-spec handle_continue(start_gossip, #state{}) -> {noreply, #state{}}.
+handle_continue(start_gossip, #state{gossip = Gossip} = State) ->
+    {noreply, set_gossip(barrel_p2p_gossip:start(Gossip), State)}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call(Request, From, #state{gossip = Gossip} = State) ->
+    case barrel_p2p_gossip:handle_call(Request, From, Gossip) of
+        {reply, Reply, Next} -> {reply, Reply, set_gossip(Next, State)};
+        {noreply, Next} -> {noreply, set_gossip(Next, State)}
+    end.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(retry_services, State) ->
+    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:retry_hidden()),
+    {noreply, State};
+handle_cast({forget_service, Change}, State) ->
+    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:remove_own(Change)),
+    {noreply, State};
+handle_cast({follow, Map}, #state{behind = Behind} = State) ->
+    {noreply, State#state{behind = maps:remove(Map, Behind)}};
+handle_cast(Message, #state{gossip = Gossip} = State) ->
+    {noreply, set_gossip(barrel_p2p_gossip:handle_cast(Message, Gossip), State)}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info(drain, State) ->
+    {noreply, drain(State)};
+handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
+    _ = barrel_p2p_entries:notify([services_complete]),
+    #state{gossip = Gossip} = Completed = handle_event(services_complete, State#state{unconfirmed = undefined}),
+    {noreply, set_gossip(barrel_p2p_gossip:expire_unconfirmed(Gossip), Completed)};
+handle_info(Message, #state{gossip = Gossip} = State) ->
+    case barrel_p2p_gossip:handle_info(Message, Gossip) of
+        {ok, Next} -> {noreply, set_gossip(Next, State)};
+        events -> {noreply, drain(State)}
+    end.
+
+%%%===================================================================
+%%% Outputs of the client
+%%%===================================================================
+
+set_gossip(Gossip, State) ->
+    {Outputs, Next} = barrel_p2p_gossip:take_outputs(Gossip),
+    lists:foldl(fun handle_output/2, State#state{gossip = Next}, Outputs).
+
+%% Services of other nodes stay visible until they are confirmed or ?UNCONFIRMED_MS has passed.
+handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
+    ok = barrel_p2p_services:mark_stale(others),
+    ok = barrel_p2p_registry:gossip_started(),
+    ok = barrel_p2p_entries:gossip_started(),
+    ok = barrel_p2p_coordination:refresh(),
+    ok = barrel_p2p_map:gossip_started(LastSeen),
+    _ = Old =:= undefined orelse erlang:cancel_timer(Old),
+    State#state{unconfirmed = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed)};
+handle_output({left, Left}, State) ->
+    ok = barrel_p2p_coordination:set_left(Left),
+    State;
+handle_output(contact_joined, State) ->
+    ok = barrel_p2p_coordination:contact_joined(),
+    State.
+
+%%%===================================================================
+%%% Events
+%%%===================================================================
+
+drain(#state{gossip = Gossip} = State) ->
+    case barrel_p2p_gossip:take_events(Gossip) of
+        [] ->
+            State;
+        Events ->
+            Handled = lists:foldl(fun handle_event/2, State, Events),
+            %% after the other events: `restarted' is the first of its batch, and must be handled first
+            HasEntries = barrel_p2p_entries:notify(Events),
+            schedule_drain(Events, HasEntries, Handled)
+    end.
+
+handle_event({broadcast, Body}, State) ->
+    barrel_p2p_plumtree:received(Body),
+    State;
+handle_event({disk, Disk}, State) ->
+    ok = barrel_p2p_map_sup:set_disk(Disk),
+    State;
+handle_event(Event, State) when
+    element(1, Event) =:= map_ready; element(1, Event) =:= map_unread; element(1, Event) =:= map_read
+->
+    barrel_p2p_map:forward_event(Event),
+    State;
+handle_event(Change, #state{behind = Behind} = State) when
+    element(1, Change) =:= map_put; element(1, Change) =:= map_removed
+->
+    _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
+    State;
+handle_event(Service, State) when
+    element(1, Service) =:= service_up;
+    element(1, Service) =:= service_down;
+    Service =:= services_reset;
+    Service =:= services_complete
+->
+    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(Service)),
+    State;
+handle_event(Event, #state{gossip = Gossip} = State) ->
+    set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State).
+
+%% Schedules the next batch behind the other messages of this process.
+%%
+%% Draining pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
+%% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
+%% changes, until it calls `barrel_p2p_gossip:follow/1' and requests a replay.
+schedule_drain(Events, HasEntries, #state{behind = Behind} = State) ->
+    Written = lists:usort([Map || {map_put, Map, _, _} <- Events, not is_map_key(Map, Behind)]),
+    Maps = [{Map, Pid, mailbox_size(Pid)} || Map <- Written, {ok, Pid} <- [barrel_p2p_map_sup:find_pid(Map)]],
+    FarBehind = [Map || {Map, _, Size} <- Maps, Size > ?MAX_MAP_MAILBOX],
+    lists:foreach(fun(Map) -> barrel_p2p_map:forward_event({map_behind, Map}) end, FarBehind),
+    Slow = [{Pid, ?MAP_WAIT_MS} || {_, Pid, Size} <- Maps, Size > ?SLOW_MAILBOX, Size =< ?MAX_MAP_MAILBOX],
+    %% these servers never block, so waiting for them needs no timeout
+    Names = [barrel_p2p_plumtree || lists:keymember(broadcast, 1, Events)] ++ [barrel_p2p_entries || HasEntries],
+    Servers = [Pid || Name <- Names, Pid <- [whereis(Name)], is_pid(Pid)],
+    ok = drain_after(Slow ++ [{Pid, infinity} || Pid <- Servers, mailbox_size(Pid) > ?SLOW_MAILBOX]),
+    State#state{behind = maps:merge(Behind, maps:from_keys(FarBehind, []))}.
+
+mailbox_size(Pid) ->
+    case process_info(Pid, message_queue_len) of
+        {message_queue_len, Size} -> Size;
+        undefined -> 0
+    end.
+
+drain_after([]) ->
+    self() ! drain,
+    ok;
+drain_after(Readers) ->
+    Server = self(),
+    _ = spawn_link(fun() ->
+        %% any reply shows that the receiver has handled its earlier messages
+        Now = erlang:monotonic_time(millisecond),
+        Requests = [{gen_server:send_request(Pid, read), Ms} || {Pid, Ms} <- Readers],
+        Until = fun
+            (infinity) -> infinity;
+            (Ms) -> {abs, Now + Ms}
+        end,
+        _ = [gen_server:receive_response(Request, Until(Ms)) || {Request, Ms} <- Requests],
+        Server ! drain
+    end),
+    ok.
