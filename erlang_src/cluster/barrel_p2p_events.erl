@@ -31,7 +31,7 @@
 -define(COUNTERS, {?MODULE, counters}).
 -define(COUNTED, [{peer_up, 1}, {peer_down, 2}, {node_up, 3}, {node_down, 4}]).
 
--type state() :: #{pid() => Monitor :: reference()}.
+-type state() :: barrel_p2p_subscribers:subscribers([]).
 
 %%%===================================================================
 %%% API
@@ -85,33 +85,25 @@ count(_) ->
 
 -spec init([]) -> {ok, state()}.
 init([]) ->
-    {ok, #{}}.
+    {ok, barrel_p2p_subscribers:new()}.
 
 -spec handle_call(term(), gen_server:from(), state()) -> {reply, ok | {error, unknown_call}, state()}.
-handle_call({subscribe, Pid}, _From, State) when is_map_key(Pid, State) ->
-    {reply, ok, State};
 handle_call({subscribe, Pid}, _From, State) ->
-    {reply, ok, State#{Pid => erlang:monitor(process, Pid)}};
+    {reply, ok, barrel_p2p_subscribers:put(Pid, [], State)};
 handle_call({unsubscribe, Pid}, _From, State) ->
-    case maps:take(Pid, State) of
-        {Monitor, Rest} ->
-            erlang:demonitor(Monitor, [flush]),
-            {reply, ok, Rest};
-        error ->
-            {reply, ok, State}
-    end;
+    {reply, ok, barrel_p2p_subscribers:remove(Pid, State)};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), state()) -> {noreply, state()}.
 handle_cast({notify, Event}, State) ->
-    _ = [Pid ! {barrel_p2p_event, Event} || Pid <- maps:keys(State)],
+    ok = barrel_p2p_subscribers:send({barrel_p2p_event, Event}, State),
     {noreply, State};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), state()) -> {noreply, state()}.
-handle_info({'DOWN', _Monitor, process, Pid, _Reason}, State) ->
-    {noreply, maps:remove(Pid, State)};
+handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
+    {noreply, barrel_p2p_subscribers:remove(Pid, State)};
 handle_info(_Message, State) ->
     {noreply, State}.

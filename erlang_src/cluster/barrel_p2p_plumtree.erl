@@ -51,7 +51,7 @@
 }.
 
 -record(state, {
-    subscribers = #{} :: #{pid() => {Monitor :: reference(), all | [term()]}},
+    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers(all | [Tag :: term()]),
     undecodable = 0 :: non_neg_integer()
 }).
 
@@ -159,13 +159,7 @@ handle_call({subscribe, Pid, Tag, one}, _From, State) ->
     end,
     {reply, ok, update_tags(Pid, AddTag, State)};
 handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
-    case maps:take(Pid, Subscribers) of
-        {{Monitor, _}, Rest} ->
-            erlang:demonitor(Monitor, [flush]),
-            {reply, ok, State#state{subscribers = Rest}};
-        error ->
-            {reply, ok, State}
-    end;
+    {reply, ok, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -182,8 +176,8 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info({'DOWN', _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
-    {noreply, State#state{subscribers = maps:remove(Pid, Subscribers)}};
+handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
+    {noreply, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -192,17 +186,12 @@ handle_info(_Message, State) ->
 %%%===================================================================
 
 update_tags(Pid, Change, #state{subscribers = Subscribers} = State) ->
-    {Monitor, Tags} =
-        case Subscribers of
-            #{Pid := Known} -> Known;
-            _ -> {erlang:monitor(process, Pid), []}
-        end,
-    State#state{subscribers = Subscribers#{Pid => {Monitor, Change(Tags)}}}.
+    Tags = Change(barrel_p2p_subscribers:get(Pid, Subscribers, [])),
+    State#state{subscribers = barrel_p2p_subscribers:put(Pid, Tags, Subscribers)}.
 
 deliver(Tag, Message, #state{subscribers = Subscribers}) ->
     Wants = fun
         (all) -> true;
         (Tags) -> lists:member(Tag, Tags)
     end,
-    _ = [Pid ! {plumtree_broadcast, Message} || {Pid, {_, Tags}} <- maps:to_list(Subscribers), Wants(Tags)],
-    ok.
+    barrel_p2p_subscribers:send({plumtree_broadcast, Message}, Wants, Subscribers).

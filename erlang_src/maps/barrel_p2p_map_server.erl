@@ -81,7 +81,7 @@
     closing = false :: boolean(),
     %% the last reason why opening failed, so that it is logged only once
     last_error :: undefined | term(),
-    subscribers = #{} :: #{pid() => reference()}
+    subscribers :: barrel_p2p_subscribers:subscribers([])
 }).
 
 -type write() :: {put, Key :: binary(), Value :: binary()} | {remove, Key :: binary()}.
@@ -142,7 +142,7 @@ init(#{name := Name, id := Id, table := Table, options := Options}) ->
         read = File =:= read,
         requests = gen_server:reqids_new(),
         hidden = barrel_p2p_map_hidden:new(Name),
-        subscribers = maps:from_list([{Pid, erlang:monitor(process, Pid)} || Pid <- Known])
+        subscribers = lists:foldl(fun(Pid, Acc) -> barrel_p2p_subscribers:put(Pid, [], Acc) end, barrel_p2p_subscribers:new(), Known)
     },
     {ok, State, {continue, open}}.
 
@@ -157,13 +157,9 @@ handle_call(close, From, #state{map = #map{id = Map}} = State) ->
     Close = fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end,
     {noreply, request(Close, {close, From}, State#state{closing = true})};
 handle_call({subscribe, Pid}, _From, #state{map = #map{name = Name}, subscribers = Subscribers} = State) ->
-    case Subscribers of
-        #{Pid := _} ->
-            {reply, ok, State};
-        _ ->
-            ok = barrel_p2p_map_sup:add_subscriber(Name, Pid),
-            {reply, ok, State#state{subscribers = Subscribers#{Pid => erlang:monitor(process, Pid)}}}
-    end;
+    Added = barrel_p2p_subscribers:put(Pid, [], Subscribers),
+    ok = barrel_p2p_map_sup:add_subscriber(Name, Pid),
+    {reply, ok, State#state{subscribers = Added}};
 handle_call({unsubscribe, Pid}, _From, State) ->
     {reply, ok, unsubscribe(Pid, State)};
 handle_call(Write, From, State) when element(1, Write) =:= put; element(1, Write) =:= remove ->
@@ -201,18 +197,15 @@ handle_info(show_hidden, #state{hidden = Hidden} = State) ->
     {noreply, sort_undecided(lists:foldl(Show, State#state{hidden = Next}, Entries))};
 handle_info({sort, Epoch}, #state{epoch = Epoch} = State) ->
     {noreply, sort_undecided(State#state{sorting = false})};
+handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
+    {noreply, unsubscribe(Pid, State)};
 handle_info(Message, #state{requests = Requests} = State) ->
     case gen_server:check_response(Message, Requests, true) of
         {{reply, Result}, Label, Rest} -> {noreply, handle_reply(Label, Result, State#state{requests = Rest})};
         %% barrel_p2p_gossip died; after its restart it sends `gossip_started'
         {{error, _}, Label, Rest} -> {noreply, handle_reply(Label, {error, closed}, State#state{requests = Rest})};
-        _ -> {noreply, handle_other_info(Message, State)}
+        _ -> {noreply, State}
     end.
-
-handle_other_info({'DOWN', _Monitor, process, Pid, _Reason}, State) ->
-    unsubscribe(Pid, State);
-handle_other_info(_Message, State) ->
-    State.
 
 %%%===================================================================
 %%% Requests to the gossip node
@@ -638,14 +631,8 @@ mark_replayed(_Key, #state{replayed = none} = State) -> State;
 mark_replayed(Key, #state{replayed = Replayed} = State) -> State#state{replayed = Replayed#{Key => []}}.
 
 notify(Event, #state{map = #map{name = Name}, subscribers = Subscribers}) ->
-    lists:foreach(fun(Pid) -> Pid ! {barrel_p2p_map, Name, Event} end, maps:keys(Subscribers)).
+    barrel_p2p_subscribers:send({barrel_p2p_map, Name, Event}, Subscribers).
 
 unsubscribe(Pid, #state{map = #map{name = Name}, subscribers = Subscribers} = State) ->
-    case maps:take(Pid, Subscribers) of
-        {Monitor, Rest} ->
-            erlang:demonitor(Monitor, [flush]),
-            ok = barrel_p2p_map_sup:remove_subscriber(Name, Pid),
-            State#state{subscribers = Rest};
-        error ->
-            State
-    end.
+    ok = barrel_p2p_map_sup:remove_subscriber(Name, Pid),
+    State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}.

@@ -92,7 +92,7 @@
     queue = queue:new() :: queue:queue(#op{}),
     %% failed operations to retry, newest first
     failed = [] :: [#op{}],
-    subscribers = #{} :: #{pid() => {Monitor :: reference(), [filter_test()]}},
+    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers([filter_test()]),
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
     conflicts = barrel_p2p_conflicts:new() :: barrel_p2p_conflicts:state(),
     conflict_broadcasts :: barrel_p2p_entries:subscription(),
@@ -357,25 +357,15 @@ handle_call({await, Name, Ms}, From, #state{waiting = Waiting} = State) ->
             {reply, ok, State}
     end;
 handle_call({subscribe, Pid, Filter}, _From, #state{subscribers = Subscribers} = State) ->
-    {Monitor, Filters} =
-        case Subscribers of
-            #{Pid := Known} -> Known;
-            _ -> {erlang:monitor(process, Pid), []}
-        end,
+    Filters = barrel_p2p_subscribers:get(Pid, Subscribers, []),
     More =
         case has_filter(Filter, Filters) of
             true -> Filters;
             false -> [Filter | Filters]
         end,
-    {reply, ok, State#state{subscribers = Subscribers#{Pid => {Monitor, More}}}};
+    {reply, ok, State#state{subscribers = barrel_p2p_subscribers:put(Pid, More, Subscribers)}};
 handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
-    case maps:take(Pid, Subscribers) of
-        {{Monitor, _}, Rest} ->
-            erlang:demonitor(Monitor, [flush]),
-            {reply, ok, State#state{subscribers = Rest}};
-        error ->
-            {reply, ok, State}
-    end;
+    {reply, ok, State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)}};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -395,10 +385,11 @@ handle_info(Message, #state{requests = Requests} = State) ->
         _ -> {noreply, handle_other_info(Message, State)}
     end.
 
-handle_other_info({'DOWN', Monitor, process, Pid, Reason} = Down, #state{pids = Pids, subscribers = Subscribers} = State) ->
-    case {Pids, Subscribers} of
-        {#{Pid := {Monitor, _}}, _} -> handle_owner_exit(Pid, Reason, State);
-        {_, #{Pid := {Monitor, _}}} -> State#state{subscribers = maps:remove(Pid, Subscribers)};
+handle_other_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
+    State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)};
+handle_other_info({'DOWN', Monitor, process, Pid, Reason} = Down, #state{pids = Pids} = State) ->
+    case Pids of
+        #{Pid := {Monitor, _}} -> handle_owner_exit(Pid, Reason, State);
         _ -> State#state{conflicts = barrel_p2p_conflicts:handle_info(Down, State#state.conflicts)}
     end;
 handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Waiting} = State) ->
@@ -648,10 +639,8 @@ retry_op(#op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
 notify_change(Change, State) ->
     {Event, #state{subscribers = Subscribers, conflicts = Conflicts} = Next} = with_exact_reason(Change, State),
     Name = element(2, Event),
-    _ = [
-        Pid ! {barrel_p2p_service_event, Event}
-     || {Pid, {_, Filters}} <- maps:to_list(Subscribers), lists:any(fun(Filter) -> matches(Filter, Name) end, Filters)
-    ],
+    Wants = fun(Filters) -> lists:any(fun(Filter) -> matches(Filter, Name) end, Filters) end,
+    ok = barrel_p2p_subscribers:send({barrel_p2p_service_event, Event}, Wants, Subscribers),
     wake_waiters(Event, Next#state{conflicts = barrel_p2p_conflicts:check(Name, Conflicts)}).
 
 %% For a local process, replaces the exit note's reason with the exact one.

@@ -28,7 +28,7 @@
     handover = barrel_p2p_handover:new() :: barrel_p2p_handover:handover(),
     timer :: reference() | undefined,
     published :: entry() | undefined,
-    subscribers = #{} :: #{pid() => {Monitor :: reference(), plain | confirming}},
+    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers(plain | confirming),
     unconfirmed = [] :: [{pid(), partition()}]
 }).
 
@@ -74,11 +74,14 @@ init([]) ->
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call({subscribe, Pid, _Kind}, _From, #state{subscribers = Subscribers} = State) when is_map_key(Pid, Subscribers) ->
-    {reply, ok, State};
 handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, handover = Handover} = State) ->
-    _ = [Pid ! {barrel_p2p_shard, {acquired, Partition}} || Partition <- barrel_p2p_handover:held(Handover)],
-    {reply, ok, State#state{subscribers = Subscribers#{Pid => {erlang:monitor(process, Pid), Kind}}}};
+    case barrel_p2p_subscribers:get(Pid, Subscribers, none) of
+        none ->
+            _ = [Pid ! {barrel_p2p_shard, {acquired, Partition}} || Partition <- barrel_p2p_handover:held(Handover)],
+            {reply, ok, State#state{subscribers = barrel_p2p_subscribers:put(Pid, Kind, Subscribers)}};
+        _ ->
+            {reply, ok, State}
+    end;
 handle_call({unsubscribe, Pid}, _From, State) ->
     {reply, ok, remove_subscriber(Pid, State)};
 handle_call(_Request, _From, State) ->
@@ -97,7 +100,7 @@ handle_info({barrel_p2p_entries, Update}, State) ->
     {noreply, apply_update(Update, State)};
 handle_info({timeout, Timer, rebalance}, #state{timer = Timer} = State) ->
     {noreply, rebalance(State)};
-handle_info({'DOWN', _Monitor, process, Pid, _Reason}, State) ->
+handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, remove_subscriber(Pid, State)};
 handle_info(_Message, State) ->
     {noreply, State}.
@@ -108,9 +111,8 @@ terminate(_Reason, #state{handover = Handover} = State) ->
     ok.
 
 remove_subscriber(Pid, #state{subscribers = Subscribers, unconfirmed = Unconfirmed} = State) ->
-    _ = [erlang:demonitor(Monitor, [flush]) || #{Pid := {Monitor, _}} <- [Subscribers]],
     Others = [Release || {Subscriber, _} = Release <- Unconfirmed, Subscriber =/= Pid],
-    publish(State#state{subscribers = maps:remove(Pid, Subscribers), unconfirmed = Others}).
+    publish(State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers), unconfirmed = Others}).
 
 %%%===================================================================
 %%% The entries of other nodes
@@ -176,11 +178,11 @@ apply_change({acquired, Partition} = Change, State) ->
     notify(Change, State);
 apply_change({released, Partition} = Change, #state{subscribers = Subscribers, unconfirmed = Unconfirmed} = State) ->
     ok = barrel_p2p_shard:set_held(Partition, false),
-    Confirming = [{Pid, Partition} || {Pid, {_, confirming}} <- maps:to_list(Subscribers)],
+    Confirming = [{Pid, Partition} || {Pid, confirming} <- barrel_p2p_subscribers:to_list(Subscribers)],
     notify(Change, State#state{unconfirmed = Confirming ++ Unconfirmed}).
 
 notify(Change, #state{subscribers = Subscribers} = State) ->
-    lists:foreach(fun(Pid) -> Pid ! {barrel_p2p_shard, Change} end, maps:keys(Subscribers)),
+    ok = barrel_p2p_subscribers:send({barrel_p2p_shard, Change}, Subscribers),
     State.
 
 restart_timer(#state{timer = Timer, handover = Handover} = State) ->

@@ -29,10 +29,11 @@
     active = #{} :: #{partition() => []},
     %% the timer, and the time of the reminder that it waits for
     timer :: {reference(), At :: integer()} | undefined,
+    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers([]),
     removals :: gen_server:request_id_collection()
 }).
 
-%% {pid(), Monitor}
+%% {count, Subscribers}, so that metrics need no call to this process
 -define(SUBSCRIBERS, barrel_p2p_reminder_subscribers).
 %% The removals of a partition's former owner arrive within this time, so that its last reminders do not fire again.
 -define(SETTLE_MS, 1000).
@@ -73,10 +74,7 @@ unsubscribe(Pid) ->
 %% @doc Returns the number of subscribers.
 -spec count_subscribers() -> non_neg_integer().
 count_subscribers() ->
-    case ets:info(?SUBSCRIBERS, size) of
-        undefined -> 0;
-        Size -> Size
-    end.
+    lists:sum(barrel_p2p_ets:select(?SUBSCRIBERS, [{{count, '$1'}, [], ['$1']}])).
 
 %%%===================================================================
 %%% gen_server
@@ -97,13 +95,12 @@ handle_call({find_fences, Key}, _From, State) ->
         #state{map = {open, _}} = Opened -> {reply, {ok, barrel_p2p_reminder_index:fences(Key)}, Opened};
         Failed -> {reply, {error, not_listening}, Failed}
     end;
-handle_call({subscribe, Pid}, From, State) ->
-    _ = ets:member(?SUBSCRIBERS, Pid) orelse ets:insert(?SUBSCRIBERS, {Pid, erlang:monitor(process, Pid, [{tag, subscriber_down}])}),
+handle_call({subscribe, Pid}, From, #state{subscribers = Subscribers} = State) ->
+    Added = set_subscribers(barrel_p2p_subscribers:put(Pid, [], Subscribers), State),
     gen_server:reply(From, ok),
-    {noreply, schedule(open_map(announce(State)))};
-handle_call({unsubscribe, Pid}, _From, State) ->
-    _ = [erlang:demonitor(Monitor) || {_, Monitor} <- ets:take(?SUBSCRIBERS, Pid)],
-    {reply, ok, State};
+    {noreply, schedule(open_map(announce(Added)))};
+handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
+    {reply, ok, set_subscribers(barrel_p2p_subscribers:remove(Pid, Subscribers), State)};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -134,9 +131,8 @@ handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = 
         true -> {noreply, open_map(State)};
         false -> {noreply, State}
     end;
-handle_info({subscriber_down, Monitor, process, Pid, _Reason}, State) ->
-    true = ets:delete_object(?SUBSCRIBERS, {Pid, Monitor}),
-    {noreply, State};
+handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
+    {noreply, set_subscribers(barrel_p2p_subscribers:remove(Pid, Subscribers), State)};
 handle_info({map_down, _Monitor, process, Map, _Reason}, #state{map = {open, Map}} = State) ->
     ok = barrel_p2p_reminder_index:clear(),
     {noreply, open_map(State#state{map = closed})};
@@ -229,7 +225,7 @@ has_room(#state{removals = Removals}) ->
 
 fire_due(Now, State) ->
     %% `undefined' compares greater than any number
-    case barrel_p2p_reminder_index:next_at() =< Now andalso has_room(State) andalso live_subscribers() of
+    case barrel_p2p_reminder_index:next_at() =< Now andalso has_room(State) andalso live_subscribers(State) of
         [_ | _] = Subscribers ->
             {Kind, Taken} = barrel_p2p_reminder_index:take_next(),
             _ = Kind =:= current andalso deliver(lists:last(Taken), Subscribers),
@@ -238,9 +234,13 @@ fire_due(Now, State) ->
             State
     end.
 
+set_subscribers(Subscribers, State) ->
+    true = ets:insert(?SUBSCRIBERS, {count, barrel_p2p_subscribers:count(Subscribers)}),
+    State#state{subscribers = Subscribers}.
+
 %% The exit of a subscriber may still be in the mailbox.
-live_subscribers() ->
-    [Pid || {Pid, _} <- ets:tab2list(?SUBSCRIBERS), node(Pid) =/= node() orelse is_process_alive(Pid)].
+live_subscribers(#state{subscribers = Subscribers}) ->
+    [Pid || {Pid, _} <- barrel_p2p_subscribers:to_list(Subscribers), node(Pid) =/= node() orelse is_process_alive(Pid)].
 
 %% The map is ahead of the index, so a reminder that has just been cancelled is not found.
 deliver({Key, Fence} = MapKey, Subscribers) ->

@@ -1,0 +1,111 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Checks the direction of the calls between the folders of `erlang_src', with xref.
+-module(barrel_p2p_layers_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+%% From the top. A folder calls only the rows below its own. "." holds the modules that are in no folder.
+-define(LAYERS, [
+    ["."],
+    ["ops"],
+    ["testing"],
+    ["api"],
+    ["coordination"],
+    ["services", "maps", "groups"],
+    ["cluster"],
+    ["carrier"],
+    ["transport"],
+    ["base"]
+]).
+
+calls_go_down_and_no_cycle_leaves_a_folder_test_() ->
+    {timeout, 300, fun() ->
+        Folders = folders(),
+        Calls = calls(Folders),
+        ?assert(lists:member({barrel_p2p, barrel_p2p_gossip}, Calls)),
+        case violations(Folders, Calls) of
+            [] -> ok;
+            Violations -> ?debugFmt("~n~ts", [[format(V, Folders) || V <- Violations]]), error({layers, Violations})
+        end
+    end}.
+
+each_rule_reports_the_caller_and_the_callee_test_() ->
+    Folders = #{
+        barrel_p2p_sup => ".", other => ".", check => "ops", admin => "ops/admin", cli => "ops/cli", doctor => "ops/doctor",
+        map => "maps", pg => "groups", log => "base", text => "base", stray => "misc"
+    },
+    Check = fun(Calls) -> violations(maps:remove(stray, Folders), Calls) end,
+    [
+        ?_assertEqual([], Check([{barrel_p2p_sup, admin}, {admin, check}, {cli, admin}, {map, log}, {log, text}, {text, log}])),
+        ?_assertEqual([{log, map, upward}], Check([{log, map}])),
+        ?_assertEqual([{map, pg, sideways}], Check([{map, pg}])),
+        ?_assertEqual([{other, admin, calls_ops}], Check([{other, admin}])),
+        ?_assertEqual([{admin, check, cycle}, {check, admin, cycle}], Check([{admin, check}, {check, admin}])),
+        ?_assertEqual(
+            [{admin, doctor, cycle}, {cli, admin, cycle}, {doctor, cli, cycle}],
+            Check([{admin, doctor}, {doctor, cli}, {cli, admin}, {cli, log}])
+        ),
+        ?_assertError({folder_without_layer, "misc"}, violations(Folders, []))
+    ].
+
+%%%===================================================================
+%%% The rules
+%%%===================================================================
+
+violations(Folders, Calls) ->
+    Layers = maps:map(fun(_Module, Folder) -> layer(Folder) end, Folders),
+    Wrong = [{Caller, Callee, Rule} || {Caller, Callee} <- Calls, Rule <- broken_rule(Caller, map_get(Caller, Layers), map_get(Callee, Layers))],
+    %% A wrong direction closes many cycles, which would hide it in the report.
+    Cycles = cycles(Calls -- [{Caller, Callee} || {Caller, Callee, _} <- Wrong]),
+    lists:sort(Wrong ++ [{Caller, Callee, cycle} || {Caller, Callee} <- Cycles, map_get(Caller, Folders) =/= map_get(Callee, Folders)]).
+
+broken_rule(_Caller, Same, Same) -> [];
+broken_rule(_Caller, {From, _}, {To, _}) when From > To -> [upward];
+broken_rule(_Caller, {Row, _}, {Row, _}) -> [sideways];
+broken_rule(Caller, _, {_, "ops"}) when Caller =/= barrel_p2p_app, Caller =/= barrel_p2p_sup -> [calls_ops];
+broken_rule(_Caller, _, _) -> [].
+
+layer(Folder) ->
+    [Top | _] = filename:split(Folder),
+    case [Row || {Row, Names} <- lists:enumerate(?LAYERS), lists:member(Top, Names)] of
+        [Row] -> {Row, Top};
+        [] -> error({folder_without_layer, Folder})
+    end.
+
+%% The calls that are part of a cycle.
+cycles(Calls) ->
+    Graph = digraph:new(),
+    _ = [digraph:add_edge(Graph, digraph:add_vertex(Graph, Caller), digraph:add_vertex(Graph, Callee)) || {Caller, Callee} <- Calls],
+    Components = digraph_utils:cyclic_strong_components(Graph),
+    true = digraph:delete(Graph),
+    [Call || Modules <- Components, {Caller, Callee} = Call <- Calls, lists:member(Caller, Modules), lists:member(Callee, Modules)].
+
+format({Caller, Callee, Rule}, Folders) ->
+    io_lib:format("~s (~s) calls ~s (~s): ~s~n", [Caller, map_get(Caller, Folders), Callee, map_get(Callee, Folders), rule(Rule)]).
+
+rule(upward) -> "a folder calls only the folders below it";
+rule(sideways) -> "the folders of one layer do not call each other";
+rule(calls_ops) -> "only barrel_p2p_app and barrel_p2p_sup call ops";
+rule(cycle) -> "no cycle of modules leaves a folder".
+
+%%%===================================================================
+%%% The sources
+%%%===================================================================
+
+folders() ->
+    Files = filelib:wildcard("**/*.erl", filename:join(barrel_p2p_boundary_tests:project_root(), "erlang_src")),
+    maps:from_list([{list_to_atom(filename:basename(File, ".erl")), filename:dirname(File)} || File <- Files]).
+
+calls(Folders) ->
+    %% The imports of a module omit `fun Module:Function/Arity', so the mode `modules' would miss calls.
+    {ok, Server} = xref:start([{xref_mode, functions}]),
+    try
+        ok = xref:set_default(Server, [{warnings, false}, {verbose, false}]),
+        _ = [{ok, Module} = xref:add_module(Server, code:which(Module)) || Module <- maps:keys(Folders)],
+        {ok, Calls} = xref:q(Server, "strict ME ||| AM"),
+        Calls
+    after
+        xref:stop(Server)
+    end.
