@@ -99,11 +99,17 @@ handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
     ok = barrel_p2p_map:gossip_started(LastSeen),
     _ = Old =:= undefined orelse erlang:cancel_timer(Old),
     State#state{unconfirmed = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed)};
-handle_output({left, Left}, State) ->
-    ok = barrel_p2p_coordination:set_left(Left),
+handle_output(changed, State) ->
+    ok = barrel_p2p_coordination:refresh(),
     State;
-handle_output(contact_joined, State) ->
-    ok = barrel_p2p_coordination:contact_joined(),
+handle_output({synced, Attempt}, State) ->
+    Server = self(),
+    _ = spawn_link(fun() ->
+        %% any reply shows that this process has passed on the entries of its batch
+        _ = gen_server:call(Server, read, infinity),
+        ok = barrel_p2p_coordination:await_entries(),
+        Server ! {barrel_p2p_join_status, {applied, Attempt}}
+    end),
     State.
 
 %%%===================================================================

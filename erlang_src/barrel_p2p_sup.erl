@@ -17,7 +17,6 @@
 %%%   barrel_p2p_streams       hands incoming streams to their acceptors
 %%%   barrel_p2p_mesh          connects all members of a full mesh
 %%%   barrel_p2p_dns_contacts  joins the nodes behind DNS contacts
-%%%   barrel_p2p_ready         tracks whether this node has joined a contact
 %%%   barrel_p2p_admin         serves the command-line tool
 %%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
@@ -58,6 +57,7 @@ init([]) ->
     ok = barrel_p2p_entries_table:create(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain_flag:clear(),
+    ok = barrel_p2p_join_status:create_table(),
     ok = barrel_p2p_coordination:create_table(),
     Children = [
         supervisor(barrel_p2p_map_sup),
@@ -72,7 +72,6 @@ init([]) ->
         worker(barrel_p2p_streams),
         worker(barrel_p2p_mesh),
         worker(barrel_p2p_dns_contacts),
-        worker(barrel_p2p_ready),
         worker(barrel_p2p_admin),
         worker(barrel_p2p_metrics_http)
     ],

@@ -84,7 +84,9 @@ explain(Reason) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     self() ! start_round,
-    {ok, #state{status = maps:put(pending, true, ?NO_STATUS)}}.
+    Status = maps:put(pending, barrel_p2p_contacts:dns() =/= [], ?NO_STATUS),
+    ok = barrel_p2p_join_status:set_dns(Status),
+    {ok, #state{status = Status}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, status() | {error, unknown_call}, #state{}}.
 handle_call(status, _From, #state{status = Status} = State) ->
@@ -94,7 +96,7 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({round_ended, State}, _Before) ->
-    {noreply, schedule_round(State)};
+    {noreply, finish_round(State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -102,7 +104,7 @@ handle_cast(_Message, State) ->
 handle_info(start_round, State) ->
     case barrel_p2p_contacts:dns() of
         [] ->
-            {noreply, schedule_round(#state{})};
+            {noreply, finish_round(#state{})};
         Names ->
             _ = proc_lib:spawn_link(fun() -> gen_server:cast(?MODULE, {round_ended, try_round(Names, State)}) end),
             {noreply, State}
@@ -110,7 +112,8 @@ handle_info(start_round, State) ->
 handle_info(_Message, State) ->
     {noreply, State}.
 
-schedule_round(State) ->
+finish_round(#state{status = Status} = State) ->
+    ok = barrel_p2p_join_status:set_dns(Status),
     _ = erlang:send_after(barrel_p2p_config:get(contact_retry_ms), self(), start_round),
     State.
 
@@ -119,12 +122,9 @@ schedule_round(State) ->
 %%%===================================================================
 
 try_round(Names, State) ->
-    try {barrel_p2p_endpoint:info(), barrel_p2p_gossip:joining()} of
-        {#{mode := member}, #{left := false}} -> run_round(Names, State);
+    case {barrel_p2p_endpoint:info(), barrel_p2p_join_status:left()} of
+        {#{mode := member}, false} -> run_round(Names, State);
         _ -> #state{}
-    catch
-        %% barrel_p2p_gossip is busy
-        exit:{timeout, _} -> State
     end.
 
 run_round(Names, #state{round = Last, attempts = Before, status = Logged} = State) ->

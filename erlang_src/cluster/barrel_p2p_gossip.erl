@@ -20,7 +20,7 @@
 
 %% API
 -export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
--export([leave/0, forget/1, joining/0]).
+-export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0]).
 -export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, forget_service/1, follow/1]).
 %% Internal: run in the process
@@ -30,17 +30,13 @@
 -type contact() :: node() | {node(), {inet:hostname() | inet:ip_address(), inet:port_number()}}.
 %% `restarted': the gossip node is new or absent, and has no services, entries or open maps. `LastSeen' is when
 %% another member was last up, in monotonic milliseconds.
--type output() :: {restarted, LastSeen :: integer() | undefined} | {left, boolean()} | contact_joined.
+-type output() :: {restarted, LastSeen :: integer() | undefined} | barrel_p2p_join_status:output().
 -export_type([contact/0, state/0, output/0]).
 
 -record(state, {
     handle :: barrel_p2p_nif:node_handle() | undefined,
     %% the gossip node has no endpoint
     standalone = false :: boolean(),
-    %% this node has left its cluster and has not joined since
-    left = false :: boolean(),
-    %% it left because another node has its name
-    name_lost = false :: boolean(),
     %% monitors net_kernel after the endpoint closed, to detect the end of distribution
     net_kernel :: reference() | undefined,
     %% timer of the next attempt to start the gossip node
@@ -58,8 +54,6 @@
     present = #{} :: #{{node_up | peer_up, node()} => boolean()},
     %% when another member was last up, in monotonic milliseconds; set by down events and restarts
     last_seen :: integer() | undefined,
-    %% the last logged join failure of each contact, until it becomes a member
-    failed = #{} :: #{binary() => term()},
     %% newest first
     outputs = [] :: [output()]
 }).
@@ -112,16 +106,6 @@ leave() ->
 forget(Node) ->
     Name = atom_to_binary(Node, utf8),
     write(fun(Handle, Id) -> barrel_p2p_nif:gossip_forget(Handle, Id, Name) end).
-
-%% @doc Returns whether this node has left its cluster, and why joins of contacts failed.
--spec joining() -> #{left := false | left | name_lost, failed := #{node() => Reason :: term()}}.
-joining() ->
-    try
-        gen_server:call(?MODULE, joining)
-    catch
-        %% the application is not running
-        exit:{noproc, _} -> #{left => false, failed => #{}}
-    end.
 
 %% @doc Returns the live members including this node, sorted.
 -spec members() -> [node()].
@@ -203,7 +187,7 @@ new() ->
     ok = barrel_p2p_endpoint:add_listener(?MODULE),
     %% after a restart of this process the table still lists the members, but the neighbours are unknown
     Present = maps:from_keys([{node_up, Node} || Node <- barrel_p2p_directory:members()], false),
-    output({left, false}, #state{present = Present}).
+    update_status(started, #state{present = Present}).
 
 %% @private Starts the gossip node of the open endpoint, or a standalone one.
 -spec start(state()) -> state().
@@ -218,36 +202,31 @@ take_outputs(#state{outputs = Outputs} = State) ->
 output(Output, #state{outputs = Outputs} = State) ->
     State#state{outputs = [Output | Outputs]}.
 
+update_status(Event, State) ->
+    lists:foldl(fun output/2, State, barrel_p2p_join_status:handle_event(Event)).
+
+has_left() ->
+    barrel_p2p_join_status:left() =/= false.
+
 %% @private
 -spec handle_call(term(), gen_server:from(), state()) -> {reply, term(), state()} | {noreply, state()}.
 handle_call({join, _Contact, _Joiners}, _From, #state{standalone = true} = State) ->
     {reply, {error, not_listening}, State};
 handle_call({join, Contact, Joiners}, _From, State) ->
-    {Name, #state{left = Left} = Known} = remember_contact(Contact, State),
+    {Name, Known} = remember_contact(Contact, State),
     Answer = with_handle(State, fun(Handle) -> barrel_p2p_nif:gossip_join(Handle, Name) end),
-    {reply, Answer, add_joiners(Name, Joiners, Known#state{left = Left andalso Answer =/= ok, name_lost = false})};
-handle_call({Join, _Node}, _From, #state{left = true} = State) when Join =:= join_found; Join =:= join_connected ->
-    {reply, {error, left}, State};
-handle_call({join_found, Node}, {Caller, _} = From, State) ->
-    handle_call({join, Node, [Caller]}, From, State);
-handle_call({join_connected, Node}, From, #state{connected = Connected} = State) ->
-    handle_call({join, Node, []}, From, State#state{connected = Connected#{atom_to_binary(Node, utf8) => []}});
-handle_call(leave, _From, #state{standalone = Standalone, left = Left} = State) ->
-    Answer = with_handle(State, fun barrel_p2p_nif:gossip_leave/1),
-    HasLeft = Left orelse Answer =:= ok andalso not Standalone,
-    case HasLeft of
-        true -> {reply, Answer, output({left, true}, State#state{left = true})};
-        false -> {reply, Answer, State}
+    {reply, Answer, add_joiners(Name, Joiners, update_status({join, Answer =:= ok}, Known))};
+handle_call({Join, Node}, {Caller, _} = From, #state{connected = Connected} = State) when Join =:= join_found; Join =:= join_connected ->
+    case {has_left(), Join} of
+        {true, _} -> {reply, {error, left}, State};
+        {false, join_found} -> handle_call({join, Node, [Caller]}, From, State);
+        {false, join_connected} -> handle_call({join, Node, []}, From, State#state{connected = Connected#{atom_to_binary(Node, utf8) => []}})
     end;
-handle_call(joining, _From, #state{left = Left, name_lost = Lost, failed = Failed} = State) ->
-    Why =
-        case {Left, Lost} of
-            {false, _} -> false;
-            {true, false} -> left;
-            {true, true} -> name_lost
-        end,
-    ByNode = maps:from_list([{node_of(Name), Reason} || {Name, Reason} <- maps:to_list(Failed)]),
-    {reply, #{left => Why, failed => ByNode}, State};
+handle_call(leave, _From, #state{standalone = Standalone} = State) ->
+    case with_handle(State, fun barrel_p2p_nif:gossip_leave/1) of
+        ok when not Standalone -> {reply, ok, update_status(leave, State)};
+        Answer -> {reply, Answer, State}
+    end;
 handle_call({write, Fun}, From, #state{writes = Writes, last_id = LastId} = State) ->
     Id = LastId + 1,
     case with_handle(State, fun(Handle) -> Fun(Handle, Id) end) of
@@ -263,7 +242,7 @@ handle_cast({endpoint, opened}, State) ->
     start(State);
 handle_cast({endpoint, closed}, State) ->
     %% node() changes only when net_kernel has exited
-    output({left, false}, State#state{handle = undefined, left = false, net_kernel = erlang:monitor(process, net_kernel)});
+    update_status(closed, State#state{handle = undefined, net_kernel = erlang:monitor(process, net_kernel)});
 handle_cast({endpoint, failed}, State) ->
     reply_to_writers({error, not_listening}, State);
 handle_cast({run_async, Fun}, State) ->
@@ -296,6 +275,8 @@ handle_info({barrel_p2p, Handle, {dial_info, Id, Name}}, #state{handle = Handle,
 handle_info({barrel_p2p, Handle, addresses}, #state{handle = Handle} = State) ->
     ok = barrel_p2p_addresses:request_refresh(),
     {ok, State};
+handle_info({barrel_p2p_join_status, Event}, State) ->
+    {ok, update_status(Event, State)};
 handle_info(_Message, State) ->
     {ok, State}.
 
@@ -360,15 +341,16 @@ reply_to_writers(Answer, #state{writes = Writes} = State) ->
 
 %% A restarted gossip node knows no members, so it joins the previous ones. If this node had left, the new
 %% gossip node must leave too, or it would accept joins.
-rejoin(#state{left = true, handle = Handle} = State) ->
-    ok = barrel_p2p_directory:clear(),
-    _ = barrel_p2p_nif:gossip_leave(Handle),
-    State;
-rejoin(State) ->
+rejoin(#state{handle = Handle, joiners = Joiners} = State) ->
     Known = barrel_p2p_directory:contacts(?MAX_REJOINS),
     ok = barrel_p2p_directory:clear(),
-    Awaited = [node_of(Name) || Name <- maps:keys(State#state.joiners)],
-    lists:foldl(fun join_contact/2, State, barrel_p2p_contacts:named() ++ Awaited ++ Known).
+    case has_left() of
+        true ->
+            _ = barrel_p2p_nif:gossip_leave(Handle),
+            State;
+        false ->
+            lists:foldl(fun join_contact/2, State, barrel_p2p_contacts:named() ++ nodes_of(maps:keys(Joiners)) ++ Known)
+    end.
 
 join_contact(Contact, #state{handle = Handle} = State) ->
     {Name, Known} = remember_contact(Contact, State),
@@ -481,49 +463,49 @@ handle_event({member, Name, #{reachable := Reachable} = Known}, State) ->
 handle_event({member_gone, Name}, State) ->
     ok = barrel_p2p_directory:delete(node_of(Name)),
     State;
-handle_event({node_up, Name}, #state{failed = Failed} = State) ->
-    notify_up({node_up, node_of(Name)}, State#state{failed = maps:remove(Name, Failed)});
+handle_event({node_up, Name}, State) ->
+    Up = {node_up, node_of(Name)},
+    notify_up(Up, update_status(Up, State));
 handle_event({peer_up, Name}, State) ->
     notify_up({peer_up, node_of(Name)}, State);
 handle_event({node_down, Name, Reason}, State) ->
     %% a node that leaves loses all its contacts on purpose
-    _ = State#state.left orelse log_lost_contact(node_of(Name), Reason),
+    _ = has_left() orelse log_lost_contact(node_of(Name), Reason),
     notify_down({node_up, node_of(Name)}, Reason, State);
 handle_event({peer_down, Name, Reason}, State) ->
     notify_down({peer_up, node_of(Name)}, Reason, State);
 handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Connected} = State) ->
     _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
-    output(contact_joined, State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)});
+    update_status(contact_joined, State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)});
 handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State) ->
     Reason = barrel_p2p_allow:refine_failure(Name, Failure),
     Known = State#state{connected = maps:remove(Name, Connected)},
     case is_map_key(Name, Connected) andalso lists:member(Reason, [no_acceptor, left]) of
-        true -> Known;
-        false -> notify({join_failed, node_of(Name), Reason}, log_join_failure(Name, Reason, Known))
+        true ->
+            Known;
+        false ->
+            Failed = {join_failed, node_of(Name), Reason},
+            ok = log_join_failure(Failed),
+            notify(Failed, update_status(Failed, Known))
     end;
 handle_event(name_lost, State) ->
     %% only join/1 rejoins from now on
-    output({left, true}, State#state{left = true, name_lost = true});
+    update_status(name_lost, State);
 handle_event({info, Text}, State) ->
     barrel_p2p_log:report(debug, "gossip", #{event => Text}),
     State;
-handle_event(joined, #state{left = Left} = State) ->
-    notify(joined, output({left, Left}, State));
+handle_event(joined, State) ->
+    notify(joined, update_status(joined, State));
 handle_event(Event, State) when Event =:= left; element(1, Event) =:= partitioned ->
     notify(Event, State);
 handle_event(_Other, State) ->
     State.
 
 %% Contacts are retried indefinitely, so a repeated reason is not logged.
-log_join_failure(Name, Reason, #state{failed = Failed} = State) ->
-    case Failed of
-        #{Name := Reason} ->
-            State;
-        _ ->
-            %% the report may read the trust store from disk
-            _ = spawn(fun() -> barrel_p2p_join:report(node_of(Name), Reason) end),
-            State#state{failed = Failed#{Name => Reason}}
-    end.
+log_join_failure({join_failed, Node, Reason}) ->
+    %% the report may read the trust store from disk
+    _ = maps:find(Node, barrel_p2p_join_status:failures()) =:= {ok, Reason} orelse spawn(fun() -> barrel_p2p_join:report(Node, Reason) end),
+    ok.
 
 %% A contact that restarts without its data does not know this cluster, so this node keeps trying to join it.
 log_lost_contact(Node, unreachable) ->

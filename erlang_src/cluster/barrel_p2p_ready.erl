@@ -3,54 +3,34 @@
 %%%
 %%% @doc Readiness: whether a load balancer should send work to this node.
 %%%
-%%% The process tracks the joins of `contact_nodes'. A starting node is not ready until it has joined one of
-%%% them. If none is reachable it is ready too, because it may be the first node of the cluster.
+%%% A starting node is not ready until it has joined one of its `contact_nodes', or none is reachable
+%%% ({@link barrel_p2p_join_status}). The functions run in the caller.
 -module(barrel_p2p_ready).
--behaviour(gen_server).
 
 %% API
 -export([ready/0, format_reason/1]).
-%% Internal
--export([start_link/0, is_joining/0]).
 %% Internal, exported for tests
 -export([boot/1]).
-%% gen_server
--export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
 -export_type([reason/0]).
 
 -type reason() ::
-    not_started
     %% other applications have not started yet
-    | starting
+    starting
     | stopping
     | not_distributed
     | endpoint_closed
-    %% contacts that have not answered yet
-    | {joining, [node()]}
-    %% contacts that were reached but refused in authentication; no contact was joined
-    | {refused, [node()]}
-    %% `joining' and `refused' for contacts from DNS; `unresolved' until their lookup has succeeded once
-    | {dns, joining | refused | unresolved}
+    | barrel_p2p_join_status:reason()
     | draining.
-
--type state() :: joined | #{Contact :: node() => waiting | unreachable | refused}.
 
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    Checks = [fun() -> boot(init:get_status()) end, fun endpoint/0, fun contacts/0, fun drain/0],
+    Checks = [fun() -> boot(init:get_status()) end, fun endpoint/0, fun barrel_p2p_join_status:reasons/0, fun drain/0],
     case lists:append([Check() || Check <- Checks]) of
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
-
-%% @private Whether a contact may still answer. Also `true' until this process has started.
--spec is_joining() -> boolean().
-is_joining() ->
-    Reasons = contacts(),
-    lists:member(not_started, Reasons) orelse lists:member({dns, joining}, Reasons) orelse lists:member({dns, unresolved}, Reasons) orelse
-        lists:keymember(joining, 1, Reasons).
 
 %% @doc Returns a readable text for a reason.
 -spec format_reason(reason()) -> binary().
@@ -84,66 +64,5 @@ endpoint() ->
         {_, {ok, _}} -> []
     end.
 
-contacts() ->
-    try
-        gen_server:call(?MODULE, contacts)
-    catch
-        exit:_ -> [not_started]
-    end.
-
 drain() ->
     [draining || barrel_p2p_drain_flag:is_set()].
-
-%%%===================================================================
-%%% gen_server
-%%%===================================================================
-
--spec start_link() -> {ok, pid()} | {error, term()}.
-start_link() ->
-    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
-
--spec init([]) -> {ok, state()}.
-init([]) ->
-    ok = barrel_p2p_events:subscribe(self()),
-    case barrel_p2p_gossip:members() of
-        %% a member may have joined before this process started
-        [_] -> {ok, maps:from_keys(barrel_p2p_contacts:names() -- [node()], waiting)};
-        _ -> {ok, joined}
-    end.
-
--spec handle_call(term(), gen_server:from(), state()) -> {reply, [reason()] | {error, unknown_call}, state()}.
-handle_call(contacts, _From, joined) ->
-    {reply, [], joined};
-handle_call(contacts, _From, Contacts) ->
-    WithState = fun(Wanted) -> [Node || {Node, State} <- lists:sort(maps:to_list(Contacts)), State =:= Wanted] end,
-    Reasons =
-        case {WithState(waiting), WithState(refused)} of
-            {[], []} -> [];
-            {[], Refused} -> [{refused, Refused}];
-            {Waiting, _} -> [{joining, Waiting}]
-        end,
-    {reply, Reasons ++ dns(barrel_p2p_dns_contacts:status()), Contacts};
-handle_call(_Request, _From, State) ->
-    {reply, {error, unknown_call}, State}.
-
--spec handle_cast(term(), state()) -> {noreply, state()}.
-handle_cast(_Message, State) ->
-    {noreply, State}.
-
--spec handle_info(term(), state()) -> {noreply, state()}.
-handle_info({barrel_p2p_event, Event}, State) ->
-    {noreply, apply_event(Event, State)};
-handle_info(_Message, State) ->
-    {noreply, State}.
-
-%% Uses `node_up' because `joined' is sent before the members are known.
-apply_event({node_up, _}, _State) -> joined;
-apply_event({join_failed, Node, Reason}, Contacts) when is_map_key(Node, Contacts) -> Contacts#{Node := outcome(Reason)};
-apply_event(_Event, State) -> State.
-
-dns(#{pending := true}) -> [{dns, joining}];
-dns(#{failed := Failed, incomplete := Incomplete}) ->
-    [{dns, refused} || lists:member(refused, [outcome(Reason) || {_, Reason} <- Failed])] ++ [{dns, unresolved} || Incomplete].
-
-outcome({auth, _}) -> refused;
-outcome(_) -> unreachable.

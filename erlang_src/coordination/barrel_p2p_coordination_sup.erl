@@ -11,7 +11,6 @@
 %%%   barrel_p2p_candidates       holds the candidates of all nodes
 %%%   barrel_p2p_candidacy_sup    one barrel_p2p_candidacy for each local candidate
 %%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
-%%%   barrel_p2p_coordination     ends the status `joining'
 %%% </pre>
 -module(barrel_p2p_coordination_sup).
 -behaviour(supervisor).
@@ -40,8 +39,7 @@ init(top) ->
         worker(barrel_p2p_shard_server),
         worker(barrel_p2p_candidates),
         #{id => ?CANDIDACY_SUP, start => {supervisor, start_link, [{local, ?CANDIDACY_SUP}, ?MODULE, candidacies]}, type => supervisor},
-        worker(barrel_p2p_reminder_server),
-        worker(barrel_p2p_coordination)
+        worker(barrel_p2p_reminder_server)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}};
 init(candidacies) ->
