@@ -145,7 +145,7 @@
     map_opts/0,
     gossip_event/0,
     write_error/0,
-    node_handle/0, stream/0, pipe/0, dial/0, active/0, trust/0, trust_mode/0, lease/0, public_key/0, peer/0, open_opts/0,
+    node_handle/0, stream/0, pipe/0, dial/0, active/0, trust/0, trust_mode/0, endpoint_file/0, public_key/0, peer/0, open_opts/0,
     trusted/0, refused_key/0, trust_counts/0, log_entry/0
 ]).
 
@@ -154,7 +154,7 @@
 %% The stream of an application.
 -opaque pipe() :: reference().
 -opaque trust() :: reference().
--opaque lease() :: reference().
+-opaque endpoint_file() :: reference().
 -type public_key() :: <<_:256>>.
 %% `strict_vouched' is `strict', but also accepts a new key that a placed key vouches for.
 -type trust_mode() :: tofu | strict | strict_vouched | off.
@@ -447,17 +447,17 @@ trust_mark_seen(_Trust, _Names) -> not_loaded().
 
 %% @doc Publishes where a node listens. Returns `{error, duplicate_name}' if a running process holds the name.
 -spec lease_publish(Dir :: binary(), Name :: binary(), Host :: binary(), inet:port_number()) ->
-    {ok, lease()} | {error, duplicate_name | term()}.
+    {ok, endpoint_file()} | {error, duplicate_name | term()}.
 lease_publish(_Dir, _Name, _Host, _Port) -> not_loaded().
 
 %% @doc Rewrites the file if it was deleted, replaced or overwritten. Returns `{error, duplicate_name}' if another running
 %% process has taken the name. May be retried after an error.
--spec lease_renew(lease()) -> {ok, intact | restored} | {error, duplicate_name | released | term()}.
-lease_renew(_Lease) -> not_loaded().
+-spec lease_renew(endpoint_file()) -> {ok, intact | restored} | {error, duplicate_name | released | term()}.
+lease_renew(_File) -> not_loaded().
 
 %% @doc Removes the file. Garbage collection of the handle does the same.
--spec lease_release(lease()) -> ok.
-lease_release(_Lease) -> not_loaded().
+-spec lease_release(endpoint_file()) -> ok.
+lease_release(_File) -> not_loaded().
 
 %% @doc Returns where a running node listens, or `{error, stale}' for a file left by a dead node.
 -spec lease_lookup(Dir :: binary(), Name :: binary()) ->

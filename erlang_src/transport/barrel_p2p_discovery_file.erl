@@ -31,7 +31,7 @@
 -record(published, {
     host :: binary(),
     port :: inet:port_number(),
-    leases :: [{Dir :: binary(), barrel_p2p_nif:lease()}]
+    handles :: [{Dir :: binary(), barrel_p2p_nif:endpoint_file()}]
 }).
 
 %%%===================================================================
@@ -88,14 +88,14 @@ publish(Node, Host, Port) ->
 publish_files(Name, Host, Port) ->
     ok = withdraw(Name),
     Results = publish_in(sorted_dirs(), Name, Host, Port),
-    Leases = [{Dir, Lease} || {Dir, {ok, Lease}} <- Results],
+    Handles = [{Dir, Handle} || {Dir, {ok, Handle}} <- Results],
     case lists:keymember({error, duplicate_name}, 2, Results) of
         true ->
-            release(Leases),
+            release(Handles),
             {error, duplicate_name};
         false ->
-            persistent_term:put(?PUBLISHED(Name), #published{host = Host, port = Port, leases = Leases}),
-            case Leases of
+            persistent_term:put(?PUBLISHED(Name), #published{host = Host, port = Port, handles = Handles}),
+            case Handles of
                 [_ | _] ->
                     ok;
                 [] ->
@@ -118,22 +118,22 @@ withdraw(Name) ->
     case persistent_term:get(Key, undefined) of
         undefined ->
             ok;
-        #published{leases = Leases} ->
+        #published{handles = Handles} ->
             %% Release before erasing: on OTP 25 a handle read from a persistent term may be freed during a dirty NIF
             %% call that starts after the term was erased.
-            release(Leases),
+            release(Handles),
             _ = persistent_term:erase(Key),
             ok
     end.
 
-release(Leases) ->
-    lists:foreach(fun({_, Lease}) -> ok = barrel_p2p_nif:lease_release(Lease) end, Leases).
+release(Handles) ->
+    lists:foreach(fun({_, Handle}) -> ok = barrel_p2p_nif:lease_release(Handle) end, Handles).
 
 %% @private The port under which this VM has published a node.
 -spec published(node() | binary()) -> {ok, inet:port_number()} | {error, not_found}.
 published(Node) ->
     case persistent_term:get(?PUBLISHED(name(Node)), undefined) of
-        #published{port = Port, leases = [_ | _]} -> {ok, Port};
+        #published{port = Port, handles = [_ | _]} -> {ok, Port};
         _ -> {error, not_found}
     end.
 
@@ -143,24 +143,24 @@ published(Node) ->
 renew() ->
     lists:append([renew(Name, Published) || {?PUBLISHED(Name), Published} <- persistent_term:get()]).
 
-renew(Name, #published{host = Host, port = Port, leases = Leases} = Published) ->
+renew(Name, #published{host = Host, port = Port, handles = Handles} = Published) ->
     Dirs = sorted_dirs(),
-    {Kept, Former} = lists:partition(fun({Dir, _}) -> lists:member(Dir, Dirs) end, Leases),
-    Renewed = [{file(Dir, Name), barrel_p2p_nif:lease_renew(Lease)} || {Dir, Lease} <- Kept],
+    {Kept, Former} = lists:partition(fun({Dir, _}) -> lists:member(Dir, Dirs) end, Handles),
+    Renewed = [{file(Dir, Name), barrel_p2p_nif:lease_renew(Handle)} || {Dir, Handle} <- Kept],
     New = publish_in([Dir || Dir <- Dirs, not lists:keymember(Dir, 1, Kept)], Name, Host, Port),
-    case Kept ++ [{Dir, Lease} || {Dir, {ok, Lease}} <- New] of
+    case Kept ++ [{Dir, Handle} || {Dir, {ok, Handle}} <- New] of
         %% Keep the former files if no other could be written.
         [] ->
             ok;
-        Leases ->
+        Handles ->
             ok;
         Current ->
             release(Former),
-            persistent_term:put(?PUBLISHED(Name), Published#published{leases = Current})
+            persistent_term:put(?PUBLISHED(Name), Published#published{handles = Current})
     end,
     Renewed ++ [{file(Dir, Name), outcome(Result)} || {Dir, Result} <- New].
 
-outcome({ok, _Lease}) -> {ok, new};
+outcome({ok, _Handle}) -> {ok, new};
 outcome({error, _} = Error) -> Error.
 
 file(Dir, Name) ->

@@ -22,7 +22,7 @@ a_published_node_is_found_test() ->
 unregistering_twice_is_fine_test() ->
     with_dir(fun(_) -> ?assertEqual(ok, barrel_p2p_discovery_file:unregister('a@localhost')) end).
 
-publishing_again_replaces_the_own_lease_test() ->
+publishing_again_replaces_the_own_file_test() ->
     with_dir(fun(_) ->
         ok = barrel_p2p_discovery_file:publish('a@localhost', <<"localhost">>, 1),
         ok = barrel_p2p_discovery_file:publish('a@localhost', <<"localhost">>, 2),
