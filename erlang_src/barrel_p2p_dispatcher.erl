@@ -23,7 +23,7 @@
     behind = #{} :: #{Map :: non_neg_integer() => []}
 }).
 
-%% Draining pauses for a receiver with a longer mailbox, because one broadcast can be 1 MiB.
+%% Reading pauses for a receiver with a longer mailbox, because one broadcast can be 1 MiB.
 %% For a map the pause is at most ?MAP_WAIT_MS.
 -define(SLOW_MAILBOX, 100).
 -define(MAP_WAIT_MS, 200).
@@ -70,8 +70,8 @@ handle_cast(Message, #state{gossip = Gossip} = State) ->
     {noreply, set_gossip(barrel_p2p_gossip:handle_cast(Message, Gossip), State)}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(drain, State) ->
-    {noreply, drain(State)};
+handle_info(next_batch, State) ->
+    {noreply, read_batch(State)};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
     _ = barrel_p2p_entries:notify([services_complete]),
     #state{gossip = Gossip} = Completed = handle_event(services_complete, State#state{unconfirmed = undefined}),
@@ -79,7 +79,7 @@ handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) 
 handle_info(Message, #state{gossip = Gossip} = State) ->
     case barrel_p2p_gossip:handle_info(Message, Gossip) of
         {ok, Next} -> {noreply, set_gossip(Next, State)};
-        events -> {noreply, drain(State)}
+        events -> {noreply, read_batch(State)}
     end.
 
 %%%===================================================================
@@ -116,7 +116,7 @@ handle_output({synced, Attempt}, State) ->
 %%% Events
 %%%===================================================================
 
-drain(#state{gossip = Gossip} = State) ->
+read_batch(#state{gossip = Gossip} = State) ->
     case barrel_p2p_gossip:take_events(Gossip) of
         [] ->
             State;
@@ -124,7 +124,7 @@ drain(#state{gossip = Gossip} = State) ->
             Handled = lists:foldl(fun handle_event/2, State, Events),
             %% after the other events: `restarted' is the first of its batch, and must be handled first
             HasEntries = barrel_p2p_entries:notify(Events),
-            schedule_drain(Events, HasEntries, Handled)
+            schedule_batch(Events, HasEntries, Handled)
     end.
 
 handle_event({broadcast, Body}, State) ->
@@ -156,10 +156,10 @@ handle_event(Event, #state{gossip = Gossip} = State) ->
 
 %% Schedules the next batch behind the other messages of this process.
 %%
-%% Draining pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
+%% Reading pauses for receivers with a long mailbox. For a map the pause is limited, because its validator
 %% may itself be waiting for this process. A map that is far behind gets `map_behind' and no further
 %% changes, until it calls `barrel_p2p_gossip:follow/1' and requests a replay.
-schedule_drain(Events, HasEntries, #state{behind = Behind} = State) ->
+schedule_batch(Events, HasEntries, #state{behind = Behind} = State) ->
     Written = lists:usort([Map || {map_put, Map, _, _} <- Events, not is_map_key(Map, Behind)]),
     Maps = [{Map, Pid, mailbox_size(Pid)} || Map <- Written, {ok, Pid} <- [barrel_p2p_map_sup:find_pid(Map)]],
     FarBehind = [Map || {Map, _, Size} <- Maps, Size > ?MAX_MAP_MAILBOX],
@@ -168,7 +168,7 @@ schedule_drain(Events, HasEntries, #state{behind = Behind} = State) ->
     %% these servers never block, so waiting for them needs no timeout
     Names = [barrel_p2p_plumtree || lists:keymember(broadcast, 1, Events)] ++ [barrel_p2p_entries || HasEntries],
     Servers = [Pid || Name <- Names, Pid <- [whereis(Name)], is_pid(Pid)],
-    ok = drain_after(Slow ++ [{Pid, infinity} || Pid <- Servers, mailbox_size(Pid) > ?SLOW_MAILBOX]),
+    ok = continue_after(Slow ++ [{Pid, infinity} || Pid <- Servers, mailbox_size(Pid) > ?SLOW_MAILBOX]),
     State#state{behind = maps:merge(Behind, maps:from_keys(FarBehind, []))}.
 
 mailbox_size(Pid) ->
@@ -177,10 +177,10 @@ mailbox_size(Pid) ->
         undefined -> 0
     end.
 
-drain_after([]) ->
-    self() ! drain,
+continue_after([]) ->
+    self() ! next_batch,
     ok;
-drain_after(Readers) ->
+continue_after(Readers) ->
     Server = self(),
     _ = spawn_link(fun() ->
         %% any reply shows that the receiver has handled its earlier messages
@@ -191,6 +191,6 @@ drain_after(Readers) ->
             (Ms) -> {abs, Now + Ms}
         end,
         _ = [gen_server:receive_response(Request, Until(Ms)) || {Request, Ms} <- Requests],
-        Server ! drain
+        Server ! next_batch
     end),
     ok.

@@ -4,7 +4,7 @@
 %%% @doc All logging of this library.
 %%%
 %%% Erlang modules call {@link report/3}, which runs in the caller and works in early boot. Rust queues its entries, and
-%%% this server drains them. Both become `logger' reports, in the domains `[barrel_p2p]' and `[barrel_p2p, native]'.
+%%% this server reads them. Both become `logger' reports, in the domains `[barrel_p2p]' and `[barrel_p2p, native]'.
 %%% If the server restarts, only entries that overflow Rust's queue are lost. The library installs no handler.
 %%%
 %%% OTP's default handler drops all domains but its own. If it has OTP's filters, a filter `barrel_p2p' is added that
@@ -88,7 +88,7 @@ handle_continue(attach, detached) ->
                     true -> set_level(Level);
                     false -> set_native_level(Level)
                 end,
-            self() ! drain,
+            self() ! next_batch,
             {noreply, attached};
         {error, _} ->
             {noreply, detached}
@@ -104,10 +104,10 @@ handle_cast(_Message, State) ->
 
 -spec handle_info(term(), State) -> {noreply, State}.
 handle_info({barrel_p2p, log, ready}, State) ->
-    drain(),
+    forward_batch(),
     {noreply, State};
-handle_info(drain, State) ->
-    drain(),
+handle_info(next_batch, State) ->
+    forward_batch(),
     {noreply, State};
 handle_info(_Message, State) ->
     {noreply, State}.
@@ -117,13 +117,13 @@ handle_info(_Message, State) ->
 %%%===================================================================
 
 %% One batch per message, so that a flood of entries does not starve other messages.
-drain() ->
+forward_batch() ->
     case barrel_p2p_nif:log_drain() of
         [] ->
             ok;
         Entries ->
             lists:foreach(fun log_native/1, Entries),
-            self() ! drain,
+            self() ! next_batch,
             ok
     end.
 

@@ -62,8 +62,8 @@
 
 %% With one or two neighbours each, nodes form pairs or rings, and the cluster partitions repeatedly.
 -define(MIN_ACTIVE_SIZE, 3).
-%% Events drained at a time. Other messages are handled between batches.
--define(DRAIN_BATCH, 500).
+%% Events taken at a time. Other messages are handled between batches.
+-define(MAX_BATCH, 500).
 %% How many previous members a restarted gossip node tries to join. One success is enough.
 -define(MAX_REJOINS, 8).
 %% Time between two attempts to start the gossip node while the system refuses its threads.
@@ -434,7 +434,7 @@ with_handle(#state{handle = Handle}, Fun) ->
 take_events(#state{handle = undefined}) ->
     [];
 take_events(#state{handle = Handle}) ->
-    case barrel_p2p_nif:gossip_take(Handle, ?DRAIN_BATCH) of
+    case barrel_p2p_nif:gossip_take(Handle, ?MAX_BATCH) of
         {error, closed} -> [];
         Events -> Events
     end.

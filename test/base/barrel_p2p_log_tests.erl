@@ -129,7 +129,7 @@ the_level_applies_to_rust_too_test() ->
         Warn(),
         #{level := warning} = event(),
         %% The next entry is not a second warning.
-        drained = drain(),
+        forwarded = await_forwarded(),
         ok = barrel_p2p_log:report(warning, "the end"),
         ?assertMatch(#{msg := {report, #{what := <<"the end">>}}}, event())
     end).
@@ -139,7 +139,7 @@ the_configured_level_applies_from_the_start_test() ->
     try
         with_rust_warning(fun(Warn) ->
             Warn(),
-            drained = drain(),
+            forwarded = await_forwarded(),
             ok = barrel_p2p_log:report(warning, "not logged"),
             ok = barrel_p2p_log:report(error, "logged"),
             ?assertMatch(#{msg := {report, #{what := <<"logged">>}}}, event())
@@ -164,7 +164,7 @@ with_rust_warning(Fun) ->
         {ok, Log} = barrel_p2p_log:start_link(),
         try
             %% Earlier tests may have left entries in the queue of Rust.
-            drained = drain(),
+            forwarded = await_forwarded(),
             ok = drop_events(),
             Fun(fun() -> {ok, _} = barrel_p2p_nif:trust_list(Trust) end)
         after
@@ -175,13 +175,13 @@ with_rust_warning(Fun) ->
         end
     end).
 
-%% Waits until the log server has forwarded Rust's entries. The second call waits for the `drain' message that the server
+%% Waits until the log server has forwarded Rust's entries. The second call waits for the `next_batch' message that the server
 %% sends to itself.
-drain() ->
-    barrel_p2p_log ! drain,
+await_forwarded() ->
+    barrel_p2p_log ! next_batch,
     {error, unknown_call} = gen_server:call(barrel_p2p_log, sync),
     {error, unknown_call} = gen_server:call(barrel_p2p_log, sync),
-    drained.
+    forwarded.
 
 text(Report) ->
     {Format, Args} = barrel_p2p_log:format_report(Report),
