@@ -1,7 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The service registry: gives processes names that all nodes can look up.
+%%% @doc The server of services: gives processes names that all nodes can look up.
+%%%
+%%% The <em>registry</em> is the gossip node's store of services and internal entries, and this process writes
+%%% the services of this node into it. Other nodes call this module by its name.
 %%%
 %%% This process owns the local registrations, monitors their processes and notifies subscribers. Lookups
 %%% do not involve it: they read the ETS tables of {@link barrel_p2p_services} in the calling process.
@@ -16,7 +19,7 @@
 %%% <li>The gossip node broadcasts the log entry along the broadcast tree (Plumtree). A node that misses
 %%%   the broadcast, or joins later, fetches the entry in its next sync.</li>
 %%% <li>The other node's gossip node emits `service_up'. Its `barrel_p2p_gossip' updates the tables there,
-%%%   and its registry notifies subscribers.</li>
+%%%   and this server there notifies subscribers.</li>
 %%% </ol>
 %%%
 %%% An unregistration travels the same way, and so does the exit note that replaces the entry when a

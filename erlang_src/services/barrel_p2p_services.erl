@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The ETS tables of the service registry.
+%%% @doc The ETS tables of services.
 %%%
 %%% The gossip node holds the authoritative registry, as one log per node. These tables are a copy that any
 %%% process can read. Only `barrel_p2p_gossip' writes them.
