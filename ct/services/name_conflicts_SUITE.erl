@@ -287,7 +287,7 @@ an_outdated_entry_ends_no_process(Config) ->
         await(Config, B, fun() -> Holders() =:= Current end),
         New = run(Config, B, fun() ->
             Value = barrel_p2p_services:entry(Old, barrel_p2p_services:mark_via(#{}, Time)),
-            [_] = barrel_p2p_services:apply_event({service_up, atom_to_binary(A), barrel_p2p_key:encode(Name), Value}),
+            [_] = barrel_p2p_services:apply_event({service_up, atom_to_binary(A), barrel_p2p_canonical:encode(Name), Value}),
             hold(Name)
         end),
         await(Config, B, fun has_no_resolver/0),

@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Decodes terms from other nodes within limits. For keys, see {@link barrel_p2p_key}.
+%%% @doc Decodes terms from other nodes within limits. For keys, see {@link barrel_p2p_canonical}.
 %%%
 %%% A term is first decoded with `safe'. If it needs new atoms, they are counted before decoding and charged
 %%% to the atom budget `max_remote_atoms', because atoms are never freed. A term that exceeds the budget is
@@ -38,7 +38,7 @@
 %%% API
 %%%===================================================================
 
-%% @doc Encodes a value. For keys, use {@link barrel_p2p_key:encode/1}.
+%% @doc Encodes a value. For keys, use {@link barrel_p2p_canonical:encode/1}.
 -spec encode(term()) -> binary().
 encode(Term) ->
     term_to_binary(Term, [deterministic, {minor_version, 2}]).

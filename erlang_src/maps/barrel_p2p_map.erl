@@ -107,8 +107,8 @@ put(Name, Key, Value) ->
 
 %% Refuses a very large term without encoding it. The gossip node checks the exact limit.
 put_if_small(Name, Key, Value) ->
-    case barrel_p2p_key:check(Key, Value, ?MAX_BYTES) of
-        ok -> call(Name, {put, barrel_p2p_key:encode(Key), barrel_p2p_term:encode(Value)});
+    case barrel_p2p_canonical:check(Key, Value, ?MAX_BYTES) of
+        ok -> call(Name, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(Value)});
         {error, _} = Error -> Error
     end.
 
@@ -116,9 +116,9 @@ put_if_small(Name, Key, Value) ->
 -spec remove(name(), key()) -> ok | {error, error()}.
 remove(Name, Key) ->
     %% A removal is a write, but a deep key from an older node must stay removable.
-    case barrel_p2p_key:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
+    case barrel_p2p_canonical:is_too_deep(Key) andalso get(Name, Key) =:= not_found of
         true -> {error, too_deep};
-        false -> call(Name, {remove, barrel_p2p_key:encode(Key)})
+        false -> call(Name, {remove, barrel_p2p_canonical:encode(Key)})
     end.
 
 %% @doc Reads a value. Returns `not_found' also if the map is not open. While the file of a map with
@@ -143,7 +143,7 @@ lookup(Table, Key) ->
     case find(Table, Key) of
         not_found ->
             %% few keys differ from their normal form, so that lookup comes second
-            case barrel_p2p_key:normalize(Key) of
+            case barrel_p2p_canonical:normalize(Key) of
                 Key -> not_found;
                 Normal -> find(Table, Normal)
             end;
@@ -200,7 +200,7 @@ unsubscribe(Name, Pid) ->
 -spec request_remove(name(), key(), Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
 request_remove(Name, Key, Label, Requests) ->
     case barrel_p2p_map_sup:find(Name) of
-        {ok, #{pid := Pid}} -> gen_server:send_request(Pid, {remove, barrel_p2p_key:encode(Key)}, Label, Requests);
+        {ok, #{pid := Pid}} -> gen_server:send_request(Pid, {remove, barrel_p2p_canonical:encode(Key)}, Label, Requests);
         error -> Requests
     end.
 

@@ -520,7 +520,7 @@ recall([Key | More] = Keys, State) ->
     end.
 
 request_recall({Key, Value}, OnlyIfAlone, Label, #state{map = #map{id = Map}} = State) ->
-    {K, V} = {barrel_p2p_key:encode(Key), barrel_p2p_term:encode(Value)},
+    {K, V} = {barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(Value)},
     request(fun(Node, Id) -> barrel_p2p_nif:map_recall(Node, Id, Map, K, V, OnlyIfAlone) end, Label, State).
 
 %%%===================================================================
@@ -531,7 +531,7 @@ handle_event({map_put, _, Key, Value}, State) ->
     apply_entry(Key, Value, State);
 handle_event({map_removed, _, Key}, #state{hidden = Hidden} = State) ->
     Left = State#state{hidden = barrel_p2p_map_hidden:remove(Key, Hidden)},
-    case barrel_p2p_key:decode(Key) of
+    case barrel_p2p_canonical:decode(Key) of
         {ok, K, Canonical} ->
             Entry = {K, encoding(Key, Canonical)},
             {Outcome, Keys} = barrel_p2p_map_keys:remove(Entry, visible_value(Entry, State), State#state.keys),
@@ -553,7 +553,7 @@ handle_event({map_ready, _}, #state{queued = Queued} = State) ->
 
 %% Applies an encoded entry to the table, or keeps it hidden if it exceeds the atom budget.
 apply_entry(Key, Value, #state{epoch = Epoch, hidden = Hidden} = State) ->
-    case {barrel_p2p_key:decode(Key), barrel_p2p_term:decode(Value)} of
+    case {barrel_p2p_canonical:decode(Key), barrel_p2p_term:decode(Value)} of
         {{error, too_many_atoms}, _} ->
             State#state{hidden = barrel_p2p_map_hidden:add(Key, Value, Hidden)};
         {{error, _}, _} ->

@@ -58,7 +58,7 @@ subscribe() ->
 handle_update(Update, Subscription) ->
     ok = barrel_p2p_entries:ack(Subscription),
     [
-        event(barrel_p2p_key:normalize(Name), Older, Younger, Winner)
+        event(barrel_p2p_canonical:normalize(Name), Older, Younger, Winner)
      || {broadcast, Body} <- barrel_p2p_entries:to_events(Update, fun() -> [] end),
         {ok, {Name, Older, Younger, Winner}} <- [barrel_p2p_term:decode(Body)],
         is_pid(Older), is_pid(Younger), node(Older) =/= node(), node(Younger) =/= node(),

@@ -158,7 +158,7 @@ update_service(Name, Meta) when is_map(Meta) ->
 %% @doc Unregisters a local service.
 -spec unregister_service(name()) -> ok.
 unregister_service(Name) ->
-    gen_server:call(?MODULE, {unregister, barrel_p2p_key:normalize(Name)}, infinity).
+    gen_server:call(?MODULE, {unregister, barrel_p2p_canonical:normalize(Name)}, infinity).
 
 %% @doc Returns all entries with this name, the local one first.
 -spec lookup(name()) -> {ok, [entry()]} | {error, not_found}.
@@ -189,7 +189,7 @@ whereis_service(Name, Options) ->
     Wait = retry_timeout(maps:get(retries, Options, 0)),
     case barrel_p2p_services:pids(Name) of
         [] when Wait > 0 ->
-            ok = gen_server:call(?MODULE, {await, barrel_p2p_key:normalize(Name), Wait}, infinity),
+            ok = gen_server:call(?MODULE, {await, barrel_p2p_canonical:normalize(Name), Wait}, infinity),
             whereis_service(Name, Options#{retries => 0});
         [] ->
             {error, not_found};
@@ -259,20 +259,20 @@ gossip_started() ->
 %% also if that registration has already ended, and `outdated' if this node has begun to drain.
 -spec evict(name(), Loser :: barrel_p2p_conflict_rule:holder(), Winner :: pid()) -> ok | outdated.
 evict(Name, {Time, Pid}, Winner) when is_pid(Pid) ->
-    gen_server:call(?MODULE, {evict, barrel_p2p_key:normalize(Name), Time, Pid, Winner}, infinity).
+    gen_server:call(?MODULE, {evict, barrel_p2p_canonical:normalize(Name), Time, Pid, Winner}, infinity).
 
 %% A very large name or metadata is refused without encoding it.
 call_if_valid(Name, Meta, Request) ->
-    case barrel_p2p_services:is_marked_via(Meta) orelse barrel_p2p_key:check(Name, Meta, ?MAX_BYTES) of
+    case barrel_p2p_services:is_marked_via(Meta) orelse barrel_p2p_canonical:check(Name, Meta, ?MAX_BYTES) of
         true -> {error, reserved_key};
         ok -> call_if_small(Name, Meta, Request);
         {error, _} = Error -> Error
     end.
 
 call_if_small(Name, Meta, Request) ->
-    case byte_size(barrel_p2p_key:encode(Name)) + byte_size(barrel_p2p_term:encode(Meta)) > ?MAX_BYTES of
+    case byte_size(barrel_p2p_canonical:encode(Name)) + byte_size(barrel_p2p_term:encode(Meta)) > ?MAX_BYTES of
         true -> {error, too_large};
-        false -> gen_server:call(?MODULE, Request(barrel_p2p_key:normalize(Name)), infinity)
+        false -> gen_server:call(?MODULE, Request(barrel_p2p_canonical:normalize(Name)), infinity)
     end.
 
 choose(_Strategy, [Pid]) ->
@@ -290,7 +290,7 @@ choose(nearest, Pids) ->
     element(2, lists:min(Ranked)).
 
 compile({match, Pattern}) -> {match, Pattern, ets:match_spec_compile([{{Pattern}, [], [true]}])};
-compile({name, Name}) -> {name, barrel_p2p_key:normalize(Name)};
+compile({name, Name}) -> {name, barrel_p2p_canonical:normalize(Name)};
 compile(all) -> all.
 
 %%%===================================================================
@@ -538,10 +538,10 @@ write_fun(Op, _State) ->
     native_write(Op).
 
 native_write(#op{action = remove, name = Name}) ->
-    Key = barrel_p2p_key:encode(Name),
+    Key = barrel_p2p_canonical:encode(Name),
     fun(Handle, Id) -> barrel_p2p_nif:gossip_unregister(Handle, Id, Key) end;
 native_write(#op{name = Name} = Op) ->
-    {Key, Value} = {barrel_p2p_key:encode(Name), value(Op)},
+    {Key, Value} = {barrel_p2p_canonical:encode(Name), value(Op)},
     fun(Handle, Id) -> barrel_p2p_nif:gossip_register(Handle, Id, Key, Value) end.
 
 value(#op{action = {put, Pid, Meta}}) -> barrel_p2p_services:entry(Pid, Meta);

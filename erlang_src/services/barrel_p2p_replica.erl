@@ -272,8 +272,8 @@ snapshot(State) ->
 %% @private Returns a digest that is the same on all nodes for equal snapshots.
 -spec digest(term()) -> binary().
 digest(Snapshot) ->
-    case barrel_p2p_key:has_map_keys(Snapshot) of
-        true -> erlang:md5(barrel_p2p_key:encode(Snapshot));
+    case barrel_p2p_canonical:has_map_keys(Snapshot) of
+        true -> erlang:md5(barrel_p2p_canonical:encode(Snapshot));
         false -> erlang:md5(term_to_binary(Snapshot, [deterministic, {minor_version, 2}]))
     end.
 

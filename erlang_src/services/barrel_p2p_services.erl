@@ -14,7 +14,7 @@
 %%% allows ({@link retry_hidden/0}). A third lists <em>stale</em> entries, which the gossip node has not yet
 %%% confirmed after a reset ({@link mark_stale/1}). These stay visible until `services_complete'.
 %%%
-%%% Names in rows and changes are in normal form ({@link barrel_p2p_key}), so a name is found whichever
+%%% Names in rows and changes are in normal form ({@link barrel_p2p_canonical}), so a name is found whichever
 %%% encoding another node uses.
 %%%
 %%% When a registered process exits, its node replaces the entry with an <em>exit note</em> for a while, so
@@ -74,7 +74,7 @@ find_pids(Name) ->
 find(Find, None, Name) ->
     case Find(Name) of
         None ->
-            case barrel_p2p_key:normalize(Name) of
+            case barrel_p2p_canonical:normalize(Name) of
                 Name -> None;
                 Normal -> Find(Normal)
             end;
@@ -220,7 +220,7 @@ service_up(Node, Key, Value) ->
 
 service_down(Node, Key, Why) ->
     Changes =
-        case barrel_p2p_key:decode(Key) of
+        case barrel_p2p_canonical:decode(Key) of
             {ok, Name, _} ->
                 true = ets:delete(?STALE, {Node, Name}),
                 remove(Name, Node, down_change(Name, Node, Why));
@@ -236,7 +236,7 @@ down_change(Name, Node, Why) -> {service_down, Name, Node, Why}.
 
 %% The new value of an entry cannot be decoded, so its old value is removed.
 remove_unreadable(Node, Key) ->
-    case barrel_p2p_key:decode(Key) of
+    case barrel_p2p_canonical:decode(Key) of
         {ok, Name, _} ->
             true = ets:delete(?STALE, {Node, Name}),
             remove(Name, Node, {service_down, Name, Node, hidden});
@@ -253,7 +253,7 @@ delete_hidden(Node, Key, Changes) ->
 
 %% A node can register only its own processes.
 decode_entry(Node, Key, Value) ->
-    case {barrel_p2p_key:decode(Key), barrel_p2p_term:decode(Value)} of
+    case {barrel_p2p_canonical:decode(Key), barrel_p2p_term:decode(Value)} of
         {{ok, Name, _}, {ok, {Pid, Meta}}} when is_pid(Pid), is_map(Meta), node(Pid) =:= Node ->
             {entry, Name, Pid, Meta};
         {{ok, Name, _}, {ok, {?EXIT_NOTE_TAG, Reason}}} when is_atom(Reason) ->

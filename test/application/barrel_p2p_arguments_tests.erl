@@ -54,7 +54,7 @@ keys_and_names_may_nest_128_maps() ->
 a_deeper_key_of_an_older_node_is_read_and_removed() ->
     {ok, Server} = barrel_p2p:new_map(m),
     Key = nest(200, fun(Inner) -> #{Inner => 1} end),
-    ok = gen_server:call(Server, {put, barrel_p2p_key:encode(Key), barrel_p2p_term:encode(old)}),
+    ok = gen_server:call(Server, {put, barrel_p2p_canonical:encode(Key), barrel_p2p_term:encode(old)}),
     ?assertEqual({ok, old}, barrel_p2p:map_get(m, Key)),
     ?assertEqual(ok, barrel_p2p:map_remove(m, Key)),
     ?assertEqual([], barrel_p2p:map_keys(m)).

@@ -187,7 +187,7 @@ native_records() ->
             Shown = unicode:characters_to_binary(io_lib:format("~p", [Term])),
             [?assertNotEqual(nomatch, binary:match(Shown, N)) || N <- [Module, Name, Field, Value]],
             ?assertMatch(#{new_atoms := 4}, barrel_p2p_term:stats()),
-            ?assertEqual({ok, Term, Record}, barrel_p2p_key:decode(Record)),
+            ?assertEqual({ok, Term, Record}, barrel_p2p_canonical:decode(Record)),
             Other = iolist_to_binary([131, <<67, 0:32, 0>>, utf8_atom(new_name()), utf8_atom(Name)]),
             ?assertEqual({error, too_many_atoms}, barrel_p2p_term:decode(Other));
         false ->

@@ -19,7 +19,7 @@ one_entry_or_equal_ones_are_shown_at_once_test() ->
     ?assertEqual([canonical, <<"a">>, <<"b">>], lists:sort(barrel_p2p_map_keys:encodings(key, Three))).
 
 the_entry_that_is_sorted_first_is_shown_test() ->
-    Canonical = barrel_p2p_key:encode(key),
+    Canonical = barrel_p2p_canonical:encode(key),
     lists:foreach(
         fun({Sorted, Newest}) ->
             {undecided, Two} = put(<<"a">>, {ok, a}, {ok, canonical}, 1, barrel_p2p_map_keys:new()),
@@ -57,7 +57,7 @@ a_value_from_before_a_replay_stays_until_the_entries_are_sorted_test() ->
     {undecided, One} = put(<<"a">>, {ok, a}, stale, 1, barrel_p2p_map_keys:new()),
     {undecided, Two} = put(canonical, {ok, c}, stale, 1, One),
     {_, Taken} = barrel_p2p_map_keys:take_undecided(10, Two),
-    ?assertMatch({[{key, {ok, c}}], _}, barrel_p2p_map_keys:sort([barrel_p2p_key:encode(key), <<"a">>], Taken)).
+    ?assertMatch({[{key, {ok, c}}], _}, barrel_p2p_map_keys:sort([barrel_p2p_canonical:encode(key), <<"a">>], Taken)).
 
 entries_missing_from_a_replay_are_removed_test() ->
     {_, One} = put(<<"a">>, {ok, a}, {ok, c}, 1, barrel_p2p_map_keys:new()),

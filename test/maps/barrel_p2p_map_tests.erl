@@ -106,7 +106,7 @@ any_terms(Vm) ->
 %% The entry that arrives last is the older one. Tested with both encodings.
 latest_encoding(Vm) ->
     {Key, Other} = reordered(),
-    Canonical = barrel_p2p_key:encode(Key),
+    Canonical = barrel_p2p_canonical:encode(Key),
     {ok, _} = call(Vm, new_map, [latest, #{persist => true}]),
     Events = new_events(Vm),
     Relay = test_vm:call(Vm, ?MODULE, relay, [latest, Events]),
@@ -204,7 +204,7 @@ hidden_entries(Vm) ->
     SetLimit(Used),
     %% half of them have a new atom in the key, half in the value
     [ok = test_vm:call(Vm, ?MODULE, put_bytes, [hidden, Atom("hidkey", N), <<131, 97, 1>>]) || N <- Numbers, N rem 2 =:= 0],
-    [ok = test_vm:call(Vm, ?MODULE, put_bytes, [hidden, barrel_p2p_key:encode(N), Atom("hidval", N)]) || N <- Numbers, N rem 2 =:= 1],
+    [ok = test_vm:call(Vm, ?MODULE, put_bytes, [hidden, barrel_p2p_canonical:encode(N), Atom("hidval", N)]) || N <- Numbers, N rem 2 =:= 1],
     Hidden = fun() -> proplists:get_value(hidden, test_vm:call(Vm, barrel_p2p_map_sup, hidden, [])) end,
     await(fun() -> Hidden() =:= 1200 end),
     ?assertEqual([], call(Vm, map_to_list, [hidden])),
@@ -287,7 +287,7 @@ too_large(Vm) ->
     ?assertEqual(not_found, call(Vm, map_get, [large, k])),
     ?assertEqual(ok, call(Vm, map_put, [large, k, binary:copy(<<0>>, Max)])),
     Put = fun() -> barrel_p2p:map_put(large, k, binary:copy(<<0>>, 100 bsl 20)) end,
-    Encoders = [{Module, encode, 1} || Module <- [barrel_p2p_key, barrel_p2p_term]],
+    Encoders = [{Module, encode, 1} || Module <- [barrel_p2p_canonical, barrel_p2p_term]],
     ?assertEqual({{error, too_large}, []}, test_vm:call(Vm, test_calls, during, [Put, Encoders])).
 
 %% Compares docs/concepts/maps.md with the Rust constants, because filling a map takes too long.

@@ -207,7 +207,7 @@ restart(Server) ->
     sys:get_state(barrel_p2p_gossip).
 
 add_remote(Name, Time) ->
-    Event = {service_up, <<"a@h">>, barrel_p2p_key:encode(Name), barrel_p2p_services:entry(pid($a), #{?KEY => Time})},
+    Event = {service_up, <<"a@h">>, barrel_p2p_canonical:encode(Name), barrel_p2p_services:entry(pid($a), #{?KEY => Time})},
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(Event)),
     pid($a).
 

@@ -243,7 +243,7 @@ apply_event(Event) ->
     barrel_p2p_services:apply_event(Event).
 
 key(Term) ->
-    barrel_p2p_key:encode(Term).
+    barrel_p2p_canonical:encode(Term).
 
 value(Pid, Meta) ->
     barrel_p2p_services:entry(Pid, Meta).

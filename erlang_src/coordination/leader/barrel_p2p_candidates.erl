@@ -50,7 +50,7 @@
 %% @doc Encodes a name.
 -spec key(Name :: term()) -> {ok, key()} | {error, too_large}.
 key(Name) ->
-    case barrel_p2p_term:is_larger(Name, ?MAX_NAME_BYTES) orelse barrel_p2p_key:encode(Name) of
+    case barrel_p2p_term:is_larger(Name, ?MAX_NAME_BYTES) orelse barrel_p2p_canonical:encode(Name) of
         Key when is_binary(Key), byte_size(Key) =< ?MAX_NAME_BYTES -> {ok, Key};
         _ -> {error, too_large}
     end.

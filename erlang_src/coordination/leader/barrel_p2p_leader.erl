@@ -110,7 +110,7 @@ is_option(_) -> false.
 %% process of the candidacy.
 -spec enter(Name :: term(), Options :: map()) -> {ok, Candidacy :: pid(), {leader, fence()} | follower} | {error, error()}.
 enter(Name, Options) ->
-    case barrel_p2p_key:is_too_deep(Name) orelse barrel_p2p_candidates:key(Name) of
+    case barrel_p2p_canonical:is_too_deep(Name) orelse barrel_p2p_candidates:key(Name) of
         true ->
             {error, too_deep};
         {ok, Key} ->
@@ -161,7 +161,7 @@ find_leader(Candidates) ->
     end.
 
 decode_name(Key) ->
-    case barrel_p2p_key:decode(Key) of
+    case barrel_p2p_canonical:decode(Key) of
         {ok, Name, _} -> {ok, Name};
         {error, _} -> hidden
     end.

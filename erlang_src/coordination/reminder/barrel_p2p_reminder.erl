@@ -46,7 +46,7 @@
 %% Errors: `too_large' if key and payload exceed 60 KiB encoded, `full' with a million reminders or 256 MiB of them.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, error()}.
 remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
-    case barrel_p2p_key:is_too_deep(Key) orelse find_fences(Key) of
+    case barrel_p2p_canonical:is_too_deep(Key) orelse find_fences(Key) of
         true ->
             {error, too_deep};
         {ok, Older} ->
@@ -124,7 +124,7 @@ decode(_MapKey, _Value) ->
 find_fences(Key) ->
     case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
         true -> {error, too_large};
-        false -> barrel_p2p_reminder_server:find_fences(barrel_p2p_key:normalize(Key))
+        false -> barrel_p2p_reminder_server:find_fences(barrel_p2p_canonical:normalize(Key))
     end.
 
 %% The lowest fence goes first, so that a replaced reminder never becomes the current one again.

@@ -126,7 +126,7 @@ mark_done(Row) ->
     true = ets:insert(?ALL, {Row, done}).
 
 row_key({Key, Fence}) ->
-    {barrel_p2p_shard:partition(Key), barrel_p2p_key:encode(Key), Fence}.
+    {barrel_p2p_shard:partition(Key), barrel_p2p_canonical:encode(Key), Fence}.
 
 %% The key was encoded on this node, so decoding creates no atoms.
 to_map_key({_Partition, Encoded, Fence}) ->

@@ -4,14 +4,14 @@
 %%% @doc On every release, keys are encoded as on OTP 25.
 %%%
 %%% On OTP 25, the encoding of random terms is compared with `term_to_binary'. All releases also check the encodings
-%%% that OTP 25 wrote to `barrel_p2p_key_tests_data/otp25.terms'. {@link write_reference/0} creates that file.
--module(barrel_p2p_key_tests).
+%%% that OTP 25 wrote to `barrel_p2p_canonical_tests_data/otp25.terms'. {@link write_reference/0} creates that file.
+-module(barrel_p2p_canonical_tests).
 
 -include_lib("eunit/include/eunit.hrl").
 
 -export([write_reference/0]).
 
--define(REFERENCE, "barrel_p2p_key_tests_data/otp25.terms").
+-define(REFERENCE, "barrel_p2p_canonical_tests_data/otp25.terms").
 
 -spec write_reference() -> ok.
 write_reference() ->
@@ -35,9 +35,9 @@ encodings_match_the_otp_25_reference() ->
     {ok, File} = file:read_file(reference_file()),
     Written = binary_to_term(File),
     ?assertEqual(1000, length(Written)),
-    [?assertEqual(Bytes, barrel_p2p_key:encode(binary_to_term(Bytes))) || Bytes <- Written],
+    [?assertEqual(Bytes, barrel_p2p_canonical:encode(binary_to_term(Bytes))) || Bytes <- Written],
     %% without maps in map keys, the standard encoding is the same on every release
-    {Own, Others} = lists:partition(fun(Bytes) -> barrel_p2p_key:has_map_keys(binary_to_term(Bytes)) end, Written),
+    {Own, Others} = lists:partition(fun(Bytes) -> barrel_p2p_canonical:has_map_keys(binary_to_term(Bytes)) end, Written),
     ?assert(length(Own) > 50 andalso length(Others) > 500),
     [?assertEqual(Bytes, reference(binary_to_term(Bytes))) || Bytes <- Others].
 
@@ -48,7 +48,7 @@ random_terms_are_encoded_as_on_otp_25() ->
     Terms = [random_term(3) || _ <- lists:seq(1, 3000)],
     ok = lists:foreach(fun assert_round_trip/1, Terms),
     case erlang:system_info(otp_release) of
-        "25" -> [?assertEqual(reference(Term), barrel_p2p_key:encode(Term)) || Term <- Terms];
+        "25" -> [?assertEqual(reference(Term), barrel_p2p_canonical:encode(Term)) || Term <- Terms];
         _ -> ok
     end.
 
@@ -59,7 +59,7 @@ map_keys_are_in_term_order_at_every_depth() ->
     Small = fun(Atom) -> [119, byte_size(Text(Atom)), Text(Atom)] end,
     Key = fun(Atom) -> [116, <<1:32>>, Small(Atom), 97, 0] end,
     Expected = iolist_to_binary([131, 104, 1, 116, <<2:32>>, Key(A), 97, 2, Key(Z), 97, 1]),
-    ?assertEqual(Expected, barrel_p2p_key:encode({#{#{Z => 0} => 1, #{A => 0} => 2}})).
+    ?assertEqual(Expected, barrel_p2p_canonical:encode({#{#{Z => 0} => 1, #{A => 0} => 2}})).
 
 equal_terms_have_one_encoding() ->
     Negative = binary_to_term(<<131, 70, 1:1, 0:63>>),
@@ -80,28 +80,28 @@ equal_terms_have_one_encoding() ->
     ],
     [
         begin
-            ?assertEqual(barrel_p2p_key:encode(Normal), barrel_p2p_key:encode(Term)),
-            ?assertEqual(term_to_binary(Normal), term_to_binary(barrel_p2p_key:normalize(Term))),
-            ?assertEqual({ok, Normal, barrel_p2p_key:encode(Term)}, barrel_p2p_key:decode(barrel_p2p_key:encode(Term)))
+            ?assertEqual(barrel_p2p_canonical:encode(Normal), barrel_p2p_canonical:encode(Term)),
+            ?assertEqual(term_to_binary(Normal), term_to_binary(barrel_p2p_canonical:normalize(Term))),
+            ?assertEqual({ok, Normal, barrel_p2p_canonical:encode(Term)}, barrel_p2p_canonical:decode(barrel_p2p_canonical:encode(Term)))
         end
      || {Term, Normal} <- lists:droplast(Pairs)
     ],
     {Held, _} = lists:last(Pairs),
-    ?assertEqual(barrel_p2p_key:encode(Made), barrel_p2p_key:encode(Held)),
+    ?assertEqual(barrel_p2p_canonical:encode(Made), barrel_p2p_canonical:encode(Held)),
     %% these are different keys
-    ?assertNotEqual(barrel_p2p_key:encode(1), barrel_p2p_key:encode(1.0)).
+    ?assertNotEqual(barrel_p2p_canonical:encode(1), barrel_p2p_canonical:encode(1.0)).
 
 other_encodings_are_recognized() ->
-    Canonical = barrel_p2p_key:encode(#{a => 1, b => 2}),
+    Canonical = barrel_p2p_canonical:encode(#{a => 1, b => 2}),
     Swapped = <<131, 116, 2:32, 119, 1, "b", 97, 2, 119, 1, "a", 97, 1>>,
-    ?assertEqual({ok, #{a => 1, b => 2}, Canonical}, barrel_p2p_key:decode(Swapped)),
-    ?assertEqual({ok, "ab", <<131, 107, 2:16, "ab">>}, barrel_p2p_key:decode(<<131, 108, 2:32, 97, $a, 97, $b, 106>>)),
-    {ok, Zero, Positive} = barrel_p2p_key:decode(<<131, 70, 1:1, 0:63>>),
+    ?assertEqual({ok, #{a => 1, b => 2}, Canonical}, barrel_p2p_canonical:decode(Swapped)),
+    ?assertEqual({ok, "ab", <<131, 107, 2:16, "ab">>}, barrel_p2p_canonical:decode(<<131, 108, 2:32, 97, $a, 97, $b, 106>>)),
+    {ok, Zero, Positive} = barrel_p2p_canonical:decode(<<131, 70, 1:1, 0:63>>),
     ?assertEqual({<<0:64>>, <<131, 70, 0:64>>}, {<<Zero/float>>, Positive}).
 
 terms_that_cannot_be_read_have_a_reason() ->
-    ?assertEqual({error, malformed}, barrel_p2p_key:decode(<<131, 116, 2:32, 97, 1, 97, 1, 97, 1, 97, 1>>)),
-    ?assertEqual({error, malformed}, barrel_p2p_key:decode(<<>>)).
+    ?assertEqual({error, malformed}, barrel_p2p_canonical:decode(<<131, 116, 2:32, 97, 1, 97, 1, 97, 1, 97, 1>>)),
+    ?assertEqual({error, malformed}, barrel_p2p_canonical:decode(<<>>)).
 
 all_term_types_round_trip() ->
     Terms = [self(), make_ref(), hd(erlang:ports()), fun lists:map/2, <<5:3>>, list_to_tuple(lists:seq(1, 300))],
@@ -109,8 +109,8 @@ all_term_types_round_trip() ->
     ok = lists:foreach(fun assert_round_trip/1, Terms ++ Wrapped).
 
 assert_round_trip(Term) ->
-    Bytes = barrel_p2p_key:encode(Term),
-    ?assertEqual({ok, Term, Bytes}, barrel_p2p_key:decode(Bytes)).
+    Bytes = barrel_p2p_canonical:encode(Term),
+    ?assertEqual({ok, Term, Bytes}, barrel_p2p_canonical:decode(Bytes)).
 
 %%%===================================================================
 %%% Random terms

@@ -13,7 +13,7 @@
 %%% <em>normal form</em> of a key is the term that its encoding decodes to.
 %%%
 %%% All functions are pure, except that {@link decode/1} may create atoms.
--module(barrel_p2p_key).
+-module(barrel_p2p_canonical).
 
 %% API
 -export([encode/1, normalize/1, decode/1, has_map_keys/1, check/3, is_too_deep/1]).
