@@ -7,6 +7,19 @@
 %%% after the validation at boot is replaced by the default. The functions run in the calling process. They work in early
 %%% boot, before the file server runs, because they use only `prim_file'.
 %%%
+%%% One table describes every key, and other modules derive their lists from it ({@link keys/1}, {@link column/1}).
+%%% A key with a `rust' name reaches Rust in three steps:
+%%%
+%%% <ol>
+%%% <li>Its row says when it is read: when the `endpoint' opens, or when the `gossip' node starts.</li>
+%%% <li>{@link barrel_p2p_settings} puts the value under that name into the options of `node_open/1' or
+%%% `gossip_start/2'.</li>
+%%% <li>`endpoint.rs' or `gossip.rs' in `native/barrel_nif/src' decodes the option.</li>
+%%% </ol>
+%%%
+%%% Other keys stay in Erlang, or the module that reads one passes it as an argument, such as `max_pins' to
+%%% `trust_open/3'.
+%%%
 %%% Boot flags override the environment: `-barrel_p2p_dist_port P' overrides `listen_port', and
 %%% `-barrel_p2p_dist_cert_dir DIR' overrides `quic_cert_dir'.
 -module(barrel_p2p_config).
@@ -19,6 +32,8 @@
     configured/1,
     is_valid/1,
     schema/0,
+    keys/1,
+    column/1,
     defaults/0,
     is_contact/1,
     is_endpoint/1,
@@ -28,11 +43,29 @@
 %% Internal, exported for tests
 -export([validate/1, nearest/2, distance/2]).
 
--export_type([key/0, config/0, problem/0, report/0, type/0]).
+-export_type([key/0, config/0, problem/0, report/0, type/0, weaker/0]).
 
 -type key() :: atom().
 -type config() :: #{key() => term()}.
 -type type() :: barrel_p2p_config_types:type().
+%% When a key is read: at each use, when the endpoint opens, when the gossip node starts (with the application, and
+%% each time the endpoint opens), or when the application starts. `doctor' reports later changes of all but `live' keys.
+-type read() :: live | endpoint | gossip | application.
+-type use() :: #{
+    read := [read(), ...],
+    %% The name of the option in Rust.
+    rust => atom(),
+    %% The key only modifies the value of this other key.
+    part_of => key(),
+    %% How the start of the application applies a changed key to the open endpoint: without reopening it, or by
+    %% reopening it even while nodes are connected. By default it is reopened only if no node is connected.
+    late => in_place | reopen,
+    %% Marks a security setting, which barrel_p2p_safeguard keeps, and says which changes weaken it.
+    weaker => weaker()
+}.
+%% `other' is any change, `replaced' any change of a value that was set, `added' a new element of a list, and `address'
+%% a change from one address to anything but loopback.
+-type weaker() :: {to | from, term()} | other | replaced | added | larger | address.
 -type problem() :: #{
     key := key(),
     problem := unknown | invalid | refused | conflict,
@@ -46,97 +79,110 @@
 -define(APP, barrel_p2p).
 %% Milliseconds: a year. Longer periods are mistakes, and erlang:send_after/3 is bounded too.
 -define(MAX_MS, 31536000000).
+-define(MS, {integer, 1, ?MAX_MS}).
 %% Bytes: quinn's variable-length integers carry more, but no node needs a window of 1 GiB.
--define(MAX_BYTES, 1073741824).
+-define(BYTES, {integer, 65536, 1073741824}).
 
 %%%===================================================================
 %%% The schema
 %%%===================================================================
 
-%% @doc Returns the name, type, default and description of every key.
--spec schema() -> [{key(), type(), Default :: term(), Doc :: string()}].
-schema() ->
+-spec table() -> [{key(), type(), Default :: term(), use(), Doc :: string()}].
+table() ->
     [
         %% Network
-        {listen_port, listen_port, auto, "UDP port; auto takes 9100 when it is free, else any; 0 is any"},
-        {listen_ip, listen_ip, any, "address to bind; any is IPv6 and IPv4"},
-        {advertise, endpoints, [], "address and port at which others reach this node, where it cannot know them"},
-        {native_threads, {integer, 1, 64}, 1, "I/O threads of the endpoint"},
-        {keep_alive_ms, ms(), 1000, "period of QUIC keep-alives"},
-        {idle_timeout_ms, ms(), 5000, "silence after which a link is dead"},
-        {icmp_hints, boolean, true, "probe a peer immediately when ICMP reports that its port is closed"},
-        {dist_controller, {one_of, [port, process]}, port, "what moves the packets of a new distribution channel"},
-        {busy_poll_us, {integer, 0, 1000}, 100, "how long a scheduler may poll for a quick answer before it sleeps"},
+        {listen_port, listen_port, auto, #{read => [endpoint], rust => ports},
+            "UDP port; auto takes 9100 when it is free, else any; 0 is any"},
+        {listen_ip, listen_ip, any, #{read => [endpoint], rust => ip, late => reopen, weaker => address},
+            "address to bind; any is IPv6 and IPv4"},
+        {advertise, endpoints, [], #{read => [live]}, "address and port at which others reach this node, where it cannot know them"},
+        {native_threads, {integer, 1, 64}, 1, #{read => [endpoint], rust => threads}, "I/O threads of the endpoint"},
+        {keep_alive_ms, ?MS, 1000, #{read => [endpoint], rust => keep_alive_ms}, "period of QUIC keep-alives"},
+        {idle_timeout_ms, ?MS, 5000, #{read => [endpoint, gossip], rust => idle_timeout_ms}, "silence after which a link is dead"},
+        {icmp_hints, boolean, true, #{read => [endpoint], rust => icmp_hints},
+            "probe a peer immediately when ICMP reports that its port is closed"},
+        {dist_controller, {one_of, [port, process]}, port, #{read => [live]}, "what moves the packets of a new distribution channel"},
+        {busy_poll_us, {integer, 0, 1000}, 100, #{read => [live]}, "how long a scheduler may poll for a quick answer before it sleeps"},
         %% Memory limits. A link uses only what its path needs. For comparison, Linux lets TCP use 4 to 6 MiB.
-        {send_window, bytes(), 8388608, "most bytes sent and not acknowledged, per link"},
-        {receive_window, bytes(), 8388608, "most bytes received and not read, per stream; four times as much per link"},
-        {pull_budget, bytes(), 4194304, "bytes a dist channel takes from the VM before it waits"},
+        {send_window, ?BYTES, 8388608, #{read => [endpoint], rust => send_window}, "most bytes sent and not acknowledged, per link"},
+        {receive_window, ?BYTES, 8388608, #{read => [endpoint], rust => receive_window},
+            "most bytes received and not read, per stream; four times as much per link"},
+        {pull_budget, ?BYTES, 4194304, #{read => [endpoint], rust => pull_budget}, "bytes a dist channel takes from the VM before it waits"},
         %% 8900 is a jumbo frame less the headers. 1200 is the minimum of QUIC.
-        {max_datagram, {integer, 1200, 8900}, 8900, "largest datagram, bytes of UDP payload; discovery finds what fits"},
-        {congestion_control, {one_of, [patient, cubic, bbr]}, patient, "how the sending rate of a link is found"},
-        {migration_enabled, boolean, true, "links may move to other addresses, of this node and of peers"},
-        {path_watchdog_ms, {integer, 0, ?MAX_MS}, 0,
+        {max_datagram, {integer, 1200, 8900}, 8900, #{read => [endpoint], rust => max_datagram},
+            "largest datagram, bytes of UDP payload; discovery finds what fits"},
+        {congestion_control, {one_of, [patient, cubic, bbr]}, patient, #{read => [endpoint], rust => congestion},
+            "how the sending rate of a link is found"},
+        {migration_enabled, boolean, true, #{read => [endpoint], rust => migration},
+            "links may move to other addresses, of this node and of peers"},
+        {path_watchdog_ms, {integer, 0, ?MAX_MS}, 0, #{read => [endpoint], rust => path_watchdog_ms},
             "silence after which this end of a link is moved to another port; 0 is never"},
         %% Membership
-        {contact_nodes, contacts, [], "nodes joined at start, and again whenever alone"},
-        {contact_retry_ms, ms(), 5000, "first wait between two attempts"},
-        {join_connected, {one_of, [auto, true, false]}, auto,
+        {contact_nodes, contacts, [], #{read => [gossip], rust => contacts}, "nodes joined at start, and again whenever alone"},
+        {contact_retry_ms, ?MS, 5000, #{read => [gossip], rust => contact_retry_ms}, "first wait between two attempts"},
+        {join_connected, {one_of, [auto, true, false]}, auto, #{read => [live]},
             "nodes that are connected are joined; auto is the value of connect_all"},
-        {active_size, {integer, 1, 255}, 5, "neighbours that gossip is sent to"},
-        {passive_size, {integer, 1, 65535}, 30, "spare neighbours"},
-        {small_cluster_size, {integer, 0, 255}, 8, "up to this size all members are neighbours"},
-        {arwl, {integer, 1, 255}, 6, "active random walk length"},
-        {prwl, {integer, 1, 255}, 3, "passive random walk length"},
-        {shuffle_length, {integer, 1, 255}, 8, "entries exchanged per shuffle"},
-        {shuffle_period, ms(), 10000, "milliseconds between shuffles"},
-        {probe_period_ms, ms(), 10000, "milliseconds between liveness probes"},
-        {suspect_timeout_ms, ms(), 3000, "time for a suspected member to refute the suspicion"},
-        {drain_timeout_ms, ms(), 30000, "a VM that fetches no events for this long leaves the overlay"},
-        {departed_ttl_ms, ms(), 86400000, "how long a member that does not come back is remembered"},
-        {max_members, {integer, 1, 1048576}, 16384, "bound of the directory"},
-        {max_remote_atoms, {integer, 0, 1048576}, 50000, "new atoms that peers may cause"},
-        {max_clock_drift_ms, ms(), 500, "clock difference that is accepted"},
+        {active_size, {integer, 1, 255}, 5, #{read => [gossip], rust => active_size}, "neighbours that gossip is sent to"},
+        {passive_size, {integer, 1, 65535}, 30, #{read => [gossip], rust => passive_size}, "spare neighbours"},
+        {small_cluster_size, {integer, 0, 255}, 8, #{read => [gossip], rust => small_cluster_size},
+            "up to this size all members are neighbours"},
+        {arwl, {integer, 1, 255}, 6, #{read => [gossip], rust => arwl}, "active random walk length"},
+        {prwl, {integer, 1, 255}, 3, #{read => [gossip], rust => prwl}, "passive random walk length"},
+        {shuffle_length, {integer, 1, 255}, 8, #{read => [gossip], rust => shuffle_length}, "entries exchanged per shuffle"},
+        {shuffle_period, ?MS, 10000, #{read => [gossip], rust => shuffle_period_ms}, "milliseconds between shuffles"},
+        {probe_period_ms, ?MS, 10000, #{read => [gossip], rust => probe_period_ms}, "milliseconds between liveness probes"},
+        {suspect_timeout_ms, ?MS, 3000, #{read => [gossip], rust => suspect_timeout_ms},
+            "time for a suspected member to refute the suspicion"},
+        {drain_timeout_ms, ?MS, 30000, #{read => [gossip], rust => drain_timeout_ms},
+            "a VM that fetches no events for this long leaves the overlay"},
+        {departed_ttl_ms, ?MS, 86400000, #{read => [gossip], rust => departed_ttl_ms},
+            "how long a member that does not come back is remembered"},
+        {max_members, {integer, 1, 1048576}, 16384, #{read => [gossip], rust => max_members}, "bound of the directory"},
+        {max_remote_atoms, {integer, 0, 1048576}, 50000, #{read => [live]}, "new atoms that peers may cause"},
+        {max_clock_drift_ms, ?MS, 500, #{read => [gossip], rust => max_clock_drift_ms}, "clock difference that is accepted"},
         %% Identity
-        {cluster_secret, optional_secret, undefined, "shared secret, instead of the cookie"},
-        {accepted_secrets, secrets, [], "secrets that peers may prove as well, while a secret is changed"},
-        {auth_enabled, boolean, true, "pins are consulted"},
-        {auth_trust_mode, {one_of, [tofu, strict]}, tofu, "pin on first use, or placed keys only"},
-        {auth_key_dir, directory, {node_dir, "keys"}, "identity and trust store"},
-        {quic_cert_dir, directory, {node_dir, "quic"}, "certificate"},
-        {auth_handshake_timeout, ms(), 10000, "bound of one handshake"},
-        {max_pins, {integer, 1, 1048576}, 16384, "bound of the trust store"},
+        {cluster_secret, optional_secret, undefined, #{read => [live], weaker => replaced}, "shared secret, instead of the cookie"},
+        {accepted_secrets, secrets, [], #{read => [live], weaker => added},
+            "secrets that peers may prove as well, while a secret is changed"},
+        {auth_enabled, boolean, true, #{read => [endpoint], part_of => auth_trust_mode, weaker => {to, false}}, "pins are consulted"},
+        {auth_trust_mode, {one_of, [tofu, strict]}, tofu, #{read => [endpoint], late => in_place, weaker => {to, tofu}},
+            "pin on first use, or placed keys only"},
+        {auth_key_dir, directory, {node_dir, "keys"}, #{read => [endpoint], rust => key_dir, late => reopen, weaker => other},
+            "identity and trust store"},
+        {quic_cert_dir, directory, {node_dir, "quic"}, #{read => [endpoint], rust => cert_dir}, "certificate"},
+        {auth_handshake_timeout, ?MS, 10000, #{read => [endpoint, gossip], rust => handshake_timeout_ms}, "bound of one handshake"},
+        {max_pins, {integer, 1, 1048576}, 16384, #{read => [endpoint], weaker => larger}, "bound of the trust store"},
         %% One week, because a peer may be down for a weekend and several more days.
-        {rotation_overlap_ms, ms(), 604800000, "how long an old key vouches for the new one"},
-        {strict_follows_rotation, boolean, false, "under strict, a placed key may name its successor"},
+        {rotation_overlap_ms, ?MS, 604800000, #{read => [live], weaker => larger}, "how long an old key vouches for the new one"},
+        {strict_follows_rotation, boolean, false, #{read => [endpoint], part_of => auth_trust_mode, weaker => {to, true}},
+            "under strict, a placed key may name its successor"},
         %% Discovery
-        {discovery_backends, backends,
-            [barrel_p2p_discovery_static, barrel_p2p_discovery_file, barrel_p2p_discovery_dns],
-            "where node names become addresses, in this order"},
-        {discovery_dir, directory, user_dir, "endpoint files of this machine"},
-        {epmd, {one_of, [auto, true, false]}, auto,
+        {discovery_backends, backends, [barrel_p2p_discovery_static, barrel_p2p_discovery_file, barrel_p2p_discovery_dns],
+            #{read => [live]}, "where node names become addresses, in this order"},
+        {discovery_dir, directory, user_dir, #{read => [endpoint], late => in_place}, "endpoint files of this machine"},
+        {epmd, {one_of, [auto, true, false]}, auto, #{read => [live]},
             "this node is registered with the epmd daemon; auto: where the epmd module is OTP's"},
         %% Dist channels
-        {dist_gc_sweep_period_ms, ms(), 60000, "milliseconds between sweeps"},
-        {dist_gc_min_age_ms, {or_infinity, ms()}, 300000, "silence after which a dist channel may be closed"},
+        {dist_gc_sweep_period_ms, ?MS, 60000, #{read => [live]}, "milliseconds between sweeps"},
+        {dist_gc_min_age_ms, {or_infinity, ?MS}, 300000, #{read => [live]}, "silence after which a dist channel may be closed"},
         %% Services
-        {name_conflict, conflict_mode, keep, "which process keeps a via name that two nodes hold"},
+        {name_conflict, conflict_mode, keep, #{read => [live]}, "which process keeps a via name that two nodes hold"},
         %% Placement. The partitions of a node must fit one entry of the registry.
-        {ring_size, {integer, 1, 8192}, 64, "partitions of placement and reminders"},
+        {ring_size, {integer, 1, 8192}, 64, #{read => [application]}, "partitions of placement and reminders"},
         %% Stores
-        {replicated_maps, maps, [], "maps started at boot"},
-        {barrel_p2p_map_data_dir, directory, {node_dir, "maps"}, "files of persistent maps"},
-        {barrel_p2p_map_tombstone_ttl_ms, ms(), 3600000, "how long removals are remembered"},
-        {replica_anti_entropy_ms, ms(), 30000, "milliseconds between full syncs"},
+        {replicated_maps, maps, [], #{read => [application]}, "maps started at boot"},
+        {barrel_p2p_map_data_dir, directory, {node_dir, "maps"}, #{read => [gossip], rust => data_dir}, "files of persistent maps"},
+        {barrel_p2p_map_tombstone_ttl_ms, ?MS, 3600000, #{read => [live]}, "how long removals are remembered"},
+        {replica_anti_entropy_ms, ?MS, 30000, #{read => [live]}, "milliseconds between full syncs"},
         %% Operation
-        {admin_socket, boolean, true, "local socket for operators"},
-        {metrics_port, optional_port, undefined, "TCP port of the pages for metrics and readiness"},
-        {metrics_ip, listen_ip, {127, 0, 0, 1}, "address of these pages"},
-        {live_page, boolean, false, "live page of the cluster on metrics_port, for loopback clients"},
-        {log_level, {one_of, [none, error, warning, notice, info, debug]}, notice, "least severe level logged"}
+        {admin_socket, boolean, true, #{read => [application], weaker => {to, true}}, "local socket for operators"},
+        {metrics_port, optional_port, undefined, #{read => [application], weaker => {from, undefined}},
+            "TCP port of the pages for metrics and readiness"},
+        {metrics_ip, listen_ip, {127, 0, 0, 1}, #{read => [application], weaker => address}, "address of these pages"},
+        {live_page, boolean, false, #{read => [application], weaker => {to, true}},
+            "live page of the cluster on metrics_port, for loopback clients"},
+        {log_level, {one_of, [none, error, warning, notice, info, debug]}, notice, #{read => [application]}, "least severe level logged"}
     ].
-
-ms() -> {integer, 1, ?MAX_MS}.
-bytes() -> {integer, 65536, ?MAX_BYTES}.
 
 %% Keys of the published 0.1 configuration that are ignored, with the reason.
 legacy() ->
@@ -194,7 +240,7 @@ get(Key) ->
 %% absolute paths in binaries.
 -spec get(key(), node() | binary()) -> term().
 get(Key, Node) ->
-    {Key, Type, Default, _} = lists:keyfind(Key, 1, schema()),
+    {Key, Type, Default, _, _} = lists:keyfind(Key, 1, table()),
     Value =
         case checked_value(Key, Type, Default) of
             {ok, Checked} -> Checked;
@@ -219,8 +265,23 @@ configured(Key) ->
 %% @doc Returns whether a key is unset or has a valid value.
 -spec is_valid(key()) -> boolean().
 is_valid(Key) ->
-    {Key, Type, Default, _} = lists:keyfind(Key, 1, schema()),
+    {Key, Type, Default, _, _} = lists:keyfind(Key, 1, table()),
     element(1, checked_value(Key, Type, Default)) =:= ok.
+
+%% @doc Returns the name, type, default and description of every key.
+-spec schema() -> [{key(), type(), Default :: term(), Doc :: string()}].
+schema() ->
+    [{Key, Type, Default, Doc} || {Key, Type, Default, _, Doc} <- table()].
+
+%% @doc Returns the keys that are read at this time.
+-spec keys(read()) -> [key()].
+keys(When) ->
+    [Key || {Key, _, _, #{read := Read}, _} <- table(), lists:member(When, Read)].
+
+%% @doc Returns the keys that have a property, with its value.
+-spec column(rust | part_of | late | weaker) -> #{key() => term()}.
+column(Property) ->
+    maps:from_list([{Key, Value} || {Key, _, _, #{Property := Value}, _} <- table()]).
 
 %% @doc Every key with its default, as the application's environment would hold it.
 -spec defaults() -> config().
@@ -261,8 +322,8 @@ validate(Env) ->
     end.
 
 validate_one({Key, Value}, {Config, Warnings, Problems}) ->
-    case lists:keyfind(Key, 1, schema()) of
-        {Key, Type, _, _} ->
+    case lists:keyfind(Key, 1, table()) of
+        {Key, Type, _, _, _} ->
             case barrel_p2p_config_types:check(Type, Value) of
                 {ok, Checked} ->
                     {Config#{Key := Checked}, Warnings, Problems};
@@ -406,7 +467,7 @@ environment() ->
     %% `included_applications' is put there by the application controller.
     All = lists:keydelete(included_applications, 1, application:get_all_env(?APP)),
     Env = lists:keydelete(barrel_p2p_safeguard:marker(), 1, All),
-    Flags = [{Key, Value} || Key <- [listen_port, quic_cert_dir], {ok, Value} <- [flag(Key)]],
+    Flags = [{Key, Value} || {Key, _, _, _, _} <- table(), {ok, Value} <- [flag(Key)]],
     lists:ukeymerge(1, lists:ukeysort(1, Flags), lists:ukeysort(1, Env)).
 
 raw(Key) ->

@@ -27,11 +27,8 @@
 -define(PERIOD_MS, 1000).
 %% Earlier values of one key that are remembered, besides the first.
 -define(MAX_EARLIER, 64).
--define(KEYS, [
-    cluster_secret, accepted_secrets, auth_enabled, auth_trust_mode, strict_follows_rotation, auth_key_dir, rotation_overlap_ms,
-    max_pins, listen_ip, metrics_ip, metrics_port, live_page, admin_socket
-]).
--define(KERNEL_KEYS, [inet_dist_use_interface, inet_dist_listen_options]).
+%% The kernel parameters that are kept, like the column `weaker' of barrel_p2p_config.
+-define(KERNEL_KEYS, #{inet_dist_use_interface => address, inet_dist_listen_options => removed}).
 
 %%%===================================================================
 %%% API
@@ -173,7 +170,10 @@ was_reset() ->
 %%%===================================================================
 
 settings() ->
-    [{barrel_p2p, Key} || Key <- ?KEYS] ++ [{kernel, Key} || Key <- ?KERNEL_KEYS].
+    [{App, Key} || App <- [barrel_p2p, kernel], Key <- maps:keys(rules(App))].
+
+rules(barrel_p2p) -> barrel_p2p_config:column(weaker);
+rules(kernel) -> ?KERNEL_KEYS.
 
 lookup(Setting) ->
     try
@@ -198,11 +198,11 @@ remember(Given, {Setting, Last, Earlier}) ->
     end,
     Given.
 
-is_lost(Given, {{_, Key} = Setting, Last, Earlier}, WasReset) ->
+is_lost(Given, {{App, Key} = Setting, Last, Earlier}, WasReset) ->
     case {value(Setting, Given), value(Setting, Last)} of
         {{ok, New} = Value, {ok, Old}} when New =/= Old ->
             IsOld = Value =:= value(Setting, undefined) orelse lists:member(digest(Value), Earlier),
-            (Given =:= undefined orelse WasReset andalso IsOld) andalso is_weaker(Key, New, Old);
+            (Given =:= undefined orelse WasReset andalso IsOld) andalso is_weaker(maps:get(Key, rules(App)), New, Old);
         _ ->
             false
     end.
@@ -225,14 +225,12 @@ value({barrel_p2p, Key}, Given) ->
     end.
 
 %% The two values differ. An earlier secret may have leaked, and another key directory has other pins.
-is_weaker(cluster_secret, _New, Old) -> Old =/= undefined;
-is_weaker(accepted_secrets, New, Old) -> New -- Old =/= [];
-is_weaker(auth_key_dir, _New, _Old) -> true;
-is_weaker(auth_enabled, New, _Old) -> not New;
-is_weaker(auth_trust_mode, New, _Old) -> New =:= tofu;
-is_weaker(metrics_port, _New, Old) -> Old =:= undefined;
-is_weaker(inet_dist_listen_options, New, Old) -> Old -- New =/= [];
-is_weaker(Key, New, _Old) when Key =:= strict_follows_rotation; Key =:= live_page; Key =:= admin_socket -> New;
-is_weaker(Key, New, Old) when Key =:= rotation_overlap_ms; Key =:= max_pins -> New > Old;
-is_weaker(Key, New, Old) when Key =:= listen_ip; Key =:= metrics_ip; Key =:= inet_dist_use_interface ->
-    Old =/= any andalso not lists:member(New, [{127, 0, 0, 1}, {0, 0, 0, 0, 0, 0, 0, 1}]).
+-spec is_weaker(barrel_p2p_config:weaker() | removed, New :: term(), Old :: term()) -> boolean().
+is_weaker({to, Value}, New, _Old) -> New =:= Value;
+is_weaker({from, Value}, _New, Old) -> Old =:= Value;
+is_weaker(other, _New, _Old) -> true;
+is_weaker(replaced, _New, Old) -> Old =/= undefined;
+is_weaker(added, New, Old) -> New -- Old =/= [];
+is_weaker(removed, New, Old) -> Old -- New =/= [];
+is_weaker(larger, New, Old) -> New > Old;
+is_weaker(address, New, Old) -> Old =/= any andalso not lists:member(New, [{127, 0, 0, 1}, {0, 0, 0, 0, 0, 0, 0, 1}]).

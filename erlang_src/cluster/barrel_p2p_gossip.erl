@@ -60,8 +60,6 @@
 
 -opaque state() :: #state{}.
 
-%% With one or two neighbours each, nodes form pairs or rings, and the cluster partitions repeatedly.
--define(MIN_ACTIVE_SIZE, 3).
 %% Events taken at a time. Other messages are handled between batches.
 -define(MAX_BATCH, 500).
 %% How many previous members a restarted gossip node tries to join. One success is enough.
@@ -359,46 +357,16 @@ join_contact(Contact, #state{handle = Handle} = State) ->
     Known.
 
 gossip_options(Kind) ->
-    Get = fun barrel_p2p_config:get/1,
-    ActiveSize =
-        case barrel_p2p_config:configured(active_size) of
-            true -> max(?MIN_ACTIVE_SIZE, Get(active_size));
-            false -> undefined
-        end,
-    #{
+    (barrel_p2p_settings:gossip_options(Kind))#{
         addresses =>
             case Kind of
                 member -> barrel_p2p_addresses:initial();
                 standalone -> []
             end,
         hidden => barrel_p2p_flags:is_hidden(),
-        data_dir => data_dir(Kind),
         owner => self(),
-        active_size => ActiveSize,
-        small_cluster_size => Get(small_cluster_size),
-        passive_size => Get(passive_size),
-        arwl => Get(arwl),
-        prwl => Get(prwl),
-        shuffle_length => Get(shuffle_length),
-        shuffle_period_ms => Get(shuffle_period),
-        probe_period_ms => Get(probe_period_ms),
-        suspect_timeout_ms => Get(suspect_timeout_ms),
-        idle_timeout_ms => Get(idle_timeout_ms),
-        max_members => Get(max_members),
-        departed_ttl_ms => Get(departed_ttl_ms),
-        max_clock_drift_ms => Get(max_clock_drift_ms),
-        contact_retry_ms => Get(contact_retry_ms),
-        contacts => [atom_to_binary(Node, utf8) || Node <- barrel_p2p_contacts:names()],
-        handshake_timeout_ms => Get(auth_handshake_timeout),
-        drain_timeout_ms => Get(drain_timeout_ms)
+        contacts => [atom_to_binary(Node, utf8) || Node <- barrel_p2p_contacts:names()]
     }.
-
-%% A standalone node has no name for a default directory, so it uses only a configured one.
-data_dir(Kind) ->
-    case Kind =:= member orelse barrel_p2p_config:configured(barrel_p2p_map_data_dir) of
-        true -> barrel_p2p_config:get(barrel_p2p_map_data_dir);
-        false -> undefined
-    end.
 
 remember_contact({Node, Address}, #state{contacts = Contacts} = State) ->
     Name = atom_to_binary(Node, utf8),

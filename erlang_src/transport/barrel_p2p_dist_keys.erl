@@ -148,7 +148,7 @@ set_trust_mode(Mode) when Mode =:= tofu; Mode =:= strict ->
                 {{error, closed}, _} -> ok;
                 {{ok, Store}, tofu} -> barrel_p2p_nif:trust_set_mode(Store, tofu);
                 {{ok, Store}, strict} ->
-                    close_untrusted_links(undefined, barrel_p2p_nif:trust_set_mode(Store, barrel_p2p_settings:trust_mode()))
+                    close_untrusted_links(undefined, barrel_p2p_settings:set_trust_mode(Store, barrel_p2p_settings:trust_mode()))
             end
     end.
 

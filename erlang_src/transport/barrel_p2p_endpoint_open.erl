@@ -112,8 +112,8 @@ prefer_published_port(#{mode := member} = Spec, #{listen_port := Ports} = Settin
 prefer_published_port(#{mode := client}, Settings) ->
     Settings.
 
-open_native(Spec, #{auth_key_dir := KeyDir, auth_trust_mode := Mode, max_pins := MaxPins} = Settings) ->
-    {ok, Trust} = check(trust_store, barrel_p2p_nif:trust_open(KeyDir, Mode, MaxPins)),
+open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
+    {ok, Trust} = check(trust_store, barrel_p2p_settings:open_trust(Settings)),
     Opened = barrel_p2p_nif:node_open(maps:merge(barrel_p2p_settings:options(Settings), #{
         name => node_name(Spec),
         client => maps:get(mode, Spec) =:= client,

@@ -23,7 +23,7 @@
     Handle :: barrel_p2p_nif:node_handle() | undefined.
 run(#{spec := Spec, port := Port} = Open, Handle) ->
     Wanted = barrel_p2p_settings:read(Spec),
-    InEffect = barrel_p2p_settings:in_effect(Open, Wanted),
+    InEffect = barrel_p2p_settings:in_effect(Open),
     Changed = barrel_p2p_settings:changed(InEffect, Wanted, Port),
     case lists:member(auth_trust_mode, Changed) orelse barrel_p2p_settings:is_stricter(InEffect, Wanted) of
         true ->

@@ -1,7 +1,10 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Settings that are read once: when the endpoint opens, and when the application starts.
+%%% @doc Settings that are read once: when the endpoint opens, and when the gossip node or the application starts.
+%%%
+%%% The table of {@link barrel_p2p_config} says which keys these are. {@link options/1} and {@link gossip_options/1} turn
+%%% them into the options for Rust.
 %%%
 %%% With this carrier the endpoint opens while the VM boots, before `iex -S mix', `config/runtime.exs' or
 %%% `rebar3 shell --config' have set anything. So `barrel_p2p_endpoint' keeps the settings that it opened the endpoint
@@ -14,8 +17,8 @@
 %% API
 -export([apply/0, record_start_values/0, pending/0, value/1]).
 %% Internal
--export([read/1, in_effect/2, options/1, changed/3, is_stricter/2, must_close_links/3, security_keys/0, in_place_keys/0]).
--export([apply_trust/3, is_connected/1, record_gossip_values/0, trust_mode/0, bind_ip/0]).
+-export([read/1, in_effect/1, options/1, changed/3, is_stricter/2, must_close_links/3, security_keys/0, in_place_keys/0]).
+-export([open_trust/1, set_trust_mode/2, apply_trust/3, is_connected/1, gossip_options/1, record_gossip_values/0, trust_mode/0, bind_ip/0]).
 %% Internal, exported for tests
 -export([ports/3]).
 
@@ -36,7 +39,11 @@
 -define(DEFAULT_PORT, 9100).
 %% A wider range is a mistake, and each port costs a system call.
 -define(MAX_PORTS, 1024).
+%% With one or two neighbours each, nodes form pairs or rings, and the cluster partitions repeatedly.
+-define(MIN_ACTIVE_SIZE, 3).
 -define(STARTED, {?MODULE, started}).
+%% The mode that was last given to Rust, which reports `strict_vouched' as `strict'.
+-define(TRUST_MODE, {?MODULE, trust_mode}).
 
 %%%===================================================================
 %%% API
@@ -56,14 +63,14 @@ apply_log_level() ->
 %% @doc Records the values of the keys that the application reads at its start, for {@link pending/0}.
 -spec record_start_values() -> ok.
 record_start_values() ->
-    persistent_term:put(?STARTED, configured(start_keys())).
+    persistent_term:put(?STARTED, snapshot(barrel_p2p_config:keys(gossip) ++ barrel_p2p_config:keys(application))).
 
 %% @doc Updates the recorded values of the keys that the gossip node reads again each time the endpoint opens.
 -spec record_gossip_values() -> ok.
 record_gossip_values() ->
     case persistent_term:get(?STARTED, undefined) of
         undefined -> ok;
-        Started -> persistent_term:put(?STARTED, maps:merge(Started, configured(gossip_keys())))
+        Started -> persistent_term:put(?STARTED, maps:merge(Started, snapshot(barrel_p2p_config:keys(gossip))))
     end.
 
 %% @doc Returns the value that the open endpoint uses for a key, or the configured value if none is open.
@@ -77,13 +84,15 @@ value(Key) ->
 %% @doc Settings whose configured value is not in effect.
 -spec pending() -> [pending()].
 pending() ->
-    pending_for_endpoint(barrel_p2p_endpoint:opened_with()) ++ pending_for_application(persistent_term:get(?STARTED, #{})).
+    Pending = pending_for_endpoint(barrel_p2p_endpoint:opened_with()) ++ pending_for_application(persistent_term:get(?STARTED, #{})),
+    %% Both the endpoint and the gossip node read some keys.
+    lists:uniq(fun(#{key := Key}) -> Key end, Pending).
 
 pending_for_endpoint({error, closed}) ->
     [];
 pending_for_endpoint({ok, #{spec := Spec, port := Port} = Open}) ->
     Wanted = read(Spec),
-    Settings = in_effect(Open, Wanted),
+    Settings = in_effect(Open),
     [
         #{
             key => Key,
@@ -101,49 +110,56 @@ configured_value(listen_port, _Wanted) -> barrel_p2p_config:get(listen_port);
 configured_value(Key, Wanted) -> maps:get(Key, Wanted).
 
 pending_for_application(Started) ->
-    Configured = configured(maps:keys(Started)),
     [
-        #{key => Key, in_effect => Value, configured => maps:get(Key, Configured), needs => read_by(Key)}
-     || {Key, Value} <- lists:sort(maps:to_list(Started)),
-        maps:get(Key, Configured) =/= Value
+        #{key => Key, in_effect => InEffect, configured => Configured, needs => needs(Key)}
+     || {Key, {Configured, _} = Current} <- lists:sort(maps:to_list(snapshot(maps:keys(Started)))),
+        {InEffect, _} = Recorded <- [maps:get(Key, Started)],
+        Current =/= Recorded,
+        not was_applied(Key, Configured)
     ].
 
-%%%===================================================================
-%%% The application
-%%%===================================================================
+%% barrel_p2p:set_log_level/1 puts a level into effect.
+was_applied(log_level, Level) -> logger:get_module_level(barrel_p2p_log) =:= [{barrel_p2p_log, Level}];
+was_applied(_Key, _Value) -> false.
 
-%% Keys that are read when the application starts.
-start_keys() ->
-    gossip_keys() ++ [replicated_maps, ring_size, metrics_port, metrics_ip, live_page, admin_socket].
-
-%% Keys that are read when the gossip node starts: with the application, and each time the endpoint opens.
-gossip_keys() ->
-    [
-        contact_nodes,
-        contact_retry_ms,
-        active_size,
-        passive_size,
-        small_cluster_size,
-        arwl,
-        prwl,
-        shuffle_length,
-        shuffle_period,
-        probe_period_ms,
-        suspect_timeout_ms,
-        drain_timeout_ms,
-        departed_ttl_ms,
-        max_members,
-        barrel_p2p_map_data_dir
-    ].
-
-read_by(Key) ->
-    case lists:member(Key, gossip_keys()) of
+needs(Key) ->
+    case lists:member(Key, barrel_p2p_config:keys(gossip)) of
         true -> endpoint;
         false -> application
     end.
 
-configured(Keys) ->
+%% Setting `active_size' has an effect even if the value is the default.
+snapshot(Keys) ->
+    maps:map(fun(Key, Value) -> {Value, Key =:= active_size andalso barrel_p2p_config:configured(Key)} end, values(Keys)).
+
+values(Keys) ->
     maps:from_list([{Key, barrel_p2p_config:get(Key)} || Key <- Keys]).
+
+with_rust_names(Values) ->
+    Names = barrel_p2p_config:column(rust),
+    maps:from_list([{maps:get(Key, Names), Value} || {Key, Value} <- maps:to_list(Values), is_map_key(Key, Names)]).
+
+%%%===================================================================
+%%% The gossip node
+%%%===================================================================
+
+%% @doc Returns the configured options of {@link barrel_p2p_nif:gossip_start/2}, and records them for {@link pending/0}.
+%% The caller replaces `contacts' with the names of the nodes among them.
+-spec gossip_options(member | standalone) -> map().
+gossip_options(Kind) ->
+    ok = record_gossip_values(),
+    with_rust_names(maps:map(fun(Key, Value) -> gossip_value(Key, Value, Kind) end, values(barrel_p2p_config:keys(gossip)))).
+
+gossip_value(active_size, Size, _Kind) -> if_configured(active_size, max(?MIN_ACTIVE_SIZE, Size));
+%% A standalone node has no name for a default directory.
+gossip_value(barrel_p2p_map_data_dir, Dir, standalone) -> if_configured(barrel_p2p_map_data_dir, Dir);
+gossip_value(_Key, Value, _Kind) -> Value.
+
+if_configured(Key, Value) ->
+    case barrel_p2p_config:configured(Key) of
+        true -> Value;
+        false -> undefined
+    end.
 
 %%%===================================================================
 %%% The endpoint
@@ -153,24 +169,12 @@ configured(Keys) ->
 -spec read(barrel_p2p_endpoint:spec()) -> settings().
 read(Spec) ->
     Get = fun barrel_p2p_config:get/1,
-    maps:merge(by_mode(Spec), #{
+    Computed = (by_mode(Spec))#{
         auth_trust_mode => trust_mode(),
-        cookie_admits => Get(cluster_secret) =:= undefined orelse lists:member(cookie, Get(accepted_secrets)),
-        discovery_dir => Get(discovery_dir),
-        max_pins => Get(max_pins),
-        auth_handshake_timeout => Get(auth_handshake_timeout),
-        keep_alive_ms => Get(keep_alive_ms),
-        idle_timeout_ms => Get(idle_timeout_ms),
-        icmp_hints => Get(icmp_hints),
-        migration_enabled => Get(migration_enabled),
-        path_watchdog_ms => Get(path_watchdog_ms),
-        native_threads => Get(native_threads),
-        send_window => Get(send_window),
-        receive_window => Get(receive_window),
-        pull_budget => Get(pull_budget),
-        max_datagram => Get(max_datagram),
-        congestion_control => Get(congestion_control)
-    }).
+        cookie_admits => Get(cluster_secret) =:= undefined orelse lists:member(cookie, Get(accepted_secrets))
+    },
+    Plain = barrel_p2p_config:keys(endpoint) -- (maps:keys(Computed) ++ maps:keys(barrel_p2p_config:column(part_of))),
+    maps:merge(values(Plain), Computed).
 
 %% A client is short-lived, so it writes no files unless a directory is configured.
 by_mode(#{mode := client}) ->
@@ -192,40 +196,29 @@ by_mode(#{mode := member} = Spec) ->
     }.
 
 %% @doc Returns the settings of an open endpoint with its current trust mode, which an operator may have changed.
--spec in_effect(barrel_p2p_endpoint:open(), Wanted :: settings()) -> settings().
-in_effect(#{settings := #{auth_trust_mode := Opened} = Settings, trust := Trust}, #{auth_trust_mode := Wanted}) ->
-    %% Rust reports `strict_vouched' as `strict'.
-    Modes = [Mode || Mode <- [Opened, Wanted], reported_mode(Mode) =:= barrel_p2p_nif:trust_mode(Trust)],
-    Settings#{auth_trust_mode := hd(Modes ++ [barrel_p2p_nif:trust_mode(Trust)])}.
+-spec in_effect(barrel_p2p_endpoint:open()) -> settings().
+in_effect(#{settings := Settings, trust := Trust}) ->
+    case {barrel_p2p_nif:trust_mode(Trust), persistent_term:get(?TRUST_MODE, undefined)} of
+        {strict, strict_vouched} -> Settings#{auth_trust_mode := strict_vouched};
+        {Mode, _} -> Settings#{auth_trust_mode := Mode}
+    end.
 
-reported_mode(strict_vouched) -> strict;
-reported_mode(Mode) -> Mode.
+%% @doc Opens the trust store for an endpoint.
+-spec open_trust(settings()) -> {ok, barrel_p2p_nif:trust()} | {error, term()}.
+open_trust(#{auth_key_dir := Dir, auth_trust_mode := Mode, max_pins := MaxPins}) ->
+    ok = persistent_term:put(?TRUST_MODE, Mode),
+    barrel_p2p_nif:trust_open(Dir, Mode, MaxPins).
+
+%% @doc Sets the mode of the trust store of the open endpoint.
+-spec set_trust_mode(barrel_p2p_nif:trust(), barrel_p2p_nif:trust_mode()) -> ok.
+set_trust_mode(Trust, Mode) ->
+    ok = persistent_term:put(?TRUST_MODE, Mode),
+    barrel_p2p_nif:trust_set_mode(Trust, Mode).
 
 %% @doc Converts settings to options of {@link barrel_p2p_nif:node_open/1}.
 -spec options(settings()) -> map().
-options(Settings) ->
-    maps:from_list([
-        {Option, maps:get(Key, Settings)}
-     || {Option, Key} <- [
-            {key_dir, auth_key_dir},
-            {cert_dir, quic_cert_dir},
-            {ip, listen_ip},
-            {device, bind_to_device},
-            {ports, listen_port},
-            {handshake_timeout_ms, auth_handshake_timeout},
-            {keep_alive_ms, keep_alive_ms},
-            {idle_timeout_ms, idle_timeout_ms},
-            {icmp_hints, icmp_hints},
-            {migration, migration_enabled},
-            {path_watchdog_ms, path_watchdog_ms},
-            {threads, native_threads},
-            {send_window, send_window},
-            {receive_window, receive_window},
-            {pull_budget, pull_budget},
-            {max_datagram, max_datagram},
-            {congestion, congestion_control}
-        ]
-    ]).
+options(#{bind_to_device := Device} = Settings) ->
+    (with_rust_names(Settings))#{device => Device}.
 
 %% @doc Keys whose value in effect is not the wanted one, for an endpoint with this port.
 -spec changed(InEffect :: settings(), Wanted :: settings(), inet:port_number()) -> [barrel_p2p_config:key()].
@@ -259,7 +252,7 @@ strictness(strict) -> 3.
 -spec apply_trust(barrel_p2p_endpoint:open(), InEffect :: settings(), Wanted :: settings()) -> ok | {error, term()}.
 apply_trust(#{handle := Handle, trust := Trust}, InEffect, #{auth_trust_mode := Mode} = Wanted) ->
     %% First, so that no key is pinned after the deletion.
-    ok = barrel_p2p_nif:trust_set_mode(Trust, Mode),
+    ok = set_trust_mode(Trust, Mode),
     case is_stricter(InEffect, Wanted) of
         true ->
             case delete_pins_since_boot(Trust) of
@@ -311,18 +304,23 @@ is_connected(#{handle := Handle, trust := Trust, spec := Spec}) ->
 %% proven only a cookie that is no longer accepted.
 -spec must_close_links(Changed :: [barrel_p2p_config:key()], InEffect :: settings(), Wanted :: settings()) -> boolean().
 must_close_links(Changed, #{cookie_admits := Admits}, #{cookie_admits := WantedAdmits}) ->
-    revokes_cookie(Admits, WantedAdmits) orelse
-        lists:any(fun(Key) -> lists:member(Key, [auth_key_dir, listen_ip, bind_to_device]) end, Changed).
+    revokes_cookie(Admits, WantedAdmits) orelse Changed -- reopening_keys() =/= Changed.
 
 %% @doc Returns the keys that must be in effect for a node to run: its identity, its trust mode and its bound address.
 -spec security_keys() -> [barrel_p2p_config:key()].
 security_keys() ->
-    [auth_key_dir, auth_trust_mode, listen_ip, bind_to_device].
+    [auth_trust_mode | reopening_keys()].
+
+reopening_keys() ->
+    [bind_to_device | late_keys(reopen)].
 
 %% @doc Returns the keys that can change without reopening the endpoint.
 -spec in_place_keys() -> [barrel_p2p_config:key()].
 in_place_keys() ->
-    [auth_trust_mode, discovery_dir].
+    late_keys(in_place).
+
+late_keys(How) ->
+    [Key || {Key, Late} <- maps:to_list(barrel_p2p_config:column(late)), Late =:= How].
 
 %% @doc Returns the trust mode that results from `auth_enabled', `auth_trust_mode' and `strict_follows_rotation'.
 -spec trust_mode() -> barrel_p2p_nif:trust_mode().

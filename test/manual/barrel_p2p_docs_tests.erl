@@ -127,7 +127,7 @@ default_directories_are_shown_with_the_node_name_test() ->
     ).
 
 every_key_has_an_effect_test() ->
-    ?assertEqual([], [Key || {Key, _, _, _} <- barrel_p2p_config:schema()] -- read_keys()).
+    ?assertEqual([], [Key || {Key, _, _, _} <- barrel_p2p_config:schema()] -- (read_keys() ++ maps:keys(barrel_p2p_config:column(rust)))).
 
 %%%===================================================================
 %%% docs/reference/published-api.md

@@ -1,10 +1,43 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Tests the choice of ports, and the findings for settings that are not in effect.
+%%% @doc Tests the table of settings, the choice of ports, and the findings for settings that are not in effect.
 -module(barrel_p2p_settings_tests).
 
 -include_lib("eunit/include/eunit.hrl").
+
+%%%===================================================================
+%%% The table
+%%%===================================================================
+
+%% A row that says nothing means the endpoint, whose opening also starts the gossip node.
+the_manual_says_when_each_key_is_read_test() ->
+    Page = read_file("docs/reference/configuration.md"),
+    Stated = fun(Key) ->
+        {match, [Row]} = re:run(Page, ["^\\| `", atom_to_list(Key), "` \\| .+ \\| .+ \\|$"], [multiline, {capture, first, binary}]),
+        case {re:run(Row, "\\*Live\\*(?!.* only \\|)"), re:run(Row, "[Rr]ead when the application starts")} of
+            {nomatch, nomatch} -> endpoint;
+            {nomatch, _} -> application;
+            {_, nomatch} -> live
+        end
+    end,
+    Table = [{Key, needs(Key)} || Key <- all_keys()],
+    ?assertEqual([], [{Key, Stated(Key)} || Key <- all_keys()] -- Table).
+
+%% Rust ignores an option that it does not know.
+rust_decodes_every_option_test() ->
+    Endpoint = barrel_p2p_settings:options(barrel_p2p_settings:read(#{name => m, host => "localhost", mode => member})),
+    Gossip = barrel_p2p_settings:gossip_options(member),
+    Unread = [
+        {File, Name}
+     || {File, Options} <- [{"endpoint.rs", Endpoint}, {"gossip.rs", Gossip}],
+        Source <- [read_file("native/barrel_nif/src/" ++ File)],
+        Name <- maps:keys(Options),
+        string:find(Source, ["atoms::", atom_to_list(Name), "()"]) =:= nomatch
+    ],
+    ?assertEqual([], Unread),
+    ?assertEqual([], maps:values(barrel_p2p_config:column(rust)) -- (maps:keys(Endpoint) ++ maps:keys(Gossip))),
+    ?assertEqual([], barrel_p2p_config:keys(gossip) -- maps:keys(barrel_p2p_config:column(rust))).
 
 %%%===================================================================
 %%% Ports
@@ -60,6 +93,42 @@ pending_settings_are_listed_with_the_remedy_test() ->
     ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Endpoint), <<"barrel_p2p_endpoint:renew()">>)),
     ?assertNotEqual(nomatch, binary:match(maps:get(remedy, Application), <<"application:start(barrel_p2p)">>)).
 
+every_changed_key_is_reported_unless_it_is_live_test_() ->
+    with_node(fun() ->
+        Reported = [{Key, with_value(Key, other_value(Key), fun reported/0)} || Key <- all_keys() -- [strict_follows_rotation]],
+        ?assertEqual([], [{Key, Found, expected(Key)} || {Key, Found} <- Reported, Found =/= expected(Key)]),
+        %% This key has an effect only under `strict'.
+        ?assertEqual([], with_value(strict_follows_rotation, true, fun reported/0)),
+        ok = barrel_p2p_dist_keys:set_trust_mode(strict),
+        ?assertEqual([], reported()),
+        ?assertEqual(expected(strict_follows_rotation), with_value(strict_follows_rotation, true, fun reported/0)),
+        ok = application:set_env(barrel_p2p, strict_follows_rotation, true),
+        ok = barrel_p2p_dist_keys:set_trust_mode(strict),
+        ?assertEqual([], reported()),
+        ?assertEqual(expected(strict_follows_rotation), with_value(strict_follows_rotation, false, fun reported/0))
+    end).
+
+the_remedy_puts_a_changed_clock_drift_into_effect_test_() ->
+    with_node(fun() ->
+        ok = application:set_env(barrel_p2p, max_clock_drift_ms, 900),
+        ?assertMatch(
+            [#{details := #{settings := [#{key := max_clock_drift_ms, in_effect := 500, configured := 900}]}}],
+            barrel_p2p_doctor_settings:findings(barrel_p2p_doctor_settings:facts())
+        ),
+        ok = barrel_p2p_endpoint:renew(),
+        ?assertEqual([], reported())
+    end).
+
+setting_active_size_to_its_default_is_a_change_test_() ->
+    with_node(fun() -> ?assertEqual([{active_size, endpoint}], with_value(active_size, 5, fun reported/0)) end).
+
+a_log_level_that_was_set_at_run_time_is_in_effect_test_() ->
+    with_node(fun() ->
+        ok = barrel_p2p:set_log_level(error),
+        ?assertEqual([], reported()),
+        ?assertEqual([], with_value(log_level, error, fun reported/0))
+    end).
+
 a_configuration_that_became_invalid_is_an_error_test() ->
     {error, Report} = barrel_p2p_config:validate([{listen_prot, 1}, {active_size, 0}]),
     [Finding] = findings(#{invalid => Report}),
@@ -87,3 +156,81 @@ mnesia_on_several_nodes_needs_a_longer_idle_timeout_test() ->
 
 findings(Facts) ->
     barrel_p2p_doctor_settings:findings(maps:merge(#{invalid => [], pending => [], idle_timeout_ms => 5000, accepted_secrets => 0, mnesia_nodes => []}, Facts)).
+
+all_keys() ->
+    [Key || {Key, _, _, _} <- barrel_p2p_config:schema()].
+
+needs(Key) ->
+    Times = [{endpoint, endpoint}, {gossip, endpoint}, {application, application}, {live, live}],
+    [Needs] = lists:usort([Restart || {When, Restart} <- Times, lists:member(Key, barrel_p2p_config:keys(When))]),
+    Needs.
+
+expected(Key) ->
+    [{maps:get(Key, barrel_p2p_config:column(part_of), Key), needs(Key)} || needs(Key) =/= live].
+
+%% The keys that `doctor' names, and what its remedy restarts.
+reported() ->
+    [
+        {Key, Needs}
+     || #{id := settings_not_in_effect, remedy := Remedy, details := #{settings := Settings}} <-
+            barrel_p2p_doctor_settings:findings(barrel_p2p_doctor_settings:facts()),
+        {Needs, Call} <- [{endpoint, "renew()"}, {application, "application:start"}],
+        string:find(Remedy, Call) =/= nomatch,
+        #{key := Key} <- Settings
+    ].
+
+%% The old value is set again before its key is removed, because the removal alone does not weaken a security setting.
+with_value(Key, Value, Fun) ->
+    {Old, WasSet} = {barrel_p2p_config:get(Key), barrel_p2p_config:configured(Key)},
+    ok = application:set_env(barrel_p2p, Key, Value),
+    ?assert(barrel_p2p_config:is_valid(Key), Key),
+    Result = Fun(),
+    ok = application:set_env(barrel_p2p, Key, Old),
+    ?assertEqual({Key, Old}, {Key, barrel_p2p_config:get(Key)}),
+    _ = WasSet orelse application:unset_env(barrel_p2p, Key),
+    ?assertEqual({Key, []}, {Key, reported()}),
+    Result.
+
+other_value(Key) ->
+    {Key, Type, _, _} = lists:keyfind(Key, 1, barrel_p2p_config:schema()),
+    other_value(Type, barrel_p2p_config:get(Key)).
+
+other_value(boolean, Value) -> not Value;
+other_value({integer, _Min, Max}, Max) -> Max - 1;
+other_value({integer, _Min, _Max}, Value) -> Value + 1;
+other_value({or_infinity, _}, _) -> infinity;
+other_value({one_of, Values}, Value) -> lists:last(Values -- [Value]);
+other_value(directory, Dir) -> <<Dir/binary, "-other">>;
+other_value(listen_port, _) -> 1;
+other_value(listen_ip, _) -> {127, 0, 0, 2};
+other_value(optional_port, _) -> 0;
+other_value(optional_secret, _) -> <<"another secret of the test">>;
+other_value(secrets, _) -> [cookie];
+other_value(contacts, _) -> [node()];
+other_value(endpoints, _) -> [{{127, 0, 0, 1}, element(2, barrel_p2p_endpoint:port())}];
+other_value(backends, _) -> [barrel_p2p_discovery_file];
+other_value(conflict_mode, _) -> oldest;
+other_value(maps, _) -> [{prices, #{}}].
+
+%% Runs `Fun' on a node with the application and an endpoint on loopback.
+with_node(Fun) ->
+    {timeout, 60, fun() ->
+        Name = lists:concat(["settings_", os:getpid(), "_", erlang:unique_integer([positive])]),
+        Dir = filename:join(os:getenv("TMPDIR", "/tmp"), Name),
+        Dirs = [{Key, filename:join(Dir, Key)} || {Key, directory, _, _} <- barrel_p2p_config:schema()],
+        Env = [{listen_port, 0}, {listen_ip, {127, 0, 0, 1}} | Dirs],
+        Args = ["-sname", Name, "-start_epmd", "false", "-dist_listen", "false", "-setcookie", "a_cookie_of_the_test"],
+        try
+            test_vm:run(["-pa", filename:absname(filename:dirname(code:which(?MODULE))) | Args], fun(Vm) ->
+                ok = test_vm:call(Vm, application, set_env, [[{barrel_p2p, Env}], [{persistent, true}]]),
+                {ok, _} = test_vm:call(Vm, application, ensure_all_started, [barrel_p2p]),
+                test_vm:call(Vm, erlang, apply, [Fun, []])
+            end)
+        after
+            _ = file:del_dir_r(Dir)
+        end
+    end}.
+
+read_file(File) ->
+    {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), File)),
+    Text.
