@@ -7,7 +7,7 @@
 -module(barrel_p2p_ets).
 
 %% API
--export([select/2, select/3]).
+-export([select/2, select/3, size/1]).
 
 %% @doc Like `ets:select/2'.
 -spec select(ets:table(), ets:match_spec()) -> [term()].
@@ -26,4 +26,12 @@ select(Table, Spec, Limit) ->
         '$end_of_table' -> []
     catch
         error:badarg -> []
+    end.
+
+%% @doc Returns the number of rows.
+-spec size(ets:table()) -> non_neg_integer().
+size(Table) ->
+    case ets:info(Table, size) of
+        undefined -> 0;
+        Size -> Size
     end.

@@ -128,9 +128,8 @@ endpoint() ->
             #{}
     end.
 
-%% After a simultaneous dial a peer briefly has two links. Only the one that stays is reported.
 links() ->
-    Links = maps:from_list([{Name, Link} || #{name := Name, client := false, draining := false} = Link <- barrel_p2p_endpoint:links()]),
+    Links = barrel_p2p_node_state:links(),
     Collect = fun(Key, Unit) -> [{[Name], maps:get(Key, Link) / Unit} || {Name, Link} <- maps:to_list(Links)] end,
     Count = fun(Key) -> [{[Name], maps:get(Key, Link)} || {Name, Link} <- maps:to_list(Links)] end,
     #{
@@ -152,9 +151,8 @@ trust() ->
 
 %% Values are omitted when the gossip node does not reply, because a counter at 0 would look like a restart.
 members() ->
-    Statuses = [Status || {_, #{status := Status}} <- barrel_p2p_directory:rows()],
     #{
-        barrel_p2p_members => [{[S], length([1 || Status <- Statuses, Status =:= S])} || S <- [up, unreachable]],
+        barrel_p2p_members => [{[Status], Count} || {Status, Count} <- barrel_p2p_node_state:count_members()],
         barrel_p2p_view_nodes =>
             case barrel_p2p_gossip:find_views() of
                 {ok, {Active, Passive}} -> [{[active], length(Active)}, {[passive], length(Passive)}];
@@ -182,20 +180,18 @@ stores() ->
     #{new_atoms := Atoms, too_many_atoms := TooMany, native_records := Records, unreadable := Unreadable} = barrel_p2p_term:stats(),
     #{names := Names, hidden := Hidden} = barrel_p2p_services:stats(),
     Lags = maps:to_list(barrel_p2p_gossip:sync_lags()),
-    Maps = lists:sort(maps:to_list(barrel_p2p_map_stats:all())),
+    Maps = barrel_p2p_node_state:maps_with_stats(),
+    OfMaps = fun(Key) -> [{[Name], Value} || #{name := Name, Key := Value} <- Maps] end,
     File = filename:join(barrel_p2p_config:get(barrel_p2p_map_data_dir), "stores.redb"),
     #{
         barrel_p2p_sync_lag_seconds => [{[Store], Ms / 1000} || {Store, Ms} <- Lags],
         barrel_p2p_services => [{[shown], Names}, {[hidden], Hidden}],
         barrel_p2p_name_conflicts_total => [{[Outcome], Count} || {Outcome, Count} <- barrel_p2p_conflict_resolver:counts()],
-        barrel_p2p_map_entries => [
-            {[Name], ets:info(Table, size)}
-         || Name <- barrel_p2p_map_sup:names(), {ok, #{table := Table}} <- [barrel_p2p_map_sup:find(Name)]
-        ],
-        barrel_p2p_map_removals => [{[Name], Removals} || {Name, #{removals := Removals}} <- Maps],
-        barrel_p2p_map_removals_forgotten_total => [{[Name], Forgotten} || {Name, #{forgotten := Forgotten}} <- Maps],
-        barrel_p2p_map_divergent_replicas => [{[Name], length(Nodes)} || {Name, #{divergent := Nodes}} <- Maps],
-        barrel_p2p_map_full_comparisons_total => [{[Name], Count} || {Name, #{full_comparisons := Count}} <- Maps],
+        barrel_p2p_map_entries => OfMaps(entries),
+        barrel_p2p_map_removals => OfMaps(removals),
+        barrel_p2p_map_removals_forgotten_total => OfMaps(forgotten),
+        barrel_p2p_map_divergent_replicas => [{Labels, length(Nodes)} || {Labels, Nodes} <- OfMaps(divergent)],
+        barrel_p2p_map_full_comparisons_total => OfMaps(full_comparisons),
         barrel_p2p_map_hidden_entries => [{[Name], Count} || {Name, Count} <- barrel_p2p_map_sup:hidden()],
         barrel_p2p_store_file_bytes => [{[], filelib:file_size(File)}],
         barrel_p2p_undecodable_total => [{[too_many_atoms], TooMany}, {[native_records], Records}, {[unreadable], Unreadable}],
@@ -203,16 +199,16 @@ stores() ->
     }.
 
 groups() ->
-    Scopes = [{Scope, Info, barrel_p2p_pg_table:sizes(Table)} || {Scope, #{table := Table} = Info} <- barrel_p2p_pg_scope:running()],
+    Scopes = barrel_p2p_node_state:scopes(infinity),
     #{unpublished := Unpublished, refused := RefusedJoins, dropped := Dropped} = barrel_p2p_entries:stats(),
     #{
-        barrel_p2p_groups => [{[Scope], length(Sizes)} || {Scope, _, Sizes} <- Scopes],
+        barrel_p2p_groups => [{[Scope], length(Groups)} || #{scope := Scope, groups := Groups} <- Scopes],
         barrel_p2p_group_memberships => [
             {[Scope, State], Count}
-         || {Scope, #{hidden := Hidden, refused := Refused}, Sizes} <- Scopes,
+         || #{scope := Scope, groups := Groups, hidden := Hidden, refused := Refused} <- Scopes,
             {State, Count} <- [
-                {local, lists:sum([Local || {_, _, Local, _} <- Sizes])},
-                {remote, lists:sum([Members - Local || {_, Members, Local, _} <- Sizes])},
+                {local, lists:sum([Local || #{local := Local} <- Groups])},
+                {remote, lists:sum([Members - Local || #{members := Members, local := Local} <- Groups])},
                 {hidden, Hidden},
                 {refused, Refused}
             ]
@@ -222,18 +218,13 @@ groups() ->
         barrel_p2p_group_messages_dropped_total => [{[], Dropped}]
     }.
 
-%% Not `barrel_p2p_leader:list/0': it decodes the names, which creates atoms or counts a refusal at each request.
 leaders() ->
-    Names = [
-        {[Own || {ok, _, Own} <- [barrel_p2p_candidates:find_own(Key)]], barrel_p2p_candidates:others(Key)}
-     || Key <- barrel_p2p_candidates:keys()
-    ],
-    Led = length([1 || {Own, Others} <- Names, barrel_p2p_election:leader(Own ++ Others) =/= error]),
-    Statuses = [Status || {[#{status := Status}], _} <- Names],
+    Names = barrel_p2p_node_state:leaders(),
+    Led = length([1 || #{leader := Leader} <- Names, Leader =/= undefined]),
     #{elections := Elections, forced_elections := Forced, expired_leases := Expired} = barrel_p2p_coordination:counts(),
     #{
         barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
-        barrel_p2p_leader_candidacies => [{[S], length([1 || Status <- Statuses, Status =:= S])} || S <- [leading, waiting, stopping]],
+        barrel_p2p_leader_candidacies => [{[S], length([1 || #{own := Own} <- Names, Own =:= S])} || S <- [leading, waiting, stopping]],
         barrel_p2p_leader_elections_total => [{[], Elections}],
         barrel_p2p_leader_forced_elections_total => [{[], Forced}],
         barrel_p2p_leader_expired_leases_total => [{[], Expired}]

@@ -4,8 +4,12 @@
 %%% @doc The table of commands of the command-line tool.
 %%%
 %%% To add a command, add a row here and a function to the `barrel_p2p_admin_*' module of its subject. The
-%%% function runs on the node and returns plain data. {@link barrel_p2p_cli} uses the same table for help,
-%%% argument checks and column order. This module is part of the escript, which calls only {@link table/0}.
+%%% function runs on the node and returns an {@type answer()} with plain data. {@link barrel_p2p_node_state} reads
+%%% members, links, groups, maps and leaders for it. docs/reference/cli.md describes each command. If the subject
+%%% can be in a state that needs an operator, also add a finding, as {@link barrel_p2p_doctor} describes.
+%%%
+%%% {@link barrel_p2p_cli} uses the same table for help, argument checks and column order. This module is part of
+%%% the escript, which calls only {@link table/0}.
 -module(barrel_p2p_admin_commands).
 
 %% API

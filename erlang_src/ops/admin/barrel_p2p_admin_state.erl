@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Admin commands that show the state of this node. Runs in the command's process.
+%%% @doc Admin commands that show the state of this node, mostly from {@link barrel_p2p_node_state}.
+%%% Runs in the command's process.
 -module(barrel_p2p_admin_state).
 
 -include("barrel_p2p.hrl").
@@ -32,7 +33,7 @@ status([], _) ->
         links => length(Links),
         channels => length(nodes(connected)),
         services => length(barrel_p2p:list_services()),
-        maps => length(barrel_p2p_map_sup:names())
+        maps => length(barrel_p2p_node_state:maps())
     })}.
 
 endpoint(closed) -> #{listens_at => undefined, fingerprint => undefined};
@@ -50,19 +51,12 @@ carrier() ->
 
 -spec members([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 members([], _) ->
-    Others = [Node || {Node, _} <- barrel_p2p_directory:rows()],
-    {ok, [member(Node) || Node <- lists:usort([node() | Others]), {ok, _} <- [barrel_p2p:member_info(Node)]]}.
+    Members = barrel_p2p_node_state:members(barrel_p2p_node_state:connections()),
+    {ok, [member(Member) || {_, Member} <- lists:ukeysort(1, [{Node, M} || #{node := Node, key := <<_/binary>>} = M <- Members])]}.
 
-member(Node) ->
-    {ok, Info} = barrel_p2p:member_info(Node),
-    #{key := Key, addresses := Addresses, status := Status, connected := Link, rtt_us := Rtt, active := Neighbour} = Info,
-    #{
-        node => Node,
-        status => Status,
-        neighbour => Neighbour,
-        link => Link,
-        channel => maps:get(distribution, Info),
-        rtt_us => Rtt,
+member(#{key := Key, addresses := Addresses, rtt_us := Rtt} = Member) ->
+    (maps:with([node, status, neighbour, channel, rtt_us], Member))#{
+        link => Rtt =/= undefined,
         address => [barrel_p2p_admin_text:address(A) || A <- Addresses],
         fingerprint => barrel_p2p_admin_text:fingerprint(Key)
     }.
@@ -127,38 +121,27 @@ groups([Text], _) ->
     end.
 
 group_rows() ->
-    Sizes = [
-        {-Members, Scope, Group, Local, OtherNodes + min(Local, 1)}
-     || {Scope, #{table := Table}} <- barrel_p2p_pg_scope:running(),
-        {Group, Members, Local, OtherNodes} <- barrel_p2p_pg_table:sizes(Table)
-    ],
-    [
-        #{scope => Scope, group => Group, members => -Negated, local => Local, nodes => Nodes}
-     || {Negated, Scope, Group, Local, Nodes} <- lists:sort(Sizes)
-    ].
+    Groups = [Group || #{groups := OfScope} <- barrel_p2p_node_state:scopes(infinity), Group <- OfScope],
+    sort_by(fun(#{members := N, scope := Scope, group := Group, local := Local, nodes := Nodes}) -> {-N, Scope, Group, Local, Nodes} end, Groups).
 
 %% @doc Lists the names that have candidates. The quorum is that of the leader, or else of the first candidate.
 -spec leaders([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 leaders([], _) ->
-    {rows, in_parts(leader_rows(barrel_p2p_leader:list()))};
+    {rows, in_parts(leader_rows())};
 leaders([Text], _) ->
     Term = parse_term(Text),
-    case [Info || #{name := {ok, Name}} = Info <- barrel_p2p_leader:list(), {ok, Name} =:= Term orelse prints_as(Name, Text)] of
+    case [Row || #{name := Name, hidden := false} = Row <- leader_rows(), {ok, Name} =:= Term orelse prints_as(Name, Text)] of
         [] -> {failed, []};
-        Infos -> {ok, leader_rows(Infos)}
+        Rows -> {ok, Rows}
     end.
 
-leader_rows(Infos) ->
-    Sorted = lists:keysort(1, [{Name, Info} || #{name := Name} = Info <- Infos]),
-    [maps:merge(name_cells(Name), leader_cells(Info)) || {Name, Info} <- Sorted].
+%% Hidden names come first.
+leader_rows() ->
+    Rows = [barrel_p2p_node_state:with_name(Leader) || Leader <- barrel_p2p_node_state:leaders()],
+    sort_by(fun(#{name := Name, hidden := IsHidden}) -> {not IsHidden, Name} end, Rows).
 
-name_cells({ok, Name}) -> #{name => Name, hidden => false};
-name_cells(hidden) -> #{name => undefined, hidden => true}.
-
-leader_cells(#{leader := #{pid := Pid, fence := Fence, quorum := Quorum}, candidates := Candidates}) ->
-    #{leader => node(Pid), fence => Fence, quorum => Quorum, candidates => length(Candidates)};
-leader_cells(#{leader := undefined, candidates := [#{quorum := Quorum} | _] = Candidates}) ->
-    #{leader => undefined, fence => undefined, quorum => Quorum, candidates => length(Candidates)}.
+sort_by(Rank, Rows) ->
+    [Row || {_, Row} <- lists:keysort(1, [{Rank(Row), Row} || Row <- Rows])].
 
 in_parts(Rows) ->
     fun() ->
@@ -170,18 +153,8 @@ in_parts(Rows) ->
 
 -spec maps([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 maps([], _) ->
-    Stats = barrel_p2p_map_stats:all(),
-    Removals = fun(Name) ->
-        case Stats of
-            #{Name := #{removals := Count}} -> Count;
-            #{} -> undefined
-        end
-    end,
-    {ok, [
-        #{name => Name, entries => ets:info(Table, size), persist => Persist, removals => Removals(Name)}
-     || Name <- barrel_p2p_map_sup:names(),
-        {ok, #{table := Table, options := #{persist := Persist}}} <- [barrel_p2p_map_sup:find(Name)]
-    ]}.
+    Maps = barrel_p2p_node_state:maps_with_stats(),
+    {ok, [maps:merge(#{removals => undefined}, maps:with([name, entries, persist, removals], Map)) || Map <- Maps]}.
 
 -spec streams([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 streams([], _) ->

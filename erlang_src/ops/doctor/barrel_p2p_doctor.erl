@@ -5,6 +5,11 @@
 %%%
 %%% It repeats the start-up checks ({@link barrel_p2p_check}) and adds the findings of one module per subject
 %%% ({@link subjects/0}). {@link facts/0} collects the data. {@link findings/1} evaluates it and is pure.
+%%%
+%%% To add a finding, extend the `barrel_p2p_doctor_*' module of its subject, or list a new one in {@link subjects/0}.
+%%% Its `facts/0' reads the node, and its pure `findings/1' turns those facts into a list of
+%%% `barrel_p2p_finding:new(Id, Level, What, Remedy, Details)', as `endpoint/1' below does. An `error' or a `warning'
+%%% makes the command `doctor' fail, and a `notice' does not.
 -module(barrel_p2p_doctor).
 
 %% API

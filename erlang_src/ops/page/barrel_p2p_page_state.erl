@@ -16,7 +16,7 @@
 -define(MAX_ROWS, 100).
 %% The nodes that are named for one service.
 -define(MAX_NODES, 3).
-%% barrel_p2p_leader:list/0 decodes all names, so it is not called for a larger table of candidates.
+%% Listing the leaders decodes all names, so it is not done for a larger table of candidates.
 -define(MAX_CANDIDATE_ROWS, 2000).
 %% Any node name fits.
 -define(MAX_LABEL_CHARS, 255).
@@ -31,10 +31,7 @@
 %% monotonic time from which the page computes rates.
 -spec read() -> map().
 read() ->
-    Neighbours = maps:from_keys(barrel_p2p:active_view(), true),
-    Channels = maps:from_keys(nodes(connected), true),
-    %% after a simultaneous dial a peer briefly has two links
-    Links = maps:from_list([{Name, Link} || #{name := Name, client := false, draining := false} = Link <- barrel_p2p_endpoint:links()]),
+    #{neighbours := Neighbours, channels := Channels, links := Links} = Connections = barrel_p2p_node_state:connections(),
     #{
         node => label(node()),
         clock_ms => erlang:monotonic_time(millisecond),
@@ -44,7 +41,7 @@ read() ->
         traffic => traffic(),
         neighbours => map_size(Neighbours),
         channels => map_size(Channels),
-        members => members(Neighbours, Channels, Links),
+        members => members(barrel_p2p_node_state:members(Connections)),
         links => links(Links),
         services => services(),
         groups => groups(),
@@ -81,36 +78,23 @@ traffic() ->
 
 %% The rows are this node, then the members with a connection, then the others by name. Unreachable members have at
 %% least a quarter of the rows if they need them.
-members(Neighbours, Channels, Links) ->
-    Own = {node(), #{status => up, addresses => own_addresses()}},
-    {Up, Unreachable} = lists:partition(fun({_, #{status := Status}}) -> Status =:= up end, barrel_p2p_directory:rows()),
-    Rank = fun(Node) ->
-        {not is_map_key(Node, Neighbours), not is_map_key(Node, Channels), not is_map_key(atom_to_binary(Node), Links), Node}
-    end,
-    Ranked = [Row || {_, Row} <- lists:keysort(1, [{Rank(Node), Row} || {Node, _} = Row <- Up])],
-    ShownUp = lists:sublist([Own | Ranked], ?MAX_MEMBERS - min(length(Unreachable), ?MAX_MEMBERS div 4)),
-    Shown = lists:sublist(ShownUp ++ lists:keysort(1, Unreachable), ?MAX_MEMBERS),
-    #{
-        total => 1 + length(Up) + length(Unreachable),
-        unreachable => length(Unreachable),
-        rows => [
-            #{
-                name => label(Node),
-                status => Status,
-                address => first_address(Addresses),
-                neighbour => is_map_key(Node, Neighbours),
-                channel => is_map_key(Node, Channels),
-                rtt_us => maps:get(rtt_us, maps:get(atom_to_binary(Node), Links, #{}), undefined)
-            }
-         || {Node, #{status := Status, addresses := Addresses}} <- Shown
-        ]
-    }.
+members([Own | Others]) ->
+    {Up, Unreachable} = lists:partition(fun(#{status := Status}) -> Status =:= up end, Others),
+    ShownUp = lists:sublist([Own | ranked(Up)], ?MAX_MEMBERS - min(length(Unreachable), ?MAX_MEMBERS div 4)),
+    Shown = lists:sublist(ShownUp ++ ranked(Unreachable), ?MAX_MEMBERS),
+    #{total => 1 + length(Others), unreachable => length(Unreachable), rows => [member_row(Member) || Member <- Shown]}.
 
-own_addresses() ->
-    case barrel_p2p:member_info(node()) of
-        {ok, #{addresses := Addresses}} -> Addresses;
-        {error, not_found} -> []
-    end.
+ranked(Members) ->
+    [Member || {_, Member} <- lists:keysort(1, [{rank(Member), Member} || Member <- Members])].
+
+rank(#{status := unreachable, node := Node}) -> Node;
+rank(#{neighbour := Neighbour, channel := Channel, link := Link, node := Node}) -> {not Neighbour, not Channel, Link =:= undefined, Node}.
+
+member_row(#{node := Node, addresses := Addresses, link := Link} = Member) ->
+    (maps:with([status, neighbour, channel], Member))#{name => label(Node), address => first_address(Addresses), rtt_us => rtt(Link)}.
+
+rtt(#{rtt_us := Rtt}) -> Rtt;
+rtt(undefined) -> undefined.
 
 first_address([Address | _]) -> barrel_p2p_admin_text:address(Address);
 first_address([]) -> undefined.
@@ -137,49 +121,27 @@ services() ->
     #{total => Total, rows => Rows}.
 
 groups() ->
-    Scopes = [{Scope, Table} || {Scope, #{table := Table}} <- barrel_p2p_pg_scope:running()],
-    #{total => lists:sum([table_size(Table) || {_, Table} <- Scopes]), rows => group_rows(Scopes, ?MAX_ROWS)}.
-
-group_rows([{Scope, Table} | Scopes], Left) when Left > 0 ->
+    Scopes = barrel_p2p_node_state:scopes(?MAX_ROWS),
     Rows = [
-        #{scope => label(Scope), name => label(Group), members => Members, local => Local, nodes => OtherNodes + min(Local, 1)}
-     || {Group, Members, Local, OtherNodes} <- barrel_p2p_pg_table:sizes(Table, Left)
+        (maps:with([members, local, nodes], Row))#{scope => label(Scope), name => label(Group)}
+     || #{scope := Scope, groups := Groups} <- Scopes, #{group := Group} = Row <- Groups
     ],
-    Rows ++ group_rows(Scopes, Left - length(Rows));
-group_rows(_Scopes, _Left) ->
-    [].
+    #{total => lists:sum([Total || #{total := Total} <- Scopes]), rows => Rows}.
 
 maps() ->
-    Maps = [
-        {Name, Table, Persist}
-     || Name <- barrel_p2p_map_sup:names(),
-        {ok, #{table := Table, options := #{persist := Persist} = Options}} <- [barrel_p2p_map_sup:find(Name)],
-        not is_map_key(internal, Options)
-    ],
-    Rows = [#{name => label(Name), entries => table_size(Table), persist => Persist} || {Name, Table, Persist} <- lists:sublist(Maps, ?MAX_ROWS)],
+    Maps = [Map || #{internal := false} = Map <- barrel_p2p_node_state:maps()],
+    Rows = [(maps:with([entries, persist], Map))#{name => label(Name)} || #{name := Name} = Map <- lists:sublist(Maps, ?MAX_ROWS)],
     #{total => length(Maps), rows => Rows}.
 
 %% The total is `undefined' if there are too many candidates to list.
 leaders() ->
-    case table_size(barrel_p2p_candidates) > ?MAX_CANDIDATE_ROWS of
-        true ->
+    case barrel_p2p_node_state:leaders(?MAX_CANDIDATE_ROWS) of
+        too_many ->
             #{total => undefined, rows => []};
-        false ->
-            Elections = [Election || #{name := {ok, _}} = Election <- barrel_p2p_leader:list()],
-            #{total => length(Elections), rows => [leader_row(Election) || Election <- lists:sublist(Elections, ?MAX_ROWS)]}
+        Leaders ->
+            Shown = [Row || #{hidden := false} = Row <- lists:map(fun barrel_p2p_node_state:with_name/1, Leaders)],
+            #{total => length(Shown), rows => [leader_row(Row) || Row <- lists:sublist(Shown, ?MAX_ROWS)]}
     end.
 
-leader_row(#{name := {ok, Name}, leader := Leader, candidates := Candidates}) ->
-    Node =
-        case Leader of
-            #{pid := Pid} -> label(node(Pid));
-            undefined -> undefined
-        end,
-    #{name => label(Name), node => Node, candidates => length(Candidates)}.
-
-%% A table may be deleted at any time.
-table_size(Table) ->
-    case ets:info(Table, size) of
-        undefined -> 0;
-        Size -> Size
-    end.
+leader_row(#{name := Name, leader := undefined, candidates := Count}) -> #{name => label(Name), node => undefined, candidates => Count};
+leader_row(#{name := Name, leader := Node, candidates := Count}) -> #{name => label(Name), node => label(Node), candidates => Count}.

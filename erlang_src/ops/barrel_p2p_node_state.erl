@@ -1,0 +1,160 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Reads the members, links, groups, maps and leaders of this node for operators: commands, live page and metrics.
+%%%
+%%% The functions run in the caller and send nothing to other nodes. Each reads a source once, however many rows it returns.
+-module(barrel_p2p_node_state).
+
+%% API
+-export([links/0, connections/0, members/1, count_members/0, scopes/1, maps/0, maps_with_stats/0, leaders/0, leaders/1, with_name/1]).
+
+-export_type([connections/0, member/0, scope/0, replicated_map/0, leader/0]).
+
+-type connections() :: #{
+    neighbours := #{node() => true},
+    channels := #{node() => true},
+    links := #{Name :: binary() => map()},
+    %% the shortest round trip to each peer, also over a link that is being replaced
+    rtts := #{Name :: binary() => Microseconds :: non_neg_integer()}
+}.
+-type member() :: #{
+    node := node(),
+    status := up | unreachable,
+    %% `undefined' for this node while it has no member endpoint
+    key := barrel_p2p_nif:public_key() | undefined,
+    addresses := [barrel_p2p_discovery:address()],
+    neighbour := boolean(),
+    channel := boolean(),
+    link := map() | undefined,
+    rtt_us := non_neg_integer() | undefined
+}.
+-type scope() :: #{
+    scope := barrel_p2p_pg:scope(),
+    groups := [#{scope | group | members | local | nodes => term()}],
+    %% all groups, and the hidden and the refused memberships
+    total | hidden | refused => non_neg_integer()
+}.
+-type replicated_map() :: #{name := atom(), entries := non_neg_integer(), persist | internal => boolean(), atom() => term()}.
+-type leader() :: #{
+    %% the encoded name
+    key := binary(),
+    leader := node() | undefined,
+    fence := barrel_p2p_leader:fence() | undefined,
+    %% that of the leader, or else of the first candidate
+    quorum := barrel_p2p_election:quorum(),
+    candidates := pos_integer(),
+    %% the status of the candidate of this node
+    own := leading | waiting | stopping | undefined
+}.
+
+%% @doc Returns the link to each peer that is not a client. After a simultaneous dial a peer briefly has two links, and
+%% this is the one that stays.
+-spec links() -> #{Name :: binary() => map()}.
+links() ->
+    staying(barrel_p2p_endpoint:links()).
+
+staying(Links) ->
+    maps:from_list([{Name, Link} || #{name := Name, client := false, draining := false} = Link <- Links]).
+
+%% @doc Returns the neighbours, channels and links. There are no neighbours if the gossip node does not reply.
+-spec connections() -> connections().
+connections() ->
+    {Active, _Passive} = barrel_p2p_gossip:views(),
+    Links = barrel_p2p_endpoint:links(),
+    #{
+        neighbours => maps:from_keys(Active, true),
+        channels => maps:from_keys(nodes(connected), true),
+        links => staying(Links),
+        rtts => maps:from_list(lists:reverse(lists:sort([{Name, Rtt} || #{name := Name, client := false, rtt_us := Rtt} <- Links])))
+    }.
+
+%% @doc Returns this node, and then the other members in no order.
+-spec members(connections()) -> [member(), ...].
+members(#{neighbours := Neighbours, channels := Channels, links := Links, rtts := Rtts}) ->
+    [
+        (maps:with([status, key, addresses], Record))#{
+            node => Node,
+            neighbour => is_map_key(Node, Neighbours),
+            channel => is_map_key(Node, Channels),
+            link => maps:get(atom_to_binary(Node), Links, undefined),
+            rtt_us => maps:get(atom_to_binary(Node), Rtts, undefined)
+        }
+     || {Node, Record} <- [{node(), own_record()} | barrel_p2p_directory:rows()]
+    ].
+
+own_record() ->
+    case barrel_p2p_endpoint:info() of
+        #{mode := member, key := Key} -> #{status => up, key => Key, addresses => barrel_p2p_addresses:announced()};
+        _ -> #{status => up, key => undefined, addresses => []}
+    end.
+
+%% @doc Returns the number of other members by status.
+-spec count_members() -> [{up | unreachable, non_neg_integer()}].
+count_members() ->
+    Rows = barrel_p2p_directory:rows(),
+    [{Status, length([1 || {_, #{status := Actual}} <- Rows, Actual =:= Status])} || Status <- [up, unreachable]].
+
+%% @doc Returns the running scopes, sorted, with at most `Limit' groups in all of them together.
+-spec scopes(Limit :: non_neg_integer() | infinity) -> [scope()].
+scopes(Limit) ->
+    {Scopes, _Read} = lists:mapfoldl(fun(Scope, Read) -> scope(Scope, Read, Limit) end, 0, barrel_p2p_pg_scope:running()),
+    Scopes.
+
+scope({Scope, #{table := Table, hidden := Hidden, refused := Refused}}, Read, Limit) ->
+    Groups = [
+        #{scope => Scope, group => Group, members => Members, local => Local, nodes => OtherNodes + min(Local, 1)}
+     || {Group, Members, Local, OtherNodes} <- sizes(Table, Read, Limit)
+    ],
+    {#{scope => Scope, groups => Groups, total => barrel_p2p_ets:size(Table), hidden => Hidden, refused => Refused}, Read + length(Groups)}.
+
+sizes(Table, _Read, infinity) -> barrel_p2p_pg_table:sizes(Table);
+sizes(_Table, Limit, Limit) -> [];
+sizes(Table, Read, Limit) -> barrel_p2p_pg_table:sizes(Table, Limit - Read).
+
+%% @doc Returns the maps, sorted. An `internal' map belongs to the library.
+-spec maps() -> [replicated_map()].
+maps() ->
+    [
+        #{name => Name, entries => barrel_p2p_ets:size(Table), persist => Persist, internal => is_map_key(internal, Options)}
+     || Name <- barrel_p2p_map_sup:names(),
+        {ok, #{table := Table, options := #{persist := Persist} = Options}} <- [barrel_p2p_map_sup:find(Name)]
+    ].
+
+%% @doc Like {@link maps/0}, with the keys of {@link barrel_p2p_map_stats:stats()} if the gossip node replies.
+-spec maps_with_stats() -> [replicated_map()].
+maps_with_stats() ->
+    Stats = barrel_p2p_map_stats:all(),
+    [maps:merge(maps:get(Name, Stats, #{}), Map) || #{name := Name} = Map <- maps()].
+
+%% @doc Returns the names that have a candidate on a reachable node. They stay encoded, see {@link with_name/1}.
+-spec leaders() -> [leader()].
+leaders() ->
+    [
+        (office(barrel_p2p_election:leader(Candidates), First))#{
+            key => Key, candidates => length(Candidates), own => hd([Status || #{status := Status} <- Own] ++ [undefined])
+        }
+     || Key <- barrel_p2p_candidates:keys(),
+        Own <- [[Candidate || {ok, _, Candidate} <- [barrel_p2p_candidates:find_own(Key)]]],
+        [First | _] = Candidates <- [Own ++ barrel_p2p_candidates:others(Key)]
+    ].
+
+office({ok, #{pid := Pid, fence := Fence, quorum := Quorum}}, _First) -> #{leader => node(Pid), fence => Fence, quorum => Quorum};
+office(error, #{quorum := Quorum}) -> #{leader => undefined, fence => undefined, quorum => Quorum}.
+
+%% @doc Like {@link leaders/0}, unless the table of candidates has more than `MaxRows' rows.
+-spec leaders(MaxRows :: pos_integer()) -> [leader()] | too_many.
+leaders(MaxRows) ->
+    case barrel_p2p_ets:size(barrel_p2p_candidates) > MaxRows of
+        true -> too_many;
+        false -> leaders()
+    end.
+
+%% @doc Replaces `key' and `own' with `name' and `hidden'. Decoding a name creates atoms or counts a refusal.
+-spec with_name(leader()) -> #{name := term(), hidden := boolean(), atom() => term()}.
+with_name(#{key := Key} = Leader) ->
+    Row = maps:without([key, own], Leader),
+    case barrel_p2p_key:decode(Key) of
+        {ok, Name, _} -> Row#{name => Name, hidden => false};
+        {error, _} -> Row#{name => undefined, hidden => true}
+    end.
