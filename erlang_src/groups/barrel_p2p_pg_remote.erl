@@ -9,7 +9,7 @@
 -module(barrel_p2p_pg_remote).
 
 %% API
--export([new/0, apply_update/2, retry_hidden/1, counts/1]).
+-export([new/1, apply_update/2, show/2, count_refused/1]).
 
 -export_type([remote/0]).
 
@@ -18,7 +18,7 @@
 
 -record(remote, {
     shown = #{} :: #{key() => {barrel_p2p_pg:group(), pid()}},
-    hidden = #{} :: #{key() => Value :: binary()},
+    hidden :: barrel_p2p_hidden:table(),
     refused = #{} :: #{key() => []},
     %% a refused entry has been logged
     logged = false :: boolean()
@@ -27,31 +27,30 @@
 -opaque remote() :: #remote{}.
 
 %% @doc Returns the state without memberships.
--spec new() -> remote().
-new() ->
-    #remote{}.
+-spec new(barrel_p2p_hidden:table()) -> remote().
+new(Hidden) ->
+    #remote{hidden = Hidden}.
 
 %% @doc Applies an update, and returns the changes in order. Broadcasts in the update are ignored.
 -spec apply_update(barrel_p2p_entries:update(), remote()) -> {changes(), remote()}.
 apply_update({snapshot, Entries}, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote) ->
     Present = maps:from_keys([{Node, Id} || {Node, Id, _} <- Entries], []),
-    Gone = [Key || Known <- [Shown, Hidden, Refused], Key <- maps:keys(Known), not is_map_key(Key, Present)],
+    Gone = [Key || Key <- maps:keys(Shown) ++ barrel_p2p_hidden:ids(Hidden) ++ maps:keys(Refused), not is_map_key(Key, Present)],
     Removals = [{remove, Node, Id} || {Node, Id} <- lists:sort(Gone)],
     apply_update({events, Removals ++ [{put, Node, Id, Value} || {Node, Id, Value} <- Entries]}, Remote);
 apply_update({events, Events}, Remote) ->
     {Changes, Applied} = lists:foldl(fun apply_event/2, {[], Remote}, Events),
     {lists:reverse(Changes), Applied}.
 
-%% @doc Shows the hidden entries that now fit the atom budget.
--spec retry_hidden(remote()) -> {changes(), remote()}.
-retry_hidden(#remote{hidden = Hidden} = Remote) ->
-    Affordable = [{put, Node, Id, Value} || {{Node, Id}, Value} <- maps:to_list(Hidden), barrel_p2p_term:is_affordable(Value)],
-    apply_update({events, lists:sort(Affordable)}, Remote).
+%% @doc Shows hidden entries that now fit the atom budget.
+-spec show([{key(), [binary()]}], remote()) -> {changes(), remote()}.
+show(Entries, Remote) ->
+    apply_update({events, [{put, Node, Id, Value} || {{Node, Id}, [Value]} <- Entries]}, Remote).
 
-%% @doc Returns the number of hidden and of refused entries.
--spec counts(remote()) -> {Hidden :: non_neg_integer(), Refused :: non_neg_integer()}.
-counts(#remote{hidden = Hidden, refused = Refused}) ->
-    {map_size(Hidden), map_size(Refused)}.
+%% @doc Returns the number of refused entries.
+-spec count_refused(remote()) -> non_neg_integer().
+count_refused(#remote{refused = Refused}) ->
+    map_size(Refused).
 
 apply_event({put, Node, Id, Value}, {_, #remote{shown = Shown}} = Acc) ->
     Key = {Node, Id},
@@ -68,16 +67,20 @@ add_entry({Node, _} = Key, _Value, {ok, {Group, Pid}}, {Changes, #remote{shown =
     is_pid(Pid), node(Pid) =:= Node
 ->
     {[{join, Group, Pid} | Changes], Remote#remote{shown = Shown#{Key => {Group, Pid}}}};
-add_entry(Key, Value, {error, too_many_atoms}, {Changes, #remote{hidden = Hidden} = Remote}) ->
-    {Changes, Remote#remote{hidden = Hidden#{Key => Value}}};
+add_entry(Key, Value, {error, too_many_atoms}, {_, #remote{hidden = Hidden}} = Acc) ->
+    ok = barrel_p2p_hidden:add(Hidden, Key, [Value]),
+    Acc;
 add_entry({Node, _} = Key, _Value, _Decoded, {Changes, #remote{refused = Refused, logged = Logged} = Remote}) ->
     _ = Logged orelse log_refused(Node),
     {Changes, Remote#remote{refused = Refused#{Key => []}, logged = true}}.
 
 remove_entry(Key, {Changes, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote}) ->
     case maps:take(Key, Shown) of
-        {{Group, Pid}, Rest} -> {[{leave, Group, Pid} | Changes], Remote#remote{shown = Rest}};
-        error -> {Changes, Remote#remote{hidden = maps:remove(Key, Hidden), refused = maps:remove(Key, Refused)}}
+        {{Group, Pid}, Rest} ->
+            {[{leave, Group, Pid} | Changes], Remote#remote{shown = Rest}};
+        error ->
+            ok = barrel_p2p_hidden:remove(Hidden, Key),
+            {Changes, Remote#remote{refused = maps:remove(Key, Refused)}}
     end.
 
 log_refused(Node) ->

@@ -38,10 +38,10 @@
     order = barrel_p2p_pg_order:new() :: barrel_p2p_pg_order:order(),
     %% runs while changes of other nodes wait for earlier ones
     order_timer :: reference() | undefined,
-    remote = barrel_p2p_pg_remote:new() :: barrel_p2p_pg_remote:remote(),
+    remote :: barrel_p2p_pg_remote:remote(),
     monitors = barrel_p2p_pg_monitors:new() :: barrel_p2p_pg_monitors:monitors(),
-    %% runs while entries are hidden
-    hidden_timer :: reference() | undefined
+    hidden :: barrel_p2p_hidden:table(),
+    hidden_timer :: barrel_p2p_hidden:timer()
 }).
 
 %% The persistent term `{Name, Counts}'. It outlives the process, because erasing it would make the VM scan all processes.
@@ -53,8 +53,6 @@
 -define(NOTE_MS, 2000).
 %% How often the process tries to subscribe while the application is not running.
 -define(SUBSCRIBE_RETRY_MS, 200).
-%% How often hidden entries are retried.
--define(HIDDEN_RETRY_MS, 5000).
 %% An atom has at most 255 characters, so the end of a longer scope is replaced by a hash in the name of the process.
 -define(MAX_PLAIN_CHARS, 200).
 
@@ -117,7 +115,8 @@ init(Scope) ->
         persistent_term:put(?KEY(Scope), {name(Scope), new_counts()}),
     {Table, Counts} = persistent_term:get(?KEY(Scope)),
     ok = barrel_p2p_pg_table:create(Table),
-    {ok, subscribe(#state{scope = Scope, table = Table, counts = Counts})}.
+    Hidden = barrel_p2p_hidden:new(),
+    {ok, subscribe(#state{scope = Scope, table = Table, counts = Counts, remote = barrel_p2p_pg_remote:new(Hidden), hidden = Hidden})}.
 
 new_counts() ->
     Counts = atomics:new(3, []),
@@ -188,8 +187,9 @@ handle_info({timeout, Timer, remove_notes}, State) ->
     {noreply, remove_notes([Timer], State)};
 handle_info({timeout, Timer, order}, #state{order_timer = Timer, order = Order} = State) ->
     {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(now_ms(), Order), State#state{order_timer = undefined})};
-handle_info({timeout, Timer, retry_hidden}, #state{hidden_timer = Timer, remote = Remote} = State) ->
-    {noreply, apply_remote(barrel_p2p_pg_remote:retry_hidden(Remote), State#state{hidden_timer = undefined})};
+handle_info({timeout, Timer, Step}, #state{hidden = Hidden, hidden_timer = Timer, remote = Remote} = State) ->
+    {Entries, Next} = barrel_p2p_hidden:next(Hidden, Step),
+    {noreply, apply_remote(barrel_p2p_pg_remote:show(Entries, Remote), State#state{hidden_timer = Next})};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -306,15 +306,11 @@ apply_ordered({Update, Order}, #state{remote = Remote, order_timer = Running} = 
 now_ms() ->
     erlang:monotonic_time(millisecond).
 
-apply_remote({Changes, Remote}, #state{counts = Counts, hidden_timer = Timer} = State) ->
+apply_remote({Changes, Remote}, #state{counts = Counts, hidden = Hidden, hidden_timer = Timer} = State) ->
     ok = apply_changes(remote, Changes, State),
-    {Hidden, Refused} = barrel_p2p_pg_remote:counts(Remote),
-    ok = atomics:put(Counts, ?HIDDEN, Hidden),
-    ok = atomics:put(Counts, ?REFUSED, Refused),
-    case Hidden > 0 andalso Timer =:= undefined of
-        true -> State#state{remote = Remote, hidden_timer = erlang:start_timer(?HIDDEN_RETRY_MS, self(), retry_hidden)};
-        false -> State#state{remote = Remote}
-    end.
+    ok = atomics:put(Counts, ?HIDDEN, barrel_p2p_hidden:count(Hidden)),
+    ok = atomics:put(Counts, ?REFUSED, barrel_p2p_pg_remote:count_refused(Remote)),
+    State#state{remote = Remote, hidden_timer = barrel_p2p_hidden:schedule(Hidden, Timer)}.
 
 %% barrel_p2p_term counts and logs a term that it refuses.
 deliver_broadcast(Table, <<Size:32, EncodedGroup:Size/binary, EncodedMessage/binary>>) ->

@@ -63,7 +63,8 @@
     validated = #{} :: #{Key :: binary() => Value :: binary()},
     %% entries with a non-canonical key encoding, and entries that exceed the atom budget
     keys = barrel_p2p_map_keys:new() :: barrel_p2p_map_keys:keys(),
-    hidden :: barrel_p2p_map_hidden:hidden(),
+    hidden :: barrel_p2p_hidden:table(),
+    hidden_timer :: barrel_p2p_hidden:timer(),
     %% a `map_sort' request is outstanding, see `barrel_p2p_map_keys'
     sorting = false :: boolean(),
     %% the keys reported since the replay started (`none' outside a replay), and whether the
@@ -137,11 +138,13 @@ init(#{name := Name, id := Id, table := Table, options := Options}) ->
     ok = barrel_p2p_map_sup:set_pid(Name, Id, self()),
     Known = barrel_p2p_map_sup:subscribers(Name),
     {ok, Table, File} = barrel_p2p_map_sup:find_table(Name),
+    Hidden = barrel_p2p_hidden:new(),
+    ok = barrel_p2p_map_sup:set_hidden(Name, Hidden),
     State = #state{
         map = #map{name = Name, id = Id, table = Table, options = Options},
         read = File =:= read,
         requests = gen_server:reqids_new(),
-        hidden = barrel_p2p_map_hidden:new(Name),
+        hidden = Hidden,
         subscribers = lists:foldl(fun(Pid, Acc) -> barrel_p2p_subscribers:put(Pid, [], Acc) end, barrel_p2p_subscribers:new(), Known)
     },
     {ok, State, {continue, open}}.
@@ -191,10 +194,10 @@ handle_info({recall, Epoch, Keys}, #state{epoch = Epoch} = State) ->
     {noreply, recall(Keys, State)};
 handle_info({write_each, Encodings, From, Write, Answer}, State) ->
     {noreply, write_each(Encodings, From, Write, Answer, State)};
-handle_info(show_hidden, #state{hidden = Hidden} = State) ->
-    {Entries, Next} = barrel_p2p_map_hidden:next(Hidden),
-    Show = fun({Key, Value}, Acc) -> apply_entry(Key, Value, Acc) end,
-    {noreply, sort_undecided(lists:foldl(Show, State#state{hidden = Next}, Entries))};
+handle_info({timeout, Timer, Step}, #state{hidden = Hidden, hidden_timer = Timer} = State) ->
+    {Entries, Next} = barrel_p2p_hidden:next(Hidden, Step),
+    Show = fun({Key, [Key, Value]}, Acc) -> apply_entry(Key, Value, Acc) end,
+    {noreply, sort_undecided(lists:foldl(Show, State#state{hidden_timer = Next}, Entries))};
 handle_info({sort, Epoch}, #state{epoch = Epoch} = State) ->
     {noreply, sort_undecided(State#state{sorting = false})};
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
@@ -426,7 +429,8 @@ handle_open_reply({error, Reason} = Error, #state{epoch = Epoch, queued = Queued
 
 %% The replay reports every entry again, including the hidden ones.
 start_replay(#state{hidden = Hidden} = State) ->
-    State#state{replayed = #{}, hidden = barrel_p2p_map_hidden:clear(Hidden)}.
+    ok = barrel_p2p_hidden:remove_matching(Hidden, '_'),
+    State#state{replayed = #{}}.
 
 %% Does not log `not_listening' (logged elsewhere), an error that a waiting caller gets, or a repetition.
 log_open_error(not_listening, State) ->
@@ -530,14 +534,14 @@ request_recall({Key, Value}, OnlyIfAlone, Label, #state{map = #map{id = Map}} = 
 handle_event({map_put, _, Key, Value}, State) ->
     apply_entry(Key, Value, State);
 handle_event({map_removed, _, Key}, #state{hidden = Hidden} = State) ->
-    Left = State#state{hidden = barrel_p2p_map_hidden:remove(Key, Hidden)},
+    ok = barrel_p2p_hidden:remove(Hidden, Key),
     case barrel_p2p_canonical:decode(Key) of
         {ok, K, Canonical} ->
             Entry = {K, encoding(Key, Canonical)},
             {Outcome, Keys} = barrel_p2p_map_keys:remove(Entry, visible_value(Entry, State), State#state.keys),
-            update_row(K, Outcome, Left#state{keys = Keys});
+            update_row(K, Outcome, State#state{keys = Keys});
         {error, _} ->
-            Left
+            State
     end;
 %% This process fell behind and barrel_p2p_gossip dropped its events. Opening again starts a replay.
 handle_event({map_behind, _}, State) ->
@@ -552,23 +556,29 @@ handle_event({map_ready, _}, #state{queued = Queued} = State) ->
     lists:foldr(fun({From, Write}, Acc) -> write(Write, From, Acc) end, Ready, Queued).
 
 %% Applies an encoded entry to the table, or keeps it hidden if it exceeds the atom budget.
-apply_entry(Key, Value, #state{epoch = Epoch, hidden = Hidden} = State) ->
+apply_entry(Key, Value, #state{epoch = Epoch} = State) ->
     case {barrel_p2p_canonical:decode(Key), barrel_p2p_term:decode(Value)} of
         {{error, too_many_atoms}, _} ->
-            State#state{hidden = barrel_p2p_map_hidden:add(Key, Value, Hidden)};
+            set_hidden(true, Key, Value, State);
         {{error, _}, _} ->
             State;
         {{ok, K, Canonical}, Decoded} ->
-            {Shown, Next} =
+            Shown =
                 case Decoded of
-                    {ok, V} -> {validate(K, V, Key, Value, State), barrel_p2p_map_hidden:remove(Key, Hidden)};
-                    {error, too_many_atoms} -> {none, barrel_p2p_map_hidden:add(Key, Value, Hidden)};
-                    {error, _} -> {none, barrel_p2p_map_hidden:remove(Key, Hidden)}
+                    {ok, V} -> validate(K, V, Key, Value, State);
+                    {error, _} -> none
                 end,
             Entry = {K, encoding(Key, Canonical)},
             {Outcome, Keys} = barrel_p2p_map_keys:put(Entry, Shown, visible_value(Entry, State), Epoch, State#state.keys),
-            update_row(K, Outcome, State#state{keys = Keys, hidden = Next})
+            set_hidden(Decoded =:= {error, too_many_atoms}, Key, Value, update_row(K, Outcome, State#state{keys = Keys}))
     end.
+
+set_hidden(true, Key, Value, #state{hidden = Hidden, hidden_timer = Timer} = State) ->
+    ok = barrel_p2p_hidden:add(Hidden, Key, [Key, Value]),
+    State#state{hidden_timer = barrel_p2p_hidden:schedule(Hidden, Timer)};
+set_hidden(false, Key, _Value, #state{hidden = Hidden} = State) ->
+    ok = barrel_p2p_hidden:remove(Hidden, Key),
+    State.
 
 encoding(Key, Key) -> canonical;
 encoding(Key, _Canonical) -> Key.

@@ -38,7 +38,7 @@
 -export_type([file/0]).
 
 %% {{map, Name}, entry()}, {{table, Name}, ets:table(), file()}, {{id, Id}, pid()}, {{subscriber, Name, pid()}},
-%% {disk, disk()}, {{hidden, Name}, Count}
+%% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}
 -define(MAPS, barrel_p2p_maps).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
@@ -218,16 +218,17 @@ disk() ->
         error -> ok
     end.
 
-%% @doc Records how many entries of a map are hidden because they exceed the atom budget.
--spec set_hidden(barrel_p2p_map:name(), non_neg_integer()) -> ok.
-set_hidden(Name, Count) ->
-    true = ets:insert(?MAPS, {{hidden, Name}, Count}),
+%% @doc Records the table of the hidden entries of a map.
+-spec set_hidden(barrel_p2p_map:name(), barrel_p2p_hidden:table()) -> ok.
+set_hidden(Name, Table) ->
+    true = ets:insert(?MAPS, {{hidden, Name}, Table}),
     ok.
 
 %% @doc Returns for each map how many entries are hidden because they exceed `max_remote_atoms'.
 -spec hidden() -> [{barrel_p2p_map:name(), non_neg_integer()}].
 hidden() ->
-    lists:sort(barrel_p2p_ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}])).
+    Tables = barrel_p2p_ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]),
+    lists:sort([{Name, barrel_p2p_hidden:count(Table)} || {Name, Table} <- Tables]).
 
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->

@@ -10,9 +10,9 @@
 %%% local process first. Finding a process is one lookup that copies no metadata. A change is one insert,
 %%% so it is atomic for readers. An entry belongs to the node of its process.
 %%%
-%%% A second table holds <em>hidden</em> entries, which need more new atoms than `max_remote_atoms' still
-%%% allows ({@link retry_hidden/0}). A third lists <em>stale</em> entries, which the gossip node has not yet
-%%% confirmed after a reset ({@link mark_stale/1}). These stay visible until `services_complete'.
+%%% Other tables hold the hidden entries ({@link barrel_p2p_hidden}), count the refused ones, and list the
+%%% <em>stale</em> ones, which the gossip node has not yet confirmed after a reset ({@link mark_stale/1}).
+%%% Stale entries stay visible until `services_complete'.
 %%%
 %%% Names in rows and changes are in normal form ({@link barrel_p2p_canonical}), so a name is found whichever
 %%% encoding another node uses.
@@ -44,8 +44,10 @@
 
 %% {Name, [pid()], [map()]}
 -define(SERVICES, barrel_p2p_services).
-%% {{Node, Key}, Value}, and {{refused, Node}, Count}
+%% The id is {Node, Key}, and the terms are [Key, Value].
 -define(HIDDEN, barrel_p2p_services_hidden).
+%% {Node, Count}
+-define(REFUSED, barrel_p2p_services_refused).
 %% {{Node, Name}}
 -define(STALE, barrel_p2p_services_stale).
 %% The first element of an exit note. A registration has a pid there.
@@ -114,17 +116,8 @@ own() ->
 %% @doc Returns the number of names, of hidden entries and of refused entries.
 -spec stats() -> #{names | hidden | refused => non_neg_integer()}.
 stats() ->
-    case ets:whereis(?HIDDEN) of
-        undefined ->
-            #{names => 0, hidden => 0, refused => 0};
-        Hidden ->
-            Refused = ets:select(Hidden, [{{{refused, '_'}, '$1'}, [], ['$1']}]),
-            #{
-                names => ets:info(?SERVICES, size),
-                hidden => ets:info(Hidden, size) - length(Refused),
-                refused => lists:sum(Refused)
-            }
-    end.
+    Refused = barrel_p2p_ets:select(?REFUSED, [{{'_', '$1'}, [], ['$1']}]),
+    #{names => barrel_p2p_ets:size(?SERVICES), hidden => barrel_p2p_hidden:count(?HIDDEN), refused => lists:sum(Refused)}.
 
 select(Spec) ->
     barrel_p2p_ets:select(?SERVICES, Spec).
@@ -174,7 +167,8 @@ apply_event(services_complete) ->
 %% removed. `others' excludes the services of this node.
 -spec mark_stale(all | others) -> ok.
 mark_stale(Which) ->
-    true = ets:delete_all_objects(?HIDDEN),
+    ok = barrel_p2p_hidden:remove_matching(?HIDDEN, '_'),
+    true = ets:delete_all_objects(?REFUSED),
     true = ets:delete_all_objects(?STALE),
     %% the gossip node cannot confirm local services while they are withdrawn
     Own = Which =:= all andalso not barrel_p2p_drain_flag:is_set(),
@@ -198,9 +192,7 @@ remove_own(Change) ->
 %% @doc Makes the hidden entries visible that now fit the atom budget.
 -spec retry_hidden() -> [change()].
 retry_hidden() ->
-    Hidden = ets:select(?HIDDEN, [{{{'$1', '$2'}, '$3'}, [{is_binary, '$2'}], [{{'$1', '$2', '$3'}}]}]),
-    IsAffordable = fun(Bytes) -> barrel_p2p_term:is_affordable(Bytes) end,
-    lists:append([service_up(Node, Key, Value) || {Node, Key, Value} <- Hidden, IsAffordable(Key), IsAffordable(Value)]).
+    lists:append([service_up(Node, Key, Value) || {{Node, _}, [Key, Value]} <- barrel_p2p_hidden:affordable(?HIDDEN)]).
 
 service_up(Node, Key, Value) ->
     case decode_entry(Node, Key, Value) of
@@ -211,7 +203,7 @@ service_up(Node, Key, Value) ->
             true = ets:delete(?STALE, {Node, Name}),
             delete_hidden(Node, Key, remove(Name, Node, {service_down, Name, Node, Reason}));
         hidden ->
-            true = ets:insert(?HIDDEN, {{Node, Key}, Value}),
+            ok = barrel_p2p_hidden:add(?HIDDEN, {Node, Key}, [Key, Value]),
             remove_unreadable(Node, Key);
         refused ->
             count_refused(Node),
@@ -245,10 +237,10 @@ remove_unreadable(Node, Key) ->
     end.
 
 delete_hidden('_', Key, Changes) ->
-    true = ets:match_delete(?HIDDEN, {{'_', Key}, '_'}),
+    ok = barrel_p2p_hidden:remove_matching(?HIDDEN, {'_', Key}),
     Changes;
 delete_hidden(Node, Key, Changes) ->
-    true = ets:delete(?HIDDEN, {Node, Key}),
+    ok = barrel_p2p_hidden:remove(?HIDDEN, {Node, Key}),
     Changes.
 
 %% A node can register only its own processes.
@@ -267,7 +259,7 @@ decode_entry(Node, Key, Value) ->
     end.
 
 count_refused(Node) ->
-    case ets:update_counter(?HIDDEN, {refused, Node}, 1, {{refused, Node}, 0}) of
+    case ets:update_counter(?REFUSED, Node, 1, {Node, 0}) of
         1 ->
             barrel_p2p_log:report(error, "a service of another node is refused", #{
                 node => Node,
@@ -362,6 +354,7 @@ exit_note(_) ->
 create_tables() ->
     _ = [
         ets:new(Table, [named_table, public, {read_concurrency, true}])
-     || Table <- [?SERVICES, ?HIDDEN, ?STALE], ets:whereis(Table) =:= undefined
+     || Table <- [?SERVICES, ?REFUSED, ?STALE], ets:whereis(Table) =:= undefined
     ],
+    _ = ets:whereis(?HIDDEN) =:= undefined andalso barrel_p2p_hidden:new(?HIDDEN),
     ok.

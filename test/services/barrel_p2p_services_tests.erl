@@ -229,7 +229,7 @@ stop(ok) ->
     ok = application:unset_env(barrel_p2p, max_remote_atoms),
     _ = [
         ets:delete(Table)
-     || Table <- [barrel_p2p_services, barrel_p2p_services_hidden, barrel_p2p_services_stale]
+     || Table <- [barrel_p2p_services, barrel_p2p_services_hidden, barrel_p2p_services_refused, barrel_p2p_services_stale]
     ],
     ok.
 
