@@ -343,7 +343,9 @@ a_write_is_retried_when_the_old_gossip_process_exits_late() ->
     Former = spawn_idle(),
     true = register(barrel_p2p_gossip, Former),
     {_, Monitor} = spawn_monitor(fun() -> exit(barrel_p2p:register_service(name)) end),
-    await(fun() -> process_info(Former, message_queue_len) =:= {message_queue_len, 1} end),
+    %% the first write of the entries process may arrive there too
+    Writers = fun() -> [Pid || {'$gen_call', {Pid, _}, _} <- element(2, process_info(Former, messages))] end,
+    await(fun() -> Writers() -- [whereis(barrel_p2p_entries)] =:= [whereis(barrel_p2p_registry)] end),
     true = unregister(barrel_p2p_gossip),
     {ok, _} = supervisor:restart_child(barrel_p2p_sup, barrel_p2p_gossip),
     await(fun() -> handle() =/= undefined end),
