@@ -40,7 +40,7 @@
     %% the encoded name
     key := binary(),
     leader := node() | undefined,
-    fence := barrel_p2p_leader:fence() | undefined,
+    fence := barrel_p2p_fences:fence() | undefined,
     %% that of the leader, or else of the first candidate
     quorum := barrel_p2p_election:quorum(),
     candidates := pos_integer(),
