@@ -14,7 +14,8 @@
 //!
 //! The gossip node has its own thread, so that a large sync never delays the sockets. A
 //! [`barrel_node::Link`] is one stream with the tag [`TAG`]. The QUIC connection below it also
-//! carries other streams and outlives this one.
+//! carries other streams and outlives this one. The stream is [transient](Stream::set_transient): for
+//! the gossip node a silent link has failed, so it suspects the peer and finds another neighbour.
 //!
 //! A node whose application stops reading events must not look alive to other nodes: see
 //! [`Settings::drain_timeout`].
@@ -487,6 +488,7 @@ impl Gossip {
     /// Handles a gossip stream opened by a peer, for
     /// [`Upper::incoming`](crate::seam::Upper::incoming). Returns `None` to refuse it.
     pub fn incoming(&self, peer: &Peer, stream: Stream) -> Option<Arc<dyn StreamEvents>> {
+        stream.set_transient();
         let PeerName::Member(name) = &peer.name else {
             return None; // clients do not take part in the gossip
         };

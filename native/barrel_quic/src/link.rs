@@ -40,10 +40,10 @@ use crate::util::panics::catch_panic_async;
 /// that its keep-alives do not matter. The value is an estimate.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// [`LINGER`] for a link that has carried only gossip. The gossip node has already kept its stream
-/// open for a while, and it syncs with other members next. Keep-alives of unused links would be half
-/// of the work of an idle node.
-const GOSSIP_LINGER: Duration = Duration::from_millis(500);
+/// [`LINGER`] for a link that has carried only [transient](Stream::set_transient) streams. The gossip
+/// node has already kept its stream open for a while, and it syncs with other members next.
+/// Keep-alives of unused links would be half of the work of an idle node.
+const TRANSIENT_LINGER: Duration = Duration::from_millis(500);
 
 /// Streams that a peer may open on a new link. QUIC keeps a table entry for each allowed stream, so
 /// the limit rises only when half of them are in use.
@@ -95,7 +95,7 @@ struct Counts {
     /// Streams that the peer may have open.
     allowed: u32,
     /// `None` before the first stream.
-    is_gossip_only: Option<bool>,
+    is_transient_only: Option<bool>,
     /// This side opens no more streams.
     draining: bool,
     /// The endpoint is closing: neither side may open a stream.
@@ -108,8 +108,8 @@ struct Counts {
 impl Counts {
     /// How long the link is kept without a stream.
     fn linger(&self) -> Duration {
-        match self.is_gossip_only {
-            Some(true) => GOSSIP_LINGER,
+        match self.is_transient_only {
+            Some(true) => TRANSIENT_LINGER,
             _ => LINGER,
         }
     }
@@ -178,7 +178,7 @@ impl Link {
     }
 
     /// Whether nothing has arrived for [`SILENT_AFTER`](crate::engine::SILENT_AFTER). A silent link
-    /// keeps its channels and application streams. It carries no gossip, and gets no new streams.
+    /// keeps its channels and application streams. Its transient streams end, and it gets no new ones.
     pub(crate) fn is_silent(&self) -> bool {
         self.conn.is_silent()
     }

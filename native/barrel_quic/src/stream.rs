@@ -58,6 +58,7 @@ struct Shared {
     /// The stream is in the mailbox of its link.
     marked: AtomicBool,
     direct: AtomicBool,
+    transient: AtomicBool,
     queue_target: AtomicUsize,
     /// One more than the bytes that an abandoned stream has sent; 0 while the stream is in use.
     abandoned: AtomicU64,
@@ -85,6 +86,13 @@ impl Stream {
     /// long as it has data.
     pub fn set_priority(&self, priority: u8) {
         self.0.priority.store(priority, Ordering::Relaxed);
+    }
+
+    /// Declares that the stream is cheap to replace, so that its link need not stay for it. The stream
+    /// ends when the link falls silent, and its end is no loss. A link that has carried only such
+    /// streams closes soon after the last one. Call this in the callback that passes the stream.
+    pub fn set_transient(&self) {
+        self.0.transient.store(true, Ordering::Relaxed);
     }
 
     /// Notifies the transport that there are bytes to send.
@@ -202,6 +210,10 @@ impl Stream {
         } else {
             self.0.priority.load(Ordering::Relaxed).into()
         }
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        self.0.transient.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_direct(&self) -> bool {

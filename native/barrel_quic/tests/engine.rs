@@ -263,7 +263,7 @@ fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {
 
 #[test]
 fn an_unused_link_is_closed_sooner_when_it_has_carried_gossip_only() {
-    const GOSSIP: &[u8] = barrel_quic::gossip::TAG;
+    const GOSSIP: &[u8] = common::TRANSIENT;
     let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&format!("{name}@127.0.0.1")));
     for (peer, tag) in [(&b, &b"other"[..]), (&b, GOSSIP), (&c, GOSSIP)] {
         let (mut request, handle) = a.request(&peer.name(), &[peer.address()]);

@@ -415,3 +415,19 @@ fn a_node_that_leaves_while_suspended_does_not_rejoin() {
     stuck.until_event("the leave", |event| *event == Event::Left);
     assert!(stuck.call_node(|node, _| node.members().has_left()));
 }
+
+#[test]
+fn both_ends_give_up_a_silent_link_before_its_idle_timeout() {
+    let mut members = cluster(2, &Addresses::default());
+    for member in &mut members {
+        member.until_knows(1);
+        member.endpoint.set_idle_timeout(DEADLINE * 10);
+    }
+    members[0].endpoint.cut([members[1].endpoint.address()]);
+    for member in &members {
+        poll_until("no stream is left on the link", || {
+            let links = member.endpoint.links();
+            links.iter().all(|link| link.streams == 0).then_some(())
+        });
+    }
+}

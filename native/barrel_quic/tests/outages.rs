@@ -5,7 +5,6 @@ mod common;
 
 use std::time::Duration;
 
-use barrel_quic::gossip;
 use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::Sent;
@@ -54,7 +53,7 @@ fn a_silent_link_ends_only_its_gossip_and_is_used_again_when_it_recovers() {
     );
     let (near, far) = a.pair(&b);
     let (mut request, handle) = a.request(&b.name(), &[]);
-    request.tag = gossip::TAG.to_vec();
+    request.tag = common::TRANSIENT.to_vec();
     let (gossip, _) = a.opening(request, handle).wait().unwrap();
     let _far_gossip = b.accepted();
     a.endpoint.cut([b.address()]);
@@ -106,7 +105,7 @@ fn without_pins_a_silent_link_gives_its_name_to_a_node_with_another_key() {
     let (a, old) = (a.start(), patient("b@127.0.0.1").start());
     let (near, _far) = a.pair(&old);
     let (mut request, handle) = a.request(&old.name(), &[]);
-    request.tag = gossip::TAG.to_vec();
+    request.tag = common::TRANSIENT.to_vec();
     let (gossip, _) = a.opening(request, handle).wait().unwrap();
     let new = Node::start("b@127.0.0.1");
     let refused = new.open(&a).err();

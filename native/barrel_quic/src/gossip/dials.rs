@@ -207,6 +207,7 @@ impl Dial {
         let accepted = {
             let dial = Arc::clone(&self);
             move |stream: Stream, peer: &Peer| {
+                stream.set_transient();
                 let Some(shared) = dial.shared.upgrade() else {
                     return stream.reset(0);
                 };

@@ -49,11 +49,10 @@ impl Link {
             Err(_) => return Err(OpenError::NoAcceptor),
         }
         let stream = Stream::new(tag);
-        active.register(&stream, tag);
+        active.register(&stream);
         started(stream.clone());
         let ending = CloseGuard::new(events);
-        let kind = Kind::of(tag);
-        tokio::spawn(serve_stream(active, stream, kind, send, recv, ending));
+        tokio::spawn(serve_stream(active, stream, send, recv, ending));
         Ok(())
     }
 
@@ -136,9 +135,8 @@ impl ActiveStream {
     }
 
     /// Registers the stream's handle, so that [`Link::finish_streams`] can finish it.
-    fn register(&self, stream: &Stream, tag: &[u8]) {
+    fn register(&self, stream: &Stream) {
         let mut counts = self.link.counts.lock();
-        *counts.is_gossip_only.get_or_insert(true) &= tag == crate::gossip::TAG;
         counts.active.insert(self.number, Some(stream.clone()));
         if counts.closing {
             stream.finish();
@@ -180,10 +178,10 @@ async fn accept_stream(
     match offered {
         Ok(Some(events)) => {
             let ending = CloseGuard::new(events);
-            active.register(&stream, &tag);
+            active.register(&stream);
             // `serve_stream` sees the same failure and reports it.
             let _ = stream::answer(&mut send, Answer::Accepted).await;
-            serve_stream(active, stream, Kind::of(&tag), send, recv, ending).await;
+            serve_stream(active, stream, send, recv, ending).await;
         }
         Ok(None) => {
             let _ = stream::answer(&mut send, Answer::NoAcceptor).await;
@@ -192,42 +190,23 @@ async fn accept_stream(
     }
 }
 
-/// What a stream carries.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Channel,
-    Gossip,
-    Application,
-}
-
-impl Kind {
-    fn of(tag: &[u8]) -> Self {
-        match tag {
-            crate::gossip::TAG => Self::Gossip,
-            _ if tag.starts_with(stream::OWN_TAGS) => Self::Channel,
-            _ => Self::Application,
-        }
-    }
-}
-
 async fn serve_stream(
     active: ActiveStream,
     stream: Stream,
-    kind: Kind,
     send: SendStream,
     recv: RecvStream,
     mut ending: CloseGuard,
 ) {
     let events = Arc::clone(&ending.events);
-    let link = &active.link;
+    let (link, is_transient) = (&active.link, stream.is_transient());
+    *link.counts.lock().is_transient_only.get_or_insert(true) &= is_transient;
     let served = catch_panic_async("stream", async {
         let mut serving = pin!(stream::serve(&stream, send, recv, events));
         tokio::select! {
             biased;
             end = &mut serving => end,
-            // For the gossip node a silent link has failed, so it suspects the peer and finds
-            // another neighbour. The other streams wait for the idle timeout.
-            () = link.conn.silent(), if kind == Kind::Gossip => {
+            // The other streams wait for the idle timeout.
+            () = link.conn.silent(), if is_transient => {
                 stream.reset(Code::IdleTimeout.to_wire());
                 serving.await;
                 StreamEnd::Link(LinkEnd::Timeout)
@@ -235,7 +214,7 @@ async fn serve_stream(
         }
     });
     ending.end = served.await.unwrap_or(StreamEnd::Panicked);
-    if kind == Kind::Channel {
+    if stream.is_own() && !is_transient {
         (link.losses).report_channel(&link.peer, &ending.end, stream.is_reset());
     }
     if ending.end == StreamEnd::Panicked {

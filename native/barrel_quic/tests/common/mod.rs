@@ -39,6 +39,9 @@ pub(crate) const SECRET: &[u8] = b"the secret of this cluster";
 /// served like a distribution channel and not like an application stream.
 pub(crate) const TAG: &[u8] = b"barrel_p2p:test";
 
+/// Like [`TAG`], but both ends declare the stream transient, as the gossip node does.
+pub(crate) const TRANSIENT: &[u8] = b"barrel_p2p:transient";
+
 /// The tag that no node accepts.
 pub(crate) const REFUSED_TAG: &[u8] = b"absent";
 
@@ -312,6 +315,9 @@ impl Upper for Recorder {
         if tag == REFUSED_TAG {
             return None;
         }
+        if tag == TRANSIENT {
+            stream.set_transient();
+        }
         if tag == BYTES {
             let opened = byte_stream();
             opened.attach(stream);
@@ -509,9 +515,13 @@ impl Node {
         let answer = Arc::new(Watched::new(None));
         let (started, failed, attached) =
             (Arc::clone(&answer), Arc::clone(&answer), handle.share());
+        let is_transient = request.tag == TRANSIENT;
         self.endpoint.open(
             request,
             move |stream, peer| {
+                if is_transient {
+                    stream.set_transient();
+                }
                 attached.channel.attach(stream);
                 started.update(|answer| *answer = Some(Ok(peer.clone())));
             },
