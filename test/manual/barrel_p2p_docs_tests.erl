@@ -56,7 +56,7 @@ every_make_target_exists_test() ->
 
 %% In a quotation, `...' stands for a variable part.
 quoted_log_entries_exist_in_the_sources_test() ->
-    Files = filelib:wildcard("erlang_src/**/*.erl", root()) ++ filelib:wildcard("native/barrel_{quic,nif}/src/**/*.rs", root()),
+    Files = filelib:wildcard("erlang_src/**/*.erl", root()) ++ filelib:wildcard("native/barrel_{quic,gossip,nif}/src/**/*.rs", root()),
     Sources = re:replace([read(File) || File <- Files], "\\\\\\n *", "", [global, {return, binary}]),
     Quoted =
         matches("docs/how-to/troubleshoot.md", "\"([^\"\\n]+)\"") ++

@@ -1,8 +1,8 @@
 //! Encodes gossip events as terms.
 
+use barrel_gossip::persist::DiskError;
+use barrel_gossip::{MemberInfo, Notification, WriteFailure};
 use barrel_node::{Contact, Event, ForgetError, RemovalCause, WriteError};
-use barrel_quic::gossip::{MemberInfo, Notification, WriteFailure};
-use barrel_quic::persist::DiskError;
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
 

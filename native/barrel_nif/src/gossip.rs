@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
-use barrel_node::{BroadcastError, Contact, MessageId, Node, Now, Topic, WriteError};
-use barrel_quic::gossip::{
+use barrel_gossip::persist::StoreFile;
+use barrel_gossip::{
     Announcement, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
 };
-use barrel_quic::persist::StoreFile;
+use barrel_node::{BroadcastError, Contact, MessageId, Node, Now, Topic, WriteError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, LocalPid, NifResult, ResourceArc, Term};
@@ -168,7 +168,7 @@ fn random_seed() -> u64 {
 pub(crate) fn with_gossip<'a>(
     env: Env<'a>,
     node: &NodeHandle,
-    act: impl FnOnce(&RunningGossip) -> Result<Term<'a>, barrel_quic::gossip::Busy>,
+    act: impl FnOnce(&RunningGossip) -> Result<Term<'a>, barrel_gossip::Busy>,
 ) -> Term<'a> {
     match node.shared().gossip.lock().as_ref().map(act) {
         Some(Ok(answer)) => answer,

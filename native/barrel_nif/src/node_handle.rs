@@ -151,7 +151,7 @@ impl Shared {
         self.claim.lock().take();
     }
 
-    fn running_gossip(&self) -> Option<barrel_quic::gossip::Gossip> {
+    fn running_gossip(&self) -> Option<barrel_gossip::Gossip> {
         Some(self.gossip.lock().as_ref()?.gossip.clone())
     }
 
@@ -181,7 +181,7 @@ impl Upper for Shared {
     }
 
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>> {
-        if tag == barrel_quic::gossip::TAG {
+        if tag == barrel_gossip::TAG {
             return self.running_gossip()?.incoming(peer, stream);
         }
         if tag != DIST_TAG {

@@ -7,7 +7,7 @@
 //! On the node that registers:
 //!
 //! 1. `barrel_p2p_registry` passes the name and the pid through `barrel_nif` and the driver
-//!    (`barrel_quic::gossip`) to [`Node::register`]. It appends a numbered operation to this
+//!    (`barrel_gossip`) to [`Node::register`]. It appends a numbered operation to this
 //!    node's log in the registry and emits `Event::ServiceUp` locally.
 //! 2. Within a millisecond the driver calls [`Node::commit`]. It encodes the new operations as
 //!    a delta (`wire/store.rs`) and hands the delta to the broadcast tree (`barrel_plumtree`).

@@ -27,6 +27,7 @@ use self::certificate::Certificate;
 pub use self::config::{Config, StartError};
 use self::io_thread::run_io_thread;
 pub use crate::congestion::Congestion;
+pub use crate::engine::SILENT_AFTER;
 use crate::identity::certs::TlsMaterial;
 use crate::identity::hello::Secret;
 use crate::identity::keydir::KeyDirError;
@@ -175,7 +176,7 @@ impl Endpoint {
     }
 
     /// Runs a task on a thread of this endpoint, if it is open.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // A panic is logged. The waiter is notified because the task's values are dropped.
         self.runtime.spawn(catch_panic_async("task", task));
     }

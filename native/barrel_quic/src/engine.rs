@@ -54,7 +54,7 @@ pub(crate) use self::connection::Connection;
 pub(crate) use self::halves::{RecvStream, SendStream};
 use self::router::Router;
 use self::settings::Settings;
-pub(crate) use self::silence::SILENT_AFTER;
+pub use self::silence::SILENT_AFTER;
 use self::silence::Silence;
 use self::sizes::{Search, Sizes};
 use self::state::State;

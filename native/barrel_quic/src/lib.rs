@@ -1,11 +1,10 @@
-//! The network side of a barrel_p2p node: authenticated QUIC links, and the gossip over them.
+//! The transport of a barrel_p2p node: authenticated QUIC links.
 //!
 //! A node has one [`endpoint`]: a UDP socket and the threads behind it. To each peer it keeps
 //! one *link*, a QUIC connection whose two ends have authenticated with an Ed25519 key and the cluster
 //! secret. A link carries tagged *streams*.
 //!
 //! ```text
-//! gossip, persist       run the gossip node over links, and keep its stores on disk
 //! seam                  the interface of the transport; no QUIC type crosses it
 //! endpoint              opens and closes the transport
 //! stream                distribution channels and application streams
@@ -19,11 +18,9 @@
 mod congestion;
 pub mod endpoint;
 mod engine;
-pub mod gossip;
 pub mod identity;
 pub mod lease;
 pub mod link;
-pub mod persist;
 pub mod seam;
 pub mod socket;
 pub mod stream;

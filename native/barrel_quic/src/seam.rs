@@ -1,7 +1,7 @@
 //! The interface between the transport and the layer above it. No QUIC type crosses it.
 //!
 //! ```text
-//!            above (barrel_nif, the gossip driver)
+//!            above (barrel_nif, barrel_gossip)
 //!   ─────────────────────────────────────────────────────────────
 //!   down     Endpoint:  start  open(peer, tag)  links  shutdown
 //!            Stream:    request_write  resume  finish  reset

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quinn::udp::{EcnCodepoint, RecvMeta, Transmit};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
+pub use self::interfaces::InterfaceChanges;
 use crate::socket::cut::Cut;
 use crate::socket::paths::Paths;
 use crate::socket::udp::{Icmp, UdpIo};

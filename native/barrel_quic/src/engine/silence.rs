@@ -18,7 +18,7 @@ use quinn_proto::ConnectionStats;
 
 /// After this much silence a link counts as *silent*, however long its idle timeout is. Its peer is
 /// then suspected. It equals the default idle timeout.
-pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(5);
+pub const SILENT_AFTER: Duration = Duration::from_secs(5);
 
 /// The longest time between two probes, and so the longest delay after an outage.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(1);

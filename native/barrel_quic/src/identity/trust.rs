@@ -257,7 +257,7 @@ impl TrustStore {
     }
 
     /// Makes a pending pin due, because its node's member record has arrived and is trusted.
-    pub(crate) fn confirm(&self, name: &PeerName, key: &PublicKey) {
+    pub fn confirm(&self, name: &PeerName, key: &PublicKey) {
         if let Some(node) = name.member().filter(|node| self.pending.confirm(node, key)) {
             // On an error the pin stays pending, and the next record or link retries.
             let _ = self.write_pending(node, key);

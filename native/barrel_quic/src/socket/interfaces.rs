@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 #[cfg(target_os = "linux")]
-pub(crate) use linux::Changes;
+pub use linux::InterfaceChanges;
 #[cfg(not(target_os = "linux"))]
-pub(crate) use unsupported::Changes;
+pub use unsupported::InterfaceChanges;
 
 /// The source address of the current route to `remote`. Sends nothing.
 pub(crate) fn source_to(remote: SocketAddr) -> Option<IpAddr> {
@@ -46,14 +46,14 @@ mod linux {
     /// Changes of interfaces and their addresses, as the kernel announces them (rtnetlink(7)).
     ///
     /// tokio has no netlink socket type, so it is read as a `UdpSocket`.
-    pub(crate) struct Changes(UdpSocket);
+    pub struct InterfaceChanges(UdpSocket);
 
-    impl Changes {
+    impl InterfaceChanges {
         /// Subscribes to the changes.
         ///
         /// # Errors
         /// The system does not let this process listen.
-        pub(crate) fn new() -> io::Result<Self> {
+        pub fn new() -> io::Result<Self> {
             let groups = RTMGRP_LINK | RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR;
             let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
             let route = SockProtocol::NetlinkRoute;
@@ -70,7 +70,7 @@ mod linux {
         ///
         /// # Cancel safety
         /// Nothing is lost.
-        pub(crate) async fn next(&self) -> io::Result<()> {
+        pub async fn next(&self) -> io::Result<()> {
             // The content is not needed, so a message may be truncated.
             let mut message = [0; 16];
             match self.0.recv(&mut message).await {
@@ -88,14 +88,17 @@ mod linux {
 mod unsupported {
     use std::io;
 
-    pub(crate) struct Changes;
+    /// This system reports no changes of interfaces.
+    pub struct InterfaceChanges;
 
-    impl Changes {
-        pub(crate) fn new() -> io::Result<Self> {
+    impl InterfaceChanges {
+        /// Always fails.
+        pub fn new() -> io::Result<Self> {
             Err(io::ErrorKind::Unsupported.into())
         }
 
-        pub(crate) async fn next(&self) -> io::Result<()> {
+        /// Always fails.
+        pub async fn next(&self) -> io::Result<()> {
             Err(io::ErrorKind::Unsupported.into())
         }
     }
@@ -108,7 +111,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn changes_can_be_listened_to() {
-        let changes = Changes::new().unwrap();
+        let changes = InterfaceChanges::new().unwrap();
         let next = tokio::time::timeout(std::time::Duration::ZERO, changes.next());
         assert!(next.await.is_err() || changes.next().await.is_ok());
     }

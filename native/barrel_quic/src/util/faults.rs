@@ -31,8 +31,6 @@
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use barrel_node::Dialect;
-
 /// The environment variable that arms a fault.
 pub const VARIABLE: &str = "BARREL_P2P_FAULT";
 
@@ -41,16 +39,20 @@ pub const POSE_VARIABLE: &str = "BARREL_P2P_POSE";
 
 /// The overrides from `BARREL_P2P_POSE`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Pose {
+pub struct Pose {
     pub(crate) hello: Option<u8>,
-    pub(crate) gossip: Option<(u16, u16)>,
-    pub(crate) features: Option<u64>,
-    pub(crate) clock_ms: i64,
-    pub(crate) forges: bool,
+    /// The oldest and the newest version of the gossip.
+    pub gossip: Option<(u16, u16)>,
+    /// The feature bits of the hello and of the gossip.
+    pub features: Option<u64>,
+    /// The offset of the gossip node's clock.
+    pub clock_ms: i64,
+    /// The node's own record has an invalid signature.
+    pub forges: bool,
 }
 
 /// The overrides of this process.
-pub(crate) static POSE: LazyLock<Pose> = LazyLock::new(|| {
+pub static POSE: LazyLock<Pose> = LazyLock::new(|| {
     let Ok(value) = std::env::var(POSE_VARIABLE) else {
         return Pose::default();
     };
@@ -83,14 +85,6 @@ impl Pose {
             }
         }
         Some(pose)
-    }
-
-    /// Applies the overrides to the gossip dialect.
-    pub(crate) fn dialect(&self, own: Dialect) -> Dialect {
-        Dialect {
-            versions: self.gossip.unwrap_or(own.versions),
-            features: self.features.unwrap_or(own.features),
-        }
     }
 }
 

@@ -289,7 +289,7 @@ pub(crate) fn read(path: &Path, limit: usize, links: Links) -> Result<Option<Con
 
 /// Creates a directory and its missing parents with mode 0700. An existing directory is only
 /// checked with [`check_dir`].
-pub(crate) fn ensure_dir(dir: &Path) -> Result<(), FileFault> {
+pub fn ensure_dir(dir: &Path) -> Result<(), FileFault> {
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)

@@ -1,5 +1,5 @@
 //! Runs the gossip node (membership, stores and broadcasts) over the links of the
-//! [`endpoint`](crate::endpoint).
+//! [`endpoint`](barrel_quic::endpoint). The module [`persist`] keeps its stores on disk.
 //!
 //! ```text
 //!   any thread      Gossip::call(closure)    Gossip::take_events Upper::incoming
@@ -19,6 +19,7 @@
 //!
 //! A node whose application stops reading events must not look alive to other nodes: see
 //! [`Settings::drain_timeout`].
+#![forbid(unsafe_code)]
 
 mod announcement;
 mod dials;
@@ -27,7 +28,10 @@ mod inbox;
 mod keys;
 mod maps;
 mod peers;
+pub mod persist;
 mod pinned;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -38,24 +42,23 @@ use barrel_node::{
     DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now, Saved,
     Topic, WriteError,
 };
+use barrel_quic::endpoint::Endpoint;
+use barrel_quic::identity::name::{NodeName, PeerName};
+use barrel_quic::identity::trust::TrustStore;
+use barrel_quic::identity::{Identity, PublicKey};
+use barrel_quic::seam::{OpenError, Peer, StreamEnd, StreamEvents};
+use barrel_quic::socket::InterfaceChanges;
+use barrel_quic::stream::Stream;
+use barrel_quic::stream::channel::{Channel, Limits, StreamNotifier};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-
-use crate::endpoint::Endpoint;
-use crate::identity::name::{NodeName, PeerName};
-use crate::identity::trust::TrustStore;
-use crate::identity::{Identity, PublicKey};
-use crate::persist::{DiskError, StoreFile};
-use crate::seam::{OpenError, Peer, StreamEnd, StreamEvents};
-use crate::socket::interfaces::Changes;
-use crate::stream::Stream;
-use crate::stream::channel::{Channel, Limits, StreamNotifier};
 
 pub use self::announcement::Announcement;
 use self::driver::{Input, NodeCall};
 use self::inbox::Inbox;
 use self::maps::MapRequest;
 use self::peers::PeerStreams;
+use crate::persist::{DiskError, StoreFile};
 
 /// The tag of gossip streams.
 pub const TAG: &[u8] = b"barrel_p2p:gossip";
@@ -121,8 +124,8 @@ pub struct DialInfoRequest {
 /// Sends the reply to a [`DialInfoRequest`].
 pub type DialInfoSender = oneshot::Sender<DialInfo>;
 
-/// Callbacks from the gossip node to the layer above. They run on threads of this crate and must
-/// not block.
+/// Callbacks from the gossip node to the layer above. They run on its thread or on a thread of the
+/// endpoint, and must not block.
 pub trait GossipHooks: Send + Sync + 'static {
     /// Looks up the addresses and the secret of a node.
     fn resolve(&self, request: DialInfoRequest);
@@ -335,12 +338,12 @@ impl Gossip {
         self.call(move |node, now| node.set_addresses(now, texts))
     }
 
-    /// For [`Upper::outside_address`](crate::seam::Upper::outside_address).
+    /// For [`Upper::outside_address`](barrel_quic::seam::Upper::outside_address).
     pub fn outside_address(&self, name: &NodeName) -> Option<SocketAddr> {
         self.0.outside.lock().get(name.as_str()).copied()
     }
 
-    /// For [`Upper::request_dial_back`](crate::seam::Upper::request_dial_back).
+    /// For [`Upper::request_dial_back`](barrel_quic::seam::Upper::request_dial_back).
     pub fn request_dial_back(&self, name: &NodeName, tag: &[u8]) -> Option<Duration> {
         let purpose = match tag {
             // Most likely the member has died, and many nodes are finding that out.
@@ -486,7 +489,7 @@ impl Gossip {
     }
 
     /// Handles a gossip stream opened by a peer, for
-    /// [`Upper::incoming`](crate::seam::Upper::incoming). Returns `None` to refuse it.
+    /// [`Upper::incoming`](barrel_quic::seam::Upper::incoming). Returns `None` to refuse it.
     pub fn incoming(&self, peer: &Peer, stream: Stream) -> Option<Arc<dyn StreamEvents>> {
         stream.set_transient();
         let PeerName::Member(name) = &peer.name else {
@@ -510,7 +513,7 @@ impl Gossip {
 
 /// Reports changes of network interfaces while the gossip node exists.
 async fn watch_interfaces(gossip: Weak<Shared>, hooks: Arc<dyn GossipHooks>) {
-    let changes = match Changes::new() {
+    let changes = match InterfaceChanges::new() {
         Ok(changes) => changes,
         Err(cause) => {
             return tracing::info!(%cause, "the system does not report changes of interfaces");

@@ -10,15 +10,15 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{Contact, RecordClaims};
+use barrel_quic::endpoint::Endpoint;
+use barrel_quic::identity::PublicKey;
+use barrel_quic::identity::name::NodeName;
+use barrel_quic::seam::{Code, OpenError, OpenRequest, Peer};
+use barrel_quic::stream::Stream;
 use tokio::sync::oneshot;
 
 use super::driver::Input;
 use super::{Announcement, DialInfo, DialInfoRequest, GossipHooks, Shared, TAG, new_channel};
-use crate::endpoint::Endpoint;
-use crate::identity::PublicKey;
-use crate::identity::name::NodeName;
-use crate::seam::{Code, OpenError, OpenRequest, Peer};
-use crate::stream::Stream;
 
 /// How long to wait for the stream of a peer that refused ours because it is opening its own.
 /// An estimate: a little more than two round trips on a slow path.

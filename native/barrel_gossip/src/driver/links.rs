@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use barrel_node::{CloseReason, Contact, Link, LinkDown, NodeId, Record};
+use barrel_quic::identity::name::NodeName;
+use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
+use barrel_quic::stream::channel::Sent;
 use bytes::Bytes;
 
 use super::{Driver, PeerLink, clock};
-use crate::gossip::{GossipChannel, Shared};
-use crate::identity::name::NodeName;
-use crate::seam::{Code, LinkEnd, OpenError, StreamEnd};
-use crate::stream::channel::Sent;
+use crate::{GossipChannel, Shared};
 
 /// Bytes and frames read from one link before the next link is served.
 const READ_BYTES: usize = 64 << 10;
@@ -160,7 +160,7 @@ impl Driver {
         let now = self.now();
         for frame in frames.into_iter().filter(|frame| !frame.is_empty()) {
             #[cfg(feature = "faults")]
-            crate::util::faults::inject(crate::util::faults::Fault::Gossip);
+            barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Gossip);
             self.node.handle_message(now, link, frame);
         }
         more

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use barrel_node::{Keys, Record, Saved, Table, Topic};
+use barrel_quic::util::fsutil;
+use barrel_quic::util::panics::catch_panic;
 use bytes::Bytes;
 use redb::{Builder, Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
@@ -14,8 +16,6 @@ use super::storage::{
     FileMonitor, FileStamp, FileStatus, file_stamp, foreign_format, is_mount_point,
 };
 use super::{Backlog, Rows, peers};
-use crate::util::fsutil;
-use crate::util::panics::catch_panic;
 
 /// The name of the file.
 pub const FILE: &str = "stores.redb";

@@ -5,9 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use barrel_quic::util::fsutil::FileFault;
 use nix::errno::Errno;
-
-use crate::util::fsutil::FileFault;
 
 /// The version of redb's file format that this library reads and writes.
 pub(super) const FORMAT: u8 = 3;

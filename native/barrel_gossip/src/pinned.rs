@@ -7,10 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use barrel_quic::identity::PublicKey;
+use barrel_quic::identity::trust::TrustStore;
 use parking_lot::Mutex;
-
-use crate::identity::PublicKey;
-use crate::identity::trust::TrustStore;
 
 /// Maximum age of the cache. Links, and keys whose name has a pin, are checked without it.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -47,14 +46,15 @@ fn read_member_keys(trust: &TrustStore) -> BTreeSet<PublicKey> {
 
 #[cfg(test)]
 mod tests {
+    use barrel_quic::identity::name::NodeName;
+    use barrel_quic::identity::trust::Mode;
+
     use super::*;
-    use crate::identity::name::NodeName;
-    use crate::identity::trust::Mode;
 
     #[test]
     fn the_pins_are_read_once_for_many_lookups() {
         let trust = TrustStore::open(None, Mode::Tofu, 16).expect("a store in memory");
-        let key = |seed| crate::identity::Identity::from_seed(&[seed; 32]).public();
+        let key = |seed| barrel_quic::identity::Identity::from_seed(&[seed; 32]).public();
         let pin = |name: &str, key: PublicKey| {
             let name = NodeName::parse(name).expect("a good name");
             trust.pin(&name, &key).expect("room");

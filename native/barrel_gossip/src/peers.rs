@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use barrel_node::Link;
-
-use crate::identity::PublicKey;
-use crate::identity::name::NodeName;
+use barrel_quic::identity::PublicKey;
+use barrel_quic::identity::name::NodeName;
 
 /// For this long after our stream was accepted, an incoming stream may be one that the peer
 /// opened before it saw ours. An estimate of a few round trips on a slow path.

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use barrel_node::{KeyTrust, Keys, NodeId, RecordClaims, Signature};
+use barrel_quic::identity::name::{NodeName, PeerName};
+use barrel_quic::identity::trust::{Mode, TrustStore};
+use barrel_quic::identity::voucher::Vouchers;
+use barrel_quic::identity::{self, Identity, PublicKey};
 use bytes::Bytes;
 
 use super::Settings;
 use super::pinned::PinnedKeyCache;
-use crate::identity::name::{NodeName, PeerName};
-use crate::identity::trust::{Mode, TrustStore};
-use crate::identity::voucher::Vouchers;
-use crate::identity::{self, Identity, PublicKey};
 
 /// Signs with the key of this node and checks other keys against the trust store.
 pub(super) struct NodeKeys {
@@ -40,7 +40,7 @@ pub(super) fn id(key: &PublicKey) -> NodeId {
 impl Keys for NodeKeys {
     fn sign(&self, bytes: &[u8]) -> Signature {
         #[cfg(feature = "faults")]
-        if crate::util::faults::POSE.forges {
+        if barrel_quic::util::faults::POSE.forges {
             return [1; 64];
         }
         self.identity.sign(bytes)

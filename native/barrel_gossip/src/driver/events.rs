@@ -1,10 +1,10 @@
 //! Logs the events of the gossip node and converts them for the layer above.
 
 use barrel_node::{Contact, Event, NodeId, RecordClaims, Status};
+use barrel_quic::identity::PublicKey;
 
 use super::{Driver, clock};
-use crate::gossip::{Announcement, MemberInfo, Notification};
-use crate::identity::PublicKey;
+use crate::{Announcement, MemberInfo, Notification};
 
 impl Driver {
     /// Converts an event and queues it for the inbox.

@@ -3,17 +3,17 @@
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use barrel_quic::endpoint::Endpoint;
+use barrel_quic::seam::Code;
 use tokio::sync::mpsc;
 
 use super::{DiskOrCause, Driver, Input, clock};
-use crate::endpoint::Endpoint;
-use crate::gossip::keys::NodeKeys;
-use crate::gossip::{GossipHooks, Notification, Settings, Shared};
+use crate::keys::NodeKeys;
 use crate::persist::Disk;
-use crate::seam::Code;
+use crate::{GossipHooks, Notification, Settings, Shared};
 
 /// Starts the node thread and the disk thread.
-pub(in crate::gossip) fn start(
+pub(crate) fn start(
     mut settings: Settings,
     shared: Weak<Shared>,
     endpoint: Weak<Endpoint>,
@@ -90,7 +90,8 @@ async fn run_with_restarts(
             driver.events.push(Notification::Disk(disk.state()));
         }
         let result =
-            crate::util::panics::catch_panic_async("gossip node", driver.run(&mut inputs)).await;
+            barrel_quic::util::panics::catch_panic_async("gossip node", driver.run(&mut inputs))
+                .await;
         if result.is_ok() {
             return driver.close_all();
         }

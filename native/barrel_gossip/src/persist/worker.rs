@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use barrel_node::{Table, Topic, Write};
+use barrel_quic::util::panics::catch_panic;
 use bytes::Bytes;
 
 use super::error::DiskError;
 use super::file::{Content, StoreFile};
 use super::{Job, Report, Reporter, Rows, Shared, size};
-use crate::util::panics::catch_panic;
 
 /// Interval for checking the file while idle. If it was removed, acknowledged writes are in a new
 /// file after at most this long.

@@ -1,6 +1,6 @@
 //! The gossip node over real links: endpoints on loopback, in one process.
-#![allow(clippy::unwrap_used)]
 
+#[path = "../../barrel_quic/tests/common/mod.rs"]
 mod common;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,15 +11,14 @@ use std::time::{Duration, Instant};
 
 use barrel_node::{Contact, Event, Node, NodeId, Now};
 use barrel_quic::endpoint::Endpoint;
-use barrel_quic::gossip::{
-    self, DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings,
-};
 use barrel_quic::identity::name::NodeName;
 use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
 use barrel_quic::stream::Stream;
 use bytes::Bytes;
-use common::{DEADLINE, Plan, SECRET, Watched, poll_until, secrets};
 use parking_lot::Mutex;
+
+use self::common::{DEADLINE, Plan, SECRET, Watched, poll_until, secrets};
+use crate::{DialInfo, DialInfoRequest, Gossip, GossipHooks, Notification, Settings, TAG};
 
 /// The addresses of all nodes, in place of discovery.
 type Addresses = Arc<Mutex<BTreeMap<NodeName, SocketAddr>>>;
@@ -33,7 +32,7 @@ impl Upper for StreamRouter {
     }
 
     fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>> {
-        (tag == gossip::TAG).then(|| self.0.get()?.incoming(peer, stream))?
+        (tag == TAG).then(|| self.0.get()?.incoming(peer, stream))?
     }
 
     fn up(&self, _link: LinkId, _peer: &Peer) {}

@@ -11,6 +11,11 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use barrel_node::{
     Contact, Identity as NodeIdentity, Link, LinkDown, Node, NodeId, Now, Output, Topic,
 };
+use barrel_quic::endpoint::Endpoint;
+use barrel_quic::endpoint::SILENT_AFTER;
+use barrel_quic::identity::name::NodeName;
+use barrel_quic::seam::{Code, OpenError, StreamEnd};
+use barrel_quic::util::panics::catch_panic;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
@@ -19,12 +24,7 @@ use super::dials::Dials;
 use super::keys::NodeKeys;
 use super::maps::{MapRequest, Opening, Persistence};
 use super::{Announcement, GossipChannel, GossipHooks, Notification, Settings, Shared};
-use crate::endpoint::Endpoint;
-use crate::engine::SILENT_AFTER;
-use crate::identity::name::NodeName;
 use crate::persist::{Disk, DiskError, Report, Rows};
-use crate::seam::{Code, OpenError, StreamEnd};
-use crate::util::panics::catch_panic;
 
 /// Inputs handled per loop iteration, beyond the first, before outputs are executed.
 const MAX_INPUTS: usize = 64;
@@ -138,7 +138,9 @@ impl Driver {
         config.members.link_timeout = config.members.link_timeout.min(SILENT_AFTER);
         #[cfg(feature = "faults")]
         {
-            config.dialect = crate::util::faults::POSE.dialect(config.dialect);
+            let (pose, own) = (*barrel_quic::util::faults::POSE, &mut config.dialect);
+            own.versions = pose.gossip.unwrap_or(own.versions);
+            own.features = pose.features.unwrap_or(own.features);
         }
         let node = Node::new(
             config,
@@ -373,7 +375,7 @@ fn clock(started_at: Instant) -> Now {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH);
     let wall_ms = wall.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0));
     #[cfg(feature = "faults")]
-    let wall_ms = wall_ms.saturating_add_signed(crate::util::faults::POSE.clock_ms);
+    let wall_ms = wall_ms.saturating_add_signed(barrel_quic::util::faults::POSE.clock_ms);
     Now {
         mono: started_at.elapsed(),
         wall_ms,
