@@ -1,7 +1,7 @@
 //! The hello: arbitrary bytes, and arbitrary bodies with a valid signature and proof.
 #![no_main]
 
-use barrel_quic::util::fuzzing;
+use barrel_quic::fuzzing;
 use barrel_quic::identity::hello::{
     Context, EXPORTER_SIZE, MAX_HELLO, Proven, Reject, Role, Secret, SignedHello,
 };

@@ -1,7 +1,7 @@
 //! The preamble of a stream: the decoder reads a length and a tag, and nothing after them.
 #![no_main]
 
-use barrel_quic::util::fuzzing;
+use barrel_quic::fuzzing;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|stream: &[u8]| {

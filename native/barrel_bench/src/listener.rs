@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use barrel_quic::identity::hello::Secret;
-use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
+use barrel_quic::link::Upper;
+use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents};
 use barrel_quic::stream::Stream;
 use bytes::Bytes;
 

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use barrel_quic::identity::hello::Secret;
-use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents, Upper};
+use barrel_quic::link::Upper;
+use barrel_quic::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents};
 use barrel_quic::stream::Stream;
 
 use crate::Failure;

@@ -9,7 +9,8 @@ use barrel_quic::identity::Identity;
 use barrel_quic::identity::certs;
 use barrel_quic::identity::name::{NodeName, PeerName};
 use barrel_quic::identity::trust::{Mode, TrustStore};
-use barrel_quic::seam::{LinkStats, OpenRequest, StreamEvents, Upper};
+use barrel_quic::link::Upper;
+use barrel_quic::seam::{LinkStats, OpenRequest, StreamEvents};
 use barrel_quic::stream::Stream;
 
 use crate::Failure;

@@ -338,12 +338,12 @@ impl Gossip {
         self.call(move |node, now| node.set_addresses(now, texts))
     }
 
-    /// For [`Upper::outside_address`](barrel_quic::seam::Upper::outside_address).
+    /// For [`Upper::outside_address`](barrel_quic::link::Upper::outside_address).
     pub fn outside_address(&self, name: &NodeName) -> Option<SocketAddr> {
         self.0.outside.lock().get(name.as_str()).copied()
     }
 
-    /// For [`Upper::request_dial_back`](barrel_quic::seam::Upper::request_dial_back).
+    /// For [`Upper::request_dial_back`](barrel_quic::link::Upper::request_dial_back).
     pub fn request_dial_back(&self, name: &NodeName, tag: &[u8]) -> Option<Duration> {
         let purpose = match tag {
             // Most likely the member has died, and many nodes are finding that out.
@@ -489,7 +489,7 @@ impl Gossip {
     }
 
     /// Handles a gossip stream opened by a peer, for
-    /// [`Upper::incoming`](barrel_quic::seam::Upper::incoming). Returns `None` to refuse it.
+    /// [`Upper::incoming`](barrel_quic::link::Upper::incoming). Returns `None` to refuse it.
     pub fn incoming(&self, peer: &Peer, stream: Stream) -> Option<Arc<dyn StreamEvents>> {
         stream.set_transient();
         let PeerName::Member(name) = &peer.name else {

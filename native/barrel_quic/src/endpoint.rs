@@ -7,7 +7,6 @@
 mod accept;
 mod callback;
 mod certificate;
-mod config;
 mod io_thread;
 
 use std::collections::BTreeMap;
@@ -24,18 +23,18 @@ use tokio::sync::mpsc;
 
 use self::callback::Callback;
 use self::certificate::Certificate;
-pub use self::config::{Config, StartError};
 use self::io_thread::run_io_thread;
+pub use crate::config::{Config, StartError};
 pub use crate::congestion::Congestion;
 pub use crate::engine::SILENT_AFTER;
 use crate::identity::certs::TlsMaterial;
 use crate::identity::hello::Secret;
 use crate::identity::keydir::KeyDirError;
 use crate::identity::name::{NodeName, PeerName};
+use crate::link::Upper;
 use crate::link::hub::{CLOSE_REPEATED, Hub};
-use crate::seam::{
-    LinkEnd, LinkStats, LossCounts, MigrateError, OpenError, OpenRequest, Peer, Upper,
-};
+pub use crate::link::losses::{Cause, LossCounts};
+use crate::seam::{LinkEnd, LinkStats, MigrateError, OpenError, OpenRequest, Peer};
 use crate::socket;
 use crate::socket::cut::Cut;
 use crate::stream::Stream;

@@ -12,7 +12,7 @@
 //!
 //! 1. It only tries the lock. If that fails it wakes the task, which waits for the lock.
 //! 2. Its turn is limited in bytes. It wakes the task for the rest.
-//! 3. It serves only streams that are [direct](crate::stream::Stream::set_direct).
+//! 3. It serves only streams that are [direct](Stream::set_direct).
 //!
 //! The lock of the router and that of a connection are never held together.
 
@@ -21,6 +21,7 @@ mod close_repeat;
 mod connection;
 mod credit;
 mod halves;
+mod handle;
 mod ids;
 #[cfg(test)]
 mod line_tests;
@@ -51,7 +52,9 @@ use tokio::sync::Notify;
 
 pub(crate) use self::close_repeat::MAX_CLOSE_TIME;
 pub(crate) use self::connection::Connection;
-pub(crate) use self::halves::{RecvStream, SendStream};
+pub(crate) use self::halves::{RecvStream, SendStream, Source};
+pub(crate) use self::handle::serve;
+pub use self::handle::{OWN_TAGS, Stream};
 use self::router::Router;
 use self::settings::Settings;
 pub use self::silence::SILENT_AFTER;
@@ -62,8 +65,8 @@ pub(crate) use self::turn::{BULK, Core};
 use self::watcher::Watcher;
 pub use self::watcher::{Demand, Watch};
 use self::workers::Workers;
+use crate::config::{Config, StartError};
 use crate::congestion::Meter;
-use crate::endpoint::{Config, StartError};
 use crate::identity::certs::TlsMaterial;
 use crate::identity::tls::{self, TlsSetupError};
 use crate::seam::Code;

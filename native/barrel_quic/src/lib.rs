@@ -15,9 +15,13 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod config;
 mod congestion;
 pub mod endpoint;
 mod engine;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod identity;
 pub mod lease;
 pub mod link;

@@ -14,6 +14,7 @@ mod path;
 pub(crate) mod refusal;
 mod streams;
 pub mod table;
+mod upper;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +32,8 @@ use crate::link::control::Control;
 use crate::link::liveness::{Liveness, LivenessCheck};
 use crate::link::losses::Losses;
 use crate::link::migration::Migrator;
-use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd, Upper};
+pub use crate::link::upper::Upper;
+use crate::seam::{Code, LinkEnd, LinkId, LinkStats, Peer, StreamEnd};
 use crate::socket::paths::Paths;
 use crate::stream::Stream;
 use crate::util::panics::catch_panic_async;

@@ -18,6 +18,8 @@
 //!
 //! The first event of a link is `up`, and `down` follows exactly once. The last event of a stream
 //! is `closed`, exactly once.
+//!
+//! [`Stream::request_write`]: crate::stream::Stream::request_write
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -30,8 +32,6 @@ pub use crate::congestion::rtt::RttStats;
 use crate::identity::PublicKey;
 use crate::identity::hello::Secret;
 use crate::identity::name::{NodeName, PeerName};
-pub use crate::link::losses::{Cause, LossCounts};
-use crate::stream::Stream;
 
 /// Identifies one link for the lifetime of the process. A reused slot has a new generation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -384,11 +384,11 @@ impl Offer {
 }
 
 /// What the layer above does for one stream. Called under the lock of the link, on the I/O thread
-/// or, for a [direct](Stream::set_direct) stream, on a scheduler. No call may block or take longer
+/// or, for a [direct](crate::stream::Stream::set_direct) stream, on a scheduler. No call may block or take longer
 /// than some microseconds.
 pub trait StreamEvents: Send + Sync + 'static {
     /// How many bytes may be delivered now; 0 stops reading until
-    /// [`Stream::resume`]. A few more chunks may still arrive.
+    /// [`Stream::resume`](crate::stream::Stream::resume). A few more chunks may still arrive.
     fn want(&self) -> usize;
     /// The next bytes, in order.
     fn data(&self, bytes: Bytes);
@@ -424,30 +424,6 @@ pub struct SecretRequest {
 
 /// Receives the answer to a [`SecretRequest`].
 pub type SecretAnswer = tokio::sync::oneshot::Sender<Vec<Secret>>;
-
-/// What the layer above does for the endpoint as a whole. Called on the I/O
-/// thread under the rules of [`StreamEvents`].
-pub trait Upper: Send + Sync + 'static {
-    /// A peer's hello needs the secrets that are accepted from that name.
-    fn secret(&self, request: SecretRequest);
-    /// A peer opens a stream; `None` refuses it.
-    fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>>;
-    /// A link to this peer is up.
-    fn up(&self, link: LinkId, peer: &Peer);
-    /// The link has ended. Exactly once per `up`.
-    fn down(&self, link: LinkId, peer: &Peer, end: &LinkEnd);
-    /// The endpoint has failed. No further event follows.
-    fn failed(&self, reason: &str);
-    /// The outside address of a member that is up and behind a NAT.
-    fn outside_address(&self, _name: &NodeName) -> Option<SocketAddr> {
-        None
-    }
-    /// A stream with this tag waits for a member that does not answer the dial. A link that the
-    /// member dials would serve as well. Returns the time after which to call again, if any.
-    fn request_dial_back(&self, _name: &NodeName, _tag: &[u8]) -> Option<Duration> {
-        None
-    }
-}
 
 /// Statistics of one link.
 #[derive(Clone, Debug)]

@@ -10,12 +10,11 @@ use bytes::{Buf, Bytes};
 use quinn_proto::{FinishError, ReadError, StreamEvent, StreamId, WriteError};
 use tokio::sync::oneshot;
 
-use super::Connection;
 use super::credit::Granted;
 use super::reassembly::Reassembly;
 use super::state::{State, varint};
+use super::{Connection, Stream};
 use crate::seam::{LinkEnd, StreamEnd, StreamEvents};
-use crate::stream::{Source, Stream};
 
 /// Dropping it finishes the stream.
 pub(crate) struct SendStream {
@@ -204,6 +203,15 @@ impl RecvStream {
         }
         result
     }
+}
+
+/// Where a decoder gets its bytes: the stream of a peer, or the input of a fuzzer.
+pub(crate) trait Source {
+    /// Reads exactly `target.len()` bytes.
+    ///
+    /// # Errors
+    /// The stream or the link ended first.
+    async fn fill(&mut self, target: &mut [u8]) -> Result<(), StreamEnd>;
 }
 
 impl Source for RecvStream {

@@ -15,8 +15,8 @@ use super::credit::{Credits, Granted};
 use super::reassembly::{Held, Reassembly};
 use super::receive_window::STALL;
 use super::turn::Runner;
+use crate::engine::Stream;
 use crate::seam::{LinkEnd, Offer, StreamEnd, StreamEvents};
-use crate::stream::Stream;
 use crate::util::panics::catch_panic;
 
 /// The streams of one connection that the layer above serves.

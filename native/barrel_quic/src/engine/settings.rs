@@ -12,8 +12,8 @@ use ring::hmac;
 use super::ids::ConnectionIds;
 use super::silence::Timeouts;
 use super::sizes::PRECISION;
+use crate::config::{Config, MAX_HANDSHAKES};
 use crate::congestion::{self, Congestion, Meter};
-use crate::endpoint::Config;
 use crate::identity::certs::TlsMaterial;
 use crate::identity::tls::{self, TlsSetupError};
 
@@ -58,7 +58,7 @@ impl Settings {
         let mut server = ServerConfig::with_crypto(tls::server_crypto(&config.tls)?);
         server
             .migration(config.migration)
-            .max_incoming(crate::link::gate::MAX_HANDSHAKES)
+            .max_incoming(MAX_HANDSHAKES)
             .incoming_buffer_size(16 << 10)
             .incoming_buffer_size_total(4 << 20);
         let client = ClientConfig::new(tls::client_crypto(&config.tls)?);

@@ -13,8 +13,8 @@ use super::Engine;
 use super::sender::Stop;
 use super::state::State;
 use super::workers::OVERLAP;
+use crate::engine::Stream;
 use crate::seam::{Code, LinkEnd};
-use crate::stream::Stream;
 use crate::util::panics::catch_panic;
 
 /// From this many bytes at once, traffic is *bulk* and is left to the I/O thread. It is a little less

@@ -8,8 +8,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use crate::engine::Source;
 use crate::seam::StreamEnd;
-use crate::stream::Source;
 
 /// Feature bit: the node understands [`Control::Seen`].
 pub(crate) const FEATURE_SEEN: u64 = 16;

@@ -17,11 +17,10 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
+pub use crate::config::MAX_HANDSHAKES;
+
 /// Number of handshakes in progress from which a Retry is required.
 pub const RETRY_AT: usize = 32;
-
-/// Most handshakes under way.
-pub const MAX_HANDSHAKES: usize = 256;
 
 /// Most handshakes started in one second. An authenticated one costs the I/O thread about 1 ms, so
 /// half of its time remains for traffic.

@@ -10,7 +10,7 @@
 //! [`refusal`](super::refusal) lists the checks. The stream stays open as the control stream of the
 //! link. No other stream is read until both hellos are accepted.
 
-use crate::engine::{Connection, SendStream};
+use crate::engine::{Connection, SendStream, Source};
 use crate::identity::hello::{
     Context, EXPORTER_SIZE, Hello, MAX_HELLO, Proven, Role, Secret, SignedHello, Verified,
 };
@@ -18,7 +18,6 @@ use crate::identity::name::{NodeName, PeerName};
 use crate::identity::tls;
 use crate::link::refusal::HandshakeFailure;
 use crate::seam::StreamEnd;
-use crate::stream::Source;
 
 /// The local values that go into a hello.
 pub(crate) struct LocalNode<'a> {

@@ -21,17 +21,19 @@ use tokio::sync::Semaphore;
 
 use self::dial::{Dial, MAX_UNCHECKED_DIALS};
 pub(crate) use self::shutdown::CLOSE_REPEATED;
+use crate::config::Config;
 use crate::engine::Engine;
 use crate::identity::name::{NodeName, PeerName};
 use crate::identity::newkey::NewKey;
 use crate::identity::trust::TrustStore;
 use crate::identity::{Identity, PublicKey};
+use crate::link::Upper;
 use crate::link::control::FEATURE_SEEN;
 use crate::link::handshake::LocalNode;
 use crate::link::losses::Losses;
 use crate::link::table::LinkTable;
 use crate::link::{FEATURE_MIGRATION, Link};
-use crate::seam::{Code, LinkId, Peer, Upper};
+use crate::seam::{Code, LinkId, Peer};
 use crate::socket::paths::Paths;
 use crate::socket::routes::canonical;
 use crate::socket::unanswered::UnansweredDials;
@@ -89,7 +91,7 @@ struct Table {
 
 impl Hub {
     pub(crate) fn new(
-        config: &crate::endpoint::Config,
+        config: &Config,
         engine: Arc<Engine>,
         paths: Arc<Paths>,
         upper: Arc<dyn Upper>,

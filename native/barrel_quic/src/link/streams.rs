@@ -7,10 +7,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::{Counts, Link};
-use crate::engine::{RecvStream, SendStream};
-use crate::seam::{
-    APPLICATION_CODE_BASE, Code, LinkEnd, OpenError, StreamEnd, StreamEvents, Upper,
-};
+use crate::engine::{self, RecvStream, SendStream};
+use crate::link::Upper;
+use crate::seam::{APPLICATION_CODE_BASE, Code, LinkEnd, OpenError, StreamEnd, StreamEvents};
 use crate::stream::{self, Answer, Stream};
 use crate::util::panics::{catch_panic, catch_panic_async};
 
@@ -201,7 +200,7 @@ async fn serve_stream(
     let (link, is_transient) = (&active.link, stream.is_transient());
     *link.counts.lock().is_transient_only.get_or_insert(true) &= is_transient;
     let served = catch_panic_async("stream", async {
-        let mut serving = pin!(stream::serve(&stream, send, recv, events));
+        let mut serving = pin!(engine::serve(&stream, send, recv, events));
         tokio::select! {
             biased;
             end = &mut serving => end,

@@ -19,8 +19,9 @@ use barrel_quic::identity::name::{HostName, NodeName, PeerName};
 use barrel_quic::identity::newkey::NewKey;
 use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::identity::{Identity, PublicKey};
+use barrel_quic::link::Upper;
 use barrel_quic::seam::{
-    LinkEnd, LinkId, OpenError, OpenRequest, Peer, SecretRequest, StreamEnd, StreamEvents, Upper,
+    LinkEnd, LinkId, OpenError, OpenRequest, Peer, SecretRequest, StreamEnd, StreamEvents,
 };
 use barrel_quic::stream::Stream;
 use barrel_quic::stream::channel::{Channel, Limits, Sent, StreamNotifier};

@@ -1,19 +1,4 @@
-//! Tagged streams. This file holds a stream's handle, its preamble and its end. [`channel`] carries
-//! whole packets over a stream, for the distribution and the gossip, in the format of [`frame`].
-//! [`pipe`] carries the bytes of an application.
-//!
-//! A bidirectional QUIC stream starts with a preamble from its opener and a one-byte answer:
-//!
-//! ```text
-//! opener:   | tag length: u8 (1..=255) | tag |  then data
-//! acceptor: | answer: u8, 0 accepted, 1 no acceptor |  then data
-//! ```
-//!
-//! Tags that begin with [`OWN_TAGS`] are reserved. All others belong to applications.
-
-pub mod channel;
-pub mod frame;
-pub mod pipe;
+//! The handle by which the layer above controls a stream, and the end of the stream.
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -25,8 +10,7 @@ use quinn_proto::StreamId;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::engine::{Core, RecvStream, SendStream};
-pub use crate::engine::{Demand, Watch};
+use super::{Core, Demand, RecvStream, SendStream, Watch};
 use crate::seam::{StreamEnd, StreamEvents};
 
 /// The prefix of the tags that barrel_p2p itself uses, such as those of distribution and gossip.
@@ -39,9 +23,6 @@ const ABANDONED_TIMEOUT: Duration = Duration::from_mins(15);
 /// How long a closed stream may take to send what is queued. Matches the time
 /// that OTP's carriers give a dying connection (`death_row`).
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-
-const ACCEPTED: u8 = 0;
-const NO_ACCEPTOR: u8 = 1;
 
 /// The handle of a stream for the layer above. Cheap to clone; calls never block.
 #[derive(Clone, Debug)]
@@ -240,71 +221,6 @@ impl Stream {
             self.0.changed.notify_one();
         }
     }
-}
-
-/// The acceptor's answer to a preamble.
-pub(crate) enum Answer {
-    Accepted,
-    NoAcceptor,
-}
-
-/// Sends the preamble and reads the answer.
-///
-/// # Errors
-/// The stream or the link ended first.
-pub(crate) async fn open(
-    send: &mut SendStream,
-    recv: &mut RecvStream,
-    tag: &[u8],
-) -> Result<Answer, StreamEnd> {
-    debug_assert!((1..=255).contains(&tag.len()), "the caller checks the tag");
-    let mut preamble = Vec::with_capacity(1 + tag.len());
-    preamble.push(tag.len() as u8);
-    preamble.extend_from_slice(tag);
-    send.write_all(preamble).await?;
-    let mut answer = [0];
-    recv.fill(&mut answer).await?;
-    Ok(if answer[0] == ACCEPTED {
-        Answer::Accepted
-    } else {
-        Answer::NoAcceptor
-    })
-}
-
-/// Reads the preamble of a stream that the peer opened.
-///
-/// # Errors
-/// The stream or the link ended first, or the tag is empty.
-pub(crate) async fn read_tag(recv: &mut impl Source) -> Result<Vec<u8>, StreamEnd> {
-    let mut len = [0];
-    recv.fill(&mut len).await?;
-    if len[0] == 0 {
-        return Err(StreamEnd::Protocol("empty tag"));
-    }
-    let mut tag = vec![0; usize::from(len[0])];
-    recv.fill(&mut tag).await?;
-    Ok(tag)
-}
-
-/// Answers the preamble.
-///
-/// # Errors
-/// The stream or the link ended first.
-pub(crate) async fn answer(send: &mut SendStream, answer: Answer) -> Result<(), StreamEnd> {
-    let byte = match answer {
-        Answer::Accepted => ACCEPTED,
-        Answer::NoAcceptor => NO_ACCEPTOR,
-    };
-    send.write_all(vec![byte]).await
-}
-
-/// Where a decoder gets its bytes: the stream of a peer, or the input of a fuzzer.
-pub(crate) trait Source {
-    /// Reads exactly `target.len()` bytes.
-    ///
-    /// # Errors
-    /// The stream or the link ended first.
-    async fn fill(&mut self, target: &mut [u8]) -> Result<(), StreamEnd>;
 }
 
 /// Lets the engine move bytes until the stream ends. The caller reports the end.

@@ -6,10 +6,11 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
+use crate::engine::Source;
 use crate::identity::hello::{self, EXPORTER_SIZE, PROOF_SIZE, Role, Secret};
 use crate::link::handshake;
 use crate::seam::StreamEnd;
-use crate::stream::{self, Source};
+use crate::stream;
 
 /// A stream that yields these bytes and then ends.
 struct Bytes<'a> {

@@ -14,6 +14,9 @@ use crate::identity::newkey::NewKey;
 use crate::identity::trust::TrustStore;
 use crate::socket;
 
+/// Most handshakes under way.
+pub const MAX_HANDSHAKES: usize = 256;
+
 /// Everything an endpoint needs to start.
 pub struct Config {
     /// Node name of a member, host part of a client.
@@ -51,7 +54,7 @@ pub struct Config {
     pub migration: bool,
     /// Silence after which this end of a link is moved to another port; `None`: never.
     pub path_watchdog: Option<Duration>,
-    /// How long the [shutdown](super::Endpoint::shut_down) waits for a peer that reads nothing.
+    /// How long the [shutdown](crate::endpoint::Endpoint::shut_down) waits for a peer that reads nothing.
     pub shutdown_stall_timeout: Duration,
     /// Most bytes sent and not acknowledged, per link.
     pub send_window: u64,

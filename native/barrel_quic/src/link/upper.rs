@@ -1,0 +1,33 @@
+//! The callbacks of an endpoint: the part of the [`seam`](crate::seam) that concerns links.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::identity::name::NodeName;
+use crate::seam::{LinkEnd, LinkId, Peer, SecretRequest, StreamEvents};
+use crate::stream::Stream;
+
+/// What the layer above does for the endpoint as a whole. Called on the I/O
+/// thread under the rules of [`StreamEvents`].
+pub trait Upper: Send + Sync + 'static {
+    /// A peer's hello needs the secrets that are accepted from that name.
+    fn secret(&self, request: SecretRequest);
+    /// A peer opens a stream; `None` refuses it.
+    fn incoming(&self, peer: &Peer, tag: &[u8], stream: Stream) -> Option<Arc<dyn StreamEvents>>;
+    /// A link to this peer is up.
+    fn up(&self, link: LinkId, peer: &Peer);
+    /// The link has ended. Exactly once per `up`.
+    fn down(&self, link: LinkId, peer: &Peer, end: &LinkEnd);
+    /// The endpoint has failed. No further event follows.
+    fn failed(&self, reason: &str);
+    /// The outside address of a member that is up and behind a NAT.
+    fn outside_address(&self, _name: &NodeName) -> Option<SocketAddr> {
+        None
+    }
+    /// A stream with this tag waits for a member that does not answer the dial. A link that the
+    /// member dials would serve as well. Returns the time after which to call again, if any.
+    fn request_dial_back(&self, _name: &NodeName, _tag: &[u8]) -> Option<Duration> {
+        None
+    }
+}
