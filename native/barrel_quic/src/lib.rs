@@ -4,14 +4,21 @@
 //! one *link*, a QUIC connection whose two ends have authenticated with an Ed25519 key and the cluster
 //! secret. A link carries tagged *streams*.
 //!
+//! Each module uses only those below it in this table. A test checks that.
+//!
 //! ```text
-//! seam                  the interface of the transport; no QUIC type crosses it
-//! endpoint              opens and closes the transport
-//! stream                distribution channels and application streams
-//! link                  dialling, handshake, admission, refusal, liveness and migration of links
-//! engine, congestion    drive quinn's state machines, and decide how fast a link sends
-//! socket                UDP sockets, paths and ICMP reports
-//! identity, lease       keys, trust and the hello; the files by which local nodes find each other
+//! fuzzing        private decoders for the targets in fuzz/
+//! endpoint       opens and closes the transport
+//! link           dialling, handshake, admission, refusal, liveness and migration of links
+//! stream         distribution channels and application streams
+//! engine         drives quinn's state machines
+//! seam           the types that the layer above sees; no QUIC type is among them
+//! config         the settings of an endpoint
+//! congestion     decides how fast a link sends
+//! socket         UDP sockets, paths and ICMP reports
+//! lease          the files by which local nodes find each other
+//! identity       keys, trust and the hello
+//! util           files, panics, threads and the limit on log entries
 //! ```
 #![forbid(unsafe_code)]
 
@@ -23,6 +30,8 @@ mod engine;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod identity;
+#[cfg(test)]
+mod layer_tests;
 pub mod lease;
 pub mod link;
 pub mod seam;

@@ -143,7 +143,7 @@ impl Link {
             .and_then(Result::ok)
             .map(Arc::new);
         if let Some(migrator) = &migrator {
-            paths.register_migrator(migrator);
+            paths.register_migrator(migrator.token(), Arc::downgrade(migrator) as _);
         }
         Arc::new(Self {
             id,

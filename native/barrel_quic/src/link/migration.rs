@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use crate::engine::Connection;
 use crate::identity::tls::NoExporter;
 use crate::socket::challenge::{ChallengeKey, Message, Token};
-use crate::socket::paths::{CandidateSocket, Paths};
+use crate::socket::paths::{CandidateSocket, ChallengeHandler, Paths};
 use crate::socket::routes::Path;
 
 /// A challenge or invitation is repeated after this time plus two round trips.
@@ -152,9 +152,10 @@ impl Migrator {
         }
         paths.send_challenge(path, None, &self.key.seal(Message::Challenge(number)));
     }
+}
 
-    /// Handles a challenge, response or invitation that arrived on `path`.
-    pub(crate) fn handle_datagram(&self, paths: &Paths, path: Path, datagram: &[u8]) {
+impl ChallengeHandler for Migrator {
+    fn handle_datagram(&self, paths: &Paths, path: Path, datagram: &[u8]) {
         match (self.key.open(datagram), self.dialled) {
             (Some(Message::Challenge(number)), false) => {
                 let here = [

@@ -20,8 +20,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use ring::hmac;
 
-use crate::engine::Connection;
-use crate::identity::tls::{self, NoExporter};
+use crate::identity::tls::{self, KeyingMaterial, NoExporter};
 
 /// Bytes of each of these datagrams.
 pub(crate) const SIZE: usize = 1200;
@@ -61,7 +60,7 @@ pub(crate) fn token(datagram: &[u8]) -> Option<Token> {
 
 impl ChallengeKey {
     /// The key of a connection; equal at both ends.
-    pub(crate) fn of(conn: &Connection) -> Result<Self, NoExporter> {
+    pub(crate) fn of(conn: &impl KeyingMaterial) -> Result<Self, NoExporter> {
         let secret: [u8; 40] = tls::export(conn, LABEL)?;
         Ok(Self::new(&secret))
     }

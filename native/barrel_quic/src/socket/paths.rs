@@ -30,7 +30,6 @@ use quinn::udp::{RecvMeta, Transmit};
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::link::migration::Migrator;
 use crate::socket;
 use crate::socket::challenge::{self, Token};
 use crate::socket::routes::{
@@ -40,6 +39,12 @@ use crate::socket::udp::{Icmp, UdpIo};
 
 /// Starts the task that reads a new socket.
 type Reader = Box<dyn Fn(u32, Arc<UdpIo>) -> Option<AbortHandle> + Send + Sync>;
+
+/// Receives the datagrams that test the paths of one link.
+pub(crate) trait ChallengeHandler: Send + Sync {
+    /// Handles a challenge, response or invitation that arrived on `path`.
+    fn handle_datagram(&self, paths: &Paths, path: Path, datagram: &[u8]);
+}
 
 /// All sockets of an endpoint.
 pub(crate) struct Paths {
@@ -53,7 +58,7 @@ pub(crate) struct Paths {
     added: Notify,
     reader: OnceLock<Reader>,
     /// Guards the migration state of each link, by the token in its challenges.
-    migrators: Mutex<BTreeMap<Token, Weak<Migrator>>>,
+    migrators: Mutex<BTreeMap<Token, Weak<dyn ChallengeHandler>>>,
     /// Guards the candidate sockets of links whose path is silent.
     fallbacks: Mutex<Vec<Weak<CandidateSocket>>>,
     migrations: Migrations,
@@ -437,13 +442,13 @@ impl Paths {
     // Links
 
     /// Passes the challenges of a link to `migrator`, until that is dropped.
-    pub(crate) fn register_migrator(&self, migrator: &Arc<Migrator>) {
+    pub(crate) fn register_migrator(&self, token: Token, migrator: Weak<dyn ChallengeHandler>) {
         let mut migrators = self.migrators.lock();
         migrators.retain(|_, migrator| migrator.strong_count() > 0);
-        migrators.insert(migrator.token(), Arc::downgrade(migrator));
+        migrators.insert(token, migrator);
     }
 
-    fn migrator(&self, token: Token) -> Option<Arc<Migrator>> {
+    fn migrator(&self, token: Token) -> Option<Arc<dyn ChallengeHandler>> {
         self.migrators.lock().get(&token)?.upgrade()
     }
 }
