@@ -126,7 +126,8 @@ pub enum Event<P> {
 
 /// A protocol violation by a peer. The message had no effect. The driver counts violations and
 /// closes the link if they continue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{peer:?} misbehaved: {offence:?}")]
 pub struct Misbehaved<P> {
     /// The peer.
     pub peer: P,
@@ -150,11 +151,3 @@ pub enum Offence {
     /// An impossible id, such as a node that switches a link with itself.
     InvalidId,
 }
-
-impl<P: std::fmt::Debug> std::fmt::Display for Misbehaved<P> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:?} misbehaved: {:?}", self.peer, self.offence)
-    }
-}
-
-impl<P: std::fmt::Debug> std::error::Error for Misbehaved<P> {}

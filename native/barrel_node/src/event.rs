@@ -2,7 +2,6 @@
 
 //! The outputs of a node: commands for the driver, and events.
 
-use std::fmt;
 use std::sync::Arc;
 
 use barrel_ormap::{Pair, RemovalCause};
@@ -254,40 +253,33 @@ pub enum Event {
 }
 
 /// How a peer violated the protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Violation {
     /// A frame that cannot be decoded.
+    #[error("a frame that cannot be read")]
     Malformed,
     /// A frame before the greeting, or a second greeting.
+    #[error("a frame before the greeting, or a second greeting")]
     Ungreeted,
     /// A record with an invalid signature, or a greeting with another node's record.
+    #[error("a record that is not by its key")]
     Forged,
     /// A forbidden overlay message, or too many.
+    #[error("a forbidden or too frequent overlay message")]
     Overlay,
     /// A forbidden tree message, or too many.
+    #[error("a forbidden or too frequent broadcast message")]
     Tree,
     /// A delta that its store refused.
+    #[error("a delta that the store refused")]
     Store,
     /// A timestamp too far in the future.
+    #[error("a timestamp from the future")]
     Clock,
     /// Forbidden liveness claims, or too many.
+    #[error("forbidden or too frequent liveness claims")]
     Claims,
     /// A sync chunk that this node did not request.
+    #[error("an answer that was not requested")]
     Unasked,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Malformed => "a frame that cannot be read",
-            Self::Ungreeted => "a frame before the greeting, or a second greeting",
-            Self::Forged => "a record that is not by its key",
-            Self::Overlay => "a forbidden or too frequent overlay message",
-            Self::Tree => "a forbidden or too frequent broadcast message",
-            Self::Store => "a delta that the store refused",
-            Self::Clock => "a timestamp from the future",
-            Self::Claims => "forbidden or too frequent liveness claims",
-            Self::Unasked => "an answer that was not requested",
-        })
-    }
 }

@@ -55,27 +55,18 @@ pub struct Record {
 }
 
 /// Why a record was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
     /// The bytes cannot be decoded.
+    #[error("the record cannot be read")]
     Malformed,
     /// The signature does not match the record's key.
+    #[error("the record's signature is not by its key")]
     Forged,
     /// The operator placed another key for this name, or trusts placed keys only.
+    #[error("the record's key is not trusted for its name")]
     Untrusted,
 }
-
-impl fmt::Display for BadRecord {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Malformed => "the record cannot be read",
-            Self::Forged => "the record's signature is not by its key",
-            Self::Untrusted => "the record's key is not trusted for its name",
-        })
-    }
-}
-
-impl std::error::Error for BadRecord {}
 
 impl Record {
     /// Signs a record of this node.

@@ -101,21 +101,14 @@ pub struct Now {
 }
 
 /// A stamp from too far in the future. The clock has not changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("stamp {stamp:?} is {ahead_ms} ms ahead")]
 pub struct Drift {
     /// The stamp.
     pub stamp: Hlc,
     /// How many milliseconds it is ahead of our wall clock.
     pub ahead_ms: u64,
 }
-
-impl fmt::Display for Drift {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "stamp {:?} is {} ms ahead", self.stamp, self.ahead_ms)
-    }
-}
-
-impl std::error::Error for Drift {}
 
 /// A deliberate defect of the clock, to check that the tests detect it.
 #[cfg(feature = "mutants")]

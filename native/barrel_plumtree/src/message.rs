@@ -2,9 +2,6 @@
 
 //! Protocol messages and the types of the driver interface.
 
-use std::error::Error;
-use std::fmt;
-
 use bytes::Bytes;
 
 /// The messages that this node already has. The driver implements it with the causal context of
@@ -124,14 +121,16 @@ pub enum Event<P, I> {
 }
 
 /// A protocol violation by a peer. The message had no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Misbehaved<P> {
     /// The sender is not, or no longer, a neighbour.
+    #[error("{peer:?} is not a neighbour")]
     NotANeighbor {
         /// The sender.
         peer: P,
     },
     /// One announcement held more ids than [`Config::ids_per_message`](crate::Config).
+    #[error("{peer:?} announces {ids} messages at once")]
     TooManyIds {
         /// The sender.
         peer: P,
@@ -148,16 +147,3 @@ impl<P> Misbehaved<P> {
         }
     }
 }
-
-impl<P: fmt::Debug> fmt::Display for Misbehaved<P> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotANeighbor { peer } => write!(f, "{peer:?} is not a neighbour"),
-            Self::TooManyIds { peer, ids } => {
-                write!(f, "{peer:?} announces {ids} messages at once")
-            }
-        }
-    }
-}
-
-impl<P: fmt::Debug> Error for Misbehaved<P> {}

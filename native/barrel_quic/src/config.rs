@@ -1,6 +1,5 @@
 //! The configuration of an endpoint, and the errors of its start.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -69,22 +68,15 @@ pub struct Config {
 }
 
 /// Why an endpoint did not start. Nothing is left running.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// No port of the list could be bound.
+    #[error("{0}")]
     Bind(socket::BindError),
     /// The operating system refused a thread, a runtime or a socket option.
+    #[error("the system refused: {0}")]
     System(std::io::Error),
     /// The certificate cannot be used.
+    #[error("TLS: {0}")]
     Tls(String),
-}
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bind(error) => write!(f, "{error}"),
-            Self::System(error) => write!(f, "the system refused: {error}"),
-            Self::Tls(cause) => write!(f, "TLS: {cause}"),
-        }
-    }
 }

@@ -43,25 +43,30 @@ pub struct Identity {
 }
 
 /// Why a public key cannot be an identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadKey {
     /// The bytes are not the canonical encoding of a curve point.
+    #[error("the bytes are not an Ed25519 public key")]
     NotAPoint,
     /// A point of small order: signatures under it prove nothing.
+    #[error("the Ed25519 public key has small order and proves nothing")]
     Weak,
 }
 
 /// Why a signature is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadSignature {
     /// The key itself is refused.
+    #[error(transparent)]
     Key(BadKey),
     /// The key did not make this signature over this message.
+    #[error("the signature was not made by this key over this message")]
     Wrong,
 }
 
 /// The system's random generator failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the system gives no random bytes; check getrandom(2) and /dev/urandom")]
 pub struct NoRandom;
 
 impl Identity {
@@ -200,36 +205,6 @@ pub fn verify(
         .verify_strict(message, &Signature::from_bytes(signature))
         .map_err(|_| BadSignature::Wrong)
 }
-
-impl fmt::Display for BadKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NotAPoint => "the bytes are not an Ed25519 public key",
-            Self::Weak => "the Ed25519 public key has small order and proves nothing",
-        })
-    }
-}
-
-impl std::error::Error for BadKey {}
-
-impl fmt::Display for BadSignature {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Key(bad) => bad.fmt(f),
-            Self::Wrong => f.write_str("the signature was not made by this key over this message"),
-        }
-    }
-}
-
-impl std::error::Error for BadSignature {}
-
-impl fmt::Display for NoRandom {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the system gives no random bytes; check getrandom(2) and /dev/urandom")
-    }
-}
-
-impl std::error::Error for NoRandom {}
 
 /// Public keys of small order, for which non-strict verification accepts any message: the
 /// identity point and points of order two, four and eight.

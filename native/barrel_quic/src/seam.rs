@@ -60,36 +60,29 @@ pub struct Peer {
 }
 
 /// Why a link ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkEnd {
     /// The peer closed the link with [`Code::Shutdown`].
+    #[error("the peer shut down")]
     PeerShutdown,
     /// The peer closed the link with this code.
+    #[error("closed by the peer: {0}")]
     PeerClosed(Code),
     /// No packet arrived within the idle timeout.
+    #[error("nothing heard for the idle timeout")]
     Timeout,
     /// The peer has no state for the link. It has restarted, or its close did not arrive here.
+    #[error("the peer has no state for this link")]
     Reset,
     /// This side closed it with this code.
+    #[error("closed here: {0}")]
     Local(Code),
     /// QUIC or the operating system reported an error.
+    #[error("transport error: {0}")]
     Transport(String),
     /// A task that served the link panicked; the message is in the log.
+    #[error("a task of the link panicked")]
     Panicked,
-}
-
-impl fmt::Display for LinkEnd {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::PeerShutdown => f.write_str("the peer shut down"),
-            Self::PeerClosed(code) => write!(f, "closed by the peer: {code}"),
-            Self::Timeout => f.write_str("nothing heard for the idle timeout"),
-            Self::Reset => f.write_str("the peer has no state for this link"),
-            Self::Local(code) => write!(f, "closed here: {code}"),
-            Self::Transport(cause) => write!(f, "transport error: {cause}"),
-            Self::Panicked => f.write_str("a task of the link panicked"),
-        }
-    }
 }
 
 /// Application error codes of CONNECTION_CLOSE.
@@ -215,33 +208,46 @@ pub enum StreamEnd {
 pub const APPLICATION_CODE_BASE: u64 = 1 << 16;
 
 /// Why a stream could not be opened. The state of this side did not change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// No address to dial.
+    #[error("no address is known")]
     NoAddress,
     /// The secret given is empty.
+    #[error("no cookie and no cluster_secret")]
     NoSecret,
     /// No answer from any address in time.
+    #[error("no answer from {0:?}")]
     Unreachable(Vec<SocketAddr>),
     /// The host reports that the port is closed.
+    #[error("no process listens at {0}")]
     ClosedPort(SocketAddr),
     /// This system or a router reports that there is no route, or that the route is prohibited.
+    #[error("no route to {0}")]
     NoRoute(SocketAddr),
     /// The address belongs to this endpoint.
+    #[error("{0} is this node")]
     OwnAddress(SocketAddr),
     /// The peer closed the connection with this code during the handshake.
+    #[error("the peer refused: {0}")]
     RefusedByPeer(Code),
     /// This node refused the peer with this code.
+    #[error("the peer was refused here: {0}")]
     RefusedHere(Code),
     /// The link ended before the peer accepted the stream.
+    #[error("the link ended: {0}")]
     Link(LinkEnd),
     /// The peer has no acceptor for this tag.
+    #[error("the peer accepts no such stream now")]
     NoAcceptor,
     /// [`OpenRequest::timeout`] has expired.
+    #[error("timeout")]
     Timeout,
     /// The peer does not speak our protocol, or TLS failed.
+    #[error("handshake failed: {0}")]
     Handshake(String),
     /// This endpoint is closing.
+    #[error("the endpoint is closed")]
     Closed,
 }
 
@@ -255,38 +261,23 @@ impl OpenError {
     }
 }
 
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoAddress => f.write_str("no address is known"),
-            Self::NoSecret => f.write_str("no cookie and no cluster_secret"),
-            Self::Unreachable(tried) => write!(f, "no answer from {tried:?}"),
-            Self::ClosedPort(address) => write!(f, "no process listens at {address}"),
-            Self::NoRoute(address) => write!(f, "no route to {address}"),
-            Self::OwnAddress(address) => write!(f, "{address} is this node"),
-            Self::RefusedByPeer(code) => write!(f, "the peer refused: {code}"),
-            Self::RefusedHere(code) => write!(f, "the peer was refused here: {code}"),
-            Self::Link(end) => write!(f, "the link ended: {end}"),
-            Self::NoAcceptor => f.write_str("the peer accepts no such stream now"),
-            Self::Timeout => f.write_str("timeout"),
-            Self::Handshake(cause) => write!(f, "handshake failed: {cause}"),
-            Self::Closed => f.write_str("the endpoint is closed"),
-        }
-    }
-}
-
 /// Why a migration failed. The link stays on its path.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MigrateError {
     /// There is no link to that member.
+    #[error("there is no link")]
     NotConnected,
     /// Migration is disabled on this node.
+    #[error("migration is disabled here")]
     Disabled,
     /// The peer has disabled migration, or its version does not support it.
+    #[error("the peer does not let links move")]
     Unsupported,
     /// The local address cannot be bound. Holds the system's error text.
+    #[error("no socket there: {0}")]
     Bind(String),
     /// The new path did not work in both directions within the time limit.
+    #[error("the peer does not answer there")]
     Timeout,
 }
 
@@ -299,18 +290,6 @@ impl MigrateError {
             Self::Unsupported => "peer_migration_disabled",
             Self::Bind(_) => "bind",
             Self::Timeout => "timeout",
-        }
-    }
-}
-
-impl fmt::Display for MigrateError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotConnected => f.write_str("there is no link"),
-            Self::Disabled => f.write_str("migration is disabled here"),
-            Self::Unsupported => f.write_str("the peer does not let links move"),
-            Self::Bind(cause) => write!(f, "no socket there: {cause}"),
-            Self::Timeout => f.write_str("the peer does not answer there"),
         }
     }
 }

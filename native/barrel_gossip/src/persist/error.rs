@@ -1,6 +1,5 @@
 //! Errors of the store file, with their remedies.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,15 +11,21 @@ use nix::errno::Errno;
 pub(super) const FORMAT: u8 = 3;
 
 /// Why the file cannot be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
     /// Another process, or another node in this process, has the file open.
+    #[error("{0} is in use by another node")]
     InUse(PathBuf),
     /// The content of the file is not what was written.
+    #[error("{0} is corrupted: {1}")]
     Corrupt(PathBuf, Arc<str>),
     /// The file has another version of redb's file format. It is left as it is.
+    #[error(
+        "{0} has version {1} of redb's file format, and this barrel_p2p reads version {FORMAT}"
+    )]
     Format(PathBuf, u8),
     /// An operating system error.
+    #[error("cannot use {path}: {why}")]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -156,21 +161,3 @@ fn is_content_error(error: &io::Error) -> bool {
     error.raw_os_error().is_none()
         && matches!(error.kind(), InvalidData | InvalidInput | UnexpectedEof)
 }
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::InUse(path) => write!(f, "{} is in use by another node", path.display()),
-            Self::Corrupt(path, why) => write!(f, "{} is corrupted: {why}", path.display()),
-            Self::Format(path, version) => write!(
-                f,
-                "{} has version {version} of redb's file format, and this barrel_p2p reads \
-                 version {FORMAT}",
-                path.display()
-            ),
-            Self::Io { path, why, .. } => write!(f, "cannot use {}: {why}", path.display()),
-        }
-    }
-}
-
-impl std::error::Error for DiskError {}

@@ -2,7 +2,6 @@
 
 //! Limits, settings and errors of the registry.
 
-use std::fmt;
 use std::time::Duration;
 
 use crate::audit::AuditKey;
@@ -131,39 +130,30 @@ pub enum Budget {
 }
 
 /// Why a delta or a write was refused. Nothing has changed, unless the variant says otherwise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
     /// The delta is invalid. The sender is at fault.
+    #[error("malformed delta: {0:?}")]
     Malformed(Malformed),
     /// The delta is of an earlier or departed incarnation of its origin. This is normal, and the
     /// sender is not at fault.
+    #[error("delta of an earlier incarnation")]
     Old,
     /// A peer has operations of this node's log that are unknown here, so the incarnation was used
     /// twice. Call [`Registry::restart`](crate::Registry::restart) with a higher one.
+    #[error("incarnation {0} of this node is used twice")]
     Clash(u64),
     /// Too many earlier operations are missing. Fetch them first.
+    #[error("too many earlier operations are missing")]
     TooManyHoles,
     /// A budget is used up. If it is a per-origin budget, the origin is at fault. The delta's
     /// removals are applied, and the rest is not.
+    #[error("budget used up: {0:?}")]
     Full(Budget),
     /// The key or the value is too long.
+    #[error("key or value too long")]
     TooLong,
 }
-
-impl fmt::Display for RegistryError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Malformed(what) => write!(f, "malformed delta: {what:?}"),
-            Self::Old => f.write_str("delta of an earlier incarnation"),
-            Self::Clash(inc) => write!(f, "incarnation {inc} of this node is used twice"),
-            Self::TooManyHoles => f.write_str("too many earlier operations are missing"),
-            Self::Full(budget) => write!(f, "budget used up: {budget:?}"),
-            Self::TooLong => f.write_str("key or value too long"),
-        }
-    }
-}
-
-impl std::error::Error for RegistryError {}
 
 impl From<Malformed> for RegistryError {
     fn from(what: Malformed) -> Self {

@@ -32,23 +32,31 @@ pub enum PeerName {
 }
 
 /// The rule that a name breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// The name is empty.
+    #[error("the name is empty")]
     Empty,
     /// More than [`MAX_NAME`] bytes.
+    #[error("the name is longer than 255 bytes")]
     TooLong,
     /// No `@`, or more than one.
+    #[error("a node name holds exactly one '@'")]
     NotOneAt,
     /// Nothing before the `@`.
+    #[error("nothing stands before the '@'")]
     EmptyHead,
     /// A byte before the `@` is not a letter, digit, `_` or `-`.
+    #[error("before the '@' only letters, digits, '_' and '-' are allowed")]
     BadHead,
     /// Nothing after the `@`.
+    #[error("the host part is empty")]
     EmptyHost,
     /// A byte of the host part is not a letter, digit, `.`, `_`, `:` or `-`.
+    #[error("in the host part only letters, digits, '.', '_', ':' and '-' are allowed")]
     BadHost,
     /// The host part consists only of dots.
+    #[error("the host part is dots alone")]
     OnlyDots,
 }
 
@@ -148,25 +156,6 @@ impl NameError {
         }
     }
 }
-
-impl fmt::Display for NameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Empty => "the name is empty",
-            Self::TooLong => "the name is longer than 255 bytes",
-            Self::NotOneAt => "a node name holds exactly one '@'",
-            Self::EmptyHead => "nothing stands before the '@'",
-            Self::BadHead => "before the '@' only letters, digits, '_' and '-' are allowed",
-            Self::EmptyHost => "the host part is empty",
-            Self::BadHost => {
-                "in the host part only letters, digits, '.', '_', ':' and '-' are allowed"
-            }
-            Self::OnlyDots => "the host part is dots alone",
-        })
-    }
-}
-
-impl std::error::Error for NameError {}
 
 impl fmt::Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

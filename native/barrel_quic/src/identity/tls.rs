@@ -8,7 +8,6 @@
 //! authenticated in full; 0-RTT, because its data could be replayed; node names in the
 //! ClientHello, because it is not encrypted.
 
-use std::fmt;
 use std::sync::Arc;
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -37,16 +36,21 @@ pub const SERVER_NAME: &str = "barrel-p2p";
 const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL barrel_p2p hello";
 
 /// Why TLS cannot be set up with a certificate.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum TlsSetupError {
     /// rustls refuses the certificate or the key.
-    Material(rustls::Error),
+    #[error(
+        "TLS refuses the certificate or its key: {0}; replace the pair, or remove it to have one generated"
+    )]
+    Material(#[from] rustls::Error),
     /// The crypto provider lacks the cipher suite for QUIC's Initial packets.
+    #[error("the library was built without AES-128-GCM; build it again from source")]
     NoInitialSuite,
 }
 
 /// The connection has no exporter: its handshake is not complete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the TLS handshake of the connection is not complete; dial again")]
 pub struct NoExporter;
 
 /// Builds the TLS configuration of the acceptor.
@@ -234,44 +238,6 @@ impl TlsSetupError {
         }
     }
 }
-
-impl fmt::Display for TlsSetupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Material(error) => write!(
-                f,
-                "TLS refuses the certificate or its key: {error}; replace the pair, or remove it \
-                 to have one generated"
-            ),
-            Self::NoInitialSuite => {
-                f.write_str("the library was built without AES-128-GCM; build it again from source")
-            }
-        }
-    }
-}
-
-impl std::error::Error for TlsSetupError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Material(error) => Some(error),
-            Self::NoInitialSuite => None,
-        }
-    }
-}
-
-impl From<rustls::Error> for TlsSetupError {
-    fn from(error: rustls::Error) -> Self {
-        Self::Material(error)
-    }
-}
-
-impl fmt::Display for NoExporter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the TLS handshake of the connection is not complete; dial again")
-    }
-}
-
-impl std::error::Error for NoExporter {}
 
 #[cfg(test)]
 mod tests {

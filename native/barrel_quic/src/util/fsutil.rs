@@ -3,7 +3,6 @@
 //! Used for keys, pins, certificates and endpoint files. Everything here
 //! blocks; callers on an I/O thread hand it to another thread.
 
-use std::fmt;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -33,9 +32,10 @@ const LOCK_RETRY: Duration = Duration::from_millis(2);
 const MAX_BACKED_UP: usize = 128 << 10;
 
 /// What is wrong with a file or a directory.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum FileFault {
     /// An operating system error.
+    #[error("cannot {action} {path}: {source}; {}", io_remedy(.source.kind()))]
     Io {
         /// The operation, such as "read" or "create".
         action: &'static str,
@@ -45,21 +45,27 @@ pub enum FileFault {
         source: io::Error,
     },
     /// A symbolic link where none is allowed.
+    #[error("{path} is a symbolic link; replace it by what it points to")]
     Symlink {
         /// The link.
         path: PathBuf,
     },
     /// The path is not a regular file.
+    #[error("{path} is not a regular file; remove it")]
     NotAFile {
         /// The path.
         path: PathBuf,
     },
     /// The path is not a directory.
+    #[error("{path} is not a directory; remove it or configure another path")]
     NotADirectory {
         /// The path.
         path: PathBuf,
     },
     /// The file or directory is world-writable.
+    #[error(
+        "{path} has mode {mode:04o}: other users may change it; run chmod go-w on it after a look at its content"
+    )]
     WritableByOthers {
         /// The file or directory.
         path: PathBuf,
@@ -67,6 +73,9 @@ pub enum FileFault {
         mode: u32,
     },
     /// A file of the wrong length.
+    #[error(
+        "{path} holds {found} bytes instead of {expected}; restore it from a backup or remove it"
+    )]
     WrongSize {
         /// The file.
         path: PathBuf,
@@ -76,11 +85,16 @@ pub enum FileFault {
         expected: u64,
     },
     /// Another process holds the lock of the directory.
+    #[error("{path} is locked by another process; end that process or wait for it")]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
     /// The file system has no file locks.
+    #[error(
+        "cannot lock {path}: {source}; its file system has no file locks: use a directory on a local disk, or mount \
+         NFS with the option nolock"
+    )]
     NoLocks {
         /// The lock file.
         path: PathBuf,
@@ -88,6 +102,7 @@ pub enum FileFault {
         source: io::Error,
     },
     /// The system's random generator failed.
+    #[error("the system gives no random bytes; check getrandom(2) and /dev/urandom")]
     Random,
 }
 
@@ -124,81 +139,6 @@ impl FileFault {
             Self::Locked { .. } => "locked",
             Self::NoLocks { .. } => "no_locks",
             Self::Random => "no_random",
-        }
-    }
-}
-
-impl fmt::Display for FileFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io {
-                action,
-                path,
-                source,
-            } => {
-                write!(
-                    f,
-                    "cannot {action} {}: {source}; {}",
-                    path.display(),
-                    io_remedy(source.kind())
-                )
-            }
-            Self::Symlink { path } => {
-                write!(
-                    f,
-                    "{} is a symbolic link; replace it by what it points to",
-                    path.display()
-                )
-            }
-            Self::NotAFile { path } => {
-                write!(f, "{} is not a regular file; remove it", path.display())
-            }
-            Self::NotADirectory { path } => {
-                write!(
-                    f,
-                    "{} is not a directory; remove it or configure another path",
-                    path.display()
-                )
-            }
-            Self::WritableByOthers { path, mode } => write!(
-                f,
-                "{} has mode {mode:04o}: other users may change it; run chmod go-w on it after a look at its content",
-                path.display()
-            ),
-            Self::WrongSize {
-                path,
-                found,
-                expected,
-            } => write!(
-                f,
-                "{} holds {found} bytes instead of {expected}; restore it from a backup or remove it",
-                path.display()
-            ),
-            Self::Locked { path } => {
-                write!(
-                    f,
-                    "{} is locked by another process; end that process or wait for it",
-                    path.display()
-                )
-            }
-            Self::NoLocks { path, source } => write!(
-                f,
-                "cannot lock {}: {source}; its file system has no file locks: use a directory on a local disk, or mount NFS \
-                 with the option nolock",
-                path.display()
-            ),
-            Self::Random => {
-                f.write_str("the system gives no random bytes; check getrandom(2) and /dev/urandom")
-            }
-        }
-    }
-}
-
-impl std::error::Error for FileFault {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Io { source, .. } | Self::NoLocks { source, .. } => Some(source),
-            _ => None,
         }
     }
 }
