@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use barrel_base::RateLimiter;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -19,7 +20,7 @@ use crate::mass_join::MassJoin;
 use crate::message::{Component, DisconnectReason, MAX_PEERS, Message};
 use crate::output::{DownReason, Event, Link, LinkDown, Output};
 use crate::passive::PassiveView;
-use crate::rate_limit::{RateLimiter, RateLimiters};
+use crate::rate_limit::RateLimiters;
 use crate::request::{Purpose, Requests};
 use crate::sampler::Sampler;
 use crate::seekers::Seekers;

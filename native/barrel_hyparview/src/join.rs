@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use barrel_base::Rate;
+
 use crate::active::sample;
 use crate::message::Message;
 use crate::output::{Event, Link};
@@ -46,14 +48,14 @@ impl<P: Peer> HyParView<P> {
             return true;
         }
         if let Some(anti_hub) = &self.config.anti_hub {
-            let (joins, refill) = (anti_hub.joins, anti_hub.refill);
-            if !self.hub_limit.allows(now, joins, refill) {
+            let rate = Rate::every(anti_hub.refill, anti_hub.joins);
+            if !self.hub_limit.allows(now, rate) {
                 self.stats.declined_joins += 1;
                 self.emit(Event::HubDeclined { joiner });
                 return false;
             }
             if self.allow_eviction(now, joiner) {
-                self.hub_limit.take(now, refill);
+                self.hub_limit.take(now, rate, 1);
                 return true;
             }
             return false;

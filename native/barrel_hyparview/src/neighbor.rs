@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use barrel_base::Rate;
+
 use crate::hyparview::Group;
 use crate::message::{Component, DisconnectReason, Message, Priority};
 use crate::output::{DownReason, Event, Link, Output};
@@ -231,13 +233,11 @@ impl<P: Peer> HyParView<P> {
         };
         let group = self.groups.iter().find(|(peer, _)| *peer == by);
         let group = group.map_or(Group::Alone(by), |(_, group)| Group::Named(*group));
-        let allowed = self
-            .forced_limit
-            .allows(now, group, cap.per_group, cap.refill)
-            && self.forced_total_limit.allows(now, cap.total, cap.refill);
+        let total = Rate::every(cap.refill, cap.total);
+        let allowed = self.forced_total_limit.allows(now, total)
+            && (self.forced_limit).try_take(now, group, (cap.per_group, cap.refill));
         if allowed {
-            self.forced_limit.take(now, group, cap.refill);
-            self.forced_total_limit.take(now, cap.refill);
+            self.forced_total_limit.take(now, total, 1);
         } else {
             self.stats.cap_hits += 1;
             self.emit(Event::CapHit { by });

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Rate limiters that allow a burst, and then one event per period.
-//!
-//! This is the generic cell rate algorithm (GCRA): the only state is the time at which all past
-//! events will have been paid for, at one per period.
+//! A bounded table of rate limiters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use barrel_base::{Rate, RateLimiter};
 
 /// Maximum number of limiters in one table. An attacker needs an accepted identity for each.
 const MAX_LIMITERS: usize = 256;
@@ -14,23 +13,6 @@ const MAX_LIMITERS: usize = 256;
 /// Idle limiters are removed each time the table has grown by this many, so that a large number
 /// of correct peers takes no memory.
 const CLEANUP_STEP: usize = 32;
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RateLimiter {
-    paid_until: Duration,
-}
-
-impl RateLimiter {
-    /// Whether one more event is allowed.
-    pub(crate) fn allows(&self, now: Duration, burst: u32, period: Duration) -> bool {
-        let ahead = period.saturating_mul(burst.saturating_sub(1));
-        burst > 0 && self.paid_until <= now.saturating_add(ahead)
-    }
-
-    pub(crate) fn take(&mut self, now: Duration, period: Duration) {
-        self.paid_until = self.paid_until.max(now).saturating_add(period);
-    }
-}
 
 /// A limiter for each key.
 #[derive(Clone, Debug)]
@@ -48,37 +30,21 @@ impl<K: Copy + Ord> RateLimiters<K> {
         }
     }
 
-    pub(crate) fn allows(&self, now: Duration, key: K, burst: u32, period: Duration) -> bool {
-        match self.limiters.get(&key) {
-            Some(limiter) => limiter.allows(now, burst, period),
-            None => burst > 0,
-        }
-    }
-
-    pub(crate) fn take(&mut self, now: Duration, key: K, period: Duration) {
-        if self.limiters.len() >= self.cleanup_at && !self.limiters.contains_key(&key) {
-            self.make_room(now);
-        }
-        self.limiters.entry(key).or_default().take(now, period);
-    }
-
     /// Records an event if it is allowed, and returns whether it was.
     pub(crate) fn try_take(&mut self, now: Duration, key: K, limit: (u32, Duration)) -> bool {
-        let allows = self.allows(now, key, limit.0, limit.1);
-        if allows {
-            self.take(now, key, limit.1);
+        let rate = Rate::every(limit.1, limit.0);
+        if self.limiters.len() >= self.cleanup_at && !self.limiters.contains_key(&key) {
+            self.make_room(now, rate);
         }
-        allows
+        self.limiters.entry(key).or_default().try_take(now, rate)
     }
 
     /// Removes idle limiters. If the table is still full, removes the one with the least debt.
-    fn make_room(&mut self, now: Duration) {
-        self.limiters.retain(|_, limiter| limiter.paid_until > now);
+    fn make_room(&mut self, now: Duration, rate: Rate) {
+        self.limiters
+            .retain(|_, limiter| !limiter.is_idle(now, rate));
         if self.limiters.len() >= MAX_LIMITERS {
-            let least = self
-                .limiters
-                .iter()
-                .min_by_key(|(_, limiter)| limiter.paid_until);
+            let least = self.limiters.iter().min_by_key(|(_, limiter)| **limiter);
             let least = least.map(|(key, _)| *key);
             least.and_then(|key| self.limiters.remove(&key));
         }

@@ -100,7 +100,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     pub(crate) fn refuse(&mut self, now: Duration, peer: P) -> ClaimOutcome {
         self.stats.refused += 1;
-        if self.senders.count_refused(now, peer) {
+        if self.senders.record_refusal(now, peer) {
             self.emit(Event::Misbehaves { peer });
         }
         ClaimOutcome::Refused

@@ -132,6 +132,5 @@ pub use message::{
 };
 #[cfg(feature = "mutants")]
 pub use mutant::Mutant;
-pub use rate_limit::PeerStats;
 pub use status::{Claim, MAX_REFUTATION_SEQ, Status};
 pub use summary::{MAX_NAME, RecordSummary};

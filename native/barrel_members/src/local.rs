@@ -100,7 +100,6 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.push(Output::Yield { to });
             return ClaimOutcome::Unwanted;
         }
-        self.senders.count_false_claim(now, from);
         if claim.status == Status::Left {
             // All nodes drop that incarnation, so a refutation cannot help.
             self.record_clash(now, incarnation);

@@ -11,7 +11,6 @@ use crate::config::Config;
 use crate::directory::Directory;
 use crate::members::Members;
 use crate::message::Stats;
-use crate::rate_limit::PeerStats;
 use crate::status::{Claim, Status};
 use crate::summary::RecordSummary;
 
@@ -110,11 +109,6 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     pub fn suspect_timeout(&self) -> Duration {
         self.config
             .suspect_timeout(self.len(), self.refutation_delay)
-    }
-
-    /// Counters of a peer's suspicious behaviour.
-    pub fn peer_stats(&self, peer: P) -> PeerStats {
-        self.senders.get(peer)
     }
 
     /// The settings.

@@ -1,36 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Per-peer rate limit for claims and requests, and counters of violations.
+//! Per-peer rate limit for claims and requests, and the peers that were reported for a violation.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use crate::exceptions::tenths;
+use barrel_base::{Rate, RateLimiter};
 
 /// Maximum number of peers tracked. Claims come from a few dozen neighbours and sync partners.
 /// Beyond the limit, the least recently active peer is evicted.
 const LIMIT: usize = 256;
 
-/// Counters of one peer's suspicious behaviour.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PeerStats {
-    /// Claims and messages that were invalid or exceeded its rate limit.
-    pub refused: u32,
-    /// False claims that this node is suspect, unreachable or has left. An honest peer may
-    /// forward such claims.
-    pub false_claims: u32,
-}
-
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Sender {
-    tokens: u32,
-    /// When `tokens` was last refilled, in tenths of a second.
-    refilled_at: u32,
-    stats: PeerStats,
+    limiter: RateLimiter,
+    active_at: Duration,
+    was_refused: bool,
 }
 
-/// A token bucket for each peer.
+/// A rate limiter for each peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Senders<P> {
     table: BTreeMap<P, Sender>,
@@ -43,59 +32,27 @@ impl<P: Copy + Ord + Debug> Senders<P> {
         }
     }
 
-    pub(crate) fn get(&self, peer: P) -> PeerStats {
-        self.table.get(&peer).map(|s| s.stats).unwrap_or_default()
-    }
-
-    /// Takes one of the peer's tokens, if there is one. The bucket starts full, holds `burst`
-    /// tokens and refills at `rate` per second.
+    /// Whether the peer may send one more claim or request: `burst` at once, and `rate` per second.
     pub(crate) fn admit(&mut self, now: Duration, peer: P, burst: u32, rate: u32) -> bool {
-        let sender = self.sender(now, peer);
-        let now = tenths(now);
-        sender.tokens = sender.tokens.min(burst);
-        let earned = u64::from(now.saturating_sub(sender.refilled_at)) * u64::from(rate) / 10;
-        // Advance the time only for whole tokens, or a frequent sender would never earn one.
-        if earned > 0 {
-            let tokens = u64::from(sender.tokens) + earned;
-            sender.tokens = tokens.min(u64::from(burst)) as u32;
-            sender.refilled_at = now;
-        }
-        match sender.tokens.checked_sub(1) {
-            Some(rest) => {
-                sender.tokens = rest;
-                true
-            }
-            None => false,
-        }
+        let limiter = &mut self.sender(now, peer).limiter;
+        limiter.try_take(now, Rate::per_second(rate, burst))
     }
 
-    /// Counts a refusal. Returns whether it is the first for this peer.
-    pub(crate) fn count_refused(&mut self, now: Duration, peer: P) -> bool {
-        let stats = &mut self.sender(now, peer).stats;
-        stats.refused = stats.refused.saturating_add(1);
-        stats.refused == 1
-    }
-
-    pub(crate) fn count_false_claim(&mut self, now: Duration, peer: P) {
-        let stats = &mut self.sender(now, peer).stats;
-        stats.false_claims = stats.false_claims.saturating_add(1);
+    /// Records a refusal. Returns whether it is the first for this peer.
+    pub(crate) fn record_refusal(&mut self, now: Duration, peer: P) -> bool {
+        !std::mem::replace(&mut self.sender(now, peer).was_refused, true)
     }
 
     fn sender(&mut self, now: Duration, peer: P) -> &mut Sender {
         if self.table.len() >= LIMIT && !self.table.contains_key(&peer) {
-            let oldest = self
-                .table
-                .iter()
-                .min_by_key(|(_, sender)| sender.refilled_at);
+            let oldest = self.table.iter().min_by_key(|(_, sender)| sender.active_at);
             if let Some((&oldest, _)) = oldest {
                 self.table.remove(&oldest);
             }
         }
-        self.table.entry(peer).or_insert_with(|| Sender {
-            tokens: u32::MAX,
-            refilled_at: tenths(now),
-            stats: PeerStats::default(),
-        })
+        let sender = self.table.entry(peer).or_default();
+        sender.active_at = now;
+        sender
     }
 
     pub(crate) fn check(&self) {

@@ -13,6 +13,7 @@
 
 use std::time::Duration;
 
+use barrel_base::Rate;
 use barrel_ormap::Delta;
 use bytes::Bytes;
 
@@ -66,7 +67,7 @@ impl Node {
         let up = self.links.up_mut(from);
         up.is_none_or(|up| {
             up.introduced
-                .admit_every(now.mono, each, INTRODUCTION_WINDOW)
+                .try_take(now.mono, Rate::with_lead(each, INTRODUCTION_WINDOW))
         })
     }
 }

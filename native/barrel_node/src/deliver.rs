@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::event::{Event, Violation};
 use crate::keys::KeyTrust;
+use crate::links::per_second;
 use crate::node::Node;
 use crate::pump::claim_id;
 use crate::queue::Class;
@@ -106,7 +107,7 @@ impl Node {
         if self
             .links
             .up_mut(from)
-            .is_some_and(|up| !up.claims.admit(now.mono, rate))
+            .is_some_and(|up| !up.claims.try_take(now.mono, per_second(rate)))
         {
             self.report_violation(now, from, Violation::Claims);
         }

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use barrel_base::{Rate, RateLimiter};
 use barrel_plumtree::DeliveryOutcome;
 use bytes::Bytes;
 
-use crate::links::RateLimiter;
+use crate::links::per_second;
 use crate::node::Node;
 use crate::topic::{MessageId, Topic};
 use crate::{NodeId, Now};
@@ -84,10 +85,13 @@ impl DialBacks {
 
     fn admit(&mut self, now: Duration, purpose: DialPurpose, members: usize) -> bool {
         match purpose {
-            DialPurpose::Application => self.application.admit(now, APPLICATION_RATE),
+            DialPurpose::Application => {
+                self.application.try_take(now, per_second(APPLICATION_RATE))
+            }
             DialPurpose::Gossip => {
                 let interval = GOSSIP_INTERVAL * u32::try_from(members).unwrap_or(u32::MAX);
-                self.gossip.admit_every(now, interval, GOSSIP_BURST)
+                self.gossip
+                    .try_take(now, Rate::with_lead(interval, GOSSIP_BURST))
             }
         }
     }

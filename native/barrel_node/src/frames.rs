@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::event::{CloseReason, Event, Violation};
 use crate::group::group_of;
+use crate::links::per_second;
 use crate::node::Node;
 use crate::queue::Class;
 use crate::record::{BadRecord, Record};
@@ -78,7 +79,7 @@ impl Node {
             && self
                 .links
                 .up_mut(peer)
-                .is_some_and(|up| !up.grafts.admit(now.mono, MAX_UNANSWERED));
+                .is_some_and(|up| !up.grafts.try_take(now.mono, per_second(MAX_UNANSWERED)));
         if result.is_err() || asks_too_much {
             self.report_violation(now, peer, Violation::Tree);
         }

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use barrel_base::{Rate, RateLimiter};
 use bytes::Bytes;
 
 use crate::queue::{Class, Full, SendQueue};
@@ -103,13 +104,6 @@ struct Stall {
     since: Duration,
     /// [`LinkState::taken`] at that time.
     taken: u64,
-}
-
-/// A rate limiter that allows bursts (GCRA).
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RateLimiter {
-    /// The time at which all admitted events are paid off.
-    paid: Duration,
 }
 
 /// The violations on one link. One is forgiven per [`FORGIVEN_AFTER`].
@@ -377,33 +371,17 @@ impl LinkState {
     }
 }
 
-impl RateLimiter {
-    /// Admits one event at a rate of `per_second`, with a burst of ten seconds' worth.
-    pub(crate) fn admit(&mut self, now: Duration, per_second: u32) -> bool {
-        const BURST: Duration = Duration::from_secs(10);
-        self.admit_every(now, Duration::from_secs(1) / per_second.max(1), BURST)
-    }
-
-    /// Admits one event per `interval`, with a burst of `burst / interval` events.
-    pub(crate) fn admit_every(
-        &mut self,
-        now: Duration,
-        interval: Duration,
-        burst: Duration,
-    ) -> bool {
-        let within = self.paid <= now.saturating_add(burst);
-        if within {
-            self.paid = self.paid.max(now).saturating_add(interval);
-        }
-        within
-    }
+/// A rate of `events` per second, with a burst of ten seconds' worth.
+pub(crate) fn per_second(events: u32) -> Rate {
+    const LEAD: Duration = Duration::from_secs(10);
+    Rate::with_lead(Duration::from_secs(1) / events.max(1), LEAD)
 }
 
 impl Violations {
     /// Counts a violation. Returns whether the limit is exceeded.
     pub(crate) fn add(&mut self, now: Duration) -> bool {
-        let burst = FORGIVEN_AFTER * (MAX_VIOLATIONS - 2);
-        !self.0.admit_every(now, FORGIVEN_AFTER, burst)
+        let tolerated = Rate::every(FORGIVEN_AFTER, MAX_VIOLATIONS - 1);
+        !self.0.try_take(now, tolerated)
     }
 }
 
@@ -433,7 +411,7 @@ mod tests {
         let mut allowance = RateLimiter::default();
         let mut admitted = |at: u64| {
             (0..1000)
-                .filter(|_| allowance.admit(Duration::from_secs(at), 10))
+                .filter(|_| allowance.try_take(Duration::from_secs(at), per_second(10)))
                 .count()
         };
         assert_eq!(admitted(100), 101);

@@ -24,7 +24,6 @@
 
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::time::Duration;
 
 use crate::message::Message;
 use crate::neighbor::Neighbor;
@@ -42,8 +41,8 @@ pub(crate) const ATTACHED_ANCHORS: usize = 1;
 pub(crate) const DETACHED_ANCHORS: usize = 3;
 
 impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
-    pub(crate) fn add_neighbor(&mut self, now: Duration, peer: P) {
-        let mut neighbor = Neighbor::new(now, &self.config);
+    pub(crate) fn add_neighbor(&mut self, peer: P) {
+        let mut neighbor = Neighbor::new();
         neighbor.anchor = self.anchors().count() < self.anchors_wanted;
         neighbor.eager = neighbor.anchor || !self.has_tree;
         let is_anchor = neighbor.anchor;

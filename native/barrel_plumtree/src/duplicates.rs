@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use crate::config::Mutant;
 use crate::message::{Message, Seen};
+use crate::neighbor::per_second;
 use crate::plumtree::{Plumtree, Received};
 use crate::reshape::is_selected;
 
@@ -58,7 +59,8 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         message: Received<P, I>,
         seen: &impl Seen<I>,
     ) {
-        if self.synced_forwards.take_up_to(now, 1) == 0 {
+        let rate = per_second(self.config.synced_forwards_per_second);
+        if !self.synced_forwards.try_take(now, rate) {
             return self.handle_duplicate(now, message.from, &message.id);
         }
         match seen.body(&message.id) {

@@ -58,7 +58,6 @@
 #![forbid(unsafe_code)]
 
 mod anchor;
-mod bucket;
 mod cache;
 mod config;
 mod duplicates;

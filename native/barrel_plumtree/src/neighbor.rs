@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use crate::bucket::TokenBucket;
+use barrel_base::{Rate, RateLimiter};
+
 use crate::config::Config;
 use crate::lead::Lead;
 
@@ -23,14 +24,14 @@ pub(crate) struct Neighbor<I> {
     pub(crate) lead: Lead,
     /// GRAFTs it left unanswered since its last `Gossip`.
     pub(crate) unanswered: u32,
-    ids: TokenBucket,
-    bodies: TokenBucket,
-    bytes: TokenBucket,
+    ids: RateLimiter,
+    bodies: RateLimiter,
+    bytes: RateLimiter,
     flooding_reported_at: Option<Duration>,
 }
 
 impl<I> Neighbor<I> {
-    pub(crate) fn new(now: Duration, config: &Config) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             eager: true,
             anchor: false,
@@ -38,21 +39,25 @@ impl<I> Neighbor<I> {
             rtt: None,
             lead: Lead::default(),
             unanswered: 0,
-            ids: TokenBucket::new(now, config.ids_per_second),
-            bodies: TokenBucket::new(now, config.bodies_per_second),
-            bytes: TokenBucket::new(now, config.body_bytes_per_second),
+            ids: RateLimiter::default(),
+            bodies: RateLimiter::default(),
+            bytes: RateLimiter::default(),
             flooding_reported_at: None,
         }
     }
 
     /// Returns how many of `ids` announced ids the rate limit admits.
-    pub(crate) fn admit_ids(&mut self, now: Duration, ids: usize) -> usize {
-        self.ids.take_up_to(now, ids)
+    pub(crate) fn admit_ids(&mut self, now: Duration, ids: usize, config: &Config) -> usize {
+        self.ids
+            .take_up_to(now, per_second(config.ids_per_second), ids)
     }
 
     /// Whether the rate limits allow answering a GRAFT with a body of this size.
-    pub(crate) fn admit_body(&mut self, now: Duration, bytes: usize) -> bool {
-        self.bodies.take_up_to(now, 1) == 1 && self.bytes.take_or_owe(now, bytes)
+    pub(crate) fn admit_body(&mut self, now: Duration, bytes: usize, config: &Config) -> bool {
+        let byte_rate = per_second(config.body_bytes_per_second);
+        self.bodies
+            .try_take(now, per_second(config.bodies_per_second))
+            && self.bytes.take_or_owe(now, byte_rate, bytes)
     }
 
     /// Whether a `Flooding` event is due. If so, records it as emitted.
@@ -76,6 +81,11 @@ impl<I> Neighbor<I> {
     }
 }
 
+/// A rate whose burst is the events of one second.
+pub(crate) fn per_second(events: u32) -> Rate {
+    Rate::per_second(events, events)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,7 +97,7 @@ mod tests {
     #[test]
     fn t2_follows_the_round_trip_time() {
         let config = Config::default();
-        let mut neighbor = Neighbor::<u8>::new(ms(0), &config);
+        let mut neighbor = Neighbor::<u8>::new();
         assert_eq!(neighbor.t2(&config), config.t2_unknown);
         for (rtt, t2) in [(ms(100), ms(150)), (ms(1), config.t2_min)] {
             neighbor.rtt = Some(rtt);
@@ -99,7 +109,7 @@ mod tests {
 
     #[test]
     fn flooding_is_reported_once_per_interval() {
-        let mut neighbor = Neighbor::<u8>::new(ms(0), &Config::default());
+        let mut neighbor = Neighbor::<u8>::new();
         let reported = (0..30).filter(|&s| neighbor.should_report_flooding(Duration::from_secs(s)));
         assert_eq!(reported.count(), 3);
     }
@@ -112,9 +122,9 @@ mod tests {
             ..Config::default()
         };
         let given = |bytes| {
-            let mut neighbor = Neighbor::<u8>::new(ms(0), &config);
+            let mut neighbor = Neighbor::<u8>::new();
             (0..100)
-                .filter(|_| neighbor.admit_body(ms(0), bytes))
+                .filter(|_| neighbor.admit_body(ms(0), bytes, &config))
                 .count()
         };
         assert_eq!(given(1), 10);

@@ -7,12 +7,12 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
+use barrel_base::RateLimiter;
 use bytes::Bytes;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use crate::anchor::DETACHED_ANCHORS;
-use crate::bucket::TokenBucket;
 use crate::config::{Config, Mutant};
 use crate::message::{DeliveryOutcome, Event, Message, Misbehaved, Output, Seen};
 use crate::missing::Missing;
@@ -37,7 +37,7 @@ pub struct Plumtree<P, I> {
     pub(crate) recent: RecentMessages<I>,
     pub(crate) t1_estimator: T1Estimator,
     /// Rate limit for forwarding messages that first arrived by sync.
-    pub(crate) synced_forwards: TokenBucket,
+    pub(crate) synced_forwards: RateLimiter,
     /// When the queued announcements are sent; `None` if there are none.
     pub(crate) announce_at: Option<Duration>,
     /// The message that awaits `handle_delivery_outcome`.
@@ -67,7 +67,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
             missing: Missing::new(),
             recent: RecentMessages::new(config.max_recent_ids),
             t1_estimator: T1Estimator::new(),
-            synced_forwards: TokenBucket::new(Duration::ZERO, config.synced_forwards_per_second),
+            synced_forwards: RateLimiter::default(),
             announce_at: None,
             delivered: None,
             outputs: VecDeque::new(),
@@ -82,7 +82,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     pub fn handle_neighbor_up(&mut self, now: Duration, peer: P) {
         self.forget_announcer(now, peer);
         self.remove_neighbor(peer);
-        self.add_neighbor(now, peer);
+        self.add_neighbor(peer);
         self.debug_check();
     }
 

@@ -62,7 +62,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         let Some(neighbor) = self.neighbors.get_mut(&from) else {
             return;
         };
-        let admitted = neighbor.admit_ids(now, received);
+        let admitted = neighbor.admit_ids(now, received, &self.config);
         let t1 = self.t1();
         let mut dropped = received - admitted;
         for (id, round) in ids.into_iter().take(admitted) {
@@ -168,7 +168,7 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         let admitted = self
             .neighbors
             .get_mut(&from)
-            .is_some_and(|neighbor| neighbor.admit_body(now, body.len()));
+            .is_some_and(|neighbor| neighbor.admit_body(now, body.len(), &self.config));
         if admitted {
             self.send(from, Message::Gossip { id, round, body });
         } else {

@@ -357,7 +357,6 @@ fn a_left_claim_about_this_node_starts_a_new_incarnation() {
         node.outputs()
             .contains(&Output::NewIncarnation { incarnation: 2 })
     );
-    assert_eq!(node.members.peer_stats(1).false_claims, 1);
 }
 
 #[test]

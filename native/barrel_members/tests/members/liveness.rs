@@ -118,7 +118,6 @@ fn a_suspect_refutes_without_a_new_incarnation() {
     );
     assert_eq!(node.members.refutation_seq(), 5);
     assert_eq!(node.members.incarnation(), 1);
-    assert_eq!(node.members.peer_stats(1).false_claims, 1);
 }
 
 #[test]
@@ -448,7 +447,7 @@ fn a_peer_over_its_rate_limit_is_refused_and_reported_once() {
         }
     }
     assert!(refused > 1_000);
-    assert_eq!(node.members.peer_stats(1).refused, refused);
+    assert_eq!(node.members.stats().refused, refused);
     assert_eq!(node.events(), [Event::Misbehaves { peer: 1 }]);
     assert!(
         node.receive_claim(2, claim(1, 1, Status::Alive)).is_new(),
@@ -472,7 +471,6 @@ fn false_claims_cause_at_most_four_refutations_per_second() {
             .count();
     }
     assert!((7..=9).contains(&answers), "{answers}");
-    assert_eq!(node.members.peer_stats(1).false_claims, 200);
     assert_eq!(node.members.incarnation(), 1);
 }
 

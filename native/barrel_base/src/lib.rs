@@ -1,0 +1,8 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! What the protocol crates share. Like them, it has no clock: the caller passes the time.
+#![forbid(unsafe_code)]
+
+mod rate;
+
+pub use rate::{Rate, RateLimiter};
