@@ -441,12 +441,6 @@ impl<P: Peer> HyParView<P> {
             .map(|_| self.component_tracker.component())
     }
 
-    /// Since when the active view has been smaller than the target and the cluster size allow.
-    #[must_use]
-    pub fn under_filled_since(&self) -> Option<Duration> {
-        self.under_filled_since
-    }
-
     /// Counters since the start.
     #[must_use]
     pub fn stats(&self) -> &Stats {

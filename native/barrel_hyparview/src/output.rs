@@ -78,15 +78,6 @@ pub enum DownReason {
     Forgotten,
 }
 
-impl DownReason {
-    /// Whether the peer may have failed. All other reasons are overlay maintenance and must not
-    /// affect the peer's status as a member.
-    #[must_use]
-    pub fn is_failure(self) -> bool {
-        self == Self::LinkFailed
-    }
-}
-
 /// A notification for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<P> {

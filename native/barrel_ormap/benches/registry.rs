@@ -205,7 +205,13 @@ fn registry(c: &mut Criterion) {
     group.throughput(Throughput::Elements(u64::from(ENTRIES)));
     group.bench_function("apply 1,000 deltas", |b| {
         // Use an unshared copy. Otherwise the copy on first write would be measured.
-        let own = || Registry::restore(key(2_000), 2, Config::default(), &replica.snapshot());
+        let own = || {
+            let mut own = full(2_000);
+            for delta in &base {
+                assert!(own.apply(key(1), delta).is_ok());
+            }
+            own
+        };
         let apply = |replica: &mut Registry| {
             while replica.poll_change().is_some() {}
             for delta in &one_by_one {

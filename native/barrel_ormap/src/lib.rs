@@ -109,5 +109,5 @@ pub use map::{LwwMap, MapDelta};
 pub use pair::Pair;
 pub use ranges::{Coverage, RangeSet, TooManyRanges};
 pub use registry::{
-    Applied, Budget, Change, Config, Limits, Registry, RegistryError, RemovalCause, Snapshot, Stats,
+    Applied, Budget, Change, Config, Limits, Registry, RegistryError, RemovalCause, Stats,
 };

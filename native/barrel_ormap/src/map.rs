@@ -93,7 +93,7 @@ pub use delta::{Collected, MapDelta};
 pub use entry::{Birth, LogName};
 pub use record::{Corrupt, Record, RecordId};
 pub use rejoin::RejoinError;
-pub use view::{Change, Validator};
+pub use view::Change;
 
 /// Maximum number of removals collected, or logs queried for a reset, in one call. Keeps calls
 /// short.
@@ -333,12 +333,6 @@ impl LwwMap {
     #[cfg(feature = "mutants")]
     pub fn set_mutant(&mut self, mutant: Mutant) {
         self.mutant = Some(mutant);
-    }
-
-    /// Sets the validator for values of other writers. Values that it rejects are stored and
-    /// forwarded, but not shown here.
-    pub fn set_validator(&mut self, validator: impl Into<Option<Validator>>) {
-        self.view.validator = validator.into();
     }
 
     /// Writes a value with a stamp above that of the key's current entry. [`LwwMap::commit`]

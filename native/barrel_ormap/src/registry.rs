@@ -18,7 +18,6 @@ mod config;
 mod departed;
 mod liveness;
 mod own;
-mod snapshot;
 mod sync;
 #[cfg(test)]
 mod tests;
@@ -28,7 +27,6 @@ pub use changes::{Change, RemovalCause};
 #[cfg(feature = "mutants")]
 pub use config::Mutant;
 pub use config::{Budget, Config, Limits, RegistryError};
-pub use snapshot::Snapshot;
 
 use changes::Changes;
 use departed::Departed;
@@ -176,11 +174,6 @@ impl Registry {
     /// Returns the number of known origins.
     pub fn origin_count(&self) -> usize {
         self.slots.len()
-    }
-
-    /// All origins, ascending.
-    pub fn origins(&self) -> impl Iterator<Item = OriginKey> {
-        self.slots.iter().map(|slot| slot.origin)
     }
 
     /// Panics if an invariant is violated. Checks all logs; for tests and simulations.

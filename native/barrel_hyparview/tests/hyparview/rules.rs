@@ -106,7 +106,7 @@ fn a_full_view_drops_one_peer_and_sends_disconnect() {
     });
     let (dropped, reason) = down.unwrap();
     assert_eq!(reason, DownReason::Evicted);
-    assert!(!reason.is_failure());
+    assert_ne!(reason, DownReason::LinkFailed);
     assert_eq!(
         sent(&outputs, dropped)[0],
         disconnect(DisconnectReason::Evicted)
@@ -350,10 +350,10 @@ fn only_a_failed_link_counts_as_a_failure() {
                 .outputs()
                 .contains(&Output::Down { peer: 1, reason })
         );
-        assert_eq!(reason.is_failure(), how == LinkDown::Failed);
+        assert_eq!(reason == DownReason::LinkFailed, how == LinkDown::Failed);
         assert_eq!(
             harness.node.lost().count(),
-            usize::from(reason.is_failure())
+            usize::from(reason == DownReason::LinkFailed)
         );
     }
 }

@@ -115,7 +115,6 @@ impl LwwMap {
             let at = (birth.log, birth.seq, name, entry.seq);
             self.moved.insert(at, Arc::clone(entry));
         }
-        self.run_validator(entry);
         self.mark_unsaved(RecordId::Entry(name, entry.seq));
         self.touched.insert(name);
     }

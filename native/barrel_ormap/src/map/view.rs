@@ -12,9 +12,6 @@ use crate::pair::Pair;
 use super::LwwMap;
 use super::entry::{Entry, FIRST, LogName};
 
-/// Returns true if a value of another node may be shown here.
-pub type Validator = fn(key: &[u8], value: &[u8]) -> bool;
-
 /// A change of the visible entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -60,10 +57,9 @@ impl Eq for Key {}
 /// Local state that is not replicated.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
-    pub(super) validator: Option<Validator>,
     /// Writers that are not reachable.
     hidden: BTreeSet<OriginKey>,
-    /// Live entries that the validator refused.
+    /// Live entries that were [rejected](LwwMap::reject).
     rejected: BTreeSet<(LogName, u64)>,
     /// Keys that may have changed, each with the value last reported to readers. It holds each key
     /// once, and the caller drains it after each update.
@@ -122,8 +118,8 @@ impl LwwMap {
         self.finish_update();
     }
 
-    /// Hides this value of another node, for a validator that runs asynchronously. Does nothing if
-    /// the key has a different value by now.
+    /// Hides this value of another node, which a validator has refused. It is still stored and
+    /// forwarded. Does nothing if the key has a different value by now.
     pub fn reject(&mut self, key: &[u8], value: &[u8]) {
         let Some(entry) = self.current.get(key).map(|entry| &entry.0) else {
             return;
@@ -155,17 +151,6 @@ impl LwwMap {
             None => Pair::new(key, &[]),
         };
         self.view.changed.insert(Key(pair), shown);
-    }
-
-    /// Runs the validator on an entry that has become live.
-    pub(super) fn run_validator(&mut self, entry: &Entry) {
-        let Some(validator) = self.view.validator else {
-            return;
-        };
-        let foreign = entry.writer() != self.me.origin && !entry.is_removal();
-        if foreign && !validator(entry.key(), entry.pair.value()) {
-            self.view.rejected.insert((*entry.log, entry.seq));
-        }
     }
 
     fn shown(&self, key: &[u8]) -> Option<Pair> {

@@ -74,6 +74,7 @@ impl Departed {
     }
 
     /// Iterates over `(origin, last incarnation, left)`.
+    #[cfg(test)]
     pub(crate) fn iter(&self) -> impl Iterator<Item = (OriginKey, u64, bool)> {
         self.known
             .iter()

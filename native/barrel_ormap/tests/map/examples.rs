@@ -114,14 +114,12 @@ fn a_value_from_the_future_is_parked_until_it_is_due() {
 #[test]
 fn a_rejected_value_is_passed_on_but_not_shown() {
     let [mut a, mut b, mut c] = three();
-    b.map.set_validator(Some(
-        (|_, value| value != b"bad") as fn(&[u8], &[u8]) -> bool,
-    ));
     a.put("key", "good");
     b.pull(&a);
     assert_eq!(b.changes(), [put("key", "good")]);
     a.put("key", "bad");
     b.pull(&a);
+    b.map.reject(b"key", b"bad");
     assert_eq!(b.changes(), [removed("key")]);
     assert_eq!(b.get("key"), None);
     c.pull(&b);

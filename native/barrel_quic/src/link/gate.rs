@@ -128,11 +128,6 @@ impl Gate {
     pub fn release(&mut self, ticket: u64) {
         self.under_way.remove(&ticket);
     }
-
-    /// Handshakes under way.
-    pub fn under_way(&self) -> usize {
-        self.under_way.len()
-    }
 }
 
 #[cfg(test)]
@@ -172,7 +167,7 @@ mod tests {
         let mut gate = Gate::default();
         let mut tasks = fill(&mut gate, MAX_HANDSHAKES).await;
         assert!(start_handshake(&mut gate, 1).1);
-        assert_eq!(gate.under_way(), MAX_HANDSHAKES);
+        assert_eq!(gate.under_way.len(), MAX_HANDSHAKES);
         assert!(tasks.remove(0).await.unwrap_err().is_cancelled());
         assert!(!tasks[0].is_finished());
     }

@@ -551,7 +551,7 @@ fn a_restored_registry_has_all_logs_except_its_own() {
     }
     put(&mut one, "mine", "1");
     one.depart(key(9), 4);
-    let again = Registry::restore(key(2), 2, config(), &one.snapshot());
+    let again = super::world::refilled(Registry::new(key(2), 2, config()), &one);
     again.check();
     assert_eq!(again.summaries(1), one.summaries(1));
     assert!(names(&again, 2).is_empty());

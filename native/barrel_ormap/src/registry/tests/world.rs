@@ -218,13 +218,13 @@ impl World {
         }
     }
 
-    /// Restarts the node, either empty or from a snapshot.
+    /// Restarts the node, either empty or with the logs that it had.
     fn restart(&mut self, node: usize) {
-        let old = self.nodes[node].snapshot();
+        let old = self.nodes[node].clone();
         let new = self.new_incarnation(node);
         self.nodes[node] = match self.rng.percent(50) {
             true => new,
-            false => Registry::restore(key(node), self.inc, self.config.clone(), &old),
+            false => refilled(new, &old),
         };
         self.views[node].clear();
     }
@@ -404,10 +404,27 @@ impl World {
 fn same_entries(a: &Registry, b: &Registry) -> bool {
     let entries = |registry: &Registry| -> Vec<_> {
         let all = registry
-            .origins()
+            .slots
+            .iter()
+            .map(|slot| slot.origin)
             .flat_map(|origin| registry.entries(origin).map(move |entry| (origin, entry)));
         all.map(|(origin, (pair, hlc))| (origin, pair.clone(), hlc))
             .collect()
     };
     entries(a) == entries(b)
+}
+
+/// Gives a new incarnation the departures and the foreign logs of the `old` one.
+pub(super) fn refilled(mut new: Registry, old: &Registry) -> Registry {
+    let (me, limit) = (new.me, new.config.limits.max_departed);
+    for (origin, inc, left) in old.departed.iter().filter(|(origin, ..)| *origin != me) {
+        new.departed.insert(origin, inc, left, limit);
+    }
+    for slot in old.slots.iter().filter(|slot| slot.origin != me) {
+        for delta in slot.answer(&crate::Want::after(slot.origin, slot.inc, 0), usize::MAX) {
+            // A later sync fetches what exceeds a budget.
+            let _ = new.apply(me, &delta);
+        }
+    }
+    new
 }
