@@ -3,6 +3,8 @@
 //! What the protocol crates share. Like them, it has no clock: the caller passes the time.
 #![forbid(unsafe_code)]
 
+mod mutant;
 mod rate;
 
+pub use mutant::Mutant;
 pub use rate::{Rate, RateLimiter};

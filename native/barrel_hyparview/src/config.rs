@@ -71,9 +71,6 @@ pub struct Config {
     pub anti_hub: Option<AntiHub>,
     /// Limits the message rate of each peer.
     pub rate_limit: Option<RateLimit>,
-    /// The rule to break, for mutation tests.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Config {
@@ -102,8 +99,6 @@ impl Config {
             eviction_cap: None,
             anti_hub: None,
             rate_limit: None,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 }
@@ -257,18 +252,4 @@ impl Default for RateLimit {
             ordinary: (1024, Duration::from_millis(20)),
         }
     }
-}
-
-/// A deliberate protocol bug, used to prove that the tests detect it.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// Evicts a neighbour without sending DISCONNECT.
-    SilentEviction,
-    /// Sends no DISCONNECT to a peer that accepts a request that is no longer pending.
-    LateAcceptIgnored,
-    /// Handles messages from links that have ended.
-    OldLinks,
-    /// Keeps a neighbour that has sent a refusal.
-    RefusalIgnored,
 }

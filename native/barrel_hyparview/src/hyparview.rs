@@ -567,9 +567,4 @@ impl<P: Peer> HyParView<P> {
         };
         debug_assert_eq!(self.check(), Ok(()));
     }
-
-    #[cfg(feature = "mutants")]
-    pub(crate) fn breaks(&self, rule: crate::config::Mutant) -> bool {
-        self.config.mutant == Some(rule)
-    }
 }

@@ -95,8 +95,6 @@ mod shuffle;
 mod stats;
 mod switch;
 
-#[cfg(feature = "mutants")]
-pub use config::Mutant;
 pub use config::{
     ACTIVE_SIZE, AntiHub, Config, EvictionCap, LostPeersConfig, MAX_VIEW, RateLimit, RepairPause,
     Switch,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use barrel_base::Rate;
+use barrel_base::{Rate, mutant};
 
 use crate::hyparview::Group;
 use crate::message::{Component, DisconnectReason, Message, Priority};
@@ -78,11 +78,9 @@ impl<P: Peer> HyParView<P> {
     /// this node between two requests.
     pub(crate) fn handle_refused(&mut self, now: Duration, from: P, peers: &[P]) {
         let request = self.requests.take(from);
-        #[cfg(feature = "mutants")]
-        let keep = self.breaks(crate::config::Mutant::RefusalIgnored);
-        #[cfg(not(feature = "mutants"))]
-        let keep = false;
-        if self.active.contains(from) && !keep {
+        let is_neighbor = self.active.contains(from);
+        mutant!(RefusalIgnored: is_neighbor = false);
+        if is_neighbor {
             let disconnect_reason = Some(DisconnectReason::Unwanted);
             self.drop_neighbor(now, from, DownReason::Disconnected, disconnect_reason);
         }
@@ -216,9 +214,7 @@ impl<P: Peer> HyParView<P> {
         };
         self.stats.evictions += 1;
         let disconnect_reason = Some(DisconnectReason::Evicted);
-        #[cfg(feature = "mutants")]
-        let disconnect_reason =
-            disconnect_reason.filter(|_| !self.breaks(crate::config::Mutant::SilentEviction));
+        mutant!(SilentEviction: disconnect_reason = None);
         self.drop_neighbor(now, peer, DownReason::Evicted, disconnect_reason);
         true
     }
@@ -280,10 +276,7 @@ impl<P: Peer> HyParView<P> {
 
     /// Disconnects a peer that accepted a request that is no longer pending.
     fn reject_late_accept(&mut self, peer: P) {
-        #[cfg(feature = "mutants")]
-        if self.breaks(crate::config::Mutant::LateAcceptIgnored) {
-            return;
-        }
+        mutant!(LateAcceptIgnored => return);
         self.send_disconnect(peer, DisconnectReason::Unwanted);
     }
 

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use barrel_base::mutant;
+
 use crate::message::{DisconnectReason, MAX_PEERS, MAX_TTL, Message, Priority};
 use crate::output::{DownReason, Link, Misbehaved, Offence};
 use crate::{HyParView, Peer};
@@ -45,10 +47,7 @@ impl<P: Peer> HyParView<P> {
     }
 
     fn is_stale(&self, from: P, link: Link) -> bool {
-        #[cfg(feature = "mutants")]
-        if self.breaks(crate::config::Mutant::OldLinks) {
-            return false;
-        }
+        mutant!(OldLinks => return false);
         self.ended.contains(from, link) || self.active.find(from).is_some_and(|n| n.link > link)
     }
 

@@ -7,6 +7,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use barrel_base::mutant;
+
 use crate::exceptions::ClaimSource;
 use crate::local::MAX_JUMP;
 use crate::members::Members;
@@ -118,10 +120,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             return;
         };
         let was_up = self.is_up(claim.member);
-        #[cfg(feature = "mutants")]
-        if self.mutant == crate::mutant::Mutant::NoReturn && was.status == Status::Unreachable {
-            return;
-        }
+        mutant!(NoReturn if was.status == Status::Unreachable => return);
         let source = if local {
             ClaimSource::Local
         } else if self.is_unexpected(now, &was, &claim) {
@@ -192,18 +191,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if claim.status == Status::Alive || !self.linked.contains(&to) || self.own.left {
             return;
         }
-        #[cfg(feature = "mutants")]
-        if self.mutant == crate::mutant::Mutant::AnswerForSuspect && claim.status < Status::Left {
-            let answer = Claim {
-                refutation_seq: claim.refutation_seq + 1,
-                status: Status::Alive,
-                ..claim
-            };
-            self.exceptions
-                .set(Duration::ZERO, answer, ClaimSource::Local);
-            self.push(Output::Broadcast(answer));
-            return;
-        }
+        mutant!(AnswerForSuspect if claim.status < Status::Left => return self.refute_for(claim));
         let msg = Message::DirectClaim(claim);
         self.push(Output::Send { to, msg });
     }
@@ -247,6 +235,14 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         if let Some(summary) = summary {
             self.free_name(&summary.name);
         }
+    }
+
+    #[cfg(feature = "mutants")]
+    fn refute_for(&mut self, mut claim: Claim<P>) {
+        (claim.refutation_seq, claim.status) = (claim.refutation_seq + 1, Status::Alive);
+        self.exceptions
+            .set(Duration::ZERO, claim, ClaimSource::Local);
+        self.push(Output::Broadcast(claim));
     }
 }
 

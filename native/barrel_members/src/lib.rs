@@ -109,8 +109,6 @@ mod exceptions;
 mod local;
 mod members;
 mod message;
-#[cfg(feature = "mutants")]
-mod mutant;
 mod name_conflicts;
 mod partition;
 mod probe_order;
@@ -130,7 +128,5 @@ pub use members::Members;
 pub use message::{
     ClaimOutcome, DownReason, Event, Message, Misbehaved, Output, RecordError, Stats, Violation,
 };
-#[cfg(feature = "mutants")]
-pub use mutant::Mutant;
 pub use status::{Claim, MAX_REFUTATION_SEQ, Status};
 pub use summary::{MAX_NAME, RecordSummary};

@@ -6,6 +6,8 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
+use barrel_base::mutant;
+
 use crate::exceptions::ClaimSource;
 use crate::members::Members;
 use crate::message::{ClaimOutcome, Event, Output};
@@ -155,11 +157,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             return;
         };
         self.own.next_refutation_at = now + self.config.refutation_interval;
-        #[cfg(feature = "mutants")]
-        if self.mutant == crate::mutant::Mutant::RefuteByIncarnation {
-            self.start_incarnation(now, self.own.incarnation);
-            return;
-        }
+        mutant!(RefuteByIncarnation => return self.start_incarnation(now, self.own.incarnation));
         let refutation_seq = self.own.refutation_seq.max(claimed);
         if refutation_seq >= MAX_REFUTATION_SEQ {
             self.record_clash(now, self.own.incarnation);

@@ -66,8 +66,6 @@ pub struct Members<P> {
     /// The driver drains this after each input. One input adds at most a few entries per member.
     outbox: VecDeque<Output<P>>,
     pub(crate) stats: Stats,
-    #[cfg(feature = "mutants")]
-    pub(crate) mutant: crate::mutant::Mutant,
 }
 
 impl<P: Copy + Ord + Debug + Hash> Members<P> {
@@ -115,8 +113,6 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             started: false,
             outbox: VecDeque::new(),
             stats: Stats::default(),
-            #[cfg(feature = "mutants")]
-            mutant: crate::mutant::Mutant::None,
             config,
         };
         members.insert_self(name.into());
@@ -266,11 +262,5 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     /// Varies the duration by up to 10 % either way, so that nodes do not synchronise.
     pub(crate) fn jitter(&mut self, duration: Duration) -> Duration {
         duration * self.rng.random_range(900..=1_100) / 1_000
-    }
-
-    /// Breaks a rule, for mutation tests.
-    #[cfg(feature = "mutants")]
-    pub fn break_rule(&mut self, mutant: crate::mutant::Mutant) {
-        self.mutant = mutant;
     }
 }

@@ -6,6 +6,7 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
+use barrel_base::mutant;
 use rand::RngExt;
 
 use crate::members::Members;
@@ -186,11 +187,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             self.probes.remove(member);
             return;
         }
-        #[cfg(feature = "mutants")]
-        if self.mutant == crate::mutant::Mutant::NoIndirectProbe {
-            self.suspect(now, member);
-            return;
-        }
+        mutant!(NoIndirectProbe => return self.suspect(now, member));
         let Some(since) = self.probes.indirect_start(now, member) else {
             return;
         };

@@ -110,16 +110,6 @@ pub struct Drift {
     pub ahead_ms: u64,
 }
 
-/// A deliberate defect of the clock, to check that the tests detect it.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// Accepts every stamp, however far ahead.
-    AbsorbAll,
-    /// Begins at the wall clock after a restart.
-    ForgetFloor,
-}
-
 /// The clock of one node.
 #[derive(Clone, Debug)]
 pub struct Clock {
@@ -130,8 +120,6 @@ pub struct Clock {
     /// The floor has risen since the last `poll_floor`.
     floor_rose: bool,
     rejected: u64,
-    #[cfg(feature = "mutants")]
-    mutant: Option<Mutant>,
 }
 
 impl Clock {
@@ -145,17 +133,6 @@ impl Clock {
             floor_ms,
             floor_rose: false,
             rejected: 0,
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        }
-    }
-
-    /// Enables a deliberate defect.
-    #[cfg(feature = "mutants")]
-    pub fn set_mutant(&mut self, mutant: Mutant) {
-        self.mutant = Some(mutant);
-        if mutant == Mutant::ForgetFloor {
-            self.last = Hlc::ZERO;
         }
     }
 
@@ -195,10 +172,6 @@ impl Clock {
 
     /// Returns true if [`Clock::receive`] would accept the stamp.
     pub fn accepts(&self, wall_ms: u64, stamp: Hlc) -> bool {
-        #[cfg(feature = "mutants")]
-        if self.mutant == Some(Mutant::AbsorbAll) {
-            return true;
-        }
         let near_ms = wall_ms.saturating_add(self.max_drift_ms);
         stamp <= self.last || stamp.next().wall_time() <= near_ms
     }
@@ -480,27 +453,24 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "mutants")]
-    fn is_detected(mutant: Mutant) -> bool {
+    fn is_detected(defect: fn(&mut Clock)) -> bool {
         use proptest::strategy::ValueTree;
         use proptest::test_runner::TestRunner;
         let mut runner = TestRunner::deterministic();
         (0..2_000).any(|_| {
             let steps = prop::collection::vec(step(), 1..60).new_tree(&mut runner);
             let steps = steps.map(|tree| tree.current()).unwrap_or_default();
-            run(&steps, false, |clock| clock.set_mutant(mutant)).is_err()
+            run(&steps, false, defect).is_err()
         })
     }
 
-    #[cfg(feature = "mutants")]
     #[test]
     fn a_clock_that_accepts_every_stamp_is_detected() {
-        assert!(is_detected(Mutant::AbsorbAll));
+        assert!(is_detected(|clock| clock.max_drift_ms = u64::MAX));
     }
 
-    #[cfg(feature = "mutants")]
     #[test]
     fn a_clock_that_forgets_its_floor_is_detected() {
-        assert!(is_detected(Mutant::ForgetFloor));
+        assert!(is_detected(|clock| clock.last = Hlc::ZERO));
     }
 }

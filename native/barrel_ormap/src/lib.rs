@@ -24,7 +24,7 @@
 //!
 //! # Safety rules
 //!
-//! The feature `mutants` can break these rules on purpose, to check that the tests fail.
+//! Tests break these rules on purpose with [`barrel_base::mutant!`], to check that they detect it.
 //!
 //! 1. **A delta is self-contained.** A delta that *claims* (covers) the operations 5 to 9
 //!    carries all their live entries *and all their removals*. A truncated delta claims less.

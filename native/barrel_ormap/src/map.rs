@@ -110,18 +110,6 @@ pub enum PutError {
     Full,
 }
 
-/// A deliberate defect of the map, to check that the tests detect it.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// Applies operations after collected removals without a reset.
-    NoReset,
-    /// Drops the values of a writer that has restarted.
-    NoSealedLog,
-    /// Marks an operation as applied without adding its entry.
-    ClaimTooMuch,
-}
-
 /// Counters and sizes, for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Stats {
@@ -259,8 +247,6 @@ pub struct LwwMap {
     now: Now,
     drift_ms: u64,
     stats: Stats,
-    #[cfg(feature = "mutants")]
-    mutant: Option<Mutant>,
 }
 
 impl LwwMap {
@@ -307,8 +293,6 @@ impl LwwMap {
             now: Now::default(),
             drift_ms: 0,
             stats: Stats::default(),
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 
@@ -327,12 +311,6 @@ impl LwwMap {
     /// Returns the number of operations that this incarnation has written.
     pub fn written(&self) -> u64 {
         self.seq.max(self.lost)
-    }
-
-    /// Enables a deliberate defect.
-    #[cfg(feature = "mutants")]
-    pub fn set_mutant(&mut self, mutant: Mutant) {
-        self.mutant = Some(mutant);
     }
 
     /// Writes a value with a stamp above that of the key's current entry. [`LwwMap::commit`]
@@ -571,10 +549,5 @@ impl LwwMap {
         if cfg!(debug_assertions) && self.entries <= check::MAX_CHECKED_ENTRIES {
             self.check();
         }
-    }
-
-    #[cfg(feature = "mutants")]
-    fn is(&self, mutant: Mutant) -> bool {
-        self.mutant == Some(mutant)
     }
 }

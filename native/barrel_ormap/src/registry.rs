@@ -24,8 +24,6 @@ mod tests;
 
 pub use apply::Applied;
 pub use changes::{Change, RemovalCause};
-#[cfg(feature = "mutants")]
-pub use config::Mutant;
 pub use config::{Budget, Config, Limits, RegistryError};
 
 use changes::Changes;

@@ -81,9 +81,6 @@ pub struct Config {
     pub max_recent_ids: usize,
     /// Consecutive unanswered GRAFTs after which [`Event::Lagging`](crate::Event) is emitted.
     pub lagging_after: u32,
-    /// The rule to break, for mutation tests.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Default for Config {
@@ -107,42 +104,6 @@ impl Default for Config {
             synced_forwards_per_second: 100,
             max_recent_ids: 4096,
             lagging_after: 8,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
-}
-
-impl Config {
-    /// Whether a mutation test breaks `rule`.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn breaks(&self, rule: Mutant) -> bool {
-        self.mutant == Some(rule)
-    }
-
-    /// No rule is broken without the `mutants` feature.
-    #[cfg(not(feature = "mutants"))]
-    pub(crate) fn breaks(&self, _: Mutant) -> bool {
-        false
-    }
-}
-
-/// A deliberate protocol bug, used to prove that the tests detect it.
-#[cfg_attr(not(feature = "mutants"), allow(unreachable_pub))]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// The sender of a duplicate is sent PRUNE but stays eager locally.
-    KeepDuplicateSender,
-    /// The sender of a duplicate becomes lazy locally but is not sent PRUNE.
-    NoPrune,
-    /// Only the first announcer is sent GRAFT.
-    AskOnce,
-    /// A lost message is never requested again, even if it is announced again.
-    KeepLost,
-    /// An announced message is requested without waiting for T1.
-    ImmediateGraft,
-    /// Messages from peers that are not neighbours are accepted.
-    AcceptNonNeighbors,
-    /// Every message may prune links, however many are in flight.
-    AlwaysReshape,
 }

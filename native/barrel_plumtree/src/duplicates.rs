@@ -15,14 +15,13 @@
 //! The first copy along the tree of a message that already arrived by sync is not a duplicate.
 //! The node's descendants still need it, and pruning would cut the tree after every sync. It is
 //! forwarded, up to `synced_forwards_per_second`.
-//!
-//! `config.breaks` is always false in the product. Tests use it to break one rule on purpose.
 
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
-use crate::config::Mutant;
+use barrel_base::mutant;
+
 use crate::message::{Message, Seen};
 use crate::neighbor::per_second;
 use crate::plumtree::{Plumtree, Received};
@@ -36,12 +35,10 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         if !self.may_reshape_tree(now, id) {
             return;
         }
-        if !self.config.breaks(Mutant::KeepDuplicateSender) {
-            self.set_eager(from, false);
-        }
-        if !self.config.breaks(Mutant::NoPrune) {
-            self.send(from, Message::Prune);
-        }
+        mutant!(KeepDuplicateSender => return self.send(from, Message::Prune));
+        self.set_eager(from, false);
+        mutant!(NoPrune => return);
+        self.send(from, Message::Prune);
     }
 
     pub(crate) fn handle_prune(&mut self, from: P) {
@@ -73,7 +70,8 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     /// the time that a node waits for an announced message (`t1.rs`).
     pub(crate) fn may_reshape_tree(&self, now: Duration, id: &I) -> bool {
         let in_flight = self.recent.count_since(now.saturating_sub(self.t1()));
-        self.config.breaks(Mutant::AlwaysReshape) || is_selected(id, in_flight.saturating_sub(1))
+        mutant!(AlwaysReshape => return true);
+        is_selected(id, in_flight.saturating_sub(1))
     }
 
     /// A duplicate of a grafted message shows that the tree would have delivered it: T1 was too

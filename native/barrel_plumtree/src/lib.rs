@@ -76,8 +76,6 @@ mod t1;
 
 pub use cache::{CacheConfig, IdCache};
 pub use config::Config;
-#[cfg(feature = "mutants")]
-pub use config::Mutant;
 pub use message::{DeliveryOutcome, Event, Message, Misbehaved, Output, Seen};
 pub use plumtree::Plumtree;
 pub use stats::Stats;

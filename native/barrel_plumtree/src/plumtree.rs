@@ -7,13 +7,13 @@ use std::fmt::Debug;
 use std::hash::Hash;
 use std::time::Duration;
 
-use barrel_base::RateLimiter;
+use barrel_base::{RateLimiter, mutant};
 use bytes::Bytes;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use crate::anchor::DETACHED_ANCHORS;
-use crate::config::{Config, Mutant};
+use crate::config::Config;
 use crate::message::{DeliveryOutcome, Event, Message, Misbehaved, Output, Seen};
 use crate::missing::Missing;
 use crate::neighbor::Neighbor;
@@ -147,7 +147,8 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     ) -> Result<(), Misbehaved<P>> {
         debug_assert!(self.delivered.is_none(), "a delivery is unanswered");
         self.delivered = None;
-        self.validate_message(now, from, &msg).inspect_err(|_| {
+        mutant!(AcceptNonNeighbors if !self.neighbors.contains_key(&from) => self.handle_neighbor_up(now, from));
+        self.validate_message(from, &msg).inspect_err(|_| {
             self.stats.misbehaved += 1;
         })?;
         match msg {
@@ -281,17 +282,9 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         matching.map(|(peer, _)| *peer)
     }
 
-    fn validate_message(
-        &mut self,
-        now: Duration,
-        peer: P,
-        msg: &Message<I>,
-    ) -> Result<(), Misbehaved<P>> {
+    fn validate_message(&self, peer: P, msg: &Message<I>) -> Result<(), Misbehaved<P>> {
         if !self.neighbors.contains_key(&peer) {
-            if !self.config.breaks(Mutant::AcceptNonNeighbors) {
-                return Err(Misbehaved::NotANeighbor { peer });
-            }
-            self.handle_neighbor_up(now, peer);
+            return Err(Misbehaved::NotANeighbor { peer });
         }
         match msg {
             Message::IHave { ids } if ids.len() > self.config.ids_per_message => {

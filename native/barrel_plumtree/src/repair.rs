@@ -7,9 +7,9 @@ use std::hash::Hash;
 use std::mem;
 use std::time::Duration;
 
+use barrel_base::mutant;
 use rand::Rng;
 
-use crate::config::Mutant;
 use crate::message::{Event, Message, Seen};
 use crate::missing::AnnounceOutcome;
 use crate::plumtree::Plumtree;
@@ -99,13 +99,12 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         if seen.seen(&id) {
             return AnnounceOutcome::Accepted;
         }
-        let wait = if self.config.breaks(Mutant::ImmediateGraft) {
-            Duration::ZERO
-        } else if self.is_detached() || seen.is_urgent(&id) {
+        let wait = if self.is_detached() || seen.is_urgent(&id) {
             self.jitter(self.urgent_t1(t1))
         } else {
             self.jitter(t1)
         };
+        mutant!(ImmediateGraft: wait = Duration::ZERO);
         let due = now.saturating_add(wait);
         let limit = self.config.max_missing_per_neighbor;
         self.missing.announce(now, (from, round), id, due, limit)
@@ -202,23 +201,15 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
 
     fn next_announcer(&self, id: &I) -> Option<P> {
         let entry = self.missing.get(id)?;
-        if entry.failed > 0 && self.config.breaks(Mutant::AskOnce) {
-            return None;
-        }
+        mutant!(AskOnce if entry.failed > 0 => return None);
         entry.announcers.front().map(|first| first.peer)
     }
 
     fn report_lost(&mut self, now: Duration, id: I) {
         let asked = self.missing.remove(&id).map_or(0, |entry| entry.failed);
         self.stats.lost += 1;
-        if self.config.breaks(Mutant::KeepLost) {
-            let arrival = Arrival {
-                at: now,
-                hops: 0,
-                announced: None,
-            };
-            self.recent.insert(now, id.clone(), arrival);
-        }
+        mutant!(KeepLost =>
+            self.recent.insert(now, id.clone(), Arrival { at: now, hops: 0, announced: None }));
         self.emit(Event::Lost { id, asked });
     }
 

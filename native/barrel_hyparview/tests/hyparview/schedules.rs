@@ -114,17 +114,14 @@ fn links_are_symmetric_when_all_is_quiet() {
 
 #[cfg(feature = "mutants")]
 mod mutants {
-    use barrel_hyparview::Mutant;
+    use barrel_base::Mutant;
 
     use super::*;
 
-    fn is_noticed(mutant: Mutant) -> bool {
+    fn is_noticed(mutant: &'static str) -> bool {
+        let _mutant = Mutant::enable(mutant);
         let outcome = runner(20_000).run(&schedules(), |(kind, size, steps)| {
-            let config = Config {
-                mutant: Some(mutant),
-                ..config(kind)
-            };
-            let world = World::new(size, &config);
+            let world = World::new(size, &config(kind));
             world.run(&steps).map_err(TestCaseError::fail)
         });
         outcome.is_err()
@@ -132,21 +129,21 @@ mod mutants {
 
     #[test]
     fn silent_evictions_are_noticed() {
-        assert!(is_noticed(Mutant::SilentEviction));
+        assert!(is_noticed("SilentEviction"));
     }
 
     #[test]
     fn late_accepts_without_an_answer_are_noticed() {
-        assert!(is_noticed(Mutant::LateAcceptIgnored));
+        assert!(is_noticed("LateAcceptIgnored"));
     }
 
     #[test]
     fn messages_of_old_links_are_noticed() {
-        assert!(is_noticed(Mutant::OldLinks));
+        assert!(is_noticed("OldLinks"));
     }
 
     #[test]
     fn ignored_refusals_are_noticed() {
-        assert!(is_noticed(Mutant::RefusalIgnored));
+        assert!(is_noticed("RefusalIgnored"));
     }
 }

@@ -307,8 +307,7 @@ fn one_successful_helper_prevents_the_suspicion() {
 #[test]
 fn skipping_the_indirect_probe_is_detected() {
     let mut node = TestNode::with_members(4);
-    node.members
-        .break_rule(barrel_members::Mutant::NoIndirectProbe);
+    let _mutant = barrel_base::Mutant::enable("NoIndirectProbe");
     node.up(1);
     node.members.handle_dial_failed(node.now, 3);
     assert_ne!(node.outputs(), [request(1, 3)]);

@@ -259,12 +259,13 @@ fn with_forged_claims(schedule: &Schedule) -> Result<(), TestCaseError> {
 /// Shows that the schedules detect broken rules.
 #[cfg(feature = "mutants")]
 mod mutants {
-    use barrel_members::Mutant;
+    use barrel_base::Mutant;
     use proptest::test_runner::{RngAlgorithm, TestRng};
 
     use super::*;
 
-    fn survives(mutant: Mutant) -> bool {
+    fn survives(mutant: &'static str) -> bool {
+        let _mutant = Mutant::enable(mutant);
         let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
         let cases = Cases {
             cases: 300,
@@ -273,30 +274,28 @@ mod mutants {
             ..Cases::default()
         };
         let run = TestRunner::new_with_rng(cases, rng).run(&schedule(false), |schedule| {
-            let mut net = build_net(&schedule);
-            net.break_rule(mutant);
-            honest_in(net, &schedule)
+            honest_in(build_net(&schedule), &schedule)
         });
         run.is_ok()
     }
 
     #[test]
     fn the_unmutated_rules_pass() {
-        assert!(survives(Mutant::None));
+        assert!(survives("None"));
     }
 
     #[test]
     fn refuting_by_incarnation_is_detected() {
-        assert!(!survives(Mutant::RefuteByIncarnation));
+        assert!(!survives("RefuteByIncarnation"));
     }
 
     #[test]
     fn refuting_for_the_suspect_is_detected() {
-        assert!(!survives(Mutant::AnswerForSuspect));
+        assert!(!survives("AnswerForSuspect"));
     }
 
     #[test]
     fn staying_unreachable_is_detected() {
-        assert!(!survives(Mutant::NoReturn));
+        assert!(!survives("NoReturn"));
     }
 }

@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use barrel_base::mutant;
+
 use crate::delta::{Add, LiveSet, Malformed, Removes};
 use crate::hlc::{Clock, Hlc, Now};
 use crate::key::OriginKey;
@@ -306,10 +308,7 @@ impl LwwMap {
             if before.contains(add.seq) || value && dead.contains(add.seq) {
                 continue;
             }
-            #[cfg(feature = "mutants")]
-            if self.is(super::Mutant::ClaimTooMuch) && add.seq % 5 == 0 {
-                continue;
-            }
+            mutant!(ClaimTooMuch if add.seq % 5 == 0 => continue);
             let is_due = clock.accepts(wall_ms, add.hlc);
             let entry = Entry::new(&log_name, add.clone(), delta.births_of(add.seq), now);
             if self.is_dead(&entry) {

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use barrel_base::mutant;
+
 use crate::key::OriginKey;
 
 use super::LwwMap;
@@ -65,12 +67,7 @@ impl LwwMap {
     /// Returns the log, creating it if needed. That seals the writer's older logs: they get no new
     /// operations, except those that this replica has missed.
     pub(super) fn open(&mut self, name: LogName) -> &mut Log {
-        if !self.logs.contains_key(&name) {
-            #[cfg(feature = "mutants")]
-            if self.is(super::Mutant::NoSealedLog) {
-                self.drop_older_logs(name);
-            }
-        }
+        mutant!(NoSealedLog if !self.logs.contains_key(&name) => self.drop_older_logs(name));
         self.logs.entry(name).or_insert_with(|| Log::new(name))
     }
 

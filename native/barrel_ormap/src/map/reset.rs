@@ -29,6 +29,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use barrel_base::mutant;
+
 use crate::delta::LiveSet;
 use crate::hlc::{Hlc, Now};
 use crate::key::OriginKey;
@@ -133,10 +135,7 @@ impl LwwMap {
         name: LogName,
         delta: &MapDelta,
     ) -> Result<(), ApplyError> {
-        #[cfg(feature = "mutants")]
-        if self.is(super::Mutant::NoReset) {
-            return Ok(());
-        }
+        mutant!(NoReset => return Ok(()));
         let forgotten = delta.delta.to.min(delta.collected.upto);
         let first = delta.delta.from;
         let known = match self.logs.get(&name) {

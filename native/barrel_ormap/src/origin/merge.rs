@@ -2,14 +2,14 @@
 
 //! Merges a delta into a log.
 
+use barrel_base::mutant;
+
 use super::{ENTRY_OVERHEAD, Effect, Slot, cloud_hash_of};
 use crate::audit::AuditKey;
 use crate::delta::{Add, Delta, LiveSet, Removal, Removes};
 use crate::digest::Sweep;
 use crate::live::Entry;
 use crate::ranges::Coverage;
-#[cfg(feature = "mutants")]
-use crate::registry::Mutant;
 use crate::registry::{Budget, Limits, RegistryError};
 
 /// The parameters of a merge other than the delta.
@@ -20,8 +20,6 @@ pub(crate) struct MergeContext<'a> {
     pub(crate) room: (usize, usize),
     /// The delta comes from the origin itself.
     pub(crate) from_origin: bool,
-    #[cfg(feature = "mutants")]
-    pub(crate) mutant: Option<Mutant>,
 }
 
 impl Slot {
@@ -122,7 +120,7 @@ impl Slot {
             if self.contains(removal.seq) {
                 self.remove_entry(removal.seq, context.audit, effect);
             } else if early(self, removal.seq) {
-                self.mark_dead(removal.seq, removal.seq, context);
+                self.mark_dead(removal.seq, removal.seq);
             }
         }
         // The sender may have known later removals: an entry that it does not add is dead.
@@ -156,11 +154,8 @@ impl Slot {
         }
         self.keep_only(set.above, set.until, &keep, context.audit, effect);
         for (first, last) in holes {
-            #[cfg(feature = "mutants")]
-            if context.mutant == Some(Mutant::ForgetHoles) {
-                break;
-            }
-            self.mark_dead(first, last, context);
+            mutant!(ForgetHoles => break);
+            self.mark_dead(first, last);
         }
         Ok(())
     }
@@ -318,13 +313,8 @@ impl Slot {
     }
 
     /// Marks operations that are not applied yet as dead.
-    fn mark_dead(&mut self, first: u64, last: u64, context: &MergeContext<'_>) {
-        #[cfg(feature = "mutants")]
-        if context.mutant == Some(Mutant::ApplyDeadOperations) {
-            self.extend(first - 1, last);
-            return;
-        }
-        let _ = context;
+    fn mark_dead(&mut self, first: u64, last: u64) {
+        mutant!(ApplyDeadOperations => return self.extend(first - 1, last));
         self.extra_mut().dead.insert(first, last);
     }
 

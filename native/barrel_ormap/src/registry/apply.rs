@@ -2,6 +2,8 @@
 
 //! Applies the deltas of other nodes.
 
+use barrel_base::mutant;
+
 use super::{Budget, Config, Registry, RegistryError, RemovalCause};
 use crate::delta::{Delta, Malformed, Removes};
 use crate::key::OriginKey;
@@ -51,14 +53,11 @@ impl Registry {
         if self.departed.covers(origin, delta.inc) {
             return Err(RegistryError::Old);
         }
+        mutant!(KeepOldIncarnation if self.slots.slot(origin).is_some_and(|slot| slot.inc < delta.inc) =>
+            self.change_slot(origin, |slot, _| slot.inc = delta.inc));
         match self.slots.slot(origin).map(|slot| slot.inc) {
             Some(inc) if delta.inc < inc => Err(RegistryError::Old),
             Some(inc) if delta.inc == inc => self.apply_known(peer, delta),
-            #[cfg(feature = "mutants")]
-            Some(_) if self.config.mutant == Some(super::Mutant::KeepOldIncarnation) => {
-                self.change_slot(origin, |slot, _| slot.inc = delta.inc);
-                self.apply_known(peer, delta)
-            }
             _ => self.apply_new(peer, delta),
         }
     }

@@ -66,9 +66,6 @@ pub struct Config {
     /// How long an origin may be unreachable before its log is dropped. The default of a day is an
     /// estimate that outlasts an overnight partition.
     pub give_up_after: Duration,
-    /// The safety rule to break.
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Default for Config {
@@ -77,8 +74,6 @@ impl Default for Config {
             limits: Limits::default(),
             audit: AuditKey::default(),
             give_up_after: Duration::from_secs(24 * 60 * 60),
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 }
@@ -94,24 +89,8 @@ impl Config {
             audit: &self.audit,
             room,
             from_origin,
-            #[cfg(feature = "mutants")]
-            mutant: self.mutant,
         }
     }
-}
-
-/// A safety rule broken on purpose, to check that the tests detect it.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// A chunk claims all requested operations, whatever it carries.
-    OverClaim,
-    /// The operation of an entry that was removed before it arrived is marked applied.
-    ApplyDeadOperations,
-    /// A live set is not applied to operations that have not arrived.
-    ForgetHoles,
-    /// A new incarnation continues the log of the old one.
-    KeepOldIncarnation,
 }
 
 /// A budget that is used up.

@@ -6,6 +6,8 @@
 //! requests what it lacks, and repeats the request from its new base after every answer. The
 //! responder keeps no state.
 
+use barrel_base::mutant;
+
 use super::Registry;
 use crate::delta::{Delta, MAX_CHUNK};
 use crate::digest::{Digest, Summary, Want};
@@ -88,11 +90,10 @@ impl Registry {
                 vec![slot.repair_delta(above, budget)]
             }
             Some(_) => Vec::new(),
-            #[cfg(feature = "mutants")]
-            None if self.config.mutant == Some(super::Mutant::OverClaim) => {
-                over_claim(slot, slot.answer(want, budget))
+            None => {
+                mutant!(OverClaim => return over_claim(slot, slot.answer(want, budget)));
+                slot.answer(want, budget)
             }
-            None => slot.answer(want, budget),
         }
     }
 
@@ -185,6 +186,7 @@ fn want_of(slot: &Slot) -> Want {
     }
 }
 
+/// Makes the first chunk claim all requested operations, whatever it carries.
 #[cfg(feature = "mutants")]
 fn over_claim(slot: &Slot, mut chunks: Vec<Delta>) -> Vec<Delta> {
     chunks.truncate(1);

@@ -103,7 +103,6 @@ pub(crate) struct Cluster {
     time: u64,
     incarnations: u64,
     values: u32,
-    prepare: fn(&mut LwwMap),
 }
 
 pub(crate) fn key_of(node: usize) -> OriginKey {
@@ -161,7 +160,7 @@ pub(crate) fn difference(from: &LwwMap, to: &LwwMap) -> Vec<barrel_ormap::Summar
 }
 
 impl Cluster {
-    pub(crate) fn new(config: Config, prepare: fn(&mut LwwMap)) -> Self {
+    pub(crate) fn new(config: Config) -> Self {
         let mut cluster = Self {
             nodes: Vec::new(),
             writes: Vec::new(),
@@ -170,12 +169,10 @@ impl Cluster {
             time: 0,
             incarnations: 0,
             values: 0,
-            prepare,
         };
         for node in 0..NODES {
             cluster.incarnations += 1;
-            let mut map = LwwMap::new(key_of(node), cluster.incarnations, cluster.config.clone());
-            prepare(&mut map);
+            let map = LwwMap::new(key_of(node), cluster.incarnations, cluster.config.clone());
             cluster.nodes.push(Node {
                 map,
                 clock: Clock::default(),
@@ -409,7 +406,6 @@ impl Cluster {
             state.map = LwwMap::new(key_of(node), inc, config);
             state.disk.clear();
         }
-        (self.prepare)(&mut state.map);
         // Without a disk there is no floor, so the clock starts at the wall clock.
         let floor = if durable { state.floor } else { 0 };
         state.clock = Clock::new(barrel_ormap::hlc::MAX_DRIFT_MS, floor);
@@ -428,7 +424,6 @@ impl Cluster {
         let disk = std::mem::take(&mut state.disk);
         state.unplugged.get_or_insert(disk);
         state.map = LwwMap::new(key_of(node), self.incarnations, self.config.clone());
-        (self.prepare)(&mut state.map);
         state.clock = Clock::default();
         for write in self.writes.iter_mut().filter(|write| !write.durable) {
             write.counts = false;

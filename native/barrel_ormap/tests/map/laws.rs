@@ -79,7 +79,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 fn replicas(steps: &[Step]) -> Vec<LwwMap> {
-    let mut cluster = Cluster::new(Config::default(), |_| ());
+    let mut cluster = Cluster::new(Config::default());
     steps.iter().for_each(|step| cluster.run(step));
     cluster.nodes.into_iter().map(|node| node.map).collect()
 }

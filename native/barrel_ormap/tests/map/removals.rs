@@ -77,13 +77,10 @@ fn excess_removals_are_forgotten_oldest_first_and_the_epoch_changes_rarely() {
 
 #[test]
 fn a_value_does_not_return_after_its_removal_was_forgotten() {
-    let mut cluster = Cluster::new(
-        Config {
-            max_removals: 16,
-            ..Config::default()
-        },
-        |_| (),
-    );
+    let mut cluster = Cluster::new(Config {
+        max_removals: 16,
+        ..Config::default()
+    });
     for round in 0..4 {
         cluster.fill(0, 200);
         (1..NODES).for_each(|node| cluster.pull(node, 0, usize::MAX));
@@ -106,7 +103,7 @@ fn few_removals(mode: Mode) -> Config {
 fn assert_removals_hold(steps: &[Step]) {
     for mode in [Mode::LastWrite, Mode::ObservedRemove] {
         for config in [long_config(mode), few_removals(mode)] {
-            let result = check_beyond_horizon(steps, config, |_| ());
+            let result = check_beyond_horizon(steps, config);
             assert_eq!(result, Ok(()), "{mode:?} {steps:?}");
         }
     }
@@ -246,11 +243,11 @@ proptest! {
 
     #[test]
     fn removals_may_be_forgotten_early(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::LastWrite), |_| ()), Ok(()));
+        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::LastWrite)), Ok(()));
     }
 
     #[test]
     fn removals_may_be_forgotten_early_with_observed_remove(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::ObservedRemove), |_| ()), Ok(()));
+        prop_assert_eq!(check_beyond_horizon(&steps, few_removals(Mode::ObservedRemove)), Ok(()));
     }
 }

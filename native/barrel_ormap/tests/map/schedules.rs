@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use barrel_ormap::LwwMap;
 use barrel_ormap::map::{Config, Mode};
 use proptest::prelude::*;
 
@@ -111,8 +110,8 @@ pub(crate) fn long_config(mode: Mode) -> Config {
     }
 }
 
-fn run(steps: &[Step], config: Config, prepare: fn(&mut LwwMap)) -> Cluster {
-    let mut cluster = Cluster::new(config, prepare);
+fn run(steps: &[Step], config: Config) -> Cluster {
+    let mut cluster = Cluster::new(config);
     for step in steps {
         cluster.run(step);
     }
@@ -123,8 +122,8 @@ fn run(steps: &[Step], config: Config, prepare: fn(&mut LwwMap)) -> Cluster {
 }
 
 /// Checks that each key has its last acknowledged write, and that no removed value returns.
-fn check_last_write_wins(steps: &[Step], prepare: fn(&mut LwwMap)) -> Result<(), String> {
-    let mut cluster = run(steps, config(Mode::LastWrite), prepare);
+fn check_last_write_wins(steps: &[Step]) -> Result<(), String> {
+    let mut cluster = run(steps, config(Mode::LastWrite));
     // With skews of an hour, parked values need up to that long. Advance time in steps.
     cluster.nodes.iter_mut().for_each(|node| {
         node.map.check();
@@ -146,11 +145,7 @@ fn check_last_write_wins(steps: &[Step], prepare: fn(&mut LwwMap)) -> Result<(),
 
 /// Checks the guarantees that hold beyond the horizon: the replicas agree, no value is lost unless
 /// it was removed, and a value that a removal observed does not return.
-pub(crate) fn check_beyond_horizon(
-    steps: &[Step],
-    config: Config,
-    prepare: fn(&mut LwwMap),
-) -> Result<(), String> {
+pub(crate) fn check_beyond_horizon(steps: &[Step], config: Config) -> Result<(), String> {
     let mut durable_steps: Vec<Step> = Vec::new();
     let mut unplugged = BTreeSet::new();
     for step in steps {
@@ -170,7 +165,7 @@ pub(crate) fn check_beyond_horizon(
             durable_steps.push(Step::Flush(*node));
         }
     }
-    let mut cluster = run(&durable_steps, config, prepare);
+    let mut cluster = run(&durable_steps, config);
     // Each restart puts a node's clock up to a second ahead.
     cluster.run(&Step::Pass(1_000 * steps.len() as u64));
     cluster.settle();
@@ -216,32 +211,32 @@ proptest! {
 
     #[test]
     fn no_acknowledged_write_is_lost_and_none_comes_back(steps in durable()) {
-        prop_assert_eq!(check_last_write_wins(&steps, |_| ()), Ok(()));
+        prop_assert_eq!(check_last_write_wins(&steps), Ok(()));
     }
 
     #[test]
     fn no_acknowledged_write_is_lost_when_disks_are_read_late(steps in unplugged()) {
-        prop_assert_eq!(check_last_write_wins(&steps, |_| ()), Ok(()));
+        prop_assert_eq!(check_last_write_wins(&steps), Ok(()));
     }
 
     #[test]
     fn a_value_that_any_node_holds_survives_restarts_without_a_disk(steps in volatile()) {
-        prop_assert_eq!(check_last_write_wins(&steps, |_| ()), Ok(()));
+        prop_assert_eq!(check_last_write_wins(&steps), Ok(()));
     }
 
     #[test]
     fn resets_keep_removals_effective_beyond_the_horizon(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()), Ok(()));
+        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::LastWrite)), Ok(()));
     }
 
     #[test]
     fn resets_keep_observed_removals_effective_beyond_the_horizon(steps in long_partitions()) {
-        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::ObservedRemove), |_| ()), Ok(()));
+        prop_assert_eq!(check_beyond_horizon(&steps, long_config(Mode::ObservedRemove)), Ok(()));
     }
 
     #[test]
     fn equal_roots_mean_equal_values(steps in durable()) {
-        let mut cluster = Cluster::new(config(Mode::LastWrite), |_| ());
+        let mut cluster = Cluster::new(config(Mode::LastWrite));
         for step in &steps {
             cluster.run(step);
             for a in &cluster.nodes {
@@ -258,7 +253,7 @@ proptest! {
 #[cfg(feature = "mutants")]
 mod mutants {
     use super::*;
-    use barrel_ormap::map::Mutant;
+    use barrel_base::Mutant;
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
 
@@ -276,27 +271,23 @@ mod mutants {
 
     #[test]
     fn a_map_without_resets_is_detected() {
-        let prepare = |map: &mut LwwMap| map.set_mutant(Mutant::NoReset);
+        let _mutant = Mutant::enable("NoReset");
         assert!(is_detected(
             long_partitions(),
-            |steps| check_beyond_horizon(steps, long_config(Mode::LastWrite), prepare)
+            |steps| check_beyond_horizon(steps, long_config(Mode::LastWrite))
         ));
     }
 
     #[test]
     fn a_map_that_drops_the_values_of_a_restarted_writer_is_detected() {
-        let prepare = |map: &mut LwwMap| map.set_mutant(Mutant::NoSealedLog);
-        assert!(is_detected(durable(), |steps| check_last_write_wins(
-            steps, prepare
-        )));
+        let _mutant = Mutant::enable("NoSealedLog");
+        assert!(is_detected(durable(), check_last_write_wins));
     }
 
     #[test]
     fn a_map_that_claims_too_much_is_detected() {
-        let prepare = |map: &mut LwwMap| map.set_mutant(Mutant::ClaimTooMuch);
-        assert!(is_detected(durable(), |steps| check_last_write_wins(
-            steps, prepare
-        )));
+        let _mutant = Mutant::enable("ClaimTooMuch");
+        assert!(is_detected(durable(), check_last_write_wins));
     }
 }
 
@@ -328,7 +319,7 @@ fn a_log_is_restorable_after_a_dead_operation_was_applied() {
         Restart(2),
     ];
     assert_eq!(
-        check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()),
+        check_beyond_horizon(&steps, long_config(Mode::LastWrite)),
         Ok(())
     );
 }
@@ -351,7 +342,7 @@ fn a_moved_value_does_not_override_a_later_write_on_the_disk() {
             Pass(60_000),
         ];
         assert_eq!(
-            check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()),
+            check_beyond_horizon(&steps, long_config(Mode::LastWrite)),
             Ok(())
         );
     }
@@ -371,7 +362,7 @@ fn replicas_agree_on_one_of_two_values_with_the_same_stamp() {
         Sync(2, 3),
     ];
     assert_eq!(
-        check_beyond_horizon(&steps, long_config(Mode::LastWrite), |_| ()),
+        check_beyond_horizon(&steps, long_config(Mode::LastWrite)),
         Ok(())
     );
 }

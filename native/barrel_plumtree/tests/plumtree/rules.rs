@@ -258,10 +258,10 @@ macro_rules! rules {
         #[cfg(feature = "mutants")]
         mod mutated {
             use super::Config;
-            use barrel_plumtree::Mutant;
+            use barrel_base::Mutant;
             $(#[test] #[should_panic] fn $rule() {
-                let mutant = Some(Mutant::$mutant);
-                super::$rule(&Config { mutant, ..Config::default() });
+                let _mutant = Mutant::enable(stringify!($mutant));
+                super::$rule(&Config::default());
             })*
         }
     };

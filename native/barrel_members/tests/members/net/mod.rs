@@ -93,8 +93,6 @@ pub(crate) struct Net {
     pub(crate) downs: Vec<Down>,
     pub(crate) broadcasts: u64,
     pub(crate) config: Config,
-    #[cfg(feature = "mutants")]
-    pub(crate) mutant: barrel_members::Mutant,
     neighbours: BTreeSet<(Id, Id)>,
     links: BTreeMap<(Id, Id), u64>,
     queue: BTreeMap<(Duration, u64), (Id, Action)>,
@@ -163,8 +161,6 @@ impl Net {
             downs: Vec::new(),
             broadcasts: 0,
             config,
-            #[cfg(feature = "mutants")]
-            mutant: barrel_members::Mutant::None,
             neighbours,
             links: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -216,14 +212,6 @@ impl Net {
             .collect()
     }
 
-    #[cfg(feature = "mutants")]
-    pub(crate) fn break_rule(&mut self, mutant: barrel_members::Mutant) {
-        self.mutant = mutant;
-        for peer in &mut self.peers {
-            peer.members.break_rule(mutant);
-        }
-    }
-
     // Faults and other actions on nodes.
 
     /// Stops the node without notifying its peers.
@@ -240,8 +228,6 @@ impl Net {
                 self.push(Duration::ZERO, peer, Action::Lost { peer: id });
             }
         }
-        #[cfg(feature = "mutants")]
-        let mutant = self.mutant;
         let incarnation = if remembers {
             self.at(id).incarnation + 1
         } else {
@@ -251,8 +237,6 @@ impl Net {
         let name = self.at(id).summary.name.clone();
         let peer = self.peer(id);
         peer.members = Members::new(id, name, incarnation, config.clone(), seed);
-        #[cfg(feature = "mutants")]
-        peer.members.break_rule(mutant);
         peer.up = true;
         peer.frozen_until = Duration::ZERO;
         peer.incarnation = incarnation;

@@ -150,8 +150,8 @@ fn a_missing_operation_that_a_live_set_omits_is_dead() {
 #[cfg(feature = "mutants")]
 #[test]
 fn without_the_dead_set_a_removed_entry_returns() {
-    let mutant = Some(crate::registry::Mutant::ForgetHoles);
-    let mut other = Registry::new(key(2), 1, Config { mutant, ..config() });
+    let _mutant = barrel_base::Mutant::enable("ForgetHoles");
+    let mut other = Registry::new(key(2), 1, config());
     apply_live_set_over_a_hole(&mut other);
     assert_eq!(names(&other, 1), ["a", "a", "b"]);
 }

@@ -45,14 +45,14 @@ fn replicas_converge_with_small_limits() {
 #[cfg(feature = "mutants")]
 mod mutants {
     use super::*;
-    use crate::registry::Mutant;
+    use barrel_base::Mutant;
 
     /// Enough schedules to detect the rarest mutant several times.
     const MUTANT_SCHEDULES: u64 = 20_000;
 
-    fn is_detected(mutant: Mutant) -> bool {
+    fn is_detected(mutant: &'static str) -> bool {
+        let _mutant = Mutant::enable(mutant);
         let broken = |config: &mut Config| {
-            config.mutant = Some(mutant);
             // A short removal log makes live sets more frequent.
             config.limits.max_log = 1;
         };
@@ -61,21 +61,21 @@ mod mutants {
 
     #[test]
     fn chunks_that_claim_too_much_are_detected() {
-        assert!(is_detected(Mutant::OverClaim));
+        assert!(is_detected("OverClaim"));
     }
 
     #[test]
     fn marking_dead_operations_as_applied_is_detected() {
-        assert!(is_detected(Mutant::ApplyDeadOperations));
+        assert!(is_detected("ApplyDeadOperations"));
     }
 
     #[test]
     fn ignoring_holes_in_a_live_set_is_detected() {
-        assert!(is_detected(Mutant::ForgetHoles));
+        assert!(is_detected("ForgetHoles"));
     }
 
     #[test]
     fn keeping_the_old_incarnation_is_detected() {
-        assert!(is_detected(Mutant::KeepOldIncarnation));
+        assert!(is_detected("KeepOldIncarnation"));
     }
 }
