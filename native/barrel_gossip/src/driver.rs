@@ -67,7 +67,7 @@ pub(super) enum Input {
     /// A report from the disk thread.
     Disk(Report),
     /// The layer above has read events.
-    Drained,
+    EventsTaken,
 }
 
 /// A closure that runs on the node thread and may return a reply.
@@ -86,7 +86,7 @@ pub(super) struct Driver {
     unread: VecDeque<Link>,
     /// Links whose send queue is full, until [`Input::Writable`].
     blocked: BTreeSet<Link>,
-    drain_timeout: Duration,
+    unread_timeout: Duration,
     /// `Some` while the links are closed because events are not being read. Holds the former
     /// neighbours.
     suspended: Option<Vec<NodeId>>,
@@ -160,7 +160,7 @@ impl Driver {
             links: BTreeMap::new(),
             unread: VecDeque::new(),
             blocked: BTreeSet::new(),
-            drain_timeout: settings.drain_timeout,
+            unread_timeout: settings.unread_timeout,
             suspended: None,
             housekeeping_at: started_at,
             uncommitted: false,
@@ -291,7 +291,7 @@ impl Driver {
             Input::Disk(Report::Written(number, result)) => self.on_persisted(number, &result),
             Input::Disk(Report::State(state)) => self.on_disk_state(shared, state),
             Input::Disk(Report::Unknown) => self.on_disk_unknown(shared),
-            Input::Drained => self.resume(shared),
+            Input::EventsTaken => self.resume(shared),
         }
     }
 
@@ -330,7 +330,7 @@ impl Driver {
                 .save_peers(&self.node.saved(clock(self.started_at)));
         }
         let unread_for = shared.inbox.unread_for(Instant::now());
-        if unread_for >= self.drain_timeout && self.suspended.is_none() {
+        if unread_for >= self.unread_timeout && self.suspended.is_none() {
             self.suspend(shared);
         }
     }
@@ -339,7 +339,7 @@ impl Driver {
     /// look alive while its application hangs.
     fn suspend(&mut self, shared: &Arc<Shared>) {
         tracing::error!(
-            seconds = self.drain_timeout.as_secs(),
+            seconds = self.unread_timeout.as_secs(),
             remedy = "look for what holds up the process barrel_p2p_gossip",
             "events are not being read; this node leaves the overlay until they are"
         );

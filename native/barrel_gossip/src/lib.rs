@@ -18,7 +18,7 @@
 //! the gossip node a silent link has failed, so it suspects the peer and finds another neighbour.
 //!
 //! A node whose application stops reading events must not look alive to other nodes: see
-//! [`Settings::drain_timeout`].
+//! [`Settings::unread_timeout`].
 #![forbid(unsafe_code)]
 
 mod announcement;
@@ -101,7 +101,7 @@ pub struct Settings {
     pub dial_timeout: Duration,
     /// If queued events are not read for this long, the node closes its gossip links, so that
     /// other nodes see it as down. It joins again as soon as events are read.
-    pub drain_timeout: Duration,
+    pub unread_timeout: Duration,
 }
 
 /// The addresses and the secret with which a node is dialled.
@@ -483,7 +483,7 @@ impl Gossip {
         let taken = self.0.inbox.take(most, Instant::now());
         if !taken.is_empty() {
             // Wake the node thread, which may have paused because the inbox was full.
-            let _ = self.0.inputs.send(Input::Drained);
+            let _ = self.0.inputs.send(Input::EventsTaken);
         }
         taken
     }

@@ -338,7 +338,7 @@ impl Driver {
     }
 
     fn merge_rows(&mut self, map: Topic, rows: Rows) {
-        // Drain pending outputs first. The batch below includes their changes.
+        // Execute pending outputs first. The batch below includes their changes.
         self.process_outputs();
         let (now, unread) = (self.now(), self.node.is_map_unread(map));
         let joined = self.node.merge_map(now, map, rows);

@@ -102,7 +102,7 @@ impl Member {
             disk: Err("none in this test".into()),
             seed: number as u64,
             dial_timeout: Duration::from_secs(10),
-            drain_timeout: Duration::from_secs(30),
+            unread_timeout: Duration::from_secs(30),
         };
         change(&mut settings);
         let gossip =
@@ -372,7 +372,7 @@ fn three_and_a_stuck_one() -> (Vec<Member>, Member) {
     let mut members: Vec<Member> = (0..4)
         .map(|number| {
             Member::start(number, &directory, |settings| {
-                settings.drain_timeout = Duration::from_secs(if number == 3 { 4 } else { 600 });
+                settings.unread_timeout = Duration::from_secs(if number == 3 { 4 } else { 600 });
             })
         })
         .collect();

@@ -24,7 +24,7 @@
 //! handle_message(now, from, link, msg)   a message arrived
 //! handle_timeout(now)                    the deadline of poll_timeout expired
 //! poll_timeout() -> Option<Duration>     the next deadline
-//! poll_output() -> Option<Output>        the next action; drain after every input
+//! poll_output() -> Option<Output>        the next action; take all after every input
 //! ```
 //!
 //! Other `handle_*` methods report ended links, failed dials and the cluster size. Time is a

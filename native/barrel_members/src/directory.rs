@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The table of members and their records, indexed by key and by name.
+//! The table of members and their records, indexed by id and by name.
 //!
-//! With 16-byte keys an entry takes 32 bytes, plus 16 in the name index, besides its
+//! With 16-byte ids an entry takes 32 bytes, plus 16 in the name index, besides its
 //! `RecordSummary`. The status of a member is in `exceptions.rs`.
 
 use std::cmp::Ordering;
@@ -26,7 +26,7 @@ pub(crate) struct Entry<P> {
 #[derive(Clone, Debug)]
 pub struct Directory<P> {
     entries: Sorted<Entry<P>>,
-    /// The keys of `entries`, sorted by name.
+    /// The ids of `entries`, sorted by name.
     names: Sorted<P>,
     /// Number of members whose key is not pinned.
     unpinned: usize,
@@ -137,7 +137,7 @@ impl<P: Copy + Ord + Debug> Directory<P> {
     }
 }
 
-/// Compares the name of member `other` with `name`. Every key in the name index has an entry.
+/// Compares the name of member `other` with `name`. Every id in the name index has an entry.
 fn compare<P: Copy + Ord>(entries: &Sorted<Entry<P>>, other: P, name: &str) -> Ordering {
     let entry = entries.get(|entry| entry.member.cmp(&other));
     entry.map_or(Ordering::Less, |entry| (*entry.summary.name).cmp(name))

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::sorted::Sorted;
 use crate::status::{Claim, MAX_REFUTATION_SEQ, Status};
 
-/// Packed into 32 bytes for 16-byte keys, because half of a large cluster may be in this table.
+/// Packed into 32 bytes for 16-byte ids, because half of a large cluster may be in this table.
 #[derive(Clone, Debug)]
 struct Exception<P> {
     member: P,

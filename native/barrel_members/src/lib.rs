@@ -21,7 +21,7 @@
 //! ```
 //!
 //! Driver contract: `now` is the monotonic time since a fixed start. After each input the driver
-//! drains `poll_output` and then calls `poll_timeout`. It answers each [`Output::Probe`] with
+//! empties `poll_output` and then calls `poll_timeout`. It answers each [`Output::Probe`] with
 //! [`Members::handle_link_up`], [`Members::handle_dial_answered`] or
 //! [`Members::handle_dial_failed`].
 //!
@@ -93,7 +93,7 @@
 //!
 //! # Memory
 //!
-//! With 16-byte keys, a member takes 48 bytes besides its [`RecordSummary`], and an exception 32
+//! With 16-byte ids, a member takes 48 bytes besides its [`RecordSummary`], and an exception 32
 //! more. Including unused capacity and allocator overhead, 70 bytes per member were measured.
 //! Clones share the chunks of the tables: a clone of a node with 10,000 members takes 6 kB.
 

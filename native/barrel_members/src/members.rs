@@ -34,7 +34,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// The directory and failure detector of one node. The crate documentation has the rules.
 ///
-/// After each `handle_*` call, drain `poll_output`. `poll_timeout` then returns when to call
+/// After each `handle_*` call, empty `poll_output`. `poll_timeout` then returns when to call
 /// `handle_timeout`.
 #[derive(Clone, Debug)]
 pub struct Members<P> {
@@ -63,7 +63,7 @@ pub struct Members<P> {
     grace_until: Duration,
     /// Whether the initial deadlines are set, which the first input does.
     started: bool,
-    /// The driver drains this after each input. One input adds at most a few entries per member.
+    /// The driver empties this after each input. One input adds at most a few entries per member.
     outbox: VecDeque<Output<P>>,
     pub(crate) stats: Stats,
 }

@@ -66,7 +66,7 @@ struct Contender {
     reported: u32,
 }
 
-/// The contenders, by key.
+/// The contenders, by id.
 #[derive(Clone, Debug)]
 pub(crate) struct Contenders<P> {
     table: BTreeMap<P, Contender>,

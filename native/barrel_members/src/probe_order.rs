@@ -3,7 +3,7 @@
 //! A shuffled probe order that takes constant memory.
 //!
 //! SWIM probes members in a random order and reshuffles after each round, which bounds the time
-//! until every member is probed. Instead of storing a shuffled list of 10,000 keys, a Feistel
+//! until every member is probed. Instead of storing a shuffled list of 10,000 ids, a Feistel
 //! network maps 0, 1, 2, ... to a permutation of directory indices. A member that joins or leaves
 //! during a round shifts the indices, so that round may skip or repeat a member.
 

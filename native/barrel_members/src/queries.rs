@@ -42,7 +42,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.directory.holder(name)
     }
 
-    /// All members with their records, including this node, in key order.
+    /// All members with their records, including this node, in id order.
     pub fn iter(&self) -> impl Iterator<Item = (P, &Arc<RecordSummary>)> {
         let entries = self.directory.iter();
         entries.map(|entry| (entry.member, &entry.summary))
@@ -85,7 +85,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.directory.clone()
     }
 
-    /// This node's key.
+    /// This node's id.
     pub fn me(&self) -> P {
         self.me
     }

@@ -135,7 +135,7 @@ fn gossip_start<'a>(
         disk: open_store_file(dir),
         seed: random_seed(),
         dial_timeout: millis(opts, atoms::handshake_timeout_ms())?,
-        drain_timeout: millis(opts, atoms::drain_timeout_ms())?,
+        unread_timeout: millis(opts, atoms::drain_timeout_ms())?,
     };
     match Gossip::start(settings, endpoint, bridge) {
         Ok(gossip) => {

@@ -2,7 +2,7 @@
 //!
 //! Events of this project's crates are filtered by the configured level. Events of dependencies
 //! pass only as warnings or errors. The queue holds [`MAX_ENTRIES`] entries. Further entries are
-//! dropped and counted, and the count is logged when the queue has been drained.
+//! dropped and counted, and the count is logged when the queue has been emptied.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -116,7 +116,7 @@ impl Node {
         }
         let frame = self.links.pop(link, Class::Payload);
         if frame.is_none() {
-            self.links.drained(link);
+            self.links.rearm_ready(link);
         }
         frame
     }

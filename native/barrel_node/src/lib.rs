@@ -81,7 +81,7 @@ mod wire;
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
 pub use barrel_ormap::map::Config as MapConfig;
-pub use barrel_ormap::{LwwMap, Now, Pair, RemovalCause, hlc};
+pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use config::{Config, Dialect};
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
 pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};
@@ -97,6 +97,3 @@ pub use stores::WriteError;
 pub use topic::{MessageId, Topic};
 pub use usage::Usage;
 pub use wire::{FEATURES, MAX_BODY, MAX_FRAME, VERSIONS};
-
-/// Identifies a node: the first 16 bytes of the SHA-256 of its Ed25519 public key.
-pub type NodeId = barrel_ormap::OriginKey;

@@ -75,7 +75,7 @@ pub(crate) struct LinkState {
     pub(crate) rtt: Option<Duration>,
     /// This node dialled the link, so it closes the link when idle.
     is_initiator: bool,
-    /// `Output::Ready` has been emitted, and the driver has not drained the queue since.
+    /// `Output::Ready` has been emitted, and the driver has not emptied the queue since.
     notified: bool,
     /// Set while the queue is large and no frame leaves it.
     stall: Option<Stall>,
@@ -283,7 +283,7 @@ impl Links {
     }
 
     /// Records that the queue is empty, so that the next frame notifies the driver again.
-    pub(crate) fn drained(&mut self, link: Link) {
+    pub(crate) fn rearm_ready(&mut self, link: Link) {
         if let Some(up) = self.peers.get(&link).and_then(|peer| self.up.get_mut(peer)) {
             up.notified = false;
         }
@@ -425,7 +425,7 @@ mod tests {
         let peer = |number: u16| {
             let mut id = [0; 16];
             id[..2].copy_from_slice(&number.to_be_bytes());
-            barrel_ormap::OriginKey(id)
+            NodeId(id)
         };
         let at = |ms: u16| Duration::from_millis(ms.into());
         (0..1000).for_each(|number| links.ban(at(number), peer(number)));
@@ -437,7 +437,7 @@ mod tests {
     #[test]
     fn the_queue_of_a_dial_is_bounded_in_bytes() {
         let mut links = Links::default();
-        let to = barrel_ormap::OriginKey([1; 16]);
+        let to = NodeId([1; 16]);
         let frame = Bytes::from(vec![7; MAX_WAITING_BYTES / 3]);
         let mut sent = || links.send(Duration::ZERO, to, Class::Control, frame.clone());
         assert_eq!(sent(), Sent::Dial);

@@ -67,13 +67,13 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use barrel_ormap::{Config, Hlc, OriginKey, Registry};
+    use barrel_ormap::{Config, Hlc, Registry};
 
     use super::*;
 
     #[test]
     fn only_equal_entries_are_shared() {
-        let me = OriginKey::from(1);
+        let me = NodeId::from(1);
         let delta = |value: &[u8]| {
             let mut owner = Registry::new(me, 1, Config::default());
             assert_eq!(owner.insert(b"key", value, Hlc::ZERO), Ok(()));

@@ -196,7 +196,7 @@ pub(crate) fn decode_record(bytes: &Bytes) -> Option<(RecordClaims, Signature)> 
 }
 
 fn id(from: &mut Reader) -> Read<NodeId> {
-    Ok(barrel_ormap::OriginKey(from.array()?))
+    Ok(NodeId(from.array()?))
 }
 
 #[cfg(test)]

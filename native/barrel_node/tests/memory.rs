@@ -78,7 +78,7 @@ fn frame(bytes: &[u8]) -> bool {
 }
 
 fn zero_id() -> NodeId {
-    barrel_ormap::OriginKey([0; 16])
+    NodeId([0; 16])
 }
 
 /// The figure in docs/concepts/maps.md, without the key.

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use barrel_ormap::map::Config;
-use barrel_ormap::{Clock, LwwMap, MapDelta, Now, OriginKey, Pair};
+use barrel_ormap::{Clock, LwwMap, MapDelta, NodeId, Now, Pair};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
 /// Counts the requested bytes, without the allocator's own overhead.
@@ -46,8 +46,8 @@ const NOW: Now = Now {
     wall_ms: 1_800_000_000_000,
 };
 
-fn key(number: u128) -> OriginKey {
-    OriginKey::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
+fn key(number: u128) -> NodeId {
+    NodeId::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
 }
 
 fn node(number: u128) -> (LwwMap, Clock) {
@@ -80,7 +80,7 @@ fn copied(delta: &MapDelta) -> MapDelta {
     delta
 }
 
-fn apply((map, clock): &mut (LwwMap, Clock), from: OriginKey, delta: MapDelta) {
+fn apply((map, clock): &mut (LwwMap, Clock), from: NodeId, delta: MapDelta) {
     assert!(map.apply(NOW, clock, from, delta).is_ok());
     while map.poll_change().is_some() {}
 }

@@ -9,7 +9,7 @@ use std::hint::black_box;
 use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use barrel_ormap::{Config, Delta, Hlc, OriginKey, Registry};
+use barrel_ormap::{Config, Delta, Hlc, NodeId, Registry};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 
 /// Counts the requested bytes, without the allocator's own overhead.
@@ -41,8 +41,8 @@ const OWNERS: u128 = 100;
 const ENTRIES: u32 = 1_000;
 const CHUNK: usize = 64 * 1024;
 
-fn key(number: u128) -> OriginKey {
-    OriginKey::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
+fn key(number: u128) -> NodeId {
+    NodeId::from(number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835))
 }
 
 fn node(number: u128) -> Registry {
@@ -88,7 +88,7 @@ fn copied(delta: &Delta) -> Delta {
 }
 
 /// Syncs an empty replica. Returns it, the duration of each call, and the number of chunks.
-fn cold_sync(from: &Registry, peer: OriginKey) -> (Registry, Vec<Duration>, usize) {
+fn cold_sync(from: &Registry, peer: NodeId) -> (Registry, Vec<Duration>, usize) {
     let mut replica = node(5_000);
     let (mut steps, mut chunks) = (Vec::new(), 0);
     let mut timed = |began: Instant| steps.push(began.elapsed());

@@ -17,7 +17,7 @@
 
 use crate::delta::Add;
 use crate::hlc::Hlc;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 
 /// The key of the hash. All nodes of a cluster need the same.
@@ -41,7 +41,7 @@ impl AuditKey {
     }
 
     /// Like [`AuditKey::entry`], given the fields of the entry.
-    pub fn parts(&self, seq: u64, hlc: Hlc, writer: Option<OriginKey>, pair: &Pair) -> u128 {
+    pub fn parts(&self, seq: u64, hlc: Hlc, writer: Option<NodeId>, pair: &Pair) -> u128 {
         let mut sip = Sip::new(self);
         sip.word(seq);
         sip.word(hlc.to_u64());

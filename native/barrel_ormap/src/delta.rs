@@ -3,7 +3,7 @@
 //! The unit of replication: a part of one origin's log.
 
 use crate::hlc::Hlc;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 
 /// Maximum [`Delta::encoded_len`]. A delta of this size fits one frame of the gossip stream, and
@@ -42,7 +42,7 @@ pub struct Add {
     pub hlc: Hlc,
     /// The writer, if it is not the origin. In a map, the values of a departed writer move to
     /// another node's log. Always `None` in the registry.
-    pub writer: Option<OriginKey>,
+    pub writer: Option<NodeId>,
     /// Key and value.
     pub pair: Pair,
 }
@@ -97,7 +97,7 @@ pub enum Removes {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delta {
     /// The log's origin.
-    pub origin: OriginKey,
+    pub origin: NodeId,
     /// The origin's incarnation.
     pub inc: u64,
     /// The operation before the first.

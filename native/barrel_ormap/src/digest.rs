@@ -10,13 +10,13 @@
 use std::fmt;
 
 use crate::audit::AuditKey;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 /// The state of one log at one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The log's origin.
-    pub origin: OriginKey,
+    pub origin: NodeId,
     /// The origin's incarnation.
     pub inc: u64,
     /// All operations up to this one are applied.
@@ -64,7 +64,7 @@ pub const MAX_HAVE: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Want {
     /// The log's origin.
-    pub origin: OriginKey,
+    pub origin: NodeId,
     /// The origin's incarnation.
     pub inc: u64,
     /// The requester has all operations up to this one.
@@ -81,7 +81,7 @@ pub struct Want {
 
 impl Want {
     /// Creates a request for all operations after `base`.
-    pub fn after(origin: OriginKey, inc: u64, base: u64) -> Self {
+    pub fn after(origin: NodeId, inc: u64, base: u64) -> Self {
         Self {
             origin,
             inc,

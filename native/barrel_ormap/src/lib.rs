@@ -56,9 +56,9 @@
 //! origin repairs the copy.
 //!
 //! ```
-//! use barrel_ormap::{Change, Config, Hlc, OriginKey, Registry};
+//! use barrel_ormap::{Change, Config, Hlc, NodeId, Registry};
 //!
-//! let (a, b) = (OriginKey::from(1), OriginKey::from(2));
+//! let (a, b) = (NodeId::from(1), NodeId::from(2));
 //! let mut alice = Registry::new(a, 1, Config::default());
 //! let mut bob = Registry::new(b, 1, Config::default());
 //! alice.insert(b"printer", b"pid", Hlc::ZERO)?;
@@ -90,10 +90,10 @@ mod chunk;
 pub mod delta;
 pub mod digest;
 pub mod hlc;
-pub mod key;
 mod live;
 mod log;
 pub mod map;
+pub mod node_id;
 mod origin;
 pub mod pair;
 pub mod ranges;
@@ -104,8 +104,8 @@ pub use audit::AuditKey;
 pub use delta::{Add, Delta, LiveSet, Malformed, Removal, Removes};
 pub use digest::{Digest, Summary, Sweep, Want};
 pub use hlc::{Clock, Hlc, Now};
-pub use key::OriginKey;
 pub use map::{LwwMap, MapDelta};
+pub use node_id::NodeId;
 pub use pair::Pair;
 pub use ranges::{Coverage, RangeSet, TooManyRanges};
 pub use registry::{

@@ -79,7 +79,7 @@ use std::time::Duration;
 use crate::delta::{Add, MAX_BATCH, MAX_CHUNK, MAX_PAIR};
 use crate::digest::Digest;
 use crate::hlc::{Clock, Hlc, Now};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 
 use entry::{ByAge, Entry};
@@ -192,9 +192,9 @@ pub struct LwwMap {
     fetched: Option<u64>,
     logs: BTreeMap<LogName, Log>,
     /// Logs up to this incarnation that are not in `logs` are closed.
-    floors: BTreeMap<OriginKey, u64>,
+    floors: BTreeMap<NodeId, u64>,
     /// The floors of peers that this replica has handled, where they were above its own.
-    seen_floors: BTreeMap<OriginKey, u64>,
+    seen_floors: BTreeMap<NodeId, u64>,
     /// The winning entry of each key. Includes removals and excludes parked entries.
     current: BTreeSet<ByKey>,
     /// Live entries with a stamp too far in the future, earliest first.
@@ -222,16 +222,16 @@ pub struct LwwMap {
     resets: Resets,
     /// Peers whose collected removals this replica has taken over without having caught up with
     /// them yet, and since when.
-    unsure: BTreeMap<OriginKey, Duration>,
+    unsure: BTreeMap<NodeId, Duration>,
     /// A mark in `unsure` was dropped without a confirmation, and no peer has had the same root
     /// since.
     unsure_expired: bool,
     /// Peers with which a full comparison has begun, until this replica has caught up with them.
-    comparing: BTreeSet<OriginKey>,
+    comparing: BTreeSet<NodeId>,
     /// The progress of the repair of each log that differs from a peer's copy.
     repaired: BTreeMap<LogName, u64>,
     view: view::View,
-    departed: BTreeMap<OriginKey, Duration>,
+    departed: BTreeMap<NodeId, Duration>,
     /// Peers have closed the log that this replica writes.
     disowned: bool,
     /// The highest clashing incarnation of this node, until `poll_clash` returns it.
@@ -252,7 +252,7 @@ pub struct LwwMap {
 impl LwwMap {
     /// Creates an empty replica. The node must not have used `inc` before; see
     /// [`ApplyError::Clash`].
-    pub fn new(me: OriginKey, inc: u64, config: Config) -> Self {
+    pub fn new(me: NodeId, inc: u64, config: Config) -> Self {
         Self {
             config,
             me: LogName { origin: me, inc },
@@ -301,7 +301,7 @@ impl LwwMap {
     ///
     /// The new replica fetches its own operations from peers. A write before it has all of them
     /// causes a [clash](LwwMap::poll_clash).
-    pub fn reopen(me: OriginKey, inc: u64, written: u64, config: Config) -> Self {
+    pub fn reopen(me: NodeId, inc: u64, written: u64, config: Config) -> Self {
         Self {
             lost: written,
             ..Self::new(me, inc, config)
@@ -429,7 +429,7 @@ impl LwwMap {
     }
 
     /// Iterates over the origins of all logs, once per log.
-    pub fn writers(&self) -> impl Iterator<Item = OriginKey> {
+    pub fn writers(&self) -> impl Iterator<Item = NodeId> {
         self.logs.keys().map(|log| log.origin)
     }
 
@@ -504,7 +504,7 @@ impl LwwMap {
     }
 
     /// Appends a local operation that must win its key.
-    fn write(&mut self, pair: Pair, hlc: Hlc, writer: Option<OriginKey>, births: Vec<Birth>) {
+    fn write(&mut self, pair: Pair, hlc: Hlc, writer: Option<NodeId>, births: Vec<Birth>) {
         let won = self.append(|log, seq, now| {
             let add = Add {
                 seq,

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use crate::audit::AuditKey;
 use crate::delta::Removal;
 use crate::digest::{Summary, Sweep};
-use crate::key::OriginKey;
 use crate::live::{Entry, Live};
 use crate::log::Removals;
+use crate::node_id::NodeId;
 use crate::ranges::RangeSet;
 use crate::registry::Limits;
 use smallvec::SmallVec;
@@ -29,7 +29,7 @@ pub(crate) const ENTRY_OVERHEAD: usize = 100;
 /// One origin's log. Without entries it takes 40 bytes.
 #[derive(Clone, Debug)]
 pub(crate) struct Slot {
-    pub(crate) origin: OriginKey,
+    pub(crate) origin: NodeId,
     pub(crate) inc: u64,
     /// All operations up to this one are applied.
     pub(crate) base: u64,
@@ -99,7 +99,7 @@ pub(crate) struct Effect {
 }
 
 impl Slot {
-    pub(crate) fn new(origin: OriginKey, inc: u64) -> Self {
+    pub(crate) fn new(origin: NodeId, inc: u64) -> Self {
         Self {
             origin,
             inc,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::digest::Digest;
 use crate::hlc::Hlc;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::origin::{Effect, Slot};
 use crate::pair::Pair;
 use crate::slots::Slots;
@@ -38,7 +38,7 @@ use sync::Repair;
 /// [`Registry::handle_timeout`]. Cloning is cheap, because the logs are copied on write.
 #[derive(Clone, Debug)]
 pub struct Registry {
-    me: OriginKey,
+    me: NodeId,
     config: Config,
     slots: Slots,
     /// Covers the slots that are advertised to peers.
@@ -50,11 +50,11 @@ pub struct Registry {
     /// The highest incarnation of this node for which a peer has operations unknown here.
     clash: Option<u64>,
     /// Origins that are hidden from readers.
-    absent: BTreeMap<OriginKey, Absence>,
+    absent: BTreeMap<NodeId, Absence>,
     /// No timeout of an absent origin is due before this time.
     absent_at: Option<Duration>,
     departed: Departed,
-    repairs: BTreeMap<OriginKey, Repair>,
+    repairs: BTreeMap<NodeId, Repair>,
     changes: Changes,
     counters: Stats,
 }
@@ -96,7 +96,7 @@ pub struct Stats {
 
 impl Registry {
     /// Creates an empty registry for the node `me`, which must not have used `inc` before.
-    pub fn new(me: OriginKey, inc: u64, config: Config) -> Self {
+    pub fn new(me: NodeId, inc: u64, config: Config) -> Self {
         let mut registry = Self {
             me,
             config,
@@ -138,7 +138,7 @@ impl Registry {
     }
 
     /// Returns true if the origin's log has applied operations after missing ones.
-    pub fn has_hole(&self, origin: OriginKey) -> bool {
+    pub fn has_hole(&self, origin: NodeId) -> bool {
         let slot = self.slots.slot(origin);
         slot.is_some_and(|slot| !slot.cloud().is_empty())
     }
@@ -150,7 +150,7 @@ impl Registry {
     }
 
     /// Iterates over an origin's live entries in write order, even if the origin is hidden.
-    pub fn entries(&self, origin: OriginKey) -> impl Iterator<Item = (&Pair, Hlc)> {
+    pub fn entries(&self, origin: NodeId) -> impl Iterator<Item = (&Pair, Hlc)> {
         let live = self
             .slots
             .slot(origin)
@@ -160,12 +160,12 @@ impl Registry {
     }
 
     /// The incarnation and the base of an origin's log.
-    pub fn context(&self, origin: OriginKey) -> Option<(u64, u64)> {
+    pub fn context(&self, origin: NodeId) -> Option<(u64, u64)> {
         self.slots.slot(origin).map(|slot| (slot.inc, slot.base))
     }
 
     /// Returns true if this incarnation of the origin is remembered as departed or given up.
-    pub fn has_left(&self, origin: OriginKey, inc: u64) -> bool {
+    pub fn has_left(&self, origin: NodeId, inc: u64) -> bool {
         self.departed.covers(origin, inc)
     }
 
@@ -227,7 +227,7 @@ impl Registry {
     }
 
     /// Whether readers see the origin's entries.
-    pub fn shows(&self, origin: OriginKey) -> bool {
+    pub fn shows(&self, origin: NodeId) -> bool {
         !self.absent.contains_key(&origin)
     }
 
@@ -241,7 +241,7 @@ impl Registry {
         old
     }
 
-    fn remove_slot(&mut self, origin: OriginKey) -> Option<Slot> {
+    fn remove_slot(&mut self, origin: NodeId) -> Option<Slot> {
         self.repairs.remove(&origin);
         let slot = self.slots.remove(origin)?;
         self.remove_from_totals(&slot);
@@ -271,7 +271,7 @@ impl Registry {
     }
 
     /// Queues the changes of `effect` for the reader, unless the origin is hidden.
-    fn queue_changes(&mut self, origin: OriginKey, effect: Effect) {
+    fn queue_changes(&mut self, origin: NodeId, effect: Effect) {
         if self.shows(origin) {
             let slot = self.slots.slot(origin).filter(|_| effect.gaps);
             self.changes

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::origin::Slot;
 
 /// All logs by origin, in the 256 buckets of the digest.
@@ -32,14 +32,14 @@ impl Slots {
         self.len
     }
 
-    pub(crate) fn slot(&self, origin: OriginKey) -> Option<&Slot> {
+    pub(crate) fn slot(&self, origin: NodeId) -> Option<&Slot> {
         let bucket = self.bucket(origin.bucket());
         let at = position(bucket, origin).ok()?;
         Some(&bucket[at])
     }
 
     /// Returns the slot for writing. Copies its bucket first if that is shared.
-    pub(crate) fn slot_mut(&mut self, origin: OriginKey) -> Option<&mut Slot> {
+    pub(crate) fn slot_mut(&mut self, origin: NodeId) -> Option<&mut Slot> {
         let bucket = &mut self.buckets[usize::from(origin.bucket())];
         let at = position(bucket, origin).ok()?;
         Some(&mut Arc::make_mut(bucket)[at])
@@ -63,7 +63,7 @@ impl Slots {
         }
     }
 
-    pub(crate) fn remove(&mut self, origin: OriginKey) -> Option<Slot> {
+    pub(crate) fn remove(&mut self, origin: NodeId) -> Option<Slot> {
         let bucket = &mut self.buckets[usize::from(origin.bucket())];
         let at = position(bucket, origin).ok()?;
         self.len -= 1;
@@ -80,6 +80,6 @@ impl Slots {
     }
 }
 
-fn position(bucket: &[Slot], origin: OriginKey) -> Result<usize, usize> {
+fn position(bucket: &[Slot], origin: NodeId) -> Result<usize, usize> {
     bucket.binary_search_by(|slot| slot.origin.cmp(&origin))
 }

@@ -42,7 +42,7 @@ pub struct Plumtree<P, I> {
     pub(crate) announce_at: Option<Duration>,
     /// The message that awaits `handle_delivery_outcome`.
     delivered: Option<Received<P, I>>,
-    /// The driver drains this after each input.
+    /// The driver empties this after each input.
     pub(crate) outputs: VecDeque<Output<P, I>>,
     pub(crate) stats: Stats,
 }

@@ -16,7 +16,7 @@
 //! config         the settings of an endpoint
 //! congestion     decides how fast a link sends
 //! socket         UDP sockets, paths and ICMP reports
-//! lease          the files by which local nodes find each other
+//! endpoint_file  the files by which local nodes find each other
 //! identity       keys, trust and the hello
 //! util           files, panics, threads and the limit on log entries
 //! ```
@@ -25,6 +25,7 @@
 mod config;
 mod congestion;
 pub mod endpoint;
+pub mod endpoint_file;
 mod engine;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -32,7 +33,6 @@ pub mod fuzzing;
 pub mod identity;
 #[cfg(test)]
 mod layer_tests;
-pub mod lease;
 pub mod link;
 pub mod seam;
 pub mod socket;

@@ -134,7 +134,7 @@ pub(crate) fn id_of_key(key: &PublicKey) -> NodeId {
     let mut id = [0; 16];
     id.copy_from_slice(&key[..16]);
     // A type alias cannot be used as a tuple constructor.
-    NodeId { 0: id }
+    NodeId(id)
 }
 
 /// Keys whose signature is a hash of the key and the message.

@@ -323,7 +323,7 @@ impl Keys for ZeroKeys {
     fn id(&self, key: &PublicKey) -> NodeId {
         let mut id = [0; 16];
         id.copy_from_slice(&key[..16]);
-        barrel_ormap::OriginKey(id)
+        NodeId(id)
     }
 
     fn key_trust(&self, name: &str, _key: &PublicKey) -> KeyTrust {

@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_largest_claims_fit_into_a_frame() {
-        let member = barrel_ormap::OriginKey([0xff; 16]);
+        let member = NodeId([0xff; 16]);
         let claim = Claim {
             member,
             incarnation: u64::MAX,

@@ -273,7 +273,7 @@ mod tests {
     }
 
     fn shuffle(peers: usize, records: usize) -> Frame {
-        let origin = barrel_ormap::OriginKey([0xff; 16]);
+        let origin = NodeId([0xff; 16]);
         let component = Some(Component {
             min: origin,
             epoch: u64::MAX,

@@ -67,7 +67,7 @@ pub(super) fn noise(kinds: std::ops::RangeInclusive<u8>) -> impl Strategy<Value 
 }
 
 pub(super) fn node() -> impl Strategy<Value = NodeId> {
-    any::<[u8; 16]>().prop_map(barrel_ormap::OriginKey)
+    any::<[u8; 16]>().prop_map(NodeId)
 }
 
 /// Small numbers, arbitrary numbers, and the boundaries of the varint encoding.

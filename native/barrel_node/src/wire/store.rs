@@ -219,6 +219,7 @@ mod tests {
     use super::super::samples::*;
     use super::super::{Frame, MAX_FRAME, encode};
     use super::*;
+    use crate::NodeId;
     use crate::sync::SyncMessage;
 
     const MAP: Topic = Topic(Topic::RESERVED);
@@ -231,7 +232,7 @@ mod tests {
     }
 
     fn plain() -> Delta {
-        let origin = barrel_ormap::OriginKey([1; 16]);
+        let origin = NodeId([1; 16]);
         let pair = Pair::new(b"key", b"value");
         let add = Add {
             seq: 2,
@@ -301,7 +302,7 @@ mod tests {
         let add = Add {
             seq,
             hlc: Hlc::from_u64(u64::MAX),
-            writer: Some(barrel_ormap::OriginKey([7; 16])),
+            writer: Some(NodeId([7; 16])),
             pair: Pair::new(&key, &value),
         };
         Delta {
@@ -328,7 +329,7 @@ mod tests {
             })
         };
         let map = |bytes| {
-            let (origin, inc) = (barrel_ormap::OriginKey([8; 16]), u64::MAX);
+            let (origin, inc) = (NodeId([8; 16]), u64::MAX);
             let log = LogName { origin, inc };
             let moves = u32::MAX;
             let delta = Delta {

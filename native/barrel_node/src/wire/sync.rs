@@ -213,6 +213,7 @@ mod tests {
     use super::super::samples::*;
     use super::super::{Frame, MAX_FRAME, decode, encode};
     use super::*;
+    use crate::NodeId;
     use crate::sync::MAX_WANT_RANGES;
 
     fn summary() -> impl Strategy<Value = Summary> {
@@ -292,7 +293,7 @@ mod tests {
     }
 
     fn wants(count: usize, ranges: usize) -> Frame {
-        let origin = barrel_ormap::OriginKey([0xff; 16]);
+        let origin = NodeId([0xff; 16]);
         let n = u64::MAX;
         let sweep = Sweep { upto: n, as_of: n };
         let want = Want {
@@ -311,7 +312,7 @@ mod tests {
 
     #[test]
     fn the_largest_messages_fit_into_a_frame() {
-        let origin = barrel_ormap::OriginKey([0xff; 16]);
+        let origin = NodeId([0xff; 16]);
         let n = u64::MAX;
         let summary = Summary {
             origin,

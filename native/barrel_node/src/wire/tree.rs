@@ -113,6 +113,7 @@ mod tests {
     use super::super::samples::*;
     use super::super::{Frame, MAX_BODY, MAX_FRAME, decode, encode};
     use super::*;
+    use crate::NodeId;
 
     fn message_id() -> impl Strategy<Value = MessageId> {
         (topic(), node(), number(), number(), any::<u16>()).prop_map(
@@ -142,7 +143,7 @@ mod tests {
     fn longest_id() -> MessageId {
         MessageId {
             topic: Topic(u64::MAX),
-            origin: barrel_ormap::OriginKey([0xff; 16]),
+            origin: NodeId([0xff; 16]),
             incarnation: u64::MAX,
             seq: MAX_SEQ,
             span: u16::MAX,

@@ -23,7 +23,7 @@ fn seconds(n: u64) -> Duration {
 fn unknown_id(number: u64) -> NodeId {
     let mut id = [0xee; 16];
     id[..8].copy_from_slice(&number.to_be_bytes());
-    barrel_ormap::OriginKey(id)
+    NodeId(id)
 }
 
 /// The id of a broadcast that was never sent.

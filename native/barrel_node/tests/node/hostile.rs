@@ -22,7 +22,7 @@ fn seconds(n: u64) -> Duration {
 fn unknown_id(number: u16) -> NodeId {
     let mut id = [0xee; 16];
     id[..2].copy_from_slice(&number.to_be_bytes());
-    barrel_ormap::OriginKey(id)
+    NodeId(id)
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn a_piece_that_the_registry_refuses_is_not_passed_on() {
 #[test]
 fn deltas_of_unknown_origins_or_other_incarnations_are_ignored() {
     let mut attack = Attack::of(3);
-    let unknown = barrel_ormap::OriginKey([0xee; 16]);
+    let unknown = NodeId([0xee; 16]);
     for (origin, inc) in [(unknown, 1), (attack.attacker, 7), (attack.honest[1], 0)] {
         attack.send(
             Delta::of(origin, inc, 0, 1)
@@ -159,7 +159,7 @@ fn deltas_of_unknown_origins_or_other_incarnations_are_ignored() {
 fn a_broadcast_with_an_unknown_origin_is_not_a_violation() {
     let mut attack = Attack::of(4);
     for seq in 1..=100 {
-        let origin = barrel_ormap::OriginKey([0xee; 16]);
+        let origin = NodeId([0xee; 16]);
         let name = BroadcastId {
             topic: BROADCAST,
             origin,

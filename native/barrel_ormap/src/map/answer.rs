@@ -8,7 +8,7 @@
 
 use crate::delta::{Add, Delta, LiveSet, MAX_CHUNK, MAX_SEQ, Removes, distance_len};
 use crate::digest::{MAX_HAVE, Want};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::ranges::{Coverage, RangeSet};
 
 use super::LwwMap;
@@ -71,7 +71,7 @@ impl LwwMap {
     ///
     /// Returns `None` if they are not all applied here, if a removal among them may have been
     /// collected, or if they do not fit into one chunk.
-    pub fn delta(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> Option<MapDelta> {
+    pub fn delta(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> Option<MapDelta> {
         let name = LogName { origin, inc };
         let log = self.logs.get(&name)?;
         if from >= to || !log.applied.contains_all(from, to) {
@@ -89,14 +89,14 @@ impl LwwMap {
     }
 
     /// Whether the operation is applied here.
-    pub fn covers(&self, origin: OriginKey, inc: u64, seq: u64) -> bool {
+    pub fn covers(&self, origin: NodeId, inc: u64, seq: u64) -> bool {
         let name = LogName { origin, inc };
         let log = self.logs.get(&name);
         log.is_some_and(|log| log.applied.contains(seq)) || self.is_closed(name)
     }
 
     /// Returns true if the operations `(from, to]` of one log are applied, or the log is closed.
-    pub fn covers_all(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> bool {
+    pub fn covers_all(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> bool {
         let name = LogName { origin, inc };
         let log = self.logs.get(&name);
         log.is_some_and(|log| log.applied.contains_all(from, to)) || self.is_closed(name)

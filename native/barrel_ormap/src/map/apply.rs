@@ -8,7 +8,7 @@ use barrel_base::mutant;
 
 use crate::delta::{Add, LiveSet, Malformed, Removes};
 use crate::hlc::{Clock, Hlc, Now};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::delta::MapDelta;
@@ -58,7 +58,7 @@ impl LwwMap {
         &mut self,
         now: Now,
         clock: &mut Clock,
-        from: OriginKey,
+        from: NodeId,
         delta: MapDelta,
     ) -> Result<Applied, ApplyError> {
         self.apply_from(now, clock, Some(from), delta)
@@ -82,7 +82,7 @@ impl LwwMap {
         &mut self,
         now: Now,
         clock: &mut Clock,
-        from: Option<OriginKey>,
+        from: Option<NodeId>,
         delta: MapDelta,
     ) -> Result<Applied, ApplyError> {
         delta.validate().map_err(ApplyError::Malformed)?;
@@ -129,7 +129,7 @@ impl LwwMap {
     fn apply_repair(
         &mut self,
         clock: &Clock,
-        from: OriginKey,
+        from: NodeId,
         name: LogName,
         delta: &MapDelta,
         set: &LiveSet,
@@ -209,7 +209,7 @@ impl LwwMap {
     fn apply_operations(
         &mut self,
         clock: &mut Clock,
-        peer: Option<OriginKey>,
+        peer: Option<NodeId>,
         name: LogName,
         delta: MapDelta,
     ) -> Result<Applied, ApplyError> {
@@ -277,7 +277,7 @@ impl LwwMap {
     fn add_entries(
         &mut self,
         clock: &mut Clock,
-        peer: Option<OriginKey>,
+        peer: Option<NodeId>,
         name: LogName,
         delta: &MapDelta,
         until: u64,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::digest::Summary;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::entry::LogName;
@@ -63,7 +63,7 @@ impl LwwMap {
     /// Nothing that the peer has confirmed or repaired counts any longer, so the next syncs request
     /// its live sets and its values from the start. Its operations are accepted even if it has only
     /// partly caught up itself.
-    pub fn begin_full_comparison(&mut self, peer: OriginKey) {
+    pub fn begin_full_comparison(&mut self, peer: NodeId) {
         self.resets.discard(peer);
         self.repaired.clear();
         if self.comparing.len() >= MAX_COMPARING {
@@ -74,7 +74,7 @@ impl LwwMap {
     }
 
     /// Iterates over the buckets of the logs that the peer has yet to confirm in a reset.
-    pub fn unconfirmed_buckets(&self, peer: OriginKey) -> impl Iterator<Item = u8> {
+    pub fn unconfirmed_buckets(&self, peer: NodeId) -> impl Iterator<Item = u8> {
         let logs = self.resets.unconfirmed(peer);
         logs.map(|(log, _)| log.origin.bucket())
     }
@@ -83,7 +83,7 @@ impl LwwMap {
     /// dead. `summaries` are all that it has in `buckets`.
     ///
     /// The empty live set of such a log has the same effect, but not every version sends it.
-    pub fn confirm_unknown_logs(&mut self, peer: OriginKey, buckets: &[u8], summaries: &[Summary]) {
+    pub fn confirm_unknown_logs(&mut self, peer: NodeId, buckets: &[u8], summaries: &[Summary]) {
         if self.resets.unconfirmed(peer).next().is_none() {
             return;
         }

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::delta::Add;
 use crate::hlc::Hlc;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 
 /// Maximum number of births per entry. One is enough; more are allowed for later versions.
@@ -20,14 +20,14 @@ pub(super) const MAX_BIRTHS: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogName {
     /// The log's origin.
-    pub origin: OriginKey,
+    pub origin: NodeId,
     /// The origin's incarnation.
     pub inc: u64,
 }
 
 /// The smallest log name, for range queries.
 pub(super) const FIRST: LogName = LogName {
-    origin: OriginKey([0; 16]),
+    origin: NodeId([0; 16]),
     inc: 0,
 };
 
@@ -49,7 +49,7 @@ pub struct Birth {
 /// Fields that only removals and moved values need.
 #[derive(Clone, Debug)]
 struct Extra {
-    writer: OriginKey,
+    writer: NodeId,
     /// A removal normally has one birth.
     births: SmallVec<[Birth; 1]>,
     /// When a removal arrived here, in monotonic milliseconds.
@@ -122,7 +122,7 @@ impl Entry {
         self.pair.value().is_empty()
     }
 
-    pub(super) fn writer(&self) -> OriginKey {
+    pub(super) fn writer(&self) -> NodeId {
         self.extra
             .as_ref()
             .map_or(self.log.origin, |extra| extra.writer)
@@ -198,7 +198,7 @@ impl Entry {
     ///
     /// The stamp decides first. A removal wins against a value with the same stamp; see
     /// [`Mode`](super::Mode). Among copies of one value, the most moves win, then the greatest dot.
-    pub(super) fn rank(&self) -> (Hlc, OriginKey, bool, u32, LogName, u64) {
+    pub(super) fn rank(&self) -> (Hlc, NodeId, bool, u32, LogName, u64) {
         let (writer, removal) = (self.writer(), self.is_removal());
         (self.hlc, writer, removal, self.moves(), *self.log, self.seq)
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use barrel_base::mutant;
 
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::entry::LogName;
@@ -72,7 +72,7 @@ impl LwwMap {
     }
 
     /// The logs of one writer, the oldest first.
-    pub(super) fn logs_of(&self, origin: OriginKey) -> impl Iterator<Item = LogName> {
+    pub(super) fn logs_of(&self, origin: NodeId) -> impl Iterator<Item = LogName> {
         let first = LogName { origin, inc: 0 };
         let last = LogName {
             origin,

@@ -5,7 +5,7 @@
 //! The log of a writer that never returns would be kept for ever. So one node, the *lead*,
 //! rewrites its values as operations of its own log. A copy keeps its stamp and its *birth*: the
 //! origin and number of the first write. The caller selects the lead: the live node with the
-//! lowest key. On every replica the copy replaces the original without a visible change. Two leads
+//! lowest id. On every replica the copy replaces the original without a visible change. Two leads
 //! in a partition do no harm, because all replicas rank the copies of a value in the same way.
 //!
 //! A lead that has been away for long might move a value whose removal the other nodes have
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use crate::delta::MAX_BATCH;
 use crate::hlc::Now;
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::entry::{Entry, LogName};
@@ -30,7 +30,7 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(1);
 impl LwwMap {
     /// Marks a writer as departed. Its values stay. After [`Config::departed_after`](super::Config)
     /// the lead moves them, unless [`LwwMap::show`] is called first.
-    pub fn depart(&mut self, now: Now, origin: OriginKey) {
+    pub fn depart(&mut self, now: Now, origin: NodeId) {
         self.now = now;
         // The set is bounded by the maximum number of logs.
         if origin != self.me.origin && self.departed.len() < self.config.max_logs {
@@ -144,7 +144,7 @@ impl LwwMap {
     }
 
     /// The writers whose values are to be moved now.
-    fn to_move(&self) -> impl Iterator<Item = OriginKey> {
+    fn to_move(&self) -> impl Iterator<Item = NodeId> {
         let lead = self
             .lead
             .then_some(self.departed.iter())

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::delta::{Add, MAX_PAIR, MAX_SEQ};
 use crate::hlc::{Hlc, Now};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 use crate::ranges::{Coverage, RangeSet};
 
@@ -30,7 +30,7 @@ pub enum RecordId {
     /// The state of a log, without its entries.
     Log(LogName),
     /// The incarnation up to which a writer's logs are closed.
-    Floor(OriginKey),
+    Floor(NodeId),
     /// The state of the map as a whole.
     Map,
 }
@@ -45,7 +45,7 @@ pub enum Record {
         /// The time of its stamp.
         hlc: Hlc,
         /// The writer, if it is not the origin of the log.
-        writer: Option<OriginKey>,
+        writer: Option<NodeId>,
         /// The entry's births.
         births: Vec<Birth>,
         /// Its stamp was too far in the future.
@@ -109,7 +109,7 @@ impl LwwMap {
     /// # Errors
     /// The records are inconsistent, or the incarnation is not new.
     pub fn restore(
-        me: OriginKey,
+        me: NodeId,
         inc: u64,
         config: Config,
         now: Now,

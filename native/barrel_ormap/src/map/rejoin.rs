@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use crate::digest::{Summary, Want};
 use crate::hlc::{Clock, Hlc, Now};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 
 use crate::ranges::Coverage;
@@ -108,7 +108,7 @@ impl LwwMap {
         Ok(())
     }
 
-    fn stamp(&self, key: &[u8]) -> Option<(Hlc, OriginKey)> {
+    fn stamp(&self, key: &[u8]) -> Option<(Hlc, NodeId)> {
         let entry = &self.current.get(key)?.0;
         Some((entry.hlc, entry.writer()))
     }

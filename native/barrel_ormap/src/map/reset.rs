@@ -33,7 +33,7 @@ use barrel_base::mutant;
 
 use crate::delta::LiveSet;
 use crate::hlc::{Hlc, Now};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::ranges::RangeSet;
 
 use super::apply::{Applied, ApplyError};
@@ -52,7 +52,7 @@ const MAX_UNSURE: usize = 64;
 
 #[derive(Clone, Debug)]
 struct Reset {
-    peer: OriginKey,
+    peer: NodeId,
     /// The peer's epoch, once it is known. Confirmations under epoch 0 do not count for a later one.
     epoch: Option<u64>,
     /// When the reset started. Both clocks are checked, because the monotonic one may stand still.
@@ -70,7 +70,7 @@ pub(super) struct Resets(Vec<Reset>);
 
 impl Resets {
     /// Iterates over the logs that the peer has yet to confirm.
-    pub(super) fn unconfirmed(&self, peer: OriginKey) -> impl Iterator<Item = (LogName, u64)> + '_ {
+    pub(super) fn unconfirmed(&self, peer: NodeId) -> impl Iterator<Item = (LogName, u64)> + '_ {
         let reset = self.0.iter().find(|reset| reset.peer == peer);
         let pending = reset.map(|reset| reset.pending.iter());
         pending
@@ -85,14 +85,14 @@ impl Resets {
     }
 
     /// Makes every peer except `peer` confirm `log` again, because an old entry of it was applied.
-    pub(super) fn require_confirmation(&mut self, peer: Option<OriginKey>, log: LogName) {
+    pub(super) fn require_confirmation(&mut self, peer: Option<NodeId>, log: LogName) {
         for reset in self.0.iter_mut().filter(|reset| Some(reset.peer) != peer) {
             reset.pending.insert(log, 0);
         }
     }
 
     /// Records the peer's epoch. Discards its reset if that was for a different epoch.
-    pub(super) fn set_epoch(&mut self, peer: OriginKey, epoch: u64) {
+    pub(super) fn set_epoch(&mut self, peer: NodeId, epoch: u64) {
         if let Some(reset) = self.get_mut(peer) {
             reset.epoch.get_or_insert(epoch);
         }
@@ -101,16 +101,12 @@ impl Resets {
     }
 
     /// Discards the reset with a peer.
-    pub(super) fn discard(&mut self, peer: OriginKey) {
+    pub(super) fn discard(&mut self, peer: NodeId) {
         self.0.retain(|reset| reset.peer != peer);
     }
 
     /// Confirms the logs of which the peer has applied nothing.
-    pub(super) fn confirm_unknown(
-        &mut self,
-        peer: OriginKey,
-        is_unknown: impl Fn(LogName) -> bool,
-    ) {
+    pub(super) fn confirm_unknown(&mut self, peer: NodeId, is_unknown: impl Fn(LogName) -> bool) {
         let Some(reset) = self.get_mut(peer).filter(|reset| !reset.pending.is_empty()) else {
             return;
         };
@@ -121,7 +117,7 @@ impl Resets {
         }
     }
 
-    fn get_mut(&mut self, peer: OriginKey) -> Option<&mut Reset> {
+    fn get_mut(&mut self, peer: NodeId) -> Option<&mut Reset> {
         self.0.iter_mut().find(|reset| reset.peer == peer)
     }
 }
@@ -131,7 +127,7 @@ impl LwwMap {
     /// needed.
     pub(super) fn check_reset(
         &mut self,
-        from: Option<OriginKey>,
+        from: Option<NodeId>,
         name: LogName,
         delta: &MapDelta,
     ) -> Result<(), ApplyError> {
@@ -200,7 +196,7 @@ impl LwwMap {
         entry.hlc.wall_time().saturating_add(trusted) <= self.now.wall_ms
     }
 
-    fn begin_reset(&mut self, peer: OriginKey, epoch: Option<u64>) {
+    fn begin_reset(&mut self, peer: NodeId, epoch: Option<u64>) {
         let pending = self.to_confirm();
         if !pending.is_empty() {
             self.stats.resets += 1;
@@ -225,7 +221,7 @@ impl LwwMap {
 
     /// Makes a peer whose operations are all applied here confirm all logs once more. Returns true if
     /// that has started a reset.
-    pub(super) fn begin_final_reset(&mut self, peer: OriginKey) -> bool {
+    pub(super) fn begin_final_reset(&mut self, peer: NodeId) -> bool {
         let is_enough = |reset: &mut Reset| reset.is_final || !reset.pending.is_empty();
         if self.resets.get_mut(peer).is_some_and(is_enough) {
             return false;
@@ -241,7 +237,7 @@ impl LwwMap {
     /// Applies a peer's live set: drops the entries that the peer has applied and does not hold.
     pub(super) fn apply_live_set(
         &mut self,
-        from: OriginKey,
+        from: NodeId,
         name: LogName,
         delta: &MapDelta,
         set: &LiveSet,
@@ -324,7 +320,7 @@ impl LwwMap {
     }
 
     /// Records that the peer has confirmed a part of a log. Returns true if that is progress.
-    fn confirm(&mut self, from: OriginKey, name: LogName, set: &LiveSet) -> bool {
+    fn confirm(&mut self, from: NodeId, name: LogName, set: &LiveSet) -> bool {
         let Some(reset) = self.resets.get_mut(from) else {
             return false;
         };
@@ -359,7 +355,7 @@ impl LwwMap {
 
     /// Records that this replica has taken over collected removals from `peer`. Until it has caught
     /// up with that peer, its own live sets are unreliable and it advertises epoch 0.
-    pub(super) fn mark_unsure(&mut self, peer: OriginKey) {
+    pub(super) fn mark_unsure(&mut self, peer: NodeId) {
         if self.unsure.len() >= MAX_UNSURE {
             self.unsure.pop_first();
             self.unsure_expired = true;
@@ -370,7 +366,7 @@ impl LwwMap {
 
     /// Handles the news that a peer has closed a writer's logs up to `floor`. This replica may have
     /// missed removals in them, and no operation will say so. It takes them over as collected.
-    pub(super) fn handle_floor(&mut self, peer: OriginKey, floor: LogName) {
+    pub(super) fn handle_floor(&mut self, peer: NodeId, floor: LogName) {
         let known = self.floors.get(&floor.origin);
         let known = known.max(self.seen_floors.get(&floor.origin));
         if peer == self.me.origin || known >= Some(&floor.inc) {
@@ -386,7 +382,7 @@ impl LwwMap {
 
     /// Called when this replica has applied all operations of the peer. Clears the unsure mark if
     /// the peer has also confirmed all logs.
-    pub(super) fn handle_caught_up(&mut self, peer: OriginKey) {
+    pub(super) fn handle_caught_up(&mut self, peer: NodeId) {
         if !self.unsure.contains_key(&peer) {
             return;
         }
@@ -401,7 +397,7 @@ impl LwwMap {
     }
 
     /// Called when the peer has the same operations and values, which confirms all logs.
-    pub(super) fn handle_equal_root(&mut self, peer: OriginKey) {
+    pub(super) fn handle_equal_root(&mut self, peer: NodeId) {
         if self.resets.unconfirmed(peer).next().is_some() {
             self.resets.discard(peer);
         }
@@ -411,7 +407,7 @@ impl LwwMap {
     }
 
     /// Iterates over the peers with which this replica has only partly caught up.
-    pub fn unfinished_peers(&self) -> impl Iterator<Item = OriginKey> {
+    pub fn unfinished_peers(&self) -> impl Iterator<Item = NodeId> {
         let peers = self.unsure.keys().copied();
         peers.filter(|peer| *peer != self.me.origin)
     }
@@ -434,7 +430,7 @@ impl LwwMap {
     }
 
     /// Returns up to `PER_TURN` logs that the peer has yet to confirm.
-    pub(super) fn unconfirmed(&self, peer: OriginKey) -> Vec<(LogName, u64)> {
+    pub(super) fn unconfirmed(&self, peer: NodeId) -> Vec<(LogName, u64)> {
         self.resets.unconfirmed(peer).take(PER_TURN).collect()
     }
 }

@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 
 use crate::delta::MAX_SEQ;
 use crate::digest::{Summary, Sweep, Want};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::entry::LogName;
@@ -59,7 +59,7 @@ impl LwwMap {
 
     /// Returns requests for what this replica lacks, and for the live sets that a reset with this
     /// peer needs. `summaries` must consist of whole buckets.
-    pub fn wants(&mut self, from: OriginKey, summaries: &[Summary]) -> Vec<Want> {
+    pub fn wants(&mut self, from: NodeId, summaries: &[Summary]) -> Vec<Want> {
         self.renew_resets();
         let mut wants = self.reset_requests(from);
         let mut finished = Vec::new();
@@ -103,7 +103,7 @@ impl LwwMap {
     /// are equal.
     pub fn repairs(
         &mut self,
-        from: OriginKey,
+        from: NodeId,
         buckets: &[u64; 256],
         summaries: &[Summary],
     ) -> Vec<Want> {
@@ -179,7 +179,7 @@ impl LwwMap {
     }
 
     /// Returns requests for the live sets that the reset with this peer still needs.
-    fn reset_requests(&self, peer: OriginKey) -> Vec<Want> {
+    fn reset_requests(&self, peer: NodeId) -> Vec<Want> {
         let unconfirmed = self.unconfirmed(peer).into_iter();
         unconfirmed
             .map(|(name, above)| Self::live_set_request(name, above))
@@ -227,10 +227,10 @@ impl LwwMap {
 }
 
 /// Returns the range of the writers in a bucket.
-fn writer_range(bucket: u8) -> RangeInclusive<OriginKey> {
+fn writer_range(bucket: u8) -> RangeInclusive<NodeId> {
     let (mut first, mut last) = ([0; 16], [u8::MAX; 16]);
     (first[0], last[0]) = (bucket, bucket);
-    OriginKey(first)..=OriginKey(last)
+    NodeId(first)..=NodeId(last)
 }
 
 /// Returns the range of the log names in a bucket.

@@ -6,7 +6,7 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::pair::Pair;
 
 use super::LwwMap;
@@ -58,11 +58,11 @@ impl Eq for Key {}
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     /// Writers that are not reachable.
-    hidden: BTreeSet<OriginKey>,
+    hidden: BTreeSet<NodeId>,
     /// Live entries that were [rejected](LwwMap::reject).
     rejected: BTreeSet<(LogName, u64)>,
     /// Keys that may have changed, each with the value last reported to readers. It holds each key
-    /// once, and the caller drains it after each update.
+    /// once, and the caller empties it after each update.
     changed: BTreeMap<Key, Option<Pair>>,
 }
 
@@ -98,7 +98,7 @@ impl LwwMap {
     }
 
     /// Marks a writer as unreachable. With `prune_on_peer_down`, its values are hidden.
-    pub fn hide(&mut self, origin: OriginKey) {
+    pub fn hide(&mut self, origin: NodeId) {
         // The set is bounded by the maximum number of logs.
         let room = self.view.hidden.len() < self.config.max_logs;
         if room && !self.view.hidden.contains(&origin) {
@@ -109,7 +109,7 @@ impl LwwMap {
     }
 
     /// Marks a writer as reachable, and cancels its departure.
-    pub fn show(&mut self, origin: OriginKey) {
+    pub fn show(&mut self, origin: NodeId) {
         self.departed.remove(&origin);
         if self.view.hidden.contains(&origin) {
             self.track_changes_of_writer(origin);
@@ -158,7 +158,7 @@ impl LwwMap {
         self.shows(entry).then(|| entry.pair.clone())
     }
 
-    fn track_changes_of_writer(&mut self, writer: OriginKey) {
+    fn track_changes_of_writer(&mut self, writer: NodeId) {
         if !self.config.prune_on_peer_down {
             return;
         }

@@ -6,7 +6,7 @@ use barrel_base::mutant;
 
 use super::{Budget, Config, Registry, RegistryError, RemovalCause};
 use crate::delta::{Delta, Malformed, Removes};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::origin::{Effect, Slot};
 
 /// The result of applying a delta.
@@ -27,7 +27,7 @@ impl Registry {
     /// # Errors
     /// See [`RegistryError`]. If an entry budget is used up, the delta's removals are still applied.
     /// Otherwise nothing has changed.
-    pub fn apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
+    pub fn apply(&mut self, peer: NodeId, delta: &Delta) -> Result<Applied, RegistryError> {
         let result = self.try_apply(peer, delta);
         match result {
             Ok(Applied { new: true, .. }) => self.counters.applied += 1,
@@ -41,7 +41,7 @@ impl Registry {
         result
     }
 
-    fn try_apply(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
+    fn try_apply(&mut self, peer: NodeId, delta: &Delta) -> Result<Applied, RegistryError> {
         delta.validate()?;
         if delta.adds.iter().any(|add| add.writer.is_some()) {
             return Err(RegistryError::Malformed(Malformed::Entry));
@@ -62,7 +62,7 @@ impl Registry {
         }
     }
 
-    /// Handles a delta with this node's key: an echo, or a clash.
+    /// Handles a delta with this node's id: an echo, or a clash.
     fn apply_own(&mut self, delta: &Delta) -> Result<Applied, RegistryError> {
         if self.detect_clash(delta.inc, delta.to) {
             Err(RegistryError::Clash(delta.inc))
@@ -73,7 +73,7 @@ impl Registry {
         }
     }
 
-    fn apply_known(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
+    fn apply_known(&mut self, peer: NodeId, delta: &Delta) -> Result<Applied, RegistryError> {
         let origin = delta.origin;
         let room = self.room();
         let merge = |slot: &mut Slot, config: &Config| {
@@ -90,7 +90,7 @@ impl Registry {
     }
 
     /// Applies the first delta of a new origin or incarnation, replacing any older log.
-    fn apply_new(&mut self, peer: OriginKey, delta: &Delta) -> Result<Applied, RegistryError> {
+    fn apply_new(&mut self, peer: NodeId, delta: &Delta) -> Result<Applied, RegistryError> {
         let origin = delta.origin;
         let old = self.slots.slot(origin);
         if old.is_none() && self.slots.len() >= self.config.limits.max_origins {
@@ -113,7 +113,7 @@ impl Registry {
         Ok(applied)
     }
 
-    fn applied(&self, origin: OriginKey, effect: &Effect) -> Applied {
+    fn applied(&self, origin: NodeId, effect: &Effect) -> Applied {
         let slot = self.slots.slot(origin);
         Applied {
             new: effect.has_new_operations,
@@ -134,7 +134,7 @@ impl Registry {
     /// Calls `change` on a log, and updates the digest and counters.
     pub(super) fn change_slot<T>(
         &mut self,
-        origin: OriginKey,
+        origin: NodeId,
         change: impl FnOnce(&mut Slot, &Config) -> T,
     ) -> T {
         let is_advertised = self.is_advertised(origin);
@@ -169,7 +169,7 @@ impl Registry {
 
     /// Records the progress of a repair. A copy that only seemed to lag counts as a mismatch if the
     /// origin denied the later operations and the entries differed.
-    fn note_repair(&mut self, peer: OriginKey, delta: &Delta, refuted: bool, differed: bool) {
+    fn note_repair(&mut self, peer: NodeId, delta: &Delta, refuted: bool, differed: bool) {
         let Removes::LiveSet(set) = &delta.removes else {
             return;
         };

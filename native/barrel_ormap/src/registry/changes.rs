@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::hlc::Hlc;
-use crate::key::OriginKey;
 use crate::live::{Entry, Live};
+use crate::node_id::NodeId;
 use crate::origin::{Body, Effect};
 use crate::pair::Pair;
 
@@ -18,7 +18,7 @@ pub enum Change {
     /// An entry has become visible.
     Added {
         /// The entry's origin.
-        origin: OriginKey,
+        origin: NodeId,
         /// Key and value.
         pair: Pair,
         /// When it was written.
@@ -27,7 +27,7 @@ pub enum Change {
     /// An entry has a new value.
     Replaced {
         /// The entry's origin.
-        origin: OriginKey,
+        origin: NodeId,
         /// Key and new value.
         pair: Pair,
         /// When it was written.
@@ -36,7 +36,7 @@ pub enum Change {
     /// An entry is no longer visible.
     Removed {
         /// The entry's origin.
-        origin: OriginKey,
+        origin: NodeId,
         /// Key and last value.
         pair: Pair,
         /// The reason.
@@ -72,7 +72,7 @@ pub(crate) struct Changes(VecDeque<Queued>);
 enum Queued {
     One(Change),
     All {
-        origin: OriginKey,
+        origin: NodeId,
         body: Arc<Body>,
         /// Dots to skip because their key has a later entry, in ascending order.
         superseded: Vec<u64>,
@@ -100,7 +100,7 @@ impl Changes {
     ///
     /// While operations are missing, a key may have two entries, and the later one is visible. In
     /// that case `others` must hold all live entries of the origin.
-    pub(crate) fn push_effect(&mut self, origin: OriginKey, effect: Effect, others: Option<&Live>) {
+    pub(crate) fn push_effect(&mut self, origin: NodeId, effect: Effect, others: Option<&Live>) {
         let Effect {
             mut added, removed, ..
         } = effect;
@@ -153,7 +153,7 @@ impl Changes {
     /// Queues the appearance of all entries of an origin, or with `gone` their removal.
     pub(crate) fn push_all(
         &mut self,
-        origin: OriginKey,
+        origin: NodeId,
         body: Option<Arc<Body>>,
         gone: Option<RemovalCause>,
     ) {

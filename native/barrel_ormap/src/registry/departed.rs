@@ -4,15 +4,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 
 /// The incarnations that have left or were given up, so that stale copies of their entries are
 /// refused. The size is bounded, and the oldest departure is forgotten first.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Departed {
-    known: BTreeMap<OriginKey, Departure>,
+    known: BTreeMap<NodeId, Departure>,
     /// Departures, oldest first. If an origin appears twice, its earlier item is stale.
-    order: VecDeque<(OriginKey, u64)>,
+    order: VecDeque<(NodeId, u64)>,
     next: u64,
 }
 
@@ -25,7 +25,7 @@ struct Departure {
 }
 
 impl Departed {
-    pub(crate) fn insert(&mut self, origin: OriginKey, inc: u64, left: bool, limit: usize) {
+    pub(crate) fn insert(&mut self, origin: NodeId, inc: u64, left: bool, limit: usize) {
         let old = self.known.get(&origin);
         let (inc, left) = match old {
             Some(old) if old.inc > inc => (old.inc, old.left),
@@ -56,14 +56,14 @@ impl Departed {
     }
 
     /// Returns true if this incarnation of the origin has departed.
-    pub(crate) fn covers(&self, origin: OriginKey, inc: u64) -> bool {
+    pub(crate) fn covers(&self, origin: NodeId, inc: u64) -> bool {
         self.known
             .get(&origin)
             .is_some_and(|departure| inc <= departure.inc)
     }
 
     /// Forgets the departure of an origin that was given up. One that left stays departed.
-    pub(crate) fn readmit(&mut self, origin: OriginKey) {
+    pub(crate) fn readmit(&mut self, origin: NodeId) {
         if self
             .known
             .get(&origin)
@@ -75,7 +75,7 @@ impl Departed {
 
     /// Iterates over `(origin, last incarnation, left)`.
     #[cfg(test)]
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (OriginKey, u64, bool)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, u64, bool)> {
         self.known
             .iter()
             .map(|(origin, departure)| (*origin, departure.inc, departure.left))
@@ -90,7 +90,7 @@ impl Departed {
 mod tests {
     use super::*;
 
-    fn key(number: u128) -> OriginKey {
+    fn key(number: u128) -> NodeId {
         number.into()
     }
 

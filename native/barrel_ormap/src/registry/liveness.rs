@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::{Registry, RegistryError, RemovalCause};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::origin::Slot;
 
 /// The state of a hidden origin.
@@ -34,7 +34,7 @@ enum Phase {
 
 impl Registry {
     /// Hides the entries of an origin that has become unreachable.
-    pub fn hide(&mut self, now: Duration, origin: OriginKey) {
+    pub fn hide(&mut self, now: Duration, origin: NodeId) {
         let full = self.absent.len() >= self.config.limits.max_origins;
         if origin == self.me || full || !self.shows(origin) {
             return;
@@ -51,7 +51,7 @@ impl Registry {
 
     /// Shows the entries of an origin that is reachable again. If its log was given up, it may be
     /// fetched again.
-    pub fn show(&mut self, origin: OriginKey) {
+    pub fn show(&mut self, origin: NodeId) {
         if self.shows(origin) {
             return;
         }
@@ -73,14 +73,14 @@ impl Registry {
     ///
     /// # Errors
     /// The same as for an empty delta of that incarnation; see [`RegistryError`].
-    pub fn start_incarnation(&mut self, origin: OriginKey, inc: u64) -> Result<(), RegistryError> {
+    pub fn start_incarnation(&mut self, origin: NodeId, inc: u64) -> Result<(), RegistryError> {
         let delta = Slot::new(origin, inc).empty_delta();
         self.apply(origin, &delta).map(|_| ())
     }
 
     /// Records that this incarnation of the origin has announced its departure. Its entries are
     /// removed, and its deltas are refused from now on.
-    pub fn depart(&mut self, origin: OriginKey, inc: u64) {
+    pub fn depart(&mut self, origin: NodeId, inc: u64) {
         if origin == self.me {
             return;
         }
@@ -95,7 +95,7 @@ impl Registry {
     }
 
     /// Drops the origin's log without recording a departure. A sync may bring it back.
-    pub fn forget(&mut self, origin: OriginKey) {
+    pub fn forget(&mut self, origin: NodeId) {
         if origin == self.me {
             return;
         }
@@ -105,7 +105,7 @@ impl Registry {
     }
 
     /// Drops a log and queues the removal of its entries.
-    fn drop_log(&mut self, origin: OriginKey, gone: RemovalCause) {
+    fn drop_log(&mut self, origin: NodeId, gone: RemovalCause) {
         if let Some(slot) = self.remove_slot(origin) {
             self.queue_log_removal(&slot, gone);
             self.bound_changes();
@@ -118,7 +118,7 @@ impl Registry {
             return;
         }
         let (quiet_after, give_up_after) = self.absence_timeouts();
-        let due: Vec<(OriginKey, Phase, Duration)> = self
+        let due: Vec<(NodeId, Phase, Duration)> = self
             .absent
             .iter()
             .map(|(origin, absence)| (*origin, absence.phase, now.saturating_sub(absence.since)))
@@ -158,14 +158,14 @@ impl Registry {
     }
 
     /// Returns true if the origin's log is included in digests and answers.
-    pub(super) fn is_advertised(&self, origin: OriginKey) -> bool {
+    pub(super) fn is_advertised(&self, origin: NodeId) -> bool {
         let absence = self.absent.get(&origin);
         absence.is_none_or(|absence| absence.phase == Phase::Hidden)
     }
 
     /// Advertises a given-up origin again after it has started a new incarnation. It stays hidden
     /// until [`Registry::show`] is called.
-    pub(super) fn resume_advertising(&mut self, origin: OriginKey) {
+    pub(super) fn resume_advertising(&mut self, origin: NodeId) {
         if let Some(absence) = self.absent.get_mut(&origin)
             && absence.phase == Phase::GivenUp
         {
@@ -183,7 +183,7 @@ impl Registry {
         (give_up_after / 2, give_up_after)
     }
 
-    fn stop_advertising(&mut self, origin: OriginKey) {
+    fn stop_advertising(&mut self, origin: NodeId) {
         if let Some(slot) = self.slots.slot(origin) {
             self.digest
                 .remove(origin.bucket(), slot.summary().hash(&self.config.audit));
@@ -191,7 +191,7 @@ impl Registry {
         self.set_phase(origin, Phase::Quiet);
     }
 
-    fn give_up(&mut self, origin: OriginKey) {
+    fn give_up(&mut self, origin: NodeId) {
         if let Some(slot) = self.remove_slot(origin) {
             self.departed
                 .insert(origin, slot.inc, false, self.config.limits.max_departed);
@@ -199,7 +199,7 @@ impl Registry {
         self.set_phase(origin, Phase::GivenUp);
     }
 
-    fn set_phase(&mut self, origin: OriginKey, phase: Phase) {
+    fn set_phase(&mut self, origin: NodeId, phase: Phase) {
         if let Some(absence) = self.absent.get_mut(&origin) {
             absence.phase = phase;
         }

@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 use super::{Budget, Registry, RegistryError};
 use crate::delta::{Delta, MAX_BATCH, MAX_CHUNK, MAX_PAIR};
 use crate::hlc::Hlc;
-use crate::key::OriginKey;
 use crate::live::Entry;
+use crate::node_id::NodeId;
 use crate::origin::{ENTRY_OVERHEAD, Effect, Slot};
 use crate::pair::Pair;
 
@@ -86,7 +86,7 @@ impl Registry {
     /// Returns a copy of this registry for the node `me`, sharing its memory. For simulations that
     /// start with converged nodes. If the log of `me` has the incarnation `inc`, it is continued.
     #[must_use]
-    pub fn clone_for(&self, me: OriginKey, inc: u64) -> Self {
+    pub fn clone_for(&self, me: NodeId, inc: u64) -> Self {
         let mut other = Self { me, ..self.clone() };
         other.changes.clear();
         other.own.clear();
@@ -139,7 +139,7 @@ impl Registry {
         self.check_touched(self.me);
     }
 
-    /// Returns an incarnation that another node uses with this node's key, or that this node has
+    /// Returns an incarnation that another node uses with this node's id, or that this node has
     /// used and forgotten. Call [`Registry::restart`] with a higher one.
     #[must_use]
     pub fn poll_clash(&mut self) -> Option<u64> {
@@ -215,7 +215,7 @@ impl Registry {
     }
 
     /// In debug builds, checks the log that an operation changed. Checking all would be too slow.
-    pub(super) fn check_touched(&self, origin: OriginKey) {
+    pub(super) fn check_touched(&self, origin: NodeId) {
         if cfg!(debug_assertions)
             && let Some(slot) = self.slots.slot(origin)
         {

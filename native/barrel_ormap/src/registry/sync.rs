@@ -11,7 +11,7 @@ use barrel_base::mutant;
 use super::Registry;
 use crate::delta::{Delta, MAX_CHUNK};
 use crate::digest::{Digest, Summary, Want};
-use crate::key::OriginKey;
+use crate::node_id::NodeId;
 use crate::origin::Slot;
 
 /// A log that differs from a peer's copy although both have applied the same operations. One
@@ -54,7 +54,7 @@ impl Registry {
     }
 
     /// Returns requests for what this replica lacks, given the summaries of `peer`.
-    pub fn wants(&mut self, peer: OriginKey, summaries: &[Summary]) -> Vec<Want> {
+    pub fn wants(&mut self, peer: NodeId, summaries: &[Summary]) -> Vec<Want> {
         summaries
             .iter()
             .filter_map(|summary| self.want(peer, summary))
@@ -99,14 +99,14 @@ impl Registry {
 
     /// Returns the operations `(from, to]` of one log, for a peer that missed their broadcast.
     /// Returns `None` if they are not all applied here or do not fit into one delta.
-    pub fn delta(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> Option<Delta> {
+    pub fn delta(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> Option<Delta> {
         let slot = self.slots.slot(origin).filter(|slot| slot.inc == inc)?;
         let delta = slot.delta(from, to)?;
         (delta.encoded_len() <= MAX_CHUNK).then_some(delta)
     }
 
     /// Returns true if the operations `(from, to]` of one log are applied or obsolete.
-    pub fn covers(&self, origin: OriginKey, inc: u64, from: u64, to: u64) -> bool {
+    pub fn covers(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> bool {
         self.departed.covers(origin, inc)
             || self
                 .slots
@@ -117,7 +117,7 @@ impl Registry {
                 })
     }
 
-    fn want(&mut self, peer: OriginKey, theirs: &Summary) -> Option<Want> {
+    fn want(&mut self, peer: NodeId, theirs: &Summary) -> Option<Want> {
         let origin = theirs.origin;
         if origin == self.me {
             self.detect_clash(theirs.inc, theirs.base);
@@ -160,7 +160,7 @@ impl Registry {
     ///
     /// The mismatch is `certain` only if no later operation is known, because this replica may
     /// already have applied the removals of such an operation.
-    fn start_repair(&mut self, peer: OriginKey, want: Want, certain: bool) -> Option<Want> {
+    fn start_repair(&mut self, peer: NodeId, want: Want, certain: bool) -> Option<Want> {
         self.counters.mismatches += u64::from(certain);
         if self.repairs.len() >= self.config.limits.max_repairs
             && !self.repairs.contains_key(&want.origin)

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use barrel_ormap::map::{ApplyError, Config, LogName, Record, RecordId};
-use barrel_ormap::{Clock, Hlc, LwwMap, MapDelta, Now, OriginKey};
+use barrel_ormap::{Clock, Hlc, LwwMap, MapDelta, NodeId, Now};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -93,7 +93,7 @@ pub(crate) struct Node {
 }
 
 /// The time and the writer.
-type Stamp = (Hlc, OriginKey);
+type Stamp = (Hlc, NodeId);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
@@ -105,9 +105,9 @@ pub(crate) struct Cluster {
     values: u32,
 }
 
-pub(crate) fn key_of(node: usize) -> OriginKey {
+pub(crate) fn key_of(node: usize) -> NodeId {
     // All in one bucket or not: both must work.
-    OriginKey::from(((node as u128 % 2) << 120) + node as u128 + 1)
+    NodeId::from(((node as u128 % 2) << 120) + node as u128 + 1)
 }
 
 /// Returns the live values by dot.

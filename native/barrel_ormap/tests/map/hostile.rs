@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use barrel_ormap::map::{ApplyError, Birth, Collected, Config, LogName, Record, RecordId};
 use barrel_ormap::{
-    Add, Clock, Delta, Hlc, LiveSet, LwwMap, MapDelta, Now, OriginKey, Pair, Removes, Summary, Want,
+    Add, Clock, Delta, Hlc, LiveSet, LwwMap, MapDelta, NodeId, Now, Pair, Removes, Summary, Want,
 };
 use proptest::prelude::*;
 
@@ -201,7 +201,7 @@ proptest! {
 }
 
 /// Builds a delta with one operation per stamp.
-fn delta_with_stamps(origin: OriginKey, from: u64, stamps: &[u64]) -> MapDelta {
+fn delta_with_stamps(origin: NodeId, from: u64, stamps: &[u64]) -> MapDelta {
     let adds = stamps.iter().zip(from + 1..).map(|(ms, seq)| Add {
         seq,
         hlc: Hlc::new(*ms, 0),

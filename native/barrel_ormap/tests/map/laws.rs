@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use barrel_ormap::map::{Config, Record, RecordId};
-use barrel_ormap::{Clock, LwwMap, MapDelta, Now, OriginKey};
+use barrel_ormap::{Clock, LwwMap, MapDelta, NodeId, Now};
 use proptest::prelude::*;
 
 use crate::cluster::{Cluster, NODES, START, Step, difference, key_of, schedules};
@@ -41,7 +41,7 @@ fn state(map: &LwwMap) -> BTreeMap<RecordId, Record> {
     plain.collect()
 }
 
-fn apply(map: &mut LwwMap, from: OriginKey, delta: MapDelta) {
+fn apply(map: &mut LwwMap, from: NodeId, delta: MapDelta) {
     let applied = map.apply(NOW, &mut Clock::default(), from, delta);
     assert!(applied.is_ok(), "{applied:?}");
 }

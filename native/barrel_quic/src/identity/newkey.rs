@@ -6,7 +6,7 @@
 //! immediately. A node that has a key directory does not use this module.
 //!
 //! Two nodes with the same name and directory exclude each other by the directory's lock once
-//! the first one has written its key, and until then by the endpoint file ([`crate::lease`]).
+//! the first one has written its key, and until then by the endpoint file ([`crate::endpoint_file`]).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

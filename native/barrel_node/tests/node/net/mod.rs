@@ -68,7 +68,7 @@ pub fn toy_signature(key: &PublicKey, bytes: &[u8]) -> Signature {
 pub fn id_of(key: &PublicKey) -> NodeId {
     let mut id = [0; 16];
     id.copy_from_slice(&key[..16]);
-    barrel_ormap::OriginKey(id)
+    NodeId(id)
 }
 
 pub fn key_of(number: u8) -> PublicKey {
@@ -443,7 +443,7 @@ impl Net {
     /// The node with this id, or the newest node with this name.
     fn find_seed(&self, address: &Bytes) -> NodeId {
         if let Ok(key) = <[u8; 16]>::try_from(&address[..]) {
-            return barrel_ormap::OriginKey(key);
+            return NodeId(key);
         }
         let claims = |node: &Node| node.record().claims().clone();
         let named = self
@@ -451,7 +451,7 @@ impl Net {
             .values()
             .filter(|node| claims(node).name.as_bytes() == &address[..]);
         let latest = named.max_by_key(|node| claims(node).incarnation);
-        latest.map_or(barrel_ormap::OriginKey([0; 16]), Node::id)
+        latest.map_or(NodeId([0; 16]), Node::id)
     }
 
     fn exists(&self, node_id: NodeId) -> bool {

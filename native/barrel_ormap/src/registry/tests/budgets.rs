@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::rng::Rng;
 use super::rules::{key, put};
 use crate::registry::{Budget, Change, Config, Limits, Registry, RegistryError};
-use crate::{Add, Delta, Hlc, LiveSet, OriginKey, Pair, Removal, Removes, Summary};
+use crate::{Add, Delta, Hlc, LiveSet, NodeId, Pair, Removal, Removes, Summary};
 
 fn tight() -> Config {
     let limits = Limits {
@@ -245,7 +245,7 @@ fn a_log_without_entries_takes_forty_bytes() {
         assert_eq!(size_of::<crate::origin::Slot>(), 40);
     }
     let shared = registry.clone();
-    let origin: OriginKey = key(2);
+    let origin: NodeId = key(2);
     let bodies = [&registry, &shared]
         .map(|registry| registry.slots.slot(origin).and_then(|slot| slot.share()));
     let [Some(one), Some(other)] = bodies else {

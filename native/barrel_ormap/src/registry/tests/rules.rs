@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use crate::registry::{Applied, Change, Config, Limits, Registry, RegistryError};
-use crate::{Add, Delta, Hlc, LiveSet, Malformed, OriginKey, Pair, Removes, Sweep, Want};
+use crate::{Add, Delta, Hlc, LiveSet, Malformed, NodeId, Pair, Removes, Sweep, Want};
 
-pub(super) fn key(number: u8) -> OriginKey {
-    OriginKey([number; 16])
+pub(super) fn key(number: u8) -> NodeId {
+    NodeId([number; 16])
 }
 
 pub(super) fn node(number: u8) -> Registry {

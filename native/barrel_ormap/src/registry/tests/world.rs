@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::rng::Rng;
 use crate::registry::{Change, Config, Limits, Registry};
-use crate::{Delta, Hlc, OriginKey};
+use crate::{Delta, Hlc, NodeId};
 
 /// What an origin wrote in one incarnation.
 #[derive(Default)]
@@ -21,14 +21,14 @@ struct History {
 }
 
 /// The entries that a reader has built from the reported changes.
-type ReaderView = BTreeMap<(OriginKey, Vec<u8>), Vec<u8>>;
+type ReaderView = BTreeMap<(NodeId, Vec<u8>), Vec<u8>>;
 
 pub(super) struct World {
     rng: Rng,
     config: Config,
     nodes: Vec<Registry>,
     views: Vec<ReaderView>,
-    histories: BTreeMap<(OriginKey, u64), History>,
+    histories: BTreeMap<(NodeId, u64), History>,
     in_flight: Vec<(usize, usize, Delta)>,
     /// The partition of each node. Nodes on different sides cannot reach each other.
     sides: Vec<bool>,
@@ -36,9 +36,9 @@ pub(super) struct World {
     inc: u64,
 }
 
-pub(super) fn key(node: usize) -> OriginKey {
+pub(super) fn key(node: usize) -> NodeId {
     // Two nodes share a bucket of the digest, the others do not.
-    OriginKey::from((node as u128 + 1) << 119)
+    NodeId::from((node as u128 + 1) << 119)
 }
 
 impl World {

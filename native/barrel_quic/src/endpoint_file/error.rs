@@ -6,7 +6,7 @@ use crate::util::fsutil::FileFault;
 
 /// Why an endpoint file cannot be published or used.
 #[derive(Debug, thiserror::Error)]
-pub enum LeaseError {
+pub enum EndpointFileError {
     /// A running process holds the name.
     #[error("{path} is held by a living node of that name; stop it or take another name")]
     DuplicateName {
@@ -71,7 +71,7 @@ pub enum LeaseError {
     File(#[from] FileFault),
 }
 
-impl LeaseError {
+impl EndpointFileError {
     /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {

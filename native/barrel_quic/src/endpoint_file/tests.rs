@@ -21,35 +21,38 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn a_published_node_is_found_by_its_own_process_too() {
     let dir = tempfile::tempdir().unwrap();
-    let lease = publish(dir.path(), &node("a@h"), "127.0.0.1", 9100).unwrap();
+    let published = publish(dir.path(), &node("a@h"), "127.0.0.1", 9100).unwrap();
     assert_eq!(
         lookup(dir.path(), &node("a@h")).unwrap(),
         ("127.0.0.1".to_owned(), 9100)
     );
     assert_eq!(
-        fs::read_to_string(lease.path()).unwrap(),
+        fs::read_to_string(published.path()).unwrap(),
         "{\"127.0.0.1\", 9100}.\n"
     );
-    assert_eq!(fs::metadata(lease.path()).unwrap().mode() & 0o777, 0o600);
-    lease.release();
+    assert_eq!(
+        fs::metadata(published.path()).unwrap().mode() & 0o777,
+        0o600
+    );
+    published.release();
     assert!(matches!(
         lookup(dir.path(), &node("a@h")),
-        Err(LeaseError::NotFound)
+        Err(EndpointFileError::NotFound)
     ));
 }
 
 #[test]
 fn a_name_in_use_is_refused_and_free_again_after_its_release() {
     let dir = tempfile::tempdir().unwrap();
-    let lease = publish(dir.path(), &node("a@h"), "h", 1).unwrap();
+    let published = publish(dir.path(), &node("a@h"), "h", 1).unwrap();
     let error = publish(dir.path(), &node("a@h"), "h", 2).unwrap_err();
     assert!(
-        matches!(&error, LeaseError::DuplicateName { .. }),
+        matches!(&error, EndpointFileError::DuplicateName { .. }),
         "{error}"
     );
     assert_eq!(lookup(dir.path(), &node("a@h")).unwrap().1, 1);
-    drop(lease);
-    let _lease = publish(dir.path(), &node("a@h"), "h", 3).unwrap();
+    drop(published);
+    let _published = publish(dir.path(), &node("a@h"), "h", 3).unwrap();
     assert_eq!(lookup(dir.path(), &node("a@h")).unwrap().1, 3);
 }
 
@@ -59,10 +62,10 @@ fn a_file_left_by_a_dead_node_is_stale_and_replaced() {
     fs::write(dir.path().join("a@h.endpoint"), render("h", 7)).unwrap();
     assert!(matches!(
         lookup(dir.path(), &node("a@h")),
-        Err(LeaseError::Stale { .. })
+        Err(EndpointFileError::Stale { .. })
     ));
     assert!(names(dir.path()).is_empty());
-    let _lease = publish(dir.path(), &node("a@h"), "h", 8).unwrap();
+    let _published = publish(dir.path(), &node("a@h"), "h", 8).unwrap();
     assert_eq!(lookup(dir.path(), &node("a@h")).unwrap().1, 8);
 }
 
@@ -84,16 +87,16 @@ fn files_of_ended_nodes_are_removed_by_the_next_that_publishes_or_renews() {
     leave("tool2@h.endpoint");
     leave("a@h.endpoint");
     leave("notes.txt");
-    let mut lease = publish(dir.path(), &node("a@h"), "h", 8).unwrap();
+    let mut published = publish(dir.path(), &node("a@h"), "h", 8).unwrap();
     let running = ["a@h.endpoint", "notes.txt", "other@h.endpoint"];
     assert_eq!(files(), running);
     leave("tool3@h.endpoint");
     {
         let _publishing = DirLock::take(dir.path()).unwrap();
-        assert_eq!(lease.renew().unwrap(), Renewal::Intact);
+        assert_eq!(published.renew().unwrap(), Renewal::Intact);
         assert_eq!(files().len(), 4);
     }
-    assert_eq!(lease.renew().unwrap(), Renewal::Intact);
+    assert_eq!(published.renew().unwrap(), Renewal::Intact);
     assert_eq!(files(), running);
     drop(other);
 }
@@ -138,16 +141,16 @@ fn a_file_that_was_removed_replaced_or_overwritten_is_restored() {
     ];
     let top = tempfile::tempdir().unwrap();
     let dir = top.path().join("d");
-    let mut lease = publish(&dir, &node("a@h"), "h", 1).unwrap();
-    assert_eq!(lease.renew().unwrap(), Renewal::Intact);
+    let mut published = publish(&dir, &node("a@h"), "h", 1).unwrap();
+    assert_eq!(published.renew().unwrap(), Renewal::Intact);
     for (harm, apply) in harms {
-        apply(lease.path());
-        assert_eq!(lease.renew().unwrap(), Renewal::Restored, "{harm}");
+        apply(published.path());
+        assert_eq!(published.renew().unwrap(), Renewal::Restored, "{harm}");
         assert_eq!(lookup(&dir, &node("a@h")).unwrap().1, 1, "{harm}");
         assert!(publish(&dir, &node("a@h"), "h", 3).is_err(), "{harm}");
-        assert_eq!(lease.renew().unwrap(), Renewal::Intact, "{harm}");
+        assert_eq!(published.renew().unwrap(), Renewal::Intact, "{harm}");
     }
-    drop(lease);
+    drop(published);
     assert!(names(&dir).is_empty());
 }
 
@@ -167,22 +170,22 @@ fn a_name_that_another_has_taken_is_not_taken_back() {
 fn a_file_that_cannot_be_restored_is_restored_later() {
     let top = tempfile::tempdir().unwrap();
     let dir = top.path().join("d");
-    let mut lease = publish(&dir, &node("a@h"), "h", 1).unwrap();
+    let mut published = publish(&dir, &node("a@h"), "h", 1).unwrap();
     fs::remove_dir_all(&dir).unwrap();
     fs::write(&dir, "").unwrap();
-    assert_eq!(lease.renew().unwrap_err().code(), "not_a_directory");
+    assert_eq!(published.renew().unwrap_err().code(), "not_a_directory");
     fs::remove_file(&dir).unwrap();
-    assert_eq!(lease.renew().unwrap(), Renewal::Restored);
+    assert_eq!(published.renew().unwrap(), Renewal::Restored);
 }
 
 #[test]
 fn an_old_file_is_given_a_new_date() {
     let dir = tempfile::tempdir().unwrap();
-    let mut lease = publish(dir.path(), &node("a@h"), "h", 1).unwrap();
+    let mut published = publish(dir.path(), &node("a@h"), "h", 1).unwrap();
     let old = SystemTime::now() - 2 * MAX_AGE;
-    lease.file.set_modified(old).unwrap();
-    assert_eq!(lease.renew().unwrap(), Renewal::Intact);
-    assert!(fs::metadata(lease.path()).unwrap().modified().unwrap() > old + MAX_AGE);
+    published.file.set_modified(old).unwrap();
+    assert_eq!(published.renew().unwrap(), Renewal::Intact);
+    assert!(fs::metadata(published.path()).unwrap().modified().unwrap() > old + MAX_AGE);
 }
 
 #[test]
@@ -197,7 +200,7 @@ fn publishing_waits_for_the_directory_lock() {
     );
     assert!(matches!(
         lookup(dir.path(), &node("a@h")),
-        Err(LeaseError::NotFound)
+        Err(EndpointFileError::NotFound)
     ));
 }
 
@@ -219,9 +222,9 @@ fn of_many_publishers_at_once_one_wins() {
                 })
             })
             .collect();
-        // All leases are kept until the last publisher has its answer.
-        let leases: Vec<_> = publishers.into_iter().map(|t| t.join().unwrap()).collect();
-        assert_eq!(leases.iter().flatten().count(), 1);
+        // All handles are kept until the last publisher has its answer.
+        let published: Vec<_> = publishers.into_iter().map(|t| t.join().unwrap()).collect();
+        assert_eq!(published.iter().flatten().count(), 1);
     }
 }
 
@@ -259,7 +262,7 @@ fn a_locked_file_with_other_content_is_malformed() {
     owner.try_lock().unwrap();
     assert!(matches!(
         lookup(dir.path(), &node("a@h")),
-        Err(LeaseError::Malformed { .. })
+        Err(EndpointFileError::Malformed { .. })
     ));
     assert!(names(dir.path()).is_empty());
 }
@@ -268,7 +271,7 @@ fn a_locked_file_with_other_content_is_malformed() {
 fn a_new_directory_is_private() {
     let dir = tempfile::tempdir().unwrap();
     let deep = dir.path().join("x/y");
-    let _lease = publish(&deep, &node("a@h"), "h", 1).unwrap();
+    let _published = publish(&deep, &node("a@h"), "h", 1).unwrap();
     assert_eq!(fs::metadata(&deep).unwrap().mode() & 0o777, 0o700);
 }
 
@@ -360,7 +363,7 @@ fn a_name_too_long_for_a_file_is_refused_and_found_nowhere() {
     );
     assert!(matches!(
         lookup(dir.path(), &long),
-        Err(LeaseError::NotFound)
+        Err(EndpointFileError::NotFound)
     ));
     assert!(names(dir.path()).is_empty());
 }

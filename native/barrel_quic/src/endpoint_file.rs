@@ -32,7 +32,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-pub use self::error::LeaseError;
+pub use self::error::EndpointFileError;
 use crate::identity::name::{HostName, NodeName};
 use crate::util::fsutil::{self, DirLock, FileFault, LOCK_TIMEOUT, Temporary};
 
@@ -41,11 +41,11 @@ const SUFFIX: &str = ".endpoint";
 /// Longest file that is read: a host of 255 bytes, a port and punctuation.
 const MAX_FILE: u64 = 512;
 
-/// Age at which [`Lease::renew`] updates the file's modification time. Cleaners of temporary
+/// Age at which [`EndpointFile::renew`] updates the file's modification time. Cleaners of temporary
 /// directories remove files that have been unchanged for days.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// How long [`Lease::renew`] waits for the directory lock. It is short, because the renewal is
+/// How long [`EndpointFile::renew`] waits for the directory lock. It is short, because the renewal is
 /// retried later and blocks a release.
 const RENEWAL_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -54,7 +54,7 @@ const MAX_LOOKUP_ATTEMPTS: usize = 4;
 
 /// A published endpoint file, ours until this is dropped.
 #[derive(Debug)]
-pub struct Lease {
+pub struct EndpointFile {
     /// The open file holds the lock.
     file: File,
     dir: PathBuf,
@@ -63,7 +63,7 @@ pub struct Lease {
     content: String,
 }
 
-/// What [`Lease::renew`] found.
+/// What [`EndpointFile::renew`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Renewal {
     /// The file was there, as it was published.
@@ -85,7 +85,12 @@ pub struct Endpoint {
 
 /// Claims the name `node` in `dir` and publishes its host and port. Creates the directory if
 /// needed. On an error, no endpoint file has changed.
-pub fn publish(dir: &Path, node: &NodeName, host: &str, port: u16) -> Result<Lease, LeaseError> {
+pub fn publish(
+    dir: &Path,
+    node: &NodeName,
+    host: &str,
+    port: u16,
+) -> Result<EndpointFile, EndpointFileError> {
     publish_within(dir, node, host, port, LOCK_TIMEOUT)
 }
 
@@ -96,9 +101,9 @@ fn publish_within(
     host: &str,
     port: u16,
     timeout: Duration,
-) -> Result<Lease, LeaseError> {
+) -> Result<EndpointFile, EndpointFileError> {
     if HostName::parse(host).is_err() {
-        return Err(LeaseError::BadHost {
+        return Err(EndpointFileError::BadHost {
             host: host.to_owned(),
         });
     }
@@ -110,14 +115,14 @@ fn publish_within(
     let _lock = DirLock::take_within(dir, timeout)?;
     let path = dir.join(file_name(node));
     if is_held(&path)? {
-        return Err(LeaseError::DuplicateName { path });
+        return Err(EndpointFileError::DuplicateName { path });
     }
     let content = render(host, port);
     let file = write_locked(dir, &path, &content)?;
     for stale in stale_files(dir) {
         let _ = fs::remove_file(stale);
     }
-    Ok(Lease {
+    Ok(EndpointFile {
         file,
         dir: dir.into(),
         path,
@@ -135,17 +140,17 @@ fn stale_files(dir: &Path) -> Vec<PathBuf> {
         .flatten()
         .filter(|entry| node_of(&entry.file_name()).is_some())
         .map(|entry| entry.path())
-        .filter(|path| matches!(read_endpoint(path), Err(LeaseError::Stale { .. })))
+        .filter(|path| matches!(read_endpoint(path), Err(EndpointFileError::Stale { .. })))
         .collect()
 }
 
 /// Atomically replaces `path` with a locked file. The caller holds the directory lock.
-fn write_locked(dir: &Path, path: &Path, content: &str) -> Result<File, LeaseError> {
+fn write_locked(dir: &Path, path: &Path, content: &str) -> Result<File, EndpointFileError> {
     let temporary = Temporary::write(dir, content.as_bytes(), 0o600)?;
     match temporary.file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
-            return Err(LeaseError::DuplicateName { path: path.into() });
+            return Err(EndpointFileError::DuplicateName { path: path.into() });
         }
         Err(TryLockError::Error(e)) => return Err(FileFault::io("lock", path)(e).into()),
     }
@@ -154,15 +159,15 @@ fn write_locked(dir: &Path, path: &Path, content: &str) -> Result<File, LeaseErr
 }
 
 /// Returns the host and port of a running node.
-pub fn lookup(dir: &Path, node: &NodeName) -> Result<(String, u16), LeaseError> {
+pub fn lookup(dir: &Path, node: &NodeName) -> Result<(String, u16), EndpointFileError> {
     if !check_dir(dir)? {
-        return Err(LeaseError::NotFound);
+        return Err(EndpointFileError::NotFound);
     }
     read_endpoint(&dir.join(file_name(node)))
 }
 
 /// Lists the running nodes, sorted by name. Skips stale, malformed and unrelated files.
-pub fn list(dir: &Path) -> Result<Vec<Endpoint>, LeaseError> {
+pub fn list(dir: &Path) -> Result<Vec<Endpoint>, EndpointFileError> {
     if !check_dir(dir)? {
         return Ok(Vec::new());
     }
@@ -180,16 +185,16 @@ pub fn list(dir: &Path) -> Result<Vec<Endpoint>, LeaseError> {
     Ok(running)
 }
 
-impl Lease {
+impl EndpointFile {
     /// The published file.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// Restores the file if it or its directory was removed, replaced or overwritten. After an
-    /// error the lease is unchanged and can be renewed later. [`LeaseError::DuplicateName`] means
+    /// error the handle is unchanged and can be renewed later. [`EndpointFileError::DuplicateName`] means
     /// that another running process has taken the name.
-    pub fn renew(&mut self) -> Result<Renewal, LeaseError> {
+    pub fn renew(&mut self) -> Result<Renewal, EndpointFileError> {
         if self.is_intact() {
             self.touch_if_old();
             self.remove_stale_files();
@@ -202,7 +207,7 @@ impl Lease {
         let _lock = DirLock::take_within(&self.dir, RENEWAL_LOCK_TIMEOUT)?;
         // Ignore our own lock: the file may still be ours, but overwritten.
         if !self.is_ours() && is_held(&self.path)? {
-            return Err(LeaseError::DuplicateName {
+            return Err(EndpointFileError::DuplicateName {
                 path: self.path.clone(),
             });
         }
@@ -216,7 +221,7 @@ impl Lease {
                 .is_ok_and(|(host, port)| render(&host, port) == self.content)
     }
 
-    /// Whether the name still leads to the file that this lease has locked.
+    /// Whether the name still leads to the file that this handle has locked.
     fn is_ours(&self) -> bool {
         let ours = self.file.metadata().map(|meta| (meta.dev(), meta.ino()));
         let there = fs::symlink_metadata(&self.path).map(|meta| (meta.dev(), meta.ino()));
@@ -245,11 +250,11 @@ impl Lease {
         }
     }
 
-    /// Withdraws the file. The same as dropping the lease.
+    /// Withdraws the file. The same as dropping the handle.
     pub fn release(self) {}
 }
 
-impl Drop for Lease {
+impl Drop for EndpointFile {
     fn drop(&mut self) {
         // The directory lock prevents a publication between the check and the removal. Do not wait
         // for it, because this may run on a BEAM scheduler. That is safe: no other process
@@ -263,28 +268,28 @@ impl Drop for Lease {
 }
 
 /// Checks the type, owner and mode of the directory. Returns `false` if it does not exist.
-fn check_dir(dir: &Path) -> Result<bool, LeaseError> {
+fn check_dir(dir: &Path) -> Result<bool, EndpointFileError> {
     let meta = match fs::symlink_metadata(dir) {
         Ok(meta) => meta,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(e) => return Err(FileFault::io("look at", dir)(e).into()),
     };
     if meta.is_symlink() {
-        return Err(LeaseError::LinkedDirectory { dir: dir.into() });
+        return Err(EndpointFileError::LinkedDirectory { dir: dir.into() });
     }
     if !meta.is_dir() {
         return Err(FileFault::NotADirectory { path: dir.into() }.into());
     }
     let own = fsutil::own_uid().map_err(FileFault::io("ask for the owner of", dir))?;
     if meta.uid() != own {
-        return Err(LeaseError::ForeignDirectory {
+        return Err(EndpointFileError::ForeignDirectory {
             dir: dir.into(),
             owner: meta.uid(),
             own,
         });
     }
     if meta.mode() & 0o022 != 0 {
-        return Err(LeaseError::OpenDirectory {
+        return Err(EndpointFileError::OpenDirectory {
             dir: dir.into(),
             mode: meta.mode() & 0o7777,
         });
@@ -294,38 +299,40 @@ fn check_dir(dir: &Path) -> Result<bool, LeaseError> {
 
 /// Whether a running process holds the file. Uses a shared lock, so that concurrent lookups do
 /// not mistake each other for the owner.
-fn is_held(path: &Path) -> Result<bool, LeaseError> {
+fn is_held(path: &Path) -> Result<bool, EndpointFileError> {
     match open(path)? {
         Some(file) => is_locked(&file, path),
         None => Ok(false),
     }
 }
 
-fn read_endpoint(path: &Path) -> Result<(String, u16), LeaseError> {
+fn read_endpoint(path: &Path) -> Result<(String, u16), EndpointFileError> {
     for _ in 0..MAX_LOOKUP_ATTEMPTS {
         let Some(file) = open(path)? else {
-            return Err(LeaseError::NotFound);
+            return Err(EndpointFileError::NotFound);
         };
         if is_locked(&file, path)? {
             let mut bytes = Vec::new();
             file.take(MAX_FILE)
                 .read_to_end(&mut bytes)
                 .map_err(FileFault::io("read", path))?;
-            return parse(&bytes).ok_or_else(|| LeaseError::Malformed { path: path.into() });
+            return parse(&bytes).ok_or_else(|| EndpointFileError::Malformed { path: path.into() });
         }
         // A new owner may have put its own file there since.
         let opened = file.metadata().map_err(FileFault::io("look at", path))?;
         match fs::symlink_metadata(path) {
             Ok(there) if (there.dev(), there.ino()) == (opened.dev(), opened.ino()) => break,
             Ok(_) => {}
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(LeaseError::NotFound),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                return Err(EndpointFileError::NotFound);
+            }
             Err(e) => return Err(FileFault::io("look at", path)(e).into()),
         }
     }
-    Err(LeaseError::Stale { path: path.into() })
+    Err(EndpointFileError::Stale { path: path.into() })
 }
 
-fn open(path: &Path) -> Result<Option<File>, LeaseError> {
+fn open(path: &Path) -> Result<Option<File>, EndpointFileError> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_symlink() => {
             return Err(FileFault::Symlink { path: path.into() }.into());
@@ -350,7 +357,7 @@ fn open(path: &Path) -> Result<Option<File>, LeaseError> {
     }
 }
 
-fn is_locked(file: &File, path: &Path) -> Result<bool, LeaseError> {
+fn is_locked(file: &File, path: &Path) -> Result<bool, EndpointFileError> {
     match file.try_lock_shared() {
         Ok(()) => {
             file.unlock().map_err(FileFault::io("unlock", path))?;
