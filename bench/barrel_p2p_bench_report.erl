@@ -3,7 +3,7 @@
 %%%
 %%% @doc Turns samples into Markdown tables, pictures and a JSON file.
 %%%
-%%% docs/performance.md describes the JSON file.
+%%% bench/README.md describes the JSON file.
 -module(barrel_p2p_bench_report).
 
 -export([write/4, scene_title/1]).

@@ -3,27 +3,24 @@
 %%%
 %%% Runs the Erlang examples of README.md and of docs/, except the tutorials, on a cluster of two nodes.
 %%% test/support/test_examples.erl describes how a block is handled. `BARREL_P2P_PAGES' selects pages by wildcards.
+%%% Another case follows docs/how-to/backup.md.
 -module(manual_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
 -export([all/0, suite/0]).
--export([every_example_works/1]).
+-export([every_example_works/1, a_backup_restores_what_its_page_says/1]).
+%% On the nodes
+-export([has_prices/1]).
 
-%% The examples of these pages assume a cluster of one node. The named tests run them with test_examples:run/1.
--define(SINGLE_NODE_PAGES, #{
-    "docs/concepts/groups.md" => "test/groups/barrel_p2p_pg_tests.erl",
-    "docs/concepts/leadership.md" => "test/coordination/barrel_p2p_leader_tests.erl",
-    "docs/concepts/placement.md" => "test/coordination/barrel_p2p_shard_tests.erl",
-    "docs/concepts/reminders.md" => "test/coordination/barrel_p2p_reminder_tests.erl"
-}).
+-define(WAIT_MS, 60000).
 
 suite() ->
     [{timetrap, {minutes, 5}}].
 
 all() ->
-    [every_example_works].
+    [every_example_works, a_backup_restores_what_its_page_says].
 
 every_example_works(Config) ->
     Dir = ?config(priv_dir, Config),
@@ -43,15 +40,9 @@ pages() ->
 run_page(Cluster, Dir, Page) ->
     [A, B] = barrel_p2p_test_cluster:nodes(Cluster),
     [ok = call(Cluster, Node, start_shell, [Peer]) || {Node, Peer} <- [{A, B}, {B, A}]],
-    Failures = run_examples(Cluster, Dir, Page, [mark(Page, Example) || Example <- test_examples:examples(Page)]),
+    Failures = run_examples(Cluster, Dir, Page, test_examples:examples(Page)),
     [ok = call(Cluster, Node, stop_shell, []) || Node <- [A, B]],
     Failures.
-
-mark(Page, Example) ->
-    case ?SINGLE_NODE_PAGES of
-        #{Page := Test} -> Example#{marks := [{"tested by", Test}]};
-        #{} -> Example
-    end.
 
 %% Stops at the first failure, because later blocks may depend on the failed one.
 run_examples(_Cluster, _Dir, _Page, []) ->
@@ -74,10 +65,68 @@ run_example(Cluster, Dir, {module, Module}, Example) ->
     );
 run_example(Cluster, _Dir, expressions, #{code := Code, marks := Marks}) ->
     [First, Second] = barrel_p2p_test_cluster:nodes(Cluster),
-    case lists:keymember("on", 1, Marks) of
-        false -> call(Cluster, First, eval, [Code, Marks]);
-        true -> call(Cluster, Second, eval, [Code, Marks])
-    end.
+    Nodes =
+        case proplists:get_value("on", Marks) of
+            undefined -> [First];
+            "peer" -> [Second];
+            "each" -> [First, Second];
+            Expression -> [call(Cluster, First, eval, [Expression, []])]
+        end,
+    lists:foreach(fun(Node) -> call(Cluster, Node, eval, [Code, Marks]) end, Nodes).
 
 call(Cluster, Node, Function, Arguments) ->
     barrel_p2p_test_cluster:call(Cluster, Node, test_examples, Function, Arguments).
+
+%%%===================================================================
+%%% docs/how-to/backup.md
+%%%===================================================================
+
+a_backup_restores_what_its_page_says(Config) ->
+    Env = [{replicated_maps, [{prices, #{persist => true}}]}],
+    {ok, Cluster} = barrel_p2p_test_cluster:start(2, #{dir => filename:join(?config(priv_dir, Config), "backup"), env => Env}),
+    [A, B] = Nodes = barrel_p2p_test_cluster:nodes(Cluster),
+    Write = fun(Node, Function, Arguments) ->
+        ok = barrel_p2p_test_cluster:call(Cluster, Node, barrel_p2p, Function, [prices | Arguments])
+    end,
+    Write(A, map_put, [tea, 1]),
+    Write(B, map_put, [rum, 2]),
+    await_prices(Cluster, [{rum, 2}, {tea, 1}]),
+    [while_stopped(Cluster, [Node], "tar -C data -czf") || Node <- Nodes],
+    %% the loss of one node: its peer has pinned its key, and has its later writes
+    Write(A, map_put, [milk, 3]),
+    Write(B, map_remove, [tea]),
+    await_prices(Cluster, [{milk, 3}, {rum, 2}]),
+    while_stopped(Cluster, [A], "rm -r"),
+    await_prices(Cluster, [{milk, 3}, {rum, 2}]),
+    %% the loss of all nodes, or a wrong write
+    while_stopped(Cluster, Nodes, "rm -r"),
+    await_prices(Cluster, [{rum, 2}, {tea, 1}]),
+    Write(B, map_put, [milk, 4]),
+    await_prices(Cluster, [{milk, 4}, {rum, 2}, {tea, 1}]),
+    ok = barrel_p2p_test_cluster:stop(Cluster).
+
+%% Stops the nodes, runs for each the command of the page that begins with `Prefix', and starts them again.
+while_stopped(Cluster, Nodes, Prefix) ->
+    {ok, Page} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/how-to/backup.md")),
+    {match, [Line]} = re:run(Page, ["^", Prefix, ".*$"], [multiline, {capture, first, list}]),
+    ok = barrel_p2p_test_cluster:stop_node(Cluster, Nodes),
+    lists:foreach(
+        fun(Node) ->
+            Name = atom_to_list(Node),
+            Command = string:replace(string:replace(Line, "a@host1", Name), "a.tgz", Name ++ ".tgz"),
+            Script = lists:flatten(["cd \"$0\" && ", Command]),
+            ?assertMatch({0, _}, test_os:command(["sh", "-c", Script, barrel_p2p_test_cluster:dir(Cluster)], []))
+        end,
+        Nodes
+    ),
+    ok = barrel_p2p_test_cluster:restart_node(Cluster, Nodes),
+    ok = barrel_p2p_test_cluster:await_members(Cluster, ?WAIT_MS).
+
+await_prices(Cluster, Prices) ->
+    [
+        ?assertEqual(ok, barrel_p2p_test_cluster:await(Cluster, Node, {?MODULE, has_prices, [Prices]}, ?WAIT_MS))
+     || Node <- barrel_p2p_test_cluster:nodes(Cluster)
+    ].
+
+has_prices(Prices) ->
+    lists:sort(barrel_p2p:map_to_list(prices)) =:= Prices.

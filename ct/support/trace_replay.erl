@@ -73,7 +73,7 @@
     log = [] :: log()
 }).
 
-%% Row C3 of docs/how-to/simulation.md: an entry reaches 1,000 nodes in this time.
+%% As in docs/how-to/simulation.md, an entry reaches 1,000 nodes in this time.
 -define(ENTRY_MS, 800).
 %% A process reacts to a change within this time, and handles all later changes with it.
 -define(REACTION_MS, 400).

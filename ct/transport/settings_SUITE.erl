@@ -266,7 +266,7 @@ a_tool_that_knows_the_secret_prints_only_its_result(Config) ->
     ?assertEqual([], cluster:call(A, barrel_p2p_dist_keys, list_trusted, [])),
     ?assertNot(lists:member("tool", [hd(string:lexemes(Dir, "@")) || Dir <- list_dir(filename:join(cluster:dir(Cluster), "data"))])).
 
-%% The three steps of docs/reference/configuration.md, from one secret to another and from the cookie to a secret. Nodes at
+%% The three steps of docs/how-to/authentication.md, from one secret to another and from the cookie to a secret. Nodes at
 %% adjacent steps can connect.
 a_secret_is_changed_node_by_node(Config) ->
     Cluster = ?config(cluster, Config),

@@ -1,8 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Checks that ARCHITECTURE.md lists exactly the modules that call `barrel_p2p_nif', each with a reason. The table
-%%% is between two marker comments.
+%%% @doc Checks the rule of ARCHITECTURE.md about the folders that never call `barrel_p2p_nif'.
 -module(barrel_p2p_boundary_tests).
 
 -include_lib("eunit/include/eunit.hrl").
@@ -10,16 +9,15 @@
 %% For other tests
 -export([project_root/0]).
 
--define(OPEN, "<!-- boundary-callers -->").
--define(CLOSE, "<!-- /boundary-callers -->").
-
-architecture_lists_all_callers_of_the_nif_module_test_() ->
+coordination_groups_and_ops_do_not_call_the_nif_module_test_() ->
     {timeout, 60, fun() ->
-        ?assertEqual(documented_callers(), actual_callers())
+        Files = filelib:wildcard("erlang_src/{coordination,groups,ops}/**/*.erl", project_root()),
+        Excluded = [list_to_atom(filename:basename(File, ".erl")) || File <- Files],
+        Callers = actual_callers(),
+        ?assert(lists:member(barrel_p2p_leader, Excluded)),
+        ?assert(lists:member(barrel_p2p_native, Callers)),
+        ?assertEqual([], [Module || Module <- Callers, lists:member(Module, Excluded)])
     end}.
-
-every_caller_has_a_reason_test() ->
-    ?assertEqual([], [Row || {_Module, ""} = Row <- rows()]).
 
 %% @doc Returns the root of the source tree, wherever rebar3 builds and runs.
 -spec project_root() -> file:filename().
@@ -54,19 +52,3 @@ actual_callers() ->
     after
         xref:stop(Server)
     end.
-
-documented_callers() ->
-    lists:sort([Module || {Module, _Reason} <- rows()]).
-
-rows() ->
-    File = filename:join(project_root(), "ARCHITECTURE.md"),
-    {ok, Text} = file:read_file(File),
-    [_, Rest] = string:split(Text, ?OPEN),
-    [Table, _] = string:split(Rest, ?CLOSE),
-    [
-        {list_to_atom(Name), string:trim(Reason)}
-     || Line <- string:lexemes(unicode:characters_to_list(Table), "\n"),
-        {match, [Name, Reason]} <- [
-            re:run(Line, "^\\|\\s*`(\\w+)`\\s*\\|([^|]*)\\|", [{capture, all_but_first, list}])
-        ]
-    ].

@@ -39,8 +39,7 @@ leader_test_() ->
         fun a_restarted_singleton_waits_for_its_former_child/0,
         fun a_singleton_restarts_its_child_and_then_gives_up/0,
         fun a_singleton_waits_for_a_name_of_another_node/0,
-        fun bad_options_of_a_singleton_are_refused/0,
-        fun the_examples_of_the_manual_run/0
+        fun bad_options_of_a_singleton_are_refused/0
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 60, Case}} || Case <- Cases]}.
 
@@ -271,9 +270,6 @@ bad_options_of_a_singleton_are_refused() ->
      || {Key, Value} <- [{start, {m, f, a}}, {shutdown, -1}, {restart, never}, {quorum, half}, {colour, red}]
     ],
     ?assertEqual({error, {invalid_option, name}}, barrel_p2p_singleton:start_link([name])).
-
-the_examples_of_the_manual_run() ->
-    ?assertEqual(3, test_examples:run("docs/concepts/leadership.md")).
 
 %%%===================================================================
 %%% Helpers

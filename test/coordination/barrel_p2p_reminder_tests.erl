@@ -115,7 +115,7 @@ reminders_survive_crashes_of_their_processes() ->
     await(fun() -> [Key || #{key := Key} <- barrel_p2p_reminder:list(5)] =:= [distant] end).
 
 the_examples_of_the_manual_run() ->
-    ?assertEqual(1, test_examples:run("docs/concepts/reminders.md")),
+    ?assertEqual(3, test_examples:run("docs/concepts/reminders.md")),
     await_empty().
 
 %% Writes an entry as another node would.

@@ -20,8 +20,7 @@ shard_test_() ->
         fun a_draining_node_owns_partitions_only_if_all_drain/0,
         fun malformed_entries_are_ignored_and_other_sizes_reported/0,
         fun children_end_with_placement/0,
-        fun bad_options_of_children_are_refused/0,
-        fun the_examples_of_the_manual_run/0
+        fun bad_options_of_children_are_refused/0
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 60, Case}} || Case <- Cases]}.
 
@@ -88,9 +87,6 @@ start_child(_Partition) ->
 bad_options_of_children_are_refused() ->
     ?assertEqual({error, {missing_option, start}}, barrel_p2p_shard_children:start_link(#{})),
     ?assertEqual({error, {invalid_option, {name, x}}}, barrel_p2p_shard_children:start_link(#{start => {m, f, []}, name => x})).
-
-the_examples_of_the_manual_run() ->
-    ?assertEqual(3, test_examples:run("docs/concepts/placement.md")).
 
 subscribe() ->
     ok = barrel_p2p:subscribe_shard(),

@@ -9,7 +9,10 @@
 -define(API, "docs/reference/api.md").
 -define(PUBLISHED, "docs/reference/published-api.md").
 %% Internal modules, of which the API page names only a few functions.
--define(PARTLY_PUBLIC, [barrel_p2p_discovery, barrel_p2p_dist, barrel_p2p_dist_gc, barrel_p2p_endpoint, barrel_p2p_term]).
+-define(PARTLY_PUBLIC, [
+    barrel_p2p_discovery, barrel_p2p_dist, barrel_p2p_dist_gc, barrel_p2p_endpoint, barrel_p2p_term, barrel_p2p_test_node,
+    barrel_p2p_text
+]).
 
 %%%===================================================================
 %%% The API pages
@@ -36,6 +39,30 @@ the_comparison_says_correctly_which_published_functions_exist_test() ->
     ?assertNotEqual([], Absent),
     ?assertEqual([], lists:usort(Present) -- functions_in(read(?API))),
     ?assertEqual([], lists:filter(fun is_exported/1, Absent)).
+
+guides_call_only_public_functions_test() ->
+    ?assertEqual([], internal_calls(["README.md", "SECURITY.md", "docs/{overview,concepts,tutorials,how-to}/*.md"])).
+
+examples_call_only_public_functions_test() ->
+    ?assertEqual([], internal_calls(["examples/*/src/*.erl", "{examples,integrations}/elixir/lib/**/*.ex"])).
+
+%% Finds `module:function' in Erlang, and `:module.function' in Elixir.
+internal_calls(Wildcards) ->
+    Public = [[atom_to_list(Module), atom_to_list(Name)] || {Module, Name, _} <- functions_in(read(?API))],
+    Pattern = "(?|\\b(barrel_p2p\\w*):|:(barrel_p2p\\w*)\\.)([a-z]\\w*)[(/]",
+    Calls = [
+        {File, Call}
+     || Wildcard <- Wildcards,
+        File <- filelib:wildcard(Wildcard, root()),
+        {match, Matches} <- [re:run(read(File), Pattern, [global, {capture, [1, 2], list}])],
+        Call <- Matches
+    ],
+    ?assertNotEqual([], Calls),
+    [Use || {_File, Call} = Use <- Calls, not lists:member(Call, Public), not is_type(Call)].
+
+is_type([Module, Name]) ->
+    [File] = filelib:wildcard("erlang_src/**/" ++ Module ++ ".erl", root()),
+    re:run(read(File), ["^-(type|opaque) ", Name, "\\("], [multiline]) =/= nomatch.
 
 %%%===================================================================
 %%% ExDoc and the shell

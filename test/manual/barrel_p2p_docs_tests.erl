@@ -148,16 +148,14 @@ the_ignored_keys_are_those_of_the_code_test() ->
 %%% docs/reference/boundary.md
 %%%===================================================================
 
-every_function_of_the_boundary_has_one_row_test() ->
-    Text = read("docs/reference/boundary.md"),
-    {match, Matches} = re:run(Text, "^\\| `(\\w+)/(\\d)` \\|", [global, multiline, {capture, [1, 2], list}]),
-    Documented = [{list_to_atom(F), list_to_integer(A)} || [F, A] <- Matches],
+every_function_of_the_boundary_is_listed_once_test() ->
+    Documented = lists:append([Short ++ Dirty || {Short, Dirty} <- boundary_functions()]),
     Exported = barrel_p2p_nif:module_info(exports) -- [{module_info, 0}, {module_info, 1}],
     ?assertEqual(lists:sort(Exported), lists:sort(Documented)).
 
 %% In Rust, an attribute above a NIF selects the dirty scheduler.
 documented_dirty_functions_match_the_rust_attributes_test() ->
-    Marked = matches("docs/reference/boundary.md", "^\\| `(\\w+)/\\d` \\| dirty \\|"),
+    Marked = [atom_to_list(Name) || {_Short, Dirty} <- boundary_functions(), {Name, _} <- Dirty],
     Sources = filelib:wildcard(filename:join([root(), "native", "barrel_nif", "src", "*.rs"])),
     Dirty = lists:append([
         matches_in(File, "schedule = \"DirtyIo\"\\)\\]\\s*fn (\\w+)") || File <- Sources
@@ -165,9 +163,24 @@ documented_dirty_functions_match_the_rust_attributes_test() ->
     ?assertEqual(lists:sort(Dirty), lists:sort(Marked)).
 
 every_signal_of_the_boundary_module_is_in_the_document_test() ->
-    Table = matches("erlang_src/base/barrel_p2p_nif.erl", "^%%% (?:node|stream|log) +(\\{?\\w+)"),
-    Documented = matches("docs/reference/boundary.md", "^\\| (?:node|stream|`log`) \\| `(\\{?\\w+)"),
+    Table = matches_pairs("erlang_src/base/barrel_p2p_nif.erl", "^%%% (node|stream|pipe|log) +\\{?(\\w+)"),
+    Documented = [
+        [Handle, Signal]
+     || [Handle, Signals] <- matches_pairs("docs/reference/boundary.md", "^\\| (node|stream|pipe|log) \\| (.+) \\|$"),
+        Signal <- string:lexemes(Signals, "`, ")
+    ],
     ?assertEqual(lists:sort(Table), lists:sort(Documented)).
+
+%% Returns the functions in the two columns of each row.
+boundary_functions() ->
+    Functions = fun(Cell) ->
+        [
+            {list_to_atom(Name), list_to_integer(Arity)}
+         || [Function] <- captures(Cell, "`(\\w+/\\d)`"), [Name, Arity] <- [string:split(Function, "/")]
+        ]
+    end,
+    Rows = matches_pairs("docs/reference/boundary.md", "^\\|[^|\\n]+\\|([^|\\n]*)\\|([^|\\n]*)\\|$"),
+    [{Functions(Short), Functions(Dirty)} || [Short, Dirty] <- Rows].
 
 %%%===================================================================
 %%% docs/reference/wire.md

@@ -21,6 +21,8 @@
 %%%
 %%% ```
 %%% <!-- on: peer -->                      evaluate on the second node, where Peer is the first
+%%% <!-- on: each -->                      evaluate on the first node, and then on the second
+%%% <!-- on: Expression -->                evaluate on the node that this returns on the first
 %%% <!-- before: Expressions -->           evaluate these first
 %%% <!-- await: Expression -->             first wait until this is true, for example until gossip has arrived
 %%% <!-- tested by: ct/some_SUITE.erl -->  that file runs the block, and must contain the path of the page
@@ -179,19 +181,18 @@ start_shell(Peer) ->
     true = register(?SHELL, Shell),
     ok.
 
-%% @doc Evaluates the marks `before' and `await' in their order, and then the code.
--spec eval(Code :: string(), Marks :: [{string(), string()}]) -> ok.
+%% @doc Evaluates the marks `before' and `await' in their order, and then the code, whose value it returns.
+-spec eval(Code :: string(), Marks :: [{string(), string()}]) -> term().
 eval(Code, Marks) ->
     lists:foreach(
         fun
             ({"before", Before}) -> eval(Before);
             ({"await", Condition}) -> ok = barrel_p2p_test_node:await(fun() -> eval(Condition) end, ?TIMEOUT_MS);
-            ({"on", "peer"}) -> ok
+            ({"on", _}) -> ok
         end,
         Marks
     ),
-    _ = eval(Code),
-    ok.
+    eval(Code).
 
 eval(Code) ->
     Monitor = monitor(process, ?SHELL),

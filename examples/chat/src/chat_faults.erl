@@ -2,8 +2,8 @@
 %%%
 %%% @doc Breaks the cluster on request. This module is for the demonstration: do not copy it into an application.
 %%%
-%%% A cut uses `barrel_p2p_test_node:cut/1', the function behind `barrel_p2p_test_cluster:partition/2'. It is not part
-%%% of the public API. It drops datagrams in the socket without notice, like a broken cable.
+%%% A cut uses `barrel_p2p_test_node:cut/1', the function behind `barrel_p2p_test_cluster:partition/2'. It drops
+%%% datagrams in the socket without notice, like a broken cable.
 -module(chat_faults).
 
 %% API
