@@ -154,7 +154,7 @@ leaders(MaxRows) ->
 -spec with_name(leader()) -> #{name := term(), hidden := boolean(), atom() => term()}.
 with_name(#{key := Key} = Leader) ->
     Row = maps:without([key, own], Leader),
-    case barrel_p2p_key:decode(Key) of
+    case barrel_p2p_canonical:decode(Key) of
         {ok, Name, _} -> Row#{name => Name, hidden => false};
         {error, _} -> Row#{name => undefined, hidden => true}
     end.
