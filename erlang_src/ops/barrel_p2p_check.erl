@@ -211,7 +211,7 @@ auth_enabled(#{auth_enabled := false}) ->
         barrel_p2p_finding:new(
             auth_disabled,
             error,
-            "auth_enabled is false: pinned keys are NOT consulted, any node with the secret may take any name",
+            "auth_enabled is false: pinned keys are NOT consulted, any node with the secret may take the name of a member that is not reachable",
             "remove auth_enabled from the configuration; a changed key is accepted with barrel_p2p_dist_keys:store_key/2",
             #{}
         )
