@@ -13,7 +13,6 @@ use rand::Rng;
 use crate::message::{Event, Message, Seen};
 use crate::missing::AnnounceOutcome;
 use crate::plumtree::Plumtree;
-use crate::recent::Arrival;
 
 impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
     /// Sends full batches now and sets the deadline for partial ones.
@@ -205,11 +204,12 @@ impl<P: Copy + Ord + Debug, I: Clone + Ord + Debug + Hash> Plumtree<P, I> {
         entry.announcers.front().map(|first| first.peer)
     }
 
+    #[cfg_attr(not(feature = "mutants"), expect(unused_variables))]
     fn report_lost(&mut self, now: Duration, id: I) {
         let asked = self.missing.remove(&id).map_or(0, |entry| entry.failed);
         self.stats.lost += 1;
-        mutant!(KeepLost =>
-            self.recent.insert(now, id.clone(), Arrival { at: now, hops: 0, announced: None }));
+        mutant!(KeepLost => self.recent.insert(now, id.clone(),
+            crate::recent::Arrival { at: now, hops: 0, announced: None }));
         self.emit(Event::Lost { id, asked });
     }
 

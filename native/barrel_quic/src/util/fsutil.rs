@@ -228,7 +228,7 @@ pub(crate) fn read(path: &Path, limit: usize, links: Links) -> Result<Option<Con
 }
 
 /// Creates a directory and its missing parents with mode 0700. An existing directory is only
-/// checked with [`check_dir`].
+/// checked, by `check_dir`.
 pub fn ensure_dir(dir: &Path) -> Result<(), FileFault> {
     DirBuilder::new()
         .recursive(true)
