@@ -228,13 +228,15 @@ case ${1:-all} in
         finish erlang
         ;;
     check)
-        beside rust 19 prepare_rust --lib --bins
+        # The NIF crate has no tests of its own, and links only in a VM.
+        units=(--lib --bins --exclude barrel_nif)
+        beside rust 19 prepare_rust "${units[@]}"
         build "native library" rebar3 compile
         beside erlang 19 lint_erlang
         eunit
         ct services
         finish rust
-        cargo_tests --lib --bins
+        cargo_tests "${units[@]}"
         finish erlang
         ;;
     erlang)
