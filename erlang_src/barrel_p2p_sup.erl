@@ -51,6 +51,7 @@ stop_coordination() ->
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
     ok = barrel_p2p_term:create_counters(),
+    ok = barrel_p2p_subscribers:create_table(),
     ok = barrel_p2p_events:create_counters(),
     ok = barrel_p2p_directory:create_table(),
     ok = barrel_p2p_services:create_tables(),

@@ -5,7 +5,7 @@
 -module(barrel_p2p_drain_flag).
 
 %% API
--export([is_set/0, set/0, clear/0]).
+-export([is_set/0, set/0, clear/0, refuses_channels/0, need_channels/2]).
 
 %% @doc Whether this node is draining.
 -spec is_set() -> boolean().
@@ -16,6 +16,16 @@ is_set() ->
 -spec set() -> ok.
 set() ->
     persistent_term:put(?MODULE, true).
+
+%% @doc Whether this node drains, and neither leases nor handovers need new channels to it.
+-spec refuses_channels() -> boolean().
+refuses_channels() ->
+    is_set() andalso not lists:any(fun(User) -> persistent_term:get({?MODULE, User}, false) end, [leases, handovers]).
+
+%% @doc Says whether other nodes must be able to open channels to this node while it drains.
+-spec need_channels(leases | handovers, boolean()) -> ok.
+need_channels(User, IsNeeded) ->
+    persistent_term:put({?MODULE, User}, IsNeeded).
 
 %% @doc Undoes {@link set/0}.
 -spec clear() -> ok.

@@ -8,53 +8,74 @@
 -module(barrel_p2p_subscribers).
 
 %% API
--export([new/0, put/3, get/3, remove/2, count/1, to_list/1, send/2, send/3]).
+-export([new/0, restore/1, put/3, get/3, remove/2, count/1, to_list/1, send/2, send/3]).
+
+%% Internal
+-export([create_table/0]).
 
 -export_type([subscribers/1]).
 
--opaque subscribers(Value) :: #{pid() => {Monitor :: reference(), Value}}.
+-opaque subscribers(Value) :: {Name :: term(), #{pid() => {Monitor :: reference(), Value}}}.
 
-%% @doc Returns no subscribers.
+%% {{Name, pid()}, Value}
+-define(TABLE, ?MODULE).
+
+%% @doc Returns no subscribers. Those that are added end with the server.
 -spec new() -> subscribers(_).
 new() ->
-    #{}.
+    {undefined, #{}}.
+
+%% @doc Returns the subscribers that an earlier process has had under this name. Changes outlive the server too, until
+%% the application stops.
+-spec restore(Name :: atom()) -> subscribers(_).
+restore(Name) ->
+    Rows = ets:select(?TABLE, [{{{Name, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]),
+    lists:foldl(fun({Pid, Value}, Subscribers) -> put(Pid, Value, Subscribers) end, {Name, #{}}, Rows).
+
+%% @private The supervisor of the application calls this and owns the table.
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, ordered_set]),
+    ok.
 
 %% @doc Adds a subscriber, or replaces its value.
 -spec put(pid(), Value, subscribers(Value)) -> subscribers(Value).
-put(Pid, Value, Subscribers) ->
+put(Pid, Value, {Name, Subscribers}) ->
+    _ = Name =:= undefined orelse ets:insert(?TABLE, {{Name, Pid}, Value}),
     case Subscribers of
-        #{Pid := {Monitor, _}} -> Subscribers#{Pid := {Monitor, Value}};
-        _ -> Subscribers#{Pid => {erlang:monitor(process, Pid, [{tag, subscriber_down}]), Value}}
+        #{Pid := {Monitor, _}} -> {Name, Subscribers#{Pid := {Monitor, Value}}};
+        _ -> {Name, Subscribers#{Pid => {erlang:monitor(process, Pid, [{tag, subscriber_down}]), Value}}}
     end.
 
 %% @doc Returns the value of a subscriber, or `Default' for another process.
 -spec get(pid(), subscribers(Value), Default) -> Value | Default.
-get(Pid, Subscribers, Default) ->
+get(Pid, {_, Subscribers}, Default) ->
     element(2, maps:get(Pid, Subscribers, {none, Default})).
 
 %% @doc Removes a process, if it is a subscriber.
 -spec remove(pid(), subscribers(Value)) -> subscribers(Value).
-remove(Pid, Subscribers) ->
+remove(Pid, {Name, Subscribers}) ->
+    _ = Name =:= undefined orelse ets:delete(?TABLE, {Name, Pid}),
     %% Without `flush', which would search the whole mailbox after each exit.
     _ = [erlang:demonitor(Monitor) || #{Pid := {Monitor, _}} <- [Subscribers]],
-    maps:remove(Pid, Subscribers).
+    {Name, maps:remove(Pid, Subscribers)}.
 
 %% @doc Returns the number of subscribers.
 -spec count(subscribers(_)) -> non_neg_integer().
-count(Subscribers) ->
+count({_, Subscribers}) ->
     map_size(Subscribers).
 
 %% @doc Returns the subscribers with their values.
 -spec to_list(subscribers(Value)) -> [{pid(), Value}].
-to_list(Subscribers) ->
+to_list({_, Subscribers}) ->
     [{Pid, Value} || {Pid, {_, Value}} <- maps:to_list(Subscribers)].
 
 %% @doc Sends a message to all subscribers.
 -spec send(Message :: term(), subscribers(_)) -> ok.
-send(Message, Subscribers) ->
+send(Message, {_, Subscribers}) ->
     lists:foreach(fun(Pid) -> Pid ! Message end, maps:keys(Subscribers)).
 
 %% @doc Sends a message to the subscribers for whose value `Wants' returns `true'.
 -spec send(Message :: term(), Wants :: fun((Value) -> boolean()), subscribers(Value)) -> ok.
-send(Message, Wants, Subscribers) ->
+send(Message, Wants, {_, Subscribers}) ->
     maps:foreach(fun(Pid, {_, Value}) -> Wants(Value) andalso (Pid ! Message) end, Subscribers).

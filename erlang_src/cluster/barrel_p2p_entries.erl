@@ -26,7 +26,7 @@
 
 -export_type([kind/0, space/0, id/0, subscription/0, update/0, event/0, stats/0]).
 
--type kind() :: groups | leaders | placement | reminders | conflicts.
+-type kind() :: groups | leaders | placement | reminders | conflicts | tenures | rings | tags.
 %% The common prefix of the keys and broadcasts of a space.
 -type space() :: binary().
 -type id() :: 0..16#ffffffffffffffff.
@@ -90,7 +90,10 @@ kind_byte(groups) -> 1;
 kind_byte(leaders) -> 2;
 kind_byte(placement) -> 3;
 kind_byte(reminders) -> 4;
-kind_byte(conflicts) -> 5.
+kind_byte(conflicts) -> 5;
+kind_byte(tenures) -> 6;
+kind_byte(rings) -> 7;
+kind_byte(tags) -> 8.
 
 %% @private
 -spec is_of_groups(space()) -> boolean().

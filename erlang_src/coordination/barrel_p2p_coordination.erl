@@ -10,7 +10,7 @@
 -module(barrel_p2p_coordination).
 
 %% API
--export([status/0, count/1, counts/0]).
+-export([status/0, can_work/0, count/1, counts/0]).
 %% Internal
 -export([create_table/0, refresh/0, await_entries/0]).
 
@@ -32,6 +32,11 @@ status() ->
         {joined, true} -> draining;
         {Outside, _} -> Outside
     end.
+
+%% @doc Whether singletons, shard children and reminders may start on this node.
+-spec can_work() -> boolean().
+can_work() ->
+    lists:member(status(), [active, draining]).
 
 %% @doc Adds one to a counter.
 -spec count(counter()) -> ok.
@@ -55,10 +60,11 @@ create_table() ->
     true = ets:insert(?TABLE, [{Counter, 0} || Counter <- ?COUNTERS]),
     ok.
 
-%% @private Makes leadership and placement read the status and the name of this node again.
+%% @private Makes the servers of coordination read the status and the name of this node again.
 -spec refresh() -> ok.
 refresh() ->
-    lists:foreach(fun(Server) -> gen_server:cast(Server, refresh) end, [barrel_p2p_candidates, barrel_p2p_shard_server]).
+    Servers = [barrel_p2p_candidates, barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership, barrel_p2p_reminder_server],
+    lists:foreach(fun(Server) -> gen_server:cast(Server, refresh) end, Servers).
 
 %% @private Returns when leadership has handled the internal entries that have arrived so far.
 -spec await_entries() -> ok.

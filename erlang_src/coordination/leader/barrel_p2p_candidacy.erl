@@ -24,7 +24,9 @@
     %% with `stop_ms': the process that stops the work if the candidate is killed, and then exits
     supervisor => pid(),
     %% if there are other members, the candidate waits this long for candidacies that began at the same moment
-    delay_ms => non_neg_integer()
+    delay_ms => non_neg_integer(),
+    %% a singleton, which takes office only if this node can work
+    tenured => true
 }.
 
 %% Times are monotonic milliseconds.
@@ -97,12 +99,12 @@ quorum_size(Size) -> Size.
 init(#{key := Key, pid := Pid} = Args) ->
     _ = process_flag(trap_exit, true),
     _ = erlang:monitor(process, Pid),
-    Own = (maps:with([pid, priority, quorum], Args))#{
+    Own = (maps:with([pid, priority, quorum, tenured], Args))#{
         since => barrel_p2p_election:since(os:system_time(microsecond), barrel_p2p_candidates:others(Key)),
         status => waiting,
         fence => 0,
         stop_ms => maps:get(stop_ms, Args, 0),
-        draining => barrel_p2p_drain_flag:is_set()
+        draining => is_unwilling(Args)
     },
     {ok, #state{args = Args, own = Own, not_before = now_ms() + maps:get(delay_ms, Args, 0)}}.
 
@@ -172,13 +174,23 @@ terminate(Reason, #state{own = #{status := Status}} = State) ->
 %%% The election
 %%%===================================================================
 
-evaluate(#state{timer = Timer} = State) ->
+evaluate(#state{args = Args, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    Current = update(#{draining => barrel_p2p_drain_flag:is_set()}, end_expired_lease(State#state{timer = undefined})),
+    Current = update(#{draining => is_unwilling(Args)}, end_expired_lease(State#state{timer = undefined})),
     apply_decision(decide(Current), Current).
 
-decide(#state{args = #{key := Key}, own = #{status := Status} = Own}) ->
-    case barrel_p2p_coordination:status() of
+%% A candidate that cannot take office must rank last, or it would keep the others from it.
+is_unwilling(Args) ->
+    barrel_p2p_drain_flag:is_set() orelse lists:member(node_status(Args), [left | [joining || is_map_key(tenured, Args)]]).
+
+node_status(Args) ->
+    case {barrel_p2p_coordination:status(), is_map_key(tenured, Args) andalso not barrel_p2p_coordination:can_work()} of
+        {Status, true} when Status =/= left -> joining;
+        {Status, _} -> Status
+    end.
+
+decide(#state{args = #{key := Key} = Args, own = #{status := Status} = Own}) ->
+    case node_status(Args) of
         Outside when Outside =:= left, Status =:= leading -> step_down;
         Outside when Outside =:= left orelse Outside =:= joining, Status =/= leading -> follow;
         _ -> barrel_p2p_election:decide(Own, barrel_p2p_candidates:others(Key))

@@ -27,6 +27,8 @@
     stop_ms := timeout(),
     %% its node drains
     draining := boolean(),
+    %% a singleton whose tenure decides between two leaders, see barrel_p2p_tenure
+    tenured => true,
     _ => _
 }.
 -type decision() ::
@@ -48,7 +50,8 @@ decide(#{status := leading, quorum := Quorum} = Own, Others) when Quorum =/= non
         true -> stay;
         false -> step_down
     end;
-decide(#{status := leading, fence := Fence} = Own, Others) ->
+decide(#{status := leading, fence := Fence} = Own, All) ->
+    Others = without_contested(Own, All),
     case {is_winner(Own, Others), highest_fence(Others) >= Fence} of
         {true, false} -> stay;
         {true, true} -> raise_fence;
@@ -59,6 +62,13 @@ decide(#{status := waiting} = Own, Others) ->
         false -> follow;
         [] -> take_office;
         Busy -> {await, [node(Pid) || #{pid := Pid} <- Busy], handover_ms(lists:max([Ms || #{stop_ms := Ms} <- Busy]))}
+    end.
+
+%% Of two leading singletons, the one that loses its tenure resigns. A candidate of 0.1.0 has none, and needs the rank.
+without_contested(Own, Others) ->
+    case lists:all(fun(Candidate) -> is_map_key(tenured, Candidate) end, [Own | Others]) of
+        true -> [Other || #{status := Status} = Other <- Others, Status =/= leading];
+        false -> Others
     end.
 
 handover_ms(infinity) -> infinity;
