@@ -60,6 +60,9 @@ init([]) ->
     ok = barrel_p2p_drain_flag:clear(),
     ok = barrel_p2p_join_status:create_table(),
     ok = barrel_p2p_coordination:create_table(),
+    ok = barrel_p2p_shard:create_table(),
+    ok = barrel_p2p_rings:create_table(),
+    ok = barrel_p2p_slots:create_table(),
     Children = [
         supervisor(barrel_p2p_map_sup),
         worker(barrel_p2p_entries),

@@ -87,6 +87,8 @@
 -export([lead/1, lead/2, resign/1, leader/1, is_leader/1, fence/1]).
 %% Placement
 -export([place/1, owners/2, is_owner/1, partition/1, subscribe_shard/0, subscribe_shard/1, unsubscribe_shard/0, unsubscribe_shard/1]).
+%% In the child of a singleton or a partition
+-export([hand_over/1, take_over/0]).
 %% Reminders
 -export([
     remind/3,
@@ -551,6 +553,22 @@ unsubscribe_shard() -> barrel_p2p_shard:unsubscribe(self()).
 %% @doc Stops placement events to `Pid'. Earlier events may still be in its mailbox.
 -spec unsubscribe_shard(pid()) -> ok.
 unsubscribe_shard(Pid) -> barrel_p2p_shard:unsubscribe(Pid).
+
+%%%===================================================================
+%%% State that moves
+%%%===================================================================
+
+%% @doc Keeps `State' for the next child of this singleton or partition, on any node. Call it in `terminate' of a child that
+%% traps exits, or of a process in that child's supervision tree.
+%%
+%% Errors: `too_large' if the state exceeds 4 MiB encoded, which is also logged, and `not_a_child' in any other process.
+-spec hand_over(State :: term()) -> ok | {error, too_large | not_a_child}.
+hand_over(State) -> barrel_p2p_runner:hand_over(State).
+
+%% @doc Returns the fence of this child, and the state that its predecessor handed over, if it did. Call it in `init'.
+%% In a process that is no such child, as in a unit test, the fence is 0.
+-spec take_over() -> #{fence := barrel_p2p_fences:fence(), state => term()}.
+take_over() -> barrel_p2p_runner:take_over().
 
 %%%===================================================================
 %%% Reminders

@@ -169,6 +169,7 @@ table() ->
         {name_conflict, conflict_mode, keep, #{read => [live]}, "which process keeps a via name that two nodes hold"},
         %% Placement. The partitions of a node must fit one entry of the registry.
         {ring_size, {integer, 1, 8192}, 64, #{read => [application]}, "partitions of placement and reminders"},
+        {placement, boolean, true, #{read => [application]}, "whether this node owns partitions of the default ring"},
         %% Stores
         {replicated_maps, maps, [], #{read => [application]}, "maps started at boot"},
         {barrel_p2p_map_data_dir, directory, {node_dir, "maps"}, #{read => [gossip], rust => data_dir}, "files of persistent maps"},

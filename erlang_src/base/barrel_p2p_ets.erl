@@ -7,7 +7,16 @@
 -module(barrel_p2p_ets).
 
 %% API
--export([select/2, select/3, size/1]).
+-export([lookup/2, select/2, select/3, size/1]).
+
+%% @doc Like `ets:lookup/2'.
+-spec lookup(ets:table(), Key :: term()) -> [tuple()].
+lookup(Table, Key) ->
+    try
+        ets:lookup(Table, Key)
+    catch
+        error:badarg -> []
+    end.
 
 %% @doc Like `ets:select/2'.
 -spec select(ets:table(), ets:match_spec()) -> [term()].

@@ -18,11 +18,12 @@
 
 %% A `draining' node acts only if no other node can. A node that is `joining' or has `left' does not act.
 -type status() :: joining | active | draining | left.
--type counter() :: elections | expired_leases | forced_elections | acquired_partitions | forced_partitions | fired_reminders.
+-type counter() :: elections | expired_leases | forced_elections | acquired_partitions | forced_partitions | fired_reminders
+    | failed_children.
 
 %% {counter(), Count}
 -define(TABLE, ?MODULE).
--define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders]).
+-define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, failed_children]).
 
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.
 -spec status() -> status().

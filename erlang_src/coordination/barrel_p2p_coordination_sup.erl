@@ -8,6 +8,8 @@
 %%%   barrel_p2p_fences           keeps the highest fence on disk
 %%%   barrel_p2p_grantor          grants leases to the candidates of all nodes
 %%%   barrel_p2p_shard_server     acquires and releases partitions
+%%%   barrel_p2p_rings            divides the partitions of named rings
+%%%   barrel_p2p_ownership        gives singletons and partitions their tenures
 %%%   barrel_p2p_candidates       holds the candidates of all nodes
 %%%   barrel_p2p_candidacy_sup    one barrel_p2p_candidacy for each local candidate
 %%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
@@ -37,6 +39,8 @@ init(top) ->
         worker(barrel_p2p_fences),
         worker(barrel_p2p_grantor),
         worker(barrel_p2p_shard_server),
+        worker(barrel_p2p_rings),
+        worker(barrel_p2p_ownership),
         worker(barrel_p2p_candidates),
         #{id => ?CANDIDACY_SUP, start => {supervisor, start_link, [{local, ?CANDIDACY_SUP}, ?MODULE, candidacies]}, type => supervisor},
         worker(barrel_p2p_reminder_server)

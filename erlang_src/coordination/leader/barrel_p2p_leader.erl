@@ -50,7 +50,7 @@ lead(Name, Options) ->
     end.
 
 %% @doc Ends the candidacy of this node, if it has one. The candidate gets no `revoked' for it.
-%% A singleton stops its child first, which the call does not wait for, and then exits.
+%% A singleton stops its child first, which the call does not wait for, and then is a candidate again.
 -spec resign(Name :: term()) -> ok.
 resign(Name) ->
     case find_own(Name) of

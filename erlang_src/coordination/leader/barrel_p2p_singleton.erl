@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([child_spec/1, start_link/1, whereis/1]).
+-export([child_spec/1, start_link/1, whereis/1, call/3]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -26,19 +26,33 @@
         quorum => barrel_p2p_election:quorum(),
         restart => permanent | transient,
         shutdown => brutal_kill | timeout(),
-        type => worker | supervisor
+        type => worker | supervisor,
+        backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()},
+        on_failure => retry | exit
     }
     | [{atom(), term()}].
 
 -record(state, {
     name :: term(),
-    candidacy :: pid(),
-    children :: barrel_p2p_children:children()
+    options :: map(),
+    spec :: barrel_p2p_child_options:spec(),
+    children :: barrel_p2p_children:children(),
+    %% `undefined' until the next one begins, after `pause_ms'
+    candidacy :: pid() | undefined,
+    pause_ms = 0 :: non_neg_integer(),
+    %% this process has ended the candidacy
+    is_yielding = false :: boolean(),
+    %% of the child on this node, in a row
+    failures = 0 :: non_neg_integer()
 }).
 
 %% Nodes that start together see each other's candidacies within this time, so only one of them starts the child.
 -define(DELAY_MS, 500).
 -define(CALL_MS, 5000).
+%% Long enough for the entries of another leader to arrive.
+-define(CHECK_MS, 1000).
+%% How often a stopped application is looked for.
+-define(ENTER_MS, 500).
 
 %%%===================================================================
 %%% API
@@ -47,17 +61,14 @@
 %% @doc Returns a child specification. Elixir's supervisors call this for `{:barrel_p2p_singleton, options}'.
 -spec child_spec(options()) -> supervisor:child_spec().
 child_spec(Options) ->
-    Name = [Name || {ok, _, #{name := Name}} <- [barrel_p2p_children:parse_options(Options)]],
+    Name = [Name || {ok, _, #{name := Name}} <- [barrel_p2p_child_options:parse(Options)]],
     %% the shutdown time of the child applies
     #{id => list_to_tuple([?MODULE | Name]), start => {?MODULE, start_link, [Options]}, shutdown => infinity}.
 
 %% @doc Starts the candidate of this node. The errors are those of {@link barrel_p2p_leader:lead/2}, and `missing_option'.
-%%
-%% The process exits with `{child_failed, Reason}' if the child does not start, or exits more than three times in five
-%% seconds. Another node then takes over.
 -spec start_link(options()) -> {ok, pid()} | {error, barrel_p2p_leader:error() | {missing_option, name | start} | term()}.
 start_link(Options) ->
-    case barrel_p2p_children:parse_options(Options) of
+    case barrel_p2p_child_options:parse(Options) of
         {ok, Spec, #{name := Name} = Others} ->
             Election = maps:remove(name, Others),
             case barrel_p2p_leader:check_options(Election) of
@@ -85,26 +96,56 @@ whereis(Name) ->
             undefined
     end.
 
+%% @doc Makes a `gen_server' call to the child, on any node.
+%%
+%% The call waits while the child moves or starts, and the request runs at most once. Exits as `gen_server:call/3' does.
+-spec call(Name :: term(), Request :: term(), timeout()) -> Reply :: term().
+call(Name, Request, Timeout) ->
+    barrel_p2p_gate:call(fun() -> {{singleton, Name}, 0} end, Request, Timeout, {?MODULE, call, [Name, Request, Timeout]}).
+
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
 
--spec init({Name :: term(), barrel_p2p_leader:options(), barrel_p2p_children:spec()}) -> {ok, #state{}} | {stop, term()}.
-init({Name, Election, #{shutdown := Shutdown} = Spec}) ->
+-spec init({Name :: term(), barrel_p2p_leader:options(), barrel_p2p_child_options:spec()}) -> {ok, #state{}} | {stop, term()}.
+init({Name, Election, Spec}) ->
     _ = process_flag(trap_exit, true),
-    Children = barrel_p2p_children:new(Spec),
-    Options = Election#{stop_ms => stop_ms(Shutdown), supervisor => barrel_p2p_children:supervisor(Children), delay_ms => ?DELAY_MS},
+    Singleton = self(),
+    Options = Election#{
+        stop_ms => barrel_p2p_child_options:stop_ms(Spec),
+        supervisor => spawn(fun() -> outlive(Singleton, Name) end),
+        delay_ms => ?DELAY_MS,
+        tenured => true
+    },
+    case enter(#state{name = Name, options = Options, spec = Spec, children = barrel_p2p_children:new({singleton, Name}, Spec)}) of
+        {ok, _} = Entered -> Entered;
+        {error, Reason} -> {stop, Reason}
+    end.
+
+%% If the singleton is killed, its candidacy keeps the lease until this process has seen the child stop.
+outlive(Singleton, Name) ->
+    ok = await_exit(Singleton),
+    _ = [await_exit(Runner) || #{pid := Runner} <- [barrel_p2p_slots:get({runner, slot(Name)})]],
+    ok.
+
+await_exit(Pid) ->
+    Monitor = erlang:monitor(process, Pid),
+    receive
+        {'DOWN', Monitor, process, _, _} -> ok
+    end.
+
+slot(Name) ->
+    barrel_p2p_slots:slot({singleton, Name}, 0).
+
+enter(#state{name = Name, options = Options} = State) ->
     case barrel_p2p_leader:enter(Name, Options) of
         {ok, Candidacy, Role} ->
             _ = erlang:monitor(process, Candidacy),
             _ = [self() ! {barrel_p2p_leader, Name, {elected, Fence}} || {leader, Fence} <- [Role]],
-            {ok, #state{name = Name, candidacy = Candidacy, children = Children}};
-        {error, Reason} ->
-            {stop, Reason}
+            {ok, State#state{candidacy = Candidacy, pause_ms = 0}};
+        {error, _} = Error ->
+            Error
     end.
-
-stop_ms(brutal_kill) -> 0;
-stop_ms(Ms) -> Ms.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(whereis, _From, #state{children = Children} = State) ->
@@ -120,24 +161,74 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
-handle_info({barrel_p2p_leader, _, {elected, _Fence}}, #state{name = Name, children = Children} = State) ->
+handle_info({barrel_p2p_leader, _, {elected, _}}, #state{name = Name, children = Children, failures = Failures} = State) ->
     %% the message can be older than a revocation
-    case barrel_p2p_leader:is_leader(Name) of
-        true -> continue(barrel_p2p_children:start(Name, [], Children), State);
+    case barrel_p2p_leader:fence(Name) of
+        {ok, Fence} ->
+            _ = erlang:send_after(?CHECK_MS, self(), {check_tenure, Fence}),
+            {noreply, State#state{children = barrel_p2p_children:start(0, #{fence => Fence, failures => Failures}, Children)}};
+        {error, not_leader} ->
+            {noreply, State}
+    end;
+handle_info({barrel_p2p_leader, _, revoked}, #state{children = Children} = State) ->
+    Stopping = State#state{children = barrel_p2p_children:stop(0, Children)},
+    case barrel_p2p_children:has_runner(0, Children) of
+        true -> {noreply, Stopping};
+        false -> handle_event({stopped, 0}, Stopping)
+    end;
+handle_info({'DOWN', _, process, Candidacy, Reason}, #state{candidacy = Candidacy, spec = #{on_failure := exit}, is_yielding = false} = State) ->
+    {stop, {shutdown, {candidacy_ended, Reason}}, State};
+handle_info({'DOWN', _, process, Candidacy, _Reason}, #state{candidacy = Candidacy, children = Children, pause_ms = Ms} = State) ->
+    _ = erlang:send_after(Ms, self(), enter),
+    {noreply, State#state{candidacy = undefined, is_yielding = false, children = barrel_p2p_children:stop(0, Children)}};
+handle_info(enter, State) ->
+    case enter(State) of
+        {ok, Entered} -> {noreply, Entered};
+        {error, _} -> _ = erlang:send_after(?ENTER_MS, self(), enter), {noreply, State}
+    end;
+%% The election leaves two leaders to their tenures, so one that has none must end its term itself.
+handle_info({check_tenure, Fence} = Check, #state{name = Name} = State) ->
+    {ok, Key} = barrel_p2p_candidates:key(Name),
+    IsWaiting = barrel_p2p_leader:fence(Name) =:= {ok, Fence} andalso not barrel_p2p_slots:is_held(slot(Name)),
+    case IsWaiting andalso barrel_p2p_election:leader(barrel_p2p_candidates:others(Key)) of
+        {ok, _} -> {noreply, yield(State)};
+        error -> _ = erlang:send_after(?CHECK_MS, self(), Check), {noreply, State};
         false -> {noreply, State}
     end;
-handle_info({barrel_p2p_leader, _, revoked}, #state{name = Name, candidacy = Candidacy, children = Children} = State) ->
-    Stopped = barrel_p2p_children:stop(Name, Children),
-    ok = barrel_p2p_candidacy:confirm_stopped(Candidacy),
-    {noreply, State#state{children = Stopped}};
-handle_info({'DOWN', _Monitor, process, Candidacy, Reason}, #state{candidacy = Candidacy} = State) ->
-    {stop, {shutdown, {candidacy_ended, Reason}}, State};
-handle_info(Message, #state{children = Children} = State) ->
-    continue(barrel_p2p_children:handle_info(Message, Children), State).
-
-continue({ok, Children}, State) -> {noreply, State#state{children = Children}};
-continue({error, Reason}, State) -> {stop, Reason, State}.
+%% The election raises the fence if it has seen the other term. Otherwise a new term is needed.
+handle_info({check_fence, Theirs}, #state{name = Name} = State) ->
+    case barrel_p2p_leader:fence(Name) of
+        {ok, Fence} when Fence < Theirs -> {noreply, yield(State)};
+        _ -> {noreply, State}
+    end;
+handle_info(Message, #state{children = Before} = State) ->
+    {Event, Children} = barrel_p2p_children:handle_info(Message, Before),
+    handle_event(Event, State#state{children = Children}).
 
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{children = Children}) ->
     barrel_p2p_children:terminate(Children).
+
+handle_event({stopped, _}, #state{candidacy = Candidacy} = State) ->
+    _ = Candidacy =:= undefined orelse barrel_p2p_candidacy:confirm_stopped(Candidacy),
+    {noreply, State};
+handle_event({exited, _, {shutdown, {failing, Failures}}}, #state{spec = #{backoff := Backoff}} = State) ->
+    {noreply, yield(State#state{failures = Failures, pause_ms = barrel_p2p_runner:backoff(Failures, Backoff)})};
+handle_event({exited, _, _Reason}, State) ->
+    {noreply, yield(State)};
+handle_event(stable, State) ->
+    {noreply, State#state{failures = 0}};
+handle_event({outbid, Theirs}, State) ->
+    _ = erlang:send_after(?CHECK_MS, self(), {check_fence, Theirs}),
+    {noreply, State};
+handle_event({child_failed, _} = Reason, State) ->
+    {stop, Reason, State};
+handle_event(none, State) ->
+    {noreply, State}.
+
+%% The next candidacy of this node is the youngest, so another node takes over if there is one.
+yield(#state{candidacy = undefined} = State) ->
+    State;
+yield(#state{candidacy = Candidacy} = State) ->
+    ok = barrel_p2p_candidacy:resign(Candidacy),
+    State#state{is_yielding = true}.

@@ -4,15 +4,17 @@
 %%% @doc Assigns partitions to nodes by rendezvous hashing. Pure.
 %%%
 %%% The owner of partition `P' is the node with the greatest `{erlang:phash2({Node, P}), Node}'. So a node that comes
-%%% or goes moves only its own partitions.
+%%% or goes moves only its own partitions. A named ring also limits the share of a node, see {@link balance/2}.
 -module(barrel_p2p_ring).
 
 %% API
--export([new/1, set_nodes/2, owners/1, rank/2]).
+-export([new/1, set_nodes/2, owners/1, rank/2, balance/2, settle/1, since/2]).
 
--export_type([ring/0, partition/0]).
+-export_type([ring/0, partition/0, member/0]).
 
 -type partition() :: non_neg_integer().
+%% `since' orders the members by their age, see {@link since/2}.
+-type member() :: #{size := pos_integer(), status := active | draining | term(), since := integer(), _ => _}.
 
 -record(ring, {
     size :: pos_integer(),
@@ -52,6 +54,40 @@ owners(#ring{weights = Weights}) ->
 -spec rank(partition(), [node()]) -> [node()].
 rank(Partition, Nodes) ->
     [Node || {_, Node} <- lists:reverse(lists:sort(weights(Partition, Nodes)))].
+
+%% @doc Returns the owners of the partitions in their order, or none without nodes. A partition goes to its first node
+%% that has less than 109 % of an even share. So of three nodes none has less than 82 %.
+-spec balance(Size :: pos_integer(), [node()]) -> [node()].
+balance(_Size, []) ->
+    [];
+balance(Size, Nodes) ->
+    Count = length(Nodes),
+    Limit = max((Size + Count - 1) div Count, Size * 109 div (Count * 100)),
+    Assign = fun(Partition, Room) ->
+        {_, Node} = lists:max(weights(Partition, maps:keys(Room))),
+        case Room of
+            #{Node := 1} -> {Node, maps:remove(Node, Room)};
+            #{Node := Left} -> {Node, Room#{Node := Left - 1}}
+        end
+    end,
+    element(1, lists:mapfoldl(Assign, maps:from_keys(Nodes, Limit), lists:seq(0, Size - 1))).
+
+%% @doc Returns the size of the oldest member, the nodes that get partitions, and the members with other sizes.
+%% Draining nodes get partitions only if no node is active.
+-spec settle(#{node() => member()}) -> {Size :: pos_integer(), [node()], OtherSizes :: [{node(), pos_integer()}]} | none.
+settle(Members) when map_size(Members) =:= 0 ->
+    none;
+settle(Members) ->
+    All = lists:sort(maps:to_list(Members)),
+    {_, _, Size} = lists:min([{Since, Node, Own} || {Node, #{since := Since, size := Own}} <- All]),
+    With = fun(Wanted) -> [Node || {Node, #{size := Own, status := Status}} <- All, Own =:= Size, Status =:= Wanted] end,
+    Nodes = hd([Some || [_ | _] = Some <- [With(active), With(draining)]] ++ [[]]),
+    {Size, Nodes, [{Node, Own} || {Node, #{size := Own}} <- All, Own =/= Size]}.
+
+%% @doc Returns `since' for a new member. It is younger than all that its node sees, even if the clock is behind.
+-spec since(ClockUs :: integer(), Others :: #{node() => member()}) -> integer().
+since(ClockUs, Others) ->
+    lists:max([ClockUs | [Since + 1 || #{since := Since} <- maps:values(Others)]]).
 
 weights(Partition, Nodes) ->
     [{erlang:phash2({Node, Partition}), Node} || Node <- Nodes].

@@ -1,30 +1,52 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Runs one child for each partition that this node owns. docs/concepts/placement.md has an example.
+%%% @doc Runs one child for each partition that this node owns. docs/concepts/placement.md has the rules and examples.
 %%%
-%%% The next owner of a partition starts its child when this process has stopped the previous one.
+%%% The next owner of a partition starts its child when the previous one has stopped, with the state that it handed over.
 -module(barrel_p2p_shard_children).
 -behaviour(gen_server).
 
 %% API
--export([child_spec/1, start_link/1, which_children/1]).
+-export([child_spec/1, start_link/1, which_children/1, call/4]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -export_type([options/0]).
 
-%% The partition is appended to `Arguments'. The other keys are those of the children, as in a child specification.
+-type partition() :: barrel_p2p_ring:partition().
+%% The partition is appended to `Arguments'. `restart', `shutdown' and `type' are those of the children, as in a child
+%% specification.
 -type options() ::
     #{
         start := {module(), Function :: atom(), Arguments :: [term()]},
+        ring => term(),
+        partitions => 1..8192,
         restart => permanent | transient,
         shutdown => brutal_kill | timeout(),
-        type => worker | supervisor
+        type => worker | supervisor,
+        backoff => {MinMs :: pos_integer(), MaxMs :: pos_integer()},
+        on_failure => retry | exit
     }
     | [{atom(), term()}].
+-type ring() :: default | {named, Name :: term(), Size :: pos_integer()}.
 
--type state() :: barrel_p2p_children:children().
+-record(state, {
+    ring :: ring(),
+    spec :: barrel_p2p_child_options:spec(),
+    %% `undefined' while the application is not running
+    children :: barrel_p2p_children:children() | undefined,
+    assigned = #{} :: #{partition() => []},
+    %% on the default ring: the releases that are confirmed when the child has stopped
+    owed = #{} :: #{partition() => pos_integer()},
+    %% the callers of `which_children/1', by their timers
+    asking = #{} :: #{reference() => gen_server:from()}
+}).
+
+-define(PARTITIONS, 256).
+-define(STARTING_MS, 5000).
+%% How often a stopped application is looked for.
+-define(ATTACH_MS, 500).
 
 %%%===================================================================
 %%% API
@@ -33,62 +55,189 @@
 %% @doc Returns a child specification. Elixir's supervisors call this for `{:barrel_p2p_shard_children, options}'.
 -spec child_spec(options()) -> supervisor:child_spec().
 child_spec(Options) ->
-    Start = [Start || {ok, #{start := Start}, _} <- [barrel_p2p_children:parse_options(Options)]],
+    Id =
+        case barrel_p2p_child_options:parse(Options) of
+            {ok, _, #{ring := Name}} when Name =/= default -> [ring, Name];
+            {ok, #{start := Start}, _} -> [Start];
+            {error, _} -> []
+        end,
     %% the shutdown time of the children applies
-    #{id => list_to_tuple([?MODULE | Start]), start => {?MODULE, start_link, [Options]}, shutdown => infinity}.
+    #{id => list_to_tuple([?MODULE | Id]), start => {?MODULE, start_link, [Options]}, shutdown => infinity}.
 
-%% @doc Starts the process. It exits with `{child_failed, Reason}' if a child does not start, or if the children exit
-%% more than three times in five seconds.
--spec start_link(options()) -> {ok, pid()} | {error, {invalid_option, term()} | {missing_option, start} | not_started | term()}.
+%% @doc Starts the process. With `ring' this node is a member of that ring until the process stops. `already_started':
+%% another process of this node runs the ring.
+-spec start_link(options()) ->
+    {ok, pid()} | {error, {invalid_option, term()} | {missing_option, start} | {already_started, pid()} | not_started | term()}.
 start_link(Options) ->
-    case {barrel_p2p_children:parse_options(Options), whereis(barrel_p2p_shard_server)} of
-        {{error, _} = Error, _} -> Error;
-        {{ok, _, Others}, _} when map_size(Others) > 0 -> {error, {invalid_option, hd(maps:to_list(Others))}};
-        {_, undefined} -> {error, not_started};
-        {{ok, Spec, _}, _} -> gen_server:start_link(?MODULE, Spec, [])
+    case barrel_p2p_child_options:parse(Options) of
+        {ok, Spec, Others} ->
+            case {parse_ring(Others), barrel_p2p_slots:exists()} of
+                {{error, _} = Error, _} -> Error;
+                {_, false} -> {error, not_started};
+                {{ok, Ring}, true} -> gen_server:start_link(?MODULE, {Ring, Spec}, [])
+            end;
+        {error, _} = Error ->
+            Error
     end.
 
-%% @doc Returns the running children of this node, by partition.
--spec which_children(pid()) -> [{barrel_p2p_ring:partition(), pid()}].
+parse_ring(Options) ->
+    Name = maps:get(ring, Options, default),
+    IsValid = fun
+        ({ring, _}) -> barrel_p2p_rings:is_name(Name);
+        %% the size of the default ring is the setting `ring_size'
+        ({partitions, Size}) -> Name =/= default andalso is_integer(Size) andalso Size > 0 andalso Size =< 8192;
+        (_) -> false
+    end,
+    case [Option || Option <- maps:to_list(Options), not IsValid(Option)] of
+        [Invalid | _] -> {error, {invalid_option, Invalid}};
+        [] when Name =:= default -> {ok, default};
+        [] -> {ok, {named, Name, maps:get(partitions, Options, ?PARTITIONS)}}
+    end.
+
+%% @doc Returns the running children of this node, by partition. Waits up to five seconds for those that start or stop.
+-spec which_children(pid()) -> [{partition(), pid()}].
 which_children(Pid) ->
     gen_server:call(Pid, which_children, infinity).
+
+%% @doc Makes a `gen_server' call to the child of a key's partition, on any node. The default ring is `default'.
+%%
+%% The call waits while the child moves or starts, and the request runs at most once. Exits as `gen_server:call/3' does.
+-spec call(Ring :: term(), Key :: term(), Request :: term(), timeout()) -> Reply :: term().
+call(Ring, Key, Request, Timeout) ->
+    barrel_p2p_gate:call(fun() -> find_target(Ring, Key) end, Request, Timeout, {?MODULE, call, [Ring, Key, Request, Timeout]}).
+
+find_target(default, Key) ->
+    Size = barrel_p2p_shard:established_size(),
+    {{default, any, Size}, erlang:phash2(Key, Size)};
+find_target(Ring, Key) ->
+    case barrel_p2p_rings:find(Ring) of
+        {ok, Size, _} -> {{ring, Ring, Size}, erlang:phash2(Key, Size)};
+        error -> undefined
+    end.
 
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
 
--spec init(barrel_p2p_children:spec()) -> {ok, state()}.
-init(Spec) ->
+-spec init({ring(), barrel_p2p_child_options:spec()}) -> {ok, #state{}} | {stop, term()}.
+init({Ring, Spec}) ->
     _ = process_flag(trap_exit, true),
-    _ = erlang:monitor(process, barrel_p2p_shard_server),
-    ok = barrel_p2p_shard_server:subscribe(self(), confirming),
-    {ok, barrel_p2p_children:new(Spec)}.
+    case attach(#state{ring = Ring, spec = Spec}) of
+        {ok, _} = Attached -> Attached;
+        {error, Reason} -> {stop, Reason}
+    end.
 
--spec handle_call(term(), gen_server:from(), state()) -> {reply, term(), state()}.
-handle_call(which_children, _From, Children) ->
-    {reply, barrel_p2p_children:list(Children), Children};
-handle_call(_Request, _From, Children) ->
-    {reply, {error, unknown_call}, Children}.
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call(which_children, _From, #state{children = undefined} = State) ->
+    {reply, [], State};
+handle_call(which_children, From, #state{asking = Asking} = State) ->
+    {noreply, answer(State#state{asking = Asking#{erlang:start_timer(?STARTING_MS, self(), answer) => From}})};
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
 
--spec handle_cast(term(), state()) -> {noreply, state()}.
-handle_cast(_Message, Children) ->
-    {noreply, Children}.
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(_Message, State) ->
+    {noreply, State}.
 
--spec handle_info(term(), state()) -> {noreply, state()} | {stop, term(), state()}.
-handle_info({barrel_p2p_shard, {acquired, Partition}}, Children) ->
-    continue(barrel_p2p_children:start(Partition, [Partition], Children), Children);
-handle_info({barrel_p2p_shard, {released, Partition}}, Children) ->
-    Stopped = barrel_p2p_children:stop(Partition, Children),
-    ok = barrel_p2p_shard_server:confirm(Partition),
-    {noreply, Stopped};
-handle_info({'DOWN', _Monitor, process, {barrel_p2p_shard_server, _}, Reason}, Children) ->
-    {stop, {shutdown, {placement_ended, Reason}}, Children};
-handle_info(Message, Children) ->
-    continue(barrel_p2p_children:handle_info(Message, Children), Children).
+-spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
+handle_info(attach, #state{children = undefined} = State) ->
+    case attach(State) of
+        {ok, Attached} -> {noreply, Attached};
+        {error, _} -> _ = erlang:send_after(?ATTACH_MS, self(), attach), {noreply, State}
+    end;
+handle_info(_Message, #state{children = undefined} = State) ->
+    {noreply, State};
+handle_info({barrel_p2p_rings, Partitions}, #state{assigned = Assigned} = State) ->
+    Released = lists:foldl(fun release/2, State, maps:keys(maps:without(Partitions, Assigned))),
+    {noreply, lists:foldl(fun acquire/2, Released, Partitions)};
+handle_info({barrel_p2p_shard, {acquired, Partition}}, State) ->
+    {noreply, acquire(Partition, State)};
+handle_info({barrel_p2p_shard, {released, Partition}}, #state{owed = Owed, children = Children} = State) ->
+    Released = release(Partition, State#state{owed = maps:update_with(Partition, fun(Count) -> Count + 1 end, 1, Owed)}),
+    case barrel_p2p_children:has_runner(Partition, Children) of
+        true -> {noreply, Released};
+        false -> {noreply, confirm(Partition, Released)}
+    end;
+handle_info({library_down, _Monitor, process, _, Reason}, #state{spec = #{on_failure := exit}} = State) ->
+    {stop, {shutdown, {placement_ended, Reason}}, State};
+handle_info({library_down, _Monitor, process, _, _Reason}, #state{ring = Ring, spec = Spec, children = Children, asking = Asking}) ->
+    ok = barrel_p2p_children:terminate(Children),
+    maps:foreach(fun(_, From) -> gen_server:reply(From, []) end, Asking),
+    handle_info(attach, #state{ring = Ring, spec = Spec});
+handle_info({timeout, Timer, answer}, #state{asking = Asking, children = Children} = State) ->
+    _ = [gen_server:reply(From, barrel_p2p_children:list(Children)) || #{Timer := From} <- [Asking]],
+    {noreply, State#state{asking = maps:remove(Timer, Asking)}};
+handle_info(Message, #state{children = Before} = State) ->
+    {Event, Children} = barrel_p2p_children:handle_info(Message, Before),
+    handle_event(Event, State#state{children = Children}).
 
-continue({ok, Children}, _Before) -> {noreply, Children};
-continue({error, Reason}, Before) -> {stop, Reason, Before}.
-
--spec terminate(term(), state()) -> ok.
-terminate(_Reason, Children) ->
+-spec terminate(term(), #state{}) -> ok.
+terminate(_Reason, #state{children = undefined}) ->
+    ok;
+terminate(_Reason, #state{ring = Ring, children = Children}) ->
+    _ = [barrel_p2p_rings:withdraw(Name) || {named, Name, _} <- [Ring]],
     barrel_p2p_children:terminate(Children).
+
+handle_event({child_failed, _} = Reason, State) ->
+    {stop, Reason, State};
+handle_event({stopped, Partition}, State) ->
+    {noreply, answer(confirm(Partition, State))};
+%% The partition is still assigned to this node, so a new runner waits for its tenure.
+handle_event({exited, Partition, _Reason}, #state{children = Children} = State) ->
+    {noreply, State#state{children = barrel_p2p_children:start(Partition, #{}, Children)}};
+handle_event(_Other, State) ->
+    {noreply, answer(State)}.
+
+%%%===================================================================
+%%% The ring
+%%%===================================================================
+
+attach(#state{ring = Ring, spec = #{on_failure := OnFailure} = Spec} = State) ->
+    case enter(Ring, Spec) of
+        {ok, Set} ->
+            _ = erlang:monitor(process, maps:get(OnFailure, #{exit => barrel_p2p_shard_server}, barrel_p2p_sup), [{tag, library_down}]),
+            {ok, State#state{children = barrel_p2p_children:new(Set, Spec)}};
+        {error, _} = Error ->
+            Error
+    end.
+
+enter({named, Name, Size}, _Spec) ->
+    case barrel_p2p_rings:enter(Name, Size) of
+        ok -> {ok, {ring, Name, Size}};
+        {error, _} = Error -> Error
+    end;
+enter(default, #{start := Start} = Spec) ->
+    try barrel_p2p_shard_server:subscribe(self(), {children, barrel_p2p_child_options:stop_ms(Spec)}) of
+        ok ->
+            Tag = choose_tag(Start, 0),
+            _ = barrel_p2p_slots:register({default, calls}, #{tag => Tag}),
+            {ok, {default, Tag, barrel_p2p_shard:size()}}
+    catch
+        exit:{_, {gen_server, call, _}} -> {error, not_started}
+    end.
+
+%% Several specifications can share the default ring. Their arguments may differ between nodes, and their order does not.
+choose_tag({Module, Function, _} = Start, Number) ->
+    case barrel_p2p_slots:register({default, {Module, Function, Number}}, #{}) of
+        {error, {already_started, _}} -> choose_tag(Start, Number + 1);
+        _ -> {Module, Function, Number}
+    end.
+
+acquire(Partition, #state{assigned = Assigned, children = Children} = State) ->
+    State#state{assigned = Assigned#{Partition => []}, children = barrel_p2p_children:start(Partition, #{}, Children)}.
+
+release(Partition, #state{assigned = Assigned, children = Children} = State) ->
+    State#state{assigned = maps:remove(Partition, Assigned), children = barrel_p2p_children:stop(Partition, Children)}.
+
+confirm(Partition, #state{owed = Owed} = State) ->
+    _ = [barrel_p2p_shard_server:confirm(Partition) || _ <- lists:seq(1, maps:get(Partition, Owed, 0))],
+    State#state{owed = maps:remove(Partition, Owed)}.
+
+answer(#state{asking = Asking, children = Children} = State) ->
+    case Asking =:= #{} orelse barrel_p2p_children:is_starting(Children) of
+        true ->
+            State;
+        false ->
+            maps:foreach(fun(_, From) -> gen_server:reply(From, barrel_p2p_children:list(Children)) end, Asking),
+            State#state{asking = #{}}
+    end.

@@ -3,10 +3,10 @@
 %%%
 %%% @doc Acquires and releases the partitions of this node, and writes the table of {@link barrel_p2p_shard}.
 %%%
-%%% Each node has one internal entry ({@link barrel_p2p_entries}) with its status and the partitions that it holds. So a
-%%% handover opens no channel, and a node of a release without placement owns nothing.
+%%% This is the default ring. Each node publishes its status and the partitions that it holds ({@link barrel_p2p_shard_entries}).
+%%% So placement opens no channel, and a node of a release without it owns nothing.
 %%%
-%%% A `confirming' subscriber calls {@link confirm/1} for each `released'. Until then the partition stays in the entry.
+%%% A subscriber that is not `plain' calls {@link confirm/1} for each `released'. Until then the partition stays in the entry.
 -module(barrel_p2p_shard_server).
 -behaviour(gen_server).
 
@@ -16,23 +16,27 @@
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -type partition() :: barrel_p2p_ring:partition().
--type entry() :: #{ring_size := pos_integer(), status := barrel_p2p_coordination:status(), held := [partition()], _ => _}.
+-type kind() :: plain | confirming | {children, StopMs :: timeout()}.
 
 -record(state, {
-    subscription :: barrel_p2p_entries:subscription(),
+    entries :: barrel_p2p_shard_entries:entries(),
+    %% the settings `ring_size' and `placement'
     size :: pos_integer(),
-    remote = #{} :: #{node() => entry()},
-    %% the nodes of the ring, sorted
-    nodes = [] :: [node()],
+    is_placed :: boolean(),
+    %% the entry of this node, without `held'
+    own = #{} :: map(),
+    %% the established size, and the nodes of the ring
+    placed :: {pos_integer(), [node()] | undefined} | undefined,
     ring :: barrel_p2p_ring:ring(),
-    handover = barrel_p2p_handover:new() :: barrel_p2p_handover:handover(),
+    handover :: barrel_p2p_handover:handover(),
     timer :: reference() | undefined,
-    published :: entry() | undefined,
-    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers(plain | confirming),
+    %% the message `publish' is in the mailbox
+    is_due = false :: boolean(),
+    subscribers :: barrel_p2p_subscribers:subscribers(kind()),
     unconfirmed = [] :: [{pid(), partition()}]
 }).
 
--define(ENTRY_ID, 0).
+-define(MAX_STOP_MS, 86400000).
 
 %%%===================================================================
 %%% API
@@ -43,7 +47,7 @@ start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
 %% @doc Subscribes a process, see {@link barrel_p2p_shard:subscribe/1}.
--spec subscribe(pid(), plain | confirming) -> ok.
+-spec subscribe(pid(), kind()) -> ok.
 subscribe(Pid, Kind) ->
     gen_server:call(?MODULE, {subscribe, Pid, Kind}, infinity).
 
@@ -64,13 +68,18 @@ confirm(Partition) ->
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
     _ = process_flag(trap_exit, true),
-    Size = barrel_p2p_config:get(ring_size),
-    ok = barrel_p2p_shard:create_table(Size),
-    {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(placement, <<>>), []),
+    Size = barrel_p2p_shard:size(),
+    State = #state{
+        entries = barrel_p2p_shard_entries:subscribe(),
+        size = Size,
+        is_placed = barrel_p2p_shard:read(is_placed, true),
+        ring = barrel_p2p_ring:new(Size),
+        handover = barrel_p2p_handover:new(barrel_p2p_shard:read(held, [])),
+        subscribers = barrel_p2p_subscribers:restore(?MODULE)
+    },
     %% the snapshot was sent before the reply
     receive
-        {barrel_p2p_entries, Snapshot} ->
-            {ok, apply_update(Snapshot, #state{subscription = Subscription, size = Size, ring = barrel_p2p_ring:new(Size)})}
+        {barrel_p2p_entries, Snapshot} -> {ok, apply_update(Snapshot, State)}
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
@@ -78,7 +87,7 @@ handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, han
     case barrel_p2p_subscribers:get(Pid, Subscribers, none) of
         none ->
             _ = [Pid ! {barrel_p2p_shard, {acquired, Partition}} || Partition <- barrel_p2p_handover:held(Handover)],
-            {reply, ok, State#state{subscribers = barrel_p2p_subscribers:put(Pid, Kind, Subscribers)}};
+            {reply, ok, rebalance(State#state{subscribers = barrel_p2p_subscribers:put(Pid, Kind, Subscribers)})};
         _ ->
             {reply, ok, State}
     end;
@@ -91,7 +100,7 @@ handle_call(_Request, _From, State) ->
 handle_cast(refresh, State) ->
     {noreply, rebalance(State)};
 handle_cast({confirm, Pid, Partition}, #state{unconfirmed = Unconfirmed} = State) ->
-    {noreply, publish(State#state{unconfirmed = lists:delete({Pid, Partition}, Unconfirmed)})};
+    {noreply, publish_soon(State#state{unconfirmed = lists:delete({Pid, Partition}, Unconfirmed)})};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -100,74 +109,104 @@ handle_info({barrel_p2p_entries, Update}, State) ->
     {noreply, apply_update(Update, State)};
 handle_info({timeout, Timer, rebalance}, #state{timer = Timer} = State) ->
     {noreply, rebalance(State)};
+handle_info(publish, State) ->
+    {noreply, publish(State)};
+handle_info({barrel_p2p_shard_entries, Message}, #state{entries = Entries} = State) ->
+    {noreply, State#state{entries = barrel_p2p_shard_entries:handle_info(Message, Entries)}};
 handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, State) ->
     {noreply, remove_subscriber(Pid, State)};
 handle_info(_Message, State) ->
     {noreply, State}.
 
+%% Unless the node leaves, this is a restart, and the next process continues with the held partitions.
 -spec terminate(term(), #state{}) -> ok.
-terminate(_Reason, #state{handover = Handover} = State) ->
-    _ = lists:foldl(fun apply_change/2, State, [{released, Partition} || Partition <- barrel_p2p_handover:held(Handover)]),
+terminate(_Reason, State) ->
+    _ = barrel_p2p_coordination:status() =:= left andalso rebalance(State),
     ok.
 
 remove_subscriber(Pid, #state{subscribers = Subscribers, unconfirmed = Unconfirmed} = State) ->
     Others = [Release || {Subscriber, _} = Release <- Unconfirmed, Subscriber =/= Pid],
-    publish(State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers), unconfirmed = Others}).
+    rebalance(State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers), unconfirmed = Others}).
 
-%%%===================================================================
-%%% The entries of other nodes
-%%%===================================================================
-
-apply_update(Update, #state{subscription = Subscription, remote = Remote} = State) ->
-    Events = barrel_p2p_entries:to_events(Update, fun() -> [{Node, ?ENTRY_ID} || Node <- maps:keys(Remote)] end),
-    Balanced = rebalance(State#state{remote = lists:foldl(fun apply_event/2, Remote, Events)}),
-    ok = barrel_p2p_entries:ack(Subscription),
-    Balanced.
-
-apply_event({put, Node, ?ENTRY_ID, Value}, Remote) ->
-    case barrel_p2p_term:decode(Value) of
-        {ok, #{ring_size := Size, status := _, held := Held} = Entry} when is_integer(Size), Size > 0, length(Held) >= 0 ->
-            Remote#{Node => Entry};
-        _ ->
-            maps:remove(Node, Remote)
-    end;
-apply_event({remove, Node, ?ENTRY_ID}, Remote) ->
-    maps:remove(Node, Remote);
-apply_event(_Unknown, Remote) ->
-    Remote.
+apply_update(Update, #state{entries = Entries} = State) ->
+    rebalance(State#state{entries = barrel_p2p_shard_entries:apply_update(Update, Entries)}).
 
 %%%===================================================================
 %%% The partitions of this node
 %%%===================================================================
 
-rebalance(#state{size = Size, remote = Remote, handover = Before} = State) ->
-    Entries = maps:to_list(Remote),
-    Statuses = [{node(), barrel_p2p_coordination:status()} | [{Node, Status} || {Node, #{status := Status}} <- Entries]],
-    #state{nodes = Nodes, ring = Ring} = Placed = set_nodes(eligible(Statuses), State),
+rebalance(#state{size = Size, entries = Entries, handover = Before} = State) ->
+    Remote = barrel_p2p_shard_entries:list(Entries),
+    {Own, {Established, Nodes}} = settle(own_entry(Remote, State), Remote),
+    #state{ring = Ring} = Placed = set_nodes(Established, Nodes, State#state{own = Own}),
     Assigned = [Partition || {Partition, Node} <- maps:to_list(barrel_p2p_ring:owners(Ring)), Node =:= node()],
-    Taken = lists:append([Held || {_, #{ring_size := Same, held := Held}} <- Entries, Same =:= Size]),
-    {Changes, Handover} = barrel_p2p_handover:update(erlang:monotonic_time(millisecond), Assigned, Taken, Before),
+    Holding = [Entry || {_, #{held := [_ | _]} = Entry} <- Remote],
+    Taken = lists:append([taken(Entry, Assigned, Size) || Entry <- Holding]),
+    StopMs = lists:max([0 | [Ms || #{stop_ms := Ms} <- Holding]]),
+    {Changes, Handover} = barrel_p2p_handover:update(erlang:monotonic_time(millisecond), Assigned, Taken, StopMs, Before),
+    All = [{node(), Own} | Remote],
     ok = barrel_p2p_shard:set_info(#{
         nodes => Nodes,
-        participants => [Node || {Node, _} <- Statuses],
-        other_sizes => [{Node, Other} || {Node, #{ring_size := Other}} <- Entries, Other =/= Size],
+        participants => [Node || {Node, _} <- All],
+        released => [Node || {Node, Entry} <- Remote, not is_map_key(since, Entry)],
+        childless => [Node || lists:any(fun({_, Entry}) -> maps:get(children, Entry, false) end, All), {Node, #{children := false}} <- All, lists:member(Node, Nodes)],
+        other_sizes => [{Node, Other} || {Node, #{ring_size := Other}} <- Remote, Other =/= Size],
         held => barrel_p2p_handover:held(Handover)
     }),
-    ok = log_forced([Partition || {forced, Partition} <- Changes], Entries),
+    ok = log_forced([Partition || {forced, Partition} <- Changes], Remote),
     publish(restart_timer(lists:foldl(fun apply_change/2, Placed#state{handover = Handover}, Changes))).
 
-eligible(Statuses) ->
-    case [Node || {Node, active} <- Statuses] of
-        [] -> lists:usort([Node || {Node, draining} <- Statuses]);
-        Active -> lists:usort(Active)
+%% The keys of a partition of another size lie in all partitions of this one.
+taken(#{ring_size := Size, held := Held}, _Assigned, Size) -> Held;
+taken(_OtherSize, Assigned, _Size) -> Assigned.
+
+%% A node that owns nothing publishes `joining', which 0.1.0 understands. One that still waits for its data takes partitions
+%% only while no node has it.
+own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscribers}) ->
+    CanWork = barrel_p2p_coordination:can_work(),
+    IsNeeded = CanWork orelse [Node || {Node, #{status := active} = Entry} <- Remote, maps:get(working, Entry, true) =:= true] =:= [],
+    Status =
+        case barrel_p2p_coordination:status() of
+            Acting when Acting =:= active orelse Acting =:= draining, not (IsPlaced andalso IsNeeded) -> joining;
+            Other -> Other
+        end,
+    Stops = [min(Ms, ?MAX_STOP_MS) || {_, {children, Ms}} <- barrel_p2p_subscribers:to_list(Subscribers)],
+    #{ring_size => Size, status => Status, working => CanWork, children => Stops =/= [], stop_ms => lists:max([0 | Stops])}.
+
+%% Adds the age to the own entry. A node whose size is not the established one owns nothing.
+settle(#{ring_size := Size, status := Status} = Own, Remote) ->
+    Others = maps:from_list([{Node, Member} || {Node, Entry} <- Remote, Member <- to_member(Entry)]),
+    Since = since(Status, Others),
+    Aged = Own#{since => Since},
+    case barrel_p2p_ring:settle(maps:merge(Others, maps:from_list([{node(), Member} || Member <- to_member(Aged)]))) of
+        none -> {Aged, {Size, []}};
+        {Size, Nodes, _} -> {Aged, {Size, Nodes}};
+        {Established, Nodes, _} -> {Aged#{status := maps:get(Status, #{left => left}, joining)}, {Established, Nodes}}
     end.
 
-set_nodes(Nodes, #state{nodes = Nodes} = State) ->
+%% A node of 0.1.0 cannot yield, so it counts as the oldest.
+to_member(#{ring_size := Size, status := Status} = Entry) ->
+    [#{size => Size, status => Status, since => maps:get(since, Entry, 0)} || Status =:= active orelse Status =:= draining].
+
+%% The age counts from when the node first wanted partitions, and is kept in the table.
+since(Status, Others) ->
+    Since =
+        case barrel_p2p_shard:read(since, 0) of
+            _ when Status =/= active, Status =/= draining -> 0;
+            0 -> barrel_p2p_ring:since(os:system_time(microsecond), Others);
+            Known -> Known
+        end,
+    ok = barrel_p2p_shard:set_info(#{since => Since}),
+    Since.
+
+set_nodes(Size, Nodes, #state{placed = {Size, Nodes}} = State) ->
     State;
-set_nodes(Nodes, #state{size = Size, ring = Before} = State) ->
+set_nodes(Size, Nodes, #state{placed = {Size, _}, ring = Before} = State) ->
     Ring = barrel_p2p_ring:set_nodes(Nodes, Before),
     ok = barrel_p2p_shard:set_owners(Size, barrel_p2p_ring:owners(Ring)),
-    State#state{nodes = Nodes, ring = Ring}.
+    State#state{placed = {Size, Nodes}, ring = Ring};
+set_nodes(Size, Nodes, State) ->
+    set_nodes(Size, Nodes, State#state{placed = {Size, undefined}, ring = barrel_p2p_ring:new(Size)}).
 
 apply_change({forced, Partition}, State) ->
     ok = barrel_p2p_coordination:count(forced_partitions),
@@ -178,7 +217,7 @@ apply_change({acquired, Partition} = Change, State) ->
     notify(Change, State);
 apply_change({released, Partition} = Change, #state{subscribers = Subscribers, unconfirmed = Unconfirmed} = State) ->
     ok = barrel_p2p_shard:set_held(Partition, false),
-    Confirming = [{Pid, Partition} || {Pid, confirming} <- barrel_p2p_subscribers:to_list(Subscribers)],
+    Confirming = [{Pid, Partition} || {Pid, Kind} <- barrel_p2p_subscribers:to_list(Subscribers), Kind =/= plain],
     notify(Change, State#state{unconfirmed = Confirming ++ Unconfirmed}).
 
 notify(Change, #state{subscribers = Subscribers} = State) ->
@@ -192,11 +231,14 @@ restart_timer(#state{timer = Timer, handover = Handover} = State) ->
         Deadline -> State#state{timer = erlang:start_timer(Deadline, self(), rebalance, [{abs, true}])}
     end.
 
-publish(#state{subscription = Subscription, size = Size, handover = Handover, unconfirmed = Unconfirmed} = State) ->
+publish(#state{entries = Entries, own = Own, handover = Handover, unconfirmed = Unconfirmed} = State) ->
     Held = lists:usort(barrel_p2p_handover:held(Handover) ++ [Partition || {_, Partition} <- Unconfirmed]),
-    Entry = #{ring_size => Size, status => barrel_p2p_coordination:status(), held => Held},
-    _ = Entry =:= State#state.published orelse barrel_p2p_entries:set(Subscription, [{?ENTRY_ID, Entry}]),
-    State#state{published = Entry}.
+    State#state{entries = barrel_p2p_shard_entries:publish(Own#{held => Held}, Entries), is_due = false}.
+
+%% One write covers the confirmations that are in the mailbox.
+publish_soon(#state{is_due = IsDue} = State) ->
+    _ = IsDue orelse (self() ! publish),
+    State#state{is_due = true}.
 
 log_forced([], _Entries) ->
     ok;
@@ -204,5 +246,5 @@ log_forced(Partitions, Entries) ->
     barrel_p2p_log:report(warning, "the former owner has not released partitions in time, and this node takes them", #{
         partitions => Partitions,
         nodes => [Node || {Node, #{held := Held}} <- Entries, Held -- Partitions =/= Held],
-        remedy => <<"check whether those nodes are overloaded, or their children take more than 5 s to stop">>
+        remedy => <<"check whether those nodes are overloaded, or their subscribers take more than 5 s to stop">>
     }).

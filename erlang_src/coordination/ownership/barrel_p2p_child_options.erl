@@ -1,0 +1,63 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The options that {@link barrel_p2p_singleton} and {@link barrel_p2p_shard_children} share. Pure.
+-module(barrel_p2p_child_options).
+
+%% API
+-export([parse/1, shutdown_ms/1, stop_ms/1]).
+
+-export_type([spec/0, error/0]).
+
+%% The first four keys have the meaning of those in a child specification.
+-type spec() :: #{
+    start := {module(), atom(), [term()]},
+    restart := permanent | transient,
+    shutdown := brutal_kill | timeout(),
+    type := worker | supervisor,
+    backoff := {MinMs :: pos_integer(), MaxMs :: pos_integer()},
+    on_failure := retry | exit
+}.
+-type error() :: {invalid_option, term()} | {missing_option, start}.
+
+-define(MAX_MS, (1 bsl 32 - 1)).
+
+%% @doc Takes the keys of {@type spec()} from a map or a keyword list, and returns the other options too.
+-spec parse(term()) -> {ok, spec(), Others :: map()} | {error, error()}.
+parse(Options) when length(Options) >= 0 ->
+    case [Option || Option <- Options, not (is_tuple(Option) andalso tuple_size(Option) =:= 2)] of
+        [] -> parse(maps:from_list(Options));
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end;
+parse(#{start := _} = Options) ->
+    Keys = [start, restart, shutdown, type, backoff, on_failure],
+    Shutdown = maps:get(maps:get(type, Options, worker), #{supervisor => infinity}, 5000),
+    Defaults = #{restart => permanent, shutdown => Shutdown, type => worker, backoff => {100, 30000}, on_failure => retry},
+    Spec = maps:merge(Defaults, maps:with(Keys, Options)),
+    case [Option || Option <- maps:to_list(Spec), not is_option(Option)] of
+        [] -> {ok, Spec, maps:without(Keys, Options)};
+        [Invalid | _] -> {error, {invalid_option, Invalid}}
+    end;
+parse(Options) when is_map(Options) ->
+    {error, {missing_option, start}};
+parse(Options) ->
+    {error, {invalid_option, Options}}.
+
+is_option({start, {Module, Function, Arguments}}) when is_atom(Module), is_atom(Function), length(Arguments) >= 0 -> true;
+is_option({restart, Restart}) -> Restart =:= permanent orelse Restart =:= transient;
+is_option({shutdown, Ms}) when is_integer(Ms) -> Ms >= 0 andalso Ms =< ?MAX_MS;
+is_option({shutdown, Shutdown}) -> Shutdown =:= brutal_kill orelse Shutdown =:= infinity;
+is_option({type, Type}) -> Type =:= worker orelse Type =:= supervisor;
+is_option({backoff, {Min, Max}}) when is_integer(Min), is_integer(Max) -> 0 < Min andalso Min =< Max andalso Max =< ?MAX_MS;
+is_option({on_failure, OnFailure}) -> OnFailure =:= retry orelse OnFailure =:= exit;
+is_option(_) -> false.
+
+%% @doc Returns `shutdown' as a time.
+-spec shutdown_ms(spec()) -> timeout().
+shutdown_ms(#{shutdown := brutal_kill}) -> 0;
+shutdown_ms(#{shutdown := Ms}) -> Ms.
+
+%% @doc Returns the longest time of a stop: `shutdown' for the admitted calls, and again for the child.
+-spec stop_ms(spec()) -> timeout().
+stop_ms(#{shutdown := infinity}) -> infinity;
+stop_ms(Spec) -> min(2 * shutdown_ms(Spec), ?MAX_MS).

@@ -1,0 +1,232 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The named rings: their members, and the node of each partition.
+%%%
+%%% A member is a node on which a {@link barrel_p2p_shard_children} of that ring runs. It has an internal entry
+%%% ({@link barrel_p2p_entries}) once it can work. This process writes the table, which the supervisor of the application
+%%% owns, and sends each local member `{barrel_p2p_rings, Partitions}' when its share may have changed.
+-module(barrel_p2p_rings).
+-behaviour(gen_server).
+
+%% Reading
+-export([is_name/1, list/0, find/1, owner/3]).
+%% By a member
+-export([enter/2, withdraw/1]).
+%% Internal
+-export([start_link/0, create_table/0]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+-export_type([info/0]).
+
+%% An encoded name.
+-type key() :: binary().
+-type info() :: #{
+    %% `hidden' if the name needs more atoms than `max_remote_atoms' allows
+    name := {ok, term()} | hidden,
+    partitions := pos_integer(),
+    %% the nodes among which the partitions are divided
+    nodes := [node()],
+    %% the members that own nothing, because they have another number of partitions
+    other_sizes := [{node(), pos_integer()}]
+}.
+
+-record(state, {
+    subscription :: barrel_p2p_entries:subscription(),
+    own = #{} :: #{key() => {Member :: pid(), barrel_p2p_entries:id(), Published :: barrel_p2p_ring:member() | undefined}},
+    members = #{} :: #{key() => #{node() => barrel_p2p_ring:member()}},
+    remote = #{} :: #{{node(), barrel_p2p_entries:id()} => key()}
+}).
+
+%% {{ring, key()}, Size, Nodes, OtherSizes} and {{owners, key(), Size}, Node, Node, ...}
+-define(TABLE, ?MODULE).
+-define(MAX_NAME_BYTES, 1024).
+-define(MAX_SIZE, 8192).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Whether a term can name a ring: it has at most 1 KiB encoded.
+-spec is_name(term()) -> boolean().
+is_name(Name) ->
+    not barrel_p2p_term:is_larger(Name, ?MAX_NAME_BYTES) andalso byte_size(key(Name)) =< ?MAX_NAME_BYTES.
+
+%% @doc Returns the rings that have a reachable member.
+-spec list() -> [info()].
+list() ->
+    [
+        #{name => decode_name(Key), partitions => Size, nodes => Nodes, other_sizes => Others}
+     || {{ring, Key}, Size, Nodes, Others} <- lists:sort(barrel_p2p_ets:select(?TABLE, [{{{ring, '_'}, '_', '_', '_'}, [], ['$_']}]))
+    ].
+
+%% @doc Returns the number of partitions of a ring, and the nodes among which they are divided.
+-spec find(Name :: term()) -> {ok, Size :: pos_integer(), [node()]} | error.
+find(Name) ->
+    case barrel_p2p_ets:lookup(?TABLE, {ring, key(Name)}) of
+        [{_, Size, Nodes, _}] -> {ok, Size, Nodes};
+        [] -> error
+    end.
+
+%% @doc Returns the node of a partition, or `undefined' if the ring has no node or another size.
+-spec owner(Name :: term(), Size :: pos_integer(), barrel_p2p_ring:partition()) -> node() | undefined.
+owner(Name, Size, Partition) ->
+    try
+        ets:lookup_element(?TABLE, {owners, key(Name), Size}, Partition + 2)
+    catch
+        error:badarg -> undefined
+    end.
+
+%% @doc Makes the caller the member of a ring on this node, until it exits.
+-spec enter(Name :: term(), Size :: pos_integer()) -> ok | {error, {already_started, pid()} | not_started}.
+enter(Name, Size) ->
+    case barrel_p2p_slots:register({member, key(Name)}, #{size => Size}) of
+        ok -> gen_server:cast(?MODULE, {member, key(Name)});
+        {error, _} = Error -> Error
+    end.
+
+%% @doc Gives up the caller's partitions. It stays a member, so that the size of the ring holds while its children stop.
+-spec withdraw(Name :: term()) -> ok.
+withdraw(Name) ->
+    gen_server:cast(?MODULE, {withdraw, key(Name), self()}).
+
+%% @private
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%% @private
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    ok.
+
+key(Name) ->
+    barrel_p2p_canonical:encode(Name).
+
+decode_name(Key) ->
+    case barrel_p2p_canonical:decode(Key) of
+        {ok, Name, _} -> {ok, Name};
+        {error, _} -> hidden
+    end.
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(rings, <<>>), []),
+    Known = [Key || [Key] <- ets:match(?TABLE, {{ring, '$1'}, '_', '_', '_'})] ++ [Key || {Key, _} <- barrel_p2p_slots:list(member)],
+    %% the snapshot was sent before the reply
+    receive
+        {barrel_p2p_entries, Snapshot} -> {ok, apply_update(Snapshot, Known, #state{subscription = Subscription})}
+    end.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast({member, Key}, State) ->
+    {noreply, update_ring(Key, State)};
+handle_cast({withdraw, Key, Pid}, State) ->
+    _ = [barrel_p2p_slots:replace({member, Key}, Row, Row#{stopping => true}) || #{pid := Same} = Row <- [barrel_p2p_slots:get({member, Key})], Same =:= Pid],
+    {noreply, update_ring(Key, State)};
+handle_cast(refresh, #state{own = Own} = State) ->
+    {noreply, lists:foldl(fun update_ring/2, State, maps:keys(Own))};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({barrel_p2p_entries, Update}, State) ->
+    {noreply, apply_update(Update, [], State)};
+handle_info({{member_down, Key}, _Monitor, process, Pid, _Reason}, State) ->
+    _ = [barrel_p2p_slots:remove({member, Key}, Row) || #{pid := Same} = Row <- [barrel_p2p_slots:get({member, Key})], Same =:= Pid],
+    {noreply, update_ring(Key, State)};
+handle_info(_Message, State) ->
+    {noreply, State}.
+
+%%%===================================================================
+%%% Members
+%%%===================================================================
+
+apply_update(Update, Further, #state{subscription = Subscription, remote = Remote} = State) ->
+    {Keys, Applied} = lists:mapfoldl(fun apply_event/2, State, barrel_p2p_entries:to_events(Update, fun() -> maps:keys(Remote) end)),
+    ok = barrel_p2p_entries:ack(Subscription),
+    lists:foldl(fun update_ring/2, Applied, lists:usort(lists:append([Further | Keys]))).
+
+apply_event({remove, Node, Id}, #state{remote = Remote} = State) ->
+    case maps:take({Node, Id}, Remote) of
+        {Key, Rest} -> {[Key], set_member(Key, Node, undefined, State#state{remote = Rest})};
+        error -> {[], State}
+    end;
+apply_event({put, Node, Id, Value}, Before) ->
+    {Removed, #state{remote = Remote} = State} = apply_event({remove, Node, Id}, Before),
+    case barrel_p2p_term:decode(Value) of
+        {ok, {Key, #{size := Size, status := _, since := Since} = Member}} when
+            is_binary(Key), is_integer(Size), Size > 0, Size =< ?MAX_SIZE, is_integer(Since)
+        ->
+            {[Key | Removed], set_member(Key, Node, Member, State#state{remote = Remote#{{Node, Id} => Key}})};
+        _ ->
+            {Removed, State}
+    end;
+apply_event({broadcast, _}, State) ->
+    {[], State}.
+
+set_member(Key, Node, Member, #state{members = Members} = State) ->
+    Others = maps:remove(Node, maps:get(Key, Members, #{})),
+    case maps:merge(Others, maps:from_list([{Node, Member} || Member =/= undefined])) of
+        Empty when map_size(Empty) =:= 0 -> State#state{members = maps:remove(Key, Members)};
+        All -> State#state{members = Members#{Key => All}}
+    end.
+
+update_ring(Key, #state{members = Members} = Before) ->
+    Row = barrel_p2p_slots:get({member, Key}),
+    Others = maps:get(Key, Members, #{}),
+    Own = own_member(Key, Row, Others),
+    Owners = write_ring(Key, maps:merge(Others, maps:from_list([{node(), Own} || Own =/= undefined]))),
+    _ = [Pid ! {?MODULE, [Partition || {Partition, Node} <- Owners, Node =:= node()]} || #{pid := Pid} <- [Row]],
+    publish(Key, Row, Own, Before).
+
+own_member(Key, #{size := Size} = Row, Others) ->
+    case barrel_p2p_coordination:can_work() of
+        true ->
+            Since = maps:get(since, Row, barrel_p2p_ring:since(os:system_time(microsecond), Others)),
+            _ = is_map_key(since, Row) orelse barrel_p2p_slots:replace({member, Key}, Row, Row#{since => Since}),
+            Status = hd([stopping || is_map_key(stopping, Row)] ++ [barrel_p2p_coordination:status()]),
+            #{size => Size, status => Status, since => Since};
+        false ->
+            undefined
+    end;
+own_member(_Key, undefined, _Others) ->
+    undefined.
+
+publish(Key, undefined, _Own, #state{subscription = Subscription, own = Own} = State) ->
+    _ = [barrel_p2p_entries:remove(Subscription, [Id]) || #{Key := {_, Id, _}} <- [Own]],
+    State#state{own = maps:remove(Key, Own)};
+publish(Key, #{pid := Pid}, Member, #state{subscription = Subscription, own = Own} = State) ->
+    {Watched, Id, Published} = maps:get(Key, Own, {undefined, erlang:unique_integer([positive]), undefined}),
+    _ = Watched =:= Pid orelse erlang:monitor(process, Pid, [{tag, {member_down, Key}}]),
+    ok =
+        case Member of
+            Published -> ok;
+            undefined -> barrel_p2p_entries:remove(Subscription, [Id]);
+            _ -> barrel_p2p_entries:set(Subscription, [{Id, {Key, Member}}])
+        end,
+    State#state{own = Own#{Key => {Pid, Id, Member}}}.
+
+%% Returns the owners.
+write_ring(Key, Members) ->
+    Before = [Size || {_, Size, _, _} <- ets:lookup(?TABLE, {ring, Key})],
+    case barrel_p2p_ring:settle(Members) of
+        {Size, Nodes, OtherSizes} ->
+            Owners = barrel_p2p_ring:balance(Size, Nodes),
+            true = ets:insert(?TABLE, [{{ring, Key}, Size, Nodes, OtherSizes}, list_to_tuple([{owners, Key, Size} | Owners])]),
+            _ = [ets:delete(?TABLE, {owners, Key, Old}) || Old <- Before, Old =/= Size],
+            lists:zip(lists:seq(0, length(Owners) - 1), Owners);
+        none ->
+            _ = [ets:delete(?TABLE, Row) || Old <- Before, Row <- [{ring, Key}, {owners, Key, Old}]],
+            []
+    end.
