@@ -64,6 +64,7 @@
     F(gossip_leave,           1) \
     F(gossip_addresses,       4) \
     F(gossip_forget,          3) \
+    F(gossip_remembered,      2) \
     F(gossip_views,           2) \
     F(gossip_tree,            2) \
     F(gossip_sync_lags,       2) \
@@ -86,6 +87,8 @@
     F(map_reject,             4) \
     F(map_show,               4) \
     F(map_sort,               4) \
+    F(map_marks,              2) \
+    F(map_pursue,             5) \
     F(map_stats,              2) \
     /* one dist channel */       \
     F(dist_open,              3) \

@@ -19,6 +19,8 @@
     gossip :: barrel_p2p_gossip:state(),
     %% timer that removes the services and members that a restarted gossip node has not confirmed
     unconfirmed :: reference() | undefined,
+    %% timer of the next check while this node waits for maps
+    recheck :: reference() | undefined,
     %% maps whose changes are dropped until they call `barrel_p2p_gossip:follow/1'
     behind = #{} :: #{Map :: non_neg_integer() => []}
 }).
@@ -31,6 +33,8 @@
 -define(MAX_MAP_MAILBOX, 4096).
 %% How long unconfirmed services and members are kept after a restart: about the time needed to rejoin and sync.
 -define(UNCONFIRMED_MS, 30000).
+%% An awaited map may be deleted, or no longer be used by any node. No event reports that.
+-define(RECHECK_MS, 1000).
 
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
@@ -64,6 +68,8 @@ handle_cast(retry_services, State) ->
 handle_cast({forget_service, Change}, State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:remove_own(Change)),
     {noreply, State};
+handle_cast(map_synced, State) ->
+    {noreply, update_coordination(State)};
 handle_cast({follow, Map}, #state{behind = Behind} = State) ->
     {noreply, State#state{behind = maps:remove(Map, Behind)}};
 handle_cast(Message, #state{gossip = Gossip} = State) ->
@@ -72,6 +78,8 @@ handle_cast(Message, #state{gossip = Gossip} = State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(next_batch, State) ->
     {noreply, read_batch(State)};
+handle_info({timeout, Timer, recheck}, #state{recheck = Timer} = State) ->
+    {noreply, update_coordination(State)};
 handle_info({timeout, Timer, unconfirmed}, #state{unconfirmed = Timer} = State) ->
     _ = barrel_p2p_entries:notify([services_complete]),
     #state{gossip = Gossip} = Completed = handle_event(services_complete, State#state{unconfirmed = undefined}),
@@ -100,8 +108,8 @@ handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
     _ = Old =:= undefined orelse erlang:cancel_timer(Old),
     State#state{unconfirmed = erlang:start_timer(?UNCONFIRMED_MS, self(), unconfirmed)};
 handle_output(changed, State) ->
-    ok = barrel_p2p_coordination:refresh(),
-    State;
+    ok = barrel_p2p_map:begin_first_syncs(),
+    update_coordination(State);
 handle_output({synced, Attempt}, State) ->
     Server = self(),
     _ = spawn_link(fun() ->
@@ -111,6 +119,13 @@ handle_output({synced, Attempt}, State) ->
         Server ! {barrel_p2p_join_status, {applied, Attempt}}
     end),
     State.
+
+update_coordination(#state{recheck = Old} = State) ->
+    _ = Old =:= undefined orelse erlang:cancel_timer(Old),
+    case barrel_p2p_coordination:update() of
+        [{syncing, _Maps}] -> State#state{recheck = erlang:start_timer(?RECHECK_MS, self(), recheck)};
+        _ -> State#state{recheck = undefined}
+    end.
 
 %%%===================================================================
 %%% Events
@@ -143,12 +158,10 @@ handle_event(Change, #state{behind = Behind} = State) when
 ->
     _ = is_map_key(element(2, Change), Behind) orelse barrel_p2p_map:forward_event(Change),
     State;
-handle_event(Service, State) when
-    element(1, Service) =:= service_up;
-    element(1, Service) =:= service_down;
-    Service =:= services_reset;
-    Service =:= services_complete
-->
+handle_event(services_complete, #state{gossip = Gossip} = State) ->
+    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(services_complete)),
+    set_gossip(barrel_p2p_gossip:handle_event(services_complete, Gossip), State);
+handle_event(Service, State) when element(1, Service) =:= service_up; element(1, Service) =:= service_down; Service =:= services_reset ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(Service)),
     State;
 handle_event(Event, #state{gossip = Gossip} = State) ->

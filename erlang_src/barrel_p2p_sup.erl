@@ -59,6 +59,7 @@ init([]) ->
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain_flag:clear(),
     ok = barrel_p2p_join_status:create_table(),
+    ok = barrel_p2p_join_wait:create_table(),
     ok = barrel_p2p_coordination:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),

@@ -95,6 +95,7 @@
     gossip_leave/1,
     gossip_addresses/4,
     gossip_forget/3,
+    gossip_remembered/2,
     gossip_views/2,
     gossip_tree/2,
     gossip_sync_lags/2,
@@ -109,7 +110,7 @@
 -export([hlc_now/0, hlc_update/2]).
 %% Replicated maps
 -export([map_id/1, map_open/4, map_close/3, map_put/5, map_recall/6, map_remove/4, map_reject/4, map_show/4]).
--export([map_sort/4, map_stats/2]).
+-export([map_sort/4, map_marks/2, map_pursue/5, map_stats/2]).
 %% One distribution channel
 -export([
     dist_open/3,
@@ -140,6 +141,7 @@
     stream_list/1
 ]).
 
+-export_type([map_goal/0, map_progress/0]).
 -export_type([
     gossip_opts/0,
     map_opts/0,
@@ -298,8 +300,14 @@
     | {internal_broadcast, Body :: binary()}
     %% The result of a write. Follows the events for its changes.
     | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted | refused, [Key :: binary()]} | {error, write_error()}}
+    %% The answer to a query. Follows the events for all earlier changes.
+    | {written, Id :: non_neg_integer(), {ok, Answer :: term()}}
     %% A text to log.
     | {info, binary()}.
+%% `catch_up': this node has what the oldest replicas had. `fetch': it has a mark of that node. `copy': a replica other
+%% than these has what this node had.
+-type map_goal() :: catch_up | {fetch, Name :: binary(), Mark :: binary()} | {copy, Excluded :: [binary()]}.
+-type map_progress() :: reached | fetching | waiting | no_replica.
 %% `{disk, Text}': the write is visible but not durable. It is retried, and may be lost if this node stops.
 %% `full': the store has reached its limit. `reserved': an empty value, or a key that begins with a zero byte.
 %% Only `gossip_forget/3' gives `not_found' and `up'.
@@ -596,6 +604,10 @@ gossip_addresses(_Node, _Addresses, _Outside, _IsHidden) -> not_loaded().
 -spec gossip_forget(node_handle(), Id :: non_neg_integer(), Name :: binary()) -> ok | {error, busy | closed}.
 gossip_forget(_Node, _Id, _Name) -> not_loaded().
 
+%% @doc Requests the peers that are saved across a restart. The event `{written, Id, {ok, Names}}' follows.
+-spec gossip_remembered(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
+gossip_remembered(_Node, _Id) -> not_loaded().
+
 %% @doc Requests the views. The caller receives `{barrel_p2p, Node, {views, Tag, Active, Passive}}'.
 -spec gossip_views(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_views(_Node, _Tag) -> not_loaded().
@@ -704,6 +716,16 @@ map_show(_Node, _Id, _Map, _After) -> not_loaded().
 -spec map_sort(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Keys :: [binary()]) ->
     ok | {error, busy | closed}.
 map_sort(_Node, _Id, _Map, _Keys) -> not_loaded().
+
+%% @doc Requests the applied operations of each open map. The event `{written, Id, {ok, [{Map, Mark}]}}' follows.
+-spec map_marks(node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}.
+map_marks(_Node, _Id) -> not_loaded().
+
+%% @doc Starts the syncs that a goal needs. The event `{written, Id, {ok, map_progress()}}' follows. Only syncs that began
+%% after the first request with this or a higher ticket count.
+-spec map_pursue(node_handle(), Id :: non_neg_integer(), Map :: non_neg_integer(), Ticket :: pos_integer(), map_goal()) ->
+    ok | {error, busy | closed | bad_goal}.
+map_pursue(_Node, _Id, _Map, _Ticket, _Goal) -> not_loaded().
 
 %% @doc Requests the size and limits of each map. The caller receives
 %% `{barrel_p2p, Node, {map_stats, Tag, [{Map, barrel_p2p_map_stats:stats()}]}}'.

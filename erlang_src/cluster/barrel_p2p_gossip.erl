@@ -22,7 +22,7 @@
 -export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0]).
--export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, forget_service/1, follow/1]).
+-export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, forget_service/1, follow/1, map_synced/0]).
 %% Internal: run in the process
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
 -export([take_events/1, handle_event/2, expire_unconfirmed/1, take_outputs/1]).
@@ -68,6 +68,8 @@
 -define(RETRY_START_MS, 1000).
 %% Timeout for queries to the gossip thread, which never blocks.
 -define(REPLY_TIMEOUT_MS, 5000).
+%% The id of the query for the remembered members. The ids of writes begin at 1.
+-define(REMEMBERED_ID, 0).
 
 %%%===================================================================
 %%% API
@@ -138,14 +140,14 @@ sync_lags() ->
 %% @doc Runs a write in the gossip node and returns after the events that it caused have been handled.
 %% `Fun' gets the node handle and the write id.
 -spec write(fun((barrel_p2p_nif:node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed})) ->
-    ok | {error, closed | not_listening | barrel_p2p_nif:write_error()}.
+    ok | {ok, Answer :: term()} | {error, closed | not_listening | barrel_p2p_nif:write_error()}.
 write(Fun) ->
     gen_server:call(?MODULE, {write, Fun}, infinity).
 
 %% @doc Asynchronous {@link write/1}. The reply is a message for `gen_server:check_response/3'. After
 %% `closed' or `not_listening' the write may be lost.
 -spec request_write(Fun, Label, gen_server:request_id_collection()) -> gen_server:request_id_collection() when
-    Fun :: fun((barrel_p2p_nif:node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed}),
+    Fun :: fun((barrel_p2p_nif:node_handle(), Id :: non_neg_integer()) -> ok | {error, busy | closed | bad_goal}),
     Label :: term().
 request_write(Fun, Label, Requests) ->
     gen_server:send_request(?MODULE, {write, Fun}, Label, Requests).
@@ -169,6 +171,11 @@ announce(Choice) ->
 -spec follow(Map :: non_neg_integer()) -> ok.
 follow(Map) ->
     gen_server:cast(?MODULE, {follow, Map}).
+
+%% @doc Reports that a map has had its first sync.
+-spec map_synced() -> ok.
+map_synced() ->
+    gen_server:cast(?MODULE, map_synced).
 
 %% @doc Calls `Fun' with the node handle, asynchronously. The result is ignored.
 -spec run_async(fun((barrel_p2p_nif:node_handle()) -> ok | {error, busy | closed})) -> ok.
@@ -201,7 +208,17 @@ output(Output, #state{outputs = Outputs} = State) ->
     State#state{outputs = [Output | Outputs]}.
 
 update_status(Event, State) ->
-    lists:foldl(fun output/2, State, barrel_p2p_join_status:handle_event(Event)).
+    update_wait(Event, lists:foldl(fun output/2, State, barrel_p2p_join_status:handle_event(Event))).
+
+update_wait(Event, State) ->
+    Apply = fun
+        ({redial, Nodes}, Acc) -> lists:foldl(fun join_contact/2, Acc, [Node || not has_left(), Acc#state.handle =/= undefined, Node <- Nodes]);
+        (Output, Acc) -> output(Output, Acc)
+    end,
+    lists:foldl(Apply, State, barrel_p2p_join_wait:handle_event(Event)).
+
+note_dial(Name, ok, State) -> update_wait({dialling, node_of(Name)}, State);
+note_dial(_Name, {error, _}, State) -> State.
 
 has_left() ->
     barrel_p2p_join_status:left() =/= false.
@@ -213,7 +230,7 @@ handle_call({join, _Contact, _Joiners}, _From, #state{standalone = true} = State
 handle_call({join, Contact, Joiners}, _From, State) ->
     {Name, Known} = remember_contact(Contact, State),
     Answer = with_handle(State, fun(Handle) -> barrel_p2p_nif:gossip_join(Handle, Name) end),
-    {reply, Answer, add_joiners(Name, Joiners, update_status({join, Answer =:= ok}, Known))};
+    {reply, Answer, add_joiners(Name, Joiners, update_status({join, Answer =:= ok}, note_dial(Name, Answer, Known)))};
 handle_call({Join, Node}, {Caller, _} = From, #state{connected = Connected} = State) when Join =:= join_found; Join =:= join_connected ->
     case {has_left(), Join} of
         {true, _} -> {reply, {error, left}, State};
@@ -318,7 +335,7 @@ start_standalone(State) ->
     ok = barrel_p2p_directory:clear(),
     {ok, Handle} = barrel_p2p_nif:node_alone(own_name(), self()),
     ok = barrel_p2p_nif:gossip_start(Handle, gossip_options(standalone)),
-    expire_unconfirmed((set_handle(Handle, State))#state{standalone = true}).
+    update_wait({remembered, []}, expire_unconfirmed((set_handle(Handle, State))#state{standalone = true})).
 
 set_handle(Handle, State) ->
     handle_restart(State#state{handle = Handle, standalone = false}).
@@ -340,6 +357,7 @@ reply_to_writers(Answer, #state{writes = Writes} = State) ->
 %% A restarted gossip node knows no members, so it joins the previous ones. If this node had left, the new
 %% gossip node must leave too, or it would accept joins.
 rejoin(#state{handle = Handle, joiners = Joiners} = State) ->
+    _ = barrel_p2p_nif:gossip_remembered(Handle, ?REMEMBERED_ID),
     Known = barrel_p2p_directory:contacts(?MAX_REJOINS),
     ok = barrel_p2p_directory:clear(),
     case has_left() of
@@ -353,8 +371,10 @@ rejoin(#state{handle = Handle, joiners = Joiners} = State) ->
 join_contact(Contact, #state{handle = Handle} = State) ->
     {Name, Known} = remember_contact(Contact, State),
     %% a node can be its own contact if all nodes share one configuration
-    _ = Name =:= own_name() orelse barrel_p2p_nif:gossip_join(Handle, Name),
-    Known.
+    case Name =:= own_name() of
+        true -> Known;
+        false -> note_dial(Name, barrel_p2p_nif:gossip_join(Handle, Name), Known)
+    end.
 
 gossip_options(Kind) ->
     (barrel_p2p_settings:gossip_options(Kind))#{
@@ -410,7 +430,11 @@ take_events(#state{handle = Handle}) ->
 %% @private Applies an event about members, joins or writes, and ignores all others.
 -spec handle_event(barrel_p2p_nif:gossip_event(), state()) -> state().
 handle_event(restarted, State) ->
-    rejoin(handle_restart(State));
+    rejoin(update_wait(restarted, handle_restart(State)));
+handle_event({written, ?REMEMBERED_ID, {ok, Names}}, State) ->
+    update_wait({remembered, nodes_of(Names)}, State);
+handle_event(services_complete, State) ->
+    update_wait(services_complete, State);
 handle_event({written, Id, Result}, #state{writes = Writes} = State) ->
     case maps:take(Id, Writes) of
         {From, Rest} ->
@@ -444,13 +468,14 @@ handle_event({peer_down, Name, Reason}, State) ->
     notify_down({peer_up, node_of(Name)}, Reason, State);
 handle_event({contact_joined, Name}, #state{joiners = Joiners, connected = Connected} = State) ->
     _ = [Pid ! {contact_joined, node_of(Name)} || Pid <- maps:get(Name, Joiners, [])],
-    update_status(contact_joined, State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)});
+    Joined = State#state{joiners = maps:remove(Name, Joiners), connected = maps:remove(Name, Connected)},
+    update_wait({contact_joined, node_of(Name)}, update_status(contact_joined, Joined));
 handle_event({join_failed, Name, Failure}, #state{connected = Connected} = State) ->
     Reason = barrel_p2p_allow:refine_failure(Name, Failure),
     Known = State#state{connected = maps:remove(Name, Connected)},
     case is_map_key(Name, Connected) andalso lists:member(Reason, [no_acceptor, left]) of
         true ->
-            Known;
+            update_wait({join_failed, node_of(Name), Reason}, Known);
         false ->
             Failed = {join_failed, node_of(Name), Reason},
             ok = log_join_failure(Failed),
@@ -464,7 +489,9 @@ handle_event({info, Text}, State) ->
     State;
 handle_event(joined, State) ->
     notify(joined, update_status(joined, State));
-handle_event(Event, State) when Event =:= left; element(1, Event) =:= partitioned ->
+handle_event(left, State) ->
+    notify(left, update_wait(left, State));
+handle_event({partitioned, _} = Event, State) ->
     notify(Event, State);
 handle_event(_Other, State) ->
     State.

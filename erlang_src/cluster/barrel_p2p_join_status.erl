@@ -11,7 +11,7 @@
 -module(barrel_p2p_join_status).
 
 %% API
--export([status/0, left/0, failures/0, reasons/0]).
+-export([status/0, left/0, failures/0, dns/0, reasons/0]).
 %% Internal
 -export([create_table/0, set_dns/1, handle_event/1]).
 
@@ -80,6 +80,11 @@ left() ->
 failures() ->
     (read())#state.failures.
 
+%% @doc Returns the last state of the contacts from DNS, or an empty map before the first one.
+-spec dns() -> barrel_p2p_dns_contacts:status() | #{}.
+dns() ->
+    hd(barrel_p2p_ets:select(?TABLE, [{{dns, '$1'}, [], ['$1']}]) ++ [#{}]).
+
 %% @doc Returns why the contacts keep this node from being ready. None does once another member has been up.
 -spec reasons() -> [reason()].
 reasons() ->
@@ -102,7 +107,7 @@ set_dns(Status) ->
     ok.
 
 %% @private Applies an event. The change is visible on return, so `left' precedes the removal of other nodes' entries.
--spec handle_event(event()) -> [output()].
+-spec handle_event(event() | barrel_p2p_join_wait:event()) -> [output()].
 handle_event(Event) ->
     #state{phase = Before} = State = read(),
     #state{phase = After} = Next = check_contacts(apply_event(Event, State)),

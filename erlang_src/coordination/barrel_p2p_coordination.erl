@@ -4,40 +4,62 @@
 %%% @doc Whether this node may lead, own partitions and fire reminders.
 %%%
 %%% A node that has not joined its contacts sees no other candidate and no other owner, so it would take everything.
-%%% It therefore does not act while {@link barrel_p2p_join_status} says `joining'.
+%%% It therefore does not act while {@link barrel_p2p_join_status} says `joining', nor before it has seen `min_members'.
+%%% Singletons, shard children and reminders also wait for {@link barrel_p2p_join_wait} and for their data.
 %%%
 %%% The module also holds the counters of leadership, placement and reminders. The functions run in the caller.
 -module(barrel_p2p_coordination).
 
 %% API
--export([status/0, can_work/0, count/1, counts/0]).
+-export([status/0, can_work/0, can_start/0, waits_for/0, count/1, counts/0]).
 %% Internal
--export([create_table/0, refresh/0, await_entries/0]).
+-export([create_table/0, refresh/0, update/0, await_entries/0, count_leaving/1, set_ready/1, was_ready/1]).
 
--export_type([status/0, counter/0]).
+-export_type([status/0, counter/0, wait/0]).
 
 %% A `draining' node acts only if no other node can. A node that is `joining' or has `left' does not act.
 -type status() :: joining | active | draining | left.
 -type counter() :: elections | expired_leases | forced_elections | acquired_partitions | forced_partitions | fired_reminders
     | failed_children.
+-type wait() :: barrel_p2p_join_wait:reason() | {syncing, [barrel_p2p_map:name(), ...]}.
 
-%% {counter(), Count}
+%% {counter(), Count}, {leaving, Callers}, and {can_work | has_data | {ready, data | leases}, boolean()}
 -define(TABLE, ?MODULE).
+-define(REMINDERS, barrel_p2p_reminders).
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, failed_children]).
 
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.
 -spec status() -> status().
 status() ->
-    case {barrel_p2p_join_status:status(), barrel_p2p_drain_flag:is_set()} of
-        {joined, false} -> active;
-        {joined, true} -> draining;
-        {Outside, _} -> Outside
+    case {barrel_p2p_join_status:status(), ets:lookup_element(?TABLE, leaving, 2), barrel_p2p_join_wait:missing_members()} of
+        {Status, Leaving, _} when Status =:= left; Leaving > 0 -> left;
+        {joined, 0, 0} ->
+            case barrel_p2p_drain_flag:is_set() of
+                false -> active;
+                true -> draining
+            end;
+        _ -> joining
     end.
 
-%% @doc Whether singletons, shard children and reminders may start on this node.
+%% @doc Whether singletons, shard children and reminders may run on this node. Once true, it stays so until the node leaves.
 -spec can_work() -> boolean().
 can_work() ->
-    lists:member(status(), [active, draining]).
+    is_set(can_work) andalso lists:member(status(), [active, draining]).
+
+%% @doc Whether further work may start. It differs from {@link can_work/0} while a node that has worked alone has its first
+%% sync with a cluster.
+-spec can_start() -> boolean().
+can_start() ->
+    is_set(has_data) andalso can_work().
+
+%% @doc Returns why this node lacks the data for its work. Raises `badarg' if the application is not running.
+-spec waits_for() -> [wait()].
+waits_for() ->
+    Configured = [Name || {Name, _} <- barrel_p2p_config:get(replicated_maps)],
+    Open = [Name || Name <- [?REMINDERS | Configured], barrel_p2p_map_sup:find_table(Name) =/= error],
+    Used = [?REMINDERS || barrel_p2p_entries_table:list(barrel_p2p_entries:space(reminders, <<>>)) =/= []],
+    Unsynced = [Name || Name <- lists:usort(Open ++ Used), not barrel_p2p_map_mark:is_synced(Name)],
+    barrel_p2p_join_wait:reasons() ++ [{syncing, Unsynced} || Unsynced =/= []].
 
 %% @doc Adds one to a counter.
 -spec count(counter()) -> ok.
@@ -58,7 +80,7 @@ counts() ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    true = ets:insert(?TABLE, [{Counter, 0} || Counter <- ?COUNTERS]),
+    true = ets:insert(?TABLE, [{Counter, 0} || Counter <- [leaving | ?COUNTERS]]),
     ok.
 
 %% @private Makes the servers of coordination read the status and the name of this node again.
@@ -66,6 +88,38 @@ create_table() ->
 refresh() ->
     Servers = [barrel_p2p_candidates, barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership, barrel_p2p_reminder_server],
     lists:foreach(fun(Server) -> gen_server:cast(Server, refresh) end, Servers).
+
+%% @private Evaluates {@link can_work/0} and {@link can_start/0}, and returns {@link waits_for/0}. Only the process
+%% `barrel_p2p_gossip' calls this.
+-spec update() -> [wait()].
+update() ->
+    Waits = waits_for(),
+    %% a node that had its data after its boot was ready, whether or not it was asked
+    _ = Waits =/= [] andalso is_set(has_data) andalso element(2, init:get_status()) =:= started andalso set_ready(data),
+    HasJoined = barrel_p2p_join_status:status() =:= joined andalso barrel_p2p_join_wait:missing_members() =:= 0,
+    true = ets:insert(?TABLE, [{has_data, Waits =:= []}, {can_work, HasJoined andalso (Waits =:= [] orelse is_set(can_work))}]),
+    ok = refresh(),
+    Waits.
+
+%% @private Counts the callers that are stopping this node or leaving. The status is `left' while there are any.
+-spec count_leaving(1 | -1) -> ok.
+count_leaving(Change) ->
+    _ = ets:update_counter(?TABLE, leaving, Change),
+    refresh().
+
+%% @private Records that this node has been ready, so that its data or its leases no longer make it unready.
+-spec set_ready(data | leases) -> ok.
+set_ready(Subject) ->
+    true = ets:insert(?TABLE, {{ready, Subject}, true}),
+    ok.
+
+%% @private
+-spec was_ready(data | leases) -> boolean().
+was_ready(Subject) ->
+    is_set({ready, Subject}).
+
+is_set(Flag) ->
+    ets:lookup(?TABLE, Flag) =:= [{Flag, true}].
 
 %% @private Returns when leadership has handled the internal entries that have arrived so far.
 -spec await_entries() -> ok.

@@ -28,7 +28,7 @@
 ]).
 %% Internal
 -export([request_remove/4, foreach/2]).
--export([with_defaults/1, forward_event/1, gossip_started/1, is_valid/2]).
+-export([with_defaults/1, forward_event/1, gossip_started/1, begin_first_syncs/0, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
 
@@ -252,6 +252,11 @@ forward_event(Event) ->
 -spec gossip_started(LastSeen :: integer() | undefined) -> ok.
 gossip_started(LastSeen) ->
     lists:foreach(fun(Pid) -> Pid ! {gossip_started, LastSeen} end, barrel_p2p_map_sup:pids()).
+
+%% @private Notifies all maps that {@link barrel_p2p_join_wait} may have begun an epoch.
+-spec begin_first_syncs() -> ok.
+begin_first_syncs() ->
+    lists:foreach(fun(Pid) -> Pid ! begin_first_sync end, barrel_p2p_map_sup:pids()).
 
 %%%===================================================================
 %%% Internal

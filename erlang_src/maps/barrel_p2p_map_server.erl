@@ -16,6 +16,9 @@
 %%% its own earlier writes. They then go through `barrel_p2p_gossip'. Its reply follows the events
 %%% that the write caused, so the table is up to date when the caller gets its result.
 %%%
+%%% <b>First sync.</b> `map_ready' comes after 2 s at the latest. A linked process waits until the entries have
+%%% really arrived, once in each epoch of {@link barrel_p2p_join_wait}.
+%%%
 %%% <b>Unreadable file.</b> A map with `persist' keeps working while its file cannot be read, with the
 %%% entries of other nodes and new local writes. `map_unread' reports this state. `map_read' follows
 %%% when the entries of the file have been loaded.
@@ -78,6 +81,8 @@
     isolated = false :: boolean(),
     %% successful writes of an earlier epoch, which the table may lack; replied to after the replay
     deferred = [] :: [{gen_server:from(), write()}],
+    %% the epoch of `barrel_p2p_join_wait' in which the last first sync has begun
+    first_sync = waiting :: {ok, pos_integer()} | waiting,
     %% the map is being closed and must not be opened again
     closing = false :: boolean(),
     %% the last reason why opening failed, so that it is logged only once
@@ -151,7 +156,7 @@ init(#{name := Name, id := Id, table := Table, options := Options}) ->
 
 -spec handle_continue(open, #state{}) -> {noreply, #state{}}.
 handle_continue(open, State) ->
-    {noreply, open(State)}.
+    {noreply, begin_first_sync(open(State))}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call(await_open, From, #state{openers = Openers} = State) ->
@@ -159,6 +164,9 @@ handle_call(await_open, From, #state{openers = Openers} = State) ->
 handle_call(close, From, #state{map = #map{id = Map}} = State) ->
     Close = fun(Node, Id) -> barrel_p2p_nif:map_close(Node, Id, Map) end,
     {noreply, request(Close, {close, From}, State#state{closing = true})};
+handle_call({pursue, Ticket, Goal}, From, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
+    Pursue = fun(Node, Id) -> barrel_p2p_nif:map_pursue(Node, Id, Map, Ticket, Goal) end,
+    {noreply, request(Pursue, {pursued, Epoch, State#state.replay_done, From}, State)};
 handle_call({subscribe, Pid}, _From, #state{map = #map{name = Name}, subscribers = Subscribers} = State) ->
     Added = barrel_p2p_subscribers:put(Pid, [], Subscribers),
     ok = barrel_p2p_map_sup:add_subscriber(Name, Pid),
@@ -184,6 +192,12 @@ handle_info({gossip_started, LastSeen}, #state{map = #map{options = #{tombstone_
     %% an earlier isolation still counts while its rows are unconfirmed
     StillIsolated = State#state.unconfirmed =/= none andalso State#state.isolated,
     {noreply, Opened#state{unconfirmed = Epoch, isolated = Isolated orelse StillIsolated}};
+handle_info(begin_first_sync, State) ->
+    {noreply, begin_first_sync(State)};
+handle_info({first_sync_ended, {ok, Epoch} = FirstSync}, #state{map = #map{name = Name}, first_sync = FirstSync} = State) ->
+    ok = barrel_p2p_map_sup:set_synced(Name, Epoch),
+    ok = barrel_p2p_gossip:map_synced(),
+    {noreply, State};
 handle_info({confirmed, Epoch}, #state{unconfirmed = Epoch} = State) ->
     {noreply, reconcile_table(State#state{unconfirmed = recalled})};
 handle_info({open, Epoch}, #state{epoch = Epoch} = State) ->
@@ -233,6 +247,19 @@ open(#state{map = #map{id = Map, options = Options}, epoch = Last} = State) ->
             replay_done = false
         }
     ).
+
+begin_first_sync(#state{map = #map{id = Map}, first_sync = Last} = State) ->
+    case barrel_p2p_join_wait:epoch() of
+        Epoch when Epoch =:= Last; Epoch =:= waiting ->
+            State;
+        Epoch ->
+            Server = self(),
+            _ = spawn_link(fun() ->
+                ok = barrel_p2p_map_goal:await_first_sync(Map),
+                Server ! {first_sync_ended, Epoch}
+            end),
+            State#state{first_sync = Epoch}
+    end.
 
 request_replay(After, #state{map = #map{id = Map}, epoch = Epoch} = State) ->
     Show = fun(Node, Id) -> barrel_p2p_nif:map_show(Node, Id, Map, After) end,
@@ -324,6 +351,9 @@ handle_reply({sorted, Epoch}, {sorted, Entries}, #state{epoch = Epoch, keys = Ke
 handle_reply({sorted, Epoch}, {error, busy}, #state{epoch = Epoch} = State) ->
     _ = erlang:send_after(?BUSY_RETRY_MS, self(), {sort, Epoch}),
     State;
+handle_reply({pursued, Epoch, WasReplayed, From}, Result, State) ->
+    gen_server:reply(From, to_progress(Result, WasReplayed =:= true andalso Epoch =:= State#state.epoch, State)),
+    State;
 %% The request reached a restarted gossip node before the map was opened there.
 handle_reply({Step, OldEpoch, From, Write}, {error, no_such_map}, #state{epoch = Epoch} = State) when
     Step =:= written orelse Step =:= recalled_for_remove, OldEpoch < Epoch
@@ -395,6 +425,13 @@ handle_reply({close, From}, Result, State) ->
     State;
 handle_reply(_StaleLabel, _Result, State) ->
     State.
+
+%% The table is current only after a replay. A request before it may also have found the map not yet open.
+to_progress({error, bad_goal}, _IsCurrent, _State) -> bad_goal;
+to_progress(_Result, _IsCurrent, #state{opened = {error, Reason}}) when not is_tuple(Reason) -> no_replica;
+to_progress({ok, Progress}, true, _State) -> Progress;
+to_progress({ok, _}, false, _State) -> fetching;
+to_progress({error, _}, _IsCurrent, _State) -> waiting.
 
 forget_validated({put, Key, Value}, #state{validated = Validated} = State) when map_get(Key, Validated) =:= Value ->
     State#state{validated = maps:remove(Key, Validated)};

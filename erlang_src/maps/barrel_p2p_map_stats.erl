@@ -40,8 +40,7 @@ fetch_stats(Names) ->
     case barrel_p2p_endpoint:request(fun barrel_p2p_nif:map_stats/2, ?REPLY_TIMEOUT_MS) of
         {ok, {map_stats, _, AllStats}} ->
             ById = maps:from_list(AllStats),
-            Id = fun(Name) -> barrel_p2p_nif:map_id(atom_to_binary(Name, utf8)) end,
-            maps:from_list([{Name, Stats} || Name <- Names, #{} = Stats <- [maps:get(Id(Name), ById, none)]]);
+            maps:from_list([{Name, Stats} || Name <- Names, #{} = Stats <- [maps:get(barrel_p2p_map_sup:id(Name), ById, none)]]);
         {error, _} ->
             #{}
     end.

@@ -21,6 +21,7 @@
 -export([start_link/0, await_files/1, start_map/2, keep_map/2, stop_map/1, find/1, find_table/1, find_pid/1, pids/0, names/0]).
 -export([subscribers/1, add_subscriber/2, remove_subscriber/2, set_pid/3]).
 -export([set_file/2, find_unreadable/1, set_disk/1, disk/0, set_hidden/2, hidden/0]).
+-export([id/1, set_synced/2, find_synced/1]).
 %% supervisor
 -export([init/1]).
 %% Internal, runs in the supervisor
@@ -38,7 +39,7 @@
 -export_type([file/0]).
 
 %% {{map, Name}, entry()}, {{table, Name}, ets:table(), file()}, {{id, Id}, pid()}, {{subscriber, Name, pid()}},
-%% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}
+%% {disk, disk()}, {{hidden, Name}, barrel_p2p_hidden:table()}, {{synced, Name}, Epoch}
 -define(MAPS, barrel_p2p_maps).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
@@ -132,6 +133,7 @@ remove(Name) ->
             true = ets:delete(?MAPS, {table, Name}),
             true = ets:delete(?MAPS, {id, Id}),
             true = ets:delete(?MAPS, {hidden, Name}),
+            true = ets:delete(?MAPS, {synced, Name}),
             true = ets:match_delete(?MAPS, {{subscriber, Name, '_'}}),
             %% the table is public, so a process other than its owner can delete it
             true = ets:delete(Table),
@@ -204,6 +206,17 @@ find_unreadable(Name) ->
         _ -> error
     end.
 
+%% @doc Records that a map has had its first sync in an epoch of {@link barrel_p2p_join_wait}.
+-spec set_synced(barrel_p2p_map:name(), Epoch :: pos_integer()) -> ok.
+set_synced(Name, Epoch) ->
+    true = ets:insert(?MAPS, {{synced, Name}, Epoch}),
+    ok.
+
+%% @doc Returns the epoch of a map's latest first sync.
+-spec find_synced(barrel_p2p_map:name()) -> {ok, Epoch :: pos_integer()} | error.
+find_synced(Name) ->
+    lookup({synced, Name}).
+
 %% @doc Records the state of the stores' file.
 -spec set_disk(disk()) -> ok.
 set_disk(Disk) ->
@@ -259,7 +272,8 @@ start_server(Name, Options) ->
         end,
     barrel_p2p_map_server:start_link(#{name => Name, id => id(Name), table => Table, options => Options}).
 
-%% The id depends only on the name, so all nodes agree on it.
+%% @doc Returns the id of a map. It depends only on the name, so all nodes agree on it.
+-spec id(barrel_p2p_map:name()) -> non_neg_integer().
 id(Name) ->
     barrel_p2p_nif:map_id(atom_to_binary(Name, utf8)).
 

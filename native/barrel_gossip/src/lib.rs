@@ -39,8 +39,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now, Saved,
-    Topic, WriteError,
+    DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now,
+    Progress, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -189,6 +189,13 @@ pub enum Notification {
         /// The requested keys that have a value, the most recently written first.
         keys: Vec<Box<[u8]>>,
     },
+    /// The reply to [`Gossip::query`]. It follows the events for all earlier changes.
+    Answered {
+        /// The id of the request.
+        id: u64,
+        /// The result of the query.
+        answer: Answer,
+    },
     /// The reply to [`Gossip::write_entries`].
     EntriesWritten {
         /// The id of the request.
@@ -196,6 +203,17 @@ pub enum Notification {
         /// The keys whose write was refused.
         refused: Vec<Box<[u8]>>,
     },
+}
+
+/// The result of a [`Gossip::query`].
+#[derive(Clone, Debug)]
+pub enum Answer {
+    /// The encoded mark of each open map.
+    Marks(Vec<(Topic, Vec<u8>)>),
+    /// The state of a goal.
+    Progress(Progress),
+    /// The names of nodes.
+    Names(Vec<Arc<str>>),
 }
 
 /// The key of an internal entry and its new value. `None` removes the entry.
@@ -372,6 +390,21 @@ impl Gossip {
             Some(Notification::Written { id, result })
         };
         self.submit(Box::new(write))
+    }
+
+    /// Runs a query on the node thread. The reply is [`Notification::Answered`].
+    ///
+    /// # Errors
+    /// The request was not queued.
+    pub fn query(
+        &self,
+        id: u64,
+        query: impl FnOnce(&mut Node, Now) -> Answer + Send + 'static,
+    ) -> Result<(), Busy> {
+        self.submit(Box::new(move |node: &mut Node, now: Now| {
+            let answer = query(node, now);
+            Some(Notification::Answered { id, answer })
+        }))
     }
 
     /// Writes internal entries in order. A refused write does not affect the others. The reply is

@@ -1,8 +1,8 @@
 //! Encodes gossip events as terms.
 
 use barrel_gossip::persist::DiskError;
-use barrel_gossip::{MemberInfo, Notification, WriteFailure};
-use barrel_node::{Contact, Event, ForgetError, RemovalCause, WriteError};
+use barrel_gossip::{Answer, MemberInfo, Notification, WriteFailure};
+use barrel_node::{Contact, Event, ForgetError, Progress, RemovalCause, WriteError};
 use barrel_quic::seam::OpenError;
 use rustler::{Atom, Encoder, Env, Term};
 
@@ -39,9 +39,32 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             let keys: Vec<_> = keys.iter().map(|key| binary(env, key)).collect();
             (atoms::written(), id, (atoms::sorted(), keys)).encode(env)
         }
+        Notification::Answered { id, answer } => (
+            atoms::written(),
+            id,
+            (atoms::ok(), self::answer(env, answer)),
+        )
+            .encode(env),
         Notification::EntriesWritten { id, refused } => {
             let keys: Vec<_> = refused.iter().map(|key| binary(env, key)).collect();
             (atoms::written(), id, (atom(env, "refused"), keys)).encode(env)
+        }
+    }
+}
+
+fn answer<'a>(env: Env<'a>, answer: &Answer) -> Term<'a> {
+    match answer {
+        Answer::Marks(marks) => {
+            let marks = marks.iter().map(|(map, mark)| (map.0, binary(env, mark)));
+            marks.collect::<Vec<_>>().encode(env)
+        }
+        Answer::Progress(Progress::Reached) => atom(env, "reached").encode(env),
+        Answer::Progress(Progress::Fetching) => atom(env, "fetching").encode(env),
+        Answer::Progress(Progress::Waiting) => atom(env, "waiting").encode(env),
+        Answer::Progress(Progress::NoReplica) => atom(env, "no_replica").encode(env),
+        Answer::Names(names) => {
+            let names = names.iter().map(|name| text(env, name));
+            names.collect::<Vec<_>>().encode(env)
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use barrel_gossip::persist::StoreFile;
 use barrel_gossip::{
-    Announcement, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
+    Announcement, Answer, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
 };
 use barrel_node::{BroadcastError, Contact, MessageId, Node, Now, Topic, WriteError};
 use bytes::Bytes;
@@ -219,6 +219,23 @@ fn gossip_leave<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>) -> Term<'a> {
 fn gossip_forget<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64, name: &str) -> Term<'a> {
     with_gossip(env, &node, |running| {
         running.gossip.forget(id, name.into())?;
+        Ok(atoms::ok().encode(env))
+    })
+}
+
+/// Reports the names of the peers that this node would look for after a restart. Right after its
+/// start, these are the peers from the disk.
+#[rustler::nif]
+fn gossip_remembered<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64) -> Term<'a> {
+    with_gossip(env, &node, |running| {
+        running.gossip.query(id, |node, now| {
+            let records = node.saved(now).records.into_iter();
+            Answer::Names(
+                records
+                    .map(|record| Arc::clone(&record.claims().name))
+                    .collect(),
+            )
+        })?;
         Ok(atoms::ok().encode(env))
     })
 }

@@ -1,6 +1,9 @@
 //! Replicated maps: the functions `map_*`.
 
-use barrel_node::{LwwMap, MapConfig, Node, Now, Topic, WriteError};
+use std::sync::Arc;
+
+use barrel_gossip::Answer;
+use barrel_node::{Goal, LwwMap, MapConfig, Mark, Node, Now, Topic, WriteError};
 use rustler::{Atom, Binary, Encoder, Env, NifResult, ResourceArc, Term};
 
 use crate::args::{field, millis};
@@ -181,6 +184,53 @@ fn map_sort<'a>(
         running.gossip.sort_keys(id, map, keys)?;
         Ok(atoms::ok().encode(env))
     }))
+}
+
+/// Reports the mark of each open map.
+#[rustler::nif]
+fn map_marks<'a>(env: Env<'a>, node: ResourceArc<NodeHandle>, id: u64) -> Term<'a> {
+    with_gossip(env, &node, |running| {
+        running.gossip.query(id, |node, _| {
+            let marks = node.maps().map(|(topic, map)| (topic, map.mark().encode()));
+            Answer::Marks(marks.collect())
+        })?;
+        Ok(atoms::ok().encode(env))
+    })
+}
+
+/// Reports the state of a goal, and starts the syncs that it needs.
+#[rustler::nif]
+fn map_pursue<'a>(
+    env: Env<'a>,
+    node: ResourceArc<NodeHandle>,
+    id: u64,
+    map: u64,
+    ticket: u64,
+    goal: Term<'a>,
+) -> NifResult<Term<'a>> {
+    let map = topic(map)?;
+    let Some(goal) = decode_goal(env, goal) else {
+        return Ok((atoms::error(), signal::atom(env, "bad_goal")).encode(env));
+    };
+    Ok(with_gossip(env, &node, |running| {
+        running.gossip.query(id, move |node, now| {
+            Answer::Progress(node.pursue_goal(now, map, ticket, &goal))
+        })?;
+        Ok(atoms::ok().encode(env))
+    }))
+}
+
+/// A mark comes from another node, so an invalid goal is a result and raises nothing.
+fn decode_goal<'a>(env: Env<'a>, goal: Term<'a>) -> Option<Goal> {
+    let is = |tag: Atom, name| tag == signal::atom(env, name);
+    if let Ok((tag, name, mark)) = goal.decode::<(Atom, &str, Binary<'a>)>() {
+        let mark = Mark::decode(mark.as_slice())?;
+        is(tag, "fetch").then(|| Goal::Fetch(name.into(), mark))
+    } else if let Ok((tag, names)) = goal.decode::<(Atom, Vec<&str>)>() {
+        is(tag, "copy").then(|| Goal::Copy(names.into_iter().map(Arc::from).collect()))
+    } else {
+        is(goal.decode().ok()?, "catch_up").then_some(Goal::CatchUp)
+    }
 }
 
 /// Replies with `{barrel_p2p, Node, {map_stats, Tag, [{Map, Stats}]}}`.

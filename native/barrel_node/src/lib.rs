@@ -80,7 +80,7 @@ mod wire;
 
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
-pub use barrel_ormap::map::Config as MapConfig;
+pub use barrel_ormap::map::{Config as MapConfig, Mark};
 pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
 pub use config::{Config, Dialect};
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
@@ -94,6 +94,7 @@ pub use record::{
 pub use saved::Saved;
 pub use simulated::Pool;
 pub use stores::WriteError;
+pub use sync::{Goal, Progress};
 pub use topic::{MessageId, Topic};
 pub use usage::Usage;
 pub use wire::{FEATURES, MAX_BODY, MAX_FRAME, VERSIONS};

@@ -26,7 +26,7 @@ use crate::record::{Record, RecordClaims};
 use crate::record_cache::{Newcomers, RecordCache};
 use crate::saved::Saved;
 use crate::stores::Stores;
-use crate::sync::{Divergences, Rounds};
+use crate::sync::{Divergences, Partners, Rounds};
 use crate::topic::{MessageId, Topic};
 use crate::wire;
 use crate::{NodeId, Now};
@@ -66,6 +66,7 @@ pub struct Node {
     pub(crate) dial_backs: DialBacks,
     pub(crate) rounds: Rounds,
     pub(crate) divergences: Divergences,
+    pub(crate) partners: Partners,
     pub(crate) rng: ChaCha8Rng,
     /// The time of the next periodic sync.
     pub(crate) sync_at: Duration,
@@ -162,6 +163,7 @@ impl Node {
             links: Links::default(),
             rounds: Rounds::default(),
             divergences: Divergences::default(),
+            partners: Partners::default(),
             synced_at: BTreeMap::new(),
             broadcast_seq: 0,
             joined: false,
@@ -244,6 +246,7 @@ impl Node {
         }
         self.rounds = Rounds::default();
         self.divergences = Divergences::default();
+        self.partners = Partners::default();
         self.pump(now);
     }
 

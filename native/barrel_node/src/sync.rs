@@ -27,9 +27,11 @@
 //! This file has the messages and the state of the rounds. `sync/handler.rs` schedules syncs and
 //! handles the messages. `sync/backlog.rs` catches up peers whose send queue was full.
 //! `sync/divergence.rs` handles replicas of a map that a sync has left different.
+//! `sync/goal.rs` syncs a map on request.
 
 mod backlog;
 mod divergence;
+mod goal;
 mod handler;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +47,8 @@ use crate::topic::Topic;
 
 pub(crate) use backlog::Backlog;
 pub(crate) use divergence::Divergences;
+pub(crate) use goal::Partners;
+pub use goal::{Goal, Progress};
 
 /// Summaries in one message: 48 to 64 bytes each, so that a message is at most 64 KiB.
 pub(crate) const MAX_SUMMARIES: usize = 1000;

@@ -13,7 +13,8 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
-            Event::Left => self
+            // The next start waits for the saved peers, but not for one that has left.
+            Event::Left | Event::NodeDown { left: true, .. } => self
                 .persistence
                 .save_peers(&self.node.saved(clock(self.started_at))),
             // A node without contacts finds the cluster again through its neighbours alone.

@@ -39,6 +39,10 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// The wait for the next round while this node is behind and has made no full comparison.
 const RETRY: Duration = Duration::from_millis(1500);
 
+/// Operations that rounds have not brought in this time, which includes a full comparison, cannot be
+/// applied here.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+
 /// A divergence is reported when rounds have found it for this long: two periodic syncs.
 const REPORT_AFTER: Duration = Duration::from_secs(30);
 
@@ -119,6 +123,22 @@ impl Divergences {
             .or_insert_with(|| Divergence::new(now, found))
     }
 
+    /// Whether a round has found operations missing that have been missing for [`STUCK_AFTER`].
+    fn is_stuck(
+        &self,
+        now: Duration,
+        (map, peer): (Topic, NodeId),
+        found: &BTreeSet<Difference>,
+    ) -> bool {
+        let known = self.0.get(&map).and_then(|replicas| replicas.get(&peer));
+        known.is_some_and(|known| {
+            let mut same = known.differences.intersection(found);
+            known.rounds >= MIN_ROUNDS
+                && known.since + STUCK_AFTER <= now
+                && same.any(|one| matches!(one, Difference::Behind(..)))
+        })
+    }
+
     /// Forgets a replica that is equal to this one.
     pub(crate) fn remove(&mut self, map: Topic, peer: NodeId) {
         if let Some(replicas) = self.0.get_mut(&map) {
@@ -154,13 +174,18 @@ impl Node {
             return false;
         };
         let found = store.differences(&remote.requested, &remote.summaries);
+        let is_behind = |one: &Difference| matches!(one, Difference::Behind(..));
+        let is_behind = found.iter().any(is_behind);
+        let is_stuck = self.divergences.is_stuck(now.mono, (map, peer), &found);
+        self.partners
+            .on_compared((map, peer), (is_behind, is_stuck), |mark| {
+                store.is_mark_at_peer(mark, &remote.requested, &remote.summaries)
+            });
         if found.is_empty() {
             self.divergences.remove(map, peer);
             self.mark_synced(now, map);
             return true;
         }
-        let is_behind = |one: &Difference| matches!(one, Difference::Behind(..));
-        let is_behind = found.iter().any(is_behind);
         let divergence = self.divergences.add_round(now.mono, (map, peer), &found);
         let is_first = divergence.comparisons == 0;
         if !self.rounds.has_new_data(peer, map) && divergence.take_comparison(now.mono) {

@@ -77,6 +77,7 @@ impl Node {
             self.sync_at = self.next_sync_at(now.mono);
             self.rounds.expire(now.mono);
             self.divergences.retain_replicas(&self.stores.replicas);
+            self.partners.retain_replicas(&self.stores.replicas);
             if let Some(peer) = self.partner() {
                 self.sync_all(now, peer);
             }
@@ -146,6 +147,7 @@ impl Node {
         if let Some(root) = self.root(topic)
             && self.rounds.begin(now.mono, peer, topic)
         {
+            self.partners.on_round_begun(topic, peer);
             self.send_sync(now, peer, SyncMessage::Root { topic, root });
         }
     }
@@ -169,6 +171,7 @@ impl Node {
             }
             SyncMessage::Equal { topic } => {
                 self.rounds.end(peer, topic);
+                self.partners.on_equal(topic, peer);
                 self.on_equal_root(now, peer, topic);
                 self.on_sync_finished(now, peer, topic, false);
             }

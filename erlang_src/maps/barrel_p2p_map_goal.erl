@@ -1,0 +1,83 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Syncs a map until a goal is reached. The functions run in the caller.
+%%%
+%%% The gossip node keeps no waiting callers, so a caller repeats {@link pursue/4} with one ticket. The request passes the
+%%% process of the map, so `reached' also holds for the map's table.
+-module(barrel_p2p_map_goal).
+
+%% API
+-export([new_ticket/0, pursue/4, await/4, await_first_sync/1]).
+
+-export_type([ticket/0]).
+
+-type ticket() :: pos_integer().
+
+%% The first and the longest interval between two requests.
+-define(FIRST_PAUSE_MS, 1).
+-define(MAX_PAUSE_MS, 50).
+%% The least time for a reply, so that a goal that is reached is reported also at the deadline.
+-define(MIN_REPLY_MS, 100).
+%% A first sync ends when no replica has sent anything for this long. A member may be up and yet not reachable from here.
+-define(SILENT_MS, 15000).
+%% A replica that was just opened is announced within this time, and other replicas supply what a lost node had sent.
+-define(NO_REPLICA_MS, 1000).
+
+%% @doc Returns the ticket for a new goal. Only syncs that begin afterwards count for it.
+-spec new_ticket() -> ticket().
+new_ticket() ->
+    erlang:unique_integer([monotonic, positive]).
+
+%% @doc Returns the state of a goal, and starts the syncs that it needs. A map that is not open has reached every goal.
+-spec pursue(Map :: non_neg_integer(), ticket(), barrel_p2p_nif:map_goal(), timeout()) -> barrel_p2p_nif:map_progress() | bad_goal.
+pursue(Map, Ticket, Goal, Timeout) ->
+    case barrel_p2p_map_sup:find_pid(Map) of
+        {ok, Pid} ->
+            try
+                gen_server:call(Pid, {pursue, Ticket, Goal}, max(Timeout, ?MIN_REPLY_MS))
+            catch
+                %% the process is busy or restarts
+                exit:{_, {gen_server, call, _}} -> waiting
+            end;
+        error ->
+            reached
+    end.
+
+%% @doc Waits until a goal is reached, or until `Deadline' in monotonic milliseconds.
+-spec await(Map :: non_neg_integer(), ticket(), barrel_p2p_nif:map_goal(), Deadline :: integer() | infinity) ->
+    reached | no_replica | bad_goal | timeout.
+await(Map, Ticket, Goal, Deadline) ->
+    poll(fun() -> pursue(Map, Ticket, Goal, time_left(Deadline)) end, #{no_replica => ?NO_REPLICA_MS}, Deadline).
+
+%% @doc Waits until the table has the entries of the other replicas, or none of them answers.
+-spec await_first_sync(Map :: non_neg_integer()) -> ok.
+await_first_sync(Map) ->
+    Ticket = new_ticket(),
+    _ = poll(fun() -> pursue(Map, Ticket, catch_up, infinity) end, #{waiting => ?SILENT_MS, no_replica => 0}, infinity),
+    ok.
+
+%% A state in `Limits' is the result once it has lasted for its time.
+poll(Pursue, Limits, Deadline) ->
+    poll(Pursue, Limits, Deadline, {none, 0}, ?FIRST_PAUSE_MS).
+
+poll(Pursue, Limits, Deadline, Before, Pause) ->
+    Progress = Pursue(),
+    Now = erlang:monotonic_time(millisecond),
+    {_, Since} = State =
+        case Before of
+            {Progress, _} -> Before;
+            _ -> {Progress, Now}
+        end,
+    case {Now - Since >= maps:get(Progress, Limits#{reached => 0, bad_goal => 0}, infinity), time_left(Deadline)} of
+        {true, _} ->
+            Progress;
+        {false, 0} ->
+            timeout;
+        {false, Left} ->
+            timer:sleep(min(Pause, Left)),
+            poll(Pursue, Limits, Deadline, State, min(2 * Pause, ?MAX_PAUSE_MS))
+    end.
+
+time_left(infinity) -> infinity;
+time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

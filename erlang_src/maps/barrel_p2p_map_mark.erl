@@ -1,0 +1,72 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Marks: with one, a node can wait until its maps show every write that another node had seen.
+%%%
+%%% A mark lists the applied operations of each log of each open map, so later writes do not prolong a wait. The
+%%% functions run in the caller.
+-module(barrel_p2p_map_mark).
+
+%% API
+-export([new/0, await/3, is_synced/1]).
+
+-export_type([mark/0]).
+
+%% docs/reference/wire.md has the format of the binary.
+-type mark() :: [{Map :: non_neg_integer(), Ranges :: binary()}].
+
+%% Delay before a request is repeated that the gossip node refused with `busy'.
+-define(BUSY_RETRY_MS, 10).
+
+%% @doc Returns the mark of this node. It covers each write that has returned, and those received from other nodes.
+-spec new() -> mark().
+new() ->
+    try barrel_p2p_gossip:write(fun barrel_p2p_nif:map_marks/2) of
+        {ok, Marks} ->
+            [Mark || {_, Ranges} = Mark <- Marks, Ranges =/= <<>>];
+        {error, busy} ->
+            timer:sleep(?BUSY_RETRY_MS),
+            new();
+        %% without a gossip node there is nothing to fetch from this node
+        {error, _} ->
+            []
+    catch
+        exit:{_, {gen_server, call, _}} -> []
+    end.
+
+%% @doc Waits until the maps that are open on both nodes show everything in a mark of `Node'. What is missing is fetched
+%% at once. `unreachable': `Node' has left or died, and the other replicas did not supply the rest within a second.
+-spec await(node(), Mark :: mark() | term(), timeout()) -> ok | {error, timeout | unreachable | bad_mark}.
+await(Node, Mark, infinity) ->
+    await_maps(Node, Mark, barrel_p2p_map_goal:new_ticket(), infinity, ok);
+await(Node, Mark, Timeout) ->
+    await_maps(Node, Mark, barrel_p2p_map_goal:new_ticket(), erlang:monotonic_time(millisecond) + Timeout, ok).
+
+%% @doc Whether a map has had its first sync: it has the entries of the cluster, or no other replica is reachable. The
+%% result is `false' again while a node that was alone joins a cluster. Reads only tables.
+-spec is_synced(barrel_p2p_map:name()) -> boolean().
+is_synced(Name) ->
+    case barrel_p2p_join_wait:epoch() of
+        {ok, _} = Epoch -> barrel_p2p_map_sup:find_synced(Name) =:= Epoch;
+        waiting -> false
+    end.
+
+await_maps(_Node, [], _Ticket, _Deadline, Result) ->
+    Result;
+await_maps(Node, [{Map, Ranges} | Rest], Ticket, Deadline, Result) when is_integer(Map), is_binary(Ranges) ->
+    case barrel_p2p_map_goal:await(Map, Ticket, {fetch, atom_to_binary(Node, utf8), Ranges}, Deadline) of
+        reached ->
+            await_maps(Node, Rest, Ticket, Deadline, Result);
+        no_replica ->
+            case barrel_p2p_directory:is_member(Node) of
+                %% it has closed the map
+                true -> await_maps(Node, Rest, Ticket, Deadline, Result);
+                false -> await_maps(Node, Rest, Ticket, Deadline, {error, unreachable})
+            end;
+        bad_goal ->
+            {error, bad_mark};
+        timeout ->
+            {error, timeout}
+    end;
+await_maps(_Node, _Invalid, _Ticket, _Deadline, _Result) ->
+    {error, bad_mark}.
