@@ -48,9 +48,10 @@ start(_Type, _Args) ->
     end.
 
 %% Leaves the cluster while the processes still run, so that other members do not have to detect a failure.
-%% Leaders are revoked first, because their successors begin when this node has left.
+%% Work is handed over and leaders are revoked first, because their successors begin when this node has left.
 -spec prep_stop(state()) -> state().
 prep_stop(State) ->
+    ok = barrel_p2p_departure:prepare_stop(),
     ok = barrel_p2p_sup:stop_coordination(),
     _ = barrel_p2p_join:leave(),
     State.

@@ -177,14 +177,14 @@ disconnect_node(Node) ->
     barrel_p2p_join:disconnect_node(Node).
 
 %% @doc Leaves the cluster. Neighbours are notified, the services of this node disappear from all other nodes, and
-%% automatic joins stop.
+%% automatic joins stop. First the node hands over its work and its maps, for at most 10 s beyond its children's `shutdown'.
 %%
 %% This node is then the only member of its own cluster and keeps its own services and its maps. Subscribers get
 %% `{node_down, Node, unreachable}' for every other node. Distribution channels stay open. Returns `ok' also if
 %% this node is not in a cluster.
 -spec leave() -> ok | {error, busy}.
 leave() ->
-    case barrel_p2p_gossip:leave() of
+    case barrel_p2p_departure:leave() of
         {error, not_listening} -> ok;
         Answer -> Answer
     end.
@@ -636,8 +636,8 @@ info() ->
     #{endpoint => Endpoint, links => barrel_p2p_endpoint:links()}.
 
 %% @doc Whether a load balancer should send work to this node. A node is ready if it has finished booting, its
-%% endpoint is open, it has joined one of its `contact_nodes' (if any is reachable), and it is not draining.
-%% Otherwise all reasons are returned, see {@link barrel_p2p_ready}.
+%% endpoint is open, it has joined one of its `contact_nodes' (if any is reachable), it has its data and can grant
+%% leases, and it is not draining. Otherwise the reasons are returned, see {@link barrel_p2p_ready}.
 -spec ready() -> ok | {error, [barrel_p2p_ready:reason(), ...]}.
 ready() ->
     barrel_p2p_ready:ready().
@@ -650,9 +650,10 @@ drain() ->
 %% @doc Prepares this node for a stop. It becomes not ready, other nodes no longer find its services, and new streams
 %% are refused.
 %%
-%% The call then waits until calls from other nodes are answered and open streams are closed, for at most `timeout'
-%% milliseconds (default 10000). It returns the `calls' and `streams' that are still open. The node stays a member
-%% until it stops or leaves.
+%% The call then waits until the node may be killed, for at most `timeout' milliseconds (default 10000). It returns the
+%% `calls' from other nodes and the `streams' that are still open. If there are any, it also returns unfinished `handovers',
+%% the number of unread `reminders', the `maps' that no remaining node has in full yet, and the `last_copies' of maps that
+%% no remaining node has open. The node stays a member until it stops or leaves.
 %%
 %% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
 %% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.

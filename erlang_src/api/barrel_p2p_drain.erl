@@ -6,7 +6,8 @@
 %%% A draining node is not ready ({@link barrel_p2p_ready}), and other nodes find neither its services nor its
 %%% members of groups. It neither opens nor accepts streams, and in a partial mesh it accepts no new distribution
 %%% channels. Its services and groups stay visible locally, because the remaining work may need them. The node
-%%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads.
+%%% stays a member, and open channels stay open. Other nodes take over its partitions and the names that it leads,
+%%% and copy its maps ({@link barrel_p2p_departure}).
 %%%
 %%% This module has no process: {@link drain/1} waits in the caller, and the state is {@link barrel_p2p_drain_flag}.
 -module(barrel_p2p_drain).
@@ -18,8 +19,16 @@
 
 -export_type([open/0, call/0]).
 
-%% The work that was still open at the timeout.
--type open() :: #{calls := [call()], streams := [barrel_p2p_streams:info()]}.
+%% The work that was still open at the timeout. An optional key is present only if it has something to report; see
+%% {@link barrel_p2p_departure}.
+-type open() :: #{
+    calls := [call()],
+    streams := [barrel_p2p_streams:info()],
+    handovers => [barrel_p2p_ownership:handover(), ...],
+    reminders => Unread :: pos_integer(),
+    maps => [barrel_p2p_map:name(), ...],
+    last_copies => [barrel_p2p_map:name(), ...]
+}.
 %% A remote process that is waiting for a reply from a local process.
 -type call() :: #{caller := pid(), process := pid() | atom()}.
 
@@ -30,7 +39,7 @@
 %% A node that does not report its calls within this time is assumed to have none.
 -define(REPLY_TIMEOUT_MS, 5000).
 
-%% @doc Drains this node. Waits until calls from other nodes are answered and streams are closed, for at most
+%% @doc Drains this node. Waits until it may be killed, for at most
 %% `timeout' milliseconds (default 10000), and returns what is still open. The node keeps draining until it
 %% stops or {@link cancel/0} is called.
 -spec drain(#{timeout => timeout()}) -> {ok, open()} | {error, not_started | cancelled | {invalid_option, term()}}.
@@ -72,18 +81,33 @@ cancel() ->
 %%%===================================================================
 
 wait(Deadline, Pause) ->
-    Open = #{calls => calls(), streams => barrel_p2p_streams:list()},
-    case {barrel_p2p_drain_flag:is_set(), Open, time_left(Deadline)} of
-        {false, _, _} ->
+    Work = barrel_p2p_departure:open_work(),
+    case {barrel_p2p_drain_flag:is_set(), time_left(Deadline)} of
+        {false, _} ->
             {error, cancelled};
-        {true, #{calls := [], streams := []}, _} ->
-            {ok, Open};
-        {true, _, 0} ->
-            {ok, Open};
-        {true, _, Left} ->
+        %% looking for calls is expensive, so it begins when the handovers have ended
+        {true, Left} when Work =/= #{}, Left =/= 0 ->
             receive
-            after min(Pause, Left) -> wait(Deadline, min(2 * Pause, ?MAX_PAUSE_MS))
+            after min(?FIRST_PAUSE_MS, Left) -> wait(Deadline, Pause)
+            end;
+        {true, _} ->
+            Open = Work#{calls => calls(), streams => barrel_p2p_streams:list()},
+            case Open =:= #{calls => [], streams => []} orelse time_left(Deadline) of
+                Done when Done =:= true; Done =:= 0 ->
+                    copy_maps(Open, Deadline);
+                Left ->
+                    receive
+                    after min(Pause, Left) -> wait(Deadline, min(2 * Pause, ?MAX_PAUSE_MS))
+                    end
             end
+    end.
+
+%% The other work may write maps, so they come last.
+copy_maps(Open, Deadline) ->
+    Copies = barrel_p2p_departure:copy_maps(Deadline, fun() -> not barrel_p2p_drain_flag:is_set() end),
+    case barrel_p2p_drain_flag:is_set() of
+        true -> {ok, maps:merge(Open, Copies)};
+        false -> {error, cancelled}
     end.
 
 deadline(infinity) -> infinity;

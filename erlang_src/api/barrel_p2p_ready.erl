@@ -1,10 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Readiness: whether a load balancer should send work to this node.
+%%% @doc Readiness: whether a load balancer should send work to this node, and a deploy may replace the next one.
 %%%
 %%% A starting node is not ready until it has joined one of its `contact_nodes', or none is reachable
-%%% ({@link barrel_p2p_join_status}). The functions run in the caller.
+%%% ({@link barrel_p2p_join_status}). It must also have its data and be able to grant leases, but these two never make a
+%%% ready node unready. The functions run in the caller.
 -module(barrel_p2p_ready).
 
 %% API
@@ -21,13 +22,18 @@
     | not_distributed
     | endpoint_closed
     | barrel_p2p_join_status:reason()
+    %% contacts and remembered members that may have the entries of its maps
+    | {searching, [node() | string()]}
+    %% it fetches the members and services, or the entries of these maps
+    | syncing | {syncing, [barrel_p2p_map:name()]}
+    %% the cluster has a candidate with a quorum, and this node cannot grant a lease yet
+    | no_leases
     | draining.
 
 %% @doc Returns `ok' if this node is ready, or all reasons why it is not.
 -spec ready() -> ok | {error, [reason(), ...]}.
 ready() ->
-    Checks = [fun() -> boot(init:get_status()) end, fun endpoint/0, fun barrel_p2p_join_status:reasons/0, fun drain/0],
-    case lists:append([Check() || Check <- Checks]) of
+    case first_readiness(boot(init:get_status()) ++ endpoint() ++ barrel_p2p_join_status:reasons()) ++ drain() of
         [] -> ok;
         Reasons -> {error, Reasons}
     end.
@@ -40,14 +46,45 @@ format_reason(stopping) -> <<"the node is stopping">>;
 format_reason(not_distributed) -> <<"the node has no name">>;
 format_reason(endpoint_closed) -> <<"no UDP port is open">>;
 format_reason({joining, Nodes}) -> names("the node is joining ", Nodes);
-format_reason({refused, Nodes}) -> names("the node was not joined with ", Nodes);
+format_reason({refused, Nodes}) -> refusal_text(names("the node was not joined with ", Nodes), Nodes);
 format_reason({dns, joining}) -> <<"the node is joining its contacts from DNS">>;
 format_reason({dns, refused}) -> <<"the node was not joined with its contacts from DNS">>;
 format_reason({dns, unresolved}) -> <<"the lookup of the node's contacts in DNS fails">>;
+format_reason({searching, Names}) -> names("the node looks for its cluster at ", Names);
+format_reason(syncing) -> <<"the node fetches the members and services of its cluster">>;
+format_reason({syncing, Maps}) -> names("the node lacks the first sync of the maps ", Maps);
+format_reason(no_leases) -> <<"the node cannot grant leases yet">>;
 format_reason(draining) -> <<"the node is draining">>.
 
-names(Text, Nodes) ->
-    unicode:characters_to_binary([Text | lists:join(", ", [atom_to_list(Node) || Node <- Nodes])]).
+names(Text, Names) ->
+    unicode:characters_to_binary([Text | lists:join(", ", [io_lib:format("~ts", [Name]) || Name <- Names])]).
+
+refusal_text(Text, Nodes) ->
+    Reasons = maps:values(maps:with(Nodes, barrel_p2p_join_status:failures())),
+    case [Reason || Reason <- Reasons, Reason =:= {auth, {refused, refused}} orelse Reason =:= {auth, refused}] of
+        [] -> Text;
+        _ -> <<Text/binary, ", most likely for another secret, such as a cookie that changes with each build">>
+    end.
+
+%% Data and leases are checked last, because a node that is still starting may not have opened its maps.
+first_readiness([]) ->
+    try [Reason || {Subject, Check} <- [{data, fun data/0}, {leases, fun leases/0}], not barrel_p2p_coordination:was_ready(Subject), Reason <- Check()] of
+        [] -> lists:foreach(fun barrel_p2p_coordination:set_ready/1, [data, leases]), [];
+        Reasons -> Reasons
+    catch
+        error:badarg -> [not_started]
+    end;
+first_readiness(Reasons) ->
+    Reasons.
+
+%% A node without maps has no data to wait for while its contacts do not answer.
+data() ->
+    Waits = barrel_p2p_coordination:waits_for(),
+    HasMaps = lists:keymember(syncing, 1, Waits),
+    [Wait || Wait <- Waits, Wait =:= syncing orelse HasMaps andalso element(1, Wait) =/= refused_by].
+
+leases() ->
+    [no_leases || not barrel_p2p_grantor:is_ready()].
 
 %% @private Takes the result of `init:get_status/0' and checks the boot script's progress, which is `started'
 %% once all applications of a release run. The first element also waits for command-line functions such as

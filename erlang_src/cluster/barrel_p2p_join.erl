@@ -150,7 +150,7 @@ explain(_Node, Reason) ->
 
 refused_by_peer(_Node, refused) ->
     {"it refused this node, most likely for another secret",
-        "give both the same cookie or cluster_secret; its log says more"};
+        "give both the same cookie or cluster_secret, not a cookie that changes with each build; its log says more"};
 refused_by_peer(Node, changed_key) ->
     {[atom_to_list(Node), " has pinned another key for this node than ", own_fingerprint()],
         "if the key changed on purpose, its log has the command that accepts this one"};
@@ -183,7 +183,7 @@ refused_locally(_Node, wrong_name) ->
     {"another node answers at this address", "correct the address"};
 refused_locally(_Node, refused) ->
     {"it did not prove the secret of this node, or net_kernel:allow/1 excludes it",
-        "give both the same cookie or cluster_secret; the log of this node says more"};
+        "give both the same cookie or cluster_secret, not a cookie that changes with each build; the log of this node says more"};
 refused_locally(_Node, Code) ->
     {io_lib:format("this node refused it: ~0tp", [Code]), "the log of this node says more"}.
 

@@ -60,17 +60,30 @@ ready([], _) ->
 -spec drain([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 drain([], Timeout) ->
     case barrel_p2p:drain(#{timeout => Timeout}) of
-        {ok, #{calls := [], streams := []}} ->
-            {ok, []};
-        {ok, #{calls := Calls, streams := Streams}} ->
-            {failed,
-                [#{open => call, node => node(Caller), process => Process, detail => Caller} || #{caller := Caller, process := Process} <- Calls] ++
-                    [#{open => stream, node => Node, process => Owner, detail => Tag} || #{node := Node, owner := Owner, tag := Tag} <- Streams]};
+        {ok, Open} ->
+            LastCopies = [local_row(last_copy, Map) || Map <- maps:get(last_copies, Open, [])],
+            case open_rows(Open) of
+                [] -> {ok, LastCopies};
+                Rows -> {failed, Rows ++ LastCopies}
+            end;
         {error, cancelled} ->
             {error, "undrain was called meanwhile: the node is no longer draining"};
         {error, not_started} ->
             {error, "the application barrel_p2p is stopping"}
     end.
+
+open_rows(#{calls := Calls, streams := Streams} = Open) ->
+    [#{open => call, node => node(Caller), process => Process, detail => Caller} || #{caller := Caller, process := Process} <- Calls] ++
+        [#{open => stream, node => Node, process => Owner, detail => Tag} || #{node := Node, owner := Owner, tag := Tag} <- Streams] ++
+        [
+            #{open => handover, node => To, process => Step, detail => barrel_p2p_slots:describe(Set, Index)}
+         || #{set := Set, index := Index, step := Step, to := To} <- maps:get(handovers, Open, [])
+        ] ++
+        [local_row(reminders, Unread) || #{reminders := Unread} <- [Open]] ++
+        [local_row(map, Map) || Map <- maps:get(maps, Open, [])].
+
+local_row(Kind, Detail) ->
+    #{open => Kind, node => node(), process => undefined, detail => Detail}.
 
 -spec undrain([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 undrain([], Timeout) ->

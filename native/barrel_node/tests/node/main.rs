@@ -9,6 +9,7 @@ mod dial_back;
 mod entries;
 mod exchange;
 mod floods;
+mod goals;
 mod hostile;
 mod maps;
 mod names;

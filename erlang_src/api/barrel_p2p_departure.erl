@@ -1,0 +1,156 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc What must be finished before this node goes: handovers, delivered reminders, and a copy of its maps on a node
+%%% that stays. A drain, an orderly stop and `leave/0' wait for these. The module has no process.
+-module(barrel_p2p_departure).
+
+%% API
+-export([prepare_stop/0, leave/0, open_work/0, copy_maps/2]).
+
+-export_type([work/0, copies/0]).
+
+%% A key is present only if it has something to report.
+-type work() :: #{handovers => [barrel_p2p_ownership:handover(), ...], reminders => Unread :: pos_integer()}.
+%% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
+-type copies() :: #{maps => [barrel_p2p_map:name(), ...], last_copies => [barrel_p2p_map:name(), ...]}.
+%% In monotonic milliseconds.
+-type deadline() :: integer() | infinity.
+
+%% How long a stop or a leave waits beyond the time that the children may need to stop.
+-define(EXTRA_MS, 10000).
+%% Replicas that are equal need a round trip to confirm it, so they get this time also after the deadline.
+-define(CONFIRM_MS, 250).
+%% A wait that has not ended this long after its deadline is held up by a process of the library.
+-define(OVERDUE_MS, 1000).
+%% The first and the maximum interval between polls.
+-define(FIRST_PAUSE_MS, 1).
+-define(MAX_PAUSE_MS, 50).
+
+%% @doc Sets the status of this node to `left' for good, and waits until other nodes have its work and its maps.
+-spec prepare_stop() -> ok.
+prepare_stop() ->
+    try barrel_p2p_coordination:count_leaving(1) of
+        ok -> hand_over()
+    catch
+        %% the application stops because its supervisor has exited
+        error:badarg -> ok
+    end.
+
+%% @doc Waits like {@link prepare_stop/0}, and leaves the cluster. The caller may be a child that is stopped meanwhile,
+%% so another process does the work.
+-spec leave() -> ok | {error, not_listening | busy}.
+leave() ->
+    case {whereis(barrel_p2p_sup), barrel_p2p_endpoint:name(undefined)} of
+        {Sup, Name} when Sup =:= undefined; Name =:= undefined ->
+            barrel_p2p_gossip:leave();
+        {Sup, _} ->
+            {Pid, Monitor} = spawn_monitor(fun() -> exit({shutdown, hand_over_and_leave(Sup)}) end),
+            receive
+                {'DOWN', Monitor, process, Pid, {shutdown, Result}} -> Result;
+                {'DOWN', Monitor, process, Pid, Reason} -> exit(Reason)
+            end
+    end.
+
+%% @doc Returns the unfinished handovers and the number of unread reminders.
+-spec open_work() -> work().
+open_work() ->
+    without_empty(#{handovers => barrel_p2p_ownership:pending(), reminders => barrel_p2p_reminder:unread()}).
+
+%% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node has now. The wait
+%% also ends when `IsCancelled' returns `true'.
+-spec copy_maps(deadline(), IsCancelled :: fun(() -> boolean())) -> copies().
+copy_maps(Deadline, IsCancelled) ->
+    Until = max(Deadline, now_ms() + ?CONFIRM_MS),
+    Ticket = barrel_p2p_map_goal:new_ticket(),
+    Poll = fun(#{maps := Names, last_copies := Last}) ->
+        Goal = {copy, departing_nodes()},
+        States = [{Name, barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, time_left(Until))} || Name <- Names],
+        Open = [Name || {Name, State} <- States, State =:= waiting orelse State =:= fetching],
+        {Open =:= [] orelse IsCancelled(), #{maps => Open, last_copies => Last ++ [Name || {Name, no_replica} <- States, has_entries(Name)]}}
+    end,
+    without_empty(poll(Poll, #{maps => barrel_p2p_map_sup:names(), last_copies => []}, Until, ?FIRST_PAUSE_MS)).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+hand_over_and_leave(Sup) ->
+    %% the application of the caller would kill this process when it stops
+    {group_leader, Leader} = process_info(Sup, group_leader),
+    true = group_leader(Leader, self()),
+    ok = barrel_p2p_coordination:count_leaving(1),
+    try
+        ok = hand_over(),
+        barrel_p2p_gossip:leave()
+    after
+        barrel_p2p_coordination:count_leaving(-1)
+    end.
+
+%% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
+hand_over() ->
+    Deadline = add_ms(add_ms(now_ms(), ?EXTRA_MS), barrel_p2p_ownership:stop_ms()),
+    {Pid, Monitor} = spawn_monitor(fun() -> log_unfinished(await_all(Deadline)) end),
+    receive
+        {'DOWN', Monitor, process, Pid, _Reason} -> ok
+    after to_timeout(time_left(add_ms(Deadline, ?OVERDUE_MS))) ->
+        true = erlang:demonitor(Monitor, [flush]),
+        true = exit(Pid, kill),
+        ok
+    end.
+
+%% Children write maps while they stop, and read reminders are removed from one, so the maps come last.
+await_all(Deadline) ->
+    Poll = fun(_Before) -> Open = open_work(), {Open =:= #{}, Open} end,
+    Work = poll(Poll, #{}, Deadline, ?FIRST_PAUSE_MS),
+    maps:merge(Work, maps:with([maps], copy_maps(Deadline, fun() -> false end))).
+
+log_unfinished(Open) when Open =:= #{} ->
+    ok;
+log_unfinished(Open) ->
+    barrel_p2p_log:report(warning, "this node goes before other nodes have taken over", #{
+        handovers => length(maps:get(handovers, Open, [])),
+        unread_reminders => maps:get(reminders, Open, 0),
+        maps => maps:get(maps, Open, []),
+        remedy => <<"run barrel_p2p drain with a longer timeout before a stop">>
+    }).
+
+%% Nodes of 0.1.0 publish the same status in their entry of placement.
+departing_nodes() ->
+    [
+        atom_to_binary(Node, utf8)
+     || {Node, _Id, Value} <- barrel_p2p_entries_table:list(barrel_p2p_entries:space(placement, <<>>)),
+        {ok, #{status := Status}} <- [barrel_p2p_term:decode(Value)],
+        Status =:= draining orelse Status =:= left
+    ].
+
+has_entries(Name) ->
+    case barrel_p2p_map_sup:find_table(Name) of
+        {ok, Table, _} -> ets:info(Table, size) =/= 0;
+        error -> false
+    end.
+
+poll(Poll, Before, Deadline, Pause) ->
+    case {Poll(Before), time_left(Deadline)} of
+        {{IsDone, Result}, Left} when IsDone; Left =:= 0 ->
+            Result;
+        {{false, Result}, Left} ->
+            timer:sleep(min(Pause, Left)),
+            poll(Poll, Result, Deadline, min(2 * Pause, ?MAX_PAUSE_MS))
+    end.
+
+without_empty(Open) ->
+    maps:filter(fun(_Key, Value) -> Value =/= [] andalso Value =/= 0 end, Open).
+
+add_ms(Time, Ms) when Time =:= infinity; Ms =:= infinity -> infinity;
+add_ms(Time, Ms) -> Time + Ms.
+
+%% `receive' takes at most 32 bits.
+to_timeout(Ms) when is_integer(Ms), Ms < 1 bsl 32 -> Ms;
+to_timeout(_Longer) -> infinity.
+
+time_left(infinity) -> infinity;
+time_left(Deadline) -> max(0, Deadline - now_ms()).
+
+now_ms() ->
+    erlang:monotonic_time(millisecond).

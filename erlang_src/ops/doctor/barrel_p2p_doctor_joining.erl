@@ -1,0 +1,53 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Reports why singletons, shard children and reminders do not start on this node yet.
+-module(barrel_p2p_doctor_joining).
+
+-behaviour(barrel_p2p_finding).
+
+%% Callbacks
+-export([facts/0, findings/1]).
+
+-type fact() :: barrel_p2p_coordination:wait() | {min_members, Wanted :: pos_integer(), Missing :: pos_integer()}.
+
+-define(WAITS, "singletons, shard children and reminders wait, because ").
+
+%% @doc What this node waits for. A node that has left or already works waits for nothing.
+-spec facts() -> [fact()].
+facts() ->
+    try barrel_p2p_coordination:status() =:= left orelse barrel_p2p_coordination:can_work() of
+        true ->
+            [];
+        false ->
+            Missing = barrel_p2p_join_wait:missing_members(),
+            lists:sublist(barrel_p2p_coordination:waits_for(), 1) ++ [{min_members, barrel_p2p_config:get(min_members), Missing} || Missing > 0]
+    catch
+        %% the application is not running
+        error:badarg -> []
+    end.
+
+%% @doc Evaluates the facts.
+-spec findings([fact()]) -> [barrel_p2p_finding:finding()].
+findings(Facts) ->
+    lists:map(fun finding/1, Facts).
+
+finding({refused_by, [{Contact, Reason} | _]}) ->
+    {Name, {Cause, Remedy}} =
+        case is_atom(Contact) of
+            true -> {atom_to_list(Contact), barrel_p2p_join:explain(Contact, Reason)};
+            false -> {barrel_p2p_admin_text:address(Contact), barrel_p2p_dns_contacts:explain(Reason)}
+        end,
+    barrel_p2p_finding:new(work_refused, warning, [?WAITS, Name, " runs and has not admitted this node: ", Cause], Remedy, #{});
+finding({min_members, Wanted, Missing}) ->
+    barrel_p2p_finding:new(
+        too_few_members,
+        warning,
+        io_lib:format("this node leads and owns nothing, because it has seen only ~b of ~b members", [Wanted - Missing, Wanted]),
+        "start or join the other nodes, or lower min_members and restart",
+        #{min_members => Wanted}
+    );
+finding({searching, _} = Wait) ->
+    barrel_p2p_finding:new(work_waits, notice, [?WAITS, barrel_p2p_ready:format_reason(Wait)], "none: after 15 s the node works alone", #{});
+finding(Syncing) ->
+    barrel_p2p_finding:new(work_waits, notice, [?WAITS, barrel_p2p_ready:format_reason(Syncing)], "none: they start when the sync has ended", #{}).

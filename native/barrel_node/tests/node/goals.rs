@@ -1,0 +1,151 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Syncs of a map on request: first syncs, marks, and copies before a stop.
+
+use std::time::Duration;
+
+use crate::net::Net;
+use crate::net::replicas::{Replicas, name, topic};
+use barrel_node::{Config, Goal, MapConfig, Mark, Progress};
+
+const POLL: Duration = Duration::from_millis(20);
+
+/// A cluster whose links carry about 1 MB/s.
+fn slow_cluster(count: usize, map_config: MapConfig) -> Replicas {
+    let mut net = Net::default();
+    (net.delay, net.window) = (Duration::from_millis(50), 1);
+    let mut replicas = Replicas::new(net, count, Config::default(), map_config);
+    replicas.pass(Duration::from_secs(20));
+    replicas
+}
+
+fn put_large(replicas: &mut Replicas, node: usize, count: usize) {
+    for key in 0..count {
+        replicas.put(node, &format!("large{key}"), &"v".repeat(50_000));
+    }
+}
+
+fn large_values(replicas: &Replicas, node: usize) -> usize {
+    let keys = replicas.contents(node).into_keys();
+    keys.filter(|key| key.starts_with("large")).count()
+}
+
+/// Repeats the request until it has a result. `meanwhile` runs before each repetition.
+fn pursue(
+    replicas: &mut Replicas,
+    node: usize,
+    goal: &Goal,
+    mut meanwhile: impl FnMut(&mut Replicas),
+) -> Progress {
+    let ticket = replicas.net.now.wall_ms;
+    for _ in 0..3000 {
+        meanwhile(replicas);
+        match replicas.act(node, |node, now| {
+            node.pursue_goal(now, topic(), ticket, goal)
+        }) {
+            Progress::Fetching | Progress::Waiting => replicas.pass(POLL),
+            result => return result,
+        }
+    }
+    panic!("{goal:?} has no result after a minute");
+}
+
+fn keep_writing(node: usize) -> impl FnMut(&mut Replicas) {
+    move |replicas| replicas.put(node, "busy", &replicas.net.now.wall_ms.to_string())
+}
+
+fn restart_without_disk(replicas: &mut Replicas, nodes: &[usize]) {
+    for node in nodes {
+        replicas.net.disks.remove(&crate::net::replicas::id(*node));
+        replicas.start(*node);
+    }
+    while nodes
+        .iter()
+        .any(|node| replicas.act(*node, |node, _| node.replicas(topic()).count()) < replicas.count)
+    {
+        replicas.pass(POLL);
+    }
+}
+
+#[test]
+fn a_first_sync_ends_with_the_entries_although_other_replicas_are_new_and_writes_go_on() {
+    let mut replicas = slow_cluster(5, MapConfig::default());
+    let new = [0, 1, 2, 3];
+    new.iter().for_each(|node| replicas.stop(*node));
+    put_large(&mut replicas, 4, 100);
+    replicas.pass(Duration::from_secs(30));
+    restart_without_disk(&mut replicas, &new);
+    assert!(large_values(&replicas, 0) < 100);
+    let result = pursue(&mut replicas, 0, &Goal::CatchUp, keep_writing(4));
+    assert_eq!(
+        (result, large_values(&replicas, 0)),
+        (Progress::Reached, 100)
+    );
+}
+
+#[test]
+fn a_first_sync_ends_if_the_entries_do_not_fit() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    replicas.stop(0);
+    put_large(&mut replicas, 1, 10);
+    replicas.pass(Duration::from_secs(30));
+    replicas.map_config.max_entries = 2;
+    restart_without_disk(&mut replicas, &[0]);
+    let result = pursue(&mut replicas, 0, &Goal::CatchUp, |_| ());
+    assert_eq!(result, Progress::Reached);
+    assert!(large_values(&replicas, 0) < 10);
+}
+
+#[test]
+fn a_mark_has_the_writes_of_third_nodes_and_later_writes_do_not_prolong_the_fetch() {
+    let mut replicas = slow_cluster(3, MapConfig::default());
+    replicas.stop(0);
+    put_large(&mut replicas, 2, 60);
+    replicas.pass(Duration::from_secs(30));
+    let mark = replicas.map(1).mark();
+    assert_eq!(Mark::decode(&mark.encode()).as_ref(), Some(&mark));
+    restart_without_disk(&mut replicas, &[0]);
+    assert!(large_values(&replicas, 0) < 60);
+    let goal = Goal::Fetch(name(1).into(), mark);
+    let result = pursue(&mut replicas, 0, &goal, keep_writing(1));
+    assert_eq!(
+        (result, large_values(&replicas, 0)),
+        (Progress::Reached, 60)
+    );
+}
+
+#[test]
+fn a_fetch_ends_if_the_peer_no_longer_has_a_log_of_its_mark_or_is_gone() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    let range = [
+        [7; 16].as_slice(),
+        &[1_u64, 0, 5].map(u64::to_be_bytes).concat(),
+    ]
+    .concat();
+    let goal = Goal::Fetch(name(1).into(), Mark::decode(&range).expect("one range"));
+    let result = pursue(&mut replicas, 0, &goal, keep_writing(1));
+    assert_eq!(result, Progress::Reached);
+    replicas.stop(1);
+    replicas.pass(POLL);
+    assert_eq!(pursue(&mut replicas, 0, &goal, |_| ()), Progress::NoReplica);
+    assert_eq!(Mark::decode(&range[1..]), None);
+    assert_eq!(Mark::decode(&[0xff; 40]), None);
+}
+
+#[test]
+fn a_copy_is_confirmed_only_by_a_replica_that_has_every_entry_and_is_not_excluded() {
+    let mut replicas = slow_cluster(3, MapConfig::default());
+    replicas.stop(0);
+    put_large(&mut replicas, 2, 60);
+    replicas.pass(Duration::from_secs(30));
+    restart_without_disk(&mut replicas, &[0]);
+    assert!(large_values(&replicas, 0) < 60);
+    let goal = Goal::Copy(vec![name(2).into()]);
+    let result = pursue(&mut replicas, 1, &goal, keep_writing(1));
+    assert_eq!(
+        (result, large_values(&replicas, 0)),
+        (Progress::Reached, 60)
+    );
+    let goal = Goal::Copy(vec![name(0).into(), name(2).into()]);
+    assert_eq!(pursue(&mut replicas, 1, &goal, |_| ()), Progress::NoReplica);
+}
