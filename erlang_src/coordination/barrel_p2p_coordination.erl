@@ -113,10 +113,10 @@ set_ready(Subject) ->
     true = ets:insert(?TABLE, {{ready, Subject}, true}),
     ok.
 
-%% @private
+%% @private Whether data or leases no longer count for readiness. Reminders that are first used after the sync do not.
 -spec was_ready(data | leases) -> boolean().
 was_ready(Subject) ->
-    is_set({ready, Subject}).
+    is_set({ready, Subject}) orelse Subject =:= data andalso is_set(has_data).
 
 is_set(Flag) ->
     ets:lookup(?TABLE, Flag) =:= [{Flag, true}].
