@@ -277,7 +277,7 @@ claim(Slot, Others, Runner, #state{taking = Taking, takes = Takes, vanished = Va
     end.
 
 can_start(#{pid := Pid}) ->
-    is_pid(Pid) andalso barrel_p2p_coordination:can_work().
+    is_pid(Pid) andalso barrel_p2p_coordination:can_start().
 
 create(Slot, Runner, #state{highest = Highest} = State) ->
     ok = barrel_p2p_slots:remove({state, Slot}),
