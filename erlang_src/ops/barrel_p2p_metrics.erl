@@ -65,6 +65,10 @@ catalogue() ->
         {barrel_p2p_partition_size_mismatches, gauge, [], "reachable nodes with another ring_size"},
         {barrel_p2p_partitions_acquired_total, counter, [], "partitions that this node has acquired"},
         {barrel_p2p_partitions_forced_total, counter, [], "partitions that this node has acquired before the former owner released them"},
+        {barrel_p2p_rings, gauge, [], "named rings that have a reachable member"},
+        {barrel_p2p_children, gauge, [], "singletons and partitions whose child this node runs or starts"},
+        {barrel_p2p_children_failing, gauge, [], "children that have failed three times in a row on this node"},
+        {barrel_p2p_child_failures_total, counter, [], "failed starts and exits of children on this node"},
         {barrel_p2p_reminders, gauge, [state], "pending reminders: stored are those of the cluster, owned those that this node has to fire"},
         {barrel_p2p_reminder_subscribers, gauge, [], "subscribers to reminders on this node"},
         {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
@@ -232,13 +236,17 @@ leaders() ->
 
 partitions() ->
     #{held := Held, nodes := Nodes, other_sizes := OtherSizes} = barrel_p2p_shard:info(),
-    #{acquired_partitions := Acquired, forced_partitions := Forced} = barrel_p2p_coordination:counts(),
+    #{acquired_partitions := Acquired, forced_partitions := Forced, failed_children := Failures} = barrel_p2p_coordination:counts(),
     #{
         barrel_p2p_partitions => [{[], length(Held)}],
         barrel_p2p_partition_nodes => [{[], length(Nodes)}],
         barrel_p2p_partition_size_mismatches => [{[], length(OtherSizes)}],
         barrel_p2p_partitions_acquired_total => [{[], Acquired}],
-        barrel_p2p_partitions_forced_total => [{[], Forced}]
+        barrel_p2p_partitions_forced_total => [{[], Forced}],
+        barrel_p2p_rings => [{[], length(barrel_p2p_rings:list())}],
+        barrel_p2p_children => [{[], length(barrel_p2p_slots:held())}],
+        barrel_p2p_children_failing => [{[], length(barrel_p2p_slots:failing())}],
+        barrel_p2p_child_failures_total => [{[], Failures}]
     }.
 
 reminders() ->

@@ -13,7 +13,7 @@ const badge = (kind, text = kind) => html('span', `badge ${kind}`, text);
 const dash = () => html('span', 'faint', '–');
 
 export function drawTables(frame, rates, shorten) {
-  const {members, links, services, groups, maps, leaders} = frame;
+  const {members, links, services, groups, maps, rings, leaders} = frame;
   const node = text => Object.assign(name(shorten(text)), {title: text});
   const rate = (link, key) => rates.has(link.name) ? formatRate(rates.get(link.name)[key]) : dash();
   const rank = member => member.name === frame.node ? 0 : member.rtt_us !== null || member.channel ? 1 : member.status === 'up' ? 3 : 2;
@@ -47,6 +47,13 @@ export function drawTables(frame, rates, shorten) {
     ['Name', '', map => name(map.name)],
     ['Stored', 'faint', map => map.persist ? 'on disk' : 'in memory'],
     ['Entries', 'number', map => formatCount(map.entries)]
+  ]);
+  drawTable('rings', rings, rings.rows, 'There is no ring.', [
+    ['Name', '', ring => name(ring.name)],
+    ['Nodes', 'number', ring => formatCount(ring.nodes)],
+    ['Partitions', 'number', ring => formatCount(ring.partitions)],
+    ['Held here', 'number', ring => formatCount(ring.held)],
+    ['Failing here', 'number', ring => formatCount(ring.failing)]
   ]);
   const noLeaders = leaders.total === null ? 'There are too many to show. Call barrel_p2p_leader:list().' : 'No election has a candidate.';
   drawTable('leaders', leaders, sortByName(leaders.rows), noLeaders, [

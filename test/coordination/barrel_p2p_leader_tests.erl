@@ -190,7 +190,7 @@ leaders_are_revoked_when_the_candidates_process_crashes() ->
 a_singleton_stops_its_child_before_it_hands_over() ->
     Singleton = start_singleton(self(), []),
     Child = started(),
-    ?assertEqual(Child, barrel_p2p_singleton:whereis(name)),
+    await(fun() -> barrel_p2p_singleton:whereis(name) =:= Child end),
     publish(#{priority => 1}),
     receive {stopping, Child} -> await(fun() -> own_status() =:= stopping end) end,
     Child ! finish,
@@ -220,7 +220,7 @@ a_killed_singleton_is_a_candidate_until_its_child_has_stopped() ->
 assert_lease_is_held_until_the_child_has_stopped(End) ->
     process_flag(trap_exit, true),
     end_silent_start(),
-    Singleton = start_singleton(self(), [{quorum, 1}]),
+    Singleton = start_singleton(self(), [{quorum, 1}, {on_failure, exit}]),
     Child = started(),
     {{ok, Key}, Candidacy} = {barrel_p2p_candidates:key(name), candidacy()},
     End(Singleton),
@@ -250,14 +250,14 @@ is_awaited(Candidacy) ->
 
 a_singleton_restarts_its_child_and_then_gives_up() ->
     process_flag(trap_exit, true),
-    {ok, Singleton} = barrel_p2p_singleton:start_link(#{name => name, start => {?MODULE, start_child, [self()]}}),
+    {ok, Singleton} = barrel_p2p_singleton:start_link(#{name => name, start => {?MODULE, start_child, [self()]}, on_failure => exit}),
     _ = [exit(started(), kill) || _ <- lists:seq(1, 4)],
     ?assertEqual({child_failed, reached_max_restart_intensity}, receive {'EXIT', Singleton, Reason} -> Reason end),
     await(fun() -> barrel_p2p:leader(name) =:= {error, no_leader} end).
 
 a_singleton_waits_for_a_name_of_another_node() ->
     process_flag(trap_exit, true),
-    {ok, Singleton} = barrel_p2p_singleton:start_link(#{name => name, start => {?MODULE, start_answering, [self()]}}),
+    {ok, Singleton} = barrel_p2p_singleton:start_link(#{name => name, start => {?MODULE, start_answering, [self()]}, on_failure => exit}),
     Taken = {error, {already_started, remote_pid(b@h, 1)}},
     _ = [receive {starting, Pid} -> Pid ! {answer, Answer} end || Answer <- [Taken, Taken, {error, enoent}]],
     ?assertEqual({child_failed, enoent}, receive {'EXIT', Singleton, Reason} -> Reason end).

@@ -8,7 +8,7 @@
 -module(barrel_p2p_slots).
 
 %% API
--export([slot/2, describe/2, is_held/1, failing/0]).
+-export([slot/2, describe/2, is_held/1, held/0, failing/0]).
 %% Internal
 -export([create_table/0, exists/0, get/1, list/1, put/2, remove/1, remove/2, replace/3, register/2]).
 
@@ -47,6 +47,11 @@ is_held(Slot) ->
         #{tenure := #{phase := held}} -> true;
         _ -> false
     end.
+
+%% @doc Returns the set of each tenure that this node holds.
+-spec held() -> [set()].
+held() ->
+    [Set || {_, #{set := Set, tenure := #{phase := held}}} <- list(tenure)].
 
 %% @doc Returns the children that keep failing on this node.
 -spec failing() -> [failure()].

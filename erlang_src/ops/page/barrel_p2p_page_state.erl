@@ -46,6 +46,7 @@ read() ->
         services => services(),
         groups => groups(),
         maps => maps(),
+        rings => rings(),
         leaders => leaders()
     }.
 
@@ -134,6 +135,10 @@ maps() ->
     #{total => length(Maps), rows => Rows}.
 
 %% The total is `undefined' if there are too many candidates to list.
+rings() ->
+    Rings = barrel_p2p_admin_rings:list(),
+    #{total => length(Rings), rows => lists:sublist(Rings, ?MAX_ROWS)}.
+
 leaders() ->
     case barrel_p2p_node_state:leaders(?MAX_CANDIDATE_ROWS) of
         too_many ->

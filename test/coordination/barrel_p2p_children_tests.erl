@@ -1,0 +1,304 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Failures, state, calls and named rings on a single node. The tests supply the entries of other nodes.
+-module(barrel_p2p_children_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+-import(test_groups, [report/1, await/1, kill/1]).
+
+-define(WAIT_MS, 30000).
+
+children_test_() ->
+    Cases = [
+        fun a_child_that_cannot_start_harms_no_other_and_is_reported/0,
+        fun a_crash_keeps_the_state_and_a_kill_does_not/0,
+        fun a_state_is_kept_until_an_init_has_succeeded/0,
+        fun a_state_that_is_too_large_is_refused/0,
+        fun children_start_and_stop_in_parallel/0,
+        fun an_admitted_call_finishes_and_a_later_one_waits_for_the_successor/0,
+        fun a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server/0,
+        fun a_child_that_hangs_in_its_start_is_killed/0,
+        fun a_failing_singleton_gives_up_office_and_tries_again/0,
+        fun a_resigned_singleton_is_a_candidate_again/0,
+        fun no_child_stops_when_a_process_of_the_library_is_killed/0,
+        fun children_stop_with_the_application_and_return_with_it/0,
+        fun no_child_starts_while_another_node_holds_the_tenure/0,
+        fun a_stale_child_stops_and_its_state_is_discarded/0,
+        fun a_child_that_has_read_its_fence_restarts_above_that_of_the_loser/0,
+        fun a_member_with_other_partitions_owns_nothing/0,
+        fun a_node_with_another_ring_size_owns_nothing/0,
+        fun specifications_on_the_default_ring_keep_their_states_apart/0,
+        fun malformed_entries_and_options_are_refused/0
+    ],
+    {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 90, Case}} || Case <- Cases]}.
+
+outside_a_child_there_is_no_state_test() ->
+    ?assertEqual({#{fence => 0}, {error, not_a_child}}, {barrel_p2p:take_over(), barrel_p2p:hand_over(1)}),
+    ?assertExit({noproc, {barrel_p2p_singleton, call, _}}, barrel_p2p_singleton:call(name, add, infinity)),
+    ?assertEqual({undefined, undefined, [], false}, {barrel_p2p_shard:place(r, k), barrel_p2p_shard:partition(r, k), barrel_p2p_shard:owners(r, k, 1), barrel_p2p_shard:is_owner(r, k)}).
+
+a_child_that_cannot_start_harms_no_other_and_is_reported() ->
+    IsBroken = switch(),
+    Ring = start_ring(fun(init, 0) -> is_on(IsBroken) andalso {stop, {shutdown, bad_data}}; (_, _) -> ok end, #{backoff => {1, 20}}),
+    Healthy = barrel_p2p_shard_children:which_children(Ring),
+    ?assertMatch([{1, _}, {2, _}, {3, _}], Healthy),
+    await(fun() -> [Failure || #{failures := Count} = Failure <- barrel_p2p_slots:failing(), Count > 5] =/= [] end),
+    ?assertEqual([children_failing], findings()),
+    ?assertMatch({ok, [#{child := <<"partition 0 of ring r">>, reason := <<"{shutdown,bad_data}">>}]}, barrel_p2p_admin_commands:run("failing", [], 1)),
+    ?assertMatch({ok, [#{failing := 0}, #{name := <<"r">>, partitions := 4, nodes := 1, held := 4, failing := 1}]}, barrel_p2p_admin_commands:run("rings", [], 1)),
+    turn_off(IsBroken),
+    ?assertEqual(1, call(0, add)),
+    ?assertEqual(Healthy, tl(barrel_p2p_shard_children:which_children(Ring))),
+    await(fun() -> findings() =:= [] end).
+
+a_crash_keeps_the_state_and_a_kill_does_not() ->
+    _ = start_ring(fun ignore/2, #{backoff => {1, 1}}),
+    _ = [?assertMatch({Count, {'EXIT', {{shutdown, crash}, _}}}, {call(0, add), catch call(0, crash)}) || Count <- lists:seq(1, 20)],
+    kill(call(0, pid)),
+    ?assertEqual(1, call(0, add)).
+
+a_state_is_kept_until_an_init_has_succeeded() ->
+    First = start_ring(fun ignore/2, #{}),
+    {1, Fence} = {call(0, add), call(0, fence)},
+    ok = gen_server:stop(First),
+    Failing = start_ring(fun(_, _) -> {stop, shutdown} end, #{backoff => {1, 1}}),
+    await(fun() -> length(barrel_p2p_slots:failing()) =:= 4 end),
+    ok = gen_server:stop(Failing),
+    _ = start_ring(fun ignore/2, #{}),
+    ?assertEqual({2, true}, {call(0, add), call(0, fence) > Fence}).
+
+a_state_that_is_too_large_is_refused() ->
+    Ring = start_ring(fun ignore/2, #{}),
+    [Fits, TooLarge] = [<<0:Size/unit:8>> || Size <- [4 bsl 20 - 6, 4 bsl 20 - 5]],
+    _ = [ok = call(Partition, {set, State}) || {Partition, State} <- [{0, Fits}, {1, TooLarge}]],
+    ?assertEqual({error, too_large}, call(1, {run, fun() -> barrel_p2p:hand_over(TooLarge) end})),
+    ok = gen_server:stop(Ring),
+    _ = start_ring(fun ignore/2, #{}),
+    ?assert({Fits, 0} =:= {call(0, count), call(1, count)}).
+
+%% No child finishes a step before all have begun it.
+children_start_and_stop_in_parallel() ->
+    Test = self(),
+    Ring = start_ring(fun(Step, _) -> Test ! {Step, self()}, receive continue -> ok end end, #{shutdown => infinity}),
+    _ = [Pid ! continue || Pid <- [next(init) || _ <- lists:seq(1, 4)]],
+    ?assertEqual(1, call(0, add)),
+    spawn_link(fun() -> Test ! {stopped, gen_server:stop(Ring)} end),
+    _ = [Pid ! continue || Pid <- [next(terminate) || _ <- lists:seq(1, 4)]],
+    ?assertEqual(ok, next(stopped)).
+
+an_admitted_call_finishes_and_a_later_one_waits_for_the_successor() ->
+    Test = self(),
+    _ = start_singleton(fun ignore/2, #{shutdown => infinity}),
+    Slow = {run, fun() -> Test ! {running, self()}, receive continue -> done end end},
+    spawn_link(fun() -> Test ! {slow, barrel_p2p_singleton:call(name, Slow, ?WAIT_MS)} end),
+    Child = next(running),
+    ok = barrel_p2p:resign(name),
+    spawn_link(fun() -> Test ! {later, barrel_p2p_singleton:call(name, pid, ?WAIT_MS)} end),
+    Child ! continue,
+    ?assertEqual(done, next(slow)),
+    ?assertNotEqual(Child, next(later)).
+
+a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server() ->
+    Test = self(),
+    ?assertExit({timeout, {barrel_p2p_shard_children, call, [r, key, add, 10]}}, barrel_p2p_shard_children:call(r, key, add, 10)),
+    spawn_link(fun() -> Test ! {reply, call(0, add)} end),
+    _ = start_ring(fun ignore/2, #{restart => transient}),
+    ?assertEqual(1, next(reply)),
+    ?assertExit({{shutdown, crash}, _}, call(0, crash)),
+    ?assertExit({noproc, _}, call(0, add)),
+    ?assertEqual({node(), [node()], true, 0}, {barrel_p2p_shard:place(r, key(0)), barrel_p2p_shard:owners(r, key(0), 2), barrel_p2p_shard:is_owner(r, key(0)), barrel_p2p_shard:partition(r, key(0))}).
+
+a_child_that_hangs_in_its_start_is_killed() ->
+    Test = self(),
+    Singleton = start_singleton(fun(init, _) -> Test ! {init, self()}, receive never -> ok end end, #{shutdown => 0}),
+    Monitor = erlang:monitor(process, next(init)),
+    ?assertEqual(undefined, barrel_p2p_singleton:whereis(name)),
+    ok = gen_server:stop(Singleton),
+    ?assertEqual(killed, receive {'DOWN', Monitor, process, _, Reason} -> Reason end).
+
+a_failing_singleton_gives_up_office_and_tries_again() ->
+    IsBroken = switch(),
+    _ = start_singleton(fun(_, _) -> is_on(IsBroken) andalso {stop, shutdown} end, #{backoff => {1, 20}}),
+    await(fun() -> map_get(elections, barrel_p2p_coordination:counts()) > 3 end),
+    ?assertEqual([children_failing], findings()),
+    turn_off(IsBroken),
+    ?assertEqual(1, barrel_p2p_singleton:call(name, add, ?WAIT_MS)).
+
+a_resigned_singleton_is_a_candidate_again() ->
+    _ = start_singleton(fun ignore/2, #{}),
+    Terms = [
+        begin
+            Count = barrel_p2p_singleton:call(name, add, ?WAIT_MS),
+            {ok, Fence} = barrel_p2p:fence(name),
+            ?assertEqual(Fence, barrel_p2p_singleton:call(name, fence, ?WAIT_MS)),
+            ok = barrel_p2p:resign(name),
+            {Fence, Count}
+        end
+     || _ <- lists:seq(1, 10)
+    ],
+    ?assertEqual(lists:seq(1, 10), [Count || {_, Count} <- lists:ukeysort(1, Terms)]).
+
+no_child_stops_when_a_process_of_the_library_is_killed() ->
+    Rings = [start_ring(fun ignore/2, #{}), start_children(fun ignore/2, #{})],
+    Before = lists:map(fun barrel_p2p_shard_children:which_children/1, Rings),
+    ?assertEqual([4, 64], lists:map(fun length/1, Before)),
+    _ = [
+        begin
+            Old = whereis(Name),
+            kill(Old),
+            await(fun() -> not lists:member(whereis(Name), [undefined, Old]) end),
+            _ = [supervisor:which_children(Sup) || Sup <- [barrel_p2p_sup, barrel_p2p_coordination_sup]],
+            ?assertEqual(Before, lists:map(fun barrel_p2p_shard_children:which_children/1, Rings))
+        end
+     || Name <- [barrel_p2p_shard_server, barrel_p2p_rings, barrel_p2p_ownership, barrel_p2p_entries]
+    ],
+    ?assertEqual(1, call(0, add)),
+    ok = gen_server:stop(hd(Rings)),
+    _ = start_ring(fun ignore/2, #{}),
+    ?assertEqual(2, call(0, add)).
+
+children_stop_with_the_application_and_return_with_it() ->
+    Pids = [start_ring(fun ignore/2, #{}), start_singleton(fun ignore/2, #{})],
+    Find = fun() -> [call(0, pid), barrel_p2p_singleton:call(name, pid, ?WAIT_MS)] end,
+    Children = Find(),
+    test_groups:stop(whereis(barrel_p2p_sup)),
+    await(fun() -> not lists:any(fun is_process_alive/1, Children) end),
+    Sup = test_groups:start(),
+    try
+        ?assertEqual(Children, Children -- Find())
+    after
+        lists:foreach(fun gen_server:stop/1, Pids),
+        test_groups:stop(Sup)
+    end.
+
+no_child_starts_while_another_node_holds_the_tenure() ->
+    publish_tenure(barrel_p2p_tenure:new(1 bsl 63)),
+    _ = start_ring(fun ignore/2, #{}),
+    ?assertEqual(1, call(1, add)),
+    ?assertExit({timeout, _}, barrel_p2p_shard_children:call(r, key(0), add, 50)),
+    ?assertNot(barrel_p2p_shard:is_owner(r, key(0))),
+    remove_tenure(),
+    ?assertEqual({1, true}, {call(0, add), call(0, fence) > 1 bsl 63}).
+
+a_stale_child_stops_and_its_state_is_discarded() ->
+    _ = start_ring(fun ignore/2, #{}),
+    {1, Child} = {call(0, add), call(0, pid)},
+    publish_tenure(barrel_p2p_tenure:new(call(0, fence) + 1)),
+    await(fun() -> not is_process_alive(Child) end),
+    remove_tenure(),
+    ?assertEqual(1, call(0, add)).
+
+a_child_that_has_read_its_fence_restarts_above_that_of_the_loser() ->
+    _ = start_ring(fun ignore/2, #{}),
+    ?assertEqual(1, call(0, add)),
+    publish_tenure((barrel_p2p_tenure:new(1 bsl 63))#{phase := lost}),
+    remove_tenure(),
+    await(fun() -> call(0, fence) > 1 bsl 63 end),
+    ?assertEqual(2, call(0, add)).
+
+a_member_with_other_partitions_owns_nothing() ->
+    Space = barrel_p2p_entries:space(rings, <<>>),
+    publish(Space, 1, {barrel_p2p_canonical:encode(r), #{size => 8, status => active, since => 1 bsl 62}}, barrel_p2p_rings),
+    Ring = start_ring(fun ignore/2, #{}),
+    await(fun() -> findings() =:= [partitions_differ] end),
+    ?assertEqual({[], b@h}, {barrel_p2p_shard_children:which_children(Ring), barrel_p2p_shard:place(r, key)}),
+    report([test_groups:entry_down(Space, b@h, 1)]),
+    ?assertEqual(1, call(0, add)).
+
+a_node_with_another_ring_size_owns_nothing() ->
+    Space = barrel_p2p_entries:space(placement, <<>>),
+    publish(Space, 0, #{ring_size => 8, status => active, held => [1]}, barrel_p2p_shard_server),
+    ?assertMatch({#{held := [], nodes := [b@h]}, b@h}, {barrel_p2p_shard:info(), barrel_p2p:place(key)}),
+    ?assertEqual([ring_size_differs], findings()),
+    publish(Space, 0, #{ring_size => 8, status => left, held => [1], since => 0, stop_ms => 600000}, barrel_p2p_shard_server),
+    ?assertMatch(#{held := [], nodes := [Node]} when Node =:= node(), barrel_p2p_shard:info()),
+    report([test_groups:entry_down(Space, b@h, 0)]),
+    await(fun() -> barrel_p2p:is_owner(key) end).
+
+specifications_on_the_default_ring_keep_their_states_apart() ->
+    Start = fun() -> [start_children(fun ignore/2, #{}) || _ <- [first, second]] end,
+    Counts = fun(Pids) -> [lists:sum([gen_server:call(Child, count) || {_, Child} <- barrel_p2p_shard_children:which_children(Pid)]) || Pid <- Pids] end,
+    Before = Start(),
+    ?assertEqual(1, barrel_p2p_shard_children:call(default, key, add, ?WAIT_MS)),
+    lists:foreach(fun gen_server:stop/1, Before),
+    ?assertEqual([1, 0], Counts(Start())),
+    Entry = #{ring_size => 64, status => active, held => [], since => 1 bsl 62, children => false},
+    publish(barrel_p2p_entries:space(placement, <<>>), 0, Entry, barrel_p2p_shard_server),
+    ?assertEqual([partitions_without_child], findings()).
+
+malformed_entries_and_options_are_refused() ->
+    process_flag(trap_exit, true),
+    Ring = start_ring(fun ignore/2, #{}),
+    Servers = lists:map(fun whereis/1, [barrel_p2p_rings, barrel_p2p_ownership]),
+    {Digest, _} = slot(),
+    _ = [
+        publish(barrel_p2p_entries:space(Kind, <<>>), 1, Value, Server)
+     || {Kind, Server} <- [{rings, barrel_p2p_rings}, {tenures, barrel_p2p_ownership}],
+        Value <- [1, {Digest, [1 | 2]}, {Digest, [{0, #{phase => held}}]}, {barrel_p2p_canonical:encode(r), #{size => 1 bsl 40, status => active, since => 0}}]
+    ],
+    ?assertEqual({Servers, 1}, {lists:map(fun whereis/1, [barrel_p2p_rings, barrel_p2p_ownership]), call(0, add)}),
+    Valid = #{ring => r, start => {m, f, []}},
+    ?assertEqual({error, {already_started, Ring}}, barrel_p2p_shard_children:start_link(Valid)),
+    Invalid = [{partitions, 0}, {partitions, 8193}, {ring, <<0:1024/unit:8>>}, {backoff, {0, 1}}, {backoff, {2, 1}}, {on_failure, ignore}],
+    _ = [?assertEqual({error, {invalid_option, {Key, Value}}}, barrel_p2p_shard_children:start_link(Valid#{Key => Value})) || {Key, Value} <- Invalid],
+    ?assertEqual({error, {invalid_option, {partitions, 4}}}, barrel_p2p_shard_children:start_link(#{partitions => 4, start => {m, f, []}})).
+
+%%%===================================================================
+%%% Helpers
+%%%===================================================================
+
+%% The ring `r', with four partitions.
+start_ring(Hook, Options) ->
+    Ring = start_children(Hook, Options#{ring => r, partitions => 4}),
+    sync(barrel_p2p_rings),
+    Ring.
+
+start_children(Hook, Options) ->
+    {ok, Pid} = barrel_p2p_shard_children:start_link(Options#{start => {test_counter, start_link, [Hook]}}),
+    Pid.
+
+start_singleton(Hook, Options) ->
+    {ok, Pid} = barrel_p2p_singleton:start_link(Options#{name => name, start => {test_counter, start_link, [Hook, name]}}),
+    Pid.
+
+ignore(_Step, _Id) ->
+    ok.
+
+call(Partition, Request) ->
+    barrel_p2p_shard_children:call(r, key(Partition), Request, ?WAIT_MS).
+
+key(Partition) ->
+    hd([Key || Key <- lists:seq(1, 100), erlang:phash2(Key, 4) =:= Partition]).
+
+slot() ->
+    barrel_p2p_slots:slot({ring, r, 4}, 0).
+
+%% Sets the tenure of partition 0 on the node b@h.
+publish_tenure(Tenure) ->
+    publish(barrel_p2p_entries:space(tenures, <<>>), 1, {element(1, slot()), [{0, Tenure}]}, barrel_p2p_ownership).
+
+remove_tenure() ->
+    report([test_groups:entry_down(barrel_p2p_entries:space(tenures, <<>>), b@h, 1)]).
+
+publish(Space, Id, Value, Server) ->
+    report([test_groups:entry_up(Space, b@h, Id, term_to_binary(Value))]),
+    %% the second update is sent when the first one is acknowledged
+    lists:foreach(fun sync/1, [Server, barrel_p2p_entries, Server]).
+
+sync(Server) ->
+    _ = sys:get_state(Server).
+
+findings() ->
+    [Id || #{id := Id} <- barrel_p2p_doctor_placement:findings(barrel_p2p_doctor_placement:facts())].
+
+next(Tag) ->
+    receive
+        {Tag, Value} -> Value
+    after ?WAIT_MS -> error({no_message, Tag})
+    end.
+
+switch() -> atomics:new(1, []).
+is_on(Switch) -> atomics:get(Switch, 1) =:= 0.
+turn_off(Switch) -> atomics:put(Switch, 1, 1).

@@ -1,0 +1,81 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The pure rules of ownership and of named rings.
+-module(barrel_p2p_tenure_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+only_a_single_parked_tenure_is_taken_test() ->
+    Claim = fun(Tenures) -> barrel_p2p_tenure:claim(maps:from_list(Tenures)) end,
+    ?assertEqual({create, {take, a, 5}}, {Claim([]), Claim([{a, tenure(parked, 1, 5)}])}),
+    _ = [?assertEqual(wait, Claim([{a, tenure(parked, 1, 5)}, {b, tenure(Phase, 2, 2)}])) || Phase <- [held, parked, lost]],
+    _ = [?assertEqual(wait, Claim([{a, tenure(Phase, 1, 5)}])) || Phase <- [held, lost]],
+    ?assertEqual({take, b, 6}, Claim([{a, tenure(parked, 1, 5)}, {b, tenure(parked, 1, 6)}])).
+
+of_two_tenures_exactly_the_greater_side_or_the_higher_fence_continues_test() ->
+    _ = [
+        begin
+            {A, B} = meet({tenure(PhaseA, 1, FenceA), SideA}, {tenure(PhaseB, 2, FenceB), SideB}),
+            case {SideA, FenceA} > {SideB, FenceB} of
+                true -> ?assertEqual({PhaseA, lost}, {A, B});
+                false -> ?assertEqual({lost, PhaseB}, {A, B})
+            end
+        end
+     || PhaseA <- [held, parked], PhaseB <- [held, parked], SideA <- [1, 2, 3], SideB <- [1, 2, 3], FenceA <- [5, 7], FenceB <- [5, 6]
+    ].
+
+a_side_of_one_with_a_lower_fence_needs_no_answer_test() ->
+    Meet = fun(Side, Fence) -> map_get(phase, barrel_p2p_tenure:meet(a, tenure(held, 1, Fence), #{b => tenure(held, 2, 6)}, fun(_) -> Side end)) end,
+    ?assertEqual([lost, held, held], [Meet(1, 5), Meet(2, 5), Meet(1, 7)]).
+
+a_stated_side_does_not_change_and_ends_with_its_rival_test() ->
+    Others = #{b => tenure(held, 2, 6)},
+    Met = barrel_p2p_tenure:meet(a, tenure(held, 1, 5), Others, fun(2) -> 3 end),
+    ?assertEqual(Met, barrel_p2p_tenure:meet(a, Met, Others, fun(_) -> 1 end)),
+    ?assertEqual(tenure(held, 1, 5), barrel_p2p_tenure:meet(a, Met, #{}, fun(_) -> 1 end)).
+
+a_parked_tenure_yields_to_its_successor_whatever_the_sides_test() ->
+    ?assertEqual({lost, held}, meet({tenure(parked, 1, 5), 3}, {barrel_p2p_tenure:succeed(6, tenure(parked, 1, 5)), 1})).
+
+a_tenure_needs_all_known_keys_test() ->
+    Valid = tenure(held, 1, 1),
+    ?assert(barrel_p2p_tenure:is_tenure(Valid#{later => key})),
+    Invalid = [[] | [maps:remove(Key, Valid) || Key <- maps:keys(Valid)]] ++ [Valid#{Key := -1} || Key <- maps:keys(Valid)],
+    ?assertEqual([], lists:filter(fun barrel_p2p_tenure:is_tenure/1, Invalid)).
+
+the_side_is_the_smallest_count_and_a_pause_counts_as_one_test() ->
+    Sample = fun(Samples) -> lists:foldl(fun({S, Count}, History) -> barrel_p2p_side:sample(S * 1000, Count, History) end, barrel_p2p_side:new(), Samples) end,
+    Cut = fun(Last) -> Sample([{S, 5} || S <- lists:seq(0, 9)] ++ [{S, 2} || S <- lists:seq(10, 19)] ++ [{S, 5} || S <- lists:seq(20, Last)]) end,
+    ?assertEqual([2, 5], [barrel_p2p_side:smallest(Since, Cut(40)) || Since <- [15000, 25000]]),
+    %% a clock that is ahead, and a cut that is long over
+    ?assertEqual({2, 5}, {barrel_p2p_side:smallest(99000, Cut(25)), barrel_p2p_side:smallest(0, Cut(90))}),
+    ?assertEqual([5, 1], [barrel_p2p_side:smallest(0, Sample([{0, 5}, {S, 5}])) || S <- [3, 4]]).
+
+three_nodes_are_within_a_fifth_of_an_even_share_test() ->
+    _ = [
+        begin
+            Nodes = [list_to_atom(lists:concat([Name, Number, "@h"])) || Name <- [a, b, c]],
+            Owners = barrel_p2p_ring:balance(256, Nodes),
+            ?assertEqual(Owners, barrel_p2p_ring:balance(256, lists:reverse(Nodes))),
+            ?assertEqual([], [Share || Node <- Nodes, Share <- [length([1 || Owner <- Owners, Owner =:= Node])], abs(Share * 3 - 256) > 51])
+        end
+     || Number <- lists:seq(1, 200)
+    ],
+    ?assertEqual({[], [a]}, {barrel_p2p_ring:balance(4, []), barrel_p2p_ring:balance(1, [a])}).
+
+the_oldest_member_sets_the_size_and_draining_nodes_come_last_test() ->
+    Member = fun(Size, Status, Since) -> #{size => Size, status => Status, since => Since} end,
+    Settle = fun(Status) -> barrel_p2p_ring:settle(#{a => Member(8, active, 3), b => Member(4, Status, 1), c => Member(4, draining, 2)}) end,
+    ?assertEqual([{4, Nodes, [{a, 8}]} || Nodes <- [[b], [b, c], [c]]], lists:map(Settle, [active, draining, stopping])).
+
+tenure(Phase, Origin, Fence) ->
+    (barrel_p2p_tenure:new(Origin))#{phase := Phase, fence := Fence}.
+
+%% Returns the phases after the nodes a and b have exchanged their tenures twice.
+meet({A, SideA}, {B, SideB}) ->
+    Exchange = fun({OfA, OfB}) ->
+        {barrel_p2p_tenure:meet(a, OfA, #{b => OfB}, fun(_) -> SideA end), barrel_p2p_tenure:meet(b, OfB, #{a => OfA}, fun(_) -> SideB end)}
+    end,
+    {#{phase := PhaseA}, #{phase := PhaseB}} = Exchange(Exchange({A, B})),
+    {PhaseA, PhaseB}.
