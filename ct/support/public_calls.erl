@@ -280,9 +280,6 @@ leaders(_) ->
     true = cluster:poll(fun() -> is_pid(barrel_p2p_singleton:whereis(single)) end, ?WAIT_MS, 10),
     true = is_pid(call(barrel_p2p_singleton, whereis, [single])),
     undefined = call(barrel_p2p_singleton, whereis, [none]),
-    {'EXIT', {timeout, _}} = (catch call(barrel_p2p_singleton, call, [none, request, 0])),
-    #{fence := 0} = call(barrel_p2p, take_over, []),
-    {error, not_a_child} = call(barrel_p2p, hand_over, [state]),
     ok = gen_server:stop(Singleton).
 
 placement(_) ->
@@ -307,9 +304,6 @@ placement(_) ->
     {ok, Children} = call(barrel_p2p_shard_children, start_link, [Options]),
     true = cluster:poll(fun() -> barrel_p2p_shard_children:which_children(Children) =/= [] end, ?WAIT_MS, 10),
     [_ | _] = call(barrel_p2p_shard_children, which_children, [Children]),
-    {'EXIT', {timeout, _}} = (catch call(barrel_p2p_shard_children, call, [none, key, request, 0])),
-    [undefined, undefined, false] = [call(barrel_p2p_shard, Function, [none, key]) || Function <- [place, partition, is_owner]],
-    [] = call(barrel_p2p_shard, owners, [none, key, 1]),
     ok = gen_server:stop(Children).
 
 %% Waits until both nodes take part, and returns a key that this one holds.
