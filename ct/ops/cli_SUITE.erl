@@ -118,6 +118,8 @@ every_command_has_text_and_json_output(Config) ->
         {["groups", "absent"], ?NO, "SCOPE", "\\[\\]"},
         {["leaders"], ?DONE, "billing +" ++ NameA ++ " +\\d+ +none +1\n", "\"leader\":\"" ++ NameA ++ "\",\"name\":\"billing\""},
         {["leaders", "absent"], ?NO, "LEADER", "\\[\\]"},
+        {["rings"], ?DONE, "default +64 +2 +\\d+ +0\n", "\"partitions\":64"},
+        {["failing"], ?DONE, "CHILD", "\\[\\]"},
         {["reminders"], ?DONE, "{invoice,7} +2100-01-01T00:00:00.000Z +[ab]@\\S+ +overdue\n\ntotal +1\n", "\"at_ms\":4102444800000.*\"total\":1}"},
         {["reminders", "--limit", "1001"], ?NO, "at most 1000", "at most 1000"},
         {["maps"], ?DONE, "users +0 +false", "\"entries\":0"},
