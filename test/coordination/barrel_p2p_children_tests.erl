@@ -163,7 +163,7 @@ children_stop_with_the_application_and_return_with_it() ->
     Pids = [start_ring(fun ignore/2, #{}), start_singleton(fun ignore/2, #{})],
     Find = fun() -> [call(0, pid), barrel_p2p_singleton:call(name, pid, ?WAIT_MS)] end,
     Children = Find(),
-    test_groups:stop(whereis(barrel_p2p_sup)),
+    ok = gen_server:stop(barrel_p2p_sup),
     await(fun() -> not lists:any(fun is_process_alive/1, Children) end),
     Sup = test_groups:start(),
     try
