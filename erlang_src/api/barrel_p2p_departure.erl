@@ -115,13 +115,13 @@ log_unfinished(Open) ->
         remedy => <<"run barrel_p2p drain with a longer timeout before a stop">>
     }).
 
-%% Nodes of 0.1.0 publish the same status in their entry of placement.
+%% The entries of placement are read, because nodes of 0.1.0 publish their status there too.
 departing_nodes() ->
     [
         atom_to_binary(Node, utf8)
-     || {Node, _Id, Value} <- barrel_p2p_entries_table:list(barrel_p2p_entries:space(placement, <<>>)),
-        {ok, #{status := Status}} <- [barrel_p2p_term:decode(Value)],
-        Status =:= draining orelse Status =:= left
+     || {Node, 0, Value} <- barrel_p2p_entries_table:list(barrel_p2p_entries:space(placement, <<>>)),
+        {ok, #{status := Status} = Entry} <- [barrel_p2p_term:decode(Value)],
+        Status =:= draining orelse Status =:= left orelse maps:get(draining, Entry, false) =:= true
     ].
 
 has_entries(Name) ->

@@ -23,7 +23,9 @@
     %% it can work; it runs shard children, which need at most this time to stop
     working => boolean(),
     children => boolean(),
-    stop_ms => non_neg_integer()
+    stop_ms => non_neg_integer(),
+    %% also if the status is `joining', so that no other node counts on its maps
+    draining => term()
 }.
 
 -record(entries, {

@@ -171,7 +171,8 @@ own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscr
             Other -> Other
         end,
     Stops = [min(Ms, ?MAX_STOP_MS) || {_, {children, Ms}} <- barrel_p2p_subscribers:to_list(Subscribers)],
-    #{ring_size => Size, status => Status, working => CanWork, children => Stops =/= [], stop_ms => lists:max([0 | Stops])}.
+    Entry = #{ring_size => Size, status => Status, working => CanWork, children => Stops =/= [], stop_ms => lists:max([0 | Stops])},
+    Entry#{draining => barrel_p2p_drain_flag:is_set()}.
 
 %% Adds the age to the own entry. A node whose size is not the established one owns nothing.
 settle(#{ring_size := Size, status := Status} = Own, Remote) ->
