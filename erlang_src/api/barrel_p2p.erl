@@ -91,10 +91,11 @@
 -export([hand_over/1, take_over/0]).
 %% Reminders
 -export([
-    remind/3,
-    remind_after/3,
+    remind/3, remind/4,
+    remind_after/3, remind_after/4,
+    ack_reminder/2,
     cancel_reminder/1,
-    subscribe_reminders/0, subscribe_reminders/1,
+    subscribe_reminders/0, subscribe_reminders/1, subscribe_reminders/2,
     unsubscribe_reminders/0, unsubscribe_reminders/1
 ]).
 %% Links
@@ -584,7 +585,21 @@ remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payl
 -spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 remind_after(Key, DelayMs, Payload) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload).
 
-%% @doc Cancels the reminder with this key, if this node knows one.
+%% @doc Like {@link remind/3}, in a queue, recurring or only if absent. See {@link barrel_p2p_reminder:remind/4}.
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p_reminder:options()) ->
+    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+remind(Key, FireAtMs, Payload, Options) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload, Options).
+
+%% @doc Like {@link remind/4}, for `DelayMs' milliseconds after the current time of this node.
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p_reminder:options()) ->
+    ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
+remind_after(Key, DelayMs, Payload, Options) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload, Options).
+
+%% @doc Reports that a run of a queue is done, so that it is not repeated. `Fence' is that of its message.
+-spec ack_reminder(Key :: term(), Fence :: non_neg_integer()) -> ok | {error, not_started}.
+ack_reminder(Key, Fence) -> barrel_p2p_reminder:ack(Key, Fence).
+
+%% @doc Cancels the reminder without a queue that has this key, see {@link barrel_p2p_reminder:cancel/1}.
 -spec cancel_reminder(Key :: term()) -> ok | {error, barrel_p2p_reminder:error()}.
 cancel_reminder(Key) -> barrel_p2p_reminder:cancel(Key).
 
@@ -597,11 +612,15 @@ subscribe_reminders() -> barrel_p2p_reminder:subscribe(self()).
 -spec subscribe_reminders(pid()) -> ok.
 subscribe_reminders(Pid) -> barrel_p2p_reminder:subscribe(Pid).
 
+%% @doc Makes a local process a worker of a queue. It calls {@link ack_reminder/2} for each reminder that it has handled.
+-spec subscribe_reminders(pid(), barrel_p2p_reminder:worker_options()) -> ok | {error, not_local | barrel_p2p_reminder:option_error()}.
+subscribe_reminders(Pid, Options) -> barrel_p2p_reminder:subscribe(Pid, Options).
+
 %% @doc Unsubscribes the calling process, see {@link unsubscribe_reminders/1}.
 -spec unsubscribe_reminders() -> ok.
 unsubscribe_reminders() -> barrel_p2p_reminder:unsubscribe(self()).
 
-%% @doc Stops reminders to `Pid'. Reminders in its mailbox count as delivered.
+%% @doc Ends all subscriptions of `Pid', see {@link barrel_p2p_reminder:unsubscribe/1}.
 -spec unsubscribe_reminders(pid()) -> ok.
 unsubscribe_reminders(Pid) -> barrel_p2p_reminder:unsubscribe(Pid).
 

@@ -27,7 +27,7 @@
     unsubscribe/1, unsubscribe/2
 ]).
 %% Internal
--export([request_remove/4, foreach/2]).
+-export([request_remove/4, fold/3]).
 -export([with_defaults/1, forward_event/1, gossip_started/1, begin_first_syncs/0, is_valid/2]).
 
 -export_type([name/0, options/0, key/0, value/0, error/0, event/0]).
@@ -204,11 +204,10 @@ request_remove(Name, Key, Label, Requests) ->
         error -> Requests
     end.
 
-%% @private Calls `Fun' for each entry, without a copy of the whole map.
--spec foreach(name(), fun((key(), value()) -> ok)) -> ok.
-foreach(Name, Fun) ->
-    _ = read(Name, fun(Table) -> ets:foldl(fun({Key, Value}, ok) -> Fun(Key, Value) end, ok, Table) end),
-    ok.
+%% @private Folds over the entries, without a copy of the whole map.
+-spec fold(name(), fun((key(), value(), Acc) -> Acc), Acc) -> Acc.
+fold(Name, Fun, Initial) ->
+    hd(read(Name, fun(Table) -> [ets:foldl(fun({Key, Value}, Acc) -> Fun(Key, Value, Acc) end, Initial, Table)] end) ++ [Initial]).
 
 %% @private Adds the defaults of missing options.
 -spec with_defaults(options()) -> options().

@@ -3,38 +3,70 @@
 %%%
 %%% @doc Durable reminders: a message at a given time, on the node that owns its key. docs/concepts/reminders.md has the rules.
 %%%
-%%% Writes run in the caller, and go to a persistent map. The key of the map is `{Key, Fence}', so each reminder is an
-%%% entry of its own. Removing a reminder that has fired therefore never removes the one that has replaced it meanwhile.
-%%% Of several entries for one key, the one with the highest fence counts.
+%%% Writes run in the caller, and go to a persistent map.
 -module(barrel_p2p_reminder).
 
-%% API
--export([remind/3, remind_after/3, cancel/1, subscribe/1, unsubscribe/1, list/1, stats/0]).
-%% Internal
--export([map/0, decode/2]).
+-compile({no_auto_import, [get/1]}).
 
--export_type([event/0, error/0, reminder/0, stats/0]).
+%% API
+-export([remind/3, remind/4, remind_after/3, remind_after/4, get/1, get/2, cancel/1, cancel/2]).
+-export([subscribe/1, subscribe/2, unsubscribe/1, ack/2, list/1, stats/0]).
+%% Internal
+-export([map/0, unread/0, list/2, queues/1, failed/1]).
+
+-export_type([event/0, error/0, option_error/0, queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
 
 -type fence() :: barrel_p2p_fences:fence().
 -type event() :: {barrel_p2p_reminder, Key :: term(), Payload :: term(), fence()}.
 %% After `disk' the change is made, but it is not durable on this node.
 -type error() :: too_large | too_deep | full | busy | not_listening | not_started | {disk, Text :: binary()}.
-%% `at' is in milliseconds since 1970.
--type reminder() :: #{key := term(), at := integer(), payload := term(), fence := fence()}.
+%% A binary has at most 255 bytes.
+-type queue() :: atom() | binary().
+-type options() :: #{
+    queue => queue(),
+    %% an existing reminder stays, and the result is `{error, exists}'
+    if_absent => boolean(),
+    %% The others need a queue. `next' gets the due time as its last argument, and returns a later one or `stop'.
+    every => Ms :: pos_integer(),
+    next => {module(), Function :: atom(), Arguments :: [term()]},
+    missed => once | skip
+}.
+%% The defaults are 32 and 30000.
+-type worker_options() :: #{queue => queue(), window => 1..10000, retry_ms => pos_integer()}.
+-type option_error() :: {invalid_option, term()} | {missing_option, queue | every}.
+%% `at', in milliseconds since 1970, and `fence' are those of the next run. With `failed', the `next' function has
+%% failed for this reason, and is called again at that time.
+-type reminder() :: #{
+    key := term(),
+    at := integer(),
+    payload := term(),
+    fence := fence(),
+    queue => queue(),
+    every => pos_integer(),
+    next => {module(), atom(), [term()]},
+    missed => once | skip,
+    failed => binary()
+}.
 -type stats() :: #{
-    %% the reminders of the cluster, and those that this node has to fire
+    %% all reminders of the cluster, and those without a queue that this node has to fire
     stored := non_neg_integer(),
     owned := non_neg_integer(),
     %% the time of the earliest owned one
     next_at := integer() | undefined,
     subscribers := non_neg_integer()
 }.
+%% `nodes' are the members of its ring. `stored' and `failed' count the cluster, and the others this node.
+-type queue_info() :: #{
+    name := queue(),
+    nodes := [node()],
+    next_at := integer() | undefined,
+    stored | failed | owned | workers | unacknowledged => non_neg_integer()
+}.
 
--define(MAP, barrel_p2p_reminders).
--define(FORMAT, 1).
 -define(IS_TIME(Ms), is_integer(Ms), abs(Ms) < 1 bsl 63).
 %% A key of this size cannot fit an entry of the map.
 -define(MAX_KEY_BYTES, 62464).
+-define(FIRST_SYNC_MS, 15000).
 
 %%%===================================================================
 %%% API
@@ -46,21 +78,15 @@
 %% Errors: `too_large' if key and payload exceed 60 KiB encoded, `full' with a million reminders or 256 MiB of them.
 -spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term()) -> ok | {error, error()}.
 remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
-    case barrel_p2p_canonical:is_too_deep(Key) orelse find_fences(Key) of
-        true ->
-            {error, too_deep};
-        {ok, Older} ->
-            Fence = barrel_p2p_fences:successor(lists:max([0 | Older])),
-            case barrel_p2p_map:put(?MAP, {Key, Fence}, {?FORMAT, FireAtMs, Payload}) of
-                {error, Reason} when is_atom(Reason) ->
-                    api_result({error, Reason});
-                Written ->
-                    %% If a removal fails, the owner removes that entry.
-                    _ = remove_all(Key, Older),
-                    api_result(Written)
-            end;
-        {error, _} = Error ->
-            Error
+    put({[], Key}, FireAtMs, Payload, none, false).
+
+%% @doc Like {@link remind/3}, with options. Each queue has its own keys. With `if_absent' the call waits for the first
+%% sync like {@link cancel/1}.
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), options()) -> ok | {error, exists | option_error() | error()}.
+remind(Key, FireAtMs, Payload, Options) when ?IS_TIME(FireAtMs) ->
+    case check_options([queue, if_absent, every, next, missed], Options) of
+        ok -> put({maps:get(queue, Options, []), Key}, FireAtMs, Payload, to_repeat(Options), maps:get(if_absent, Options, false));
+        {error, _} = Error -> Error
     end.
 
 %% @doc Like {@link remind/3}, for `DelayMs' after the current time of this node.
@@ -68,71 +94,243 @@ remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
 remind_after(Key, DelayMs, Payload) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, os:system_time(millisecond) + DelayMs, Payload).
 
-%% @doc Cancels the reminder with this key, if this node knows one.
+%% @doc Like {@link remind/4}, for `DelayMs' after the current time of this node.
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), options()) -> ok | {error, exists | option_error() | error()}.
+remind_after(Key, DelayMs, Payload, Options) when is_integer(DelayMs), DelayMs >= 0 ->
+    remind(Key, os:system_time(millisecond) + DelayMs, Payload, Options).
+
+%% @doc Returns the reminder without a queue that has this key. Waits for the first sync like {@link cancel/1}.
+-spec get(Key :: term()) -> {ok, reminder()} | not_found | {error, error()}.
+get(Key) ->
+    lookup({[], Key}).
+
+%% @doc Like {@link get/1}, in a queue.
+-spec get(queue(), Key :: term()) -> {ok, reminder()} | not_found | {error, option_error() | error()}.
+get(Queue, Key) ->
+    with_queue(Queue, fun() -> lookup({Queue, Key}) end).
+
+%% @doc Cancels the reminder without a queue that has this key, here and on its owner if that answers within 3 s.
+%% During the first sync of this node the call waits at most 15 s, and then returns `{error, busy}'.
 -spec cancel(Key :: term()) -> ok | {error, error()}.
 cancel(Key) ->
-    case find_fences(Key) of
-        {ok, Fences} -> first_error(remove_all(Key, Fences));
-        {error, too_large} -> ok;
-        {error, _} = Error -> Error
-    end.
+    remove({[], Key}).
 
-%% @doc Sends `Pid' an {@type event()} for each reminder that fires on this node. Subscribing again has no effect.
+%% @doc Like {@link cancel/1}, in a queue.
+-spec cancel(queue(), Key :: term()) -> ok | {error, option_error() | error()}.
+cancel(Queue, Key) ->
+    with_queue(Queue, fun() -> remove({Queue, Key}) end).
+
+%% @doc Sends `Pid' an {@type event()} for each reminder without a queue that fires on this node. Subscribing again has no effect.
 -spec subscribe(pid()) -> ok.
 subscribe(Pid) when is_pid(Pid) ->
-    barrel_p2p_reminder_server:subscribe(Pid).
+    barrel_p2p_reminder_server:subscribe(Pid, [], []).
 
-%% @doc Unsubscribes `Pid'. Reminders in its mailbox count as delivered.
+%% @doc Makes a local process a worker of a queue, or changes its options. It calls {@link ack/2} for each
+%% {@type event()}. Without options this is {@link subscribe/1}.
+-spec subscribe(pid(), worker_options()) -> ok | {error, not_local | option_error()}.
+subscribe(Pid, Options) when is_pid(Pid) ->
+    case {check_options([queue, window, retry_ms], Options), Options} of
+        {{error, _} = Error, _} -> Error;
+        {ok, #{queue := _}} when node(Pid) =/= node() -> {error, not_local};
+        {ok, #{queue := Queue}} -> barrel_p2p_reminder_server:subscribe(Pid, Queue, maps:merge(#{window => 32, retry_ms => 30000}, maps:remove(queue, Options)));
+        {ok, _} -> subscribe(Pid)
+    end.
+
+%% @doc Ends all subscriptions of `Pid'. Reminders without a queue in its mailbox count as delivered, and those of a
+%% queue still need their acknowledgement.
 -spec unsubscribe(pid()) -> ok.
 unsubscribe(Pid) when is_pid(Pid) ->
     barrel_p2p_reminder_server:unsubscribe(Pid).
 
-%% @doc Returns the earliest `Max' reminders of the cluster. Scans all of them.
+%% @doc Reports that a run of a queue is done. Any process of any node may call it. Does nothing if the run has ended already.
+-spec ack(Key :: term(), fence()) -> ok | {error, not_started}.
+ack(Key, Fence) when is_integer(Fence) ->
+    case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
+        true -> ok;
+        false -> barrel_p2p_reminder_server:ack(barrel_p2p_canonical:normalize(Key), Fence)
+    end.
+
+%% @doc Returns the earliest `Max' reminders of the cluster, with and without a queue. Scans all of them.
 -spec list(Max :: non_neg_integer()) -> [reminder()].
 list(Max) ->
-    [
-        #{key => Key, at => At, payload => Payload, fence => Fence}
-     || {Key, Fence} = MapKey <- barrel_p2p_reminder_index:earliest(Max),
-        {ok, Value} <- [barrel_p2p_map:get(?MAP, MapKey)],
-        {ok, At, Payload} <- [decode(MapKey, Value)]
-    ].
+    lists:flatmap(fun read/1, barrel_p2p_reminder_index:earliest(all, Max)).
 
 %% @doc Returns the counts of this node. They are 0 until a node of the cluster uses reminders.
 -spec stats() -> stats().
 stats() ->
-    (barrel_p2p_reminder_index:stats())#{subscribers => barrel_p2p_reminder_server:count_subscribers()}.
+    #{
+        stored => barrel_p2p_reminder_index:size(),
+        owned => map_get(owned, barrel_p2p_reminder_index:counts([])),
+        next_at => barrel_p2p_reminder_index:next_at([]),
+        subscribers => map_get(subscribers, barrel_p2p_reminder_server:counts())
+    }.
+
+%%%===================================================================
+%%% Internal exports
+%%%===================================================================
 
 %% @private
 -spec map() -> barrel_p2p_map:name().
 map() ->
-    ?MAP.
+    barrel_p2p_reminder_store:map().
 
-%% @private Reads an entry of the map. One of another format is left alone.
--spec decode(MapKey :: term(), Value :: term()) -> {ok, FireAtMs :: integer(), Payload :: term()} | error.
-decode({_Key, Fence}, {?FORMAT, FireAtMs, Payload}) when ?IS_TIME(FireAtMs) ->
-    case barrel_p2p_fences:is_fence(Fence) of
-        true -> {ok, FireAtMs, Payload};
-        false -> error
+%% @private Counts the delivered reminders that are not yet read or acknowledged, or whose end is not yet in the map.
+-spec unread() -> non_neg_integer().
+unread() ->
+    map_get(unread, barrel_p2p_reminder_server:counts()).
+
+%% @private Like {@link list/1} for one queue, or with `[]' for the reminders without one.
+-spec list(queue() | [], Max :: non_neg_integer()) -> [reminder()].
+list(Queue, Max) ->
+    lists:flatmap(fun read/1, barrel_p2p_reminder_index:earliest({queue, Queue}, Max)).
+
+%% @private Returns the first `Max' of the queues that have reminders or a local worker. Scans no reminders.
+-spec queues(Max :: pos_integer()) -> [queue_info()].
+queues(Max) ->
+    #{queues := Local} = barrel_p2p_reminder_server:counts(),
+    Names = lists:sublist(lists:usort(maps:keys(Local) ++ barrel_p2p_reminder_index:queues(Max)), Max),
+    Rings = maps:from_list([{Name, Nodes} || Names =/= [], #{name := Name, nodes := Nodes} <- barrel_p2p_rings:list()]),
+    [
+        (barrel_p2p_reminder_index:counts(Name))#{
+            name => Name,
+            nodes => maps:get(barrel_p2p_reminder_store:ring(Name), Rings, []),
+            next_at => barrel_p2p_reminder_index:next_at(Name),
+            workers => Workers,
+            unacknowledged => Runs
+        }
+     || Name <- Names, {Workers, Runs} <- [maps:get(Name, Local, {0, 0})]
+    ].
+
+%% @private Returns one reminder of a queue whose `next' function has failed, if there is any.
+-spec failed(queue()) -> [reminder()].
+failed(Queue) ->
+    [Reminder || Id <- barrel_p2p_reminder_index:failed(Queue), #{failed := _} = Reminder <- read(Id)].
+
+%%%===================================================================
+%%% Options
+%%%===================================================================
+
+check_options(Keys, Options) when is_map(Options) ->
+    case {[Option || {Key, _} = Option <- maps:to_list(Options), not (lists:member(Key, Keys) andalso is_option(Option))], Options} of
+        {[Invalid | _], _} -> {error, {invalid_option, Invalid}};
+        {[], #{every := _, next := Next}} -> {error, {invalid_option, {next, Next}}};
+        {[], #{missed := _}} when not is_map_key(every, Options), not is_map_key(next, Options) -> {error, {missing_option, every}};
+        {[], #{queue := _}} -> ok;
+        {[], #{if_absent := _}} when map_size(Options) =:= 1 -> ok;
+        {[], _} when map_size(Options) =:= 0 -> ok;
+        {[], _} -> {error, {missing_option, queue}}
     end;
-decode(_MapKey, _Value) ->
-    error.
+check_options(_Keys, Options) ->
+    {error, {invalid_option, Options}}.
+
+is_option({queue, Name}) -> barrel_p2p_reminder_store:is_queue(Name);
+is_option({if_absent, Flag}) -> is_boolean(Flag);
+is_option({every, Ms}) when ?IS_TIME(Ms) -> Ms > 0;
+is_option({next, {Module, Function, Arguments}}) when is_atom(Module), is_atom(Function), length(Arguments) >= 0 -> true;
+is_option({missed, Missed}) -> Missed =:= once orelse Missed =:= skip;
+is_option({window, Window}) when is_integer(Window) -> Window >= 1 andalso Window =< 10000;
+is_option({retry_ms, Ms}) when is_integer(Ms) -> Ms >= 1 andalso Ms < 1 bsl 32;
+is_option(_) -> false.
+
+with_queue(Queue, Fun) ->
+    case check_options([queue], #{queue => Queue}) of
+        ok -> Fun();
+        {error, _} = Error -> Error
+    end.
+
+to_repeat(Options) ->
+    case maps:to_list(maps:with([every, next], Options)) of
+        [Rule] -> {Rule, maps:get(missed, Options, once)};
+        [] -> none
+    end.
 
 %%%===================================================================
-%%% Internal
+%%% The map
 %%%===================================================================
 
-find_fences(Key) ->
+put(Name, At, Payload, Repeat, IfAbsent) ->
+    Find = maps:get(IfAbsent, #{true => fun find_synced/1, false => fun find/1}),
+    case barrel_p2p_canonical:is_too_deep(element(2, Name)) orelse Find(Name) of
+        true -> {error, too_deep};
+        {ok, _Fences, true} when IfAbsent -> {error, exists};
+        {ok, Older, _IsPending} -> replace(Name, Older, At, Payload, Repeat);
+        {error, _} = Error -> Error
+    end.
+
+replace({Queue, Key} = Name, Older, At, Payload, Repeat) ->
+    Fence = barrel_p2p_reminder_store:new_fence(Queue, lists:max([0 | Older])),
+    case barrel_p2p_reminder_store:put({Queue, Key, Fence}, At, Payload, Repeat) of
+        {error, Reason} when is_atom(Reason) ->
+            api_result({error, Reason});
+        Written ->
+            %% If a removal fails, the owner removes that entry.
+            _ = remove_all(map_keys(Name, Older)),
+            api_result(Written)
+    end.
+
+lookup(Name) ->
+    lookup(Name, find_synced(Name), []).
+
+%% A reminder that is gone before it is read may have been replaced, so its key is looked up again.
+lookup({Queue, Key} = Name, {ok, Fences, true}, Tried) when Fences =/= Tried ->
+    case read({Queue, Key, lists:last(Fences)}) of
+        [Reminder] -> {ok, Reminder};
+        [] -> lookup(Name, find(Name), Fences)
+    end;
+lookup(_Name, {error, Reason} = Error, _Tried) when Reason =/= too_large ->
+    Error;
+lookup(_Name, _Absent, _Tried) ->
+    not_found.
+
+remove({Queue, Key} = Name) ->
+    case find_synced(Name) of
+        {ok, Local, _IsPending} ->
+            Removed = remove_all(map_keys(Name, Local)),
+            {Nodes, Remote} = lists:unzip(barrel_p2p_reminder_peers:find_fences(Queue, barrel_p2p_canonical:normalize(Key))),
+            ok = barrel_p2p_reminder_peers:remove([Node || {Node, [_ | _]} <- lists:zip(Nodes, Remote)], map_keys(Name, lists:append(Remote))),
+            api_result(hd([Error || {error, _} = Error <- Removed] ++ [ok]));
+        {error, too_large} ->
+            ok;
+        {error, _} = Error ->
+            Error
+    end.
+
+find({Queue, Key}) ->
     case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
         true -> {error, too_large};
-        false -> barrel_p2p_reminder_server:find_fences(barrel_p2p_canonical:normalize(Key))
+        false -> barrel_p2p_reminder_server:find(Queue, barrel_p2p_canonical:normalize(Key))
+    end.
+
+%% The first `find' opens the map.
+find_synced(Name) ->
+    Deadline = erlang:monotonic_time(millisecond) + ?FIRST_SYNC_MS,
+    case {barrel_p2p_map_mark:is_synced(map()), find(Name)} of
+        {false, {ok, _, _}} ->
+            case barrel_p2p_reminder_peers:await_first_sync(Deadline) of
+                ok -> find(Name);
+                {error, busy} = Busy -> Busy
+            end;
+        {_, Found} ->
+            Found
     end.
 
 %% The lowest fence goes first, so that a replaced reminder never becomes the current one again.
-remove_all(Key, Fences) ->
-    [barrel_p2p_map:remove(?MAP, {Key, Fence}) || Fence <- lists:sort(Fences)].
+map_keys({Queue, Key}, Fences) ->
+    [MapKey || Fence <- lists:usort(Fences), MapKey <- barrel_p2p_reminder_store:map_keys({Queue, Key, Fence})].
 
-first_error(Results) ->
-    api_result(hd([Error || {error, _} = Error <- Results] ++ [ok])).
+remove_all(MapKeys) ->
+    [barrel_p2p_map:remove(map(), MapKey) || MapKey <- MapKeys].
+
+read({Queue, Key, Fence} = Id) ->
+    [
+        maps:from_list(
+            [{key, Key}, {at, At}, {payload, Payload}, {fence, hd([Run || is_integer(Run)] ++ [Fence])}] ++
+                [{queue, Queue} || Queue =/= []] ++
+                [Field || {Rule, Missed} <- [Repeat], Field <- [Rule, {missed, Missed}]] ++
+                [{failed, Reason} || {failed, _, _, Reason} <- [Run]]
+        )
+     || {ok, #{at := At, run := Run, payload := Payload, repeat := Repeat}} <- [barrel_p2p_reminder_store:read(Id)]
+    ].
 
 api_result({error, no_such_map}) -> {error, not_started};
 api_result(Result) -> barrel_p2p_coordination_map:to_result(Result).

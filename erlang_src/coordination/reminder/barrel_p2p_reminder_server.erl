@@ -1,10 +1,11 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Fires the reminders of the partitions that this node owns.
+%%% @doc The process of reminders. It follows their map, the subscribers and the partitions of this node, and decides when
+%%% {@link barrel_p2p_reminder_firing} may deliver.
 %%%
-%%% The process follows the map of {@link barrel_p2p_reminder} in {@link barrel_p2p_reminder_index}, and has one timer,
-%%% for the earliest reminder. It sends a reminder to the subscribers, and then removes it from the map.
+%%% The reminders without a queue belong to the default ring. For each queue with a local worker this process is the
+%%% parent of a ring ({@link barrel_p2p_reminder_partition}). It passes a partition on when its deliveries have ended.
 %%%
 %%% A node that uses reminders publishes an internal entry ({@link barrel_p2p_entries}). Every node opens the map when it
 %%% has or sees such an entry.
@@ -12,11 +13,22 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, find_fences/1, subscribe/1, unsubscribe/1, count_subscribers/0]).
+-export([start_link/0, find/2, subscribe/3, unsubscribe/1, ack/2, counts/0]).
+%% Internal: other nodes call these
+-export([find_fences/1, find_fences/2]).
 %% gen_server
--export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-export_type([counts/0]).
 
 -type partition() :: barrel_p2p_ring:partition().
+-type queue() :: barrel_p2p_reminder_store:queue().
+-type fence() :: barrel_p2p_fences:fence().
+-type counts() :: #{
+    subscribers := non_neg_integer(),
+    unread := non_neg_integer(),
+    queues := #{queue() => {Workers :: non_neg_integer(), Unacknowledged :: non_neg_integer()}}
+}.
 
 -record(state, {
     subscription :: barrel_p2p_entries:subscription(),
@@ -24,24 +36,32 @@
     announced = false :: boolean(),
     %% `failed' is retried by a timer
     map = closed :: closed | failed | {open, pid()},
-    %% the acquired partitions, before and after ?SETTLE_MS
+    subscribers :: barrel_p2p_subscribers:subscribers(#{queue() => barrel_p2p_reminder_workers:options() | []}),
+    firing :: barrel_p2p_reminder_firing:firing(),
+    %% the partitions of the default ring during ?SETTLE_MS
     settling = #{} :: #{partition() => Timer :: reference()},
-    active = #{} :: #{partition() => []},
-    %% the timer, and the time of the reminder that it waits for
-    timer :: {reference(), At :: integer()} | undefined,
-    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers([]),
-    removals :: gen_server:request_id_collection()
+    %% a ring that has failed is started again by a timer
+    rings = #{} :: #{queue() => {running | stopping, pid()} | failed},
+    children = #{} :: #{{queue(), partition()} => pid()},
+    %% the released partitions that are not confirmed yet
+    releasing = [] :: [{{queue(), partition()}, Child :: pid() | default}],
+    %% the next step: a message that is on its way, or a timer with its time in milliseconds since 1970
+    wake = none :: none | sent | {reference(), At :: integer()},
+    %% the monotonic and the wall clock at the last step while there are subscribers, and the sum of the pauses
+    stepped :: {integer(), integer()} | undefined,
+    paused_ms = 0 :: non_neg_integer(),
+    %% the process that syncs after a pause
+    catching_up :: pid() | undefined
 }).
 
-%% {count, Subscribers}, so that metrics need no call to this process
--define(SUBSCRIBERS, barrel_p2p_reminder_subscribers).
+%% {counts, counts()}, so that metrics and a drain need no call to this process
+-define(COUNTS, barrel_p2p_reminder_counts).
 %% The removals of a partition's former owner arrive within this time, so that its last reminders do not fire again.
 -define(SETTLE_MS, 1000).
-%% The wall clock can be set, so it is read at least this often while a reminder is pending.
+%% The wall clock can be set and the VM can pause, so the clocks are read at least this often while there is a subscriber.
 -define(MAX_SLEEP_MS, 1000).
-%% No reminder fires while this many removals are in flight, which limits how many fire again after a crash. Maps
-%% refuse writes when 4096 wait.
--define(MAX_REMOVALS, 512).
+%% A longer time between two steps is a pause. A cancel on another node waits 3 s for this one.
+-define(PAUSE_MS, 2500).
 -define(RETRY_MS, 1000).
 
 %%%===================================================================
@@ -52,29 +72,51 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Opens the map if needed, and returns the fences of a key. They include the caller's earlier writes.
--spec find_fences(Key :: term()) -> {ok, [barrel_p2p_fences:fence()]} | {error, not_started | not_listening}.
+%% @doc Opens the map if needed, and returns the fences of a key, ascending. They include the caller's earlier writes.
+%% `IsPending' is false if the last one is only waiting for its removal.
+-spec find(queue(), Key :: term()) -> {ok, [fence()], IsPending :: boolean()} | {error, not_started | not_listening}.
+find(Queue, Key) ->
+    call({find, Queue, Key}).
+
+%% @private
+-spec find_fences(Key :: term()) -> {ok, [fence()]} | {error, not_started | not_listening}.
 find_fences(Key) ->
-    try
-        gen_server:call(?MODULE, {find_fences, Key}, infinity)
-    catch
-        exit:{_, {gen_server, call, _}} -> {error, not_started}
+    find_fences([], Key).
+
+%% @private
+-spec find_fences(queue(), Key :: term()) -> {ok, [fence()]} | {error, not_started | not_listening}.
+find_fences(Queue, Key) ->
+    case find(Queue, Key) of
+        {ok, Fences, _} -> {ok, Fences};
+        {error, _} = Error -> Error
     end.
 
 %% @doc Subscribes a process. The map is opened after the return.
--spec subscribe(pid()) -> ok.
-subscribe(Pid) ->
-    gen_server:call(?MODULE, {subscribe, Pid}, infinity).
+-spec subscribe(pid(), queue(), barrel_p2p_reminder_workers:options() | []) -> ok.
+subscribe(Pid, Queue, Options) ->
+    gen_server:call(?MODULE, {subscribe, Pid, Queue, Options}, infinity).
 
-%% @doc Unsubscribes a process.
+%% @doc Ends all subscriptions of a process.
 -spec unsubscribe(pid()) -> ok.
 unsubscribe(Pid) ->
     gen_server:call(?MODULE, {unsubscribe, Pid}, infinity).
 
-%% @doc Returns the number of subscribers.
--spec count_subscribers() -> non_neg_integer().
-count_subscribers() ->
-    lists:sum(barrel_p2p_ets:select(?SUBSCRIBERS, [{{count, '$1'}, [], ['$1']}])).
+%% @doc Ends a run. The map is written after the return.
+-spec ack(Key :: term(), fence()) -> ok | {error, not_started}.
+ack(Key, Fence) ->
+    call({ack, Key, Fence}).
+
+%% @doc Returns the counts of the last step.
+-spec counts() -> counts().
+counts() ->
+    hd(barrel_p2p_ets:select(?COUNTS, [{{counts, '$1'}, [], ['$1']}]) ++ [#{subscribers => 0, unread => 0, queues => #{}}]).
+
+call(Request) ->
+    try
+        gen_server:call(?MODULE, Request, infinity)
+    catch
+        exit:{_, {gen_server, call, _}} -> {error, not_started}
+    end.
 
 %%%===================================================================
 %%% gen_server
@@ -82,72 +124,113 @@ count_subscribers() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
+    _ = process_flag(trap_exit, true),
     %% a sync can deliver a million events, and a long mailbox on the heap would slow every garbage collection
     _ = process_flag(message_queue_data, off_heap),
-    ?SUBSCRIBERS = ets:new(?SUBSCRIBERS, [named_table, protected]),
+    ?COUNTS = ets:new(?COUNTS, [named_table, protected]),
     ok = barrel_p2p_reminder_index:create(),
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(reminders, <<>>), []),
-    {ok, #state{subscription = Subscription, removals = gen_server:reqids_new()}}.
+    Subscribers = barrel_p2p_subscribers:restore(?MODULE),
+    Restored = [{Pid, Queue, Options} || {Pid, Queues} <- barrel_p2p_subscribers:to_list(Subscribers), {Queue, Options} <- maps:to_list(Queues)],
+    Subscribe = fun({Pid, Queue, Options}, Acc) -> barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Acc) end,
+    _ = [self() ! use_map || Restored =/= []],
+    {ok, publish(#state{subscription = Subscription, subscribers = Subscribers, firing = lists:foldl(Subscribe, barrel_p2p_reminder_firing:new(), Restored)})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
-handle_call({find_fences, Key}, _From, State) ->
-    case open_map(announce(State)) of
-        #state{map = {open, _}} = Opened -> {reply, {ok, barrel_p2p_reminder_index:fences(Key)}, Opened};
-        Failed -> {reply, {error, not_listening}, Failed}
+handle_call({find, Queue, Key}, _From, State) ->
+    case notice_pause(open_map(announce(State))) of
+        #state{map = {open, _}, firing = Before} = Opened ->
+            case barrel_p2p_reminder_firing:find(Queue, Key, active_ms(Opened), Before) of
+                {Fences, IsPending, Before} -> {reply, {ok, Fences, IsPending}, Opened};
+                {Fences, IsPending, Firing} -> {reply, {ok, Fences, IsPending}, set_firing(Firing, Opened)}
+            end;
+        Failed ->
+            {reply, {error, not_listening}, Failed}
     end;
-handle_call({subscribe, Pid}, From, #state{subscribers = Subscribers} = State) ->
-    Added = set_subscribers(barrel_p2p_subscribers:put(Pid, [], Subscribers), State),
+handle_call({ack, Key, Fence}, _From, #state{firing = Firing} = State) ->
+    {reply, ok, set_firing(barrel_p2p_reminder_firing:ack(Key, Fence, Firing), State)};
+handle_call({subscribe, Pid, Queue, Options}, From, #state{subscribers = Subscribers, firing = Firing} = State) ->
+    Queues = barrel_p2p_subscribers:get(Pid, Subscribers, #{}),
+    Added = State#state{subscribers = barrel_p2p_subscribers:put(Pid, Queues#{Queue => Options}, Subscribers)},
+    Subscribed = publish(set_firing(barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Firing), Added)),
     gen_server:reply(From, ok),
-    {noreply, schedule(open_map(announce(Added)))};
-handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers} = State) ->
-    {reply, ok, set_subscribers(barrel_p2p_subscribers:remove(Pid, Subscribers), State)};
+    {noreply, open_map(announce(Subscribed))};
+handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers, firing = Firing} = State) ->
+    Rest =
+        case barrel_p2p_reminder_firing:has_runs(Pid, Firing) of
+            %% it stays monitored
+            true -> barrel_p2p_subscribers:put(Pid, #{}, Subscribers);
+            false -> barrel_p2p_subscribers:remove(Pid, Subscribers)
+        end,
+    {reply, ok, publish(set_firing(barrel_p2p_reminder_firing:unsubscribe(Pid, Firing), State#state{subscribers = Rest}))};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast(refresh, State) ->
+    {noreply, wake(State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p_map, _Map, Change}, State) ->
-    ok = index(Change, State),
-    {noreply, schedule(State)};
-handle_info({timeout, Timer, fire}, #state{timer = {Timer, _}} = State) ->
-    {noreply, schedule(fire_due(os:system_time(millisecond), State#state{timer = undefined}))};
+    {noreply, refresh_key(element(2, Change), State)};
+handle_info(step, State) ->
+    {noreply, step(State)};
+handle_info({timeout, Timer, step}, #state{wake = {Timer, _}} = State) ->
+    {noreply, step(State)};
+handle_info({timeout, _Cancelled, step}, State) ->
+    {noreply, State};
 handle_info({barrel_p2p_shard, {acquired, Partition}}, #state{settling = Settling} = State) ->
     Timer = erlang:start_timer(settle_ms(), self(), {settled, Partition}),
     {noreply, State#state{settling = Settling#{Partition => Timer}}};
-handle_info({timeout, Timer, {settled, Partition}}, #state{settling = Settling, active = Active} = State) when
-    map_get(Partition, Settling) =:= Timer
+handle_info({timeout, Timer, {settled, Partition}}, #state{settling = Settling, firing = Firing} = State) when map_get(Partition, Settling) =:= Timer ->
+    {noreply, set_firing(barrel_p2p_reminder_firing:activate([], Partition, Firing), State#state{settling = maps:remove(Partition, Settling)})};
+handle_info({barrel_p2p_shard, {released, Partition}}, #state{settling = Settling} = State) ->
+    {noreply, release([], Partition, default, State#state{settling = maps:remove(Partition, Settling)})};
+handle_info({barrel_p2p_reminder_partition, acquired, Queue, Partition, Child}, #state{children = Children, firing = Firing} = State) ->
+    _ = erlang:monitor(process, Child, [{tag, {child_down, Queue, Partition}}]),
+    {noreply, set_firing(barrel_p2p_reminder_firing:activate(Queue, Partition, Firing), State#state{children = Children#{{Queue, Partition} => Child}})};
+handle_info({barrel_p2p_reminder_partition, released, Queue, Partition, Child}, State) ->
+    {noreply, release(Queue, Partition, Child, State)};
+handle_info({{child_down, Queue, Partition}, _Monitor, process, Child, _Reason}, #state{children = Children, firing = Firing} = State) when
+    map_get({Queue, Partition}, Children) =:= Child
 ->
-    ok = barrel_p2p_reminder_index:activate(Partition),
-    {noreply, schedule(State#state{settling = maps:remove(Partition, Settling), active = Active#{Partition => []}})};
-handle_info({barrel_p2p_shard, {released, Partition}}, #state{settling = Settling, active = Active} = State) ->
-    ok = barrel_p2p_reminder_index:deactivate(Partition),
-    {noreply, State#state{settling = maps:remove(Partition, Settling), active = maps:remove(Partition, Active)}};
+    {noreply, set_firing(barrel_p2p_reminder_firing:abandon(Queue, Partition, Firing), State#state{children = maps:remove({Queue, Partition}, Children)})};
 handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = State) ->
     ok = barrel_p2p_entries:ack(Subscription),
     case lists:keymember(put, 1, barrel_p2p_entries:to_events(Update, fun() -> [] end)) of
         true -> {noreply, open_map(State)};
         false -> {noreply, State}
     end;
-handle_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
-    {noreply, set_subscribers(barrel_p2p_subscribers:remove(Pid, Subscribers), State)};
+handle_info({subscriber_down, _Monitor, process, Pid, Reason}, Before) ->
+    #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(Before),
+    Removed = State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)},
+    {noreply, set_firing(barrel_p2p_reminder_firing:handle_exit(Pid, Reason, active_ms(State), Firing), Removed)};
 handle_info({map_down, _Monitor, process, Map, _Reason}, #state{map = {open, Map}} = State) ->
-    ok = barrel_p2p_reminder_index:clear(),
     {noreply, open_map(State#state{map = closed})};
+handle_info(use_map, State) ->
+    {noreply, open_map(announce(State))};
 handle_info(open_map, #state{map = failed} = State) ->
     {noreply, open_map(State#state{map = closed})};
-handle_info({remove, MapKey}, State) ->
-    {noreply, request_removal(MapKey, State)};
-handle_info(Message, #state{removals = Removals} = State) ->
-    case gen_server:check_response(Message, Removals, true) of
-        {Response, MapKey, Rest} ->
-            _ = is_removed(Response) orelse erlang:send_after(?RETRY_MS, self(), {remove, MapKey}),
-            {noreply, schedule(State#state{removals = Rest})};
-        _ ->
-            {noreply, State}
-    end.
+handle_info({start_ring, Queue}, #state{rings = Rings} = State) ->
+    {noreply, wake(State#state{rings = maps:remove(Queue, Rings)})};
+handle_info({'EXIT', Pid, _Reason}, #state{catching_up = Pid} = State) ->
+    {noreply, wake(State#state{catching_up = undefined})};
+handle_info({'EXIT', Pid, Reason}, #state{rings = Rings} = State) ->
+    Exited = fun
+        (_Queue, {stopping, Ring}) when Ring =:= Pid -> false;
+        (Queue, {running, Ring}) when Ring =:= Pid -> {true, fail_ring(Queue, Reason)};
+        (_Queue, _Other) -> true
+    end,
+    {noreply, wake(State#state{rings = maps:filtermap(Exited, Rings)})};
+handle_info(Message, #state{firing = Firing} = State) ->
+    {noreply, set_firing(barrel_p2p_reminder_firing:handle_info(Message, Firing), State)}.
+
+-spec terminate(term(), #state{}) -> ok.
+terminate(_Reason, #state{rings = Rings, releasing = Releasing}) ->
+    lists:foreach(fun confirm/1, Releasing),
+    barrel_p2p_reminder_partition:stop_rings([Ring || {_, Ring} <- maps:values(Rings)]).
 
 %%%===================================================================
 %%% The map
@@ -160,14 +243,15 @@ announce(#state{subscription = Subscription} = State) ->
     State#state{announced = true}.
 
 open_map(#state{map = closed} = State) ->
-    Map = barrel_p2p_reminder:map(),
+    Map = barrel_p2p_reminder_store:map(),
     case barrel_p2p_coordination_map:open(Map) of
         {ok, Pid} ->
             _ = erlang:monitor(process, Pid, [{tag, map_down}]),
             _ = barrel_p2p_map:subscribe(Map),
-            ok = barrel_p2p_map:foreach(Map, fun(MapKey, Value) -> index({put, MapKey, Value}, State) end),
-            ok = barrel_p2p_shard:subscribe(self()),
-            schedule(State#state{map = {open, Pid}});
+            Checked = barrel_p2p_reminder_index:fold(fun refresh/2, wake(State#state{map = {open, Pid}})),
+            Loaded = barrel_p2p_map:fold(Map, fun(MapKey, _Value, Acc) -> refresh_key(MapKey, Acc) end, Checked),
+            ok = barrel_p2p_shard_server:subscribe(self(), confirming),
+            Loaded#state{stepped = undefined};
         {error, _} ->
             _ = erlang:send_after(?RETRY_MS, self(), open_map),
             State#state{map = failed}
@@ -175,26 +259,82 @@ open_map(#state{map = closed} = State) ->
 open_map(State) ->
     State.
 
-index({put, MapKey, Value}, #state{active = Active} = State) ->
-    case barrel_p2p_reminder:decode(MapKey, Value) of
-        {ok, At, _Payload} -> barrel_p2p_reminder_index:put(MapKey, At, Active);
-        error -> index({remove, MapKey}, State)
-    end;
-index({remove, {_Key, _Fence} = MapKey}, _State) ->
-    barrel_p2p_reminder_index:remove(MapKey);
-index({remove, _Unknown}, _State) ->
-    ok.
+refresh_key(MapKey, State) ->
+    case barrel_p2p_reminder_store:to_id(MapKey) of
+        {ok, Id} -> refresh(Id, State);
+        error -> State
+    end.
 
-request_removal(MapKey, #state{removals = Removals} = State) ->
-    State#state{removals = barrel_p2p_map:request_remove(barrel_p2p_reminder:map(), MapKey, MapKey, Removals)}.
-
-%% After a disk error the removal is made, and the map repeats the write to its file.
-is_removed({reply, ok}) -> true;
-is_removed({reply, {error, {disk, _}}}) -> true;
-is_removed(_) -> false.
+refresh({Queue, _, _} = Id, #state{firing = Before, wake = Wake} = State) ->
+    case {barrel_p2p_reminder_firing:refresh(Id, Before), Wake} of
+        {{infinity, Firing}, _} when Queue =:= [] -> State#state{firing = Firing};
+        {{At, Firing}, {_, Planned}} when Queue =:= [], Planned =< At -> State#state{firing = Firing};
+        %% in a queue the change may also have ended a run
+        {{_, Firing}, _} -> set_firing(Firing, State)
+    end.
 
 %%%===================================================================
-%%% Firing
+%%% Steps
+%%%===================================================================
+
+set_firing(Firing, State) ->
+    wake(State#state{firing = Firing}).
+
+%% The events that are already in the mailbox share one step.
+wake(#state{wake = sent} = State) ->
+    State;
+wake(#state{wake = Wake} = State) ->
+    _ = [erlang:cancel_timer(Timer, [{async, true}, {info, false}]) || {Timer, _} <- [Wake]],
+    self() ! step,
+    State#state{wake = sent}.
+
+step(Before) ->
+    #state{firing = Firing, subscribers = Subscribers} = State = notice_pause(Before),
+    {Ms, Stepped} = barrel_p2p_reminder_firing:step(active_ms(State), may_fire(State), Firing),
+    Next = publish(confirm_releases(update_rings(State#state{firing = Stepped}))),
+    case barrel_p2p_subscribers:count(Subscribers) + map_size(Next#state.rings) of
+        0 -> Next#state{wake = none, stepped = undefined};
+        _ -> sleep(min(Ms, ?MAX_SLEEP_MS), Next#state{stepped = read_clocks()})
+    end.
+
+sleep(0, State) -> wake(State#state{wake = none});
+sleep(Ms, State) -> State#state{wake = {erlang:start_timer(Ms, self(), step), os:system_time(millisecond) + Ms}}.
+
+may_fire(#state{map = {open, _}, catching_up = undefined}) ->
+    barrel_p2p_coordination:can_start() andalso barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map());
+may_fire(_State) ->
+    false.
+
+%% The monotonic clock stands still while a machine is suspended, so the wall clock counts too.
+notice_pause(#state{stepped = undefined} = State) ->
+    State;
+notice_pause(#state{stepped = {Monotonic, Wall}, paused_ms = PausedMs, firing = Firing} = State) ->
+    case read_clocks() of
+        {NewMonotonic, NewWall} = Clocks when NewMonotonic - Monotonic > ?PAUSE_MS; NewWall - Wall > ?PAUSE_MS ->
+            _ = [exit(Earlier, kill) || Earlier <- [State#state.catching_up], is_pid(Earlier)],
+            State#state{
+                stepped = Clocks,
+                paused_ms = PausedMs + NewMonotonic - Monotonic,
+                firing = barrel_p2p_reminder_firing:reset_ownership(Firing),
+                catching_up = spawn_link(fun barrel_p2p_reminder_peers:catch_up/0)
+            };
+        _ ->
+            State
+    end.
+
+read_clocks() ->
+    {erlang:monotonic_time(millisecond), os:system_time(millisecond)}.
+
+%% The monotonic time without the pauses, in which no subscriber could read.
+active_ms(#state{paused_ms = PausedMs}) ->
+    erlang:monotonic_time(millisecond) - PausedMs.
+
+publish(#state{firing = Firing} = State) ->
+    true = ets:insert(?COUNTS, {counts, barrel_p2p_reminder_firing:counts(Firing)}),
+    State.
+
+%%%===================================================================
+%%% Partitions
 %%%===================================================================
 
 settle_ms() ->
@@ -203,53 +343,39 @@ settle_ms() ->
         _ -> ?SETTLE_MS
     end.
 
-schedule(#state{timer = Timer} = State) ->
-    case {barrel_p2p_reminder_index:next_at(), Timer} of
-        {undefined, _} -> State;
-        {At, {_, Awaited}} when Awaited =< At -> State;
-        {At, _} -> start_timer(At, State)
+release(Queue, Partition, Child, #state{releasing = Releasing, firing = Firing} = State) ->
+    set_firing(barrel_p2p_reminder_firing:deactivate(Queue, Partition, Firing), State#state{releasing = [{{Queue, Partition}, Child} | Releasing]}).
+
+confirm_releases(#state{releasing = []} = State) ->
+    State;
+confirm_releases(#state{releasing = Releasing, firing = Firing} = State) ->
+    Busy = barrel_p2p_reminder_firing:busy_partitions(Firing),
+    {Waiting, Ended} = lists:partition(fun({Slot, _}) -> is_map_key(Slot, Busy) end, Releasing),
+    lists:foreach(fun confirm/1, Ended),
+    State#state{releasing = Waiting}.
+
+confirm({{[], Partition}, default}) -> barrel_p2p_shard_server:confirm(Partition);
+confirm({_Slot, Child}) -> barrel_p2p_reminder_partition:confirm(Child).
+
+%% A successor sees the writes of its predecessor only in maps that it has open, so rings start after the map.
+update_rings(#state{map = {open, _}, rings = Rings, firing = Firing} = State) ->
+    Wanted = maps:from_keys(barrel_p2p_reminder_firing:wanted_queues(active_ms(State), Firing), []),
+    Stop = fun
+        (Queue, {running, Ring}) when not is_map_key(Queue, Wanted) -> true = exit(Ring, shutdown), {stopping, Ring};
+        (_Queue, Ring) -> Ring
+    end,
+    Started = maps:map(fun(Queue, []) -> start_ring(Queue) end, maps:without(maps:keys(Rings), Wanted)),
+    State#state{rings = maps:merge(maps:map(Stop, Rings), Started)};
+update_rings(State) ->
+    State.
+
+start_ring(Queue) ->
+    case barrel_p2p_reminder_partition:start_ring(Queue) of
+        {ok, Ring} -> {running, Ring};
+        {error, Reason} -> fail_ring(Queue, Reason)
     end.
 
-start_timer(At, #state{timer = Timer} = State) ->
-    _ = [erlang:cancel_timer(Ref) || {Ref, _} <- [Timer]],
-    case count_subscribers() > 0 andalso has_room(State) of
-        true ->
-            Ms = max(0, min(At - os:system_time(millisecond), ?MAX_SLEEP_MS)),
-            State#state{timer = {erlang:start_timer(Ms, self(), fire), At}};
-        false ->
-            State#state{timer = undefined}
-    end.
-
-has_room(#state{removals = Removals}) ->
-    gen_server:reqids_size(Removals) < ?MAX_REMOVALS.
-
-fire_due(Now, State) ->
-    %% `undefined' compares greater than any number
-    case barrel_p2p_reminder_index:next_at() =< Now andalso has_room(State) andalso live_subscribers(State) of
-        [_ | _] = Subscribers ->
-            {Kind, Taken} = barrel_p2p_reminder_index:take_next(),
-            _ = Kind =:= current andalso deliver(lists:last(Taken), Subscribers),
-            fire_due(Now, lists:foldl(fun request_removal/2, State, Taken));
-        _ ->
-            State
-    end.
-
-set_subscribers(Subscribers, State) ->
-    true = ets:insert(?SUBSCRIBERS, {count, barrel_p2p_subscribers:count(Subscribers)}),
-    State#state{subscribers = Subscribers}.
-
-%% The exit of a subscriber may still be in the mailbox.
-live_subscribers(#state{subscribers = Subscribers}) ->
-    [Pid || {Pid, _} <- barrel_p2p_subscribers:to_list(Subscribers), node(Pid) =/= node() orelse is_process_alive(Pid)].
-
-%% The map is ahead of the index, so a reminder that has just been cancelled is not found.
-deliver({Key, Fence} = MapKey, Subscribers) ->
-    _ = [
-        begin
-            lists:foreach(fun(Pid) -> Pid ! {barrel_p2p_reminder, Key, Payload, Fence} end, Subscribers),
-            barrel_p2p_coordination:count(fired_reminders)
-        end
-     || {ok, Value} <- [barrel_p2p_map:get(barrel_p2p_reminder:map(), MapKey)],
-        {ok, _At, Payload} <- [barrel_p2p_reminder:decode(MapKey, Value)]
-    ],
-    ok.
+fail_ring(Queue, Reason) ->
+    ok = barrel_p2p_log:report(warning, "the ring of a reminder queue has failed, and is started again", #{queue => Queue, reason => Reason}),
+    _ = erlang:send_after(?RETRY_MS, self(), {start_ring, Queue}),
+    failed.

@@ -1,0 +1,196 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Follows the reminders without a queue through the mailboxes of their subscribers. Runs in
+%%% {@link barrel_p2p_reminder_server}; times are monotonic milliseconds.
+%%%
+%%% These subscribers acknowledge nothing, and the runtime does not report a `receive'. So their mailboxes are inspected
+%%% while they have unread reminders.
+%%%
+%%% After an exit it is unknown what the subscriber has read since the last look, and one of those reminders may have
+%%% crashed it. They are therefore repeated after a delay and one at a time, so that such a reminder is alone the next time.
+-module(barrel_p2p_reminder_mailboxes).
+
+%% API
+-export([new/0, deliver/5, look/2, handle_exit/4, unsubscribe/2, take_read/1, take_again/2, drop_again/2]).
+-export([has_room/1, is_read/2, ids/1, deadline/1, reminders_in/1, is_stopped/1, crash_delay_ms/0]).
+
+-export_type([mailboxes/0]).
+
+-type id() :: barrel_p2p_reminder_store:id().
+
+-record(unread, {
+    id :: id(),
+    sent_at :: integer(),
+    %% a look has found it in the mailbox while the subscriber did something else
+    has_waited = false :: boolean()
+}).
+
+-record(mailboxes, {
+    %% the subscribers with unread reminders, the newest first, and the time of their last read
+    boxes = #{} :: #{pid() => {ReadAt :: integer(), [#unread{}]}},
+    %% the subscribers that have read nothing for ?STALL_MS
+    stalled = #{} :: #{pid() => []},
+    %% the delivered reminders, with the subscribers that have read them
+    readers = #{} :: #{id() => [pid()]},
+    %% those that a subscriber had not read at its exit, and the time from which they are repeated
+    again = [] :: [id()],
+    again_at = 0 :: integer(),
+    look_at = 0 :: integer(),
+    look_ms = 0 :: non_neg_integer()
+}).
+
+-opaque mailboxes() :: #mailboxes{}.
+
+-define(MAX_UNREAD, 32).
+-define(STALL_MS, 5000).
+%% The interval between looks doubles up to this while nothing is read.
+-define(MAX_LOOK_MS, 20).
+%% A runnable process that has not read a message after this time is busy, and not merely waiting for a scheduler.
+-define(BUSY_MS, 100).
+%% Longer than the default period of supervisors, so that a repeated crash does not exceed their restart intensity.
+-define(CRASH_DELAY_MS, 6000).
+
+%% @doc Returns the state without deliveries.
+-spec new() -> mailboxes().
+new() ->
+    #mailboxes{}.
+
+%% @doc Sends a reminder to those of the subscribers that have not read it.
+-spec deliver(id(), Payload :: term(), [pid()], Now :: integer(), mailboxes()) -> mailboxes().
+deliver({_, Key, Fence} = Id, Payload, Subscribers, Now, #mailboxes{readers = Readers} = Mailboxes) ->
+    Before = maps:get(Id, Readers, []),
+    Send = fun(Pid, Acc) ->
+        Added = add_unread(Pid, #unread{id = Id, sent_at = Now}, Acc),
+        Pid ! {barrel_p2p_reminder, Key, Payload, Fence},
+        Added
+    end,
+    lists:foldl(Send, Mailboxes#mailboxes{readers = Readers#{Id => Before}, look_at = Now, look_ms = 0}, Subscribers -- Before).
+
+add_unread(Pid, #unread{sent_at = Now} = Unread, #mailboxes{boxes = Boxes, stalled = Stalled} = Mailboxes) ->
+    case node(Pid) =/= node() orelse (is_map_key(Pid, Stalled) andalso process_info(Pid, message_queue_len) =/= {message_queue_len, 0}) of
+        true ->
+            mark_read(Pid, [Unread], Mailboxes);
+        false ->
+            {ReadAt, Older} = maps:get(Pid, Boxes, {Now, []}),
+            Mailboxes#mailboxes{boxes = Boxes#{Pid => {ReadAt, [Unread | Older]}}, stalled = maps:remove(Pid, Stalled)}
+    end.
+
+%% @doc Inspects the mailboxes if the {@link deadline/1} has passed, or with `now' in any case.
+-spec look(Now :: integer() | {now, integer()}, mailboxes()) -> mailboxes().
+look({now, Now}, Mailboxes) ->
+    look(Now, Mailboxes#mailboxes{look_at = Now});
+look(Now, #mailboxes{boxes = Boxes, look_at = At} = Mailboxes) when map_size(Boxes) =:= 0; Now < At ->
+    Mailboxes;
+look(Now, #mailboxes{boxes = Boxes, look_ms = Ms} = Mailboxes) ->
+    {Us, Looked} = timer:tc(fun() -> maps:fold(fun(Pid, Box, Acc) -> look(Pid, Box, Now, Acc) end, Mailboxes, Boxes) end),
+    %% A look copies the mailbox, so a long one is inspected less often.
+    Delay = max(Ms, min(Us div 1000 * 4, 1000)),
+    Looked#mailboxes{look_at = Now + Delay, look_ms = min(2 * Ms + 1, ?MAX_LOOK_MS)}.
+
+look(Pid, {ReadAt, Unread}, Now, #mailboxes{boxes = Boxes, stalled = Stalled} = Mailboxes) ->
+    IsBlocked = lists:member(process_info(Pid, status), [{status, waiting}, {status, suspended}]),
+    case reminders_in(Pid) of
+        exited ->
+            Mailboxes;
+        Found ->
+            case split_read(Unread, maps:from_keys(Found, []), Now) of
+                {[], _} when Now - ReadAt >= ?STALL_MS ->
+                    mark_read(Pid, Unread, Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes), stalled = Stalled#{Pid => []}});
+                {Read, []} ->
+                    mark_read(Pid, Read, Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes)});
+                {Read, Left} ->
+                    Marked = [U#unread{has_waited = Was orelse IsBlocked orelse Now - Sent >= ?BUSY_MS} || #unread{has_waited = Was, sent_at = Sent} = U <- Left],
+                    mark_read(Pid, Read, Mailboxes#mailboxes{boxes = Boxes#{Pid := {lists:max([ReadAt | [Now || Read =/= []]]), Marked}}})
+            end
+    end.
+
+%% A selective receive may leave a reminder in the mailbox for good. It counts as read when it is old and a later one is read.
+split_read(Unread, Found, Now) ->
+    IsFound = fun(#unread{id = {_, Key, Fence}}) -> is_map_key({Key, Fence}, Found) end,
+    {Newest, Rest} = lists:splitwith(IsFound, Unread),
+    {Passed, Read} = lists:partition(fun(#unread{sent_at = Sent} = U) -> IsFound(U) andalso Now - Sent < ?STALL_MS end, Rest),
+    {Read, Newest ++ Passed}.
+
+mark_read(Pid, Read, #mailboxes{readers = Readers} = Mailboxes) ->
+    Add = fun
+        (#unread{id = Id}, Acc) when is_map_key(Id, Acc) -> Acc#{Id := [Pid | map_get(Id, Acc)]};
+        (_Dropped, Acc) -> Acc
+    end,
+    Mailboxes#mailboxes{readers = lists:foldl(Add, Readers, Read)}.
+
+%% @doc Handles the exit of a subscriber. One that has ended by itself right after its only reminder has read that.
+-spec handle_exit(pid(), Reason :: term(), Now :: integer(), mailboxes()) -> mailboxes().
+handle_exit(Pid, Reason, Now, #mailboxes{boxes = Boxes, stalled = Stalled, readers = Readers, again = Again} = Mailboxes) ->
+    Removed = Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes), stalled = maps:remove(Pid, Stalled)},
+    case {Boxes, is_stopped(Reason)} of
+        {#{Pid := {_, [#unread{has_waited = false}] = Only}}, false} ->
+            mark_read(Pid, Only, Removed);
+        {#{Pid := {_, Unread}}, _} ->
+            Lost = [Id || #unread{id = Id} <- lists:reverse(Unread), is_map_key(Id, Readers)],
+            Removed#mailboxes{again = Again ++ (Lost -- Again), again_at = Now + ?CRASH_DELAY_MS};
+        _ ->
+            Removed
+    end.
+
+%% @doc Counts the reminders in the mailbox of a subscriber as read.
+-spec unsubscribe(pid(), mailboxes()) -> mailboxes().
+unsubscribe(Pid, #mailboxes{boxes = Boxes, stalled = Stalled} = Mailboxes) ->
+    {_, Unread} = maps:get(Pid, Boxes, {0, []}),
+    mark_read(Pid, Unread, Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes), stalled = maps:remove(Pid, Stalled)}).
+
+%% @doc Takes the reminders that all their subscribers have read.
+-spec take_read(mailboxes()) -> {[id()], mailboxes()}.
+take_read(#mailboxes{boxes = Boxes, readers = Readers, again = Again} = Mailboxes) ->
+    Open = Again ++ [Id || {_, Unread} <- maps:values(Boxes), #unread{id = Id} <- Unread],
+    {maps:keys(maps:without(Open, Readers)), Mailboxes#mailboxes{readers = maps:with(Open, Readers)}}.
+
+%% @doc Takes the next reminder to repeat. With `wait' no other may be delivered until the mailboxes are read.
+-spec take_again(Now :: integer(), mailboxes()) -> {id(), mailboxes()} | wait | none.
+take_again(Now, #mailboxes{again = Again, again_at = At}) when Again =:= []; Now < At -> none;
+take_again(_Now, #mailboxes{boxes = Boxes}) when map_size(Boxes) > 0 -> wait;
+take_again(_Now, #mailboxes{again = [Id | Again]} = Mailboxes) -> {Id, Mailboxes#mailboxes{again = Again}}.
+
+%% @doc Takes the reminders that wait for their repetition and that match.
+-spec drop_again(fun((id()) -> boolean()), mailboxes()) -> {[id()], mailboxes()}.
+drop_again(Matches, #mailboxes{again = Again, readers = Readers} = Mailboxes) ->
+    {Dropped, Kept} = lists:partition(Matches, Again),
+    {Dropped, Mailboxes#mailboxes{again = Kept, readers = maps:without(Dropped, Readers)}}.
+
+%% @doc Whether each subscriber may get another reminder.
+-spec has_room(mailboxes()) -> boolean().
+has_room(#mailboxes{boxes = Boxes}) ->
+    lists:all(fun({_, Unread}) -> length(Unread) < ?MAX_UNREAD end, maps:values(Boxes)).
+
+%% @doc Whether a subscriber has read a delivered reminder.
+-spec is_read(id(), mailboxes()) -> boolean().
+is_read(Id, #mailboxes{readers = Readers}) ->
+    maps:get(Id, Readers, []) =/= [].
+
+%% @doc Returns the delivered reminders, without those that wait for their repetition.
+-spec ids(mailboxes()) -> [id()].
+ids(#mailboxes{readers = Readers, again = Again}) ->
+    maps:keys(maps:without(Again, Readers)).
+
+%% @doc Returns the time of the next look.
+-spec deadline(mailboxes()) -> integer() | infinity.
+deadline(#mailboxes{boxes = Boxes}) when map_size(Boxes) =:= 0 -> infinity;
+deadline(#mailboxes{look_at = At}) -> At.
+
+%% @doc Returns the reminders in the mailbox of a local process.
+-spec reminders_in(pid()) -> [{Key :: term(), Fence :: term()}] | exited.
+reminders_in(Pid) ->
+    case process_info(Pid, messages) of
+        {messages, Messages} -> [{Key, Fence} || {barrel_p2p_reminder, Key, _, Fence} <- Messages];
+        undefined -> exited
+    end.
+
+%% @doc Whether an exit reason shows that another process has stopped this one.
+-spec is_stopped(Reason :: term()) -> boolean().
+is_stopped({shutdown, _}) -> true;
+is_stopped(Reason) -> lists:member(Reason, [shutdown, killed, noproc]).
+
+%% @doc Returns the delay before a reminder is repeated that may have crashed its receiver.
+-spec crash_delay_ms() -> pos_integer().
+crash_delay_ms() ->
+    ?CRASH_DELAY_MS.

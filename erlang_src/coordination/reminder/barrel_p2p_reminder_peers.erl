@@ -1,0 +1,79 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Consults other nodes where the local copy of the reminders may be incomplete. The functions block the caller.
+-module(barrel_p2p_reminder_peers).
+
+%% API
+-export([await_first_sync/1, find_fences/2, remove/2, catch_up/0]).
+
+-type fence() :: barrel_p2p_fences:fence().
+
+%% A node that was silent for this long has noticed its pause, and catches up before it fires.
+-define(REPLY_MS, 3000).
+%% As long as a starting node waits for its contacts.
+-define(CATCH_UP_MS, 15000).
+%% One would do, but it may have been paused too.
+-define(CATCH_UP_NODES, 3).
+-define(POLL_MS, 20).
+-define(RETRY_MS, 250).
+
+%% @doc Waits for the first sync of the open map, until a monotonic time in milliseconds.
+-spec await_first_sync(Deadline :: integer()) -> ok | {error, busy}.
+await_first_sync(Deadline) ->
+    case {barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()), time_left(Deadline)} of
+        {true, _} -> ok;
+        {false, 0} -> {error, busy};
+        {false, Ms} -> timer:sleep(min(Ms, ?POLL_MS)), await_first_sync(Deadline)
+    end.
+
+%% @doc Returns the fences that the owner of a key has for it, if that is another node and answers. While this node
+%% holds entries that wait for its clock, it cannot read their keys, and asks all members.
+-spec find_fences(barrel_p2p_reminder_store:queue(), Key :: term()) -> [{node(), [fence()]}].
+find_fences(Queue, Key) ->
+    Nodes =
+        case barrel_p2p_directory:size() > 0 andalso has_parked_entries() of
+            true -> barrel_p2p_directory:members();
+            false -> lists:filter(fun barrel_p2p_directory:is_member/1, [barrel_p2p_reminder_store:place(Queue, Key)])
+        end,
+    %% nodes of 0.1.0 have this function with one argument
+    Replies = erpc:multicall(Nodes, barrel_p2p_reminder_server, find_fences, [Queue || Queue =/= []] ++ [Key], ?REPLY_MS),
+    [{Node, lists:filter(fun barrel_p2p_fences:is_fence/1, Fences)} || {Node, Reply} <- lists:zip(Nodes, Replies), Fences <- to_fences(Reply)].
+
+to_fences({ok, {ok, Fences}}) when length(Fences) >= 0 -> [Fences];
+to_fences(_) -> [].
+
+has_parked_entries() ->
+    maps:get(parked, maps:get(barrel_p2p_reminder_store:map(), barrel_p2p_map_stats:all(), #{}), 0) > 0.
+
+%% @doc Removes entries on other nodes. The keys contain fences, so a request that arrives late removes no newer reminder.
+-spec remove([node()], [barrel_p2p_map:key()]) -> ok.
+remove(Nodes, MapKeys) ->
+    _ = [erpc:multicall(Nodes, barrel_p2p_map, remove, [barrel_p2p_reminder_store:map(), MapKey], ?REPLY_MS) || MapKey <- MapKeys],
+    ok.
+
+%% @doc Returns when this node has the writes of other members, or none of them has answered for 15 s.
+-spec catch_up() -> ok.
+catch_up() ->
+    catch_up(erlang:monotonic_time(millisecond) + ?CATCH_UP_MS).
+
+catch_up(Deadline) ->
+    Ranked = lists:sort([{Status =/= up, rand:uniform(), Node} || {Node, #{status := Status}} <- barrel_p2p_directory:rows()]),
+    Nodes = [Node || {_, _, Node} <- lists:sublist(Ranked, ?CATCH_UP_NODES)],
+    Replies = erpc:multicall(Nodes, barrel_p2p_map_mark, new, [], min(?REPLY_MS, time_left(Deadline))),
+    Results = [await_mark(Node, Reply, Deadline) || {Node, Reply} <- lists:zip(Nodes, Replies)],
+    case Nodes =:= [] orelse lists:member(ok, Results) orelse time_left(Deadline) =:= 0 of
+        true -> ok;
+        false -> timer:sleep(?RETRY_MS), catch_up(Deadline)
+    end.
+
+await_mark(Node, {ok, Mark}, Deadline) ->
+    barrel_p2p_map_mark:await(Node, Mark, time_left(Deadline));
+%% A node of 0.1.0 has no marks. It answers, so gossip with it has resumed.
+await_mark(_Node, {error, {exception, undef, _}}, _Deadline) ->
+    timer:sleep(?RETRY_MS);
+await_mark(_Node, _Failure, _Deadline) ->
+    {error, unreachable}.
+
+time_left(Deadline) ->
+    max(0, Deadline - erlang:monotonic_time(millisecond)).
