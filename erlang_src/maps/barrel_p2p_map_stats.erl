@@ -22,6 +22,8 @@
     removal_bytes := non_neg_integer(),
     max_removal_bytes := pos_integer(),
     forgotten := non_neg_integer(),
+    %% entries that wait for the clock of this node
+    parked := non_neg_integer(),
     full_comparisons := non_neg_integer(),
     divergent := [{Node :: binary(), Ms :: non_neg_integer()}]
 }.

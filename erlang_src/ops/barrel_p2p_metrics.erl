@@ -22,6 +22,9 @@
 -type metric() :: {Name :: atom(), counter | gauge, Labels :: [atom()], Help :: string()}.
 -type sample() :: {[LabelValue :: term()], number()}.
 
+%% Other nodes choose the names, so their number is limited.
+-define(MAX_QUEUES, 100).
+
 %% @doc Returns the name, type, labels and help text of every metric.
 -spec catalogue() -> [metric(), ...].
 catalogue() ->
@@ -73,6 +76,10 @@ catalogue() ->
         {barrel_p2p_reminder_subscribers, gauge, [], "subscribers to reminders on this node"},
         {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
         {barrel_p2p_reminders_fired_total, counter, [], "reminders that have fired on this node"},
+        {barrel_p2p_reminders_retried_total, counter, [], "runs of queues that were not acknowledged in time, or whose worker exited"},
+        {barrel_p2p_queue_reminders, gauge, [queue, state], "reminders of a queue: stored and failed in the cluster, owned and unacknowledged on this node"},
+        {barrel_p2p_queue_nodes, gauge, [queue], "nodes that have a worker of a queue"},
+        {barrel_p2p_queue_overdue_seconds, gauge, [queue], "how long the earliest owned reminder of a queue has waited for a worker, or 0"},
         {barrel_p2p_map_entries, gauge, [map], "entries of a replicated map"},
         {barrel_p2p_map_removals, gauge, [map], "removals that a replicated map remembers"},
         {barrel_p2p_map_removals_forgotten_total, counter, [map], "removals forgotten before tombstone_ttl_ms, because there were too many"},
@@ -251,13 +258,25 @@ partitions() ->
 
 reminders() ->
     #{stored := Stored, owned := Owned, next_at := Next, subscribers := Subscribers} = barrel_p2p_reminder:stats(),
-    OverdueMs = lists:max([0 | [os:system_time(millisecond) - Next || Next =/= undefined]]),
+    #{fired_reminders := Fired, retried_reminders := Retried} = barrel_p2p_coordination:counts(),
+    Queues = [{queue_label(Name), Queue} || #{name := Name} = Queue <- barrel_p2p_reminder:queues(?MAX_QUEUES)],
     #{
         barrel_p2p_reminders => [{[stored], Stored}, {[owned], Owned}],
         barrel_p2p_reminder_subscribers => [{[], Subscribers}],
-        barrel_p2p_reminder_overdue_seconds => [{[], OverdueMs / 1000}],
-        barrel_p2p_reminders_fired_total => [{[], maps:get(fired_reminders, barrel_p2p_coordination:counts())}]
+        barrel_p2p_reminder_overdue_seconds => [{[], overdue_seconds(Next)}],
+        barrel_p2p_reminders_fired_total => [{[], Fired}],
+        barrel_p2p_reminders_retried_total => [{[], Retried}],
+        barrel_p2p_queue_reminders => [{[Name, State], map_get(State, Queue)} || {Name, Queue} <- Queues, State <- [stored, failed, owned, unacknowledged]],
+        barrel_p2p_queue_nodes => [{[Name], length(Nodes)} || {Name, #{nodes := Nodes}} <- Queues],
+        barrel_p2p_queue_overdue_seconds => [{[Name], overdue_seconds(At)} || {Name, #{next_at := At}} <- Queues]
     }.
+
+%% The atom and the binary with the same text are different queues.
+queue_label(Name) ->
+    unicode:characters_to_binary(io_lib:format("~0tp", [Name])).
+
+overdue_seconds(At) ->
+    lists:max([0 | [os:system_time(millisecond) - At || At =/= undefined]]) / 1000.
 
 streams() ->
     Streams = barrel_p2p_streams:list(),

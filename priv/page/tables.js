@@ -13,7 +13,7 @@ const badge = (kind, text = kind) => html('span', `badge ${kind}`, text);
 const dash = () => html('span', 'faint', '–');
 
 export function drawTables(frame, rates, shorten) {
-  const {members, links, services, groups, maps, rings, leaders} = frame;
+  const {members, links, services, groups, maps, rings, queues, leaders} = frame;
   const node = text => Object.assign(name(shorten(text)), {title: text});
   const rate = (link, key) => rates.has(link.name) ? formatRate(rates.get(link.name)[key]) : dash();
   const rank = member => member.name === frame.node ? 0 : member.rtt_us !== null || member.channel ? 1 : member.status === 'up' ? 3 : 2;
@@ -54,6 +54,13 @@ export function drawTables(frame, rates, shorten) {
     ['Partitions', 'number', ring => formatCount(ring.partitions)],
     ['Held here', 'number', ring => formatCount(ring.held)],
     ['Failing here', 'number', ring => formatCount(ring.failing)]
+  ]);
+  drawTable('queues', queues, queues.rows, 'No queue has a reminder or a worker here.', [
+    ['Name', '', queue => name(queue.name)],
+    ['Reminders', 'number', queue => formatCount(queue.stored)],
+    ['Nodes', 'number', queue => queue.nodes ? formatCount(queue.nodes) : badge('unreachable', 'none')],
+    ['Workers here', 'number optional', queue => formatCount(queue.workers)],
+    ['Running here', 'number', queue => formatCount(queue.unacknowledged)]
   ]);
   const noLeaders = leaders.total === null ? 'There are too many to show. Call barrel_p2p_leader:list().' : 'No election has a candidate.';
   drawTable('leaders', leaders, sortByName(leaders.rows), noLeaders, [

@@ -22,6 +22,14 @@ reminder_test_() ->
         fun only_the_owner_fires/0,
         fun bad_input_is_refused_and_unknown_entries_stay/0,
         fun reminders_survive_crashes_of_their_processes/0,
+        fun firing_pauses_at_32_unread_and_only_read_reminders_are_removed/0,
+        fun a_partition_is_held_until_its_reminders_are_read/0,
+        fun a_subscriber_that_exits_after_its_only_reminder_has_read_it/0,
+        fun nothing_fires_while_the_node_may_not_work/0,
+        fun subscriptions_outlive_each_process_of_coordination/0,
+        fun if_absent_keeps_a_reminder_until_it_is_read/0,
+        fun of_concurrent_reminders_one_remains_before_they_are_due/0,
+        fun unread_reminders_fire_again_and_a_crashing_one_ends/0,
         fun the_examples_of_the_manual_run/0
     ],
     {foreach, fun test_groups:start/0, fun test_groups:stop/1, [{spawn, {timeout, 60, Case}} || Case <- Cases]}.
@@ -114,8 +122,120 @@ reminders_survive_crashes_of_their_processes() ->
     ?assertEqual({key, kept}, fired()),
     await(fun() -> [Key || #{key := Key} <- barrel_p2p_reminder:list(5)] =:= [distant] end).
 
+firing_pauses_at_32_unread_and_only_read_reminders_are_removed() ->
+    _ = [ok = barrel_p2p:remind(N, N, x) || N <- lists:seq(1, 100)],
+    ok = barrel_p2p:subscribe_reminders(),
+    _ = [
+        begin
+            await(fun() -> {map_get(stored, barrel_p2p_reminder:stats()), barrel_p2p_reminder:unread()} =:= {101 - N, 32} end),
+            ?assertEqual({message_queue_len, 32}, process_info(self(), message_queue_len)),
+            ?assertEqual({N, x}, fired())
+        end
+     || N <- lists:seq(1, 5)
+    ],
+    ?assertEqual(lists:seq(6, 100), [element(1, fired()) || _ <- lists:seq(6, 100)]),
+    await_empty(),
+    await(fun() -> barrel_p2p_reminder:unread() =:= 0 end).
+
+a_partition_is_held_until_its_reminders_are_read() ->
+    Key = hd([N || N <- lists:seq(1, 100), hd(barrel_p2p_ring:rank(barrel_p2p:partition(N), [node(), b@h])) =:= b@h]),
+    ok = barrel_p2p:remind(Key, 0, x),
+    ok = barrel_p2p:subscribe_reminders(),
+    await(fun() -> barrel_p2p_reminder:unread() =:= 1 end),
+    1 = erlang:trace_pattern({barrel_p2p_shard_server, confirm, 1}, true, []),
+    1 = erlang:trace(whereis(barrel_p2p_reminder_server), true, [call]),
+    Space = barrel_p2p_entries:space(placement, <<>>),
+    test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => []}))]),
+    Confirmed = fun() -> receive {trace, _, call, {_, confirm, [Partition]}} -> Partition end end,
+    Free = [P || P <- lists:seq(0, 63), hd(barrel_p2p_ring:rank(P, [node(), b@h])) =:= b@h] -- [barrel_p2p:partition(Key)],
+    ?assertEqual(Free, lists:sort([Confirmed() || _ <- Free])),
+    ?assertEqual({Key, x}, fired()),
+    ?assertEqual({barrel_p2p:partition(Key), []}, {Confirmed(), barrel_p2p:map_keys(?MAP)}),
+    1 = erlang:trace_pattern({barrel_p2p_shard_server, confirm, 1}, false, []).
+
+a_subscriber_that_exits_after_its_only_reminder_has_read_it() ->
+    Exit = fun(Looks, Reason) ->
+        Pid = spawn(fun() -> receive never -> ok end end),
+        Sent = barrel_p2p_reminder_mailboxes:deliver({[], key, 1}, x, [Pid], 0, barrel_p2p_reminder_mailboxes:new()),
+        Looked = lists:foldl(fun barrel_p2p_reminder_mailboxes:look/2, Sent, Looks),
+        kill(Pid),
+        element(1, barrel_p2p_reminder_mailboxes:take_read(barrel_p2p_reminder_mailboxes:handle_exit(Pid, Reason, 200, Looked)))
+    end,
+    ?assertEqual([[{[], key, 1}], [{[], key, 1}]], [Exit([], Reason) || Reason <- [normal, badarg]]),
+    ?assertEqual([[], [], []], [Exit([100], badarg), Exit([], killed), Exit([], shutdown)]).
+
+a_subscriber_that_reads_nothing_for_5_s_is_not_waited_for_test() ->
+    Pid = spawn(fun() -> receive never -> ok end end),
+    Deliver = fun(N, Acc) -> barrel_p2p_reminder_mailboxes:deliver({[], N, 1}, x, [Pid], 0, Acc) end,
+    Full = barrel_p2p_reminder_mailboxes:look(4999, lists:foldl(Deliver, barrel_p2p_reminder_mailboxes:new(), lists:seq(1, 32))),
+    ?assertMatch({false, {[], _}}, {barrel_p2p_reminder_mailboxes:has_room(Full), barrel_p2p_reminder_mailboxes:take_read(Full)}),
+    Stalled = lists:foldl(Deliver, barrel_p2p_reminder_mailboxes:look({now, 5000}, Full), lists:seq(33, 100)),
+    ?assertEqual({true, 100}, {barrel_p2p_reminder_mailboxes:has_room(Stalled), length(element(1, barrel_p2p_reminder_mailboxes:take_read(Stalled)))}),
+    kill(Pid).
+
+nothing_fires_while_the_node_may_not_work() ->
+    ok = barrel_p2p:remind(key, 0, x),
+    await(fun() -> map_get(owned, barrel_p2p_reminder:stats()) =:= 1 end),
+    %% the partitions stay, because placement does not handle the change
+    ok = sys:suspend(barrel_p2p_shard_server),
+    ok = barrel_p2p_coordination:count_leaving(1),
+    ok = barrel_p2p:subscribe_reminders(),
+    ?assertMatch({ok, _}, barrel_p2p_reminder:get(key)),
+    ?assertEqual({messages, []}, process_info(self(), messages)),
+    ok = barrel_p2p_coordination:count_leaving(-1),
+    ok = sys:resume(barrel_p2p_shard_server),
+    ?assertEqual({key, x}, fired()).
+
+subscriptions_outlive_each_process_of_coordination() ->
+    ok = barrel_p2p:subscribe_reminders(),
+    ok = barrel_p2p:subscribe_reminders(self(), #{queue => q}),
+    _ = [
+        begin
+            Server = whereis(barrel_p2p_reminder_server),
+            kill(whereis(Name)),
+            await(fun() -> not lists:member(whereis(barrel_p2p_reminder_server), [undefined, Server]) end),
+            _ = supervisor:which_children(barrel_p2p_sup),
+            ok = barrel_p2p:remind(Name, 0, plain),
+            ?assertEqual({Name, plain}, fired()),
+            ok = barrel_p2p:remind(Name, 0, queued, #{queue => q}),
+            receive {barrel_p2p_reminder, Name, queued, Fence} -> ok = barrel_p2p:ack_reminder(Name, Fence) end,
+            await_empty()
+        end
+     || Name <- [barrel_p2p_reminder_server, barrel_p2p_candidates, barrel_p2p_ownership, barrel_p2p_shard_server, barrel_p2p_entries]
+    ].
+
+if_absent_keeps_a_reminder_until_it_is_read() ->
+    Ensure = fun(At) -> barrel_p2p:remind(daily, At, At, #{if_absent => true}) end,
+    ?assertEqual({not_found, ok, {error, exists}}, {barrel_p2p_reminder:get(daily), Ensure(1), Ensure(2)}),
+    ?assertMatch({ok, #{key := daily, at := 1, payload := 1, fence := _}}, barrel_p2p_reminder:get(daily)),
+    ok = barrel_p2p:subscribe_reminders(),
+    await(fun() -> barrel_p2p_reminder:unread() =:= 1 end),
+    ?assertEqual({error, exists}, Ensure(2)),
+    _ = [?assertEqual({{daily, N}, ok}, {fired(), Ensure(N + 1)}) || N <- lists:seq(1, 100)].
+
+of_concurrent_reminders_one_remains_before_they_are_due() ->
+    ok = barrel_p2p:remind(key, 1 bsl 62, x),
+    await(fun() -> map_get(owned, barrel_p2p_reminder:stats()) =:= 1 end),
+    put_entry({key, 1}, {1, 1 bsl 62, older}),
+    await(fun() -> [Payload || {_, {1, _, Payload}} <- barrel_p2p:map_to_list(?MAP)] =:= [x] end).
+
+%% The first subscriber is killed with all reminders in its mailbox. Its successors crash on one of them.
+unread_reminders_fire_again_and_a_crashing_one_ends() ->
+    Test = self(),
+    Loop = fun Loop() -> receive {barrel_p2p_reminder, Key, Payload, _} -> Test ! {read, Key}, Payload =:= good orelse exit(Payload), Loop() end end,
+    _ = [ok = barrel_p2p:remind(N, N, Payload) || {N, Payload} <- [{1, good}, {2, good}, {3, bad}]],
+    First = spawn(fun() -> receive never -> ok end end),
+    ok = barrel_p2p:subscribe_reminders(First),
+    await(fun() -> barrel_p2p_reminder:unread() =:= 3 end),
+    kill(First),
+    {Second, Monitor} = spawn_monitor(Loop),
+    ok = barrel_p2p:subscribe_reminders(Second),
+    ?assertEqual([1, 2, 3], [receive {read, Key} -> Key end || _ <- [1, 2, 3]]),
+    receive {'DOWN', Monitor, process, Second, bad} -> ok end,
+    await_empty().
+
 the_examples_of_the_manual_run() ->
-    ?assertEqual(3, test_examples:run("docs/concepts/reminders.md")),
+    ?assertEqual(5, test_examples:run("docs/concepts/reminders.md")),
     await_empty().
 
 %% Writes an entry as another node would.

@@ -12,7 +12,7 @@
 -export([remind/3, remind/4, remind_after/3, remind_after/4, get/1, get/2, cancel/1, cancel/2]).
 -export([subscribe/1, subscribe/2, unsubscribe/1, ack/2, list/1, stats/0]).
 %% Internal
--export([map/0, unread/0, list/2, queues/1, failed/1]).
+-export([map/0, unread/0, list/2, queues/1, failed/1, owner/1]).
 
 -export_type([event/0, error/0, option_error/0, queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
 
@@ -189,17 +189,21 @@ list(Queue, Max) ->
 queues(Max) ->
     #{queues := Local} = barrel_p2p_reminder_server:counts(),
     Names = lists:sublist(lists:usort(maps:keys(Local) ++ barrel_p2p_reminder_index:queues(Max)), Max),
-    Rings = maps:from_list([{Name, Nodes} || Names =/= [], #{name := Name, nodes := Nodes} <- barrel_p2p_rings:list()]),
     [
         (barrel_p2p_reminder_index:counts(Name))#{
             name => Name,
-            nodes => maps:get(barrel_p2p_reminder_store:ring(Name), Rings, []),
+            nodes => [Node || {ok, _, Nodes} <- [barrel_p2p_rings:find(barrel_p2p_reminder_store:ring(Name))], Node <- Nodes],
             next_at => barrel_p2p_reminder_index:next_at(Name),
             workers => Workers,
             unacknowledged => Runs
         }
      || Name <- Names, {Workers, Runs} <- [maps:get(Name, Local, {0, 0})]
     ].
+
+%% @private Returns the node that a reminder is assigned to.
+-spec owner(reminder()) -> node() | undefined.
+owner(#{key := Key} = Reminder) ->
+    barrel_p2p_reminder_store:place(maps:get(queue, Reminder, []), Key).
 
 %% @private Returns one reminder of a queue whose `next' function has failed, if there is any.
 -spec failed(queue()) -> [reminder()].

@@ -253,20 +253,24 @@ take_next(Queue, IsDue, Now, Firing) ->
         _ -> none
     end.
 
-%% The map is ahead of the index. So a reminder that has just been cancelled is not found, and an event follows if it has a newer run.
+%% The map is ahead of the index. So the reminder may just have been cancelled, or have a newer run.
 deliver({Queue, Key, Fence} = Id, Receivers, Now, #firing{active = Active, writes = Writes} = Firing) ->
     case {lists:last([none | barrel_p2p_reminder_index:find(Queue, Key)]), barrel_p2p_reminder_store:read(Id)} of
         {{Fence, Indexed, taken}, {ok, #{run := Run, payload := Payload} = Reminder}} ->
             case {index_run(Run), barrel_p2p_reminder_repeat:is_missed(Id, Reminder, map_get(slot(Id), Active))} of
                 {Indexed, false} when is_integer(Run) -> send(Id, Run, Payload, Receivers, Now, Firing);
                 {Indexed, _} -> finish(Id, undefined, Indexed, Firing);
-                _ -> Firing
+                _ -> reindex(Id, Firing)
             end;
         {{Newer, _, _}, {ok, _}} when Newer > Fence ->
             Firing#firing{writes = barrel_p2p_reminder_writes:remove(Id, Writes)};
         _ ->
-            Firing
+            reindex(Id, Firing)
     end.
+
+reindex(Id, Firing) ->
+    _ = barrel_p2p_reminder_index:remove(Id),
+    element(2, refresh(Id, Firing)).
 
 send({[], _, _} = Id, _Run, Payload, Subscribers, Now, #firing{mailboxes = Mailboxes} = Firing) ->
     ok = barrel_p2p_coordination:count(fired_reminders),

@@ -1,11 +1,13 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The admin command that lists reminders. Runs in the command's process, and does not open the map of reminders.
+%%% @doc The admin commands that list reminders and their queues. They run in the command's process, and do not open the map of reminders.
 -module(barrel_p2p_admin_reminders).
 
 %% Commands
--export([reminders/2]).
+-export([reminders/2, queues/2]).
+%% API
+-export([list_queues/1]).
 
 -define(DEFAULT_LIMIT, 20).
 %% The rows are sent in one reply.
@@ -29,15 +31,35 @@ reminders([#{limit := Limit}], _) ->
             {ok, #{next => [], total => undefined, note => Note}}
     end.
 
-row(#{key := Key, at := At, payload := Payload, fence := Fence}) ->
+%% @doc Lists the queues that have reminders or a worker on this node.
+-spec queues([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
+queues([], _) ->
+    {ok, list_queues(?MAX_LIMIT)}.
+
+%% @doc Returns the rows of {@link queues/2}.
+-spec list_queues(Max :: pos_integer()) -> [map()].
+list_queues(Max) ->
+    [
+        (maps:with([stored, failed, workers, unacknowledged], Queue))#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}
+     || #{name := Name, nodes := Nodes} = Queue <- barrel_p2p_reminder:queues(Max)
+    ].
+
+row(#{key := Key, at := At, payload := Payload, fence := Fence} = Reminder) ->
     #{
         key => barrel_p2p_admin_text:short_term(Key),
         time => format_time(At),
         at_ms => At,
-        owner => barrel_p2p_shard:place(Key),
+        owner => barrel_p2p_reminder:owner(Reminder),
         payload => barrel_p2p_admin_text:short_term(Payload),
-        fence => Fence
+        fence => Fence,
+        queue => hd([barrel_p2p_admin_text:short_term(Queue) || #{queue := Queue} <- [Reminder]] ++ [undefined]),
+        repeat => format_repeat(Reminder)
     }.
+
+format_repeat(#{failed := _}) -> <<"failed">>;
+format_repeat(#{every := Ms}) -> <<"every ", (integer_to_binary(Ms))/binary, " ms">>;
+format_repeat(#{next := Function}) -> barrel_p2p_admin_text:short_term(Function);
+format_repeat(_) -> undefined.
 
 format_time(Ms) when Ms >= 0, Ms =< ?MAX_DATE_MS ->
     list_to_binary(calendar:system_time_to_rfc3339(Ms, [{unit, millisecond}, {offset, "Z"}]));

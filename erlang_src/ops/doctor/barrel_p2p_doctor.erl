@@ -43,6 +43,7 @@ subjects() ->
         barrel_p2p_doctor_leaders,
         barrel_p2p_doctor_placement,
         barrel_p2p_doctor_reminders,
+        barrel_p2p_doctor_queues,
         barrel_p2p_doctor_neighbours,
         barrel_p2p_doctor_mesh,
         barrel_p2p_doctor_trust

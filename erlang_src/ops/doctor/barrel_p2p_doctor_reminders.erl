@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about reminders that are overdue, on this node or on their owner.
+%%% @doc Findings about reminders without a queue that are overdue, on this node or on their owner.
 %%%
 %%% Late reminders are normal while an owner catches up. So one counts only if it is still the earliest at a second look.
 -module(barrel_p2p_doctor_reminders).
@@ -53,7 +53,7 @@ find_overdue(Now) ->
     #{fired_reminders := Fired} = barrel_p2p_coordination:counts(),
     Others = [
         {other, At, Owner, Key}
-     || #{key := Key, at := At} <- barrel_p2p_reminder:list(1),
+     || #{key := Key, at := At} <- barrel_p2p_reminder:list([], 1),
         Owner <- [barrel_p2p_shard:place(Key)],
         Owner =/= node(), Owner =/= undefined
     ],

@@ -47,6 +47,7 @@ read() ->
         groups => groups(),
         maps => maps(),
         rings => rings(),
+        queues => queues(),
         leaders => leaders()
     }.
 
@@ -135,6 +136,11 @@ maps() ->
     #{total => length(Maps), rows => Rows}.
 
 %% The total is `undefined' if there are too many candidates to list.
+%% Queues beyond ten times the rows are not counted.
+queues() ->
+    Queues = barrel_p2p_admin_reminders:list_queues(10 * ?MAX_ROWS),
+    #{total => length(Queues), rows => lists:sublist(Queues, ?MAX_ROWS)}.
+
 rings() ->
     Rings = barrel_p2p_admin_rings:list(),
     #{total => length(Rings), rows => lists:sublist(Rings, ?MAX_ROWS)}.

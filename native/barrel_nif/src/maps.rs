@@ -16,7 +16,7 @@ mod stat_atoms {
     rustler::atoms! {
         map_stats, values, max_values, value_bytes, max_value_bytes,
         removals, max_removals, removal_bytes, max_removal_bytes, forgotten,
-        full_comparisons, divergent,
+        parked, full_comparisons, divergent,
     }
 }
 
@@ -293,6 +293,7 @@ fn stats_of(map: &LwwMap) -> [(Atom, u64); 10] {
             limits.max_removal_bytes as u64,
         ),
         (stat_atoms::forgotten(), stats.shed),
+        (stat_atoms::parked(), stats.parked as u64),
         (stat_atoms::full_comparisons(), stats.full_comparisons),
     ]
 }

@@ -1,0 +1,70 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Findings about queues of reminders: one without a worker, workers that fall behind, and a failing `next' function.
+-module(barrel_p2p_doctor_queues).
+
+-behaviour(barrel_p2p_finding).
+
+%% Callbacks
+-export([facts/0, findings/1]).
+
+-export_type([facts/0]).
+
+-type queue() :: barrel_p2p_reminder:queue().
+-type facts() :: [
+    {no_worker | behind, queue(), OverdueMs :: integer()}
+    | {next_failed, queue(), Count :: pos_integer(), Key :: term(), Reason :: binary()}
+].
+
+-define(MAX_QUEUES, 100).
+%% A worker may take this long to restart.
+-define(NO_WORKER_MS, 10000).
+%% Twice the default of `retry_ms'.
+-define(BEHIND_MS, 60000).
+
+%% @doc Collects the data.
+-spec facts() -> facts().
+facts() ->
+    Now = os:system_time(millisecond),
+    lists:flatmap(fun(Queue) -> overdue(Queue, Now) ++ failed(Queue) end, barrel_p2p_reminder:queues(?MAX_QUEUES)).
+
+overdue(#{name := Name, nodes := [], workers := 0}, Now) ->
+    [{no_worker, Name, Now - At} || #{at := At} <- barrel_p2p_reminder:list(Name, 1), Now - At > ?NO_WORKER_MS];
+overdue(#{name := Name, next_at := At}, Now) ->
+    [{behind, Name, Now - At} || is_integer(At), Now - At > ?BEHIND_MS].
+
+failed(#{name := Name, failed := Count}) ->
+    [{next_failed, Name, Count, Key, Reason} || Count > 0, #{key := Key, failed := Reason} <- barrel_p2p_reminder:failed(Name)].
+
+%% @doc Evaluates the facts.
+-spec findings(facts()) -> [barrel_p2p_finding:finding()].
+findings(Facts) ->
+    [finding(Fact, barrel_p2p_admin_text:short_term(element(2, Fact))) || Fact <- Facts].
+
+finding({no_worker, _, Ms}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_no_worker,
+        warning,
+        io_lib:format("reminders of the queue ~ts have been due for up to ~b s, because no node has a worker for it", [Queue, Ms div 1000]),
+        "call barrel_p2p:subscribe_reminders/2 with this queue in a process on any node, or cancel its reminders",
+        #{queue => Queue, overdue_s => Ms div 1000}
+    );
+finding({behind, _, Ms}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_behind,
+        warning,
+        io_lib:format("reminders of the queue ~ts have waited for a worker of this node for up to ~b s", [Queue, Ms div 1000]),
+        "check that the workers call barrel_p2p:ack_reminder/2 for each reminder; if they do, start more of them",
+        #{queue => Queue, overdue_s => Ms div 1000}
+    );
+finding({next_failed, _, Count, Key, Reason}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_next_failed,
+        warning,
+        io_lib:format("~b recurring reminders of the queue ~ts have no further run, because their next function fails; for ~ts with ~ts", [
+            Count, Queue, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
+        ]),
+        "correct the function on the nodes of the queue's workers, or set the reminders again",
+        #{queue => Queue, reminders => Count}
+    ).
