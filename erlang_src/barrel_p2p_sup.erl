@@ -5,6 +5,7 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_sup (rest_for_one, owns the tables)
+%%%   barrel_p2p_candidacy_sup  one barrel_p2p_candidacy for each local candidate
 %%%   barrel_p2p_map_sup       owns the map tables and supervises one server per map
 %%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to their owners
 %%%   barrel_p2p_coordination_sup  leadership, placement and reminders
@@ -21,8 +22,8 @@
 %%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
 %%%
-%%% The maps come first, so that no other child's crash restarts them: no other process knows which maps exist.
-%%% Coordination is next, because its restart ends all candidacies.
+%%% The candidacies come first, so that no other child's crash ends them. Their supervisor restarts nothing, so it never gives up.
+%%% The maps are next, so that no other child's crash restarts them: no other process knows which maps exist.
 %%%
 %%% The endpoint is under {@link barrel_p2p_dist_sup}, because with this library's carrier it starts before the
 %%% application and outlives it.
@@ -38,11 +39,11 @@
 start_link() ->
     supervisor:start_link({local, ?MODULE}, ?MODULE, []).
 
-%% @doc Ends the candidacies and releases the partitions of this node, for good.
+%% @doc Ends the candidacies and releases the partitions of this node, for good, and saves the leases that it has granted.
 -spec stop_coordination() -> ok.
 stop_coordination() ->
-    try supervisor:terminate_child(?MODULE, barrel_p2p_coordination_sup) of
-        _ -> ok
+    try [supervisor:terminate_child(?MODULE, Id) || Id <- [barrel_p2p_candidacy_sup, barrel_p2p_coordination_sup]] of
+        _ -> barrel_p2p_grantor:save()
     catch
         %% the application stops because this supervisor has exited
         exit:{_, {gen_server, call, _}} -> ok
@@ -64,7 +65,10 @@ init([]) ->
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),
     ok = barrel_p2p_slots:create_table(),
+    ok = barrel_p2p_candidates:create_table(),
+    ok = barrel_p2p_grantor:create_table(),
     Children = [
+        #{id => barrel_p2p_candidacy_sup, start => {barrel_p2p_coordination_sup, start_candidacies, []}, type => supervisor},
         supervisor(barrel_p2p_map_sup),
         worker(barrel_p2p_entries),
         supervisor(barrel_p2p_coordination_sup),

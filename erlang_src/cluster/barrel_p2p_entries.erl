@@ -5,7 +5,8 @@
 %%%
 %%% An entry belongs to a <em>space</em>, which is a kind and a name, and has a number that is unique on its node.
 %%% On each node one process, the <em>owner</em>, subscribes to a space. It writes the entries of its node, which are
-%%% removed when it exits, and receives those of the other nodes. docs/reference/wire.md has the format.
+%%% removed when it exits, and receives those of the other nodes. Candidacies stay until the next owner replaces them.
+%%% docs/reference/wire.md has the format.
 %%%
 %%% The owner receives `{barrel_p2p_entries, Update}' and calls {@link ack/1} when it has handled the update. Only
 %%% then is the next one sent. The first update is a snapshot. So is the next one after the owner has fallen too far
@@ -235,7 +236,7 @@ handle_call({subscribe, Space, Own}, {Pid, _}, State) ->
     %% the 'DOWN' of the previous owner may not have arrived yet
     #state{owners = Owners, writer = Writer} = Free = remove_owner(Space, State),
     Owner = send_update(Space, #owner{pid = Pid, monitor = erlang:monitor(process, Pid, [{tag, {owner_down, Space}}])}),
-    Written = barrel_p2p_entries_writer:put(Space, Own, none, Writer),
+    Written = barrel_p2p_entries_writer:replace(Space, Own, Writer),
     {reply, {ok, self()}, Free#state{owners = Owners#{Space => Owner}, writer = Written}};
 handle_call({set_withdrawn, Withdrawn}, From, #state{writer = Writer} = State) ->
     {noreply, State#state{writer = barrel_p2p_entries_writer:set_withdrawn(Withdrawn, From, Writer)}};
@@ -281,7 +282,11 @@ remove_owner(Space, #state{owners = Owners, writer = Writer} = State) ->
     case maps:take(Space, Owners) of
         {#owner{monitor = Monitor}, Rest} ->
             erlang:demonitor(Monitor, [flush]),
-            State#state{owners = Rest, writer = barrel_p2p_entries_writer:remove(Space, all, Writer)};
+            case Space =:= space(leaders, <<>>) of
+                %% the leaders continue, so other nodes must not replace them
+                true -> State#state{owners = Rest};
+                false -> State#state{owners = Rest, writer = barrel_p2p_entries_writer:remove(Space, all, Writer)}
+            end;
         error ->
             State
     end.

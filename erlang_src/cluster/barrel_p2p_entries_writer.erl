@@ -11,7 +11,7 @@
 -module(barrel_p2p_entries_writer).
 
 %% API
--export([new/1, put/4, remove/3, write_all/1, set_withdrawn/3, handle_info/2, stats/1]).
+-export([new/1, put/4, replace/3, remove/3, write_all/1, set_withdrawn/3, handle_info/2, stats/1]).
 
 -export_type([writer/0]).
 
@@ -64,6 +64,12 @@ put(Space, Added, Caller, #writer{entries = Entries} = Writer) ->
     Ids = [Id || {Id, _} <- Added],
     Items = writes(Space, Ids) ++ [{confirm, Space, Ids, Caller} || Caller =/= none],
     enqueue(Items, Writer#writer{entries = Entries#{Space => Merged}}).
+
+%% @doc Makes these the entries of a space. Other nodes see no removal of an entry that stays.
+-spec replace(space(), [{id(), term()}], writer()) -> writer().
+replace(Space, Own, #writer{entries = Entries} = Writer) ->
+    Others = maps:without([Id || {Id, _} <- Own], maps:get(Space, Entries, #{})),
+    put(Space, Own, none, remove(Space, lists:sort(maps:keys(Others)), Writer)).
 
 %% @doc Removes some or all entries of a space.
 -spec remove(space(), [id()] | all, writer()) -> writer().

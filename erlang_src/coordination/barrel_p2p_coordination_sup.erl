@@ -5,20 +5,20 @@
 %%%
 %%% <pre>
 %%% barrel_p2p_coordination_sup (rest_for_one)
+%%%   barrel_p2p_voters           keeps the members of a majority on disk
 %%%   barrel_p2p_fences           keeps the highest fence on disk
 %%%   barrel_p2p_grantor          grants leases to the candidates of all nodes
 %%%   barrel_p2p_shard_server     acquires and releases partitions
 %%%   barrel_p2p_rings            divides the partitions of named rings
 %%%   barrel_p2p_ownership        gives singletons and partitions their tenures
 %%%   barrel_p2p_candidates       holds the candidates of all nodes
-%%%   barrel_p2p_candidacy_sup    one barrel_p2p_candidacy for each local candidate
 %%%   barrel_p2p_reminder_server  fires the reminders of the owned partitions
 %%% </pre>
 -module(barrel_p2p_coordination_sup).
 -behaviour(supervisor).
 
 %% API
--export([start_link/0, start_candidacy/1]).
+-export([start_link/0, start_candidacies/0, start_candidacy/1]).
 %% supervisor
 -export([init/1]).
 
@@ -28,6 +28,11 @@
 start_link() ->
     supervisor:start_link({local, ?MODULE}, ?MODULE, top).
 
+%% @doc Starts the supervisor of the candidacies. It is not a child of this one, so that they outlive its restarts.
+-spec start_candidacies() -> supervisor:startlink_ret().
+start_candidacies() ->
+    supervisor:start_link({local, ?CANDIDACY_SUP}, ?MODULE, candidacies).
+
 %% @doc Starts the process of a candidacy. Exits if the application is not running.
 -spec start_candidacy(barrel_p2p_candidacy:args()) -> supervisor:startchild_ret().
 start_candidacy(Args) ->
@@ -36,13 +41,13 @@ start_candidacy(Args) ->
 -spec init(top | candidacies) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init(top) ->
     Children = [
+        worker(barrel_p2p_voters),
         worker(barrel_p2p_fences),
         worker(barrel_p2p_grantor),
         worker(barrel_p2p_shard_server),
         worker(barrel_p2p_rings),
         worker(barrel_p2p_ownership),
         worker(barrel_p2p_candidates),
-        #{id => ?CANDIDACY_SUP, start => {supervisor, start_link, [{local, ?CANDIDACY_SUP}, ?MODULE, candidacies]}, type => supervisor},
         worker(barrel_p2p_reminder_server)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}};

@@ -87,7 +87,8 @@ rows() ->
 
 %% @private
 -spec put(node(), member()) -> ok.
-put(Node, Member) ->
+put(Node, #{incarnation := Incarnation} = Member) ->
+    ok = barrel_p2p_remembered:put(Node, Incarnation),
     true = ets:insert(?TABLE, {Node, Member}),
     ok.
 
@@ -95,13 +96,13 @@ put(Node, Member) ->
 -spec delete(node()) -> ok.
 delete(Node) ->
     true = ets:delete(?TABLE, Node),
-    ok.
+    barrel_p2p_remembered:delete(Node).
 
 %% @private
 -spec clear() -> ok.
 clear() ->
     true = ets:delete_all_objects(?TABLE),
-    ok.
+    barrel_p2p_remembered:mark_absent().
 
 %% @private The supervisor calls this and owns the table, so reads keep working while the writer restarts.
 -spec create_table() -> ok.
@@ -109,7 +110,7 @@ create_table() ->
     case ets:whereis(?TABLE) of
         undefined ->
             ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-            ok;
+            barrel_p2p_remembered:create_table();
         _ ->
             ok
     end.

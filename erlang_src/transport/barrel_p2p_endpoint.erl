@@ -67,6 +67,8 @@
     port := inet:port_number(),
     key := barrel_p2p_nif:public_key(),
     incarnation := non_neg_integer(),
+    %% the last incarnation of the key directory before this VM used it
+    found_incarnation := integer() | undefined,
     key_dir := binary() | undefined,
     cert_dir := binary() | undefined,
     mode => member | client,

@@ -12,6 +12,8 @@
 
 -export_type([result/0]).
 
+-include_lib("kernel/include/file.hrl").
+
 -type result() :: {ok, barrel_p2p_nif:node_handle(), barrel_p2p_endpoint:opened()} | {error, term()}.
 
 %% How long closing waits for peers to accept queued data. It usually runs while `net_kernel' terminates, which may take
@@ -114,6 +116,7 @@ prefer_published_port(#{mode := client}, Settings) ->
 
 open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
     {ok, Trust} = check(trust_store, barrel_p2p_settings:open_trust(Settings)),
+    Found = found_incarnation(KeyDir),
     Opened = barrel_p2p_nif:node_open(maps:merge(barrel_p2p_settings:options(Settings), #{
         name => node_name(Spec),
         client => maps:get(mode, Spec) =:= client,
@@ -126,6 +129,7 @@ open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
             publish(Spec, Info#{
                 handle => Handle,
                 trust => Trust,
+                found_incarnation => Found,
                 key_dir => KeyDir,
                 cert_dir => maps:get(quic_cert_dir, Settings),
                 spec => Spec,
@@ -133,6 +137,25 @@ open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
             });
         {error, {identity_in_use, _} = Reason} -> throw({failed, refine_in_use(node_name(Spec), Reason)});
         {error, Reason} -> throw({failed, Reason})
+    end.
+
+%% Each opening replaces the file, so this VM reads it once.
+found_incarnation(undefined) ->
+    undefined;
+found_incarnation(KeyDir) ->
+    Key = {?MODULE, found_incarnation, KeyDir},
+    _ = persistent_term:get(Key, unread) =:= unread andalso persistent_term:put(Key, read_incarnation(KeyDir)),
+    persistent_term:get(Key).
+
+%% `node_open/1' reports a file that is not regular, and a read could block on it.
+read_incarnation(KeyDir) ->
+    File = filename:join(KeyDir, "node.incarnation"),
+    try
+        {ok, #file_info{type = regular, size = Size}} = prim_file:read_link_info(File),
+        {ok, Text} = Size < 64 andalso prim_file:read_file(File),
+        binary_to_integer(hd(binary:split(Text, <<"\n">>)))
+    catch
+        error:_ -> undefined
     end.
 
 %% An identity is usually in use because the same node is already running. Report that as `duplicate_name'.

@@ -2,7 +2,8 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The process of one local candidacy. It applies {@link barrel_p2p_election} after each change of the candidates,
-%%% holds the lease if there is a quorum, and notifies the candidate. It exits with the candidate.
+%%% holds the lease if there is a quorum, and notifies the candidate. It exits with the candidate, and outlives the
+%%% restart of each server that it uses.
 -module(barrel_p2p_candidacy).
 -behaviour(gen_server).
 
@@ -41,12 +42,16 @@
     %% since when this candidate has waited for its predecessor; `forced' after the time limit
     awaiting :: integer() | forced | undefined,
     lease :: barrel_p2p_lease:lease() | undefined,
+    %% from the first request for a lease until a quorum has granted one, or the candidate follows without yielding
+    standing :: barrel_p2p_standing:standing() | undefined,
     next_request = 0 :: integer(),
     timer :: reference() | undefined
 }).
 
 %% A term lasts 8 s, so six requests in a row may be lost.
 -define(REQUEST_MS, 1000).
+%% The pause before a call is repeated to a server that restarts.
+-define(RETRY_MS, 10).
 
 %%%===================================================================
 %%% API
@@ -88,7 +93,7 @@ confirm_stopped(Candidacy) ->
 
 %% @doc Returns how many grants a quorum needs now.
 -spec quorum_size(majority | pos_integer()) -> pos_integer().
-quorum_size(majority) -> (barrel_p2p_directory:size() + 1) div 2 + 1;
+quorum_size(majority) -> barrel_p2p_voters:majority();
 quorum_size(Size) -> Size.
 
 %%%===================================================================
@@ -110,7 +115,7 @@ init(#{key := Key, pid := Pid} = Args) ->
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {stop, normal, term(), #state{}}.
 handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
-    case barrel_p2p_candidates:add(Key, Own) of
+    case add(Key, Own) of
         ok ->
             Entered = (evaluate(State))#state{entered = true},
             case Entered#state.own of
@@ -129,6 +134,17 @@ handle_call(resign, _From, State) ->
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
+add(Key, Own) ->
+    try
+        barrel_p2p_candidates:add(Key, Own)
+    catch
+        exit:{_, {gen_server, call, _}} ->
+            receive
+                {'EXIT', _Supervisor, Reason} -> exit(Reason)
+            after ?RETRY_MS -> add(Key, Own)
+            end
+    end.
+
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}} | {stop, normal, #state{}}.
 handle_cast(stopped, #state{ending = true} = State) ->
     {stop, normal, State};
@@ -142,11 +158,11 @@ handle_info(changed, State) ->
     {noreply, evaluate(State)};
 handle_info({timeout, Timer, evaluate}, #state{timer = Timer} = State) ->
     {noreply, evaluate(State)};
-handle_info({barrel_p2p_grant, Grant}, #state{lease = Lease, own = #{status := Status, quorum := Quorum}} = State) when
-    Lease =/= undefined, Status =/= stopping
+handle_info({barrel_p2p_grant, Grant}, #state{own = #{status := Status, quorum := Quorum}} = State) when
+    Quorum =/= none, Status =/= stopping
 ->
-    {Outcome, Counted} = barrel_p2p_lease:handle_grant(now_ms(), Grant, quorum_size(Quorum), Lease),
-    {noreply, apply_outcome(Outcome, State#state{lease = Counted})};
+    Size = quorum_size(Quorum),
+    {noreply, count_grant(Grant, Size, count_answer(Grant, Size, State))};
 %% A candidate that was killed has not stopped its work.
 handle_info({'DOWN', _, process, Pid, _}, #state{args = #{pid := Pid, supervisor := Supervisor}, own = #{status := Status}} = State) when
     Status =/= waiting
@@ -176,7 +192,7 @@ terminate(Reason, #state{own = #{status := Status}} = State) ->
 
 evaluate(#state{args = Args, timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    Current = update(#{draining => is_unwilling(Args)}, end_expired_lease(State#state{timer = undefined})),
+    Current = update(#{draining => is_unwilling(Args)}, update_standing(end_expired_lease(State#state{timer = undefined}))),
     apply_decision(decide(Current), Current).
 
 %% A candidate that cannot take office must rank last, or it would keep the others from it.
@@ -198,8 +214,10 @@ decide(#state{args = #{key := Key} = Args, own = #{status := Status} = Own}) ->
 
 apply_decision(follow, #state{own = #{status := stopping}} = State) ->
     State;
+apply_decision(_Decision, #state{own = #{yielded := true}} = State) ->
+    request_lease(release_lease(State#state{awaiting = undefined}));
 apply_decision(follow, State) ->
-    release_lease(State#state{awaiting = undefined});
+    release_lease(State#state{awaiting = undefined, standing = undefined});
 apply_decision(stay, #state{lease = undefined} = State) ->
     State;
 apply_decision(stay, State) ->
@@ -237,14 +255,18 @@ campaign(_Decision, State) ->
 
 %% The candidates may change while the fence is written, so the decision is checked afterwards.
 take_office_alone(Decision, #state{args = #{key := Key}, own = Own} = State) ->
-    Fence = barrel_p2p_fences:issue(barrel_p2p_election:highest_fence([Own | barrel_p2p_candidates:others(Key)])),
-    case decide(State) of
-        Decision -> take_office(Fence, State);
-        Changed -> apply_decision(Changed, State)
+    try barrel_p2p_fences:issue(barrel_p2p_election:highest_fence([Own | barrel_p2p_candidates:others(Key)])) of
+        Fence ->
+            case decide(State) of
+                Decision -> take_office(Fence, State);
+                Changed -> apply_decision(Changed, State)
+            end
+    catch
+        exit:{_, {gen_server, call, _}} -> evaluate_at(now_ms() + ?RETRY_MS, State)
     end.
 
 take_office(Fence, #state{args = #{name := Name}} = State) ->
-    Leading = update(#{status => leading, fence => Fence}, State#state{awaiting = undefined}),
+    Leading = update(#{status => leading, fence => Fence}, State#state{awaiting = undefined, standing = undefined}),
     ok = barrel_p2p_coordination:count(elections),
     ok = barrel_p2p_log:report(info, "this node has become the leader", #{name => Name, fence => Fence}),
     ok = notify({elected, Fence}, Leading),
@@ -263,22 +285,56 @@ step_down(#state{args = #{name := Name} = Args} = State) ->
 %%% The lease
 %%%===================================================================
 
+%% A candidate that has yielded has no lease, and only probes.
 request_lease(#state{args = #{key := Key}, lease = Lease, next_request = Next} = State) ->
     case now_ms() of
         Now when Now >= Next ->
-            ok = barrel_p2p_grantor:request(Key, barrel_p2p_lease:request(Now, Lease)),
-            request_lease(State#state{next_request = Now + ?REQUEST_MS});
+            _ = Lease =:= undefined orelse barrel_p2p_grantor:request(Key, barrel_p2p_lease:request(Now, Lease)),
+            evaluate(probe(State#state{next_request = Now + ?REQUEST_MS}));
+        _ when Lease =:= undefined ->
+            evaluate_at(Next, State);
         _ ->
             %% `undefined' compares greater than any number
             evaluate_at(min(Next, barrel_p2p_lease:expiry(Lease)), State)
     end.
+
+probe(#state{own = #{status := leading}} = State) ->
+    State;
+probe(#state{standing = undefined} = State) ->
+    probe(State#state{standing = barrel_p2p_standing:new(erlang:unique_integer([monotonic]))});
+probe(#state{standing = Before} = State) ->
+    {Probes, Standing} = barrel_p2p_standing:next_round(Before),
+    lists:foreach(fun barrel_p2p_grantor:probe/1, Probes),
+    State#state{standing = Standing}.
+
+update_standing(#state{args = #{key := Key}, own = Own, standing = Standing} = State) ->
+    case {barrel_p2p_standing:yields(Standing, barrel_p2p_candidates:others(Key)), maps:get(yielded, Own, false)} of
+        {Same, Same} -> State;
+        {true, false} -> log_yielded(update(#{yielded => true}, State));
+        {false, true} -> update(#{yielded => false}, State)
+    end.
+
+count_answer(_Answer, _Size, #state{standing = undefined} = State) ->
+    State;
+count_answer(Answer, Size, #state{own = Own, standing = Standing} = State) ->
+    Counted = State#state{standing = barrel_p2p_standing:handle_answer(Answer, Size, Standing)},
+    case Own of
+        #{yielded := true} -> evaluate(Counted);
+        _ -> Counted
+    end.
+
+count_grant(_Grant, _Size, #state{lease = undefined} = State) ->
+    State;
+count_grant(Grant, Size, #state{lease = Lease} = State) ->
+    {Outcome, Counted} = barrel_p2p_lease:handle_grant(now_ms(), Grant, Size, Lease),
+    apply_outcome(Outcome, State#state{lease = Counted}).
 
 apply_outcome(none, State) ->
     State;
 apply_outcome({learned, Highest}, #state{args = #{key := Key}, lease = Lease} = State) ->
     Seen = barrel_p2p_election:highest_fence(barrel_p2p_candidates:others(Key)),
     Proposed = barrel_p2p_lease:propose(barrel_p2p_fences:successor(max(Highest, Seen)), Lease),
-    evaluate(State#state{lease = Proposed, next_request = now_ms()});
+    evaluate(State#state{lease = Proposed, standing = undefined, next_request = now_ms()});
 apply_outcome({acquired, Fence}, State) ->
     evaluate(take_office(Fence, State));
 apply_outcome(renewed, State) ->
@@ -339,6 +395,10 @@ log_forced(Nodes, Ms, #state{args = #{name := Name}}) ->
         waited_ms => Ms,
         remedy => <<"check whether those nodes are overloaded; only the fence protects a resource from both leaders">>
     }).
+
+log_yielded(#state{args = #{name := Name, quorum := Quorum}} = State) ->
+    ok = barrel_p2p_log:report(info, "a candidate reaches too few nodes, and yields", #{name => Name, quorum => quorum_size(Quorum)}),
+    State.
 
 log_expired(#state{args = #{name := Name, quorum := Quorum}}) ->
     ok = barrel_p2p_coordination:count(expired_leases),

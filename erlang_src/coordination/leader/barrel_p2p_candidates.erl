@@ -7,16 +7,17 @@
 %%% candidacies, and keeps those of other nodes in a table. After a change it sends `changed' to the local
 %%% {@link barrel_p2p_candidacy} of that name.
 %%%
-%%% Names stay encoded, so the candidates of other nodes create no atoms.
+%%% Names stay encoded, so the candidates of other nodes create no atoms. The table and the entries outlive this
+%%% process, and the next one continues with them.
 -module(barrel_p2p_candidates).
 -behaviour(gen_server).
 
 %% Reading
--export([key/1, others/1, find_own/1, keys/0]).
+-export([key/1, others/1, find_own/1, keys/0, uses_leases/0]).
 %% Writing, by a candidacy
 -export([add/2, publish/2, set_own/3]).
 %% Internal
--export([start_link/0, sync/0]).
+-export([create_table/0, start_link/0, sync/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -32,16 +33,21 @@
     own = #{} :: #{key() => {Candidacy :: pid(), id()}},
     %% the calls of `add/2' that wait for the registry
     adding = #{} :: #{id() => gen_server:from()},
-    remote = #{} :: #{{node(), id()} => key()},
+    remote = #{} :: #{{node(), id()} => {key(), Incarnation :: non_neg_integer() | undefined}},
+    %% the names that have a candidate with a quorum
+    leased = #{} :: #{key() => []},
     %% the highest fence that was reported to barrel_p2p_fences
     observed = -1 :: integer()
 }).
 
 %% {{remote, key()}, #{{node(), id()} => candidate()}}
-%% {{own, key()}, Candidacy :: pid(), candidate(), Expiry :: integer() | infinity}, which the candidacy updates
+%% {{own, key()}, Candidacy :: pid(), candidate(), Expiry :: integer() | infinity, id()}, which the candidacy updates
+%% {uses_leases, now | earlier}
 -define(TABLE, ?MODULE).
 %% With the fields of a candidate, a name of this size fits an entry.
 -define(MAX_NAME_BYTES, 61440 - 1024).
+%% A gossip node that restarts has a new incarnation, which ends its entries. It writes them again within this time.
+-define(REWRITE_MS, 3000).
 
 %%%===================================================================
 %%% Reading
@@ -65,15 +71,23 @@ others(Key) ->
 -spec find_own(key()) -> {ok, Candidacy :: pid(), candidate()} | error.
 find_own(Key) ->
     case {lookup({own, Key}), erlang:monotonic_time(millisecond)} of
-        {[{_, Candidacy, #{status := leading} = Own, Expiry}], Now} when Now >= Expiry -> {ok, Candidacy, Own#{status := waiting}};
-        {[{_, Candidacy, Own, _}], _} -> {ok, Candidacy, Own};
+        {[{_, Candidacy, #{status := leading} = Own, Expiry, _}], Now} when Now >= Expiry -> {ok, Candidacy, Own#{status := waiting}};
+        {[{_, Candidacy, Own, _, _}], _} -> {ok, Candidacy, Own};
         {[], _} -> error
     end.
 
 %% @doc Returns the names that have a candidate on a reachable node.
 -spec keys() -> [key()].
 keys() ->
-    lists:usort(barrel_p2p_ets:select(?TABLE, [{'_', [], [{element, 2, {element, 1, '$_'}}]}])).
+    lists:usort(barrel_p2p_ets:select(?TABLE, [{{{remote, '$1'}, '_'}, [], ['$1']}, {{{own, '$1'}, '_', '_', '_', '_'}, [], ['$1']}])).
+
+%% @doc Whether a reachable node has a candidate with a quorum, or had one since the application started.
+-spec uses_leases() -> now | earlier | never.
+uses_leases() ->
+    case lookup(uses_leases) of
+        [{_, When}] -> When;
+        [] -> never
+    end.
 
 remote_row(Key) ->
     case lookup({remote, Key}) of
@@ -106,12 +120,18 @@ publish(Key, Candidate) ->
 %% @doc Shows a new state of the caller's candidacy on this node. `Expiry' is in monotonic milliseconds.
 -spec set_own(key(), candidate(), Expiry :: integer() | infinity) -> ok.
 set_own(Key, Candidate, Expiry) ->
-    try ets:insert(?TABLE, {{own, Key}, self(), Candidate, Expiry}) of
-        true -> ok
+    try ets:update_element(?TABLE, {own, Key}, [{3, Candidate}, {4, Expiry}]) of
+        _ -> ok
     catch
         %% the owner of the table has crashed, and the caller is being stopped
         error:badarg -> ok
     end.
+
+%% @private The supervisor of the application calls this and owns the table.
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    barrel_p2p_drain_flag:need_channels(leases, false).
 
 %% @private
 -spec start_link() -> {ok, pid()} | {error, term()}.
@@ -129,13 +149,18 @@ sync() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(leaders, <<>>), []),
-    {ok, #state{subscription = Subscription}}.
+    Rows = ets:tab2list(?TABLE),
+    Entries = [{Id, to_entry(Key, Candidate)} || {{own, Key}, _, Candidate, _, Id} <- Rows],
+    {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(leaders, <<>>), Entries),
+    Own = maps:from_list([{Key, {monitor_candidacy(Key, Pid), Id}} || {{own, Key}, Pid, _, _, Id} <- Rows]),
+    Remote = maps:from_list([{Entry, {Key, incarnation(Node)}} || {{remote, Key}, Row} <- Rows, {Node, _} = Entry <- maps:keys(Row)]),
+    State = #state{subscription = Subscription, own = Own, remote = Remote},
+    ok = notify(maps:keys(Own), State),
+    {ok, track_quorums(keys(), State)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({add, Key, Candidate}, {Pid, _} = From, #state{own = Own} = State) ->
-    case [Other || #{Key := {Other, _}} <- [Own], is_process_alive(Other)] of
+    case [Other || #{Key := {Other, _}} <- [Own], Other =/= Pid, is_process_alive(Other)] of
         [Other] -> {reply, {error, {exists, Other}}, State};
         [] -> {noreply, add_own(Key, Pid, Candidate, From, remove_own(Key, State))}
     end;
@@ -146,7 +171,7 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({publish, Key, Pid, Candidate}, #state{subscription = Subscription, own = Own} = State) ->
-    _ = [barrel_p2p_entries:set(Subscription, [{Id, {Key, Candidate}}]) || #{Key := {Owner, Id}} <- [Own], Owner =:= Pid],
+    _ = [barrel_p2p_entries:set(Subscription, [{Id, to_entry(Key, Candidate)}]) || #{Key := {Owner, Id}} <- [Own], Owner =:= Pid],
     {noreply, State};
 handle_cast(refresh, #state{own = Own} = State) ->
     ok = notify(maps:keys(Own), State),
@@ -157,12 +182,11 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription, remote = Before} = State) ->
     Events = barrel_p2p_entries:to_events(Update, fun() -> maps:keys(Before) end),
-    {Rows, Remote} = lists:foldl(fun apply_event/2, {#{}, Before}, Events),
-    maps:foreach(fun write_row/2, Rows),
-    Observed = observe_fences(lists:append([maps:values(Row) || Row <- maps:values(Rows)]), State),
-    ok = notify(maps:keys(Rows), State),
+    Written = write_rows(lists:foldl(fun apply_event/2, {#{}, Before}, Events), State),
     ok = barrel_p2p_entries:ack(Subscription),
-    {noreply, Observed#state{remote = Remote}};
+    {noreply, Written};
+handle_info({not_rewritten, Entry, Known}, #state{remote = Remote} = State) when map_get(Entry, Remote) =:= Known ->
+    {noreply, write_rows(remove_remote(Entry, {#{}, Remote}), State)};
 handle_info({barrel_p2p_entries_written, Id, Result}, #state{adding = Adding} = State) when is_map_key(Id, Adding) ->
     gen_server:reply(map_get(Id, Adding), Result),
     {noreply, State#state{adding = maps:remove(Id, Adding)}};
@@ -180,17 +204,27 @@ handle_info(_Message, State) ->
 
 add_own(Key, Pid, Candidate, From, #state{subscription = Subscription, own = Own, adding = Adding} = State) ->
     Id = erlang:unique_integer([positive, monotonic]),
+    true = ets:insert(?TABLE, {{own, Key}, Pid, Candidate, infinity, Id}),
+    ok = barrel_p2p_entries:put(Subscription, Id, [{Id, to_entry(Key, Candidate)}]),
+    track_quorums([Key], State#state{own = Own#{Key => {monitor_candidacy(Key, Pid), Id}}, adding = Adding#{Id => From}}).
+
+monitor_candidacy(Key, Pid) ->
     _ = erlang:monitor(process, Pid, [{tag, {candidacy_down, Key}}]),
-    true = ets:insert(?TABLE, {{own, Key}, Pid, Candidate, infinity}),
-    ok = barrel_p2p_entries:put(Subscription, Id, [{Id, {Key, Candidate}}]),
-    State#state{own = Own#{Key => {Pid, Id}}, adding = Adding#{Id => From}}.
+    Pid.
+
+%% Nodes of 0.1.0 do not know `yielded'. They pass over a candidate that is stopping.
+to_entry(Key, #{yielded := true} = Candidate) -> {Key, Candidate#{status := stopping, stop_ms := 0}};
+to_entry(Key, Candidate) -> {Key, Candidate}.
+
+from_entry(#{yielded := true} = Candidate) -> Candidate#{status := waiting};
+from_entry(Candidate) -> Candidate.
 
 remove_own(Key, #state{subscription = Subscription, own = Own} = State) ->
     case maps:take(Key, Own) of
         {{_Pid, Id}, Rest} ->
             true = ets:delete(?TABLE, {own, Key}),
             ok = barrel_p2p_entries:remove(Subscription, [Id]),
-            State#state{own = Rest};
+            track_quorums([Key], State#state{own = Rest});
         error ->
             State
     end.
@@ -198,24 +232,74 @@ remove_own(Key, #state{subscription = Subscription, own = Own} = State) ->
 notify(Keys, #state{own = Own}) ->
     lists:foreach(fun({Pid, _Id}) -> Pid ! changed end, maps:values(maps:with(Keys, Own))).
 
+track_quorums(Keys, #state{leased = Before} = State) ->
+    Leased = maps:merge(maps:without(Keys, Before), maps:from_keys(lists:filter(fun has_quorum/1, Keys), [])),
+    case {uses_leases(), map_size(Leased) > 0} of
+        {now, false} -> ok = set_uses_leases(earlier);
+        {When, true} when When =/= now -> ok = set_uses_leases(now);
+        _ -> ok
+    end,
+    State#state{leased = Leased}.
+
+has_quorum(Key) ->
+    lists:any(fun(#{quorum := Quorum}) -> Quorum =/= none end, [Own || {ok, _, Own} <- [find_own(Key)]] ++ others(Key)).
+
+set_uses_leases(When) ->
+    true = ets:insert(?TABLE, {uses_leases, When}),
+    _ = [Pid ! changed || Pid <- [whereis(barrel_p2p_voters)], is_pid(Pid)],
+    barrel_p2p_drain_flag:need_channels(leases, When =:= now).
+
 %%%===================================================================
 %%% Other nodes
 %%%===================================================================
 
 %% `Rows' collects the changed rows, so that readers see all changes of a name in one update at once.
-apply_event({remove, Node, Id}, {Rows, Remote}) ->
-    case maps:take({Node, Id}, Remote) of
-        {Key, Rest} -> {Rows#{Key => maps:remove({Node, Id}, current_row(Key, Rows))}, Rest};
-        error -> {Rows, Remote}
+apply_event({remove, Node, Id}, {Rows, Remote} = Before) ->
+    case Remote of
+        #{{Node, Id} := {Key, Incarnation} = Known} ->
+            case is_rewritten(map_get({Node, Id}, current_row(Key, Rows)), Incarnation, incarnation(Node)) of
+                true ->
+                    _ = erlang:send_after(?REWRITE_MS, self(), {not_rewritten, {Node, Id}, Known}),
+                    Before;
+                false ->
+                    remove_remote({Node, Id}, Before)
+            end;
+        _ ->
+            Before
     end;
 apply_event({put, Node, Id, Value}, Before) ->
-    {Rows, Remote} = apply_event({remove, Node, Id}, Before),
+    {Rows, Remote} = remove_remote({Node, Id}, Before),
     case decode(Node, Value) of
-        {ok, Key, Candidate} -> {Rows#{Key => maps:put({Node, Id}, Candidate, current_row(Key, Rows))}, Remote#{{Node, Id} => Key}};
-        error -> {Rows, Remote}
+        {ok, Key, Candidate} ->
+            {Rows#{Key => maps:put({Node, Id}, Candidate, current_row(Key, Rows))}, Remote#{{Node, Id} => {Key, incarnation(Node)}}};
+        error ->
+            {Rows, Remote}
     end;
-apply_event({broadcast, _}, Unchanged) ->
+apply_event({broadcast, _} = Broadcast, Unchanged) ->
+    ok = gen_server:cast(barrel_p2p_voters, Broadcast),
     Unchanged.
+
+%% The work of a leader continues while its gossip node restarts, so no other candidate may begin.
+is_rewritten(#{status := Status}, Before, Now) ->
+    Status =/= waiting andalso is_integer(Before) andalso is_integer(Now) andalso Now > Before.
+
+incarnation(Node) ->
+    case barrel_p2p_directory:lookup(Node) of
+        {ok, #{status := up, incarnation := Incarnation}} -> Incarnation;
+        _ -> undefined
+    end.
+
+remove_remote(Entry, {Rows, Remote}) ->
+    case maps:take(Entry, Remote) of
+        {{Key, _}, Rest} -> {Rows#{Key => maps:remove(Entry, current_row(Key, Rows))}, Rest};
+        error -> {Rows, Remote}
+    end.
+
+write_rows({Rows, Remote}, State) ->
+    maps:foreach(fun write_row/2, Rows),
+    Observed = observe_fences(lists:append([maps:values(Row) || Row <- maps:values(Rows)]), State),
+    ok = notify(maps:keys(Rows), State),
+    track_quorums(maps:keys(Rows), Observed#state{remote = Remote}).
 
 observe_fences(Candidates, #state{observed = Observed} = State) ->
     case Candidates =/= [] andalso barrel_p2p_election:highest_fence(Candidates) of
@@ -238,7 +322,7 @@ decode(Node, Value) ->
     case barrel_p2p_term:decode(Value) of
         {ok, {Key, #{pid := Pid} = Candidate}} when is_binary(Key), is_pid(Pid), node(Pid) =:= Node ->
             case barrel_p2p_election:is_candidate(Candidate) of
-                true -> {ok, Key, Candidate};
+                true -> {ok, Key, from_entry(Candidate)};
                 false -> error
             end;
         _ ->

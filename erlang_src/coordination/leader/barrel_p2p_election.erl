@@ -29,6 +29,8 @@
     draining := boolean(),
     %% a singleton whose tenure decides between two leaders, see barrel_p2p_tenure
     tenured => true,
+    %% it reaches too few nodes for its quorum, see barrel_p2p_standing
+    yielded => boolean(),
     _ => _
 }.
 -type decision() ::
@@ -114,5 +116,5 @@ is_winner(Own, Others) ->
     lists:all(fun(#{status := Status} = Other) -> Status =:= stopping orelse rank(Other) < Rank end, Others).
 
 %% The greatest rank wins.
-rank(#{draining := Draining, priority := Priority, status := Status, since := Since, pid := Pid}) ->
-    {not Draining, Priority, Status =:= leading, -Since, node(Pid)}.
+rank(#{draining := Draining, priority := Priority, status := Status, since := Since, pid := Pid} = Candidate) ->
+    {maps:get(yielded, Candidate, false) =/= true, not Draining, Priority, Status =:= leading, -Since, node(Pid)}.

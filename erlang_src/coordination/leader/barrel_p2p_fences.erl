@@ -4,7 +4,8 @@
 %%% @doc Keeps the highest fence of the cluster on disk, in a replicated map. One value covers all names.
 %%%
 %%% A fence is a key of the map, and not a value, because a later write of a lower value would replace a higher one.
-%%% This process waits for the disk, so a caller that must not block uses {@link request/3}.
+%%% This process waits for the disk, so a caller that must not block uses {@link request/3}. One write covers
+%%% all requests that have arrived during the previous one.
 -module(barrel_p2p_fences).
 -behaviour(gen_server).
 
@@ -26,6 +27,8 @@
     durable = 0 :: fence(),
     %% the highest fence of another node; its write to the map may not have arrived
     observed = 0 :: fence(),
+    %% the requests for the next write, newest first
+    waiting = [] :: [{gen_server:from(), {issue | store, fence()}}],
     %% a failure has been logged, and no write has succeeded since
     logged = false :: boolean()
 }).
@@ -78,17 +81,11 @@ start_link() ->
 init([]) ->
     {ok, #state{}}.
 
--spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call({issue, Seen}, _From, State) ->
-    Opened = open_map(State),
-    Fence = successor(max(Seen, highest(Opened))),
-    {_, Stored} = store(Fence, Opened),
-    {reply, Fence, Stored};
-handle_call({store, Fence}, _From, State) ->
-    case store(Fence, open_map(State)) of
-        {ok, Stored} -> {reply, {ok, highest(Stored)}, Stored};
-        {Error, Failed} -> {reply, Error, Failed}
-    end;
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
+handle_call({Kind, _} = Request, From, #state{waiting = Waiting} = State) when Kind =:= issue; Kind =:= store ->
+    %% the message arrives behind the requests that are in the mailbox
+    _ = Waiting =:= [] andalso (self() ! write),
+    {noreply, State#state{waiting = [{From, Request} | Waiting]}};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 
@@ -104,10 +101,27 @@ handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info(write, #state{waiting = Waiting} = State) ->
+    Opened = open_map(State#state{waiting = []}),
+    {Requests, _} = lists:mapfoldr(fun choose_fence/2, highest(Opened), Waiting),
+    {Result, Stored} = store(lists:max([0 | [Fence || {_, {_, Fence}} <- Requests]]), Opened),
+    Highest = highest(Stored),
+    lists:foreach(fun({From, Request}) -> gen_server:reply(From, to_reply(Request, Result, Highest)) end, lists:reverse(Requests)),
+    {noreply, Stored};
 handle_info({'DOWN', _Monitor, process, Map, _Reason}, #state{map = Map} = State) ->
     {noreply, State#state{map = undefined}};
 handle_info(_Message, State) ->
     {noreply, State}.
+
+choose_fence({From, {issue, Seen}}, Highest) ->
+    Fence = successor(max(Seen, Highest)),
+    {{From, {issue, Fence}}, Fence};
+choose_fence({_, {store, Fence}} = Request, Highest) ->
+    {Request, max(Fence, Highest)}.
+
+to_reply({issue, Fence}, _Result, _Highest) -> Fence;
+to_reply({store, _}, ok, Highest) -> {ok, Highest};
+to_reply({store, _}, Error, _Highest) -> Error.
 
 %%%===================================================================
 %%% The map

@@ -8,11 +8,14 @@
 
 %% API
 -export([new/1, grant/4, release/3, remove_expired/2, count/1]).
+%% Restarts
+-export([close/2, resume/2, find/2, to_parts/1, from_parts/2]).
 
--export_type([grants/0, holder/0]).
+-export_type([grants/0, holder/0, lease/0]).
 
 %% A candidate, and the attempt of its {@type barrel_p2p_lease:lease()}.
 -type holder() :: {Candidate :: term(), Attempt :: integer()}.
+-type lease() :: {Name :: term(), holder(), Expiry :: integer()}.
 
 -record(grants, {
     silent_until :: integer(),
@@ -22,10 +25,10 @@
 -opaque grants() :: #grants{}.
 
 -define(LEASE_MS, 10000).
-%% Leases are not kept on disk, so after a start the node waits until those of its previous run have ended.
+%% A node that does not know the leases of its previous run waits until they have ended.
 -define(SILENT_MS, 12000).
 
-%% @doc Returns the state of a node that has just started.
+%% @doc Returns the state of a node that has just started, and does not know what it has granted before.
 -spec new(Now :: integer()) -> grants().
 new(Now) ->
     #grants{silent_until = Now + ?SILENT_MS}.
@@ -61,3 +64,34 @@ remove_expired(Now, #grants{leases = Leases} = Grants) ->
 -spec count(grants()) -> non_neg_integer().
 count(#grants{leases = Leases}) ->
     map_size(Leases).
+
+%% @doc Returns the open leases of a node that will grant no more. `unknown': those of its previous run may be open too.
+-spec close(Now :: integer(), grants()) -> {ok, [{Name :: term(), holder()}]} | unknown.
+close(Now, #grants{silent_until = Until}) when Now < Until ->
+    unknown;
+close(Now, #grants{leases = Leases}) ->
+    {ok, [{Name, Holder} || {Name, {Holder, Expiry}} <- maps:to_list(Leases), Now < Expiry]}.
+
+%% @doc Like {@link new/1}, with the result of {@link close/2}, which may be used only once. The clocks of two runs cannot
+%% be compared, so each lease counts as granted now.
+-spec resume(Now :: integer(), [{Name :: term(), holder()}]) -> grants().
+resume(Now, Open) ->
+    from_parts(Now, [{Name, Holder, Now + ?LEASE_MS} || {Name, Holder} <- Open]).
+
+%% @doc Returns the lease of a name, which may have expired.
+-spec find(Name :: term(), grants()) -> {ok, lease()} | error.
+find(Name, #grants{leases = Leases}) ->
+    case Leases of
+        #{Name := {Holder, Expiry}} -> {ok, {Name, Holder, Expiry}};
+        _ -> error
+    end.
+
+%% @doc Returns the time from which the node grants, and its leases.
+-spec to_parts(grants()) -> {SilentUntil :: integer(), [lease()]}.
+to_parts(#grants{silent_until = Until, leases = Leases}) ->
+    {Until, [{Name, Holder, Expiry} || {Name, {Holder, Expiry}} <- maps:to_list(Leases)]}.
+
+%% @doc The inverse of {@link to_parts/1}.
+-spec from_parts(SilentUntil :: integer(), [lease()]) -> grants().
+from_parts(Until, Leases) ->
+    #grants{silent_until = Until, leases = maps:from_list([{Name, {Holder, Expiry}} || {Name, Holder, Expiry} <- Leases])}.

@@ -1,0 +1,135 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The files that keep leases safe across a restart: `leases' and `members' in `barrel_p2p_map_data_dir'.
+%%%
+%%% The functions run in the caller and wait for the disk. A VM that is no member has neither file.
+-module(barrel_p2p_lease_files).
+
+%% API
+-export([write_leases/1, take_leases/0, write_members/2, read_members/1, dir/0]).
+
+-include_lib("kernel/include/file.hrl").
+
+-type open() :: [{barrel_p2p_candidates:key(), barrel_p2p_grants:holder()}].
+
+-define(LEASES, "leases").
+-define(MEMBERS, "members").
+-define(VERSION, 1).
+%% The snapshot of a volume restores a file with its inode and its times, so only its age shows that it may be a copy.
+-define(MAX_AGE_S, 60).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+%% @doc Writes the open leases of a node that will grant no more. After a failure the next start is silent.
+-spec write_leases(open()) -> ok.
+write_leases(Open) ->
+    case barrel_p2p_endpoint:opened_with() of
+        {ok, #{mode := member, incarnation := Incarnation}} ->
+            Record = #{node => node(), incarnation => Incarnation, time => os:system_time(second), leases => Open},
+            write_stamped(filename:join(dir(), ?LEASES), Record, none, 4);
+        _ ->
+            ok
+    end.
+
+%% The record holds the stamp that its file has after the write, so it is written until the two agree.
+write_stamped(File, Record, Stamp, Attempts) ->
+    case file:write_file(File, encode(Record#{stamp => Stamp}), [raw]) =:= ok andalso stamp(File) of
+        {_, _} = New when New =/= Stamp, Attempts > 1 -> write_stamped(File, Record, New, Attempts - 1);
+        _ -> ok
+    end.
+
+%% A copy of a file has another inode or another time of its last change of status, which no program can set.
+stamp(File) ->
+    case file:read_file_info(File, [raw, {time, posix}]) of
+        {ok, #file_info{inode = Inode, ctime = Changed}} -> {Inode, Changed};
+        {error, _} -> error
+    end.
+
+%% @doc Deletes the record of {@link write_leases/1} durably, and returns its leases. Returns `error' unless the record
+%% is certain to be from the last run of this node.
+-spec take_leases() -> {ok, open()} | error.
+take_leases() ->
+    case barrel_p2p_endpoint:opened_with() of
+        {ok, #{mode := member} = Endpoint} ->
+            File = filename:join(dir(), ?LEASES),
+            {Stamp, Read} = {stamp(File), read(File)},
+            case {Read, file:delete(File, [raw]) =:= ok andalso sync_dir(dir())} of
+                {{ok, #{stamp := Stamp} = Record}, ok} -> check_leases(Record, Endpoint, os:system_time(second));
+                _ -> error
+            end;
+        _ ->
+            error
+    end.
+
+%% A release without this file may have run in between. It has then raised the incarnation in the key directory.
+check_leases(#{node := Node, incarnation := Written, time := Time, leases := Open}, #{incarnation := Current} = Endpoint, Now) when
+    Node =:= node(), Time =< Now, Now - Time =< ?MAX_AGE_S
+->
+    case Endpoint of
+        #{found_incarnation := Found} when Written =:= Current; is_integer(Found), Found =< Written, Written < Current -> {ok, Open};
+        _ -> error
+    end;
+check_leases(_Record, _Endpoint, _Now) ->
+    error.
+
+%% @doc Replaces the members on disk, atomically and durably.
+-spec write_members(Dir :: binary(), [barrel_p2p_remembered:row()]) -> ok | {error, term()}.
+write_members(Dir, Rows) ->
+    File = filename:join(Dir, ?MEMBERS),
+    Temporary = <<File/binary, ".new">>,
+    case file:write_file(Temporary, encode(Rows), [raw, sync]) of
+        ok ->
+            case file:rename(Temporary, File) of
+                ok -> sync_dir(Dir);
+                {error, _} = Error -> Error
+            end;
+        {error, _} = Error ->
+            Error
+    end.
+
+%% @doc Returns what {@link write_members/2} has written.
+-spec read_members(Dir :: binary()) -> {ok, [barrel_p2p_remembered:row()]} | {error, enoent | damaged | term()}.
+read_members(Dir) ->
+    read(filename:join(Dir, ?MEMBERS)).
+
+%% @doc Returns the directory of the files.
+-spec dir() -> binary() | undefined.
+dir() ->
+    case barrel_p2p_endpoint:name(undefined) of
+        undefined -> undefined;
+        Node -> barrel_p2p_config:get(barrel_p2p_map_data_dir, Node)
+    end.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+encode(Term) ->
+    Bytes = term_to_binary(Term),
+    <<?VERSION, (erlang:crc32(Bytes)):32, Bytes/binary>>.
+
+read(File) ->
+    case prim_file:read_file(File) of
+        {ok, <<?VERSION, Checksum:32, Bytes/binary>>} when Bytes =/= <<>> ->
+            case erlang:crc32(Bytes) of
+                Checksum -> {ok, binary_to_term(Bytes)};
+                _ -> {error, damaged}
+            end;
+        {ok, _} ->
+            {error, damaged};
+        {error, _} = Error ->
+            Error
+    end.
+
+sync_dir(Dir) ->
+    case file:open(Dir, [read, raw, directory]) of
+        {ok, Handle} ->
+            Result = file:sync(Handle),
+            _ = file:close(Handle),
+            Result;
+        {error, _} = Error ->
+            Error
+    end.

@@ -1,0 +1,99 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The other members that a majority counts: those of {@link barrel_p2p_directory}, and the <em>absent</em> ones.
+%%%
+%%% A member is absent if it was in the directory when that was lost, by a restart of the gossip node or the VM, and has
+%%% not been reported since. It may be cut off, or it may have left meanwhile. A <em>witness</em> knows which: a member
+%%% that has run since before the loss.
+%%%
+%%% The functions run in the caller. The process `barrel_p2p_voters' gets the message `changed' after each change.
+-module(barrel_p2p_remembered).
+
+%% Reading
+-export([count/0, absent/0, export/0]).
+%% Writing
+-export([put/2, delete/1, mark_absent/0, import/1, delete_witnessed/1]).
+%% Internal
+-export([create_table/0]).
+
+-export_type([row/0]).
+
+%% Only the order of stamps has a meaning. Those of an earlier run are negative.
+-type row() :: {node(), Incarnation :: non_neg_integer(), FirstSeen :: integer(), Lost :: integer() | present}.
+
+-define(TABLE, ?MODULE).
+
+%%%===================================================================
+%%% Reading
+%%%===================================================================
+
+%% @doc Returns the number of members, without this node.
+-spec count() -> non_neg_integer().
+count() ->
+    barrel_p2p_ets:size(?TABLE).
+
+%% @doc Returns the absent members.
+-spec absent() -> [node()].
+absent() ->
+    [Node || {Node, _, _, Lost} <- rows(), Lost =/= present].
+
+%% @doc Returns the argument for {@link import/1} in the next run.
+-spec export() -> [row()].
+export() ->
+    Rows = rows(),
+    Now = stamp(),
+    %% `present' compares greater than any number
+    [{Node, Incarnation, First - Now - 1, min(Lost, Now) - Now - 1} || {Node, Incarnation, First, Lost} <- Rows].
+
+rows() ->
+    barrel_p2p_ets:select(?TABLE, [{'_', [], ['$_']}]).
+
+%%%===================================================================
+%%% Writing
+%%%===================================================================
+
+%% @doc Records a member of the directory.
+-spec put(node(), Incarnation :: non_neg_integer()) -> ok.
+put(Node, Incarnation) ->
+    case ets:lookup(?TABLE, Node) of
+        [{_, Incarnation, _, present}] -> ok;
+        [{_, Incarnation, First, _}] -> notify(ets:insert(?TABLE, {Node, Incarnation, First, present}));
+        _ -> notify(ets:insert(?TABLE, {Node, Incarnation, stamp(), present}))
+    end.
+
+%% @doc Removes a member.
+-spec delete(node()) -> ok.
+delete(Node) ->
+    notify(ets:delete(?TABLE, Node)).
+
+%% @doc Reports that the directory is lost.
+-spec mark_absent() -> ok.
+mark_absent() ->
+    Now = stamp(),
+    notify(ets:insert(?TABLE, [{Node, Incarnation, First, Now} || {Node, Incarnation, First, present} <- rows()])).
+
+%% @doc Adds the members of an earlier run as absent ones, unless they are known.
+-spec import([row()]) -> ok.
+import(Rows) ->
+    lists:foreach(fun(Row) -> ets:insert_new(?TABLE, Row) end, lists:keydelete(node(), 1, Rows)).
+
+%% @doc Removes the absent members for which one of these is a witness. This node must have synced with them.
+-spec delete_witnessed(Synced :: [node()]) -> ok.
+delete_witnessed(Synced) ->
+    Oldest = lists:min([stamp() | [First || Node <- Synced, {_, _, First, present} <- ets:lookup(?TABLE, Node)]]),
+    Witnessed = [Row || {_, _, _, Lost} = Row <- rows(), is_integer(Lost), Oldest < Lost],
+    lists:foreach(fun(Row) -> notify(ets:delete_object(?TABLE, Row)) end, Witnessed).
+
+%% @private The owner of the directory's table calls this.
+-spec create_table() -> ok.
+create_table() ->
+    ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
+    ok.
+
+notify(true) ->
+    _ = [Pid ! changed || Pid <- [whereis(barrel_p2p_voters)], is_pid(Pid)],
+    ok.
+
+stamp() ->
+    erlang:unique_integer([positive, monotonic]).
