@@ -60,6 +60,7 @@ catalogue() ->
         {barrel_p2p_name_conflicts_total, counter, [outcome], "conflicts of via names that this node has decided: kept, resolved, or failed if the function of name_conflict did"},
         {barrel_p2p_leader_names, gauge, [state], "names that have a candidate on a reachable node: led or leaderless"},
         {barrel_p2p_leader_candidacies, gauge, [status], "candidates of this node: leading, waiting or stopping"},
+        {barrel_p2p_leader_majority_spare, gauge, [], "reachable nodes beyond those that a majority needs; at 0 the next loss ends it"},
         {barrel_p2p_leader_elections_total, counter, [], "terms that candidates of this node have begun"},
         {barrel_p2p_leader_forced_elections_total, counter, [], "times that a candidate of this node stopped waiting for the former leader"},
         {barrel_p2p_leader_expired_leases_total, counter, [], "terms on this node that ended because a quorum did not renew the lease"},
@@ -236,6 +237,7 @@ leaders() ->
     #{
         barrel_p2p_leader_names => [{[led], Led}, {[leaderless], length(Names) - Led}],
         barrel_p2p_leader_candidacies => [{[S], length([1 || #{own := Own} <- Names, Own =:= S])} || S <- [leading, waiting, stopping]],
+        barrel_p2p_leader_majority_spare => [{[], length(barrel_p2p_shard:participants()) - barrel_p2p_voters:majority()}],
         barrel_p2p_leader_elections_total => [{[], Elections}],
         barrel_p2p_leader_forced_elections_total => [{[], Forced}],
         barrel_p2p_leader_expired_leases_total => [{[], Expired}]

@@ -32,7 +32,31 @@ leave([], _) ->
 
 %% A pin is a local file that an operator may have placed, so it is reported but not removed.
 -spec forget([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
-forget([Name], _) ->
+forget([#{unreachable := true} = Options], _) ->
+    Names = [atom_to_binary(Node) || Node <- barrel_p2p_voters:unreachable()],
+    case 2 * length(Names) < barrel_p2p_voters:count() orelse is_map_key(force, Options) of
+        true ->
+            forget_each(Names, []);
+        false ->
+            {error, [
+                "this node reaches no majority, so the others may still run and lead: ", lists:join(", ", Names),
+                ". Make sure that they have stopped for good, then add --force"
+            ]}
+    end;
+forget([Name], _) when not is_map(Name) ->
+    forget_member(Name);
+forget(_Arguments, _) ->
+    {error, "give either NODE, or --unreachable with or without --force"}.
+
+forget_each([], Rows) ->
+    {ok, lists:reverse(Rows)};
+forget_each([Name | Names], Rows) ->
+    case forget_member(Name) of
+        {ok, Row} -> forget_each(Names, [Row | Rows]);
+        {error, Why} -> {error, [Why | [io_lib:format("; ~b others were forgotten", [length(Rows)]) || Rows =/= []]]}
+    end.
+
+forget_member(Name) ->
     Node = barrel_p2p_admin_text:node_of(Name),
     case barrel_p2p:forget(Node) of
         ok ->

@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about leadership: names without a leader, and quorums that do not exclude a second leader.
+%%% @doc Findings about leadership: names without a leader, quorums that do not exclude a second leader, and a
+%%% majority that the next loss would end.
 %%%
 %%% One look cannot tell an election in progress from one that is stuck. So {@link facts/0} waits for a leader of each
 %%% name that has no visible reason to lack one.
@@ -48,7 +49,7 @@ read_facts() ->
     #{
         node => node(),
         status => read_status(),
-        members => barrel_p2p_directory:size() + 1,
+        members => barrel_p2p_voters:count(),
         granting => length(maps:get(participants, barrel_p2p_shard:info())),
         majority => barrel_p2p_candidacy:quorum_size(majority),
         names => barrel_p2p_leader:list()
@@ -91,7 +92,7 @@ findings(#{names := Infos} = Facts) ->
             Groups = maps:groups_from_list(fun({Problem, _}) -> Problem end, fun({_, Name}) -> Name end, Found),
             [finding(Problem, Names) || {Problem, Names} <- lists:sublist(lists:sort(maps:to_list(Groups)), ?MAX_FINDINGS)]
         end
-     || Check <- [fun no_leader/2, fun different_quorums/2, fun small_quorum/2]
+     || Check <- [fun no_leader/2, fun different_quorums/2, fun small_quorum/2, fun last_majority/2]
     ]).
 
 %%%===================================================================
@@ -122,6 +123,11 @@ small_quorum(#{candidates := Candidates}, #{members := Members, majority := Majo
     Small = [Quorum || #{quorum := Quorum} <- Candidates, is_integer(Quorum), Quorum < Majority],
     [{small, lists:min(Small), Members, Majority} || Small =/= []].
 
+last_majority(#{leader := #{quorum := majority}}, #{members := Members, granting := Majority, majority := Majority}) when Members > Majority ->
+    [{last_majority, Members, Majority}];
+last_majority(_Info, _Facts) ->
+    [].
+
 %%%===================================================================
 %%% Texts
 %%%===================================================================
@@ -149,7 +155,7 @@ describe({no_quorum, Quorum, Needed, Granting}, Names) ->
         [
             "start or reconnect the missing nodes (see barrel_p2p members), and upgrade those of a release without leadership; ",
             case Quorum of
-                majority -> "run barrel_p2p forget NODE for a member that will not return";
+                majority -> "run barrel_p2p forget NODE or forget --unreachable for members that will not return";
                 _ -> "if the cluster has become smaller for good, lower the quorum of all candidates"
             end
         ]};
@@ -167,6 +173,12 @@ describe({different, Examples}, Names) ->
     {quorums_differ, warning,
         ["the candidates for ", Names, " have different quorums, so two can lead during a partition: ", lists:join(", ", Quorums)],
         "use the same quorum on all nodes: resign and lead again, or restart the singleton"};
+describe({last_majority, Members, Majority}, Names) ->
+    {majority_at_risk, warning,
+        io_lib:format("the loss of one more node ends the majority for ~ts: it needs ~b of ~b members, and only ~b can grant", [
+            Names, Majority, Members, Majority
+        ]),
+        "start or reconnect the missing nodes; run barrel_p2p forget --unreachable if they will not return"};
 describe({small, Quorum, Members, Majority}, Names) ->
     {quorum_too_small, warning,
         io_lib:format("the quorum ~b of ~ts is not more than half of the ~b members, so two candidates can hold a lease at once", [
