@@ -198,13 +198,14 @@ released_functions_keys_metrics_and_commands_exist(Config) ->
      || {Name, Arguments} = Command <- Commands, not accepts_arguments(words(Arguments), lists:keyfind(Name, 1, Table))
     ]).
 
-%% Whether a command still takes these arguments and options; further ones must be optional.
+%% Whether a command still takes these arguments and options. They may have become optional, and further ones must be.
 accepts_arguments(_Released, false) ->
     false;
 accepts_arguments(Released, {_Name, Arguments}) ->
     {Options, Positional} = lists:partition(fun(Word) -> lists:prefix("[--", Word) end, Released),
     {CurrentOptions, Current} = lists:partition(fun(Word) -> lists:prefix("[--", Word) end, lists:map(fun usage/1, Arguments)),
-    Options -- CurrentOptions =:= [] andalso lists:prefix(Positional, Current) andalso
+    Widened = [case lists:member(Word, Current) of true -> Word; false -> "[" ++ Word ++ "]" end || Word <- Positional],
+    Options -- CurrentOptions =:= [] andalso lists:prefix(Widened, Current) andalso
         lists:all(fun(Word) -> hd(Word) =:= $[ end, lists:nthtail(length(Positional), Current)).
 
 words(Arguments) ->

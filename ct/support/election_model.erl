@@ -8,7 +8,7 @@
 %%% the nodes to ask instead of those that are up; `defect', a deliberate violation of one rule.
 %%%
 %%% The entry is the candidate, or `no_candidate'. The notes are `{elected, Fence}', `revoked', and `{valid_until, Ms}' with
-%%% the true time at which the lease ends.
+%%% the true time at which the lease ends. The disk has the highest fence, and the leases that were open at an orderly stop.
 -module(election_model).
 
 -export([init/1, handle/3]).
@@ -19,6 +19,7 @@
     id :: integer(),
     awaiting :: integer() | undefined,
     lease :: barrel_p2p_lease:lease() | undefined,
+    standing :: barrel_p2p_standing:standing() | undefined,
     next_request = 0 :: integer(),
     grants :: barrel_p2p_grants:grants(),
     %% in reverse order
@@ -28,13 +29,15 @@
 -define(REQUEST_MS, 1000).
 
 -spec init(trace_replay:context()) -> #state{}.
-init(#{now := Now, options := Options} = Context) ->
-    Start =
-        case Options of
-            #{defect := no_silent_start} -> Now - 12000;
-            _ -> Now
+init(#{now := Now, disk := Disk, options := Options} = Context) ->
+    Grants =
+        case {Options, Disk} of
+            {#{defect := no_silent_start}, _} -> barrel_p2p_grants:new(Now - 12000);
+            {#{defect := open_leases_lost}, {_, {ok, _}}} -> barrel_p2p_grants:resume(Now, []);
+            {_, {_, {ok, Open}}} -> barrel_p2p_grants:resume(Now, Open);
+            _ -> barrel_p2p_grants:new(Now)
         end,
-    #state{own = new_candidate(Context), id = erlang:unique_integer(), grants = barrel_p2p_grants:new(Start)}.
+    #state{own = new_candidate(Context), id = erlang:unique_integer(), grants = Grants}.
 
 %% A node that starts sees no other candidate, so a clock that is behind makes its candidacy the oldest.
 new_candidate(#{node := Node, wall := Wall, disk := Disk, options := #{candidates := Candidates, quorum := Quorum}}) when
@@ -50,12 +53,25 @@ new_candidate(#{node := Node, wall := Wall, disk := Disk, options := #{candidate
 new_candidate(_Context) ->
     no_candidate.
 
--spec handle(evaluate | {message, node(), term()}, trace_replay:context(), #state{}) -> {[trace_replay:output()], #state{}}.
+-spec handle(evaluate | stop | {message, node(), term()}, trace_replay:context(), #state{}) -> {[trace_replay:output()], #state{}}.
 handle(Input, #{disk := undefined} = Context, State) ->
-    handle(Input, Context#{disk := 0}, output({disk, 0}, State));
-handle(Input, Context, State) ->
-    #state{own = Own, outputs = Outputs} = Next = handle_input(Input, Context, State),
-    {lists:reverse(Outputs, [{publish, Own}]), Next#state{outputs = []}}.
+    handle(Input, Context#{disk := {0, unknown}}, State);
+handle(stop, #{now := Now, disk := {Fence, _}, options := #{defect := saved_while_silent}}, #state{grants = Grants} = State) ->
+    {_, Leases} = barrel_p2p_grants:to_parts(Grants),
+    {[{disk, {Fence, barrel_p2p_grants:close(Now, barrel_p2p_grants:from_parts(Now, Leases))}}], State};
+handle(stop, #{now := Now, disk := {Fence, _}}, #state{grants = Grants} = State) ->
+    {[{disk, {Fence, barrel_p2p_grants:close(Now, Grants)}}], State};
+handle(Input, #{disk := {Fence, Record}, options := Options} = Context, State) ->
+    Kept =
+        case Options of
+            #{defect := record_not_deleted} -> Record;
+            _ -> unknown
+        end,
+    #state{own = Own, outputs = Outputs} = Next = handle_input(Input, Context#{disk := Fence}, output({disk, Fence}, State)),
+    {[with_record(Output, Kept) || Output <- lists:reverse(Outputs, [{publish, Own}])], Next#state{outputs = []}}.
+
+with_record({disk, Fence}, Record) -> {disk, {Fence, Record}};
+with_record(Output, _Record) -> Output.
 
 handle_input(evaluate, _Context, #state{own = no_candidate} = State) ->
     State;
@@ -70,6 +86,16 @@ handle_input({message, _, {release, Id, _}}, #{options := #{defect := release_of
     State#state{grants = barrel_p2p_grants:release(name, {Id, 1 bsl 64}, Grants)};
 handle_input({message, _, {release, Id, Attempt}}, _Context, #state{grants = Grants} = State) ->
     State#state{grants = barrel_p2p_grants:release(name, {Id, Attempt}, Grants)};
+handle_input({message, From, {probe, Request}}, #{node := Node}, State) ->
+    output({send, From, {answer, {Node, Request, 0}}}, State);
+handle_input({message, _, {answer, _}}, _Context, #state{standing = undefined} = State) ->
+    State;
+handle_input({message, _, {answer, Answer}}, Context, #state{own = #{quorum := Quorum} = Own, standing = Standing} = State) ->
+    Counted = State#state{standing = barrel_p2p_standing:handle_answer(Answer, Quorum, Standing)},
+    case Own of
+        #{yielded := true} -> evaluate(Context, Counted);
+        _ -> Counted
+    end;
 handle_input({message, _, {grant, _}}, _Context, #state{lease = undefined} = State) ->
     State;
 handle_input({message, _, {grant, Grant}}, #{now := Now} = Context, #state{own = #{quorum := Quorum}, lease = Lease} = State) ->
@@ -97,8 +123,14 @@ evaluate(#{now := Now} = Context, #state{own = #{status := Status}, lease = Leas
     case Lease =/= undefined andalso barrel_p2p_lease:is_expired(Now, Lease) of
         true when Status =:= leading -> apply_decision(step_down, Context, State);
         true -> evaluate(Context, State#state{lease = undefined});
-        false -> apply_decision(decide(Context, State), Context, State)
+        false -> stand(barrel_p2p_standing:yields(State#state.standing, others(Context)), Context, State)
     end.
+
+stand(true, Context, #state{own = Own} = State) ->
+    request(Context, release(Context, State#state{own = Own#{yielded => true}, awaiting = undefined}));
+stand(false, Context, #state{own = Own} = State) ->
+    Standing = State#state{own = maps:remove(yielded, Own)},
+    apply_decision(decide(Context, Standing), Context, Standing).
 
 decide(#{joining := true, options := Options}, _State) when not is_map_key(defect, Options); map_get(defect, Options) =/= no_joining ->
     follow;
@@ -114,7 +146,7 @@ decide(Context, #state{own = Own}) ->
     barrel_p2p_election:decide(Own, others(Context)).
 
 apply_decision(follow, Context, State) ->
-    release(Context, State#state{awaiting = undefined});
+    release(Context, State#state{awaiting = undefined, standing = undefined});
 apply_decision(stay, _Context, #state{lease = undefined} = State) ->
     State;
 apply_decision(stay, Context, State) ->
@@ -141,22 +173,36 @@ campaign(Context, State) ->
 apply_outcome(none, _Context, State) ->
     State;
 apply_outcome({learned, Highest}, #{now := Now} = Context, #state{lease = Lease} = State) ->
-    evaluate(Context, State#state{lease = barrel_p2p_lease:propose(next_fence(Highest, Context), Lease), next_request = Now});
+    evaluate(Context, State#state{lease = barrel_p2p_lease:propose(next_fence(Highest, Context), Lease), standing = undefined, next_request = Now});
 apply_outcome({acquired, Fence}, Context, State) ->
     evaluate(Context, apply_outcome(renewed, Context, take_office(Fence, State)));
 apply_outcome(renewed, #{clock := Clock}, #state{lease = Lease} = State) ->
     output({note, {valid_until, trace_replay:to_true_time(barrel_p2p_lease:expiry(Lease), Clock)}}, State).
 
 take_office(Fence, #state{own = Own} = State) ->
-    output({note, {elected, Fence}}, State#state{own = Own#{status := leading, fence := Fence}, awaiting = undefined}).
+    output({note, {elected, Fence}}, State#state{own = Own#{status := leading, fence := Fence}, awaiting = undefined, standing = undefined}).
 
 next_fence(Highest, #{wall := Wall} = Context) ->
     lists:max([barrel_p2p_hlc:pack({hlc, Wall, 0}), Highest + 1, barrel_p2p_election:highest_fence(others(Context)) + 1]).
 
 request(#{now := Now} = Context, #state{id = Id, lease = Lease, next_request = Next} = State) when Now >= Next ->
-    request(Context, send_all({request, Id, barrel_p2p_lease:request(Now, Lease)}, Context, State#state{next_request = Now + ?REQUEST_MS}));
+    Requests = [{request, Id, barrel_p2p_lease:request(Now, Lease)} || Lease =/= undefined],
+    evaluate(Context, probe(Context, send_each(Requests, Context, State#state{next_request = Now + ?REQUEST_MS})));
+request(_Context, #state{lease = undefined, next_request = Next} = State) ->
+    output({timer, Next}, State);
 request(_Context, #state{lease = Lease, next_request = Next} = State) ->
     output({timer, min(Next, barrel_p2p_lease:expiry(Lease))}, State).
+
+probe(_Context, #state{own = #{status := leading}} = State) ->
+    State;
+probe(Context, #state{standing = undefined} = State) ->
+    probe(Context, State#state{standing = barrel_p2p_standing:new(erlang:unique_integer([monotonic]))});
+probe(Context, #state{standing = Before} = State) ->
+    {Probes, Standing} = barrel_p2p_standing:next_round(Before),
+    send_each([{probe, Probe} || Probe <- Probes], Context, State#state{standing = Standing}).
+
+send_each(Messages, Context, State) ->
+    lists:foldl(fun(Message, Acc) -> send_all(Message, Context, Acc) end, State, Messages).
 
 release(_Context, #state{lease = undefined} = State) ->
     State;

@@ -13,7 +13,8 @@
 -type event() ::
     {members | split, [node()]}
     | {up | down, Observer :: node(), [node()]}
-    | {kill | start, node()}
+    %% `stop' precedes the `kill' of a node that stops in good order
+    | {stop | kill | start, node()}
     | {pause, node(), Ms :: pos_integer()}
     | heal
     | settled.
@@ -54,7 +55,7 @@ parse_event(Word, []) when Word =:= heal; Word =:= settled -> Word.
 %% some kinds of faults, so that one kind does not hide the effects of another. Uses the caller's `rand' state.
 -spec random([node()], MeanIntervalMs :: pos_integer(), Ms :: pos_integer()) -> trace().
 random(Nodes, MeanIntervalMs, Ms) ->
-    Kinds = [blind, see | [Kind || Kind <- [restart, restart_many, pause, split, isolate, flap], rand:uniform(2) =:= 1]],
+    Kinds = [blind, see | [Kind || Kind <- [restart, restart_many, deploy, pause, split, isolate, flap], rand:uniform(2) =:= 1]],
     Faults = [random_fault(pick(Kinds), rand:uniform(Ms), pick(Nodes), Nodes) || _ <- lists:seq(1, Ms div MeanIntervalMs)],
     [{0, {members, Nodes}} | lists:keysort(1, lists:append(Faults))].
 
@@ -62,6 +63,8 @@ random_fault(blind, At, Node, Nodes) -> [{At, {down, Node, Nodes -- [Node]}}];
 random_fault(see, At, Node, Nodes) -> [{At, {up, Node, Nodes -- [Node]}}];
 random_fault(flap, At, Node, Nodes) -> random_fault(see, At, Node, Nodes) ++ random_fault(blind, At + 500, Node, Nodes);
 random_fault(restart, At, Node, _Nodes) -> [{At, {kill, Node}}, {At + rand:uniform(1000), {start, Node}}];
+random_fault(deploy, At, _Node, Nodes) ->
+    lists:append([[{At, {stop, Node}} | random_fault(restart, At, Node, Nodes)] || Node <- some(Nodes)]);
 random_fault(restart_many, At, _Node, Nodes) -> lists:append([random_fault(restart, At, Node, Nodes) || Node <- some(Nodes)]);
 random_fault(pause, At, Node, _Nodes) -> [{At, {pause, Node, rand:uniform(15000)}}];
 random_fault(split, At, _Node, Nodes) -> [{At, {split, some(Nodes)}}, {At + rand:uniform(30000), heal}];

@@ -42,7 +42,7 @@
 -type clock() :: {Rate :: float(), Offset :: integer()}.
 
 -callback init(context()) -> State :: term().
--callback handle(evaluate | {message, From :: node(), term()}, context(), State) -> {[output()], State}.
+-callback handle(evaluate | stop | {message, From :: node(), term()}, context(), State) -> {[output()], State}.
 
 -record(node, {
     state :: term(),
@@ -112,6 +112,8 @@ apply_event({members, Names}, World) ->
     lists:foldl(fun(Name, Acc) -> schedule(?SYNC_MS, Name, changed, Acc) end, Started#world{nodes = Joined}, Names);
 apply_event({start, Name}, #world{nodes = Nodes} = World) when not is_map_key(Name, Nodes) ->
     start_node(Name, World);
+apply_event({stop, Name}, #world{nodes = Nodes} = World) when is_map_key(Name, Nodes) ->
+    call_model(stop, Name, map_get(Name, Nodes), World);
 apply_event({kill, Name}, #world{nodes = Nodes} = World) ->
     World#world{nodes = maps:remove(Name, Nodes)};
 apply_event({pause, Name, Ms}, #world{now = Now, nodes = Nodes} = World) when is_map_key(Name, Nodes) ->

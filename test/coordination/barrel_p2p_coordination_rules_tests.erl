@@ -12,6 +12,7 @@
 
 the_first_difference_decides_an_election_test() ->
     Pairs = [
+        {#{draining => true}, #{yielded => true, priority => 1, since => 0}},
         {#{}, #{draining => true, priority => 1, status => leading, since => 0}},
         {#{priority => 1}, #{status => leading, since => 0}},
         {#{status => leading, fence => 1}, #{since => 0}},
@@ -116,6 +117,35 @@ count(Now, Grants, Lease) ->
     lists:mapfoldl(fun(Grant, Acc) -> barrel_p2p_lease:handle_grant(Now, Grant, 2, Acc) end, Lease, Grants).
 
 %%%===================================================================
+%%% barrel_p2p_standing, with a quorum of two
+%%%===================================================================
+
+a_candidate_yields_after_three_rounds_without_a_quorum_test() ->
+    Others = [candidate(b@h, #{quorum => 2})],
+    Yields = fun(Rounds) -> barrel_p2p_standing:yields(standing(Rounds), Others) end,
+    ?assertEqual([false, true], [Yields(lists:duplicate(Count, [a, a])) || Count <- [3, 4]]),
+    ?assertNot(Yields([[a], [a], [a], [a], [a, b]])),
+    ?assertEqual([false, true], [Yields([[], [a, b] | lists:duplicate(Count, [a])]) || Count <- [2, 3]]).
+
+a_candidate_yields_only_to_one_that_stands_with_a_quorum_test() ->
+    Others = [candidate(b@h, Changes) || Changes <- [#{}, #{quorum => 2, yielded => true}, #{quorum => 2, status => stopping}]],
+    ?assertNot(barrel_p2p_standing:yields(standing([[], [], [], []]), Others)).
+
+only_answers_to_its_own_probes_count_for_a_candidate_test() ->
+    Standing = standing([[], [], [], []]),
+    Answers = [{a, {2, renew, 4}, 0}, {a, {1, learn, 4}, 0}, {a, {1, renew, 5}, 0}, {"a", {1, renew, 4}, 0}, other],
+    _ = [?assertEqual(Standing, barrel_p2p_standing:handle_answer(Answer, 1, Standing)) || Answer <- Answers].
+
+%% Takes the nodes that answer in each round.
+standing(Rounds) ->
+    Round = fun(Nodes, Before) ->
+        {Probes, Standing} = barrel_p2p_standing:next_round(Before),
+        Answers = [{Node, Probe, 0} || Probe <- Probes, Node <- Nodes],
+        lists:foldl(fun(Answer, Acc) -> barrel_p2p_standing:handle_answer(Answer, 2, Acc) end, Standing, Answers)
+    end,
+    lists:foldl(Round, barrel_p2p_standing:new(1), Rounds).
+
+%%%===================================================================
 %%% barrel_p2p_grants
 %%%===================================================================
 
@@ -132,6 +162,13 @@ only_the_latest_attempt_of_the_holder_releases_test() ->
     Grants = granted([{0, {a, 2}}, {0, {a, 1}}]),
     Holders = [{b, 2}, {a, 1}, {a, 2}, {a, 3}],
     ?assertEqual([false, false, true, true], [is_granted(0, barrel_p2p_grants:release(name, Holder, Grants)) || Holder <- Holders]).
+
+an_open_lease_lasts_10_s_more_after_an_orderly_restart_test() ->
+    Grants = granted([{0, {a, 1}}]),
+    ?assertEqual([unknown, {ok, [{name, {a, 1}}]}, {ok, []}], [barrel_p2p_grants:close(Now, Grants) || Now <- [-1, 9999, 10000]]),
+    Resumed = barrel_p2p_grants:resume(500, [{name, {a, 1}}]),
+    ?assertEqual([false, true], [is_granted(Now, Resumed) || Now <- [10499, 10500]]),
+    _ = [?assertMatch({ok, _}, barrel_p2p_grants:grant(500, Name, Holder, Resumed)) || {Name, Holder} <- [{name, {a, 1}}, {other, {b, 1}}]].
 
 granted(Requests) ->
     Grant = fun({Now, Holder}, Grants) -> element(2, barrel_p2p_grants:grant(Now, name, Holder, Grants)) end,

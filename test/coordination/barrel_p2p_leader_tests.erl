@@ -31,7 +31,22 @@ leader_test_() ->
         fun the_own_grant_does_not_depend_on_the_name_of_the_node/0,
         fun a_malformed_request_takes_no_lease/0,
         fun malformed_entries_and_requests_are_ignored/0,
-        fun leaders_are_revoked_when_the_candidates_process_crashes/0,
+        fun candidacies_outlive_the_servers_of_the_library/0,
+        fun a_lease_outlives_the_grantor/0,
+        fun a_candidate_enters_while_the_servers_restart/0,
+        fun a_leader_stays_visible_while_its_gossip_node_restarts/0,
+        fun leaders_are_revoked_when_coordination_stops/0,
+        fun a_request_that_overtakes_a_release_is_granted/0,
+        fun a_silent_node_is_ready_only_without_a_quorum_in_the_cluster/0,
+        fun a_node_is_not_ready_until_its_resumed_leases_are_renewed/0,
+        fun a_draining_node_accepts_channels_while_leases_need_them/0,
+        fun a_candidate_without_a_quorum_yields_until_no_other_stands/0,
+        fun a_candidate_that_has_yielded_is_not_awaited/0,
+        fun one_write_covers_all_waiting_fences/0,
+        fun a_thousand_names_with_a_quorum_are_elected/0,
+        fun a_majority_counts_lost_members_until_a_witness_is_synced/0,
+        fun a_majority_is_at_least_min_members/0,
+        fun unreachable_members_are_forgotten_without_a_majority_only_by_force/0,
         fun a_singleton_stops_its_child_before_it_hands_over/0,
         fun a_resigned_singleton_is_a_candidate_until_its_child_has_stopped/0,
         fun a_singleton_may_resign_while_its_child_stops/0,
@@ -181,11 +196,186 @@ malformed_entries_and_requests_are_ignored() ->
     _ = [sys:get_state(Server) || Server <- [barrel_p2p_candidates, Grantor]],
     ?assertEqual(Before, barrel_p2p_leader:list()).
 
-leaders_are_revoked_when_the_candidates_process_crashes() ->
+candidacies_outlive_the_servers_of_the_library() ->
+    end_silent_start(),
+    {ok, {leader, Plain}} = barrel_p2p:lead(plain),
+    {ok, follower} = barrel_p2p:lead(leased, #{quorum => 1}),
+    Leased = receive {barrel_p2p_leader, leased, {elected, Fence}} -> Fence end,
+    publish(#{status => leading}),
+    {ok, follower} = barrel_p2p:lead(name),
+    Servers = [barrel_p2p_candidates, barrel_p2p_shard_server, barrel_p2p_grantor, barrel_p2p_fences, barrel_p2p_voters],
+    _ = [
+        begin
+            restart(Server),
+            ?assertEqual({Server, {ok, Plain}, {ok, Leased}}, {Server, barrel_p2p:fence(plain), barrel_p2p:fence(leased)}),
+            ?assertEqual({ok, b@h, remote_pid(b@h, 1)}, barrel_p2p:leader(name)),
+            ?assertEqual({error, already_candidate}, barrel_p2p:lead(name))
+        end
+     || Server <- Servers ++ [barrel_p2p_coordination_sup, barrel_p2p_entries]
+    ],
+    ?assertEqual({messages, []}, process_info(self(), messages)),
+    report([test_groups:entry_down(?SPACE, b@h, 1)]),
+    ?assertMatch({elected, _}, event()),
+    _ = [ok = barrel_p2p:resign(Name) || Name <- [plain, leased, name]],
+    await(fun() -> barrel_p2p_leader:list() =:= [] end).
+
+a_lease_outlives_the_grantor() ->
+    end_silent_start(),
+    ok = barrel_p2p_grantor:request(<<"name">>, {1, renew, 0}),
+    ?assertMatch([_], grants()),
+    restart(barrel_p2p_grantor),
+    ?assertEqual([], request_as_other(<<"name">>)),
+    ?assertMatch([_], request_as_other(<<"other">>)).
+
+a_candidate_enters_while_the_servers_restart() ->
+    Test = self(),
+    _ = [
+        begin
+            Pid = whereis(Server),
+            ok = sys:suspend(Pid),
+            Candidate = spawn_link(fun() ->
+                {ok, Role} = barrel_p2p:lead(Server),
+                _ = Role =:= follower andalso receive {barrel_p2p_leader, _, {elected, _}} -> ok end,
+                Test ! {self(), barrel_p2p:is_leader(Server)}
+            end),
+            await(fun() -> lists:keymember('$gen_call', 1, element(2, process_info(Pid, messages))) end),
+            restart(Server),
+            ?assert(receive {Candidate, IsLeader} -> IsLeader end)
+        end
+     || Server <- [barrel_p2p_candidates, barrel_p2p_fences]
+    ].
+
+a_leader_stays_visible_while_its_gossip_node_restarts() ->
+    put_member(b@h, 1, up),
+    publish(#{status => leading}),
+    {ok, follower} = barrel_p2p:lead(name),
+    put_member(b@h, 2, up),
+    report([test_groups:entry_down(?SPACE, b@h, 1)]),
+    publish(#{status => leading}),
+    _ = sys:get_state(candidacy()),
+    ?assertMatch(#{elections := 0}, barrel_p2p_coordination:counts()),
+    %% this time the VM has restarted, so the entry does not return
+    put_member(b@h, 3, up),
+    report([test_groups:entry_down(?SPACE, b@h, 1)]),
+    ?assertMatch({elected, _}, event()).
+
+leaders_are_revoked_when_coordination_stops() ->
     {ok, {leader, _}} = barrel_p2p:lead(name),
-    kill(whereis(barrel_p2p_candidates)),
-    ?assertEqual(revoked, event()),
-    await(fun() -> element(1, barrel_p2p:lead(name)) =:= ok end).
+    ok = barrel_p2p_sup:stop_coordination(),
+    ?assertEqual({revoked, false}, {event(), barrel_p2p:is_leader(name)}),
+    ?assertEqual({error, not_started}, barrel_p2p:lead(name)).
+
+a_request_that_overtakes_a_release_is_granted() ->
+    end_silent_start(),
+    Grantor = whereis(barrel_p2p_grantor),
+    Predecessor = spawn(fun() -> ok end),
+    Send = fun(Messages) -> _ = [Grantor ! Message || Message <- Messages], grants() end,
+    Overtaking = fun(Key) -> [{request, Key, Predecessor, {1, renew, 0}}, {request, Key, self(), {1, renew, 0}}] end,
+    ?assertEqual([{local, {1, renew, 0}, 0}], Send(Overtaking(<<"a">>) ++ [{release, <<"a">>, Predecessor, 1}])),
+    %% unless the successor has given up meanwhile
+    ?assertEqual([], Send(Overtaking(<<"b">>) ++ [{release, <<"b">>, Holder, 1} || Holder <- [self(), Predecessor]])),
+    ?assertMatch([_], request_as_other(<<"b">>)).
+
+a_silent_node_is_ready_only_without_a_quorum_in_the_cluster() ->
+    set_grants(3600000, []),
+    publish(#{}),
+    ?assert(barrel_p2p_grantor:is_ready()),
+    publish(#{quorum => 2}),
+    ?assertNot(barrel_p2p_grantor:is_ready()),
+    ok = barrel_p2p_grantor:probe({1, renew, 2}),
+    ?assertEqual([{local, {1, renew, 2}, 0}], grants()),
+    end_silent_start(),
+    ?assert(barrel_p2p_grantor:is_ready()).
+
+a_node_is_not_ready_until_its_resumed_leases_are_renewed() ->
+    publish(#{quorum => 2}),
+    set_grants(0, [{Key, {self(), 1}} || Key <- [<<"a">>, <<"b">>]]),
+    ok = barrel_p2p_grantor:request(<<"a">>, {1, renew, 0}),
+    ?assertMatch({[_], false}, {grants(), barrel_p2p_grantor:is_ready()}),
+    ok = barrel_p2p_grantor:release(<<"b">>, 1),
+    await(fun barrel_p2p_grantor:is_ready/0).
+
+a_draining_node_accepts_channels_while_leases_need_them() ->
+    ok = barrel_p2p_drain_flag:set(),
+    publish(#{quorum => 2}),
+    ?assertNot(barrel_p2p_drain_flag:refuses_channels()),
+    report([test_groups:entry_down(?SPACE, b@h, 1)]),
+    await(fun barrel_p2p_drain_flag:refuses_channels/0).
+
+a_candidate_without_a_quorum_yields_until_no_other_stands() ->
+    end_silent_start(),
+    {ok, Key} = barrel_p2p_candidates:key(name),
+    publish(#{quorum => 2}),
+    {ok, follower} = barrel_p2p:lead(name, #{quorum => 2, priority => 1}),
+    HasYielded = fun() -> maps:get(yielded, element(3, barrel_p2p_candidates:find_own(Key)), false) end,
+    await(HasYielded),
+    _ = sys:get_state(candidacy()),
+    ?assertMatch([_], request_as_other(Key)),
+    publish(#{quorum => 2, status => stopping, yielded => true}),
+    await(fun() -> not HasYielded() end).
+
+a_candidate_that_has_yielded_is_not_awaited() ->
+    publish(#{status => stopping, yielded => true, priority => 1}),
+    ?assertMatch({ok, {leader, _}}, barrel_p2p:lead(name)).
+
+one_write_covers_all_waiting_fences() ->
+    First = barrel_p2p_fences:issue(0),
+    ok = sys:suspend(barrel_p2p_fences),
+    Calls = [{store, First + Step} || Step <- lists:seq(1, 10)] ++ [{issue, 0}, {issue, 0}],
+    Requests = [gen_server:send_request(barrel_p2p_fences, Call) || Call <- Calls],
+    ok = sys:resume(barrel_p2p_fences),
+    {Stored, [Second, Third]} = lists:split(10, [element(2, gen_server:receive_response(Request, ?WAIT_MS)) || Request <- Requests]),
+    ?assert(First + 10 < Second andalso Second < Third),
+    ?assertEqual({[{ok, Third}], [First, Third]}, {lists:usort(Stored), lists:sort(barrel_p2p:map_keys(barrel_p2p_fences))}).
+
+a_thousand_names_with_a_quorum_are_elected() ->
+    end_silent_start(),
+    Names = lists:seq(1, 1000),
+    _ = [{ok, follower} = barrel_p2p:lead(Name, #{quorum => 1}) || Name <- Names],
+    _ = [receive {barrel_p2p_leader, Name, {elected, _}} -> ok end || Name <- Names],
+    ?assertMatch(#{elections := 1000, expired_leases := 0}, barrel_p2p_coordination:counts()).
+
+a_majority_counts_lost_members_until_a_witness_is_synced() ->
+    _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h, e@h]],
+    Saved = barrel_p2p_remembered:export(),
+    NextRun = fun() ->
+        _ = [barrel_p2p_directory:delete(Node) || Node <- [b@h, c@h, d@h, e@h]],
+        barrel_p2p_remembered:import(Saved)
+    end,
+    _ = [
+        begin
+            ok = Lose(),
+            ?assertEqual({3, [b@h, c@h, d@h, e@h]}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()}),
+            %% a member that has restarted too is no witness
+            put_member(b@h, 2, up),
+            ok = barrel_p2p_remembered:delete_witnessed([b@h]),
+            ?assertEqual({3, [c@h, d@h, e@h]}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()}),
+            put_member(c@h, 1, up),
+            ok = barrel_p2p_remembered:delete_witnessed([b@h, c@h]),
+            ?assertEqual({2, []}, {barrel_p2p_voters:majority(), barrel_p2p_voters:unreachable()})
+        end
+     || Lose <- [fun barrel_p2p_directory:clear/0, NextRun]
+    ].
+
+a_majority_is_at_least_min_members() ->
+    ok = application:set_env(barrel_p2p, min_members, 2),
+    try
+        ?assertEqual(2, barrel_p2p_candidacy:quorum_size(majority))
+    after
+        application:unset_env(barrel_p2p, min_members)
+    end.
+
+unreachable_members_are_forgotten_without_a_majority_only_by_force() ->
+    Forget = fun(Arguments) -> barrel_p2p_admin_commands:run("forget", Arguments, ?WAIT_MS) end,
+    _ = [put_member(Node, 1, up) || Node <- [b@h, c@h, d@h]],
+    ok = barrel_p2p_directory:clear(),
+    put_member(b@h, 2, up),
+    {error, Why} = Forget([#{unreachable => true}]),
+    ?assertMatch({match, _}, re:run(Why, "c@h, d@h.*--force")),
+    _ = [?assertMatch({error, _}, Forget(Arguments)) || Arguments <- [[], [#{force => true}], [<<"c@h">>, #{unreachable => true}]]],
+    ?assertEqual(4, barrel_p2p_voters:count()),
+    ?assertMatch({ok, [#{forgotten := c@h}, #{forgotten := d@h}]}, Forget([#{unreachable => true, force => true}])),
+    ?assertEqual({2, {ok, []}}, {barrel_p2p_voters:count(), Forget([#{unreachable => true}])}).
 
 a_singleton_stops_its_child_before_it_hands_over() ->
     Singleton = start_singleton(self(), []),
@@ -300,8 +490,26 @@ candidacy() ->
 
 %% Spares the test the first 12 s of the grantor.
 end_silent_start() ->
-    Grants = barrel_p2p_grants:new(erlang:monotonic_time(millisecond) - 12000),
-    sys:replace_state(barrel_p2p_grantor, fun(State) -> setelement(2, State, Grants) end).
+    set_grants(0, []).
+
+%% Restarts the grantor with this time of silence, and with leases of a previous run that last an hour.
+set_grants(SilentMs, Open) ->
+    Now = erlang:monotonic_time(millisecond),
+    ok = supervisor:terminate_child(barrel_p2p_coordination_sup, barrel_p2p_grantor),
+    true = ets:insert(barrel_p2p_grantor, [{start, Now + SilentMs, Now + 3600000} | [{Key, Holder, Now + 3600000} || {Key, Holder} <- Open]]),
+    {ok, _} = supervisor:restart_child(barrel_p2p_coordination_sup, barrel_p2p_grantor),
+    ok.
+
+%% Kills a process, and waits until all that depend on it run again.
+restart(Name) ->
+    Before = whereis(barrel_p2p_candidates),
+    kill(whereis(Name)),
+    await(fun() -> not lists:member(whereis(barrel_p2p_candidates), [Before, undefined]) end),
+    _ = [supervisor:count_children(Supervisor) || Supervisor <- [barrel_p2p_sup, barrel_p2p_coordination_sup]],
+    barrel_p2p_candidates:sync().
+
+put_member(Node, Incarnation, Status) ->
+    barrel_p2p_directory:put(Node, #{key => <<0:256>>, addresses => [], incarnation => Incarnation, hidden => false, status => Status}).
 
 %% Returns the grants for the caller's renewals.
 grants() ->

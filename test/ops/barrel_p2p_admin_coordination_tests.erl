@@ -78,6 +78,9 @@ findings_about_candidates_test_() ->
         {[leader_not_elected, quorums_differ], #{}, [#{priority => 1}, #{quorum => 5}]},
         {[], #{}, [#{priority => 1}, #{status => stopping, stop_ms => 60000}]},
         {[leader_not_stopped], #{}, [#{priority => 1}, #{status => stopping, stop_ms => infinity}]},
+        {[majority_at_risk], #{granting => 3}, [#{status => leading, quorum => majority}]},
+        {[], #{}, [#{status => leading, quorum => majority}]},
+        {[], #{members => 2, granting => 2, majority => 2}, [#{status => leading, quorum => majority}]},
         {[quorum_too_small], #{}, [#{status => leading, quorum => 2}]}
     ],
     [?_assertEqual(Ids, ids(barrel_p2p_doctor_leaders, maps:merge(four_members([job], Changes), Facts))) || {Ids, Facts, Changes} <- Rows].
