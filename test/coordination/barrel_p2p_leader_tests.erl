@@ -519,8 +519,15 @@ grants() ->
     after 0 -> []
     end.
 
+%% The other candidate gives up if it gets no grant.
 request_as_other(Key) ->
-    erpc:call(node(), fun() -> ok = barrel_p2p_grantor:request(Key, {1, renew, 0}), grants() end, ?WAIT_MS).
+    Request = fun() ->
+        ok = barrel_p2p_grantor:request(Key, {1, renew, 0}),
+        Grants = grants(),
+        _ = Grants =:= [] andalso barrel_p2p_grantor:release(Key, 1),
+        Grants
+    end,
+    erpc:call(node(), Request, ?WAIT_MS).
 
 own_status() ->
     hd([Status || #{candidates := All} <- barrel_p2p_leader:list(), #{pid := Pid, status := Status} <- All, node(Pid) =:= node()]).
