@@ -34,6 +34,11 @@
 -export([start_link/0, stop_coordination/0]).
 %% supervisor
 -export([init/1]).
+%% Internal, runs in this supervisor
+-export([start_supervisor/1]).
+
+%% The time that a worker gets to stop, as under its supervisor.
+-define(ORPHAN_MS, 5000).
 
 -spec start_link() -> {ok, pid()} | ignore | {error, term()}.
 start_link() ->
@@ -90,4 +95,32 @@ worker(Module) ->
     #{id => Module, start => {Module, start_link, []}}.
 
 supervisor(Module) ->
-    (worker(Module))#{type => supervisor}.
+    #{id => Module, start => {?MODULE, start_supervisor, [Module]}, type => supervisor, modules => [Module]}.
+
+%% @private The children of a killed supervisor keep their names until they have stopped. Starts that fail meanwhile
+%% would reach the restart limit at once, so this waits for them.
+-spec start_supervisor(module()) -> supervisor:startlink_ret().
+start_supervisor(Module) ->
+    Orphans = [
+        Pid
+     || Name <- registered(),
+        lists:prefix("barrel_p2p_", atom_to_list(Name)),
+        Pid <- [whereis(Name)],
+        is_pid(Pid),
+        {dictionary, Dictionary} <- [process_info(Pid, dictionary)],
+        {'$ancestors', [Parent | _]} <- Dictionary,
+        Parent =:= Module
+    ],
+    lists:foreach(fun await_exit/1, Orphans),
+    Module:start_link().
+
+await_exit(Pid) ->
+    Monitor = erlang:monitor(process, Pid),
+    receive
+        {'DOWN', Monitor, process, Pid, _} -> ok
+    after ?ORPHAN_MS ->
+        true = exit(Pid, kill),
+        receive
+            {'DOWN', Monitor, process, Pid, _} -> ok
+        end
+    end.
