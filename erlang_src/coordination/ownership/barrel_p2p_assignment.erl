@@ -25,7 +25,10 @@ owner({default, _Tag, Size}, Partition) ->
 -spec successor(set(), Index :: non_neg_integer()) -> node() | undefined.
 successor({singleton, Name} = Set, Index) ->
     {ok, Key} = barrel_p2p_candidates:key(Name),
-    Willing = [node(Pid) || #{pid := Pid, draining := false} <- barrel_p2p_candidates:others(Key)],
+    Willing = [
+        node(Pid)
+     || #{pid := Pid, draining := false} = Candidate <- barrel_p2p_candidates:others(Key), maps:get(yielded, Candidate, false) =/= true
+    ],
     case {owner(Set, Index), Willing, barrel_p2p_coordination:status()} of
         {Other, _, _} when Other =/= node(), Other =/= undefined -> Other;
         {_, [Other | _], _} -> Other;
