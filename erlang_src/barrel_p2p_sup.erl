@@ -6,7 +6,7 @@
 %%% <pre>
 %%% barrel_p2p_sup (rest_for_one, owns the tables)
 %%%   barrel_p2p_candidacy_sup  one barrel_p2p_candidacy for each local candidate
-%%%   barrel_p2p_map_sup       owns the map tables and supervises one server per map
+%%%   barrel_p2p_map_sup       supervises one server per map
 %%%   barrel_p2p_entries       writes internal entries, and passes those of other nodes to their owners
 %%%   barrel_p2p_coordination_sup  leadership, placement and reminders
 %%%   barrel_p2p_events        sends neighbour and member events to subscribers
@@ -23,7 +23,7 @@
 %%% </pre>
 %%%
 %%% The candidacies come first, so that no other child's crash ends them. Their supervisor restarts nothing, so it never gives up.
-%%% The maps are next, so that no other child's crash restarts them: no other process knows which maps exist.
+%%% The maps are next, so that no other child's crash restarts them.
 %%%
 %%% The endpoint is under {@link barrel_p2p_dist_sup}, because with this library's carrier it starts before the
 %%% application and outlives it.
@@ -61,6 +61,7 @@ init([]) ->
     ok = barrel_p2p_events:create_counters(),
     ok = barrel_p2p_directory:create_table(),
     ok = barrel_p2p_services:create_tables(),
+    ok = barrel_p2p_map_sup:create_tables(),
     ok = barrel_p2p_entries_table:create(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain_flag:clear(),

@@ -85,7 +85,7 @@ count(_) ->
 
 -spec init([]) -> {ok, state()}.
 init([]) ->
-    {ok, barrel_p2p_subscribers:new()}.
+    {ok, barrel_p2p_subscribers:restore(?MODULE)}.
 
 -spec handle_call(term(), gen_server:from(), state()) -> {reply, ok | {error, unknown_call}, state()}.
 handle_call({subscribe, Pid}, _From, State) ->

@@ -51,7 +51,7 @@
 }.
 
 -record(state, {
-    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers(all | [Tag :: term()]),
+    subscribers :: barrel_p2p_subscribers:subscribers(all | [Tag :: term()]),
     undecodable = 0 :: non_neg_integer()
 }).
 
@@ -145,7 +145,7 @@ start_link() ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    {ok, #state{}}.
+    {ok, #state{subscribers = barrel_p2p_subscribers:restore(?MODULE)}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
 handle_call(undecodable, _From, #state{undecodable = Undecodable} = State) ->

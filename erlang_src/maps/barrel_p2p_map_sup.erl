@@ -4,12 +4,13 @@
 %%% @doc Supervises the map processes and keeps the index of open maps.
 %%%
 %%% <pre>
-%%% barrel_p2p_map_sup (one_for_one, 20 restarts in 10 s; owns the tables)
+%%% barrel_p2p_map_sup (one_for_one, 20 restarts in 10 s)
 %%%   barrel_p2p_map_server   one for each map
 %%% </pre>
 %%%
 %%% The supervisor owns the table of each map, so reads keep working while a map's process restarts.
-%%% It also owns the index of maps and their subscribers. Configured maps start with the supervisor.
+%%% The supervisor of the application inherits these tables, and owns the index of maps and their subscribers.
+%%% So a restart of this supervisor opens the same maps again. Configured maps start with the application.
 %%% Others are added at run time and stay until they are deleted.
 %%%
 %%% It starts before `barrel_p2p_gossip', so maps survive a restart of that process and are opened
@@ -24,8 +25,8 @@
 -export([id/1, set_synced/2, find_synced/1]).
 %% supervisor
 -export([init/1]).
-%% Internal, runs in the supervisor
--export([start_server/2]).
+%% Internal, run in a supervisor
+-export([create_tables/0, start_server/2]).
 
 -type entry() :: #{table := ets:table(), options := barrel_p2p_map:options(), pid := pid() | undefined}.
 -export_type([entry/0]).
@@ -243,11 +244,17 @@ hidden() ->
     Tables = barrel_p2p_ets:select(?MAPS, [{{{hidden, '$1'}, '$2'}, [], [{{'$1', '$2'}}]}]),
     lists:sort([{Name, barrel_p2p_hidden:count(Table)} || {Name, Table} <- Tables]).
 
+%% @private Creates the index and the tables of the configured maps. The supervisor of the application calls this.
+-spec create_tables() -> ok.
+create_tables() ->
+    ?MAPS = ets:new(?MAPS, [named_table, public, {read_concurrency, true}]),
+    _ = [create_table(Name, barrel_p2p_map:with_defaults(Options)) || {Name, Options} <- barrel_p2p_config:get(replicated_maps)],
+    ok.
+
 -spec init([]) -> {ok, {supervisor:sup_flags(), [supervisor:child_spec()]}}.
 init([]) ->
-    ?MAPS = ets:new(?MAPS, [named_table, public, {read_concurrency, true}]),
-    Configured = [child(Name, barrel_p2p_map:with_defaults(Options)) || {Name, Options} <- barrel_p2p_config:get(replicated_maps)],
-    {ok, {#{strategy => one_for_one, intensity => 20, period => 10}, Configured}}.
+    Children = [child(Name, Options) || Name <- names(), {ok, #{options := Options}} <- [find(Name)]],
+    {ok, {#{strategy => one_for_one, intensity => 20, period => 10}, Children}}.
 
 child(Name, Options) ->
     #{id => Name, start => {?MODULE, start_server, [Name, Options]}}.
@@ -257,20 +264,21 @@ child(Name, Options) ->
 start_server(Name, Options) ->
     Table =
         case find(Name) of
-            {ok, #{table := Known}} ->
-                Known;
-            error ->
-                New = ets:new(barrel_p2p_map, [public, {read_concurrency, true}]),
-                Entry = #{table => New, options => Options, pid => undefined},
-                File =
-                    case Options of
-                        #{persist := true} -> reading;
-                        _ -> read
-                    end,
-                true = ets:insert(?MAPS, [{{map, Name}, Entry}, {{table, Name}, New, File}]),
-                New
+            {ok, #{table := Known}} -> Known;
+            error -> create_table(Name, Options)
         end,
     barrel_p2p_map_server:start_link(#{name => Name, id => id(Name), table => Table, options => Options}).
+
+create_table(Name, Options) ->
+    Table = ets:new(barrel_p2p_map, [public, {read_concurrency, true}, {heir, ets:info(?MAPS, owner), Name}]),
+    Entry = #{table => Table, options => Options, pid => undefined},
+    File =
+        case Options of
+            #{persist := true} -> reading;
+            _ -> read
+        end,
+    true = ets:insert(?MAPS, [{{map, Name}, Entry}, {{table, Name}, Table, File}]),
+    Table.
 
 %% @doc Returns the id of a map. It depends only on the name, so all nodes agree on it.
 -spec id(barrel_p2p_map:name()) -> non_neg_integer().

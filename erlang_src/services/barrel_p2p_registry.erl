@@ -95,7 +95,7 @@
     queue = queue:new() :: queue:queue(#op{}),
     %% failed operations to retry, newest first
     failed = [] :: [#op{}],
-    subscribers = barrel_p2p_subscribers:new() :: barrel_p2p_subscribers:subscribers([filter_test()]),
+    subscribers :: barrel_p2p_subscribers:subscribers([filter_test()]),
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
     conflicts = barrel_p2p_conflicts:new() :: barrel_p2p_conflicts:state(),
     conflict_broadcasts :: barrel_p2p_entries:subscription(),
@@ -299,10 +299,11 @@ compile(all) -> all.
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    %% registrations survive a restart of this process
+    %% registrations and subscriptions survive a restart of this process
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
     State = #state{
         requests = gen_server:reqids_new(),
+        subscribers = barrel_p2p_subscribers:restore(?MODULE),
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
         withdrawn = barrel_p2p_drain_flag:is_set()
     },

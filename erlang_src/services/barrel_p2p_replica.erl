@@ -10,8 +10,8 @@
 %%% <ul>
 %%% <li>{@link broadcast_update/2} and {@link broadcast_custom/2} send a change at once. Each replica gets
 %%%   it at most once.</li>
-%%% <li>A replica pulls a snapshot from a random replica when it starts, from each replica that appears
-%%%   later, and from a random replica about every `replica_anti_entropy_ms'.</li>
+%%% <li>A replica pulls a snapshot from a random replica when it starts, when its node has joined again, and
+%%%   about every `replica_anti_entropy_ms'. It also pulls one from each replica that appears later.</li>
 %%% </ul>
 %%%
 %%% A broadcast may be lost, and a snapshot may contain known or older data. The merge must therefore be
@@ -37,8 +37,8 @@
 %%%   <dd>Returns whether to pull snapshots periodically. Optional; the default is `true'.</dd>
 %%% </dl>
 %%%
-%%% Start the replica under your own supervisor, after the process that holds the state. It exits when a
-%%% library process that it depends on exits.
+%%% Start the replica under your own supervisor, after the process that holds the state. It exits when the
+%%% application `barrel_p2p' stops.
 -module(barrel_p2p_replica).
 -behaviour(gen_server).
 
@@ -72,7 +72,7 @@
     callback :: module(),
     %% the process that is pulling a snapshot, and its monitor
     pull :: {pid(), reference()} | undefined,
-    %% nodes with a new replica from which no snapshot was pulled yet
+    %% nodes with a replica from which a snapshot must still be pulled
     new_nodes = [] :: [node()]
 }).
 
@@ -161,11 +161,14 @@ handle_info({plumtree_broadcast, {_Tag, {custom, From, Payload}}}, State) when F
 handle_info({barrel_p2p_event, {node_down, Node, _Reason}}, State) ->
     _ = callback(replica_remove_node, [Node], State),
     {noreply, State};
-handle_info({barrel_p2p_service_event, {service_registered, _Tag, Node}}, #state{new_nodes = NewNodes} = State) when
-    Node =/= node()
-->
-    _ = NewNodes =:= [] andalso erlang:send_after(?GATHER_MS, self(), pull_next),
-    {noreply, State#state{new_nodes = [Node | lists:delete(Node, NewNodes)]}};
+handle_info({barrel_p2p_service_event, {service_registered, _Tag, Node}}, State) when Node =/= node() ->
+    {noreply, add_new_node(Node, State)};
+%% A restarted gossip node has missed broadcasts, and the replicas that stayed visible cause no event.
+handle_info({barrel_p2p_event, joined}, #state{name = Name} = State) ->
+    case other_replicas(Name) of
+        [] -> {noreply, State};
+        Pids -> {noreply, add_new_node(node(choose_replica(Pids)), State)}
+    end;
 handle_info(pull_next, #state{pull = Pull} = State) when Pull =/= undefined ->
     %% the next pull is scheduled when the current one ends
     {noreply, State};
@@ -193,9 +196,10 @@ handle_info(_Message, State) ->
 %%%===================================================================
 
 %% Retries until the deadline. The user's supervisor often restarts the replica before the library's
-%% processes are back, and must not reach its restart limit.
+%% processes are back, and must not reach its restart limit. The subscriptions and the registration last as long as
+%% the library's supervisor.
 attach(Tag, Deadline) ->
-    Monitors = [erlang:monitor(process, Dependency) || Dependency <- [barrel_p2p_events, barrel_p2p_plumtree, barrel_p2p_registry]],
+    Monitor = erlang:monitor(process, barrel_p2p_sup),
     try
         ok = barrel_p2p_events:subscribe(self()),
         ok = barrel_p2p_plumtree:subscribe(self(), Tag),
@@ -203,7 +207,7 @@ attach(Tag, Deadline) ->
         barrel_p2p_registry:register_service(Tag, self(), #{})
     catch
         exit:{_Gone, {gen_server, call, _}} = Reason ->
-            [erlang:demonitor(Monitor, [flush]) || Monitor <- Monitors],
+            true = erlang:demonitor(Monitor, [flush]),
             case erlang:monotonic_time(millisecond) < Deadline of
                 true ->
                     receive
@@ -231,11 +235,18 @@ pull([], State) ->
 pull(_Pids, #state{pull = Pull} = State) when Pull =/= undefined ->
     State;
 pull(Pids, #state{new_nodes = NewNodes} = State) ->
-    Pid = lists:nth(rand:uniform(length(Pids)), Pids),
+    Pid = choose_replica(Pids),
     Known = digest(snapshot(State)),
     Replica = self(),
     Pull = spawn_monitor(fun() -> Replica ! {pulled, self(), gen_server:call(Pid, {pull, Known}, ?PULL_TIMEOUT_MS)} end),
     State#state{pull = Pull, new_nodes = lists:delete(node(Pid), NewNodes)}.
+
+choose_replica(Pids) ->
+    lists:nth(rand:uniform(length(Pids)), Pids).
+
+add_new_node(Node, #state{new_nodes = NewNodes} = State) ->
+    _ = NewNodes =:= [] andalso erlang:send_after(?GATHER_MS, self(), pull_next),
+    State#state{new_nodes = [Node | lists:delete(Node, NewNodes)]}.
 
 %% Schedules a pull if some new replica has not been pulled from.
 schedule_pull(_Ms, #state{new_nodes = []} = State) ->

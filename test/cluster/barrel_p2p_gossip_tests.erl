@@ -83,10 +83,11 @@ a_map_that_is_not_open_is_deleted_from_the_disk_test_() ->
         with_member([], fun() ->
             await(fun() -> element(1, barrel_p2p:new_map(old, #{persist => true})) =:= ok end),
             ok = barrel_p2p:map_put(old, key, value),
-            MapSup = whereis(barrel_p2p_map_sup),
-            exit(MapSup, kill),
-            await(fun() -> not lists:member(whereis(barrel_p2p_map_sup), [MapSup, undefined]) end),
-            await(fun() -> whereis(barrel_p2p_gossip) =/= undefined andalso is_member() end),
+            stop_process(whereis(barrel_p2p_sup)),
+            {ok, Sup} = barrel_p2p_sup:start_link(),
+            unlink(Sup),
+            await(fun() -> is_member() end),
+            ?assertEqual([], barrel_p2p_map_sup:names()),
             ?assertEqual(ok, barrel_p2p:delete_map(old)),
             {ok, _} = barrel_p2p:new_map(old, #{persist => true}),
             %% the reply comes after the entries from the disk
@@ -196,7 +197,7 @@ with_processes(Env, Fun) ->
     try
         Fun()
     after
-        [stop_process(Pid) || Pid <- [Sup, Carrier]],
+        [stop_process(Pid) || Pid <- [whereis(barrel_p2p_sup), Carrier], is_pid(Pid)],
         [application:unset_env(barrel_p2p, Key) || {Key, _} <- All],
         _ = file:del_dir_r(Dir),
         flush_events()

@@ -170,7 +170,6 @@ only_a_well_formed_broadcast_becomes_an_event() ->
     [
         begin
             _ = restart(Server),
-            ok = barrel_p2p:subscribe_services(self(), {match, {cart, '_'}}),
             Check()
         end
      || Server <- [barrel_p2p_registry, barrel_p2p_entries]

@@ -39,6 +39,8 @@ replica_test_() ->
         fun the_anti_entropy_callback_is_called_at_start/0,
         fun a_replica_that_appears_during_a_pull_is_pulled_next/0,
         fun a_failed_pull_is_retried/0,
+        fun a_snapshot_is_pulled_when_the_node_has_joined_again/0,
+        fun a_replica_exits_when_the_application_stops/0,
         fun a_received_delta_advances_the_clock/0
     ]}.
 
@@ -69,6 +71,20 @@ a_failed_pull_is_retried() ->
     exit(Puller, kill),
     await(fun() -> new_nodes(Replica) =:= ['a@h'] end).
 
+%% The pull in progress may have begun before the broadcasts were missed.
+a_snapshot_is_pulled_when_the_node_has_joined_again() ->
+    Replica = replica(),
+    _ = fake_pull(Replica),
+    _ = sys:get_state(barrel_p2p_gossip),
+    [_] = barrel_p2p_services:apply_event({service_up, <<"a@h">>, key(), value(<<"a@h">>)}),
+    ok = barrel_p2p_events:notify(joined),
+    await(fun() -> new_nodes(Replica) =:= ['a@h'] end).
+
+a_replica_exits_when_the_application_stops() ->
+    Monitor = erlang:monitor(process, replica()),
+    ok = stop_process(whereis(barrel_p2p_sup)),
+    ?assertMatch({shutdown, {ended, _}}, receive {'DOWN', Monitor, process, _, Reason} -> Reason end).
+
 %% The other node's clock is ahead. Invalid timestamps are ignored.
 a_received_delta_advances_the_clock() ->
     Replica = replica(),
@@ -94,7 +110,7 @@ start() ->
     {Sup, Dir}.
 
 stop({Sup, Dir}) ->
-    _ = [stop_process(Pid) || Pid <- [whereis(replica), Sup]],
+    _ = [stop_process(Pid) || Pid <- [whereis(replica), Sup], is_pid(Pid)],
     true = code:del_path(Dir),
     ok = file:del_dir_r(Dir).
 
