@@ -18,6 +18,7 @@
     direct_messages_keep_their_order/1,
     a_restarted_scope_loses_only_its_own_members/1,
     members_of_a_draining_node_are_hidden_from_others/1,
+    publish_reaches_the_members_of_a_draining_node/1,
     members_return_after_a_leave_and_a_gossip_restart/1,
     members_of_a_paused_node_leave_and_return/1,
     changes_during_a_partition_merge_after_healing/1,
@@ -48,6 +49,7 @@ groups() ->
             direct_messages_keep_their_order,
             a_restarted_scope_loses_only_its_own_members,
             members_of_a_draining_node_are_hidden_from_others,
+            publish_reaches_the_members_of_a_draining_node,
             members_return_after_a_leave_and_a_gossip_restart,
             members_of_a_paused_node_leave_and_return,
             changes_during_a_partition_merge_after_healing,
@@ -149,6 +151,35 @@ members_of_a_draining_node_are_hidden_from_others(Config) ->
     await_equal(Config, A, fun() -> mailbox(Late) end, [news]),
     ok = run(Config, A, fun barrel_p2p_drain:cancel/0),
     await_members(Config, Nodes, Group, [Early, Late, Other]).
+
+%% One node publishes all the time. Another one opens its channel during the drain.
+publish_reaches_the_members_of_a_draining_node(Config) ->
+    Group = ?FUNCTION_NAME,
+    [_, _, _, Draining, Steady, Late] = Nodes = ?config(nodes, Config),
+    [Member] = join_all(Config, [Draining], Group),
+    Monitor = monitor_group(Config, Steady, Group),
+    Publisher = run(Config, Steady, fun() -> spawn(fun() -> publish_numbers(Group, 1) end) end),
+    await_equal(Config, Draining, fun() -> mailbox(Member) =/= [] end, true),
+    {ok, _} = run(Config, Draining, fun() -> barrel_p2p:drain(#{timeout => ?WAIT_MS}) end),
+    await_members(Config, Nodes -- [Draining], Group, []),
+    ?assertNot(lists:member(Draining, run(Config, Late, fun erlang:nodes/0))),
+    ok = run(Config, Late, fun() -> ?PG:publish(Group, late) end),
+    await_equal(Config, Draining, fun() -> lists:member(late, mailbox(Member)) end, true),
+    ok = run(Config, Draining, fun barrel_p2p:undrain/0),
+    await_members(Config, Nodes, Group, [Member]),
+    Last = run(Config, Steady, fun() -> Publisher ! {stop, self()}, receive {Publisher, Number} -> Number end end),
+    await_equal(Config, Draining, fun() -> mailbox(Member) -- [late] end, lists:seq(1, Last)),
+    ?assertEqual([{leave, Member}, {join, Member}], events(Config, Monitor)),
+    %% no withdrawn membership remains
+    ok = run(Config, Draining, fun() -> ?PG:leave(Group, Member) end),
+    await_equal(Config, Steady, fun() -> ets:lookup(barrel_p2p_pg_scope:name(pg), Group) end, []).
+
+publish_numbers(Group, Number) ->
+    ok = ?PG:publish(Group, Number),
+    receive
+        {stop, From} -> From ! {self(), Number}
+    after 1 -> publish_numbers(Group, Number + 1)
+    end.
 
 members_return_after_a_leave_and_a_gossip_restart(Config) ->
     Group = ?FUNCTION_NAME,

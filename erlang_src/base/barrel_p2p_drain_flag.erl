@@ -17,13 +17,13 @@ is_set() ->
 set() ->
     persistent_term:put(?MODULE, true).
 
-%% @doc Whether this node drains, and neither leases nor handovers need new channels to it.
+%% @doc Whether this node drains, and no leases, handovers or members of groups need new channels to it.
 -spec refuses_channels() -> boolean().
 refuses_channels() ->
-    is_set() andalso not lists:any(fun(User) -> persistent_term:get({?MODULE, User}, false) end, [leases, handovers]).
+    is_set() andalso not lists:any(fun(User) -> persistent_term:get({?MODULE, User}, false) end, [leases, handovers, groups]).
 
 %% @doc Says whether other nodes must be able to open channels to this node while it drains.
--spec need_channels(leases | handovers, boolean()) -> ok.
+-spec need_channels(leases | handovers | groups, boolean()) -> ok.
 need_channels(User, IsNeeded) ->
     persistent_term:put({?MODULE, User}, IsNeeded).
 

@@ -12,6 +12,9 @@
 %%% then is the next one sent. The first update is a snapshot. So is the next one after the owner has fallen too far
 %%% behind, which limits the memory that a slow owner can use.
 %%%
+%%% A draining node <em>withdraws</em> its memberships of groups: it publishes each under a <em>withdrawn id</em> in
+%%% place of its number. Nodes of 0.1.0 ignore such a key.
+%%%
 %%% This process never blocks. If it exits, each owner must subscribe again.
 -module(barrel_p2p_entries).
 -behaviour(gen_server).
@@ -19,7 +22,7 @@
 %% API
 -export([space/2, subscribe/2, ack/1, to_events/2, put/3, set/2, remove/2, check_size/3, broadcast/2, stats/0]).
 %% Internal: draining
--export([withdraw/1, announce/0]).
+-export([withdraw/1, announce/0, to_withdrawn/1, from_withdrawn/1]).
 %% Internal
 -export([start_link/0, is_of_groups/1, notify/1, gossip_started/0]).
 %% gen_server
@@ -30,7 +33,8 @@
 -type kind() :: groups | leaders | placement | reminders | conflicts | tenures | rings | tags.
 %% The common prefix of the keys and broadcasts of a space.
 -type space() :: binary().
--type id() :: 0..16#ffffffffffffffff.
+%% A number of 64 bits, or a withdrawn id.
+-type id() :: 0..16#1ffffffffffffffff.
 -opaque subscription() :: {Server :: pid(), space()}.
 %% Values are encoded terms from other nodes: decode them with {@link barrel_p2p_term}.
 -type event() :: {put, node(), id(), Value :: binary()} | {remove, node(), id()} | {broadcast, Body :: binary()}.
@@ -73,6 +77,8 @@
 -define(MAX_PENDING_BYTES, ?MAX_LOG_BYTES).
 %% The approximate memory of an event without its binary.
 -define(EVENT_BYTES, 100).
+%% The difference between a withdrawn id and the number of its entry.
+-define(WITHDRAWN, (1 bsl 64)).
 
 %%%===================================================================
 %%% API
@@ -185,7 +191,7 @@ stats() ->
         exit:{_, {gen_server, call, _}} -> #{own => 0, unpublished => 0, refused => 0, dropped => 0}
     end.
 
-%% @private Hides the current and future memberships of this node from other nodes. Returns when the removals are
+%% @private Withdraws the current and future memberships of this node. Returns when the changes are
 %% written, or after `Timeout' milliseconds.
 -spec withdraw(timeout()) -> ok.
 withdraw(Timeout) ->
@@ -199,6 +205,16 @@ withdraw(Timeout) ->
 -spec announce() -> ok.
 announce() ->
     gen_server:call(?MODULE, {set_withdrawn, false}, infinity).
+
+%% @private Returns the id of an entry while it is withdrawn.
+-spec to_withdrawn(id()) -> id().
+to_withdrawn(Id) ->
+    Id + ?WITHDRAWN.
+
+%% @private Undoes {@link to_withdrawn/1}. Returns `error' for an id that is not withdrawn.
+-spec from_withdrawn(id()) -> {ok, id()} | error.
+from_withdrawn(Id) when Id >= ?WITHDRAWN -> {ok, Id - ?WITHDRAWN};
+from_withdrawn(_Id) -> error.
 
 %% @private Passes on the events of the gossip node that concern internal entries. Returns whether there were any.
 %% They stay in one message, so that an owner gets the entries of one write in one update.
@@ -312,22 +328,29 @@ apply_event(services_reset, State) ->
 apply_event(services_complete, #state{epoch = Epoch} = State) ->
     queue_events(barrel_p2p_entries_table:remove_older(Epoch), State);
 apply_event({entry_up, Origin, Name, Key, Value}, #state{epoch = Epoch} = State) ->
-    case {split_space(Key), node_of(Name)} of
+    case {split_key(Key), node_of(Name)} of
         %% An entry with the name of this node was written under an earlier key of this node.
-        {{Space, <<Id:64>>}, Node} when Node =/= unknown, Node =/= node() ->
+        {{Space, Id}, Node} when Node =/= unknown, Node =/= node() ->
             queue_events(barrel_p2p_entries_table:put({Space, Id, Node}, Origin, Value, Epoch), State);
         _ ->
             State
     end;
 apply_event({entry_down, Origin, Name, Key}, State) ->
-    case split_space(Key) of
-        {Space, <<Id:64>>} -> queue_events(barrel_p2p_entries_table:remove({Space, Id, node_of(Name)}, Origin), State);
+    case split_key(Key) of
+        {Space, Id} -> queue_events(barrel_p2p_entries_table:remove({Space, Id, node_of(Name)}, Origin), State);
         _ -> State
     end;
 apply_event({internal_broadcast, Bytes}, State) ->
     case split_space(Bytes) of
         {Space, Body} -> queue_events([{Space, {broadcast, Body}}], State);
         error -> State
+    end.
+
+split_key(Key) ->
+    case split_space(Key) of
+        {Space, <<Id:64>>} -> {Space, Id};
+        {Space, <<1, Id:64>>} -> is_of_groups(Space) andalso {Space, to_withdrawn(Id)};
+        _ -> false
     end.
 
 split_space(<<0, _Kind, Size:16, _Name:Size/binary, Rest/binary>> = Bytes) -> {binary:part(Bytes, 0, 4 + Size), Rest};

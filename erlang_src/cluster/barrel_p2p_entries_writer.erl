@@ -33,7 +33,7 @@
     refused = 0 :: non_neg_integer(),
     %% a refusal has been logged
     logged = false :: boolean(),
-    %% this node is draining: the keys of memberships are written as removals
+    %% this node is draining: memberships are written under their withdrawn ids
     withdrawn :: boolean()
 }).
 
@@ -54,16 +54,17 @@
 %% @doc Returns a writer without entries.
 -spec new(Withdrawn :: boolean()) -> writer().
 new(Withdrawn) ->
+    ok = barrel_p2p_drain_flag:need_channels(groups, false),
     #writer{requests = gen_server:reqids_new(), withdrawn = Withdrawn}.
 
 %% @doc Adds entries. A caller is answered as {@link barrel_p2p_entries:put/3} describes. Without a caller, entries
 %% that do not fit the registry are retried.
 -spec put(space(), [{id(), term()}], Caller :: {pid(), Tag :: term()} | none, writer()) -> writer().
-put(Space, Added, Caller, #writer{entries = Entries} = Writer) ->
+put(Space, Added, Caller, #writer{entries = Entries, withdrawn = Withdrawn} = Writer) ->
     Merged = maps:merge(maps:get(Space, Entries, #{}), maps:from_list(Added)),
     Ids = [Id || {Id, _} <- Added],
-    Items = writes(Space, Ids) ++ [{confirm, Space, Ids, Caller} || Caller =/= none],
-    enqueue(Items, Writer#writer{entries = Entries#{Space => Merged}}).
+    Items = writes(Space, Ids, Withdrawn) ++ [{confirm, Space, Ids, Caller} || Caller =/= none],
+    enqueue(Items, set_entries(Space, Merged, Writer)).
 
 %% @doc Makes these the entries of a space. Other nodes see no removal of an entry that stays.
 -spec replace(space(), [{id(), term()}], writer()) -> writer().
@@ -75,23 +76,34 @@ replace(Space, Own, #writer{entries = Entries} = Writer) ->
 -spec remove(space(), [id()] | all, writer()) -> writer().
 remove(Space, all, #writer{entries = Entries} = Writer) ->
     remove(Space, lists:sort(maps:keys(maps:get(Space, Entries, #{}))), Writer);
-remove(Space, Ids, #writer{entries = Entries} = Writer) ->
-    Left =
-        case maps:without(Ids, maps:get(Space, Entries, #{})) of
-            Empty when map_size(Empty) =:= 0 -> maps:remove(Space, Entries);
-            Others -> Entries#{Space => Others}
+remove(Space, Ids, #writer{entries = Entries, withdrawn = Withdrawn} = Writer) ->
+    enqueue(writes(Space, Ids, Withdrawn), set_entries(Space, maps:without(Ids, maps:get(Space, Entries, #{})), Writer)).
+
+set_entries(Space, Own, #writer{entries = Old} = Writer) ->
+    New =
+        case map_size(Own) of
+            0 -> maps:remove(Space, Old);
+            _ -> Old#{Space => Own}
         end,
-    enqueue(writes(Space, Ids), Writer#writer{entries = Left}).
+    %% a publisher may have no channel to this node when it drains
+    _ = map_size(New) =:= map_size(Old) orelse
+        barrel_p2p_drain_flag:need_channels(groups, lists:any(fun barrel_p2p_entries:is_of_groups/1, maps:keys(New))),
+    Writer#writer{entries = New}.
 
 %% @doc Writes all entries again.
 -spec write_all(writer()) -> writer().
-write_all(#writer{entries = Entries} = Writer) ->
-    enqueue(lists:append([writes(Space, lists:sort(maps:keys(Own))) || {Space, Own} <- maps:to_list(Entries)]), Writer).
+write_all(#writer{withdrawn = Withdrawn} = Writer) ->
+    enqueue(all_writes(Withdrawn, Writer), Writer).
 
-%% @doc Hides the entries from other nodes, or shows them again. `From' gets `ok' when that is written.
+%% @doc Withdraws the memberships, or shows them again. `From' gets `ok' when that is written.
 -spec set_withdrawn(boolean(), gen_server:from(), writer()) -> writer().
 set_withdrawn(Withdrawn, From, Writer) ->
-    enqueue([{reply, From}], write_all(Writer#writer{withdrawn = Withdrawn})).
+    Withdrawal =
+        case Withdrawn of
+            true -> true;
+            false -> ending
+        end,
+    enqueue(all_writes(Withdrawal, Writer) ++ [{reply, From}], Writer#writer{withdrawn = Withdrawn}).
 
 %% @doc Handles the replies of the gossip process and the writer's timers. Ignores other messages.
 -spec handle_info(term(), writer()) -> writer().
@@ -115,8 +127,16 @@ stats(#writer{entries = Entries, unpublished = Unpublished, refused = Refused}) 
 %%% Sending
 %%%===================================================================
 
-writes(Space, Ids) ->
-    [{write, Space, Id} || Id <- Ids].
+all_writes(Withdrawal, #writer{entries = Entries}) ->
+    lists:append([writes(Space, lists:sort(maps:keys(Own)), Withdrawal) || {Space, Own} <- maps:to_list(Entries)]).
+
+%% A membership gets its new key before it loses the other one, so that publishers always know it.
+writes(Space, Ids, Withdrawal) ->
+    case barrel_p2p_entries:is_of_groups(Space) andalso Withdrawal of
+        false -> [{write, Space, Id} || Id <- Ids];
+        true -> [{write, Space, Each} || Id <- Ids, Each <- [barrel_p2p_entries:to_withdrawn(Id), Id]];
+        ending -> [{write, Space, Each} || Id <- Ids, Each <- [Id, barrel_p2p_entries:to_withdrawn(Id)]]
+    end.
 
 enqueue(Items, #writer{queue = Queue} = Writer) ->
     send_batch(Writer#writer{queue = lists:foldl(fun queue:in/2, Queue, Items)}).
@@ -143,13 +163,17 @@ take_batch(Queue, Count, Bytes, Writer, Batch, Writes) ->
     end.
 
 key(Space, Id) ->
-    <<Space/binary, Id:64>>.
+    case barrel_p2p_entries:from_withdrawn(Id) of
+        {ok, Number} -> <<Space/binary, 1, Number:64>>;
+        error -> <<Space/binary, Id:64>>
+    end.
 
 value(Space, Id, #writer{entries = Entries, withdrawn = Withdrawn}) ->
     %% Draining leaders and owners stay visible, because their successors wait for them.
-    IsHidden = Withdrawn andalso barrel_p2p_entries:is_of_groups(Space),
-    case Entries of
-        #{Space := #{Id := Term}} when not IsHidden -> barrel_p2p_term:encode(Term);
+    IsWithdrawn = Withdrawn andalso barrel_p2p_entries:is_of_groups(Space),
+    case {barrel_p2p_entries:from_withdrawn(Id), maps:get(Space, Entries, #{})} of
+        {error, #{Id := Term}} when not IsWithdrawn -> barrel_p2p_term:encode(Term);
+        {{ok, Number}, Own} when IsWithdrawn, is_map_key(Number, Own) -> barrel_p2p_term:encode(map_get(Number, Own));
         _ -> undefined
     end.
 

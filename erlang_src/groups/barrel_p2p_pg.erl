@@ -192,7 +192,8 @@ publish(Scope, Group, Message) ->
     publish_direct(Scope, Group, Message).
 
 %% @doc Sends `Message' as it is to every member of a group, once for each join. One copy travels to each node.
-%% `ok' does not confirm delivery. After an error no member gets the message.
+%% That includes the members on draining nodes, which {@link get_members/2} omits. `ok' does not confirm delivery.
+%% After an error no member gets the message.
 %%
 %% `via => direct' (the default) sends over distribution to the nodes that have members, and keeps the order of the
 %% messages from one sender to one group. `via => tree' uses the broadcast tree: it opens no channel, does not keep the

@@ -8,7 +8,8 @@
 %%% scope numbers its changes consecutively. The number of a join is that of its entry. A leave replaces the entry with a
 %%% <em>leave note</em>, which has its own number and the membership, and is removed later.
 %%%
-%%% A change waits for those before it, but only for a limited time, because a missing one may never arrive.
+%%% A change waits for those before it, but only for a limited time, because a missing one may never arrive. The withdrawn
+%%% memberships of a draining node are not reported to monitors, so their changes never wait.
 -module(barrel_p2p_pg_order).
 
 %% API
@@ -61,7 +62,7 @@ new() ->
 -spec apply_update(Now :: integer(), barrel_p2p_entries:update(), order()) -> {barrel_p2p_entries:update(), order()}.
 apply_update(Now, {snapshot, Entries}, _Order) ->
     {_, Order} = apply_update(Now, {events, [{put, Node, Id, Value} || {Node, Id, Value} <- Entries]}, new()),
-    {{snapshot, [Entry || {_, Id, Value} = Entry <- Entries, parse_note(Id, Value) =:= error]}, Order};
+    {{snapshot, [Entry || {_, Id, Value} = Entry <- Entries, not is_note(Id, Value)]}, Order};
 apply_update(Now, {events, Events}, Order) ->
     finish(Now, lists:foldl(fun apply_event/2, {[], Order}, Events)).
 
@@ -80,6 +81,30 @@ deadline(Order) ->
 %%%===================================================================
 
 apply_event({put, Node, Id, Value} = Put, {Due, Order}) ->
+    case barrel_p2p_entries:from_withdrawn(Id) of
+        error ->
+            apply_put(Put, Due, Order);
+        {ok, _} ->
+            case is_note(Id, Value) of
+                true -> {[{remove, Node, Id} | Due], Order};
+                false -> {[Put | Due], Order}
+            end
+    end;
+%% A removal has no number: a note has expired, or the node is unreachable, drains or has ended its drain. In the
+%% last case the join must not wait any longer, or publishers would miss the member meanwhile.
+apply_event({remove, Node, Id} = Remove, {Due, Order}) ->
+    Number = join_number(Id),
+    case Order of
+        #{Node := #log{waiting = #{Number := _}} = Log} ->
+            {Earlier, Flushed} = flush({Due, Log}),
+            {[Remove | Earlier], Order#{Node := Flushed}};
+        _ ->
+            {[Remove | Due], Order}
+    end;
+apply_event({broadcast, _}, Unchanged) ->
+    Unchanged.
+
+apply_put({put, Node, Id, Value} = Put, Due, Order) ->
     Log = find_log(Node, Id, Order),
     Changes =
         case parse_note(Id, Value) of
@@ -90,18 +115,16 @@ apply_event({put, Node, Id, Value} = Put, {Due, Order}) ->
             error ->
                 [{Id, Put}]
         end,
-    store(Node, lists:foldl(fun add_change/2, {Due, Log}, Changes), Order);
-%% A removal has no number: a note has expired, or the node is unreachable or drains.
-apply_event({remove, Node, Id} = Remove, {Due, Order}) ->
-    case Order of
-        #{Node := #log{waiting = #{Id := _}} = Log} ->
-            {Earlier, Flushed} = flush({Due, Log}),
-            {[Remove | Earlier], Order#{Node := Flushed}};
-        _ ->
-            {[Remove | Due], Order}
-    end;
-apply_event({broadcast, _}, Unchanged) ->
-    Unchanged.
+    store(Node, lists:foldl(fun add_change/2, {Due, Log}, Changes), Order).
+
+join_number(Id) ->
+    case barrel_p2p_entries:from_withdrawn(Id) of
+        {ok, Number} -> Number;
+        error -> Id
+    end.
+
+is_note(Id, Value) ->
+    parse_note(join_number(Id), Value) =/= error.
 
 parse_note(Id, <<?NOTE_PREFIX, _/binary>> = Value) ->
     case barrel_p2p_term:decode(Value) of

@@ -66,7 +66,7 @@ apply_event({broadcast, _}, Acc) ->
 add_entry({Node, _} = Key, _Value, {ok, {Group, Pid}}, {Changes, #remote{shown = Shown} = Remote}) when
     is_pid(Pid), node(Pid) =:= Node
 ->
-    {[{join, Group, Pid} | Changes], Remote#remote{shown = Shown#{Key => {Group, Pid}}}};
+    {[{verb(join, Key), Group, Pid} | Changes], Remote#remote{shown = Shown#{Key => {Group, Pid}}}};
 add_entry(Key, Value, {error, too_many_atoms}, {_, #remote{hidden = Hidden}} = Acc) ->
     ok = barrel_p2p_hidden:add(Hidden, Key, [Value]),
     Acc;
@@ -77,10 +77,16 @@ add_entry({Node, _} = Key, _Value, _Decoded, {Changes, #remote{refused = Refused
 remove_entry(Key, {Changes, #remote{shown = Shown, hidden = Hidden, refused = Refused} = Remote}) ->
     case maps:take(Key, Shown) of
         {{Group, Pid}, Rest} ->
-            {[{leave, Group, Pid} | Changes], Remote#remote{shown = Rest}};
+            {[{verb(leave, Key), Group, Pid} | Changes], Remote#remote{shown = Rest}};
         error ->
             ok = barrel_p2p_hidden:remove(Hidden, Key),
             {Changes, Remote#remote{refused = maps:remove(Key, Refused)}}
+    end.
+
+verb(Verb, {_Node, Id}) ->
+    case barrel_p2p_entries:from_withdrawn(Id) of
+        {ok, _} -> {withdrawn, Verb};
+        error -> Verb
     end.
 
 log_refused(Node) ->

@@ -4,8 +4,9 @@
 %%% @doc The ETS table of one scope. Any process reads it, and only the scope's process writes it.
 %%%
 %%% A group with members has one row, `{Group, Members, LocalMembers, Nodes}', so a read is one atomic lookup. `Nodes'
-%%% counts the memberships of each other node. Writing a row copies it, so {@link apply_changes/3} writes each group
-%%% once, however many of its members change.
+%%% counts the memberships of each other node, including the withdrawn ones of draining nodes. These are not in
+%%% `Members', and a group that has no others is not listed. Writing a row copies it, so {@link apply_changes/3} writes
+%%% each group once, however many of its members change.
 -module(barrel_p2p_pg_table).
 
 %% Reading
@@ -16,12 +17,13 @@
 -export_type([change/0, notice/0]).
 
 -type group() :: barrel_p2p_pg:group().
--type change() :: {join | leave, group(), pid()}.
+-type change() :: {join | leave | {withdrawn, join | leave}, group(), pid()}.
 %% Consecutive changes of one group with the same verb.
 -type notice() :: {join | leave, group(), [pid(), ...]}.
 -type size() :: {group(), Members :: pos_integer(), Local :: non_neg_integer(), OtherNodes :: non_neg_integer()}.
 
--define(SIZES, [{{'$1', '$2', '$3', '$4'}, [], [{{'$1', {length, '$2'}, {length, '$3'}, {map_size, '$4'}}}]}]).
+-define(IS_LISTED, {'=/=', '$2', []}).
+-define(SIZES, [{{'$1', '$2', '$3', '$4'}, [?IS_LISTED], [{{'$1', {length, '$2'}, {length, '$3'}, {map_size, '$4'}}}]}]).
 
 %%%===================================================================
 %%% Reading
@@ -37,7 +39,7 @@ members(Table, Group) ->
 local_members(Table, Group) ->
     lookup(Table, Group, 3, []).
 
-%% @doc Returns the other nodes that have members of a group.
+%% @doc Returns the other nodes that have members of a group, also those that drain.
 -spec remote_nodes(atom(), group()) -> [node()].
 remote_nodes(Table, Group) ->
     maps:keys(lookup(Table, Group, 4, #{})).
@@ -52,7 +54,7 @@ lookup(Table, Group, Position, Default) ->
 %% @doc Returns all groups.
 -spec groups(atom()) -> [group()].
 groups(Table) ->
-    ets:select(Table, [{{'$1', '_', '_', '_'}, [], ['$1']}]).
+    ets:select(Table, [{{'$1', '$2', '_', '_'}, [?IS_LISTED], ['$1']}]).
 
 %% @doc Returns the groups with members on this node.
 -spec local_groups(atom()) -> [group()].
@@ -62,7 +64,7 @@ local_groups(Table) ->
 %% @doc Returns all groups with their members.
 -spec to_map(atom()) -> #{group() => [pid()]}.
 to_map(Table) ->
-    maps:from_list(ets:select(Table, [{{'$1', '$2', '_', '_'}, [], [{{'$1', '$2'}}]}])).
+    maps:from_list(ets:select(Table, [{{'$1', '$2', '_', '_'}, [?IS_LISTED], [{{'$1', '$2'}}]}])).
 
 %% @doc Returns the size of each group without copying its members, or `[]' if the table does not exist.
 -spec sizes(atom()) -> [size()].
@@ -88,9 +90,10 @@ create(Table) ->
 %% for monitors, which keep the order within each group.
 -spec apply_changes(atom(), local | remote, [change()]) -> [notice()].
 apply_changes(Table, Where, Changes) ->
-    ByGroup = maps:to_list(lists:foldr(fun add_to_group/2, #{}, Changes)),
+    {Shown, Withdrawn} = lists:partition(fun({Verb, _, _}) -> is_atom(Verb) end, Changes),
+    ByGroup = maps:to_list(lists:foldr(fun add_to_group/2, #{}, Shown ++ Withdrawn)),
     lists:foreach(fun({Group, Notices}) -> write_row(Table, Where, Group, Notices) end, ByGroup),
-    lists:append([Notices || {_, Notices} <- ByGroup]).
+    [Notice || {_, Notices} <- ByGroup, {Verb, _, _} = Notice <- Notices, is_atom(Verb)].
 
 add_to_group({Verb, Group, Pid}, ByGroup) ->
     case maps:get(Group, ByGroup, []) of
@@ -99,20 +102,26 @@ add_to_group({Verb, Group, Pid}, ByGroup) ->
     end.
 
 write_row(Table, Where, Group, Notices) ->
-    Joined = lists:append([Pids || {join, _, Pids} <- Notices]),
-    Left = lists:append([Pids || {leave, _, Pids} <- Notices]),
+    {Joined, Left} = {pids(join, Notices), pids(leave, Notices)},
     {_, Members, Local, Nodes} =
         case ets:lookup(Table, Group) of
             [Row] -> Row;
             [] -> {Group, [], [], #{}}
         end,
-    true =
-        case {(Joined ++ Members) -- Left, Where} of
-            {[], _} -> ets:delete(Table, Group);
-            {All, local} -> ets:insert(Table, {Group, All, (Joined ++ Local) -- Left, Nodes});
-            {All, remote} -> ets:insert(Table, {Group, All, Local, count_nodes(-1, Left, count_nodes(1, Joined, Nodes))})
-        end,
-    ok.
+    All = (Joined ++ Members) -- Left,
+    case Where of
+        local ->
+            store_row(Table, {Group, All, (Joined ++ Local) -- Left, Nodes});
+        remote ->
+            Added = count_nodes(1, pids({withdrawn, join}, Notices) ++ Joined, Nodes),
+            store_row(Table, {Group, All, Local, count_nodes(-1, pids({withdrawn, leave}, Notices) ++ Left, Added)})
+    end.
+
+pids(Verb, Notices) ->
+    lists:append([Pids || {Actual, _, Pids} <- Notices, Actual =:= Verb]).
+
+store_row(Table, {Group, [], _, Nodes}) when map_size(Nodes) =:= 0 -> true = ets:delete(Table, Group);
+store_row(Table, Row) -> true = ets:insert(Table, Row).
 
 count_nodes(Step, Pids, Nodes) ->
     Count = fun(Pid, Counts) ->

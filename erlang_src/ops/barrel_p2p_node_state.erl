@@ -106,7 +106,13 @@ scope({Scope, #{table := Table, hidden := Hidden, refused := Refused}}, Read, Li
         #{scope => Scope, group => Group, members => Members, local => Local, nodes => OtherNodes + min(Local, 1)}
      || {Group, Members, Local, OtherNodes} <- sizes(Table, Read, Limit)
     ],
-    {#{scope => Scope, groups => Groups, total => barrel_p2p_ets:size(Table), hidden => Hidden, refused => Refused}, Read + length(Groups)}.
+    %% the size of the table also counts the groups whose members are all on draining nodes
+    Total =
+        case Read + length(Groups) of
+            Limit -> barrel_p2p_ets:size(Table);
+            _ -> length(Groups)
+        end,
+    {#{scope => Scope, groups => Groups, total => Total, hidden => Hidden, refused => Refused}, Read + length(Groups)}.
 
 sizes(Table, _Read, infinity) -> barrel_p2p_pg_table:sizes(Table);
 sizes(_Table, Limit, Limit) -> [];

@@ -26,6 +26,9 @@ groups_test_() ->
         fun a_late_scope_shows_the_members_of_other_nodes/0,
         fun changes_of_another_node_keep_their_order/0,
         fun a_change_waits_for_a_late_one_but_not_for_ever/0,
+        fun members_of_a_draining_node_are_known_only_to_publishers/0,
+        fun a_member_that_joined_during_a_drain_is_shown_when_it_ends/0,
+        fun a_draining_node_accepts_channels_while_it_has_members/0,
         fun forged_and_unreadable_entries_are_refused/0,
         fun groups_beyond_the_atom_budget_stay_hidden/0,
         fun tree_messages_are_decoded_only_for_local_members/0,
@@ -206,6 +209,46 @@ a_change_waits_for_a_late_one_but_not_for_ever() ->
     {ok, _} = ?PG:start(s),
     ?assertEqual({[P2, P9], []}, {lists:sort(?PG:get_members(s, g)), mailbox()}).
 
+members_of_a_draining_node_are_known_only_to_publishers() ->
+    {Ref, _} = ?PG:monitor_scope(s),
+    [P1, P2] = [remote_pid(a@h, Number) || Number <- [1, 2]],
+    report([up(a@h, Id, g) || Id <- [1, 2]]),
+    {join, g, _} = event(Ref),
+    report([withdrawn(up(a@h, 1, g)), down(a@h, 1), withdrawn(up(a@h, 2, g)), down(a@h, 2), withdrawn(up(a@h, 3, h))]),
+    ?assertEqual({leave, g, [P1, P2]}, event(Ref)),
+    %% a local member comes and goes
+    _ = [ok = ?PG:Verb(s, g, self()) || Verb <- [join, leave]],
+    [{join, g, _}, {leave, g, _}] = [event(Ref), event(Ref)],
+    ?assertEqual([[a@h], [a@h]], [receivers(Group) || Group <- [g, h]]),
+    ?assertMatch({[], [], {_, All}} when All =:= #{}, {?PG:get_members(s, g), ?PG:which_groups(s), ?PG:monitor_scope(s)}),
+    ?assertMatch([#{groups := [], total := 0}], barrel_p2p_node_state:scopes(10)),
+    Note = barrel_p2p_pg_order:leave_note(4, {h, remote_pid(a@h, 3)}),
+    report([withdrawn(test_groups:entry_up(?SPACE, a@h, 3, term_to_binary(Note)))]),
+    await(fun() -> receivers(h) =:= [] end),
+    kill(scope()),
+    {ok, _} = ?PG:start(s),
+    ?assertEqual({[a@h], [], 0}, {receivers(g), receivers(h), memberships(refused)}),
+    report([withdrawn(down(a@h, Id)) || Id <- [1, 2, 3]]),
+    await(fun() -> ets:info(barrel_p2p_pg_scope:name(s), size) =:= 0 end),
+    ?assertEqual([], mailbox()).
+
+%% The changes 2 to 4 happened during the drain and never arrive.
+a_member_that_joined_during_a_drain_is_shown_when_it_ends() ->
+    report([up(a@h, 1, other), withdrawn(up(a@h, 5, g))]),
+    await(fun() -> receivers(g) =:= [a@h] end),
+    _ = [sys:get_state(Server) || Server <- [scope(), barrel_p2p_entries]],
+    report([up(a@h, 5, g), withdrawn(down(a@h, 5))]),
+    _ = sys:get_state(scope()),
+    ?assertEqual({[remote_pid(a@h, 5)], [a@h]}, {?PG:get_members(s, g), receivers(g)}).
+
+a_draining_node_accepts_channels_while_it_has_members() ->
+    {ok, _} = barrel_p2p:drain(),
+    ?assert(barrel_p2p_drain_flag:refuses_channels()),
+    ok = ?PG:join(s, g, self()),
+    ?assertNot(barrel_p2p_drain_flag:refuses_channels()),
+    ok = ?PG:leave(s, g, self()),
+    await(fun barrel_p2p_drain_flag:refuses_channels/0).
+
 forged_and_unreadable_entries_are_refused() ->
     {Ref, _} = ?PG:monitor_scope(s),
     Values =
@@ -307,6 +350,16 @@ up(Node, Id, Group) ->
 
 down(Node, Id) ->
     test_groups:entry_down(?SPACE, Node, Id).
+
+%% The same event for the key that a draining node uses.
+withdrawn(Event) ->
+    Key = element(4, Event),
+    {Space, Number} = split_binary(Key, byte_size(Key) - 8),
+    setelement(4, Event, <<Space/binary, 1, Number/binary>>).
+
+%% The nodes to which `publish' sends.
+receivers(Group) ->
+    barrel_p2p_pg_table:remote_nodes(barrel_p2p_pg_scope:name(s), Group).
 
 event(Ref) ->
     receive
