@@ -18,6 +18,7 @@
 %%%   barrel_p2p_streams       hands incoming streams to their acceptors
 %%%   barrel_p2p_mesh          connects all members of a full mesh
 %%%   barrel_p2p_dns_contacts  joins the nodes behind DNS contacts
+%%%   barrel_p2p_member_tags   publishes the tags of this node
 %%%   barrel_p2p_admin         serves the command-line tool
 %%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
@@ -63,6 +64,7 @@ init([]) ->
     ok = barrel_p2p_services:create_tables(),
     ok = barrel_p2p_map_sup:create_tables(),
     ok = barrel_p2p_entries_table:create(),
+    ok = barrel_p2p_member_tags:create_table(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain_flag:clear(),
     ok = barrel_p2p_join_status:create_table(),
@@ -87,6 +89,7 @@ init([]) ->
         worker(barrel_p2p_streams),
         worker(barrel_p2p_mesh),
         worker(barrel_p2p_dns_contacts),
+        worker(barrel_p2p_member_tags),
         worker(barrel_p2p_admin),
         worker(barrel_p2p_metrics_http)
     ],

@@ -9,7 +9,7 @@
 %%%   escript tools/cli.escript EBIN FILE
 
 main([Ebin, File]) ->
-    Modules = ["config_dirs", "cli", "cli_key", "cli_show", "cli_shell", "admin_commands", "admin_socket", "text"],
+    Modules = ["config_dirs", "cli", "cli_key", "cli_show", "cli_shell", "admin_commands", "admin_socket", "tags", "text"],
     Beams = [
         {Name, Bytes}
      || Module <- Modules,

@@ -18,6 +18,7 @@
     services_of_a_killed_node_go_down_and_stay_gone/1,
     services_of_a_node_that_leaves_go_down/1,
     two_nodes_register_the_same_name/1,
+    tags_reach_all_members_and_steer_lookups/1,
     via_names_work_across_nodes/1,
     any_term_is_a_name_everywhere/1,
     names_beyond_the_budget_of_atoms_stay_hidden/1,
@@ -47,6 +48,7 @@ all() ->
         services_of_a_killed_node_go_down_and_stay_gone,
         services_of_a_node_that_leaves_go_down,
         two_nodes_register_the_same_name,
+        tags_reach_all_members_and_steer_lookups,
         via_names_work_across_nodes,
         any_term_is_a_name_everywhere,
         names_beyond_the_budget_of_atoms_stay_hidden,
@@ -139,6 +141,26 @@ two_nodes_register_the_same_name(Config) ->
     ok = cluster:call(A, barrel_p2p, unregister_service, [name]),
     [await(N, {service_unregistered, name, A}) || N <- Nodes],
     [?assertEqual([OfB], cluster:call(N, barrel_p2p_services, pids, [name])) || N <- Nodes].
+
+tags_reach_all_members_and_steer_lookups(Config) ->
+    [A, B, C] = Nodes = start(Config, [a, b, c]),
+    SetZone = fun(Node, Zone) -> ok = cluster:call(Node, barrel_p2p, set_member_tags, [#{zone => Zone}]) end,
+    AwaitZone = fun(Zone, Members) ->
+        [cluster:await_equal(N, {barrel_p2p, members, [#{tags => #{zone => Zone}}]}, Members, ?WAIT_MS) || N <- Nodes]
+    end,
+    Chosen = fun() -> lists:usort([barrel_p2p:whereis_service(name, #{prefer => [zone]}) || _ <- lists:seq(1, 50)]) end,
+    [OnB, OnC] = [start_service(N, name, #{}) || N <- [B, C]],
+    [await(A, {service_registered, name, N}) || N <- [B, C]],
+    [SetZone(N, Zone) || {N, Zone} <- [{A, <<"one">>}, {B, <<"one">>}, {C, <<"two">>}]],
+    AwaitZone(<<"one">>, [A, B]),
+    ?assertEqual([{ok, B, OnB}], cluster:run(A, Chosen)),
+    [{ok, #{tags := Own}}, {ok, #{tags := Seen}}] = [cluster:call(N, barrel_p2p, member_info, [B]) || N <- [B, A]],
+    ?assertMatch({Own, #{zone := <<"one">>, version := <<_, _/binary>>, otp := <<_, _/binary>>}}, {Seen, Own}),
+    %% the change happens while the processes restart
+    true = cluster:run(A, fun() -> exit(whereis(barrel_p2p_entries), kill) end),
+    SetZone(A, <<"two">>),
+    AwaitZone(<<"two">>, [A, C]),
+    ?assertEqual([{ok, C, OnC}], cluster:run(A, Chosen)).
 
 via_names_work_across_nodes(Config) ->
     [A, B] = Nodes = start(Config, [a, b]),

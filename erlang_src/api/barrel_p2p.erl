@@ -43,7 +43,9 @@
     active_view/0,
     passive_view/0,
     members/0,
+    members/1,
     member_info/1,
+    set_member_tags/1,
     subscribe/0,
     subscribe/1,
     unsubscribe/0,
@@ -110,6 +112,8 @@
     addresses := [barrel_p2p_discovery:address()],
     incarnation := non_neg_integer(),
     status := up | unreachable,
+    %% empty for an unreachable member and for a node of 0.1.0; a key is a binary if its atom does not exist here
+    tags := #{atom() | binary() => binary()},
     %% other nodes do not connect to a hidden member automatically
     hidden := boolean(),
     %% an authenticated link to it is up
@@ -213,7 +217,26 @@ passive_view() ->
 members() ->
     barrel_p2p_gossip:members().
 
-%% @doc Returns a member's signed record, its status and its connections with this node.
+%% @doc Returns the live members that have all the given tags, sorted. This node is included if it has them. Raises
+%% `badarg' for any other option, and for a value of a tag that is not a binary or a string.
+-spec members(#{tags => #{atom() | binary() => binary() | string()}}) -> [node()].
+members(Options) when is_map(Options) ->
+    case {barrel_p2p_tags:to_stored(maps:get(tags, Options, #{})), maps:keys(Options) -- [tags]} of
+        {{ok, Wanted}, []} -> [Node || Node <- members(), barrel_p2p_member_tags:has(Node, Wanted)];
+        _ -> error(badarg, [Options])
+    end.
+
+%% @doc Replaces the tags of this node, which are at first those of the key `member_tags'. The library adds `version'
+%% and `otp'. The tags are visible on this node on return, and on other nodes shortly after.
+%%
+%% Errors: `invalid_tags' unless the keys are atoms and the values UTF-8 binaries or strings, `reserved_key' for
+%% `version' and `otp', `too_large' if keys and values together exceed 512 bytes, `not_started' if the application is
+%% not running.
+-spec set_member_tags(#{atom() => binary() | string()}) -> ok | {error, invalid_tags | reserved_key | too_large | not_started}.
+set_member_tags(Tags) ->
+    barrel_p2p_member_tags:set(Tags).
+
+%% @doc Returns a member's signed record, its status, its tags and its connections with this node.
 -spec member_info(node()) -> {ok, member_info()} | {error, not_found}.
 member_info(Node) when Node =:= node() ->
     case barrel_p2p_endpoint:info() of
@@ -223,7 +246,8 @@ member_info(Node) when Node =:= node() ->
                 addresses => barrel_p2p_addresses:announced(),
                 incarnation => Incarnation,
                 hidden => barrel_p2p_flags:is_hidden(),
-                status => up
+                status => up,
+                tags => tags(Node)
             },
             {ok, Record#{node => Node, connected => false, rtt_us => undefined, active => false, distribution => false}};
         _ ->
@@ -231,7 +255,7 @@ member_info(Node) when Node =:= node() ->
     end;
 member_info(Node) ->
     case barrel_p2p_directory:lookup(Node) of
-        {ok, Record} -> {ok, maps:merge(Record, connection(Node))};
+        {ok, Record} -> {ok, maps:merge(Record#{tags => tags(Node)}, connection(Node))};
         {error, not_found} = Error -> Error
     end.
 
@@ -323,6 +347,9 @@ whereis_service(Name) ->
 %% <dt>`strategy'</dt>
 %%   <dd>`local_first' (the default) picks the local process, else a random one. `random' picks a random one.
 %%   `nearest' picks the local process, else the one on the linked node with the shortest round trip.</dd>
+%% <dt>`prefer'</dt>
+%%   <dd>A list of keys of member tags. If some holders have the same values for them as this node, picks one of these,
+%%   at random unless `strategy' is given. Keys that this node has no tag for are ignored.</dd>
 %% </dl>
 -spec whereis_service(Name :: term(), barrel_p2p_registry:options()) ->
     {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
@@ -693,6 +720,9 @@ set_log_level(Level) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+tags(Node) ->
+    barrel_p2p_tags:to_user(barrel_p2p_member_tags:lookup(Node)).
 
 connection(Node) ->
     Name = atom_to_binary(Node),

@@ -29,6 +29,7 @@
     | endpoints
     | backends
     | conflict_mode
+    | tags
     | maps.
 
 %% @doc Returns the normalized value, or a description of the allowed values.
@@ -108,6 +109,11 @@ check(conflict_mode, Value) ->
     case is_conflict_mode(Value) of
         true -> {ok, Value};
         false -> {error, "keep, oldest, or {Module, Function} for a function of two service entries"}
+    end;
+check(tags, Value) ->
+    case barrel_p2p_tags:check(Value) of
+        {ok, _} -> {ok, Value};
+        {error, _} -> {error, "a map from atoms other than version and otp to strings or binaries, of at most 512 bytes in all"}
     end;
 check(maps, Value) ->
     Allowed = "a list of {Name, Opts}, each Name once and an atom, Opts a map of options of barrel_p2p_map:new/2",

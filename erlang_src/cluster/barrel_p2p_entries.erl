@@ -24,7 +24,7 @@
 %% Internal: draining
 -export([withdraw/1, announce/0, to_withdrawn/1, from_withdrawn/1]).
 %% Internal
--export([start_link/0, is_of_groups/1, notify/1, gossip_started/0]).
+-export([start_link/0, is_of_groups/1, request_room/2, notify/1, gossip_started/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -40,7 +40,7 @@
 -type event() :: {put, node(), id(), Value :: binary()} | {remove, node(), id()} | {broadcast, Body :: binary()}.
 -type update() :: {snapshot, [{node(), id(), Value :: binary()}]} | {events, [event()]}.
 -type stats() :: #{
-    %% the memberships of this node, and the entries of any kind that the registry has no room for
+    %% the memberships of this node, and the entries but its tags that the registry has no room for
     own := non_neg_integer(),
     unpublished := non_neg_integer(),
     %% calls of `put/3' that were answered with `full'
@@ -206,6 +206,12 @@ withdraw(Timeout) ->
 announce() ->
     gen_server:call(?MODULE, {set_withdrawn, false}, infinity).
 
+%% @private Removes the tags of this node from a full registry for some seconds, so that they take no room from
+%% services. The reply `room_made' is a message for `gen_server:check_response/3'.
+-spec request_room(Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
+request_room(Label, Requests) ->
+    gen_server:send_request(?MODULE, make_room, Label, Requests).
+
 %% @private Returns the id of an entry while it is withdrawn.
 -spec to_withdrawn(id()) -> id().
 to_withdrawn(Id) ->
@@ -256,6 +262,8 @@ handle_call({subscribe, Space, Own}, {Pid, _}, State) ->
     {reply, {ok, self()}, Free#state{owners = Owners#{Space => Owner}, writer = Written}};
 handle_call({set_withdrawn, Withdrawn}, From, #state{writer = Writer} = State) ->
     {noreply, State#state{writer = barrel_p2p_entries_writer:set_withdrawn(Withdrawn, From, Writer)}};
+handle_call(make_room, From, #state{writer = Writer} = State) ->
+    {noreply, State#state{writer = barrel_p2p_entries_writer:make_room(From, Writer)}};
 handle_call(stats, _From, #state{writer = Writer, dropped = Dropped} = State) ->
     {reply, (barrel_p2p_entries_writer:stats(Writer))#{dropped => Dropped}, State};
 handle_call(_Request, _From, State) ->

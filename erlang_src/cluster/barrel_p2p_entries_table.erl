@@ -1,7 +1,7 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The ETS table of the internal entries of other nodes. Only {@link barrel_p2p_entries} uses it.
+%%% @doc The ETS table of the internal entries of other nodes. Only {@link barrel_p2p_entries} writes it.
 %%%
 %%% Values stay encoded, so a node creates no atoms for a space that it does not use. Each row has the <em>origin</em>
 %%% that wrote it, because a node has two origins for a moment after a key rotation. It also has the <em>epoch</em> in
@@ -9,7 +9,7 @@
 -module(barrel_p2p_entries_table).
 
 %% API
--export([exists/0, list/1, new_epoch/0, put/4, remove/2, remove_older/1]).
+-export([exists/0, list/1, find/1, new_epoch/0, put/4, remove/2, remove_older/1]).
 %% Internal
 -export([create/0]).
 
@@ -31,6 +31,15 @@ exists() ->
 -spec list(barrel_p2p_entries:space()) -> [{node(), barrel_p2p_entries:id(), Value :: binary()}].
 list(Space) ->
     ets:select(?TABLE, [{{{Space, '$1', '$2'}, '_', '$3', '_'}, [], [{{'$2', '$1', '$3'}}]}]).
+
+%% @doc Returns the value of one entry. Any process may call this.
+-spec find(key()) -> {ok, Value :: binary()} | error.
+find(Key) ->
+    try
+        {ok, ets:lookup_element(?TABLE, Key, 3)}
+    catch
+        error:badarg -> error
+    end.
 
 %% @doc Returns an epoch that is later than that of every row.
 -spec new_epoch() -> epoch().

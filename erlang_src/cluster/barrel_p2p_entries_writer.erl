@@ -7,18 +7,25 @@
 %%% is written with the value that it has when its turn comes, so a repeated write is harmless. One batch is in flight
 %%% at a time, and the keys that are queued meanwhile form the next one.
 %%%
+%%% In a full registry the tags of this node give way to a service or a membership. They are then retried like a
+%%% refused entry.
+%%%
 %%% Values are encoded for each write, because the encoding of a local pid changes with the name of the node.
 -module(barrel_p2p_entries_writer).
 
 %% API
--export([new/1, put/4, replace/3, remove/3, write_all/1, set_withdrawn/3, handle_info/2, stats/1]).
+-export([new/1, put/4, replace/3, remove/3, write_all/1, set_withdrawn/3, make_room/2, handle_info/2, stats/1]).
 
 -export_type([writer/0]).
 
 -type space() :: barrel_p2p_entries:space().
 -type id() :: barrel_p2p_entries:id().
 %% `confirm' and `reply' are answered when the writes before them are done.
--type item() :: {write, space(), id()} | {confirm, space(), [id()], {pid(), Tag :: term()}} | {reply, gen_server:from()}.
+-type item() ::
+    {write, space(), id()}
+    | remove_tags
+    | {confirm, space(), [id()], {pid(), Tag :: term()}}
+    | {reply, gen_server:from(), Reply :: term()}.
 
 -record(writer, {
     entries = #{} :: #{space() => #{id() => term()}},
@@ -46,6 +53,7 @@
 -define(BUSY_RETRY_MS, 10).
 %% How often entries are retried for which the registry had no room.
 -define(FULL_RETRY_MS, 5000).
+-define(TAGS, barrel_p2p_entries:space(tags, <<>>)).
 
 %%%===================================================================
 %%% API
@@ -103,7 +111,12 @@ set_withdrawn(Withdrawn, From, Writer) ->
             true -> true;
             false -> ending
         end,
-    enqueue(all_writes(Withdrawal, Writer) ++ [{reply, From}], Writer#writer{withdrawn = Withdrawn}).
+    enqueue(all_writes(Withdrawal, Writer) ++ [{reply, From, ok}], Writer#writer{withdrawn = Withdrawn}).
+
+%% @doc Removes the tags of this node until the next retry. `From' gets `room_made' when that is written.
+-spec make_room(gen_server:from(), writer()) -> writer().
+make_room(From, Writer) ->
+    enqueue([remove_tags, {reply, From, room_made}], Writer).
 
 %% @doc Handles the replies of the gossip process and the writer's timers. Ignores other messages.
 -spec handle_info(term(), writer()) -> writer().
@@ -121,7 +134,7 @@ handle_info(Message, #writer{requests = Requests} = Writer) ->
 -spec stats(writer()) -> #{own | unpublished | refused => non_neg_integer()}.
 stats(#writer{entries = Entries, unpublished = Unpublished, refused = Refused}) ->
     Memberships = lists:sum([map_size(Own) || {Space, Own} <- maps:to_list(Entries), barrel_p2p_entries:is_of_groups(Space)]),
-    #{own => Memberships, unpublished => map_size(Unpublished), refused => Refused}.
+    #{own => Memberships, unpublished => map_size(maps:remove({?TAGS, 0}, Unpublished)), refused => Refused}.
 
 %%%===================================================================
 %%% Sending
@@ -156,6 +169,8 @@ take_batch(Queue, Count, Bytes, Writer, Batch, Writes) ->
         {{value, {write, Space, Id} = Item}, Rest} when Count > 0, Bytes > 0 ->
             Write = {key(Space, Id), value(Space, Id, Writer)},
             take_batch(Rest, Count - 1, Bytes - erlang:external_size(Write), Writer, [Item | Batch], [Write | Writes]);
+        {{value, remove_tags}, Rest} ->
+            take_batch(Rest, Count - 1, Bytes, Writer, [remove_tags | Batch], [{key(?TAGS, 0), undefined} | Writes]);
         {{value, Item}, Rest} when element(1, Item) =/= write ->
             take_batch(Rest, Count, Bytes, Writer, [Item | Batch], Writes);
         _ ->
@@ -202,13 +217,17 @@ finish_item({confirm, Space, Ids, {Pid, Tag}}, _Refused, #writer{unpublished = U
     case lists:any(fun(Key) -> is_map_key(Key, Unpublished) end, Keys) of
         true ->
             Pid ! {barrel_p2p_entries_written, Tag, {error, full}},
-            remove(Space, Ids, Writer#writer{unpublished = maps:without(Keys, Unpublished), refused = Count + 1});
+            Counted = Writer#writer{unpublished = maps:without(Keys, Unpublished), refused = Count + 1},
+            %% for the next attempt
+            enqueue([remove_tags], remove(Space, Ids, Counted));
         false ->
             Pid ! {barrel_p2p_entries_written, Tag, ok},
             Writer
     end;
-finish_item({reply, From}, _Refused, Writer) ->
-    gen_server:reply(From, ok),
+finish_item(remove_tags, _Refused, #writer{unpublished = Unpublished} = Writer) ->
+    Writer#writer{unpublished = Unpublished#{{?TAGS, 0} => []}};
+finish_item({reply, From, Reply}, _Refused, Writer) ->
+    gen_server:reply(From, Reply),
     Writer.
 
 schedule_retry(#writer{retry = undefined, unpublished = Unpublished} = Writer) when map_size(Unpublished) > 0 ->

@@ -63,7 +63,7 @@
 -type event() :: barrel_p2p_services:change() | barrel_p2p_conflict_resolver:event().
 %% `match' takes a match specification pattern for the name
 -type filter() :: all | {name, name()} | {match, ets:match_pattern() | term()}.
--type options() :: #{retries => non_neg_integer(), strategy => local_first | random | nearest}.
+-type options() :: #{retries => non_neg_integer(), strategy => local_first | random | nearest, prefer => [TagKey :: atom()]}.
 
 %% A write to the gossip node.
 -record(op, {
@@ -74,7 +74,9 @@
     %% the epoch in which it was sent
     epoch = 0 :: non_neg_integer(),
     %% it has already failed once because there was no gossip node
-    retried = false :: boolean()
+    retried = false :: boolean(),
+    %% it has already failed once because the registry was full
+    made_room = false :: boolean()
 }).
 
 -record(state, {
@@ -187,6 +189,7 @@ list_services() ->
 -spec whereis_service(name(), options()) -> {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
     Wait = retry_timeout(maps:get(retries, Options, 0)),
+    Preferred = preferred_tags(Options),
     case barrel_p2p_services:pids(Name) of
         [] when Wait > 0 ->
             ok = gen_server:call(?MODULE, {await, barrel_p2p_canonical:normalize(Name), Wait}, infinity),
@@ -194,10 +197,20 @@ whereis_service(Name, Options) ->
         [] ->
             {error, not_found};
         Pids ->
-            case choose(maps:get(strategy, Options, local_first), Pids) of
+            case choose_preferred(Preferred, Options, Pids) of
                 Pid when node(Pid) =:= node() -> {ok, Pid};
                 Pid -> {ok, node(Pid), Pid}
             end
+    end.
+
+preferred_tags(#{prefer := Keys}) when length(Keys) >= 0 -> barrel_p2p_member_tags:own(Keys);
+preferred_tags(#{prefer := _}) -> error(badarg);
+preferred_tags(_Options) -> #{}.
+
+choose_preferred(Tags, Options, Pids) ->
+    case [Pid || map_size(Tags) > 0, Pid <- Pids, barrel_p2p_member_tags:has(node(Pid), Tags)] of
+        [] -> choose(maps:get(strategy, Options, local_first), Pids);
+        Preferred -> choose(maps:get(strategy, Options, random), Preferred)
     end.
 
 retry_timeout(Retries) when is_integer(Retries), Retries >= 0 ->
@@ -561,6 +574,13 @@ handle_reply({error, closed}, Op, #state{failed = Failed} = State) ->
 handle_reply({error, not_listening}, #op{retried = false} = Op, #state{failed = Failed} = State) ->
     _ = erlang:send_after(?NO_GOSSIP_RETRY_MS, self(), retry_failed),
     State#state{failed = [Op#op{retried = true} | Failed]};
+handle_reply({error, full}, #op{action = {put, _, _}, made_room = false} = Op, #state{requests = Requests} = State) ->
+    State#state{requests = barrel_p2p_entries:request_room(Op#op{made_room = true}, Requests)};
+handle_reply(room_made, #op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
+    case Latest of
+        #{Name := Id} -> enqueue(Op, State);
+        _ -> handle_reply({error, full}, Op, State)
+    end;
 handle_reply(Result, #op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
     Known =
         case Latest of

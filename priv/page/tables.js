@@ -21,6 +21,7 @@ export function drawTables(frame, rates, shorten) {
   drawTable('members', members, sortByName(members.rows).sort((a, b) => rank(a) - rank(b)), '', [
     ['Node', '', member => name(member.name)],
     ['Address', 'optional faint', member => member.address ?? '–'],
+    ['Tags', 'tags optional faint', member => html('bdi', '', member.tags || '–')],
     ['Connection', '', member => html('span', 'badges', ...memberBadges(member, frame.node))]
   ]);
   drawTable('links', links, sortByName(links.rows), 'This node has no link.', [

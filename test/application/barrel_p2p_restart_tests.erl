@@ -41,6 +41,7 @@ check_kill(Path) ->
     ok = barrel_p2p:map_put(m, old, 1),
     {ok, _} = barrel_p2p:new_map(deleted),
     ok = barrel_p2p:delete_map(deleted),
+    ok = barrel_p2p:set_member_tags(#{zone => <<"a">>}),
     subscribe(Self),
     Former = spawn_link(timer, sleep, [infinity]),
     subscribe(Former),
@@ -71,6 +72,7 @@ check_kill(Path) ->
     ?assertEqual({Groups, join, g, [Remote]}, next_message()),
     ?assertEqual([Self], barrel_p2p_pg:get_local_members(s, g)),
 
+    ?assertEqual([node()], barrel_p2p:members(#{tags => #{zone => <<"a">>}})),
     ?assertEqual({error, conflict}, barrel_p2p_streams:register_acceptor(?TAG, Former)),
     ?assertEqual([{?TAG, Self}], barrel_p2p_streams:list_acceptors()),
 

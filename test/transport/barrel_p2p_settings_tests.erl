@@ -210,6 +210,7 @@ other_value(contacts, _) -> [node()];
 other_value(endpoints, _) -> [{{127, 0, 0, 1}, element(2, barrel_p2p_endpoint:port())}];
 other_value(backends, _) -> [barrel_p2p_discovery_file];
 other_value(conflict_mode, _) -> oldest;
+other_value(tags, _) -> #{zone => <<"eu-1">>};
 other_value(maps, _) -> [{prices, #{}}].
 
 %% Runs `Fun' on a node with the application and an endpoint on loopback.

@@ -54,9 +54,10 @@ members([], _) ->
     Members = barrel_p2p_node_state:members(barrel_p2p_node_state:connections()),
     {ok, [member(Member) || {_, Member} <- lists:ukeysort(1, [{Node, M} || #{node := Node, key := <<_/binary>>} = M <- Members])]}.
 
-member(#{key := Key, addresses := Addresses, rtt_us := Rtt} = Member) ->
+member(#{node := Node, key := Key, addresses := Addresses, rtt_us := Rtt} = Member) ->
     (maps:with([node, status, neighbour, channel, rtt_us], Member))#{
         link => Rtt =/= undefined,
+        tags => barrel_p2p_member_tags:lookup(Node),
         address => [barrel_p2p_admin_text:address(A) || A <- Addresses],
         fingerprint => barrel_p2p_admin_text:fingerprint(Key)
     }.

@@ -47,7 +47,7 @@ head(Columns) ->
 %% @doc Returns the data rows of a table. Cells are binaries, to save memory.
 -spec cells([atom()], [map()]) -> [[unicode:chardata()]].
 cells(Columns, Rows) ->
-    [[unicode:characters_to_binary(cell(maps:get(Column, Row, undefined))) || Column <- Columns] || Row <- Rows].
+    [[unicode:characters_to_binary(cell(Column, maps:get(Column, Row, undefined))) || Column <- Columns] || Row <- Rows].
 
 %% @doc Aligns the rows and returns the lines of the table.
 -spec aligned([[unicode:chardata()], ...]) -> [unicode:chardata()].
@@ -73,6 +73,9 @@ width(Cell) ->
 
 is_ascii(<<Char, Rest/binary>>) when Char < 128 -> is_ascii(Rest);
 is_ascii(Rest) -> Rest =:= <<>>.
+
+cell(tags, #{} = Tags) -> cell(barrel_p2p_tags:format(Tags));
+cell(_Column, Value) -> cell(Value).
 
 cell(undefined) -> "-";
 cell([]) -> "-";

@@ -93,7 +93,12 @@ rank(#{status := unreachable, node := Node}) -> Node;
 rank(#{neighbour := Neighbour, channel := Channel, link := Link, node := Node}) -> {not Neighbour, not Channel, Link =:= undefined, Node}.
 
 member_row(#{node := Node, addresses := Addresses, link := Link} = Member) ->
-    (maps:with([status, neighbour, channel], Member))#{name => label(Node), address => first_address(Addresses), rtt_us => rtt(Link)}.
+    (maps:with([status, neighbour, channel], Member))#{
+        name => label(Node),
+        address => first_address(Addresses),
+        rtt_us => rtt(Link),
+        tags => label(iolist_to_binary(lists:join(", ", barrel_p2p_tags:format(barrel_p2p_member_tags:lookup(Node)))))
+    }.
 
 rtt(#{rtt_us := Rtt}) -> Rtt;
 rtt(undefined) -> undefined.
