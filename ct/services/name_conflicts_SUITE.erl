@@ -16,6 +16,7 @@
 %% Cases
 -export([
     keep_reports_a_healed_partition_once_and_ends_no_process/1,
+    the_remedy_of_doctor_leaves_one_holder_of_kept_names/1,
     oldest_leaves_one_holder_of_three_parts/1,
     a_function_chooses_the_winner_after_a_partition/1,
     every_node_gets_one_event_for_each_additional_holder/1,
@@ -40,6 +41,7 @@ suite() ->
 
 all() ->
     [
+        the_remedy_of_doctor_leaves_one_holder_of_kept_names,
         every_node_gets_one_event_for_each_additional_holder,
         a_conflict_is_counted_and_hidden_from_subscribers_of_all_tags,
         the_documented_function_merges_the_state_of_the_loser,
@@ -142,6 +144,23 @@ a_function_chooses_the_winner_after_a_partition(Config) ->
 %%%===================================================================
 %%% Cases without a partition
 %%%===================================================================
+
+%% The holders register in the order of their nodes. `register_name/2' does not refuse a name of another node.
+the_remedy_of_doctor_leaves_one_holder_of_kept_names(Config) ->
+    [A, B, C, Observer | _] = all_nodes(Config),
+    set_mode(Config, keep),
+    Findings = fun() -> barrel_p2p_doctor_names:findings(barrel_p2p_doctor_names:facts()) end,
+    Names = [{twice, N} || N <- lists:seq(1, 50)],
+    Holders = [run(Config, Node, fun() -> lists:map(fun hold/1, Names) end) || Node <- [A, B, C]],
+    [await(Config, Node, fun() -> lists:all(fun(Name) -> records({log, Name}) =/= [] end, Names) end) || Node <- [B, C]],
+    [await_pids(Config, Name, [lists:nth(N, Pids) || Pids <- Holders]) || {_, N} = Name <- Names],
+    [await(Config, Node, fun has_no_resolver/0) || Node <- [B, C]],
+    [#{level := warning, remedy := Remedy, details := #{count := 50}}] = run(Config, Observer, Findings),
+    ?assertMatch({match, _}, re:run(Remedy, "name_conflict, oldest.*barrel_p2p:resolve_name_conflicts")),
+    set_mode(Config, oldest),
+    on_all(Config, fun barrel_p2p:resolve_name_conflicts/0),
+    [await_pids(Config, Name, [Oldest]) || {Name, Oldest} <- lists:zip(Names, hd(Holders))],
+    ?assertEqual([], run(Config, Observer, Findings)).
 
 every_node_gets_one_event_for_each_additional_holder(Config) ->
     [A, B, C, D | _] = Nodes = all_nodes(Config),

@@ -63,6 +63,7 @@
     list_services/0,
     whereis_service/1,
     whereis_service/2,
+    resolve_name_conflicts/0,
     subscribe_services/0,
     subscribe_services/1,
     subscribe_services/2,
@@ -355,6 +356,12 @@ whereis_service(Name) ->
     {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
     barrel_p2p_registry:whereis_service(Name, Options).
+
+%% @doc Applies the key `name_conflict' again to the `via' names that this node has kept beside an older holder. Call
+%% it on every node after a change of that key. It returns at once, and each decision is a `service_conflict' event.
+-spec resolve_name_conflicts() -> ok.
+resolve_name_conflicts() ->
+    barrel_p2p_registry:resolve_conflicts().
 
 %% @doc Subscribes the calling process to all service events, see {@link subscribe_services/2}.
 -spec subscribe_services() -> ok.

@@ -214,7 +214,9 @@ event(Name, Older, Younger, Winner) ->
 log(keep, Fields) ->
     barrel_p2p_log:report(warning, "two nodes hold the same via name, and both keep it", Fields#{
         reason => cause(),
-        remedy => <<"stop one of the processes or set name_conflict to oldest; use register_service for a name on many nodes">>
+        remedy =>
+            <<"stop one of the processes, or set name_conflict to oldest and call barrel_p2p:resolve_name_conflicts(); "
+                "use register_service for a name on many nodes">>
     });
 log({winner, Pid}, Fields) ->
     barrel_p2p_log:report(warning, "two nodes held the same via name, and one process has lost it", Fields#{

@@ -10,7 +10,7 @@
 -module(barrel_p2p_conflicts).
 
 %% API
--export([new/0, add/3, remove/2, find_time/2, check/2, handle_info/2]).
+-export([new/0, add/3, remove/2, find_time/2, check/2, check_kept/1, handle_info/2]).
 
 -export_type([state/0]).
 
@@ -96,6 +96,15 @@ check(Name, #state{names = Names, queue = Queue} = State) ->
         _ ->
             State
     end.
+
+%% @doc Has the conflicts resolved again in which both holders were kept.
+-spec check_kept(state()) -> state().
+check_kept(#state{names = Names} = State) ->
+    Check = fun
+        (_Name, #via{kept = Kept}, Acc) when map_size(Kept) =:= 0 -> Acc;
+        (Name, Via, Acc) -> check(Name, store(Name, Via#via{kept = #{}}, Acc))
+    end,
+    maps:fold(Check, State, Names).
 
 %% @doc Handles the exit of a resolver or a retry timer. Ignores any other message.
 -spec handle_info(term(), state()) -> state().

@@ -46,6 +46,7 @@
     list_services/0,
     whereis_service/2,
     whereis_name/1,
+    resolve_conflicts/0,
     subscribe/2,
     unsubscribe/1
 ]).
@@ -233,6 +234,11 @@ skip_dead_local([Pid | Others] = Pids) when node(Pid) =:= node() ->
 skip_dead_local(Pids) ->
     Pids.
 
+%% @doc Applies `name_conflict' again to the `via' names that this node has kept beside an older holder.
+-spec resolve_conflicts() -> ok.
+resolve_conflicts() ->
+    gen_server:call(?MODULE, resolve_conflicts, infinity).
+
 %% @doc Subscribes a process to service events. Each call adds a filter.
 -spec subscribe(pid(), filter()) -> ok.
 subscribe(Pid, Filter) when is_pid(Pid) ->
@@ -358,6 +364,8 @@ handle_call({evict, Name, Time, Pid, Winner}, From, #state{own = Own, conflicts 
         true -> handle_call({unregister, Name}, From, State);
         false -> {reply, ok, State}
     end;
+handle_call(resolve_conflicts, _From, #state{conflicts = Conflicts} = State) ->
+    {reply, ok, State#state{conflicts = barrel_p2p_conflicts:check_kept(Conflicts)}};
 handle_call(withdraw, From, #state{own = Own} = State) ->
     {noreply, submit_all([{Name, withdraw} || Name <- maps:keys(Own)], From, State#state{withdrawn = true})};
 handle_call(announce, From, #state{own = Own} = State) ->

@@ -25,7 +25,7 @@
 -module(barrel_p2p_services).
 
 %% Reading
--export([pids/1, entries/1, holders/1, names/0, some_names/1, own/0, stats/0]).
+-export([pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, stats/0]).
 %% Writing
 -export([apply_event/1, mark_stale/1, insert_own/3, remove_own/1, retry_hidden/0]).
 %% Encoding
@@ -106,6 +106,11 @@ names() ->
 -spec some_names(Limit :: pos_integer()) -> [name()].
 some_names(Limit) ->
     barrel_p2p_ets:select(?SERVICES, [{{'$1', '_', '_'}, [], ['$1']}], Limit).
+
+%% @doc Returns the names that several nodes have, in no order.
+-spec shared_names() -> [name()].
+shared_names() ->
+    select([{{'$1', '$2', '_'}, [{'>', {length, '$2'}, 1}], ['$1']}]).
 
 %% @doc Returns the services of this node, with the metadata as it is published.
 -spec own() -> [{name(), pid(), map()}].

@@ -27,6 +27,7 @@ conflicts_test_() ->
         {timeout, 60, fun an_entry_that_its_node_does_not_confirm_ends_no_process/0},
         {timeout, 60, fun a_node_that_never_answers_is_logged_once/0},
         fun an_eviction_spares_a_newer_registration_and_a_draining_node/0,
+        fun doctor_reports_only_via_names_with_several_holders/0,
         fun only_a_well_formed_broadcast_becomes_an_event/0
     ],
     {foreach, fun start/0, fun stop/1, Cases}.
@@ -151,6 +152,23 @@ an_eviction_spares_a_newer_registration_and_a_draining_node() ->
     receive
         {'DOWN', Monitor, process, Pid, Reason} -> ?assertEqual({name_conflict, name, self()}, Reason)
     end.
+
+doctor_reports_only_via_names_with_several_holders() ->
+    Findings = fun() -> barrel_p2p_doctor_names:findings(barrel_p2p_doctor_names:facts()) end,
+    yes = barrel_p2p:register_name(single, self()),
+    ok = barrel_p2p:register_service(service),
+    _ = add_remote(service, 1),
+    ?assertEqual([], Findings()),
+    Names = [{cart, N, binary:copy(<<"\e">>, 50000)} || N <- lists:seq(1, 10)],
+    _ = [{yes, _} = {barrel_p2p:register_name(Name, self()), add_remote(Name, 1 bsl 62)} || Name <- Names],
+    [#{id := duplicate_names, level := warning, what := What, details := #{count := 10, examples := Examples}}] = Findings(),
+    ?assertEqual(lists:duplicate(3, [a@h, node()]), [Nodes || #{nodes := Nodes} <- Examples]),
+    ?assertMatch({Size, nomatch} when Size < 500, {byte_size(What), binary:match(What, <<"\e">>)}),
+    ok = application:set_env(barrel_p2p, name_conflict, {carts, merge}),
+    ?assertMatch([#{level := notice}], Findings()),
+    {ok, _} = barrel_p2p:drain(),
+    ?assertEqual([], Findings()),
+    ok = barrel_p2p:undrain().
 
 only_a_well_formed_broadcast_becomes_an_event() ->
     [A, B] = [pid(Letter) || Letter <- "ab"],

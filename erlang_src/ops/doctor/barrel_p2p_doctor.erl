@@ -39,6 +39,7 @@ subjects() ->
         barrel_p2p_doctor_map_file,
         barrel_p2p_doctor_maps,
         barrel_p2p_doctor_terms,
+        barrel_p2p_doctor_names,
         barrel_p2p_doctor_groups,
         barrel_p2p_doctor_leaders,
         barrel_p2p_doctor_placement,
