@@ -23,6 +23,18 @@ an_application_loses_nothing_when_a_process_is_killed_test_() ->
     Cases = [{lists:concat(lists:join("/", Path)), {spawn, {timeout, 120, fun() -> check_kill(Path) end}}} || Path <- Paths],
     {foreach, fun test_groups:start/0, fun stop/1, Cases}.
 
+a_killed_supervisor_restarts_when_its_children_have_stopped_test_() ->
+    {spawn, {timeout, 60, fun() ->
+        Sup = test_groups:start(),
+        Orphan = whereis(barrel_p2p_shard_server),
+        true = erlang:suspend_process(Orphan),
+        ok = test_groups:kill(whereis(barrel_p2p_coordination_sup)),
+        test_groups:await(fun() -> lists:member(Sup, element(2, process_info(Orphan, monitored_by))) end),
+        true = erlang:resume_process(Orphan),
+        ?assert(is_pid(child(barrel_p2p_shard_server, child(barrel_p2p_coordination_sup, Sup)))),
+        ok = test_groups:stop(Sup)
+    end}}.
+
 stop(Sup) ->
     _ = [test_groups:kill(Replica) || Replica <- [whereis(replica)], is_pid(Replica)],
     test_groups:stop(Sup).

@@ -82,7 +82,7 @@ a_snapshot_is_pulled_when_the_node_has_joined_again() ->
 
 a_replica_exits_when_the_application_stops() ->
     Monitor = erlang:monitor(process, replica()),
-    ok = stop_process(whereis(barrel_p2p_sup)),
+    ok = gen_server:stop(barrel_p2p_sup),
     ?assertMatch({shutdown, {ended, _}}, receive {'DOWN', Monitor, process, _, Reason} -> Reason end).
 
 %% The other node's clock is ahead. Invalid timestamps are ignored.
