@@ -442,7 +442,10 @@ matches(Event, Pattern) ->
     Event =:= Pattern.
 
 is_subscribed() ->
-    is_map_key(whereis(?MODULE), sys:get_state(barrel_p2p_events)).
+    is_subscriber(whereis(?MODULE)).
+
+is_subscriber(Pid) ->
+    lists:keymember(Pid, 1, barrel_p2p_subscribers:to_list(sys:get_state(barrel_p2p_events))).
 
 recorded(Pattern, Ms) ->
     Recorder = whereis(?MODULE),
@@ -470,4 +473,4 @@ dead_subscriber() ->
     receive
         {'DOWN', Monitor, process, Pid, normal} -> ok
     end,
-    cluster:poll(fun() -> not is_map_key(Pid, sys:get_state(barrel_p2p_events)) end, ?WAIT_MS, 10).
+    cluster:poll(fun() -> not is_subscriber(Pid) end, ?WAIT_MS, 10).

@@ -50,7 +50,7 @@ a_dead_subscriber_is_forgotten() ->
         {'DOWN', Monitor, process, Pid, Reason} -> ?assertEqual(normal, Reason)
     end,
     _ = messages(),
-    ?assertNot(is_map_key(Pid, test_state:get(barrel_p2p_plumtree, subscribers))).
+    ?assertNot(lists:keymember(Pid, 1, barrel_p2p_subscribers:to_list(test_state:get(barrel_p2p_plumtree, subscribers)))).
 
 more_than_a_mebibyte_is_refused() ->
     ok = barrel_p2p_plumtree:subscribe(self(), size),

@@ -334,7 +334,7 @@ viewers() ->
     [Pid || {process, Pid} <- Monitors].
 
 member_listeners() ->
-    [Pid || Pid <- maps:keys(sys:get_state(barrel_p2p_events)), is_listener(Pid)].
+    [Pid || {Pid, _} <- barrel_p2p_subscribers:to_list(sys:get_state(barrel_p2p_events)), is_listener(Pid)].
 
 is_listener(Pid) ->
     process_info(Pid, current_function) =:= {current_function, {barrel_p2p_page_events, forward, 3}}.
