@@ -49,7 +49,7 @@ the_side_is_the_smallest_count_and_a_pause_counts_as_one_test() ->
     Cut = fun(Last) -> Sample([{S, 5} || S <- lists:seq(0, 9)] ++ [{S, 2} || S <- lists:seq(10, 19)] ++ [{S, 5} || S <- lists:seq(20, Last)]) end,
     ?assertEqual([2, 5], [barrel_p2p_side:smallest(Since, Cut(40)) || Since <- [15000, 25000]]),
     %% a clock that is ahead, and a cut that is long over
-    ?assertEqual({2, 5}, {barrel_p2p_side:smallest(99000, Cut(25)), barrel_p2p_side:smallest(0, Cut(90))}),
+    ?assertEqual({2, 5}, {barrel_p2p_side:smallest(99000, Cut(22)), barrel_p2p_side:smallest(0, Cut(90))}),
     ?assertEqual([5, 1], [barrel_p2p_side:smallest(0, Sample([{0, 5}, {S, 5}])) || S <- [3, 4]]).
 
 three_nodes_are_within_a_fifth_of_an_even_share_test() ->

@@ -17,7 +17,7 @@
 %% No member is replaced after a shorter silence.
 -define(PAUSE_MS, 3000).
 %% A time from the clock of another node may be wrong, so at least this much of the history counts.
--define(MIN_MS, 10000).
+-define(MIN_MS, 3000).
 %% Longer than a healed partition needs until its members see each other's entries.
 -define(MAX_MS, 60000).
 
