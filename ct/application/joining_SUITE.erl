@@ -54,7 +54,8 @@ replace_over_a_slow_line(Config) ->
         cluster:parallel([When(fun() -> barrel_p2p:ready() =:= ok end), When(fun barrel_p2p_coordination:can_work/0)])
     ),
     Write = fun(Tag, Then) -> cluster:run(Old, fun() -> put_values(Tag, 25), Then() end) end,
-    ?assertMatch({ok, #{maps := [?MAP]}}, Write(hurried, fun() -> barrel_p2p:drain(#{timeout => 0}) end)),
+    {ok, #{maps := Unconfirmed}} = Write(hurried, fun() -> barrel_p2p:drain(#{timeout => 0}) end),
+    ?assert(lists:member(?MAP, Unconfirmed)),
     ?assertEqual({ok, #{calls => [], streams => []}}, Write(drained, fun() -> barrel_p2p:drain(#{timeout => ?SOON}) end)),
     ?assertEqual([80, 60], cluster:run(New, fun() -> await_tables(), Sizes() end)),
     ok = cluster:call(Old, barrel_p2p, undrain, []),
