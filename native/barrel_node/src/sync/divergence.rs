@@ -177,10 +177,7 @@ impl Node {
         let is_behind = |one: &Difference| matches!(one, Difference::Behind(..));
         let is_behind = found.iter().any(is_behind);
         let is_stuck = self.divergences.is_stuck(now.mono, (map, peer), &found);
-        self.partners
-            .on_compared((map, peer), (is_behind, is_stuck), |mark| {
-                store.is_mark_at_peer(mark, &remote.requested, &remote.summaries)
-            });
+        self.partners.on_compared(map, peer, is_behind, is_stuck);
         if found.is_empty() {
             self.divergences.remove(map, peer);
             self.mark_synced(now, map);

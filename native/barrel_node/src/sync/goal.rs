@@ -6,13 +6,15 @@
 //! all earlier goals. Only rounds that began after the ticket was issued count for it. The rounds
 //! are those of an ordinary sync, so the peer needs no support for goals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use barrel_ormap::map::Mark;
+use barrel_ormap::{LwwMap, Summary};
 
 use crate::maps::Replicas;
 use crate::node::Node;
+use crate::sync::{MAX_COLLECTED, SyncMessage};
 use crate::topic::Topic;
 use crate::{NodeId, Now};
 
@@ -60,16 +62,52 @@ struct Partner {
     caught_up: u64,
     /// The peer has what this node had.
     copied: u64,
-    /// What this node had, until the peer has it.
+    /// What this node had, and the peer has not been seen to have.
     offer: Option<(u64, Mark)>,
+    /// The peer's summaries of the logs in which this node is behind: those of an answer that is
+    /// arriving, and those of the first complete answer. Later answers show newer writes too.
+    answer: Option<(u64, Vec<Summary>)>,
+    target: Option<(u64, Vec<Summary>)>,
 }
 
 impl Partner {
-    fn confirm_offer(&mut self, is_at_peer: impl FnOnce(&Mark) -> bool) {
-        let is_confirmed =
-            |(ticket, mark): &mut (u64, Mark)| *ticket <= self.round && is_at_peer(mark);
-        if let Some((ticket, _)) = self.offer.take_if(is_confirmed) {
+    fn set_fetched(&mut self, ticket: u64) {
+        self.fetched = self.fetched.max(ticket);
+        self.caught_up = self.caught_up.max(ticket);
+        self.target = None;
+    }
+
+    /// Credits a target or an offer of which nothing is left.
+    fn settle(&mut self, store: &LwwMap) {
+        if let Some((ticket, target)) = &mut self.target {
+            target.retain(|theirs| store.lacks(theirs));
+            if let (ticket, true) = (*ticket, target.is_empty()) {
+                self.set_fetched(ticket);
+            }
+        }
+        if let Some((ticket, _)) = self.offer.take_if(|(_, mark)| mark.is_empty()) {
             self.copied = ticket;
+        }
+    }
+
+    fn on_answer(&mut self, store: &LwwMap, summaries: &[Summary], is_last: bool) {
+        if let Some((_, behind)) = &mut self.answer {
+            let room = MAX_COLLECTED.saturating_sub(behind.len());
+            behind.extend(
+                summaries
+                    .iter()
+                    .filter(|theirs| store.lacks(theirs))
+                    .take(room),
+            );
+        }
+        match (self.answer.take_if(|_| is_last), &mut self.target) {
+            (Some((_, behind)), Some((_, target))) => {
+                // The peer may have closed a log since.
+                let open: BTreeSet<_> = behind.iter().map(|log| (log.origin, log.inc)).collect();
+                target.retain(|log| open.contains(&(log.origin, log.inc)));
+            }
+            (Some(answer), None) => self.target = Some(answer),
+            (None, _) => {}
         }
     }
 }
@@ -82,29 +120,55 @@ impl Partners {
         }
     }
 
-    /// Records that the peer had the root with which this node began the round.
-    pub(crate) fn on_equal(&mut self, map: Topic, peer: NodeId) {
-        if let Some(partner) = self.0.get_mut(&(map, peer)) {
-            (partner.fetched, partner.caught_up) = (partner.round, partner.round);
-            partner.confirm_offer(|_| true);
+    /// Records what a message shows of the peer's replica. Under continuous writes the rounds of both
+    /// nodes cross and end each other, so this does not depend on the state of a round.
+    pub(crate) fn on_message(&mut self, store: &LwwMap, peer: NodeId, msg: &SyncMessage) {
+        let Some(partner) = self.0.get_mut(&(msg.topic(), peer)) else {
+            return;
+        };
+        match msg {
+            SyncMessage::Equal { .. } => {
+                let round = partner.round;
+                partner.set_fetched(round);
+                if let Some((ticket, _)) = partner.offer.take_if(|(ticket, _)| *ticket <= round) {
+                    partner.copied = ticket;
+                }
+            }
+            SyncMessage::Buckets { buckets, .. } => {
+                partner.answer = Some((partner.round, Vec::new()));
+                if let Some((_, mark)) = &mut partner.offer {
+                    store.strip_by_buckets(mark, buckets);
+                }
+            }
+            SyncMessage::Summaries {
+                answer,
+                last,
+                summaries,
+                ..
+            } => {
+                if *answer {
+                    partner.on_answer(store, summaries, *last);
+                }
+                if let Some((_, mark)) = &mut partner.offer {
+                    store.strip_by_summaries(mark, summaries);
+                }
+            }
+            _ => {}
         }
     }
 
     /// Records the end of a round with the peer's summaries. `is_stuck`: further rounds would not help.
     pub(crate) fn on_compared(
         &mut self,
-        (map, peer): (Topic, NodeId),
-        (is_behind, is_stuck): (bool, bool),
-        is_at_peer: impl FnOnce(&Mark) -> bool,
+        map: Topic,
+        peer: NodeId,
+        is_behind: bool,
+        is_stuck: bool,
     ) {
-        if let Some(partner) = self.0.get_mut(&(map, peer)) {
-            if !is_behind {
-                partner.fetched = partner.round;
-            }
-            if !is_behind || is_stuck {
-                partner.caught_up = partner.round;
-            }
-            partner.confirm_offer(is_at_peer);
+        match self.0.get_mut(&(map, peer)) {
+            Some(partner) if !is_behind => partner.set_fetched(partner.round),
+            Some(partner) if is_stuck => partner.caught_up = partner.round,
+            _ => {}
         }
     }
 
@@ -217,6 +281,10 @@ impl Node {
     }
 
     fn partner_state(&mut self, map: Topic, peer: NodeId) -> &mut Partner {
-        self.partners.0.entry((map, peer)).or_default()
+        let partner = self.partners.0.entry((map, peer)).or_default();
+        if let Some(store) = self.stores.maps.get(&map) {
+            partner.settle(store);
+        }
+        partner
     }
 }

@@ -161,6 +161,9 @@ impl Node {
     }
 
     pub(crate) fn on_sync(&mut self, now: Now, peer: NodeId, msg: SyncMessage) {
+        if let Some(store) = self.stores.maps.get(&msg.topic()) {
+            self.partners.on_message(store, peer, &msg);
+        }
         match msg {
             SyncMessage::Root { topic, root } => {
                 self.on_root(now, peer, topic, root);
@@ -171,7 +174,6 @@ impl Node {
             }
             SyncMessage::Equal { topic } => {
                 self.rounds.end(peer, topic);
-                self.partners.on_equal(topic, peer);
                 self.on_equal_root(now, peer, topic);
                 self.on_sync_finished(now, peer, topic, false);
             }

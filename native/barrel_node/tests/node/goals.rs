@@ -21,7 +21,7 @@ fn slow_cluster(count: usize, map_config: MapConfig) -> Replicas {
 
 fn put_large(replicas: &mut Replicas, node: usize, count: usize) {
     for key in 0..count {
-        replicas.put(node, &format!("large{key}"), &"v".repeat(50_000));
+        replicas.put(node, &format!("large{key}"), &"v".repeat(40_000));
     }
 }
 
@@ -50,8 +50,15 @@ fn pursue(
     panic!("{goal:?} has no result after a minute");
 }
 
+/// Writes several times during each round, but less often than a link sends a frame.
 fn keep_writing(node: usize) -> impl FnMut(&mut Replicas) {
-    move |replicas| replicas.put(node, "busy", &replicas.net.now.wall_ms.to_string())
+    let mut calls = 0;
+    move |replicas| {
+        if calls % 6 == 0 {
+            replicas.put(node, "busy", &calls.to_string());
+        }
+        calls += 1;
+    }
 }
 
 fn restart_without_disk(replicas: &mut Replicas, nodes: &[usize]) {

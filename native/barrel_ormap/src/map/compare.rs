@@ -98,7 +98,7 @@ impl LwwMap {
     }
 }
 
-fn open_logs(summaries: &[Summary]) -> BTreeMap<LogName, &Summary> {
+pub(super) fn open_logs(summaries: &[Summary]) -> BTreeMap<LogName, &Summary> {
     let open = summaries.iter().filter(|theirs| theirs.base != CLOSED);
     open.map(|theirs| {
         let (origin, inc) = (theirs.origin, theirs.inc);

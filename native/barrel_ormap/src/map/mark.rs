@@ -2,11 +2,14 @@
 
 //! Marks: the operations that a replica had applied at one moment.
 
+use std::collections::BTreeMap;
+
 use crate::delta::MAX_SEQ;
 use crate::digest::Summary;
 use crate::node_id::NodeId;
 
 use super::LwwMap;
+use super::compare::open_logs;
 use super::entry::LogName;
 use super::sync::CLOSED;
 
@@ -66,29 +69,38 @@ impl LwwMap {
         ranges.all(|(log, from, to)| self.covers_all(log.origin, log.inc, *from, *to))
     }
 
-    /// Whether a peer has the operations of an earlier mark of this replica. `summaries` are all that
-    /// it has in `buckets`, and its other buckets were equal to this replica's after the mark.
-    pub fn is_mark_at_peer(&self, mark: &Mark, buckets: &[u8], summaries: &[Summary]) -> bool {
-        let mut summaries: Vec<&Summary> = summaries.iter().collect();
-        summaries.sort_unstable_by_key(|theirs| theirs.origin);
-        mark.0.iter().all(|(name, _, to)| {
-            let log = self.logs.get(name);
-            let Some(log) = log.filter(|_| buckets.contains(&name.origin.bucket())) else {
-                return true;
-            };
-            let first = summaries.partition_point(|theirs| theirs.origin < name.origin);
-            let of_origin = summaries[first..].iter();
-            let mut of_origin = of_origin.take_while(|theirs| theirs.origin == name.origin);
-            let is_open = |theirs: &&&Summary| theirs.inc == name.inc && theirs.base != CLOSED;
-            match of_origin.clone().find(is_open) {
-                Some(theirs) => {
+    /// Whether, judging by a peer's summary, it may have operations that this replica lacks.
+    pub fn lacks(&self, theirs: &Summary) -> bool {
+        let (origin, inc) = (theirs.origin, theirs.inc);
+        let name = LogName { origin, inc };
+        theirs.base != CLOSED && !self.is_closed(name) && self.want(name, theirs).is_some()
+    }
+
+    /// Removes from an earlier mark of this replica the logs that a peer's buckets show it to have.
+    pub fn strip_by_buckets(&self, mark: &mut Mark, theirs: &[u64; 256]) {
+        mark.0.retain(|(name, ..)| {
+            let bucket = usize::from(name.origin.bucket());
+            self.logs.contains_key(name) && self.buckets()[bucket] != theirs[bucket]
+        });
+    }
+
+    /// Removes from an earlier mark of this replica the operations that a peer's summaries show it to
+    /// have. `summaries` must consist of whole buckets.
+    pub fn strip_by_summaries(&self, mark: &mut Mark, summaries: &[Summary]) {
+        let open = open_logs(summaries);
+        let floors = summaries.iter().filter(|theirs| theirs.base == CLOSED);
+        let floors: BTreeMap<_, _> = floors.map(|floor| (floor.origin, floor.inc)).collect();
+        mark.0.retain(
+            |(name, _, to)| match (self.logs.get(name), open.get(name)) {
+                (Some(log), Some(theirs)) => {
                     let ours = log.summary(&self.config.audit_key);
-                    theirs.base >= *to || (theirs.base, theirs.cloud) == (ours.base, ours.cloud)
+                    theirs.base < *to && (theirs.base, theirs.cloud) != (ours.base, ours.cloud)
                 }
-                // A log without entries has nothing that the peer could lack.
-                None if log.live.is_empty() => true,
-                None => of_origin.any(|floor| floor.base == CLOSED && floor.inc >= name.inc),
-            }
-        })
+                (Some(_), None) => floors
+                    .get(&name.origin)
+                    .is_none_or(|floor| *floor < name.inc),
+                (None, _) => false,
+            },
+        );
     }
 }

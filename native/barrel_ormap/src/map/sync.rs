@@ -198,7 +198,7 @@ impl LwwMap {
         }
     }
 
-    fn want(&self, name: LogName, theirs: &Summary) -> Option<Want> {
+    pub(super) fn want(&self, name: LogName, theirs: &Summary) -> Option<Want> {
         let empty = Log::new(name);
         let log = self.logs.get(&name).unwrap_or(&empty);
         let ours = log.summary(&self.config.audit_key);
