@@ -118,7 +118,11 @@ is_run(Fence) -> barrel_p2p_fences:is_fence(Fence).
 %% @doc Whether the map has the progress of a reminder, but not its entry.
 -spec is_orphan(id()) -> boolean().
 is_orphan(Id) ->
-    has_progress(Id) andalso barrel_p2p_map:get(?MAP, entry_key(Id)) =:= not_found.
+    case has_progress(Id) andalso barrel_p2p_map:get(?MAP, entry_key(Id)) of
+        %% an unreadable file may have the entry
+        {error, _} = Error -> barrel_p2p_coordination_map:to_result(Error) =:= ok;
+        Found -> Found =:= not_found
+    end.
 
 has_progress({[], _, _}) ->
     false;

@@ -272,7 +272,7 @@ fn divergent_replicas(node: &Node, map: Topic) -> Vec<(String, u64)> {
         .collect()
 }
 
-fn stats_of(map: &LwwMap) -> [(Atom, u64); 10] {
+fn stats_of(map: &LwwMap) -> [(Atom, u64); 11] {
     let (stats, limits) = (map.stats(), map.config());
     [
         (
