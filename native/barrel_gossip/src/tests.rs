@@ -233,11 +233,15 @@ fn twelve_nodes_with_three_neighbours_each_get_all_members_and_broadcasts() {
     for member in &mut members {
         member.until_knows(11);
     }
-    // Views still change when all members are known, and an evicted node may be alone for a moment.
-    poll_until("the views connect all nodes", || {
+    // Views still change when all members are known, and a node that is evicted meanwhile misses a broadcast.
+    let mut last = (BTreeMap::new(), std::time::Instant::now());
+    poll_until("the views connect all nodes and are at rest", || {
         let views: BTreeMap<_, _> = members.iter().map(Member::view).collect();
         assert!(views.values().all(|view| view.len() <= 3), "{views:?}");
-        is_connected(&views).then_some(())
+        if views != last.0 {
+            last = (views, std::time::Instant::now());
+        }
+        (is_connected(&last.0) && last.1.elapsed() > Duration::from_secs(1)).then_some(())
     });
     members[5].call_node(|node, now| node.broadcast(now, Bytes::from_static(b"to all")).unwrap());
     members[7].call_node(|node, now| {
