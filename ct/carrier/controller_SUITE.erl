@@ -118,6 +118,8 @@ reloading_all_modules_and_upgrading_an_application_end_no_channel(Config) ->
         {controller(B), barrel_p2p_endpoint:handle(), supervisor:which_children(barrel_p2p_dist_sup), lists:sort(Linked)}
     end,
     Before = cluster:run(A, Carrier),
+    %% Only a loaded module is sticky, and the process controller does not use this one.
+    {module, _} = cluster:call(A, code, ensure_loaded, [barrel_p2p_dist_port]),
     ?assertEqual({error, sticky_directory}, cluster:call(A, c, l, [barrel_p2p_dist_port])),
     ?assertEqual({module, barrel_p2p_map}, cluster:call(A, c, l, [barrel_p2p_map])),
     {ok, Modules} = cluster:call(A, application, get_key, [barrel_p2p, modules]),
