@@ -324,7 +324,7 @@ congestion_control(#{congestion_control := bbr}) ->
         barrel_p2p_finding:new(
             bbr,
             warning,
-            "congestion_control is bbr: a bulk transfer takes almost all of a line that it shares with TCP connections",
+            "congestion_control is bbr: a bulk transfer can take almost all of a line that it shares with TCP connections",
             "remove congestion_control, unless the cluster has its lines to itself; the default also keeps its rate on lossy paths",
             #{congestion_control => bbr}
         )
