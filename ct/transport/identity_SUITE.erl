@@ -521,9 +521,9 @@ the_operators_certificate_is_used(Config) ->
             cluster:stop(A, halt)
         end,
         [{ec, {namedCurve, secp256r1}}] ++
-            %% public_key of OTP 29 writes RSA keys without the NULL parameters that RFC 3279 section 2.3.1 requires,
+            %% Since OTP 28, public_key writes RSA keys without the NULL parameters that RFC 3279 section 2.3.1 requires,
             %% and TLS rejects such a certificate as not matching the key.
-            [{rsa, {rsa, 2048, 65537}} || list_to_integer(erlang:system_info(otp_release)) < 29]
+            [{rsa, {rsa, 2048, 65537}} || list_to_integer(erlang:system_info(otp_release)) < 28]
     ),
     %% a mismatched pair is refused, which shows that the files are read
     [Ec, Other] = [filename:join(cluster:dir(Cluster), Name) || Name <- ["own_ec", "own_other"]],
