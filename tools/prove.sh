@@ -2,13 +2,13 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # The long runs: every suite of ct/ that takes its number of rounds from prove.erl, with
-# all rounds; a thousand forged ICMP messages; simulated lines; the schedules of the gossip core; `make fuzz'.
+# all rounds; a thousand forged ICMP messages; simulated lines and clusters; the schedules of the gossip core; `make fuzz'.
 # Continues after a failure, prints a table, and as its last line
 #
 #   N kinds proven, N failed
 #
 #   bash tools/prove.sh              all
-#   bash tools/prove.sh order races  these suites alone; hints, lines, schedules and fuzz, too
+#   bash tools/prove.sh order races  these suites alone; hints, lines, schedules, simulator and fuzz, too
 set -u
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -74,6 +74,15 @@ lines() {
     row "congestion control on simulated lines" 1 $failed $((SECONDS - from))
 }
 
+# One seed of the reduced table: every row except C2, which measures time.
+simulator() {
+    local from=$SECONDS failed=0
+    echo
+    echo "==> simulated clusters of up to a thousand nodes"
+    bash tools/sim.sh --table --reduced --seeds 1 --rows H1,H7,H12,H13,H14,P1,P6,P7,C3,M1,M2,D1 || failed=1
+    row "simulated clusters" 1 $failed $((SECONDS - from))
+}
+
 fuzz() {
     local from=$SECONDS failed=0
     echo
@@ -85,7 +94,7 @@ fuzz() {
 if [ $# -gt 0 ]; then
     for name in "$@"; do
         case $name in
-            hints | lines | schedules | fuzz) "$name" ;;
+            hints | lines | schedules | simulator | fuzz) "$name" ;;
             *) suite "$name" ;;
         esac
     done
@@ -97,6 +106,7 @@ else
     if [ "$(id -u)" -eq 0 ]; then hints; fi
     lines
     schedules
+    simulator
     fuzz
 fi
 

@@ -198,11 +198,11 @@ ct() {
         "$(sum "$log" '.*Skipped ([0-9]+) \(.*')" $code $((SECONDS - from))
 }
 
-# Each figure of the simulator's table counts as one. Runs all families in small clusters,
-# except C2, which measures time. `make sim' runs that and the large clusters.
+# Each figure of the simulator's table counts as one. Runs the overlay and mass joins in small clusters.
+# `make prove' runs the other families, and `make sim' the large clusters.
 simulator() {
     local from=$SECONDS code bad log=$work/sim
-    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H1,H7,H12,H13,H14,P1,P6,P7,C3,M1,M2,D1
+    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H1,H14
     code=$?
     bad=$(sum "$log" '^[0-9]+ figures, ([0-9]+) fail.*')
     [ $code -eq 0 ] || save_failures simulator "$log" 'FAIL|fails; again: |panicked at' '^'
@@ -221,8 +221,8 @@ case ${1:-all} in
         use_programs
         beside rust 19 prepare_rust
         ct
-        finish rust
         beside simulator 19 simulator
+        finish rust
         cargo_tests
         finish simulator
         finish erlang

@@ -44,7 +44,7 @@ groups() ->
         a_node_restarts_as_soon_as_a_peer_sees_it_down
     ],
     [
-        {process_controller, [], Both},
+        {process_controller, [], Both -- [a_crash_dump_that_never_ends_is_noticed || not prove:is_full()]},
         {port_controller, [], Both ++ [
             a_message_just_before_a_halt_arrives,
             the_schedulers_poll_the_socket_while_small_messages_flow,
