@@ -33,6 +33,7 @@ mod sender;
 mod settings;
 mod silence;
 mod sizes;
+mod small_probes;
 mod state;
 mod task;
 mod timer;

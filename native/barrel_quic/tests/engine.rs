@@ -174,6 +174,30 @@ fn a_known_path_that_has_become_narrow_still_carries_everything() {
     }
 }
 
+/// Each end has a full window, so a packet with room for data is too large, even if it is a probe.
+#[test]
+fn a_path_that_becomes_narrow_under_bulk_in_both_directions_keeps_its_link() {
+    let [a, b] = ["a@127.0.0.1", "b@127.0.0.1"].map(|name| {
+        let plan = Plan {
+            keep_alive: Duration::from_secs(1),
+            idle_timeout: Duration::from_secs(5),
+            ..quiet(name)
+        };
+        plan.start()
+    });
+    let (router, near, far) = Router::connect(&a, &b);
+    [&a, &b].into_iter().for_each(await_full_size);
+    let packet = common::noise(1, 1_000_000);
+    // The first round opens the congestion windows.
+    for limit in [0, 1400] {
+        router.limit.store(limit, SeqCst);
+        near.send(&packet);
+        far.send(&packet);
+        assert!(far.recv().unwrap() == packet);
+        assert!(near.recv().unwrap() == packet);
+    }
+}
+
 fn watch(handle: &PacketStream, revoked: &Arc<Watched<bool>>) -> Watch {
     let (stream, mut demand) = (handle.channel().stream().unwrap(), Demand::default());
     stream.set_direct();

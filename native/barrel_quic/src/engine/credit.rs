@@ -40,13 +40,18 @@ impl Credits {
         self.due.remove(&id);
     }
 
+    /// Whether the peer takes credits, as all versions but 0.1.0 do.
+    pub(super) fn are_known(&mut self, quic: &mut Connection) -> bool {
+        self.outgoing = self.outgoing.or_else(|| quic.streams().open(Dir::Uni));
+        self.outgoing.is_some()
+    }
+
     /// Passes the granted credits to quinn. Returns whether it has accepted any bytes.
     pub(super) fn send(&mut self, quic: &mut Connection) -> bool {
         if self.due.is_empty() && self.unsent.is_empty() {
             return false;
         }
-        self.outgoing = self.outgoing.or_else(|| quic.streams().open(Dir::Uni));
-        let Some(outgoing) = self.outgoing else {
+        let (true, Some(outgoing)) = (self.are_known(quic), self.outgoing) else {
             return false;
         };
         let (mut stream, mut has_written) = (quic.send_stream(outgoing), false);

@@ -32,7 +32,7 @@ pub(super) struct Pump {
     paused: BTreeMap<StreamId, Instant>,
     /// What the reassemblies of all streams hold.
     held: Held,
-    credits: Credits,
+    pub(super) credits: Credits,
 }
 
 struct ServedStream {

@@ -12,6 +12,7 @@ use tokio::time::{sleep, sleep_until};
 use super::Engine;
 use super::sender::Stop;
 use super::silence::Action;
+use super::small_probes::send_small_probes;
 use super::state::State;
 use super::turn::{Core, Runner};
 use crate::seam::{Code, LinkEnd};
@@ -123,7 +124,11 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
 fn handle_silence(engine: &Engine, core: &Core, state: &mut State, now: Instant) -> Option<Stop> {
     state.silence.timeouts = *engine.settings.timeouts.lock();
     let is_admitted = state.window.is_some();
-    let pings = match state.silence.handle_timeout(now, state.quic.rtt())? {
+    let action = state.silence.handle_timeout(now, state.quic.rtt())?;
+    if action == Action::Probe {
+        send_small_probes(state, now);
+    }
+    let pings = match action {
         Action::Close => {
             state.close(if is_admitted {
                 Code::IdleTimeout

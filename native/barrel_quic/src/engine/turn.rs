@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 
 use super::Engine;
 use super::sender::Stop;
+use super::small_probes::send_small_probes;
 use super::state::State;
 use super::workers::OVERLAP;
 use crate::engine::Stream;
@@ -171,8 +172,13 @@ impl Core {
         let mut stop = state.turn(engine, now, runner);
         let stats = state.quic.stats();
         state.silence.observe(now, (&stats).into());
-        if state.sender.must_answer_pings(stats.frame_rx.ping) && stop == Stop::Done {
-            stop = Stop::Budget;
+        if state.sender.must_answer_pings(stats.frame_rx.ping) {
+            if state.sender.is_unacknowledged(stats.frame_rx.acks) {
+                send_small_probes(state, now);
+            }
+            if stop == Stop::Done {
+                stop = Stop::Budget;
+            }
         }
         if state.silence.is_silent() != self.is_silent.load(Ordering::Relaxed) {
             self.is_silent.fetch_not(Ordering::Relaxed);

@@ -1,0 +1,29 @@
+//! Makes a probe, or the answer to one, fit a path that has become narrower.
+//!
+//! quinn fills a PING's packet with waiting data, up to the size that the path had. Only the packets
+//! of its own probe timeout are small, and each of our probes postpones that timeout. So on a
+//! narrower path neither end would hear the other, and neither would notice why.
+
+use std::time::{Duration, Instant};
+
+use super::state::State;
+
+/// The size of the packets of a probe timeout. Every path carries it.
+const SMALL: u16 = 1200;
+
+/// The timers for pacing and for a delayed acknowledgement are due within this time.
+const SHORT_TIMERS: Duration = Duration::from_millis(50);
+
+/// Runs quinn's probe timeout early. The next turn sends its two packets, whatever the window.
+pub(super) fn send_small_probes(state: &mut State, now: Instant) {
+    let quic = &mut state.quic;
+    // Version 0.1.0 announces an idle timeout, whose timer may be the next one.
+    if quic.current_mtu() <= SMALL || quic.is_closed() || !state.pump.credits.are_known(quic) {
+        return;
+    }
+    // quinn names only the time of its next timer.
+    quic.handle_timeout(now + SHORT_TIMERS);
+    if let Some(next) = quic.poll_timeout() {
+        quic.handle_timeout(next);
+    }
+}
