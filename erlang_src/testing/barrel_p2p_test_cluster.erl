@@ -21,7 +21,7 @@
 %%% also applies to nodes that restart meanwhile. It does not affect distribution over another carrier.
 %%%
 %%% A cluster has an owner, by default the process that starts it. When the owner exits, all nodes are killed and the
-%%% temporary directory is removed. In Common Test, `init_per_suite' and `init_per_testcase' may run in processes that
+%%% temporary directory is removed. If the test VM dies, the nodes end and the directory stays. In Common Test, `init_per_suite' and `init_per_testcase' may run in processes that
 %%% exit before the case ends, so start the cluster in the case or set `owner'.
 %%%
 %%% All timeouts are in milliseconds. Functions that need a running node raise `{not_running, Node}' or
@@ -298,6 +298,7 @@ handle_call({restart, Nodes, More}, _From, #state{options = Options} = State) ->
 handle_call({suspend, Name, Suspended}, _From, #state{table = Table} = State) ->
     case ets:lookup(Table, Name) of
         [#node{up = #{} = Up} = Node] ->
+            _ = Suspended andalso resume_at_exit(Up),
             ok = barrel_p2p_test_node:signal(Up, maps:get(Suspended, #{true => "STOP", false => "CONT"})),
             true = ets:insert(Table, Node#node{suspended = Suspended}),
             {reply, apply_partition(State), State};
@@ -331,6 +332,10 @@ terminate(_Reason, #state{table = Table, dir = Dir, made_dir = MadeDir} = State)
     %% Errors are ignored, because there is no caller to report them to.
     _ = [file:del_dir_r(Dir) || MadeDir],
     ok.
+
+%% A node ends when its standard input closes, unless it is suspended. So a shell resumes it if the test VM dies.
+resume_at_exit(#{os_pid := OsPid}) ->
+    open_port({spawn_executable, "/bin/sh"}, [{args, ["-c", "read -r _; kill -CONT $0 2>/dev/null", OsPid]}]).
 
 %%%===================================================================
 %%% Starting

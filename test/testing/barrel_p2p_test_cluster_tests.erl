@@ -30,6 +30,21 @@ two_nodes_start_stop_and_leave_nothing_behind_test_() ->
         ?assertNot(filelib:is_dir(Dir))
     end}.
 
+a_suspended_node_ends_with_the_test_vm_test_() ->
+    {timeout, 120, fun() ->
+        {Pid, Dir} = test_vm:run([], fun(Vm) ->
+            Owner = test_vm:call(Vm, erlang, whereis, [init]),
+            {ok, Cluster} = test_vm:call(Vm, barrel_p2p_test_cluster, start, [1, #{owner => Owner}]),
+            [Node] = test_vm:call(Vm, barrel_p2p_test_cluster, nodes, [Cluster]),
+            ok = test_vm:call(Vm, barrel_p2p_test_cluster, suspend_node, [Cluster, Node]),
+            {test_vm:call(Vm, barrel_p2p_test_cluster, os_pid, [Cluster, Node]), test_vm:call(Vm, barrel_p2p_test_cluster, dir, [Cluster])}
+        end),
+        %% a container may have no process that reaps orphans
+        HasEnded = fun() -> re:run(os:cmd("ps -o stat= -p " ++ Pid), "^\\s*(Z|$)") =/= nomatch end,
+        ?assertEqual(ok, barrel_p2p_test_node:await(HasEnded, 60000)),
+        ok = file:del_dir_r(Dir)
+    end}.
+
 names_of_more_than_99_nodes_sort_numerically_test() ->
     Names = [barrel_p2p_test_cluster:node_name(node, Number) || Number <- lists:seq(1, 120)],
     ?assertEqual('node01@127.0.0.1', hd(Names)),
