@@ -381,7 +381,7 @@ strict_without_pins(_) ->
 %% Older peers close a link after idle_timeout_ms less one keep-alive period, but at least half of idle_timeout_ms.
 %% A keep-alive must arrive within that time.
 keep_alive(#{keep_alive_ms := KeepAlive, idle_timeout_ms := Idle}) when 2 * KeepAlive >= Idle ->
-    [{keep_alive_ms, io_lib:format("it must be less than half of idle_timeout_ms (~w), or a silent link dies", [Idle])}];
+    [{keep_alive_ms, lists:flatten(io_lib:format("it must be less than half of idle_timeout_ms (~w), or a silent link dies", [Idle]))}];
 keep_alive(_) ->
     [].
 
@@ -397,7 +397,7 @@ path_watchdog(#{path_watchdog_ms := Watchdog, keep_alive_ms := KeepAlive, idle_t
         "idle_timeout_ms (~w), or the link is dead before it has moved",
         [KeepAlive, Idle]
     ),
-    [{path_watchdog_ms, Text}];
+    [{path_watchdog_ms, lists:flatten(Text)}];
 path_watchdog(_) ->
     [].
 
