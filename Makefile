@@ -55,7 +55,9 @@ compat: setup toolchain build ## each released version beside this one: its data
 foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tutorials, and the live page in Chromium
 	@bash tools/foreign.sh
 
-otp: setup toolchain ## OTP=28: eunit and ct on that release, from OTP_DIR or else from conda-forge
+otp: ## OTP=28: eunit and ct on that release, from OTP_DIR or else from conda-forge
+	@bash tools/otp_root.sh '$(OTP)' --root >/dev/null
+	@$(MAKE) --no-print-directory setup toolchain
 	@bash tools/otp_root.sh $(OTP)
 
 otp27: ## the same as OTP=27
