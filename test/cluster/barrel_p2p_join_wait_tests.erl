@@ -101,7 +101,7 @@ event(Event) ->
     barrel_p2p_join_wait:handle_event(Event).
 
 member(Node) ->
-    ok = barrel_p2p_directory:put(Node, #{status => up}),
+    ok = barrel_p2p_directory:put(Node, #{key => <<0:256>>, addresses => [], incarnation => 1, hidden => false, status => up}),
     event({node_up, Node}).
 
 dns_failure(Reason) ->
