@@ -25,7 +25,7 @@ all() ->
         a_stale_node_waits_for_the_members_that_it_remembers,
         a_refused_node_does_not_work,
         a_node_does_nothing_until_it_has_seen_min_members
-    ].
+    ] ++ [a_member_that_opens_a_persistent_map_late_is_awaited || prove:is_full()].
 
 %%%===================================================================
 %%% Cases
@@ -123,6 +123,15 @@ a_stale_node_waits_for_the_members_that_it_remembers(Config) ->
     ok = cluster:signal(Current, "CONT"),
     Keys = fun() -> barrel_p2p_coordination:can_work() andalso {ok, barrel_p2p_map:keys(?MAP)} end,
     ?assertEqual({ok, []}, cluster:await(Stale, Keys, ?SOON)).
+
+%% Only in the long run, because the map must be opened within 5 s.
+a_member_that_opens_a_persistent_map_late_is_awaited(Config) ->
+    A = start(Config, a, []),
+    B = start(Config, b, [{replicated_maps, [{?MAP, #{persist => true}}]}, {contact_nodes, [A]}]),
+    cluster:await_equal(B, {barrel_p2p_join_wait, reasons, []}, [], ?SOON),
+    ?assertEqual([{syncing, [?MAP]}], cluster:call(B, barrel_p2p_coordination, waits_for, [])),
+    {ok, _} = cluster:call(A, barrel_p2p_map, new, [?MAP, #{persist => true}]),
+    await_work(B).
 
 a_refused_node_does_not_work(Config) ->
     A = start(Config, a, []),

@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_goal).
 
 %% API
--export([new_ticket/0, pursue/4, await/4, await_first_sync/1]).
+-export([new_ticket/0, pursue/4, await/4, await_first_sync/2]).
 
 -export_type([ticket/0]).
 
@@ -23,6 +23,11 @@
 -define(SILENT_MS, 15000).
 %% A replica that was just opened is announced within this time, and other replicas supply what a lost node had sent.
 -define(NO_REPLICA_MS, 1000).
+%% A member announces a persistent map only when it has read its file, which in a cold start can be after its join.
+-define(LOADING_MS, 5000).
+-define(MAX_ASKED, 3).
+%% The mark of an operation that no node has written. A new goal to fetch it is `waiting' only for a node that has the map open.
+-define(PROBE, <<0:256, 1:64>>).
 
 %% @doc Returns the ticket for a new goal. Only syncs that begin afterwards count for it.
 -spec new_ticket() -> ticket().
@@ -51,11 +56,21 @@ await(Map, Ticket, Goal, Deadline) ->
     poll(fun() -> pursue(Map, Ticket, Goal, time_left(Deadline)) end, #{no_replica => ?NO_REPLICA_MS}, Deadline).
 
 %% @doc Waits until the table has the entries of the other replicas, or none of them answers.
--spec await_first_sync(Map :: non_neg_integer()) -> ok.
-await_first_sync(Map) ->
+-spec await_first_sync(Map :: non_neg_integer(), IsPersistent :: boolean()) -> ok.
+await_first_sync(Map, IsPersistent) ->
+    _ = IsPersistent andalso poll(fun() -> find_replica(Map) end, #{no_replica => ?LOADING_MS}, infinity),
     Ticket = new_ticket(),
     _ = poll(fun() -> pursue(Map, Ticket, catch_up, infinity) end, #{waiting => ?SILENT_MS, no_replica => 0}, infinity),
     ok.
+
+%% `no_replica': there are members, and none of those that have run longest is known to have the map open.
+find_replica(Map) ->
+    Members = lists:sort([{Started, Node} || {Node, #{status := up, incarnation := Started}} <- barrel_p2p_directory:rows()]),
+    Lacks = fun({_, Node}) -> pursue(Map, new_ticket(), {fetch, atom_to_binary(Node, utf8), ?PROBE}, infinity) =/= waiting end,
+    case Members =/= [] andalso lists:all(Lacks, lists:sublist(Members, ?MAX_ASKED)) of
+        true -> no_replica;
+        false -> reached
+    end.
 
 %% A state in `Limits' is the result once it has lasted for its time.
 poll(Pursue, Limits, Deadline) ->

@@ -248,14 +248,14 @@ open(#state{map = #map{id = Map, options = Options}, epoch = Last} = State) ->
         }
     ).
 
-begin_first_sync(#state{map = #map{id = Map}, first_sync = Last} = State) ->
+begin_first_sync(#state{map = #map{id = Map, options = #{persist := IsPersistent}}, first_sync = Last} = State) ->
     case barrel_p2p_join_wait:epoch() of
         Epoch when Epoch =:= Last; Epoch =:= waiting ->
             State;
         Epoch ->
             Server = self(),
             _ = spawn_link(fun() ->
-                ok = barrel_p2p_map_goal:await_first_sync(Map),
+                ok = barrel_p2p_map_goal:await_first_sync(Map, IsPersistent),
                 Server ! {first_sync_ended, Epoch}
             end),
             State#state{first_sync = Epoch}
