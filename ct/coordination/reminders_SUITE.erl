@@ -115,6 +115,7 @@ a_paused_owner_fires_no_cancelled_reminder(Config) ->
     _ = [start_receiver(Config, Node, #{}, reading) || Node <- Nodes -- [Paused]],
     assert_only_a_later_one_fires(Config, Paused).
 
+%% The others are paused and not stopped, so that they are back long before the node would work alone.
 a_stale_node_that_starts_first_fires_no_cancelled_reminder(Config) ->
     [A, B, Stale] = ?config(nodes, Config),
     Cluster = ?config(cluster, Config),
@@ -123,11 +124,11 @@ a_stale_node_that_starts_first_fires_no_cancelled_reminder(Config) ->
     await_stored(Config, 30),
     ok = ?CLUSTER:stop_node(Cluster, Stale),
     cancel(Config, A, Keys),
-    ok = ?CLUSTER:stop_node(Cluster, [A, B]),
-    ok = ?CLUSTER:restart_node(Cluster, Stale, #{join => false}),
+    _ = [ok = ?CLUSTER:suspend_node(Cluster, Node) || Node <- [A, B]],
+    ok = ?CLUSTER:restart_node(Cluster, Stale),
     start_receiver(Config, Stale, #{}, reading),
     await_equal(Config, Stale, fun() -> map_get(stored, barrel_p2p_reminder:stats()) end, 30),
-    ok = ?CLUSTER:restart_node(Cluster, [A, B]),
+    _ = [ok = ?CLUSTER:resume_node(Cluster, Node) || Node <- [A, B]],
     _ = [start_receiver(Config, Node, #{}, reading) || Node <- [A, B]],
     assert_only_a_later_one_fires(Config, Stale).
 
