@@ -159,10 +159,10 @@ a_subscriber_that_exits_after_its_only_reminder_has_read_it() ->
         Sent = barrel_p2p_reminder_mailboxes:deliver({[], key, 1}, x, [Pid], 0, barrel_p2p_reminder_mailboxes:new()),
         Looked = lists:foldl(fun barrel_p2p_reminder_mailboxes:look/2, Sent, Looks),
         kill(Pid),
-        element(1, barrel_p2p_reminder_mailboxes:take_read(barrel_p2p_reminder_mailboxes:handle_exit(Pid, Reason, 200, Looked)))
+        element(1, barrel_p2p_reminder_mailboxes:take_read(barrel_p2p_reminder_mailboxes:handle_exit(Pid, Reason, 2000, Looked)))
     end,
     ?assertEqual([[{[], key, 1}], [{[], key, 1}]], [Exit([], Reason) || Reason <- [normal, badarg]]),
-    ?assertEqual([[], [], []], [Exit([100], badarg), Exit([], killed), Exit([], shutdown)]).
+    ?assertEqual([[], [], []], [Exit([0, 2000], badarg), Exit([], killed), Exit([], shutdown)]).
 
 a_subscriber_that_reads_nothing_for_5_s_is_not_waited_for_test() ->
     Pid = spawn(fun() -> receive never -> ok end end),

@@ -22,8 +22,8 @@
 -record(unread, {
     id :: id(),
     sent_at :: integer(),
-    %% a look has found it in the mailbox while the subscriber did something else
-    has_waited = false :: boolean()
+    %% `waited': a look has found it in the mailbox while the subscriber did something else
+    found = no :: no | once | waited
 }).
 
 -record(mailboxes, {
@@ -100,10 +100,15 @@ look(Pid, {ReadAt, Unread}, Now, #mailboxes{boxes = Boxes, stalled = Stalled} = 
                 {Read, []} ->
                     mark_read(Pid, Read, Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes)});
                 {Read, Left} ->
-                    Marked = [U#unread{has_waited = Was orelse IsBlocked orelse Now - Sent >= ?BUSY_MS} || #unread{has_waited = Was, sent_at = Sent} = U <- Left],
+                    Marked = [mark_found(Reminder, IsBlocked, Now) || Reminder <- Left],
                     mark_read(Pid, Read, Mailboxes#mailboxes{boxes = Boxes#{Pid := {lists:max([ReadAt | [Now || Read =/= []]]), Marked}}})
             end
     end.
+
+%% A look schedules the subscriber, so only the second one can show that it is busy.
+mark_found(#unread{found = no} = Unread, false, _Now) -> Unread#unread{found = once};
+mark_found(#unread{sent_at = Sent} = Unread, false, Now) when Now - Sent < ?BUSY_MS -> Unread;
+mark_found(Unread, _IsBlocked, _Now) -> Unread#unread{found = waited}.
 
 %% A selective receive may leave a reminder in the mailbox for good. It counts as read when it is old and a later one is read.
 split_read(Unread, Found, Now) ->
@@ -124,7 +129,7 @@ mark_read(Pid, Read, #mailboxes{readers = Readers} = Mailboxes) ->
 handle_exit(Pid, Reason, Now, #mailboxes{boxes = Boxes, stalled = Stalled, readers = Readers, again = Again} = Mailboxes) ->
     Removed = Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes), stalled = maps:remove(Pid, Stalled)},
     case {Boxes, is_stopped(Reason)} of
-        {#{Pid := {_, [#unread{has_waited = false}] = Only}}, false} ->
+        {#{Pid := {_, [#unread{found = Found}] = Only}}, false} when Found =/= waited ->
             mark_read(Pid, Only, Removed);
         {#{Pid := {_, Unread}}, _} ->
             Lost = [Id || #unread{id = Id} <- lists:reverse(Unread), is_map_key(Id, Readers)],
