@@ -368,6 +368,14 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
      || {From, Pid} <- Directions
     ],
     AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
+    %% the released node stores a reminder of a queue and does not fire it, and a cancel reaches that node
+    OldKey = proplists:get_value(Old, cluster:run(New, Places)),
+    ok = cluster:call(New, barrel_p2p, remind, [OldKey, 0, queued, #{queue => jobs}]),
+    ok = cluster:call(Old, barrel_p2p, remind_after, [OldKey, 3600000, cancelled]),
+    ok = cluster:call(New, barrel_p2p, cancel_reminder, [OldKey]),
+    ?assertEqual([], cluster:call(Old, barrel_p2p_reminder, list, [1])),
+    AwaitAll(fun() -> [Value || {_, Value} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end, [{2, 0, queued, none}]),
+    ?assertEqual([], [Message || {barrel_p2p_reminder, _, queued, _} = Message <- element(2, cluster:call(Old, erlang, process_info, [OnOld, messages]))]),
     %% leadership, for which the other version must grant a lease
     _ = [
         begin
