@@ -376,6 +376,7 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
     ?assertEqual([], cluster:call(Old, barrel_p2p_reminder, list, [1])),
     AwaitAll(fun() -> [Value || {_, Value} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end, [{2, 0, queued, none}]),
     ?assertEqual([], [Message || {barrel_p2p_reminder, _, queued, _} = Message <- element(2, cluster:call(Old, erlang, process_info, [OnOld, messages]))]),
+    ?assertEqual(ok, cluster:call(New, barrel_p2p_reminder_peers, catch_up, [])),
     %% leadership, for which the other version must grant a lease
     _ = [
         begin

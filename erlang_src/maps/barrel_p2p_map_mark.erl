@@ -8,7 +8,7 @@
 -module(barrel_p2p_map_mark).
 
 %% API
--export([new/0, await/3, is_synced/1]).
+-export([new/0, await/3, catch_up/2, is_synced/1]).
 
 -export_type([mark/0]).
 
@@ -41,6 +41,15 @@ await(Node, Mark, infinity) ->
     await_maps(Node, Mark, barrel_p2p_map_goal:new_ticket(), infinity, ok);
 await(Node, Mark, Timeout) ->
     await_maps(Node, Mark, barrel_p2p_map_goal:new_ticket(), erlang:monotonic_time(millisecond) + Timeout, ok).
+
+%% @doc Syncs a map with its oldest reachable replicas. Unlike {@link await/3} it needs no mark, which nodes of 0.1.0 lack.
+-spec catch_up(barrel_p2p_map:name(), Timeout :: non_neg_integer()) -> ok | {error, timeout}.
+catch_up(Name, Timeout) ->
+    Map = barrel_p2p_map_sup:id(Name),
+    case barrel_p2p_map_goal:await(Map, barrel_p2p_map_goal:new_ticket(), catch_up, erlang:monotonic_time(millisecond) + Timeout) of
+        timeout -> {error, timeout};
+        _ -> ok
+    end.
 
 %% @doc Whether a map has had its first sync: it has the entries of the cluster, or no other replica is reachable. The
 %% result is `false' again while a node that was alone joins a cluster. Reads only tables.

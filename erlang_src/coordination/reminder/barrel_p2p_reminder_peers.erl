@@ -71,11 +71,7 @@ await_mark(Node, {ok, Mark}, Deadline) ->
     barrel_p2p_map_mark:await(Node, Mark, time_left(Deadline));
 %% A node of 0.1.0 has no marks. It answers, so an ordinary sync can reach it.
 await_mark(_Node, {error, {exception, undef, _}}, Deadline) ->
-    Map = barrel_p2p_reminder_store:map(),
-    case barrel_p2p_map_sup:find(Map) of
-        {ok, #{id := Id}} -> maps:get(barrel_p2p_map_goal:await(Id, barrel_p2p_map_goal:new_ticket(), catch_up, Deadline), #{reached => ok}, {error, timeout});
-        error -> ok
-    end;
+    barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), time_left(Deadline));
 await_mark(_Node, _Failure, _Deadline) ->
     {error, unreachable}.
 
