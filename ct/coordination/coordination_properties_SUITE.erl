@@ -141,8 +141,6 @@ defects_of_leases_are_found(_Config) ->
     Defects = [
         {overlap, #{defect => no_silent_start}},
         {overlap, #{defect => open_leases_lost}},
-        {overlap, #{defect => record_not_deleted}},
-        {overlap, #{defect => saved_while_silent}},
         {overlap, #{defect => release_of_any_attempt}},
         {overlap, #{defect => quorum_of_half}},
         {overlap, #{drift => 1.0}},

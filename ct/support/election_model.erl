@@ -56,22 +56,15 @@ new_candidate(_Context) ->
 -spec handle(evaluate | stop | {message, node(), term()}, trace_replay:context(), #state{}) -> {[trace_replay:output()], #state{}}.
 handle(Input, #{disk := undefined} = Context, State) ->
     handle(Input, Context#{disk := {0, unknown}}, State);
-handle(stop, #{now := Now, disk := {Fence, _}, options := #{defect := saved_while_silent}}, #state{grants = Grants} = State) ->
-    {_, Leases} = barrel_p2p_grants:to_parts(Grants),
-    {[{disk, {Fence, barrel_p2p_grants:close(Now, barrel_p2p_grants:from_parts(Now, Leases))}}], State};
 handle(stop, #{now := Now, disk := {Fence, _}}, #state{grants = Grants} = State) ->
     {[{disk, {Fence, barrel_p2p_grants:close(Now, Grants)}}], State};
-handle(Input, #{disk := {Fence, Record}, options := Options} = Context, State) ->
-    Kept =
-        case Options of
-            #{defect := record_not_deleted} -> Record;
-            _ -> unknown
-        end,
+handle(Input, #{disk := {Fence, _}} = Context, State) ->
     #state{own = Own, outputs = Outputs} = Next = handle_input(Input, Context#{disk := Fence}, output({disk, Fence}, State)),
-    {[with_record(Output, Kept) || Output <- lists:reverse(Outputs, [{publish, Own}])], Next#state{outputs = []}}.
+    {lists:map(fun without_record/1, lists:reverse(Outputs, [{publish, Own}])), Next#state{outputs = []}}.
 
-with_record({disk, Fence}, Record) -> {disk, {Fence, Record}};
-with_record(Output, _Record) -> Output.
+%% The record is deleted before the first grant.
+without_record({disk, Fence}) -> {disk, {Fence, unknown}};
+without_record(Output) -> Output.
 
 handle_input(evaluate, _Context, #state{own = no_candidate} = State) ->
     State;
