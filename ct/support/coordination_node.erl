@@ -9,7 +9,7 @@
 -module(coordination_node).
 -behaviour(gen_server).
 
--export([start/1, start_candidate/3, view/0, role/1, append/2, read_journal/1, append/2, start_child/2, start_child/3]).
+-export([start/1, start_candidate/3, view/0, role/1, read_journal/1, append/2, start_child/2, start_child/3]).
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
 -define(SAMPLE_MS, 50).
