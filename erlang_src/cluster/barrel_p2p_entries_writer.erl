@@ -199,7 +199,7 @@ value(Space, Id, #writer{entries = Entries, withdrawn = Withdrawn}) ->
 handle_response({reply, {error, busy}}, Batch, #writer{queue = Queue} = Writer) ->
     Writer#writer{queue = lists:foldr(fun queue:in_r/2, Queue, Batch), pause = erlang:start_timer(?BUSY_RETRY_MS, self(), pause)};
 handle_response({reply, {refused, Keys}}, Batch, Writer) ->
-    finish_batch(Batch, maps:from_keys(Keys, []), log_refusal(Keys, Writer));
+    finish_batch(Batch, maps:from_keys(Keys, []), log_refusal(Keys -- [key(?TAGS, 0)], Writer));
 %% There is no gossip node. All entries are written again when the next one starts.
 handle_response(_Error, Batch, Writer) ->
     finish_batch(Batch, #{}, Writer).
