@@ -15,11 +15,17 @@
 
 %% Each case has a tree of its own, because the supervisors limit their restarts.
 an_application_loses_nothing_when_a_process_is_killed_test_() ->
+    {setup, fun find_paths/0, fun kill_each/1}.
+
+find_paths() ->
     Sup = test_groups:start(),
     {ok, _} = barrel_p2p:new_map(m),
     Paths = paths(Sup),
     ok = test_groups:stop(Sup),
     ?assertEqual([], [[barrel_p2p_map_sup], [barrel_p2p_map_sup, m], [barrel_p2p_gossip]] -- Paths),
+    Paths.
+
+kill_each(Paths) ->
     Cases = [{lists:concat(lists:join("/", Path)), {spawn, {timeout, 120, fun() -> check_kill(Path) end}}} || Path <- Paths],
     {foreach, fun test_groups:start/0, fun stop/1, Cases}.
 
