@@ -25,6 +25,7 @@ children_test_() ->
         fun no_child_stops_when_a_process_of_the_library_is_killed/0,
         fun children_stop_with_the_application_and_return_with_it/0,
         fun no_child_starts_while_another_node_holds_the_tenure/0,
+        fun a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker/0,
         fun a_stale_child_stops_and_its_state_is_discarded/0,
         fun a_child_that_has_read_its_fence_restarts_above_that_of_the_loser/0,
         fun a_member_with_other_partitions_owns_nothing/0,
@@ -181,6 +182,28 @@ no_child_starts_while_another_node_holds_the_tenure() ->
     ?assertNot(barrel_p2p_shard:is_owner(r, key(0))),
     remove_tenure(),
     ?assertEqual({1, true}, {call(0, add), call(0, fence) > 1 bsl 63}).
+
+a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
+    First = start_ring(fun ignore/2, #{}),
+    Fence = call(0, fence),
+    ok = gen_server:stop(First),
+    await(fun() -> maps:get(phase, maps:get(tenure, barrel_p2p_slots:get({tenure, slot()}))) =:= parked end),
+    Taker = spawn(timer, sleep, [infinity]),
+    {[_Parcel], _Mark} = barrel_p2p_transfer:give([{slot(), Fence}], Taker),
+    _ = start_ring(fun ignore/2, #{}),
+    %% the server knows the runners in the order of their partitions
+    1 = call(3, add),
+    %% the server gets the acknowledgement, and then the entry
+    Server = whereis(barrel_p2p_ownership),
+    ok = sys:suspend(Server),
+    HasMessage = fun(Matches) -> fun() -> lists:any(Matches, element(2, process_info(Server, messages))) end end,
+    true = exit(Taker, {shutdown, taken}),
+    await(HasMessage(fun({{given, _}, _, _, _, _}) -> true; (_) -> false end)),
+    Entry = term_to_binary({element(1, slot()), [{0, barrel_p2p_tenure:new(1)}]}),
+    report([test_groups:entry_up(barrel_p2p_entries:space(tenures, <<>>), b@h, 1, Entry)]),
+    ok = sys:resume(Server),
+    sync(Server),
+    ?assertEqual(undefined, barrel_p2p_slots:get({tenure, slot()})).
 
 a_stale_child_stops_and_its_state_is_discarded() ->
     _ = start_ring(fun ignore/2, #{}),

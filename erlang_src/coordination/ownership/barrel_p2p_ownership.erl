@@ -153,7 +153,9 @@ handle_info({{runner_down, Slot}, _Monitor, process, Pid, _Reason}, #state{runne
     end;
 handle_info({{given, Slots}, _Monitor, process, _Taker, Reason}, #state{giving = Giving} = State) ->
     Ended = State#state{giving = maps:without(Slots, Giving)},
-    {noreply, evaluate(Slots, lists:foldl(fun drop/2, Ended, [Slot || Reason =:= {shutdown, taken}, Slot <- Slots]))};
+    Taken = [Slot || Reason =:= {shutdown, taken}, Slot <- Slots],
+    %% a slot may be assigned to this node again before the entry of the taker has arrived
+    {noreply, evaluate(Slots, await_successors(Taken, lists:foldl(fun drop/2, Ended, Taken)))};
 handle_info({{took, Slots}, _Monitor, process, _Taker, Reason}, #state{unreachable = Unreachable} = State) ->
     _ = erlang:send_after(?RETRY_MS, self(), {retry, Slots}),
     case Reason of
@@ -179,7 +181,7 @@ watch_runner(Slot, #state{runners = Runners} = State) ->
             State
     end.
 
-apply_update(Update, #state{entries = Before, vanished = Vanished, highest = Highest} = State) ->
+apply_update(Update, #state{entries = Before, highest = Highest} = State) ->
     {Slots, Entries} = barrel_p2p_tenure_entries:apply_update(Update, Before),
     Fences = [Fence || Slot <- Slots, #{fence := Fence} <- maps:values(barrel_p2p_tenure_entries:others(Slot, Entries))],
     Gone = [
@@ -187,8 +189,11 @@ apply_update(Update, #state{entries = Before, vanished = Vanished, highest = Hig
      || Slot <- Slots, barrel_p2p_tenure_entries:others(Slot, Entries) =:= #{},
         lists:any(fun may_continue/1, maps:to_list(barrel_p2p_tenure_entries:others(Slot, Before)))
     ],
-    Timer = Gone =/= [] andalso erlang:start_timer(?VANISHED_MS, self(), {vanished, Gone}),
-    {Slots, State#state{entries = Entries, highest = lists:max([Highest | Fences]), vanished = maps:merge(Vanished, maps:from_keys(Gone, Timer))}}.
+    {Slots, await_successors(Gone, State#state{entries = Entries, highest = lists:max([Highest | Fences])})}.
+
+await_successors(Slots, #state{vanished = Vanished} = State) ->
+    Timer = Slots =/= [] andalso erlang:start_timer(?VANISHED_MS, self(), {vanished, Slots}),
+    State#state{vanished = maps:merge(Vanished, maps:from_keys(Slots, Timer))}.
 
 may_continue({Node, #{phase := Phase}}) ->
     Phase =:= parked orelse Phase =:= held andalso barrel_p2p_directory:is_member(Node).
