@@ -28,7 +28,7 @@ all() ->
 groups() ->
     [
         {six, [sequence], [
-            without_a_quorum_no_channel_is_opened,
+            without_a_quorum_and_children_no_channel_is_opened,
             each_reminder_fires_once_on_its_owner,
             a_higher_priority_takes_over_and_a_majority_elects,
             a_draining_node_hands_over_without_overlap,
@@ -45,7 +45,7 @@ init_per_group(six, Before) ->
     Journal = filename:join(?config(priv_dir, Before), "journal"),
     ok = file:write_file(Journal, <<>>),
     Config = [{journal, Journal} | six_nodes:start(Before)],
-    _ = [ok = run(Config, Node, fun() -> coordination_node:start(Journal) end) || Node <- ?config(nodes, Config)],
+    _ = [ok = run(Config, Node, fun() -> coordination_node:start_candidate(Journal, plain, #{}) end) || Node <- ?config(nodes, Config)],
     Config.
 
 end_per_group(_Group, _Config) ->
@@ -61,10 +61,15 @@ end_per_testcase(_Case, Config) ->
 %%% Cases
 %%%===================================================================
 
-without_a_quorum_no_channel_is_opened(Config) ->
+without_a_quorum_and_children_no_channel_is_opened(Config) ->
     [First | _] = Nodes = ?config(nodes, Config),
-    ?assertMatch(#{plain := First}, await_settled(Config, Nodes, Nodes, [plain, singleton])),
+    await_leader(Config, Nodes, plain, First),
+    Share = fun(Node) -> [Partition || Partition <- lists:seq(0, 63), owner(Partition, Nodes) =:= Node] end,
+    _ = [await_equal(Config, Node, fun() -> map_get(held, barrel_p2p_shard:info()) end, Share(Node)) || Node <- Nodes],
     _ = [?assertEqual([], run(Config, Node, fun erlang:nodes/0)) || Node <- Nodes],
+    Journal = ?config(journal, Config),
+    _ = [ok = run(Config, Node, fun() -> coordination_node:start(Journal) end) || Node <- Nodes],
+    ?assertMatch(#{plain := First}, await_settled(Config, Nodes, Nodes, [plain, singleton])),
     _ = [start_quorum(Config, Node) || Node <- Nodes].
 
 each_reminder_fires_once_on_its_owner(Config) ->
@@ -280,7 +285,7 @@ start_quorum(Config, Node) ->
 restart(Config, Nodes) ->
     Journal = ?config(journal, Config),
     ok = ?CLUSTER:restart_node(?config(cluster, Config), Nodes),
-    _ = [ok = run(Config, Node, fun() -> coordination_node:start(Journal) end) || Node <- Nodes],
+    _ = [ok = run(Config, Node, fun() -> coordination_node:start(Journal), coordination_node:start_candidate(Journal, plain, #{}) end) || Node <- Nodes],
     lists:foreach(fun(Node) -> start_quorum(Config, Node) end, Nodes).
 
 remind(Config, Node, Keys, Ms) ->

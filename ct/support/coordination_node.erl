@@ -14,7 +14,7 @@
 
 -define(SAMPLE_MS, 50).
 
-%% @doc Starts everything but the candidate with a quorum.
+%% @doc Starts everything but the candidates.
 start(Journal) ->
     Caller = self(),
     Pid = spawn(fun() ->
@@ -26,7 +26,7 @@ start(Journal) ->
         journal_reminders(Journal)
     end),
     receive
-        {Pid, started} -> start_candidate(Journal, plain, #{})
+        {Pid, started} -> ok
     end.
 
 journal_reminders(Journal) ->

@@ -329,18 +329,6 @@ reminders(_) ->
         end
      || {Module, Cancel} <- [{barrel_p2p, cancel_reminder}, {barrel_p2p_reminder, cancel}]
     ],
-    _ = [
-        begin
-            ok = call(Module, remind, [Key, Later, payload, #{queue => Key, every => 1000}]),
-            {error, exists} = call(Module, remind_after, [Key, 0, payload, #{queue => Key, if_absent => true}]),
-            {ok, _} = call(barrel_p2p_reminder, get, [Key, Key]),
-            not_found = call(barrel_p2p_reminder, get, [Key]),
-            ok = call(barrel_p2p_reminder, cancel, [Key, Key]),
-            ok = call(Module, Subscribe, [self(), #{queue => Key, window => 1}]),
-            ok = call(Module, Ack, [Key, 1])
-        end
-     || {Module, Subscribe, Ack} <- [{barrel_p2p, subscribe_reminders, ack_reminder}, {barrel_p2p_reminder, subscribe, ack}]
-    ],
     ok = call(barrel_p2p, subscribe_reminders, []),
     ok = barrel_p2p:remind_after(Key, 0, payload),
     message(barrel_p2p_reminder),

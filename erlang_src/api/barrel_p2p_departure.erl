@@ -45,11 +45,7 @@ leave() ->
         {Sup, Name} when Sup =:= undefined; Name =:= undefined ->
             barrel_p2p_gossip:leave();
         {Sup, _} ->
-            {Pid, Monitor} = spawn_monitor(fun() -> exit({shutdown, hand_over_and_leave(Sup)}) end),
-            receive
-                {'DOWN', Monitor, process, Pid, {shutdown, Result}} -> Result;
-                {'DOWN', Monitor, process, Pid, Reason} -> exit(Reason)
-            end
+            erpc:receive_response(erpc:send_request(node(), fun() -> hand_over_and_leave(Sup) end))
     end.
 
 %% @doc Returns the unfinished handovers and the number of unread reminders.

@@ -97,8 +97,9 @@ another_ring_size_is_reported() ->
     ?assertMatch(
         [#{id := ring_size_differs, details := #{nodes := [b@h]}}], barrel_p2p_doctor_placement:findings(barrel_p2p_doctor_placement:facts())
     ),
-    ?assertEqual([[{[], 1}], [{[], 2}]], [metric(barrel_p2p_partition_size_mismatches), metric(barrel_p2p_partition_nodes)]),
+    ?assertEqual([[{[], 1}], [{[], 1}]], [metric(barrel_p2p_partition_size_mismatches), metric(barrel_p2p_partition_nodes)]),
     put_owner(64),
+    ?assertEqual([{[], 2}], metric(barrel_p2p_partition_nodes)),
     ?assertEqual([], ids(barrel_p2p_doctor_placement, barrel_p2p_doctor_placement:facts())).
 
 overdue_reminders_are_reported_until_they_fire() ->
