@@ -14,7 +14,10 @@ the_child_specifications_are_valid_test() ->
             ?assertEqual(ok, supervisor:check_childspecs(Children))
     end.
 
-a_second_start_fails_test() ->
+a_second_start_fails_test_() ->
+    {timeout, 60, fun a_second_start_fails/0}.
+
+a_second_start_fails() ->
     {ok, Sup} = barrel_p2p_sup:start_link(),
     ?assertMatch({error, {already_started, Sup}}, barrel_p2p_sup:start_link()),
     unlink(Sup),

@@ -27,7 +27,7 @@ join_wait_test_() ->
             Test()
         after
             [application:unset_env(barrel_p2p, Key) || Key <- [contact_nodes, min_members]],
-            [ets:delete(Table) || Table <- [barrel_p2p_join_status, barrel_p2p_join_wait, barrel_p2p_members]]
+            [ets:delete(Table) || Table <- [barrel_p2p_join_status, barrel_p2p_join_wait, barrel_p2p_members, barrel_p2p_remembered]]
         end
     end,
     [{atom_to_list(element(2, erlang:fun_info(Test, name))), {spawn, fun() -> Run(Test) end}} || Test <- Tests].
