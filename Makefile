@@ -40,8 +40,8 @@ cluster: setup toolchain build ## N=50 small nodes on this machine: joining, reg
 fuzz: toolchain ## the decoders of what strangers and peers send, and a whole node: 38 minutes (FUZZ_SECONDS=5 for a smoke run)
 	@bash tools/fuzz.sh
 
-soak: setup toolchain build ## MINUTES=10 of faults and work on real nodes, then every invariant and memory; SEED=N for the same choices
-	@bash tools/soak.sh $(or $(MINUTES),10) $(SEED)
+soak: setup toolchain build ## 16 minutes of faults, deploys and work on real nodes; KIND=library, orderly or all for one part, MINUTES=N, SEED=N
+	@for kind in $(or $(KIND),library orderly all); do bash tools/soak.sh "$(MINUTES)" "$(SEED)" $$kind || exit; done
 
 demo: setup toolchain build ## eight nodes on this machine, narrated
 	@bash examples/demo/run.sh

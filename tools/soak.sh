@@ -6,7 +6,10 @@
 # Meanwhile services, maps, broadcasts, calls, links and bulk transfers are in use. Checkpoints
 # verify the invariants and that memory has not grown.
 #
-#   bash tools/soak.sh [MINUTES [SEED]]      in a built checkout; `make soak' builds it first
+# That is the kind `library'. The kinds `orderly' and `all' run an application with counters, jobs and a group
+# instead, through deploys only, or also through faults. The records of its clients and workers are judged.
+#
+#   bash tools/soak.sh [MINUTES [SEED [KIND]]]      in a built checkout; `make soak' builds it first
 #
 # Prints the seed: the same seed makes the same choices. Nothing is left behind, also after
 # Ctrl-C; when something is broken, the logs of the nodes are kept and named. docs/how-to/run-the-tests.md
@@ -20,7 +23,8 @@ root=$(CDPATH='' cd -- "$here/.." && pwd -P)
 # shellcheck source=run_erlang.sh
 . "$root/tools/run_erlang.sh"
 
-minutes=${1:-10}
+kind=${3:-library}
+minutes=${1:-$([ "$kind" = library ] && echo 10 || echo 3)}
 seed=${2:-$((RANDOM * 32768 + RANDOM))}
 wrong() {
     echo "soak: $1; for example: make soak MINUTES=10 SEED=4711" >&2
@@ -32,6 +36,26 @@ esac
 case "$seed" in
     *[!0-9]*) wrong "SEED is no whole number: $seed" ;;
 esac
+
+case "$kind" in
+    library) driver=(-s barrel_p2p_soak main) ;;
+    orderly | all) driver=(-s barrel_p2p_soak_deploys main -kind "$kind") ;;
+    *) wrong "KIND is not library, orderly or all: $kind" ;;
+esac
+
+# The slow line is a limit on the loopback device, so the application gets a network namespace of its own.
+if [ "$kind" != library ]; then
+    PATH=$PATH:/usr/sbin:/sbin
+    if [ -n "${BARREL_P2P_SOAK_NETWORK:-}" ] && [ "$BARREL_P2P_SOAK_NETWORK" = "$(readlink /proc/self/ns/net)" ]; then
+        driver+=(-own_network)
+    elif unshare -rn sh -c 'ip link set lo up && tc qdisc add dev lo root tbf rate 20mbit burst 100k latency 50ms' 2>/dev/null; then
+        # shellcheck disable=SC2016 # expanded in the namespace
+        exec unshare -rn sh -c 'ip link set lo up && BARREL_P2P_SOAK_NETWORK=$(readlink /proc/self/ns/net) exec "$@"' sh \
+            bash "$here/soak.sh" "$minutes" "$seed" "$kind"
+    else
+        echo "soak: this run has no slow line, which needs unshare -rn, ip and tc" >&2
+    fi
+fi
 
 begin_erlang soak "${ERL:-erl}"
 compile_erl "$root"/ct/soak/*.erl "$root"/ct/support/{growth,test_os}.erl
@@ -51,4 +75,4 @@ keep_logs() {
 trap keep_logs EXIT
 
 # The nodes of the cluster inherit the code path of this node.
-run_erl -pa "$ebin" -s barrel_p2p_soak main -minutes "$minutes" -seed "$seed"
+run_erl -pa "$ebin" "${driver[@]}" -minutes "$minutes" -seed "$seed"

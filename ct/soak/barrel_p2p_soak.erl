@@ -17,7 +17,7 @@
 -module(barrel_p2p_soak).
 
 %% API
--export([main/0]).
+-export([main/0, number/1]).
 %% For barrel_p2p_soak_check
 -export([on/4]).
 
@@ -113,6 +113,8 @@ main() ->
             halt(1)
     end.
 
+%% @doc Parses an integer or a float.
+-spec number(string()) -> number().
 number(Text) ->
     try
         list_to_float(Text)

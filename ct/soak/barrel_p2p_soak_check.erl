@@ -8,7 +8,7 @@
 -module(barrel_p2p_soak_check).
 
 %% API
--export([all/1, clear/3, memory/4, report/1, resident/1]).
+-export([all/1, clear/3, memory/4, logs/1, report/1, resident/1]).
 %% For tests
 -export([full_views/3, grown/3, crashes/1, table/1]).
 
@@ -141,6 +141,15 @@ resident(OsPid) ->
 
 names() ->
     [
+        {deploy_steps, "no VM halted, and no request raised an exception"},
+        {handovers, "at least ten children moved while calls waited for them"},
+        {healthy_calls, "every call to a healthy child succeeded, and every job was accepted"},
+        {counters, "each counter equals its acknowledged increments"},
+        {succession, "no child started before its predecessor had stopped"},
+        {one_child, "each name and partition has one child, and all nodes reach it"},
+        {jobs, "every acknowledged job ran, none early, and the recurring ones still run"},
+        {publications, "the members of the group got each sender's messages once and in order"},
+        {group, "every node sees one member of the group on each node"},
         {members, "each living node sees exactly the living members"},
         {views, "active views are full, none is too large, and they connect all nodes"},
         {services, "each node finds the services of the living, with their metas, and no others"},
@@ -290,6 +299,8 @@ sum(Kinds, Outcomes, Counts) ->
 %%% Logs
 %%%===================================================================
 
+%% @doc Looks for error reports in the logs of a directory, and for a crash dump.
+-spec logs(file:filename()) -> verdict().
 logs(Dir) ->
     Files = filelib:wildcard(filename:join(Dir, "*.log")),
     Dumps = filelib:wildcard(filename:join(Dir, "erl_crash.dump")),

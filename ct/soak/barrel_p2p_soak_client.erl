@@ -1,0 +1,90 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The client of each node of the application soak, and the node's member of the group. Both record all that they get.
+%%%
+%%% The client starts requests at a fixed rate, each in its own process, so that one which waits delays no other.
+-module(barrel_p2p_soak_client).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/0, start_listener/0, set_recurring_jobs/0, read_all/0]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
+
+-define(RECORDS, barrel_p2p_soak_records).
+-define(TICK_MS, 60).
+%% Long enough for a job to wait through the replacement of some nodes.
+-define(MAX_DELAY_MS, 8000).
+-define(RECURRING_JOBS, 8).
+-define(EVERY_MS, 2000).
+
+-spec start_link() -> {ok, pid()}.
+start_link() ->
+    gen_server:start_link(?MODULE, [], []).
+
+-spec start_listener() -> {ok, pid()}.
+start_listener() ->
+    Pid = spawn_link(fun listen/0),
+    ok = barrel_p2p_pg:join(listeners, Pid),
+    {ok, Pid}.
+
+listen() ->
+    receive
+        {news, Sender, Number} -> ok = ?RECORDS:write({received, self(), Sender, Number})
+    end,
+    listen().
+
+%% @doc Sets the recurring jobs. They are set only once, so that a lost one stays lost.
+-spec set_recurring_jobs() -> ok.
+set_recurring_jobs() ->
+    Set = fun(Key) -> ?RECORDS:write({set, Key, recurring, barrel_p2p:remind_after(Key, 0, job, #{queue => jobs, every => ?EVERY_MS})}) end,
+    lists:foreach(Set, [{recurring, N} || N <- lists:seq(1, ?RECURRING_JOBS)]).
+
+%% @doc Records each counter and the members of the group, as this node sees them.
+-spec read_all() -> ok.
+read_all() ->
+    Read = fun(Counter) -> ?RECORDS:write({read, Counter, barrel_p2p_soak_app:call(Counter, read)}) end,
+    _ = barrel_p2p_test_cluster:in_parallel([fun() -> Read(Counter) end || Counter <- barrel_p2p_soak_app:counters()]),
+    ?RECORDS:write({members, lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(listeners)])}).
+
+%% The state is the number of requests in progress.
+init([]) ->
+    _ = process_flag(trap_exit, true),
+    self() ! {tick, 0},
+    {ok, 0}.
+
+handle_call(_Request, _From, Open) ->
+    {reply, {error, unknown_call}, Open}.
+
+handle_cast(_Message, Open) ->
+    {noreply, Open}.
+
+handle_info({tick, N}, Open) ->
+    _ = erlang:send_after(?TICK_MS, self(), {tick, N + 1}),
+    _ = [ok = barrel_p2p_pg:publish(listeners, {news, self(), N div 8 + 1}) || N rem 8 =:= 0],
+    _ = spawn_link(fun() -> request(N rem 8) end),
+    {noreply, Open + 1};
+handle_info({'EXIT', _Request, Reason}, Open) ->
+    ok = record_exit(Reason),
+    {noreply, Open - 1}.
+
+terminate(_Reason, Open) ->
+    lists:foreach(fun(_) -> receive {'EXIT', _Request, Reason} -> record_exit(Reason) end end, lists:seq(1, Open)).
+
+record_exit(normal) -> ok;
+record_exit(Reason) -> ?RECORDS:write({failed, {request, Reason}}).
+
+request(0) ->
+    Key = {once, node(), os:system_time()},
+    Due = os:system_time(millisecond) + rand:uniform(?MAX_DELAY_MS),
+    ?RECORDS:write({set, Key, Due, barrel_p2p:remind(Key, Due, job, #{queue => jobs})});
+request(1) ->
+    add(singleton);
+request(_) ->
+    Counters = barrel_p2p_soak_app:counters(),
+    add(lists:nth(rand:uniform(length(Counters)), Counters)).
+
+add(Counter) ->
+    Began = os:system_time(millisecond),
+    ?RECORDS:write({called, Counter, Began, barrel_p2p_soak_app:call(Counter, add)}).
