@@ -6,6 +6,7 @@
 #   bash bench/apps.sh services       services beside global and pg, then maps; about a minute
 #   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
+#   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
@@ -27,7 +28,7 @@ usage() {
 part=${1:-}
 arguments=()
 case "$part" in
-    services | groups | leaders | streams) ;;
+    services | groups | leaders | moves | streams) ;;
     reminders)
         case "${2:-100000}" in
             10000 | 100000 | 1000000) arguments=(-reminders "${2:-100000}") ;;
@@ -50,6 +51,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,leaders,reminders,streams,cluster,table,usage}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,leaders,moves,reminders,streams,cluster,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}
