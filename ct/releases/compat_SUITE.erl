@@ -31,6 +31,7 @@
     coordination_works_across_a_released_node_that_takes_no_part/1,
     a_via_name_of_a_released_node_takes_no_part_in_a_conflict/1,
     a_node_is_upgraded_in_place/1,
+    a_rolling_upgrade_has_no_second_child_and_loses_no_reminder/1,
     a_downgrade_keeps_the_key_maps_and_reminders/1,
     a_late_key_directory_is_accepted_by_a_released_node/1,
     each_tool_version_works_with_each_node_version/1
@@ -81,7 +82,8 @@ groups() ->
         ]},
         {release_84335d5, [], Common ++ [
             released_pin_records_reminders_and_fences_open,
-            both_versions_share_groups_leaders_partitions_and_reminders
+            both_versions_share_groups_leaders_partitions_and_reminders,
+            a_rolling_upgrade_has_no_second_child_and_loses_no_reminder
         ]}
     ].
 
@@ -564,6 +566,55 @@ a_node_is_upgraded_in_place(Config) ->
     B = cluster:start(Cluster, b, maps:merge(new(), Env)),
     await_members([A, B]),
     ?assertEqual([{1, new} | Squares], lists:sort(cluster:call(B, barrel_p2p, map_to_list, [kept]))).
+
+%% The node of the singleton goes first, so that children move between all pairs of versions.
+a_rolling_upgrade_has_no_second_child_and_loses_no_reminder(Config) ->
+    Cluster = ?config(cluster, Config),
+    Dir = cluster:dir(Cluster),
+    Partitions = 16,
+    Env = #{env => [{ring_size, Partitions}]},
+    Names = maps:from_list([{cluster:start(Cluster, Name, maps:merge(old(Config), Env)), Name} || Name <- [a, b, c]]),
+    [First | Others] = Nodes = maps:keys(Names),
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Others],
+    ok = barrel_p2p_soak_records:open(Dir),
+    await_placement(Nodes),
+    _ = [ok = cluster:call(Node, compat_application, launch, [Dir]) || Node <- Nodes],
+    Leader = await_children(Nodes, Partitions),
+    Later = [{later, I} || I <- lists:seq(1, 100)],
+    _ = cluster:run(First, fun() -> [ok = barrel_p2p:remind_after(Key, 3600000, job) || Key <- Later] end),
+    Upgrade = fun(Node) ->
+        %% due before, during and after the restart
+        Due = [{{Node, Setter, Ms}, Ms} || Setter <- Nodes, Ms <- lists:seq(0, 5000, 100)],
+        _ = [cluster:run(Setter, fun() -> [ok = barrel_p2p:remind_after(Key, Ms, job) || {{_, S, _} = Key, Ms} <- Due, S =:= Setter] end) || Setter <- Nodes],
+        ok = cluster:stop(Node, init_stop),
+        Node = cluster:start(Cluster, map_get(Node, Names), maps:merge(new(), Env)),
+        ok = cluster:call(Node, compat_application, launch, [Dir]),
+        _ = await_children(Nodes, Partitions),
+        [Key || {Key, _} <- Due]
+    end,
+    Keys = lists:flatmap(Upgrade, [Leader | Nodes -- [Leader]]),
+    Missing = fun() -> Keys -- [Key || {_, _, {ran, Key}} <- barrel_p2p_soak_records:read()] end,
+    cluster:await_equal(First, Missing, [], ?WAIT_MS),
+    _ = [cluster:await_equal(Node, fun() -> lists:sort([Key || #{key := Key} <- barrel_p2p_reminder:list(1000)]) end, Later, ?WAIT_MS) || Node <- Nodes],
+    ?assertMatch({_, []}, barrel_p2p_soak_judge:follow_children(barrel_p2p_soak_records:read())).
+
+await_placement(Nodes) ->
+    [cluster:await_equal(Node, fun() -> lists:sort(barrel_p2p:owners(key, 3)) end, Nodes, ?WAIT_MS) || Node <- Nodes].
+
+%% Waits until the singleton and each partition have one child, on their owner. Returns the node of the singleton.
+await_children([First | _] = Nodes, Partitions) ->
+    await_placement(Nodes),
+    Compare = fun() ->
+        {Children, _} = barrel_p2p_soak_judge:follow_children(barrel_p2p_soak_records:read()),
+        Owners = [{barrel_p2p_shard:partition(Key), barrel_p2p:place(Key)} || Key <- lists:seq(1, 20 * Partitions)],
+        Leader = element(2, barrel_p2p:leader(singleton)),
+        case {lists:sort(maps:values(Children)), lists:usort([{singleton, Leader} | Owners])} of
+            {Same, Same} -> {ok, Leader};
+            Different -> Different
+        end
+    end,
+    {ok, Node} = cluster:await(First, Compare, ?WAIT_MS),
+    Node.
 
 a_downgrade_keeps_the_key_maps_and_reminders(Config) ->
     Cluster = ?config(cluster, Config),

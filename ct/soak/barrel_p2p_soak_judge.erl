@@ -4,7 +4,7 @@
 %%% @doc The invariants of the application soak, as functions of its records. Pure.
 -module(barrel_p2p_soak_judge).
 
--export([verdicts/3, is_settled/2, counts/1]).
+-export([verdicts/3, is_settled/2, counts/1, follow_children/1]).
 
 -type records() :: [barrel_p2p_soak_records:record()].
 -type counters() :: [barrel_p2p_soak_records:counter()].
@@ -78,7 +78,8 @@ wrong_counts(Counter, Records) ->
 gaps(Numbers) ->
     [{A, followed_by, B} || {A, B} <- lists:zip(lists:droplast(Numbers), tl(Numbers)), B =/= A + 1].
 
-%% Returns the children that still run, and the starts beside another child of the same counter.
+%% @doc Returns the children that still run, and the starts beside another child of the same counter.
+-spec follow_children(records()) -> {#{pid() => {barrel_p2p_soak_records:counter(), node()}}, Overlaps :: [term()]}.
 follow_children(Records) ->
     lists:foldl(fun follow_child/2, {#{}, []}, Records).
 
