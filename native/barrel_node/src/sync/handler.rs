@@ -180,6 +180,10 @@ impl Node {
             SyncMessage::Buckets { topic, buckets } => {
                 if self.rounds.extend_timeout(now.mono, peer, topic) {
                     let requested = self.stores.buckets_to_compare(topic, peer, &buckets);
+                    if requested.is_empty() {
+                        // A write in transit made the roots differ. The peer would not answer.
+                        return self.on_sync(now, peer, SyncMessage::Equal { topic });
+                    }
                     if topic.is_map() {
                         self.rounds.store_buckets(peer, topic, buckets, &requested);
                     }

@@ -156,3 +156,14 @@ fn a_copy_is_confirmed_only_by_a_replica_that_has_every_entry_and_is_not_exclude
     let goal = Goal::Copy(vec![name(0).into(), name(2).into()]);
     assert_eq!(pursue(&mut replicas, 1, &goal, |_| ()), Progress::NoReplica);
 }
+
+#[test]
+fn a_round_ends_when_a_write_in_transit_has_made_the_replicas_equal() {
+    let mut replicas = slow_cluster(2, MapConfig::default());
+    replicas.put(1, "key", "value");
+    let began = replicas.net.now.mono;
+    let result = pursue(&mut replicas, 0, &Goal::CatchUp, |_| ());
+    assert_eq!(result, Progress::Reached);
+    let took = replicas.net.now.mono - began;
+    assert!(took < Duration::from_secs(1), "{took:?}");
+}
