@@ -63,6 +63,13 @@ beside() {
     echo $! >"$work/$name.pid"
 }
 
+# after NAME FUNCTION...: runs the function when that one has ended. Only its parent could `wait' for it.
+after() {
+    while [ ! -f "$work/$1.ended" ] && kill -0 "$(cat "$work/$1.pid")" 2>/dev/null; do sleep 1; done
+    shift
+    "$@"
+}
+
 # finish NAME: waits for that function and prints its output.
 finish() {
     wait "$(cat "$work/$1.pid")"
@@ -216,10 +223,10 @@ case ${1:-all} in
         build "native library" rebar3 compile
         beside programs 10 build_programs
         beside erlang 19 lint_erlang
+        beside rust 19 after programs prepare_rust
         eunit
         build "C stub" rebar3 as stub compile
         use_programs
-        beside rust 19 prepare_rust
         ct
         beside simulator 19 simulator
         finish rust
