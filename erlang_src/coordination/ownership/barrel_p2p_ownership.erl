@@ -51,6 +51,8 @@
 -define(TICK_MS, 1000).
 %% The entry of a successor, or that of a restarted server, may arrive this much after the removal of the previous one.
 -define(VANISHED_MS, 3000).
+%% The node that gave a tenure away knows that there is a successor, so it allows for a congested line.
+-define(TAKEN_MS, 30000).
 -define(RETRY_MS, 100).
 %% A parked tenure is given up if no channel to its node can be opened for this long.
 -define(UNREACHABLE_MS, 10000).
@@ -155,7 +157,8 @@ handle_info({{given, Slots}, _Monitor, process, _Taker, Reason}, #state{giving =
     Ended = State#state{giving = maps:without(Slots, Giving)},
     Taken = [Slot || Reason =:= {shutdown, taken}, Slot <- Slots],
     %% a slot may be assigned to this node again before the entry of the taker has arrived
-    {noreply, evaluate(Slots, await_successors(Taken, lists:foldl(fun drop/2, Ended, Taken)))};
+    Unseen = [Slot || Slot <- Taken, barrel_p2p_tenure_entries:others(Slot, State#state.entries) =:= #{}],
+    {noreply, evaluate(Slots, await_successors(Unseen, ?TAKEN_MS, lists:foldl(fun drop/2, Ended, Taken)))};
 handle_info({{took, Slots}, _Monitor, process, _Taker, Reason}, #state{unreachable = Unreachable} = State) ->
     _ = erlang:send_after(?RETRY_MS, self(), {retry, Slots}),
     case Reason of
@@ -181,7 +184,7 @@ watch_runner(Slot, #state{runners = Runners} = State) ->
             State
     end.
 
-apply_update(Update, #state{entries = Before, highest = Highest} = State) ->
+apply_update(Update, #state{entries = Before, vanished = Vanished, highest = Highest} = State) ->
     {Slots, Entries} = barrel_p2p_tenure_entries:apply_update(Update, Before),
     Fences = [Fence || Slot <- Slots, #{fence := Fence} <- maps:values(barrel_p2p_tenure_entries:others(Slot, Entries))],
     Gone = [
@@ -189,10 +192,10 @@ apply_update(Update, #state{entries = Before, highest = Highest} = State) ->
      || Slot <- Slots, barrel_p2p_tenure_entries:others(Slot, Entries) =:= #{},
         lists:any(fun may_continue/1, maps:to_list(barrel_p2p_tenure_entries:others(Slot, Before)))
     ],
-    {Slots, await_successors(Gone, State#state{entries = Entries, highest = lists:max([Highest | Fences])})}.
+    {Slots, await_successors(Gone, ?VANISHED_MS, State#state{entries = Entries, vanished = maps:without(Slots, Vanished), highest = lists:max([Highest | Fences])})}.
 
-await_successors(Slots, #state{vanished = Vanished} = State) ->
-    Timer = Slots =/= [] andalso erlang:start_timer(?VANISHED_MS, self(), {vanished, Slots}),
+await_successors(Slots, Ms, #state{vanished = Vanished} = State) ->
+    Timer = Slots =/= [] andalso erlang:start_timer(Ms, self(), {vanished, Slots}),
     State#state{vanished = maps:merge(Vanished, maps:from_keys(Slots, Timer))}.
 
 may_continue({Node, #{phase := Phase}}) ->
