@@ -1,7 +1,7 @@
 #!/bin/sh
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs a command so that native/build.sh builds the library for tests: lightly optimized, incrementally and without
+# Runs a command so that native/build.sh builds the library for tests: optimized, but incrementally and without
 # link-time optimization. It has its own cargo directory, so `make build' and the tests do not undo each other's work.
 #
 #   sh tools/quick.sh rebar3 eunit --module=barrel_p2p_map_tests
@@ -13,5 +13,4 @@ case $target in /*) ;; *) target=$root/$target ;; esac
 
 export BARREL_P2P_TARGET_DIR="$target/quick"
 export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_INCREMENTAL=true
-export CARGO_PROFILE_RELEASE_OPT_LEVEL=1
 exec "$@"

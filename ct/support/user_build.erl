@@ -87,7 +87,6 @@ command(Config, Dir, Command, Environment) ->
     text(?config(dir, Config), ".cargo/config.toml", [["profile.release.package.", Crate, ".opt-level = 0\n"] || Crate <- Crates]),
     Target = [
         {"BARREL_P2P_TARGET_DIR", filename:join(?config(root, Config), "target/packaging")},
-        {"CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"},
         {"CARGO_PROFILE_RELEASE_LTO", "off"},
         {"CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"}
         | [{"ERL_COMPILER_OPTIONS", "[no_copt, no_ssa_opt, no_postopt]"} || not prove:is_full()]
