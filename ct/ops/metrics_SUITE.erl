@@ -42,6 +42,7 @@ init_per_suite(Config) ->
     {ok, _} = cluster:call(A, barrel_p2p, new_map, [users]),
     ok = cluster:call(A, barrel_p2p, map_put, [users, 1, one]),
     ok = cluster:call(A, barrel_p2p, register_service, [greeter, cluster:call(A, erlang, whereis, [init]), #{}]),
+    ok = cluster:call(A, barrel_p2p, remind_after, [job, 3600000, payload, #{queue => jobs}]),
     {ok, _} = cluster:call(A, barrel_p2p_pg, start, [chat]),
     ok = cluster:call(A, barrel_p2p_pg, join, [chat, lobby, cluster:call(A, erlang, whereis, [init])]),
     pong = cluster:ping(A, B),
