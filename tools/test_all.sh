@@ -200,8 +200,8 @@ ct() {
     sed -E '/: SKIPPED$/ { N; s/(\n.*\{tc_auto_skip)/ AFTER A FAILURE\1/ }' "$log" | grep -v ' ==> *$' >"$log.failures"
     [ $code -eq 0 ] || save_failures "common test" "$log.failures" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
     row "common test" \
-        "$(($(sum "$log" '^All ([0-9]+) tests? passed.*') + $(sum "$log" '.*Passed ([0-9]+) tests?.*')))" \
-        "$(sum "$log" '^Failed ([0-9]+) tests?.*')" \
+        "$(($(sum "$log" '.*All ([0-9]+) tests? passed.*') + $(sum "$log" '.*Passed ([0-9]+) tests?.*')))" \
+        "$(sum "$log" '.*Failed ([0-9]+) tests?.*')" \
         "$(sum "$log" '.*Skipped ([0-9]+) \(.*')" $code $((SECONDS - from))
 }
 
