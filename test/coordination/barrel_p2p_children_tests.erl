@@ -20,6 +20,7 @@ children_test_() ->
         fun an_admitted_call_finishes_and_a_later_one_waits_for_the_successor/0,
         fun a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server/0,
         fun a_child_that_hangs_in_its_start_is_killed/0,
+        fun a_child_that_hangs_in_its_stop_is_killed_and_logged/0,
         fun a_failing_singleton_gives_up_office_and_tries_again/0,
         fun a_resigned_singleton_is_a_candidate_again/0,
         fun no_child_stops_when_a_process_of_the_library_is_killed/0,
@@ -118,6 +119,20 @@ a_child_that_hangs_in_its_start_is_killed() ->
     ?assertEqual(undefined, barrel_p2p_singleton:whereis(name)),
     ok = gen_server:stop(Singleton),
     ?assertEqual(killed, receive {'DOWN', Monitor, process, _, Reason} -> Reason end).
+
+a_child_that_hangs_in_its_stop_is_killed_and_logged() ->
+    Test = self(),
+    Singleton = start_singleton(fun(terminate, _) -> receive never -> ok end; (_, _) -> ok end, #{shutdown => 10}),
+    Child = barrel_p2p_singleton:call(name, pid, ?WAIT_MS),
+    Forward = fun(#{level := Level, msg := Message}, _) -> Test ! {Level, io_lib:format("~0tp", [Message])}, ignore end,
+    ok = logger:add_primary_filter(?MODULE, {Forward, none}),
+    try
+        ok = gen_server:stop(Singleton),
+        ?assertNot(is_process_alive(Child)),
+        ?assertNotEqual(nomatch, string:find(next(warning), "did not stop in time"))
+    after
+        logger:remove_primary_filter(?MODULE)
+    end.
 
 a_failing_singleton_gives_up_office_and_tries_again() ->
     IsBroken = switch(),

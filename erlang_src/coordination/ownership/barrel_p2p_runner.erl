@@ -303,12 +303,20 @@ stop_child(#state{child = Child, admitted = Admitted, args = #{spec := #{shutdow
     after Ms ->
         true = exit(Child, kill),
         receive
-            {'DOWN', Monitor, process, _, _} -> ok
+            {'DOWN', Monitor, process, _, _} -> log_killed(State)
         end
     end,
     State#state{child = none, admitted = #{}};
 stop_child(State) ->
     State.
+
+log_killed(#state{args = #{spec := #{shutdown := brutal_kill}}}) ->
+    ok;
+log_killed(#state{args = #{set := Set, index := Index}}) ->
+    barrel_p2p_log:report(warning, "a child did not stop in time and was killed, so its state may be lost", #{
+        child => barrel_p2p_slots:describe(Set, Index),
+        remedy => <<"raise shutdown, or call hand_over/1 first in terminate">>
+    }).
 
 await_calls(Admitted, _Timer) when map_size(Admitted) =:= 0 ->
     ok;
