@@ -46,7 +46,7 @@ hints() {
     echo
     echo "==> a thousand forged refusals, with loss, on a busy machine"
     cargo=$(sh native/build.sh --find-cargo) || failed=1
-    [ $failed -eq 1 ] || "$cargo" test --locked -p barrel_quic --test hints || failed=1
+    [ $failed -eq 1 ] || "$cargo" test --locked -p barrel_quic --test links hints:: || failed=1
     row "hints, forged reports about live peers" 1000 $failed $((SECONDS - from))
 }
 

@@ -1,14 +1,11 @@
 //! Links during an outage of their path. `engine/silence` tests the timing in virtual time.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::time::Duration;
 
+use crate::common::{DEADLINE, Node, Plan, poll_until};
 use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::Sent;
-use common::{DEADLINE, Node, Plan, poll_until};
 
 /// A node whose links outlast every deadline of a test.
 fn patient(name: &str) -> Plan {
@@ -53,7 +50,7 @@ fn a_silent_link_ends_only_its_gossip_and_is_used_again_when_it_recovers() {
     );
     let (near, far) = a.pair(&b);
     let (mut request, handle) = a.request(&b.name(), &[]);
-    request.tag = common::TRANSIENT.to_vec();
+    request.tag = crate::common::TRANSIENT.to_vec();
     let (gossip, _) = a.opening(request, handle).wait().unwrap();
     let _far_gossip = b.accepted();
     a.endpoint.cut([b.address()]);
@@ -99,13 +96,13 @@ fn an_open_on_a_silent_link_dials_another_address_and_the_old_streams_stay() {
 #[test]
 fn without_pins_a_silent_link_gives_its_name_to_a_node_with_another_key() {
     let a = Plan {
-        trust: common::trust(Mode::Off),
+        trust: crate::common::trust(Mode::Off),
         ..patient("a@127.0.0.1")
     };
     let (a, old) = (a.start(), patient("b@127.0.0.1").start());
     let (near, _far) = a.pair(&old);
     let (mut request, handle) = a.request(&old.name(), &[]);
-    request.tag = common::TRANSIENT.to_vec();
+    request.tag = crate::common::TRANSIENT.to_vec();
     let (gossip, _) = a.opening(request, handle).wait().unwrap();
     let new = Node::start("b@127.0.0.1");
     let refused = new.open(&a).err();

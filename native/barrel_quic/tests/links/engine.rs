@@ -1,17 +1,14 @@
 //! What the engine adds to QUIC: repeated closes, stateless resets, remembered datagram sizes, and
 //! serving links from other threads.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use crate::common::{DEADLINE, Event, Node, PacketStream, Plan, Watched, poll_until};
 use barrel_quic::seam::{LinkEnd, StreamEnd};
 use barrel_quic::stream::{Demand, Watch};
-use common::{DEADLINE, Event, Node, PacketStream, Plan, Watched, poll_until};
 use parking_lot::Mutex;
 
 /// A node that sends no keep-alive during a test.
@@ -168,7 +165,7 @@ fn a_known_path_that_has_become_narrow_still_carries_everything() {
     let (router, near, far) = Router::connect(&a, &b);
     router.limit.store(1400, SeqCst);
     for size in [5000, 500_000] {
-        let packet = common::noise(1, size);
+        let packet = crate::common::noise(1, size);
         near.send(&packet);
         assert!(far.recv().unwrap() == packet);
     }
@@ -187,7 +184,7 @@ fn a_path_that_becomes_narrow_under_bulk_in_both_directions_keeps_its_link() {
     });
     let (router, near, far) = Router::connect(&a, &b);
     [&a, &b].into_iter().for_each(await_full_size);
-    let packet = common::noise(1, 1_000_000);
+    let packet = crate::common::noise(1, 1_000_000);
     // The first round opens the congestion windows.
     for limit in [0, 1400] {
         router.limit.store(limit, SeqCst);
@@ -248,7 +245,7 @@ fn a_node_whose_window_is_full_answers_the_probes_of_its_peer() {
     let (a, b) = (quiet("a@127.0.0.1").start(), b.start());
     let (router, near, far) = Router::connect(&a, &b);
     router.to_drop.store(usize::MAX, SeqCst);
-    let packet = common::noise(1, 900_000);
+    let packet = crate::common::noise(1, 900_000);
     near.send(&packet);
     let sent = || a.endpoint.links()[0].sent_packets;
     for _ in 0..50 {
@@ -287,7 +284,7 @@ fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {
 
 #[test]
 fn an_unused_link_is_closed_sooner_when_it_has_carried_gossip_only() {
-    const GOSSIP: &[u8] = common::TRANSIENT;
+    const GOSSIP: &[u8] = crate::common::TRANSIENT;
     let [a, b, c] = ["a", "b", "c"].map(|name| Node::start(&format!("{name}@127.0.0.1")));
     for (peer, tag) in [(&b, &b"other"[..]), (&b, GOSSIP), (&c, GOSSIP)] {
         let (mut request, handle) = a.request(&peer.name(), &[peer.address()]);

@@ -1,16 +1,13 @@
 //! Opening streams, transferring data and closing, between endpoints on loopback.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::common::{Node, Plan, REFUSED_TAG, checksum, node, noise, poll_until};
 use barrel_quic::seam::{Code, LinkEnd, OpenError, StreamEnd};
 use barrel_quic::stream::channel::{Limits, Sent};
 use barrel_quic::stream::pipe::FIRST_WINDOW;
-use common::{Node, Plan, REFUSED_TAG, checksum, node, noise, poll_until};
 
 #[test]
 fn a_stream_carries_packets_both_ways() {
@@ -197,7 +194,7 @@ fn a_stalled_reader_stops_the_sender_and_bounds_every_queue() {
 }
 
 /// Whether `near` becomes writable within ten round trips.
-fn becomes_writable(a: &Node, b: &Node, near: &common::PacketStream) -> bool {
+fn becomes_writable(a: &Node, b: &Node, near: &crate::common::PacketStream) -> bool {
     let (ping, pong) = a.pair(b);
     for _ in 0..10 {
         if near.is_writable() {
@@ -323,9 +320,9 @@ fn a_peer_that_shuts_down_delivers_its_queue_and_closes_the_link() {
 fn a_shutdown_delivers_the_queue_of_an_application_stream() {
     const SENT: usize = 10 * FIRST_WINDOW;
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
-    let near = common::byte_stream();
+    let near = crate::common::byte_stream();
     let (mut request, _) = a.request(&b.name(), &[b.address()]);
-    (request.tag, request.events) = (common::BYTES.to_vec(), Arc::clone(&near) as _);
+    (request.tag, request.events) = (crate::common::BYTES.to_vec(), Arc::clone(&near) as _);
     let opened = Arc::clone(&near);
     a.endpoint.open(
         request,
@@ -337,8 +334,8 @@ fn a_shutdown_delivers_the_queue_of_an_application_stream() {
         .byte_streams
         .until("an incoming stream", |waiting| waiting.pop());
     near.send(true, |out| out.refer(vec![7; SENT].into()));
-    let reader = std::thread::spawn(move || common::read_to_end(&far));
-    a.endpoint.shut_down(common::DEADLINE);
+    let reader = std::thread::spawn(move || crate::common::read_to_end(&far));
+    a.endpoint.shut_down(crate::common::DEADLINE);
     assert_eq!(reader.join().unwrap(), (SENT, true));
 }
 
@@ -374,7 +371,7 @@ fn a_shutdown_waits_for_a_peer_that_keeps_reading() {
         }
         (packets, far.ended())
     });
-    a.endpoint.shut_down(common::DEADLINE);
+    a.endpoint.shut_down(crate::common::DEADLINE);
     assert_eq!(reader.join().unwrap(), (PACKETS, StreamEnd::Finished));
 }
 
@@ -391,7 +388,7 @@ fn a_shutdown_does_not_wait_for_a_peer_that_does_not_read() {
     let (near, _far) = a.pair(&b);
     while near.offer(&[1; 100_000]) == Sent::Ok {}
     let ending = std::thread::spawn(move || a.endpoint.shut_down(Duration::from_secs(86400)));
-    common::poll_until("the end", || ending.is_finished().then_some(()));
+    crate::common::poll_until("the end", || ending.is_finished().then_some(()));
     assert_eq!(b.down(), LinkEnd::PeerShutdown);
     assert_eq!(c.down(), LinkEnd::PeerShutdown);
 }
@@ -444,7 +441,7 @@ fn a_dropped_endpoint_ends_its_local_streams() {
     recorder.events.until("the link goes down", |events| {
         events
             .iter()
-            .any(|event| matches!(event, common::Event::Down(..)))
+            .any(|event| matches!(event, crate::common::Event::Down(..)))
             .then_some(())
     });
 }
@@ -598,7 +595,7 @@ fn an_open_with_a_new_address_does_not_fail_with_a_dial_to_the_old_one() {
 #[test]
 fn concurrent_opens_to_an_old_and_a_current_address_both_complete() {
     let (a, b) = (Node::start("a@127.0.0.1"), Node::start("b@127.0.0.1"));
-    let (_held, closed) = common::closed_port();
+    let (_held, closed) = crate::common::closed_port();
     for _ in 0..20 {
         let (request, handle) = a.request(&b.name(), &[closed]);
         let there = a.opening(request, handle);

@@ -1,16 +1,12 @@
 //! Links that move from one socket to another, at either end.
-#![allow(clippy::unwrap_used)]
-#![cfg(target_os = "linux")]
-
-mod common;
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::common::{Node, PacketStream, Plan, Watched, node, noise, poll_until};
 use barrel_quic::seam::{LinkStats, MigrateError};
-use common::{Node, PacketStream, Plan, Watched, node, noise, poll_until};
 
 const LONG: Duration = Duration::from_secs(30);
 

@@ -1,11 +1,9 @@
 //! Which peers are admitted, which of several links stays, and which errors both sides see.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::common::{Event, Node, Plan, Raw, SECRET, node, poll_until, trust};
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::keydir;
 use barrel_quic::identity::name::PeerName;
@@ -13,7 +11,6 @@ use barrel_quic::identity::newkey::NewKey;
 use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::{Code, LinkEnd, OpenError, OpenRequest, StreamEnd};
 use barrel_quic::stream::channel::{Limits, Sent};
-use common::{Event, Node, Plan, Raw, SECRET, node, poll_until, trust};
 
 /// Opens from `a` to `b` under the name `dialled`, and checks that the open fails with `expected`
 /// and leaves no link behind.
@@ -258,7 +255,7 @@ fn a_name_that_a_live_node_holds_is_refused() {
     near.send(b"untouched");
     assert_eq!(far.recv().unwrap(), b"untouched");
     // Once the first has gone the name is free.
-    first.endpoint.shut_down(common::DEADLINE);
+    first.endpoint.shut_down(crate::common::DEADLINE);
     b.down();
     second.open(&b).unwrap();
 }
@@ -654,7 +651,7 @@ fn new_nodes_write_nothing_until_one_of_them_stays() {
     // The key of b ends with its process, so it is not written here.
     assert!(!dir_a.join("trusted").exists());
     drop(streams);
-    b.endpoint.shut_down(common::DEADLINE);
+    b.endpoint.shut_down(crate::common::DEADLINE);
     poll_until("the name of b is free", || {
         a.plan
             .trust

@@ -1,18 +1,15 @@
 //! Rotation of keys and certificates, and withdrawal of trust.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use crate::common::{Event, Node, Plan, Raw, poll_until, trust};
 use barrel_quic::identity::Identity;
 use barrel_quic::identity::certs;
 use barrel_quic::identity::keydir;
 use barrel_quic::identity::trust::Mode;
 use barrel_quic::seam::{Code, LinkEnd, OpenError};
-use common::{Event, Node, Plan, Raw, poll_until, trust};
 use rustls::pki_types::CertificateDer;
 
 const OVERLAP: Duration = Duration::from_secs(3600);
@@ -42,7 +39,7 @@ fn named(name: &str, identity: &Arc<Identity>, incarnation: u64) -> Node {
 fn with_pin(identity: &Identity, mode: Mode) -> Node {
     let trust = trust(mode);
     trust
-        .replace(&common::node("a@127.0.0.1"), &identity.public())
+        .replace(&crate::common::node("a@127.0.0.1"), &identity.public())
         .unwrap();
     Plan {
         trust,

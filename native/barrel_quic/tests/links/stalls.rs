@@ -1,14 +1,11 @@
 //! A stream that is not read: nothing is lost, its sender is stopped, and other streams go on.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use crate::common::{Node, PacketStream, Plan, Raw, noise, poll_until};
 use barrel_quic::identity::Identity;
 use barrel_quic::stream::channel::Limits;
-use common::{Node, PacketStream, Plan, Raw, noise, poll_until};
 
 const WINDOW: usize = 4 << 20;
 const INBOX: usize = 64 << 10;

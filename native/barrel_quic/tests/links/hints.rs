@@ -1,16 +1,12 @@
 //! ICMP *port unreachable* reports: links to dead peers end, and links to running peers do not.
-#![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::common::{Node, PacketStream, Plan, poll_until};
 use barrel_quic::seam::{Code, LinkEnd, StreamEnd};
-use common::{Node, PacketStream, Plan, poll_until};
 use parking_lot::Mutex;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
@@ -49,7 +45,7 @@ fn a_peer_that_dies_under_full_load_is_noticed_too() {
     let (a, b) = (fast_keep_alive("a@127.0.0.1"), Node::start("b@127.0.0.1"));
     let (near, far) = a.pair(&b);
     let echo = far.echo();
-    let block = common::noise(1, 100_000);
+    let block = crate::common::noise(1, 100_000);
     let queued =
         (0..100).take_while(|_| near.offer(&block) == barrel_quic::stream::channel::Sent::Ok);
     assert!(queued.count() > 0);
@@ -91,7 +87,7 @@ fn reports_about_a_dead_peer_cause_no_loss_on_other_links() {
     let echo = far.echo();
     kill(dying);
     // Each datagram to the dead peer leaves a pending error on the socket.
-    let block = common::noise(2, 1000);
+    let block = crate::common::noise(2, 1000);
     while to_dying.is_open() {
         to_dying.offer(&block);
         to_living.send(&block);
@@ -197,7 +193,7 @@ impl Eavesdropper {
         };
         std::thread::spawn(move || {
             let (mut buffer, mut initiator) = ([0; 65_536], peer);
-            for chance in common::noise(u64::from(peer.port()), 1 << 20)
+            for chance in crate::common::noise(u64::from(peer.port()), 1 << 20)
                 .iter()
                 .cycle()
             {

@@ -1,15 +1,12 @@
 //! Unauthenticated peers, and peers that break the protocol.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use crate::common::{Node, Plan, Raw, noise};
 use barrel_quic::identity::Identity;
 use barrel_quic::seam::{Code, LinkEnd, StreamEnd};
 use barrel_quic::stream::frame::MAX_PACKET;
-use common::{Node, Plan, Raw, noise};
 use quinn::{ConnectionError, ReadError, VarInt};
 
 fn application_code(error: &ConnectionError) -> Option<u64> {
@@ -180,7 +177,7 @@ fn an_initiator_closes_a_drained_link_only_after_all_announced_streams() {
     let listener = raw.listen();
     let identity = Identity::generate().unwrap();
     let (request, handle) = a.request(
-        &common::node("raw@127.0.0.1"),
+        &crate::common::node("raw@127.0.0.1"),
         &[listener.local_addr().unwrap()],
     );
     let opening = a.opening(request, handle);
@@ -259,7 +256,7 @@ fn three_hundred_silent_handshakes_do_not_keep_an_honest_peer_out() {
     assert_eq!(far.recv().unwrap(), b"honest");
     assert!(b.recorder.secret_requests.inspect(|asked| asked.len() == 1));
     // The oldest handshakes were dropped to make room.
-    common::poll_until("the oldest are closed", || {
+    crate::common::poll_until("the oldest are closed", || {
         let ended = |conn: &&quinn::Connection| conn.close_reason().is_some();
         let closed = silent.iter().flatten().filter(ended).count();
         (closed >= 300 - barrel_quic::link::gate::MAX_HANDSHAKES).then_some(())
@@ -307,7 +304,7 @@ fn an_initiator_times_out_on_a_silent_acceptor() {
         ..Plan::member("a@127.0.0.1")
     }
     .start();
-    let (request, handle) = a.request(&common::node("b@127.0.0.1"), &[address]);
+    let (request, handle) = a.request(&crate::common::node("b@127.0.0.1"), &[address]);
     assert_eq!(
         a.opening(request, handle).wait().err(),
         Some(barrel_quic::seam::OpenError::Unreachable(vec![address]))

@@ -1,0 +1,18 @@
+//! Tests of endpoints on loopback. They are one program, so that their helpers are compiled once.
+//! The tests that capture the log of their process are programs of their own.
+#![allow(clippy::unwrap_used)]
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod admission;
+mod engine;
+#[cfg(target_os = "linux")]
+mod hints;
+mod hostile;
+mod loopback;
+#[cfg(target_os = "linux")]
+mod migration;
+mod outages;
+mod rotation;
+mod stalls;
