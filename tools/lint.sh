@@ -38,9 +38,16 @@ shell_scripts() {
     return $bad
 }
 
-# edoc reports a bad comment as text and goes on.
+# Of the library, its tests and its benchmarks. Not an error for users: a warning that a later OTP invents must not break their build.
+warnings() {
+    root=$root bash -c '. tools/erlang_tests.sh && build_beams && ! grep -h . "$lib/ebin/.warnings" "$lib/ct/.warnings"'
+}
+
+# edoc reports a bad comment as text and goes on. `rebar3 edoc' would first compile the library again.
 edoc() {
-    output=$(rebar3 edoc 2>&1)
+    output=$(erl -noinput -eval '
+        {ok, Config} = file:consult("rebar.config"),
+        halt(case catch edoc:application(barrel_p2p, ".", proplists:get_value(edoc_opts, Config)) of ok -> 0; _ -> 1 end).' 2>&1)
     code=$?
     echo "$output"
     [ $code -eq 0 ] && ! echo "$output" | grep -Eq 'error:|warning:'
@@ -97,7 +104,7 @@ if [ "$part" != erlang ]; then
     advisories
 fi
 if [ "$part" != rust ]; then
-    step "erlang warnings" rebar3 as lint compile
+    step "erlang warnings" warnings
     step "xref" rebar3 xref
     step "examples" examples
     step "dialyzer" types

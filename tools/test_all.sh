@@ -179,30 +179,19 @@ lint_erlang() {
     BARREL_P2P_PREBUILT=$root/priv/barrel_p2p_nif.so lint erlang
 }
 
-eunit() {
-    local from=$SECONDS code log=$work/eunit all bad cancelled ignored
-    run "$log" rebar3 eunit
-    code=$?
-    [ $code -eq 0 ] || save_failures eunit "$log" '^  ([0-9]+[)] )?[a-z][^ ]*$|^  [0-9]+[)] ' '^ *$|^(Pending|Failures):|^Finished in|Output:'
-    all=$(sum "$log" '^([0-9]+) tests?, .*')
-    bad=$(sum "$log" '^[0-9]+ tests?, ([0-9]+) failures?.*')
-    cancelled=$(sum "$log" '^[0-9]+ tests?, .* ([0-9]+) cancelled.*')
-    ignored=$(sum "$log" '^[0-9]+ tests?, .* ([0-9]+) skipped.*')
-    row eunit $((all - bad - ignored)) $((bad + cancelled)) "$ignored" $code $((SECONDS - from))
-}
-
-# ct SUITE...: all without a name.
-ct() {
-    local from=$SECONDS code log=$work/ct
-    run "$log" bash tools/ct.sh "$@"
+# erlang_tests SCRIPT NAME...: `eunit' or `ct'; all tests without a name.
+erlang_tests() {
+    local from=$SECONDS script=$1 code log=$work/$1
+    shift
+    run "$log" bash "tools/$script.sh" "$@"
     code=$?
     # includes cases that were skipped because their setup failed
-    sed -E '/: SKIPPED$/ { N; s/(\n.*\{tc_auto_skip)/ AFTER A FAILURE\1/ }' "$log" | grep -v ' ==> *$' >"$log.failures"
-    [ $code -eq 0 ] || save_failures "common test" "$log.failures" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
-    row "common test" \
-        "$(($(sum "$log" '.*All ([0-9]+) tests? passed.*') + $(sum "$log" '.*Passed ([0-9]+) tests?.*')))" \
-        "$(sum "$log" '.*Failed ([0-9]+) tests?.*')" \
-        "$(sum "$log" '.*Skipped ([0-9]+) \(.*')" $code $((SECONDS - from))
+    grep -v ' ==> *$' "$log" >"$log.failures"
+    [ $code -eq 0 ] || save_failures "$script" "$log.failures" ' ==> .*: (FAILED|SKIPPED AFTER A FAILURE)$' '^[.]*$|^%%% [^ ]*: '
+    row "$script" \
+        "$(sum "$log" '.*Passed ([0-9]+) tests.*')" \
+        "$(sum "$log" '.*Failed ([0-9]+) tests.*')" \
+        "$(sum "$log" '.*Skipped ([0-9]+) tests.*')" $code $((SECONDS - from))
 }
 
 # Each figure of the simulator's table counts as one. Runs the overlay and mass joins in small clusters.

@@ -34,7 +34,7 @@ every_example_works(Config) ->
 
 pages() ->
     Wildcards = string:lexemes(os:getenv("BARREL_P2P_PAGES", "README.md docs/**/*.md"), " "),
-    Pages = lists:append([filelib:wildcard(Wildcard, barrel_p2p_boundary_tests:project_root()) || Wildcard <- Wildcards]),
+    Pages = lists:append([filelib:wildcard(Wildcard, test_os:source_root()) || Wildcard <- Wildcards]),
     [Page || Page <- Pages, not lists:prefix("docs/tutorials/", Page)].
 
 run_page(Cluster, Dir, Page) ->
@@ -107,7 +107,7 @@ a_backup_restores_what_its_page_says(Config) ->
 
 %% Stops the nodes, runs for each the command of the page that begins with `Prefix', and starts them again.
 while_stopped(Cluster, Nodes, Prefix) ->
-    {ok, Page} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/how-to/backup.md")),
+    {ok, Page} = file:read_file(filename:join(test_os:source_root(), "docs/how-to/backup.md")),
     {match, [Line]} = re:run(Page, ["^", Prefix, ".*$"], [multiline, {capture, first, list}]),
     ok = barrel_p2p_test_cluster:stop_node(Cluster, Nodes),
     lists:foreach(

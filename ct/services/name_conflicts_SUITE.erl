@@ -203,7 +203,7 @@ a_conflict_is_counted_and_hidden_from_subscribers_of_all_tags(Config) ->
 
 the_documented_function_merges_the_state_of_the_loser(Config) ->
     [A, B | _] = Nodes = all_nodes(Config),
-    {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/concepts/services.md")),
+    {ok, Text} = file:read_file(filename:join(test_os:source_root(), "docs/concepts/services.md")),
     {match, [Source]} = re:run(Text, "```erlang\n(-module\\(carts\\).*?)```", [dotall, {capture, [1], binary}]),
     File = filename:join(?config(priv_dir, Config), "carts.erl"),
     ok = file:write_file(File, Source),

@@ -12,9 +12,6 @@
 %% Callbacks of Common Test
 -export([init/2, on_tc_fail/4, on_tc_skip/4]).
 
-%% Limits the text of one failure.
--define(MAX_CHARS, 4000).
-
 %% @doc Halts with 0 if nothing failed, also no configuration function, and no case was skipped after a failure.
 -spec main([module()]) -> no_return().
 main([Suite]) ->
@@ -26,12 +23,8 @@ main([Suite]) ->
         {ct_hooks, [suite_hook, ?MODULE]}
     ]),
     case {Result, persistent_term:get(?MODULE, 0)} of
-        {{Passed, 0, {0, 0}}, 0} when Passed > 0 ->
-            print("All ~b tests passed.", [Passed]),
-            halt(0);
         {{Passed, Failed, {ByUser, AfterFailure}}, Reported} ->
-            Skipped = ByUser + AfterFailure,
-            print("Failed ~b tests. Skipped ~b (~b, ~b) tests. Passed ~b tests.", [Failed, Skipped, ByUser, AfterFailure, Passed]),
+            test_report:print_summary(Passed, Failed, ByUser + AfterFailure),
             halt(min(1, Failed + AfterFailure + Reported));
         {Error, _} ->
             print_reason(Suite, all, "FAILED", Error),
@@ -57,7 +50,4 @@ on_tc_skip(Suite, Case, {tc_user_skip, Reason}, State) ->
 print_reason(Suite, {Case, Group}, Outcome, Reason) ->
     print_reason(Suite, lists:concat([Group, ".", Case]), Outcome, Reason);
 print_reason(Suite, Case, Outcome, Reason) ->
-    print("%%% ~s ==> ~s: ~s~n%%% ~s ==> ~tp~n", [Suite, Case, Outcome, Suite, Reason]).
-
-print(Format, Arguments) ->
-    io:put_chars(standard_error, [io_lib:format(Format, Arguments, [{chars_limit, ?MAX_CHARS}]), $\n]).
+    test_report:print_reason(Suite, Case, Outcome, Reason).

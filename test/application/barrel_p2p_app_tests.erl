@@ -51,7 +51,7 @@ the_start_fails_if_the_requested_carrier_is_not_in_use_test_() ->
 the_start_fails_with_the_c_stub_test_() ->
     with_vm([], fun(Vm, Dir) ->
         File = filename:join(Dir, "stub.so"),
-        Script = filename:join([barrel_p2p_boundary_tests:project_root(), "c_src_stub", "build.sh"]),
+        Script = filename:join([test_os:source_root(), "c_src_stub", "build.sh"]),
         ok = filelib:ensure_dir(File),
         "" = os:cmd("sh " ++ Script ++ " " ++ File ++ " 2>&1"),
         true = test_vm:call(Vm, os, putenv, ["BARREL_P2P_NIF", File]),

@@ -95,7 +95,7 @@ rule(cycle) -> "no cycle of modules leaves a folder".
 %%%===================================================================
 
 folders() ->
-    Files = filelib:wildcard("**/*.erl", filename:join(barrel_p2p_boundary_tests:project_root(), "erlang_src")),
+    Files = filelib:wildcard("**/*.erl", filename:join(test_os:source_root(), "erlang_src")),
     maps:from_list([{list_to_atom(filename:basename(File, ".erl")), filename:dirname(File)} || File <- Files]).
 
 calls(Folders) ->

@@ -155,7 +155,7 @@ with_vm(Environment, Ebin, Fun) ->
 
 build_stub(Dir) ->
     File = filename:join(Dir, "stub.so"),
-    Script = filename:join([barrel_p2p_boundary_tests:project_root(), "c_src_stub", "build.sh"]),
+    Script = filename:join([test_os:source_root(), "c_src_stub", "build.sh"]),
     command("sh " ++ Script ++ " " ++ File),
     File.
 

@@ -79,7 +79,7 @@ build_info(Vm) ->
 start_stub() ->
     Name = lists:concat(["barrel_p2p_contract_", os:getpid(), "_", erlang:unique_integer([positive]), ".so"]),
     File = filename:join(os:getenv("TMPDIR", "/tmp"), Name),
-    Script = filename:join([barrel_p2p_boundary_tests:project_root(), "c_src_stub", "build.sh"]),
+    Script = filename:join([test_os:source_root(), "c_src_stub", "build.sh"]),
     "" = os:cmd("sh " ++ Script ++ " " ++ File ++ " 2>&1"),
     {ok, Vm, Node} = start_vm(),
     ok = test_vm:call(Vm, barrel_p2p_native, ensure_loaded, [#{file => File, stub => true}]),

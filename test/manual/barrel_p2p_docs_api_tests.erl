@@ -170,4 +170,4 @@ read(File) ->
     binary_to_list(Text).
 
 root() ->
-    barrel_p2p_boundary_tests:project_root().
+    test_os:source_root().

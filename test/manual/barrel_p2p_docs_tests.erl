@@ -301,4 +301,4 @@ read(File) ->
     Text.
 
 root() ->
-    barrel_p2p_boundary_tests:project_root().
+    test_os:source_root().

@@ -50,4 +50,4 @@ read(Parts) ->
     Text.
 
 path(Parts) ->
-    filename:join([barrel_p2p_boundary_tests:project_root() | Parts]).
+    filename:join([test_os:source_root() | Parts]).

@@ -279,7 +279,7 @@ validators(Vm) ->
 
 too_large(Vm) ->
     {ok, _} = call(Vm, new_map, [large]),
-    {ok, Document} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/concepts/maps.md")),
+    {ok, Document} = file:read_file(filename:join(test_os:source_root(), "docs/concepts/maps.md")),
     {match, [KiB]} = re:run(Document, "have more than ([0-9]+) KiB", [{capture, all_but_first, list}]),
     %% four bytes for the key, six for the binary's header
     Max = list_to_integer(KiB) * 1024 - 4 - 6,
@@ -293,7 +293,7 @@ too_large(Vm) ->
 %% Compares docs/concepts/maps.md with the Rust constants, because filling a map takes too long.
 the_limits_of_a_map_are_those_of_the_gossip_test() ->
     File = fun(Name) ->
-        {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), Name)),
+        {ok, Text} = file:read_file(filename:join(test_os:source_root(), Name)),
         Text
     end,
     Rust = File("native/barrel_ormap/src/map/config.rs"),

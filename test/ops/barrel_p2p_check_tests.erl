@@ -100,7 +100,7 @@ the_epmd_module_has_no_finding_if_epmd_is_off_or_registered_test() ->
     ?assertEqual([], ids((good())#{epmd_module := erl_epmd, epmd := registered})).
 
 the_recommended_flags_have_no_finding_test() ->
-    {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "priv/barrel_p2p.args")),
+    {ok, Text} = file:read_file(filename:join(test_os:source_root(), "priv/barrel_p2p.args")),
     Lines = [string:lexemes(Line, " ") || Line <- string:lexemes(binary_to_list(Text), "\n"), hd(Line) =/= $#],
     Kernel = maps:from_list([{Key, list_to_atom(Value)} || ["-kernel", Key, Value] <- Lines]),
     ?assertEqual(#{"connect_all" => false, "prevent_overlapping_partitions" => false}, Kernel),

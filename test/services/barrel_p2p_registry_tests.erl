@@ -166,7 +166,7 @@ services_of_a_node_take_as_many_bytes_as_documented() ->
     ?assertEqual({error, full}, barrel_p2p:register_service(one_more, self(), Meta)).
 
 documented(Pattern) ->
-    {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), "docs/concepts/services.md")),
+    {ok, Text} = file:read_file(filename:join(test_os:source_root(), "docs/concepts/services.md")),
     {match, [Number]} = re:run(Text, Pattern, [{capture, all_but_first, list}]),
     list_to_integer(lists:filter(fun(C) -> C =/= $, end, Number)).
 

@@ -72,7 +72,7 @@ examples(Page) ->
     scan(lists:enumerate([string:trim(Line, trailing) || Line <- Lines]), []).
 
 read(File) ->
-    {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), File)),
+    {ok, Text} = file:read_file(filename:join(test_os:source_root(), File)),
     unicode:characters_to_list(Text).
 
 scan([], _Marks) ->

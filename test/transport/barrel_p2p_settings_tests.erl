@@ -233,5 +233,5 @@ with_node(Fun) ->
     end}.
 
 read_file(File) ->
-    {ok, Text} = file:read_file(filename:join(barrel_p2p_boundary_tests:project_root(), File)),
+    {ok, Text} = file:read_file(filename:join(test_os:source_root(), File)),
     Text.

@@ -1,0 +1,80 @@
+# shellcheck shell=bash
+# SPDX-License-Identifier: Apache-2.0
+#
+# Sourced by the scripts that run or lint the Erlang tests. They share one build for each release of OTP, which is made
+# with the `erl' that is first in PATH, and without rebar3.
+#
+#   build_beams      compiles what changed: the library into $lib/ebin; tests and benchmarks into $lib/ct.
+#                    The warnings of the compiler stay in the file `.warnings' of these directories
+#   run_vms RUNNER   for each line `NAME MODULE...' of its input, calls RUNNER:main(Modules) in a VM of its own
+#
+# BARREL_P2P_JOBS is the number of VMs that run at once. Tests mostly wait, so the default is four per processor.
+# Needs $root, the checkout, as the working directory.
+
+unset ERL_FLAGS ERL_AFLAGS ERL_ZFLAGS
+
+processors=$(getconf _NPROCESSORS_ONLN)
+build=$root/_build/ct/otp$(erl -noinput -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')
+export lib=$build/lib/barrel_p2p logs=$build/logs
+
+# compile DIR SOURCE...: compiles the sources that changed or had a warning. A changed header or another list of sources compiles all.
+compile() {
+    local out=$1 inputs source module changed=()
+    shift
+    inputs=$(printf '%s\n' "$@" && find include erlang_src ct test bench -name '*.hrl' -exec cksum {} + | sort)
+    [ "$inputs" = "$(cat "$out/.inputs" 2>/dev/null)" ] || rm -rf "$out"
+    mkdir -p "$out"
+    echo "$inputs" >"$out/.inputs"
+    for source in "$@"; do
+        module=${source##*/}
+        if [ ! "$out/${module%.erl}.beam" -nt "$source" ] || { [ -s "$out/.warnings" ] && grep -qF "$source:" "$out/.warnings"; }; then
+            changed+=("$source")
+        fi
+    done
+    [ ${#changed[@]} -gt 0 ] || return 0
+    : >"$out/.warnings"
+    printf '%s\n' "${changed[@]}" |
+        xargs -P "$processors" -n $((${#changed[@]} / processors + 1)) \
+            erlc +debug_info -I include -I "$lib/.." -pa "$lib/ebin" -o "$out" >>"$out/.warnings" && return
+    cat "$out/.warnings" >&2
+    return 1
+}
+
+# shellcheck disable=SC2046 # lists of words
+build_beams() {
+    local modules
+    mkdir -p "$lib"
+    ln -sfn "$root/priv" "$root/include" "$lib/"
+    compile "$lib/ebin" $(find erlang_src -name '*.erl' | sort) || return
+    compile "$lib/ct" $(find ct test bench -name '*.erl' | sort) || return
+    modules=$(cd "$lib/ebin" && echo *.beam | sed 's/\.beam//g; s/ /, /g')
+    sed "s/{modules, *\[\]}/{modules, [$modules]}/" erlang_src/barrel_p2p.app.src >"$lib/ebin/.app.$$"
+    mv "$lib/ebin/.app.$$" "$lib/ebin/barrel_p2p.app"
+    ln -sfn "$root"/ct/*/*_SUITE_data "$lib/ct/"
+}
+
+# run_vm RUNNER NAME MODULE...: prints the report in one piece, so that those of other VMs do not cut into it.
+run_vm() {
+    local runner=$1 name=$2 dir=$logs/$2 code=0 report
+    shift 2
+    rm -rf "$dir"
+    mkdir -p "$dir"
+    cd "$dir" || return 1
+    SECONDS=0
+    erl -noinput +Bd +sbwt none +sbwtdcpu none +sbwtdio none -pa "$lib/ebin" "$lib/ct" -s "$runner" main "$@" \
+        >console.txt 2>report.txt || code=$?
+    report=$(
+        [ $code -eq 0 ] || tail -n 40 console.txt
+        cat report.txt
+        [ $code -eq 0 ] || echo "%%% $name: failed with status $code; the logs are in $dir"
+        echo "%%% $name: $SECONDS s"
+    )
+    printf '%s\n' "$report"
+    [ $code -eq 0 ]
+}
+export -f run_vm
+
+run_vms() {
+    # shellcheck disable=SC2016 # bash expands the arguments
+    xargs -P "${BARREL_P2P_JOBS:-$((4 * processors))}" -L 1 bash -c 'run_vm "$@"' run_vm "$1" || return 1
+}
