@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Follows the Erlang tutorials as a reader does: writes their files, and types their transcripts into pseudo-terminals.
-# That builds and runs the releases of both examples. Then it checks the terminal of the chat.
+# Follows "Two shells" and the Erlang tutorials as a reader does: writes their files, and types their transcripts into
+# pseudo-terminals. That builds and runs the releases of both examples. Then it checks the terminal of the chat.
 . "$(dirname -- "$0")/common.sh"
 
 # A command may be a build.
@@ -88,7 +88,7 @@ follow_page() {
             file=$3/${BASH_REMATCH[1]}
             await_directory "${file%/*}"
         fi
-    done <"$root/docs/tutorials/$1"
+    done <"$root/docs/$1"
 }
 
 await_directory() {
@@ -101,8 +101,15 @@ interrupt_erlang() {
     press "$1" $'\003'
 }
 
+# The nodes must have stopped, because the tutorial uses their names.
+follow_two_shells() {
+    follow_page overview/getting-started.md shell
+    await_text shell1 '$ '
+    await_text shell2 '$ '
+}
+
 follow_hello_cluster() {
-    follow_page hello-cluster.md hello "$work/hello/quickstart"
+    follow_page tutorials/hello-cluster.md hello "$work/hello/quickstart"
     await_text hello1 '$ '
 }
 
@@ -155,12 +162,16 @@ no_window_has_a_log_line() {
 }
 
 require "the checkout is copied" make_checkout
-for number in 1 2; do open_terminal hello$number "$work/hello"; done
-check "hello-cluster.md: two shells, then a test and a release on two nodes" follow_hello_cluster
-rm "$work"/hello?.output
+for number in 1 2; do open_terminal shell$number "$work/shells"; done
+check "getting-started.md: two shells" follow_two_shells
+rm "$work"/shell?.output
+
+open_terminal hello1 "$work/hello"
+check "hello-cluster.md: a test and a release on two nodes" follow_hello_cluster
+rm "$work/hello1.output"
 
 for number in 1 2 3; do open_terminal chat$number "$work/chat"; done
-require "chat.md: a file, a killed seed, a late node, a cut, and the tests" follow_page chat.md chat
+require "chat.md: a file, a killed seed, a late node, a cut, and the tests" follow_page tutorials/chat.md chat
 deadline=60
 check "chat: typing survives an incoming line" typing_survives_an_incoming_line
 check "chat: a large file arrives while people talk" a_large_file_arrives_while_people_talk
