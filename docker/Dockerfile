@@ -6,6 +6,9 @@
 #
 # BASE is a Debian with Erlang/OTP 25 or newer. BARREL_P2P_PREBUILT is a native library in the
 # checkout that was built on that Debian or an older one: Rust is not needed then.
+# Without a registry, root can create a base:
+#
+#   debootstrap --variant=minbase bookworm root && tar -C root -c . | docker import - my-debian
 
 ARG BASE=debian:bookworm
 

@@ -12,7 +12,11 @@
 #   bash tools/conformance.sh pg_SUITE      only that suite
 #
 # BARREL_P2P_OTP_CACHE names another cache directory. BARREL_P2P_OTP_SOURCE names a
-# source tree of the installed OTP to take instead, on a system without apt.
+# source tree of the installed OTP to take instead, on a system without apt or on another release:
+#
+#   BARREL_P2P_OTP_SOURCE=DIR bash tools/otp_root.sh 27 bash tools/conformance.sh
+#
+# `exit_dist_fragments' of OTP 27 encrypts 10 GB and has a limit of 240 s, so it needs an otherwise idle machine.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)

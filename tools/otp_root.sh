@@ -8,8 +8,9 @@
 #   bash tools/otp_root.sh 28 --root       print the root directory of this OTP
 #
 # OTP_DIR names an installed OTP: a directory with bin/erl. Without it, micromamba installs the release from
-# conda-forge into a cache directory, once. BARREL_P2P_OTP_CACHE names another cache directory,
-# BARREL_P2P_DEBIAN_MIRROR another mirror for rebar3.
+# conda-forge into ~/.cache/barrel_p2p, once. If the rebar3 in PATH does not run on that release, apt downloads
+# the one of Debian 13 there; on other systems, put one that runs into PATH.
+# BARREL_P2P_OTP_CACHE names another cache directory, BARREL_P2P_DEBIAN_MIRROR another mirror for rebar3.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)

@@ -6,6 +6,11 @@
 #   sh tools/prebuilt.sh DIRECTORY [TARGET...]
 #
 # The names say what a library needs: linux-x86_64-glibc2.34.so, linux-x86_64-musl.so. native/build.sh chooses by them.
+# A newer glibc works too. The default targets, with the Debian packages of their linkers:
+#
+#   x86_64-unknown-linux-gnu    gcc
+#   x86_64-unknown-linux-musl   musl-tools
+#   aarch64-unknown-linux-gnu   gcc-aarch64-linux-gnu
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)

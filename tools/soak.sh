@@ -12,8 +12,8 @@
 #   bash tools/soak.sh [MINUTES [SEED [KIND]]]      in a built checkout; `make soak' builds it first
 #
 # Prints the seed: the same seed makes the same choices. Nothing is left behind, also after
-# Ctrl-C; when something is broken, the logs of the nodes are kept and named. docs/how-to/run-the-tests.md
-# says what is done and what must hold.
+# Ctrl-C; when something is broken, the logs of the nodes are kept and named. barrel_p2p_soak_check in
+# ct/soak lists what must hold. The slow line of an application needs `unshare -rn', ip and tc, and is left out without them.
 #
 # Environment: ERL, another erl.
 set -euo pipefail

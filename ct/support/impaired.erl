@@ -25,7 +25,7 @@
 %%% B = impaired:start_node(Config, Far, "b", [])
 %%% '''
 %%%
-%%% The settings are explained in docs/how-to/impairment.md.
+%%% native/barrel_impair/src/settings.rs explains the settings. The program is built, unless `BARREL_P2P_IMPAIR' names one.
 -module(impaired).
 
 %% Paths

@@ -1,7 +1,9 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Traces of faults and member events: those of the simulator (docs/how-to/simulation.md), and random ones.
+%%% @doc Traces of faults and member events: those of the simulator, and random ones.
+%%%
+%%% native/barrel_sim/src/scenarios/trace.rs has the format. `BARREL_P2P_SIM' names a simulator that is already built.
 -module(member_trace).
 
 -export([unavailable/0, simulate/3, random/3, nodes/1, name/1]).

@@ -32,8 +32,9 @@
 
 -define(ENVIRONMENT, "BARREL_P2P_NIF").
 
-%% The modules that cannot be reloaded once the library is loaded. A reload of the first would unload its NIFs. The
-%% processes of a channel and of the endpoint wait in the others, and a purge would kill them.
+%% The modules that cannot be reloaded once the library is loaded. A reload of the first would unload its NIFs, and
+%% rustler cannot load a library twice. The processes of a channel and of the endpoint wait in the others, and a purge
+%% would kill them.
 -define(STICKY, [
     barrel_p2p_nif,
     barrel_p2p_dial,

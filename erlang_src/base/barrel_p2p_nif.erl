@@ -42,6 +42,23 @@
 %%%
 %%% The owner of an application stream receives its data and events as `{barrel_p2p_stream, Pipe, Event}', see
 %%% {@link barrel_p2p_streams}.
+%%%
+%%% A handle has owner processes. When one of them exits, Rust closes the resource. Writes to the gossip node return at
+%%% once; the event `{written, Id, Result}' follows the events that the write caused.
+%%%
+%%% Names are binaries, because Rust creates no atom from data of a peer. An invalid argument raises `badarg', and a panic
+%%% `nif_panicked'. Errors are atoms or `{Kind, Text}', where `Text' tells an operator what failed, where, and the remedy.
+%%%
+%%% <pre>
+%%% Reason of failed   no_address, no_acceptor, timeout, closed,
+%%%                    {auth, no_secret | {refused, PeersCode} | OwnCode},
+%%%                    {connect, {unreachable, Addresses} | {econnrefused | no_route | own_address, Address}},
+%%%                    {connect, {handshake, Text} | End}
+%%% Reason of closed   finished, {reset, Code}, local, {protocol, Text}, panicked, {link, End}; also of dist_recv/2
+%%% End                peer_shutdown, {refused, Code}, idle_timeout, peer_restarted, {local, Code}, {transport, Text}, panicked
+%%% </pre>
+%%%
+%%% docs/reference/wire.md has the codes.
 -module(barrel_p2p_nif).
 
 %% Library

@@ -5,6 +5,9 @@
 %%%
 %%% Packets pass between ERTS and the link in `barrel_nif/src/port.rs', without a process. The output process wakes the
 %%% port when another thread has work for it, runs {@link barrel_p2p_dist_idle}, and gives the port its exit reason.
+%%%
+%%% The port sends that process `wake', `{word, Word, N}' for an idle message, and `finished' or `failed' after the last packet.
+%%% A port without a channel only lets the library detect a crash dump.
 -module(barrel_p2p_dist_port).
 
 %% API

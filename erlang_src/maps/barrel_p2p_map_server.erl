@@ -2,7 +2,8 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc The process of one replicated map. It writes the map's ETS table, notifies subscribers
-%%% and runs the validator on values from other nodes.
+%%% and runs the validator on values from other nodes. A validator may block, which in
+%%% `barrel_p2p_gossip' would stop all members, services and maps.
 %%%
 %%% <b>Replay.</b> The process opens the map in the gossip node, and opens it again whenever the
 %%% gossip node restarts. After each open it requests a replay (`map_show'): the gossip node reports

@@ -2,7 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # An Erlang project made of the samples in docs/overview/getting-started.md and docs/how-to/production.md: its release, the start script of relx,
-# and `rebar3 shell'.
+# and `rebar3 shell'. The start script changed in relx 4.8; to test that one, put a rebar3 that includes it first in PATH.
 . "$(dirname -- "$0")/common.sh"
 
 node=my_app@$address

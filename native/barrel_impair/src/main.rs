@@ -1,4 +1,4 @@
-//! `barrel_impair`: see `USAGE` and docs/how-to/impairment.md.
+//! `barrel_impair`: see `USAGE` and `lib.rs`.
 
 #![forbid(unsafe_code)]
 

@@ -1,6 +1,15 @@
 //! Writes the member events that whole nodes report through a series of faults.
 //!
-//! The tests of leadership and placement replay the trace. `docs/how-to/simulation.md` has its format.
+//! `coordination_properties_SUITE` replays the trace. Each line begins with its time in milliseconds:
+//!
+//! | line | |
+//! |---|---|
+//! | `members N...` | the first line: these nodes run and see each other |
+//! | `up N M...`, `down N M...` | node `N` reports these members up, or down |
+//! | `kill N`, `start N` | a node that starts sees no member |
+//! | `pause N MS` | the node stands still for this time |
+//! | `split N...`, `heal` | no traffic passes between these nodes and the others, until `heal` |
+//! | `settled` | a phase ends: each node sees exactly its side, and no other line is younger than 30 s |
 
 use std::io::{self, Write};
 use std::time::Duration;
