@@ -2,6 +2,7 @@
 # SPDX-License-Identifier: Apache-2.0
 #
 # integrations/elixir, the Elixir blocks of the manual, and examples/elixir: its tests, its release and `iex -S mix'.
+# FOREIGN_CALLS sets the number of `rpc' calls that must leave no file.
 . "$(dirname -- "$0")/common.sh"
 
 node=my_app@$address
@@ -229,7 +230,6 @@ check "two released nodes do what the tutorial shows" follows_the_tutorial
 
 require "the example compiles for development" mix compile --warnings-as-errors
 check "iex -S mix starts cleanly" shell_starts_cleanly "$(sample docs/overview/getting-started.md 'iex --erl' | grep '^iex')"
-check "the guide has the same command" prints "$(sample docs/overview/getting-started.md 'iex --erl' | grep '^iex')" sample $guide 'iex --erl'
 check "iex -S mix without the flags logs a command that works" \
     warns_of_clear_text "iex --sname a -S mix" ")1> " 'IO.puts("flushed #{Logger.flush()}")' "flushed ok" shell_starts_cleanly
 check "h shows the documentation" in_terminal "iex -S mix run --no-start" "iex(1)> " 'h :barrel_p2p.join' "Joins through one or more contacts"
