@@ -63,14 +63,15 @@ examples() {
         erlc -Werror -o "$build/examples/test" examples/chat/test/*.erl examples/quickstart/test/*.erl
 }
 
-# One analysis of the library and the examples, with the warnings of rebar.config. rebar3 only updates the PLT.
+# One analysis of the library and the examples, with the warnings of rebar.config.
 types() {
-    otp=$(erl -noinput -eval '
-        {ok, Version} = file:read_file(filename:join([code:root_dir(), "releases", erlang:system_info(otp_release), "OTP_VERSION"])),
-        io:put_chars(string:trim(Version)), halt().')
-    rebar3 dialyzer --succ-typings=false &&
-        dialyzer --quiet --no_check_plt --plt "_build/plt/barrel_p2p_${otp}_plt" -Wunmatched_returns -Werror_handling -Wunknown \
-            "$build/examples/src" "$build/default/lib/barrel_p2p/ebin"
+    set -- "$build/examples/src" "$build/default/lib/barrel_p2p/ebin"
+    files=$(escript tools/plt_files.escript "$@") || return
+    plt=_build/plt/$(echo "$files" | cksum | cut -d ' ' -f 1).plt
+    mkdir -p _build/plt
+    # shellcheck disable=SC2086 # a list of words
+    [ -f "$plt" ] || dialyzer --build_plt --output_plt "$plt" $files >/dev/null
+    dialyzer --no_check_plt --plt "$plt" -Wunmatched_returns -Werror_handling -Wunknown "$@"
 }
 
 cargo=$(sh native/build.sh --find-cargo) || cargo=""
@@ -98,9 +99,10 @@ advisories() {
 if [ "$part" != erlang ]; then
     step "rustfmt" rust fmt --all --check
     step "clippy" rust clippy --workspace --all-targets --all-features --locked --quiet -- -D warnings
+    # With the examples, cargo selects the features of dependencies that clippy has checked.
     step "rustdoc" env RUSTDOCFLAGS="-D warnings" sh -c '
         cargo=$(sh native/build.sh --find-cargo) && PATH=$(dirname -- "$cargo"):$PATH &&
-        "$cargo" doc --workspace --no-deps --locked --quiet'
+        "$cargo" doc --workspace --no-deps --all-features --lib --examples --locked --quiet'
     advisories
 fi
 if [ "$part" != rust ]; then

@@ -3,7 +3,7 @@
 #
 # The test runs of the Makefile, which starts them through tools/quick.sh:
 #
-#   bash tools/test_all.sh          lint, cargo, the simulator, the C stub, EUnit, Common Test
+#   bash tools/test_all.sh          lint, cargo, the simulator, EUnit, Common Test
 #   bash tools/test_all.sh check    lint, the unit tests of Rust and Erlang, one suite
 #   bash tools/test_all.sh erlang   EUnit and Common Test
 #
@@ -117,7 +117,7 @@ cargo_tests() {
     local names='^ +(FAIL|TIMEOUT|SIG[A-Z]+|ABORT|LEAK-FAIL) \\[|^test .* FAILED$|^ *thread .* panicked at '
     local rest='^ *$|^ *std(out|err) |^ *stack backtrace:|^ *note: '
     # The tests with sockets wait for half of their time.
-    local threads=$((2 * $(getconf _NPROCESSORS_ONLN)))
+    local threads=$((3 * $(getconf _NPROCESSORS_ONLN)))
     if cargo nextest --version >/dev/null 2>&1; then
         run "$log" cargo nextest run --workspace --all-features --locked --no-fail-fast --test-threads $threads "$@"
         code=$?
@@ -149,13 +149,17 @@ build() {
     fi
 }
 
+# cargo leaves a processor unused for long, so the Erlang tests compile beside it. The parts that follow find both built.
+build_library() {
+    beside beams 10 build "Erlang tests" env root="$root" bash -c '. tools/erlang_tests.sh && build_beams'
+    build "native library" rebar3 compile
+    finish beams
+}
+
 # The programs that suites need. A suite that ran cargo itself would wait for the builds in the background.
-# Each command selects the features of dependencies that the library or the Rust tests have, and shares their build.
+# With the example, cargo selects the features of dependencies that the Rust tests have, and shares their build.
 build_programs() {
-    local release=(cargo build --release --locked --target-dir "$library_target")
-    build "simulator's program" "${release[@]}" --package barrel_nif --package barrel_sim
-    build "impairment tool" "${release[@]}" --package barrel_impair
-    build "faults and attacker" cargo build --workspace --all-features --locked --lib --example attack
+    build "programs of the tests" cargo build --workspace --all-features --locked --lib --bins --example attack
     # ct/support/user_build.erl compiles the library again, with the same dependencies.
     if [ ! -d target/packaging ] && [ "$library_target" != "$target" ]; then
         mkdir -p target && cp -Rp "$library_target" target/packaging
@@ -164,7 +168,7 @@ build_programs() {
 
 use_programs() {
     finish programs
-    export BARREL_P2P_SIM=$library_target/release/barrel_sim BARREL_P2P_IMPAIR=$library_target/release/barrel_impair
+    export BARREL_P2P_SIM=$target/debug/barrel_sim BARREL_P2P_IMPAIR=$target/debug/barrel_impair
     export BARREL_P2P_NIF_FAULTS=$target/debug/libbarrel_p2p_nif.so BARREL_P2P_ATTACKER=$target/debug/examples/attack
 }
 
@@ -209,14 +213,15 @@ simulator() {
 # the rest of the processors, with the lowest priority.
 case ${1:-all} in
     all)
-        build "native library" rebar3 compile
+        # Most runs are the first of their checkout, and an incremental build takes longer than a whole one.
+        export CARGO_INCREMENTAL=0
+        build_library
         beside programs 10 build_programs
-        beside erlang 19 lint_erlang
+        beside erlang 19 after programs lint_erlang
         beside rust 19 after programs prepare_rust
-        eunit
-        build "C stub" rebar3 as stub compile
+        erlang_tests eunit
         use_programs
-        ct
+        erlang_tests ct
         beside simulator 19 simulator
         finish rust
         cargo_tests
@@ -227,20 +232,20 @@ case ${1:-all} in
         # The NIF crate has no tests of its own, and links only in a VM.
         units=(--lib --bins --exclude barrel_nif)
         beside rust 19 prepare_rust "${units[@]}"
-        build "native library" rebar3 compile
+        build_library
         beside erlang 19 lint_erlang
-        eunit
-        ct services
+        erlang_tests eunit
+        erlang_tests ct services
         finish rust
         cargo_tests "${units[@]}"
         finish erlang
         ;;
     erlang)
-        build "native library" rebar3 compile
+        build_library
         beside programs 10 build_programs
-        eunit
+        erlang_tests eunit
         use_programs
-        ct
+        erlang_tests ct
         ;;
     *)
         echo "usage: $0 [check | erlang]" >&2

@@ -39,8 +39,9 @@ all() ->
         cargo_resolves_the_workspace_of_the_package,
         the_stub_library_stays_out_of_the_sources,
         two_nodes_of_a_release_with_a_git_dependency_talk,
-        a_release_from_the_package_holds_the_library,
         a_package_with_the_library_needs_no_rust
+        %% each build compiles the library again
+        | [a_release_from_the_package_holds_the_library || prove:is_full()]
     ].
 
 init_per_testcase(Case, Config) ->
