@@ -12,26 +12,32 @@ main(Dirs) ->
     Beams = [filename:join(Dir, File) || Dir <- Dirs, File <- filelib:wildcard("*.beam", Dir)],
     Applications = filelib:wildcard(filename:join(code:lib_dir(), "{erts,kernel,stdlib,crypto}-*/ebin/*.beam")),
     Otp = maps:from_list([{list_to_atom(filename:basename(File, ".beam")), File} || File <- Applications]),
-    Named = lists:append([modules(Form) || Beam <- Beams, Form <- forms(Beam)]),
-    lists:foreach(fun(File) -> io:put_chars([File, $\n]) end, lists:sort(add_files(lists:usort(Named), Otp))).
+    Names = lists:usort(names([forms(Beam) || Beam <- Beams])),
+    lists:foreach(fun(File) -> io:put_chars([File, $\n]) end, lists:sort(add_files(Names, Otp, Names))).
 
-%% `Otp' has the modules that are not yet in the result.
-add_files([Module | Modules], Otp) ->
-    case maps:take(Module, Otp) of
-        {File, Rest} -> [File | add_files(modules([Value || {attribute, _, _, Value} <- forms(File)]) ++ Modules, Rest)];
-        error -> add_files(Modules, Otp)
+%% `Otp' has the modules that are not yet in the result. Only the specifications of `Called' functions matter.
+add_files([Name | Names], Otp, Called) ->
+    case maps:take(Name, Otp) of
+        {File, Rest} ->
+            Forms = forms(File),
+            Types = [Type || {attribute, _, Kind, Type} <- Forms, lists:member(Kind, [type, opaque, nominal, callback])],
+            Specs = [Spec || {attribute, _, spec, {{Function, _}, Spec}} <- Forms, lists:member({Name, Function}, Called)],
+            [File | add_files(names([Types, Specs]) ++ Names, Rest, Called)];
+        error ->
+            add_files(Names, Otp, Called)
     end;
-add_files([], _Otp) ->
+add_files([], _Otp, _Called) ->
     [].
 
 forms(Beam) ->
     {ok, {_, [{abstract_code, {_, Forms}}]}} = beam_lib:chunks(Beam, [abstract_code]),
     Forms.
 
-modules({attribute, _, behaviour, Module}) -> [Module];
-modules({remote, _, {atom, _, Module}, _}) -> [Module];
-modules({function, {atom, _, Module}, _, _}) -> [Module];
-modules({remote_type, _, [{atom, _, Module}, _, Arguments]}) -> [Module | modules(Arguments)];
-modules(Tuple) when is_tuple(Tuple) -> modules(tuple_to_list(Tuple));
-modules(List) when is_list(List) -> lists:flatmap(fun modules/1, List);
-modules(_) -> [].
+%% The names of other modules, and `{Module, Function}' for each call.
+names({attribute, _, behaviour, Module}) -> [Module];
+names({remote, _, {atom, _, Module}, {atom, _, Function}}) -> [Module, {Module, Function}];
+names({function, {atom, _, Module}, {atom, _, Function}, _}) -> [Module, {Module, Function}];
+names({remote_type, _, [{atom, _, Module}, _, Arguments]}) -> [Module | names(Arguments)];
+names(Tuple) when is_tuple(Tuple) -> names(tuple_to_list(Tuple));
+names(List) when is_list(List) -> lists:flatmap(fun names/1, List);
+names(_) -> [].

@@ -4,7 +4,7 @@
 # Runs a command so that native/build.sh builds the library for tests: optimized, but incrementally and without
 # link-time optimization. It has its own cargo directory, so `make build' and the tests do not undo each other's work.
 #
-#   sh tools/quick.sh rebar3 eunit --module=barrel_p2p_map_tests
+#   sh tools/quick.sh bash tools/eunit.sh map_tests
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
