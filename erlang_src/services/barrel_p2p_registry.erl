@@ -306,7 +306,8 @@ choose(nearest, Pids) ->
     Rtts = maps:from_list([{Name, Rtt} || #{name := Name, rtt_us := Rtt} <- barrel_p2p_endpoint:links()]),
     %% atoms sort after numbers, so a node without a link ranks last
     Ranked = [{maps:get(atom_to_binary(node(Pid), utf8), Rtts, unknown), Pid} || Pid <- Pids],
-    element(2, lists:min(Ranked)).
+    {Best, _} = lists:min(Ranked),
+    choose(random, [Pid || {Rtt, Pid} <- Ranked, Rtt =:= Best]).
 
 compile({match, Pattern}) -> {match, Pattern, ets:match_spec_compile([{{Pattern}, [], [true]}])};
 compile({name, Name}) -> {name, barrel_p2p_canonical:normalize(Name)};

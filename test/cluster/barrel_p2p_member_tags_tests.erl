@@ -112,6 +112,8 @@ a_lookup_prefers_holders_with_the_tags_of_this_node() ->
     add_holder(d@h, none),
     All = [a@h, b@h, c@h, d@h],
     ?assertEqual([[a@h, b@h], [a@h, b@h], All, All], [Chosen(#{prefer => Keys}) || Keys <- [[zone], [zone, rack], [rack], []]]),
+    %% no holder has a link
+    ?assertEqual([All, [a@h, b@h]], [Chosen(#{strategy => nearest, prefer => Keys}) || Keys <- [[], [zone]]]),
     ok = barrel_p2p:set_member_tags(#{zone => <<"eu-3">>}),
     ?assertEqual(All, Chosen(#{prefer => [zone]})),
     ok = barrel_p2p:set_member_tags(#{zone => <<"eu-1">>, rack => <<"1">>}),
