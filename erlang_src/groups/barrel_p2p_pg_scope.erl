@@ -26,11 +26,14 @@
 -record(state, {
     scope :: barrel_p2p_pg:scope(),
     table :: atom(),
+    writer :: barrel_p2p_pg_table:writer(),
     %% the numbers of hidden and refused entries, for metrics, and the number of the last change
     counts :: atomics:atomics_ref(),
     subscription :: {barrel_p2p_entries:subscription(), Monitor :: reference()} | undefined,
     %% the entries of each local member, newest first
     local = #{} :: #{pid() => {Monitor :: reference(), #{group() => [id(), ...]}}},
+    %% the members that have exited and are still in `local'; a message `remove_exited' is pending while there are any
+    exited = queue:new() :: queue:queue(pid()),
     %% the joins that wait for the registry, by the number of their first entry
     joining = #{} :: #{id() => {gen_server:from(), group(), [{id(), pid()}], Attempt :: first | last}},
     %% the entries that are leave notes, by the timer that removes them
@@ -51,6 +54,8 @@
 -define(LAST_CHANGE, 3).
 %% How long a leave note stays: longer than other nodes wait for a missing change.
 -define(NOTE_MS, 2000).
+%% Exits are handled this many at a time, in about a millisecond. Calls are answered between two batches.
+-define(EXIT_BATCH, 256).
 %% How often the process tries to subscribe while the application is not running.
 -define(SUBSCRIBE_RETRY_MS, 200).
 %% An atom has at most 255 characters, so the end of a longer scope is replaced by a hash in the name of the process.
@@ -114,9 +119,10 @@ init(Scope) ->
     _ = persistent_term:get(?KEY(Scope), undefined) =:= undefined andalso
         persistent_term:put(?KEY(Scope), {name(Scope), new_counts()}),
     {Table, Counts} = persistent_term:get(?KEY(Scope)),
-    ok = barrel_p2p_pg_table:create(Table),
+    Writer = barrel_p2p_pg_table:create(Table),
     Hidden = barrel_p2p_hidden:new(),
-    {ok, subscribe(#state{scope = Scope, table = Table, counts = Counts, remote = barrel_p2p_pg_remote:new(Hidden), hidden = Hidden})}.
+    Remote = barrel_p2p_pg_remote:new(Hidden),
+    {ok, subscribe(#state{scope = Scope, table = Table, writer = Writer, counts = Counts, remote = Remote, hidden = Hidden})}.
 
 new_counts() ->
     Counts = atomics:new(3, []),
@@ -166,14 +172,11 @@ handle_info({barrel_p2p_entries_written, Tag, {error, full}}, #state{joining = J
     {noreply, start_join(From, Group, [Pid || {_, Pid} <- Members], last, Emptied)};
 handle_info({barrel_p2p_entries_written, Tag, Result}, #state{joining = Joining} = State) when is_map_key(Tag, Joining) ->
     {noreply, finish_join(Tag, Result, State)};
-handle_info({member_down, Monitor, process, Pid, _Reason}, #state{local = Local} = State) ->
-    case maps:take(Pid, Local) of
-        {{Monitor, Groups}, Rest} ->
-            Memberships = [{Id, Group, Pid} || {Group, Ids} <- maps:to_list(Groups), Id <- Ids],
-            {noreply, remove_memberships(Memberships, State#state{local = Rest})};
-        _ ->
-            {noreply, State}
-    end;
+handle_info({member_down, _Monitor, process, Pid, _Reason}, #state{exited = Exited} = State) ->
+    _ = queue:is_empty(Exited) andalso (self() ! remove_exited),
+    {noreply, State#state{exited = queue:in(Pid, Exited)}};
+handle_info(remove_exited, State) ->
+    {noreply, remove_exited(?EXIT_BATCH, [], State)};
 handle_info({subscriber_down, Ref, process, _Pid, _Reason}, #state{monitors = Monitors} = State) ->
     {_, Rest} = barrel_p2p_pg_monitors:remove(Ref, Monitors),
     {noreply, State#state{monitors = Rest}};
@@ -232,7 +235,7 @@ add_membership(Id, Group, Pid, Local) ->
 take_membership(Group, Pid, {Taken, Local}) ->
     case Local of
         #{Pid := {Monitor, #{Group := [Id]} = Groups}} when map_size(Groups) =:= 1 ->
-            %% no flush, which would scan the mailbox: a late exit message is ignored
+            %% no flush, which would scan the mailbox: a late exit message is harmless
             erlang:demonitor(Monitor),
             {[{Id, Group, Pid} | Taken], maps:remove(Pid, Local)};
         #{Pid := {Monitor, #{Group := [Id]} = Groups}} ->
@@ -243,6 +246,20 @@ take_membership(Group, Pid, {Taken, Local}) ->
             {Taken, Local}
     end.
 
+remove_exited(Count, Taken, #state{exited = Exited, local = Local} = State) ->
+    case Count > 0 andalso queue:out(Exited) of
+        {{value, Pid}, Rest} ->
+            %% the process may have left its groups meanwhile
+            {_Monitor, Groups} = maps:get(Pid, Local, {none, #{}}),
+            Memberships = [{Id, Group, Pid} || {Group, Ids} <- maps:to_list(Groups), Id <- Ids],
+            remove_exited(Count - 1, lists:reverse(Memberships, Taken), State#state{exited = Rest, local = maps:remove(Pid, Local)});
+        _ ->
+            _ = queue:is_empty(Exited) orelse (self() ! remove_exited),
+            remove_memberships(lists:reverse(Taken), State)
+    end.
+
+remove_memberships([], State) ->
+    State;
 remove_memberships(Memberships, State) ->
     Noted = write_notes(Memberships, State),
     ok = apply_changes(local, [{leave, Group, Pid} || {_, Group, Pid} <- Memberships], State),
@@ -263,8 +280,8 @@ remove_notes(Timers, #state{notes = Notes} = State) ->
 next_number(#state{counts = Counts}) ->
     atomics:add_get(Counts, ?LAST_CHANGE, 1).
 
-apply_changes(Where, Changes, #state{table = Table, monitors = Monitors}) ->
-    barrel_p2p_pg_monitors:notify(barrel_p2p_pg_table:apply_changes(Table, Where, Changes), Monitors).
+apply_changes(Where, Changes, #state{writer = Writer, monitors = Monitors}) ->
+    barrel_p2p_pg_monitors:notify(barrel_p2p_pg_table:apply_changes(Writer, Where, Changes), Monitors).
 
 %%%===================================================================
 %%% Other nodes

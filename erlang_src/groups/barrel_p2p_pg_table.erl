@@ -1,12 +1,14 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The ETS table of one scope. Any process reads it, and only the scope's process writes it.
+%%% @doc The ETS tables of one scope. Any process reads them, and only the scope's process writes them.
 %%%
-%%% A group with members has one row, `{Group, Members, LocalMembers, Nodes}', so a read is one atomic lookup. `Nodes'
-%%% counts the memberships of each other node, including the withdrawn ones of draining nodes. These are not in
-%%% `Members', and a group that has no others is not listed. Writing a row copies it, so {@link apply_changes/3} writes
-%%% each group once, however many of its members change.
+%%% A group with members has one row, `{Group, Local, Remote, Nodes}'. `Nodes' counts the memberships of each other
+%%% node, including the withdrawn ones of draining nodes. These are not in `Remote', and a group that has no others is
+%%% not listed.
+%%%
+%%% Writing a row copies it, so `Local' and `Remote' each list a limited number of members. Each further membership has
+%%% a row in the <em>overflow</em> table. A membership never moves, so a read finds all that last while it runs.
 -module(barrel_p2p_pg_table).
 
 %% Reading
@@ -14,7 +16,7 @@
 %% Writing
 -export([create/1, apply_changes/3]).
 
--export_type([change/0, notice/0]).
+-export_type([writer/0, change/0, notice/0]).
 
 -type group() :: barrel_p2p_pg:group().
 -type change() :: {join | leave | {withdrawn, join | leave}, group(), pid()}.
@@ -22,8 +24,16 @@
 -type notice() :: {join | leave, group(), [pid(), ...]}.
 -type size() :: {group(), Members :: pos_integer(), Local :: non_neg_integer(), OtherNodes :: non_neg_integer()}.
 
--define(IS_LISTED, {'=/=', '$2', []}).
--define(SIZES, [{{'$1', '$2', '$3', '$4'}, [?IS_LISTED], [{{'$1', {length, '$2'}, {length, '$3'}, {map_size, '$4'}}}]}]).
+-opaque writer() :: {atom(), Overflow :: ets:table()}.
+%% The local or the remote memberships of a group. The rows of the others are `{{Id, Pid, Unique}}'.
+-type side() :: {Count :: non_neg_integer(), Listed :: [pid()], Others :: {Overflow :: ets:table(), Id :: integer()} | none}.
+
+%% Copying a row with this many members on each side takes a few microseconds.
+-define(MAX_LISTED, 256).
+-define(EMPTY, {0, [], none}).
+-define(ROW, {'$1', {'$2', '_', '_'}, {'$3', '_', '_'}, '$4'}).
+-define(IS_LISTED, {'>', {'+', '$2', '$3'}, 0}).
+-define(SIZES, [{?ROW, [?IS_LISTED], [{{'$1', {'+', '$2', '$3'}, '$2', {map_size, '$4'}}}]}]).
 
 %%%===================================================================
 %%% Reading
@@ -32,12 +42,20 @@
 %% @doc Returns the members of a group, or `[]' if the table does not exist.
 -spec members(atom(), group()) -> [pid()].
 members(Table, Group) ->
-    lookup(Table, Group, 2, []).
+    try ets:lookup(Table, Group) of
+        [{_, Local, Remote, _}] -> list_side(Local) ++ list_side(Remote);
+        [] -> []
+    catch
+        error:badarg -> []
+    end.
 
 %% @doc Like {@link members/2}, for the members on this node.
 -spec local_members(atom(), group()) -> [pid()].
 local_members(Table, Group) ->
-    lookup(Table, Group, 3, []).
+    list_side(lookup(Table, Group, 2, ?EMPTY)).
+
+list_side({_, Listed, none}) -> Listed;
+list_side({_, Listed, {Overflow, Id}}) -> Listed ++ barrel_p2p_ets:select(Overflow, [{{{Id, '$1', '_'}}, [], ['$1']}]).
 
 %% @doc Returns the other nodes that have members of a group, also those that drain.
 -spec remote_nodes(atom(), group()) -> [node()].
@@ -54,17 +72,17 @@ lookup(Table, Group, Position, Default) ->
 %% @doc Returns all groups.
 -spec groups(atom()) -> [group()].
 groups(Table) ->
-    ets:select(Table, [{{'$1', '$2', '_', '_'}, [?IS_LISTED], ['$1']}]).
+    ets:select(Table, [{?ROW, [?IS_LISTED], ['$1']}]).
 
 %% @doc Returns the groups with members on this node.
 -spec local_groups(atom()) -> [group()].
 local_groups(Table) ->
-    ets:select(Table, [{{'$1', '_', '$2', '_'}, [{'=/=', '$2', []}], ['$1']}]).
+    ets:select(Table, [{?ROW, [{'>', '$2', 0}], ['$1']}]).
 
 %% @doc Returns all groups with their members.
 -spec to_map(atom()) -> #{group() => [pid()]}.
 to_map(Table) ->
-    maps:from_list(ets:select(Table, [{{'$1', '$2', '_', '_'}, [?IS_LISTED], [{{'$1', '$2'}}]}])).
+    maps:from_list([{Group, members(Table, Group)} || Group <- groups(Table)]).
 
 %% @doc Returns the size of each group without copying its members, or `[]' if the table does not exist.
 -spec sizes(atom()) -> [size()].
@@ -80,19 +98,19 @@ sizes(Table, Limit) ->
 %%% Writing
 %%%===================================================================
 
-%% @doc Creates the table, owned by the caller.
--spec create(atom()) -> ok.
+%% @doc Creates the tables, owned by the caller.
+-spec create(atom()) -> writer().
 create(Table) ->
     Table = ets:new(Table, [named_table, protected, {read_concurrency, true}]),
-    ok.
+    {Table, ets:new(?MODULE, [ordered_set, protected, {read_concurrency, true}])}.
 
 %% @doc Applies changes of local or of remote processes. Each `leave' must have an earlier `join'. Returns the notices
 %% for monitors, which keep the order within each group.
--spec apply_changes(atom(), local | remote, [change()]) -> [notice()].
-apply_changes(Table, Where, Changes) ->
+-spec apply_changes(writer(), local | remote, [change()]) -> [notice()].
+apply_changes(Writer, Where, Changes) ->
     {Shown, Withdrawn} = lists:partition(fun({Verb, _, _}) -> is_atom(Verb) end, Changes),
     ByGroup = maps:to_list(lists:foldr(fun add_to_group/2, #{}, Shown ++ Withdrawn)),
-    lists:foreach(fun({Group, Notices}) -> write_row(Table, Where, Group, Notices) end, ByGroup),
+    lists:foreach(fun({Group, Notices}) -> write_row(Writer, Where, Group, Notices) end, ByGroup),
     [Notice || {_, Notices} <- ByGroup, {Verb, _, _} = Notice <- Notices, is_atom(Verb)].
 
 add_to_group({Verb, Group, Pid}, ByGroup) ->
@@ -101,26 +119,56 @@ add_to_group({Verb, Group, Pid}, ByGroup) ->
         Later -> ByGroup#{Group => [{Verb, Group, [Pid]} | Later]}
     end.
 
-write_row(Table, Where, Group, Notices) ->
+write_row({Table, Overflow}, Where, Group, Notices) ->
     {Joined, Left} = {pids(join, Notices), pids(leave, Notices)},
-    {_, Members, Local, Nodes} =
+    {_, Local, Remote, Nodes} =
         case ets:lookup(Table, Group) of
             [Row] -> Row;
-            [] -> {Group, [], [], #{}}
+            [] -> {Group, ?EMPTY, ?EMPTY, #{}}
         end,
-    All = (Joined ++ Members) -- Left,
+    Change = fun(Side) -> remove_members(Left, add_members(Joined, Overflow, Side)) end,
     case Where of
         local ->
-            store_row(Table, {Group, All, (Joined ++ Local) -- Left, Nodes});
+            store_row(Table, {Group, Change(Local), Remote, Nodes});
         remote ->
             Added = count_nodes(1, pids({withdrawn, join}, Notices) ++ Joined, Nodes),
-            store_row(Table, {Group, All, Local, count_nodes(-1, pids({withdrawn, leave}, Notices) ++ Left, Added)})
+            store_row(Table, {Group, Local, Change(Remote), count_nodes(-1, pids({withdrawn, leave}, Notices) ++ Left, Added)})
+    end.
+
+-spec add_members([pid()], ets:table(), side()) -> side().
+add_members(Pids, Overflow, {Count, Listed, Others}) ->
+    case lists:split(min(length(Pids), ?MAX_LISTED - length(Listed)), Pids) of
+        {_, []} ->
+            {Count + length(Pids), Pids ++ Listed, Others};
+        {Fitting, Rest} ->
+            {_, Id} = Used = ensure_overflow(Others, Overflow),
+            lists:foreach(fun(Pid) -> true = ets:insert(Overflow, {{Id, Pid, erlang:unique_integer([positive])}}) end, Rest),
+            {Count + length(Pids), Fitting ++ Listed, Used}
+    end.
+
+ensure_overflow(none, Overflow) -> {Overflow, erlang:unique_integer()};
+ensure_overflow(Others, _Overflow) -> Others.
+
+-spec remove_members([pid()], side()) -> side().
+remove_members(Pids, {Count, Listed, Others}) ->
+    Kept = Listed -- [Pid || Pid <- Pids, not take_overflow(Pid, Others)],
+    case Count - length(Pids) of
+        Left when Left =:= length(Kept) -> {Left, Kept, none};
+        Left -> {Left, Kept, Others}
+    end.
+
+take_overflow(_Pid, none) ->
+    false;
+take_overflow(Pid, {Overflow, Id}) ->
+    case ets:next(Overflow, {Id, Pid, 0}) of
+        {Id, Pid, _} = Key -> ets:delete(Overflow, Key);
+        _ -> false
     end.
 
 pids(Verb, Notices) ->
     lists:append([Pids || {Actual, _, Pids} <- Notices, Actual =:= Verb]).
 
-store_row(Table, {Group, [], _, Nodes}) when map_size(Nodes) =:= 0 -> true = ets:delete(Table, Group);
+store_row(Table, {Group, ?EMPTY, ?EMPTY, Nodes}) when map_size(Nodes) =:= 0 -> true = ets:delete(Table, Group);
 store_row(Table, Row) -> true = ets:insert(Table, Row).
 
 count_nodes(Step, Pids, Nodes) ->

@@ -18,6 +18,9 @@ groups_test_() ->
         fun bad_arguments_fail_as_in_otp/0,
         fun a_scope_that_does_not_run_behaves_as_in_otp/0,
         fun an_exit_ends_all_memberships_of_the_process/0,
+        fun a_large_group_has_the_members_that_otp_has/0,
+        fun an_exit_takes_no_more_work_in_a_large_group/0,
+        fun a_call_does_not_wait_for_many_exits/0,
         fun monitors_get_each_change_once_until_they_end/0,
         fun names_have_a_size_limit/0,
         fun a_node_has_as_many_memberships_as_documented/0,
@@ -119,6 +122,46 @@ an_exit_ends_all_memberships_of_the_process() ->
     ?assertEqual([{join, g, [Pid]}, {leave, g, [Pid]}], [event(Ref), event(Ref)]),
     ?assertEqual([], ?PG:which_groups(s)),
     await(fun() -> maps:get(own, barrel_p2p_entries:stats()) =:= 0 end).
+
+%% The group grows beyond its row and shrinks again, and processes join several times.
+a_large_group_has_the_members_that_otp_has() ->
+    {ok, Otp} = pg:start_link(s),
+    Seed = erlang:system_time(),
+    _ = rand:seed(exsss, Seed),
+    Pids = [spawn_idle() || _ <- lists:seq(1, 300)],
+    Step = fun(Verb) ->
+        Some = [Pid || Pid <- Pids, rand:uniform(3) =:= 1],
+        _ = [Module:Verb(s, g, Some) || Module <- [pg, ?PG]],
+        Expected = lists:sort(pg:get_members(s, g)),
+        ?assertEqual([Expected, Expected], [lists:sort(?PG:Read(s, g)) || Read <- [get_members, get_local_members]], {seed, Seed})
+    end,
+    lists:foreach(Step, lists:append([lists:duplicate(8, Verb) || Verb <- [join, leave, join, leave, leave]])),
+    lists:foreach(fun test_groups:kill/1, [Otp | Pids]),
+    await(fun() -> ets:info(barrel_p2p_pg_scope:name(s), size) =:= 0 end),
+    report([up(a@h, Id, g) || Id <- lists:seq(1, 600)] ++ [down(a@h, Id) || Id <- lists:seq(1, 600, 2)]),
+    await(fun() -> lists:sort(?PG:get_members(s, g)) =:= [remote_pid(a@h, Id) || Id <- lists:seq(2, 600, 2)] end).
+
+%% The row is what a change copies.
+an_exit_takes_no_more_work_in_a_large_group() ->
+    Sizes = [
+        begin
+            ok = ?PG:join(s, Size, lists:duplicate(Size, self())),
+            erts_debug:flat_size(ets:lookup(barrel_p2p_pg_scope:name(s), Size))
+        end
+     || Size <- [1000, 10000]
+    ],
+    ?assertMatch([Same, Same], Sizes).
+
+a_call_does_not_wait_for_many_exits() ->
+    Pids = [spawn_idle() || _ <- lists:seq(1, 2000)],
+    ok = ?PG:join(s, g, Pids),
+    ok = sys:suspend(scope()),
+    lists:foreach(fun test_groups:kill/1, Pids),
+    await(fun() -> element(2, process_info(scope(), message_queue_len)) >= length(Pids) end),
+    Call = gen_server:send_request(scope(), {monitor, {group, g}}),
+    ok = sys:resume(scope()),
+    ?assertMatch({reply, {_, [_ | _]}}, gen_server:receive_response(Call, ?WAIT_MS)),
+    await(fun() -> ?PG:get_members(s, g) =:= [] end).
 
 monitors_get_each_change_once_until_they_end() ->
     Self = self(),
