@@ -58,8 +58,8 @@ another_gossip_version_is_refused_and_both_are_logged(Config) ->
         fun({From, To}) -> ok = cluster:call(From, barrel_p2p, join, [To]) end,
         [{Own, Other}, {Other, Own}]
     ),
-    _ = cluster:await_log(Own, cluster:has_text(["no version of the gossip", "7-8", "1-1"]), ?WAIT_MS),
-    _ = cluster:await_log(Other, cluster:has_text(["no version of the gossip", "1-1", "7-8"]), ?WAIT_MS),
+    _ = cluster:await_log(Own, cluster:has_text(["no version of the gossip", "7-8", "1-2"]), ?WAIT_MS),
+    _ = cluster:await_log(Other, cluster:has_text(["no version of the gossip", "1-2", "7-8"]), ?WAIT_MS),
     ?assertEqual([Own], cluster:call(Own, barrel_p2p, members, [])),
     ?assertEqual([Other], cluster:call(Other, barrel_p2p, members, [])),
     ?assertEqual(pong, cluster:call(Other, net_adm, ping, [Own])).

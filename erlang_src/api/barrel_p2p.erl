@@ -302,8 +302,8 @@ register_service(Name, Meta) ->
 %% several nodes may register the same one.
 %%
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
-%% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if this node
-%% has 65,535 services or 32 MiB of them, `not_listening' if the gossip node could not be started.
+%% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if the
+%% registry has no room (`max_names'), `not_listening' if the gossip node could not be started.
 -spec register_service(Name :: term(), pid(), Meta :: map()) ->
     ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Pid, Meta) ->

@@ -138,6 +138,7 @@ table() ->
         {departed_ttl_ms, ?MS, 86400000, #{read => [gossip], rust => departed_ttl_ms},
             "how long a member that does not come back is remembered"},
         {max_members, {integer, 1, 1048576}, 16384, #{read => [gossip], rust => max_members}, "bound of the directory"},
+        {max_names, {integer, 65536, 1073741824}, 1048576, #{read => [gossip], rust => max_names}, "bound of services and memberships"},
         {member_tags, tags, #{}, #{read => [application]}, "tags of this node, which all members can read"},
         {max_remote_atoms, {integer, 0, 1048576}, 50000, #{read => [live]}, "new atoms that peers may cause"},
         {max_clock_drift_ms, ?MS, 500, #{read => [gossip], rust => max_clock_drift_ms}, "clock difference that is accepted"},

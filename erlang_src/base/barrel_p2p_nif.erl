@@ -251,6 +251,7 @@
     suspect_timeout_ms := pos_integer(),
     idle_timeout_ms := pos_integer(),
     max_members := pos_integer(),
+    max_names := pos_integer(),
     departed_ttl_ms := pos_integer(),
     max_clock_drift_ms := pos_integer(),
     contact_retry_ms := pos_integer(),

@@ -70,11 +70,10 @@
 -define(MAX_BYTES, 61440).
 %% The gossip node's limit for a broadcast. It holds the largest name of a service and three pids.
 -define(MAX_BROADCAST_BYTES, 65536).
-%% The limits of one node's log in the registry.
--define(MAX_LOG_ENTRIES, 65536).
--define(MAX_LOG_BYTES, 32 bsl 20).
-%% Limit for the events that wait for one owner. It holds a whole log, which appears at once when a node returns.
--define(MAX_PENDING_BYTES, ?MAX_LOG_BYTES).
+%% The bytes that the registry has for each of `max_names'.
+-define(NAME_BYTES, 512).
+%% Limit for the events that wait for one owner: about 200,000 memberships.
+-define(MAX_PENDING_BYTES, (32 bsl 20)).
 %% The approximate memory of an event without its binary.
 -define(EVENT_BYTES, 100).
 %% The difference between a withdrawn id and the number of its entry.
@@ -156,7 +155,7 @@ remove(Subscription, Ids) ->
 check_size(Space, Term, Count) ->
     case barrel_p2p_term:is_larger(Term, ?MAX_BYTES) orelse byte_size(Space) + byte_size(barrel_p2p_term:encode(Term)) of
         Bytes when Bytes =:= true; Bytes > ?MAX_BYTES -> {error, too_large};
-        Bytes when Count > ?MAX_LOG_ENTRIES; Count * Bytes > ?MAX_LOG_BYTES -> {error, full};
+        Bytes when Count > 1 -> hd([{error, full} || Count * max(Bytes, ?NAME_BYTES) > barrel_p2p_config:get(max_names) * ?NAME_BYTES] ++ [ok]);
         _ -> ok
     end.
 

@@ -9,7 +9,7 @@
 -module(barrel_p2p_entries_table).
 
 %% API
--export([exists/0, list/1, find/1, new_epoch/0, put/4, remove/2, remove_older/1]).
+-export([exists/0, count/0, list/1, find/1, new_epoch/0, put/4, remove/2, remove_older/1]).
 %% Internal
 -export([create/0]).
 
@@ -26,6 +26,11 @@
 -spec exists() -> boolean().
 exists() ->
     ets:whereis(?TABLE) =/= undefined.
+
+%% @doc Returns the number of entries.
+-spec count() -> non_neg_integer().
+count() ->
+    barrel_p2p_ets:size(?TABLE).
 
 %% @doc Returns the entries of a space, ordered by their numbers.
 -spec list(barrel_p2p_entries:space()) -> [{node(), barrel_p2p_entries:id(), Value :: binary()}].

@@ -37,7 +37,7 @@
 -define(GAP_MS, 1000).
 %% A number this far from the expected one belongs to another run of the node.
 -define(MAX_DISTANCE, (1 bsl 48)).
-%% As many as a node can have entries.
+%% Bounds the memory of the changes of one node that wait.
 -define(MAX_WAITING, 65536).
 %% How the external term format begins a tuple of three. A membership has two elements.
 -define(NOTE_PREFIX, 131, 104, 3).

@@ -136,7 +136,7 @@
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Registers a local process. `full': this node has 65,535 services, or 32 MiB of them.
+%% @doc Registers a local process. `full': the registry has no room, see `max_names'.
 %% `not_listening': the gossip node could not be started; the log has the reason.
 -spec register_service(name(), pid(), map()) ->
     ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.

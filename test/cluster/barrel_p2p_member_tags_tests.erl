@@ -17,7 +17,7 @@ member_tags_test_() ->
         fun tags_of_other_nodes_create_no_atoms/0,
         fun a_malformed_entry_has_no_tags/0,
         fun a_lookup_prefers_holders_with_the_tags_of_this_node/0,
-        fun tags_take_no_room_from_services/0,
+        fun tags_and_candidacies_have_room_in_a_full_registry/0,
         fun the_tool_and_the_page_show_tags_as_printable_text/0
     ],
     {foreach, fun start/0, fun test_groups:stop/1, [{spawn, {timeout, 120, Case}} || Case <- Cases]}.
@@ -124,11 +124,13 @@ a_lookup_prefers_holders_with_the_tags_of_this_node() ->
     _ = [?assertError(badarg, barrel_p2p:whereis_service(unknown, #{prefer => Keys})) || Keys <- [zone, ["zone"]]].
 
 %% Memberships fill the registry faster than services do.
-tags_take_no_room_from_services() ->
+tags_and_candidacies_have_room_in_a_full_registry() ->
     {ok, _} = barrel_p2p_pg:start(s),
-    ok = barrel_p2p_pg:join(s, g, lists:duplicate(65534, self())),
+    ok = barrel_p2p_pg:join(s, g, lists:duplicate(test_groups:room() - 1, self())),
     ?assertEqual([ok, {error, full}], [barrel_p2p:register_service(Name) || Name <- [last, beyond]]),
-    ?assertEqual([last], barrel_p2p:list_services()).
+    ok = barrel_p2p:set_member_tags(#{zone => <<"eu-9">>}),
+    ?assertMatch({ok, _}, barrel_p2p:lead(job)),
+    ?assertMatch(#{unpublished := 0}, barrel_p2p_entries:stats()).
 
 the_tool_and_the_page_show_tags_as_printable_text() ->
     add_member(a@h, #{<<"zone">> => <<"eu-1">>, <<"otp">> => <<"27">>}),

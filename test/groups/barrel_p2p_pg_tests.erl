@@ -193,7 +193,7 @@ names_have_a_size_limit() ->
     ?assertEqual({[self()], []}, {?PG:get_members(First, g), ?PG:get_members(Second, g)}).
 
 a_node_has_as_many_memberships_as_documented() ->
-    ok = ?PG:join(s, g, lists:duplicate(65534, self())),
+    ok = ?PG:join(s, g, lists:duplicate(test_groups:room() - 1, self())),
     {Ref, []} = ?PG:monitor(s, h),
     ?assertEqual({error, full}, ?PG:join(s, h, [self(), self()])),
     ?assertEqual({[g], []}, {?PG:which_groups(s), mailbox()}),

@@ -126,7 +126,8 @@ any_term_is_a_name() ->
     ?assertEqual([], barrel_p2p:list_services()).
 
 a_node_has_as_many_services_as_documented() ->
-    Max = documented("services of one node \\| ([0-9,]+) \\|"),
+    ?assertEqual(maps:get(max_names, barrel_p2p_config:defaults()), documented("`max_names` \\| ([0-9,]+), of")),
+    Max = test_groups:room(),
     Register = fun(Name) -> barrel_p2p:register_service(Name) end,
     Holder = spawn_idle(),
     %% Each call blocks until it is written, so 100 processes share the work.
@@ -148,11 +149,12 @@ a_node_has_as_many_services_as_documented() ->
     ?assertEqual(ok, Register(last)),
     ?assertEqual({error, full}, Register(one_more)),
     ?assertEqual({error, not_found}, barrel_p2p:lookup(one_more)),
+    ?assertEqual(ok, barrel_p2p:update_service(last, #{v => 1})),
     ok = barrel_p2p:unregister_service(last),
     ?assertEqual(ok, Register(one_more)).
 
 services_of_a_node_take_as_many_bytes_as_documented() ->
-    MiB = documented("names and metas of one node \\| ([0-9]+) MiB \\|"),
+    MiB = (barrel_p2p_config:get(max_names) * documented("of ([0-9]+) bytes on average")) bsr 20,
     KiB = documented("in the external term format \\| ([0-9]+) KiB \\|"),
     Meta = #{v => binary:copy(<<0>>, KiB * 1024 - 100)},
     Fill = fun Fill(N) ->
@@ -400,17 +402,10 @@ ready({call, From}, who, Data) ->
 %%%===================================================================
 
 start() ->
-    ok = barrel_p2p_native:ensure_loaded(),
-    {ok, Sup} = barrel_p2p_sup:start_link(),
-    unlink(Sup),
-    Sup.
+    test_groups:start().
 
 stop(Sup) ->
-    Monitor = erlang:monitor(process, Sup),
-    exit(Sup, shutdown),
-    receive
-        {'DOWN', Monitor, process, Sup, _} -> ok
-    end,
+    ok = test_groups:stop(Sup),
     _ = events(0),
     ok.
 

@@ -4,13 +4,14 @@
 %%% @doc Helpers for the tests of internal entries and groups on a single node.
 -module(test_groups).
 
--export([start/0, stop/1, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1]).
+-export([start/0, stop/1, room/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1]).
 
 -define(WAIT_MS, 30000).
 
-%% @doc Starts the processes of the application, without an endpoint.
+%% @doc Starts the processes of the application, without an endpoint. The registry is as small as possible.
 -spec start() -> pid().
 start() ->
+    ok = application:set_env(barrel_p2p, max_names, 65536),
     ok = barrel_p2p_native:ensure_loaded(),
     {ok, Sup} = barrel_p2p_sup:start_link(),
     unlink(Sup),
@@ -23,7 +24,13 @@ start() ->
 stop(Sup) ->
     _ = [kill(whereis(Name)) || {_, #{table := Name}} <- barrel_p2p_pg_scope:running()],
     ok = barrel_p2p_drain_flag:clear(),
+    ok = application:unset_env(barrel_p2p, max_names),
     exit_and_wait(Sup, shutdown).
+
+%% @doc Returns how many names fit the registry of {@link start/0}, beside the entries of the ring and of the tags.
+-spec room() -> pos_integer().
+room() ->
+    65536 - 2.
 
 %% @doc Kills a process and waits for its exit.
 -spec kill(pid()) -> ok.

@@ -91,6 +91,7 @@ fn decode_config(opts: Term<'_>) -> NifResult<barrel_node::Config> {
     config.members.link_timeout = millis(opts, atoms::idle_timeout_ms())?;
     config.members.max_members = field(opts, atoms::max_members())?;
     config.members.drop_after = millis(opts, atoms::departed_ttl_ms())?;
+    config.max_names = field(opts, atoms::max_names())?;
     config.max_drift_ms = field(opts, atoms::max_clock_drift_ms())?;
     config.contact_retry = millis(opts, atoms::contact_retry_ms())?;
     let contacts: Vec<Binary<'_>> = field(opts, atoms::contacts())?;

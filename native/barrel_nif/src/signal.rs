@@ -40,7 +40,7 @@ pub(crate) mod atoms {
         map_put, map_removed, map_ready, map_unread, map_read, sorted, text, file, remedy,
         more, disk, data_dir, persist, prune_on_peer_down, tombstone_ttl_ms,
         active_size, small_cluster_size, passive_size, arwl, prwl, shuffle_length, shuffle_period_ms,
-        probe_period_ms, suspect_timeout_ms, max_members, departed_ttl_ms, max_clock_drift_ms, contact_retry_ms, contacts, drain_timeout_ms,
+        probe_period_ms, suspect_timeout_ms, max_members, max_names, departed_ttl_ms, max_clock_drift_ms, contact_retry_ms, contacts, drain_timeout_ms,
         broadcasts, eager_peers, lazy_peers, cached_messages, pending_ihaves, gossip_sent, gossip_received,
         duplicates, ihave_sent, ihave_received, graft_sent, graft_received, prune_sent, prune_received, lost,
         // log levels

@@ -7,7 +7,7 @@ use std::time::Duration;
 use barrel_plumtree::CacheConfig;
 use bytes::Bytes;
 
-use crate::wire;
+use crate::{room, wire};
 
 /// The wire format versions and features that a node announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,8 +36,10 @@ pub struct Config {
     pub tree: barrel_plumtree::Config,
     /// Membership and liveness.
     pub members: barrel_members::Config,
-    /// The registry. The directory's limits are derived from these.
+    /// The registry. Its limits of entries and bytes follow from `max_names`.
     pub registry: barrel_ormap::Config,
+    /// The most services and memberships of groups in the cluster, of 512 bytes on average.
+    pub max_names: usize,
     /// The cache of broadcasts that belong to no local store.
     pub cache: CacheConfig,
     /// Whether to store the records of all members. Without the directory there is no liveness
@@ -78,6 +80,7 @@ impl Default for Config {
                 ..barrel_members::Config::default()
             },
             registry: barrel_ormap::Config::default(),
+            max_names: room::DEFAULT_NAMES,
             cache: CacheConfig::default(),
             directory: true,
             carry_records: true,

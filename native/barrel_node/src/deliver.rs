@@ -263,6 +263,9 @@ impl Node {
             record_summary.name.clone(),
             self.members.record_summary(id).cloned(),
         );
+        let is_new = known
+            .as_ref()
+            .is_none_or(|known| known.incarnation < incarnation);
         let is_newer = known.is_some_and(|known| {
             known.incarnation == record_summary.incarnation
                 && known.seq < record_summary.seq
@@ -280,6 +283,7 @@ impl Node {
                 }
                 self.newcomers.add(now.mono, id);
                 self.stores.begin(id, incarnation);
+                self.note_version(now, id, claims.versions.1, is_new);
             }
             // A member has this name, so the services of this node must stay hidden.
             Err(barrel_members::RecordError::NameTaken { .. })

@@ -3,8 +3,8 @@
 //! Internal entries and internal broadcasts, which carry features of the library such as groups.
 //!
 //! An internal entry is a registry entry that is not a service. It travels and is hidden like a
-//! service, and counts against the same limits. Its key begins with [`RESERVED`] and a kind byte,
-//! and does not have the length of a key that announces a map. This crate does not read the kind.
+//! service. Its key begins with [`RESERVED`] and a kind byte, and does not have the length of a key
+//! that announces a map. This crate reads the kind only to decide how much room an entry has.
 
 use barrel_ormap::delta::MAX_CHUNK;
 use barrel_plumtree::DeliveryOutcome;
@@ -19,6 +19,14 @@ use crate::topic::{MessageId, Topic};
 
 /// The largest internal broadcast. A node that does not know the topic rejects a larger one.
 const MAX_INTERNAL_BODY: usize = MAX_CHUNK;
+
+/// The kind of a membership of a group.
+const MEMBERSHIP: u8 = 1;
+
+/// Whether a registry key is that of a service or of a membership of a group.
+pub(crate) fn is_name(key: &[u8]) -> bool {
+    key.first() != Some(&RESERVED) || is_internal(key) && key[1] == MEMBERSHIP
+}
 
 /// Whether a registry key is that of an internal entry.
 pub(crate) fn is_internal(key: &[u8]) -> bool {

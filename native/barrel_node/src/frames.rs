@@ -107,6 +107,7 @@ impl Node {
         }
         if let Some(up) = self.links.up_mut(peer) {
             up.greeted = true;
+            up.version = ours.1.min(theirs.1);
             up.features = greeting.features & self.config.dialect.features;
         }
     }

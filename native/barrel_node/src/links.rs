@@ -67,6 +67,8 @@ pub(crate) struct LinkState {
     pub(crate) queue: SendQueue,
     /// The peer's greeting has arrived.
     pub(crate) greeted: bool,
+    /// The newest version that both ends know; 0 before the greeting.
+    pub(crate) version: u16,
     /// The peer's feature bits.
     pub(crate) features: u64,
     /// The peer is a neighbour.
@@ -181,6 +183,7 @@ impl Links {
                 link,
                 queue: SendQueue::default(),
                 greeted: false,
+                version: 0,
                 features: 0,
                 neighbor: false,
                 rtt: None,

@@ -104,7 +104,9 @@ impl Node {
         }
         let stamp = self.clock.now(now.wall_ms);
         // If the registry is full, other nodes do not learn of this replica.
-        let _ = self.stores.registry.insert(&replica_key(map), &[], stamp);
+        if self.has_room_for(&replica_key(map), &[]) {
+            let _ = self.stores.registry.insert(&replica_key(map), &[], stamp);
+        }
         self.stores.opening.insert(map, now.mono + SYNC_WAIT);
         self.stores.unsynced.insert(map);
         self.pump(now);

@@ -24,6 +24,7 @@ use crate::links::Links;
 use crate::queue::Class;
 use crate::record::{Record, RecordClaims};
 use crate::record_cache::{Newcomers, RecordCache};
+use crate::room;
 use crate::saved::Saved;
 use crate::stores::Stores;
 use crate::sync::{Divergences, Partners, Rounds};
@@ -60,6 +61,8 @@ pub struct Node {
     pub(crate) links: Links,
     pub(crate) record_cache: RecordCache,
     pub(crate) newcomers: Newcomers,
+    /// The members, and some former ones, that know only version 1 of the wire format.
+    pub(crate) version_1: BTreeSet<NodeId>,
     pub(crate) contacts: Contacts,
     /// The first exchanges with contacts that are in progress.
     pub(crate) exchanges: Exchanges,
@@ -119,13 +122,14 @@ impl Node {
     /// If the name or the addresses exceed the limits of a record ([`crate::MAX_NAME`]).
     #[must_use]
     pub fn new(
-        config: Config,
+        mut config: Config,
         identity: Identity,
         keys: Arc<dyn Keys>,
         seed: u64,
         now: Now,
         saved: Option<Saved>,
     ) -> Self {
+        room::set_limits(&mut config.registry.limits, config.max_names);
         let record = sign(&identity, 0, &config, &*keys);
         let me = record.id();
         let saved = saved.unwrap_or_default();
@@ -158,6 +162,7 @@ impl Node {
             exchanges: Exchanges::default(),
             dial_backs: DialBacks::default(),
             newcomers: Newcomers::default(),
+            version_1: BTreeSet::new(),
             repair_at: None,
             repair_attempts: 0,
             links: Links::default(),

@@ -28,6 +28,7 @@
 //! that missed both, or joins later, gets the operation by a sync (`sync.rs`): with each new
 //! neighbour, after it finds a hole in a log, and periodically (every 15 s by default).
 
+use barrel_ormap::delta::MAX_PAIR;
 use barrel_ormap::{Registry, RegistryError};
 
 use crate::Now;
@@ -58,6 +59,9 @@ impl Node {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), WriteError> {
+        if key.len() + value.len() <= MAX_PAIR && !self.has_room_for(key, value) {
+            return Err(WriteError::Full);
+        }
         let stamp = self.clock.now(now.wall_ms);
         self.stores
             .registry
@@ -80,13 +84,17 @@ impl Node {
     /// Broadcasts the writes since the last commit. The driver calls it at most once a millisecond,
     /// so that many writes share a message. [`Node::handle_timeout`] also calls it.
     pub fn commit(&mut self, now: Now) {
+        self.broadcast_deltas(now);
+        self.pump(now);
+    }
+
+    pub(crate) fn broadcast_deltas(&mut self, now: Now) {
         while let Some((topic, piece)) = self.stores.poll_delta() {
             if let Some(id) = piece_id(topic, &piece) {
                 self.tree
                     .broadcast(now.mono, id, wire::encode_piece(&piece));
             }
         }
-        self.pump(now);
     }
 
     /// The registry, including hidden entries and entries with reserved keys.

@@ -53,8 +53,9 @@ pub(crate) use overlay::MAX_RECORDS;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub(crate) use store::{decode_piece, encode_piece};
 
-/// Oldest and newest version of this format that this code speaks.
-pub const VERSIONS: (u16, u16) = (1, 1);
+/// Oldest and newest version of this format that this code speaks. Both have the same frames. A node
+/// of version 2 holds a larger registry (`room.rs`).
+pub const VERSIONS: (u16, u16) = (1, 2);
 
 /// Features this code knows; none yet.
 pub const FEATURES: u64 = 0;

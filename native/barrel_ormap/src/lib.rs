@@ -109,5 +109,5 @@ pub use node_id::NodeId;
 pub use pair::Pair;
 pub use ranges::{Coverage, RangeSet, TooManyRanges};
 pub use registry::{
-    Applied, Budget, Change, Config, Limits, Registry, RegistryError, RemovalCause, Stats,
+    Applied, Budget, Change, Config, Limits, Registry, RegistryError, RemovalCause, Size, Stats,
 };

@@ -2,7 +2,8 @@
 
 //! The live entries of one log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher};
 use std::ops::Bound::{Excluded, Included};
 
 use crate::hlc::Hlc;
@@ -27,7 +28,17 @@ pub(crate) enum Live {
     Empty,
     One(u64, Entry),
     Few(Vec<(u64, Entry)>),
-    Many(BTreeMap<u64, Entry>),
+    Many(BTreeMap<u64, Entry>, Option<Box<KeyIndex>>),
+}
+
+/// The hash of the key and the dot of each entry. It takes about 25 bytes per entry.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyIndex(BTreeSet<(u64, u64)>);
+
+fn hash_key(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
 }
 
 impl Live {
@@ -36,7 +47,7 @@ impl Live {
             Self::Empty => 0,
             Self::One(..) => 1,
             Self::Few(few) => few.len(),
-            Self::Many(many) => many.len(),
+            Self::Many(many, _) => many.len(),
         }
     }
 
@@ -52,7 +63,7 @@ impl Live {
                 let at = few.binary_search_by_key(&seq, |entry| entry.0).ok()?;
                 Some(&few[at].1)
             }
-            Self::Many(many) => many.get(&seq),
+            Self::Many(many, _) => many.get(&seq),
         }
     }
 
@@ -75,7 +86,7 @@ impl Live {
                 )
             }
             // `BTreeMap::range` panics if the range ends before it begins.
-            Self::Many(many) => {
+            Self::Many(many, _) => {
                 let range = (Excluded(from), Included(to));
                 let part = (from < to).then(|| many.range(range).map(|(dot, entry)| (*dot, entry)));
                 (None, None, part)
@@ -88,6 +99,32 @@ impl Live {
     /// All entries, ascending.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Entry)> {
         self.range(0, u64::MAX)
+    }
+
+    /// Makes [`Live::with_key`] fast from now on. Only a log that has had a hole needs that.
+    pub(crate) fn index_keys(&mut self) {
+        if let Self::Many(many, index @ None) = self {
+            let dots = many.iter();
+            let dots = dots.map(|(seq, entry)| (hash_key(entry.pair.key()), *seq));
+            *index = Some(Box::new(KeyIndex(dots.collect())));
+        }
+    }
+
+    /// Whether [`Live::index_keys`] would change anything.
+    pub(crate) fn lacks_index(&self) -> bool {
+        matches!(self, Self::Many(_, None))
+    }
+
+    /// The entries that have this key, ascending.
+    pub(crate) fn with_key(&self, key: &[u8]) -> Vec<(u64, &Entry)> {
+        let has_key = |(_, entry): &(u64, &Entry)| entry.pair.key() == key;
+        let Self::Many(many, Some(index)) = self else {
+            return self.iter().filter(has_key).collect();
+        };
+        let hash = hash_key(key);
+        let dots = index.0.range((hash, 0)..=(hash, u64::MAX));
+        let entries = dots.filter_map(|(_, seq)| Some((*seq, many.get(seq)?)));
+        entries.filter(has_key).collect()
     }
 
     /// Inserts an entry and returns the previous entry with that dot.
@@ -107,7 +144,16 @@ impl Live {
                 }
                 Err(at) => few.insert(at, (seq, entry)),
             },
-            Self::Many(many) => return many.insert(seq, entry),
+            Self::Many(many, None) => return many.insert(seq, entry),
+            Self::Many(many, Some(index)) => {
+                let hash = hash_key(entry.pair.key());
+                let old = many.insert(seq, entry);
+                if let Some(old) = &old {
+                    index.0.remove(&(hash_key(old.pair.key()), seq));
+                }
+                index.0.insert((hash, seq));
+                return old;
+            }
         }
         None
     }
@@ -125,7 +171,11 @@ impl Live {
                 let at = few.binary_search_by_key(&seq, |entry| entry.0).ok()?;
                 Some(few.remove(at).1)
             }
-            Self::Many(many) => many.remove(&seq),
+            Self::Many(many, index) => many.remove(&seq).inspect(|entry| {
+                if let Some(index) = index {
+                    index.0.remove(&(hash_key(entry.pair.key()), seq));
+                }
+            }),
         };
         if entry.is_some() {
             self.shrink();
@@ -136,7 +186,7 @@ impl Live {
     fn grow(&mut self) {
         *self = match std::mem::take(self) {
             Self::One(dot, entry) => Self::Few(vec![(dot, entry)]),
-            Self::Few(few) => Self::Many(few.into_iter().collect()),
+            Self::Few(few) => Self::Many(few.into_iter().collect(), None),
             other => other,
         };
     }
@@ -149,7 +199,7 @@ impl Live {
                 Some((dot, entry)) => Self::One(dot, entry),
                 None => Self::Empty,
             },
-            Self::Many(many) if many.len() <= FEW / 2 => Self::Few(many.into_iter().collect()),
+            Self::Many(many, _) if many.len() <= FEW / 2 => Self::Few(many.into_iter().collect()),
             other => other,
         };
     }
@@ -163,7 +213,7 @@ mod tests {
     fn entry(number: u64) -> Entry {
         Entry {
             hlc: Hlc::from_u64(number),
-            pair: Pair::new(b"key", b""),
+            pair: Pair::new(&[(number % 7) as u8], b""),
         }
     }
 
@@ -186,6 +236,13 @@ mod tests {
                 } else {
                     prop_assert_eq!(live.remove(seq), model.remove(&seq));
                 }
+                if number % 100 == 99 {
+                    live.index_keys();
+                }
+                let key = [(seq % 7) as u8];
+                let all = model.iter().map(|(dot, entry)| (*dot, entry));
+                let with_key: Vec<_> = all.filter(|(_, entry)| entry.pair.key() == key).collect();
+                prop_assert_eq!(live.with_key(&key), with_key);
                 prop_assert_eq!(live.len(), model.len());
                 prop_assert_eq!(live.entry(seq), model.get(&seq));
                 prop_assert!(live.iter().eq(model.iter().map(|(dot, entry)| (*dot, entry))));

@@ -24,7 +24,7 @@ mod tests;
 
 pub use apply::Applied;
 pub use changes::{Change, RemovalCause};
-pub use config::{Budget, Config, Limits, RegistryError};
+pub use config::{Budget, Config, Limits, RegistryError, Size};
 
 use changes::Changes;
 use departed::Departed;
@@ -135,6 +135,27 @@ impl Registry {
             changes: self.changes.len(),
             ..self.counters
         }
+    }
+
+    /// The size of all logs.
+    pub fn size(&self) -> Size {
+        let Stats { entries, bytes, .. } = self.counters;
+        Size { entries, bytes }
+    }
+
+    /// The size of the logs that readers see.
+    pub fn shown_size(&self) -> Size {
+        let hidden = self.absent.keys().map(|origin| self.size_of(*origin));
+        hidden.fold(self.size(), Size::without)
+    }
+
+    /// The size of one origin's log.
+    pub fn size_of(&self, origin: NodeId) -> Size {
+        let size = |slot: &Slot| Size {
+            entries: slot.live().len(),
+            bytes: slot.bytes(),
+        };
+        self.slots.slot(origin).map(size).unwrap_or_default()
     }
 
     /// Returns true if the origin's log has applied operations after missing ones.

@@ -74,6 +74,12 @@ impl Driver {
                 remedy = "run versions of barrel_p2p that can talk to each other",
                 "a node speaks no version of the gossip that this node speaks"
             ),
+            Event::RegistryTooLarge(member) => tracing::error!(
+                member = self.node.name(*member).as_deref().unwrap_or_default(),
+                remedy = "upgrade or stop that member; until then it sees only the latest names of \
+                          this node, and this node refuses new names",
+                "a member of version 0.1.0 cannot hold all services and memberships of this node"
+            ),
             Event::Misbehaved { peer, what } => tracing::warn!(
                 peer = %name(*peer),
                 what = %what,

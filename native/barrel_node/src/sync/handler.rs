@@ -211,7 +211,10 @@ impl Node {
                     self.send_summaries(now, peer, topic, true, &buckets);
                 }
             }
-            SyncMessage::Wants { topic, wants } => {
+            SyncMessage::Wants { topic, mut wants } => {
+                if topic == Topic::REGISTRY {
+                    self.restrict_wants(peer, &mut wants);
+                }
                 if self.stores.root(topic).is_some() {
                     self.rounds.serve(peer, topic, wants);
                     if let Some(link) = self.links.mark_ready(peer) {

@@ -15,6 +15,7 @@ mod maps;
 mod names;
 mod net;
 mod relays;
+mod room;
 mod schedules;
 mod signatures;
 mod unread;

@@ -44,6 +44,9 @@ impl Slot {
         };
         let result = self.try_merge(delta, context, &mut effect);
         effect.gaps |= !self.cloud().is_empty();
+        if effect.gaps && self.live().lacks_index() {
+            self.body_mut().live.index_keys();
+        }
         self.compact();
         (effect, result)
     }

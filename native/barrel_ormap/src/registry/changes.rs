@@ -110,6 +110,7 @@ impl Changes {
             }
             return;
         }
+        added.sort_unstable_by_key(|new| new.0);
         let mut visible: BTreeMap<&[u8], Visible<'_>> = BTreeMap::new();
         for (seq, entry) in &removed {
             let visible = visible.entry(entry.pair.key()).or_default();
@@ -119,9 +120,10 @@ impl Changes {
             let visible = visible.entry(entry.pair.key()).or_default();
             visible.after = later(visible.after, (*seq, entry));
         }
-        let is_new = |seq: u64| added.iter().any(|new| new.0 == seq);
-        for (seq, entry) in others.into_iter().flat_map(Live::iter) {
-            if let Some(visible) = visible.get_mut(entry.pair.key()).filter(|_| !is_new(seq)) {
+        let is_new = |seq: u64| added.binary_search_by_key(&seq, |new| new.0).is_ok();
+        for (key, visible) in &mut visible {
+            let same_key = others.into_iter().flat_map(|live| live.with_key(key));
+            for (seq, entry) in same_key.filter(|(seq, _)| !is_new(*seq)) {
                 visible.before = later(visible.before, (seq, entry));
                 visible.after = later(visible.after, (seq, entry));
             }

@@ -56,6 +56,32 @@ impl Default for Limits {
     }
 }
 
+/// An amount of entries and of their bytes, counted as [`Limits`] does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Live entries.
+    pub entries: usize,
+    /// Their bytes.
+    pub bytes: usize,
+}
+
+impl Size {
+    /// What is left of `self` after `used`; never less than nothing.
+    #[must_use]
+    pub fn without(self, used: Self) -> Self {
+        Self {
+            entries: self.entries.saturating_sub(used.entries),
+            bytes: self.bytes.saturating_sub(used.bytes),
+        }
+    }
+
+    /// Whether `other` is larger in neither respect.
+    #[must_use]
+    pub fn holds(self, other: Self) -> bool {
+        other.entries <= self.entries && other.bytes <= self.bytes
+    }
+}
+
 /// The settings of a registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {

@@ -5,7 +5,7 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 
-use super::{Budget, Registry, RegistryError};
+use super::{Budget, Registry, RegistryError, Size};
 use crate::delta::{Delta, MAX_BATCH, MAX_CHUNK, MAX_PAIR};
 use crate::hlc::Hlc;
 use crate::live::Entry;
@@ -81,6 +81,20 @@ impl Registry {
         let seq = self.own.get(key)?;
         let entry = self.own_slot().live().entry(*seq)?;
         Some(entry.pair.value())
+    }
+
+    /// By how much this node's log would grow with [`Registry::insert`].
+    pub fn growth(&self, key: &[u8], value: &[u8]) -> Size {
+        let size = |value: &[u8]| Size {
+            entries: 1,
+            bytes: key.len() + value.len() + ENTRY_OVERHEAD,
+        };
+        size(value).without(self.own_value(key).map(size).unwrap_or_default())
+    }
+
+    /// The number of this node's operations that [`Registry::poll_delta`] has not returned.
+    pub fn unannounced(&self) -> u64 {
+        self.own_slot().base - self.announced
     }
 
     /// Returns a copy of this registry for the node `me`, sharing its memory. For simulations that

@@ -97,6 +97,17 @@ impl Registry {
         }
     }
 
+    /// Restricts a request to at most `operations` of the latest ones, and to those whose removals
+    /// are remembered. The requester is left with a hole before them.
+    pub fn skip_to_latest(&self, want: &mut Want, operations: u64) {
+        if let Some(slot) = self.slots.slot(want.origin)
+            && slot.inc == want.inc
+        {
+            let first = slot.base.saturating_sub(operations).max(slot.log_begin());
+            want.base = want.base.max(first);
+        }
+    }
+
     /// Returns the operations `(from, to]` of one log, for a peer that missed their broadcast.
     /// Returns `None` if they are not all applied here or do not fit into one delta.
     pub fn delta(&self, origin: NodeId, inc: u64, from: u64, to: u64) -> Option<Delta> {

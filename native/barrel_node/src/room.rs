@@ -1,0 +1,148 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Decides whether the registry has room for a write of this node.
+//!
+//! *Names* are services and memberships of groups. They may fill the registry up to
+//! [`Config::max_names`](crate::Config). The library's other entries may use the rest of its limits.
+//!
+//! A node of version 1 of the wire format has smaller limits, which all writes keep while such a
+//! node is a member. If it joins a registry that is already larger, no name is removed. It then
+//! gets only the latest operations of the logs that it cannot hold, and their origins write the
+//! library's entries again so that those are among them.
+
+use barrel_ormap::{Limits, Size, Want};
+
+use crate::entries::is_name;
+use crate::event::Event;
+use crate::node::Node;
+use crate::{NodeId, Now};
+
+/// The default of [`Config::max_names`](crate::Config).
+pub(crate) const DEFAULT_NAMES: usize = 1 << 20;
+
+/// The average size of a name that the limits allow.
+const NAME_BYTES: usize = 512;
+
+/// Entries that no name can take.
+const LIBRARY_ENTRIES: usize = 65_536;
+
+/// The limits of version 1 for one log, and for all logs.
+const V1_LOG: Size = size(65_536);
+const V1_TOTAL: Size = size(1 << 20);
+
+/// The operations of an oversized log that a sync sends to a node of version 1. The rest of its
+/// room is left for later broadcasts.
+const V1_LATEST: u64 = 8192;
+
+const fn size(entries: usize) -> Size {
+    Size {
+        entries,
+        bytes: entries.saturating_mul(NAME_BYTES),
+    }
+}
+
+/// The names of unreachable members stay in the registry, but must not keep their successors from
+/// registering them. So the registry holds twice the names that may be visible.
+const fn stored_names(max_names: usize) -> usize {
+    max_names.saturating_mul(2)
+}
+
+/// Sets the limits of a registry for `max_names` names.
+pub(crate) fn set_limits(limits: &mut Limits, max_names: usize) {
+    let all = size(stored_names(max_names).saturating_add(LIBRARY_ENTRIES));
+    (limits.max_entries, limits.max_origin_entries) = (all.entries, all.entries);
+    (limits.max_bytes, limits.max_origin_bytes) = (all.bytes, all.bytes);
+}
+
+impl Node {
+    /// Whether names of this size can be added.
+    #[must_use]
+    pub fn has_room_for_names(&self, growth: Size) -> bool {
+        let (registry, max) = (&self.stores.registry, self.config.max_names);
+        let fits = |limit, used| size(limit).without(used).holds(growth);
+        let is_allowed = fits(max, registry.size())
+            || fits(stored_names(max), registry.size()) && fits(max, registry.shown_size());
+        is_allowed && self.fits_version_1(growth)
+    }
+
+    /// Whether a write is allowed. The registry checks its own limits as well.
+    pub(crate) fn has_room_for(&self, key: &[u8], value: &[u8]) -> bool {
+        let growth = self.stores.registry.growth(key, value);
+        if self.exceeds_version_1(self.id()) && (growth.entries == 0 || !is_name(key)) {
+            // A refusal would not help a node of version 1.
+            return !is_name(key) || self.has_room_to_change(growth);
+        }
+        match is_name(key) {
+            true => self.has_room_for_names(growth),
+            false => self.fits_version_1(growth),
+        }
+    }
+
+    fn has_room_to_change(&self, growth: Size) -> bool {
+        let stored = size(stored_names(self.config.max_names));
+        stored.without(self.stores.registry.size()).holds(growth)
+    }
+
+    fn fits_version_1(&self, growth: Size) -> bool {
+        let registry = &self.stores.registry;
+        !self.has_version_1_member()
+            || V1_LOG.without(registry.size_of(self.id())).holds(growth)
+                && V1_TOTAL.without(registry.size()).holds(growth)
+    }
+
+    /// Whether a member, reachable or not, knows only version 1.
+    pub(crate) fn has_version_1_member(&self) -> bool {
+        let mut known = self.version_1.iter();
+        known.any(|member| self.members.record_summary(*member).is_some())
+    }
+
+    /// Whether a member of version 1 exists that cannot hold the log of `origin`.
+    pub(crate) fn exceeds_version_1(&self, origin: NodeId) -> bool {
+        self.has_version_1_member() && self.is_oversized(origin)
+    }
+
+    fn is_oversized(&self, origin: NodeId) -> bool {
+        let registry = &self.stores.registry;
+        !(V1_LOG.holds(registry.size_of(origin)) && V1_TOTAL.holds(registry.size()))
+    }
+
+    /// Records the newest version in the record of a member.
+    pub(crate) fn note_version(&mut self, now: Now, member: NodeId, newest: u16, is_new: bool) {
+        if newest > 1 || member == self.id() {
+            self.version_1.remove(&member);
+            return;
+        }
+        if self.version_1.insert(member) {
+            let members = &self.members;
+            self.version_1
+                .retain(|known| members.record_summary(*known).is_some());
+        }
+        if is_new && self.exceeds_version_1(self.id()) {
+            self.emit(Event::RegistryTooLarge(member));
+            self.rewrite_library_entries(now);
+        }
+    }
+
+    fn rewrite_library_entries(&mut self, now: Now) {
+        let own = self.stores.registry.entries(self.id());
+        let own = own.filter(|(pair, _)| !is_name(pair.key()));
+        for pair in own.map(|(pair, _)| pair.clone()).collect::<Vec<_>>() {
+            let stamp = self.clock.now(now.wall_ms);
+            // Cannot fail, because the log does not grow.
+            let _ = self.stores.registry.insert(pair.key(), pair.value(), stamp);
+        }
+        self.broadcast_deltas(now);
+    }
+
+    /// Restricts the requests of a node of version 1 for logs that it cannot hold.
+    pub(crate) fn restrict_wants(&self, peer: NodeId, wants: &mut [Want]) {
+        if self.links.up(peer).is_some_and(|up| up.version == 1) {
+            for want in wants
+                .iter_mut()
+                .filter(|want| self.is_oversized(want.origin))
+            {
+                self.stores.registry.skip_to_latest(want, V1_LATEST);
+            }
+        }
+    }
+}
