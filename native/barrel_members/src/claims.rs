@@ -137,7 +137,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         self.forward_to_subject(claim);
         if claim.status == Status::Suspect || source == ClaimSource::Deferred {
-            let end = now + ROUNDING + self.confirmation_delay(source);
+            let end = now + ROUNDING + self.confirmation_delay(now, &claim, source);
             self.confirm_at = Some(self.confirm_at.map_or(end, |at| at.min(end)));
         }
     }

@@ -101,6 +101,7 @@
 
 mod capacity;
 mod claims;
+mod closed_ports;
 mod config;
 mod departed;
 mod directory;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::closed_ports::Evidence;
 use crate::config::Config;
 use crate::departed::Departed;
 use crate::directory::{Directory, Entry};
@@ -50,6 +51,7 @@ pub struct Members<P> {
     /// The peers with a working link. The driver bounds them.
     pub(crate) linked: BTreeSet<P>,
     pub(crate) probes: Probes<P>,
+    pub(crate) closed_ports: BTreeMap<P, Evidence<P>>,
     pub(crate) partition: Partition,
     /// The decaying maximum of the time from a suspicion to its refutation.
     pub(crate) refutation_delay: Duration,
@@ -103,6 +105,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
             senders: Senders::new(),
             linked: BTreeSet::new(),
             probes: Probes::default(),
+            closed_ports: BTreeMap::new(),
             partition: Partition::default(),
             refutation_delay: Duration::ZERO,
             contenders: Contenders::new(),

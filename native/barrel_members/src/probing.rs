@@ -36,6 +36,7 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
     pub fn handle_link_up(&mut self, now: Duration, peer: P) {
         self.start_timers(now);
         self.linked.insert(peer);
+        self.closed_ports.remove(&peer);
         self.probes.remove(peer);
         self.answer_requesters(peer, true);
         let left = self.departed.left_claim(peer);

@@ -39,7 +39,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         }
         let (mut due, mut next) = (Vec::new(), None::<Duration>);
         for suspicion in self.exceptions.suspicions() {
-            let end = suspicion.since + ROUNDING + self.confirmation_delay(suspicion.source);
+            let delay = self.confirmation_delay(now, &suspicion.claim, suspicion.source);
+            let end = suspicion.since + ROUNDING + delay;
             if now >= end && !self.own.left {
                 due.push(suspicion.claim);
             } else {
@@ -78,7 +79,15 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     /// Time until a suspicion is confirmed. Nodes that did not raise it wait longer, so that
     /// normally only the node that did broadcasts the confirmation.
-    pub(crate) fn confirmation_delay(&self, source: ClaimSource) -> Duration {
+    pub(crate) fn confirmation_delay(
+        &self,
+        now: Duration,
+        claim: &Claim<P>,
+        source: ClaimSource,
+    ) -> Duration {
+        if let Some(delay) = self.witnessed_delay(now, claim) {
+            return delay;
+        }
         let extra = match source {
             ClaimSource::Remote => self.config.remote_suspicion_wait,
             ClaimSource::Local | ClaimSource::Deferred => Duration::ZERO,

@@ -12,6 +12,7 @@ use crate::keys::KeyTrust;
 use crate::links::Sent;
 use crate::node::Node;
 use crate::queue::Class;
+use crate::topic::Topic;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Link, NodeId, Now};
 
@@ -59,6 +60,16 @@ impl Node {
     pub fn handle_link_down(&mut self, now: Now, link: Link, reason: LinkDown) {
         self.on_link_gone(now, link, reason);
         self.pump(now);
+    }
+
+    /// Reports that a link has failed because the host of the peer says that its port is closed.
+    pub fn handle_closed_port(&mut self, now: Now, link: Link) {
+        let peer = self.links.peer(link);
+        let report = peer.and_then(|peer| self.members.handle_closed_port(now.mono, peer));
+        self.handle_link_down(now, link, LinkDown::Failed);
+        if let Some(suspicion) = report {
+            self.start_broadcast(now, Topic::CLOSED_PORT, wire::encode_claim(&suspicion));
+        }
     }
 
     /// Reports that an [`Output::Dial`] has failed.

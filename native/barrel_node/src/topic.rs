@@ -26,6 +26,8 @@ impl Topic {
     pub const DIAL_BACK: Self = Self(4);
     /// Broadcasts of the library's own features: delivered, not stored.
     pub const INTERNAL: Self = Self(5);
+    /// Reports that the origin has found the port of a member closed.
+    pub const CLOSED_PORT: Self = Self(6);
     /// The first topic of a map.
     pub const RESERVED: u64 = 16;
 
@@ -59,6 +61,7 @@ impl fmt::Display for Topic {
             Self::BROADCAST => f.write_str("broadcast"),
             Self::DIAL_BACK => f.write_str("dial back"),
             Self::INTERNAL => f.write_str("internal broadcast"),
+            Self::CLOSED_PORT => f.write_str("closed port"),
             Self(map) => write!(f, "map {map:016x}"),
         }
     }

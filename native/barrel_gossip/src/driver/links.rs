@@ -126,6 +126,12 @@ impl Driver {
         self.blocked.remove(&link);
         shared.peers.lock().remove_stream(&entry.name, link);
         let now = self.now();
+        // A NAT reports a closed port when it has only lost a mapping.
+        if matches!(end, StreamEnd::Link(LinkEnd::Local(Code::Unanswered)))
+            && !shared.outside.lock().contains_key(entry.name.as_str())
+        {
+            return self.node.handle_closed_port(now, link);
+        }
         self.node.handle_link_down(now, link, link_down_reason(end));
     }
 

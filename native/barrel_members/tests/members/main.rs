@@ -2,6 +2,7 @@
 
 //! Tests of the member directory. They are one program, so that their helpers are compiled once.
 
+mod closed_ports;
 mod directory;
 mod hostile;
 mod large;

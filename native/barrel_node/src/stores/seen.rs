@@ -41,11 +41,13 @@ impl Seen<MessageId> for SeenIndex<'_> {
         }
     }
 
-    /// Claims that a member is unreachable or has left are urgent: the loss of that member has
-    /// damaged the tree that carries them.
+    /// Claims that a member is unreachable or has left, and reports of its closed port, are urgent:
+    /// the loss of that member has damaged the tree that carries them.
     fn is_urgent(&self, id: &MessageId) -> bool {
         let status = || claim_of(id).map(|claim| claim.status);
-        id.topic == Topic::CLAIMS && status().is_some_and(|status| status >= Status::Unreachable)
+        id.topic == Topic::CLOSED_PORT
+            || id.topic == Topic::CLAIMS
+                && status().is_some_and(|status| status >= Status::Unreachable)
     }
 
     fn body(&self, id: &MessageId) -> Option<Bytes> {
