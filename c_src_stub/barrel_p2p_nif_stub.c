@@ -68,11 +68,8 @@
     F(gossip_views,           2) \
     F(gossip_tree,            2) \
     F(gossip_sync_lags,       2) \
-    F(gossip_register,        4) \
-    F(gossip_unregister,      3) \
-    F(gossip_write_entries,   3) \
+    F(gossip_apply,           3) \
     F(gossip_broadcast,       3) \
-    F(gossip_broadcast_internal, 3) \
     F(gossip_take,            2) \
     /* the clock */              \
     F(hlc_now,                0) \

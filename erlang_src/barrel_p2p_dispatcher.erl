@@ -4,7 +4,7 @@
 %%% @doc The loop of the process `barrel_p2p_gossip': passes the events of the gossip node, in order, to the
 %%% modules that they concern.
 %%%
-%%% Service events update the tables of {@link barrel_p2p_services}, of which this process is the only writer. Map
+%%% Service events, which concern only other nodes, update the tables of {@link barrel_p2p_services}. Map
 %%% events, internal entries and broadcasts are forwarded to their processes. All other events and messages go to
 %%% {@link barrel_p2p_gossip}, which also says why this process must not block.
 -module(barrel_p2p_dispatcher).
@@ -65,9 +65,6 @@ handle_call(Request, From, #state{gossip = Gossip} = State) ->
 handle_cast(retry_services, State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:retry_hidden()),
     {noreply, State};
-handle_cast({forget_service, Change}, State) ->
-    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:remove_own(Change)),
-    {noreply, State};
 handle_cast(map_synced, State) ->
     {noreply, update_coordination(State)};
 handle_cast({follow, Map}, #state{behind = Behind} = State) ->
@@ -100,9 +97,10 @@ set_gossip(Gossip, State) ->
 
 %% Services of other nodes stay visible until they are confirmed or ?UNCONFIRMED_MS has passed.
 handle_output({restarted, LastSeen}, #state{unconfirmed = Old} = State) ->
-    ok = barrel_p2p_services:mark_stale(others),
-    ok = barrel_p2p_registry:gossip_started(),
+    ok = barrel_p2p_services:mark_stale(),
+    %% first the write queue, which cancels the services that it holds
     ok = barrel_p2p_entries:gossip_started(),
+    ok = barrel_p2p_registry:gossip_started(),
     ok = barrel_p2p_coordination:refresh(),
     ok = barrel_p2p_map:gossip_started(LastSeen),
     _ = Old =:= undefined orelse erlang:cancel_timer(Old),
@@ -136,10 +134,22 @@ read_batch(#state{gossip = Gossip} = State) ->
         [] ->
             State;
         Events ->
-            Handled = lists:foldl(fun handle_event/2, State, Events),
+            Handled = handle_events(Events, [], State),
             %% after the other events: `restarted' is the first of its batch, and must be handled first
             HasEntries = barrel_p2p_entries:notify(Events),
             schedule_batch(Events, HasEntries, Handled)
+    end.
+
+%% The changes of consecutive service events reach the registry in one message. `Changes' has the newest first.
+handle_events([Event | Events], Changes, State) when element(1, Event) =:= service_up; element(1, Event) =:= service_down; Event =:= services_reset ->
+    handle_events(Events, lists:reverse(barrel_p2p_services:apply_event(Event), Changes), State);
+handle_events([Event | Events], Changes, State) when element(1, Event) =:= entry_up; element(1, Event) =:= entry_down; element(1, Event) =:= internal_broadcast ->
+    handle_events(Events, Changes, State);
+handle_events(Events, Changes, State) ->
+    ok = barrel_p2p_registry:notify_changes(lists:reverse(Changes)),
+    case Events of
+        [Event | Rest] -> handle_events(Rest, [], handle_event(Event, State));
+        [] -> State
     end.
 
 handle_event({broadcast, Body}, State) ->
@@ -161,9 +171,6 @@ handle_event(Change, #state{behind = Behind} = State) when
 handle_event(services_complete, #state{gossip = Gossip} = State) ->
     ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(services_complete)),
     set_gossip(barrel_p2p_gossip:handle_event(services_complete, Gossip), State);
-handle_event(Service, State) when element(1, Service) =:= service_up; element(1, Service) =:= service_down; Service =:= services_reset ->
-    ok = barrel_p2p_registry:notify_changes(barrel_p2p_services:apply_event(Service)),
-    State;
 handle_event(Event, #state{gossip = Gossip} = State) ->
     set_gossip(barrel_p2p_gossip:handle_event(Event, Gossip), State).
 

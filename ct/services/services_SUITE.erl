@@ -293,22 +293,23 @@ an_unregistration_during_a_gossip_restart_takes_effect(Config) ->
 
 %% A new holder registers just when the exit note of the old one expires.
 an_expiring_exit_note_does_not_remove_a_new_registration(Config) ->
-    [A] = start(Config, [a]),
+    [A, B] = start(Config, [a, b]),
+    Next = cluster:call(A, erlang, spawn, [timer, sleep, [infinity]]),
     Holder = start_service(A, mine, #{}),
     true = cluster:call(A, erlang, exit, [Holder, kill]),
     await(A, {service_down, mine, A, killed}),
     cluster:run(A, fun() ->
+        #{mine := Timer} = test_state:get(barrel_p2p_registry, exit_notes),
         ok = sys:suspend(barrel_p2p_gossip),
-        Register = gen_server:send_request(barrel_p2p_registry, {register, mine, self(), #{}}),
-        %% the exit note was the second write
-        barrel_p2p_registry ! {expire_exit_note, mine, 2},
+        Register = gen_server:send_request(barrel_p2p_registry, {register, mine, Next, #{}}),
+        barrel_p2p_registry ! {timeout, Timer, {expire_exit_note, mine}},
         _ = sys:get_state(barrel_p2p_registry),
         ok = sys:resume(barrel_p2p_gossip),
         {reply, ok} = gen_server:receive_response(Register, ?WAIT_MS),
-        %% returns after the gossip process has handled all earlier requests
-        ok = barrel_p2p:register_service(other),
-        ?assertEqual({ok, self()}, barrel_p2p_registry:lookup_local(mine))
-    end).
+        ok = barrel_p2p:register_service(other, Next, #{})
+    end),
+    await(B, {service_registered, other, A}),
+    ?assertEqual([[Next], [Next]], [cluster:call(Node, barrel_p2p_services, pids, [mine]) || Node <- [A, B]]).
 
 a_broadcast_comes_to_each_subscriber_once(Config) ->
     [A, B, _] = Nodes = start(Config, [a, b, c]),

@@ -116,11 +116,8 @@
     gossip_views/2,
     gossip_tree/2,
     gossip_sync_lags/2,
-    gossip_register/4,
-    gossip_unregister/3,
-    gossip_write_entries/3,
+    gossip_apply/3,
     gossip_broadcast/3,
-    gossip_broadcast_internal/3,
     gossip_take/2
 ]).
 %% The clock
@@ -317,7 +314,10 @@
     | {broadcast, Body :: binary()}
     | {internal_broadcast, Body :: binary()}
     %% The result of a write. Follows the events for its changes.
-    | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted | refused, [Key :: binary()]} | {error, write_error()}}
+    | {written, Id :: non_neg_integer(), ok | {more, Last :: binary()} | {sorted, [Key :: binary()]} | {error, write_error()}}
+    %% The result of `gossip_apply/3': the positions of the refused requests, and whether 8192 names of 4 MiB, and 1 MiB of
+    %% broadcasts, would fit now.
+    | {written, Id :: non_neg_integer(), {applied, Refused :: [pos_integer()], Names :: boolean(), Broadcasts :: boolean()}}
     %% The answer to a query. Follows the events for all earlier changes.
     | {written, Id :: non_neg_integer(), {ok, Answer :: term()}}
     %% A text to log.
@@ -639,23 +639,12 @@ gossip_tree(_Node, _Tag) -> not_loaded().
 -spec gossip_sync_lags(node_handle(), Tag :: non_neg_integer()) -> ok | {error, busy | closed}.
 gossip_sync_lags(_Node, _Tag) -> not_loaded().
 
-%% @doc Registers or updates a service of this node. The event `{written, Id, Result}' follows.
--spec gossip_register(node_handle(), Id :: non_neg_integer(), Key :: binary(), Value :: binary()) ->
-    ok | {error, busy | closed}.
-gossip_register(_Node, _Id, _Key, _Value) -> not_loaded().
-
--spec gossip_unregister(node_handle(), Id :: non_neg_integer(), Key :: binary()) -> ok | {error, busy | closed}.
-gossip_unregister(_Node, _Id, _Key) -> not_loaded().
-
-%% @doc Writes internal entries of this node in order; `undefined' removes one. The event `{written, Id, {refused, Keys}}'
-%% follows, with the keys that are not internal or did not fit the registry.
--spec gossip_write_entries(node_handle(), Id :: non_neg_integer(), [{Key :: binary(), Value :: binary() | undefined}]) ->
-    ok | {error, busy | closed}.
-gossip_write_entries(_Node, _Id, _Writes) -> not_loaded().
-
-%% @doc Like {@link gossip_broadcast/3}, for at most 64 KiB. Other nodes get the event `internal_broadcast'.
--spec gossip_broadcast_internal(node_handle(), Id :: non_neg_integer(), Body :: binary()) -> ok | {error, busy | closed}.
-gossip_broadcast_internal(_Node, _Id, _Body) -> not_loaded().
+%% @doc Writes services and internal entries of this node, and sends internal broadcasts of at most 64 KiB, in order. The
+%% value `undefined' removes a key. A body that is `accepted' is sent even if the links are full. The event `written'
+%% follows; the writes cause no other events on this node.
+-spec gossip_apply(node_handle(), Id :: non_neg_integer(), [Request]) -> ok | {error, busy | closed} when
+    Request :: {Key :: binary(), Value :: binary() | undefined} | {broadcast | accepted, Body :: binary()}.
+gossip_apply(_Node, _Id, _Requests) -> not_loaded().
 
 %% @doc Broadcasts to all members. The event `{written, Id, Result}' follows, with `full' if too much is pending.
 -spec gossip_broadcast(node_handle(), Id :: non_neg_integer(), Body :: binary()) -> ok | {error, busy | closed}.

@@ -15,16 +15,20 @@
 %%% A draining node <em>withdraws</em> its memberships of groups: it publishes each under a <em>withdrawn id</em> in
 %%% place of its number. Nodes of 0.1.0 ignore such a key.
 %%%
+%%% This process also runs the write queue ({@link barrel_p2p_entries_writer}), which services share.
+%%%
 %%% This process never blocks. If it exits, each owner must subscribe again.
 -module(barrel_p2p_entries).
 -behaviour(gen_server).
 
 %% API
--export([space/2, subscribe/2, ack/1, to_events/2, put/3, set/2, remove/2, check_size/3, broadcast/2, stats/0]).
+-export([space/2, subscribe/2, ack/1, to_events/2, put/3, offer/3, set/2, remove/2, check_size/3, broadcast/2, stats/0]).
+%% Internal: the write queue
+-export([offer_service/2, set_services/1, flush_services/1, flush_broadcasts/0]).
 %% Internal: draining
 -export([withdraw/1, announce/0, to_withdrawn/1, from_withdrawn/1]).
 %% Internal
--export([start_link/0, is_of_groups/1, request_room/2, notify/1, gossip_started/0]).
+-export([start_link/0, is_of_groups/1, notify/1, gossip_started/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -40,7 +44,7 @@
 -type event() :: {put, node(), id(), Value :: binary()} | {remove, node(), id()} | {broadcast, Body :: binary()}.
 -type update() :: {snapshot, [{node(), id(), Value :: binary()}]} | {events, [event()]}.
 -type stats() :: #{
-    %% the memberships of this node, and the entries but its tags that the registry has no room for
+    %% the memberships of this node, and the services and entries but its tags that the registry has no room for
     own := non_neg_integer(),
     unpublished := non_neg_integer(),
     %% calls of `put/3' that were answered with `full'
@@ -76,6 +80,10 @@
 -define(MAX_PENDING_BYTES, (32 bsl 20)).
 %% The approximate memory of an event without its binary.
 -define(EVENT_BYTES, 100).
+%% The persistent term `{Server, Credit}'.
+-define(CREDIT, {?MODULE, credit}).
+%% How long a node that leaves waits for its queued broadcasts. They need one batch, unless the gossip process hangs.
+-define(FLUSH_MS, 1000).
 %% The difference between a withdrawn id and the number of its entry.
 -define(WITHDRAWN, (1 bsl 64)).
 
@@ -140,6 +148,18 @@ to_events({snapshot, Entries}, Known) ->
 put(Subscription, Tag, Entries) ->
     cast_as_owner(Subscription, {put, Tag, Entries}).
 
+%% @doc Like {@link put/3}, for memberships. Returns `ok' if they are accepted in advance; no message follows then.
+-spec offer(subscription(), Tag :: term(), [{id(), term()}]) -> ok | wait.
+offer({Server, Space} = Subscription, Tag, Entries) ->
+    Count = length(Entries),
+    case take_credit(Server, names, Count, Count * byte_size(Space) + erlang:external_size(Entries)) of
+        {ok, Cost} ->
+            cast_as_owner(Subscription, {accepted, Cost, Entries});
+        none ->
+            ok = put(Subscription, Tag, Entries),
+            wait
+    end.
+
 %% @doc Adds or changes entries of this node, without an answer. Entries that do not fit the registry are retried.
 -spec set(subscription(), [{id(), term()}]) -> ok.
 set(Subscription, Entries) ->
@@ -160,7 +180,8 @@ check_size(Space, Term, Count) ->
     end.
 
 %% @doc Sends `Body' along the broadcast tree to the owners of the space on the other nodes. The errors are those of
-%% {@link barrel_p2p_plumtree:broadcast/2}, but the limit is 60 KiB for groups and 64 KiB otherwise.
+%% {@link barrel_p2p_plumtree:broadcast/2}, but the limit is 60 KiB for groups and 64 KiB otherwise. Broadcasts in quick
+%% succession are accepted in advance, and share messages.
 -spec broadcast(space(), Body :: iodata()) -> ok | {error, busy | too_large | not_listening}.
 broadcast(Space, Body) ->
     Limit =
@@ -172,13 +193,19 @@ broadcast(Space, Body) ->
         Bytes when byte_size(Bytes) > Limit ->
             {error, too_large};
         Bytes ->
-            try barrel_p2p_gossip:write(fun(Handle, Id) -> barrel_p2p_nif:gossip_broadcast_internal(Handle, Id, Bytes) end) of
-                ok -> ok;
-                {error, Reason} when Reason =:= full; Reason =:= busy -> {error, busy};
-                {error, _} -> {error, not_listening}
-            catch
-                exit:{_, {gen_server, call, _}} -> {error, not_listening}
+            Server = whereis(?MODULE),
+            case take_credit(Server, broadcasts, 1, byte_size(Bytes)) of
+                {ok, Cost} -> gen_server:cast(Server, {broadcast, Bytes, Cost});
+                none -> await_broadcast(Bytes)
             end
+    end.
+
+await_broadcast(Bytes) ->
+    try gen_server:call(?MODULE, {broadcast, Bytes}, infinity) of
+        {error, full} -> {error, busy};
+        Result -> Result
+    catch
+        exit:{_, {gen_server, call, _}} -> {error, not_listening}
     end.
 
 %% @doc Returns the counts of this node. They are 0 if the application is not running.
@@ -205,11 +232,36 @@ withdraw(Timeout) ->
 announce() ->
     gen_server:call(?MODULE, {set_withdrawn, false}, infinity).
 
-%% @private Removes the tags of this node from a full registry for some seconds, so that they take no room from
-%% services. The reply `room_made' is a message for `gen_server:check_response/3'.
--spec request_room(Label :: term(), gen_server:request_id_collection()) -> gen_server:request_id_collection().
-request_room(Label, Requests) ->
-    gen_server:send_request(?MODULE, make_room, Label, Requests).
+%% @private Writes a service. Returns `ok' if it is accepted in advance. After `wait' the caller receives
+%% `{barrel_p2p_entries_written, service, ok | {error, full | not_listening}}'.
+-spec offer_service(Key :: binary(), Value :: binary()) -> ok | wait.
+offer_service(Key, Value) ->
+    case take_credit(whereis(?MODULE), names, 1, byte_size(Key) + byte_size(Value)) of
+        {ok, Cost} ->
+            gen_server:cast(?MODULE, {services, [{Key, Value}], Cost});
+        none ->
+            ok = gen_server:cast(?MODULE, {services, [{Key, Value}], {self(), service}}),
+            wait
+    end.
+
+%% @private Writes or removes services, without an answer. Those that do not fit the registry are retried.
+-spec set_services([barrel_p2p_entries_writer:service_write()]) -> ok.
+set_services([]) -> ok;
+set_services(Writes) -> gen_server:cast(?MODULE, {services, Writes, none}).
+
+%% @private Replies `ok' to `From' when the earlier writes of the caller's services are done.
+-spec flush_services(gen_server:from()) -> ok.
+flush_services(From) ->
+    gen_server:cast(?MODULE, {flush_services, From}).
+
+%% @private Waits briefly until the gossip node has the broadcasts that were accepted in advance.
+-spec flush_broadcasts() -> ok.
+flush_broadcasts() ->
+    try
+        gen_server:call(?MODULE, flush_broadcasts, ?FLUSH_MS)
+    catch
+        exit:{_, {gen_server, call, _}} -> ok
+    end.
 
 %% @private Returns the id of an entry while it is withdrawn.
 -spec to_withdrawn(id()) -> id().
@@ -240,6 +292,12 @@ is_relevant({entry_down, _, _, _}) -> true;
 is_relevant({internal_broadcast, _}) -> true;
 is_relevant(Event) -> Event =:= services_reset orelse Event =:= services_complete.
 
+take_credit(Server, Kind, Count, Bytes) ->
+    case persistent_term:get(?CREDIT, none) of
+        {Server, Credit} -> barrel_p2p_write_credit:take(Kind, Count, Bytes, Credit);
+        _ -> none
+    end.
+
 cast_as_owner({Server, Space}, Request) ->
     gen_server:cast(Server, {owner, self(), Space, Request}).
 
@@ -249,7 +307,11 @@ cast_as_owner({Server, Space}, Request) ->
 
 -spec init([]) -> {ok, #state{}}.
 init([]) ->
-    Writer = barrel_p2p_entries_writer:new(barrel_p2p_drain_flag:is_set()),
+    %% a million exits may arrive at once, and a long mailbox on the heap would slow every garbage collection
+    _ = process_flag(message_queue_data, off_heap),
+    Credit = barrel_p2p_write_credit:new(),
+    ok = persistent_term:put(?CREDIT, {self(), Credit}),
+    Writer = barrel_p2p_entries_writer:new(barrel_p2p_drain_flag:is_set(), Credit),
     {ok, #state{writer = Writer, epoch = barrel_p2p_entries_table:new_epoch()}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
@@ -261,8 +323,10 @@ handle_call({subscribe, Space, Own}, {Pid, _}, State) ->
     {reply, {ok, self()}, Free#state{owners = Owners#{Space => Owner}, writer = Written}};
 handle_call({set_withdrawn, Withdrawn}, From, #state{writer = Writer} = State) ->
     {noreply, State#state{writer = barrel_p2p_entries_writer:set_withdrawn(Withdrawn, From, Writer)}};
-handle_call(make_room, From, #state{writer = Writer} = State) ->
-    {noreply, State#state{writer = barrel_p2p_entries_writer:make_room(From, Writer)}};
+handle_call({broadcast, Bytes}, From, #state{writer = Writer} = State) ->
+    {noreply, State#state{writer = barrel_p2p_entries_writer:broadcast(Bytes, From, Writer)}};
+handle_call(flush_broadcasts, From, #state{writer = Writer} = State) ->
+    {noreply, State#state{writer = barrel_p2p_entries_writer:flush(others, From, Writer)}};
 handle_call(stats, _From, #state{writer = Writer, dropped = Dropped} = State) ->
     {reply, (barrel_p2p_entries_writer:stats(Writer))#{dropped => Dropped}, State};
 handle_call(_Request, _From, State) ->
@@ -274,6 +338,12 @@ handle_cast({owner, Pid, Space, Request}, #state{owners = Owners} = State) ->
         #{Space := #owner{pid = Pid} = Owner} -> {noreply, handle_owner(Request, Space, Owner, State)};
         _ -> {noreply, State}
     end;
+handle_cast({services, Writes, Waiter}, #state{writer = Writer} = State) ->
+    {noreply, State#state{writer = barrel_p2p_entries_writer:write_services(Writes, Waiter, Writer)}};
+handle_cast({flush_services, From}, #state{writer = Writer} = State) ->
+    {noreply, State#state{writer = barrel_p2p_entries_writer:flush(names, From, Writer)}};
+handle_cast({broadcast, Bytes, Cost}, #state{writer = Writer} = State) ->
+    {noreply, State#state{writer = barrel_p2p_entries_writer:broadcast(Bytes, Cost, Writer)}};
 handle_cast({gossip_events, Events}, State) ->
     #state{owners = Owners} = Applied = lists:foldl(fun apply_event/2, State, Events),
     {noreply, Applied#state{owners = maps:map(fun send_update/2, Owners)}};
@@ -296,6 +366,8 @@ handle_owner(ack, Space, Owner, #state{owners = Owners} = State) ->
     State#state{owners = Owners#{Space := send_update(Space, Owner#owner{busy = false})}};
 handle_owner({put, Tag, Entries}, Space, #owner{pid = Pid}, #state{writer = Writer} = State) ->
     State#state{writer = barrel_p2p_entries_writer:put(Space, Entries, {Pid, Tag}, Writer)};
+handle_owner({accepted, Cost, Entries}, Space, _Owner, #state{writer = Writer} = State) ->
+    State#state{writer = barrel_p2p_entries_writer:put(Space, Entries, Cost, Writer)};
 handle_owner({set, Entries}, Space, _Owner, #state{writer = Writer} = State) ->
     State#state{writer = barrel_p2p_entries_writer:put(Space, Entries, none, Writer)};
 handle_owner({remove, Ids}, Space, _Owner, #state{writer = Writer} = State) ->

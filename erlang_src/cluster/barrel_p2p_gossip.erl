@@ -22,7 +22,7 @@
 -export([join/1, join_and_notify/1, join_found/1, join_connected/1]).
 -export([leave/0, forget/1]).
 -export([members/0, views/0, find_views/0, sync_lags/0]).
--export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, forget_service/1, follow/1, map_synced/0]).
+-export([write/1, request_write/3, run_async/1, announce/1, retry_services/0, follow/1, map_synced/0]).
 %% Internal: run in the process
 -export([new/0, start/1, handle_call/3, handle_cast/2, handle_info/2]).
 -export([take_events/1, handle_event/2, expire_unconfirmed/1, take_outputs/1]).
@@ -99,6 +99,7 @@ join_connected(Node) ->
 
 -spec leave() -> ok | {error, not_listening | busy}.
 leave() ->
+    ok = barrel_p2p_entries:flush_broadcasts(),
     gen_server:call(?MODULE, leave).
 
 %% @doc Makes all members forget an unreachable member.
@@ -156,11 +157,6 @@ request_write(Fun, Label, Requests) ->
 -spec retry_services() -> ok.
 retry_services() ->
     gen_server:cast(?MODULE, retry_services).
-
-%% @doc Removes a local service from the tables when the gossip node does not have it.
--spec forget_service(barrel_p2p_services:change()) -> ok.
-forget_service(Change) ->
-    gen_server:cast(?MODULE, {forget_service, Change}).
 
 %% @doc Sets the addresses in the member record of this node.
 -spec announce(barrel_p2p_addresses:choice()) -> ok.

@@ -5,7 +5,7 @@
 %%%
 %%% It monitors the local members, writes the scope's table, notifies monitors and delivers messages that other nodes
 %%% publish. Each membership is an internal entry ({@link barrel_p2p_entries}) in the space of the scope. A join takes
-%%% effect when the registry has accepted its entries. A leave takes effect at once, and leaves a note for
+%%% effect when the write queue has accepted its entries. A leave takes effect at once, and leaves a note for
 %%% {@link barrel_p2p_pg_order}.
 %%%
 %%% The process runs under a supervisor of the user, so it can start before the application and outlive it. Without
@@ -205,8 +205,10 @@ start_join(From, Group, Pids, Attempt, #state{joining = Joining} = State) ->
     Waiting = State#state{joining = Joining#{Tag => {From, Group, Members, Attempt}}},
     case State#state.subscription of
         {Subscription, _} ->
-            ok = barrel_p2p_entries:put(Subscription, Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]),
-            Waiting;
+            case barrel_p2p_entries:offer(Subscription, Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]) of
+                ok -> finish_join(Tag, ok, Waiting);
+                wait -> Waiting
+            end;
         undefined ->
             finish_join(Tag, ok, Waiting)
     end.

@@ -11,11 +11,9 @@
 %%%
 %%% A registration reaches another node as follows:
 %%% <ol>
-%%% <li>This process monitors the pid and sends a write request to {@link barrel_p2p_gossip}, which passes
-%%%   it to the gossip node in Rust (`barrel_p2p_nif:gossip_register/4').</li>
-%%% <li>The gossip node appends it to this node's log and emits `service_up', then `written'.
-%%%   `barrel_p2p_gossip' updates the tables and then replies, so the name is visible locally when the
-%%%   caller gets `ok'. The caller does not wait for other nodes.</li>
+%%% <li>This process offers it to the write queue in {@link barrel_p2p_entries}. When the queue has accepted it,
+%%%   this process monitors the pid, updates the table and replies. The caller does not wait for other nodes.</li>
+%%% <li>The queue passes a batch to the gossip node in Rust, which appends it to this node's log.</li>
 %%% <li>The gossip node broadcasts the log entry along the broadcast tree (Plumtree). A node that misses
 %%%   the broadcast, or joins later, fetches the entry in its next sync.</li>
 %%% <li>The other node's gossip node emits `service_up'. Its `barrel_p2p_gossip' updates the tables there,
@@ -25,9 +23,9 @@
 %%% An unregistration travels the same way, and so does the exit note that replaces the entry when a
 %%% registered process exits. Remote processes are therefore not monitored.
 %%%
-%%% Writes are asynchronous requests, so this process never blocks and many writes can be in flight.
-%%% When the gossip node restarts (it failed, or the endpoint opened under another name), all local
-%%% services are written again and unanswered writes are repeated.
+%%% The queue accepts most writes at once. While one waits for its result, this process postpones all other changes
+%%% of local services, and so never has to undo one. When the gossip node restarts (it failed, or the endpoint opened
+%%% under another name), all local services are written again.
 %%%
 %%% {@link barrel_p2p_conflicts} finds the `via' names that another node holds too.
 -module(barrel_p2p_registry).
@@ -66,38 +64,18 @@
 -type filter() :: all | {name, name()} | {match, ets:match_pattern() | term()}.
 -type options() :: #{retries => non_neg_integer(), strategy => local_first | random | nearest, prefer => [TagKey :: atom()]}.
 
-%% A write to the gossip node.
--record(op, {
-    id :: pos_integer(),
-    name :: name(),
-    action :: {put, pid(), map()} | {exit_note, Reason :: term()} | remove | withdraw,
-    from :: gen_server:from() | none,
-    %% the epoch in which it was sent
-    epoch = 0 :: non_neg_integer(),
-    %% it has already failed once because there was no gossip node
-    retried = false :: boolean(),
-    %% it has already failed once because the registry was full
-    made_room = false :: boolean()
-}).
+%% What changes the local services.
+-type change() :: {call, Request :: term(), gen_server:from()} | {exit, pid(), Reason :: term()} | {expire, name(), reference()} | republish.
 
 -record(state, {
-    %% the local registrations, including those in flight
-    own = #{} :: #{name() => pid()},
     pids = #{} :: #{pid() => {Monitor :: reference(), #{name() => []}}},
-    %% the exact exit reasons, until subscribers have been notified
-    reasons = #{} :: #{name() => term()},
-    %% the exit notes in the log, with the id of the operation that wrote each
-    exit_notes = #{} :: #{name() => pos_integer()},
-    last_id = 0 :: non_neg_integer(),
-    %% incremented each time the gossip node starts
-    epoch = 0 :: non_neg_integer(),
-    requests :: gen_server:request_id_collection(),
-    %% the newest unanswered operation of each name
-    latest = #{} :: #{name() => pos_integer()},
-    %% operations waiting because ?MAX_IN_FLIGHT are in flight
-    queue = queue:new() :: queue:queue(#op{}),
-    %% failed operations to retry, newest first
-    failed = [] :: [#op{}],
+    %% the exit notes in the log, with the timer that removes each
+    exit_notes = #{} :: #{name() => reference()},
+    %% the write that waits for its result, and the changes that wait for it
+    pending :: {name(), pid(), map(), gen_server:from()} | undefined,
+    postponed = queue:new() :: queue:queue(change()),
+    %% since when writes have found no gossip node, in monotonic milliseconds
+    failing_since :: integer() | undefined,
     subscribers :: barrel_p2p_subscribers:subscribers([filter_test()]),
     waiting = #{} :: #{name() => #{reference() => gen_server:from()}},
     conflicts = barrel_p2p_conflicts:new() :: barrel_p2p_conflicts:state(),
@@ -111,8 +89,6 @@
 %% Limit for the encoded name and metadata. The gossip node allows a little more, for the pid, its node name and the
 %% registration time of a `via' name.
 -define(MAX_BYTES, 61440).
-%% Writes in flight. The gossip thread's queue holds 4096 requests and is shared with other writers.
--define(MAX_IN_FLIGHT, 1024).
 %% The wait per lookup retry. A registration needs a few round trips to reach all nodes.
 -define(LOOKUP_RETRY_MS, 500).
 %% Limit for all retries together (one year), because timers have a maximum.
@@ -121,10 +97,9 @@
 -define(EXIT_NOTE_TTL_MS, 60000).
 %% How often hidden entries are retried.
 -define(HIDDEN_RETRY_MS, 5000).
-%% Retry delay when the gossip thread's queue is full. It handles thousands of requests in that time.
--define(BUSY_RETRY_MS, 10).
-%% Retry delay when there is no gossip node. A reopened endpoint has started one by then.
--define(NO_GOSSIP_RETRY_MS, 5000).
+%% How often and how long a write is retried while there is no gossip node. A reopened endpoint has started one by then.
+-define(NO_GOSSIP_RETRY_MS, 20).
+-define(NO_GOSSIP_MS, 5000).
 %% Exit notes count against the service limit. Beyond this number, other nodes see an exit as an unregistration.
 -define(MAX_EXIT_NOTES, 8192).
 
@@ -321,8 +296,9 @@ compile(all) -> all.
 init([]) ->
     %% registrations and subscriptions survive a restart of this process
     Own = [{Name, Pid} || {Name, Pid, _} <- barrel_p2p_services:own()],
+    %% a million exits may arrive at once, and a long mailbox on the heap would slow every garbage collection
+    _ = process_flag(message_queue_data, off_heap),
     State = #state{
-        requests = gen_server:reqids_new(),
         subscribers = barrel_p2p_subscribers:restore(?MODULE),
         conflict_broadcasts = barrel_p2p_conflict_resolver:subscribe(),
         withdrawn = barrel_p2p_drain_flag:is_set()
@@ -332,46 +308,13 @@ init([]) ->
     {ok, lists:foldl(fun({Name, Pid}, S) -> restore_via(Name, Pid, add_name(Name, Pid, S)) end, State, Own)}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
-handle_call({register, Name, Pid, Meta}, From, #state{own = Own} = State) ->
-    case Own of
-        #{Name := Holder} ->
-            case is_process_alive(Holder) of
-                true ->
-                    {reply, {error, already_registered}, State};
-                false ->
-                    %% the holder has exited, but its 'DOWN' has not been handled yet
-                    {noreply, register(Name, Pid, Meta, From, handle_owner_exit(Holder, noproc, State))}
-            end;
-        _ ->
-            {noreply, register(Name, Pid, Meta, From, State)}
-    end;
-handle_call({update, Name, Meta}, From, #state{own = Own} = State) ->
-    case Own of
-        #{Name := Pid} -> {noreply, submit(Name, {put, Pid, keep_via(Name, Meta, State)}, From, State)};
-        _ -> {reply, {error, not_found}, State}
-    end;
-handle_call({unregister, Name}, From, #state{own = Own} = State) ->
-    case is_map_key(Name, Own) of
-        true -> {noreply, submit(Name, remove, From, remove_name(Name, State))};
-        false -> {reply, ok, State}
-    end;
-handle_call({evict, _Name, _Time, _Pid, _Winner}, _From, #state{withdrawn = true} = State) ->
-    {reply, outdated, State};
-handle_call({evict, Name, Time, Pid, Winner}, From, #state{own = Own, conflicts = Conflicts} = State) ->
-    IsHolder = maps:find(Name, Own) =:= {ok, Pid} andalso barrel_p2p_conflicts:find_time(Name, Conflicts) =:= {ok, Time},
-    _ = IsHolder andalso exit(Pid, {name_conflict, Name, Winner}),
-    %% a process that traps exits survives, but loses the name
-    case IsHolder andalso is_process_alive(Pid) of
-        true -> handle_call({unregister, Name}, From, State);
-        false -> {reply, ok, State}
-    end;
+handle_call(Request, From, State) when
+    element(1, Request) =:= register; element(1, Request) =:= update; element(1, Request) =:= unregister;
+    element(1, Request) =:= evict; Request =:= withdraw; Request =:= announce
+->
+    {noreply, change({call, Request, From}, State)};
 handle_call(resolve_conflicts, _From, #state{conflicts = Conflicts} = State) ->
     {reply, ok, State#state{conflicts = barrel_p2p_conflicts:check_kept(Conflicts)}};
-handle_call(withdraw, From, #state{own = Own} = State) ->
-    {noreply, submit_all([{Name, withdraw} || Name <- maps:keys(Own)], From, State#state{withdrawn = true})};
-handle_call(announce, From, #state{own = Own} = State) ->
-    Puts = [{Name, {put, Pid, Meta}} || {Name, Pid, Meta} <- barrel_p2p_services:own(), maps:find(Name, Own) =:= {ok, Pid}],
-    {noreply, submit_all(Puts, From, State#state{withdrawn = false})};
 handle_call({await, Name, Ms}, From, #state{waiting = Waiting} = State) ->
     case barrel_p2p_services:pids(Name) of
         [] ->
@@ -398,26 +341,23 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({changed, Changes}, State) ->
     {noreply, lists:foldl(fun notify_change/2, State, Changes)};
-handle_cast(gossip_started, #state{epoch = Epoch} = State) ->
-    {noreply, retry_failed(republish(State#state{exit_notes = #{}, epoch = Epoch + 1}))};
+handle_cast(gossip_started, State) ->
+    {noreply, change(republish, State)};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
-handle_info(Message, #state{requests = Requests} = State) ->
-    case gen_server:check_response(Message, Requests, true) of
-        {{reply, Reply}, Op, Rest} -> {noreply, send_queued(handle_reply(Reply, Op, State#state{requests = Rest}))};
-        {{error, _}, Op, Rest} -> {noreply, send_queued(handle_reply({error, closed}, Op, State#state{requests = Rest}))};
-        _ -> {noreply, handle_other_info(Message, State)}
-    end.
+handle_info(Message, State) ->
+    {noreply, handle_other_info(Message, State)}.
 
+handle_other_info({barrel_p2p_entries_written, service, Result}, #state{pending = {_, _, _, _}} = State) ->
+    apply_postponed(finish_pending(Result, State));
+handle_other_info(retry_pending, #state{pending = {Name, Pid, Meta, From}} = State) ->
+    apply_postponed(offer(Name, Pid, Meta, From, State#state{pending = undefined}));
 handle_other_info({subscriber_down, _Monitor, process, Pid, _Reason}, #state{subscribers = Subscribers} = State) ->
     State#state{subscribers = barrel_p2p_subscribers:remove(Pid, Subscribers)};
-handle_other_info({'DOWN', Monitor, process, Pid, Reason} = Down, #state{pids = Pids} = State) ->
-    case Pids of
-        #{Pid := {Monitor, _}} -> handle_owner_exit(Pid, Reason, State);
-        _ -> State#state{conflicts = barrel_p2p_conflicts:handle_info(Down, State#state.conflicts)}
-    end;
+handle_other_info({owner_down, _Monitor, process, Pid, Reason}, State) ->
+    change({exit, Pid, Reason}, State);
 handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Waiting} = State) ->
     case Waiting of
         #{Name := #{Timer := From} = Waiters} ->
@@ -433,17 +373,8 @@ handle_other_info({timeout, Timer, {await_timeout, Name}}, #state{waiting = Wait
         _ ->
             State
     end;
-handle_other_info({expire_exit_note, Name, Id}, #state{exit_notes = Notes, own = Own} = State) ->
-    case Notes of
-        #{Name := Id} when is_map_key(Name, Own) ->
-            %% a new registration is in flight; keep the note in case it is refused
-            schedule_note_expiry(Name, Id),
-            State;
-        #{Name := Id} -> submit(Name, remove, none, State#state{exit_notes = maps:remove(Name, Notes)});
-        _ -> State
-    end;
-handle_other_info(retry_failed, State) ->
-    retry_failed(State);
+handle_other_info({timeout, Timer, {expire_exit_note, Name}}, State) ->
+    change({expire, Name, Timer}, State);
 handle_other_info(retry_hidden, State) ->
     retry_hidden(),
     _ = erlang:send_after(?HIDDEN_RETRY_MS, self(), retry_hidden),
@@ -462,14 +393,78 @@ retry_hidden() ->
 %%% Local registrations
 %%%===================================================================
 
-register(Name, Pid, via, From, #state{conflicts = Conflicts} = State) ->
-    Time = barrel_p2p_conflict_rule:registration_time(os:system_time(microsecond), barrel_p2p_services:holders(Name)),
-    Added = State#state{conflicts = barrel_p2p_conflicts:add(Name, {Time, Pid}, Conflicts)},
-    register(Name, Pid, barrel_p2p_services:mark_via(#{}, Time), From, Added);
-register(Name, Pid, Meta, From, State) ->
-    submit(Name, {put, Pid, Meta}, From, add_name(Name, Pid, State)).
+-spec change(change(), #state{}) -> #state{}.
+change(Change, #state{pending = undefined} = State) -> apply_change(Change, State);
+change(Change, #state{postponed = Postponed} = State) -> State#state{postponed = queue:in(Change, Postponed)}.
 
-%% The time does not come from the table, because the registration may still be in flight.
+apply_postponed(#state{pending = Pending, postponed = Postponed} = State) ->
+    case Pending =:= undefined andalso queue:out(Postponed) of
+        {{value, Change}, Rest} -> apply_postponed(apply_change(Change, State#state{postponed = Rest}));
+        _ -> State
+    end.
+
+apply_change({call, Request, From}, State) ->
+    apply_call(Request, From, State);
+apply_change({exit, Pid, Reason}, State) ->
+    handle_owner_exit(Pid, Reason, State);
+apply_change({expire, Name, Timer}, #state{exit_notes = Notes} = State) when map_get(Name, Notes) =:= Timer ->
+    ok = barrel_p2p_entries:set_services([removal(Name)]),
+    State#state{exit_notes = maps:remove(Name, Notes)};
+apply_change({expire, _Name, _Timer}, State) ->
+    State;
+apply_change(republish, #state{withdrawn = Withdrawn} = State) ->
+    _ = Withdrawn orelse publish_all(),
+    State.
+
+apply_call({register, Name, Pid, Meta}, From, State) ->
+    case [{Holder, is_process_alive(Holder)} || Holder <- barrel_p2p_services:own_pids(Name)] of
+        [] -> register(Name, Pid, Meta, From, State);
+        [{_, true}] -> reply(From, {error, already_registered}, State);
+        %% the holder has exited, but that has not been handled yet
+        [{Holder, false}] -> register(Name, Pid, Meta, From, handle_owner_exit(Holder, noproc, State))
+    end;
+apply_call({update, Name, Meta}, From, State) ->
+    case barrel_p2p_services:own_pids(Name) of
+        [Pid] -> offer(Name, Pid, keep_via(Name, Meta, State), From, State);
+        [] -> reply(From, {error, not_found}, State)
+    end;
+apply_call({unregister, Name}, From, State) ->
+    case barrel_p2p_services:own_pids(Name) of
+        [Pid] ->
+            ok = barrel_p2p_entries:set_services([removal(Name)]),
+            reply(From, ok, delete_row({service_unregistered, Name, node()}, remove_name(Name, Pid, State)));
+        [] ->
+            reply(From, ok, State)
+    end;
+apply_call({evict, _Name, _Time, _Pid, _Winner}, From, #state{withdrawn = true} = State) ->
+    reply(From, outdated, State);
+apply_call({evict, Name, Time, Pid, Winner}, From, #state{conflicts = Conflicts} = State) ->
+    IsHolder = barrel_p2p_services:own_pids(Name) =:= [Pid] andalso barrel_p2p_conflicts:find_time(Name, Conflicts) =:= {ok, Time},
+    _ = IsHolder andalso exit(Pid, {name_conflict, Name, Winner}),
+    %% a process that traps exits survives, but loses the name
+    case IsHolder andalso is_process_alive(Pid) of
+        true -> apply_call({unregister, Name}, From, State);
+        false -> reply(From, ok, State)
+    end;
+apply_call(withdraw, From, State) ->
+    ok = barrel_p2p_entries:set_services([removal(Name) || {Name, _, _} <- barrel_p2p_services:own()]),
+    ok = barrel_p2p_entries:flush_services(From),
+    State#state{withdrawn = true};
+apply_call(announce, From, State) ->
+    ok = publish_all(),
+    ok = barrel_p2p_entries:flush_services(From),
+    State#state{withdrawn = false}.
+
+reply(From, Reply, State) ->
+    gen_server:reply(From, Reply),
+    State.
+
+register(Name, Pid, via, From, State) ->
+    Time = barrel_p2p_conflict_rule:registration_time(os:system_time(microsecond), barrel_p2p_services:holders(Name)),
+    offer(Name, Pid, barrel_p2p_services:mark_via(#{}, Time), From, State);
+register(Name, Pid, Meta, From, State) ->
+    offer(Name, Pid, Meta, From, State).
+
 keep_via(Name, Meta, #state{conflicts = Conflicts}) ->
     case barrel_p2p_conflicts:find_time(Name, Conflicts) of
         {ok, Time} -> barrel_p2p_services:mark_via(Meta, Time);
@@ -482,208 +477,96 @@ restore_via(Name, Pid, #state{conflicts = Conflicts} = State) ->
         Holder -> State#state{conflicts = barrel_p2p_conflicts:check(Name, barrel_p2p_conflicts:add(Name, Holder, Conflicts))}
     end.
 
-add_name(Name, Pid, #state{own = Own, pids = Pids} = State) ->
+add_name(Name, Pid, #state{pids = Pids} = State) ->
     {Monitor, Names} =
         case Pids of
             #{Pid := Known} -> Known;
-            _ -> {erlang:monitor(process, Pid), #{}}
+            _ -> {erlang:monitor(process, Pid, [{tag, owner_down}]), #{}}
         end,
-    State#state{own = Own#{Name => Pid}, pids = Pids#{Pid => {Monitor, Names#{Name => []}}}}.
+    State#state{pids = Pids#{Pid => {Monitor, Names#{Name => []}}}}.
 
-remove_name(Name, #state{own = Own, pids = Pids, conflicts = Conflicts} = Before) ->
-    State = Before#state{conflicts = barrel_p2p_conflicts:remove(Name, Conflicts)},
-    {Pid, Rest} = maps:take(Name, Own),
-    #{Pid := {Monitor, Names}} = Pids,
-    Left = maps:remove(Name, Names),
-    case map_size(Left) of
-        0 ->
-            erlang:demonitor(Monitor, [flush]),
-            State#state{own = Rest, pids = maps:remove(Pid, Pids)};
-        _ ->
-            State#state{own = Rest, pids = Pids#{Pid => {Monitor, Left}}}
+remove_name(Name, Pid, #state{pids = Pids} = State) ->
+    case Pids of
+        #{Pid := {Monitor, Names}} when map_size(Names) =:= 1 ->
+            %% no flush, which would scan the mailbox: a late exit message is harmless
+            erlang:demonitor(Monitor),
+            State#state{pids = maps:remove(Pid, Pids)};
+        #{Pid := {Monitor, Names}} ->
+            State#state{pids = Pids#{Pid := {Monitor, maps:remove(Name, Names)}}}
     end.
+
+delete_row(Change, #state{conflicts = Conflicts} = State) ->
+    Name = element(2, Change),
+    ok = barrel_p2p_services:remove_own(Name),
+    notify_change(Change, State#state{conflicts = barrel_p2p_conflicts:remove(Name, Conflicts)}).
 
 %% Replaces each registration of an exited process with an exit note.
 handle_owner_exit(Pid, Reason, #state{pids = Pids} = State) ->
-    #{Pid := {_, Names}} = Pids,
-    WriteNote = fun(Name, S) ->
-        #state{reasons = Reasons, exit_notes = Notes} = Removed = remove_name(Name, S),
-        case map_size(Notes) + map_size(Reasons) < ?MAX_EXIT_NOTES of
-            true -> submit(Name, {exit_note, Reason}, none, Removed#state{reasons = Reasons#{Name => Reason}});
-            false -> submit(Name, remove, none, Removed)
-        end
-    end,
-    lists:foldl(WriteNote, State, maps:keys(Names)).
+    {_Monitor, Names} = maps:get(Pid, Pids, {none, #{}}),
+    Remove = fun(Name, S) -> note_exit(Name, Reason, delete_row({service_down, Name, node(), Reason}, S)) end,
+    {Writes, Removed} = lists:mapfoldl(Remove, State#state{pids = maps:remove(Pid, Pids)}, maps:keys(Names)),
+    ok = barrel_p2p_entries:set_services(Writes),
+    Removed.
+
+note_exit(Name, Reason, #state{exit_notes = Notes, withdrawn = false} = State) when map_size(Notes) < ?MAX_EXIT_NOTES ->
+    Timer = erlang:start_timer(?EXIT_NOTE_TTL_MS, self(), {expire_exit_note, Name}),
+    {{barrel_p2p_canonical:encode(Name), barrel_p2p_services:exit_note(Reason)}, State#state{exit_notes = Notes#{Name => Timer}}};
+note_exit(Name, _Reason, State) ->
+    {removal(Name), State}.
 
 %%%===================================================================
 %%% Writing
 %%%===================================================================
 
-submit(Name, Action, From, #state{last_id = LastId, latest = Latest} = State) ->
-    Id = LastId + 1,
-    Op = #op{id = Id, name = Name, action = Action, from = From},
-    enqueue(Op, State#state{last_id = Id, latest = Latest#{Name => Id}}).
-
-%% The last operation replies to the caller.
-submit_all([], From, State) ->
-    gen_server:reply(From, ok),
-    State;
-submit_all([{Name, Action}], From, State) ->
-    submit(Name, Action, From, State);
-submit_all([{Name, Action} | Actions], From, State) ->
-    submit_all(Actions, From, submit(Name, Action, none, State)).
-
-enqueue(Op, #state{queue = Queue} = State) ->
-    send_queued(State#state{queue = queue:in(Op, Queue)}).
-
-%% Sends in FIFO order, because two writes to one name must not be reordered.
-send_queued(#state{requests = Requests, queue = Queue, epoch = Epoch} = State) ->
-    case gen_server:reqids_size(Requests) < ?MAX_IN_FLIGHT andalso queue:out(Queue) of
-        {{value, Op}, Rest} ->
-            More = barrel_p2p_gossip:request_write(write_fun(Op, State), Op#op{epoch = Epoch}, Requests),
-            send_queued(State#state{requests = More, queue = Rest});
-        _ ->
-            State
+%% While services are withdrawn, they exist only in the local table.
+offer(Name, Pid, Meta, From, #state{withdrawn = true} = State) ->
+    insert_row(Name, Pid, Meta, From, State);
+offer(Name, Pid, Meta, From, State) ->
+    case barrel_p2p_entries:offer_service(barrel_p2p_canonical:encode(Name), barrel_p2p_services:entry(Pid, Meta)) of
+        ok -> insert_row(Name, Pid, Meta, From, State);
+        wait -> State#state{pending = {Name, Pid, Meta, From}}
     end.
 
-%% While services are withdrawn, they are removed from the gossip node and exist only in the local table.
-write_fun(#op{action = {put, Pid, Meta}, name = Name} = Op, #state{withdrawn = true}) ->
-    Remove = native_write(Op#op{action = remove}),
-    fun(Handle, Id) ->
-        ok = notify_changes(barrel_p2p_services:insert_own(Name, Pid, Meta)),
-        Remove(Handle, Id)
-    end;
-write_fun(#op{action = {exit_note, _}} = Op, #state{withdrawn = true}) ->
-    native_write(Op#op{action = remove});
-write_fun(#op{action = withdraw} = Op, _State) ->
-    native_write(Op#op{action = remove});
-write_fun(Op, _State) ->
-    native_write(Op).
-
-native_write(#op{action = remove, name = Name}) ->
-    Key = barrel_p2p_canonical:encode(Name),
-    fun(Handle, Id) -> barrel_p2p_nif:gossip_unregister(Handle, Id, Key) end;
-native_write(#op{name = Name} = Op) ->
-    {Key, Value} = {barrel_p2p_canonical:encode(Name), value(Op)},
-    fun(Handle, Id) -> barrel_p2p_nif:gossip_register(Handle, Id, Key, Value) end.
-
-value(#op{action = {put, Pid, Meta}}) -> barrel_p2p_services:entry(Pid, Meta);
-value(#op{action = {exit_note, Reason}}) -> barrel_p2p_services:exit_note(Reason).
-
-%% `busy' is retried after a short delay, `closed' when the gossip node has restarted. `not_listening' is
-%% retried only if the operation has not already failed for lack of a gossip node.
-handle_reply({error, busy}, Op, #state{failed = Failed} = State) ->
-    _ = Failed =:= [] andalso erlang:send_after(?BUSY_RETRY_MS, self(), retry_failed),
-    State#state{failed = [Op | Failed]};
-%% The error from the old gossip node can arrive after the new one has started.
-handle_reply({error, closed}, #op{epoch = OldEpoch} = Op, #state{epoch = Epoch} = State) when OldEpoch < Epoch ->
-    retry_op(Op, State);
-handle_reply({error, closed}, Op, #state{failed = Failed} = State) ->
-    State#state{failed = [Op#op{retried = true} | Failed]};
-handle_reply({error, not_listening}, #op{retried = false} = Op, #state{failed = Failed} = State) ->
-    _ = erlang:send_after(?NO_GOSSIP_RETRY_MS, self(), retry_failed),
-    State#state{failed = [Op#op{retried = true} | Failed]};
-handle_reply({error, full}, #op{action = {put, _, _}, made_room = false} = Op, #state{requests = Requests} = State) ->
-    State#state{requests = barrel_p2p_entries:request_room(Op#op{made_room = true}, Requests)};
-handle_reply(room_made, #op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
-    case Latest of
-        #{Name := Id} -> enqueue(Op, State);
-        _ -> handle_reply({error, full}, Op, State)
-    end;
-handle_reply(Result, #op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
-    Known =
-        case Latest of
-            #{Name := Id} -> State#state{latest = maps:remove(Name, Latest)};
-            _ -> State
-        end,
-    Done = finish_op(Result, Op, Known),
-    reply(Op, Result),
-    Done.
-
-finish_op(_Result, #op{action = withdraw}, State) ->
-    State;
-%% Rolls back a registration that the gossip node refused.
-finish_op({error, _}, #op{action = {put, Pid, _}, name = Name, from = {_, _}}, #state{own = Own} = State) ->
-    IsShown = [] =/= [Known || Known <- barrel_p2p_services:pids(Name), Known =:= Pid],
-    case Own of
-        #{Name := Pid} when not IsShown -> remove_name(Name, State);
-        _ -> State
-    end;
-finish_op(
-    ok, #op{action = {exit_note, _}, id = Id, name = Name}, #state{exit_notes = Notes, own = Own, withdrawn = false} = State
-) when
-    not is_map_key(Name, Own)
-->
-    schedule_note_expiry(Name, Id),
-    State#state{exit_notes = Notes#{Name => Id}};
-finish_op(ok, #op{action = {put, _, _}, name = Name}, #state{exit_notes = Notes} = State) ->
-    State#state{exit_notes = maps:remove(Name, Notes)};
-finish_op(_Result, #op{action = {put, _, _}}, State) ->
-    State;
-%% A restarted gossip node may not have had the entry and then sends no event, so the row is removed explicitly.
-finish_op(_Result, #op{action = Action, name = Name}, #state{own = Own} = State) ->
-    Change =
-        case Action of
-            remove -> {service_unregistered, Name, node()};
-            {exit_note, _} -> {service_down, Name, node(), died}
-        end,
-    _ = is_map_key(Name, Own) orelse lookup_local(Name) =:= {error, not_found} orelse barrel_p2p_gossip:forget_service(Change),
-    State.
-
-schedule_note_expiry(Name, Id) ->
-    _ = erlang:send_after(?EXIT_NOTE_TTL_MS, self(), {expire_exit_note, Name, Id}),
-    ok.
-
-reply(#op{from = none}, _Result) ->
-    ok;
-%% A removal cannot fail: without a gossip node the entry is not published anyway.
-reply(#op{action = Action, from = From}, _Result) when Action =:= remove; Action =:= withdraw ->
-    gen_server:reply(From, ok);
-reply(#op{from = From}, Result) ->
-    gen_server:reply(From, Result).
-
-%% Writes the local services again, except those with an operation in flight.
-republish(#state{own = Own, latest = Latest} = State) ->
-    Services = [{Name, Pid, Meta} || {Name, Pid, Meta} <- barrel_p2p_services:own(), not is_map_key(Name, Latest)],
-    Write = fun
-        ({Name, Pid, Meta}, S) when map_get(Name, Own) =:= Pid -> submit(Name, {put, Pid, Meta}, none, S);
-        (_, S) -> S
-    end,
-    lists:foldl(Write, State, Services).
-
-%% Retries the failed operations, oldest first.
-retry_failed(#state{failed = Failed} = State) ->
-    lists:foldl(fun retry_op/2, State#state{failed = []}, lists:reverse(Failed)).
-
-%% An operation that a newer one has superseded returns `ok': no reader can tell that it was skipped.
-retry_op(#op{id = Id, name = Name} = Op, #state{latest = Latest} = State) ->
-    case Latest of
-        #{Name := Id} ->
-            enqueue(Op, State);
+finish_pending(ok, #state{pending = {Name, Pid, Meta, From}} = State) ->
+    insert_row(Name, Pid, Meta, From, State#state{pending = undefined});
+finish_pending(Error, #state{pending = {_, _, _, From}, failing_since = Known} = State) ->
+    Now = erlang:monotonic_time(millisecond),
+    %% atoms sort after numbers
+    Since = min(Now, Known),
+    case Error of
+        {error, not_listening} when Now < Since + ?NO_GOSSIP_MS ->
+            _ = erlang:send_after(?NO_GOSSIP_RETRY_MS, self(), retry_pending),
+            State#state{failing_since = Since};
         _ ->
-            reply(Op, ok),
-            State
+            reply(From, Error, State#state{pending = undefined})
     end.
+
+insert_row(Name, Pid, Meta, From, #state{conflicts = Conflicts, exit_notes = Notes} = State) ->
+    Changes = barrel_p2p_services:insert_own(Name, Pid, Meta),
+    Added = add_name(Name, Pid, State#state{exit_notes = maps:remove(Name, Notes), failing_since = undefined}),
+    Tracked =
+        case barrel_p2p_services:is_marked_via(Meta) andalso barrel_p2p_conflicts:find_time(Name, Conflicts) of
+            error -> restore_via(Name, Pid, Added);
+            _ -> Added
+        end,
+    reply(From, ok, lists:foldl(fun notify_change/2, Tracked, Changes)).
+
+publish_all() ->
+    Own = barrel_p2p_services:own(),
+    barrel_p2p_entries:set_services([{barrel_p2p_canonical:encode(Name), barrel_p2p_services:entry(Pid, Meta)} || {Name, Pid, Meta} <- Own]).
+
+removal(Name) ->
+    {barrel_p2p_canonical:encode(Name), undefined}.
 
 %%%===================================================================
 %%% Notifying subscribers
 %%%===================================================================
 
-notify_change(Change, State) ->
-    {Event, #state{subscribers = Subscribers, conflicts = Conflicts} = Next} = with_exact_reason(Change, State),
+notify_change(Event, #state{subscribers = Subscribers, conflicts = Conflicts} = State) ->
     Name = element(2, Event),
     Wants = fun(Filters) -> lists:any(fun(Filter) -> matches(Filter, Name) end, Filters) end,
     ok = barrel_p2p_subscribers:send({barrel_p2p_service_event, Event}, Wants, Subscribers),
-    wake_waiters(Event, Next#state{conflicts = barrel_p2p_conflicts:check(Name, Conflicts)}).
-
-%% For a local process, replaces the exit note's reason with the exact one.
-with_exact_reason({service_down, Name, Node, Reason}, #state{reasons = Reasons} = State) when Node =:= node() ->
-    case maps:take(Name, Reasons) of
-        {Exact, Rest} -> {{service_down, Name, Node, Exact}, State#state{reasons = Rest}};
-        error -> {{service_down, Name, Node, Reason}, State}
-    end;
-with_exact_reason(Change, State) ->
-    {Change, State}.
+    wake_waiters(Event, State#state{conflicts = barrel_p2p_conflicts:check(Name, Conflicts)}).
 
 %% Compares the source patterns, because two compiled ones are never equal.
 has_filter({match, Pattern, _Spec}, Filters) -> lists:member(Pattern, [Known || {match, Known, _} <- Filters]);

@@ -3,15 +3,15 @@
 %%%
 %%% @doc The ETS tables of services.
 %%%
-%%% The gossip node holds the authoritative registry, as one log per node. These tables are a copy that any
-%%% process can read. Only `barrel_p2p_gossip' writes them.
+%%% The gossip node holds the registry, as one log per node. These tables are a copy that any process can read.
 %%%
-%%% The main table has one row per name, `{Name, Pids, Metas}', with at most one process per node and the
-%%% local process first. Finding a process is one lookup that copies no metadata. A change is one insert,
-%%% so it is atomic for readers. An entry belongs to the node of its process.
+%%% The main table has one row per name, `{Name, OwnPids, OwnMetas, Pids, Metas}', with at most one process per
+%%% node. `barrel_p2p_registry' writes the two columns of this node, and `barrel_p2p_gossip' those of the others.
+%%% Each changes only its own columns, atomically, so neither waits for the other. Finding a process copies no metadata.
+%%% An entry belongs to the node of its process.
 %%%
 %%% Other tables hold the hidden entries ({@link barrel_p2p_hidden}), count the refused ones, and list the
-%%% <em>stale</em> ones, which the gossip node has not yet confirmed after a reset ({@link mark_stale/1}).
+%%% <em>stale</em> ones, which the gossip node has not yet confirmed after a reset ({@link mark_stale/0}).
 %%% Stale entries stay visible until `services_complete'.
 %%%
 %%% Names in rows and changes are in normal form ({@link barrel_p2p_canonical}), so a name is found whichever
@@ -25,9 +25,9 @@
 -module(barrel_p2p_services).
 
 %% Reading
--export([pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, stats/0]).
+-export([pids/1, entries/1, holders/1, names/0, some_names/1, shared_names/0, own/0, own_pids/1, stats/0]).
 %% Writing
--export([apply_event/1, mark_stale/1, insert_own/3, remove_own/1, retry_hidden/0]).
+-export([apply_event/1, mark_stale/0, insert_own/3, remove_own/1, retry_hidden/0]).
 %% Encoding
 -export([entry/2, exit_note/1, mark_via/2, is_marked_via/1]).
 %% Internal
@@ -42,8 +42,12 @@
     | {service_updated, name(), node()}
     | {service_down, name(), node(), Reason :: term()}.
 
-%% {Name, [pid()], [map()]}
 -define(SERVICES, barrel_p2p_services).
+%% The positions of the pids of this node and of the others. Their metadata follows each.
+-define(OWN, 2).
+-define(OTHERS, 4).
+%% A row is empty for a moment before it is deleted.
+-define(NAMES, [{{'$1', '$2', '_', '$3', '_'}, [{'=/=', {{'$2', '$3'}}, {{[], []}}}], ['$1']}]).
 %% The id is {Node, Key}, and the terms are [Key, Value].
 -define(HIDDEN, barrel_p2p_services_hidden).
 %% {Node, Count}
@@ -67,7 +71,7 @@ pids(Name) ->
 find_pids(Name) ->
     %% badarg: no such name, or the application is not running
     try
-        ets:lookup_element(?SERVICES, Name, 2)
+        ets:lookup_element(?SERVICES, Name, ?OWN) ++ ets:lookup_element(?SERVICES, Name, ?OTHERS)
     catch
         error:badarg -> []
     end.
@@ -100,23 +104,27 @@ holders(Name) ->
 -spec names() -> [name()].
 names() ->
     %% not usort: 1 and 1.0 are two names
-    lists:sort(select([{{'$1', '_', '_'}, [], ['$1']}])).
+    lists:sort(select(?NAMES)).
 
 %% @doc Returns at most `Limit' names, in no order.
 -spec some_names(Limit :: pos_integer()) -> [name()].
 some_names(Limit) ->
-    barrel_p2p_ets:select(?SERVICES, [{{'$1', '_', '_'}, [], ['$1']}], Limit).
+    barrel_p2p_ets:select(?SERVICES, ?NAMES, Limit).
 
 %% @doc Returns the names that several nodes have, in no order.
 -spec shared_names() -> [name()].
 shared_names() ->
-    select([{{'$1', '$2', '_'}, [{'>', {length, '$2'}, 1}], ['$1']}]).
+    select([{{'$1', '$2', '_', '$3', '_'}, [{'>', {'+', {length, '$2'}, {length, '$3'}}, 1}], ['$1']}]).
 
 %% @doc Returns the services of this node, with the metadata as it is published.
 -spec own() -> [{name(), pid(), map()}].
 own() ->
-    Rows = select([{{'_', '$1', '_'}, [{'=:=', {node, {hd, '$1'}}, node()}], ['$_']}]),
-    [{Name, Pid, Meta} || {Name, [Pid | _], [Meta | _]} <- Rows].
+    select([{{'$1', ['$2'], ['$3'], '_', '_'}, [], [{{'$1', '$2', '$3'}}]}]).
+
+%% @doc Returns the local process of a name in normal form, if there is one.
+-spec own_pids(name()) -> [pid()].
+own_pids(Name) ->
+    [Pid || {_, [Pid], _, _, _} <- barrel_p2p_ets:lookup(?SERVICES, Name)].
 
 %% @doc Returns the number of names, of hidden entries and of refused entries.
 -spec stats() -> #{names | hidden | refused => non_neg_integer()}.
@@ -128,15 +136,9 @@ select(Spec) ->
     barrel_p2p_ets:select(?SERVICES, Spec).
 
 row(Name) ->
-    case select_row(Name) of
-        [{_, Pids, Metas}] -> {Pids, Metas};
+    case barrel_p2p_ets:lookup(?SERVICES, Name) of
+        [{_, OwnPids, OwnMetas, Pids, Metas}] -> {OwnPids ++ Pids, OwnMetas ++ Metas};
         [] -> {[], []}
-    end.
-
-select_row(Name) ->
-    case ets:whereis(?SERVICES) of
-        undefined -> [];
-        Table -> ets:lookup(Table, Name)
     end.
 
 %%%===================================================================
@@ -146,7 +148,11 @@ select_row(Name) ->
 %% @doc Applies a service event of the gossip node and returns the changes for subscribers.
 -spec apply_event(barrel_p2p_nif:gossip_event()) -> [change()].
 apply_event({service_up, NodeName, Key, Value}) ->
-    service_up(node_of(NodeName), Key, Value);
+    case node_of(NodeName) of
+        %% written under an earlier key of this node
+        Node when Node =:= node() -> [];
+        Node -> service_up(Node, Key, Value)
+    end;
 apply_event({service_down, <<>>, Key, Value, Why}) ->
     %% the gossip node has already forgotten the node's name, so take it from the pid
     case barrel_p2p_term:decode(Value) of
@@ -154,45 +160,37 @@ apply_event({service_down, <<>>, Key, Value, Why}) ->
         _ -> delete_hidden('_', Key, [])
     end;
 apply_event({service_down, NodeName, Key, _Value, Why}) ->
-    Node = node_of(NodeName),
-    %% a draining node withdraws its services from other nodes only
-    case Node =:= node() andalso barrel_p2p_drain_flag:is_set() of
-        true -> [];
-        false -> service_down(Node, Key, Why)
-    end;
+    service_down(node_of(NodeName), Key, Why);
 apply_event(services_reset) ->
-    mark_stale(all),
+    ok = mark_stale(),
     [];
 apply_event(services_complete) ->
     Stale = ets:tab2list(?STALE),
     true = ets:delete_all_objects(?STALE),
     lists:append([remove(Name, Node, {service_down, Name, Node, noconnection}) || {{Node, Name}} <- Stale]).
 
-%% @doc Marks entries as stale. Those that are not reported again before `services_complete' are then
-%% removed. `others' excludes the services of this node.
--spec mark_stale(all | others) -> ok.
-mark_stale(Which) ->
+%% @doc Marks the entries of other nodes as stale. Those that are not reported again before `services_complete' are
+%% then removed.
+-spec mark_stale() -> ok.
+mark_stale() ->
     ok = barrel_p2p_hidden:remove_matching(?HIDDEN, '_'),
     true = ets:delete_all_objects(?REFUSED),
     true = ets:delete_all_objects(?STALE),
-    %% the gossip node cannot confirm local services while they are withdrawn
-    Own = Which =:= all andalso not barrel_p2p_drain_flag:is_set(),
-    Mark = fun({Name, Pids, _}, ok) ->
-        Nodes = [node(Pid) || Pid <- Pids, Own orelse node(Pid) =/= node()],
-        true = ets:insert(?STALE, [{{Node, Name}} || Node <- Nodes]),
+    Mark = fun({Name, _, _, Pids, _}, ok) ->
+        true = ets:insert(?STALE, [{{node(Pid), Name}} || Pid <- Pids]),
         ok
     end,
     ets:foldl(Mark, ok, ?SERVICES).
 
-%% @doc Adds a local service that is not in the gossip node.
+%% @doc Adds or changes a local service.
 -spec insert_own(name(), pid(), map()) -> [change()].
 insert_own(Name, Pid, Meta) ->
-    put(Name, node(), Pid, Meta).
+    put(?OWN, Name, node(), Pid, Meta).
 
-%% @doc Removes a local service for which the gossip node sends no event.
--spec remove_own(change()) -> [change()].
-remove_own(Change) ->
-    remove(element(2, Change), node(), Change).
+%% @doc Removes a local service.
+-spec remove_own(name()) -> ok.
+remove_own(Name) ->
+    store(?OWN, Name, [], []).
 
 %% @doc Makes the hidden entries visible that now fit the atom budget.
 -spec retry_hidden() -> [change()].
@@ -203,7 +201,7 @@ service_up(Node, Key, Value) ->
     case decode_entry(Node, Key, Value) of
         {entry, Name, Pid, Meta} ->
             true = ets:delete(?STALE, {Node, Name}),
-            delete_hidden(Node, Key, put(Name, Node, Pid, Meta));
+            delete_hidden(Node, Key, put(?OTHERS, Name, Node, Pid, Meta));
         {exit_note, Name, Reason} ->
             true = ets:delete(?STALE, {Node, Name}),
             delete_hidden(Node, Key, remove(Name, Node, {service_down, Name, Node, Reason}));
@@ -274,14 +272,14 @@ count_refused(Node) ->
             ok
     end.
 
-put(Name, Node, Pid, Meta) ->
-    {Pids, Metas} = row(Name),
-    {Old, Others, OtherMetas} = take_entry(Node, Pids, Metas),
-    case Old of
-        {Pid, Meta} ->
+put(Side, Name, Node, Pid, Meta) ->
+    case ets:insert_new(?SERVICES, new_row(Side, Name, [Pid], [Meta])) orelse take_entry(Side, Name, Node) of
+        true ->
+            put_changes(none, Name, Node, Pid);
+        {{Pid, Meta}, _, _} ->
             [];
-        _ ->
-            true = ets:insert(?SERVICES, insert(Name, Pid, Meta, Others, OtherMetas)),
+        {Old, Others, OtherMetas} ->
+            ok = store(Side, Name, [Pid | Others], [Meta | OtherMetas]),
             put_changes(Old, Name, Node, Pid)
     end.
 
@@ -293,32 +291,46 @@ put_changes({Pid, _}, Name, Node, Pid) ->
 put_changes({_Other, _}, Name, Node, _Pid) ->
     [{service_down, Name, Node, replaced}, {service_registered, Name, Node}].
 
-%% The local process stays first.
-insert(Name, Pid, Meta, [Own | Others], [OwnMeta | Metas]) when node(Own) =:= node(), node(Pid) =/= node() ->
-    {Name, [Own, Pid | Others], [OwnMeta, Meta | Metas]};
-insert(Name, Pid, Meta, Others, Metas) ->
-    {Name, [Pid | Others], [Meta | Metas]}.
-
 remove(Name, Node, Change) ->
-    {Pids, Metas} = row(Name),
-    case take_entry(Node, Pids, Metas) of
+    case take_entry(?OTHERS, Name, Node) of
         {none, _, _} ->
             [];
-        {_, [], []} ->
-            true = ets:delete(?SERVICES, Name),
-            [Change];
         {_, Others, OtherMetas} ->
-            true = ets:insert(?SERVICES, {Name, Others, OtherMetas}),
+            ok = store(?OTHERS, Name, Others, OtherMetas),
             [Change]
     end.
 
-%% Splits a row into the entry of `Node' and the others.
-take_entry(_Node, [], []) ->
+%% The other writer may create or delete the row at any time.
+store(Side, Name, Pids, Metas) ->
+    case ets:update_element(?SERVICES, Name, [{Side, Pids}, {Side + 1, Metas}]) of
+        _ when Pids =:= [] ->
+            true = ets:delete_object(?SERVICES, {Name, [], [], [], []}),
+            ok;
+        true ->
+            ok;
+        false ->
+            case ets:insert_new(?SERVICES, new_row(Side, Name, Pids, Metas)) of
+                true -> ok;
+                false -> store(Side, Name, Pids, Metas)
+            end
+    end.
+
+new_row(?OWN, Name, Pids, Metas) -> {Name, Pids, Metas, [], []};
+new_row(?OTHERS, Name, Pids, Metas) -> {Name, [], [], Pids, Metas}.
+
+%% Splits one side of a row into the entry of `Node' and the others.
+take_entry(Side, Name, Node) ->
+    case ets:lookup(?SERVICES, Name) of
+        [Row] -> split_entries(Node, element(Side, Row), element(Side + 1, Row));
+        [] -> {none, [], []}
+    end.
+
+split_entries(_Node, [], []) ->
     {none, [], []};
-take_entry(Node, [Pid | Pids], [Meta | Metas]) when node(Pid) =:= Node ->
+split_entries(Node, [Pid | Pids], [Meta | Metas]) when node(Pid) =:= Node ->
     {{Pid, Meta}, Pids, Metas};
-take_entry(Node, [Pid | Pids], [Meta | Metas]) ->
-    {Old, Others, OtherMetas} = take_entry(Node, Pids, Metas),
+split_entries(Node, [Pid | Pids], [Meta | Metas]) ->
+    {Old, Others, OtherMetas} = split_entries(Node, Pids, Metas),
     {Old, [Pid | Others], [Meta | OtherMetas]}.
 
 %% Safe for the atom table: members are authenticated and limited by `max_members'.

@@ -10,7 +10,7 @@
 
 -define(SPACE, barrel_p2p_entries:space(groups, <<"test">>)).
 -define(WAIT_MS, 30000).
-%% This many entries of ?LARGE fill the 32 MiB of a node.
+%% This many entries of ?LARGE fill the 32 MiB of the smallest registry.
 -define(LARGE, binary:copy(<<1>>, 60000)).
 -define(FILLING, 558).
 
@@ -32,19 +32,51 @@ entries_test_() ->
 %% A mock takes the place of the gossip process.
 a_batch_is_repeated_while_the_gossip_node_is_busy_test_() ->
     {spawn, {timeout, 60, fun() ->
-        Replies = [{error, busy}, {refused, [<<(?SPACE)/binary, 1:64>>]}],
+        Replies = [{error, busy}, {applied, [1], false, false}],
         Mock = spawn(fun() ->
             _ = [receive {'$gen_call', From, {write, _}} -> gen_server:reply(From, Reply) end || Reply <- Replies],
             timer:sleep(infinity)
         end),
         true = register(barrel_p2p_gossip, Mock),
         Handle = fun(_Expected, Writer) -> receive Message -> barrel_p2p_entries_writer:handle_info(Message, Writer) end end,
-        Sent = barrel_p2p_entries_writer:put(?SPACE, [{1, value}], {self(), tag}, barrel_p2p_entries_writer:new(false)),
+        Sent = barrel_p2p_entries_writer:put(?SPACE, [{1, value}], {self(), tag}, new_writer()),
         Refused = lists:foldl(Handle, Sent, [busy, end_of_pause, refused]),
         ok = test_groups:kill(Mock),
         ?assertEqual({error, full}, receive {barrel_p2p_entries_written, tag, Result} -> Result end),
         ?assertMatch(#{own := 0, unpublished := 0}, barrel_p2p_entries_writer:stats(Refused))
     end}}.
+
+%% The test takes the place of the gossip process, and reads the requests of each batch from its fun.
+the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
+    {spawn, {timeout, 60, fun() ->
+        true = register(barrel_p2p_gossip, self()),
+        Services = [{integer_to_binary(N), <<>>} || N <- lists:seq(1, 600)],
+        Leaders = barrel_p2p_entries:space(leaders, <<>>),
+        Single = barrel_p2p_entries_writer:broadcast(<<"first">>, 0, new_writer()),
+        Named = barrel_p2p_entries_writer:write_services(Services, none, Single),
+        Queued = barrel_p2p_entries_writer:broadcast(<<"second">>, 0, barrel_p2p_entries_writer:put(Leaders, [{1, a}], none, Named)),
+        {Batches, Done} = lists:mapfoldl(fun answer_batch/2, Queued, [[], [3], []]),
+        {Early, Late} = lists:split(512, Services),
+        Candidacy = {<<Leaders/binary, 1:64>>, barrel_p2p_term:encode(a)},
+        ?assertEqual([[{accepted, <<"first">>}], [Candidacy, {accepted, <<"second">>} | Early], Late], Batches),
+        %% the refused service is retried before its newer value
+        ?assertMatch(#{unpublished := 1}, barrel_p2p_entries_writer:stats(Done)),
+        Newer = barrel_p2p_entries_writer:write_services([{<<"1">>, <<"new">>}], none, barrel_p2p_entries_writer:broadcast(<<>>, 0, Done)),
+        Due = barrel_p2p_entries_writer:handle_info({timeout, test_state:get(barrel_p2p_entries_writer, retry, Done), retry}, Newer),
+        {[_, Retried], Last} = lists:mapfoldl(fun answer_batch/2, Due, [[], []]),
+        ?assertEqual([{<<"1">>, <<>>}, {<<"1">>, <<"new">>}], Retried),
+        ?assertMatch(#{unpublished := 0}, barrel_p2p_entries_writer:stats(Last))
+    end}}.
+
+credit_is_limited_and_needs_a_grant_test() ->
+    Credit = barrel_p2p_write_credit:new(),
+    ?assertEqual(none, barrel_p2p_write_credit:take(names, 1, 0, Credit)),
+    %% a grant that does not end
+    ok = atomics:put(Credit, 2, 1 bsl 62),
+    {ok, Cost} = barrel_p2p_write_credit:take(names, 4096, 0, Credit),
+    ?assertEqual([none, none], [barrel_p2p_write_credit:take(Kind, 1, 0, Credit) || Kind <- [names, broadcasts]]),
+    ok = barrel_p2p_write_credit:give_back(names, Cost, Credit),
+    ?assertEqual({ok, Cost}, barrel_p2p_write_credit:take(names, 4096, 0, Credit)).
 
 an_owner_gets_a_snapshot_and_then_the_changes_of_its_space() ->
     Other = barrel_p2p_entries:space(groups, <<"tes">>),
@@ -131,6 +163,15 @@ entries_without_room_are_published_when_there_is_room() ->
     ok = barrel_p2p:unregister_service(large),
     await(fun() -> maps:get(unpublished, barrel_p2p_entries:stats()) =:= 0 end),
     ?assertEqual({error, full}, register_large()).
+
+new_writer() ->
+    barrel_p2p_entries_writer:new(false, barrel_p2p_write_credit:new()).
+
+answer_batch(Refused, Writer) ->
+    {From, Apply} = receive {'$gen_call', Caller, {write, Fun}} -> {Caller, Fun} end,
+    {env, [Requests]} = erlang:fun_info(Apply, env),
+    gen_server:reply(From, {applied, Refused, true, true}),
+    {Requests, receive Reply -> barrel_p2p_entries_writer:handle_info(Reply, Writer) end}.
 
 subscribe() ->
     {ok, Owner, _} = barrel_p2p_entries:subscribe(?SPACE, []),

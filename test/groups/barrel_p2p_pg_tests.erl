@@ -355,6 +355,7 @@ groups_survive_a_crash_of_the_processes_of_the_application() ->
         begin
             %% the join is in flight when the process dies
             ok = sys:suspend(barrel_p2p_gossip),
+            ok = test_groups:revoke_credit(),
             Join = gen_server:send_request(scope(), {join, g, [self()]}),
             _ = [sys:get_state(Server) || Server <- [scope(), barrel_p2p_entries]],
             kill(whereis(Name)),

@@ -41,7 +41,8 @@ registry_test_() ->
         fun services_survive_a_crash_of_the_gossip_process/0,
         fun a_write_is_retried_when_the_old_gossip_process_exits_late/0,
         fun services_survive_a_crash_of_the_registry/0,
-        fun a_new_gossip_node_gets_all_services/0
+        fun a_new_gossip_node_gets_all_services/0,
+        fun changes_wait_for_a_write_that_has_no_credit/0
     ],
     {foreach, fun start/0, fun stop/1, Cases}.
 
@@ -344,10 +345,10 @@ a_write_is_retried_when_the_old_gossip_process_exits_late() ->
     ok = supervisor:terminate_child(barrel_p2p_sup, barrel_p2p_gossip),
     Former = spawn_idle(),
     true = register(barrel_p2p_gossip, Former),
+    ok = test_groups:revoke_credit(),
     {_, Monitor} = spawn_monitor(fun() -> exit(barrel_p2p:register_service(name)) end),
-    %% the first write of the entries process may arrive there too
     Writers = fun() -> [Pid || {'$gen_call', {Pid, _}, _} <- element(2, process_info(Former, messages))] end,
-    await(fun() -> Writers() -- [whereis(barrel_p2p_entries)] =:= [whereis(barrel_p2p_registry)] end),
+    await(fun() -> Writers() =:= [whereis(barrel_p2p_entries)] end),
     true = unregister(barrel_p2p_gossip),
     {ok, _} = supervisor:restart_child(barrel_p2p_sup, barrel_p2p_gossip),
     await(fun() -> handle() =/= undefined end),
@@ -370,6 +371,17 @@ a_new_gossip_node_gets_all_services() ->
     ok = barrel_p2p:unregister_service({service, 1}),
     ?assertEqual(10, length(barrel_p2p:list_services())),
     ?assertEqual([{service_registered, {service, 11}, node()}, {service_unregistered, {service, 1}, node()}], events()).
+
+changes_wait_for_a_write_that_has_no_credit() ->
+    ok = barrel_p2p:subscribe_services(),
+    ok = sys:suspend(barrel_p2p_gossip),
+    ok = test_groups:revoke_credit(),
+    Requests = [{register, name, self(), #{}}, {register, name, self(), #{}}, {unregister, name}],
+    Sent = [gen_server:send_request(barrel_p2p_registry, Request) || Request <- Requests],
+    ?assertEqual({[], []}, {events(), barrel_p2p:list_services()}),
+    ok = sys:resume(barrel_p2p_gossip),
+    ?assertEqual([{reply, ok}, {reply, {error, already_registered}}, {reply, ok}], [gen_server:receive_response(Id, ?WAIT_MS) || Id <- Sent]),
+    ?assertEqual([{service_registered, name, node()}, {service_unregistered, name, node()}], events()).
 
 %%%===================================================================
 %%% Callbacks

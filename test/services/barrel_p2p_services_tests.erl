@@ -26,6 +26,7 @@ services_test_() ->
         fun an_undecodable_entry_is_refused/0,
         fun a_reset_reports_only_differences/0,
         fun local_services_need_no_confirmation_by_other_nodes/0,
+        {timeout, 60, fun the_two_writers_of_a_row_do_not_disturb_each_other/0},
         fun an_entry_beyond_the_atom_budget_is_hidden/0,
         fun a_removed_hidden_entry_is_forgotten/0,
         fun a_new_value_beyond_the_budget_removes_the_old_one/0
@@ -58,9 +59,8 @@ a_name_has_one_entry_per_node() ->
     ?assertEqual([{B, #{of_node => b}}], barrel_p2p_services:entries(name)).
 
 the_process_of_this_node_comes_first() ->
-    Own = atom_to_binary(node(), utf8),
     _ = up(?A, name, pid(?A, 1), #{}),
-    _ = up(Own, name, self(), #{mine => true}),
+    _ = barrel_p2p_services:insert_own(name, self(), #{mine => true}),
     _ = up(?B, name, pid(?B, 1), #{}),
     ?assertEqual(self(), hd(barrel_p2p_services:pids(name))),
     ?assertEqual([{name, self(), #{mine => true}}], barrel_p2p_services:own()).
@@ -172,13 +172,29 @@ a_reset_reports_only_differences() ->
     ?assertEqual([], apply_event(services_complete)).
 
 local_services_need_no_confirmation_by_other_nodes() ->
-    _ = up(atom_to_binary(node(), utf8), name, self(), #{}),
+    _ = barrel_p2p_services:insert_own(name, self(), #{}),
     _ = up(?A, name, pid(?A, 1), #{}),
-    ok = barrel_p2p_services:mark_stale(others),
+    ok = barrel_p2p_services:mark_stale(),
     ?assertEqual([{service_down, name, a@there, noconnection}], apply_event(services_complete)),
-    ?assertEqual([self()], barrel_p2p_services:pids(name)),
-    ok = barrel_p2p_services:mark_stale(all),
-    ?assertEqual([{service_down, name, node(), noconnection}], apply_event(services_complete)).
+    %% events with the name of this node are of an earlier key
+    Own = atom_to_binary(node(), utf8),
+    ?assertEqual({[], []}, {up(Own, other, self(), #{}), down(Own, name, self(), left)}),
+    ?assertEqual({[name], [self()]}, {barrel_p2p_services:names(), barrel_p2p_services:pids(name)}).
+
+the_two_writers_of_a_row_do_not_disturb_each_other() ->
+    Pid = pid(?A, 1),
+    Repeat = fun(Step) -> spawn_monitor(fun() -> lists:foreach(Step, lists:seq(1, 20000)) end) end,
+    Local = fun(_) ->
+        [{service_registered, name, _}] = barrel_p2p_services:insert_own(name, self(), #{}),
+        true = barrel_p2p_services:own_pids(name) =:= [self()],
+        barrel_p2p_services:remove_own(name)
+    end,
+    Remote = fun(_) ->
+        [{service_registered, name, _}] = up(?A, name, Pid, #{}),
+        [{service_unregistered, name, _}] = down(?A, name, Pid, removed)
+    end,
+    _ = [receive {'DOWN', Monitor, _, _, Reason} -> ?assertEqual(normal, Reason) end || {_, Monitor} <- [Repeat(Local), Repeat(Remote)]],
+    ?assertMatch(#{names := 0}, barrel_p2p_services:stats()).
 
 an_entry_beyond_the_atom_budget_is_hidden() ->
     {Key, Text} = new_atom(),

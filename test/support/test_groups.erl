@@ -4,7 +4,7 @@
 %%% @doc Helpers for the tests of internal entries and groups on a single node.
 -module(test_groups).
 
--export([start/0, stop/1, room/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1]).
+-export([start/0, stop/1, room/0, revoke_credit/0, kill/1, remote_pid/2, entry_up/4, entry_down/3, report/1, await/1]).
 
 -define(WAIT_MS, 30000).
 
@@ -31,6 +31,13 @@ stop(Sup) ->
 -spec room() -> pos_integer().
 room() ->
     65536 - 2.
+
+%% @doc Makes writes wait for their results, while the gossip process does not answer.
+-spec revoke_credit() -> ok.
+revoke_credit() ->
+    _ = sys:get_state(barrel_p2p_entries),
+    {_, Credit} = persistent_term:get({barrel_p2p_entries, credit}),
+    lists:foreach(fun(Kind) -> barrel_p2p_write_credit:grant(Kind, false, Credit) end, [names, broadcasts]).
 
 %% @doc Kills a process and waits for its exit.
 -spec kill(pid()) -> ok.

@@ -59,6 +59,7 @@ impl Inbox {
         let mut state = self.state.lock();
         state.bytes += events.iter().map(payload_size).sum::<usize>();
         state.events.extend(events.drain(..));
+        events.shrink_to(MAX_EVENTS);
         state.unread_since.get_or_insert(now);
         std::mem::take(&mut state.armed)
     }
@@ -78,6 +79,10 @@ impl Inbox {
         }
         state.bytes -= bytes;
         state.armed |= taken.is_empty();
+        if taken.is_empty() {
+            // The loss of a member can queue an event for each of a million names.
+            state.events.shrink_to(2 * MAX_EVENTS);
+        }
         state.unread_since = (!state.events.is_empty()).then_some(now);
         taken
     }

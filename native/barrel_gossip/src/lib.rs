@@ -39,8 +39,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_node::{
-    DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId, Now,
-    Progress, Saved, Topic, WriteError,
+    BatchOutcome, DIAL_BACK_REPEAT, DialPurpose, Event, ForgetError, Link, MapConfig, Node, NodeId,
+    Now, Progress, Request, Saved, Topic, WriteError,
 };
 use barrel_quic::endpoint::Endpoint;
 use barrel_quic::identity::name::{NodeName, PeerName};
@@ -196,12 +196,12 @@ pub enum Notification {
         /// The result of the query.
         answer: Answer,
     },
-    /// The reply to [`Gossip::write_entries`].
-    EntriesWritten {
+    /// The reply to [`Gossip::apply_batch`].
+    BatchApplied {
         /// The id of the request.
         id: u64,
-        /// The keys whose write was refused.
-        refused: Vec<Box<[u8]>>,
+        /// The result of the batch.
+        outcome: BatchOutcome,
     },
 }
 
@@ -215,9 +215,6 @@ pub enum Answer {
     /// The names of nodes.
     Names(Vec<Arc<str>>),
 }
-
-/// The key of an internal entry and its new value. `None` removes the entry.
-pub type EntryWrite = (Box<[u8]>, Option<Box<[u8]>>);
 
 /// Why a write failed or was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -407,19 +404,14 @@ impl Gossip {
         }))
     }
 
-    /// Writes internal entries in order. A refused write does not affect the others. The reply is
-    /// [`Notification::EntriesWritten`].
+    /// Runs [`Node::apply_batch`]. The reply is [`Notification::BatchApplied`].
     ///
     /// # Errors
     /// The request was not queued.
-    pub fn write_entries(&self, id: u64, writes: Vec<EntryWrite>) -> Result<(), Busy> {
+    pub fn apply_batch(&self, id: u64, requests: Vec<Request>) -> Result<(), Busy> {
         self.submit(Box::new(move |node: &mut Node, now: Now| {
-            let refused = writes
-                .into_iter()
-                .filter(|(key, value)| node.write_entry(now, key, value.as_deref()).is_err())
-                .map(|(key, _)| key)
-                .collect();
-            Some(Notification::EntriesWritten { id, refused })
+            let outcome = node.apply_batch(now, requests);
+            Some(Notification::BatchApplied { id, outcome })
         }))
     }
 

@@ -255,10 +255,12 @@ fn twelve_nodes_with_three_neighbours_each_get_all_members_and_broadcasts() {
                 |event| matches!(event, Event::Broadcast { body, .. } if body == "to all"),
             );
         }
-        member.until_event(
-            "the service",
-            |event| matches!(event, Event::ServiceUp { pair, .. } if pair.key() == b"service"),
-        );
+        if number != 7 {
+            member.until_event(
+                "the service",
+                |event| matches!(event, Event::ServiceUp { pair, .. } if pair.key() == b"service"),
+            );
+        }
     }
 }
 

@@ -45,9 +45,10 @@ pub(crate) fn encode<'a>(env: Env<'a>, item: &Notification) -> Term<'a> {
             (atoms::ok(), self::answer(env, answer)),
         )
             .encode(env),
-        Notification::EntriesWritten { id, refused } => {
-            let keys: Vec<_> = refused.iter().map(|key| binary(env, key)).collect();
-            (atoms::written(), id, (atom(env, "refused"), keys)).encode(env)
+        Notification::BatchApplied { id, outcome } => {
+            let (names, broadcasts) = (outcome.has_room_for_names, outcome.has_room_for_broadcasts);
+            let result = (atom(env, "applied"), &outcome.refused, names, broadcasts);
+            (atoms::written(), id, result).encode(env)
         }
     }
 }

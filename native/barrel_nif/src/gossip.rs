@@ -9,7 +9,7 @@ use barrel_gossip::persist::StoreFile;
 use barrel_gossip::{
     Announcement, Answer, DialInfo, DialInfoRequest, DialInfoSender, Gossip, GossipHooks, Settings,
 };
-use barrel_node::{BroadcastError, Contact, MessageId, Node, Now, Topic, WriteError};
+use barrel_node::{BroadcastError, Contact, MessageId, Request, Topic, WriteError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustler::{Atom, Binary, Encoder, Env, LocalPid, NifResult, ResourceArc, Term};
@@ -267,30 +267,10 @@ fn gossip_broadcast<'a>(
     id: u64,
     body: Binary<'a>,
 ) -> Term<'a> {
-    broadcast_with(env, &node, id, body, Node::broadcast)
-}
-
-#[rustler::nif]
-fn gossip_broadcast_internal<'a>(
-    env: Env<'a>,
-    node: ResourceArc<NodeHandle>,
-    id: u64,
-    body: Binary<'a>,
-) -> Term<'a> {
-    broadcast_with(env, &node, id, body, Node::broadcast_internal)
-}
-
-fn broadcast_with<'a>(
-    env: Env<'a>,
-    node: &NodeHandle,
-    id: u64,
-    body: Binary<'a>,
-    broadcast: fn(&mut Node, Now, Bytes) -> Result<MessageId, BroadcastError>,
-) -> Term<'a> {
     let body = Bytes::copy_from_slice(body.as_slice());
-    with_gossip(env, node, |running| {
+    with_gossip(env, &node, |running| {
         running.gossip.write(id, move |node, now| {
-            as_write_result(broadcast(node, now, body))
+            as_write_result(node.broadcast(now, body))
         })?;
         Ok(atoms::ok().encode(env))
     })
@@ -303,59 +283,32 @@ fn as_write_result(result: Result<MessageId, BroadcastError>) -> Result<(), Writ
     })
 }
 
-/// `writes` holds pairs of key and value. The value `undefined` removes the entry.
 #[rustler::nif]
-fn gossip_write_entries<'a>(
+fn gossip_apply<'a>(
     env: Env<'a>,
     node: ResourceArc<NodeHandle>,
     id: u64,
-    writes: Vec<(Binary<'a>, Term<'a>)>,
+    requests: Vec<(Term<'a>, Term<'a>)>,
 ) -> NifResult<Term<'a>> {
-    let copy = |bytes: Binary<'_>| Box::from(bytes.as_slice());
-    let decode = |(key, value): (Binary<'a>, Term<'a>)| {
-        if value == rustler::types::atom::undefined().encode(env) {
-            return Ok((copy(key), None));
-        }
-        Ok((copy(key), Some(copy(value.decode()?))))
-    };
-    let writes = writes.into_iter().map(decode).collect::<NifResult<_>>()?;
+    let requests = requests.into_iter().map(decode_request);
+    let requests = requests.collect::<NifResult<_>>()?;
     Ok(with_gossip(env, &node, |running| {
-        running.gossip.write_entries(id, writes)?;
+        running.gossip.apply_batch(id, requests)?;
         Ok(atoms::ok().encode(env))
     }))
 }
 
-#[rustler::nif]
-fn gossip_register<'a>(
-    env: Env<'a>,
-    node: ResourceArc<NodeHandle>,
-    id: u64,
-    key: Binary<'a>,
-    value: Binary<'a>,
-) -> Term<'a> {
-    let (key, value) = (key.as_slice().to_vec(), value.as_slice().to_vec());
-    with_gossip(env, &node, |running| {
-        running
-            .gossip
-            .write(id, move |node, now| node.register(now, &key, &value))?;
-        Ok(atoms::ok().encode(env))
-    })
-}
-
-#[rustler::nif]
-fn gossip_unregister<'a>(
-    env: Env<'a>,
-    node: ResourceArc<NodeHandle>,
-    id: u64,
-    key: Binary<'a>,
-) -> Term<'a> {
-    let key = key.as_slice().to_vec();
-    with_gossip(env, &node, |running| {
-        running.gossip.write(id, move |node, now| {
-            node.unregister(now, &key);
-            Ok(())
-        })?;
-        Ok(atoms::ok().encode(env))
+/// Decodes `{Key, Value | undefined}` or `{broadcast | accepted, Body}`.
+fn decode_request((first, second): (Term<'_>, Term<'_>)) -> NifResult<Request> {
+    let copy = |term: Term<'_>| Ok(Box::<[u8]>::from(term.decode::<Binary<'_>>()?.as_slice()));
+    Ok(if atoms::broadcast() == first {
+        Request::Broadcast(copy(second)?.into())
+    } else if atoms::accepted() == first {
+        Request::Accepted(copy(second)?.into())
+    } else if rustler::types::atom::undefined() == second {
+        Request::Write(copy(first)?, None)
+    } else {
+        Request::Write(copy(first)?, Some(copy(second)?))
     })
 }
 

@@ -36,7 +36,7 @@ pub(crate) mod atoms {
         dial_info, events, restarted, views, tree, sync_lags, members, services, maps, written, joined, left, contact_joined, join_failed, peer_up, peer_down, node_up, node_down,
         member, member_gone, reachable, hidden,
         partitioned, service_up, service_down, services_reset, services_complete, broadcast,
-        entry_up, entry_down, internal_broadcast,
+        accepted, entry_up, entry_down, internal_broadcast,
         map_put, map_removed, map_ready, map_unread, map_read, sorted, text, file, remedy,
         more, disk, data_dir, persist, prune_on_peer_down, tombstone_ttl_ms,
         active_size, small_cluster_size, passive_size, arwl, prwl, shuffle_length, shuffle_period_ms,

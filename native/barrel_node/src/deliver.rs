@@ -41,7 +41,7 @@ impl Node {
                 self.emit(Event::Broadcast { id, body });
                 DeliveryOutcome::New
             }
-            Topic::INTERNAL => self.deliver_internal(now, id, body),
+            Topic::INTERNAL | Topic::BUNDLE => self.deliver_internal(now, id, body),
             Topic::CLOSED_PORT => self.deliver_closed_port(now, id, body),
             Topic::DIAL_BACK => self.deliver_dial_back(now, id, body),
             topic if self.stores.is_replicated(topic) => self.deliver_piece(now, from, &id, body),

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use crate::Now;
 use crate::event::Event;
 use crate::maps::{REPLICA_KEY_LEN, RESERVED};
-use crate::node::{BroadcastError, Node};
+use crate::node::Node;
 use crate::stores::WriteError;
 use crate::topic::{MessageId, Topic};
+use crate::wire;
 
 /// The largest internal broadcast. A node that does not know the topic rejects a larger one.
 const MAX_INTERNAL_BODY: usize = MAX_CHUNK;
@@ -61,21 +62,6 @@ impl Node {
         }
     }
 
-    /// Like [`Node::broadcast`], but other nodes emit [`Event::InternalBroadcast`].
-    ///
-    /// # Errors
-    /// If the body exceeds 64 KiB, or the links have no room. Nothing was sent.
-    pub fn broadcast_internal(
-        &mut self,
-        now: Now,
-        body: Bytes,
-    ) -> Result<MessageId, BroadcastError> {
-        if body.len() > MAX_INTERNAL_BODY {
-            return Err(BroadcastError::TooLarge);
-        }
-        self.broadcast_if_room(now, Topic::INTERNAL, body)
-    }
-
     pub(crate) fn deliver_internal(
         &mut self,
         now: Now,
@@ -85,10 +71,19 @@ impl Node {
         if body.len() > MAX_INTERNAL_BODY {
             return DeliveryOutcome::Rejected;
         }
-        if !self.stores.cache.insert(now.mono, id, body.clone()) {
+        let bodies = match id.topic {
+            Topic::BUNDLE => wire::decode_bundle(body.clone()),
+            _ => Ok(vec![body.clone()]),
+        };
+        let Ok(bodies) = bodies else {
+            return DeliveryOutcome::Rejected;
+        };
+        if !self.stores.cache.insert(now.mono, id, body) {
             return DeliveryOutcome::Duplicate;
         }
-        self.emit(Event::InternalBroadcast(body));
+        for body in bodies {
+            self.emit(Event::InternalBroadcast(body));
+        }
         DeliveryOutcome::New
     }
 }

@@ -212,7 +212,7 @@ pub enum Event {
         /// The payload.
         body: Bytes,
     },
-    /// The payload of a broadcast from [`Node::broadcast_internal`](crate::Node::broadcast_internal).
+    /// The payload of a broadcast from [`Node::apply_batch`](crate::Node::apply_batch).
     InternalBroadcast(Bytes),
     /// All batches up to this token are durable.
     Durable(u64),

@@ -16,6 +16,9 @@ use crate::topic::Topic;
 use crate::wire::{self, Frame, Greeting};
 use crate::{Link, NodeId, Now};
 
+/// The capacity that the queue of outputs keeps after a burst, such as the loss of a large log.
+const KEPT_OUTPUTS: usize = 4096;
+
 impl Node {
     /// Reports an authenticated link to `peer`. `dialled` is the contact of the [`Output::Dial`]
     /// that it answers, if any. The link replaces an older link to the same peer.
@@ -242,6 +245,9 @@ impl Node {
     /// Returns the next output. After each input, call it until it returns `None`.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
+        if self.outputs.is_empty() {
+            self.outputs.shrink_to(KEPT_OUTPUTS);
+        }
         self.outputs.pop_front()
     }
 

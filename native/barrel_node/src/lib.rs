@@ -47,6 +47,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod batch;
 mod config;
 mod contacts;
 mod deliver;
@@ -82,7 +83,8 @@ mod wire;
 pub use barrel_hyparview::{DownReason as PeerDownReason, Link, LinkDown, Saved as SavedPeers};
 pub use barrel_members::Status;
 pub use barrel_ormap::map::{Config as MapConfig, Mark};
-pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, Size, hlc};
+pub use barrel_ormap::{LwwMap, NodeId, Now, Pair, RemovalCause, hlc};
+pub use batch::{BatchOutcome, Request};
 pub use config::{Config, Dialect};
 pub use dial_back::{DIAL_BACK_REPEAT, DialPurpose};
 pub use event::{CloseReason, Contact, Event, Output, Table, Violation, Write};

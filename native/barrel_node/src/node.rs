@@ -288,23 +288,19 @@ impl Node {
         if body.len() > wire::MAX_BODY {
             return Err(BroadcastError::TooLarge);
         }
-        self.broadcast_if_room(now, Topic::BROADCAST, body)
-    }
-
-    pub(crate) fn broadcast_if_room(
-        &mut self,
-        now: Now,
-        topic: Topic,
-        body: Bytes,
-    ) -> Result<MessageId, BroadcastError> {
-        // Refuse only if no eager peer has room. The tree routes around a single full link.
-        let len = body.len() + wire::MAX_FRAME - wire::MAX_BODY;
-        let takes = |peer| self.links.has_room(peer, Class::Payload, len);
-        let full = self.tree.eager().next().is_some() && !self.tree.eager().any(takes);
-        if full || self.links.queued() > self.config.busy_above {
+        if !self.can_broadcast(body.len()) {
             return Err(BroadcastError::Busy);
         }
-        Ok(self.start_broadcast(now, topic, body))
+        Ok(self.start_broadcast(now, Topic::BROADCAST, body))
+    }
+
+    /// Whether the links have room for a broadcast of this length.
+    pub(crate) fn can_broadcast(&self, len: usize) -> bool {
+        // Refuse only if no eager peer has room. The tree routes around a single full link.
+        let len = len + wire::MAX_FRAME - wire::MAX_BODY;
+        let takes = |peer| self.links.has_room(peer, Class::Payload, len);
+        let full = self.tree.eager().next().is_some() && !self.tree.eager().any(takes);
+        !full && self.links.queued() <= self.config.busy_above
     }
 
     /// Broadcasts a message that belongs to no store.

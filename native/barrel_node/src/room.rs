@@ -56,8 +56,7 @@ pub(crate) fn set_limits(limits: &mut Limits, max_names: usize) {
 
 impl Node {
     /// Whether names of this size can be added.
-    #[must_use]
-    pub fn has_room_for_names(&self, growth: Size) -> bool {
+    pub(crate) fn has_room_for_names(&self, growth: Size) -> bool {
         let (registry, max) = (&self.stores.registry, self.config.max_names);
         let fits = |limit, used| size(limit).without(used).holds(growth);
         let is_allowed = fits(max, registry.size())

@@ -28,6 +28,8 @@ impl Topic {
     pub const INTERNAL: Self = Self(5);
     /// Reports that the origin has found the port of a member closed.
     pub const CLOSED_PORT: Self = Self(6);
+    /// Several broadcasts of [`Topic::INTERNAL`] in one.
+    pub const BUNDLE: Self = Self(7);
     /// The first topic of a map.
     pub const RESERVED: u64 = 16;
 
@@ -62,6 +64,7 @@ impl fmt::Display for Topic {
             Self::DIAL_BACK => f.write_str("dial back"),
             Self::INTERNAL => f.write_str("internal broadcast"),
             Self::CLOSED_PORT => f.write_str("closed port"),
+            Self::BUNDLE => f.write_str("bundle"),
             Self(map) => write!(f, "map {map:016x}"),
         }
     }

@@ -28,6 +28,7 @@
 
 use bytes::Bytes;
 
+mod bundle;
 mod members;
 mod overlay;
 mod persisted;
@@ -48,13 +49,14 @@ use crate::topic::MessageId;
 use reader::{Malformed, Read, Reader};
 use writer::Writer;
 
+pub(crate) use bundle::{bundle_len, decode_bundle, encode_bundle};
 pub(crate) use members::{decode_claim, encode_claim};
 pub(crate) use overlay::MAX_RECORDS;
 pub(crate) use persisted::{decode_persisted, encode_persisted};
 pub(crate) use store::{decode_piece, encode_piece};
 
 /// Oldest and newest version of this format that this code speaks. Both have the same frames. A node
-/// of version 2 holds a larger registry (`room.rs`).
+/// of version 2 holds a larger registry (`room.rs`), and reads bundles of broadcasts.
 pub const VERSIONS: (u16, u16) = (1, 2);
 
 /// Features this code knows; none yet.

@@ -13,6 +13,12 @@ impl Driver {
         match event {
             // The writer gets `Notification::Written` instead.
             Event::Durable(_) => return,
+            // The layer above knows the services of this node.
+            Event::ServiceUp { origin, .. } | Event::ServiceDown { origin, .. }
+                if origin == self.node.id() =>
+            {
+                return;
+            }
             // The next start waits for the saved peers, but not for one that has left.
             Event::Left | Event::NodeDown { left: true, .. } => self
                 .persistence

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::net::Net;
-use barrel_node::{BroadcastError, Config, Event, NodeId, WriteError};
+use barrel_node::{Config, Event, NodeId, Request, WriteError};
 use bytes::Bytes;
 
 const KEY: &[u8] = b"\0\x01key";
@@ -90,14 +90,68 @@ fn an_internal_broadcast_reaches_each_other_node_once_and_no_application() {
     let (now, limit) = (net.now, 64 << 10);
     let mut send = |size| {
         let body = Bytes::from(vec![0; size]);
-        net.act(ids[0], |node| node.broadcast_internal(now, body).err())
+        net.act(ids[0], |node| {
+            node.apply_batch(now, vec![Request::Broadcast(body)])
+                .refused
+        })
     };
-    assert!(matches!(send(limit + 1), Some(BroadcastError::TooLarge)));
-    assert!(send(limit).is_none());
+    assert_eq!(send(limit + 1), [1]);
+    assert!(send(limit).is_empty());
     net.run(Duration::from_secs(2));
     for id in &ids {
         let internal = net.count(*id, |event| matches!(event, Event::InternalBroadcast(_)));
         let public = net.count(*id, |event| matches!(event, Event::Broadcast { .. }));
         assert_eq!((internal, public), (usize::from(*id != ids[0]), 0));
     }
+}
+
+#[test]
+fn broadcasts_share_messages_and_keep_their_order_unless_a_member_has_version_1() {
+    let sizes = [10, 30_000, 30_000, 10_000, 65_536, 10, 10];
+    let bodies = (0..)
+        .zip(sizes)
+        .map(|(at, size)| Bytes::from(vec![at; size]));
+    let bodies: Vec<Bytes> = bodies.collect();
+    for (newest, messages) in [(2, 4), (1, 7)] {
+        let (mut net, ids) = cluster(3);
+        let mut config = Config::default();
+        config.dialect.versions = (1, newest);
+        let late = net.start(4, config);
+        net.join(late, ids[1]);
+        net.run(Duration::from_secs(5));
+        let now = net.now;
+        let before = net.nodes[&ids[0]].tree().stats().broadcasts;
+        let requests = bodies.iter().cloned().map(Request::Accepted).collect();
+        let outcome = net.act(ids[0], |node| node.apply_batch(now, requests));
+        assert_eq!(outcome.has_room_for_broadcasts, newest == 2);
+        assert_eq!(
+            net.nodes[&ids[0]].tree().stats().broadcasts - before,
+            messages
+        );
+        net.run(Duration::from_secs(2));
+        let received = net.events[&late].iter().filter_map(|event| match event {
+            Event::InternalBroadcast(body) => Some(body),
+            _ => None,
+        });
+        assert!(received.eq(&bodies));
+    }
+}
+
+#[test]
+fn batches_with_more_removals_than_a_log_remembers_leave_no_hole() {
+    let (mut net, ids) = cluster(2);
+    let now = net.now;
+    for value in [Some(Box::from(&b"value"[..])), None] {
+        for first in [0, 512, 1024] {
+            let key = |number: u32| Box::from(format!("name {number}").as_bytes());
+            let writes =
+                (first..first + 512).map(|number| Request::Write(key(number), value.clone()));
+            let outcome = net.act(ids[0], |node| node.apply_batch(now, writes.collect()));
+            assert!(outcome.refused.is_empty() && outcome.has_room_for_names);
+        }
+    }
+    assert_eq!(
+        net.nodes[&ids[1]].registry().context(ids[0]),
+        Some((1, 3072))
+    );
 }
