@@ -5,6 +5,7 @@
 #
 #   bash bench/apps.sh services       services beside global and pg, then maps; about a minute
 #   bash bench/apps.sh groups         process groups beside pg, global and services; about half a minute
+#   bash bench/apps.sh growth [PART]  the targets of names and groups: rates, group, publish, kill, million; about 3 minutes
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
@@ -29,6 +30,13 @@ part=${1:-}
 arguments=()
 case "$part" in
     services | groups | leaders | moves | streams) ;;
+    growth)
+        case "${2:-}" in
+            '') arguments=(-parts rates group publish kill million) ;;
+            rates | group | publish | kill | million) arguments=(-parts "$2") ;;
+            *) usage ;;
+        esac
+        ;;
     reminders)
         case "${2:-100000}" in
             10000 | 100000 | 1000000) arguments=(-reminders "${2:-100000}") ;;
@@ -51,6 +59,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,leaders,moves,reminders,streams,cluster,table,usage}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,growth,figures,leaders,moves,reminders,streams,cluster,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}

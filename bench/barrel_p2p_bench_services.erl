@@ -14,7 +14,7 @@
 -define(AT_ONCE, 1000).
 -define(NAMES, 1000).
 -define(LOOKUPS, 1000000).
-%% Services on each of two nodes. The limit of a node is 65,536.
+%% Services on each of two nodes.
 -define(SERVICES, 50000).
 -define(WAIT_MS, 300000).
 
