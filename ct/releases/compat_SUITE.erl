@@ -26,6 +26,10 @@
     a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
     a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
     both_versions_share_groups_leaders_partitions_and_reminders/1,
+    the_released_limits_hold_while_a_released_node_is_a_member/1,
+    a_released_node_joins_a_node_with_more_names_than_it_holds/1,
+    a_released_node_gets_every_message_of_a_burst_of_tree_publishes/1,
+    a_released_node_loses_the_names_of_a_killed_node_early/1,
     both_versions_see_a_key_that_they_encode_differently/1,
     groups_work_across_released_nodes_and_are_invisible_there/1,
     coordination_works_across_a_released_node_that_takes_no_part/1,
@@ -83,6 +87,10 @@ groups() ->
         {release_84335d5, [], Common ++ [
             released_pin_records_reminders_and_fences_open,
             both_versions_share_groups_leaders_partitions_and_reminders,
+            the_released_limits_hold_while_a_released_node_is_a_member,
+            a_released_node_joins_a_node_with_more_names_than_it_holds,
+            a_released_node_gets_every_message_of_a_burst_of_tree_publishes,
+            a_released_node_loses_the_names_of_a_killed_node_early,
             a_rolling_upgrade_has_no_second_child_and_loses_no_reminder
         ]}
     ].
@@ -394,6 +402,66 @@ both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
     ],
     ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
 
+%% The ring has one entry of the 65,536, and the tags give way.
+the_released_limits_hold_while_a_released_node_is_a_member(Config) ->
+    Old = cluster:start(?config(cluster, Config), old, old(Config)),
+    New = start_member(Config, new, new(), Old),
+    await_placement(lists:sort([Old, New])),
+    ?assertEqual(65535, register_names(New, 1, 70000)),
+    await_names(Old, 65535),
+    ok = cluster:stop(Old, init_stop),
+    await_members([New]),
+    ?assertEqual(10, register_names(New, 70001, 70010)).
+
+a_released_node_joins_a_node_with_more_names_than_it_holds(Config) ->
+    New = cluster:start(?config(cluster, Config), new, new()),
+    {Leader, _} = cluster:start_candidate(New, job, #{}),
+    ?assertEqual(70000, register_names(New, 1, 70000)),
+    Old = start_member(Config, old, old(Config), New),
+    _ = cluster:await_log(New, cluster:has_text(["cannot hold all services", atom_to_list(Old)]), ?WAIT_MS),
+    cluster:await_equal(Old, fun() -> barrel_p2p:leader(job) end, {ok, New, Leader}, ?WAIT_MS),
+    await_placement(lists:sort([Old, New])),
+    ?assertEqual({0, 1}, {register_names(New, 70001, 70001), register_names(Old, 0, 0)}),
+    await_names(New, 70001),
+    %% within the limits, the released node gets all names
+    cluster:run(New, fun() -> lists:foreach(fun barrel_p2p:unregister_service/1, lists:seq(1, 10000)) end),
+    cluster:await_equal(Old, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 60001, 2 * ?WAIT_MS),
+    ?assertEqual(1, register_names(New, 70001, 70001)).
+
+%% The second burst has no released member, and takes fewer messages.
+a_released_node_gets_every_message_of_a_burst_of_tree_publishes(Config) ->
+    A = cluster:start(?config(cluster, Config), a, new()),
+    [B, Old] = [start_member(Config, Name, Options, A) || {Name, Options} <- [{b, new()}, {old, old(Config)}]],
+    await_members([A, B, Old]),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- [A, B, Old]],
+    Numbers = lists:seq(1, 2000),
+    Burst = fun(Group, Nodes) ->
+        Pids = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Nodes],
+        _ = [ok = cluster:call(node(Pid), barrel_p2p_pg, join, [Group, Pid]) || Pid <- Pids],
+        Count = fun() -> maps:get(broadcasts, cluster:call(A, barrel_p2p_plumtree, get_stats, [])) end,
+        Before = Count(),
+        cluster:run(A, fun() -> lists:foreach(fun(N) -> ok = barrel_p2p_pg:publish(pg, Group, N, #{via => tree}) end, Numbers) end),
+        _ = [cluster:await(node(Pid), fun() -> lists:sort(element(2, process_info(Pid, messages))) =:= Numbers end, ?WAIT_MS) || Pid <- Pids],
+        Count() - Before
+    end,
+    ?assert(Burst(mixed, [B, Old]) >= length(Numbers)),
+    ok = cluster:stop(Old, init_stop),
+    await_members([A, B]),
+    ?assert(Burst(current, [B]) < length(Numbers)).
+
+%% The suspect timeout is longer than the wait, so only the two witnesses can end the suspicion.
+a_released_node_loses_the_names_of_a_killed_node_early(Config) ->
+    Env = #{env => [{suspect_timeout_ms, 2 * ?WAIT_MS}]},
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(old(Config), Env)),
+    [A, B, Killed] = [start_member(Config, Name, maps:merge(new(), Env), Old) || Name <- [a, b, killed]],
+    cluster:await_equal(Killed, fun() -> lists:sort(barrel_p2p:active_view()) end, [A, B, Old], ?WAIT_MS),
+    ?assertEqual(1, register_names(Killed, 1, 1)),
+    _ = [await_names(Node, 1) || Node <- [A, B, Old]],
+    cluster:stop(Killed, sigkill),
+    _ = [await_names(Node, 0) || Node <- [A, B, Old]],
+    await_members([A, B, Old]),
+    ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
+
 %% On OTP 26 and newer the release encodes some map keys in another order. This case forces that order.
 both_versions_see_a_key_that_they_encode_differently(Config) ->
     Cluster = ?config(cluster, Config),
@@ -703,6 +771,18 @@ old(Config) ->
 
 new() ->
     #{longnames => true, start_app => true}.
+
+start_member(Config, Name, Options, Contact) ->
+    Node = cluster:start(?config(cluster, Config), Name, Options),
+    ok = cluster:call(Node, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]),
+    Node.
+
+%% Returns how many of the names were accepted.
+register_names(Node, First, Last) ->
+    cluster:run(Node, fun() -> length([N || N <- lists:seq(First, Last), barrel_p2p:register_service(N, whereis(init), #{}) =:= ok]) end).
+
+await_names(Node, Count) ->
+    cluster:await_equal(Node, fun() -> maps:get(names, barrel_p2p_services:stats()) end, Count, ?WAIT_MS).
 
 %% Returns the directory that holds `data'.
 unpack_data(Config) ->

@@ -62,7 +62,8 @@ the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
         %% the refused service is retried before its newer value
         ?assertMatch(#{unpublished := 1}, barrel_p2p_entries_writer:stats(Done)),
         Newer = barrel_p2p_entries_writer:write_services([{<<"1">>, <<"new">>}], none, barrel_p2p_entries_writer:broadcast(<<>>, 0, Done)),
-        Due = barrel_p2p_entries_writer:handle_info({timeout, test_state:get(barrel_p2p_entries_writer, retry, Done), retry}, Newer),
+        %% the timer would take seconds
+        Due = lists:foldl(fun barrel_p2p_entries_writer:handle_info/2, Newer, [{timeout, Ref, retry} || Ref <- tuple_to_list(Done), is_reference(Ref)]),
         {[_, Retried], Last} = lists:mapfoldl(fun answer_batch/2, Due, [[], []]),
         ?assertEqual([{<<"1">>, <<>>}, {<<"1">>, <<"new">>}], Retried),
         ?assertMatch(#{unpublished := 0}, barrel_p2p_entries_writer:stats(Last))
