@@ -46,10 +46,12 @@ a_batch_is_repeated_while_the_gossip_node_is_busy_test_() ->
         ?assertMatch(#{own := 0, unpublished := 0}, barrel_p2p_entries_writer:stats(Refused))
     end}}.
 
-%% The test takes the place of the gossip process, and reads the requests of each batch from its fun.
+%% The test answers for the gossip process, and reads the requests of each batch from its fun.
 the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
     {spawn, {timeout, 60, fun() ->
-        true = register(barrel_p2p_gossip, self()),
+        Test = self(),
+        Relay = spawn_link(fun Forward() -> Test ! receive Call -> Call end, Forward() end),
+        true = register(barrel_p2p_gossip, Relay),
         Services = [{integer_to_binary(N), <<>>} || N <- lists:seq(1, 600)],
         Leaders = barrel_p2p_entries:space(leaders, <<>>),
         Single = barrel_p2p_entries_writer:broadcast(<<"first">>, 0, new_writer()),
@@ -65,6 +67,7 @@ the_queue_batches_in_order_and_lets_the_library_pass_names_test_() ->
         %% the timer would take seconds
         Due = lists:foldl(fun barrel_p2p_entries_writer:handle_info/2, Newer, [{timeout, Ref, retry} || Ref <- tuple_to_list(Done), is_reference(Ref)]),
         {[_, Retried], Last} = lists:mapfoldl(fun answer_batch/2, Due, [[], []]),
+        ok = test_groups:kill(Relay),
         ?assertEqual([{<<"1">>, <<>>}, {<<"1">>, <<"new">>}], Retried),
         ?assertMatch(#{unpublished := 0}, barrel_p2p_entries_writer:stats(Last))
     end}}.

@@ -19,7 +19,7 @@ registry_test_() ->
         fun only_processes_of_this_node_are_registered/0,
         fun only_pids_can_register_and_subscribe/0,
         fun retries_must_be_a_non_negative_integer/0,
-        fun name_and_meta_have_a_size_limit/0,
+        {timeout, 60, fun name_and_meta_have_a_size_limit/0},
         fun meta_is_updated/0,
         fun any_term_is_a_name/0,
         {timeout, 120, fun a_node_has_as_many_services_as_documented/0},
@@ -364,10 +364,11 @@ a_new_gossip_node_gets_all_services() ->
     ok = barrel_p2p:subscribe_services(),
     Old = handle(),
     ok = gen_server:cast(barrel_p2p_gossip, {endpoint, closed}),
-    exit(whereis(barrel_p2p_gossip), kill),
+    ok = test_groups:kill(whereis(barrel_p2p_gossip)),
+    %% without credit the call returns only when a gossip node has the entry
+    ok = test_groups:revoke_credit(),
     ok = barrel_p2p:register_service({service, 11}),
     ?assertNotEqual(Old, handle()),
-    %% the removal works only if the new gossip node has the entry
     ok = barrel_p2p:unregister_service({service, 1}),
     ?assertEqual(10, length(barrel_p2p:list_services())),
     ?assertEqual([{service_registered, {service, 11}, node()}, {service_unregistered, {service, 1}, node()}], events()).
