@@ -128,7 +128,8 @@ any_term_is_a_name() ->
 
 a_node_has_as_many_services_as_documented() ->
     ?assertEqual(maps:get(max_names, barrel_p2p_config:defaults()), documented("`max_names` \\| ([0-9,]+), of")),
-    Max = test_groups:room(),
+    %% The last writes wait for their results one by one, so a single join takes most of that room.
+    Max = test_groups:room() - 10000,
     Register = fun(Name) -> barrel_p2p:register_service(Name) end,
     Holder = spawn_idle(),
     %% Each call blocks until it is written, so 100 processes share the work.
@@ -147,6 +148,8 @@ a_node_has_as_many_services_as_documented() ->
      || {Pid, Monitor} <- Callers
     ],
     ?assertEqual(Max - 1, length(barrel_p2p:list_services())),
+    {ok, _} = barrel_p2p_pg:start(s),
+    ok = barrel_p2p_pg:join(s, g, lists:duplicate(10000, Holder)),
     ?assertEqual(ok, Register(last)),
     ?assertEqual({error, full}, Register(one_more)),
     ?assertEqual({error, not_found}, barrel_p2p:lookup(one_more)),

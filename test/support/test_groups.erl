@@ -32,7 +32,7 @@ stop(Sup) ->
 room() ->
     65536 - 2.
 
-%% @doc Makes writes wait for their results, while the gossip process does not answer.
+%% @doc Makes writes wait for their results until the gossip node has answered the next batch.
 -spec revoke_credit() -> ok.
 revoke_credit() ->
     _ = sys:get_state(barrel_p2p_entries),
