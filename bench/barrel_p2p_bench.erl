@@ -10,7 +10,7 @@
 %%% <pre>
 %%% barrel_p2p_bench            the measurements and their order
 %%%   _place                    starts nodes, on loopback or in a network namespace
-%%%   _node                     code that runs inside the nodes
+%%%   _node, _calls             code that runs inside the nodes
 %%%   _bare                     QUIC without the BEAM
 %%%   _usage                    processor time and memory of OS processes
 %%%   _figures, _targets        from samples to figures and verdicts
@@ -41,6 +41,10 @@
 -define(SETTLE_MS, 2000).
 %% Links that are opened before the first reading of memory.
 -define(WARM_LINKS, 4).
+%% The period of paced calls.
+-define(PACE_MS, 2).
+%% The loss, in per cent, of the path on which bulk is measured in rounds.
+-define(LOSSY, 1).
 
 -record(plan, {
     carriers :: [atom()],
@@ -112,11 +116,12 @@ explain(Reason) ->
 run() ->
     Plan = plan(),
     {Started, Begin} = {calendar:universal_time(), erlang:monotonic_time(second)},
+    {Veth, NoVeth} = veth(Plan),
     {Loopback, Datagram} = loopback(Plan),
     Links = [Sample || wanted(links, Plan), Sample <- links(Plan)],
     {OnPaths, Skipped} = paths(Plan),
     {Stuck, Paths} = lists:partition(fun({_, _, Metric, _}) -> Metric =:= stuck end, OnPaths),
-    Samples = Loopback ++ Links ++ Paths,
+    Samples = Veth ++ Loopback ++ Links ++ Paths,
     Run = #{
         started => Started,
         took_s => erlang:monotonic_time(second) - Begin,
@@ -131,8 +136,8 @@ run() ->
         run_ms => Plan#plan.run_ms,
         datagram => Datagram,
         skipped =>
-            Skipped ++
-                ["bare QUIC: barrel_bare was not built" || Plan#plan.bare =:= none] ++
+            NoVeth ++ Skipped ++
+                ["bare QUIC: barrel_bare was not built" || Plan#plan.bare =:= none, Loopback =/= []] ++
                 [barrel_p2p_bench_report:scene_title(Scene) ++ ": " ++ What || {Scene, _, _, What} <- Stuck],
         scenes => scenes(Samples)
     },
@@ -167,7 +172,7 @@ plan() ->
 full() ->
     #plan{
         carriers = [], only = [], bare = none,
-        rounds = 3, warm_ms = 400, run_ms = 1500,
+        rounds = 5, warm_ms = 250, run_ms = 1000,
         path_warm_ms = 1000, path_run_ms = 4000, losses = [0, 1, 3],
         idle_ms = 20000, links = 50
     }.
@@ -189,7 +194,7 @@ wanted(Name, #plan{only = Only}) -> lists:member(atom_to_list(Name), Only).
 
 %% The scenes that have samples, each with its carriers. barrel_p2p comes first: ratios divide it by the others.
 scenes(Samples) ->
-    Order = [loopback, {path, 0}, {path, 1}, {path, 3}, fair],
+    Order = [pinned, unpinned, loopback, {path, 0}, {path, 1}, {path, 3}, fair],
     [
         {Scene, Carriers}
      || Scene <- Order,
@@ -202,17 +207,79 @@ carrier_order() ->
     [barrel_p2p, barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452, barrel_p2p_cubic, barrel_p2p_bbr, inet_tcp, inet_tcp_bbr, inet_tls, bare].
 
 %%%===================================================================
+%%% On a veth
+%%%===================================================================
+
+veth(Plan) ->
+    Kinds = [Kind || Kind <- veth_kinds(), wanted(veth, Plan) orelse wanted(veth_name(Kind), Plan)],
+    case Kinds =/= [] andalso barrel_p2p_bench_place:veth_unavailable() of
+        false ->
+            {lists:append([on_veth(Scene, Kinds, Plan) || Kinds =/= [], Scene <- veth_scenes(Plan)]), []};
+        {true, Why} ->
+            print("no veth: ~ts~n", [Why]),
+            {[], ["on a veth: " ++ Why]}
+    end.
+
+veth_scenes(Plan) ->
+    case [Scene || Scene <- [pinned, unpinned], wanted(Scene, Plan)] of
+        [] -> [pinned, unpinned];
+        Named -> Named
+    end.
+
+veth_kinds() ->
+    [{calls, 1}, {calls, 16}, {calls, 256}, paced, {bulk, ?MIB, 1}].
+
+veth_name({calls, Callers}) -> list_to_atom("calls" ++ integer_to_list(Callers));
+veth_name(paced) -> paced;
+veth_name({bulk, _, _}) -> veth_bulk.
+
+on_veth(Scene, Kinds, Plan) ->
+    print("~ts~n", [barrel_p2p_bench_report:scene_title(Scene)]),
+    Carriers = [C || C <- Plan#plan.carriers, lists:member(C, [barrel_p2p, barrel_p2p_process, barrel_p2p_nopoll, inet_tcp, inet_tls])],
+    barrel_p2p_bench_place:with_veth(fun
+        (Places) when Scene =:= pinned -> alternate(Scene, Kinds, Carriers, barrel_p2p_bench_place:pin(Places), Plan);
+        (Places) -> alternate(Scene, Kinds, Carriers, Places, Plan)
+    end).
+
+%% Measures each kind on all carriers, in rounds.
+alternate(Scene, Kinds, Carriers, Places, #plan{rounds = Rounds} = Plan) ->
+    Pairs = [start_connected(Carrier, Places, "") || Carrier <- Carriers],
+    Samples = [run_round(N, [{Kind, Pair} || Kind <- Kinds, Pair <- rotate(N, Pairs)], Plan) || N <- lists:seq(1, Rounds)],
+    lists:foreach(fun stop/1, Pairs),
+    [{Scene, Carrier, Metric, Value} || {Carrier, Metric, Value} <- lists:append(Samples)].
+
+%% Returns the calls a second, their median time, and the processor time and the packets for each.
+calls(Callers, PeriodMs, #pair{a = A, b = B, timeout_ms = Ms} = Pair, Plan) ->
+    At = fun(Vm, Function, Args) -> barrel_p2p_bench_place:call(Vm, barrel_p2p_bench_calls, Function, Args, Ms) end,
+    Usage = fun() -> {cpu_nanos(Pair), barrel_p2p_bench_usage:packets(barrel_p2p_bench_place:os_pid(A))} end,
+    Servers = At(B, start_servers, [Callers]),
+    #{first := Warm} = At(A, run, [Servers, PeriodMs, Plan#plan.warm_ms]),
+    true = barrel_p2p_bench_place:call(A, erlang, exit, [Warm, kill], Ms),
+    {Cpu0, Packets0} = Usage(),
+    #{calls := Calls, micros := Micros, first := First} = At(A, run, [Servers, PeriodMs, Plan#plan.run_ms]),
+    {Cpu1, Packets1} = Usage(),
+    Median = quantile(0.5, At(A, times, [First])),
+    ok = At(B, stop_servers, [Servers]),
+    {Calls * 1.0e6 / Micros, Median, (Cpu1 - Cpu0) / 1000 / Calls, (Packets1 - Packets0) / Calls}.
+
+%%%===================================================================
 %%% On loopback
 %%%===================================================================
 
 loopback(Plan) ->
+    case lists:any(fun(Kind) -> wanted(Kind, Plan) end, [idle | kinds(barrel_p2p)]) of
+        true -> on_loopback(Plan);
+        false -> {[], 0}
+    end.
+
+on_loopback(Plan) ->
     Pairs = [start_pair(Carrier, loopback_places()) || Carrier <- Plan#plan.carriers],
     Whole = [Pair || #pair{carrier = C} = Pair <- Pairs, kinds() -- kinds(C) =:= []],
     Alone = idle(idle_cpu_alone, Whole, Plan),
     lists:foreach(fun connect/1, Pairs),
     Connected = idle(idle_cpu, Whole, Plan),
     Bare = start_bare(loopback_places(), Plan),
-    Rounds = [run_round(N, Pairs ++ Bare, Plan) || N <- lists:seq(1, Plan#plan.rounds)],
+    Rounds = [run_round(N, loopback_steps(N, Pairs ++ Bare, Plan), Plan) || N <- lists:seq(1, Plan#plan.rounds)],
     Datagram = datagram(Pairs),
     lists:foreach(fun stop/1, Pairs ++ Bare),
     {[{loopback, C, M, V} || {C, M, V} <- lists:append([Alone, Connected | Rounds])], Datagram}.
@@ -221,15 +288,18 @@ loopback_places() ->
     Place = barrel_p2p_bench_place:loopback(),
     {Place, Place}.
 
-run_round(Number, Pairs, Plan) ->
-    print("round ~b of ~b: ", [Number, Plan#plan.rounds]),
-    Samples = lists:append([
-        measure(Kind, Number, Pair, Plan)
+loopback_steps(Number, Pairs, Plan) ->
+    [
+        {Kind, Pair}
      || Kind <- kinds(barrel_p2p),
         wanted(Kind, Plan),
         Pair <- rotate(Number, Pairs),
         lists:member(Kind, kinds(carrier(Pair)))
-    ]),
+    ].
+
+run_round(Number, Steps, Plan) ->
+    print("round ~b of ~b: ", [Number, Plan#plan.rounds]),
+    Samples = lists:append([measure(Kind, Number, Pair, Plan) || {Kind, Pair} <- Steps]),
     print("~n"),
     Samples.
 
@@ -293,6 +363,12 @@ sample(rtt_under_bulk, _Number, #bare{} = Bare, Plan) ->
     #{max_ns := Max, count := Count} = Times = bare(["rtt_under_bulk", "--streams", "1"], Bare, Plan),
     quantiles(Times, rtt_bulk_p50, rtt_bulk_p99) ++
         [{rtt_bulk_max, Max / 1000}, {rtt_bulk_count, Count * 1000 / Plan#plan.run_ms}];
+sample({calls, N}, _Number, Pair, Plan) ->
+    {Rate, Median, Cpu, Packets} = calls(N, 0, Pair, Plan),
+    [{{calls, N}, Rate}, {{call_p50, N}, Median}, {{cpu_per_call, N}, Cpu}, {{packets_per_call, N}, Packets}];
+sample(paced, _Number, Pair, Plan) ->
+    {_, Median, Cpu, _} = calls(1, ?PACE_MS, Pair, Plan),
+    [{paced_p50, Median}, {paced_cpu, Cpu}];
 sample(rtt, _Number, Pair, Plan) ->
     Echo = at_b(Pair, start_echo, []),
     _ = at_a(Pair, round_trips, [[Echo], 0, Plan#plan.warm_ms]),
@@ -519,19 +595,25 @@ bare_links(#plan{links = Count} = Plan) ->
 %%%===================================================================
 
 paths(Plan) ->
-    case [Kind || Kind <- [path, fairness], wanted(Kind, Plan)] of
+    case [Kind || Kind <- [lossy, path, fairness], wanted(Kind, Plan)] of
         [] ->
             {[], []};
         Kinds ->
             case barrel_p2p_bench_place:unavailable() of
                 false ->
-                    {lists:append([on_paths(Kind, Plan) || Kind <- Kinds]), []};
+                    NoBbr = ["inet_tcp_bbr: this kernel has no BBR" || not barrel_p2p_bench_place:tcp_has("bbr")],
+                    {lists:append([on_paths(Kind, Plan) || Kind <- Kinds]), NoBbr};
                 {true, Why} ->
                     print("no path of 20 ms: ~ts~n", [Why]),
                     {[], ["on a path of 20 ms: " ++ Why]}
             end
     end.
 
+on_paths(lossy, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
+    print("~ts~n", [barrel_p2p_bench_report:scene_title({path, ?LOSSY})]),
+    barrel_p2p_bench_place:with_path(path_settings(?LOSSY), fun(Places) ->
+        alternate({path, ?LOSSY}, [{bulk, 65536, 1}], path_carriers(Plan), Places, Plan#plan{warm_ms = Warm, run_ms = Run})
+    end);
 on_paths(path, Plan) ->
     lists:append([on_path(Loss, Plan) || Loss <- Plan#plan.losses]);
 on_paths(fairness, Plan) ->
@@ -542,21 +624,23 @@ on_paths(fairness, Plan) ->
 
 on_path(Loss, Plan) ->
     print("20 ms, ~b % lost: ", [Loss]),
-    Settings = [{both, delay, 10}, {both, loss, Loss / 100}],
-    Samples = barrel_p2p_bench_place:with_path(Settings, fun(Places) ->
-        lists:append([path_samples(Carrier, Places, Plan) || Carrier <- path_carriers(Plan)])
+    Samples = barrel_p2p_bench_place:with_path(path_settings(Loss), fun(Places) ->
+        lists:append([path_samples(Carrier, Loss, Places, Plan) || Carrier <- path_carriers(Plan)])
     end),
     print("~n"),
     [{{path, Loss}, Carrier, Metric, Value} || {Carrier, Metric, Value} <- Samples].
+
+path_settings(Loss) ->
+    [{both, delay, 10}, {both, loss, Loss / 100}].
 
 path_carriers(#plan{carriers = Carriers}) ->
     (Carriers -- [barrel_p2p_nopoll, barrel_p2p_process, barrel_p2p_1452]) ++
         [inet_tcp_bbr || lists:member(inet_tcp, Carriers), barrel_p2p_bench_place:tcp_has("bbr")].
 
-path_samples(Carrier, Places, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
+path_samples(Carrier, Loss, Places, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
     Pair = start_connected(Carrier, Places, ""),
     Short = [{Kind, Plan#plan{warm_ms = Warm}} || Kind <- path_kinds(Carrier)],
-    Long = [{Kind, Plan#plan{warm_ms = Warm, run_ms = Run}} || Kind <- path_bulk_kinds()],
+    Long = [{Kind, Plan#plan{warm_ms = Warm, run_ms = Run}} || Kind <- path_bulk_kinds(Loss)],
     measure_each(Short ++ Long, Pair).
 
 %% If another carrier gets stuck on the path, that is a result. If barrel_p2p does, the run fails.
@@ -577,8 +661,8 @@ path_kinds(inet_tcp_bbr) -> [];
 path_kinds(_Carrier) -> [rtt, {messages, 16, 1}].
 
 %% Uses messages of 64 KiB: only complete messages are counted, and 1 MiB may take seconds.
-path_bulk_kinds() ->
-    [{bulk, 65536, 1}, {rtt_under_bulk, 65536}].
+path_bulk_kinds(?LOSSY) -> [{rtt_under_bulk, 65536}];
+path_bulk_kinds(_Loss) -> [{bulk, 65536, 1}, {rtt_under_bulk, 65536}].
 
 %% Each carrier in turn shares 50 Mbit/s with a bulk flow of inet_tcp. A fair share is 50 %. Two flows of
 %% inet_tcp are measured for comparison.

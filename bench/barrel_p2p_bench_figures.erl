@@ -12,10 +12,11 @@
 
 -export_type([scene/0, carrier/0, metric/0, samples/0, row/0, sample/0]).
 
-%% The network of a measurement: loopback, a path of 20 ms with loss, or a line shared with one TCP flow.
--type scene() :: loopback | {path, LossPercent :: non_neg_integer()} | fair.
+%% The network of a measurement: a veth with one core for each node or with default schedulers, loopback, a path of
+%% 20 ms with loss, or a line shared with one TCP flow.
+-type scene() :: pinned | unpinned | loopback | {path, LossPercent :: non_neg_integer()} | fair.
 -type carrier() :: atom().
--type metric() :: atom() | {atom(), Size :: pos_integer(), Senders :: pos_integer()}.
+-type metric() :: atom() | {atom(), Callers :: pos_integer()} | {atom(), Size :: pos_integer(), Senders :: pos_integer()}.
 -type sample() :: {scene(), carrier(), metric(), number() | unknown}.
 -type samples() :: #{{scene(), carrier(), metric()} => [number(), ...]}.
 -type row() :: #{
@@ -32,6 +33,7 @@
 }.
 
 -define(MIB, 1048576).
+-define(CALLERS, [1, 16, 256]).
 
 %%%===================================================================
 %%% What is measured
@@ -40,6 +42,14 @@
 %% @doc Every metric, in the order of the table.
 -spec rows() -> [row()].
 rows() ->
+    [rate({calls, N}, ["calls, ", callers(N)], "/s", 1, "1/s") || N <- ?CALLERS] ++
+        [cost({cpu_per_call, N}, ["processor time of a call, ", callers(N)], "us", "us") || N <- ?CALLERS] ++
+        [time({call_p50, N}, lists:flatten(["round trip, ", callers(N), ", p50"]), "us", 1, 0) || N <- ?CALLERS] ++
+        [cost({packets_per_call, N}, ["packets for a call, ", callers(N)], "both ways", "1") || N <- ?CALLERS] ++
+        [cost(paced_cpu, "processor time of a paced call", "us", "us"), time(paced_p50, "round trip of a paced call, p50", "us", 1, 0)] ++
+        message_rows().
+
+message_rows() ->
     [
         time(rtt_p50, "round trip, p50", "us", 1, 0),
         time(rtt_p99, "round trip, p99", "us", 1, 0),
@@ -101,6 +111,9 @@ bytes(?MIB) -> "1 MiB";
 bytes(65536) -> "64 KiB";
 bytes(1024) -> "1 KiB";
 bytes(Bytes) -> integer_to_list(Bytes) ++ " B".
+
+callers(1) -> "1 caller";
+callers(N) -> integer_to_list(N) ++ " callers".
 
 senders(1) -> "1 sender";
 senders(N) -> integer_to_list(N) ++ " senders".

@@ -2,10 +2,11 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% @doc Starts the measured nodes at a *place*: on loopback, or in one of two network
-%%% namespaces with an impaired path between them.
+%%% namespaces with a veth or an impaired path between them.
 -module(barrel_p2p_bench_place).
 
 -export([loopback/0, host/1, command/2, unavailable/0, with_path/2, change_path/2, tcp_has/1]).
+-export([veth_unavailable/0, with_veth/1, pin/1]).
 -export([boot/4, stop/1, kill/1, call/5, name/1, os_pid/1]).
 
 -export_type([place/0, vm/0]).
@@ -16,6 +17,8 @@
     enter := [string()],
     %% a part of the names of log files
     tag := string(),
+    %% further flags of erl
+    flags => [string()],
     path => impaired:path()
 }.
 -opaque vm() :: #{peer := pid(), name := node(), os_pid := string()}.
@@ -59,7 +62,7 @@ boot(#{host := Host, tag := Tag} = Place, Carrier, Role, Flags) ->
         longnames => true,
         exec => exec(command(Place, os:getenv("BARREL_P2P_BENCH_ERL"))),
         args =>
-            carrier_flags(Carrier) ++ tcp_flags(Tag, Carrier) ++ Flags ++
+            carrier_flags(Carrier) ++ tcp_flags(Tag, Carrier) ++ maps:get(flags, Place, []) ++ Flags ++
             string:lexemes(os:getenv("BARREL_P2P_BENCH_FLAGS", ""), " ") ++
             [
                 "-epmd_module", "barrel_p2p_epmd",
@@ -88,9 +91,10 @@ carrier_flags(barrel_p2p_bbr) -> ["-proto_dist", "barrel_p2p", "-barrel_p2p", "c
 carrier_flags(inet_tcp_bbr) -> ["-proto_dist", "inet_tcp"];
 carrier_flags(Carrier) -> ["-proto_dist", atom_to_list(Carrier)].
 
-%% On a path the congestion controller of TCP is set explicitly, because the default differs between machines.
-tcp_flags("path", inet_tcp_bbr) -> tcp_congestion("bbr");
-tcp_flags("path", Carrier) when Carrier =:= inet_tcp; Carrier =:= inet_tls -> tcp_congestion("cubic");
+%% Between namespaces the congestion controller of TCP is set explicitly, because the default differs between machines.
+tcp_flags("loopback", _Carrier) -> [];
+tcp_flags(_Tag, inet_tcp_bbr) -> tcp_congestion("bbr");
+tcp_flags(_Tag, Carrier) when Carrier =:= inet_tcp; Carrier =:= inet_tls -> tcp_congestion("cubic");
 tcp_flags(_Tag, _Carrier) -> [].
 
 tcp_congestion(Name) ->
@@ -143,6 +147,54 @@ make_tls_options(File) ->
     Common = [{versions, ['tlsv1.3']}, {verify, verify_none}],
     Options = [{server, [{certfile, Pem}, {keyfile, Pem} | Common]}, {client, Common}],
     ok = file:write_file(File, io_lib:format("~p.~n", [Options])).
+
+%%%===================================================================
+%%% A veth between two namespaces
+%%%===================================================================
+
+%% @doc Returns the reason if this machine cannot join two namespaces, or cannot give each a processor.
+-spec veth_unavailable() -> false | {true, string()}.
+veth_unavailable() ->
+    try with_veth(fun pin/1) of
+        _ -> false
+    catch
+        error:Reason -> {true, lists:flatten(io_lib:format("it needs root, util-linux, iproute2 and two processors (~0tp)", [Reason]))}
+    end.
+
+%% @doc Runs a function with the two ends of a veth whose MTU is 1500 bytes. Each namespace belongs to a program that
+%% ends with its port, so none outlives this node.
+-spec with_veth(fun(({place(), place()}) -> Result)) -> Result.
+with_veth(Fun) ->
+    [{_, PidA}, {_, PidB}] = Holders = [open_namespace(), open_namespace()],
+    try
+        "" = test_os:command(["ip", "link", "add", "eth0", "netns", PidA, "type", "veth", "peer", "name", "eth0", "netns", PidB]),
+        Fun({set_up_veth(PidA, "10.91.0.1"), set_up_veth(PidB, "10.91.0.2")})
+    after
+        [port_close(Port) || {Port, _} <- Holders]
+    end.
+
+open_namespace() ->
+    Arguments = ["--net", "sh", "-c", "echo $$; exec cat"],
+    Port = open_port({spawn_executable, test_os:executable("unshare")}, [{args, Arguments}, {line, 80}, exit_status]),
+    receive
+        {Port, {data, {eol, OsPid}}} -> {Port, OsPid};
+        {Port, {exit_status, _}} -> error(no_namespace)
+    end.
+
+set_up_veth(OsPid, Host) ->
+    Enter = [test_os:executable("nsenter"), "--net=/proc/" ++ OsPid ++ "/ns/net"],
+    Commands = [["link", "set", "lo", "up"], ["addr", "add", Host ++ "/24", "dev", "eth0"], ["link", "set", "eth0", "mtu", "1500", "up"]],
+    _ = [test_os:command(Enter ++ [test_os:executable("ip") | Words]) || Words <- Commands],
+    #{host => Host, enter => Enter, tag => "veth"}.
+
+%% @doc Gives the nodes of each place one scheduler, on a processor that the other place does not use.
+-spec pin({place(), place()}) -> {place(), place()}.
+pin({PlaceA, PlaceB}) ->
+    [First, Second | _] = barrel_p2p_bench_usage:allowed_processors(),
+    {pin(PlaceA, First), pin(PlaceB, Second)}.
+
+pin(#{enter := Enter} = Place, Processor) ->
+    Place#{enter := Enter ++ [test_os:executable("taskset"), "-c", integer_to_list(Processor)], flags => ["+S", "1:1"]}.
 
 %%%===================================================================
 %%% A path between two namespaces

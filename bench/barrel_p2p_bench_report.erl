@@ -63,7 +63,7 @@ markdown(#{scenes := Scenes} = Run, Samples) ->
         [["\n## ", scene_title(Scene), "\n\n", scene_table(Scene, Carriers, Samples)] || {Scene, Carriers} <- Scenes],
         legend(),
         "\n## Targets\n\n",
-        targets_table(Run, Samples)
+        targets_table(Samples)
     ].
 
 heading(Run) ->
@@ -79,9 +79,9 @@ heading(Run) ->
                 {"kernel", Kernel},
                 {"load at the end", Load},
                 {"rounds", io_lib:format("~b, measurements of ~.1f s", [Rounds, RunMs / 1000])},
-                {"took", io_lib:format("~b s", [Took])},
-                {"datagrams of barrel_p2p on loopback", io_lib:format("~b bytes", [Datagram])}
+                {"took", io_lib:format("~b s", [Took])}
             ] ++
+                [{"datagrams of barrel_p2p on loopback", io_lib:format("~b bytes", [Datagram])} || Datagram > 0] ++
                 [{"further flags of erl", Flags} || #{flags := [_ | _] = Flags} <- [Run]] ++
                 [{"not measured", Why} || Why <- maps:get(skipped, Run)]
         ]], left).
@@ -91,6 +91,10 @@ time_text({{Y, Mo, D}, {H, Mi, S}}) ->
 
 %% @doc The title of a scene.
 -spec scene_title(barrel_p2p_bench_figures:scene()) -> string().
+scene_title(pinned) ->
+    "A veth of MTU 1500, one core for each node";
+scene_title(unpinned) ->
+    "A veth of MTU 1500, default schedulers";
 scene_title(loopback) ->
     "Loopback";
 scene_title({path, Loss}) ->
@@ -127,8 +131,8 @@ legend() ->
     "\nFigures are medians over the rounds. \"/ inet_tcp\" is the first carrier divided by inet_tcp: of times\n"
     "and costs less than 1 is better, of rates more than 1. docs/performance.md says how each is measured.\n".
 
-targets_table(#{otp := Otp}, Samples) ->
-    Targets = barrel_p2p_bench_targets:judge(list_to_integer(Otp), Samples),
+targets_table(Samples) ->
+    Targets = barrel_p2p_bench_targets:judge(Samples),
     Head = ["target", "where", "limit", "figure", "rounds", "verdict"],
     table([Head | [target_row(Target) || Target <- Targets]], left).
 
@@ -148,8 +152,8 @@ compared(Carrier, none) -> ": " ++ atom_to_list(Carrier);
 compared(Carrier, Other) -> ": " ++ atom_to_list(Carrier) ++ " / " ++ atom_to_list(Other).
 
 short_scene(fair) -> "50 Mbit/s";
-short_scene(loopback) -> "loopback";
-short_scene({path, Loss}) -> lists:flatten(io_lib:format("20 ms, ~b %", [Loss])).
+short_scene({path, Loss}) -> lists:flatten(io_lib:format("20 ms, ~b %", [Loss]));
+short_scene(Scene) -> atom_to_list(Scene).
 
 limit({How, Limit}, none, Metric) ->
     #{unit := Unit} = barrel_p2p_bench_figures:row(Metric),
@@ -198,10 +202,10 @@ dashes(Width, right) -> lists:duplicate(Width + 1, $-) ++ ":".
 
 %% The samples for the small picture.
 headline(Samples) ->
-    Rows =
-        [{loopback, Metric} || Metric <- [rtt_p50, {messages, 16, 1}, {bulk, 65536, 1}, rtt_bulk_p50]] ++
-            [{{path, Loss}, Metric} || Loss <- [0, 1], Metric <- [{bulk, 65536, 1}, rtt_bulk_p50]],
-    maps:with([{Scene, Carrier, Metric} || {Scene, Metric} <- Rows, Carrier <- [barrel_p2p, inet_tcp, inet_tls]], Samples).
+    Metrics = [{calls, 1}, {calls, 16}, {calls, 256}, {cpu_per_call, 256}, paced_cpu, paced_p50, {bulk, 1048576, 1}],
+    Rows = [{{path, 1}, {bulk, 65536, 1}} | [{Scene, Metric} || Scene <- [pinned, unpinned], Metric <- Metrics]],
+    Carriers = [barrel_p2p, inet_tcp, inet_tcp_bbr, inet_tls],
+    maps:with([{Scene, Carrier, Metric} || {Scene, Metric} <- Rows, Carrier <- Carriers], Samples).
 
 picture(#{otp := Otp, processor := Processor, commit := Commit, scenes := Scenes} = Run, Samples) ->
     Heading = io_lib:format("OTP ~s, commit ~s, ~s, ~ts, kernel ~s", [
@@ -237,7 +241,7 @@ document(Run, Samples) ->
             {scene_key(Scene), [carrier_document(Scene, C, Samples) || C <- Carriers]}
          || {Scene, Carriers} <- Scenes
         ]},
-        {"targets", {array, [target_document(T) || T <- barrel_p2p_bench_targets:judge(list_to_integer(Otp), Samples)]}}
+        {"targets", {array, [target_document(T) || T <- barrel_p2p_bench_targets:judge(Samples)]}}
     ].
 
 carrier_document(Scene, Carrier, Samples) ->
@@ -275,6 +279,7 @@ scene_key({path, Loss}) -> "20ms_loss" ++ integer_to_list(Loss);
 scene_key(Scene) -> atom_to_list(Scene).
 
 name({Metric, Size, Senders}) -> lists:flatten(io_lib:format("~s_~b_x~b", [Metric, Size, Senders]));
+name({Metric, Callers}) -> lists:flatten(io_lib:format("~s_x~b", [Metric, Callers]));
 name(Metric) -> atom_to_list(Metric).
 
 text(Text) -> unicode:characters_to_binary(Text).

@@ -6,7 +6,7 @@
 %%% Targets are ratios within one run. docs/performance.md explains them.
 -module(barrel_p2p_bench_targets).
 
--export([judge/2]).
+-export([judge/1]).
 
 -export_type([target/0]).
 
@@ -26,64 +26,52 @@
 }.
 
 -define(MIB, 1048576).
--define(BULK, [{bulk, ?MIB, 1}, {bulk, ?MIB, 4}, {bulk, 65536, 1}]).
 
 %% Milliseconds per minute: a thousandth of a processor.
 -define(IDLE_CPU, 60).
 %% Milliseconds. A round trip that takes longer means that its process was starved.
 -define(STARVED, 200).
 
-%% @doc The targets for this release of OTP, with figures and verdicts.
--spec judge(Otp :: pos_integer(), barrel_p2p_bench_figures:samples()) -> [target()].
-judge(Otp, Samples) ->
-    [verdict(Target, Samples) || Target <- targets(Otp)].
+%% @doc The targets, with figures and verdicts.
+-spec judge(barrel_p2p_bench_figures:samples()) -> [target()].
+judge(Samples) ->
+    [verdict(Target, Samples) || Target <- lists:flatmap(fun call_targets/1, [pinned, unpinned]) ++ other_targets()].
 
-targets(Otp) ->
+call_targets(Scene) ->
     [
-        target(loopback, rtt_p50, barrel_p2p, inet_tcp, {at_most, 1.3}),
-        target(loopback, rtt_links_worst, barrel_p2p, inet_tcp, {at_most, 1.3}),
-        target(loopback, rtt_computing, barrel_p2p, inet_tcp, {at_most, 1.5})
-    ] ++
-        [
-            target(loopback, {messages, Size, Senders}, barrel_p2p, inet_tcp, {at_least, messages(Otp, Size)})
-         || Size <- [16, 1024], Senders <- [1, 8]
-        ] ++
-        bulk_beside_tls(Otp) ++
-        [target(loopback, Metric, barrel_p2p, bare, {at_least, 0.85}) || Metric <- ?BULK] ++
-        [target(loopback, {cpu_per_gib, ?MIB, Senders}, barrel_p2p, bare, {at_most, 1.5}) || Senders <- [1, 4]] ++
-        [
-            target(loopback, turn_max, barrel_p2p, none, {at_most, 1}),
-            target(loopback, rtt_bulk_p50, barrel_p2p, inet_tcp, {at_most, 0.5}),
-            target(loopback, rtt_bulk_p99, barrel_p2p, inet_tcp, {at_most, 1.0}),
-            target(loopback, rtt_bulk_max, barrel_p2p, none, {at_most, ?STARVED}),
-            target(loopback, first_contact, barrel_p2p, inet_tcp, {at_most, 1.5}),
-            target(loopback, idle_cpu, barrel_p2p, none, {at_most, ?IDLE_CPU}),
-            target(loopback, link_native, barrel_p2p, none, {at_most, 64}),
-            target({path, 0}, {bulk, 65536, 1}, barrel_p2p, inet_tcp, {at_least, 1.0}),
-            target({path, 0}, rtt_bulk_p50, barrel_p2p, inet_tcp, {at_most, 1.0}),
-            target({path, 1}, rtt_bulk_p99, barrel_p2p, inet_tcp, {at_most, 0.33}),
-            target({path, 1}, {bulk, 65536, 1}, barrel_p2p, inet_tcp, {at_least, 30.0}),
-            target(fair, share, barrel_p2p, none, {at_most, 85})
-        ].
+        target(Scene, {calls, 256}, inet_tls, {at_least, 1.25}),
+        target(Scene, {cpu_per_call, 256}, inet_tls, {at_most, 0.8}),
+        target(Scene, {calls, 16}, inet_tcp, {at_least, 1.2}),
+        target(Scene, {calls, 16}, inet_tls, {at_least, 1.2}),
+        target(Scene, {calls, 1}, inet_tcp, {at_least, 1.5}),
+        target(Scene, paced_cpu, inet_tcp, {at_most, 1.1}),
+        target(Scene, paced_p50, inet_tcp, {at_most, 1.1}),
+        target(Scene, {bulk, ?MIB, 1}, inet_tls, {at_least, 1.5})
+    ].
 
-messages(Otp, 16) when Otp < 27 -> 4.0;
-messages(_Otp, _Size) -> 2.0.
+other_targets() ->
+    [
+        target(loopback, rtt_links_worst, inet_tcp, {at_most, 1.3}),
+        target(loopback, rtt_computing, inet_tcp, {at_most, 1.5}),
+        target(loopback, {messages, 16, 1}, inet_tcp, {at_least, 2.0}),
+        target(loopback, turn_max, none, {at_most, 1}),
+        target(loopback, rtt_bulk_p50, inet_tcp, {at_most, 0.5}),
+        target(loopback, rtt_bulk_p99, inet_tcp, {at_most, 1.0}),
+        target(loopback, rtt_bulk_max, none, {at_most, ?STARVED}),
+        target(loopback, first_contact, inet_tcp, {at_most, 1.5}),
+        target(loopback, idle_cpu, none, {at_most, ?IDLE_CPU}),
+        target(loopback, link_native, none, {at_most, 64}),
+        target({path, 0}, {bulk, 65536, 1}, inet_tcp, {at_least, 1.0}),
+        target({path, 0}, rtt_bulk_p50, inet_tcp, {at_most, 1.0}),
+        target({path, 1}, rtt_bulk_p99, inet_tcp, {at_most, 0.33}),
+        target({path, 1}, {bulk, 65536, 1}, inet_tcp, {at_least, 30.0}),
+        target(fair, share, none, {at_most, 85})
+    ].
 
-%% TLS of OTP 29 is ten times as fast as that of OTP 27.
-bulk_beside_tls(Otp) when Otp >= 29 ->
-    [target(loopback, Metric, barrel_p2p, inet_tls, {at_least, 1.8}) || Metric <- ?BULK] ++
-        [target(loopback, Metric, barrel_p2p_1452, inet_tls, {at_least, 1.0}) || Metric <- ?BULK] ++
-        [
-            target(loopback, {cpu_per_gib, ?MIB, Senders}, barrel_p2p, inet_tls, {at_most, 0.7})
-         || Senders <- [1, 4]
-        ];
-bulk_beside_tls(_Otp) ->
-    [target(loopback, Metric, barrel_p2p, inet_tls, {at_least, 8.0}) || Metric <- ?BULK].
-
-target(Scene, Metric, Carrier, Other, Limit) ->
+target(Scene, Metric, Other, Limit) ->
     #{title := Title} = barrel_p2p_bench_figures:row(Metric),
     #{
-        name => Title, scene => Scene, metric => Metric, carrier => Carrier, other => Other, limit => Limit,
+        name => Title, scene => Scene, metric => Metric, carrier => barrel_p2p, other => Other, limit => Limit,
         figure => unknown, range => unknown, verdict => not_measured
     }.
 

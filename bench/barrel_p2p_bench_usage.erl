@@ -4,9 +4,9 @@
 %%% @doc Reads the resource usage of OS processes, and facts about the machine, from Linux's /proc.
 -module(barrel_p2p_bench_usage).
 
--export([cpu_micros/1, cpu_nanos/1, private_kib/1, processor/0, kernel/0, load/0]).
+-export([cpu_micros/1, cpu_nanos/1, private_kib/1, packets/1, allowed_processors/0, processor/0, kernel/0, load/0]).
 %% Internal, exported for tests
--export([stat_micros/1, status_kib/1]).
+-export([stat_micros/1, status_kib/1, status_processors/1]).
 
 %% @doc Processor time of these processes so far, user and system, with their threads. Linux counts
 %% in hundredths of a second here.
@@ -66,6 +66,28 @@ status_kib(Status) ->
         {match, [KiB]} -> binary_to_integer(KiB);
         nomatch -> unknown
     end.
+
+%% @doc The packets that have passed `eth0' in the namespace of a process, in both directions. A batch that the
+%% kernel has not segmented counts once.
+-spec packets(OsPid :: string()) -> non_neg_integer().
+packets(OsPid) ->
+    {ok, Text} = file:read_file(proc(OsPid, "net/dev")),
+    [_, Line] = string:split(Text, "eth0:"),
+    [_, Received, _, _, _, _, _, _, _, Sent | _] = string:lexemes(Line, " \n"),
+    binary_to_integer(Received) + binary_to_integer(Sent).
+
+%% @doc The numbers of the processors on which this node may run.
+-spec allowed_processors() -> [non_neg_integer()].
+allowed_processors() ->
+    {ok, Status} = file:read_file(proc("self", "status")),
+    status_processors(Status).
+
+%% @private
+-spec status_processors(binary()) -> [non_neg_integer()].
+status_processors(Status) ->
+    {match, [Hex]} = re:run(Status, "^Cpus_allowed:\\s+(\\S+)", [multiline, {capture, [1], list}]),
+    Mask = list_to_integer([Digit || Digit <- Hex, Digit =/= $,], 16),
+    [N || N <- lists:seq(0, 4 * length(Hex)), (Mask bsr N) band 1 =:= 1].
 
 proc(OsPid, File) ->
     filename:join(["/proc", OsPid, File]).

@@ -5,8 +5,9 @@
 # BEAM, in one run, on one Erlang/OTP and one machine, and says which targets are
 # met. docs/performance.md says what each figure means.
 #
-#   bash bench/run.sh                 about 15 minutes
-#   bash bench/run.sh --quick         about 4 minutes: does everything work?
+#   bash bench/run.sh                 about 25 minutes
+#   bash bench/run.sh --quick         about 6 minutes: does everything work?
+#   bash bench/run.sh --only calls256,pinned --rounds 2     one row in 20 s (needs root)
 #   bash bench/run.sh --join          instead, 3 minutes: a node joins over a slow line (needs root)
 #   bash bench/run.sh --paths         instead, 5 minutes: difficult paths beside inet_tcp (needs root)
 #
@@ -17,9 +18,10 @@
 #   --otp-erl PATH     ERL=PATH       the erl of another OTP
 #   --carriers A,B     CARRIERS=A,B   some of barrel_p2p,inet_tcp,inet_tls,barrel_p2p_1452,
 #                                     barrel_p2p_cubic,barrel_p2p_bbr,barrel_p2p_process,barrel_p2p_nopoll
-#   --only A,B         ONLY=A,B       some of rtt,messages,bulk,rtt_under_bulk,first_contact,
-#                                     rtt_links,rtt_computing,turns,idle,links,path,fairness; with --paths some of
-#                                     reordering,longer_lossy,longer,deep_queue,short_queue,bbr,many_senders
+#   --only A,B         ONLY=A,B       some of calls1,calls16,calls256,paced,veth_bulk, or veth for these five,
+#                                     which pinned or unpinned limits to one scene; lossy,rtt,messages,bulk,
+#                                     rtt_under_bulk,first_contact,rtt_links,rtt_computing,turns,idle,links,path,fairness;
+#                                     with --paths some of reordering,longer_lossy,longer,deep_queue,short_queue,bbr,many_senders
 #   --flags FLAGS      VM_FLAGS=FLAGS further flags of erl for all nodes, such as "+sbwt none"
 #   --out DIR          OUT=DIR        where the results go, else bench/out
 #   --name NAME        NAME=NAME      the name of the result files, else the time
@@ -123,5 +125,5 @@ environment=(
     "BARREL_P2P_BENCH_BARE=$bare"
     "BARREL_P2P_IMPAIR=$impair"
 )
-compile_erl "$here"/*.erl "$root/ct/support/impaired.erl" "$root/test/support/test_vm.erl"
+compile_erl "$here"/*.erl "$root/ct/support/impaired.erl" "$root/test/support/test_vm.erl" "$root/ct/support/test_os.erl"
 run_erl -s "$main" main

@@ -68,60 +68,41 @@ a_target_is_met_at_its_limit_and_not_beyond_test_() ->
     [
         ?_assertEqual(
             Verdict,
-            verdict(25, Metric, Other, #{{loopback, barrel_p2p, Metric} => [Ours], {loopback, Other, Metric} => [Theirs]})
+            verdict(Scene, Metric, Other, #{{Scene, barrel_p2p, Metric} => [Ours], {Scene, Other, Metric} => [Theirs]})
         )
-     || {Metric, Other, Ours, Theirs, Verdict} <- [
-            {{messages, 16, 1}, inet_tcp, 400, 100, met},
-            {{messages, 16, 1}, inet_tcp, 399, 100, not_met},
-            {{bulk, ?MIB, 1}, inet_tls, 800, 100, met},
-            {{bulk, ?MIB, 1}, inet_tls, 799, 100, not_met},
-            {{bulk, ?MIB, 1}, bare, 85, 100, met},
-            {first_contact, inet_tcp, 150, 100, met},
-            {first_contact, inet_tcp, 151, 100, not_met}
+     || {Scene, Metric, Other, Ours, Theirs, Verdict} <- [
+            {pinned, {calls, 256}, inet_tls, 125, 100, met},
+            {unpinned, {calls, 256}, inet_tls, 124, 100, not_met},
+            {pinned, {bulk, ?MIB, 1}, inet_tls, 150, 100, met},
+            {pinned, {bulk, ?MIB, 1}, inet_tls, 149, 100, not_met},
+            {loopback, first_contact, inet_tcp, 150, 100, met},
+            {loopback, first_contact, inet_tcp, 151, 100, not_met}
         ]
     ].
 
 a_target_without_samples_is_not_measured_test() ->
-    Verdicts = [Verdict || #{verdict := Verdict} <- barrel_p2p_bench_targets:judge(29, #{})],
+    Verdicts = [Verdict || #{verdict := Verdict} <- barrel_p2p_bench_targets:judge(#{})],
     ?assertEqual([not_measured], lists:usort(Verdicts)).
-
-otp_29_has_targets_of_its_own_test() ->
-    Of = fun(Otp) ->
-        [
-            {C, O, Limit}
-         || #{metric := {bulk, ?MIB, 1}, scene := loopback, carrier := C, other := O, limit := Limit} <-
-                barrel_p2p_bench_targets:judge(Otp, #{})
-        ]
-    end,
-    ?assertEqual([{barrel_p2p, inet_tls, {at_least, 8.0}}, {barrel_p2p, bare, {at_least, 0.85}}], Of(25)),
-    ?assertEqual(Of(25), Of(27)),
-    ?assertEqual(
-        [
-            {barrel_p2p, inet_tls, {at_least, 1.8}},
-            {barrel_p2p_1452, inet_tls, {at_least, 1.0}},
-            {barrel_p2p, bare, {at_least, 0.85}}
-        ],
-        Of(29)
-    ).
 
 the_idle_cost_excludes_that_of_unconnected_nodes_test() ->
     Samples = fun(Connected) ->
         #{{loopback, barrel_p2p, idle_cpu} => [Connected], {loopback, barrel_p2p, idle_cpu_alone} => [50]}
     end,
-    ?assertEqual(met, verdict(25, idle_cpu, none, Samples(110))),
-    ?assertEqual(not_met, verdict(25, idle_cpu, none, Samples(111))),
-    ?assertEqual(met, verdict(25, idle_cpu, none, Samples(40))).
+    ?assertEqual(met, verdict(loopback, idle_cpu, none, Samples(110))),
+    ?assertEqual(not_met, verdict(loopback, idle_cpu, none, Samples(111))),
+    ?assertEqual(met, verdict(loopback, idle_cpu, none, Samples(40))).
 
 an_absolute_limit_is_in_the_unit_of_the_table_test() ->
-    Worst = fun(Micros) -> verdict(25, rtt_bulk_max, none, #{{loopback, barrel_p2p, rtt_bulk_max} => [1, Micros]}) end,
+    Worst = fun(Micros) -> verdict(loopback, rtt_bulk_max, none, #{{loopback, barrel_p2p, rtt_bulk_max} => [1, Micros]}) end,
     ?assertEqual(met, Worst(200000)),
     ?assertEqual(not_met, Worst(200001)).
 
-verdict(Otp, Metric, Other, Samples) ->
+verdict(Scene, Metric, Other, Samples) ->
     [Verdict] = [
         V
-     || #{scene := loopback, metric := M, carrier := barrel_p2p, other := O, verdict := V} <-
-            barrel_p2p_bench_targets:judge(Otp, Samples),
+     || #{scene := S, metric := M, carrier := barrel_p2p, other := O, verdict := V} <-
+            barrel_p2p_bench_targets:judge(Samples),
+        S =:= Scene,
         M =:= Metric,
         O =:= Other
     ],
@@ -268,6 +249,9 @@ processor_time_is_parsed_with_any_process_name_test() ->
 private_memory_is_rss_anon_test() ->
     ?assertEqual(812, barrel_p2p_bench_usage:status_kib(<<"Name:\tx\nVmRSS:\t  900 kB\nRssAnon:\t  812 kB\n">>)),
     ?assertEqual(unknown, barrel_p2p_bench_usage:status_kib(<<"Name:\tx\n">>)).
+
+allowed_processors_are_the_bits_of_the_mask_test() ->
+    ?assertEqual([1, 3, 32], barrel_p2p_bench_usage:status_processors(<<"Name:\tx\nCpus_allowed:\t01,0000000a\n">>)).
 
 the_line_of_bare_quic_becomes_a_map_test() ->
     ?assertEqual(#{bytes => 12, micros => 3}, barrel_p2p_bench_bare:parse("bulk bytes=12 micros=3")).
