@@ -21,6 +21,7 @@
     calls_and_bulk_on_several_links_keep_their_order/1,
     bulk_on_several_links_uses_several_threads/1,
     many_bulk_senders_do_not_starve_a_caller/1,
+    concurrent_calls_share_datagrams/1,
     the_memory_of_a_full_queue_returns_to_the_system/1,
     inet_reads_the_statistics_and_addresses_of_a_port/1,
     inet_sets_options_of_a_port_without_effect/1,
@@ -53,6 +54,7 @@ groups() ->
             calls_and_bulk_on_several_links_keep_their_order,
             bulk_on_several_links_uses_several_threads,
             many_bulk_senders_do_not_starve_a_caller,
+            concurrent_calls_share_datagrams,
             the_memory_of_a_full_queue_returns_to_the_system,
             inet_reads_the_statistics_and_addresses_of_a_port,
             inet_sets_options_of_a_port_without_effect,
@@ -269,6 +271,22 @@ many_bulk_senders_do_not_starve_a_caller(Config) ->
     end),
     ct:log("~b messages of bulk passed", [Overtaken]),
     ?assert(Overtaken =< 2 * Senders * Calls, Overtaken).
+
+%% Without batches the calling node sends at least one datagram for each call.
+concurrent_calls_share_datagrams(Config) ->
+    [A, B] = start(Config, [a, b], #{args => ["+S", "1"]}),
+    {Callers, Calls} = {128, 50},
+    Datagrams = cluster:run(A, fun() ->
+        Sent = fun() -> [#{sent_packets := Packets}] = barrel_p2p_endpoint:links(), Packets end,
+        Echoes = [spawn(B, fun Loop() -> receive Pid -> Pid ! answer, Loop() end end) || _ <- lists:seq(1, Callers)],
+        Call = fun(Echo) -> [begin Echo ! self(), receive answer -> ok end end || _ <- lists:seq(1, Calls)] end,
+        Before = Sent(),
+        Monitors = [spawn_monitor(fun() -> Call(Echo) end) || Echo <- Echoes],
+        _ = [receive {'DOWN', Monitor, process, _, Reason} -> normal = Reason end || {_, Monitor} <- Monitors],
+        Sent() - Before
+    end),
+    ct:log("~b datagrams for ~b calls", [Datagrams, Callers * Calls]),
+    ?assert(Datagrams =< Callers * Calls div 4, Datagrams).
 
 the_memory_of_a_full_queue_returns_to_the_system(Config) ->
     Window = 64 bsl 20,

@@ -17,9 +17,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use barrel_quic::seam::StreamEnd;
-use barrel_quic::stream::channel::{Channel, Fairness, Polling, Sent, StreamNotifier};
+use barrel_quic::stream::channel::{
+    Batching, Channel, Fairness, Polling, Sent, Step, StreamNotifier,
+};
 use barrel_quic::stream::frame::{COPY_BELOW, Reader};
-use barrel_quic::stream::{Demand, Watch};
+use barrel_quic::stream::{Demand, Stream, Watch};
 use parking_lot::Mutex;
 
 use self::inet::{Facts, Options, Traffic};
@@ -71,12 +73,11 @@ pub(crate) struct Controller {
     /// The descriptor is closed before the watch is dropped.
     watch: Option<(Selected, Watch)>,
     demand: Demand,
+    batching: Batching,
     polling: Polling,
     fairness: Fairness,
     /// The port has stopped being busy, and its next task shows whether ERTS had packets.
     is_reopened: bool,
-    /// The latest packet came from the peer, so the next one from ERTS is probably a single answer.
-    expects_answer: bool,
     input: Input,
     /// The handshake is over, and the end of the stream is not reported yet.
     is_reading: bool,
@@ -84,7 +85,8 @@ pub(crate) struct Controller {
     is_held: bool,
     is_busy: bool,
     is_scheduled: bool,
-    has_output: bool,
+    /// The next task has more to do than to continue a batch.
+    has_work: bool,
     sent: Traffic,
     options: Options,
     used_at: Instant,
@@ -114,16 +116,16 @@ impl Controller {
             owner: port.owner(),
             watch: None,
             demand: Demand::default(),
+            batching: Batching::default(),
             polling: Polling::new(Duration::from_micros(poll_us)),
             fairness: Fairness::default(),
             is_reopened: false,
-            expects_answer: false,
             input: Input::default(),
             is_reading: false,
             is_held: false,
             is_busy: false,
             is_scheduled: false,
-            has_output: false,
+            has_work: false,
             sent: Traffic::default(),
             options: Options::new(to_size(send_window), to_size(receive_window)),
             used_at: Instant::now(),
@@ -136,61 +138,76 @@ impl Controller {
         self.channel.close();
     }
 
-    /// An answer is sent at once. Other packets wait for a task that runs after ERTS has handed over
-    /// all it has, so that a burst shares datagrams.
+    /// Packets wait for a task that runs after ERTS has handed over all it has.
     pub(crate) fn handle_output(&mut self, port: &Port, packet: &Packet) {
         #[cfg(feature = "faults")]
         barrel_quic::util::faults::inject(barrel_quic::util::faults::Fault::Port);
         let sent = self.channel.enqueue(|outbox| packet.append_to(outbox));
         self.sent.count(packet.len());
+        self.batching.handle_output(packet.len());
         if sent == Sent::Busy {
             self.set_busy(port, true);
             port.consume_timeslice();
-        } else if std::mem::take(&mut self.expects_answer) {
-            self.send();
-            // The turn may have left work, which must not be done within this callback.
-            if !self.wake_others(port) && !self.polling.is_active() {
-                return;
-            }
-            return self.schedule(port);
         }
-        self.has_output = true;
-        self.schedule(port);
-    }
-
-    fn send(&mut self) {
-        self.channel.send_now();
-        self.used_at = Instant::now();
-        if self.watch.is_some() {
-            self.polling.handle_send(self.used_at);
-        }
+        self.schedule_batch(port);
     }
 
     pub(crate) fn handle_task(&mut self, port: &Port) {
         self.is_scheduled = false;
         let was_reopened = std::mem::take(&mut self.is_reopened);
-        if std::mem::take(&mut self.has_output) {
-            self.send();
-            if !self.is_busy {
-                self.fairness.handle_room();
-            } else if !self.is_held && self.fairness.take_extra(self.channel.has_budget()) {
+        let has_output = self.batching.has_output();
+        if self.batching.is_open() {
+            self.continue_batch(port, self.is_busy || was_reopened);
+            if self.batching.is_open() && !self.has_work {
+                return;
+            }
+        } else if self.polling.is_active() && !was_reopened {
+            self.read(port, false);
+        }
+        if has_output && self.is_busy {
+            if !self.is_held && self.fairness.take_extra(self.channel.has_budget()) {
                 self.set_busy(port, false);
             }
-        } else if was_reopened && self.channel.is_blocked() {
+        } else if was_reopened && !has_output && self.channel.is_blocked() {
             self.fairness.handle_empty();
-        } else if was_reopened {
+        } else if was_reopened || has_output {
             self.fairness.handle_room();
-        } else if let Some((_, watch)) = self.watch.as_ref().filter(|_| self.polling.is_active()) {
-            watch.read(false);
         }
+        self.has_work = false;
         self.process_pending(port);
     }
 
-    pub(crate) fn handle_input(&mut self, port: &Port) {
-        if let Some((_, watch)) = &self.watch {
-            watch.read(true);
+    /// Sends the batch, or schedules the task that decides again.
+    fn continue_batch(&mut self, port: &Port, must_send: bool) {
+        let (now, has_output) = (Instant::now(), self.batching.has_output());
+        let may_wait = || !has_output || self.channel.stream().is_some_and(Stream::send_later);
+        match self.batching.next_step(now) {
+            Step::Fetch if !must_send => return self.schedule_batch(port),
+            Step::Wait if !must_send && may_wait() => {
+                port.consume_timeslice();
+                return self.schedule_batch(port);
+            }
+            _ => self.batching.clear(),
         }
+        self.channel.send_now();
+        if has_output {
+            self.used_at = Instant::now();
+            if self.watch.is_some() {
+                self.polling.handle_send(self.used_at);
+            }
+        }
+    }
+
+    pub(crate) fn handle_input(&mut self, port: &Port) {
+        self.read(port, true);
         self.process_pending(port);
+    }
+
+    fn read(&mut self, port: &Port, was_signalled: bool) {
+        if (self.watch.as_ref()).is_some_and(|(_, watch)| watch.read(was_signalled)) {
+            self.batching.handle_held_ack();
+            self.schedule_batch(port);
+        }
     }
 
     /// Returns the reply, or `None` for an unknown command.
@@ -249,6 +266,12 @@ impl Controller {
     }
 
     fn schedule(&mut self, port: &Port) {
+        self.has_work = true;
+        self.schedule_batch(port);
+    }
+
+    /// Schedules a task that may do no more than continue the batch.
+    fn schedule_batch(&mut self, port: &Port) {
         if !std::mem::replace(&mut self.is_scheduled, true) {
             port.schedule_task();
         }
@@ -262,16 +285,13 @@ impl Controller {
         }
     }
 
-    /// Wakes the other ports for which this thread has produced work. Returns true if it has
-    /// produced work for any port, including this one.
-    fn wake_others(&self, port: &Port) -> bool {
+    /// Wakes the other ports for which this thread has produced work.
+    fn wake_others(&self, port: &Port) {
         TO_WAKE.with_borrow_mut(|owners| {
-            let has_work = !owners.is_empty();
             for owner in owners.drain(..).filter(|owner| *owner != self.owner) {
                 port.send(owner, c"wake", None);
             }
-            has_work
-        })
+        });
     }
 
     /// Acts on everything that a turn of the link may have changed.
@@ -284,11 +304,12 @@ impl Controller {
         let delivered = self.input.received.packets > before;
         if delivered {
             self.used_at = Instant::now();
-            self.expects_answer = self.input.received.packets == before + 1;
+            self.batching
+                .handle_delivery(self.input.received.packets - before);
         }
         if self.polling.is_active() {
             self.polling.handle_read(Instant::now(), delivered);
-            if self.polling.is_active() {
+            if self.polling.is_active() && !self.batching.is_open() {
                 port.consume_timeslice();
                 self.schedule(port);
             }

@@ -38,6 +38,8 @@ struct Shared {
     link: OnceLock<(Weak<Core>, StreamId)>,
     /// The stream is in the mailbox of its link.
     marked: AtomicBool,
+    /// The stream waits for the next turn of its link's task.
+    postponed: AtomicBool,
     direct: AtomicBool,
     transient: AtomicBool,
     queue_target: AtomicUsize,
@@ -114,6 +116,18 @@ impl Stream {
         }
     }
 
+    /// Lets the link send what is queued when its timer expires, within 200 ms. So the data leaves even
+    /// if a long NIF keeps the caller from calling [`send_now`](Self::send_now). Returns false, and has
+    /// no effect, if the link is idle.
+    pub fn send_later(&self) -> bool {
+        let is_postponed = self.0.postponed.swap(true, Ordering::SeqCst)
+            || self.link().is_some_and(|(core, id)| core.postpone(id));
+        if !is_postponed {
+            self.0.postponed.store(false, Ordering::SeqCst);
+        }
+        is_postponed
+    }
+
     /// Counts a delivery that another thread had to signal. If they are frequent and the socket is
     /// free, returns a watch and a descriptor to wait for. The I/O thread calls `on_revoke` when the
     /// watch is no longer valid.
@@ -122,7 +136,8 @@ impl Stream {
         demand: &mut Demand,
         on_revoke: impl FnOnce() + Send + 'static,
     ) -> Option<(Watch, OwnedFd)> {
-        self.link()?.0.engine()?.request_watch(demand, on_revoke)
+        let (core, _) = self.link()?;
+        core.engine()?.request_watch(&core, demand, on_revoke)
     }
 
     /// The current local and remote address of the link, if it exists. `dialled`: this end is its initiator.
@@ -178,6 +193,7 @@ impl Stream {
     /// Must be called before the stream is served, so that no later `request_write` is lost.
     pub(crate) fn clear_mark(&self) {
         self.0.marked.swap(false, Ordering::SeqCst);
+        self.0.postponed.swap(false, Ordering::SeqCst);
     }
 
     pub(crate) fn is_own(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSliceMut};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use tokio::io::Interest;
 
 use super::Engine;
-use super::turn::{BULK, Core, Runner};
+use super::turn::{BULK, Core, HOLDER_BULK, Purpose, Runner};
 use crate::socket::udp::UdpIo;
 
 /// Buffers that one system call fills. Their datagrams are acknowledged together, so all of them
@@ -49,6 +49,8 @@ pub(super) struct Batch {
     pub(super) cost: usize,
     /// The socket may have more.
     is_full: bool,
+    /// The link of the holder has held an acknowledgement.
+    pub(super) is_held: bool,
 }
 
 impl Router {
@@ -139,7 +141,8 @@ impl Drop for Router {
 }
 
 impl Engine {
-    /// Reads a batch, releases the router, and gives each connection of the batch a turn.
+    /// Reads a batch, releases the router, and gives each connection of the batch a turn. `holder` is
+    /// the link of the [watch](super::Watch) that reads.
     ///
     /// # Errors
     /// The socket has failed.
@@ -147,26 +150,35 @@ impl Engine {
         &self,
         mut router: MutexGuard<'_, Router>,
         (number, udp): (u32, &UdpIo),
-        runner: Runner,
+        holder: Option<&Weak<Core>>,
     ) -> io::Result<Batch> {
+        let runner = holder.map_or(Runner::Reader, |_| Runner::Scheduler);
         let mut batch = Batch::default();
-        let mut result = Ok(());
-        for _ in 0..READS {
-            result = router.read(self, number, udp, runner, &mut batch);
-            if result.is_err() || !batch.is_full || batch.cost >= BULK {
-                break;
+        let is_holder =
+            |core: &Arc<Core>| holder.is_some_and(|holder| holder.as_ptr() == Arc::as_ptr(core));
+        let mut reads = 0;
+        let (result, is_bulk) = loop {
+            let result = router.read(self, number, udp, runner, &mut batch);
+            reads += 1;
+            let is_bulk = match batch.cores.as_slice() {
+                [core] if is_holder(core) => batch.cost >= HOLDER_BULK,
+                _ => batch.cost >= BULK || batch.is_full && reads >= READS,
+            };
+            if result.is_err() || !batch.is_full || is_bulk {
+                break (result, is_bulk);
             }
-        }
+        };
         drop(router);
-        let is_bulk = batch.cost >= BULK || batch.is_full;
         if is_bulk {
             self.watcher.note_bulk();
         }
         for core in &batch.cores {
             if is_bulk && runner == Runner::Scheduler {
                 core.wake_task();
+            } else if is_holder(core) {
+                batch.is_held = core.try_turn(self, runner, Purpose::ReadAndHold) == Some(true);
             } else {
-                core.try_turn(self, runner, None);
+                core.try_turn(self, runner, Purpose::Read);
             }
         }
         result.map(|()| batch)
@@ -185,7 +197,7 @@ impl Engine {
             if ready.ready().is_error() {
                 udp.take_reports();
             }
-            let batch = self.read_batch(self.router.lock(), (number, udp), Runner::Reader)?;
+            let batch = self.read_batch(self.router.lock(), (number, udp), None)?;
             if batch.is_full {
                 tokio::task::yield_now().await;
             } else {

@@ -48,6 +48,9 @@ pub(super) struct State {
     pub(super) mail: Mail,
     /// Until when sending was put off.
     deferred: Option<Instant>,
+    /// The thread of this turn takes another one soon if it is asked to, and whether it must.
+    pub(super) may_hold: bool,
+    pub(super) has_held: bool,
 }
 
 impl State {
@@ -73,6 +76,8 @@ impl State {
             silence,
             mail: Mail::default(),
             deferred: None,
+            may_hold: false,
+            has_held: false,
         }
     }
 
@@ -93,11 +98,14 @@ impl State {
             || delivery.must_transmit
             || self.pump.has_writes()
             || self.end.is_some();
-        // A single small message is usually answered, and its acknowledgement goes with the answer.
-        let is_request = runner != Runner::Task && datagrams == 1 && delivery.bytes > 0;
-        let stop = if is_request && !is_pending && self.deferred.is_none() && self.sender.is_idle()
-        {
-            self.deferred = Some(now + ACK_DELAY);
+        // Small messages are usually answered, and their acknowledgement goes with the answer. QUIC lets
+        // that of a single datagram wait for a timer.
+        let is_request = runner != Runner::Task && delivery.bytes > 0;
+        let is_single = datagrams == 1 && self.deferred.is_none();
+        let may_defer = is_request && !is_pending && self.sender.is_idle();
+        let stop = if may_defer && (is_single || self.may_hold) {
+            self.deferred.get_or_insert(now + ACK_DELAY);
+            self.has_held = !is_single;
             Stop::Done
         } else if self.silence.may_wait_for_neighbour()
             && engine.socket.paths().main().is_half_full()

@@ -89,6 +89,7 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
     }
     let now = Instant::now();
     let has_expired = state.timer.has_expired(now);
+    core.mark_postponed(state);
     let mut stop = core.turn(state, engine, now, Runner::Task);
     if state.end.is_none() && state.silence.deadline() <= now {
         stop = handle_silence(engine, core, state, now).unwrap_or(stop);
@@ -98,6 +99,7 @@ fn take_turn(engine: &Engine, core: &Core, state: &mut State) -> Outcome {
     }
     let deadline = state.deadline(now);
     state.timer.update(now, deadline);
+    core.set_idle(state.timer.is_idle());
     let search = &mut state.search;
     let is_observed = has_expired || search.known().is_none() || state.end.is_some();
     if is_observed && state.window.is_some() && search.is_for(state.quic.remote_address()) {

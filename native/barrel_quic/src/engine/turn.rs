@@ -22,6 +22,10 @@ use crate::util::panics::catch_panic;
 /// than one full system call carries, and takes about 0.1 ms.
 pub(crate) const BULK: usize = 56 << 10;
 
+/// The same for a scheduler that reads for the link of its own channel. Several batches of calls may
+/// arrive while it runs their processes, and another thread would only add wake-ups.
+pub(super) const HOLDER_BULK: usize = 3 * BULK;
+
 /// Bytes of datagrams in a mailbox; more are dropped, as by a full socket.
 const MAX_MAIL: usize = 4 << 20;
 
@@ -33,6 +37,15 @@ pub(super) enum Runner {
     /// The I/O thread, after it has read a socket.
     Reader,
     Scheduler,
+}
+
+/// What a thread other than the task wants from its turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Read,
+    /// Read, and leave the acknowledgement to a later turn of the caller.
+    ReadAndHold,
+    Write(StreamId),
 }
 
 impl Runner {
@@ -71,6 +84,8 @@ pub(crate) struct Core {
     pub(super) settled: AtomicBool,
     /// A copy of [`Silence::is_silent`](super::silence::Silence::is_silent), changed under the lock.
     pub(super) is_silent: AtomicBool,
+    /// Guards the streams that wait for the next turn of the task. `None` while its timer is far.
+    postponed: Mutex<Option<Vec<StreamId>>>,
     /// One of its streams is or was direct, so schedulers may take turns.
     has_direct: AtomicBool,
 }
@@ -88,6 +103,7 @@ impl Core {
             is_dropped: AtomicBool::new(false),
             settled: AtomicBool::new(false),
             is_silent: AtomicBool::new(false),
+            postponed: Mutex::default(),
             has_direct: AtomicBool::new(false),
         })
     }
@@ -121,6 +137,38 @@ impl Core {
     pub(crate) fn mark(&self, id: StreamId) {
         self.mail.lock().marked.push(id);
         self.wake_task();
+    }
+
+    /// Lets the next turn of the task serve a stream. Refuses if the timer is not going to cause one soon.
+    pub(crate) fn postpone(&self, id: StreamId) -> bool {
+        let mut postponed = self.postponed.lock();
+        postponed.as_mut().map(|ids| ids.push(id)).is_some()
+    }
+
+    /// Marks the postponed streams for the turn that the task takes now.
+    pub(super) fn mark_postponed(&self, state: &mut State) {
+        for id in self
+            .postponed
+            .lock()
+            .iter_mut()
+            .flat_map(|ids| ids.drain(..))
+        {
+            state.pump.mark(id);
+        }
+    }
+
+    /// Publishes whether the timer is far. A stream that waits for a near one is served now.
+    pub(super) fn set_idle(&self, is_idle: bool) {
+        let mut postponed = self.postponed.lock();
+        if is_idle {
+            postponed
+                .take()
+                .into_iter()
+                .flatten()
+                .for_each(|id| self.mark(id));
+        } else {
+            postponed.get_or_insert_default();
+        }
     }
 
     /// Waits for the lock and calls `action`.
@@ -160,10 +208,11 @@ impl Core {
         now: Instant,
         runner: Runner,
     ) -> Stop {
+        let bulk = if state.may_hold { HOLDER_BULK } else { BULK };
         {
             let mut mail = self.mail.lock();
             let is_for_worker = runner != Runner::Task && state.on_worker_until.is_some();
-            if is_for_worker || runner == Runner::Scheduler && mail.bytes >= BULK {
+            if is_for_worker || runner == Runner::Scheduler && mail.bytes >= bulk {
                 return Stop::Budget;
             }
             std::mem::swap(&mut *mail, &mut state.mail);
@@ -188,7 +237,9 @@ impl Core {
             *self.remote.lock() = state.quic.remote_address();
         }
         let moved = std::mem::take(&mut state.mail.bytes) as u64 + state.sender.sent - sent;
-        if moved >= BULK as u64 {
+        // Unread streams are not direct, so their bulk belongs on the I/O thread in any case.
+        let bulk = if state.pump.has_reads() { BULK } else { bulk };
+        if moved >= bulk as u64 {
             engine.watcher.note_bulk();
             let links = (engine.workers).note_bulk(std::ptr::from_ref(self).addr(), now);
             state.on_worker_until = (links > 1).then(|| now + OVERLAP);
@@ -207,25 +258,29 @@ impl Core {
         self.mail.lock().events.shrink_to_fit();
     }
 
-    /// Takes a turn if the lock is free, and wakes the task for what is left. Returns whether the
-    /// turn was taken.
+    /// Takes a turn if the lock is free, and wakes the task for what is left. Returns whether it
+    /// has held an acknowledgement, or `None` if the turn was not taken.
     pub(super) fn try_turn(
         &self,
         engine: &Engine,
         runner: Runner,
-        writer: Option<StreamId>,
-    ) -> bool {
+        purpose: Purpose,
+    ) -> Option<bool> {
         let is_allowed = runner != Runner::Scheduler || self.has_direct.load(Ordering::Relaxed);
         let Some(slot) = is_allowed.then(|| self.state.try_lock()).flatten() else {
             self.wake_task();
-            return false;
+            return None;
         };
+        let mut is_held = false;
         let needs_task = self.run_locked(slot, |state| {
-            if let Some(id) = writer {
+            if let Purpose::Write(id) = purpose {
                 state.pump.mark_writable(id);
             }
             let now = Instant::now();
+            state.may_hold = purpose == Purpose::ReadAndHold;
             let stop = self.turn(state, engine, now, runner);
+            state.may_hold = false;
+            is_held = std::mem::take(&mut state.has_held);
             let deadline = state.deadline(now);
             state.timer.must_move(now, deadline)
                 || stop != Stop::Done
@@ -236,13 +291,16 @@ impl Core {
         if needs_task != Ok(false) {
             self.wake_task();
         }
-        true
+        Some(is_held)
     }
 
     /// Sends what a stream has queued, on a scheduler. Returns false if the lock was taken.
     pub(crate) fn try_send(&self, id: StreamId) -> bool {
         let engine = self.engine();
-        engine.is_some_and(|engine| self.try_turn(&engine, Runner::Scheduler, Some(id)))
+        engine.is_some_and(|engine| {
+            self.try_turn(&engine, Runner::Scheduler, Purpose::Write(id))
+                .is_some()
+        })
     }
 
     pub(super) fn close(&self, code: Code) {

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::Engine;
-use super::turn::Runner;
+use super::turn::Core;
 use crate::socket::routes::MAIN;
 use crate::util::panics::catch_panic;
 
@@ -72,6 +72,7 @@ pub struct Demand {
 /// Makes its holder the reader of an endpoint's main socket. Drop it after its descriptor is closed.
 pub struct Watch {
     engine: Weak<Engine>,
+    link: Weak<Core>,
     number: u64,
 }
 
@@ -135,6 +136,7 @@ impl Engine {
     /// See [`Stream::request_watch`](crate::stream::Stream::request_watch).
     pub(crate) fn request_watch(
         self: &Arc<Self>,
+        link: &Arc<Core>,
         demand: &mut Demand,
         on_revoke: impl FnOnce() + Send + 'static,
     ) -> Option<(Watch, OwnedFd)> {
@@ -160,8 +162,15 @@ impl Engine {
         watcher.open.fetch_add(1, Ordering::SeqCst);
         watcher.holder.store(number, Ordering::SeqCst);
         watcher.changed.notify_one();
-        let engine = Arc::downgrade(self);
-        Some((Watch { engine, number }, descriptor))
+        let (engine, link) = (Arc::downgrade(self), Arc::downgrade(link));
+        Some((
+            Watch {
+                engine,
+                link,
+                number,
+            },
+            descriptor,
+        ))
     }
 
     /// Takes the socket back permanently. [`Engine::close`] then waits for no watch.
@@ -201,10 +210,7 @@ impl Engine {
             }
             let main = (MAIN, &**self.socket.paths().main());
             let is_stuck = load(&watcher.reads) == reads
-                && self
-                    .read_batch(self.router.lock(), main, Runner::Reader)?
-                    .cost
-                    > 0;
+                && self.read_batch(self.router.lock(), main, None)?.cost > 0;
             if is_stuck || used_at.elapsed() > SILENCE {
                 watcher.revoke();
             }
@@ -221,21 +227,30 @@ impl Watch {
     /// Reads some of what the socket has, and serves its links on the calling thread. Never waits.
     /// The caller must call again while the socket is readable. `was_signalled`: a poll has reported
     /// the socket, as it also does for an entry in the error queue.
-    pub fn read(&self, was_signalled: bool) {
-        let Some(engine) = self.engine() else { return };
+    ///
+    /// Returns true if the holder's link has held an acknowledgement for an answer. The caller must then
+    /// call [`Stream::send_now`](super::Stream::send_now) soon, with or without one.
+    #[must_use]
+    pub fn read(&self, was_signalled: bool) -> bool {
+        let Some(engine) = self.engine() else {
+            return false;
+        };
         let Some(router) = engine.router.try_lock() else {
-            return;
+            return false;
         };
         engine.watcher.reads.fetch_add(1, Ordering::Relaxed);
         let udp = engine.socket.paths().main();
         match catch_panic("socket", || {
-            engine.read_batch(router, (MAIN, udp), Runner::Scheduler)
+            engine.read_batch(router, (MAIN, udp), Some(&self.link))
         }) {
-            Ok(Ok(batch)) if batch.cost > 0 || !was_signalled || udp.take_report().is_err() => {}
+            Ok(Ok(batch)) if batch.cost > 0 || !was_signalled || udp.take_report().is_err() => {
+                return batch.is_held;
+            }
             // Errors and ICMP reports are work for the I/O thread: there may be a flood of them.
             Ok(_) => engine.watcher.note_bulk(),
             Err(_) => engine.fail(),
         }
+        false
     }
 
     /// Returns whether the watch is still valid. It expires unless its channel has `delivered`.

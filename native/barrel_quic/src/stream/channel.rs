@@ -37,6 +37,7 @@
 //! `readable` and `writable` each fire once and must then be armed again. `readable` is armed by a
 //! [`Channel::recv`] that finds nothing, `writable` by a send that returns [`Sent::Busy`].
 
+mod batching;
 mod direct;
 mod fairness;
 mod polling;
@@ -48,6 +49,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub use self::batching::{Batching, Step};
 pub use self::fairness::Fairness;
 pub use self::polling::Polling;
 use crate::seam::{Offer, StreamEnd, StreamEvents};

@@ -282,6 +282,29 @@ fn no_packet_is_forgotten_when_its_sender_finds_the_link_locked() {
     a.endpoint.shut_down(Duration::ZERO);
 }
 
+/// Keep-alives are off, so an idle link would never send it.
+#[test]
+fn a_postponed_packet_leaves_though_its_sender_never_returns() {
+    let (a, b) = (quiet("a@127.0.0.1").start(), quiet("b@127.0.0.1").start());
+    let (near, far) = a.pair(&b);
+    let stream = near.channel().stream().unwrap();
+    stream.set_direct();
+    let mut postponed = 0;
+    poll_until("ten packets were postponed", || {
+        near.channel().enqueue(|outbox| {
+            outbox.start(4);
+            outbox.copy(b"late");
+        });
+        if stream.send_later() {
+            postponed += 1;
+        } else {
+            stream.send_now();
+        }
+        assert_eq!(far.recv().unwrap(), b"late");
+        (postponed == 10).then_some(())
+    });
+}
+
 #[test]
 fn an_unused_link_is_closed_sooner_when_it_has_carried_gossip_only() {
     const GOSSIP: &[u8] = crate::common::TRANSIENT;
