@@ -611,8 +611,10 @@ paths(Plan) ->
 
 on_paths(lossy, #plan{path_warm_ms = Warm, path_run_ms = Run} = Plan) ->
     print("~ts~n", [barrel_p2p_bench_report:scene_title({path, ?LOSSY})]),
+    %% TLS is as slow as the TCP below it, and may get stuck.
+    Carriers = path_carriers(Plan) -- [inet_tls],
     barrel_p2p_bench_place:with_path(path_settings(?LOSSY), fun(Places) ->
-        alternate({path, ?LOSSY}, [{bulk, 65536, 1}], path_carriers(Plan), Places, Plan#plan{warm_ms = Warm, run_ms = Run})
+        alternate({path, ?LOSSY}, [{bulk, 65536, 1}], Carriers, Places, Plan#plan{warm_ms = Warm, run_ms = Run})
     end);
 on_paths(path, Plan) ->
     lists:append([on_path(Loss, Plan) || Loss <- Plan#plan.losses]);
