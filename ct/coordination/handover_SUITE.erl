@@ -16,6 +16,7 @@
 -define(CLUSTER, barrel_p2p_test_cluster).
 -define(WAIT_MS, 120000).
 -define(PARTITIONS, 8).
+-define(BACKOFF, {20, 400}).
 
 suite() ->
     [prove:timetrap(5, 10)].
@@ -28,14 +29,16 @@ groups() ->
         {three, [sequence], [
             orderly_moves_lose_no_call_no_count_and_no_map_write,
             a_failing_singleton_moves_with_its_state,
+            a_broken_version_takes_no_work_and_holds_up_the_last_drain,
+            a_partition_that_starts_nowhere_stops_moving_and_holds_up_no_drain,
+            a_state_outlives_a_successor_that_is_killed_in_its_init,
             the_children_of_a_paused_node_do_not_continue,
             the_children_of_the_larger_side_continue
         ]}
     ].
 
 init_per_group(three, Before) ->
-    Timing = [{probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {keep_alive_ms, 500}, {idle_timeout_ms, 3000}],
-    Cluster = cluster:start_joined(Before, 3, [{ring_size, ?PARTITIONS}, {replicated_maps, [{stops, #{}}]} | Timing]),
+    Cluster = cluster:start_joined(Before, 3, [{ring_size, ?PARTITIONS}, {replicated_maps, [{stops, #{}}]} | six_nodes:timing()]),
     Config = [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)}, {journal, filename:join(?config(priv_dir, Before), "journal")} | Before],
     _ = [start_application(Config, Node) || Node <- ?config(nodes, Config)],
     _ = await_settled(Config, ?config(nodes, Config)),
@@ -91,6 +94,67 @@ a_failing_singleton_moves_with_its_state(Config) ->
     ?assertMatch({Count, Pid} when node(Pid) =/= Failing, run(Config, Failing, fun() -> {call(singleton, count), call(singleton, pid)} end)),
     true = run(Config, Failing, fun() -> persistent_term:erase(?MODULE) end).
 
+%% The default ring keeps its owners, so its children do not return to the old node.
+a_broken_version_takes_no_work_and_holds_up_the_last_drain(Config) ->
+    [Old | New] = Nodes = ?config(nodes, Config),
+    Mark = gather(Config, Old),
+    _ = [set_health(Config, Node, broken) || Node <- New],
+    _ = [start_application(Config, Node) || Node <- New],
+    Movable = [Target || Target <- targets(), Target =:= singleton orelse element(1, Target) =:= named],
+    _ = [await_equal(Config, Node, fun() -> lists:keymember(ring, 1, [Set || #{set := Set} <- barrel_p2p_slots:failing()]) end, true) || Node <- New],
+    Check = fun() -> ?assertEqual([Mark || _ <- Movable], run(Config, Old, fun() -> [call(Target, count) || Target <- Movable] end)) end,
+    Check(),
+    Drain = fun(Ms) -> {ok, Open} = barrel_p2p:drain(#{timeout => Ms}), maps:get(handovers, Open, []) end,
+    Steps = fun(Ms) -> lists:usort([{element(1, Set), Step, lists:member(To, New)} || #{set := Set, step := Step, to := To} <- Drain(Ms)]) end,
+    await_equal(Config, Old, fun() -> Steps(0) end, [{default, starting, true}, {ring, failing, true}, {singleton, failing, true}]),
+    %% also while the other nodes try again
+    ?assertEqual([], run(Config, Old, fun() -> [Open || _ <- lists:seq(1, 50), Open <- [Drain(20)], length(Open) =/= length(targets())] end)),
+    Check(),
+    _ = [set_health(Config, Node, healthy) || Node <- New],
+    ?assertEqual({[], []}, run(Config, Old, fun() -> {Drain(?WAIT_MS), barrel_p2p_slots:held()} end)),
+    ok = run(Config, Old, fun barrel_p2p:undrain/0),
+    _ = await_settled(Config, Nodes),
+    assert_counts(Config, Old, Mark).
+
+a_partition_that_starts_nowhere_stops_moving_and_holds_up_no_drain(Config) ->
+    Nodes = ?config(nodes, Config),
+    #{{named, 0} := Home} = await_settled(Config, Nodes),
+    [Target] = [{named, Key} || {named, Key} <- targets(), erlang:phash2(Key, ?PARTITIONS) =:= 0],
+    _ = [set_health(Config, Node, {broken, {named, 0}}) || Node <- Nodes],
+    Count = run(Config, Home, fun() -> Last = call(Target, count), {'EXIT', _} = (catch call(Target, crash)), Last end),
+    Failures = fun() -> lists:sum([Failed || #{failures := Failed} <- barrel_p2p_slots:failing()]) end,
+    _ = [await_equal(Config, Node, fun() -> Failures() > 0 andalso barrel_p2p_shard:place(named, element(2, Target)) end, Home) || Node <- Nodes],
+    Tenure = fun() -> map_get(tenure, barrel_p2p_slots:get({tenure, barrel_p2p_slots:slot({ring, named, ?PARTITIONS}, 0)})) end,
+    AwaitFailures = fun(More) -> Before = run(Config, Home, Failures), await_equal(Config, Home, fun() -> Failures() >= Before + More end, true) end,
+    AwaitFailures(2),
+    #{phase := held, fence := Fence} = run(Config, Home, Tenure),
+    AwaitFailures(4),
+    ?assertMatch(#{phase := held, fence := Fence}, run(Config, Home, Tenure)),
+    ?assertEqual(error, run(Config, Home, fun() -> maps:find(handovers, element(2, barrel_p2p:drain(#{timeout => ?WAIT_MS}))) end)),
+    ok = run(Config, Home, fun barrel_p2p:undrain/0),
+    _ = [set_health(Config, Node, healthy) || Node <- Nodes],
+    ?assertEqual(Count, run(Config, Home, fun() -> call(Target, count) end)).
+
+%% Each state returns to the old node or goes on to the third one.
+a_state_outlives_a_successor_that_is_killed_in_its_init(Config) ->
+    [Old, Killed, Third] = Nodes = ?config(nodes, Config),
+    Cluster = ?config(cluster, Config),
+    Mark = gather(Config, Old),
+    set_health(Config, Killed, hanging),
+    start_application(Config, Killed),
+    Starting = fun() -> {ok, Open} = barrel_p2p:drain(#{timeout => 0}), [To || #{step := starting, to := To} <- maps:get(handovers, Open, [])] end,
+    await_equal(Config, Old, Starting, [Killed || _ <- targets()]),
+    ok = ?CLUSTER:kill_node(Cluster, Killed),
+    ok = run(Config, Old, fun barrel_p2p:undrain/0),
+    start_application(Config, Third),
+    _ = await_settled(Config, [Old, Third]),
+    assert_counts(Config, Old, Mark),
+    ok = ?CLUSTER:restart_node(Cluster, Killed),
+    start_application(Config, Killed),
+    _ = await_settled(Config, Nodes),
+    Copies = fun() -> [Slot || {Slot, _} <- barrel_p2p_slots:list(state)] ++ [Slot || {Slot, #{tenure := #{phase := given}}} <- barrel_p2p_slots:list(tenure)] end,
+    _ = [await_equal(Config, Node, Copies, []) || Node <- Nodes].
+
 the_children_of_a_paused_node_do_not_continue(Config) ->
     Cluster = ?config(cluster, Config),
     separate_the_leader(Config, fun(Node, _) -> ?CLUSTER:suspend_node(Cluster, Node) end, fun(Node) -> ?CLUSTER:resume_node(Cluster, Node) end).
@@ -127,12 +191,27 @@ start_application(Config, Node) ->
     Journal = ?config(journal, Config),
     Start = fun(Kind) -> {test_counter, start_link, [fun(Step, Id) -> record_step(Journal, Step, {Kind, Id}) end] ++ [0 || Kind =:= singleton]} end,
     Children = [
-        barrel_p2p_singleton:child_spec(#{name => singleton, start => Start(singleton)}),
-        barrel_p2p_shard_children:child_spec(#{ring => named, partitions => ?PARTITIONS, start => Start(named)}),
-        barrel_p2p_shard_children:child_spec(#{start => Start(default)})
+        barrel_p2p_singleton:child_spec(#{name => singleton, start => Start(singleton), backoff => ?BACKOFF}),
+        barrel_p2p_shard_children:child_spec(#{ring => named, partitions => ?PARTITIONS, start => Start(named), backoff => ?BACKOFF}),
+        barrel_p2p_shard_children:child_spec(#{start => Start(default), backoff => ?BACKOFF})
     ],
     true = run(Config, Node, fun() -> unlink(element(2, {ok, _} = supervisor:start_link({local, ?MODULE}, ?MODULE, Children))) end),
-    ok.
+    run(Config, Node, fun barrel_p2p:undrain/0).
+
+%% Stops the application on all other nodes, and sets the count of each child to the returned mark.
+gather(Config, Node) ->
+    Stop = fun() -> {ok, _} = barrel_p2p:drain(#{timeout => ?WAIT_MS}), gen_server:stop(?MODULE) end,
+    _ = [ok = run(Config, Other, Stop) || Other <- ?config(nodes, Config) -- [Node]],
+    _ = await_settled(Config, [Node]),
+    Mark = make_ref(),
+    _ = run(Config, Node, fun() -> [ok = call(Target, {set, Mark}) || Target <- targets()] end),
+    Mark.
+
+assert_counts(Config, Node, Count) ->
+    ?assertEqual([{Target, Count} || Target <- targets()], run(Config, Node, fun() -> [{Target, call(Target, count)} || Target <- targets()] end)).
+
+set_health(Config, Node, Health) ->
+    ok = run(Config, Node, fun() -> persistent_term:put(?MODULE, Health) end).
 
 init(Children) ->
     {ok, {#{intensity => 0}, Children}}.
@@ -145,7 +224,9 @@ record_step(Journal, terminate, Id) ->
 record_step(Journal, init, Id) ->
     case persistent_term:get(?MODULE, healthy) of
         broken -> {stop, shutdown};
-        healthy -> coordination_node:append(Journal, {Id, init, count_stops(Id)})
+        {broken, Id} -> {stop, shutdown};
+        hanging -> timer:sleep(infinity);
+        _ -> coordination_node:append(Journal, {Id, init, count_stops(Id)})
     end.
 
 count_stops(Id) ->

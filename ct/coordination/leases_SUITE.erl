@@ -35,7 +35,6 @@ groups() ->
     ].
 
 init_per_group(four, Config) ->
-    Env = [{probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {keep_alive_ms, 500}, {idle_timeout_ms, 3000}],
     Cluster = cluster:start_joined(Config, 4, Env),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Config].
 

@@ -38,7 +38,6 @@ groups() ->
     ].
 
 init_per_group(three, Before) ->
-    Timing = [{probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {keep_alive_ms, 500}, {idle_timeout_ms, 3000}],
     Cluster = cluster:start_joined(Before, 3, Timing),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Before].
 

@@ -7,23 +7,19 @@
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 
--export([start/1, run/3, await_equal/4]).
+-export([start/1, timing/0, run/3, await_equal/4]).
 
 %% Deadline for a change, including the detection of a failure on a loaded machine.
 -define(WAIT_MS, 120000).
 
 %% @doc Starts the cluster, and adds `cluster' and `nodes' to the configuration.
 start(Config) ->
-    Env = [
-        {active_size, 3},
-        {shuffle_period, 1000},
-        {probe_period_ms, 1000},
-        {suspect_timeout_ms, 1000},
-        {keep_alive_ms, 500},
-        {idle_timeout_ms, 3000}
-    ],
-    Cluster = cluster:start_joined(Config, 6, Env),
+    Cluster = cluster:start_joined(Config, 6, [{active_size, 3}, {shuffle_period, 1000} | timing()]),
     [{cluster, Cluster}, {nodes, barrel_p2p_test_cluster:nodes(Cluster)} | Config].
+
+%% @doc Returns the settings with which a cluster detects failures in seconds.
+timing() ->
+    [{probe_period_ms, 1000}, {suspect_timeout_ms, 1000}, {keep_alive_ms, 500}, {idle_timeout_ms, 3000}].
 
 run(Config, Node, Fun) ->
     barrel_p2p_test_cluster:call(?config(cluster, Config), Node, Fun, []).

@@ -11,7 +11,7 @@
 -export_type([work/0, copies/0]).
 
 %% A key is present only if it has something to report.
--type work() :: #{handovers => [barrel_p2p_ownership:handover(), ...], reminders => Unread :: pos_integer()}.
+-type work() :: #{handovers => [barrel_p2p_pending:handover(), ...], reminders => Unread :: pos_integer()}.
 %% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
 -type copies() :: #{maps => [barrel_p2p_map:name(), ...], last_copies => [barrel_p2p_map:name(), ...]}.
 %% In monotonic milliseconds.
@@ -51,7 +51,7 @@ leave() ->
 %% @doc Returns the unfinished handovers and the number of unread reminders.
 -spec open_work() -> work().
 open_work() ->
-    without_empty(#{handovers => barrel_p2p_ownership:pending(), reminders => barrel_p2p_reminder:unread()}).
+    without_empty(#{handovers => barrel_p2p_pending:handovers(), reminders => barrel_p2p_reminder:unread()}).
 
 %% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node has now. The wait
 %% also ends when `IsCancelled' returns `true'.

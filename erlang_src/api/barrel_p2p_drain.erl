@@ -24,7 +24,7 @@
 -type open() :: #{
     calls := [call()],
     streams := [barrel_p2p_streams:info()],
-    handovers => [barrel_p2p_ownership:handover(), ...],
+    handovers => [barrel_p2p_pending:handover(), ...],
     reminders => Unread :: pos_integer(),
     maps => [barrel_p2p_map:name(), ...],
     last_copies => [barrel_p2p_map:name(), ...]

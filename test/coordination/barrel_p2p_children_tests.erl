@@ -27,6 +27,8 @@ children_test_() ->
         fun children_stop_with_the_application_and_return_with_it/0,
         fun no_child_starts_while_another_node_holds_the_tenure/0,
         fun a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker/0,
+        fun a_state_returns_if_its_taker_is_killed_during_or_after_the_transfer/0,
+        fun a_copy_is_removed_when_a_successor_has_started/0,
         fun a_stale_child_stops_and_its_state_is_discarded/0,
         fun a_child_that_has_read_its_fence_restarts_above_that_of_the_loser/0,
         fun a_member_with_other_partitions_owns_nothing/0,
@@ -202,7 +204,7 @@ a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
     First = start_ring(fun ignore/2, #{}),
     Fence = call(0, fence),
     ok = gen_server:stop(First),
-    await(fun() -> maps:get(phase, maps:get(tenure, barrel_p2p_slots:get({tenure, slot()}))) =:= parked end),
+    await(fun() -> phase() =:= parked end),
     Taker = spawn(timer, sleep, [infinity]),
     {[_Parcel], _Mark} = barrel_p2p_transfer:give([{slot(), Fence}], Taker),
     _ = start_ring(fun ignore/2, #{}),
@@ -218,7 +220,36 @@ a_node_that_has_given_a_tenure_away_waits_for_the_entry_of_the_taker() ->
     report([test_groups:entry_up(barrel_p2p_entries:space(tenures, <<>>), b@h, 1, Entry)]),
     ok = sys:resume(Server),
     sync(Server),
-    ?assertEqual(undefined, barrel_p2p_slots:get({tenure, slot()})).
+    ?assertEqual(given, phase()).
+
+a_state_returns_if_its_taker_is_killed_during_or_after_the_transfer() ->
+    _ = [
+        begin
+            {Count, _Fence} = give_away(Exit),
+            Ring = start_ring(fun ignore/2, #{}),
+            ?assertEqual(Count, call(0, count)),
+            ok = gen_server:stop(Ring)
+        end
+     || Exit <- [noconnection, {shutdown, taken}]
+    ].
+
+%% The successor reports its start directly, and in its entry. Either is enough.
+a_copy_is_removed_when_a_successor_has_started() ->
+    _ = [
+        begin
+            {_Count, Fence} = give_away({shutdown, taken}),
+            Successor = barrel_p2p_tenure:new(Fence + 1),
+            publish_tenure(Successor),
+            ?assertMatch([#{index := 0, step := starting, to := b@h}], barrel_p2p_pending:handovers()),
+            ?assertMatch({[], _}, barrel_p2p_transfer:give([{slot(), Fence}], self())),
+            ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Fence, b@h}),
+            ?assertEqual(given, phase()),
+            Report(Successor#{started := Fence + 1}),
+            ?assertEqual({[], undefined}, {barrel_p2p_pending:handovers(), barrel_p2p_slots:get({state, slot()})}),
+            remove_tenure()
+        end
+     || Report <- [fun publish_tenure/1, fun(#{fence := Later}) -> ok = gen_server:call(barrel_p2p_ownership, {release, slot(), Later, b@h}) end]
+    ].
 
 a_stale_child_stops_and_its_state_is_discarded() ->
     _ = start_ring(fun ignore/2, #{}),
@@ -312,6 +343,23 @@ key(Partition) ->
 
 slot() ->
     barrel_p2p_slots:slot({ring, r, 4}, 0).
+
+phase() ->
+    map_get(phase, map_get(tenure, barrel_p2p_slots:get({tenure, slot()}))).
+
+%% Parks partition 0 with a state, and gives it to a taker that exits with this reason.
+give_away(Exit) ->
+    Ring = start_ring(fun ignore/2, #{}),
+    {Count, Fence} = {call(0, add), call(0, fence)},
+    ok = gen_server:stop(Ring),
+    await(fun() -> phase() =:= parked end),
+    {Taker, Monitor} = spawn_monitor(timer, sleep, [infinity]),
+    {[_Parcel], _Mark} = barrel_p2p_transfer:give([{slot(), Fence}], Taker),
+    true = exit(Taker, Exit),
+    receive
+        {'DOWN', Monitor, process, _, _} -> await(fun() -> phase() =:= maps:get(Exit, #{noconnection => parked}, given) end)
+    end,
+    {Count, Fence}.
 
 %% Sets the tenure of partition 0 on the node b@h.
 publish_tenure(Tenure) ->

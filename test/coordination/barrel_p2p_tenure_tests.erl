@@ -36,7 +36,36 @@ a_stated_side_does_not_change_and_ends_with_its_rival_test() ->
     ?assertEqual(tenure(held, 1, 5), barrel_p2p_tenure:meet(a, Met, #{}, fun(_) -> 1 end)).
 
 a_parked_tenure_yields_to_its_successor_whatever_the_sides_test() ->
-    ?assertEqual({lost, held}, meet({tenure(parked, 1, 5), 3}, {barrel_p2p_tenure:succeed(6, tenure(parked, 1, 5)), 1})).
+    Successor = barrel_p2p_tenure:succeed(6, tenure(parked, 1, 5)),
+    ?assertEqual({given, held}, meet({tenure(parked, 1, 5), 3}, {Successor, 1})),
+    ?assertEqual({lost, held}, meet({tenure(parked, 1, 5), 3}, {Successor#{started := 6}, 1})).
+
+the_newest_copy_is_taken_and_only_if_there_is_nothing_else_test() ->
+    Copies = #{a => (tenure(given, 1, 5))#{started := 4}, b => (tenure(given, 1, 6))#{started := 4}, c => (tenure(given, 2, 9))#{started := 3}},
+    ?assertEqual({take, b, 6}, barrel_p2p_tenure:claim(Copies)),
+    ?assertEqual([wait, {take, d, 7}, wait], [barrel_p2p_tenure:claim(Copies#{d => tenure(Phase, 1, 7)}) || Phase <- [held, parked, lost]]),
+    ?assertEqual(#{}, barrel_p2p_tenure:rivals(tenure(parked, 3, 3), Copies)).
+
+a_copy_lasts_until_a_child_has_started_elsewhere_test() ->
+    Copy = (tenure(given, 1, 5))#{started := 4},
+    Meet = fun(Phase, Started) -> meet({Copy, 3}, {(tenure(Phase, 2, 7))#{started := Started}, 1}) end,
+    _ = [?assertEqual({given, Phase}, Meet(Phase, Started)) || {Phase, Started} <- [{held, 0}, {held, 4}, {parked, 0}, {parked, 4}, {given, 4}]],
+    _ = [?assertEqual({lost, Phase}, Meet(Phase, 6)) || Phase <- [held, parked, given]],
+    ?assertEqual({lost, held}, Meet(held, 3)).
+
+%% The first successor was only cut off, and is handing over when the two meet.
+the_second_successor_of_a_copy_competes_by_its_side_test() ->
+    First = (barrel_p2p_tenure:succeed(6, tenure(parked, 1, 5)))#{phase := parked, started := 6},
+    ?assertEqual({parked, lost}, meet({First, 2}, {barrel_p2p_tenure:succeed(7, tenure(given, 1, 5)), 1})).
+
+a_declined_partition_goes_to_an_active_node_then_to_a_draining_one_then_home_test() ->
+    Statuses = [{a, active}, {b, active}, {c, draining}, {d, stopping}],
+    Owners = fun(Declining) ->
+        Member = fun(Node, Status) -> #{size => 3, status => Status, since => 0, declined => barrel_p2p_ring:to_bitmap(3, [1 || lists:member(Node, Declining)])} end,
+        barrel_p2p_ring:divert(3, [a, a, b], maps:from_list([{Node, Member(Node, Status)} || {Node, Status} <- Statuses]))
+    end,
+    ?assertEqual([[a, Owner, b] || Owner <- [a, a, b, c, a]], lists:map(Owners, [[], [b], [a], [a, b], [a, b, c]])),
+    _ = [?assertEqual([a], barrel_p2p_ring:divert(1, [a], #{a => #{size => 1, status => active, since => 0, declined => Malformed}})) || Malformed <- [<<>>, 1]].
 
 a_tenure_needs_all_known_keys_test() ->
     Valid = tenure(held, 1, 1),

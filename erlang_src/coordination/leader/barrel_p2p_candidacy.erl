@@ -8,7 +8,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/1, enter/1, resign/1, await_exit/1, confirm_stopped/1, quorum_size/1]).
+-export([start_link/1, enter/1, resign/1, rest/2, await_exit/1, confirm_stopped/1, quorum_size/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -39,6 +39,8 @@
     %% the candidacy ends when the work of the candidate has stopped
     ending = false :: boolean(),
     not_before :: integer(),
+    %% the timer that ends `rest/2'
+    resting :: reference() | undefined,
     %% since when this candidate has waited for its predecessor; `forced' after the time limit
     awaiting :: integer() | forced | undefined,
     lease :: barrel_p2p_lease:lease() | undefined,
@@ -52,6 +54,7 @@
 -define(REQUEST_MS, 1000).
 %% The pause before a call is repeated to a server that restarts.
 -define(RETRY_MS, 10).
+-define(MIN_PRIORITY, -(1 bsl 63)).
 
 %%%===================================================================
 %%% API
@@ -77,6 +80,12 @@ resign(Candidacy) ->
     catch
         exit:{_, {gen_server, call, _}} -> ok
     end.
+
+%% @doc Ends the term of a singleton whose child keeps failing. The candidate ranks last and takes no office for this
+%% time, and is then the youngest. It stays visible, so a draining node knows that it has a successor. Asynchronous.
+-spec rest(pid(), Ms :: non_neg_integer()) -> ok.
+rest(Candidacy, Ms) ->
+    gen_server:cast(Candidacy, {rest, Ms}).
 
 %% @doc Waits for the exit of the process.
 -spec await_exit(pid()) -> ok.
@@ -105,7 +114,7 @@ init(#{key := Key, pid := Pid} = Args) ->
     _ = process_flag(trap_exit, true),
     _ = erlang:monitor(process, Pid),
     Own = (maps:with([pid, priority, quorum, tenured], Args))#{
-        since => barrel_p2p_election:since(os:system_time(microsecond), barrel_p2p_candidates:others(Key)),
+        since => since(Key),
         status => waiting,
         fence => 0,
         stop_ms => maps:get(stop_ms, Args, 0),
@@ -150,6 +159,8 @@ handle_cast(stopped, #state{ending = true} = State) ->
     {stop, normal, State};
 handle_cast(stopped, #state{own = #{status := stopping}} = State) ->
     {noreply, evaluate(release_lease(update(#{status => waiting}, State)))};
+handle_cast({rest, Ms}, State) ->
+    {noreply, evaluate(State#state{resting = erlang:start_timer(Ms, self(), rested)})};
 handle_cast(_Message, State) ->
     {noreply, State}.
 
@@ -158,6 +169,9 @@ handle_info(changed, State) ->
     {noreply, evaluate(State)};
 handle_info({timeout, Timer, evaluate}, #state{timer = Timer} = State) ->
     {noreply, evaluate(State)};
+handle_info({timeout, Timer, rested}, #state{args = #{key := Key, priority := Priority} = Args, resting = Timer} = State) ->
+    Standing = #{since => since(Key), priority => Priority, draining => is_unwilling(Args), failing => false},
+    {noreply, evaluate(update(Standing, State#state{resting = undefined}))};
 handle_info({barrel_p2p_grant, Grant}, #state{own = #{status := Status, quorum := Quorum}} = State) when
     Quorum =/= none, Status =/= stopping
 ->
@@ -190,12 +204,19 @@ terminate(Reason, #state{own = #{status := Status}} = State) ->
 %%% The election
 %%%===================================================================
 
-evaluate(#state{args = Args, timer = Timer} = State) ->
+evaluate(#state{timer = Timer} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    Current = update(#{draining => is_unwilling(Args)}, update_standing(end_expired_lease(State#state{timer = undefined}))),
+    Current = update(rank(State), update_standing(end_expired_lease(State#state{timer = undefined}))),
     apply_decision(decide(Current), Current).
 
-%% A candidate that cannot take office must rank last, or it would keep the others from it.
+since(Key) ->
+    barrel_p2p_election:since(os:system_time(microsecond), barrel_p2p_candidates:others(Key)).
+
+%% A candidate that cannot take office must rank last, or it would keep the others from it. One that rests must also rank
+%% below the draining ones, by keys that nodes of 0.1.0 know.
+rank(#state{args = Args, resting = undefined}) -> #{draining => is_unwilling(Args)};
+rank(#state{args = Args}) -> #{draining => true, priority => ?MIN_PRIORITY, failing => not is_unwilling(Args)}.
+
 is_unwilling(Args) ->
     barrel_p2p_drain_flag:is_set() orelse lists:member(node_status(Args), [left | [joining || is_map_key(tenured, Args)]]).
 
@@ -205,10 +226,10 @@ node_status(Args) ->
         {Status, _} -> Status
     end.
 
-decide(#state{args = #{key := Key} = Args, own = #{status := Status} = Own}) ->
+decide(#state{args = #{key := Key} = Args, own = #{status := Status} = Own, resting = Resting}) ->
     case node_status(Args) of
-        Outside when Outside =:= left, Status =:= leading -> step_down;
-        Outside when Outside =:= left orelse Outside =:= joining, Status =/= leading -> follow;
+        Outside when Outside =:= left orelse Resting =/= undefined, Status =:= leading -> step_down;
+        Outside when Outside =:= left orelse Outside =:= joining orelse Resting =/= undefined, Status =/= leading -> follow;
         _ -> barrel_p2p_election:decide(Own, barrel_p2p_candidates:others(Key))
     end.
 

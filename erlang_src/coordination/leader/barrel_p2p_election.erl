@@ -31,6 +31,8 @@
     tenured => true,
     %% it reaches too few nodes for its quorum, see barrel_p2p_standing
     yielded => boolean(),
+    %% a singleton whose node would lead, but waits because the child keeps failing there
+    failing => boolean(),
     _ => _
 }.
 -type decision() ::

@@ -37,9 +37,8 @@
     options :: map(),
     spec :: barrel_p2p_child_options:spec(),
     children :: barrel_p2p_children:children(),
-    %% `undefined' until the next one begins, after `pause_ms'
+    %% `undefined' until the next one begins
     candidacy :: pid() | undefined,
-    pause_ms = 0 :: non_neg_integer(),
     %% this process has ended the candidacy
     is_yielding = false :: boolean(),
     %% of the child on this node, in a row
@@ -142,7 +141,7 @@ enter(#state{name = Name, options = Options} = State) ->
         {ok, Candidacy, Role} ->
             _ = erlang:monitor(process, Candidacy),
             _ = [self() ! {barrel_p2p_leader, Name, {elected, Fence}} || {leader, Fence} <- [Role]],
-            {ok, State#state{candidacy = Candidacy, pause_ms = 0}};
+            {ok, State#state{candidacy = Candidacy}};
         {error, _} = Error ->
             Error
     end.
@@ -178,8 +177,8 @@ handle_info({barrel_p2p_leader, _, revoked}, #state{children = Children} = State
     end;
 handle_info({'DOWN', _, process, Candidacy, Reason}, #state{candidacy = Candidacy, spec = #{on_failure := exit}, is_yielding = false} = State) ->
     {stop, {shutdown, {candidacy_ended, Reason}}, State};
-handle_info({'DOWN', _, process, Candidacy, _Reason}, #state{candidacy = Candidacy, children = Children, pause_ms = Ms} = State) ->
-    _ = erlang:send_after(Ms, self(), enter),
+handle_info({'DOWN', _, process, Candidacy, _Reason}, #state{candidacy = Candidacy, children = Children} = State) ->
+    self() ! enter,
     {noreply, State#state{candidacy = undefined, is_yielding = false, children = barrel_p2p_children:stop(0, Children)}};
 handle_info(enter, State) ->
     case enter(State) of
@@ -212,8 +211,9 @@ terminate(_Reason, #state{children = Children}) ->
 handle_event({stopped, _}, #state{candidacy = Candidacy} = State) ->
     _ = Candidacy =:= undefined orelse barrel_p2p_candidacy:confirm_stopped(Candidacy),
     {noreply, State};
-handle_event({exited, _, {shutdown, {failing, Failures}}}, #state{spec = #{backoff := Backoff}} = State) ->
-    {noreply, yield(State#state{failures = Failures, pause_ms = barrel_p2p_runner:backoff(Failures, Backoff)})};
+handle_event({exited, _, {shutdown, {failing, Failures}}}, #state{spec = #{backoff := Backoff}, candidacy = Candidacy} = State) ->
+    _ = Candidacy =:= undefined orelse barrel_p2p_candidacy:rest(Candidacy, barrel_p2p_runner:backoff(Failures, Backoff)),
+    {noreply, State#state{failures = Failures}};
 handle_event({exited, _, _Reason}, State) ->
     {noreply, yield(State)};
 handle_event(stable, State) ->
@@ -223,7 +223,7 @@ handle_event({outbid, Theirs}, State) ->
     {noreply, State};
 handle_event({child_failed, _} = Reason, State) ->
     {stop, Reason, State};
-handle_event(none, State) ->
+handle_event(_Other, State) ->
     {noreply, State}.
 
 %% The next candidacy of this node is the youngest, so another node takes over if there is one.

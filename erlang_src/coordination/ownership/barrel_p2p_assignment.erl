@@ -22,18 +22,23 @@ owner({default, _Tag, Size}, Partition) ->
     barrel_p2p_shard:owner(Size, Partition).
 
 %% @doc Like {@link owner/2}, on a node that drains or leaves. For a singleton it does not wait for the election.
--spec successor(set(), Index :: non_neg_integer()) -> node() | undefined.
+%% `failing' names a node that would have the slot if its child started there.
+-spec successor(set(), Index :: non_neg_integer()) -> node() | undefined | {failing, node()}.
 successor({singleton, Name} = Set, Index) ->
     {ok, Key} = barrel_p2p_candidates:key(Name),
-    Willing = [
-        node(Pid)
-     || #{pid := Pid, draining := false} = Candidate <- barrel_p2p_candidates:others(Key), maps:get(yielded, Candidate, false) =/= true
-    ],
-    case {owner(Set, Index), Willing, barrel_p2p_coordination:status()} of
+    Others = barrel_p2p_candidates:others(Key),
+    Willing = [node(Pid) || #{pid := Pid, draining := false} = Candidate <- Others, maps:get(yielded, Candidate, false) =/= true],
+    Failing = [{failing, node(Pid)} || #{pid := Pid, failing := true} <- Others],
+    case {owner(Set, Index), Willing ++ Failing, barrel_p2p_coordination:status()} of
         {Other, _, _} when Other =/= node(), Other =/= undefined -> Other;
         {_, [Other | _], _} -> Other;
         {_, [], left} -> undefined;
         {Owner, [], _} -> Owner
+    end;
+successor({ring, Name, Size} = Set, Partition) ->
+    case {owner(Set, Partition), barrel_p2p_rings:home(Name, Size, Partition)} of
+        {Owner, Home} when Owner =:= node(), Home =/= node() -> {failing, Home};
+        {Owner, _} -> Owner
     end;
 successor(Set, Index) ->
     owner(Set, Index).

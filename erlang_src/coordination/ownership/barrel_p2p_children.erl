@@ -18,7 +18,7 @@
     {stopped, index()} | {exited, index(), Reason :: term()}
     %% with `on_failure => exit': the caller must exit
     | {child_failed, Reason :: term()}
-    | stable | {outbid, barrel_p2p_fences:fence()}
+    | stable | {outbid, barrel_p2p_fences:fence()} | {failing, index(), Failures :: pos_integer()} | {recovered, index()}
     | none.
 
 -record(children, {

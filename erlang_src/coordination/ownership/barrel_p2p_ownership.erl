@@ -10,23 +10,24 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, add_runner/1, pending/0, stop_ms/0]).
+-export([start_link/0, add_runner/1, confirm_start/2, run_elsewhere/2, stop_ms/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--export_type([handover/0]).
-
 -type slot() :: barrel_p2p_slots:slot().
 -type fence() :: barrel_p2p_fences:fence().
-%% `stopping': the child still runs. `parked': the successor has not taken over yet.
--type handover() :: #{set := barrel_p2p_slots:set(), index := non_neg_integer(), step := stopping | parked, to := node() | undefined}.
 -type own() :: #{
     set := barrel_p2p_slots:set(),
     tenure := barrel_p2p_tenure:tenure(),
     %% the runner, or since when the tenure has had none, in monotonic milliseconds
     holder := pid() | integer(),
     %% the highest fence of a rival
-    outbid := fence()
+    outbid := fence(),
+    %% the other nodes that have a copy, and those that hold the tenure
+    copies := [node()],
+    successors := [node()],
+    %% the child had failed when its last runner on this node exited
+    failed := boolean()
 }.
 
 -record(state, {
@@ -34,7 +35,7 @@
     own :: #{slot() => own()},
     runners = #{} :: #{slot() => #{pid := pid(), set := barrel_p2p_slots:set(), _ => _}},
     %% the slots whose tenure is on its way to another node, and to this one
-    giving = #{} :: #{slot() => []},
+    giving = #{} :: #{slot() => fence()},
     taking = #{} :: #{slot() => barrel_p2p_slots:set()},
     %% since when the transfers of a slot have failed
     unreachable = #{} :: #{slot() => integer()},
@@ -51,15 +52,15 @@
 -define(TICK_MS, 1000).
 %% The entry of a successor, or that of a restarted server, may arrive this much after the removal of the previous one.
 -define(VANISHED_MS, 3000).
-%% The node that gave a tenure away knows that there is a successor, so it allows for a congested line.
--define(TAKEN_MS, 30000).
+%% The node that gave a tenure away knows that there is a successor, so it waits this many times as long for a congested line.
+-define(TAKEN_ROUNDS, 10).
+%% Calls wait this long for a predecessor that does not confirm the end of its copy.
+-define(RELEASE_MS, 1000).
 -define(RETRY_MS, 100).
 %% A parked tenure is given up if no channel to its node can be opened for this long.
 -define(UNREACHABLE_MS, 10000).
 %% The states of one transfer have at most 64 MiB.
 -define(MAX_TRANSFER, 16).
-%% The next owner on the default ring may run no children, so a stop waits for it only this long.
--define(DEFAULT_RING_MS, 5000).
 %% A parked tenure without a state only orders map writes, which have spread after this time.
 -define(STATELESS_MS, 60000).
 
@@ -76,23 +77,28 @@ start_link() ->
 add_runner(Slot) ->
     gen_server:cast(?MODULE, {runner, Slot}).
 
-%% @doc Returns the handovers that must finish before this node, which drains or leaves, may stop.
--spec pending() -> [handover()].
-pending() ->
-    %% any reply shows that the server has seen the status of this node
-    _ = [gen_server:receive_response(gen_server:send_request(Server, read), infinity) || Server <- [barrel_p2p_shard_server, barrel_p2p_rings]],
-    [
-        #{set => Set, index => Index, step => Step, to => To}
-     || {{_, Index}, #{set := Set, holder := Holder}} <- barrel_p2p_slots:list(tenure),
-        To <- [barrel_p2p_assignment:successor(Set, Index)],
-        To =/= node(),
-        Step <- step(Set, Holder, To)
-    ].
+%% @doc Reports that the child of the calling runner has started, which makes all copies outdated. Copies with a state are
+%% removed before the return, so that none is used after this child has answered a call.
+-spec confirm_start(slot(), HasState :: boolean()) -> ok.
+confirm_start(Slot, HasState) ->
+    case barrel_p2p_slots:get({tenure, Slot}) of
+        #{tenure := #{phase := held, fence := Fence, started := Started}, copies := Nodes} when Started < Fence ->
+            Members = [Node || HasState, Node <- Nodes, barrel_p2p_directory:is_member(Node)],
+            _ = Members =:= [] orelse erpc:multicall(Members, gen_server, call, [?MODULE, {release, Slot, Fence, node()}, infinity], ?RELEASE_MS),
+            gen_server:cast(?MODULE, {started, Slot, self()});
+        _ ->
+            ok
+    end.
 
-step(_Set, Runner, _To) when is_pid(Runner) -> [stopping];
-step(_Set, _Since, undefined) -> [];
-step({default, _, _}, Since, _To) -> [parked || now_ms() - Since < ?DEFAULT_RING_MS];
-step(_Set, _Since, _To) -> [parked].
+%% @doc Returns those of the partitions whose child has started on another node.
+-spec run_elsewhere(barrel_p2p_slots:set(), [Index]) -> [Index] when Index :: non_neg_integer().
+run_elsewhere(Set, Indexes) ->
+    {Digest, _} = barrel_p2p_slots:slot(Set, 0),
+    try
+        gen_server:call(?MODULE, {run_elsewhere, Digest, Indexes}, infinity)
+    catch
+        exit:{_, {gen_server, call, _}} -> []
+    end.
 
 %% @doc Returns the longest time that a child of this node may need to stop.
 -spec stop_ms() -> timeout().
@@ -118,15 +124,25 @@ init([]) ->
 handle_call({give, Wanted, Taker}, _From, #state{own = Own, giving = Giving} = State) ->
     Parcels = [
         {Slot, Tenure, find_state(Slot)}
-     || {Slot, Fence} <- Wanted, not is_map_key(Slot, Giving), #{Slot := #{tenure := #{phase := parked, fence := Same} = Tenure}} <- [Own], Same =:= Fence
+     || {Slot, Fence} <- Wanted, #{Slot := #{tenure := #{fence := Same} = Tenure}} <- [Own], Same =:= Fence, can_give(Slot, Tenure, State)
     ],
-    Slots = [Slot || {Slot, _, _} <- Parcels],
-    _ = erlang:monitor(process, Taker, [{tag, {given, Slots}}]),
-    {reply, Parcels, State#state{giving = maps:merge(Giving, maps:from_keys(Slots, []))}};
-handle_call({taken, Parcels}, _From, #state{own = Own, taking = Taking} = State) ->
+    Fences = maps:from_list([{Slot, Fence} || {Slot, #{fence := Fence}, _} <- Parcels]),
+    _ = erlang:monitor(process, Taker, [{tag, {given, Fences}}]),
+    {reply, Parcels, State#state{giving = maps:merge(Giving, Fences)}};
+handle_call({release, Slot, Later, Taker}, _From, #state{own = Own, giving = Giving} = State) ->
+    case Own of
+        #{Slot := #{tenure := #{phase := Phase, fence := Fence}}} when Fence < Later, Phase =:= given orelse is_map_key(Slot, Giving) ->
+            {reply, ok, evaluate([], await_taker(#{Slot => Fence}, Taker, drop(Slot, State)))};
+        _ ->
+            {reply, ok, State}
+    end;
+handle_call({run_elsewhere, Digest, Indexes}, _From, State) ->
+    IsRunning = fun(#{phase := Phase, fence := Fence, started := Started}) -> Phase =:= held andalso Started =:= Fence end,
+    {reply, [Index || Index <- Indexes, lists:any(IsRunning, maps:values(others({Digest, Index}, State)))], State};
+handle_call({taken, Parcels}, _From, #state{taking = Taking} = State) ->
     Valid = [
         Parcel
-     || {Slot, Tenure, Bytes} = Parcel <- Parcels, is_map_key(Slot, Taking), not is_map_key(Slot, Own),
+     || {Slot, Tenure, Bytes} = Parcel <- Parcels, is_map_key(Slot, Taking), can_accept(Slot, State),
         barrel_p2p_tenure:is_tenure(Tenure), Bytes =:= undefined orelse is_binary(Bytes)
     ],
     {reply, ok, evaluate([Slot || {Slot, _, _} <- Valid], lists:foldl(fun accept/2, State, Valid))};
@@ -136,6 +152,15 @@ handle_call(_Request, _From, State) ->
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({runner, Slot}, State) ->
     {noreply, evaluate([Slot], watch_runner(Slot, State))};
+%% The starts that are in the mailbox are published together.
+handle_cast({started, Slot, Runner}, #state{own = Own, changed = Changed} = State) ->
+    case Own of
+        #{Slot := #{tenure := #{fence := Fence} = Tenure, holder := Runner} = Kept} ->
+            _ = [self() ! publish || Changed =:= []],
+            {noreply, store(Slot, Kept#{tenure := Tenure#{started := Fence}}, State)};
+        _ ->
+            {noreply, State}
+    end;
 handle_cast(refresh, State) ->
     {noreply, evaluate_all(State)};
 handle_cast(_Message, State) ->
@@ -153,25 +178,31 @@ handle_info({{runner_down, Slot}, _Monitor, process, Pid, _Reason}, #state{runne
         _ ->
             {noreply, State}
     end;
-handle_info({{given, Slots}, _Monitor, process, _Taker, Reason}, #state{giving = Giving} = State) ->
+handle_info(publish, State) ->
+    {noreply, evaluate([], State)};
+handle_info({{given, Fences}, _Monitor, process, Taker, Reason}, #state{giving = Giving} = State) ->
+    Slots = maps:keys(Fences),
     Ended = State#state{giving = maps:without(Slots, Giving)},
-    Taken = [Slot || Reason =:= {shutdown, taken}, Slot <- Slots],
-    %% a slot may be assigned to this node again before the entry of the taker has arrived
-    Unseen = [Slot || Slot <- Taken, barrel_p2p_tenure_entries:others(Slot, State#state.entries) =:= #{}],
-    {noreply, evaluate(Slots, await_successors(Unseen, ?TAKEN_MS, lists:foldl(fun drop/2, Ended, Taken)))};
+    case Reason of
+        {shutdown, taken} -> {noreply, evaluate(Slots, await_taker(Fences, node(Taker), lists:foldl(fun keep_copy/2, Ended, Slots)))};
+        _ -> {noreply, evaluate(Slots, Ended)}
+    end;
 handle_info({{took, Slots}, _Monitor, process, _Taker, Reason}, #state{unreachable = Unreachable} = State) ->
     _ = erlang:send_after(?RETRY_MS, self(), {retry, Slots}),
     case Reason of
         {shutdown, taken} -> {noreply, State#state{unreachable = maps:without(Slots, Unreachable)}};
-        _ -> {noreply, State#state{unreachable = maps:merge(maps:from_keys(Slots, now_ms()), Unreachable)}}
+        _ -> {noreply, State#state{unreachable = maps:merge(maps:from_keys(Slots, barrel_p2p_time:now_ms()), Unreachable)}}
     end;
 handle_info({retry, Slots}, #state{taking = Taking} = State) ->
     {noreply, evaluate(Slots, State#state{taking = maps:without(Slots, Taking)})};
-handle_info({timeout, Timer, {vanished, Slots}}, #state{vanished = Vanished} = State) ->
+handle_info({timeout, Timer, {vanished, Slots, Taker, Rounds}}, #state{vanished = Vanished} = State) ->
     Ended = [Slot || Slot <- Slots, maps:get(Slot, Vanished, none) =:= Timer],
-    {noreply, evaluate(Ended, State#state{vanished = maps:without(Ended, Vanished)})};
+    case Rounds > 1 andalso barrel_p2p_directory:is_member(Taker) of
+        true -> {noreply, await_successors(Ended, Taker, Rounds - 1, State)};
+        false -> {noreply, evaluate(Ended, State#state{vanished = maps:without(Ended, Vanished)})}
+    end;
 handle_info({timeout, Timer, tick}, #state{tick = Timer, own = Own} = State) ->
-    {noreply, evaluate([Slot || {Slot, #{tenure := #{phase := parked}}} <- maps:to_list(Own)], State#state{tick = undefined})};
+    {noreply, evaluate([Slot || {Slot, #{holder := Since}} <- maps:to_list(Own), is_integer(Since)], State#state{tick = undefined})};
 handle_info(_Message, State) ->
     {noreply, State}.
 
@@ -187,19 +218,27 @@ watch_runner(Slot, #state{runners = Runners} = State) ->
 apply_update(Update, #state{entries = Before, vanished = Vanished, highest = Highest} = State) ->
     {Slots, Entries} = barrel_p2p_tenure_entries:apply_update(Update, Before),
     Fences = [Fence || Slot <- Slots, #{fence := Fence} <- maps:values(barrel_p2p_tenure_entries:others(Slot, Entries))],
-    Gone = [
-        Slot
-     || Slot <- Slots, barrel_p2p_tenure_entries:others(Slot, Entries) =:= #{},
-        lists:any(fun may_continue/1, maps:to_list(barrel_p2p_tenure_entries:others(Slot, Before)))
-    ],
-    {Slots, await_successors(Gone, ?VANISHED_MS, State#state{entries = Entries, vanished = maps:without(Slots, Vanished), highest = lists:max([Highest | Fences])})}.
+    HasTenure = fun(Slot) -> barrel_p2p_tenure:without_copies(barrel_p2p_tenure_entries:others(Slot, Entries)) =/= #{} end,
+    {Present, Absent} = lists:partition(HasTenure, Slots),
+    Replaced = fun(Slot) -> maps:to_list(barrel_p2p_tenure_entries:others(Slot, Before)) -- maps:to_list(barrel_p2p_tenure_entries:others(Slot, Entries)) end,
+    Gone = [Slot || Slot <- Absent, not is_map_key(Slot, Vanished), lists:any(fun may_continue/1, Replaced(Slot))],
+    Applied = State#state{entries = Entries, vanished = maps:without(Present, Vanished), highest = lists:max([Highest | Fences])},
+    {Slots, await_successors(Gone, undefined, 1, Applied)}.
 
-await_successors(Slots, Ms, #state{vanished = Vanished} = State) ->
-    Timer = Slots =/= [] andalso erlang:start_timer(Ms, self(), {vanished, Slots}),
+%% A slot may be assigned to this node again before the entry of the taker has arrived.
+await_taker(Fences, Taker, State) ->
+    Later = fun(Slot, Given) -> [Fence || #{fence := Fence} <- maps:values(barrel_p2p_tenure:without_copies(others(Slot, State))), Fence > Given] end,
+    await_successors([Slot || {Slot, Given} <- maps:to_list(Fences), Later(Slot, Given) =:= []], Taker, ?TAKEN_ROUNDS, State).
+
+await_successors(Slots, Taker, Rounds, #state{vanished = Vanished} = State) ->
+    Timer = Slots =/= [] andalso erlang:start_timer(?VANISHED_MS, self(), {vanished, Slots, Taker, Rounds}),
     State#state{vanished = maps:merge(Vanished, maps:from_keys(Slots, Timer))}.
 
 may_continue({Node, #{phase := Phase}}) ->
-    Phase =:= parked orelse Phase =:= held andalso barrel_p2p_directory:is_member(Node).
+    Phase =:= parked orelse Phase =:= given orelse Phase =:= held andalso barrel_p2p_directory:is_member(Node).
+
+others(Slot, #state{entries = Entries}) ->
+    barrel_p2p_tenure_entries:others(Slot, Entries).
 
 %%%===================================================================
 %%% The slots
@@ -225,18 +264,26 @@ sample_side(#state{side = Side} = State) ->
 
 evaluate_slot(Slot, #state{giving = Giving} = State) when is_map_key(Slot, Giving) ->
     State;
-evaluate_slot(Slot, #state{own = Own, runners = Runners, entries = Entries} = State) ->
-    Others = barrel_p2p_tenure_entries:others(Slot, Entries),
+evaluate_slot(Slot, #state{own = Own, runners = Runners} = State) ->
+    Others = others(Slot, State),
     Runner = maps:get(Slot, Runners, #{pid => undefined}),
     case Own of
-        #{Slot := Kept} -> apply_phase(Slot, meet(park(Kept, Runner), Others, State), Others, Runner, State);
+        #{Slot := Kept} -> apply_phase(Slot, locate(meet(park(Slot, Kept, Runner), Others, State), Others), Others, Runner, State);
         _ -> claim(Slot, Others, Runner, State)
     end.
 
-park(#{holder := Holder, tenure := #{phase := Phase} = Tenure} = Kept, #{pid := Runner}) when is_pid(Holder), Holder =/= Runner ->
-    Kept#{holder := now_ms(), tenure := Tenure#{phase := maps:get(Phase, #{held => parked}, lost)}};
-park(Kept, _Runner) ->
+park(Slot, #{holder := Holder, tenure := #{phase := Phase} = Tenure} = Kept, #{pid := Runner}) when is_pid(Holder), Holder =/= Runner ->
+    Kept#{holder := barrel_p2p_time:now_ms(), failed := barrel_p2p_slots:has_failed(Slot), tenure := Tenure#{phase := maps:get(Phase, #{held => parked}, lost)}};
+park(_Slot, Kept, _Runner) ->
     Kept.
+
+%% The entry of the predecessor may still show its copy as parked.
+locate(Kept, Others) ->
+    In = fun(Phases) -> [Node || {Node, #{phase := Phase}} <- maps:to_list(Others), lists:member(Phase, Phases)] end,
+    case Kept#{copies => In([parked, given]), successors => In([held])} of
+        #{holder := Since, successors := []} = Located when is_integer(Since), map_get(successors, Kept) =/= [] -> Located#{holder := barrel_p2p_time:now_ms()};
+        Located -> Located
+    end.
 
 %% The upper bits of a fence are milliseconds of the wall clock.
 meet(#{tenure := Tenure, outbid := Outbid} = Kept, Others, #state{side = History}) ->
@@ -248,35 +295,37 @@ meet(#{tenure := Tenure, outbid := Outbid} = Kept, Others, #state{side = History
 
 apply_phase(Slot, #{tenure := #{phase := lost}, holder := Holder}, Others, Runner, State) when not is_pid(Holder) ->
     claim(Slot, Others, Runner, drop(Slot, State));
+apply_phase(Slot, #{tenure := #{phase := given}} = Kept, Others, Runner, State) ->
+    claim(Slot, Others, Runner, keep_parked(Slot, Kept, State));
 apply_phase(Slot, #{tenure := #{phase := parked} = Tenure} = Kept, Others, Runner, State) ->
     case can_start(Runner) andalso barrel_p2p_tenure:rivals(Tenure, Others) =:= #{} of
         true -> grant(Slot, barrel_p2p_tenure:succeed(next_fence(Tenure, State), Tenure), Runner, State);
         false -> keep_parked(Slot, Kept, State)
     end;
-apply_phase(Slot, #{tenure := #{phase := held, fence := Fence} = Tenure, outbid := Outbid, holder := Holder} = Kept, Others, _Runner, State) when
+apply_phase(Slot, #{tenure := #{phase := held, fence := Fence, started := Started} = Tenure, outbid := Outbid, holder := Holder} = Kept, Others, _Runner, State) when
     Outbid > Fence, Others =:= #{}, not is_map_key(Slot, State#state.vanished)
 ->
     Raised = next_fence(Tenure, State),
     Holder ! {?MODULE, {outbid, Outbid, Raised}},
-    store(Slot, Kept#{tenure := Tenure#{fence := Raised}}, State);
+    store(Slot, Kept#{tenure := Tenure#{fence := Raised, started := maps:get(Started, #{Fence => Raised}, Started)}}, State);
 apply_phase(Slot, #{tenure := #{phase := Phase}} = Kept, _Others, _Runner, #state{own = Own} = State) ->
     _ = [notify(Kept) || Phase =:= lost, #{Slot := #{tenure := #{phase := held}}} <- [Own]],
     store(Slot, Kept, State).
 
 %% A node of 0.1.0 runs the child without a tenure, so the state would be outdated when the slot returns.
-keep_parked({_, Index} = Slot, #{set := Set, holder := Since} = Kept, State) ->
-    IsUseless = find_state(Slot) =:= undefined andalso now_ms() - Since > ?STATELESS_MS,
+keep_parked({_, Index} = Slot, #{set := Set, holder := Since, successors := Successors} = Kept, State) ->
+    IsUseless = find_state(Slot) =:= undefined andalso Successors =:= [] andalso barrel_p2p_time:now_ms() - Since > ?STATELESS_MS,
     case IsUseless orelse barrel_p2p_shard:is_released(barrel_p2p_assignment:owner(Set, Index)) of
         true -> drop(Slot, State);
         false -> store(Slot, Kept, State)
     end.
 
 claim(Slot, Others, Runner, #state{taking = Taking, takes = Takes, vanished = Vanished, unreachable = Unreachable} = State) ->
-    case can_start(Runner) andalso not is_map_key(Slot, Taking) andalso barrel_p2p_tenure:claim(Others) of
-        create when not is_map_key(Slot, Vanished) ->
+    case can_start(Runner) andalso not is_map_key(Slot, Taking) andalso barrel_p2p_tenure:claim(with_copy(Slot, Others, State)) of
+        Local when Local =:= create orelse element(2, Local) =:= node(), not is_map_key(Slot, Vanished) ->
             create(Slot, Runner, State);
-        {take, Node, Fence} ->
-            case now_ms() - maps:get(Slot, Unreachable, now_ms()) < ?UNREACHABLE_MS of
+        {take, Node, Fence} when Node =/= node() ->
+            case barrel_p2p_time:now_ms() - maps:get(Slot, Unreachable, barrel_p2p_time:now_ms()) < ?UNREACHABLE_MS of
                 true -> State#state{taking = Taking#{Slot => map_get(set, Runner)}, takes = [{Node, {Slot, Fence}} | Takes]};
                 false -> ok = log_unreachable(Node, Slot, Runner), create(Slot, Runner, State)
             end;
@@ -287,21 +336,53 @@ claim(Slot, Others, Runner, #state{taking = Taking, takes = Takes, vanished = Va
 can_start(#{pid := Pid}) ->
     is_pid(Pid) andalso barrel_p2p_coordination:can_start().
 
-create(Slot, Runner, #state{highest = Highest} = State) ->
-    ok = barrel_p2p_slots:remove({state, Slot}),
-    grant(Slot, barrel_p2p_tenure:new(barrel_p2p_fences:successor(Highest)), Runner, State).
+with_copy(Slot, Others, #state{own = Own}) ->
+    maps:merge(Others, maps:from_list([{node(), Copy} || #{Slot := #{tenure := Copy}} <- [Own]])).
+
+create(Slot, Runner, #state{own = Own, highest = Highest} = State) ->
+    case Own of
+        #{Slot := #{tenure := Copy}} ->
+            grant(Slot, barrel_p2p_tenure:succeed(next_fence(Copy, State), Copy), Runner, State);
+        _ ->
+            ok = barrel_p2p_slots:remove({state, Slot}),
+            grant(Slot, barrel_p2p_tenure:new(barrel_p2p_fences:successor(Highest)), Runner, State)
+    end.
 
 grant(Slot, Tenure, #{pid := Pid, set := Set}, #state{unreachable = Unreachable} = State) ->
-    Kept = #{set => Set, tenure => Tenure, holder => Pid, outbid => 0},
+    Kept = new_own(Slot, Set, Tenure, Pid, State),
     Stored = store(Slot, Kept, State#state{unreachable = maps:remove(Slot, Unreachable)}),
     ok = notify(Kept),
     Stored.
 
+new_own(Slot, Set, Tenure, Holder, State) ->
+    locate(#{set => Set, tenure => Tenure, holder => Holder, outbid => 0, failed => false}, others(Slot, State)).
+
+can_give(Slot, _Tenure, #state{giving = Giving}) when is_map_key(Slot, Giving) ->
+    false;
+can_give(Slot, #{phase := given, fence := Fence}, #state{vanished = Vanished} = State) ->
+    not is_map_key(Slot, Vanished) andalso barrel_p2p_tenure:claim(with_copy(Slot, others(Slot, State), State)) =:= {take, node(), Fence};
+can_give(_Slot, #{phase := Phase}, _State) ->
+    Phase =:= parked.
+
+keep_copy(Slot, #state{own = Own} = State) ->
+    case Own of
+        #{Slot := #{tenure := Tenure} = Kept} -> store(Slot, Kept#{tenure := Tenure#{phase := given}, holder := barrel_p2p_time:now_ms()}, State);
+        _ -> State
+    end.
+
+can_accept(Slot, #state{own = Own, giving = Giving}) ->
+    case Own of
+        _ when is_map_key(Slot, Giving) -> false;
+        #{Slot := #{tenure := #{phase := Phase}}} -> Phase =:= given;
+        _ -> true
+    end.
+
 %% The tenure is parked here first, because the runner that wanted it may have exited.
 accept({Slot, Tenure, Bytes}, #state{taking = Taking} = State) ->
+    ok = barrel_p2p_slots:remove({state, Slot}),
     _ = Bytes =:= undefined orelse barrel_p2p_slots:put({state, Slot}, {make_ref(), Bytes}),
     Parked = (barrel_p2p_tenure:succeed(next_fence(Tenure, State), Tenure))#{phase := parked},
-    store(Slot, #{set => map_get(Slot, Taking), tenure => Parked, holder => now_ms(), outbid => 0}, State).
+    store(Slot, new_own(Slot, map_get(Slot, Taking), Parked, barrel_p2p_time:now_ms(), State), State).
 
 next_fence(#{fence := Fence}, #state{highest = Highest}) ->
     barrel_p2p_fences:successor(max(Fence, Highest)).
@@ -339,6 +420,3 @@ log_unreachable(Node, {_, Index}, #{set := Set}) ->
         peer => Node,
         remedy => <<"make net_adm:ping/1 to that node work; check its cookie and its addresses">>
     }).
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

@@ -23,12 +23,16 @@
     set := barrel_p2p_slots:set(),
     index := non_neg_integer(),
     spec := barrel_p2p_child_options:spec(),
-    %% only for a singleton: the fence of the election, and the failures in its earlier terms on this node
+    %% only for a singleton: the fence of the election
     fence => fence(),
+    %% those of earlier runners on this node
     failures => non_neg_integer()
 }.
-%% `stable': the child has run long enough for its failures to be forgotten.
--type event() :: {child, pid() | undefined} | {failed, start | exit, Reason :: term()} | stable | {outbid, fence()}.
+%% `stable': the child has run long enough for its failures to be forgotten. `failing': the start of a partition keeps
+%% failing. `recovered': a start has succeeded after a failure.
+-type event() ::
+    {child, pid() | undefined} | {failed, start | exit, Reason :: term()} | stable | {outbid, fence()}
+    | {failing, Index :: non_neg_integer(), Failures :: pos_integer()} | {recovered, Index :: non_neg_integer()}.
 
 -record(state, {
     args :: args(),
@@ -50,11 +54,7 @@
 }).
 
 -define(MAX_STATE_BYTES, 4 bsl 20).
-%% From this many failures in a row a child is reported, and a singleton moves.
--define(FAILING, 3).
 -define(STABLE_MS, 5000).
-%% A failure stays reported this long after the next attempt was due.
--define(REPORTED_MS, 15000).
 %% The name of the predecessor usually disappears within a round trip.
 -define(NAME_BACKOFF, {5, 100}).
 %% The wait for a name that is logged, after about five seconds.
@@ -167,6 +167,10 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}} | {stop, term(), #state{}}.
 handle_info({barrel_p2p_ownership, {granted, Fence}}, #state{args = Args, fence = undefined} = State) ->
     start_child(State#state{fence = maps:get(fence, Args, Fence)});
+%% The server has restarted, and may have missed the start.
+handle_info({barrel_p2p_ownership, {granted, _}}, #state{slot = Slot, child = Child} = State) when Child =/= none ->
+    ok = barrel_p2p_ownership:confirm_start(Slot, false),
+    {noreply, State};
 handle_info({barrel_p2p_ownership, lost}, #state{args = #{set := Set, index := Index}} = State) ->
     Stopped = stop_child(State#state{admitted = #{}}),
     ok = barrel_p2p_log:report(notice, "a child was stopped, because another node has run it meanwhile", #{child => barrel_p2p_slots:describe(Set, Index)}),
@@ -219,14 +223,20 @@ start_child(#state{slot = Slot, failures = Failures} = Before) ->
             %% the child may have exited and handed over a newer state already
             ok = barrel_p2p_slots:remove({state, Slot}, Handed),
             Timer = hd([erlang:start_timer(?STABLE_MS, self(), stable) || Failures > 0] ++ [undefined]),
-            {noreply, admit_waiting(notify({child, Child}, State#state{child = Child, name_waits = 0, timer = Timer}))};
+            {noreply, admit_waiting(notify({child, Child}, confirm_start(Handed, State#state{child = Child, name_waits = 0, timer = Timer})))};
         ignore ->
-            {noreply, admit_waiting(notify({child, undefined}, State#state{child = ended}))};
+            {noreply, admit_waiting(notify({child, undefined}, confirm_start(Handed, State#state{child = ended})))};
         {error, {already_started, Pid}} when node(Pid) =/= node() ->
             {noreply, wait_for_name(Pid, State)};
         {error, Reason} ->
             handle_failure(start, Reason, notify({child, undefined}, State))
     end.
+
+confirm_start(Handed, #state{args = #{index := Index}, slot = Slot, child = Child, failures = Failures} = State) ->
+    _ = is_pid(Child) andalso barrel_p2p_slots:is_failing(Failures) orelse barrel_p2p_slots:remove({failure, Slot}),
+    ok = barrel_p2p_ownership:confirm_start(Slot, Handed =/= undefined),
+    _ = [notify({recovered, Index}, State) || Failures > 0],
+    State.
 
 set_context(#state{args = #{set := Set}, slot = Slot, fence = Fence} = State) ->
     _ = put(?MODULE, #{set => Set, slot => Slot, fence => Fence}),
@@ -261,9 +271,8 @@ handle_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec :=
     Failures = State#state.failures + 1,
     Ms = backoff(Failures, Backoff),
     Text = unicode:characters_to_binary(io_lib:format("~0tP", [Reason, 12], [{chars_limit, 300}])),
-    Until = erlang:monotonic_time(millisecond) + Ms + ?REPORTED_MS,
-    _ = Failures >= ?FAILING andalso
-        barrel_p2p_slots:put({failure, Slot}, #{set => Set, index => Index, failures => Failures, reason => Text, until => Until}),
+    IsFailing = barrel_p2p_slots:is_failing(Failures),
+    _ = [barrel_p2p_slots:set_failure(Slot, #{set => Set, index => Index, failures => Failures, reason => Text}, Ms) || IsFailing orelse Step =:= start],
     ok = barrel_p2p_coordination:count(failed_children),
     %% only the powers of two, so that many failing children do not flood the log
     _ = Failures band (Failures - 1) =:= 0 andalso
@@ -271,8 +280,11 @@ handle_failure(Step, Reason, #state{args = #{set := Set, index := Index, spec :=
             child => barrel_p2p_slots:describe(Set, Index), step => Step, reason => Text, failures => Failures, delay_ms => Ms
         }),
     case Set of
-        {singleton, _} when Failures >= ?FAILING -> {stop, {shutdown, {failing, Failures}}, State};
-        _ -> {noreply, State#state{failures = Failures, timer = erlang:start_timer(Ms, self(), start)}}
+        {singleton, _} when IsFailing ->
+            {stop, {shutdown, {failing, Failures}}, State};
+        _ ->
+            _ = [notify({failing, Index, Failures}, State) || IsFailing, Step =:= start],
+            {noreply, State#state{failures = Failures, timer = erlang:start_timer(Ms, self(), start)}}
     end.
 
 admit_waiting(#state{child = none} = State) ->

@@ -8,7 +8,9 @@
 -module(barrel_p2p_slots).
 
 %% API
--export([slot/2, describe/2, is_held/1, held/0, failing/0]).
+-export([slot/2, describe/2, is_held/1, held/0]).
+%% API: failures
+-export([failing/0, has_failed/1, is_failing/1, set_failure/3, extend_failure/2]).
 %% Internal
 -export([create_table/0, exists/0, get/1, list/1, put/2, remove/1, remove/2, replace/3, register/2]).
 
@@ -25,6 +27,10 @@
 
 %% {{kind(), Key}, Value}
 -define(TABLE, ?MODULE).
+%% From this many failures in a row a child is reported, and moves.
+-define(FAILING, 3).
+%% A failure stays reported this long after the next attempt was due.
+-define(REPORTED_MS, 15000).
 
 %% @doc Returns the slot of a partition or a singleton.
 -spec slot(set(), Index :: non_neg_integer()) -> slot().
@@ -56,10 +62,35 @@ held() ->
 %% @doc Returns the children that keep failing on this node.
 -spec failing() -> [failure()].
 failing() ->
-    Now = erlang:monotonic_time(millisecond),
+    Now = barrel_p2p_time:now_ms(),
     {Current, Ended} = lists:partition(fun({_, #{until := Until}}) -> Until > Now end, list(failure)),
     _ = [remove({failure, Slot}, Failure) || {Slot, Failure} <- Ended],
-    [Failure || {_, Failure} <- lists:sort(Current)].
+    [Failure || {_, #{failures := Failures} = Failure} <- lists:sort(Current), is_failing(Failures)].
+
+%% @doc Whether the child keeps failing on this node, or its last start there has failed.
+-spec has_failed(slot()) -> boolean().
+has_failed(Slot) ->
+    case get({failure, Slot}) of
+        #{until := Until} -> Until > barrel_p2p_time:now_ms();
+        undefined -> false
+    end.
+
+%% @doc Whether this many failures in a row count as a child that keeps failing.
+-spec is_failing(Failures :: non_neg_integer()) -> boolean().
+is_failing(Failures) ->
+    Failures >= ?FAILING.
+
+%% @doc Records a {@type failure()}, without `until'. The next attempt is due in `Ms'.
+-spec set_failure(slot(), Failure :: map(), Ms :: non_neg_integer()) -> ok.
+set_failure(Slot, Failure, Ms) ->
+    put({failure, Slot}, Failure#{until => barrel_p2p_time:deadline(Ms + ?REPORTED_MS)}).
+
+%% @doc Keeps a failure recorded, because the next attempt is due in `Ms' at the earliest.
+-spec extend_failure(slot(), Ms :: non_neg_integer()) -> ok.
+extend_failure(Slot, Ms) ->
+    Later = barrel_p2p_time:deadline(Ms + ?REPORTED_MS),
+    _ = [replace({failure, Slot}, Failure, Failure#{until := Later}) || #{until := Until} = Failure <- [get({failure, Slot})], Until < Later],
+    ok.
 
 %% @private
 -spec create_table() -> ok.

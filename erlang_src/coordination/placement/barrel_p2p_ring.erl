@@ -8,13 +8,13 @@
 -module(barrel_p2p_ring).
 
 %% API
--export([new/1, set_nodes/2, owners/1, rank/2, balance/2, settle/1, since/2]).
+-export([new/1, set_nodes/2, owners/1, rank/2, balance/2, divert/3, to_bitmap/2, settle/1, since/2]).
 
 -export_type([ring/0, partition/0, member/0]).
 
 -type partition() :: non_neg_integer().
-%% `since' orders the members by their age, see {@link since/2}.
--type member() :: #{size := pos_integer(), status := active | draining | term(), since := integer(), _ => _}.
+%% `since' orders the members by their age, see {@link since/2}. `declined' is the result of {@link to_bitmap/2}.
+-type member() :: #{size := pos_integer(), status := active | draining | term(), since := integer(), declined => binary() | term(), _ => _}.
 
 -record(ring, {
     size :: pos_integer(),
@@ -71,6 +71,38 @@ balance(Size, Nodes) ->
         end
     end,
     element(1, lists:mapfoldl(Assign, maps:from_keys(Nodes, Limit), lists:seq(0, Size - 1))).
+
+%% @doc Takes the result of {@link balance/2}, the <em>homes</em> of the partitions, and returns their owners. A partition
+%% that its home declines goes to its first node that does not, a draining one last. If all do, it stays at home.
+-spec divert(Size :: pos_integer(), Homes :: [node()], #{node() => member()}) -> [node()].
+divert(Size, Homes, Members) ->
+    Nodes = [
+        {Status =:= active, Node}
+     || {Node, #{size := Own, status := Status}} <- maps:to_list(Members), Own =:= Size, Status =:= active orelse Status =:= draining
+    ],
+    Divert = fun(Home, Partition) ->
+        Accepting = [
+            {IsActive, weights(Partition, [Node])}
+         || declines(Partition, map_get(Home, Members)), {IsActive, Node} <- Nodes, not declines(Partition, map_get(Node, Members))
+        ],
+        case Accepting of
+            [] -> {Home, Partition + 1};
+            _ -> {_, [{_, Other}]} = lists:max(Accepting), {Other, Partition + 1}
+        end
+    end,
+    element(1, lists:mapfoldl(Divert, 0, Homes)).
+
+declines(Partition, Member) ->
+    case Member of
+        #{declined := <<_:Partition, 1:1, _/bits>>} -> true;
+        _ -> false
+    end.
+
+%% @doc Returns a binary with one bit for each partition of a ring.
+-spec to_bitmap(Size :: pos_integer(), [partition()]) -> binary().
+to_bitmap(Size, Partitions) ->
+    Bits = maps:from_keys(Partitions, 1),
+    <<<<(maps:get(Partition, Bits, 0)):1>> || Partition <- lists:seq(0, (Size + 7) div 8 * 8 - 1)>>.
 
 %% @doc Returns the size of the oldest member, the nodes that get partitions, and the members with other sizes.
 %% Draining nodes get partitions only if no node is active.

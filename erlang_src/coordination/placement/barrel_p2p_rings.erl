@@ -10,9 +10,9 @@
 -behaviour(gen_server).
 
 %% Reading
--export([is_name/1, list/0, find/1, owner/3]).
+-export([is_name/1, list/0, find/1, owner/3, home/3]).
 %% By a member
--export([enter/2, withdraw/1]).
+-export([enter/2, withdraw/1, decline/2]).
 %% Internal
 -export([start_link/0, create_table/0]).
 %% gen_server
@@ -39,7 +39,7 @@
     remote = #{} :: #{{node(), barrel_p2p_entries:id()} => key()}
 }).
 
-%% {{ring, key()}, Size, Nodes, OtherSizes} and {{owners, key(), Size}, Node, Node, ...}
+%% {{ring, key()}, Size, Nodes, OtherSizes} and {{owners | homes, key(), Size}, Node, Node, ...}
 -define(TABLE, ?MODULE).
 -define(MAX_NAME_BYTES, 1024).
 -define(MAX_SIZE, 8192).
@@ -72,8 +72,16 @@ find(Name) ->
 %% @doc Returns the node of a partition, or `undefined' if the ring has no node or another size.
 -spec owner(Name :: term(), Size :: pos_integer(), barrel_p2p_ring:partition()) -> node() | undefined.
 owner(Name, Size, Partition) ->
+    read_node({owners, key(Name), Size}, Partition).
+
+%% @doc Like {@link owner/3}, as if no member declined the partition.
+-spec home(Name :: term(), Size :: pos_integer(), barrel_p2p_ring:partition()) -> node() | undefined.
+home(Name, Size, Partition) ->
+    read_node({homes, key(Name), Size}, Partition).
+
+read_node(Row, Partition) ->
     try
-        ets:lookup_element(?TABLE, {owners, key(Name), Size}, Partition + 2)
+        ets:lookup_element(?TABLE, Row, Partition + 2)
     catch
         error:badarg -> undefined
     end.
@@ -89,7 +97,17 @@ enter(Name, Size) ->
 %% @doc Gives up the caller's partitions. It stays a member, so that the size of the ring holds while its children stop.
 -spec withdraw(Name :: term()) -> ok.
 withdraw(Name) ->
-    gen_server:cast(?MODULE, {withdraw, key(Name), self()}).
+    update_member(key(Name), fun(Row) -> Row#{stopping => true} end).
+
+%% @doc Sets the partitions that the caller gets only if all members decline them.
+-spec decline(Name :: term(), [barrel_p2p_ring:partition()]) -> ok.
+decline(Name, Partitions) ->
+    update_member(key(Name), fun(#{size := Size} = Row) -> Row#{declined => barrel_p2p_ring:to_bitmap(Size, Partitions)} end).
+
+%% The caller writes the row, so that a restart of the server loses no change.
+update_member(Key, Update) ->
+    _ = [barrel_p2p_slots:put({member, Key}, Update(Row)) || #{pid := Pid} = Row <- [barrel_p2p_slots:get({member, Key})], Pid =:= self()],
+    gen_server:cast(?MODULE, {member, Key}).
 
 %% @private
 -spec start_link() -> {ok, pid()} | {error, term()}.
@@ -130,9 +148,6 @@ handle_call(_Request, _From, State) ->
 
 -spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
 handle_cast({member, Key}, State) ->
-    {noreply, update_ring(Key, State)};
-handle_cast({withdraw, Key, Pid}, State) ->
-    _ = [barrel_p2p_slots:replace({member, Key}, Row, Row#{stopping => true}) || #{pid := Same} = Row <- [barrel_p2p_slots:get({member, Key})], Same =:= Pid],
     {noreply, update_ring(Key, State)};
 handle_cast(refresh, #state{own = Own} = State) ->
     {noreply, lists:foldl(fun update_ring/2, State, maps:keys(Own))};
@@ -190,13 +205,13 @@ update_ring(Key, #state{members = Members} = Before) ->
     _ = [Pid ! {?MODULE, [Partition || {Partition, Node} <- Owners, Node =:= node()]} || #{pid := Pid} <- [Row]],
     publish(Key, Row, Own, Before).
 
-own_member(Key, #{size := Size} = Row, Others) ->
+own_member(Key, #{} = Row, Others) ->
     case barrel_p2p_coordination:can_work() of
         true ->
             Since = maps:get(since, Row, barrel_p2p_ring:since(os:system_time(microsecond), Others)),
             _ = is_map_key(since, Row) orelse barrel_p2p_slots:replace({member, Key}, Row, Row#{since => Since}),
             Status = hd([stopping || is_map_key(stopping, Row)] ++ [barrel_p2p_coordination:status()]),
-            #{size => Size, status => Status, since => Since};
+            (maps:with([size, declined], Row))#{status => Status, since => Since};
         false ->
             undefined
     end;
@@ -222,11 +237,20 @@ write_ring(Key, Members) ->
     Before = [Size || {_, Size, _, _} <- ets:lookup(?TABLE, {ring, Key})],
     case barrel_p2p_ring:settle(Members) of
         {Size, Nodes, OtherSizes} ->
-            Owners = barrel_p2p_ring:balance(Size, Nodes),
-            true = ets:insert(?TABLE, [{{ring, Key}, Size, Nodes, OtherSizes}, list_to_tuple([{owners, Key, Size} | Owners])]),
-            _ = [ets:delete(?TABLE, {owners, Key, Old}) || Old <- Before, Old =/= Size],
+            Homes = find_homes(Key, Size, Nodes),
+            Owners = barrel_p2p_ring:divert(Size, Homes, Members),
+            Rows = [list_to_tuple([{Kind, Key, Size} | All]) || {Kind, All} <- [{homes, Homes}, {owners, Owners}]],
+            true = ets:insert(?TABLE, [{{ring, Key}, Size, Nodes, OtherSizes} | Rows]),
+            _ = [ets:delete(?TABLE, {Kind, Key, Old}) || Old <- Before, Old =/= Size, Kind <- [homes, owners]],
             lists:zip(lists:seq(0, length(Owners) - 1), Owners);
         none ->
-            _ = [ets:delete(?TABLE, Row) || Old <- Before, Row <- [{ring, Key}, {owners, Key, Old}]],
+            _ = [ets:delete(?TABLE, Row) || Old <- Before, Row <- [{ring, Key}, {homes, Key, Old}, {owners, Key, Old}]],
             []
+    end.
+
+%% Balancing hashes each partition with each node, so it is repeated only if they have changed.
+find_homes(Key, Size, Nodes) ->
+    case {ets:lookup(?TABLE, {ring, Key}), ets:lookup(?TABLE, {homes, Key, Size})} of
+        {[{_, Size, Nodes, _}], [Homes]} -> tl(tuple_to_list(Homes));
+        _ -> barrel_p2p_ring:balance(Size, Nodes)
     end.

@@ -36,6 +36,7 @@
     spec :: barrel_p2p_child_options:spec(),
     %% `undefined' while the application is not running
     children :: barrel_p2p_children:children() | undefined,
+    declined :: barrel_p2p_declined:declined() | undefined,
     assigned = #{} :: #{partition() => []},
     %% on the default ring: the releases that are confirmed when the child has stopped
     owed = #{} :: #{partition() => pos_integer()},
@@ -150,6 +151,8 @@ handle_info(_Message, #state{children = undefined} = State) ->
 handle_info({barrel_p2p_rings, Partitions}, #state{assigned = Assigned} = State) ->
     Released = lists:foldl(fun release/2, State, maps:keys(maps:without(Partitions, Assigned))),
     {noreply, lists:foldl(fun acquire/2, Released, Partitions)};
+handle_info({barrel_p2p_declined, Message}, #state{declined = Declined} = State) ->
+    {noreply, State#state{declined = barrel_p2p_declined:handle_info(Message, Declined)}};
 handle_info({barrel_p2p_shard, {acquired, Partition}}, State) ->
     {noreply, acquire(Partition, State)};
 handle_info({barrel_p2p_shard, {released, Partition}}, #state{owed = Owed, children = Children} = State) ->
@@ -183,8 +186,12 @@ handle_event({child_failed, _} = Reason, State) ->
 handle_event({stopped, Partition}, State) ->
     {noreply, answer(confirm(Partition, State))};
 %% The partition is still assigned to this node, so a new runner waits for its tenure.
-handle_event({exited, Partition, _Reason}, #state{children = Children} = State) ->
-    {noreply, State#state{children = barrel_p2p_children:start(Partition, #{}, Children)}};
+handle_event({exited, Partition, _Reason}, State) ->
+    {noreply, acquire(Partition, State)};
+handle_event({failing, Partition, Failures}, #state{declined = Declined} = State) ->
+    {noreply, State#state{declined = barrel_p2p_declined:add(Partition, Failures, Declined)}};
+handle_event({recovered, Partition}, #state{declined = Declined} = State) ->
+    {noreply, State#state{declined = barrel_p2p_declined:handle_start(Partition, Declined)}};
 handle_event(_Other, State) ->
     {noreply, answer(State)}.
 
@@ -196,7 +203,7 @@ attach(#state{ring = Ring, spec = #{on_failure := OnFailure} = Spec} = State) ->
     case enter(Ring, Spec) of
         {ok, Set} ->
             _ = erlang:monitor(process, maps:get(OnFailure, #{exit => barrel_p2p_shard_server}, barrel_p2p_sup), [{tag, library_down}]),
-            {ok, State#state{children = barrel_p2p_children:new(Set, Spec)}};
+            {ok, State#state{children = barrel_p2p_children:new(Set, Spec), declined = barrel_p2p_declined:new(Set, Spec)}};
         {error, _} = Error ->
             Error
     end.
@@ -223,8 +230,9 @@ choose_tag({Module, Function, _} = Start, Number) ->
         _ -> {Module, Function, Number}
     end.
 
-acquire(Partition, #state{assigned = Assigned, children = Children} = State) ->
-    State#state{assigned = Assigned#{Partition => []}, children = barrel_p2p_children:start(Partition, #{}, Children)}.
+acquire(Partition, #state{assigned = Assigned, children = Children, declined = Declined} = State) ->
+    Args = #{failures => barrel_p2p_declined:failures(Partition, Declined)},
+    State#state{assigned = Assigned#{Partition => []}, children = barrel_p2p_children:start(Partition, Args, Children)}.
 
 release(Partition, #state{assigned = Assigned, children = Children} = State) ->
     State#state{assigned = maps:remove(Partition, Assigned), children = barrel_p2p_children:stop(Partition, Children)}.
