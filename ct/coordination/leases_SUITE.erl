@@ -35,7 +35,7 @@ groups() ->
     ].
 
 init_per_group(four, Config) ->
-    Cluster = cluster:start_joined(Config, 4, Env),
+    Cluster = cluster:start_joined(Config, 4, six_nodes:timing()),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Config].
 
 end_per_group(_Group, _Config) ->

@@ -38,7 +38,7 @@ groups() ->
     ].
 
 init_per_group(three, Before) ->
-    Cluster = cluster:start_joined(Before, 3, Timing),
+    Cluster = cluster:start_joined(Before, 3, six_nodes:timing()),
     [{cluster, Cluster}, {nodes, ?CLUSTER:nodes(Cluster)} | Before].
 
 end_per_group(_Group, _Config) ->

@@ -14,7 +14,7 @@
 
 -spec init(trace_replay:context()) -> state().
 init(#{options := #{ring_size := Size}}) ->
-    {barrel_p2p_ring:new(Size), barrel_p2p_handover:new()}.
+    {barrel_p2p_ring:new(Size), barrel_p2p_handover:new([])}.
 
 -spec handle(evaluate, trace_replay:context(), state()) -> {[trace_replay:output()], state()}.
 handle(evaluate, #{joining := true}, State) ->
@@ -25,7 +25,7 @@ handle(evaluate, #{node := Node, now := Now, others := Others, options := Option
     Ring = barrel_p2p_ring:set_nodes(Active, Before),
     Assigned = [Partition || {Partition, Owner} <- owners(Ring, Active, Options), Owner =:= Node],
     Taken = [Partition || {_, {_, Held}} <- Entries, Partition <- Held],
-    {Changes, Handover} = barrel_p2p_handover:update(Now, Assigned, Taken, Waiting),
+    {Changes, Handover} = barrel_p2p_handover:update(Now, Assigned, Taken, 0, Waiting),
     Timer = [{timer, Deadline} || Deadline <- [barrel_p2p_handover:deadline(Handover)], Deadline =/= infinity],
     {[{publish, {active, barrel_p2p_handover:held(Handover)}} | Timer] ++ [{note, Change} || Change <- Changes], {Ring, Handover}}.
 

@@ -14,8 +14,6 @@
 -type work() :: #{handovers => [barrel_p2p_pending:handover(), ...], reminders => Unread :: pos_integer()}.
 %% `maps': no node that stays has confirmed every entry. `last_copies': no such node has the map open.
 -type copies() :: #{maps => [barrel_p2p_map:name(), ...], last_copies => [barrel_p2p_map:name(), ...]}.
-%% In monotonic milliseconds.
--type deadline() :: integer() | infinity.
 
 %% How long a stop or a leave waits beyond the time that the children may need to stop.
 -define(EXTRA_MS, 10000).
@@ -55,13 +53,13 @@ open_work() ->
 
 %% @doc Waits until, for each map, a node that neither drains nor leaves has every entry that this node has now. The wait
 %% also ends when `IsCancelled' returns `true'.
--spec copy_maps(deadline(), IsCancelled :: fun(() -> boolean())) -> copies().
+-spec copy_maps(barrel_p2p_time:deadline(), IsCancelled :: fun(() -> boolean())) -> copies().
 copy_maps(Deadline, IsCancelled) ->
-    Until = max(Deadline, now_ms() + ?CONFIRM_MS),
+    Until = max(Deadline, barrel_p2p_time:now_ms() + ?CONFIRM_MS),
     Ticket = barrel_p2p_map_goal:new_ticket(),
     Poll = fun(#{maps := Names, last_copies := Last}) ->
-        Goal = {copy, departing_nodes()},
-        States = [{Name, barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, time_left(Until))} || Name <- Names],
+        Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_shard:departing()]},
+        States = [{Name, barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))} || Name <- Names],
         Open = [Name || {Name, State} <- States, State =:= waiting orelse State =:= fetching],
         {Open =:= [] orelse IsCancelled(), #{maps => Open, last_copies => Last ++ [Name || {Name, no_replica} <- States, has_entries(Name)]}}
     end,
@@ -85,11 +83,11 @@ hand_over_and_leave(Sup) ->
 
 %% Neither a crash nor a hanging process of the library may keep the node from going, so another process waits.
 hand_over() ->
-    Deadline = add_ms(add_ms(now_ms(), ?EXTRA_MS), barrel_p2p_ownership:stop_ms()),
+    Deadline = add_ms(add_ms(barrel_p2p_time:now_ms(), ?EXTRA_MS), barrel_p2p_ownership:stop_ms()),
     {Pid, Monitor} = spawn_monitor(fun() -> log_unfinished(await_all(Deadline)) end),
     receive
         {'DOWN', Monitor, process, Pid, _Reason} -> ok
-    after to_timeout(time_left(add_ms(Deadline, ?OVERDUE_MS))) ->
+    after to_timeout(barrel_p2p_time:time_left(add_ms(Deadline, ?OVERDUE_MS))) ->
         true = erlang:demonitor(Monitor, [flush]),
         true = exit(Pid, kill),
         ok
@@ -111,15 +109,6 @@ log_unfinished(Open) ->
         remedy => <<"run barrel_p2p drain with a longer timeout before a stop">>
     }).
 
-%% The entries of placement are read, because nodes of 0.1.0 publish their status there too.
-departing_nodes() ->
-    [
-        atom_to_binary(Node, utf8)
-     || {Node, 0, Value} <- barrel_p2p_entries_table:list(barrel_p2p_entries:space(placement, <<>>)),
-        {ok, #{status := Status} = Entry} <- [barrel_p2p_term:decode(Value)],
-        Status =:= draining orelse Status =:= left orelse maps:get(draining, Entry, false) =:= true
-    ].
-
 has_entries(Name) ->
     case barrel_p2p_map_sup:find_table(Name) of
         {ok, Table, _} -> ets:info(Table, size) =/= 0;
@@ -127,7 +116,7 @@ has_entries(Name) ->
     end.
 
 poll(Poll, Before, Deadline, Pause) ->
-    case {Poll(Before), time_left(Deadline)} of
+    case {Poll(Before), barrel_p2p_time:time_left(Deadline)} of
         {{IsDone, Result}, Left} when IsDone; Left =:= 0 ->
             Result;
         {{false, Result}, Left} ->
@@ -144,9 +133,3 @@ add_ms(Time, Ms) -> Time + Ms.
 %% `receive' takes at most 32 bits.
 to_timeout(Ms) when is_integer(Ms), Ms < 1 bsl 32 -> Ms;
 to_timeout(_Longer) -> infinity.
-
-time_left(infinity) -> infinity;
-time_left(Deadline) -> max(0, Deadline - now_ms()).
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

@@ -45,7 +45,7 @@
 -spec drain(#{timeout => timeout()}) -> {ok, open()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) when is_map(Options) ->
     case maps:get(timeout, Options, ?DEFAULT_MS) of
-        Ms when Ms =:= infinity; is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 -> drain_until(deadline(Ms));
+        Ms when Ms =:= infinity; is_integer(Ms), Ms >= 0, Ms < 1 bsl 32 -> drain_until(barrel_p2p_time:deadline(Ms));
         Invalid -> {error, {invalid_option, {timeout, Invalid}}}
     end.
 
@@ -57,8 +57,8 @@ drain_until(Deadline) ->
             ok = barrel_p2p_drain_flag:set(),
             ok = barrel_p2p_coordination:refresh(),
             ok = barrel_p2p_streams:publish_tags(),
-            ok = barrel_p2p_registry:withdraw(time_left(Deadline)),
-            ok = barrel_p2p_entries:withdraw(time_left(Deadline)),
+            ok = barrel_p2p_registry:withdraw(barrel_p2p_time:time_left(Deadline)),
+            ok = barrel_p2p_entries:withdraw(barrel_p2p_time:time_left(Deadline)),
             wait(Deadline, ?FIRST_PAUSE_MS)
     end.
 
@@ -82,7 +82,7 @@ cancel() ->
 
 wait(Deadline, Pause) ->
     Work = barrel_p2p_departure:open_work(),
-    case {barrel_p2p_drain_flag:is_set(), time_left(Deadline)} of
+    case {barrel_p2p_drain_flag:is_set(), barrel_p2p_time:time_left(Deadline)} of
         {false, _} ->
             {error, cancelled};
         %% looking for calls is expensive, so it begins when the handovers have ended
@@ -92,7 +92,7 @@ wait(Deadline, Pause) ->
             end;
         {true, _} ->
             Open = Work#{calls => calls(), streams => barrel_p2p_streams:list()},
-            case Open =:= #{calls => [], streams => []} orelse time_left(Deadline) of
+            case Open =:= #{calls => [], streams => []} orelse barrel_p2p_time:time_left(Deadline) of
                 Done when Done =:= true; Done =:= 0 ->
                     copy_maps(Open, Deadline);
                 Left ->
@@ -109,12 +109,6 @@ copy_maps(Open, Deadline) ->
         true -> {ok, maps:merge(Open, Copies)};
         false -> {error, cancelled}
     end.
-
-deadline(infinity) -> infinity;
-deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.
-
-time_left(infinity) -> infinity;
-time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).
 
 %%%===================================================================
 %%% Calls

@@ -16,7 +16,7 @@
 -module(barrel_p2p_canonical).
 
 %% API
--export([encode/1, normalize/1, decode/1, has_map_keys/1, check/3, is_too_deep/1]).
+-export([encode/1, normalize/1, decode/1, decode_name/1, has_map_keys/1, check/3, is_too_deep/1]).
 
 %% The creator pid in the encoding of a fun: <0.0.0> of `nonode@nohost'. The value is arbitrary, but must be
 %% the same on every node.
@@ -57,6 +57,14 @@ decode(Bytes) ->
             end;
         {error, _} = Error ->
             Error
+    end.
+
+%% @doc Decodes a name for display. It is `hidden' if it is malformed, or needs more atoms than `max_remote_atoms' allows.
+-spec decode_name(binary()) -> {ok, term()} | hidden.
+decode_name(Key) ->
+    case decode(Key) of
+        {ok, Name, _} -> {ok, Name};
+        {error, _} -> hidden
     end.
 
 %% @doc Whether the term contains a map with a key that contains a map. If not, `term_to_binary' with

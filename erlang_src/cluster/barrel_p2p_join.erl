@@ -218,7 +218,7 @@ join_and_wait(Contacts, Join, Timeout) ->
     Results = [{barrel_p2p_contacts:name(Contact), join(Contact, Join)} || Contact <- Contacts],
     case [Node || {Node, ok} <- Results] of
         [] -> element(2, hd(Results));
-        Pending -> await_joined(Pending, Monitor, deadline(Timeout))
+        Pending -> await_joined(Pending, Monitor, barrel_p2p_time:deadline(Timeout))
     end.
 
 %% If all contacts fail, returns the reason of the last one.
@@ -235,7 +235,7 @@ await_joined(Pending, Monitor, Deadline) ->
             await_joined(Pending, Monitor, Deadline);
         {'DOWN', Monitor, process, _, Reason} ->
             {error, Reason}
-    after time_left(Deadline) -> {error, timeout}
+    after barrel_p2p_time:time_left(Deadline) -> {error, timeout}
     end.
 
 await_left() ->
@@ -243,9 +243,3 @@ await_left() ->
         {barrel_p2p_event, left} -> ok
     after ?LEAVE_MS -> ok
     end.
-
-deadline(infinity) -> infinity;
-deadline(Timeout) -> erlang:monotonic_time(millisecond) + Timeout.
-
-time_left(infinity) -> infinity;
-time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

@@ -53,7 +53,7 @@ pursue(Map, Ticket, Goal, Timeout) ->
 -spec await(Map :: non_neg_integer(), ticket(), barrel_p2p_nif:map_goal(), Deadline :: integer() | infinity) ->
     reached | no_replica | bad_goal | timeout.
 await(Map, Ticket, Goal, Deadline) ->
-    poll(fun() -> pursue(Map, Ticket, Goal, time_left(Deadline)) end, #{no_replica => ?NO_REPLICA_MS}, Deadline).
+    poll(fun() -> pursue(Map, Ticket, Goal, barrel_p2p_time:time_left(Deadline)) end, #{no_replica => ?NO_REPLICA_MS}, Deadline).
 
 %% @doc Waits until the table has the entries of the other replicas, or none of them answers.
 -spec await_first_sync(Map :: non_neg_integer(), IsPersistent :: boolean()) -> ok.
@@ -84,7 +84,7 @@ poll(Pursue, Limits, Deadline, Before, Pause) ->
             {Progress, _} -> Before;
             _ -> {Progress, Now}
         end,
-    case {Now - Since >= maps:get(Progress, Limits#{reached => 0, bad_goal => 0}, infinity), time_left(Deadline)} of
+    case {Now - Since >= maps:get(Progress, Limits#{reached => 0, bad_goal => 0}, infinity), barrel_p2p_time:time_left(Deadline)} of
         {true, _} ->
             Progress;
         {false, 0} ->
@@ -93,6 +93,3 @@ poll(Pursue, Limits, Deadline, Before, Pause) ->
             timer:sleep(min(Pause, Left)),
             poll(Pursue, Limits, Deadline, State, min(2 * Pause, ?MAX_PAUSE_MS))
     end.
-
-time_left(infinity) -> infinity;
-time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

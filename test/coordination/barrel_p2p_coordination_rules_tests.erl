@@ -216,5 +216,5 @@ the_wait_begins_again_when_a_partition_is_assigned_again_test() ->
     ?assertEqual({[], [], 11000}, {lists:append(Changes), barrel_p2p_handover:held(Handover), barrel_p2p_handover:deadline(Handover)}).
 
 update(Steps) ->
-    Update = fun({Now, Assigned, Taken}, Handover) -> barrel_p2p_handover:update(Now, Assigned, Taken, Handover) end,
-    lists:mapfoldl(Update, barrel_p2p_handover:new(), Steps).
+    Update = fun({Now, Assigned, Taken}, Handover) -> barrel_p2p_handover:update(Now, Assigned, Taken, 0, Handover) end,
+    lists:mapfoldl(Update, barrel_p2p_handover:new([]), Steps).

@@ -87,10 +87,10 @@ resign(Candidacy) ->
 rest(Candidacy, Ms) ->
     gen_server:cast(Candidacy, {rest, Ms}).
 
-%% @doc Waits for the exit of the process.
+%% @doc Waits for the exit of a process.
 -spec await_exit(pid()) -> ok.
-await_exit(Candidacy) ->
-    Monitor = erlang:monitor(process, Candidacy),
+await_exit(Pid) ->
+    Monitor = erlang:monitor(process, Pid),
     receive
         {'DOWN', Monitor, process, _, _} -> ok
     end.
@@ -120,7 +120,7 @@ init(#{key := Key, pid := Pid} = Args) ->
         stop_ms => maps:get(stop_ms, Args, 0),
         draining => is_unwilling(Args)
     },
-    {ok, #state{args = Args, own = Own, not_before = now_ms() + maps:get(delay_ms, Args, 0)}}.
+    {ok, #state{args = Args, own = Own, not_before = barrel_p2p_time:now_ms() + maps:get(delay_ms, Args, 0)}}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {stop, normal, term(), #state{}}.
 handle_call(enter, _From, #state{args = #{key := Key}, own = Own} = State) ->
@@ -250,11 +250,11 @@ apply_decision(step_down, State) ->
 apply_decision({await, _, _} = Decision, #state{awaiting = forced} = State) ->
     campaign(Decision, State);
 apply_decision({await, _, _} = Decision, #state{awaiting = undefined} = State) ->
-    apply_decision(Decision, State#state{awaiting = now_ms()});
+    apply_decision(Decision, State#state{awaiting = barrel_p2p_time:now_ms()});
 apply_decision({await, _, infinity}, State) ->
     release_lease(State);
 apply_decision({await, Nodes, Ms} = Decision, #state{awaiting = Since} = State) ->
-    case now_ms() >= Since + Ms of
+    case barrel_p2p_time:now_ms() >= Since + Ms of
         true ->
             ok = log_forced(Nodes, Ms, State),
             campaign(Decision, State#state{awaiting = forced});
@@ -262,7 +262,7 @@ apply_decision({await, Nodes, Ms} = Decision, #state{awaiting = Since} = State) 
             evaluate_at(Since + Ms, release_lease(State))
     end;
 apply_decision(take_office, #state{not_before = NotBefore} = State) ->
-    case now_ms() < NotBefore andalso barrel_p2p_directory:members() =/= [] of
+    case barrel_p2p_time:now_ms() < NotBefore andalso barrel_p2p_directory:members() =/= [] of
         true -> evaluate_at(NotBefore, State);
         false -> campaign(take_office, State#state{awaiting = undefined})
     end.
@@ -270,7 +270,7 @@ apply_decision(take_office, #state{not_before = NotBefore} = State) ->
 campaign(Decision, #state{own = #{quorum := none}} = State) ->
     take_office_alone(Decision, State);
 campaign(_Decision, #state{lease = undefined} = State) ->
-    request_lease(State#state{lease = barrel_p2p_lease:new(erlang:unique_integer([monotonic])), next_request = now_ms()});
+    request_lease(State#state{lease = barrel_p2p_lease:new(erlang:unique_integer([monotonic])), next_request = barrel_p2p_time:now_ms()});
 campaign(_Decision, State) ->
     request_lease(State).
 
@@ -283,7 +283,7 @@ take_office_alone(Decision, #state{args = #{key := Key}, own = Own} = State) ->
                 Changed -> apply_decision(Changed, State)
             end
     catch
-        exit:{_, {gen_server, call, _}} -> evaluate_at(now_ms() + ?RETRY_MS, State)
+        exit:{_, {gen_server, call, _}} -> evaluate_at(barrel_p2p_time:now_ms() + ?RETRY_MS, State)
     end.
 
 take_office(Fence, #state{args = #{name := Name}} = State) ->
@@ -308,7 +308,7 @@ step_down(#state{args = #{name := Name} = Args} = State) ->
 
 %% A candidate that has yielded has no lease, and only probes.
 request_lease(#state{args = #{key := Key}, lease = Lease, next_request = Next} = State) ->
-    case now_ms() of
+    case barrel_p2p_time:now_ms() of
         Now when Now >= Next ->
             _ = Lease =:= undefined orelse barrel_p2p_grantor:request(Key, barrel_p2p_lease:request(Now, Lease)),
             evaluate(probe(State#state{next_request = Now + ?REQUEST_MS}));
@@ -347,7 +347,7 @@ count_answer(Answer, Size, #state{own = Own, standing = Standing} = State) ->
 count_grant(_Grant, _Size, #state{lease = undefined} = State) ->
     State;
 count_grant(Grant, Size, #state{lease = Lease} = State) ->
-    {Outcome, Counted} = barrel_p2p_lease:handle_grant(now_ms(), Grant, Size, Lease),
+    {Outcome, Counted} = barrel_p2p_lease:handle_grant(barrel_p2p_time:now_ms(), Grant, Size, Lease),
     apply_outcome(Outcome, State#state{lease = Counted}).
 
 apply_outcome(none, State) ->
@@ -355,7 +355,7 @@ apply_outcome(none, State) ->
 apply_outcome({learned, Highest}, #state{args = #{key := Key}, lease = Lease} = State) ->
     Seen = barrel_p2p_election:highest_fence(barrel_p2p_candidates:others(Key)),
     Proposed = barrel_p2p_lease:propose(barrel_p2p_fences:successor(max(Highest, Seen)), Lease),
-    evaluate(State#state{lease = Proposed, standing = undefined, next_request = now_ms()});
+    evaluate(State#state{lease = Proposed, standing = undefined, next_request = barrel_p2p_time:now_ms()});
 apply_outcome({acquired, Fence}, State) ->
     evaluate(take_office(Fence, State));
 apply_outcome(renewed, State) ->
@@ -364,7 +364,7 @@ apply_outcome(renewed, State) ->
 end_expired_lease(#state{lease = undefined} = State) ->
     State;
 end_expired_lease(#state{lease = Lease, own = #{status := Status}} = State) ->
-    case barrel_p2p_lease:is_expired(now_ms(), Lease) of
+    case barrel_p2p_lease:is_expired(barrel_p2p_time:now_ms(), Lease) of
         true when Status =:= leading ->
             Revoked = step_down(State),
             ok = log_expired(Revoked),
@@ -431,6 +431,3 @@ log_expired(#state{args = #{name := Name, quorum := Quorum}}) ->
 
 evaluate_at(Time, State) ->
     State#state{timer = erlang:start_timer(Time, self(), evaluate, [{abs, true}])}.
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

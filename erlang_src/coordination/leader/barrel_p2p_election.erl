@@ -86,8 +86,8 @@ leader(Candidates) ->
         Leaders -> {ok, element(2, lists:max(Leaders))}
     end.
 
-%% @doc Returns `since' for a new candidacy. It is younger than all that its node sees, even if the clock is behind.
--spec since(ClockUs :: non_neg_integer(), Others :: [candidate()]) -> non_neg_integer().
+%% @doc Returns `since' for a new candidacy or member of a ring. It is younger than all that its node sees, even if the clock is behind.
+-spec since(ClockUs :: non_neg_integer(), Others :: [#{since := integer(), _ => _}]) -> non_neg_integer().
 since(ClockUs, Others) ->
     lists:max([ClockUs | [Since + 1 || #{since := Since} <- Others]]).
 

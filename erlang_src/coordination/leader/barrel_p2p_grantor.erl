@@ -64,7 +64,7 @@ probe(Request) ->
 %% keeps a lease of its previous run that the holder has not renewed. Reads only tables.
 -spec is_ready() -> boolean().
 is_ready() ->
-    barrel_p2p_candidates:uses_leases() =/= now orelse can_grant(now_ms()).
+    barrel_p2p_candidates:uses_leases() =/= now orelse can_grant(barrel_p2p_time:now_ms()).
 
 can_grant(Now) ->
     try ets:lookup(?TABLE, start) of
@@ -92,7 +92,7 @@ create_table() ->
 save() ->
     Grants = read_table(),
     true = ets:insert(?TABLE, {start, 1 bsl 62, 1 bsl 62}),
-    case {barrel_p2p_grants:close(now_ms(), Grants), barrel_p2p_candidates:uses_leases()} of
+    case {barrel_p2p_grants:close(barrel_p2p_time:now_ms(), Grants), barrel_p2p_candidates:uses_leases()} of
         {{ok, Open}, When} when When =/= never -> barrel_p2p_lease_files:write_leases(Open);
         _ -> ok
     end.
@@ -114,8 +114,8 @@ init([]) ->
 fill_table(Record) ->
     {SilentUntil, Leases} = barrel_p2p_grants:to_parts(
         case Record of
-            {ok, Open} -> barrel_p2p_grants:resume(now_ms(), Open);
-            error -> barrel_p2p_grants:new(now_ms())
+            {ok, Open} -> barrel_p2p_grants:resume(barrel_p2p_time:now_ms(), Open);
+            error -> barrel_p2p_grants:new(barrel_p2p_time:now_ms())
         end
     ),
     ets:insert(?TABLE, [{start, SilentUntil, lists:max([SilentUntil | [Expiry || {_, _, Expiry} <- Leases]])} | Leases]).
@@ -138,7 +138,7 @@ handle_info({request, <<?PROBE, _/binary>>, Holder, Request}, State) when is_pid
     {noreply, State};
 handle_info({request, Key, Holder, {Attempt, Phase, _} = Request}, State) when is_binary(Key), is_pid(Holder), is_integer(Attempt) ->
     case is_phase(Phase) of
-        true -> {noreply, handle_request(Key, {Holder, Request, now_ms() + ?DEFER_MS}, State)};
+        true -> {noreply, handle_request(Key, {Holder, Request, barrel_p2p_time:now_ms() + ?DEFER_MS}, State)};
         false -> {noreply, State}
     end;
 handle_info({release, Key, Holder, Attempt}, #state{grants = Grants, deferred = Deferred} = State) when is_binary(Key), is_integer(Attempt) ->
@@ -148,7 +148,7 @@ handle_info({release, Key, Holder, Attempt}, #state{grants = Grants, deferred = 
         _ -> {noreply, retry_deferred(Key, Released)}
     end;
 handle_info({timeout, Timer, sweep}, #state{sweep = Timer, grants = Grants, deferred = Deferred} = State) ->
-    Now = now_ms(),
+    Now = barrel_p2p_time:now_ms(),
     _ = ets:select_delete(?TABLE, [{{'_', {'_', '_'}, '$1'}, [{'=<', '$1', Now}], [true]}]),
     Waiting = maps:filter(fun(_Key, {_, _, Until}) -> Now < Until end, Deferred),
     {noreply, schedule_sweep(State#state{sweep = undefined, grants = barrel_p2p_grants:remove_expired(Now, Grants), deferred = Waiting})};
@@ -166,7 +166,7 @@ is_phase(Phase) -> Phase =:= learn orelse Phase =:= renew.
 
 %% The first request of a successor can overtake the release of its predecessor. To defer it is as safe as a slow network.
 handle_request(Key, {Holder, {Attempt, _, _}, _} = Asked, #state{grants = Grants} = State) ->
-    case barrel_p2p_grants:grant(now_ms(), Key, {Holder, Attempt}, Grants) of
+    case barrel_p2p_grants:grant(barrel_p2p_time:now_ms(), Key, {Holder, Attempt}, Grants) of
         {ok, Granted} ->
             answer(Key, Asked, schedule_sweep(set_grants(Key, Granted, State)));
         refused ->
@@ -180,7 +180,7 @@ defer(Key, Asked, #state{deferred = Deferred} = State) ->
     State#state{deferred = Deferred#{Key => Asked}}.
 
 retry_deferred(Key, #state{deferred = Deferred} = State) ->
-    case {maps:take(Key, Deferred), now_ms()} of
+    case {maps:take(Key, Deferred), barrel_p2p_time:now_ms()} of
         {{{_, _, Until} = Asked, Rest}, Now} when Now < Until -> handle_request(Key, Asked, State#state{deferred = Rest});
         _ -> State#state{deferred = maps:remove(Key, Deferred)}
     end.
@@ -222,6 +222,3 @@ schedule_sweep(#state{sweep = undefined, grants = Grants} = State) ->
     end;
 schedule_sweep(State) ->
     State.
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

@@ -83,7 +83,7 @@ fence(Name) ->
 -spec list() -> [info()].
 list() ->
     [
-        #{name => decode_name(Key), leader => find_leader(Candidates), candidates => Candidates}
+        #{name => barrel_p2p_canonical:decode_name(Key), leader => find_leader(Candidates), candidates => Candidates}
      || Key <- barrel_p2p_candidates:keys(), [_ | _] = Candidates <- [candidates(Key)]
     ].
 
@@ -158,10 +158,4 @@ find_leader(Candidates) ->
     case barrel_p2p_election:leader(Candidates) of
         {ok, Leader} -> Leader;
         error -> undefined
-    end.
-
-decode_name(Key) ->
-    case barrel_p2p_canonical:decode(Key) of
-        {ok, Name, _} -> {ok, Name};
-        {error, _} -> hidden
     end.

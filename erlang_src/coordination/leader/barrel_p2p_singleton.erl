@@ -123,15 +123,9 @@ init({Name, Election, Spec}) ->
 
 %% If the singleton is killed, its candidacy keeps the lease until this process has seen the child stop.
 outlive(Singleton, Name) ->
-    ok = await_exit(Singleton),
-    _ = [await_exit(Runner) || #{pid := Runner} <- [barrel_p2p_slots:get({runner, slot(Name)})]],
+    ok = barrel_p2p_candidacy:await_exit(Singleton),
+    _ = [barrel_p2p_candidacy:await_exit(Runner) || #{pid := Runner} <- [barrel_p2p_slots:get({runner, slot(Name)})]],
     ok.
-
-await_exit(Pid) ->
-    Monitor = erlang:monitor(process, Pid),
-    receive
-        {'DOWN', Monitor, process, _, _} -> ok
-    end.
 
 slot(Name) ->
     barrel_p2p_slots:slot({singleton, Name}, 0).

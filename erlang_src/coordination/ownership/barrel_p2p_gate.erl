@@ -23,13 +23,13 @@
 %% @doc Calls the child of the slot that `Find' returns. Exits with `{Reason, Location}', as `gen_server:call/3' does.
 -spec call(Find :: fun(() -> target()), Request :: term(), timeout(), Location :: term()) -> Reply :: term().
 call(Find, Request, Timeout, Location) when Timeout =:= infinity; is_integer(Timeout), Timeout >= 0, Timeout < 1 bsl 32 ->
-    case attempt(Find, Request, deadline(Timeout), 1) of
+    case attempt(Find, Request, barrel_p2p_time:deadline(Timeout), 1) of
         {reply, Reply} -> Reply;
         {failed, Reason} -> exit({Reason, Location})
     end.
 
 attempt(Find, Request, Deadline, Number) ->
-    case {send(Find(), Request, Deadline), barrel_p2p_slots:exists(), time_left(Deadline)} of
+    case {send(Find(), Request, Deadline), barrel_p2p_slots:exists(), barrel_p2p_time:time_left(Deadline)} of
         {refused, false, _} ->
             {failed, noproc};
         {refused, true, 0} ->
@@ -46,13 +46,13 @@ send(undefined, _Request, _Deadline) ->
 send({Set, Index}, Request, Deadline) ->
     Node = barrel_p2p_assignment:owner(Set, Index),
     case Node =/= undefined andalso not barrel_p2p_shard:is_released(Node) andalso connect(Node, Deadline) of
-        true -> await_reply(Node, erpc:send_request(Node, ?MODULE, enter, [Set, Index, Request, time_left(Deadline)]), Deadline);
+        true -> await_reply(Node, erpc:send_request(Node, ?MODULE, enter, [Set, Index, Request, barrel_p2p_time:time_left(Deadline)]), Deadline);
         false -> refused
     end.
 
 await_reply(Node, Request, Deadline) ->
     try
-        erpc:receive_response(Request, time_left(Deadline))
+        erpc:receive_response(Request, barrel_p2p_time:time_left(Deadline))
     catch
         error:{erpc, timeout} -> {failed, timeout};
         error:{erpc, noconnection} -> {failed, {nodedown, Node}}
@@ -62,7 +62,7 @@ await_reply(Node, Request, Deadline) ->
 connect(Node, Deadline) ->
     Node =:= node() orelse lists:member(Node, nodes(connected)) orelse
         try
-            erpc:call(node(), net_kernel, connect_node, [Node], min(?CONNECT_MS, time_left(Deadline))) =:= true
+            erpc:call(node(), net_kernel, connect_node, [Node], min(?CONNECT_MS, barrel_p2p_time:time_left(Deadline))) =:= true
         catch
             error:{erpc, timeout} -> false
         end.
@@ -70,7 +70,7 @@ connect(Node, Deadline) ->
 %% @private
 -spec enter(barrel_p2p_slots:set(), Index :: non_neg_integer(), Request :: term(), timeout()) -> {reply, term()} | {failed, term()} | refused.
 enter(Set, Index, Request, Timeout) ->
-    Deadline = deadline(Timeout),
+    Deadline = barrel_p2p_time:deadline(Timeout),
     Runners = [Runner || Local <- resolve(Set), #{pid := Runner} <- [barrel_p2p_slots:get({runner, barrel_p2p_slots:slot(Local, Index)})]],
     case [barrel_p2p_runner:admit(Runner, Timeout) || Runner <- Runners] of
         [{ok, Child}] -> call_child(is_process_alive(Child), Child, Request, Deadline);
@@ -85,13 +85,7 @@ call_child(false, _Child, _Request, _Deadline) ->
     refused;
 call_child(true, Child, Request, Deadline) ->
     try
-        {reply, gen_server:call(Child, Request, time_left(Deadline))}
+        {reply, gen_server:call(Child, Request, barrel_p2p_time:time_left(Deadline))}
     catch
         exit:{Reason, {gen_server, call, _}} -> {failed, Reason}
     end.
-
-deadline(infinity) -> infinity;
-deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.
-
-time_left(infinity) -> infinity;
-time_left(Deadline) -> max(0, Deadline - erlang:monotonic_time(millisecond)).

@@ -8,7 +8,7 @@
 -module(barrel_p2p_handover).
 
 %% API
--export([new/0, new/1, update/4, update/5, held/1, deadline/1]).
+-export([new/1, update/5, held/1, deadline/1]).
 
 -export_type([handover/0, change/0]).
 
@@ -26,20 +26,10 @@
 
 -define(WAIT_MS, 5000).
 
-%% @doc Returns the state of a node that holds nothing.
--spec new() -> handover().
-new() ->
-    #handover{}.
-
 %% @doc Returns the state of a node that holds these partitions.
 -spec new(Held :: [partition()]) -> handover().
 new(Held) ->
     #handover{held = ordsets:from_list(Held)}.
-
-%% @doc Like {@link update/5}, for holders that run no children.
--spec update(Now :: integer(), Assigned :: [partition()], Taken :: [partition()], handover()) -> {[change()], handover()}.
-update(Now, Assigned, Taken, Handover) ->
-    update(Now, Assigned, Taken, 0, Handover).
 
 %% @doc Takes the partitions that the ring assigns to this node, and those that other nodes hold. Returns the changes,
 %% the releases first. Call it after each change of either list, and at the {@link deadline/1}. The children of a

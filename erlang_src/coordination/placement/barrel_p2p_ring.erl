@@ -8,12 +8,12 @@
 -module(barrel_p2p_ring).
 
 %% API
--export([new/1, set_nodes/2, owners/1, rank/2, balance/2, divert/3, to_bitmap/2, settle/1, since/2]).
+-export([new/1, set_nodes/2, owners/1, rank/2, balance/2, divert/3, to_bitmap/2, settle/1]).
 
 -export_type([ring/0, partition/0, member/0]).
 
 -type partition() :: non_neg_integer().
-%% `since' orders the members by their age, see {@link since/2}. `declined' is the result of {@link to_bitmap/2}.
+%% `since' orders the members by their age, see {@link barrel_p2p_election:since/2}. `declined' is the result of {@link to_bitmap/2}.
 -type member() :: #{size := pos_integer(), status := active | draining | term(), since := integer(), declined => binary() | term(), _ => _}.
 
 -record(ring, {
@@ -115,11 +115,6 @@ settle(Members) ->
     With = fun(Wanted) -> [Node || {Node, #{size := Own, status := Status}} <- All, Own =:= Size, Status =:= Wanted] end,
     Nodes = hd([Some || [_ | _] = Some <- [With(active), With(draining)]] ++ [[]]),
     {Size, Nodes, [{Node, Own} || {Node, #{size := Own}} <- All, Own =/= Size]}.
-
-%% @doc Returns `since' for a new member. It is younger than all that its node sees, even if the clock is behind.
--spec since(ClockUs :: integer(), Others :: #{node() => member()}) -> integer().
-since(ClockUs, Others) ->
-    lists:max([ClockUs | [Since + 1 || #{since := Since} <- maps:values(Others)]]).
 
 weights(Partition, Nodes) ->
     [{erlang:phash2({Node, Partition}), Node} || Node <- Nodes].

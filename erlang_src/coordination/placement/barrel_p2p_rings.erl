@@ -57,7 +57,7 @@ is_name(Name) ->
 -spec list() -> [info()].
 list() ->
     [
-        #{name => decode_name(Key), partitions => Size, nodes => Nodes, other_sizes => Others}
+        #{name => barrel_p2p_canonical:decode_name(Key), partitions => Size, nodes => Nodes, other_sizes => Others}
      || {{ring, Key}, Size, Nodes, Others} <- lists:sort(barrel_p2p_ets:select(?TABLE, [{{{ring, '_'}, '_', '_', '_'}, [], ['$_']}]))
     ].
 
@@ -122,12 +122,6 @@ create_table() ->
 
 key(Name) ->
     barrel_p2p_canonical:encode(Name).
-
-decode_name(Key) ->
-    case barrel_p2p_canonical:decode(Key) of
-        {ok, Name, _} -> {ok, Name};
-        {error, _} -> hidden
-    end.
 
 %%%===================================================================
 %%% gen_server
@@ -208,7 +202,7 @@ update_ring(Key, #state{members = Members} = Before) ->
 own_member(Key, #{} = Row, Others) ->
     case barrel_p2p_coordination:can_work() of
         true ->
-            Since = maps:get(since, Row, barrel_p2p_ring:since(os:system_time(microsecond), Others)),
+            Since = maps:get(since, Row, barrel_p2p_election:since(os:system_time(microsecond), maps:values(Others))),
             _ = is_map_key(since, Row) orelse barrel_p2p_slots:replace({member, Key}, Row, Row#{since => Since}),
             Status = hd([stopping || is_map_key(stopping, Row)] ++ [barrel_p2p_coordination:status()]),
             (maps:with([size, declined], Row))#{status => Status, since => Since};

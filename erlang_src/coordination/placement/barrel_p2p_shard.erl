@@ -11,7 +11,7 @@
 %% API: any ring
 -export([place/2, owners/3, is_owner/2, partition/2]).
 %% Internal
--export([participants/0, is_released/1, childless/0, size/0, established_size/0, owner/2]).
+-export([participants/0, is_released/1, departing/0, childless/0, size/0, established_size/0, owner/2]).
 %% Internal: writing
 -export([create_table/0, set_info/1, set_owners/2, set_held/2, read/2]).
 
@@ -124,6 +124,11 @@ participants() ->
 -spec is_released(node() | undefined) -> boolean().
 is_released(Node) ->
     lists:member(Node, read(released, [])).
+
+%% @private Returns the other nodes that drain or leave, also those of 0.1.0.
+-spec departing() -> [node()].
+departing() ->
+    read(departing, []).
 
 %% @private Returns the nodes of the default ring that run no shard children, if another node does.
 -spec childless() -> [node()].

@@ -149,6 +149,7 @@ rebalance(#state{size = Size, entries = Entries, handover = Before} = State) ->
         nodes => Nodes,
         participants => [Node || {Node, _} <- All],
         released => [Node || {Node, Entry} <- Remote, not is_map_key(since, Entry)],
+        departing => [Node || {Node, #{status := Status} = Entry} <- Remote, Status =:= draining orelse Status =:= left orelse maps:get(draining, Entry, false) =:= true],
         childless => [Node || lists:any(fun({_, Entry}) -> maps:get(children, Entry, false) end, All), {Node, #{children := false}} <- All, lists:member(Node, Nodes)],
         other_sizes => [{Node, Other} || {Node, #{ring_size := Other}} <- Remote, Other =/= Size],
         held => barrel_p2p_handover:held(Handover)
@@ -194,7 +195,7 @@ since(Status, Others) ->
     Since =
         case barrel_p2p_shard:read(since, 0) of
             _ when Status =/= active, Status =/= draining -> 0;
-            0 -> barrel_p2p_ring:since(os:system_time(microsecond), Others);
+            0 -> barrel_p2p_election:since(os:system_time(microsecond), maps:values(Others));
             Known -> Known
         end,
     ok = barrel_p2p_shard:set_info(#{since => Since}),

@@ -21,7 +21,7 @@
 %% @doc Waits for the first sync of the open map, until a monotonic time in milliseconds.
 -spec await_first_sync(Deadline :: integer()) -> ok | {error, busy}.
 await_first_sync(Deadline) ->
-    case {barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()), time_left(Deadline)} of
+    case {barrel_p2p_map_mark:is_synced(barrel_p2p_reminder_store:map()), barrel_p2p_time:time_left(Deadline)} of
         {true, _} -> ok;
         {false, 0} -> {error, busy};
         {false, Ms} -> timer:sleep(min(Ms, ?POLL_MS)), await_first_sync(Deadline)
@@ -60,20 +60,17 @@ catch_up() ->
 catch_up(Deadline) ->
     Ranked = lists:sort([{Status =/= up, rand:uniform(), Node} || {Node, #{status := Status}} <- barrel_p2p_directory:rows()]),
     Nodes = [Node || {_, _, Node} <- lists:sublist(Ranked, ?CATCH_UP_NODES)],
-    Replies = erpc:multicall(Nodes, barrel_p2p_map_mark, new, [], min(?REPLY_MS, time_left(Deadline))),
+    Replies = erpc:multicall(Nodes, barrel_p2p_map_mark, new, [], min(?REPLY_MS, barrel_p2p_time:time_left(Deadline))),
     Results = [await_mark(Node, Reply, Deadline) || {Node, Reply} <- lists:zip(Nodes, Replies)],
-    case Nodes =:= [] orelse lists:member(ok, Results) orelse time_left(Deadline) =:= 0 of
+    case Nodes =:= [] orelse lists:member(ok, Results) orelse barrel_p2p_time:time_left(Deadline) =:= 0 of
         true -> ok;
         false -> timer:sleep(?RETRY_MS), catch_up(Deadline)
     end.
 
 await_mark(Node, {ok, Mark}, Deadline) ->
-    barrel_p2p_map_mark:await(Node, Mark, time_left(Deadline));
+    barrel_p2p_map_mark:await(Node, Mark, barrel_p2p_time:time_left(Deadline));
 %% A node of 0.1.0 has no marks. It answers, so an ordinary sync can reach it.
 await_mark(_Node, {error, {exception, undef, _}}, Deadline) ->
-    barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), time_left(Deadline));
+    barrel_p2p_map_mark:catch_up(barrel_p2p_reminder_store:map(), barrel_p2p_time:time_left(Deadline));
 await_mark(_Node, _Failure, _Deadline) ->
     {error, unreachable}.
-
-time_left(Deadline) ->
-    max(0, Deadline - erlang:monotonic_time(millisecond)).
