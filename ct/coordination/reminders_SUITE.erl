@@ -3,7 +3,7 @@
 %%%
 %%% @doc Reminders on three nodes that drain, die, pause and start in any order, judged by a journal of their receivers.
 %%%
-%%% Each case leaves the cluster whole, and without reminders and receivers.
+%%% Each case but the last leaves the cluster whole, and without reminders and receivers.
 -module(reminders_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -34,7 +34,7 @@ groups() ->
                 a_paused_owner_fires_no_cancelled_reminder,
                 a_stale_node_that_starts_first_fires_no_cancelled_reminder,
                 a_new_node_cancels_what_the_cluster_has
-            ] ++ [a_node_with_a_slow_clock_cancels || prove:is_full() orelse find_faketime() =/= []]}
+            ] ++ [a_node_with_a_slow_clock_cancels || prove:is_full() orelse find_faketime() =/= []] ++ [reminders_outlive_the_nodes_that_used_them]}
     ].
 
 init_per_group(three, Before) ->
@@ -140,6 +140,20 @@ a_new_node_cancels_what_the_cluster_has(Config) ->
     cancel(Config, New, Keys),
     await_stored(Config, 0),
     ok = ?CLUSTER:stop_node(Cluster, New).
+
+%% Neither new node calls a function of reminders before it is alone.
+reminders_outlive_the_nodes_that_used_them(Config) ->
+    Cluster = ?config(cluster, Config),
+    remind(Config, hd(?config(nodes, Config)), [key], os:system_time(millisecond) + ?HOUR_MS, #{}),
+    Replace = fun() ->
+        Old = ?CLUSTER:running(Cluster),
+        {ok, New} = ?CLUSTER:add_node(Cluster),
+        await_equal(Config, New, fun barrel_p2p:ready/0, ok),
+        ok = ?CLUSTER:stop_node(Cluster, Old),
+        New
+    end,
+    _ = Replace(),
+    ?assertMatch({ok, _}, run(Config, Replace(), fun() -> barrel_p2p_reminder:get(key) end)).
 
 a_node_with_a_slow_clock_cancels(Config) ->
     [A, B, Slow] = ?config(nodes, Config),

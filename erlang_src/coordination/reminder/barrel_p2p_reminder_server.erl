@@ -7,8 +7,8 @@
 %%% The reminders without a queue belong to the default ring. For each queue with a local worker this process is the
 %%% parent of a ring ({@link barrel_p2p_reminder_partition}). It passes a partition on when its deliveries have ended.
 %%%
-%%% A node that uses reminders publishes an internal entry ({@link barrel_p2p_entries}). Every node opens the map when it
-%%% has or sees such an entry.
+%%% A node that uses reminders publishes an internal entry ({@link barrel_p2p_entries}). A node that sees such an entry opens
+%%% the map and publishes one too, so that new nodes fetch the reminders also when the last node that used them is gone.
 -module(barrel_p2p_reminder_server).
 -behaviour(gen_server).
 
@@ -200,7 +200,7 @@ handle_info({{child_down, Queue, Partition}, _Monitor, process, Child, _Reason},
 handle_info({barrel_p2p_entries, Update}, #state{subscription = Subscription} = State) ->
     ok = barrel_p2p_entries:ack(Subscription),
     case lists:keymember(put, 1, barrel_p2p_entries:to_events(Update, fun() -> [] end)) of
-        true -> {noreply, open_map(State)};
+        true -> {noreply, open_map(announce(State))};
         false -> {noreply, State}
     end;
 handle_info({subscriber_down, _Monitor, process, Pid, Reason}, Before) ->
