@@ -23,6 +23,7 @@ children_test_() ->
         fun a_child_that_hangs_in_its_stop_is_killed_and_logged/0,
         fun a_failing_singleton_gives_up_office_and_tries_again/0,
         fun a_resigned_singleton_is_a_candidate_again/0,
+        fun the_start_of_a_candidacy_does_not_search_the_waiting_ones/0,
         fun no_child_stops_when_a_process_of_the_library_is_killed/0,
         fun children_stop_with_the_application_and_return_with_it/0,
         fun no_child_starts_while_another_node_holds_the_tenure/0,
@@ -157,6 +158,15 @@ a_resigned_singleton_is_a_candidate_again() ->
      || _ <- lists:seq(1, 10)
     ],
     ?assertEqual(lists:seq(1, 10), [Count || {_, Count} <- lists:ukeysort(1, Terms)]).
+
+the_start_of_a_candidacy_does_not_search_the_waiting_ones() ->
+    {Test, Sup, Names} = {self(), whereis(barrel_p2p_candidacy_sup), 1000},
+    ok = sys:suspend(Sup),
+    _ = [spawn_link(fun() -> Test ! {entered, barrel_p2p:lead(Name, #{})} end) || Name <- lists:seq(1, Names)],
+    await(fun() -> element(2, process_info(Sup, message_queue_len)) >= Names end),
+    ok = sys:resume(Sup),
+    _ = [{ok, _} = next(entered) || _ <- lists:seq(1, Names)],
+    ?assertMatch({reductions, Reductions} when Reductions < 300 * Names, process_info(Sup, reductions)).
 
 no_child_stops_when_a_process_of_the_library_is_killed() ->
     Rings = [start_ring(fun ignore/2, #{}), start_children(fun ignore/2, #{})],

@@ -9,6 +9,8 @@
 
 %% API
 -export([start_link/1, enter/1, resign/1, rest/2, await_exit/1, confirm_stopped/1, quorum_size/1]).
+%% Internal
+-export([run/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
@@ -60,9 +62,17 @@
 %%% API
 %%%===================================================================
 
--spec start_link(args()) -> {ok, pid()} | {error, term()}.
+%% @doc Starts the process without waiting for it. That wait would search the mailbox of the supervisor, which has a request
+%% for each further name.
+-spec start_link(args()) -> {ok, pid()}.
 start_link(Args) ->
-    gen_server:start_link(?MODULE, Args, []).
+    {ok, proc_lib:spawn_link(?MODULE, run, [Args])}.
+
+%% @private
+-spec run(args()) -> no_return().
+run(Args) ->
+    {ok, State} = init(Args),
+    gen_server:enter_loop(?MODULE, [], State).
 
 %% @doc Publishes the candidacy, and takes office if it can at once. After an error the process exits.
 -spec enter(pid()) -> {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, full | {exists, Candidacy :: pid()}}.
