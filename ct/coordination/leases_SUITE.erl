@@ -96,7 +96,7 @@ a_candidate_with_one_link_yields_and_returns(Config) ->
 
 only_the_record_of_the_last_run_is_used(Config) ->
     run(Config, hd(?config(nodes, Config)), fun() ->
-        File = filename:join(barrel_p2p_lease_files:dir(), "leases"),
+        File = filename:join(barrel_p2p_coordination_map:dir(), "leases"),
         Open = [{<<"name">>, {self(), 1}}],
         Take = fun(Change) ->
             ok = barrel_p2p_lease_files:write_leases(Open),
@@ -128,7 +128,7 @@ a_node_grants_at_once_after_an_orderly_restart(Config) ->
         {ok, Key} = barrel_p2p_candidates:key(most),
         _ = [barrel_p2p_grantor ! {request, Name, self(), {Attempt, renew, 0}} || {Name, Attempt} <- [{Key, 1}, {<<"other">>, 2}]],
         ?assertEqual({local, {2, renew, 0}, 0}, receive {barrel_p2p_grant, Grant} -> Grant after ?WAIT_MS -> none end),
-        ?assertNot(filelib:is_file(filename:join(barrel_p2p_lease_files:dir(), "leases")))
+        ?assertNot(filelib:is_file(filename:join(barrel_p2p_coordination_map:dir(), "leases")))
     end),
     ok = ?CLUSTER:await_members(?config(cluster, Config), ?WAIT_MS),
     await_equal(Config, B, fun barrel_p2p_grantor:is_ready/0, true),

@@ -141,7 +141,7 @@ a_new_node_cancels_what_the_cluster_has(Config) ->
     await_stored(Config, 0),
     ok = ?CLUSTER:stop_node(Cluster, New).
 
-%% Neither new node calls a function of reminders before it is alone.
+%% Neither new node calls a function of reminders before it is alone. The first one also starts cold.
 reminders_outlive_the_nodes_that_used_them(Config) ->
     Cluster = ?config(cluster, Config),
     remind(Config, hd(?config(nodes, Config)), [key], os:system_time(millisecond) + ?HOUR_MS, #{}),
@@ -152,7 +152,9 @@ reminders_outlive_the_nodes_that_used_them(Config) ->
         ok = ?CLUSTER:stop_node(Cluster, Old),
         New
     end,
-    _ = Replace(),
+    First = Replace(),
+    ok = ?CLUSTER:stop_node(Cluster, First),
+    ok = ?CLUSTER:restart_node(Cluster, First),
     ?assertMatch({ok, _}, run(Config, Replace(), fun() -> barrel_p2p_reminder:get(key) end)).
 
 a_node_with_a_slow_clock_cancels(Config) ->

@@ -7,7 +7,7 @@
 -module(barrel_p2p_coordination_map).
 
 %% API
--export([open/1, to_result/1]).
+-export([open/1, to_result/1, mark_used/1, was_used/1, dir/0]).
 
 %% @doc Opens a map, and waits until it has the entries of its file and of a first sync. If this node has no file, the
 %% map works in memory, so that the node still serves the entries of the others.
@@ -33,3 +33,25 @@ to_result({error, {disk, _}} = Error) ->
     end;
 to_result(Result) ->
     Result.
+
+%% @doc Records the use of a map for the next start, as an empty file with its name. The map itself reports a failing disk.
+-spec mark_used(atom()) -> ok.
+mark_used(Name) ->
+    _ = [file:write_file(File, <<>>, [raw, sync]) || File <- mark_files(Name)],
+    ok.
+
+%% @doc Whether {@link mark_used/1} was called with the directory of this node.
+-spec was_used(atom()) -> boolean().
+was_used(Name) ->
+    lists:any(fun filelib:is_regular/1, mark_files(Name)).
+
+mark_files(Name) ->
+    [filename:join(Dir, Name) || Dir <- [dir()], Dir =/= undefined].
+
+%% @doc Returns the directory of the maps, or `undefined' on a VM that is no member.
+-spec dir() -> binary() | undefined.
+dir() ->
+    case barrel_p2p_endpoint:name(undefined) of
+        undefined -> undefined;
+        Node -> barrel_p2p_config:get(barrel_p2p_map_data_dir, Node)
+    end.

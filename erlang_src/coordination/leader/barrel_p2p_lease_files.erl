@@ -7,7 +7,7 @@
 -module(barrel_p2p_lease_files).
 
 %% API
--export([write_leases/1, take_leases/0, write_members/2, read_members/1, dir/0]).
+-export([write_leases/1, take_leases/0, write_members/2, read_members/1]).
 
 -include_lib("kernel/include/file.hrl").
 
@@ -29,7 +29,7 @@ write_leases(Open) ->
     case barrel_p2p_endpoint:opened_with() of
         {ok, #{mode := member, incarnation := Incarnation}} ->
             Record = #{node => node(), incarnation => Incarnation, time => os:system_time(second), leases => Open},
-            write_stamped(filename:join(dir(), ?LEASES), Record, none, 4);
+            write_stamped(filename:join(barrel_p2p_coordination_map:dir(), ?LEASES), Record, none, 4);
         _ ->
             ok
     end.
@@ -54,9 +54,9 @@ stamp(File) ->
 take_leases() ->
     case barrel_p2p_endpoint:opened_with() of
         {ok, #{mode := member} = Endpoint} ->
-            File = filename:join(dir(), ?LEASES),
+            File = filename:join(barrel_p2p_coordination_map:dir(), ?LEASES),
             {Stamp, Read} = {stamp(File), read(File)},
-            case {Read, file:delete(File, [raw]) =:= ok andalso sync_dir(dir())} of
+            case {Read, file:delete(File, [raw]) =:= ok andalso sync_dir(barrel_p2p_coordination_map:dir())} of
                 {{ok, #{stamp := Stamp} = Record}, ok} -> check_leases(Record, Endpoint, os:system_time(second));
                 _ -> error
             end;
@@ -94,14 +94,6 @@ write_members(Dir, Rows) ->
 -spec read_members(Dir :: binary()) -> {ok, [barrel_p2p_remembered:row()]} | {error, enoent | damaged | term()}.
 read_members(Dir) ->
     read(filename:join(Dir, ?MEMBERS)).
-
-%% @doc Returns the directory of the files.
--spec dir() -> binary() | undefined.
-dir() ->
-    case barrel_p2p_endpoint:name(undefined) of
-        undefined -> undefined;
-        Node -> barrel_p2p_config:get(barrel_p2p_map_data_dir, Node)
-    end.
 
 %%%===================================================================
 %%% Internal

@@ -133,7 +133,7 @@ schedule_check(Known, State) ->
 
 %% A VM can get its name, and with it its directory, after the application has started.
 read_file(#state{dir = Before} = State) ->
-    case barrel_p2p_lease_files:dir() of
+    case barrel_p2p_coordination_map:dir() of
         Dir when Dir =:= Before; Dir =:= undefined -> State;
         Dir -> State#state{dir = Dir, has_file = import(barrel_p2p_lease_files:read_members(Dir), Dir)}
     end.

@@ -9,6 +9,7 @@
 %%%
 %%% A node that uses reminders publishes an internal entry ({@link barrel_p2p_entries}). A node that sees such an entry opens
 %%% the map and publishes one too, so that new nodes fetch the reminders also when the last node that used them is gone.
+%%% A node that had the map open does the same at its next start.
 -module(barrel_p2p_reminder_server).
 -behaviour(gen_server).
 
@@ -133,7 +134,7 @@ init([]) ->
     Subscribers = barrel_p2p_subscribers:restore(?MODULE),
     Restored = [{Pid, Queue, Options} || {Pid, Queues} <- barrel_p2p_subscribers:to_list(Subscribers), {Queue, Options} <- maps:to_list(Queues)],
     Subscribe = fun({Pid, Queue, Options}, Acc) -> barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Acc) end,
-    _ = [self() ! use_map || Restored =/= []],
+    _ = [self() ! use_map || Restored =/= [] orelse barrel_p2p_coordination_map:was_used(barrel_p2p_reminder_store:map())],
     {ok, publish(#state{subscription = Subscription, subscribers = Subscribers, firing = lists:foldl(Subscribe, barrel_p2p_reminder_firing:new(), Restored)})}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
@@ -246,6 +247,7 @@ open_map(#state{map = closed} = State) ->
     Map = barrel_p2p_reminder_store:map(),
     case barrel_p2p_coordination_map:open(Map) of
         {ok, Pid} ->
+            ok = barrel_p2p_coordination_map:mark_used(Map),
             _ = erlang:monitor(process, Pid, [{tag, map_down}]),
             _ = barrel_p2p_map:subscribe(Map),
             Checked = barrel_p2p_reminder_index:fold(fun refresh/2, wake(State#state{map = {open, Pid}})),
