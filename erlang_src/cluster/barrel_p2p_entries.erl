@@ -152,10 +152,11 @@ put(Subscription, Tag, Entries) ->
 -spec offer(subscription(), Tag :: term(), [{id(), term()}]) -> ok | wait.
 offer({Server, Space} = Subscription, Tag, Entries) ->
     Count = length(Entries),
-    case take_credit(Server, names, Count, Count * byte_size(Space) + erlang:external_size(Entries)) of
+    %% a draining node must accept channels before the join returns, and the writer arranges that
+    case barrel_p2p_drain_flag:is_set() orelse take_credit(Server, names, Count, Count * byte_size(Space) + erlang:external_size(Entries)) of
         {ok, Cost} ->
             cast_as_owner(Subscription, {accepted, Cost, Entries});
-        none ->
+        _ ->
             ok = put(Subscription, Tag, Entries),
             wait
     end.
