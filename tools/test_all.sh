@@ -160,22 +160,23 @@ build_library() {
 # With the example, cargo selects the features of dependencies that the Rust tests have, and shares their build.
 build_programs() {
     build "programs of the tests" cargo build --workspace --all-features --locked --lib --bins --example attack
-    # ct/support/user_build.erl compiles the library again, with the same dependencies.
-    if [ ! -d target/packaging ] && [ "$library_target" != "$target" ]; then
-        mkdir -p target && cp -Rp "$library_target" target/packaging
-    fi
 }
 
 use_programs() {
     finish programs
+    # ct/support/user_build.erl compiles the library again, with the same dependencies.
+    if [ ! -d target/packaging ] && [ "$library_target" != "$target" ]; then
+        mkdir -p target && cp -Rp "$library_target" target/packaging
+    fi
     export BARREL_P2P_SIM=$target/debug/barrel_sim BARREL_P2P_IMPAIR=$target/debug/barrel_impair
     export BARREL_P2P_NIF_FAULTS=$target/debug/libbarrel_p2p_nif.so BARREL_P2P_ATTACKER=$target/debug/examples/attack
 }
 
-# prepare_rust TARGETS...: the commands share a lock of cargo, so they run in turn. cargo_tests reports a failed build.
+# prepare_rust TARGETS...: the commands share a lock of cargo, so they run in turn. The build is last, because it can use
+# all processors that the suites leave at their end. cargo_tests reports a failed build.
 prepare_rust() {
-    run "$work/cargo.build" cargo test --workspace --all-features --locked --quiet --no-run "$@"
     lint rust
+    run "$work/cargo.build" cargo test --workspace --all-features --locked --quiet --no-run "$@"
 }
 
 lint_erlang() {
@@ -215,10 +216,10 @@ case ${1:-all} in
     all)
         # Most runs are the first of their checkout, and an incremental build takes longer than a whole one.
         export CARGO_INCREMENTAL=0
-        build_library
         beside programs 10 build_programs
-        beside erlang 19 after programs lint_erlang
+        build_library
         beside rust 19 after programs prepare_rust
+        beside erlang 19 lint_erlang
         erlang_tests eunit
         use_programs
         erlang_tests ct
@@ -241,8 +242,8 @@ case ${1:-all} in
         finish erlang
         ;;
     erlang)
-        build_library
         beside programs 10 build_programs
+        build_library
         erlang_tests eunit
         use_programs
         erlang_tests ct
