@@ -42,18 +42,22 @@ measure(Count) ->
     {ok, Cluster} = ?CLUSTER:start(1, #{name => reminders}),
     [Node] = ?CLUSTER:nodes(Cluster),
     Call = fun(Function, Arguments) -> ?CLUSTER:call(Cluster, Node, ?MODULE, Function, Arguments) end,
+    #{resident := Empty} = ?CLUSTER:call(Cluster, Node, barrel_p2p_bench_services, memory, []),
     {SetUs, SetCpu} = Call(set, [1, Count - ?ALONE, ?CALLERS]),
     {AloneUs, _} = Call(set, [Count - ?ALONE + 1, Count, 1]),
     ok = ?CLUSTER:kill_node(Cluster, Node),
-    ok = ?CLUSTER:restart_node(Cluster, Node),
-    {{LoadUs, LoadCpu}, Bytes} = Call(load, [Count]),
+    {LoadUs, {LoadCpu, Resident}} = timer:tc(fun() ->
+        ok = ?CLUSTER:restart_node(Cluster, Node),
+        Call(load, [Count])
+    end),
+    Bytes = Resident - Empty,
     {FireUs, FireCpu} = Call(fire, [Count]),
     ok = ?CLUSTER:stop(Cluster),
     [
         {"set a second, 1 caller", ?ALONE * 1000000 div AloneUs},
         {"set a second, 100 callers", (Count - ?ALONE) * 1000000 div SetUs},
         {"fired a second", Count * 1000000 div FireUs},
-        {"start-up, ms", LoadUs div 1000},
+        {"start-up with the boot of the VM, ms", LoadUs div 1000},
         {"memory, MiB", Bytes / 1048576},
         {"for each: memory, bytes", Bytes div Count},
         {"for each: processor time to set, us", SetCpu div (Count - ?ALONE)},
@@ -77,17 +81,12 @@ set(First, Last, Callers) ->
         [receive {'DOWN', Monitor, process, Pid, Reason} -> normal = Reason end || {Pid, Monitor} <- Running]
     end).
 
-%% @doc Returns the times until the node is ready to fire all its stored reminders, and the growth of its
-%% resident memory in bytes. The first use of reminders loads them.
--spec load(Count :: pos_integer()) -> {times(), Bytes :: integer()}.
+%% @doc Waits until the node is ready to fire all its stored reminders. Returns the processor time since its boot in
+%% microseconds, and its resident memory in bytes.
+-spec load(Count :: pos_integer()) -> {non_neg_integer(), Bytes :: non_neg_integer()}.
 load(Count) ->
-    #{resident := Before} = barrel_p2p_bench_services:memory(),
-    Times = time(fun() ->
-        ok = barrel_p2p:cancel_reminder(unknown),
-        await_stats(#{stored => Count, owned => Count})
-    end),
-    #{resident := After} = barrel_p2p_bench_services:memory(),
-    {Times, After - Before}.
+    ok = await_stats(#{stored => Count, owned => Count}),
+    {processor_us(), maps:get(resident, barrel_p2p_bench_services:memory())}.
 
 %% @doc Subscribes, and returns the times until all reminders have arrived and are removed.
 -spec fire(Count :: pos_integer()) -> times().
