@@ -33,7 +33,7 @@ new() ->
 take(Kind, Count, Bytes, Credit) ->
     {Index, Overhead, Limit} = terms(Kind),
     Cost = Count * Overhead + Bytes,
-    case now_ms() < atomics:get(Credit, Index + 1) andalso atomics:add_get(Credit, Index, Cost) of
+    case barrel_p2p_time:now_ms() < atomics:get(Credit, Index + 1) andalso atomics:add_get(Credit, Index, Cost) of
         false ->
             none;
         Used when Used =< Limit ->
@@ -50,12 +50,9 @@ give_back(Kind, Cost, Credit) ->
 
 %% @doc Records whether the gossip node has plenty of room.
 -spec grant(kind(), boolean(), credit()) -> ok.
-grant(Kind, true, Credit) -> atomics:put(Credit, element(1, terms(Kind)) + 1, now_ms() + ?GRANT_MS);
-grant(Kind, false, Credit) -> atomics:put(Credit, element(1, terms(Kind)) + 1, now_ms()).
+grant(Kind, true, Credit) -> atomics:put(Credit, element(1, terms(Kind)) + 1, barrel_p2p_time:now_ms() + ?GRANT_MS);
+grant(Kind, false, Credit) -> atomics:put(Credit, element(1, terms(Kind)) + 1, barrel_p2p_time:now_ms()).
 
 %% The limits are within what the gossip node calls plenty: 8192 names of 4 MiB, and 1 MiB of broadcasts.
 terms(names) -> {1, 512, 2 bsl 20};
 terms(broadcasts) -> {3, 192, 512 bsl 10}.
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

@@ -530,7 +530,7 @@ offer(Name, Pid, Meta, From, State) ->
 finish_pending(ok, #state{pending = {Name, Pid, Meta, From}} = State) ->
     insert_row(Name, Pid, Meta, From, State#state{pending = undefined});
 finish_pending(Error, #state{pending = {_, _, _, From}, failing_since = Known} = State) ->
-    Now = erlang:monotonic_time(millisecond),
+    Now = barrel_p2p_time:now_ms(),
     %% atoms sort after numbers
     Since = min(Now, Known),
     case Error of

@@ -71,7 +71,8 @@ impl Node {
             refused.extend((!is_done).then_some(position));
         }
         self.broadcast_all(now, &bodies);
-        // Waiting would not save messages, and a log remembers only so many removals for its deltas.
+        // These operations fill whole deltas, so a later commit would save no message. The log also
+        // keeps a limited number of removals for its deltas.
         if self.stores.registry.unannounced() >= 4 * MAX_BATCH {
             self.commit(now);
         }
