@@ -11,7 +11,7 @@
 
 -export([main/0]).
 %% On the nodes
--export([is_ready/0, join_rate/2, start_listener/2, join_times/2, start_members/2, has_all_members/1, publish_times/1]).
+-export([is_ready/1, join_rate/2, start_listener/2, join_times/2, start_members/2, has_all_members/1, publish_times/1]).
 
 -type kind() :: barrel_p2p_pg | pg | global | registry.
 
@@ -41,7 +41,7 @@ run() ->
     _ = [{ok, _} = ?CLUSTER:call(Cluster, Node, Module, start, [pg]) || Node <- Nodes, Module <- [barrel_p2p_pg, pg]],
     %% `global' completes the mesh
     _ = [pong = ?CLUSTER:call(Cluster, Node, net_adm, ping, [First]) || Node <- Others],
-    _ = [Await(Node, is_ready, []) || Node <- Nodes],
+    _ = [Await(Node, is_ready, [?NODES]) || Node <- Nodes],
     _ = [Call(Node, start_members, [Kind, Index]) || {Index, Node} <- lists:enumerate(Nodes), Kind <- Kinds],
     _ = [Await(Node, has_all_members, [Kind]) || Node <- Nodes, Kind <- Kinds],
     io:format("Erlang/OTP ~s, ~b nodes~n", [erlang:system_info(otp_release), ?NODES]),
@@ -68,9 +68,9 @@ label(Module) -> "`" ++ atom_to_list(Module) ++ "`".
 %%%===================================================================
 
 %% @doc Whether this node has a channel to all others, and knows them as members.
--spec is_ready() -> boolean().
-is_ready() ->
-    length(nodes()) =:= ?NODES - 1 andalso length(barrel_p2p:members()) =:= ?NODES.
+-spec is_ready(Nodes :: pos_integer()) -> boolean().
+is_ready(Nodes) ->
+    length(nodes()) =:= Nodes - 1 andalso length(barrel_p2p:members()) =:= Nodes.
 
 %% @doc Returns the joins per second. Each join has a process and a group of its own.
 -spec join_rate(kind(), Callers :: pos_integer()) -> non_neg_integer().

@@ -10,7 +10,7 @@
 
 -export([main/0]).
 %% On the nodes
--export([is_ready/0, churn/2, exit_time/1, start_subscriber/0, publish_rate/1, await_state/3, fill/2, has_names/1, resident/0]).
+-export([churn/2, exit_time/1, start_subscriber/0, publish_rate/1, await_state/3, fill/2, has_names/1, resident/0]).
 
 -type kind() :: pg | barrel_p2p_pg | registry.
 
@@ -106,7 +106,7 @@ with_mesh(Fun) ->
     with_cluster(?NODES, #{args => ["-kernel", "prevent_overlapping_partitions", "false"]}, fun(Cluster, Nodes) ->
         _ = [{ok, _} = ?CLUSTER:call(Cluster, Node, Module, start, [pg]) || Node <- Nodes, Module <- [barrel_p2p_pg, pg]],
         _ = [pong = ?CLUSTER:call(Cluster, Node, net_adm, ping, [Other]) || Node <- Nodes, Other <- Nodes, Node < Other],
-        _ = [ok = ?CLUSTER:await(Cluster, Node, {?MODULE, is_ready, []}, ?WAIT_MS) || Node <- Nodes],
+        _ = [ok = ?CLUSTER:await(Cluster, Node, {barrel_p2p_bench_groups, is_ready, [?NODES]}, ?WAIT_MS) || Node <- Nodes],
         Fun(Cluster, Nodes)
     end).
 
@@ -130,11 +130,6 @@ compare(Title, Ours, Other, Rounds, Target) ->
 %%%===================================================================
 %%% On the nodes
 %%%===================================================================
-
-%% @doc Whether this node has a channel to all others, and knows them as members.
--spec is_ready() -> boolean().
-is_ready() ->
-    length(nodes()) =:= ?NODES - 1 andalso length(barrel_p2p:members()) =:= ?NODES.
 
 %% @doc Gives each of many processes a name or a group of its own, and then kills them. Returns the rates.
 -spec churn(kind(), Callers :: pos_integer()) -> [{returned | seen | exits, number()}].
