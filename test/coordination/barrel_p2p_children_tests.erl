@@ -19,6 +19,7 @@ children_test_() ->
         fun children_start_and_stop_in_parallel/0,
         fun an_admitted_call_finishes_and_a_later_one_waits_for_the_successor/0,
         fun a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server/0,
+        fun a_call_that_is_admitted_after_its_timeout_does_not_run/0,
         fun a_child_that_hangs_in_its_start_is_killed/0,
         fun a_child_that_hangs_in_its_stop_is_killed_and_logged/0,
         fun a_failing_singleton_gives_up_office_and_tries_again/0,
@@ -114,6 +115,23 @@ a_call_waits_for_a_ring_and_fails_like_that_of_a_gen_server() ->
     ?assertExit({{shutdown, crash}, _}, call(0, crash)),
     ?assertExit({noproc, _}, call(0, add)),
     ?assertEqual({node(), [node()], true, 0}, {barrel_p2p_shard:place(r, key(0)), barrel_p2p_shard:owners(r, key(0), 2), barrel_p2p_shard:is_owner(r, key(0)), barrel_p2p_shard:partition(r, key(0))}).
+
+%% The process of the call does not run between its request for admission and the answer, as on a busy node.
+a_call_that_is_admitted_after_its_timeout_does_not_run() ->
+    _ = start_ring(fun ignore/2, #{}),
+    {parent, Runner} = process_info(call(0, pid), parent),
+    ok = sys:suspend(Runner),
+    {Caller, Monitor} = spawn_monitor(barrel_p2p_shard_children, call, [r, key(0), add, 1000]),
+    FindCalls = fun() -> [Pid || {'$gen_call', {Pid, _}, admit} <- element(2, process_info(Runner, messages))] end,
+    await(fun() -> FindCalls() =/= [] end),
+    [Call] = FindCalls(),
+    true = erlang:suspend_process(Call),
+    ok = sys:resume(Runner),
+    sync(Runner),
+    ?assertMatch({timeout, _}, receive {'DOWN', Monitor, process, Caller, Reason} -> Reason end),
+    true = erlang:resume_process(Call),
+    await(fun() -> not is_process_alive(Call) end),
+    ?assertEqual(1, call(0, add)).
 
 a_child_that_hangs_in_its_start_is_killed() ->
     Test = self(),

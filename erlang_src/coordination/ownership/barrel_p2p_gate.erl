@@ -9,8 +9,8 @@
 
 %% API
 -export([call/4]).
-%% Internal: called by other nodes
--export([enter/4]).
+%% Internal: run in the process of a call
+-export([enter/4, enter_until/4]).
 
 %% On the default ring, the owner chooses the child specification that gets calls.
 -type target() :: {barrel_p2p_slots:set(), Index :: non_neg_integer()} | undefined.
@@ -46,9 +46,13 @@ send(undefined, _Request, _Deadline) ->
 send({Set, Index}, Request, Deadline) ->
     Node = barrel_p2p_assignment:owner(Set, Index),
     case Node =/= undefined andalso not barrel_p2p_shard:is_released(Node) andalso connect(Node, Deadline) of
-        true -> await_reply(Node, erpc:send_request(Node, ?MODULE, enter, [Set, Index, Request, barrel_p2p_time:time_left(Deadline)]), Deadline);
+        true -> await_reply(Node, start_call(Node, [Set, Index, Request], Deadline), Deadline);
         false -> refused
     end.
+
+%% A deadline has a meaning only on the node that has set it.
+start_call(Node, Args, Deadline) when Node =:= node() -> erpc:send_request(Node, ?MODULE, enter_until, Args ++ [Deadline]);
+start_call(Node, Args, Deadline) -> erpc:send_request(Node, ?MODULE, enter, Args ++ [barrel_p2p_time:time_left(Deadline)]).
 
 await_reply(Node, Request, Deadline) ->
     try
@@ -70,10 +74,15 @@ connect(Node, Deadline) ->
 %% @private
 -spec enter(barrel_p2p_slots:set(), Index :: non_neg_integer(), Request :: term(), timeout()) -> {reply, term()} | {failed, term()} | refused.
 enter(Set, Index, Request, Timeout) ->
-    Deadline = barrel_p2p_time:deadline(Timeout),
+    enter_until(Set, Index, Request, barrel_p2p_time:deadline(Timeout)).
+
+%% @private
+-spec enter_until(barrel_p2p_slots:set(), Index :: non_neg_integer(), Request :: term(), barrel_p2p_time:deadline()) ->
+    {reply, term()} | {failed, term()} | refused.
+enter_until(Set, Index, Request, Deadline) ->
     Runners = [Runner || Local <- resolve(Set), #{pid := Runner} <- [barrel_p2p_slots:get({runner, barrel_p2p_slots:slot(Local, Index)})]],
-    case [barrel_p2p_runner:admit(Runner, Timeout) || Runner <- Runners] of
-        [{ok, Child}] -> call_child(is_process_alive(Child), Child, Request, Deadline);
+    case [barrel_p2p_runner:admit(Runner, barrel_p2p_time:time_left(Deadline)) || Runner <- Runners] of
+        [{ok, Child}] -> call_child(is_process_alive(Child), Child, Request, barrel_p2p_time:time_left(Deadline));
         [ended] -> {failed, noproc};
         _ -> refused
     end.
@@ -81,11 +90,14 @@ enter(Set, Index, Request, Timeout) ->
 resolve({default, _, Size}) -> [{default, Tag, Size} || #{tag := Tag} <- [barrel_p2p_slots:get({default, calls})]];
 resolve(Set) -> [Set].
 
-call_child(false, _Child, _Request, _Deadline) ->
+call_child(false, _Child, _Request, _Timeout) ->
     refused;
-call_child(true, Child, Request, Deadline) ->
+%% On a busy node the admission can overtake the timer. The caller has then given up, and may have repeated the request.
+call_child(true, _Child, _Request, 0) ->
+    {failed, timeout};
+call_child(true, Child, Request, Timeout) ->
     try
-        {reply, gen_server:call(Child, Request, barrel_p2p_time:time_left(Deadline))}
+        {reply, gen_server:call(Child, Request, Timeout)}
     catch
         exit:{Reason, {gen_server, call, _}} -> {failed, Reason}
     end.
