@@ -17,6 +17,7 @@
 //! the Ed25519 identity.
 
 mod error;
+mod fields;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -28,10 +29,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{Error as TlsError, InconsistentKeys};
 use time::OffsetDateTime;
-use x509_parser::prelude::parse_x509_certificate;
 use zeroize::Zeroizing;
 
 pub use self::error::{CertError, CertWarning};
+use self::fields::Fields;
 use crate::identity::KEY_SIZE;
 use crate::identity::tls;
 use crate::util::fsutil::{self, DirLock, Links};
@@ -293,15 +294,12 @@ impl Certificates {
         let first = chain
             .first()
             .ok_or_else(|| bad("no certificate in it".to_owned()))?;
-        let (_, first) = parse_x509_certificate(first).map_err(|e| bad(e.to_string()))?;
-        let seconds = u64::try_from(first.validity().not_after.timestamp()).unwrap_or(0);
+        let first = Fields::parse(first).map_err(|_| bad("it is not X.509".to_owned()))?;
+        let seconds = u64::try_from(first.not_after.unix_timestamp()).unwrap_or(0);
         let not_after = UNIX_EPOCH
             .checked_add(Duration::from_secs(seconds))
             .ok_or_else(|| bad("its end date is out of range".to_owned()))?;
-        let ours = first
-            .subject()
-            .iter_organization()
-            .any(|o| o.as_str() == Ok(MARKER));
+        let ours = first.organisations.iter().any(|o| o == MARKER.as_bytes());
         let origin = if ours {
             CertOrigin::Generated
         } else {

@@ -141,6 +141,31 @@ fn an_operators_pair_is_used_and_never_touched() {
     assert_eq!(contents(dir.path()), (cert.into_bytes(), key.into_bytes()));
 }
 
+/// Dates from 2050 on have another encoding.
+#[test]
+fn the_end_date_is_read_in_both_encodings() {
+    for seconds in [1, 2_524_607_999, 2_524_608_000, 253_402_300_799] {
+        let end = UNIX_EPOCH + Duration::from_secs(seconds);
+        let (pem, _) = operator_pair(end);
+        let found = Certificates::parse(Path::new(CERT_FILE), pem.as_bytes()).unwrap();
+        assert_eq!(found.not_after, end);
+    }
+}
+
+#[test]
+fn a_cut_certificate_is_an_error_and_a_changed_one_does_not_panic() {
+    let (pem, _) = operator_pair(now());
+    let whole = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    for at in 0..whole.len() {
+        assert!(Fields::parse(&whole[..at]).is_err(), "{at}");
+        for byte in [0, b'9', 0x80, 0x88, 0xff] {
+            let mut changed = whole.to_vec();
+            changed[at] = byte;
+            let _ = Fields::parse(&changed);
+        }
+    }
+}
+
 #[test]
 fn an_operators_chain_is_kept_in_order() {
     let dir = tempfile::tempdir().unwrap();
