@@ -79,7 +79,7 @@ schedule(_Table, Timer) -> Timer.
 %% @doc Tries the next batch, and returns the timer of the following step.
 -spec next(table(), step()) -> {[entry()], timer()}.
 next(Table, retry_hidden) ->
-    Started = now_ms(),
+    Started = barrel_p2p_time:now_ms(),
     continue(Table, ets:match_object(Table, '_', ?BATCH), Started);
 next(Table, {retry_hidden, Continuation, Started}) ->
     continue(Table, ets:match_object(Continuation), Started).
@@ -89,7 +89,7 @@ continue(_Table, {Entries, Continuation}, Started) ->
     self() ! {timeout, Timer, {retry_hidden, Continuation, Started}},
     {lists:filter(fun is_affordable/1, Entries), Timer};
 continue(Table, '$end_of_table', Started) ->
-    {[], start_timer(Table, max(?PERIOD_MS, ?PAUSE_FACTOR * (now_ms() - Started)))}.
+    {[], start_timer(Table, max(?PERIOD_MS, ?PAUSE_FACTOR * (barrel_p2p_time:now_ms() - Started)))}.
 
 start_timer(Table, Ms) ->
     case count(Table) of
@@ -99,6 +99,3 @@ start_timer(Table, Ms) ->
 
 is_affordable({_Id, Terms}) ->
     lists:all(fun barrel_p2p_term:is_affordable/1, Terms).
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

@@ -88,7 +88,7 @@ handle_info({barrel_p2p_event, {node_up, Node}}, State) ->
 handle_info({barrel_p2p_event, {node_down, Node, _Reason}}, #state{attempts = Attempts} = State) ->
     {noreply, cancel({connect, Node}, State#state{attempts = maps:remove(Node, Attempts)})};
 handle_info({nodeup, Node, Info}, #state{since = Since} = State) ->
-    Connected = cancel({connect, Node}, State#state{since = Since#{Node => now_ms()}}),
+    Connected = cancel({connect, Node}, State#state{since = Since#{Node => barrel_p2p_time:now_ms()}}),
     case lists:keyfind(node_type, 1, Info) of
         {node_type, visible} -> {noreply, schedule({join, Node}, delay(node(), Node), Connected)};
         _ -> {noreply, Connected}
@@ -118,11 +118,11 @@ member_up(Node, #state{attempts = Attempts} = State) ->
 channel_down(Node, #state{since = Since, attempts = Attempts} = State) ->
     {From, Rest} =
         case maps:take(Node, Since) of
-            error -> {now_ms(), Since};
+            error -> {barrel_p2p_time:now_ms(), Since};
             Found -> Found
         end,
     Known =
-        case now_ms() - From > ?MAX_BACKOFF_MS of
+        case barrel_p2p_time:now_ms() - From > ?MAX_BACKOFF_MS of
             true -> maps:remove(Node, Attempts);
             false -> Attempts
         end,
@@ -207,6 +207,3 @@ count_attempt({join, _}, State) ->
 
 handle_attempt_end({connect, Node}, State) -> connect_again(Node, State);
 handle_attempt_end({join, _}, State) -> State.
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).

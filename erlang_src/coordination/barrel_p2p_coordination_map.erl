@@ -37,7 +37,7 @@ to_result(Result) ->
 %% @doc Records the use of a map for the next start, as an empty file with its name. The map itself reports a failing disk.
 -spec mark_used(atom()) -> ok.
 mark_used(Name) ->
-    _ = [file:write_file(File, <<>>, [raw, sync]) || File <- mark_files(Name)],
+    _ = [file:write_file(File, <<>>, [raw, sync]) || File <- mark_files(Name), not filelib:is_regular(File)],
     ok.
 
 %% @doc Whether {@link mark_used/1} was called with the directory of this node.

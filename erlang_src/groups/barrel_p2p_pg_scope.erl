@@ -189,7 +189,7 @@ handle_info(subscribe, #state{subscription = undefined} = State) ->
 handle_info({timeout, Timer, remove_notes}, State) ->
     {noreply, remove_notes([Timer], State)};
 handle_info({timeout, Timer, order}, #state{order_timer = Timer, order = Order} = State) ->
-    {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(now_ms(), Order), State#state{order_timer = undefined})};
+    {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(barrel_p2p_time:now_ms(), Order), State#state{order_timer = undefined})};
 handle_info({timeout, Timer, Step}, #state{hidden = Hidden, hidden_timer = Timer, remote = Remote} = State) ->
     {Entries, Next} = barrel_p2p_hidden:next(Hidden, Step),
     {noreply, apply_remote(barrel_p2p_pg_remote:show(Entries, Remote), State#state{hidden_timer = Next})};
@@ -308,7 +308,7 @@ subscribe(#state{scope = Scope, local = Local} = State) ->
     end.
 
 handle_update(Update, #state{subscription = {Subscription, _}, table = Table, order = Order} = State) ->
-    Applied = apply_ordered(barrel_p2p_pg_order:apply_update(now_ms(), Update, Order), State),
+    Applied = apply_ordered(barrel_p2p_pg_order:apply_update(barrel_p2p_time:now_ms(), Update, Order), State),
     _ = [deliver_broadcast(Table, Body) || {events, Events} <- [Update], {broadcast, Body} <- Events],
     ok = barrel_p2p_entries:ack(Subscription),
     Applied.
@@ -321,9 +321,6 @@ apply_ordered({Update, Order}, #state{remote = Remote, order_timer = Running} = 
             _ -> Running
         end,
     apply_remote(barrel_p2p_pg_remote:apply_update(Update, Remote), State#state{order = Order, order_timer = Timer}).
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).
 
 apply_remote({Changes, Remote}, #state{counts = Counts, hidden = Hidden, hidden_timer = Timer} = State) ->
     ok = apply_changes(remote, Changes, State),

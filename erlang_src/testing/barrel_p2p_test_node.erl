@@ -205,7 +205,7 @@ await(Condition, Ms) ->
     Caller = self(),
     {Pid, Monitor} = spawn_monitor(fun() ->
         ok = subscribe_if_running(),
-        Caller ! {self(), poll_condition(Condition, deadline(Ms))}
+        Caller ! {self(), poll_condition(Condition, barrel_p2p_time:deadline(Ms))}
     end),
     receive
         {Pid, Result} ->
@@ -233,10 +233,10 @@ subscribe_if_running() ->
     end.
 
 poll_condition(Condition, Deadline) ->
-    case {evaluate(Condition), erlang:monotonic_time(millisecond)} of
+    case {evaluate(Condition), barrel_p2p_time:time_left(Deadline)} of
         {true, _} ->
             ok;
-        {Last, Now} when Now >= Deadline ->
+        {Last, 0} ->
             {error, {timeout, Last}};
         _ ->
             receive
@@ -247,7 +247,3 @@ poll_condition(Condition, Deadline) ->
 
 evaluate({Module, Function, Arguments}) -> apply(Module, Function, Arguments);
 evaluate(Fun) -> Fun().
-
-%% `infinity' compares greater than any number.
-deadline(infinity) -> infinity;
-deadline(Ms) -> erlang:monotonic_time(millisecond) + Ms.

@@ -68,7 +68,7 @@
     {ok, [address(), ...]} | {error, {no_address, details()}}.
 resolve(Node, TimeoutMs) ->
     Host = barrel_p2p_host:host_of(Node),
-    Deadline = now_ms() + TimeoutMs,
+    Deadline = barrel_p2p_time:now_ms() + TimeoutMs,
     Epmd = [{barrel_p2p_discovery_epmd, #{}} || barrel_p2p_epmd_client:is_used()],
     resolve(backends() ++ Epmd, Node, Host, barrel_p2p_host:is_local(Host), Deadline, []).
 
@@ -94,7 +94,7 @@ resolve([{Module, Opts} | Backends], Node, Host, Local, Deadline, Tried) ->
 resolve_dns(Host, Port, TimeoutMs) ->
     Dns = barrel_p2p_discovery_dns,
     Opts = proplists:get_value(Dns, backends(), #{}),
-    case run_backend(Dns, fun() -> Dns:lookup_all(Host, Port, Opts, TimeoutMs) end, now_ms() + TimeoutMs + ?DNS_GRACE_MS) of
+    case run_backend(Dns, fun() -> Dns:lookup_all(Host, Port, Opts, TimeoutMs) end, barrel_p2p_time:now_ms() + TimeoutMs + ?DNS_GRACE_MS) of
         #{} = Found -> Found;
         {error, Reason} -> #{groups => [], failures => [Reason]}
     end.
@@ -104,7 +104,7 @@ resolve_dns(Host, Port, TimeoutMs) ->
 configured(Node, TimeoutMs) ->
     Static = [{Module, Opts} || {Module, Opts} <- backends(), Module =:= barrel_p2p_discovery_static],
     %% The static backend ignores `local'.
-    case resolve(Static, Node, barrel_p2p_host:host_of(Node), false, now_ms() + TimeoutMs, []) of
+    case resolve(Static, Node, barrel_p2p_host:host_of(Node), false, barrel_p2p_time:now_ms() + TimeoutMs, []) of
         {ok, Addresses} -> Addresses;
         {error, {no_address, _}} -> []
     end.
@@ -175,7 +175,7 @@ register(Node, Port, State) ->
 %% @doc Returns the nodes that any backend lists.
 -spec list_nodes(Host :: string()) -> {ok, [{node() | binary(), inet:port_number()}]}.
 list_nodes(Host) ->
-    Deadline = now_ms() + ?DEFAULT_TIMEOUT,
+    Deadline = barrel_p2p_time:now_ms() + ?DEFAULT_TIMEOUT,
     Lists = [
         Nodes
      || {Module, Opts} <- backends(),
@@ -291,7 +291,7 @@ spawn_for_other_backends(Backends, Function, Arity, Fun) ->
     lists:foreach(
         fun({Module, Opts}) ->
             spawn(fun() ->
-                Deadline = now_ms() + ?REGISTER_TIMEOUT,
+                Deadline = barrel_p2p_time:now_ms() + ?REGISTER_TIMEOUT,
                 run_backend(Module, fun() -> Fun(Module, Opts) end, Deadline)
             end)
         end,
@@ -373,11 +373,8 @@ exports(Module, Function, Arity) ->
     _ = code:ensure_loaded(Module),
     erlang:function_exported(Module, Function, Arity).
 
-now_ms() ->
-    erlang:monotonic_time(millisecond).
-
 remaining(Deadline) ->
-    max(1, Deadline - now_ms()).
+    max(1, Deadline - barrel_p2p_time:now_ms()).
 
 once(Key, Fun) ->
     case persistent_term:get({?MODULE, Key}, false) of

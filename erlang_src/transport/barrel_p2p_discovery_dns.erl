@@ -39,7 +39,7 @@
 %% @doc Returns the addresses of all nodes behind a DNS name. SRV records are queried only if `Port' is `undefined'.
 -spec lookup_all(Host :: string(), inet:port_number() | undefined, Opts :: term(), TimeoutMs :: pos_integer()) -> found().
 lookup_all(Host, Port, Opts, TimeoutMs) ->
-    Deadline = now_ms() + TimeoutMs,
+    Deadline = barrel_p2p_time:now_ms() + TimeoutMs,
     Servers = servers(Opts),
     Found =
         case {barrel_p2p_host:parse_ip(Host), Port} of
@@ -51,7 +51,7 @@ lookup_all(Host, Port, Opts, TimeoutMs) ->
     case Found of
         #{groups := [], failures := []} when Servers =:= [] ->
             %% Without time left, the resolver has only waited for an answer about IPv6.
-            Left = Deadline - now_ms(),
+            Left = Deadline - barrel_p2p_time:now_ms(),
             Found#{failures := [Reason || Left > ?SRV_WAIT_MS, {error, Reason} <- [barrel_p2p_host:confirm_absent(Host, Left)]]};
         _ ->
             Found
@@ -70,7 +70,7 @@ lookup(_Node, Host, #{opts := Opts, timeout_ms := TimeoutMs}) ->
             {ok, {Ip, barrel_p2p_discovery:default_port()}};
         error ->
             %% The caller's wait ends with the timeout, so a silent target gets only half of it.
-            case by_name(Host, ?MAX_TARGETS, servers(Opts), now_ms() + TimeoutMs div 2, now_ms() + TimeoutMs) of
+            case by_name(Host, ?MAX_TARGETS, servers(Opts), barrel_p2p_time:now_ms() + TimeoutMs div 2, barrel_p2p_time:now_ms() + TimeoutMs) of
                 #{groups := []} -> {error, not_found};
                 #{groups := Groups} -> {ok, lists:append(Groups)}
             end
@@ -162,7 +162,4 @@ servers(#{nameservers := Servers}) -> Servers;
 servers(_) -> [].
 
 remaining(Deadline) ->
-    max(1, Deadline - now_ms()).
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).
+    max(1, Deadline - barrel_p2p_time:now_ms()).

@@ -72,7 +72,7 @@ request_frame(Feed) ->
 -spec init(FirstViewer :: pid()) -> {ok, #state{}}.
 init(Viewer) ->
     process_flag(trap_exit, true),
-    {ok, start_build(add_viewer(Viewer, #state{began = now_ms()}))}.
+    {ok, start_build(add_viewer(Viewer, #state{began = barrel_p2p_time:now_ms()}))}.
 
 %% @private
 -spec handle_call(join, gen_server:from(), #state{}) -> {reply, {ok, pid()} | {error, {full, pos_integer()}}, #state{}}.
@@ -96,7 +96,7 @@ handle_cast({request_frame, Viewer}, #state{viewers = Viewers, frame = Frame} = 
 handle_info({event, Event}, #state{events = Events} = State) ->
     {noreply, State#state{events = lists:sublist([Event | Events], ?MAX_EVENTS), has_news = true}};
 handle_info(tick, #state{began = Began, has_news = HasNews} = State) ->
-    case HasNews orelse now_ms() - Began >= ?PERIOD_MS of
+    case HasNews orelse barrel_p2p_time:now_ms() - Began >= ?PERIOD_MS of
         true ->
             {noreply, start_build(State)};
         false ->
@@ -104,7 +104,7 @@ handle_info(tick, #state{began = Began, has_news = HasNews} = State) ->
             {noreply, State}
     end;
 handle_info({frame, Frame}, #state{viewers = Viewers, began = Began} = State) ->
-    Pause = max(?MIN_PAUSE_MS, min(?MAX_PAUSE_MS, ?PAUSE_FACTOR * (now_ms() - Began))),
+    Pause = max(?MIN_PAUSE_MS, min(?MAX_PAUSE_MS, ?PAUSE_FACTOR * (barrel_p2p_time:now_ms() - Began))),
     _ = erlang:send_after(Pause, self(), tick),
     Offer = fun(Viewer, Status) -> offer_frame(Viewer, Status, Frame) end,
     {noreply, State#state{viewers = maps:map(Offer, Viewers), frame = Frame}};
@@ -141,11 +141,8 @@ start_build(#state{listeners = Listeners, events = Events} = State) ->
     Started = maps:from_list([{barrel_p2p_page_events:start_link(Source), Source} || Source <- Missing]),
     Feed = self(),
     _ = spawn_link(fun() -> Feed ! {frame, build_frame(Events)} end),
-    State#state{listeners = maps:merge(Listeners, Started), has_news = false, began = now_ms()}.
+    State#state{listeners = maps:merge(Listeners, Started), has_news = false, began = barrel_p2p_time:now_ms()}.
 
 build_frame(Events) ->
     State = barrel_p2p_page_state:read(),
     unicode:characters_to_binary([barrel_p2p_cli_show:json(State#{events => Events}), "\n"]).
-
-now_ms() ->
-    erlang:monotonic_time(millisecond).
