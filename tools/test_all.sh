@@ -116,8 +116,8 @@ cargo_tests() {
     local from=$SECONDS code log=$work/cargo
     local names='^ +(FAIL|TIMEOUT|SIG[A-Z]+|ABORT|LEAK-FAIL) \\[|^test .* FAILED$|^ *thread .* panicked at '
     local rest='^ *$|^ *std(out|err) |^ *stack backtrace:|^ *note: '
-    # The tests with sockets wait for half of their time.
-    local threads=$((3 * $(getconf _NPROCESSORS_ONLN)))
+    # The tests with sockets mostly wait.
+    local threads=$((4 * $(getconf _NPROCESSORS_ONLN)))
     if cargo nextest --version >/dev/null 2>&1; then
         run "$log" cargo nextest run --workspace --all-features --locked --no-fail-fast --test-threads $threads "$@"
         code=$?
@@ -199,11 +199,11 @@ erlang_tests() {
         "$(sum "$log" '.*Skipped ([0-9]+) tests.*')" $code $((SECONDS - from))
 }
 
-# Each figure of the simulator's table counts as one. Runs the overlay and mass joins in small clusters.
+# Each figure of the simulator's table counts as one. Runs mass joins in small clusters.
 # `make prove' runs the other families, and `make sim' the large clusters.
 simulator() {
     local from=$SECONDS code bad log=$work/sim
-    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H1,H14
+    run "$log" "$BARREL_P2P_SIM" --table --reduced --seeds 1 --rows H14
     code=$?
     bad=$(sum "$log" '^[0-9]+ figures, ([0-9]+) fail.*')
     [ $code -eq 0 ] || save_failures simulator "$log" 'FAIL|fails; again: |panicked at' '^'

@@ -2,7 +2,7 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% How a program detects that another node is down or unreachable. Covers every OTP mechanism and every way a node can
-%%% end, on this carrier and on inet_tcp. Both must give the results listed here.
+%%% end, on this carrier and, in `make prove', on inet_tcp. Both must give the results listed here.
 %%%
 %%% Each carrier has one cluster, with an observer node that is named after the carrier and runs through all cases.
 %%% QUIC's idle timeout is longer than every deadline, so both carriers detect a loss by the same means: an explicit
@@ -33,7 +33,7 @@
 %% Run on nodes
 -export([watch/1, seen/1, wait/0, attempts/1]).
 
--define(CARRIERS, [inet_tcp, barrel_p2p]).
+-define(CARRIERS, ([inet_tcp || prove:is_full()] ++ [barrel_p2p])).
 -define(WAIT_MS, 30000).
 -define(NEVER_IDLE, [{idle_timeout_ms, 600000}]).
 -define(SHORT_IDLE, [{idle_timeout_ms, 4000}, {keep_alive_ms, 500}]).

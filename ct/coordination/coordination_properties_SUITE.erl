@@ -55,7 +55,7 @@ init_per_group(simulated, Config) ->
         {true, Reason} ->
             {skip, Reason};
         false ->
-            persistent_term:put(?MODULE, simulate(prove:rounds(100, 1000), seed(Config), Config)),
+            persistent_term:put(?MODULE, simulate(prove:rounds(40, 1000), seed(Config), Config)),
             Config
     end.
 

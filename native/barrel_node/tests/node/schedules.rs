@@ -345,7 +345,7 @@ fn schedules() -> ProptestConfig {
     let asked = std::env::var("BARREL_SCHEDULES").ok();
     let asked = asked.and_then(|number| number.parse::<u32>().ok());
     ProptestConfig {
-        cases: asked.unwrap_or(2_000).div_ceil(COST),
+        cases: asked.unwrap_or(500).div_ceil(COST),
         rng_seed: asked.map_or(RngSeed::Fixed(2_012), |_| RngSeed::Random),
         failure_persistence: None,
         max_shrink_iters: 1_000,

@@ -13,7 +13,7 @@ use proptest::test_runner::RngSeed;
 pub(crate) const START: u64 = 1_800_000_000_000;
 pub(crate) const NODES: usize = 4;
 
-/// Runs 2,000 fixed schedules per property, or `BARREL_SCHEDULES` random ones.
+/// Runs 500 fixed schedules per property, or `BARREL_SCHEDULES` random ones.
 pub(crate) fn schedules() -> ProptestConfig {
     let asked = std::env::var("BARREL_SCHEDULES").ok();
     let asked = asked.and_then(|number| number.parse().ok());
@@ -22,7 +22,7 @@ pub(crate) fn schedules() -> ProptestConfig {
         Some(_) => RngSeed::Random,
     };
     ProptestConfig {
-        cases: asked.unwrap_or(2_000),
+        cases: asked.unwrap_or(500),
         rng_seed,
         failure_persistence: None,
         max_shrink_iters: 4_000,

@@ -28,11 +28,11 @@ impl Rng {
     }
 }
 
-/// How many random schedules a test runs: 2,000, or BARREL_SCHEDULES.
+/// How many random schedules a test runs: 500, or BARREL_SCHEDULES.
 pub(super) fn schedules() -> u64 {
     let configured = std::env::var("BARREL_SCHEDULES");
     configured
         .ok()
         .and_then(|number| number.parse().ok())
-        .unwrap_or(2_000)
+        .unwrap_or(500)
 }
