@@ -65,6 +65,7 @@ init([]) ->
     ok = barrel_p2p_map_sup:create_tables(),
     ok = barrel_p2p_entries_table:create(),
     ok = barrel_p2p_member_tags:create_table(),
+    ok = barrel_p2p_pg_window:create_table(),
     ok = barrel_p2p_streams:create_table(),
     ok = barrel_p2p_drain_flag:clear(),
     ok = barrel_p2p_join_status:create_table(),

@@ -18,6 +18,7 @@
     direct_messages_keep_their_order/1,
     a_restarted_scope_loses_only_its_own_members/1,
     members_of_a_draining_node_are_hidden_from_others/1,
+    a_publisher_waits_for_a_scope_that_is_behind/1,
     publish_reaches_the_members_of_a_draining_node/1,
     members_return_after_a_leave_and_a_gossip_restart/1,
     members_of_a_paused_node_leave_and_return/1,
@@ -47,6 +48,7 @@ groups() ->
             every_node_sees_a_burst_in_its_order,
             the_tree_reaches_each_member_once_without_a_channel,
             direct_messages_keep_their_order,
+            a_publisher_waits_for_a_scope_that_is_behind,
             a_restarted_scope_loses_only_its_own_members,
             members_of_a_draining_node_are_hidden_from_others,
             publish_reaches_the_members_of_a_draining_node,
@@ -123,6 +125,30 @@ direct_messages_keep_their_order(Config) ->
     _ = run(Config, A, fun() -> [ok = ?PG:publish(Group, Message) || Message <- Messages] end),
     _ = [await_equal(Config, node(Pid), fun() -> mailbox(Pid) end, Messages) || Pid <- Members],
     ?assertEqual([B, C], lists:sort(run(Config, A, fun erlang:nodes/0))).
+
+%% The window is filled by deliveries, and then by bytes. The wait ends when the scope continues, or exits.
+a_publisher_waits_for_a_scope_that_is_behind(Config) ->
+    Group = ?FUNCTION_NAME,
+    [A, B | _] = ?config(nodes, Config),
+    {Scope, Member} = {barrel_p2p_pg_scope:name(pg), observer(Config, B)},
+    Members = lists:duplicate(1000, Member),
+    ok = run(Config, B, fun() -> ?PG:join(Group, Members) end),
+    await_members(Config, [A], Group, Members),
+    Stall = fun(Message) ->
+        ok = run(Config, B, fun() -> sys:suspend(Scope) end),
+        Publisher = run(Config, A, fun() -> spawn(fun() -> [ok = ?PG:publish(Group, Message) || _ <- lists:seq(1, 100)] end) end),
+        await_equal(Config, B, fun() -> lists:member(Publisher, [Pid || {'$gen_call', {Pid, _}, _} <- mailbox(whereis(Scope))]) end, true),
+        {Publisher, run(Config, B, fun() -> length([1 || {publish, _, _} <- mailbox(whereis(Scope))]) end)}
+    end,
+    {First, Small} = Stall(small),
+    ?assert(Small =< 66, Small),
+    ok = run(Config, B, fun() -> sys:resume(Scope) end),
+    await_equal(Config, B, fun() -> process_info(Member, message_queue_len) end, {message_queue_len, 100000}),
+    await_equal(Config, A, fun() -> is_process_alive(First) end, false),
+    {Second, Large} = Stall(<<0:(1 bsl 20)/unit:8>>),
+    ?assert(Large =< 8, Large),
+    {ok, _} = run(Config, B, fun() -> ok = test_groups:kill(whereis(Scope)), ?PG:start(pg) end),
+    await_equal(Config, A, fun() -> is_process_alive(Second) end, false).
 
 a_restarted_scope_loses_only_its_own_members(Config) ->
     Group = ?FUNCTION_NAME,

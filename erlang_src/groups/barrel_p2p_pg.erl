@@ -214,8 +214,7 @@ publish_direct(Scope, Group, Message) ->
         undefined ->
             {error, not_started};
         _ ->
-            Nodes = barrel_p2p_pg_table:remote_nodes(Name, Group),
-            lists:foreach(fun(Node) -> erlang:send({Name, Node}, {publish, Group, Message}) end, Nodes),
+            ok = barrel_p2p_pg_window:send(Name, Group, Message, barrel_p2p_pg_table:remote_counts(Name, Group)),
             barrel_p2p_pg_scope:deliver(Name, Group, Message)
     end.
 

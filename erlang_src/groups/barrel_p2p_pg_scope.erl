@@ -150,6 +150,8 @@ handle_call({monitor, Target}, {Pid, _}, #state{table = Table, monitors = Monito
 handle_call({demonitor, Ref}, _From, #state{monitors = Monitors} = State) ->
     {Reply, Rest} = barrel_p2p_pg_monitors:remove(Ref, Monitors),
     {reply, Reply, State#state{monitors = Rest}};
+handle_call(confirm, _From, State) ->
+    {reply, ok, State};
 handle_call(_Request, _From, State) ->
     {reply, {error, unknown_call}, State}.
 

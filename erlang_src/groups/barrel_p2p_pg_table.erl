@@ -12,7 +12,7 @@
 -module(barrel_p2p_pg_table).
 
 %% Reading
--export([members/2, local_members/2, remote_nodes/2, groups/1, local_groups/1, to_map/1, sizes/1, sizes/2]).
+-export([members/2, local_members/2, remote_nodes/2, remote_counts/2, groups/1, local_groups/1, to_map/1, sizes/1, sizes/2]).
 %% Writing
 -export([create/1, apply_changes/3]).
 
@@ -60,7 +60,12 @@ list_side({_, Listed, {Overflow, Id}}) -> Listed ++ barrel_p2p_ets:select(Overfl
 %% @doc Returns the other nodes that have members of a group, also those that drain.
 -spec remote_nodes(atom(), group()) -> [node()].
 remote_nodes(Table, Group) ->
-    maps:keys(lookup(Table, Group, 4, #{})).
+    maps:keys(remote_counts(Table, Group)).
+
+%% @doc Like {@link remote_nodes/2}, with the number of memberships on each node.
+-spec remote_counts(atom(), group()) -> #{node() => pos_integer()}.
+remote_counts(Table, Group) ->
+    lookup(Table, Group, 4, #{}).
 
 lookup(Table, Group, Position, Default) ->
     try
