@@ -11,7 +11,8 @@
 -include_lib("kernel/include/file.hrl").
 
 %% API
--export([ensure_loaded/0, ensure_loaded/1, file/0, priv_dir/0, version/0, open_driver/1, format_error/1]).
+-export([ensure_loaded/0, ensure_loaded/1, file/0, priv_dir/0, version/0, has_other_sources/0, open_driver/1, format_error/1]).
+-export([rebuild_remedy/0]).
 
 -export_type([options/0, reason/0]).
 
@@ -31,6 +32,12 @@
     | {stub, File :: string()}.
 
 -define(ENVIRONMENT, "BARREL_P2P_NIF").
+
+%% rebar3 does not compile a dependency again unless it was cleaned.
+-define(REBUILD,
+    "run `rebar3 compile', or for a dependency `rebar3 do clean --apps barrel_p2p, compile' "
+    "or `mix deps.compile barrel_p2p'"
+).
 
 %% The modules that cannot be reloaded once the library is loaded. A reload of the first would unload its NIFs, and
 %% rustler cannot load a library twice. The processes of a channel and of the endpoint wait in the others, and a purge
@@ -109,6 +116,21 @@ version() ->
     #{version := Version} = barrel_p2p_nif:build_info(),
     binary_to_list(Version).
 
+%% @doc Tells whether the loaded library was built from other Rust sources than those of this installation. Returns
+%% `false' if the checksum of either is unknown, as that of a library from a direct call of cargo is.
+-spec has_other_sources() -> boolean().
+has_other_sources() ->
+    ok = ensure_loaded(),
+    case {barrel_p2p_nif:build_info(), read_start(filename:join(priv_dir(), "barrel_p2p_nif.sources"))} of
+        {#{sources := <<Loaded:64/binary>>}, <<Installed:64/binary>>} -> Loaded =/= Installed;
+        _ -> false
+    end.
+
+%% @doc Returns the commands that install the library again, as a part of a sentence.
+-spec rebuild_remedy() -> string().
+rebuild_remedy() ->
+    ?REBUILD.
+
 %% @doc Formats an error with the file, the VM, the cause and the remedy.
 -spec format_error(reason()) -> iolist().
 format_error({not_found, File} = Reason) ->
@@ -118,6 +140,8 @@ format_error({incomplete, File, Missing}) ->
     message(File, ["it lacks ", Names], remedy(rebuild));
 format_error({stub, File}) ->
     message(File, "it is the C stub, which does nothing", remedy(rebuild));
+format_error({load_failed, File, Text} = Reason) ->
+    message(File, [describe_header(read_start(File)), Text], remedy(Reason));
 format_error({_Kind, File, Text} = Reason) ->
     message(File, Text, remedy(Reason)).
 
@@ -133,7 +157,7 @@ priv_beside(_NoFile) ->
 
 load(File) ->
     Base = filename:rootname(File, ".so"),
-    case barrel_p2p_nif:load(Base) of
+    case or_other_platform(Base, barrel_p2p_nif:load(Base)) of
         ok ->
             make_sticky();
         already_loaded ->
@@ -144,6 +168,57 @@ load(File) ->
                 {ok, _} -> {error, {Kind, Base ++ ".so", Text}}
             end
     end.
+
+%% Where several platforms share a directory, native/build.sh keeps the libraries of earlier builds as BASE-PLATFORM.so.
+or_other_platform(Base, {error, {load_failed, _}} = Error) ->
+    Loads = fun(Other) ->
+        case barrel_p2p_nif:load(Other) of
+            {error, _} -> false;
+            _ -> true
+        end
+    end,
+    case lists:any(Loads, other_platforms(Base)) of
+        true -> ok;
+        false -> Error
+    end;
+or_other_platform(_Base, Result) ->
+    Result.
+
+other_platforms(Base) ->
+    Dir = filename:dirname(Base),
+    Prefix = filename:basename(Base) ++ "-",
+    case erl_prim_loader:list_dir(Dir) of
+        {ok, Names} ->
+            [
+                filename:join(Dir, filename:rootname(Name))
+             || Name <- lists:sort(Names), lists:prefix(Prefix, Name), filename:extension(Name) =:= ".so"
+            ];
+        error ->
+            []
+    end.
+
+%% Returns the first 64 bytes of a file, or none if it cannot be read.
+read_start(File) ->
+    case file:open(File, [read, raw, binary]) of
+        {ok, Fd} ->
+            Read = file:read(Fd, 64),
+            _ = file:close(Fd),
+            case Read of
+                {ok, Bytes} -> Bytes;
+                _ -> <<>>
+            end;
+        {error, _} ->
+            <<>>
+    end.
+
+%% For a library of another processor, the loader of glibc reports that there is no such file.
+describe_header(<<16#7f, "ELF", _:14/binary, Machine:16/little, _/binary>>) ->
+    Processors = #{3 => "i686", 40 => "32-bit ARM", 62 => "x86_64", 183 => "aarch64", 243 => "RISC-V"},
+    ["it is built for Linux or BSD on ", maps:get(Machine, Processors, "an unknown processor"), ": "];
+describe_header(<<16#feedfacf:32/little, Processor:32/little, _/binary>>) ->
+    ["it is built for macOS on ", maps:get(Processor, #{16#1000007 => "x86_64", 16#100000c => "aarch64"}, "an unknown processor"), ": "];
+describe_header(_) ->
+    "".
 
 make_sticky() ->
     lists:foreach(fun code:stick_mod/1, ?STICKY).
@@ -190,17 +265,15 @@ remedy({not_found, File}) ->
             remedy(rebuild)
     end;
 remedy(rebuild) ->
-    "`rebar3 compile' builds it; " ?ENVIRONMENT " in the environment names another file";
+    ?REBUILD "; " ?ENVIRONMENT " in the environment names another file";
 remedy({load_failed, _File, _Text}) ->
-    "it must be built for this operating system and processor: run `rebar3 compile' on this "
-    "machine or one like it; a file that is cut short must be built again";
+    "it must be whole, and built for this operating system and processor: on this machine or one like it, " ?REBUILD;
 remedy({bad_lib, _File, _Text}) ->
-    "it was built for another version of barrel_p2p or for a newer NIF version than this VM's: "
-    "run `rebar3 compile'";
+    "it was built for another version of barrel_p2p or for a newer NIF version than this VM's: " ?REBUILD;
 remedy({upgrade, _File, _Text}) ->
     "the module was reloaded and lost its library, which cannot be loaded twice: restart the node";
 remedy(_Other) ->
-    "restart the node; if it stays, run `rebar3 compile'".
+    "restart the node; if it stays, " ?REBUILD.
 
 inside_archive(File) ->
     lists:any(

@@ -14,6 +14,9 @@ loading_test_() ->
             {"a missing file is named", ?_test(a_missing_file_is_named(Dir))},
             {"a garbage file is named", ?_test(a_garbage_file_is_named(Dir))},
             {"a library of another module is named", ?_test(a_foreign_library_is_named(Dir))},
+            {"the platform of a foreign file is named", ?_test(the_platform_of_a_foreign_file_is_named(Dir))},
+            {"the library kept for this platform is loaded", ?_test(the_kept_library_is_loaded(Dir, Stub))},
+            {"a library of other sources is noticed", ?_test(a_library_of_other_sources_is_noticed(Dir))},
             {"the stub is refused", ?_test(the_stub_is_refused(Stub))},
             {"the stub is accepted on request", ?_test(the_stub_is_accepted_on_request(Stub))},
             {"concurrent loads succeed", ?_test(concurrent_loads_succeed(Stub))},
@@ -58,6 +61,44 @@ a_foreign_library_is_named(Dir) ->
         {error, Reason} = test_vm:call(Vm, barrel_p2p_native, ensure_loaded, []),
         ?assertMatch({bad_lib, File, _}, Reason),
         assert_text(Reason, [File, element(3, Reason), "another version of barrel_p2p"])
+    end).
+
+the_platform_of_a_foreign_file_is_named(Dir) ->
+    File = filename:join(Dir, "header.so"),
+    lists:foreach(
+        fun({Header, Platform}) ->
+            ok = file:write_file(File, Header),
+            assert_text({load_failed, File, "text"}, [Platform, "rebar3 do clean --apps barrel_p2p, compile", "mix deps.compile barrel_p2p"])
+        end,
+        [
+            {<<16#7f, "ELF", 0:112, 183:16/little>>, "built for Linux or BSD on aarch64: text"},
+            {<<16#feedfacf:32/little, 16#1000007:32/little>>, "built for macOS on x86_64: text"},
+            {<<16#7f, "ELF">>, "problem: text"}
+        ]
+    ).
+
+the_kept_library_is_loaded(Dir, Stub) ->
+    [ok = file:write_file(filename:join(Dir, Name), <<"foreign">>) || Name <- ["shared.so", "shared-a.so"]],
+    {ok, _} = file:copy(Stub, filename:join(Dir, "shared-b.so")),
+    with_vm([], fun(Vm) ->
+        ?assertEqual(ok, test_vm:call(Vm, barrel_p2p_native, ensure_loaded, [#{file => filename:join(Dir, "shared.so"), stub => true}])),
+        ?assert(test_vm:call(Vm, code, is_sticky, [barrel_p2p_nif]))
+    end).
+
+%% The library of this run has a checksum unless it came from a direct call of cargo.
+a_library_of_other_sources_is_noticed(Dir) ->
+    Ebin = filename:join([Dir, "sources", "ebin"]),
+    File = filename:join([Dir, "sources", "priv", "barrel_p2p_nif.sources"]),
+    [ok = filelib:ensure_path(Path) || Path <- [Ebin, filename:dirname(File)]],
+    [{ok, _} = file:copy(code:which(M), filename:join(Ebin, atom_to_list(M) ++ ".beam")) || M <- [barrel_p2p_nif, barrel_p2p_native]],
+    with_vm([{"BARREL_P2P_NIF", test_os:library()}], Ebin, fun(Vm) ->
+        ?assertNot(test_vm:call(Vm, barrel_p2p_native, has_other_sources, [])),
+        Sum = maps:get(sources, test_vm:call(Vm, barrel_p2p_nif, build_info, []), <<>>),
+        ?assert(byte_size(Sum) =:= 64 orelse os:getenv("BARREL_P2P_PREBUILT") =/= false),
+        ok = file:write_file(File, [Sum, "\n"]),
+        ?assertNot(test_vm:call(Vm, barrel_p2p_native, has_other_sources, [])),
+        ok = file:write_file(File, [lists:duplicate(64, $0), "\n"]),
+        ?assertEqual(Sum =/= <<>>, test_vm:call(Vm, barrel_p2p_native, has_other_sources, []))
     end).
 
 the_stub_is_refused(Stub) ->

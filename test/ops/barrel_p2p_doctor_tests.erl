@@ -31,6 +31,7 @@ faults_of_the_machine_are_found_test_() ->
             {directory_writable, #{directories => [{"keys", 8#40770}]}},
             {small_buffer, #{small_buffer => 212992}},
             {library_differs, #{library => "0.0.9"}},
+            {library_differs, #{other_sources => true}},
             {old_otp, #{erts => [13, 1]}}
         ]
     ].

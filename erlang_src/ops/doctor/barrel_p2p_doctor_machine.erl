@@ -21,6 +21,8 @@
     version := string(),
     %% version of the native library
     library := string(),
+    %% whether it was built from other Rust sources than those that are installed
+    other_sources => boolean(),
     %% version of the runtime system: OTP 25.1.1 has 13.1.1
     erts := [non_neg_integer()],
     %% `x86_64-pc-linux-gnu'
@@ -40,6 +42,7 @@ facts() ->
             end,
         version => Version,
         library => barrel_p2p_native:version(),
+        other_sources => barrel_p2p_native:has_other_sources(),
         erts => [list_to_integer(N) || N <- string:lexemes(erlang:system_info(version), ".")],
         architecture => erlang:system_info(system_architecture)
     }.
@@ -75,18 +78,17 @@ small_buffer(#{small_buffer := Bytes}) ->
         )
     ].
 
+library(#{version := Version, library := Version, other_sources := true}) ->
+    [library_differs(warning, "the native library was built from other sources than the rest of this version", Version)];
 library(#{version := Version, library := Version}) ->
     [];
 library(#{version := Version, library := Library}) ->
-    [
-        barrel_p2p_finding:new(
-            library_differs,
-            error,
-            io_lib:format("the native library is that of version ~ts, and the rest of ~ts", [Library, Version]),
-            "rebar3 compile, and start the node again; BARREL_P2P_NIF and BARREL_P2P_PREBUILT may name an old one",
-            #{library => list_to_binary(Library)}
-        )
-    ].
+    Text = io_lib:format("the native library is that of version ~ts, and the rest of ~ts", [Library, Version]),
+    [library_differs(error, Text, Library)].
+
+library_differs(Severity, Text, Library) ->
+    Remedy = barrel_p2p_native:rebuild_remedy() ++ ", and start the node again; BARREL_P2P_NIF and BARREL_P2P_PREBUILT may name an old one",
+    barrel_p2p_finding:new(library_differs, Severity, Text, Remedy, #{library => list_to_binary(Library)}).
 
 %% The bug depends on weak memory ordering, so x86-64 is not affected.
 erts(#{architecture := "x86_64" ++ _}) ->

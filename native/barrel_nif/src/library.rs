@@ -21,6 +21,9 @@ fn build_info<'a>(env: Env<'a>) -> Term<'a> {
     } else {
         Vec::new()
     };
+    // The checksum that native/build.sh passes. That script also searches the file for it, so
+    // the optimizer must leave it in one piece.
+    let sources = std::hint::black_box(option_env!("BARREL_P2P_SOURCES").unwrap_or_default());
     signal::map(
         env,
         &[
@@ -31,6 +34,7 @@ fn build_info<'a>(env: Env<'a>) -> Term<'a> {
             (atoms::version(), text(env, env!("CARGO_PKG_VERSION"))),
             (atoms::kind(), atoms::native().encode(env)),
             (atoms::rustc(), text(env, env!("BARREL_RUSTC"))),
+            (atoms::sources(), text(env, sources)),
             (atoms::features(), features.encode(env)),
         ],
     )
