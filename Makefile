@@ -79,4 +79,4 @@ else
 endif
 
 clean: ## remove what was built
-	@rm -rf _build target priv/barrel_p2p_nif.so
+	@rm -rf _build target priv/barrel_p2p_nif*

@@ -22,10 +22,11 @@ for out in "${REBAR_BARE_COMPILER_OUTPUT_DIR:-}" "${REBAR_DEPS_DIR:-}/barrel_p2p
     # tests need none
     case "$out" in */test/lib/*) continue ;; esac
     stamp=$out/doc/chunks/.made
+    # Only the path of the build directory may have a space.
     if [ -f "$stamp" ]; then
-        beams=$(find "$out/ebin" -name '*.beam' -newer "$stamp")
+        beams=$(cd "$out" && find ebin/ -name '*.beam' -newer doc/chunks/.made)
     else
-        beams=$(find "$out/ebin" -name '*.beam')
+        beams=$(cd "$out" && find ebin/ -name '*.beam')
     fi
     [ -n "$beams" ] || continue
     sources=$(for beam in $beams; do find erlang_src -name "$(basename "$beam" .beam).erl"; done)

@@ -20,9 +20,9 @@ package(Root, Output, Libraries) ->
     Version = proplists:get_value(vsn, Keys),
     Excluded = [compile(P) || P <- proplists:get_value(exclude_patterns, Keys, [])],
     Sources = [{F, read(F), mode(F)} || F <- expand(proplists:get_value(files, Keys)), not excluded(F, Excluded)],
-    Entries = lists:sort(Sources ++ prebuilt(Libraries, Sources)),
+    Entries = lists:ukeysort(1, prebuilt(Libraries) ++ Sources),
     Files = [F || {F, _, _} <- Entries],
-    Name = atom_to_list(App) ++ "-" ++ Version ++ ".tar",
+    Name = atom_to_list(proplists:get_value(pkg_name, Keys)) ++ "-" ++ Version ++ ".tar",
     File = filename:join(Output, Name),
     ok = filelib:ensure_dir(File),
 
@@ -41,21 +41,18 @@ package(Root, Output, Libraries) ->
     ),
     io:format("package: ~ts (~b files, ~b bytes)~n", [File, length(Files), filelib:file_size(File)]).
 
-%% Prebuilt libraries, and the checksums with which native/build.sh verifies that they match the sources.
-prebuilt(none, _Sources) ->
+%% The archives of tools/prebuilt.sh. Their checksums replace those of the published libraries.
+prebuilt(none) ->
     [];
-prebuilt(Dir, Sources) ->
-    Libraries = [
-        {"prebuilt/" ++ filename:basename(File), read(File), 8#755}
-     || File <- lists:sort(filelib:wildcard(filename:join(Dir, "linux-*.so")))
-    ],
-    [_ | _] = Libraries,
-    Native = [Entry || {Name, _, _} = Entry <- Sources, lists:prefix("native/", Name) orelse lists:prefix("Cargo.", Name)],
-    Sums = [[sum(Bytes), "  ", Name, "\n"] || {Name, Bytes, _} <- Libraries ++ Native],
-    [{"prebuilt/SHA256SUMS", iolist_to_binary(Sums), 8#644} | Libraries].
-
-sum(Bytes) ->
-    string:lowercase(binary:encode_hex(crypto:hash(sha256, Bytes))).
+prebuilt(Dir) ->
+    case filelib:wildcard("*.tar.gz", Dir) of
+        [] ->
+            io:format(standard_error, "package: ~ts has no library of tools/prebuilt.sh~n", [Dir]),
+            halt(1);
+        Archives ->
+            Sums = {"native/SHA256SUMS", read(filename:join(Dir, "SHA256SUMS")), 8#644},
+            [Sums | [{"prebuilt/" ++ Name, read(filename:join(Dir, Name)), 8#644} || Name <- Archives]]
+    end.
 
 %% The files and directories of the list, sorted. A missing one is an error.
 expand(Names) ->
@@ -83,7 +80,7 @@ excluded(File, Patterns) ->
 metadata(App, Keys, Files) ->
     Strings = fun(L) -> [list_to_binary(S) || S <- L] end,
     Terms = [
-        {<<"name">>, App},
+        {<<"name">>, atom_to_binary(proplists:get_value(pkg_name, Keys))},
         {<<"app">>, App},
         {<<"version">>, list_to_binary(proplists:get_value(vsn, Keys))},
         {<<"description">>, list_to_binary(proplists:get_value(description, Keys))},

@@ -11,6 +11,6 @@ root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
 target=${CARGO_TARGET_DIR:-target}
 case $target in /*) ;; *) target=$root/$target ;; esac
 
-export BARREL_P2P_TARGET_DIR="$target/quick"
+export BARREL_P2P_TARGET_DIR="$target/quick" BARREL_P2P_FROM_SOURCE=yes
 export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_INCREMENTAL=true
 exec "$@"

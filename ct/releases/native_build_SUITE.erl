@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc `native/build.sh': the choice of a Rust toolchain or a prebuilt library, and its messages. No case compiles Rust.
+%%% @doc `native/build.sh' without a download: the toolchain, the target, the place of the library, and the messages.
+%%% The only Rust that a case compiles is a crate of one line.
 -module(native_build_SUITE).
 
 -include_lib("common_test/include/ct.hrl").
@@ -16,13 +17,21 @@
     an_old_rust_is_reported/1,
     a_library_for_musl_is_shared/1,
     the_library_uses_no_static_tls/1,
-    a_packaged_library_is_used_only_where_it_fits/1,
-    a_packaged_library_is_used_only_with_matching_checksums/1,
+    nerves_and_the_vm_decide_the_target/1,
+    the_target_of_a_cargo_configuration_is_installed/1,
+    checkouts_share_a_target_directory/1,
+    a_build_beside_one_of_other_sources_fails/1,
+    each_mix_build_has_its_own_library/1,
+    a_library_of_another_platform_is_kept/1,
+    windows_is_refused/1,
+    an_archive_has_the_platform_of_its_name/1,
+    the_notices_cover_every_crate/1,
+    documentation_is_stamped_in_a_path_with_a_space/1,
     features_never_reach_the_library_of_the_application/1,
     an_unchanged_library_is_not_copied_again/1
 ]).
 
--import(user_build, [bare_path/1, command/4, link_tools/2, quote/1, read/1, assert_contains/2, text/3]).
+-import(user_build, [bare_path/1, command/4, quote/1, read/1, assert_contains/2, script/2, small_checkout/2, text/3]).
 
 suite() ->
     [{timetrap, {minutes, 3}}].
@@ -33,10 +42,18 @@ all() ->
         an_old_rust_is_reported,
         a_library_for_musl_is_shared,
         the_library_uses_no_static_tls,
-        a_packaged_library_is_used_only_where_it_fits,
-        a_packaged_library_is_used_only_with_matching_checksums,
+        nerves_and_the_vm_decide_the_target,
+        the_target_of_a_cargo_configuration_is_installed,
+        checkouts_share_a_target_directory,
+        a_build_beside_one_of_other_sources_fails,
+        each_mix_build_has_its_own_library,
+        a_library_of_another_platform_is_kept,
+        windows_is_refused,
+        documentation_is_stamped_in_a_path_with_a_space,
         features_never_reach_the_library_of_the_application,
         an_unchanged_library_is_not_copied_again
+        %% the tools of a release
+        | [Case || prove:is_full(), Case <- [an_archive_has_the_platform_of_its_name, the_notices_cover_every_crate]]
     ].
 
 init_per_testcase(Case, Config) ->
@@ -71,23 +88,7 @@ an_old_rust_is_reported(Config) ->
 
 %% Checks only the arguments of cargo. `make package LIBRARIES=yes' builds and loads such a library.
 a_library_for_musl_is_shared(Config) ->
-    Bin = bare_path(Config),
-    link_tools(Bin, ["tr", "printenv"]),
-    Target = filename:join(?config(dir, Config), "cargo_target"),
-    Built = fun(Triple) ->
-        text(Target, filename:join([Triple, "release", "libbarrel_p2p_nif.so"]), "a library")
-    end,
-    script(filename:join(Bin, "cargo"), "echo \"cargo $*; $RUSTFLAGS\""),
-    Rustc = fun(Host) ->
-        script(filename:join(Bin, "rustc"), "[ \"$1\" = -vV ] && echo 'host: " ++ Host ++ "' || echo 'rustc 99.0.0 (0 2999-01-01)'")
-    end,
-    Build = fun(More) ->
-        Output = filename:join(?config(dir, Config), "barrel_p2p_nif.so"),
-        Environment = [{"PATH", Bin}, {"CARGO_HOME", false}, {"HOME", ?config(dir, Config)}, {"BARREL_P2P_PREBUILT", false}],
-        Command = "BARREL_P2P_TARGET_DIR=" ++ quote(Target) ++ " sh native/build.sh",
-        command(Config, ?config(root, Config), Command, [{"BARREL_P2P_NIF_OUT", Output} | More ++ Environment])
-    end,
-    ok = Built("."),
+    {Bin, Rustc, Build} = stand_in_for_rust(Config),
     ok = Rustc("x86_64-alpine-linux-musl"),
     {0, Alpine} = Build([{"RUSTFLAGS", false}]),
     assert_contains(Alpine, ["--config target.x86_64-alpine-linux-musl.rustflags=\"-C target-feature=-crt-static\""]),
@@ -98,7 +99,6 @@ a_library_for_musl_is_shared(Config) ->
     Cross = [{"CARGO_BUILD_TARGET", "x86_64-unknown-linux-musl"}, {"RUSTFLAGS", false}],
     {1, Refused} = Build(Cross),
     assert_contains(Refused, ["x86_64-unknown-linux-musl needs the linker x86_64-linux-musl-gcc"]),
-    ok = Built("x86_64-unknown-linux-musl"),
     script(filename:join(Bin, "x86_64-linux-musl-gcc"), "exit 0"),
     {0, Linked} = Build(Cross),
     assert_contains(Linked, ["target-feature=-crt-static"]),
@@ -116,45 +116,138 @@ the_library_uses_no_static_tls(_Config) ->
             ?assertEqual(nomatch, string:find(Dynamic, "STATIC_TLS"))
     end.
 
-a_packaged_library_is_used_only_where_it_fits(Config) ->
-    {_Sources, Bin, Build} = package_without_rust(Config),
-    {1, Wanted} = Build([{"BARREL_P2P_FROM_SOURCE", "yes"}]),
-    assert_contains(Wanted, ["no cargo in PATH"]),
-    Getconf = filename:join(Bin, "getconf"),
-    ok = file:delete(Getconf),
-    BuildOn = fun(Bits, Glibc) ->
-        script(Getconf, ["[ $1 = LONG_BIT ] && echo ", Bits, " || echo glibc ", Glibc]),
-        Build([])
-    end,
-    ?assertEqual({1, Wanted}, BuildOn("64", "2.9")),
-    ?assertEqual({1, Wanted}, BuildOn("32", "2.99")),
-    ?assertEqual({0, ""}, BuildOn("64", "2.99")).
-
-a_packaged_library_is_used_only_with_matching_checksums(Config) ->
-    {Sources, _Bin, Build} = package_without_rust(Config),
-    [Library] = filelib:wildcard("prebuilt/*.so", Sources),
-    Installed = filename:join(Sources, "priv/barrel_p2p_nif.so"),
-    Changes = [
-        {Library, fun(Bytes) -> binary:part(Bytes, 0, byte_size(Bytes) div 2) end},
-        {Library, fun(<<Head:4096/binary, Byte, Tail/binary>>) -> [Head, Byte bxor 1, Tail] end},
-        {"native/barrel_nif/src/lib.rs", fun(Bytes) -> [Bytes, "// changed\n"] end},
-        {"prebuilt/SHA256SUMS", fun(Bytes) -> re:replace(Bytes, ".*\\.so\n", "") end},
-        %% sha256sum skips a malformed line and succeeds
-        {"prebuilt/SHA256SUMS", fun(Bytes) -> re:replace(Bytes, ".(.*\\.so\n)", "\\1") end}
-    ],
+nerves_and_the_vm_decide_the_target(Config) ->
+    {Bin, Rustc, Build} = stand_in_for_rust(Config),
+    ok = Rustc("x86_64-apple-darwin"),
+    Board = fun(Arch, Cpu, Abi) -> [{"TARGET_ARCH", Arch}, {"TARGET_CPU", Cpu}, {"TARGET_OS", "linux"}, {"TARGET_ABI", Abi}, {"CC", "board-gcc"}] end,
+    Pi4 = Board("aarch64", "cortex_a72", "gnu"),
+    script(filename:join(Bin, "erl"), "echo aarch64-apple-darwin24.1.0"),
     lists:foreach(
-        fun({Name, Change}) ->
-            Original = read(filename:join(Sources, Name)),
-            text(Sources, Name, Change(Original)),
-            {1, Printed} = Build([]),
-            assert_contains(Printed, [Library ++ " is not used", "no cargo in PATH"]),
-            ?assertNot(filelib:is_file(Installed)),
-            text(Sources, Name, Original)
+        fun({Environment, Expected}) ->
+            {0, Printed} = Build(Environment),
+            assert_contains(Printed, Expected)
         end,
-        Changes
+        [
+            {Pi4, ["TARGET=aarch64-unknown-linux-gnu\n", "CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=board-gcc"]},
+            {[{"CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "mine"}, {"CFLAGS", "-fPIE"} | Pi4], ["GNU_LINKER=mine", "CFLAGS=-fPIE -fPIC"]},
+            {Board("arm", "cortex_a7", "gnueabihf"), ["TARGET=armv7-unknown-linux-gnueabihf\n"]},
+            {Board("arm", "arm1176jzf_s", "gnueabihf"), ["TARGET=arm-unknown-linux-gnueabihf\n"]},
+            {Board("riscv64", "baseline_rv64", "gnu"), ["TARGET=riscv64gc-unknown-linux-gnu\n"]},
+            {Board("x86_64", "x86_64", "musl"), ["MUSL_LINKER=board-gcc", "-crt-static"]},
+            {[{"CARGO_BUILD_TARGET", "thumbv7neon-unknown-linux-gnueabihf"} | Pi4], ["THUMBV7NEON_UNKNOWN_LINUX_GNUEABIHF_LINKER=board-gcc"]},
+            %% Rust for Intel beside a VM for ARM
+            {[], ["TARGET=aarch64-apple-darwin\n"]}
+        ]
+    ).
+
+the_target_of_a_cargo_configuration_is_installed(Config) ->
+    Sources = small_checkout(Config, "app/deps/first"),
+    Build = real_cargo(Config),
+    {0, _} = Build(Sources, "sh native/build.sh"),
+    text(?config(dir, Config), "app/.cargo/config.toml", ["[build]\ntarget = '", host(Config), "' # of the project\n"]),
+    Code = "native/barrel_nif/src/lib.rs",
+    text(Sources, Code, binary:replace(read(filename:join(Sources, Code)), <<"first">>, <<"second">>)),
+    {0, _} = Build(Sources, "sh native/build.sh"),
+    {0, Sum} = Build(Sources, "sh native/build.sh --sources"),
+    assert_library(Sources, "app/deps/second " ++ string:trim(Sum)).
+
+%% All sources are older than the first build, so their times tell cargo nothing.
+checkouts_share_a_target_directory(Config) ->
+    Checkouts = [{Name, small_checkout(Config, Name)} || Name <- ["one", "two"]],
+    Build = real_cargo(Config),
+    %% like all crates but the last, this one does not read the checksum of the sources
+    Code = fun(Name) -> ["#[no_mangle] pub extern \"C\" fn code_of_", Name, "() {}\n"] end,
+    [text(Sources, "native/barrel_nif/src/lib.rs", Code(Name)) || {Name, Sources} <- Checkouts],
+    lists:foreach(
+        fun({Name, Sources}) ->
+            {0, _} = Build(Sources, "sh native/build.sh"),
+            assert_library(Sources, "code_of_" ++ Name)
+        end,
+        Checkouts
     ),
-    ?assertEqual({0, ""}, Build([])),
-    ?assert(read(test_os:library()) =:= read(Installed)).
+    {0, Again} = Build(proplists:get_value("two", Checkouts), "sh native/build.sh"),
+    ?assertEqual(nomatch, string:find(Again, "Compiling")).
+
+a_build_beside_one_of_other_sources_fails(Config) ->
+    {_Bin, Rustc, Build} = stand_in_for_rust(Config),
+    ok = Rustc("x86_64-unknown-linux-gnu"),
+    {1, Printed} = Build([{"MEANWHILE", "echo other >\"$BARREL_P2P_TARGET_DIR/barrel_p2p.sources\""}]),
+    assert_contains(Printed, ["at the same time", "BARREL_P2P_TARGET_DIR"]),
+    ?assertEqual([], filelib:wildcard("*/priv/*.so", ?config(dir, Config))).
+
+%% mix links priv to the sources before each compilation. `make foreign' runs mix itself.
+each_mix_build_has_its_own_library(Config) ->
+    Sources = small_checkout(Config, "deps"),
+    Priv = fun(Target) -> filename:join([?config(dir, Config), Target, "priv"]) end,
+    Compile = fun(Target) ->
+        text(?config(dir, Config), Target ++ ".so", Target),
+        ok = filelib:ensure_dir(Priv(Target)),
+        _ = file:delete(Priv(Target)),
+        ok = file:make_symlink(filename:join(Sources, "priv"), Priv(Target)),
+        Environment = [{"REBAR_BARE_COMPILER_OUTPUT_DIR", filename:dirname(Priv(Target))}, {"BARREL_P2P_PREBUILT", "../" ++ Target ++ ".so"}],
+        {0, ""} = command(Config, Sources, "sh native/build.sh", Environment)
+    end,
+    lists:foreach(Compile, ["host", "host", "rpi4"]),
+    [?assertEqual(list_to_binary(Target), read(filename:join(Priv(Target), "barrel_p2p_nif.so"))) || Target <- ["host", "rpi4"]],
+    ?assertEqual(["barrel_p2p.args", "barrel_p2p_nif.so", "barrel_p2p_nif.sources"], filelib:wildcard("*", Priv("host"))),
+    ?assertEqual(["barrel_p2p.args"], filelib:wildcard("*", filename:join(Sources, "priv"))).
+
+a_library_of_another_platform_is_kept(Config) ->
+    Sources = small_checkout(Config, "shared"),
+    Priv = filename:join(Sources, "priv"),
+    {0, Sum} = command(Config, Sources, "sh native/build.sh --sources", []),
+    Mac = iolist_to_binary([<<16#feedfacf:32/little, 16#100000c:32/little, 0:96>>, Sum]),
+    Linux = fun(Libc) -> iolist_to_binary([<<16#7f, "ELF", 0:112, 183:16/little>>, Libc, 0, Sum]) end,
+    Install = fun(Library) ->
+        text(Sources, "built", Library),
+        {0, ""} = command(Config, Sources, "sh native/build.sh", [{"BARREL_P2P_PREBUILT", "built"}]),
+        ?assertEqual(Library, read(filename:join(Priv, "barrel_p2p_nif.so"))),
+        [{Name, read(filename:join(Priv, Name))} || Name <- filelib:wildcard("barrel_p2p_nif-*", Priv)]
+    end,
+    ?assertEqual([], Install(Mac)),
+    ?assertEqual([{"barrel_p2p_nif-macos-aarch64.so", Mac}], Install(Linux("GLIBC_2.17"))),
+    ?assertEqual([{"barrel_p2p_nif-linux-aarch64-glibc.so", Linux("GLIBC_2.17")}], Install(Mac)),
+    ?assertEqual(list_to_binary(Sum), read(filename:join(Priv, "barrel_p2p_nif.sources"))),
+    text(Sources, "native/barrel_nif/src/new.rs", ""),
+    ?assertEqual([], Install(Linux("musl"))).
+
+windows_is_refused(Config) ->
+    Bin = bare_path(Config),
+    script(filename:join(Bin, "uname"), "echo MINGW64_NT-10.0"),
+    {1, Printed} = native_build(Config, [{"PATH", Bin}]),
+    assert_contains(Printed, ["use WSL 2"]),
+    %% rebar3 chooses hooks by the architecture of the VM
+    {ok, Terms} = file:consult(filename:join(?config(root, Config), "rebar.config")),
+    Hooks = fun(Vm) -> [Command || {Pattern, compile, Command} <- proplists:get_value(pre_hooks, Terms), re:run(Vm, Pattern) =/= nomatch] end,
+    [{1, "barrel_p2p: Windows is not supported: use WSL 2\n"} = command(Config, ?config(dir, Config), hd(Hooks(Vm)), []) || Vm <- ["win32", "x86_64-pc-windows"]],
+    ?assertEqual(["sh native/build.sh"], Hooks("aarch64-apple-darwin24.1.0")).
+
+an_archive_has_the_platform_of_its_name(Config) ->
+    Sources = small_checkout(Config, "released"),
+    Build = real_cargo(Config),
+    text(Sources, "foreign.so", "a library of another platform"),
+    {0, _} = Build(Sources, "BARREL_P2P_PREBUILT=foreign.so sh tools/prebuilt.sh prebuilt " ++ host(Config)),
+    ["SHA256SUMS", Archive] = filelib:wildcard("*", filename:join(Sources, "prebuilt")),
+    ?assert(lists:prefix(user_build:platform(Config), Archive)),
+    {0, ""} = Build(Sources, "mv prebuilt/SHA256SUMS native && HEX_OFFLINE=1 BARREL_P2P_FROM_SOURCE= sh native/build.sh"),
+    assert_library(Sources, "released"),
+    assert_contains(binary_to_list(read(filename:join(Sources, "priv/barrel_p2p_nif.NOTICES"))), ["Apache License"]).
+
+the_notices_cover_every_crate(Config) ->
+    Build = real_cargo(Config),
+    Notices = filename:join(?config(dir, Config), "notices"),
+    {0, _} = Build(?config(root, Config), "sh tools/notices.sh " ++ host(Config) ++ " >" ++ quote(Notices)),
+    [_Own | Sections] = [binary_to_list(Section) || Section <- binary:split(read(Notices), <<"\n======== ">>, [global])],
+    Section = fun(Crate) -> [Text] = [S || S <- Sections, lists:prefix(Crate ++ " v", S)], Text end,
+    assert_contains(Section("ring"), ["LICENSE-BoringSSL", "Brian Smith"]),
+    assert_contains(Section("curve25519-dalek"), ["Redistribution and use"]),
+    ?assertEqual([], [S || S <- Sections, string:find(S, "\n-------- ") =:= nomatch, string:find(S, "Apache License 2.0 above") =:= nomatch]).
+
+documentation_is_stamped_in_a_path_with_a_space(Config) ->
+    Sources = small_checkout(Config, "my project/barrel_p2p"),
+    text(Sources, "ebin/barrel_p2p.beam", ""),
+    {0, ""} = command(Config, Sources, "sh erlang_src/build.sh", [{"REBAR_DEPS_DIR", filename:dirname(Sources)}]),
+    ?assertEqual([".made", "barrel_p2p.chunk"], filelib:wildcard("*", filename:join(Sources, "doc/chunks"))).
 
 features_never_reach_the_library_of_the_application(Config) ->
     {1, Printed} = native_build(Config, [{"BARREL_P2P_FEATURES", "faults"}, {"BARREL_P2P_NIF_OUT", false}]),
@@ -181,11 +274,36 @@ an_unchanged_library_is_not_copied_again(Config) ->
 %%% Internal
 %%%===================================================================
 
-%% An unpacked package with a library, a PATH without cargo, and a fun that runs the script there with more variables.
-package_without_rust(Config) ->
-    Sources = user_build:unpack_package_with_library(Config),
+%% Returns the directory of a cargo that prints its arguments and variables, a fun that sets the host of its rustc, and
+%% a fun that builds with more variables.
+stand_in_for_rust(Config) ->
+    Sources = small_checkout(Config, "sources"),
     Bin = bare_path(Config),
-    {Sources, Bin, fun(More) -> command(Config, Sources, "sh native/build.sh", More ++ user_build:without_rust(Config, Bin)) end}.
+    text(Sources, "a \"place\"/libbarrel_p2p_nif.so", "a library"),
+    script(filename:join(Bin, "cargo"), [
+        "echo \"cargo $*; $RUSTFLAGS\" >&2; printenv | grep -e ^CARGO_ -e ^CFLAGS >&2; eval \"$MEANWHILE\"\n",
+        "printf '%s\\n' '{\"filenames\":[\"a \\\"place\\\"/libbarrel_p2p_nif.so\"],\"fresh\":true}'"
+    ]),
+    Rustc = fun(Host) ->
+        script(filename:join(Bin, "rustc"), "[ \"$1\" = -vV ] && echo 'host: " ++ Host ++ "' || echo 'rustc 99.0.0 (0 2999-01-01)'")
+    end,
+    Environment = [{"BARREL_P2P_TARGET_DIR", filename:join(Sources, "target")} | user_build:without_rust(Config, Bin)],
+    {Bin, Rustc, fun(More) -> command(Config, Sources, "sh native/build.sh", More ++ Environment) end}.
+
+%% Returns a fun that runs a command in a checkout. All of them have one target directory.
+real_cargo(Config) ->
+    element(1, native_build(Config, [], "--find-cargo")) =:= 0 orelse throw({skip, "needs a Rust toolchain"}),
+    Environment = [{"BARREL_P2P_TARGET_DIR", filename:join(?config(dir, Config), "target")}, {"BARREL_P2P_PREBUILT", false}],
+    fun(Sources, Command) -> command(Config, Sources, Command, Environment) end.
+
+host(Config) ->
+    {0, Cargo} = native_build(Config, [], "--find-cargo"),
+    {0, Version} = command(Config, ?config(dir, Config), quote(string:trim(Cargo)) ++ " -vV", []),
+    {match, [Host]} = re:run(Version, "^host: (.*)", [multiline, {capture, all_but_first, list}]),
+    Host.
+
+assert_library(Sources, Text) ->
+    ?assertNotEqual(nomatch, binary:match(read(filename:join(Sources, "priv/barrel_p2p_nif.so")), list_to_binary(Text)), Text).
 
 native_build(Config, Environment) ->
     native_build(Config, Environment, "").
@@ -199,10 +317,6 @@ rust_version(Config) ->
     {ok, Toml} = file:read_file(filename:join(?config(root, Config), "Cargo.toml")),
     {match, [Version]} = re:run(Toml, "^rust-version *= *\"(.*)\"", [multiline, {capture, all_but_first, list}]),
     Version.
-
-script(File, Body) ->
-    ok = file:write_file(File, ["#!/bin/sh\n", Body, "\n"]),
-    ok = file:change_mode(File, 8#755).
 
 inode(File) ->
     {ok, Info} = file:read_file_info(File),

@@ -24,7 +24,7 @@
     a_package_with_the_library_needs_no_rust/1
 ]).
 
--import(user_build, [bare_path/1, command/4, kill/1, link_tools/2, package/1, quote/1, read/1, assert_contains/2, text/3, unpack_package/1]).
+-import(user_build, [bare_path/1, command/4, kill/1, link_tools/2, package/1, quote/1, read/1, rebar3/4, assert_contains/2, text/3, unpack_package/1]).
 
 %% Time for a release to boot and print its next line.
 -define(BOOT_MS, 60000).
@@ -75,11 +75,8 @@ the_package_has_all_sources_and_no_build_output(Config) ->
     Files = filelib:fold_files(Dir, ".*", true, fun(F, Acc) -> [F | Acc] end, []),
     Built = "(\\.so|\\.beam|\\.o|\\.rlib|\\.tmp|\\.tar)$|/(target|_build|\\.git)/",
     ?assertEqual([], [F || F <- Files, re:run(string:prefix(F, Dir), Built, [{capture, none}]) =:= match]),
-    %% these serve tests and measurements only
-    ToolsOnly = ["native/barrel_bench", "native/barrel_impair", "native/barrel_sim"],
-    ?assertEqual([], [D || D <- ToolsOnly, filelib:is_file(filename:join(Dir, D))]),
     %% every source file of the library that git tracks is included
-    case git(Config, "ls-files -- erlang_src native include c_src_stub" ++ lists:append([" ':!" ++ D ++ "'" || D <- ToolsOnly])) of
+    case git(Config, "ls-files -- erlang_src native include c_src_stub") of
         {ok, Tracked} ->
             ?assertEqual(
                 [],
@@ -104,6 +101,7 @@ the_checksum_of_the_package_is_that_of_hex(Config) ->
     {ok, Terms} = file:consult(Metadata),
     ?assertEqual([<<"rebar3">>], proplists:get_value(<<"build_tools">>, Terms)),
     ?assertEqual(<<"barrel_p2p">>, proplists:get_value(<<"app">>, Terms)),
+    ?assertEqual(<<"barrel_p2p_native">>, proplists:get_value(<<"name">>, Terms)),
     {ok, Contents} = erl_tar:extract({binary, maps:get("contents.tar.gz", Parts)}, [memory, compressed]),
     ?assertEqual(
         lists:sort(proplists:get_value(<<"files">>, Terms)),
@@ -111,18 +109,16 @@ the_checksum_of_the_package_is_that_of_hex(Config) ->
     ),
     ?assertEqual(read(File), read(package(Config))).
 
-%% The package lacks some crates of Cargo.lock. The build script gets a cargo that stops before it compiles.
+%% Nix and vendoring need --locked. The published libraries fit only sources with the checksum of the checkout.
 cargo_resolves_the_workspace_of_the_package(Config) ->
     Sources = unpack_package(Config),
+    Sum = fun(Dir) -> {0, _} = command(Config, Dir, "sh native/build.sh --sources", []) end,
+    ?assertEqual(Sum(?config(root, Config)), Sum(Sources)),
     case command(Config, Sources, "sh native/build.sh --find-cargo", []) of
         {0, Found} ->
             Cargo = string:trim(Found),
-            Bin = filename:join(?config(dir, Config), "bin"),
-            Tree = [quote(Cargo), " tree --package barrel_nif $locked && exit 70\n"],
-            text(Bin, "cargo", ["#!/bin/sh\ncase \"$*\" in *--locked*) locked=--locked ;; esac\n", Tree]),
-            ok = file:change_mode(filename:join(Bin, "cargo"), 8#755),
-            Path = lists:flatten(lists:join(":", [Bin, filename:dirname(Cargo), os:getenv("PATH")])),
-            {70, Output} = command(Config, Sources, "sh native/build.sh", [{"PATH", Path}, {"BARREL_P2P_PREBUILT", false}]),
+            Path = filename:dirname(Cargo) ++ ":" ++ os:getenv("PATH"),
+            {0, Output} = command(Config, Sources, quote(Cargo) ++ " tree --locked --package barrel_nif", [{"PATH", Path}]),
             assert_contains(Output, ["barrel_nif", "barrel_quic", "barrel_node"]);
         {_, _} ->
             {skip, "needs a Rust toolchain"}
@@ -132,7 +128,7 @@ the_stub_library_stays_out_of_the_sources(Config) ->
     Sources = unpack_package(Config),
     Bin = bare_path(Config),
     %% no Rust on this machine
-    link_tools(Bin, ["rebar3", "erl", "escript", "cc", "gcc", "as", "ld", "env", "id", "ls", "readlink", "ln", "git"]),
+    link_tools(Bin, ["rebar3", "erl", "escript", "cc", "gcc", "as", "ld", "env", "id", "ls", "readlink", "git"]),
     Environment = [{"PATH", Bin}, {"CARGO_HOME", false}, {"HOME", ?config(dir, Config)}],
     ok = rebar3(Config, Sources, "as stub compile", Environment),
     {ok, InPriv} = file:list_dir(filename:join(Sources, "priv")),
@@ -172,15 +168,17 @@ a_release_from_the_package_holds_the_library(Config) ->
     ok = file:rename(Sources, Checkout),
     build_release("a release from the package", Config, App).
 
+%% download_SUITE has rebar3 find a library without Rust, so the build script suffices here.
 a_package_with_the_library_needs_no_rust(Config) ->
-    App = application(Config, checkouts),
-    Sources = filename:join([App, "_checkouts", "barrel_p2p"]),
-    ok = filelib:ensure_dir(Sources),
-    ok = file:make_symlink(user_build:unpack_package_with_library(Config), Sources),
-    Bin = bare_path(Config),
-    link_tools(Bin, ["rebar3", "erl", "escript", "env", "id", "ls", "readlink", "ln", "git", "find", "basename"]),
-    ok = rebar3(Config, App, "compile", user_build:without_rust(Config, Bin)),
-    ?assert(read(test_os:library()) =:= read(filename:join(App, "_build/default/checkouts/barrel_p2p/priv/barrel_p2p_nif.so"))).
+    Libraries = filename:join(?config(dir, Config), "libraries"),
+    Name = user_build:platform(Config) ++ ".tar.gz",
+    Archive = user_build:archive(Config, <<"a library">>),
+    text(Libraries, Name, Archive),
+    user_build:write_sums(Config, Libraries, ?config(root, Config), [{Name, Archive}]),
+    Sources = user_build:unpack_package(Config, quote(Libraries)),
+    Offline = [{"BARREL_P2P_FROM_SOURCE", false}, {"HEX_OFFLINE", "1"} | user_build:without_rust(Config, bare_path(Config))],
+    ?assertEqual({0, ""}, command(Config, Sources, "sh native/build.sh", Offline)),
+    ?assertEqual(<<"a library">>, read(filename:join(Sources, "priv/barrel_p2p_nif.so"))).
 
 two_nodes_talk(Config, Release) ->
     Suffix = integer_to_list(erlang:unique_integer([positive])) ++ "_" ++ os:getpid(),
@@ -362,19 +360,6 @@ await_exit(Port) ->
 %%%===================================================================
 %%% Internal: commands
 %%%===================================================================
-
-%% A rebar3 that was compiled for OTP 25 does not load on every later release.
-rebar3(Config, Dir, Arguments, Environment) ->
-    Rebar3 = quote(os:find_executable("rebar3")),
-    case command(Config, Dir, Rebar3 ++ " " ++ Arguments, Environment) of
-        {0, _} ->
-            ok;
-        {Status, Output} ->
-            case command(Config, ?config(dir, Config), Rebar3 ++ " version", []) of
-                {0, _} -> error({rebar3, Arguments, Status, Output});
-                {_, _} -> throw({skip, "rebar3 does not run on this release of OTP"})
-            end
-    end.
 
 git(Config, Arguments) ->
     Root = ?config(root, Config),

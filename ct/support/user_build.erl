@@ -3,9 +3,10 @@
 %%%
 %%% @doc Builds the library as a user does: from a package, in another directory, without the variables of the test run.
 %%%
-%%% All builds share the cargo directory `target/packaging'. It is separate from that of the checkout, because cargo
-%%% distinguishes workspaces of the same name only by time stamps. Only dependencies are optimised, so that
-%%% `make test' can start the directory as a copy of its own build.
+%%% All builds share the cargo directory `target/packaging', so that they do not undo the build of the checkout. Only
+%%% dependencies are optimised, so that `make test' can start the directory as a copy of its own build.
+%%%
+%%% No build downloads a library unless its case says from where.
 %%%
 %%% Runs in the process of the test case.
 -module(user_build).
@@ -16,9 +17,9 @@
 %% The directory of a case
 -export([make_dir/2, text/3, read/1]).
 %% Packages
--export([package/1, unpack_package/1, unpack_package_with_library/1]).
+-export([package/1, unpack_package/1, unpack_package/2, small_checkout/2, archive/2, write_sums/4, platform/1]).
 %% Commands
--export([command/4, environment/1, without_rust/2, bare_path/1, link_tools/2, kill/1, assert_contains/2, quote/1]).
+-export([command/4, rebar3/4, script/2, environment/1, without_rust/2, bare_path/1, link_tools/2, kill/1, assert_contains/2, quote/1]).
 
 %% A cold build of all crates on a slow machine.
 -define(BUILD_MS, 900000).
@@ -55,7 +56,7 @@ package(Config, Libraries) ->
     Dir = filename:join(?config(dir, Config), "package"),
     Command = "sh tools/package.sh " ++ quote(Dir) ++ " " ++ Libraries,
     {0, _} = command(Config, ?config(root, Config), Command, []),
-    [File] = filelib:wildcard(filename:join(Dir, "barrel_p2p-*.tar")),
+    [File] = filelib:wildcard(filename:join(Dir, "barrel_p2p_native-*.tar")),
     File.
 
 unpack_package(Config) ->
@@ -68,14 +69,43 @@ unpack_package(Config, Libraries) ->
     ok = erl_tar:extract({binary, Contents}, [compressed, {cwd, Dir}]),
     Dir.
 
-%% The package contains the native library of this test run.
-unpack_package_with_library(Config) ->
-    Libraries = filename:join(?config(dir, Config), "libraries"),
-    Library = test_os:library(),
-    [Machine, _] = string:split(os:cmd("uname -m"), "\n"),
-    Prepare = "sh tools/prebuilt.sh " ++ quote(Libraries) ++ " " ++ Machine ++ "-unknown-linux-gnu",
-    {0, _} = command(Config, ?config(root, Config), Prepare, [{"BARREL_P2P_PREBUILT", Library}]),
-    unpack_package(Config, quote(Libraries)).
+%% Returns a directory with the real build scripts around one module and a crate without dependencies. The library of
+%% that crate contains Name and the checksum of its sources.
+small_checkout(Config, Name) ->
+    Root = ?config(root, Config),
+    Dir = filename:join(?config(dir, Config), Name),
+    Patterns = ["LICENSE", "rebar.config", "native/*.{sh,escript}", "tools/{prebuilt.sh,notices.sh,load.c}", "erlang_src/*.{sh,src}", "priv/*.args"],
+    [text(Dir, File, read(filename:join(Root, File))) || Pattern <- Patterns, File <- filelib:wildcard(Pattern, Root)],
+    Files = [
+        {"erlang_src/barrel_p2p.erl", "-module(barrel_p2p).\n"},
+        {"include/barrel_p2p.hrl", ""},
+        {"Cargo.toml", "[workspace]\nresolver = '3'\nmembers = ['native/barrel_*']\n[workspace.package]\nversion = \"1.2.3\"\nrust-version = \"1.85\"\n"},
+        {"Cargo.lock", "version = 4\n\n[[package]]\nname = \"barrel_nif\"\nversion = \"1.2.3\"\n"},
+        {"native/barrel_nif/Cargo.toml",
+            "[package]\nname = 'barrel_nif'\nversion = '1.2.3'\nedition = '2021'\n[lib]\nname = 'barrel_p2p_nif'\ncrate-type = ['cdylib']\n"},
+        {"native/barrel_nif/src/lib.rs", [
+            "#[no_mangle] pub extern \"C\" fn nif_init() -> *const u8 { concat!(\"", Name, " \", env!(\"BARREL_P2P_SOURCES\")).as_ptr() }\n"
+        ]}
+    ],
+    [text(Dir, File, Text) || {File, Text} <- Files],
+    Dir.
+
+%% Returns an archive as tools/prebuilt.sh makes it.
+archive(Config, Library) ->
+    File = filename:join(?config(dir, Config), "archive.tar.gz"),
+    ok = erl_tar:create(File, [{"barrel_p2p_nif.so", Library}, {"barrel_p2p_nif.NOTICES", <<"notices">>}], [compressed]),
+    read(File).
+
+%% Writes SHA256SUMS into Dir, for the checkout Sources and a list of `{Name, Archive}'.
+write_sums(Config, Dir, Sources, Archives) ->
+    {0, Sum} = command(Config, Sources, "sh native/build.sh --sources", []),
+    Lines = [[string:lowercase(binary:encode_hex(crypto:hash(sha256, Bytes))), "  ", Name, "\n"] || {Name, Bytes} <- Archives],
+    text(Dir, "SHA256SUMS", [string:trim(Sum), "  sources\n" | Lines]).
+
+%% The platform of the library of this test run, as in the name of an archive.
+platform(Config) ->
+    {0, Platform} = command(Config, ?config(root, Config), "sh native/build.sh --platform " ++ quote(test_os:library()), []),
+    string:trim(Platform).
 
 %%%===================================================================
 %%% Commands
@@ -94,7 +124,7 @@ command(Config, Dir, Command, Environment) ->
     Port = open_port({spawn_executable, "/bin/sh"}, [
         {args, ["-c", Command]},
         {cd, Dir},
-        {env, environment(Target ++ Environment)},
+        {env, environment(Environment ++ Target)},
         exit_status,
         stderr_to_stdout,
         binary
@@ -102,6 +132,25 @@ command(Config, Dir, Command, Environment) ->
     {Status, Output} = collect(Port, []),
     ct:log("~ts~n~ts~nexit ~b", [Command, Output, Status]),
     {Status, Output}.
+
+%% A rebar3 that was compiled for OTP 25 does not load on every later release.
+rebar3(Config, Dir, Arguments, Environment) ->
+    Rebar3 = quote(os:find_executable("rebar3")),
+    case command(Config, Dir, Rebar3 ++ " " ++ Arguments, Environment) of
+        {0, _} ->
+            ok;
+        {Status, Output} ->
+            case command(Config, ?config(dir, Config), Rebar3 ++ " version", []) of
+                {0, _} -> error({rebar3, Arguments, Status, Output});
+                {_, _} -> throw({skip, "rebar3 does not run on this release of OTP"})
+            end
+    end.
+
+%% Replaces the file, which may be a link to a program of the system.
+script(File, Body) ->
+    _ = file:delete(File),
+    ok = file:write_file(File, ["#!/bin/sh\n", Body, "\n"]),
+    ok = file:change_mode(File, 8#755).
 
 collect(Port, Acc) ->
     receive
@@ -118,14 +167,15 @@ collect(Port, Acc) ->
         error({command_hangs, Acc})
     end.
 
-%% Clears the variables of the test run. BARREL_P2P_PREBUILT is kept: it replaces Rust on machines without a toolchain.
+%% The first entry of a name counts. Clears the variables of the test run. BARREL_P2P_PREBUILT is kept: it replaces Rust on machines without a toolchain.
 environment(Given) ->
     Cleared = [
         "REBAR_BASE_DIR", "REBAR_PROFILE", "REBAR_BUILD_DIR", "REBAR_CONFIG", "ERL_LIBS", "ERL_FLAGS",
         "ERL_AFLAGS", "ERL_ZFLAGS", "BINDIR", "ROOTDIR", "EMU", "PROGNAME", "MAKEFLAGS", "MAKELEVEL",
-        "BARREL_P2P_NIF", "BARREL_P2P_NIF_OUT", "BARREL_P2P_FEATURES", "BARREL_P2P_FROM_SOURCE"
+        "BARREL_P2P_NIF", "BARREL_P2P_NIF_OUT", "BARREL_P2P_FEATURES", "XDG_CACHE_HOME"
     ],
-    Given ++ [{Name, false} || Name <- Cleared, not lists:keymember(Name, 1, Given)].
+    Defaults = [{"BARREL_P2P_FROM_SOURCE", "yes"}, {"BARREL_P2P_DOWNLOAD_URL", "none:"} | [{Name, false} || Name <- Cleared]],
+    lists:ukeysort(1, Given ++ Defaults).
 
 %% The environment of a machine without Rust. Bin is the result of bare_path/1.
 without_rust(Config, Bin) ->
@@ -136,7 +186,8 @@ bare_path(Config) ->
     Bin = filename:join(?config(dir, Config), "bin"),
     ok = filelib:ensure_dir(filename:join(Bin, "x")),
     link_tools(Bin, [
-        "sh", "sed", "awk", "head", "cat", "dirname", "uname", "cmp", "cp", "mv", "rm", "chmod", "mkdir", "getconf", "grep", "sha256sum"
+        "sh", "sed", "awk", "head", "cat", "dirname", "uname", "cmp", "cp", "mv", "rm", "chmod", "mkdir", "getconf", "grep", "sha256sum",
+        "shasum", "find", "sort", "mktemp", "od", "tr", "tar", "gzip", "ln", "touch", "printenv", "ldd"
     ]),
     Bin.
 
