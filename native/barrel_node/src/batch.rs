@@ -114,7 +114,7 @@ impl Node {
 
     /// Whether all members read bundles. A node that is joining does not know the members yet.
     fn can_bundle(&self) -> bool {
-        let is_old = |peer| self.links.up(peer).is_some_and(|up| up.version == 1);
+        let is_old = |peer| self.has_version_1_link(peer);
         (self.initial_sync_done || !self.joined)
             && !self.has_version_1_member()
             && !self.overlay.active().any(is_old)

@@ -67,6 +67,8 @@ pub struct Config {
     pub busy_above: usize,
     /// The announced versions and features. Only compatibility tests change them.
     pub dialect: Dialect,
+    /// The most entries of one log on a node of version 1. Only compatibility tests change it.
+    pub version_1_entries: usize,
 }
 
 impl Default for Config {
@@ -91,6 +93,7 @@ impl Default for Config {
             max_drift_ms: 500,
             busy_above: 8 << 20,
             dialect: Dialect::default(),
+            version_1_entries: room::V1_ENTRIES,
         }
     }
 }

@@ -185,6 +185,7 @@ impl Node {
         } else if !self
             .stores
             .is_known_incarnation(topic, delta.origin, delta.inc, arrival)
+            || topic == Topic::REGISTRY && self.may_lack_names(from, delta, arrival)
         {
             return Err(PieceError::NotNow);
         }
@@ -297,7 +298,7 @@ impl Node {
                 }
                 self.newcomers.add(now.mono, id);
                 self.stores.begin(id, incarnation);
-                self.note_version(now, id, claims.versions.1, is_new);
+                self.note_version(id, claims.versions.1, is_new);
             }
             // A member has this name, so the services of this node must stay hidden.
             Err(barrel_members::RecordError::NameTaken { .. })

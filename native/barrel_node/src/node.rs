@@ -129,7 +129,7 @@ impl Node {
         now: Now,
         saved: Option<Saved>,
     ) -> Self {
-        room::set_limits(&mut config.registry.limits, config.max_names);
+        room::set_limits(&mut config);
         let record = sign(&identity, 0, &config, &*keys);
         let me = record.id();
         let saved = saved.unwrap_or_default();

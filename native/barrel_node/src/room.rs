@@ -6,16 +6,16 @@
 //! [`Config::max_names`](crate::Config). The library's other entries may use the rest of its limits.
 //!
 //! A node of version 1 of the wire format has smaller limits, which all writes keep while such a
-//! node is a member. If it joins a registry that is already larger, no name is removed. It then
-//! gets only the latest operations of the logs that it cannot hold, and their origins write the
-//! library's entries again so that those are among them.
+//! node is a member. If it joins a registry that is already larger, no name is removed, and
+//! `sync/oversized.rs` applies.
 
-use barrel_ormap::{Limits, Size, Want};
+use barrel_ormap::Size;
 
+use crate::NodeId;
+use crate::config::Config;
 use crate::entries::is_name;
 use crate::event::Event;
 use crate::node::Node;
-use crate::{NodeId, Now};
 
 /// The default of [`Config::max_names`](crate::Config).
 pub(crate) const DEFAULT_NAMES: usize = 1 << 20;
@@ -26,13 +26,8 @@ const NAME_BYTES: usize = 512;
 /// Entries that no name can take.
 const LIBRARY_ENTRIES: usize = 65_536;
 
-/// The limits of version 1 for one log, and for all logs.
-const V1_LOG: Size = size(65_536);
-const V1_TOTAL: Size = size(1 << 20);
-
-/// The operations of an oversized log that a sync sends to a node of version 1. The rest of its
-/// room is left for later broadcasts.
-const V1_LATEST: u64 = 8192;
+/// The default of [`Config::version_1_entries`].
+pub(crate) const V1_ENTRIES: usize = 65_536;
 
 const fn size(entries: usize) -> Size {
     Size {
@@ -47,11 +42,22 @@ const fn stored_names(max_names: usize) -> usize {
     max_names.saturating_mul(2)
 }
 
-/// Sets the limits of a registry for `max_names` names.
-pub(crate) fn set_limits(limits: &mut Limits, max_names: usize) {
-    let all = size(stored_names(max_names).saturating_add(LIBRARY_ENTRIES));
-    (limits.max_entries, limits.max_origin_entries) = (all.entries, all.entries);
-    (limits.max_bytes, limits.max_origin_bytes) = (all.bytes, all.bytes);
+/// The limits of version 1 for one log, and for all logs.
+const fn version_1_limits(config: &Config) -> (Size, Size) {
+    let entries = config.version_1_entries;
+    (size(entries), size(entries.saturating_mul(16)))
+}
+
+/// Sets the limits of the registry.
+pub(crate) fn set_limits(config: &mut Config) {
+    let all = size(stored_names(config.max_names).saturating_add(LIBRARY_ENTRIES));
+    let (log, total) = match config.dialect.versions.1 {
+        1 => version_1_limits(config),
+        _ => (all, all),
+    };
+    let limits = &mut config.registry.limits;
+    (limits.max_entries, limits.max_origin_entries) = (total.entries, log.entries);
+    (limits.max_bytes, limits.max_origin_bytes) = (total.bytes, log.bytes);
 }
 
 impl Node {
@@ -84,9 +90,10 @@ impl Node {
 
     fn fits_version_1(&self, growth: Size) -> bool {
         let registry = &self.stores.registry;
+        let (log, total) = version_1_limits(&self.config);
         !self.has_version_1_member()
-            || V1_LOG.without(registry.size_of(self.id())).holds(growth)
-                && V1_TOTAL.without(registry.size()).holds(growth)
+            || log.without(registry.size_of(self.id())).holds(growth)
+                && total.without(registry.size()).holds(growth)
     }
 
     /// Whether a member, reachable or not, knows only version 1.
@@ -100,13 +107,17 @@ impl Node {
         self.has_version_1_member() && self.is_oversized(origin)
     }
 
-    fn is_oversized(&self, origin: NodeId) -> bool {
+    /// Whether a node of version 1 cannot hold the log of `origin`. The logs of such nodes always
+    /// fit, because their writes keep the limits.
+    pub(crate) fn is_oversized(&self, origin: NodeId) -> bool {
         let registry = &self.stores.registry;
-        !(V1_LOG.holds(registry.size_of(origin)) && V1_TOTAL.holds(registry.size()))
+        let (log, total) = version_1_limits(&self.config);
+        let fits = log.holds(registry.size_of(origin)) && total.holds(registry.size());
+        !fits && !self.version_1.contains(&origin)
     }
 
     /// Records the newest version in the record of a member.
-    pub(crate) fn note_version(&mut self, now: Now, member: NodeId, newest: u16, is_new: bool) {
+    pub(crate) fn note_version(&mut self, member: NodeId, newest: u16, is_new: bool) {
         if newest > 1 || member == self.id() {
             self.version_1.remove(&member);
             return;
@@ -118,30 +129,6 @@ impl Node {
         }
         if is_new && self.exceeds_version_1(self.id()) {
             self.emit(Event::RegistryTooLarge(member));
-            self.rewrite_library_entries(now);
-        }
-    }
-
-    fn rewrite_library_entries(&mut self, now: Now) {
-        let own = self.stores.registry.entries(self.id());
-        let own = own.filter(|(pair, _)| !is_name(pair.key()));
-        for pair in own.map(|(pair, _)| pair.clone()).collect::<Vec<_>>() {
-            let stamp = self.clock.now(now.wall_ms);
-            // Cannot fail, because the log does not grow.
-            let _ = self.stores.registry.insert(pair.key(), pair.value(), stamp);
-        }
-        self.broadcast_deltas(now);
-    }
-
-    /// Restricts the requests of a node of version 1 for logs that it cannot hold.
-    pub(crate) fn restrict_wants(&self, peer: NodeId, wants: &mut [Want]) {
-        if self.links.up(peer).is_some_and(|up| up.version == 1) {
-            for want in wants
-                .iter_mut()
-                .filter(|want| self.is_oversized(want.origin))
-            {
-                self.stores.registry.skip_to_latest(want, V1_LATEST);
-            }
         }
     }
 }

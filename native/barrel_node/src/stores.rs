@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use crate::admission::max_records;
 use crate::config::Config;
+use crate::entries::is_name;
 use crate::keys::Keys;
 use crate::maps::Replicas;
 use crate::record::Record;
@@ -244,10 +245,19 @@ impl Stores {
 
     /// Returns the next piece that answers the `open` want. The want is advanced past the piece, or
     /// cleared if the piece is the last.
-    pub(crate) fn answer(&self, topic: Topic, open: &mut Option<Want>) -> Option<Piece> {
+    pub(crate) fn answer(
+        &self,
+        topic: Topic,
+        open: &mut Option<Want>,
+        omits_names: bool,
+    ) -> Option<Piece> {
         let want = open.as_mut()?;
         let piece = if let Some(log) = self.log(topic) {
-            Piece::Log(log.answer(want, MAX_CHUNK).into_iter().next()?)
+            let chunks = match omits_names {
+                true => log.answer_only(want, MAX_CHUNK, |key| !is_name(key)),
+                false => log.answer(want, MAX_CHUNK),
+            };
+            Piece::Log(chunks.into_iter().next()?)
         } else {
             Piece::Map(
                 self.maps

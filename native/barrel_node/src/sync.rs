@@ -33,6 +33,7 @@ mod backlog;
 mod divergence;
 mod goal;
 mod handler;
+mod oversized;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

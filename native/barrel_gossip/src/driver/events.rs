@@ -82,7 +82,7 @@ impl Driver {
             ),
             Event::RegistryTooLarge(member) => tracing::error!(
                 member = self.node.name(*member).as_deref().unwrap_or_default(),
-                remedy = "upgrade or stop that member; until then it sees only the latest names of \
+                remedy = "upgrade or stop that member; until then it does not see the names of \
                           this node, and this node refuses new names",
                 "a member of version 0.1.0 cannot hold all services and memberships of this node"
             ),

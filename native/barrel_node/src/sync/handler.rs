@@ -195,8 +195,11 @@ impl Node {
                 answer,
                 last,
                 buckets,
-                summaries,
+                mut summaries,
             } => {
+                if topic == Topic::REGISTRY {
+                    self.skip_oversized_logs(now, peer, &mut summaries);
+                }
                 if answer {
                     self.rounds.store_summaries(peer, topic, &summaries, last);
                     if let Some(remote) = self.rounds.remote_state(peer, topic) {
@@ -211,10 +214,7 @@ impl Node {
                     self.send_summaries(now, peer, topic, true, &buckets);
                 }
             }
-            SyncMessage::Wants { topic, mut wants } => {
-                if topic == Topic::REGISTRY {
-                    self.restrict_wants(peer, &mut wants);
-                }
+            SyncMessage::Wants { topic, wants } => {
                 if self.stores.root(topic).is_some() {
                     self.rounds.serve(peer, topic, wants);
                     if let Some(link) = self.links.mark_ready(peer) {
@@ -486,7 +486,11 @@ impl Node {
     /// Builds the next chunk that a peer has requested. Called when its link can send.
     pub(crate) fn next_chunk(&mut self, peer: NodeId) -> Option<Bytes> {
         while let Some((topic, want)) = self.rounds.next_served(peer) {
-            if let Some(piece) = self.stores.answer(topic, want) {
+            let origin = want.as_ref().map(|want| want.origin);
+            let omits_names = topic == Topic::REGISTRY
+                && origin.is_some_and(|origin| self.is_oversized_for(peer, origin));
+            let (_, want) = self.rounds.next_served(peer)?;
+            if let Some(piece) = self.stores.answer(topic, want, omits_names) {
                 return Some(wire::encode(&Frame::Sync(SyncMessage::Chunk {
                     topic,
                     piece,

@@ -14,6 +14,7 @@ mod hostile;
 mod maps;
 mod names;
 mod net;
+mod oversized;
 mod relays;
 mod room;
 mod schedules;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The room for names and for the library's entries. `compat_SUITE` covers members of version 1.
+//! The room for names and for the library's entries. `oversized.rs` covers members of version 1.
 
 use std::time::Duration;
 

@@ -77,13 +77,33 @@ impl Registry {
     /// Answers a request with chunks to be applied in order. They total about `budget` bytes, but
     /// there is at least one chunk. If the answer is partial, the requester asks again.
     pub fn answer(&self, want: &Want, budget: usize) -> Vec<Delta> {
-        let Some(slot) = self
-            .slots
-            .slot(want.origin)
-            .filter(|slot| self.is_advertised(slot.origin))
-        else {
-            return Vec::new();
-        };
+        let slot = self.advertised_slot(want.origin);
+        slot.map_or_else(Vec::new, |slot| self.answer_from(slot, want, budget))
+    }
+
+    /// Like [`Registry::answer`], as if the entries whose key fails `keep` were removed. Reads the
+    /// whole log. The requester's copy then fails the audit, until a repair brings all entries.
+    pub fn answer_only(
+        &self,
+        want: &Want,
+        budget: usize,
+        keep: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Delta> {
+        match self.advertised_slot(want.origin) {
+            // The last request of each answer needs no copy.
+            Some(slot) if !self.answer_from(slot, want, 1).is_empty() => {
+                self.answer_from(&slot.select(keep), want, budget)
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn advertised_slot(&self, origin: NodeId) -> Option<&Slot> {
+        let slot = self.slots.slot(origin);
+        slot.filter(|_| self.is_advertised(origin))
+    }
+
+    fn answer_from(&self, slot: &Slot, want: &Want, budget: usize) -> Vec<Delta> {
         match want.repair {
             _ if want.inc > slot.inc => Vec::new(),
             Some(above) if want.inc == slot.inc && want.origin == self.me => {
@@ -94,17 +114,6 @@ impl Registry {
                 mutant!(OverClaim => return over_claim(slot, slot.answer(want, budget)));
                 slot.answer(want, budget)
             }
-        }
-    }
-
-    /// Restricts a request to at most `operations` of the latest ones, and to those whose removals
-    /// are remembered. The requester is left with a hole before them.
-    pub fn skip_to_latest(&self, want: &mut Want, operations: u64) {
-        if let Some(slot) = self.slots.slot(want.origin)
-            && slot.inc == want.inc
-        {
-            let first = slot.base.saturating_sub(operations).max(slot.log_begin());
-            want.base = want.base.max(first);
         }
     }
 
