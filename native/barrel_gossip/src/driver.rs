@@ -5,6 +5,7 @@ mod links;
 mod thread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -44,6 +45,7 @@ pub(super) enum Input {
         link: Link,
         name: NodeName,
         peer: NodeId,
+        address: SocketAddr,
         channel: Arc<GossipChannel>,
     },
     /// The link has frames to read.
@@ -265,8 +267,12 @@ impl Driver {
                 link,
                 name,
                 peer,
+                address,
                 channel,
-            } => self.on_up(link, name, peer, channel),
+            } => {
+                self.on_up(link, name, peer, channel);
+                self.report_ends(link, address);
+            }
             Input::Readable(link) => self.unread.push_back(link),
             Input::Writable(link) => {
                 self.blocked.remove(&link);

@@ -582,6 +582,7 @@ impl Shared {
             link,
             name: name.clone(),
             peer: keys::id(&peer.key),
+            address: peer.address,
             channel: Arc::clone(channel),
         };
         // The link is set only here. Sending fails only if the node has stopped.

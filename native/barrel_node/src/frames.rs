@@ -57,6 +57,11 @@ impl Node {
             }
             Frame::Sync(msg) => self.on_sync(now, peer, msg),
             Frame::Clock { ahead_ms } => self.on_wrong_clock(peer, ahead_ms),
+            Frame::Ends(theirs, ours) => {
+                if let Some(up) = self.links.up_mut(peer) {
+                    up.is_direct = up.ends == Some((ours, theirs));
+                }
+            }
             Frame::Optional => {}
         }
     }

@@ -65,9 +65,23 @@ impl Node {
         self.pump(now);
     }
 
-    /// Reports that a link has failed because the host of the peer says that its port is closed.
+    /// Reports the addresses of a new link, before its first frame. Each has at most 64 bytes, in
+    /// one format for all nodes.
+    pub fn handle_link_ends(&mut self, now: Now, link: Link, ours: Bytes, theirs: Bytes) {
+        if let Some(peer) = self.links.peer(link)
+            && let Some(up) = self.links.up_mut(peer)
+        {
+            up.ends = Some((ours.clone(), theirs.clone()));
+            self.send(now, peer, Class::Control, &Frame::Ends(ours, theirs));
+            self.pump(now);
+        }
+    }
+
+    /// Reports that a link has failed because ICMP says that the port of the peer is closed. That is
+    /// evidence only on a direct link: a NAT says the same when it has lost a mapping or a rule.
     pub fn handle_closed_port(&mut self, now: Now, link: Link) {
-        let peer = self.links.peer(link);
+        let is_direct = |peer: &NodeId| self.links.up(*peer).is_some_and(|up| up.is_direct);
+        let peer = self.links.peer(link).filter(is_direct);
         let report = peer.and_then(|peer| self.members.handle_closed_port(now.mono, peer));
         self.handle_link_down(now, link, LinkDown::Failed);
         if let Some(suspicion) = report {

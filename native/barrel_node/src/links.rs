@@ -71,6 +71,10 @@ pub(crate) struct LinkState {
     pub(crate) version: u16,
     /// The peer's feature bits.
     pub(crate) features: u64,
+    /// The address of this end and of the peer's, as the driver has reported them.
+    pub(crate) ends: Option<(Bytes, Bytes)>,
+    /// The peer has reported the same addresses, so no NAT or relay is in between.
+    pub(crate) is_direct: bool,
     /// The peer is a neighbour.
     pub(crate) neighbor: bool,
     /// The smoothed round-trip time, once the driver has reported it.
@@ -185,6 +189,8 @@ impl Links {
                 greeted: false,
                 version: 0,
                 features: 0,
+                ends: None,
+                is_direct: false,
                 neighbor: false,
                 rtt: None,
                 is_initiator,

@@ -15,6 +15,8 @@
 //! kind 128..    optional: ignored if unknown
 //!
 //! 128 clock     the receiver's clock is ahead of the sender's, by ms varint
+//! 129 ends      the address of the sender's end of the link and of the receiver's, each with a
+//!               length varint
 //!
 //! 1 greeting    "bp2p", oldest version u16, newest version u16, features u64,
 //!               length varint + record, and what newer versions add
@@ -72,6 +74,9 @@ pub const MAX_FRAME: usize = MAX_BODY + 128;
 pub(crate) const MAX_RECORD: usize =
     32 + 3 * 10 + 4 + 2 + 255 + 1 + 4 * 262 + 64 + 2 + MAX_VOUCHERS;
 
+/// The longest address of an end of a link. An IPv6 address with a port has 47 characters.
+const MAX_END: usize = 64;
+
 /// Makes a link that carries another protocol fail at its first frame.
 const MAGIC: [u8; 4] = *b"bp2p";
 
@@ -98,6 +103,8 @@ pub(crate) enum Frame {
     Clock {
         ahead_ms: u64,
     },
+    /// The addresses of the link as the sender knows them: its own, and the receiver's.
+    Ends(Bytes, Bytes),
     /// An unknown kind that may be ignored.
     Optional,
 }
@@ -121,8 +128,11 @@ pub(crate) fn encode(frame: &Frame) -> Bytes {
         Frame::Clock { ahead_ms } => {
             out.u8(128).varint(*ahead_ms);
         }
+        Frame::Ends(sender, receiver) => {
+            out.u8(129).blob(sender).blob(receiver);
+        }
         Frame::Optional => {
-            out.u8(129);
+            out.u8(130);
         }
     }
     let bytes = out.finish();
@@ -149,7 +159,8 @@ pub(crate) fn decode(bytes: Bytes) -> Read<Frame> {
         128 => Frame::Clock {
             ahead_ms: from.varint()?,
         },
-        129.. => return Ok(Frame::Optional),
+        129 => Frame::Ends(from.blob(MAX_END)?, from.blob(MAX_END)?),
+        130.. => return Ok(Frame::Optional),
         _ => return Err(Malformed),
     };
     from.end()?;
@@ -233,7 +244,7 @@ mod tests {
 
     #[test]
     fn unknown_optional_kinds_are_accepted() {
-        for kind in 129..=u8::MAX {
+        for kind in 130..=u8::MAX {
             assert_eq!(
                 decode(Bytes::from(vec![kind, 1, 2, 3])),
                 Ok(Frame::Optional)
@@ -243,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_frame_over_the_limit_is_refused() {
-        let largest = vec![129; MAX_FRAME];
+        let largest = vec![130; MAX_FRAME];
         assert_eq!(decode(Bytes::from(largest.clone())), Ok(Frame::Optional));
         assert_eq!(
             decode(Bytes::from([&largest[..], &[0]].concat())),

@@ -108,6 +108,16 @@ impl Endpoint {
         self.address
     }
 
+    /// The source address of what the socket sends to `remote` by the current route.
+    pub fn address_towards(&self, remote: SocketAddr) -> Option<SocketAddr> {
+        let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+        let ip = match self.address.ip() {
+            any if any.is_unspecified() => socket::interfaces::source_to(remote)?,
+            bound => bound,
+        };
+        Some(SocketAddr::new(ip, self.address.port()))
+    }
+
     /// The size of the socket buffers in bytes, if the system granted less than requested.
     pub fn small_buffer(&self) -> Option<usize> {
         self.small_buffer

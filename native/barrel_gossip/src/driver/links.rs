@@ -1,5 +1,6 @@
 //! Opens and closes gossip links, and moves frames between them and the gossip node.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -77,6 +78,16 @@ impl Driver {
         }
     }
 
+    /// Gives the gossip node the addresses of a new link, from which it detects a NAT.
+    pub(super) fn report_ends(&mut self, link: Link, theirs: SocketAddr) {
+        let endpoint = self.endpoint.upgrade();
+        if let Some(ours) = endpoint.and_then(|endpoint| endpoint.address_towards(theirs)) {
+            let now = self.now();
+            self.node
+                .handle_link_ends(now, link, format_end(ours), format_end(theirs));
+        }
+    }
+
     /// Completes our open with the stream that the peer opened.
     pub(super) fn on_superseded(&mut self, shared: &Arc<Shared>, name: &NodeName) {
         let current = shared.peers.lock().link_of(name);
@@ -126,7 +137,7 @@ impl Driver {
         self.blocked.remove(&link);
         shared.peers.lock().remove_stream(&entry.name, link);
         let now = self.now();
-        // A NAT reports a closed port when it has only lost a mapping.
+        // The member may have moved behind a NAT since the link came up.
         if matches!(end, StreamEnd::Link(LinkEnd::Local(Code::Unanswered)))
             && !shared.outside.lock().contains_key(entry.name.as_str())
         {
@@ -228,6 +239,14 @@ impl Driver {
         }
         self.blocked.clear();
         self.unread.clear();
+    }
+}
+
+/// Formats an address as both ends do. A machine answers from any of its loopback addresses.
+fn format_end(address: SocketAddr) -> Bytes {
+    match address.ip().to_canonical() {
+        ip if ip.is_loopback() => format!("localhost:{}", address.port()).into(),
+        ip => SocketAddr::new(ip, address.port()).to_string().into(),
     }
 }
 

@@ -72,7 +72,8 @@ fn frames() -> Vec<Frame> {
     let clock = Frame::Clock {
         ahead_ms: 3_600_000,
     };
-    let mut frames = vec![Frame::Greeting(greeting), clock, Frame::Optional];
+    let ends = Frame::Ends("192.0.2.1:9100".into(), "192.0.2.2:9100".into());
+    let mut frames = vec![Frame::Greeting(greeting), clock, ends, Frame::Optional];
     frames.extend(overlay().into_iter().map(|msg| {
         let records = vec![record_of(Peer::Outsider).bytes().clone()];
         Frame::Overlay { msg, records }

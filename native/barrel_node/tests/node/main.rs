@@ -3,6 +3,7 @@
 //! Tests of whole gossip nodes. They are one program, so that their helpers are compiled once.
 
 mod backlog;
+mod closed_ports;
 mod cluster;
 mod convergence;
 mod dial_back;
