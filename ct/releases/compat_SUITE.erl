@@ -416,17 +416,28 @@ the_released_limits_hold_while_a_released_node_is_a_member(Config) ->
 a_released_node_joins_a_node_with_more_names_than_it_holds(Config) ->
     New = cluster:start(?config(cluster, Config), new, new()),
     {Leader, _} = cluster:start_candidate(New, job, #{}),
-    ?assertEqual(70000, register_names(New, 1, 70000)),
+    ?assertEqual(75000, register_names(New, 1, 75000)),
+    Unregister = fun(Names) -> cluster:run(New, fun() -> lists:foreach(fun barrel_p2p:unregister_service/1, Names) end) end,
     Old = start_member(Config, old, old(Config), New),
     _ = cluster:await_log(New, cluster:has_text(["cannot hold all services", atom_to_list(Old)]), ?WAIT_MS),
     cluster:await_equal(Old, fun() -> barrel_p2p:leader(job) end, {ok, New, Leader}, ?WAIT_MS),
     await_placement(lists:sort([Old, New])),
-    ?assertEqual({0, 1}, {register_names(New, 70001, 70001), register_names(Old, 0, 0)}),
-    await_names(New, 70001),
-    %% within the limits, the released node gets all names
-    cluster:run(New, fun() -> lists:foreach(fun barrel_p2p:unregister_service/1, lists:seq(1, 10000)) end),
-    cluster:await_equal(Old, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 60001, 2 * ?WAIT_MS),
-    ?assertEqual(1, register_names(New, 70001, 70001)).
+    {Successor, follower} = cluster:start_candidate(Old, job, #{}),
+    ?assertEqual({0, 1}, {register_names(New, 0, 0), register_names(Old, 0, 0)}),
+    await_names(New, 75001),
+    %% more removals of names that it never had than the released node could remember
+    Unregister(lists:seq(1, 10000, 2)),
+    ok = cluster:call(New, barrel_p2p, resign, [job]),
+    _ = [cluster:await_equal(Node, fun() -> barrel_p2p:leader(job) end, {ok, Old, Successor}, ?WAIT_MS) || Node <- [Old, New]],
+    %% a current node that joins through the released one gets all names
+    Late = start_member(Config, late, new(), Old),
+    await_placement(lists:sort([Old, New, Late])),
+    cluster:await_equal(Late, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 70001, 2 * ?WAIT_MS),
+    %% within the limits, the released node does too
+    Unregister(lists:seq(2, 10000, 2)),
+    cluster:await_equal(Old, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 65001, 2 * ?WAIT_MS),
+    ?assertEqual(1, register_names(New, 1, 1)),
+    ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
 
 %% The second burst has no released member, and takes fewer messages.
 a_released_node_gets_every_message_of_a_burst_of_tree_publishes(Config) ->
