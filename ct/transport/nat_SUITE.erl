@@ -28,7 +28,8 @@
     a_node_whose_first_dial_back_fails_is_asked_again/1,
     nodes_behind_two_nats_connect/1,
     nodes_behind_two_nats_that_reject_packets_connect/1,
-    the_outside_address_of_another_port_is_not_announced/1
+    the_outside_address_of_another_port_is_not_announced/1,
+    a_router_that_reports_a_closed_port_ends_no_member_early/1
 ]).
 
 -define(A, 'a@10.91.1.2').
@@ -50,7 +51,8 @@ all() ->
         a_node_whose_first_dial_back_fails_is_asked_again,
         nodes_behind_two_nats_connect,
         nodes_behind_two_nats_that_reject_packets_connect,
-        the_outside_address_of_another_port_is_not_announced
+        the_outside_address_of_another_port_is_not_announced,
+        a_router_that_reports_a_closed_port_ends_no_member_early
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -162,6 +164,41 @@ the_outside_address_of_another_port_is_not_announced(Config) ->
     _D = start(Config, d, ?D, []),
     netns:join(B, ?D),
     ?assertEqual([{?HOME, 9100}], cluster:call(B, barrel_p2p_addresses, outside, [])).
+
+%% b has a mapping. c advertises a forwarded port, so its record shows no NAT. Both routers then reject the packets of a
+%% and d, as they do when a mapping or a rule is lost. The node that is killed afterwards shows that two witnesses have had
+%% the time to end a member, long before the suspect timeout.
+a_router_that_reports_a_closed_port_ends_no_member_early(Config) ->
+    [masquerade(Config, Router, "", "reject") || Router <- [home, office]],
+    rules(Config, office, [
+        "add chain ip nat arriving { type nat hook prerouting priority -100; }",
+        "add rule ip nat arriving iifname to_router udp dport 9100 dnat to 192.168.1.2"
+    ]),
+    Members = [
+        {a, ?A, []}, {d, ?D, []}, {b, ?B, []}, {c, ?C, [{advertise, {"10.91.3.2", 9100}}]}, {a, 'killed@10.91.1.2', []}
+    ],
+    [A, D, B, C, Killed] = Vms = [start(Config, Machine, Name, [{suspect_timeout_ms, 30000} | Env]) || {Machine, Name, Env} <- Members],
+    {ok, Port} = cluster:call(A, barrel_p2p_endpoint, port, []),
+    [netns:join(Vm, {?A, {{10, 91, 1, 2}, Port}}) || Vm <- tl(Vms)],
+    [netns:join(Vm, ?D) || Vm <- [B, C, Killed]],
+    [netns:await(Vm, fun() -> length(barrel_p2p:active_view()) =:= 4 end) || Vm <- [A, D]],
+    [
+        begin
+            netns:sysctl(?config(machines, Config), Router, "icmp_ratelimit", "0"),
+            rules(Config, Router, [
+                "add chain ip filter lost { type filter hook forward priority 0; policy drop; }; "
+                "add rule ip filter lost iifname to_router reject"
+            ])
+        end
+     || Router <- [home, office]
+    ],
+    HasFoundPortsClosed = fun() ->
+        [?B, ?C] -- [binary_to_atom(Peer) || {Peer, unanswered, _, _} <- maps:get(recent_losses, barrel_p2p_endpoint:info())] =:= []
+    end,
+    [netns:await(Vm, HasFoundPortsClosed) || Vm <- [A, D]],
+    cluster:stop(Killed, sigkill),
+    [netns:await(Vm, fun() -> not lists:member('killed@10.91.1.2', barrel_p2p:members()) end) || Vm <- [A, D]],
+    [?assertEqual([?A, ?B, ?C, ?D], cluster:call(Vm, barrel_p2p, members, [])) || Vm <- [A, D]].
 
 %%%===================================================================
 %%% Steps
