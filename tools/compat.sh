@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# Runs ct/releases/compat_SUITE beside nodes of the released versions: their data, their public functions, one
+# Runs compat_SUITE and mixed_cluster_SUITE with the released versions: their data, their public functions, one
 # cluster of both, an upgrade in place. A release is taken from the history of this checkout and
 # built once, in a cache directory; BARREL_P2P_RELEASE_CACHE names another one.
 #
@@ -63,4 +63,9 @@ for release in "${chosen[@]}"; do
     groups+=,release_${release:0:7}
 done
 
-exec rebar3 ct --suite ct/releases/compat_SUITE --group "${groups#,}"
+# rebar3 takes groups for one suite only.
+code=0
+for suite in compat_SUITE mixed_cluster_SUITE; do
+    rebar3 ct --suite "ct/releases/$suite" --group "${groups#,}" || code=$?
+done
+exit $code

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A member of version 1 that joins a registry beyond its limits. `compat_SUITE` has a real one.
+//! A member of version 1 that joins a registry beyond its limits. `mixed_cluster_SUITE` has a real
+//! one.
 
 use std::ops::Range;
 use std::time::Duration;

@@ -1,0 +1,525 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% Nodes of the earlier releases in one cluster with current ones.
+%%%
+%%% Each release has a group that is named by its commit. `make compat' builds the release and passes it in
+%%% BARREL_P2P_RELEASED_<commit>. Without it the cases are skipped.
+-module(mixed_cluster_SUITE).
+
+-include_lib("common_test/include/ct.hrl").
+-include_lib("stdlib/include/assert.hrl").
+
+%% common_test
+-export([suite/0, all/0, groups/0, init_per_group/2, end_per_group/2, init_per_testcase/2]).
+%% Cases
+-export([
+    both_versions_form_one_cluster/1,
+    a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender/1,
+    a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender/1,
+    a_blocked_receiver_loses_no_bulk_of_a_released_sender/1,
+    a_released_receiver_gets_bulk_and_mixed_messages_in_order/1,
+    both_versions_share_groups_leaders_partitions_and_reminders/1,
+    the_released_limits_hold_while_a_released_node_is_a_member/1,
+    a_released_node_joins_a_node_with_more_names_than_it_holds/1,
+    a_released_node_gets_every_message_of_a_burst_of_tree_publishes/1,
+    a_released_node_loses_the_names_of_a_killed_node_early/1,
+    both_versions_see_a_key_that_they_encode_differently/1,
+    groups_work_across_released_nodes_and_are_invisible_there/1,
+    coordination_works_across_a_released_node_that_takes_no_part/1,
+    a_via_name_of_a_released_node_takes_no_part_in_a_conflict/1
+]).
+
+-define(WAIT_MS, 30000).
+%% Long enough for a sender to fill all windows.
+-define(BLOCKED_MS, 5000).
+%% Eight times the default `receive_window'. A sender of bulk passes that in a fraction of a second.
+-define(MAX_GROWTH, (64 bsl 20)).
+
+suite() ->
+    [{timetrap, {minutes, 10}}].
+
+all() ->
+    [{group, Group} || {Group, _, _} <- groups()].
+
+groups() ->
+    Common = [
+        both_versions_form_one_cluster,
+        a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender,
+        a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender,
+        a_blocked_receiver_loses_no_bulk_of_a_released_sender,
+        a_released_receiver_gets_bulk_and_mixed_messages_in_order
+    ],
+    [
+        {release_3a7d25a, [], Common ++ [
+            both_versions_see_a_key_that_they_encode_differently,
+            groups_work_across_released_nodes_and_are_invisible_there,
+            coordination_works_across_a_released_node_that_takes_no_part,
+            a_via_name_of_a_released_node_takes_no_part_in_a_conflict
+        ]},
+        {release_84335d5, [], Common ++ [
+            both_versions_share_groups_leaders_partitions_and_reminders,
+            the_released_limits_hold_while_a_released_node_is_a_member,
+            a_released_node_joins_a_node_with_more_names_than_it_holds,
+            a_released_node_gets_every_message_of_a_burst_of_tree_publishes,
+            a_released_node_loses_the_names_of_a_killed_node_early
+        ]}
+    ].
+
+init_per_group(Group, Config) ->
+    "release_" ++ Release = atom_to_list(Group),
+    [{released, os:getenv("BARREL_P2P_RELEASED_" ++ Release)} | Config].
+
+end_per_group(_Group, _Config) ->
+    ok.
+
+init_per_testcase(_Case, Config) ->
+    case ?config(released, Config) of
+        false -> {skip, "run by `make compat'"};
+        _ -> Config
+    end.
+
+%%%===================================================================
+%%% Cases
+%%%===================================================================
+
+both_versions_form_one_cluster(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = [First | _] = [cluster:start(Cluster, Name, compat_nodes:old(Config)) || Name <- [old1, old2]],
+    New = [cluster:start(Cluster, Name, compat_nodes:new()) || Name <- [new1, new2]],
+    Nodes = Old ++ New,
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [First, #{await => ?WAIT_MS}]) || Node <- Nodes, Node =/= First],
+    compat_nodes:await_members(Nodes),
+    %% services, and calls to them
+    _ = [cluster:run(Node, fun compat_nodes:squares/0) || Node <- Nodes],
+    _ = [
+        begin
+            cluster:await(From, fun() -> barrel_p2p:whereis_name({squares, To}) =/= undefined end, ?WAIT_MS),
+            ?assertEqual({From, To, 49}, {From, To, cluster:run(From, fun compat_nodes:square/2, [To, 7])})
+        end
+     || From <- Nodes, To <- Nodes
+    ],
+    %% maps: each writes, all read, each removes what another one wrote
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- Nodes],
+    _ = [ok = cluster:call(Node, barrel_p2p, map_put, [shared, {Node, #{part => [1.5]}}, Node]) || Node <- Nodes],
+    _ = [await_keys(Node, [{N, #{part => [1.5]}} || N <- Nodes]) || Node <- Nodes],
+    [O1, O2, N1, N2] = Nodes,
+    ok = cluster:call(N1, barrel_p2p, map_remove, [shared, {O1, #{part => [1.5]}}]),
+    ok = cluster:call(O1, barrel_p2p, map_remove, [shared, {N1, #{part => [1.5]}}]),
+    _ = [await_keys(Node, [{N, #{part => [1.5]}} || N <- [O2, N2]]) || Node <- Nodes],
+    %% broadcasts
+    _ = [
+        cluster:run(To, fun() ->
+            Caller = self(),
+            Reader = spawn(fun() ->
+                ok = barrel_p2p_plumtree:subscribe(self(), From),
+                Caller ! subscribed,
+                receive {plumtree_broadcast, {From, Payload}} -> barrel_p2p:register_name({received, From, To}, self()), Payload end,
+                receive stop -> ok end
+            end),
+            receive subscribed -> Reader end
+        end)
+     || {From, To} <- [{O1, N1}, {N1, O1}]
+    ],
+    _ = [ok = cluster:call(From, barrel_p2p_plumtree, broadcast, [From, #{text => <<"news">>}]) || From <- [O1, N1]],
+    _ = [
+        cluster:await(N2, fun() -> barrel_p2p:whereis_name({received, From, To}) =/= undefined end, ?WAIT_MS)
+     || {From, To} <- [{O1, N1}, {N1, O1}]
+    ],
+    %% the other nodes accept a key rotation and an orderly stop of either version
+    _ = [
+        begin
+            {ok, _} = cluster:call(Node, barrel_p2p_rotate, rotate_identity, []),
+            compat_nodes:await_members(Nodes),
+            _ = [?assertEqual({Node, Other, pong}, {Node, Other, cluster:ping(Node, Other)}) || Other <- Nodes]
+        end
+     || Node <- [O2, N2]
+    ],
+    ok = cluster:stop(O2, init_stop),
+    ok = cluster:stop(N2, init_stop),
+    compat_nodes:await_members([O1, N1]).
+
+a_blocked_receiver_loses_no_mixed_messages_of_a_released_sender(Config) ->
+    send_to_blocked_receiver(Config, mixed).
+
+a_blocked_receiver_loses_no_tiny_messages_of_a_released_sender(Config) ->
+    send_to_blocked_receiver(Config, tiny).
+
+a_blocked_receiver_loses_no_bulk_of_a_released_sender(Config) ->
+    send_to_blocked_receiver(Config, bulk).
+
+send_to_blocked_receiver(Config, Kind) ->
+    [Old, New] = start_pair(Config),
+    _ = cluster:call(New, erts_debug, set_internal_state, [available_internal_state, true]),
+    Receiver = cluster:call(New, compat_traffic, start_receiver, [Kind]),
+    Before = resident(New),
+    Sender = cluster:call(Old, compat_traffic, start_sender, [Kind, Receiver]),
+    {_, Blocked} = spawn_monitor(cluster, call, [New, erts_debug, set_internal_state, [block, ?BLOCKED_MS]]),
+    Growth = await_peak(New, Blocked, Before) - Before,
+    Sent = cluster:call(Old, compat_traffic, stop_sender, [Sender]),
+    assert_delivered(Old, New, Receiver, Sent),
+    ?assert(Growth < ?MAX_GROWTH, Growth),
+    {comment, io_lib:format("~b messages; the receiver grew by ~b kB", [Sent, Growth div 1000])}.
+
+a_released_receiver_gets_bulk_and_mixed_messages_in_order(Config) ->
+    [Old, New] = start_pair(Config),
+    lists:foreach(
+        fun({Kind, Count}) ->
+            Receiver = cluster:call(Old, compat_traffic, start_receiver, [Kind]),
+            ok = cluster:call(New, compat_traffic, send, [Kind, Receiver, Count]),
+            assert_delivered(New, Old, Receiver, Count)
+        end,
+        [{bulk, 1000}, {mixed, 20000}, {tiny, 20000}]
+    ).
+
+%% Each part runs in both directions.
+both_versions_share_groups_leaders_partitions_and_reminders(Config) ->
+    [Old, New] = Nodes = start_pair(Config),
+    AwaitAll = fun(Read, Expected) -> [cluster:await_equal(Node, Read, Expected, ?WAIT_MS) || Node <- Nodes] end,
+    AwaitMessage = fun(Pid, Matches) ->
+        cluster:await(node(Pid), fun() -> lists:any(Matches, element(2, process_info(Pid, messages))) end, ?WAIT_MS)
+    end,
+    [OnOld, OnNew] = Pids = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Nodes],
+    Directions = [{Old, OnNew}, {New, OnOld}],
+    %% groups
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- Nodes],
+    _ = [ok = cluster:call(node(Pid), barrel_p2p_pg, join, [group, Pid]) || Pid <- Pids],
+    AwaitAll(fun() -> lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(group)]) end, lists:sort(Nodes)),
+    _ = [
+        begin
+            ok = cluster:call(From, barrel_p2p_pg, publish, [pg, group, {From, Via}, #{via => Via}]),
+            AwaitMessage(Pid, fun(Message) -> Message =:= {From, Via} end)
+        end
+     || {From, Pid} <- Directions, Via <- [direct, tree]
+    ],
+    %% placement
+    AwaitAll(fun() -> lists:sort(maps:get(participants, barrel_p2p_shard:info())) end, lists:sort(Nodes)),
+    Keys = lists:seq(1, 1000),
+    AwaitAll(fun() -> lists:all(fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end, Keys) end, true),
+    Places = fun() -> [{barrel_p2p:place(Key), Key} || Key <- Keys] end,
+    AwaitAll(Places, cluster:run(Old, Places)),
+    %% reminders, which each node sets for the other one
+    _ = [ok = cluster:call(node(Pid), barrel_p2p, subscribe_reminders, [Pid]) || Pid <- Pids],
+    _ = [
+        begin
+            Key = proplists:get_value(node(Pid), cluster:run(From, Places)),
+            ok = cluster:call(From, barrel_p2p, remind_after, [Key, 0, From]),
+            AwaitMessage(Pid, fun({barrel_p2p_reminder, K, Payload, _}) -> {K, Payload} =:= {Key, From}; (_) -> false end)
+        end
+     || {From, Pid} <- Directions
+    ],
+    AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
+    %% the released node stores a reminder of a queue and does not fire it, and a cancel reaches that node
+    OldKey = proplists:get_value(Old, cluster:run(New, Places)),
+    ok = cluster:call(New, barrel_p2p, remind, [OldKey, 0, queued, #{queue => jobs}]),
+    ok = cluster:call(Old, barrel_p2p, remind_after, [OldKey, 3600000, cancelled]),
+    ok = cluster:call(New, barrel_p2p, cancel_reminder, [OldKey]),
+    ?assertEqual([], cluster:call(Old, barrel_p2p_reminder, list, [1])),
+    AwaitAll(fun() -> [Value || {_, Value} <- barrel_p2p:map_to_list(barrel_p2p_reminders)] end, [{2, 0, queued, none}]),
+    ?assertEqual([], [Message || {barrel_p2p_reminder, _, queued, _} = Message <- element(2, cluster:call(Old, erlang, process_info, [OnOld, messages]))]),
+    ?assertEqual(ok, cluster:call(New, barrel_p2p_reminder_peers, catch_up, [])),
+    %% leadership, for which the other version must grant a lease
+    _ = [
+        begin
+            {Leader, _} = cluster:start_candidate(First, First, #{quorum => 2}),
+            AwaitAll(fun() -> barrel_p2p:leader(First) end, {ok, First, Leader}),
+            {ok, Fence} = cluster:call(First, barrel_p2p, fence, [First]),
+            {Successor, _} = cluster:start_candidate(Second, First, #{quorum => 2}),
+            ok = cluster:call(First, barrel_p2p, resign, [First]),
+            AwaitAll(fun() -> barrel_p2p:leader(First) end, {ok, Second, Successor}),
+            ?assertMatch({ok, Next} when Next > Fence, cluster:call(Second, barrel_p2p, fence, [First]))
+        end
+     || {First, Second} <- [{Old, New}, {New, Old}]
+    ],
+    ?assertEqual([], [Event || Node <- Nodes, #{level := error} = Event <- cluster:logs(Node)]).
+
+%% The ring has one entry of the 65,536, and the tags give way.
+the_released_limits_hold_while_a_released_node_is_a_member(Config) ->
+    Old = cluster:start(?config(cluster, Config), old, compat_nodes:old(Config)),
+    New = start_member(Config, new, compat_nodes:new(), Old),
+    compat_nodes:await_placement(lists:sort([Old, New])),
+    ?assertEqual(65535, register_names(New, 1, 70000)),
+    await_names(Old, 65535),
+    ok = cluster:stop(Old, init_stop),
+    compat_nodes:await_members([New]),
+    ?assertEqual(10, register_names(New, 70001, 70010)).
+
+a_released_node_joins_a_node_with_more_names_than_it_holds(Config) ->
+    New = cluster:start(?config(cluster, Config), new, compat_nodes:new()),
+    {Leader, _} = cluster:start_candidate(New, job, #{}),
+    ?assertEqual(75000, register_names(New, 1, 75000)),
+    Unregister = fun(Names) -> cluster:run(New, fun() -> lists:foreach(fun barrel_p2p:unregister_service/1, Names) end) end,
+    Old = start_member(Config, old, compat_nodes:old(Config), New),
+    _ = cluster:await_log(New, cluster:has_text(["cannot hold all services", atom_to_list(Old)]), ?WAIT_MS),
+    cluster:await_equal(Old, fun() -> barrel_p2p:leader(job) end, {ok, New, Leader}, ?WAIT_MS),
+    compat_nodes:await_placement(lists:sort([Old, New])),
+    {Successor, follower} = cluster:start_candidate(Old, job, #{}),
+    ?assertEqual({0, 1}, {register_names(New, 0, 0), register_names(Old, 0, 0)}),
+    await_names(New, 75001),
+    %% more removals of names that it never had than the released node could remember
+    Unregister(lists:seq(1, 10000, 2)),
+    ok = cluster:call(New, barrel_p2p, resign, [job]),
+    _ = [cluster:await_equal(Node, fun() -> barrel_p2p:leader(job) end, {ok, Old, Successor}, ?WAIT_MS) || Node <- [Old, New]],
+    %% a current node that joins through the released one gets all names
+    Late = start_member(Config, late, compat_nodes:new(), Old),
+    compat_nodes:await_placement(lists:sort([Old, New, Late])),
+    cluster:await_equal(Late, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 70001, 2 * ?WAIT_MS),
+    %% within the limits, the released node does too
+    Unregister(lists:seq(2, 10000, 2)),
+    cluster:await_equal(Old, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 65001, 2 * ?WAIT_MS),
+    ?assertEqual(1, register_names(New, 1, 1)),
+    ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
+
+%% The second burst has no released member, and takes fewer messages.
+a_released_node_gets_every_message_of_a_burst_of_tree_publishes(Config) ->
+    A = cluster:start(?config(cluster, Config), a, compat_nodes:new()),
+    [B, Old] = [start_member(Config, Name, Options, A) || {Name, Options} <- [{b, compat_nodes:new()}, {old, compat_nodes:old(Config)}]],
+    compat_nodes:await_members([A, B, Old]),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- [A, B, Old]],
+    Numbers = lists:seq(1, 2000),
+    Burst = fun(Group, Nodes) ->
+        Pids = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Nodes],
+        _ = [ok = cluster:call(node(Pid), barrel_p2p_pg, join, [Group, Pid]) || Pid <- Pids],
+        Count = fun() -> maps:get(broadcasts, cluster:call(A, barrel_p2p_plumtree, get_stats, [])) end,
+        Before = Count(),
+        cluster:run(A, fun() -> lists:foreach(fun(N) -> ok = barrel_p2p_pg:publish(pg, Group, N, #{via => tree}) end, Numbers) end),
+        _ = [cluster:await(node(Pid), fun() -> lists:sort(element(2, process_info(Pid, messages))) =:= Numbers end, ?WAIT_MS) || Pid <- Pids],
+        Count() - Before
+    end,
+    ?assert(Burst(mixed, [B, Old]) >= length(Numbers)),
+    ok = cluster:stop(Old, init_stop),
+    compat_nodes:await_members([A, B]),
+    ?assert(Burst(current, [B]) < length(Numbers)).
+
+%% The suspect timeout is longer than the wait, so only the two witnesses can end the suspicion.
+a_released_node_loses_the_names_of_a_killed_node_early(Config) ->
+    Env = #{env => [{suspect_timeout_ms, 2 * ?WAIT_MS}]},
+    Old = cluster:start(?config(cluster, Config), old, maps:merge(compat_nodes:old(Config), Env)),
+    [A, B, Killed] = [start_member(Config, Name, maps:merge(compat_nodes:new(), Env), Old) || Name <- [a, b, killed]],
+    cluster:await_equal(Killed, fun() -> lists:sort(barrel_p2p:active_view()) end, [A, B, Old], ?WAIT_MS),
+    ?assertEqual(1, register_names(Killed, 1, 1)),
+    _ = [await_names(Node, 1) || Node <- [A, B, Old]],
+    cluster:stop(Killed, sigkill),
+    _ = [await_names(Node, 0) || Node <- [A, B, Old]],
+    compat_nodes:await_members([A, B, Old]),
+    ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
+
+%% On OTP 26 and newer the release encodes some map keys in another order. This case forces that order.
+both_versions_see_a_key_that_they_encode_differently(Config) ->
+    Cluster = ?config(cluster, Config),
+    [Old, New] = [cluster:start(Cluster, Name, Options) || {Name, Options} <- [{old, compat_nodes:old(Config)}, {new, compat_nodes:new()}]],
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- [Old, New]],
+    Key = #{a => 1, b => 2},
+    %% Runs on the released version, which has this internal module.
+    PutReordered = fun(Value) ->
+        Bytes = <<131, 116, 2:32, 119, 1, "b", 97, 2, 119, 1, "a", 97, 1>>,
+        Map = barrel_p2p_nif:map_id(<<"shared">>),
+        ok = barrel_p2p_store:write(fun(Node, Id) -> barrel_p2p_nif:map_put(Node, Id, Map, Bytes, term_to_binary(Value)) end)
+    end,
+    %% a later marker shows that the change before it is fully applied
+    Sees = fun(Node, Other, Expected) ->
+        Marker = {marker, erlang:unique_integer()},
+        ok = cluster:call(Other, barrel_p2p, map_put, [shared, Marker, 1]),
+        cluster:await(Node, fun() -> barrel_p2p:map_get(shared, Marker) =:= {ok, 1} end, ?WAIT_MS),
+        cluster:await(Node, fun() -> barrel_p2p:map_get(shared, Key) =:= Expected end, ?WAIT_MS)
+    end,
+    cluster:run(Old, PutReordered, [1]),
+    Sees(New, Old, {ok, 1}),
+    ok = cluster:call(New, barrel_p2p, map_put, [shared, Key, 2]),
+    Sees(Old, New, {ok, 2}),
+    cluster:run(Old, PutReordered, [3]),
+    Sees(New, Old, {ok, 3}),
+    ok = cluster:call(New, barrel_p2p, map_remove, [shared, Key]),
+    Sees(Old, New, not_found),
+    ?assertEqual(not_found, cluster:call(New, barrel_p2p, map_get, [shared, Key])).
+
+%% The current nodes cannot reach each other, so everything between them passes the released node.
+groups_work_across_released_nodes_and_are_invisible_there(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
+    [A, B] = start_apart(Cluster),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p_pg, start, [pg]) || Node <- [A, B]],
+    Mailbox = fun(Pid) -> fun() -> element(2, process_info(Pid, messages)) end end,
+    [Observer, Early, Late] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- [Old, A, B]],
+    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_services, [Observer]),
+    %% one membership travels by sync, the other by broadcast
+    ok = cluster:call(A, barrel_p2p_pg, join, [group, Early]),
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- [A, B]],
+    compat_nodes:await_members([Old, A, B]),
+    ok = cluster:call(B, barrel_p2p_pg, join, [group, Late]),
+    Members = fun() -> lists:sort([node(Pid) || Pid <- barrel_p2p_pg:get_members(group)]) end,
+    _ = [cluster:await_equal(Node, Members, [A, B], ?WAIT_MS) || Node <- [A, B]],
+    ok = cluster:call(A, barrel_p2p_pg, publish, [pg, group, news, #{via => tree}]),
+    cluster:await_equal(B, Mailbox(Late), [news], ?WAIT_MS),
+    ok = cluster:call(A, barrel_p2p_pg, leave, [group, Early]),
+    cluster:await_equal(B, Members, [B], ?WAIT_MS),
+    assert_only_a_marker_arrives(A, Old, Observer),
+    ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
+    ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- [A, B]]).
+
+%% Until the lease, the current nodes cannot reach each other, so everything between them passes the released node.
+coordination_works_across_a_released_node_that_takes_no_part(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, compat_nodes:old(Config)),
+    [A, B] = Current = start_apart(Cluster),
+    Observer = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
+    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
+    ok = cluster:call(Old, barrel_p2p, subscribe_services, [Observer]),
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- Current],
+    compat_nodes:await_members([Old, A, B]),
+    AwaitAll = fun(Read, Expected) -> [cluster:await_equal(Node, Read, Expected, ?WAIT_MS) || Node <- Current] end,
+    %% placement
+    AwaitAll(fun() -> lists:usort([barrel_p2p:place(Key) || Key <- lists:seq(1, 1000)]) end, Current),
+    AwaitAll(fun() -> lists:all(fun(Key) -> barrel_p2p:is_owner(Key) =:= (barrel_p2p:place(Key) =:= node()) end, lists:seq(1, 1000)) end, true),
+    AwaitAll(fun() -> lists:sort(maps:get(participants, barrel_p2p_shard:info())) end, Current),
+    %% leadership
+    {First, _} = cluster:start_candidate(A, job, #{}),
+    AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, A, First}),
+    {ok, Fence} = cluster:call(A, barrel_p2p, fence, [job]),
+    {Second, _} = cluster:start_candidate(B, job, #{}),
+    ok = cluster:call(A, barrel_p2p, resign, [job]),
+    AwaitAll(fun() -> barrel_p2p:leader(job) end, {ok, B, Second}),
+    ?assertMatch({ok, Next} when Next > Fence, cluster:call(B, barrel_p2p, fence, [job])),
+    %% reminders, which each node sets for the other one
+    [OnA, OnB] = [cluster:call(Node, erlang, spawn, [timer, sleep, [infinity]]) || Node <- Current],
+    _ = [ok = cluster:call(node(Pid), barrel_p2p, subscribe_reminders, [Pid]) || Pid <- [OnA, OnB]],
+    _ = [
+        begin
+            Key = cluster:run(From, fun() -> hd([K || K <- lists:seq(1, 1000), barrel_p2p:place(K) =:= node(Pid)]) end),
+            ok = cluster:call(From, barrel_p2p, remind_after, [Key, 0, From]),
+            Fired = fun() -> [{K, Payload} || {barrel_p2p_reminder, K, Payload, _} <- element(2, process_info(Pid, messages))] end,
+            cluster:await_equal(node(Pid), Fired, [{Key, From}], ?WAIT_MS)
+        end
+     || {From, Pid} <- [{A, OnB}, {B, OnA}]
+    ],
+    AwaitAll(fun() -> barrel_p2p_reminder:list(1) end, []),
+    ?assertEqual([[Old], [Old]], [cluster:call(Node, barrel_p2p, active_view, []) || Node <- Current]),
+    %% leases: two nodes grant, and the third does not
+    _ = [ok = cluster:call(Node, barrel_p2p_test_node, cut, [[]]) || Node <- Current],
+    _ = cluster:start_candidate(A, three, #{quorum => 3}),
+    {Holder, _} = cluster:start_candidate(A, two, #{quorum => 2}),
+    AwaitAll(fun() -> barrel_p2p:leader(two) end, {ok, A, Holder}),
+    ?assertEqual({error, no_leader}, cluster:call(A, barrel_p2p, leader, [three])),
+    ?assertMatch(
+        [#{id := leader_no_quorum, details := #{names := [<<"three">>]}}],
+        cluster:run(A, fun() -> barrel_p2p_doctor_leaders:findings(barrel_p2p_doctor_leaders:facts()) end)
+    ),
+    assert_only_a_marker_arrives(A, Old, Observer),
+    ?assertEqual([], cluster:call(Old, barrel_p2p, list_services, [])),
+    ?assertEqual({ok, []}, cluster:call(Old, barrel_p2p_admin_commands, run, ["maps", [], ?WAIT_MS])).
+
+%% A via name of a released node has no age, so it takes no part in a conflict. That node accepts the entries of current
+%% nodes even without any atoms left, and shows their age in the metadata.
+a_via_name_of_a_released_node_takes_no_part_in_a_conflict(Config) ->
+    Cluster = ?config(cluster, Config),
+    Old = cluster:start(Cluster, old, (compat_nodes:old(Config))#{env => [{max_remote_atoms, 0}]}),
+    [A, B] = [cluster:start(Cluster, Name, (compat_nodes:new())#{env => [{name_conflict, oldest}]}) || Name <- [a, b]],
+    _ = [ok = cluster:call(Node, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]) || Node <- [A, B]],
+    compat_nodes:await_members([Old, A, B]),
+    Observer = cluster:call(Old, erlang, spawn, [timer, sleep, [infinity]]),
+    ok = cluster:call(Old, barrel_p2p_plumtree, subscribe, [Observer]),
+    AwaitPids = fun(Pids) ->
+        Sees = fun() -> lists:sort(barrel_p2p_services:pids(<<"cart">>)) =:= lists:sort(Pids) end,
+        [cluster:await(Node, Sees, ?WAIT_MS) || Node <- [Old, A, B]]
+    end,
+    Hold = fun() ->
+        Pid = spawn(timer, sleep, [infinity]),
+        yes = barrel_p2p:register_name(<<"cart">>, Pid),
+        Pid
+    end,
+    OfOld = cluster:run(Old, Hold),
+    AwaitPids([OfOld]),
+    OfA = cluster:run(A, Hold),
+    AwaitPids([OfOld, OfA]),
+    Event = cluster:run(B, fun() ->
+        ok = barrel_p2p:subscribe_services(),
+        _ = Hold(),
+        receive
+            {barrel_p2p_service_event, {service_conflict, _, _, _} = Conflict} -> Conflict
+        after ?WAIT_MS -> late
+        end
+    end),
+    ?assertMatch({service_conflict, <<"cart">>, B, #{older := OfA, winner := OfA}}, Event),
+    AwaitPids([OfOld, OfA]),
+    ?assertMatch(
+        {ok, [{service_entry, _, OfOld, Old, _}, {service_entry, _, OfA, A, #{<<"$barrel_p2p_via">> := _}}]},
+        cluster:call(Old, barrel_p2p, lookup, [<<"cart">>])
+    ),
+    ?assertEqual(
+        {ok, [{service_entry, <<"cart">>, OfA, A, #{}}, {service_entry, <<"cart">>, OfOld, Old, #{}}]},
+        cluster:call(A, barrel_p2p, lookup, [<<"cart">>])
+    ),
+    ?assertMatch(#{hidden := 0, refused := 0}, cluster:call(Old, barrel_p2p_services, stats, [])),
+    assert_only_a_marker_arrives(B, Old, Observer).
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+start_member(Config, Name, Options, Contact) ->
+    Node = cluster:start(?config(cluster, Config), Name, Options),
+    ok = cluster:call(Node, barrel_p2p, join, [Contact, #{await => ?WAIT_MS}]),
+    Node.
+
+%% Returns how many of the names were accepted.
+register_names(Node, First, Last) ->
+    cluster:run(Node, fun() -> length([N || N <- lists:seq(First, Last), barrel_p2p:register_service(N, whereis(init), #{}) =:= ok]) end).
+
+await_names(Node, Count) ->
+    cluster:await_equal(Node, fun() -> maps:get(names, barrel_p2p_services:stats()) end, Count, ?WAIT_MS).
+
+%% Starts a released and a current member that have a channel and the map `shared'.
+start_pair(Config) ->
+    [Old, New] = Nodes = [cluster:start(?config(cluster, Config), Name, Options) || {Name, Options} <- [{old, compat_nodes:old(Config)}, {new, compat_nodes:new()}]],
+    ok = cluster:call(New, barrel_p2p, join, [Old, #{await => ?WAIT_MS}]),
+    compat_nodes:await_members(Nodes),
+    ok = cluster:connect(Old, New),
+    _ = [{ok, _} = cluster:call(Node, barrel_p2p, new_map, [shared]) || Node <- Nodes],
+    Nodes.
+
+%% All messages have arrived in order over one channel, and gossip flows in both directions.
+assert_delivered(From, To, Receiver, Count) ->
+    Received = cluster:call(From, compat_traffic, stop_receiver, [Receiver]),
+    ?assertEqual([], [Event || Node <- [From, To], {nodedown, _, _} = Event <- cluster:events(Node)]),
+    ?assertEqual({in_order, Count}, Received),
+    Marker = make_ref(),
+    _ = [ok = cluster:call(Node, barrel_p2p, map_put, [shared, Node, Marker]) || Node <- [From, To]],
+    _ = [cluster:await_equal(Node, {barrel_p2p, map_get, [shared, Writer]}, {ok, Marker}, ?WAIT_MS) || {Node, Writer} <- [{From, To}, {To, From}]],
+    ok.
+
+%% Returns the highest resident memory of a node until the monitored process has ended.
+await_peak(Node, Monitor, Peak) ->
+    Sample = resident(Node),
+    receive
+        {'DOWN', Monitor, process, _, Reason} -> normal = Reason, Peak
+    after 100 -> await_peak(Node, Monitor, max(Peak, Sample))
+    end.
+
+%% In bytes. Read from outside, because the node may be blocked.
+resident(Node) ->
+    1024 * list_to_integer(string:trim(test_os:command(["ps", "-o", "rss=", "-p", cluster:os_pid(Node)]))).
+
+%% Starts two current nodes that cannot reach each other.
+start_apart(Cluster) ->
+    [A, B] = [cluster:start(Cluster, Name, (compat_nodes:new())#{env => [{listen_ip, {127, 0, 0, 1}}]}) || Name <- [a, b]],
+    _ = [
+        begin
+            {ok, Port} = cluster:call(Other, barrel_p2p_endpoint, port, []),
+            ok = cluster:call(Node, barrel_p2p_test_node, cut, [[{{127, 0, 0, 1}, Port}]])
+        end
+     || {Node, Other} <- [{A, B}, {B, A}]
+    ],
+    [A, B].
+
+%% The released node has forwarded all earlier traffic, and has neither shown it to its observer nor logged an error.
+assert_only_a_marker_arrives(From, Old, Observer) ->
+    ok = cluster:call(From, barrel_p2p_plumtree, broadcast, [marker, 1]),
+    cluster:await_equal(Old, fun() -> process_info(Observer, messages) end, {messages, [{plumtree_broadcast, {marker, 1}}]}, ?WAIT_MS),
+    ?assertMatch(#{undecodable := 0}, cluster:call(Old, barrel_p2p_plumtree, get_stats, [])),
+    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(Old)]).
+
+await_keys(Node, Keys) ->
+    Expected = lists:sort(Keys),
+    cluster:await(Node, fun() -> lists:sort(barrel_p2p:map_keys(shared)) =:= Expected end, ?WAIT_MS).
