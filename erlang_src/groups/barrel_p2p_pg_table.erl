@@ -7,8 +7,9 @@
 %%% node, including the withdrawn ones of draining nodes. These are not in `Remote', and a group that has no others is
 %%% not listed.
 %%%
-%%% Writing a row copies it, so `Local' and `Remote' each list a limited number of members. Each further membership has
-%%% a row in the <em>overflow</em> table. A membership never moves, so a read finds all that last while it runs.
+%%% Writing a row copies it, so `Local' and `Remote' each list a limited number of members. The others are in
+%%% <em>chunks</em> in the <em>overflow</em> table. A membership never moves, so a read finds all that last
+%%% while it runs.
 -module(barrel_p2p_pg_table).
 
 %% Reading
@@ -25,11 +26,16 @@
 -type size() :: {group(), Members :: pos_integer(), Local :: non_neg_integer(), OtherNodes :: non_neg_integer()}.
 
 -opaque writer() :: {atom(), Overflow :: ets:table()}.
-%% The local or the remote memberships of a group. The rows of the others are `{{Id, Pid, Unique}}'.
--type side() :: {Count :: non_neg_integer(), Listed :: [pid()], Others :: {Overflow :: ets:table(), Id :: integer()} | none}.
+%% The local or the remote memberships of a group.
+-type side() :: {Count :: non_neg_integer(), Listed :: [pid()], others() | none}.
+%% A chunk is the row `{{Id, Chunk}, Pids}', and each of its memberships has the row `{{Id, Pid, Chunk, Unique}}'. New members
+%% go to the chunk that changed last, so that they fill the places of those that left.
+-type others() :: {Overflow :: ets:table(), Id :: integer(), LastChunk :: pos_integer()}.
 
-%% Copying a row with this many members on each side takes a few microseconds.
--define(MAX_LISTED, 256).
+%% Copying this many members takes a few microseconds. A pid of another node costs about four times as much as a local one.
+-define(MAX_LOCAL, 1024).
+-define(MAX_REMOTE, 256).
+-define(MAX_CHUNK, 256).
 -define(EMPTY, {0, [], none}).
 -define(ROW, {'$1', {'$2', '_', '_'}, {'$3', '_', '_'}, '$4'}).
 -define(IS_LISTED, {'>', {'+', '$2', '$3'}, 0}).
@@ -43,7 +49,7 @@
 -spec members(atom(), group()) -> [pid()].
 members(Table, Group) ->
     try ets:lookup(Table, Group) of
-        [{_, Local, Remote, _}] -> list_side(Local) ++ list_side(Remote);
+        [{_, Local, Remote, _}] -> list_side(Local, list_side(Remote, []));
         [] -> []
     catch
         error:badarg -> []
@@ -52,10 +58,19 @@ members(Table, Group) ->
 %% @doc Like {@link members/2}, for the members on this node.
 -spec local_members(atom(), group()) -> [pid()].
 local_members(Table, Group) ->
-    list_side(lookup(Table, Group, 2, ?EMPTY)).
+    list_side(lookup(Table, Group, 2, ?EMPTY), []).
 
-list_side({_, Listed, none}) -> Listed;
-list_side({_, Listed, {Overflow, Id}}) -> Listed ++ barrel_p2p_ets:select(Overflow, [{{{Id, '$1', '_'}}, [], ['$1']}]).
+list_side({_, Listed, none}, []) ->
+    Listed;
+list_side({_, Listed, none}, Tail) ->
+    Listed ++ Tail;
+list_side({_, Listed, {Overflow, Id, _}}, Tail) ->
+    %% ETS copies a whole row faster than a part of it
+    Chunks = barrel_p2p_ets:select(Overflow, [{{{Id, '_'}, '_'}, [], ['$_']}]),
+    Listed ++ lists:foldl(fun({_, Pids}, Later) -> prepend(Pids, tuple_size(Pids), Later) end, Tail, Chunks).
+
+prepend(_Tuple, 0, List) -> List;
+prepend(Tuple, Position, List) -> prepend(Tuple, Position - 1, [element(Position, Tuple) | List]).
 
 %% @doc Returns the other nodes that have members of a group, also those that drain.
 -spec remote_nodes(atom(), group()) -> [node()].
@@ -131,44 +146,75 @@ write_row({Table, Overflow}, Where, Group, Notices) ->
             [Row] -> Row;
             [] -> {Group, ?EMPTY, ?EMPTY, #{}}
         end,
-    Change = fun(Side) -> remove_members(Left, add_members(Joined, Overflow, Side)) end,
+    Change = fun(Max, Side) -> remove_members(Left, add_members(Joined, Max, Overflow, Side)) end,
     case Where of
         local ->
-            store_row(Table, {Group, Change(Local), Remote, Nodes});
+            store_row(Table, {Group, Change(?MAX_LOCAL, Local), Remote, Nodes});
         remote ->
             Added = count_nodes(1, pids({withdrawn, join}, Notices) ++ Joined, Nodes),
-            store_row(Table, {Group, Local, Change(Remote), count_nodes(-1, pids({withdrawn, leave}, Notices) ++ Left, Added)})
+            store_row(Table, {Group, Local, Change(?MAX_REMOTE, Remote), count_nodes(-1, pids({withdrawn, leave}, Notices) ++ Left, Added)})
     end.
 
--spec add_members([pid()], ets:table(), side()) -> side().
-add_members(Pids, Overflow, {Count, Listed, Others}) ->
-    case lists:split(min(length(Pids), ?MAX_LISTED - length(Listed)), Pids) of
+-spec add_members([pid()], MaxListed :: pos_integer(), ets:table(), side()) -> side().
+add_members([], _MaxListed, _Overflow, Side) ->
+    Side;
+add_members(Pids, MaxListed, Overflow, {Count, Listed, Others}) ->
+    case split(MaxListed - length(Listed), Pids, []) of
         {_, []} ->
             {Count + length(Pids), Pids ++ Listed, Others};
+        {Fitting, Rest} when Others =:= none ->
+            {Count + length(Pids), Fitting ++ Listed, add_to_chunks(Rest, {Overflow, unique(), unique()})};
         {Fitting, Rest} ->
-            {_, Id} = Used = ensure_overflow(Others, Overflow),
-            lists:foreach(fun(Pid) -> true = ets:insert(Overflow, {{Id, Pid, erlang:unique_integer([positive])}}) end, Rest),
-            {Count + length(Pids), Fitting ++ Listed, Used}
+            {Count + length(Pids), Fitting ++ Listed, add_to_chunks(Rest, Others)}
     end.
 
-ensure_overflow(none, Overflow) -> {Overflow, erlang:unique_integer()};
-ensure_overflow(Others, _Overflow) -> Others.
+add_to_chunks(Pids, {Overflow, Id, Chunk} = Others) ->
+    Old = read_chunk(Others),
+    {Fitting, Rest} = split(?MAX_CHUNK - length(Old), Pids, []),
+    true = ets:insert(Overflow, [{{Id, Pid, Chunk, unique()}} || Pid <- Fitting]),
+    _ = Fitting =:= [] orelse write_chunk(Others, Fitting ++ Old),
+    case Rest of
+        [] -> Others;
+        _ -> add_to_chunks(Rest, {Overflow, Id, unique()})
+    end.
 
 -spec remove_members([pid()], side()) -> side().
-remove_members(Pids, {Count, Listed, Others}) ->
-    Kept = Listed -- [Pid || Pid <- Pids, not take_overflow(Pid, Others)],
+remove_members([], Side) ->
+    Side;
+remove_members(Pids, {Count, Listed, none}) ->
+    {Count - length(Pids), Listed -- Pids, none};
+remove_members(Pids, {Count, Listed, {Overflow, Id, _} = Others}) ->
+    ByChunk = maps:groups_from_list(fun(Pid) -> take_chunk_number(Pid, Overflow, Id) end, Pids),
+    Remove = fun(Chunk, Gone, _Previous) ->
+        Changed = {Overflow, Id, Chunk},
+        true = write_chunk(Changed, read_chunk(Changed) -- Gone),
+        Changed
+    end,
+    Last = maps:fold(Remove, Others, maps:remove(listed, ByChunk)),
+    Kept = Listed -- maps:get(listed, ByChunk, []),
     case Count - length(Pids) of
         Left when Left =:= length(Kept) -> {Left, Kept, none};
-        Left -> {Left, Kept, Others}
+        Left -> {Left, Kept, Last}
     end.
 
-take_overflow(_Pid, none) ->
-    false;
-take_overflow(Pid, {Overflow, Id}) ->
-    case ets:next(Overflow, {Id, Pid, 0}) of
-        {Id, Pid, _} = Key -> ets:delete(Overflow, Key);
-        _ -> false
+take_chunk_number(Pid, Overflow, Id) ->
+    case ets:next(Overflow, {Id, Pid, 0, 0}) of
+        {Id, Pid, Chunk, _} = Key -> true = ets:delete(Overflow, Key), Chunk;
+        _ -> listed
     end.
+
+read_chunk({Overflow, Id, Chunk}) ->
+    lists:append([tuple_to_list(Pids) || {_, Pids} <- ets:lookup(Overflow, {Id, Chunk})]).
+
+write_chunk({Overflow, Id, Chunk}, []) -> ets:delete(Overflow, {Id, Chunk});
+write_chunk({Overflow, Id, Chunk}, Pids) -> ets:insert(Overflow, {{Id, Chunk}, list_to_tuple(Pids)}).
+
+%% Takes at most `Count' elements.
+split(Count, [First | Rest], Taken) when Count > 0 -> split(Count - 1, Rest, [First | Taken]);
+split(_Count, Rest, Taken) -> {lists:reverse(Taken), Rest}.
+
+unique() ->
+    erlang:unique_integer([positive]).
 
 pids(Verb, Notices) ->
     lists:append([Pids || {Actual, _, Pids} <- Notices, Actual =:= Verb]).

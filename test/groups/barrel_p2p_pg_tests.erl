@@ -128,7 +128,7 @@ a_large_group_has_the_members_that_otp_has() ->
     {ok, Otp} = pg:start_link(s),
     Seed = erlang:system_time(),
     _ = rand:seed(exsss, Seed),
-    Pids = [spawn_idle() || _ <- lists:seq(1, 300)],
+    Pids = [spawn_idle() || _ <- lists:seq(1, 700)],
     Step = fun(Verb) ->
         Some = [Pid || Pid <- Pids, rand:uniform(3) =:= 1],
         _ = [Module:Verb(s, g, Some) || Module <- [pg, ?PG]],
@@ -141,14 +141,15 @@ a_large_group_has_the_members_that_otp_has() ->
     report([up(a@h, Id, g) || Id <- lists:seq(1, 600)] ++ [down(a@h, Id) || Id <- lists:seq(1, 600, 2)]),
     await(fun() -> lists:sort(?PG:get_members(s, g)) =:= [remote_pid(a@h, Id) || Id <- lists:seq(2, 600, 2)] end).
 
-%% The row is what a change copies.
+%% A change copies rows.
 an_exit_takes_no_more_work_in_a_large_group() ->
     Sizes = [
         begin
             ok = ?PG:join(s, Size, lists:duplicate(Size, self())),
-            erts_debug:flat_size(ets:lookup(barrel_p2p_pg_scope:name(s), Size))
+            Tables = [Table || Table <- ets:all(), ets:info(Table, owner) =:= scope()],
+            [lists:max([0 | [erts_debug:flat_size(Row) || Row <- ets:tab2list(Table)]]) || Table <- lists:sort(Tables)]
         end
-     || Size <- [1000, 10000]
+     || Size <- [2000, 10000]
     ],
     ?assertMatch([Same, Same], Sizes).
 
