@@ -76,7 +76,7 @@ new(Withdrawn, Credit) ->
 %% that do not fit the registry are retried.
 -spec put(space(), [{id(), term()}], waiter(), writer()) -> writer().
 put(Space, Added, Waiter, #writer{entries = Entries, withdrawn = Withdrawn} = Writer) ->
-    Merged = maps:merge(maps:get(Space, Entries, #{}), maps:from_list(Added)),
+    Merged = lists:foldl(fun({Id, Term}, Own) -> Own#{Id => Term} end, maps:get(Space, Entries, #{}), Added),
     Ids = [Id || {Id, _} <- Added],
     Items = writes(Space, Ids, Withdrawn) ++ [{confirm, Space, Ids, Waiter} || Waiter =/= none],
     send_batch(enqueue(queue_of(Space), Items, set_entries(Space, Merged, Writer))).

@@ -43,6 +43,8 @@ remove(Ref, {ByRef, ByTarget} = Monitors) ->
 
 %% @doc Sends each notice to the monitors of the scope and of its group.
 -spec notify([barrel_p2p_pg_table:notice()], monitors()) -> ok.
+notify(_Notices, {_, ByTarget}) when map_size(ByTarget) =:= 0 ->
+    ok;
 notify(Notices, {_, ByTarget}) ->
     _ = [
         erlang:send(Pid, {Ref, Verb, Group, Pids}, [noconnect])

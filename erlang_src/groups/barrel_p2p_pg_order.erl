@@ -140,7 +140,7 @@ parse_note(_Id, _Membership) ->
 find_log(Node, Id, Order) ->
     case Order of
         #{Node := #log{new = true} = Log} -> Log;
-        #{Node := #log{next = Next} = Log} when Id < Next + ?MAX_DISTANCE, Id > Next - ?MAX_DISTANCE -> Log;
+        #{Node := #log{next = Next} = Log} when abs(Id - Next) < ?MAX_DISTANCE -> Log;
         #{Node := Log} -> Log#log{next = 0, new = true};
         _ -> #log{next = 0}
     end.
@@ -154,10 +154,12 @@ store(Node, {Due, Log}, Order) ->
 
 add_change({Number, Event}, {Due, #log{next = Next} = Log}) when Number < Next ->
     {[Event | Due], Log};
+add_change({Next, Event}, {Due, #log{next = Next} = Log}) ->
+    take_consecutive([Event | Due], Log#log{next = Next + 1, deadline = infinity});
 add_change({Number, Event}, {Due, #log{waiting = Waiting} = Log}) when map_size(Waiting) >= ?MAX_WAITING ->
     flush({Due, Log#log{waiting = Waiting#{Number => Event}}});
 add_change({Number, Event}, {Due, #log{waiting = Waiting} = Log}) ->
-    take_consecutive(Due, Log#log{waiting = Waiting#{Number => Event}}).
+    {Due, Log#log{waiting = Waiting#{Number => Event}}}.
 
 take_consecutive(Due, #log{next = Next, waiting = Waiting} = Log) ->
     case maps:take(Next, Waiting) of

@@ -202,31 +202,25 @@ handle_info(_Message, State) ->
 %%% Local members
 %%%===================================================================
 
-start_join(From, Group, Pids, Attempt, #state{joining = Joining} = State) ->
+start_join(From, Group, Pids, Attempt, #state{subscription = Subscription, joining = Joining} = State) ->
     [{Tag, _} | _] = Members = [{next_number(State), Pid} || Pid <- Pids],
-    Waiting = State#state{joining = Joining#{Tag => {From, Group, Members, Attempt}}},
-    case State#state.subscription of
-        {Subscription, _} ->
-            case barrel_p2p_entries:offer(Subscription, Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]) of
-                ok -> finish_join(Tag, ok, Waiting);
-                wait -> Waiting
-            end;
-        undefined ->
-            finish_join(Tag, ok, Waiting)
+    case Subscription =:= undefined orelse barrel_p2p_entries:offer(element(1, Subscription), Tag, [{Id, {Group, Pid}} || {Id, Pid} <- Members]) of
+        wait -> State#state{joining = Joining#{Tag => {From, Group, Members, Attempt}}};
+        _ -> reply_to_join(From, Group, Members, ok, State)
     end.
 
-finish_join(Tag, Result, #state{joining = Joining, local = Local} = State) ->
+finish_join(Tag, Result, #state{joining = Joining} = State) ->
     {{From, Group, Members, _Attempt}, Rest} = maps:take(Tag, Joining),
-    Finished =
-        case Result of
-            ok ->
-                ok = apply_changes(local, [{join, Group, Pid} || {_, Pid} <- Members], State),
-                State#state{local = lists:foldl(fun({Id, Pid}, L) -> add_membership(Id, Group, Pid, L) end, Local, Members)};
-            {error, _} ->
-                State
-        end,
-    gen_server:reply(From, Result),
-    Finished#state{joining = Rest}.
+    reply_to_join(From, Group, Members, Result, State#state{joining = Rest}).
+
+reply_to_join(From, Group, Members, ok, #state{local = Local} = State) ->
+    ok = apply_changes(local, [{join, Group, Pid} || {_, Pid} <- Members], State),
+    Added = lists:foldl(fun({Id, Pid}, L) -> add_membership(Id, Group, Pid, L) end, Local, Members),
+    gen_server:reply(From, ok),
+    State#state{local = Added};
+reply_to_join(From, _Group, _Members, Error, State) ->
+    gen_server:reply(From, Error),
+    State.
 
 add_membership(Id, Group, Pid, Local) ->
     {Monitor, Groups} =

@@ -127,6 +127,10 @@ create(Table) ->
 %% @doc Applies changes of local or of remote processes. Each `leave' must have an earlier `join'. Returns the notices
 %% for monitors, which keep the order within each group.
 -spec apply_changes(writer(), local | remote, [change()]) -> [notice()].
+apply_changes(Writer, Where, [{Verb, Group, Pid}]) when is_atom(Verb) ->
+    Notices = [{Verb, Group, [Pid]}],
+    true = write_row(Writer, Where, Group, Notices),
+    Notices;
 apply_changes(Writer, Where, Changes) ->
     {Shown, Withdrawn} = lists:partition(fun({Verb, _, _}) -> is_atom(Verb) end, Changes),
     ByGroup = maps:to_list(lists:foldr(fun add_to_group/2, #{}, Shown ++ Withdrawn)),
@@ -140,20 +144,18 @@ add_to_group({Verb, Group, Pid}, ByGroup) ->
     end.
 
 write_row({Table, Overflow}, Where, Group, Notices) ->
-    {Joined, Left} = {pids(join, Notices), pids(leave, Notices)},
     {_, Local, Remote, Nodes} =
         case ets:lookup(Table, Group) of
             [Row] -> Row;
             [] -> {Group, ?EMPTY, ?EMPTY, #{}}
         end,
-    Change = fun(Max, Side) -> remove_members(Left, add_members(Joined, Max, Overflow, Side)) end,
     case Where of
-        local ->
-            store_row(Table, {Group, Change(?MAX_LOCAL, Local), Remote, Nodes});
-        remote ->
-            Added = count_nodes(1, pids({withdrawn, join}, Notices) ++ Joined, Nodes),
-            store_row(Table, {Group, Local, Change(?MAX_REMOTE, Remote), count_nodes(-1, pids({withdrawn, leave}, Notices) ++ Left, Added)})
+        local -> store_row(Table, {Group, change_side(Notices, ?MAX_LOCAL, Overflow, Local), Remote, Nodes});
+        remote -> store_row(Table, {Group, Local, change_side(Notices, ?MAX_REMOTE, Overflow, Remote), count_nodes(Notices, Nodes)})
     end.
+
+change_side(Notices, MaxListed, Overflow, Side) ->
+    remove_members(pids(leave, Notices), add_members(pids(join, Notices), MaxListed, Overflow, Side)).
 
 -spec add_members([pid()], MaxListed :: pos_integer(), ets:table(), side()) -> side().
 add_members([], _MaxListed, _Overflow, Side) ->
@@ -217,16 +219,19 @@ unique() ->
     erlang:unique_integer([positive]).
 
 pids(Verb, Notices) ->
-    lists:append([Pids || {Actual, _, Pids} <- Notices, Actual =:= Verb]).
+    [Pid || {Actual, _, Pids} <- Notices, Actual =:= Verb, Pid <- Pids].
 
 store_row(Table, {Group, ?EMPTY, ?EMPTY, Nodes}) when map_size(Nodes) =:= 0 -> true = ets:delete(Table, Group);
 store_row(Table, Row) -> true = ets:insert(Table, Row).
 
-count_nodes(Step, Pids, Nodes) ->
-    Count = fun(Pid, Counts) ->
-        case maps:get(node(Pid), Counts, 0) + Step of
-            0 -> maps:remove(node(Pid), Counts);
-            Sum -> Counts#{node(Pid) => Sum}
-        end
-    end,
-    lists:foldl(Count, Nodes, Pids).
+count_nodes([{Verb, _, Pids} | Notices], Nodes) when Verb =:= join; Verb =:= {withdrawn, join} -> count_nodes(Notices, count_nodes(1, Pids, Nodes));
+count_nodes([{_, _, Pids} | Notices], Nodes) -> count_nodes(Notices, count_nodes(-1, Pids, Nodes));
+count_nodes([], Nodes) -> Nodes.
+
+count_nodes(Step, [Pid | Pids], Nodes) ->
+    case maps:get(node(Pid), Nodes, 0) + Step of
+        0 -> count_nodes(Step, Pids, maps:remove(node(Pid), Nodes));
+        Sum -> count_nodes(Step, Pids, Nodes#{node(Pid) => Sum})
+    end;
+count_nodes(_Step, [], Nodes) ->
+    Nodes.

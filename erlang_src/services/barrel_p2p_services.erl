@@ -215,8 +215,8 @@ service_up(Node, Key, Value) ->
 
 service_down(Node, Key, Why) ->
     Changes =
-        case barrel_p2p_canonical:decode(Key) of
-            {ok, Name, _} ->
+        case decode_key(Key) of
+            {ok, Name} ->
                 true = ets:delete(?STALE, {Node, Name}),
                 remove(Name, Node, down_change(Name, Node, Why));
             %% the entry was never visible
@@ -231,8 +231,8 @@ down_change(Name, Node, Why) -> {service_down, Name, Node, Why}.
 
 %% The new value of an entry cannot be decoded, so its old value is removed.
 remove_unreadable(Node, Key) ->
-    case barrel_p2p_canonical:decode(Key) of
-        {ok, Name, _} ->
+    case decode_key(Key) of
+        {ok, Name} ->
             true = ets:delete(?STALE, {Node, Name}),
             remove(Name, Node, {service_down, Name, Node, hidden});
         {error, _} ->
@@ -248,10 +248,10 @@ delete_hidden(Node, Key, Changes) ->
 
 %% A node can register only its own processes.
 decode_entry(Node, Key, Value) ->
-    case {barrel_p2p_canonical:decode(Key), barrel_p2p_term:decode(Value)} of
-        {{ok, Name, _}, {ok, {Pid, Meta}}} when is_pid(Pid), is_map(Meta), node(Pid) =:= Node ->
+    case {decode_key(Key), barrel_p2p_term:decode(Value)} of
+        {{ok, Name}, {ok, {Pid, Meta}}} when is_pid(Pid), is_map(Meta), node(Pid) =:= Node ->
             {entry, Name, Pid, Meta};
-        {{ok, Name, _}, {ok, {?EXIT_NOTE_TAG, Reason}}} when is_atom(Reason) ->
+        {{ok, Name}, {ok, {?EXIT_NOTE_TAG, Reason}}} when is_atom(Reason) ->
             {exit_note, Name, Reason};
         {{error, too_many_atoms}, _} ->
             hidden;
@@ -259,6 +259,12 @@ decode_entry(Node, Key, Value) ->
             hidden;
         _ ->
             refused
+    end.
+
+decode_key(Key) ->
+    case barrel_p2p_term:decode(Key) of
+        {ok, Name} -> {ok, barrel_p2p_canonical:normalize(Name)};
+        Error -> Error
     end.
 
 count_refused(Node) ->
@@ -370,7 +376,7 @@ exit_note(_) ->
 -spec create_tables() -> ok.
 create_tables() ->
     _ = [
-        ets:new(Table, [named_table, public, {read_concurrency, true}])
+        ets:new(Table, [named_table, public, {read_concurrency, Table =:= ?SERVICES}])
      || Table <- [?SERVICES, ?REFUSED, ?STALE], ets:whereis(Table) =:= undefined
     ],
     _ = ets:whereis(?HIDDEN) =:= undefined andalso barrel_p2p_hidden:new(?HIDDEN),
