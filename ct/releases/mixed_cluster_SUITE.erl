@@ -248,7 +248,6 @@ a_released_node_joins_a_node_with_more_names_than_it_holds(Config) ->
     New = cluster:start(?config(cluster, Config), new, compat_nodes:new()),
     {Leader, _} = cluster:start_candidate(New, job, #{}),
     ?assertEqual(75000, register_names(New, 1, 75000)),
-    Unregister = fun(Names) -> cluster:run(New, fun() -> lists:foreach(fun barrel_p2p:unregister_service/1, Names) end) end,
     Old = start_member(Config, old, compat_nodes:old(Config), New),
     _ = cluster:await_log(New, cluster:has_text(["cannot hold all services", atom_to_list(Old)]), ?WAIT_MS),
     cluster:await_equal(Old, fun() -> barrel_p2p:leader(job) end, {ok, New, Leader}, ?WAIT_MS),
@@ -256,16 +255,16 @@ a_released_node_joins_a_node_with_more_names_than_it_holds(Config) ->
     {Successor, follower} = cluster:start_candidate(Old, job, #{}),
     ?assertEqual({0, 1}, {register_names(New, 0, 0), register_names(Old, 0, 0)}),
     await_names(New, 75001),
-    %% more removals of names that it never had than the released node could remember
-    Unregister(lists:seq(1, 10000, 2)),
-    ok = cluster:call(New, barrel_p2p, resign, [job]),
+    %% the leader resigns amid more removals of names that the released node never had than it could remember
+    Remove = fun(9001) -> ok = barrel_p2p:resign(job); (Name) -> barrel_p2p:unregister_service(Name) end,
+    cluster:run(New, fun() -> lists:foreach(Remove, lists:seq(1, 14001, 2)) end),
     _ = [cluster:await_equal(Node, fun() -> barrel_p2p:leader(job) end, {ok, Old, Successor}, ?WAIT_MS) || Node <- [Old, New]],
     %% a current node that joins through the released one gets all names
     Late = start_member(Config, late, compat_nodes:new(), Old),
     compat_nodes:await_placement(lists:sort([Old, New, Late])),
-    cluster:await_equal(Late, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 70001, 2 * ?WAIT_MS),
+    cluster:await_equal(Late, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 68001, 2 * ?WAIT_MS),
     %% within the limits, the released node does too
-    Unregister(lists:seq(2, 10000, 2)),
+    cluster:run(New, fun() -> lists:foreach(Remove, lists:seq(2, 6000, 2)) end),
     cluster:await_equal(Old, fun() -> maps:get(names, barrel_p2p_services:stats()) end, 65001, 2 * ?WAIT_MS),
     ?assertEqual(1, register_names(New, 1, 1)),
     ?assertEqual([], [Event || Event <- cluster:logs(Old), (cluster:has_text(["does not keep to the protocol"]))(Event)]).
