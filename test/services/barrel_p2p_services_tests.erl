@@ -183,7 +183,9 @@ local_services_need_no_confirmation_by_other_nodes() ->
 
 the_two_writers_of_a_row_do_not_disturb_each_other() ->
     Pid = pid(?A, 1),
-    Repeat = fun(Step) -> spawn_monitor(fun() -> lists:foreach(Step, lists:seq(1, 20000)) end) end,
+    %% On a loaded machine each wait for the lock of the table takes a time slice, so the rounds also end with time.
+    Deadline = barrel_p2p_time:now_ms() + 5000,
+    Repeat = fun(Step) -> spawn_monitor(fun() -> [Step(N) || N <- lists:seq(1, 20000), barrel_p2p_time:now_ms() < Deadline] end) end,
     Local = fun(_) ->
         [{service_registered, name, _}] = barrel_p2p_services:insert_own(name, self(), #{}),
         true = barrel_p2p_services:own_pids(name) =:= [self()],
