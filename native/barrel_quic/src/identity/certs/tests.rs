@@ -285,13 +285,12 @@ fn a_certificate_in_memory_is_fresh_each_time() {
 
 #[test]
 fn certificates_of_two_nodes_name_neither() {
-    let subject = |material: &TlsMaterial| {
-        let (_, cert) = parse_x509_certificate(&material.chain[0]).unwrap();
-        cert.subject().to_string()
-    };
+    let elements =
+        |der: &[u8]| yasna::parse_der(der, |r| r.collect_sequence_of(|r| r.read_der())).unwrap();
+    let subject = |material: &TlsMaterial| elements(&elements(&material.chain[0])[0]).remove(5);
     let (one, two) = (ephemeral(now()).unwrap(), ephemeral(now()).unwrap());
     assert_eq!(subject(&one), subject(&two));
-    assert!(subject(&one).contains(MARKER));
+    assert!(String::from_utf8_lossy(&subject(&one)).contains(MARKER));
 }
 
 #[test]
