@@ -9,7 +9,7 @@
 %%%   escript tools/cli.escript EBIN FILE
 
 main([Ebin, File]) ->
-    Modules = ["config_dirs", "cli", "cli_key", "cli_show", "cli_shell", "admin_commands", "admin_socket", "tags", "text"],
+    Modules = ["config_dirs", "cli", "cli_key", "cli_show", "cli_shell", "admin_commands", "admin_socket", "tags", "text", "text_elixir"],
     Beams = [
         {Name, Bytes}
      || Module <- Modules,
@@ -17,6 +17,7 @@ main([Ebin, File]) ->
         {ok, Bytes} <- [file:read_file(filename:join(Ebin, Name))]
     ],
     true = length(Beams) =:= length(Modules),
+    {ok, Application} = file:read_file(filename:join(Ebin, "barrel_p2p.app")),
     ok = filelib:ensure_dir(File),
     %% The flags of a node, where its environment has them, are not for the tool. BusyBox cannot drop them.
     Bare = "/usr/bin/env -S -u ERL_FLAGS -u ERL_AFLAGS -u ERL_ZFLAGS",
@@ -27,5 +28,5 @@ main([Ebin, File]) ->
         end,
     %% stdin belongs to the remote shell; arguments are UTF-8 in any locale
     Flags = "-noinput +fnu -escript main barrel_p2p_cli",
-    ok = escript:create(File, [{shebang, Shebang}, {emu_args, Flags}, {archive, Beams, []}]),
+    ok = escript:create(File, [{shebang, Shebang}, {emu_args, Flags}, {archive, [{"barrel_p2p.app", Application} | Beams], []}]),
     ok = file:change_mode(File, 8#755).

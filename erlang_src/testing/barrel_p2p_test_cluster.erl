@@ -260,7 +260,7 @@ init({N, #{owner := Owner} = Options}) ->
         options = Options,
         dir = Dir,
         made_dir = MadeDir,
-        cookie = binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(16))),
+        cookie = random_hex(16),
         owner = Monitor
     },
     Nodes = [node_name(maps:get(name, Options, node), Number) || Number <- lists:seq(1, N)],
@@ -464,8 +464,12 @@ temporary_dir() ->
             false -> "/tmp";
             Named -> Named
         end,
-    Unique = binary_to_list(binary:encode_hex(crypto:strong_rand_bytes(8))),
-    filename:join(Base, "barrel_p2p_test_" ++ Unique).
+    filename:join(Base, "barrel_p2p_test_" ++ random_hex(8)).
+
+%% The application crypto is no dependency, so mix removes it from the code path.
+random_hex(Bytes) ->
+    {_Public, Seed} = barrel_p2p_dist_auth:generate_keypair(),
+    binary_to_list(binary:encode_hex(binary:part(Seed, 0, Bytes))).
 
 %%%===================================================================
 %%% Stopping

@@ -35,12 +35,12 @@
 %% @doc Returns the slot of a partition or a singleton.
 -spec slot(set(), Index :: non_neg_integer()) -> slot().
 slot(Set, Index) ->
-    {binary:part(crypto:hash(sha256, barrel_p2p_canonical:encode(Set)), 0, 16), Index}.
+    {erlang:md5(barrel_p2p_canonical:encode(Set)), Index}.
 
 %% @doc Returns a text for logs and findings.
 -spec describe(set(), Index :: non_neg_integer()) -> binary().
-describe({singleton, Name}, _Index) -> format("singleton ~0tP", [Name, 12]);
-describe({ring, Name, _Size}, Partition) -> format("partition ~b of ring ~0tP", [Partition, Name, 12]);
+describe({singleton, Name}, _Index) -> format("singleton ~ts", [barrel_p2p_text:term(Name, 160)]);
+describe({ring, Name, _Size}, Partition) -> format("partition ~b of ring ~ts", [Partition, barrel_p2p_text:term(Name, 160)]);
 describe({default, _Tag, _Size}, Partition) -> format("partition ~b of the default ring", [Partition]).
 
 format(Format, Arguments) ->
