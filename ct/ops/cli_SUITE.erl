@@ -15,6 +15,7 @@
 %% Cases
 -export([
     every_command_has_text_and_json_output/1,
+    a_node_with_elixir_reads_and_writes_its_syntax/1,
     events_are_printed_as_they_happen/1,
     names_of_another_node_do_not_control_the_terminal/1,
     a_long_answer_is_written_part_by_part/1,
@@ -48,6 +49,7 @@ suite() ->
 all() ->
     [
         every_command_has_text_and_json_output,
+        a_node_with_elixir_reads_and_writes_its_syntax,
         events_are_printed_as_they_happen,
         names_of_another_node_do_not_control_the_terminal,
         a_long_answer_is_written_part_by_part,
@@ -171,6 +173,25 @@ every_command_has_text_and_json_output(Config) ->
     assert_command(Config, ["ping", "--help"], ?DONE, "ping NODE"),
     assert_command(Config, ["ping", NameB, "--all"], ?USAGE, "ping has no option --all"),
     assert_command(Config, ["trust", "prune", "--days", "soon"], ?USAGE, "--days needs a number").
+
+a_node_with_elixir_reads_and_writes_its_syntax(Config) ->
+    A = start(Config, a, #{}),
+    ok = cluster:call(A, application, load, [{application, elixir, [{vsn, "1.19.0"}]}]),
+    Init = cluster:call(A, erlang, whereis, [init]),
+    [ok = cluster:call(A, barrel_p2p, register_service, [Name, Init, #{zone => <<"eu">>}]) || Name <- ['Elixir.My.Sales', {cart, <<"a b">>}]],
+    ok = cluster:call(A, barrel_p2p, remind, [{invoice, 7}, 4102444800000, nil]),
+    assert_command(Config, ["services", "My.Sales"], ?DONE, "\nMy.Sales +a@[^ ]+ +#PID<0.0.0> +%{zone: \"eu\"}\n$"),
+    assert_command(Config, ["services", "{:cart,\"a b\"}", "--json"], ?DONE, "\"name\":\"{cart,<<"),
+    assert_command(Config, ["reminders"], ?DONE, "\n{:invoice, 7} "),
+    assert_command(Config, ["rpc", "a", ":lists", "keysort", "[1, [{b, 1}]]"], ?DONE, "^\\[b: 1\\]\n$"),
+    assert_command(Config, ["leaders", ":sales"], ?NO, "leaders :sales: none found"),
+    assert_command(Config, ["--version"], ?DONE, "^barrel_p2p [0-9.]+\n$"),
+    Frame = fun() ->
+        {ok, Feed} = barrel_p2p_page_feed:join(),
+        ok = barrel_p2p_page_feed:request_frame(Feed),
+        receive {frame, Feed, Line} -> Line end
+    end,
+    ?assertMatch({match, _}, re:run(cluster:run(A, Frame), "\"name\":\"My.Sales\".*\"name\":\"{:cart, ")).
 
 events_are_printed_as_they_happen(Config) ->
     A = start(Config, a, #{}),

@@ -9,6 +9,22 @@ options_are_accepted_in_any_position_test() ->
     ?assertEqual(Expected, parsed("ping b@host --json --node a --timeout 3")),
     ?assertEqual(Expected, parsed("--timeout 3 --node a ping --json b@host")).
 
+the_usual_spellings_are_accepted_test() ->
+    ?assertEqual(parsed("ping b --node a --timeout 3"), parsed("ping b --node=a --timeout=3")),
+    ?assertMatch({"ping", [<<"b">>], #{node := "a"}}, parsed("-n a ping b")),
+    ?assertMatch({"reminders", [#{limit := 5}], _}, parsed("reminders --limit=5")),
+    ?assertMatch({"services", [<<"help">>], _}, parsed("services help")),
+    ?assertEqual(
+        [version, {help, ""}, {help, ""}, {help, "trust"}, {help, "trust"}],
+        [barrel_p2p_cli:parse(Words) || Words <- [["--version"], ["help"], ["-h"], ["help", "trust"], ["trust", "-h"]]]
+    ).
+
+a_name_is_matched_without_new_atoms_test() ->
+    ?assertNot((barrel_p2p_admin_text:matcher(<<"a_word_of_the_cli_tests">>))(other)),
+    ?assertError(badarg, binary_to_existing_atom(<<"a_word_of_the_cli_tests">>)),
+    Names = [{<<"sales">>, sales}, {<<":sales">>, sales}, {<<"'sales'">>, sales}, {<<"A.B">>, 'Elixir.A.B'}, {<<"{a, 1}">>, {a, 1}}],
+    ?assertEqual([], [Text || {Text, Name} <- Names, not (barrel_p2p_admin_text:matcher(Text))(Name)]).
+
 a_command_may_have_two_words_test() ->
     ?assertMatch({"trust remove", [<<"b@host">>], _}, parsed("trust remove b@host")).
 
@@ -24,7 +40,9 @@ usage_errors_name_the_wrong_argument_test_() ->
             {"fly", "no command fly"},
             {"trust", "no command trust"},
             {"ping", "NODE is missing"},
-            {"ping b", "b is not a node name"},
+            {"ping b@", "b@ is not a node name"},
+            {"trust remove b", "b is not a node name"},
+            {"status --fast=1", "no option --fast"},
             {"ping a@b c", "too many: c"},
             {"status --fast", "no option --fast"},
             {"status --node", "--node, or it lacks"},

@@ -138,7 +138,14 @@ await_free_slot(Live) ->
 
 serve(Socket, Run) ->
     _ = barrel_p2p_admin_socket:send(Socket, barrel_p2p_admin_socket:greeting()),
+    serve_request(Socket, Run).
+
+serve_request(Socket, Run) ->
     case barrel_p2p_admin_socket:recv(Socket, ?REQUEST_TIMEOUT_MS) of
+        {ok, syntax} ->
+            ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
+            _ = barrel_p2p_admin_socket:send(Socket, {syntax, barrel_p2p_text:syntax()}),
+            serve_request(Socket, Run);
         {ok, {Command, Arguments, {Timeout, parts}}} ->
             Answer = Run(Command, Arguments, Timeout),
             %% the tool reads only as fast as its output is consumed

@@ -99,7 +99,7 @@ table() ->
         {"trust prune", [{number, days}, {flag, dry_run}], [node, last_seen, removed],
             fun barrel_p2p_admin_trust:trust_prune/2,
             "remove the pinned keys of nodes not seen for N days (default 30)"},
-        {"identity show", [], [node, fingerprint, key, key_dir, cert_dir],
+        {"identity show", [], [node, fingerprint, key, key_file, key_dir, cert_dir],
             fun barrel_p2p_admin_trust:identity_show/2,
             "the key of this node"},
         {"identity rotate", [], [node, fingerprint, backup_dir],
@@ -147,6 +147,13 @@ table() ->
 -spec run(Name :: string(), [term()], Timeout :: pos_integer()) -> answer().
 run(Name, Arguments, Timeout) ->
     case lists:keyfind(Name, 1, table()) of
-        {Name, _, _, Run, _} -> Run(Arguments, Timeout);
-        false -> {error, ["this node has no command ", Name]}
+        {Name, [Type | _], _, Run, _} when Type =:= node orelse Type =:= {optional, node}, is_binary(hd(Arguments)) ->
+            case barrel_p2p_admin_text:full_name(hd(Arguments)) of
+                {ok, Node} -> Run([Node | tl(Arguments)], Timeout);
+                {error, _} = Error -> Error
+            end;
+        {Name, _, _, Run, _} ->
+            Run(Arguments, Timeout);
+        false ->
+            {error, ["this node has no command ", Name]}
     end.

@@ -58,15 +58,34 @@ rpc([Name, Module, Function, Arguments], Timeout) ->
     Node = barrel_p2p_admin_text:node_of(Name),
     %% with a timeout, erpc runs the call in a separate process, also on this node
     try
-        {ok, erpc:call(Node, binary_to_atom(Module), binary_to_atom(Function), binary_to_term(Arguments), Timeout)}
+        {ok, erpc:call(Node, module_of(Module), binary_to_atom(Function), binary_to_term(Arguments), Timeout)}
     catch
         error:{erpc, noconnection} -> {error, explain_unreachable(Node)};
         error:{erpc, timeout} -> {error, io_lib:format("no answer within ~b ms; it may still be running", [Timeout])};
-        error:{exception, Reason, Stack} -> {error, erl_error:format_exception(error, Reason, Stack)};
-        exit:{exception, Reason} -> {error, io_lib:format("the call exited: ~tp", [Reason])};
-        throw:Thrown -> {error, io_lib:format("the call threw ~tp", [Thrown])};
+        error:{exception, Reason, Stack} -> {error, format_exception(barrel_p2p_text:syntax(), Reason, Stack)};
+        exit:{exception, Reason} -> {error, ["the call exited: ", barrel_p2p_text:term(Reason)]};
+        throw:Thrown -> {error, ["the call threw ", barrel_p2p_text:term(Thrown)]};
         Class:Reason -> {error, io_lib:format("the call failed: ~tp", [{Class, Reason}])}
     end.
+
+%% On a node with Elixir, `MyApp.Sales' and `:lists' are modules as Elixir writes them.
+module_of(Text) ->
+    case {barrel_p2p_text:node_syntax(), Text} of
+        {elixir, <<":", Name/binary>>} -> binary_to_atom(Name);
+        {elixir, <<"Elixir.", _/binary>>} -> binary_to_atom(Text);
+        {elixir, <<First, _/binary>>} when First >= $A, First =< $Z -> alias_or_module(binary_to_atom(Text));
+        _ -> binary_to_atom(Text)
+    end.
+
+%% The name of an Erlang module may begin with a capital too.
+alias_or_module(Module) ->
+    case code:which(Module) of
+        non_existing -> list_to_atom("Elixir." ++ atom_to_list(Module));
+        _ -> Module
+    end.
+
+format_exception(elixir, #{'__exception__' := true} = Exception, _Stack) -> ["the call raised ", barrel_p2p_text:term(Exception)];
+format_exception(_Syntax, Reason, Stack) -> erl_error:format_exception(error, Reason, Stack).
 
 %% Returns the settings for the shell's VM, which has neither the cluster's configuration nor its cookie.
 -spec remsh([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().

@@ -9,6 +9,8 @@
 %%%
 %%% <pre>
 %%% node   {barrel_p2p_admin, Version, Node}            greeting
+%%% tool   syntax                                       optional; an older node then closes
+%%% node   {syntax, erlang | elixir}                    in which it writes the terms in its texts from now on
 %%% tool   {Command, Arguments, Milliseconds}
 %%%        {Command, Arguments, {Milliseconds, parts}}  only for a command that ignores the timeout
 %%% node   {ok | failed, Data} | {error, Text}          then closes
@@ -55,7 +57,7 @@ listen() ->
             _ = [gen_tcp:close(Socket) || File <- files(Dir), {ok, Socket} <- [connect(File)]],
             listen(filename:join(Dir, [integer_to_list(rand:uniform(1 bsl 64), 36), ".sock"]));
         {error, Cause} ->
-            {error, Cause, "make it a directory of this user with mode 0700, or set XDG_RUNTIME_DIR to another place"}
+            {error, Cause, "make it a directory of this user with mode 0700, or set TMPDIR or XDG_RUNTIME_DIR to a writable place"}
     end.
 
 listen(File) ->
@@ -84,7 +86,7 @@ greeting() ->
 %%%===================================================================
 
 %% @doc Connects to the node with this name, which may be just the part before the `@'. With `undefined',
-%% exactly one node must be running.
+%% exactly one node must be running, or one of several must have the name in `RELEASE_NODE'.
 -spec find(Name :: string() | undefined) -> {ok, gen_tcp:socket(), node()} | {error, unicode:chardata()}.
 find(Name) ->
     Dirs = barrel_p2p_config_dirs:user_dirs(),
@@ -96,7 +98,7 @@ find(Name) ->
         {ok, Socket, Greeting} <- [connect_and_read_greeting(File)],
         ok =:= gen_tcp:close(Socket)
     ],
-    {Wanted, Others} = lists:partition(fun({_, Greeting}) -> is_wanted(Name, Greeting) end, Found),
+    {Wanted, Others} = choose(Name, Found),
     case Wanted of
         [{File, {_, ?VERSION, Node}}] ->
             %% Reconnect: the node would have timed out the first connection while we waited for silent nodes.
@@ -108,7 +110,14 @@ find(Name) ->
             {error, explain_no_match(Name, Wanted, Others, Dirs)}
     end.
 
-is_wanted(undefined, _Greeting) -> true;
+choose(undefined, Found) ->
+    case choose(os:getenv("RELEASE_NODE", ""), Found) of
+        {[_], _} = Chosen -> Chosen;
+        _ -> {Found, []}
+    end;
+choose(Name, Found) ->
+    lists:partition(fun({_, Greeting}) -> is_wanted(Name, Greeting) end, Found).
+
 is_wanted(Name, {_, _, Node}) -> lists:member(Name, [atom_to_list(Node), hd(string:split(atom_to_list(Node), "@"))]);
 is_wanted(_Name, silent) -> false.
 
@@ -190,10 +199,15 @@ recv(Socket, Timeout) ->
 
 make_dir(Dir) ->
     case file:make_dir(Dir) of
-        ok -> ok = file:change_mode(Dir, 8#700);
-        {error, _} -> ok
-    end,
-    check_dir(Dir).
+        ok ->
+            ok = file:change_mode(Dir, 8#700),
+            check_dir(Dir);
+        {error, Reason} ->
+            case file:read_link_info(Dir) of
+                {ok, _} -> check_dir(Dir);
+                {error, _} -> {error, io_lib:format("cannot create ~ts: ~ts", [Dir, file:format_error(Reason)])}
+            end
+    end.
 
 check_dir(Dir) ->
     case file:read_link_info(Dir) of

@@ -70,9 +70,7 @@ views([], _) ->
 services([], _) ->
     {rows, rows(barrel_p2p:list_services())};
 services([Text], _) ->
-    %% a name can be any term, so both the parsed term and the printed form are compared
-    Term = parse_term(Text),
-    case [Name || Name <- barrel_p2p:list_services(), {ok, Name} =:= Term orelse prints_as(Name, Text)] of
+    case lists:filter(barrel_p2p_admin_text:matcher(Text), barrel_p2p:list_services()) of
         [] -> {failed, []};
         Names -> {ok, lists:append([entries(Name) || Name <- Names])}
     end.
@@ -91,18 +89,6 @@ rows(Names) ->
         end
     end.
 
-prints_as(Name, Text) ->
-    Name =:= Text orelse
-        (is_atom(Name) andalso atom_to_binary(Name) =:= Text) orelse
-        unicode:characters_to_binary(io_lib:format("~0tp", [Name])) =:= Text.
-
-%% Parses the text as an Erlang term.
-parse_term(Text) ->
-    case erl_scan:string(unicode:characters_to_list([Text, "."])) of
-        {ok, Tokens, _} -> erl_parse:parse_term(Tokens);
-        _ -> none
-    end.
-
 entries(Name) ->
     case barrel_p2p:lookup(Name) of
         {ok, Entries} ->
@@ -115,8 +101,8 @@ entries(Name) ->
 groups([], _) ->
     {rows, in_parts(group_rows())};
 groups([Text], _) ->
-    Term = parse_term(Text),
-    case [Row || #{group := Group} = Row <- group_rows(), {ok, Group} =:= Term orelse prints_as(Group, Text)] of
+    Matches = barrel_p2p_admin_text:matcher(Text),
+    case [Row || #{group := Group} = Row <- group_rows(), Matches(Group)] of
         [] -> {failed, []};
         Rows -> {ok, Rows}
     end.
@@ -130,8 +116,8 @@ group_rows() ->
 leaders([], _) ->
     {rows, in_parts(leader_rows())};
 leaders([Text], _) ->
-    Term = parse_term(Text),
-    case [Row || #{name := Name, hidden := false} = Row <- leader_rows(), {ok, Name} =:= Term orelse prints_as(Name, Text)] of
+    Matches = barrel_p2p_admin_text:matcher(Text),
+    case [Row || #{name := Name, hidden := false} = Row <- leader_rows(), Matches(Name)] of
         [] -> {failed, []};
         Rows -> {ok, Rows}
     end.

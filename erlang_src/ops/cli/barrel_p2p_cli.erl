@@ -24,6 +24,7 @@
 -type parsed() ::
     {run, barrel_p2p_admin_commands:command(), Arguments :: [term()], options()}
     | {help, Prefix :: string()}
+    | version
     | {usage_error, unicode:chardata()}.
 
 -define(EXIT_OK, 0).
@@ -47,6 +48,11 @@ main(Words) ->
             {help, Prefix} ->
                 print(help(Prefix)),
                 ?EXIT_OK;
+            version ->
+                _ = application:load(barrel_p2p),
+                {ok, Version} = application:get_key(barrel_p2p, vsn),
+                print(["barrel_p2p ", Version, "\n"]),
+                ?EXIT_OK;
             {usage_error, Why} ->
                 print_error([Why, "; see barrel_p2p --help"]),
                 ?EXIT_USAGE;
@@ -56,22 +62,47 @@ main(Words) ->
     ).
 
 run(Name, Arguments, Shape, #{node := Node, timeout := Timeout} = Options) ->
-    case barrel_p2p_admin_socket:find(Node) of
+    %% JSON and the metrics are read by programs, and are the same for every node.
+    case connect(Node, not maps:get(json, Options) andalso Shape =/= text) of
         {ok, Socket, _} ->
             _ = barrel_p2p_admin_socket:send(Socket, {Name, Arguments, request_time(Name, Timeout)}),
-            handle_reply(Socket, Timeout + ?REPLY_MARGIN_MS, Shape, Options);
+            Reply = barrel_p2p_admin_socket:recv(Socket, Timeout + ?REPLY_MARGIN_MS),
+            Code = handle_reply(Reply, Socket, Timeout + ?REPLY_MARGIN_MS, Shape, Options),
+            _ = is_empty_table(Reply, Shape, Options) andalso print_error(explain_empty(Name, Arguments)),
+            Code;
         {error, Why} ->
             print_error(Why),
             ?EXIT_NO_NODE
     end.
+
+connect(Name, AsksSyntax) ->
+    case barrel_p2p_admin_socket:find(Name) of
+        {ok, Socket, Node} = Found when AsksSyntax ->
+            _ = barrel_p2p_admin_socket:send(Socket, syntax),
+            case barrel_p2p_admin_socket:recv(Socket, ?REPLY_MARGIN_MS) of
+                {ok, {syntax, Syntax}} ->
+                    ok = barrel_p2p_text:set_syntax(Syntax),
+                    Found;
+                _ ->
+                    connect(atom_to_list(Node), false)
+            end;
+        Found ->
+            Found
+    end.
+
+is_empty_table({ok, {_, []}}, Shape, #{json := false}) -> is_list(Shape);
+is_empty_table(_Reply, _Shape, _Options) -> false.
+
+explain_empty("drain", _) -> "no work is open";
+explain_empty(Command, Arguments) -> [lists:join(" ", [Command | [Text || <<Text/binary>> <- Arguments]]), ": none found"].
 
 %% The lists of services, groups and leaders can be very long, so they are requested in parts. An older node ignores
 %% the timeout of `services' and sends a single reply.
 request_time(Name, Timeout) when Name =:= "services"; Name =:= "groups"; Name =:= "leaders" -> {Timeout, parts};
 request_time(_Name, Timeout) -> Timeout.
 
-handle_reply(Socket, Wait, Shape, Options) ->
-    case barrel_p2p_admin_socket:recv(Socket, Wait) of
+handle_reply(Reply, Socket, Wait, Shape, Options) ->
+    case Reply of
         {ok, {ok, Data}} when Shape =:= shell ->
             barrel_p2p_cli_shell:run(Data, Options);
         {ok, {ok, Data}} ->
@@ -82,7 +113,7 @@ handle_reply(Socket, Wait, Shape, Options) ->
             ?EXIT_FAILED;
         {ok, {event, Data}} ->
             show({event, Shape}, Data, Options),
-            handle_reply(Socket, infinity, Shape, Options);
+            handle_reply(barrel_p2p_admin_socket:recv(Socket, infinity), Socket, infinity, Shape, Options);
         {ok, {part, Rows}} ->
             receive_parts(Socket, Wait, Shape, Options, first_part(Rows, Shape, Options));
         {ok, {error, Why}} ->
@@ -153,6 +184,14 @@ parse(Words) ->
 %% `Positional' collects the other words in reverse. `Own' holds the command-specific options.
 parse(["--help" | _], Positional, _, _) ->
     {help, lists:flatten(lists:join(" ", lists:reverse(Positional)))};
+parse([Word | Words], [], Own, Options) when Word =:= "help"; Word =:= "-h" ->
+    parse(Words ++ ["--help"], [], Own, Options);
+parse([Word | _], [], _, _) when Word =:= "--version"; Word =:= "version" ->
+    version;
+parse(["-n", Name | Words], Positional, Own, Options) ->
+    parse(["--node", Name | Words], Positional, Own, Options);
+parse(["-h" | _], Positional, Own, Options) ->
+    parse(["--help"], Positional, Own, Options);
 parse(["--json" | Words], Positional, Own, Options) ->
     parse(Words, Positional, Own, Options#{json := true});
 parse(["--node", Name | Words], Positional, Own, Options) ->
@@ -166,10 +205,12 @@ parse(["--timeout", Seconds | Words], Positional, Own, Options) ->
     end;
 parse(["--" ++ _ = Option | Words], Positional, Own, Options) ->
     Known = [Spec || {_, Specs, _, _, _} <- barrel_p2p_admin_commands:table(), Spec <- Specs, option(Spec) =:= Option],
-    case {Known, Words} of
-        {[{flag, Key} | _], _} ->
+    case {Known, Words, string:split(Option, "=")} of
+        {_, _, [Before, Value]} ->
+            parse([Before, Value | Words], Positional, Own, Options);
+        {[{flag, Key} | _], _, _} ->
             parse(Words, Positional, Own#{Key => true}, Options);
-        {[{number, Key} | _], [Text | Rest]} ->
+        {[{number, Key} | _], [Text | Rest], _} ->
             case number(Text, 0, 1000000) of
                 {ok, Number} -> parse(Rest, Positional, Own#{Key => Number}, Options);
                 error -> {usage_error, [Option, " needs a number"]}
@@ -210,11 +251,20 @@ command(Words, Own, Options) ->
             case {arguments(Specs, Rest), maps:keys(Own) -- Allowed} of
                 {{error, Why}, _} -> {usage_error, Why};
                 {_, [Key | _]} -> {usage_error, [Name, " has no option ", option({flag, Key})]};
-                {{ok, Arguments}, []} -> {run, Command, Arguments ++ [Own || Own =/= #{}], Options}
+                {{ok, Arguments}, []} -> check_trusted_name({run, Command, Arguments ++ [Own || Own =/= #{}], Options})
             end;
         [] ->
             {usage_error, ["there is no command ", lists:join(" ", Words)]}
     end.
+
+%% A key must not be placed under a guessed host.
+check_trusted_name({run, {"trust " ++ _, _, _, _, _}, [<<Name/binary>> | _], _} = Run) ->
+    case binary:match(Name, <<"@">>) of
+        nomatch -> {usage_error, [Name, " is not a node name: name@host"]};
+        _ -> Run
+    end;
+check_trusted_name(Run) ->
+    Run.
 
 arguments([{Kind, _} | Types], Words) when Kind =:= flag; Kind =:= number ->
     arguments(Types, Words);
@@ -242,6 +292,7 @@ arguments([Type | Types], [Word | Words]) ->
 -spec argument(barrel_p2p_admin_commands:argument(), string()) -> {ok, term()} | {error, unicode:chardata()}.
 argument(node, Word) ->
     case {string:split(Word, "@", all), length(Word) < 256} of
+        {[[_ | _]], true} -> {ok, unicode:characters_to_binary(Word)};
         {[[_ | _], [_ | _]], true} -> {ok, unicode:characters_to_binary(Word)};
         _ -> {error, [Word, " is not a node name: name@host"]}
     end;
@@ -287,11 +338,12 @@ help(Prefix) ->
                 "usage: barrel_p2p COMMAND [OPTION...]\n\n",
                 [["  ", string:pad(Usage, 47), Help, "\n"] || {Usage, Help} <- Rows],
                 "\n"
-                "  --node NAME        the node to use if several run: name@host, or name\n"
+                "  --node, -n NAME    the node to use if several run: name@host, or name\n"
                 "  --json             print the result as JSON\n"
                 "  --timeout SECONDS  how long to wait for other nodes (default 10)\n"
                 "  --key-dir DIR      remsh: the key to authenticate with, if trust is strict\n"
-                "  --help             print this help; also works after a command\n\n"
+                "  --help             print this help; also works after a command\n"
+                "  --version          print the version of this tool\n\n"
                 "exit code: 0 success; 1 negative result or error; 2 wrong usage; 3 node not reachable\n"
             ]
     end.

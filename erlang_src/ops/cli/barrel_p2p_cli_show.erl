@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Formats command results as text or JSON. Pure, and part of the escript.
+%%% @doc Formats command results as text or JSON. Part of the escript. Text has the syntax of the calling process,
+%%% see {@link barrel_p2p_text}.
 %%%
 %%% In JSON, atoms and UTF-8 binaries become strings, and `undefined' becomes `null'. Terms without a JSON
 %%% counterpart, such as pids and tuples, become strings in Erlang syntax.
@@ -19,7 +20,10 @@
 %% @doc Formats a result. A list of maps becomes a table, and a map becomes one line per key.
 -spec text(barrel_p2p_admin_commands:shape() | {event, [atom()]}, term()) -> unicode:chardata().
 text(term, Term) ->
-    barrel_p2p_text:lines(io_lib:format("~tp~n", [Term]));
+    case barrel_p2p_text:syntax() of
+        erlang -> barrel_p2p_text:lines(io_lib:format("~tp~n", [Term]));
+        elixir -> [barrel_p2p_text:term(Term), "\n"]
+    end;
 text(text, Text) ->
     barrel_p2p_text:lines(Text);
 text(findings, []) ->
@@ -32,7 +36,7 @@ text(findings, Findings) ->
 text({table, Key, Columns}, Map) ->
     [text(Columns, maps:get(Key, Map)), "\n", text([], maps:remove(Key, Map))];
 text({event, Columns}, Event) ->
-    [lists:join("  ", [cell(maps:get(Column, Event)) || Column <- Columns, is_map_key(Column, Event)]), "\n"];
+    [lists:join("  ", [cell(Column, maps:get(Column, Event)) || Column <- Columns, is_map_key(Column, Event)]), "\n"];
 text(Columns, Map) when is_map(Map) ->
     Keys = [Key || Key <- Columns, is_map_key(Key, Map)],
     aligned([[atom_to_list(Key), cell(maps:get(Key, Map))] || Key <- Keys ++ lists:sort(maps:keys(Map) -- Keys)]);
@@ -75,7 +79,12 @@ is_ascii(<<Char, Rest/binary>>) when Char < 128 -> is_ascii(Rest);
 is_ascii(Rest) -> Rest =:= <<>>.
 
 cell(tags, #{} = Tags) -> cell(barrel_p2p_tags:format(Tags));
-cell(_Column, Value) -> cell(Value).
+cell(Column, Value) ->
+    IsName = lists:member(Column, [name, group, scope, service]) andalso Value =/= undefined,
+    case IsName andalso barrel_p2p_text:syntax() =:= elixir of
+        true -> barrel_p2p_text:name(Value);
+        false -> cell(Value)
+    end.
 
 cell(undefined) -> "-";
 cell([]) -> "-";
@@ -87,7 +96,7 @@ cell(List) when length(List) >= 0 ->
     end;
 %% Printed as on the pid's own node, because the first number is meaningful only in this VM.
 cell(Pid) when is_pid(Pid) ->
-    pid(Pid);
+    [["#PID" || barrel_p2p_text:syntax() =:= elixir], pid(Pid)];
 cell(Term) ->
     barrel_p2p_text:value(Term).
 

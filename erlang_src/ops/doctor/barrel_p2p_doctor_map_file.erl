@@ -73,4 +73,4 @@ names() ->
     end.
 
 names(Maps) ->
-    lists:join(", ", [io_lib:format("~0tp", [Map]) || Map <- Maps]).
+    lists:join(", ", [barrel_p2p_text:term(Map) || Map <- Maps]).

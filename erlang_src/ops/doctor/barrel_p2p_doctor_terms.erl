@@ -53,4 +53,4 @@ findings(#{hidden_services := Services, hidden_entries := Maps, max_remote_atoms
     end.
 
 of_map({Name, Count}) ->
-    io_lib:format("~b of the map ~tp", [Count, Name]).
+    io_lib:format("~b of the map ~ts", [Count, barrel_p2p_text:term(Name)]).

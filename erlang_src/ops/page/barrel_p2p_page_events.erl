@@ -37,6 +37,7 @@ sources() ->
 start_link(Source) ->
     Feed = self(),
     spawn_link(fun() ->
+        ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
         try subscribe(Source) of
             _ -> start_window(Source, Feed)
         catch
@@ -76,7 +77,7 @@ describe({barrel_p2p_event, {partitioned, false}}) -> #{kind => healed};
 describe({barrel_p2p_event, {Kind, Node, Reason}}) -> with_reason(about(Kind, Node), Reason);
 describe({barrel_p2p_event, {Kind, Node}}) -> about(Kind, Node);
 describe({barrel_p2p_event, Kind}) -> #{kind => Kind};
-describe({barrel_p2p_service_event, {Kind, Name, Node}}) -> (about(Kind, Node))#{name => barrel_p2p_page_state:label(Name)};
+describe({barrel_p2p_service_event, {Kind, Name, Node}}) -> (about(Kind, Node))#{name => barrel_p2p_page_state:name(Name)};
 describe({barrel_p2p_service_event, {Kind, Name, Node, Reason}}) ->
     with_reason(describe({barrel_p2p_service_event, {Kind, Name, Node}}), Reason).
 

@@ -144,5 +144,6 @@ start_build(#state{listeners = Listeners, events = Events} = State) ->
     State#state{listeners = maps:merge(Listeners, Started), has_news = false, began = barrel_p2p_time:now_ms()}.
 
 build_frame(Events) ->
+    ok = barrel_p2p_text:set_syntax(barrel_p2p_text:node_syntax()),
     State = barrel_p2p_page_state:read(),
     unicode:characters_to_binary([barrel_p2p_cli_show:json(State#{events => Events}), "\n"]).

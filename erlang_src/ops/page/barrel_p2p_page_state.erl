@@ -8,7 +8,7 @@
 -module(barrel_p2p_page_state).
 
 %% API
--export([read/0, label/1]).
+-export([read/0, label/1, name/1]).
 
 %% The graph draws these members, and has no room for more.
 -define(MAX_MEMBERS, 200).
@@ -54,7 +54,15 @@ read() ->
 %% @doc Formats any term as a short line of printable text.
 -spec label(term()) -> binary().
 label(Term) ->
-    Text = unicode:characters_to_list(format(Term)),
+    cut(format(Term)).
+
+%% @doc Like {@link label/1}, for a name that a user has chosen.
+-spec name(term()) -> binary().
+name(Atom) when is_atom(Atom) -> cut(barrel_p2p_text:name(Atom));
+name(Term) -> label(Term).
+
+cut(Formatted) ->
+    Text = unicode:characters_to_list(Formatted),
     case length(Text) > ?MAX_LABEL_CHARS of
         true -> unicode:characters_to_binary([lists:sublist(Text, ?MAX_LABEL_CHARS), "..."]);
         false -> unicode:characters_to_binary(Text)
@@ -122,7 +130,7 @@ services() ->
     #{names := Total} = barrel_p2p_services:stats(),
     Names = barrel_p2p_services:some_names(?MAX_ROWS),
     Rows = [
-        #{name => label(Name), count => length(Pids), nodes => [label(node(Pid)) || Pid <- lists:sublist(Pids, ?MAX_NODES)]}
+        #{name => name(Name), count => length(Pids), nodes => [label(node(Pid)) || Pid <- lists:sublist(Pids, ?MAX_NODES)]}
      || Name <- Names, [_ | _] = Pids <- [barrel_p2p_services:pids(Name)]
     ],
     #{total => Total, rows => Rows}.
@@ -130,14 +138,14 @@ services() ->
 groups() ->
     Scopes = barrel_p2p_node_state:scopes(?MAX_ROWS),
     Rows = [
-        (maps:with([members, local, nodes], Row))#{scope => label(Scope), name => label(Group)}
+        (maps:with([members, local, nodes], Row))#{scope => name(Scope), name => name(Group)}
      || #{scope := Scope, groups := Groups} <- Scopes, #{group := Group} = Row <- Groups
     ],
     #{total => lists:sum([Total || #{total := Total} <- Scopes]), rows => Rows}.
 
 maps() ->
     Maps = [Map || #{internal := false} = Map <- barrel_p2p_node_state:maps()],
-    Rows = [(maps:with([entries, persist], Map))#{name => label(Name)} || #{name := Name} = Map <- lists:sublist(Maps, ?MAX_ROWS)],
+    Rows = [(maps:with([entries, persist], Map))#{name => name(Name)} || #{name := Name} = Map <- lists:sublist(Maps, ?MAX_ROWS)],
     #{total => length(Maps), rows => Rows}.
 
 %% The total is `undefined' if there are too many candidates to list.
@@ -159,5 +167,5 @@ leaders() ->
             #{total => length(Shown), rows => [leader_row(Row) || Row <- lists:sublist(Shown, ?MAX_ROWS)]}
     end.
 
-leader_row(#{name := Name, leader := undefined, candidates := Count}) -> #{name => label(Name), node => undefined, candidates => Count};
-leader_row(#{name := Name, leader := Node, candidates := Count}) -> #{name => label(Name), node => label(Node), candidates => Count}.
+leader_row(#{name := Name, leader := undefined, candidates := Count}) -> #{name => name(Name), node => undefined, candidates => Count};
+leader_row(#{name := Name, leader := Node, candidates := Count}) -> #{name => name(Name), node => label(Node), candidates => Count}.
