@@ -21,6 +21,7 @@
     F(load_keypair,           1) \
     F(save_keypair,           3) \
     F(ensure_keypair,         1) \
+    F(read_key_file,          1) \
     F(rotate_keypair,         2) \
     F(fingerprint,            1) \
     F(trust_open,             3) \

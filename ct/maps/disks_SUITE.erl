@@ -17,7 +17,6 @@
     a_read_only_disk_blocks_no_peer/1,
     on_a_full_disk_a_node_leads_and_its_reminders_fire/1,
     a_node_does_not_start_on_a_full_disk_and_keeps_its_identity/1,
-    a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity/1,
     losing_the_key_directory_loses_the_identity/1,
     a_discovery_directory_on_a_full_disk_leaves_the_node_working/1
 ]).
@@ -33,7 +32,6 @@ all() ->
         a_read_only_disk_blocks_no_peer,
         on_a_full_disk_a_node_leads_and_its_reminders_fire,
         a_node_does_not_start_on_a_full_disk_and_keeps_its_identity,
-        a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity,
         losing_the_key_directory_loses_the_identity,
         a_discovery_directory_on_a_full_disk_leaves_the_node_working
     ].
@@ -105,12 +103,6 @@ assert_peers_connect(Config, Break, Repair, Words) ->
 %%%===================================================================
 
 a_node_does_not_start_on_a_full_disk_and_keeps_its_identity(Config) ->
-    assert_boot_fails(Config, fun fill/1, fun make_room/1, "No space left").
-
-a_node_does_not_start_on_a_read_only_disk_and_keeps_its_identity(Config) ->
-    assert_boot_fails(Config, fun read_only/1, fun writable/1, "Read-only").
-
-assert_boot_fails(Config, Break, Repair, Words) ->
     {Cluster, Disk} = {?config(cluster, Config), ?config(disk, Config)},
     Opts = #{env => keys_on(Disk)},
     A = cluster:start(Cluster, a, Opts),
@@ -119,11 +111,11 @@ assert_boot_fails(Config, Break, Repair, Words) ->
     Key = key(A),
     ok = cluster:stop(A, halt),
     Files = files(Disk),
-    ok = Break(Disk),
+    ok = fill(Disk),
     {Status, Output} = cluster:boot_fails(Cluster, a, Opts),
     ?assertNotEqual({0, Output}, {Status, Output}),
-    [?assert(string:find(Output, Part) =/= nomatch, {Output, lacks, Part}) || Part <- [Disk, Words]],
-    ok = Repair(Disk),
+    [?assert(string:find(Output, Part) =/= nomatch, {Output, lacks, Part}) || Part <- [Disk, "No space left"]],
+    ok = make_room(Disk),
     ?assertEqual(Files, files(Disk)),
     A = cluster:start(Cluster, a, Opts),
     ?assertEqual(Key, key(A)),

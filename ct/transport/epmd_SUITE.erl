@@ -15,7 +15,8 @@
     a_node_is_found_through_epmd_alone/1,
     a_node_is_registered_again_with_another_daemon/1,
     without_a_daemon_the_node_runs/1,
-    no_daemon_is_asked_unless_that_is_configured/1
+    no_daemon_is_asked_unless_that_is_configured/1,
+    nodes_without_volumes_move_from_tcp_and_back/1
 ]).
 
 -define(WAIT_MS, 60000).
@@ -29,7 +30,8 @@ all() ->
         a_node_is_found_through_epmd_alone,
         a_node_is_registered_again_with_another_daemon,
         without_a_daemon_the_node_runs,
-        no_daemon_is_asked_unless_that_is_configured
+        no_daemon_is_asked_unless_that_is_configured,
+        nodes_without_volumes_move_from_tcp_and_back
     ].
 
 init_per_testcase(_Case, Config) ->
@@ -52,6 +54,37 @@ a_node_with_the_epmd_module_of_otp_is_registered(Config) ->
     ok = cluster:kill(A),
     true = cluster:await(B, fun() -> {ok, [{"b", _}]} = erl_epmd:names("127.0.0.1"), true end, ?WAIT_MS),
     stop_daemon(Daemon).
+
+%% Follows docs/how-to/migrate.md. Step 0 is TCP alone. The reduced form has the restarts that give a known name a new key.
+nodes_without_volumes_move_from_tcp_and_back(Config) ->
+    Daemon = start_daemon(Config),
+    Cluster = ?config(cluster, Config),
+    Start = fun(Name, Step) ->
+        Node = start(Config, Name, (migration_step(Step))#{start_app => Step > 0, kernel => [{connect_all, true} | cluster:tcp_ports()]}),
+        {Node, Step}
+    end,
+    Replace = fun({Name, Step}, Running) ->
+        {Old, _} = maps:get(Name, Running),
+        [{Other, OtherStep}] = maps:values(maps:remove(Name, Running)),
+        ok = cluster:stop(Old, init_stop),
+        _ = file:del_dir_r(filename:join([cluster:dir(Cluster), "data", atom_to_list(Old)])),
+        {New, _} = Started = Start(Name, Step),
+        ?assertEqual({Name, Step, pong}, {Name, Step, cluster:ping(New, Other)}),
+        _ = min(Step, OtherStep) >= 2 andalso cluster:await(New, fun() -> length(barrel_p2p:members()) =:= 2 end, ?WAIT_MS),
+        Running#{Name := Started}
+    end,
+    {First, Restarts} =
+        case prove:is_full() of
+            true -> {0, [{Name, Step} || Step <- [1, 2, 3, 2, 1, 0], Name <- [a, b]]};
+            false -> {1, [{a, 2}, {b, 2}, {a, 1}]}
+        end,
+    _ = lists:foldl(Replace, #{a => Start(a, First), b => Start(b, First)}, Restarts),
+    stop_daemon(Daemon).
+
+migration_step(0) -> #{carrier => inet_tcp, epmd_module => erl_epmd};
+migration_step(1) -> #{carrier => [barrel_p2p, inet_tcp], epmd_module => erl_epmd, env => [{epmd, false}, {auth_enabled, false}]};
+migration_step(2) -> (migration_step(1))#{carrier => [inet_tcp, barrel_p2p]};
+migration_step(3) -> #{env => [{auth_enabled, false}]}.
 
 %% Like two users of one machine, who cannot see each other's endpoint files.
 a_node_is_found_through_epmd_alone(Config) ->

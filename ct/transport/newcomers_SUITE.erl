@@ -87,14 +87,28 @@ a_new_node_is_persisted_when_it_joins(Config) ->
     ?assert(incarnation(B) > Incarnation),
     ?assertEqual(pong, cluster:ping(B, A)).
 
+%% A hidden node is not pinned, although its link is the older one.
 a_node_without_the_application_is_persisted_after_a_minute(Config) ->
     Cluster = ?config(cluster, Config),
     [A, B] = [cluster:start(Cluster, Name, #{key_in_memory => true}) || Name <- [a, b]],
+    Shell = cluster:start(Cluster, shell, #{hidden => true}),
+    ok = cluster:connect(Shell, A),
     ok = cluster:connect(B, A),
     File = filename:join(trusted(Cluster, A), atom_to_list(B) ++ ".pub"),
     true = cluster:await(A, {filelib, is_file, [File]}, 4 * ?WAIT_MS),
     ?assertEqual({ok, key(B)}, file:read_file(File)),
-    true = cluster:await(A, {filelib, is_file, [filename:join(keys(Cluster, B), "node.key")]}, 4 * ?WAIT_MS).
+    true = cluster:await(A, {filelib, is_file, [filename:join(keys(Cluster, B), "node.key")]}, 4 * ?WAIT_MS),
+    ?assertEqual([filename:basename(File)], pin_files(Cluster, A)),
+    ok = cluster:stop(Shell, halt),
+    true = cluster:await(A, fun() -> barrel_p2p_dist_keys:lookup_pin(Shell) =:= not_pinned end, ?WAIT_MS),
+    %% the same name with another key is admitted, and is pinned when it joins
+    ok = file:del_dir_r(keys(Cluster, Shell)),
+    Shell = cluster:restart(Cluster, Shell, #{start_app => true}),
+    ?assertEqual(pong, cluster:ping(A, Shell)),
+    ?assertEqual([filename:basename(File)], pin_files(Cluster, A)),
+    {ok, _} = cluster:call(A, application, ensure_all_started, [barrel_p2p]),
+    ok = cluster:call(Shell, barrel_p2p, join, [A, #{await => ?WAIT_MS}]),
+    true = cluster:await(A, {filelib, is_file, [filename:join(trusted(Cluster, A), atom_to_list(Shell) ++ ".pub")]}, ?WAIT_MS).
 
 two_new_nodes_of_one_name_exclude_each_other(Config) ->
     Cluster = ?config(cluster, Config),

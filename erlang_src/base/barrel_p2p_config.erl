@@ -7,6 +7,8 @@
 %%% after the validation at boot is replaced by the default. The functions run in the calling process. They work in early
 %%% boot, before the file server runs, because they use only `prim_file'.
 %%%
+%%% Elixir's `nil' means that a key is not set. For `cluster_secret' it is invalid, because the cookie would admit peers.
+%%%
 %%% One table describes every key, and other modules derive their lists from it ({@link keys/1}, {@link column/1}).
 %%% A key with a `rust' name reaches Rust in three steps:
 %%%
@@ -30,6 +32,7 @@
     get/1,
     get/2,
     configured/1,
+    has_map_dir/0,
     is_valid/1,
     schema/0,
     keys/1,
@@ -143,6 +146,10 @@ table() ->
         {max_remote_atoms, {integer, 0, 1048576}, 50000, #{read => [live]}, "new atoms that peers may cause"},
         {max_clock_drift_ms, ?MS, 500, #{read => [gossip], rust => max_clock_drift_ms}, "clock difference that is accepted"},
         %% Identity
+        {data_dir, directory, <<"data">>, #{read => [endpoint], late => reopen, weaker => other},
+            "parent of the default directories of keys, certificate and maps"},
+        {auth_key_file, optional_file, undefined, #{read => [endpoint], rust => key_file, late => reopen, weaker => other},
+            "a key that is only read, in place of that in auth_key_dir"},
         {cluster_secret, optional_secret, undefined, #{read => [live], weaker => replaced}, "shared secret, instead of the cookie"},
         {accepted_secrets, secrets, [], #{read => [live], weaker => added},
             "secrets that peers may prove as well, while a secret is changed"},
@@ -250,8 +257,10 @@ get(Key, Node) ->
             {ok, Checked} -> Checked;
             {error, _} -> Default
         end,
-    case Type of
-        directory -> barrel_p2p_config_dirs:absolute(Value, Node);
+    case {Type, Value} of
+        {directory, {node_dir, Leaf}} -> barrel_p2p_config_dirs:node_dir(get(data_dir, Node), Node, Leaf);
+        {directory, _} -> barrel_p2p_config_dirs:absolute(Value);
+        {optional_file, <<_/binary>>} -> barrel_p2p_config_dirs:absolute(Value);
         _ -> Value
     end.
 
@@ -265,6 +274,11 @@ checked_value(Key, Type, Default) ->
 -spec configured(key()) -> boolean().
 configured(Key) ->
     raw(Key) =/= undefined.
+
+%% @doc Whether the user has chosen a place for the maps. Without one, a VM that is no member stores nothing.
+-spec has_map_dir() -> boolean().
+has_map_dir() ->
+    configured(barrel_p2p_map_data_dir) orelse configured(data_dir).
 
 %% @doc Returns whether a key is unset or has a valid value.
 -spec is_valid(key()) -> boolean().
@@ -325,8 +339,10 @@ validate(Env) ->
         Report -> {error, Report}
     end.
 
-validate_one({Key, Value}, {Config, Warnings, Problems}) ->
+validate_one({Key, Value}, {Config, Warnings, Problems} = Validated) ->
     case lists:keyfind(Key, 1, table()) of
+        {Key, _, _, _, _} when Value =:= nil, Key =/= cluster_secret ->
+            Validated;
         {Key, Type, _, _, _} ->
             case barrel_p2p_config_types:check(Type, Value) of
                 {ok, Checked} ->
@@ -345,7 +361,7 @@ validate_one({Key, Value}, {Config, Warnings, Problems}) ->
     end.
 
 %% The value is never reported, because it may be a secret under a misspelt key.
-validate_unlisted(cookie_only_nodes, [], {Config, Warnings, Problems}) ->
+validate_unlisted(cookie_only_nodes, None, {Config, Warnings, Problems}) when None =:= []; None =:= nil ->
     {Config, [{cookie_only_nodes, "every node proves its key"} | Warnings], Problems};
 %% barrel_p2p_discovery_static reads the nodes in this key.
 validate_unlisted(quic, Value, Validated) when is_list(Value) ->
@@ -403,12 +419,15 @@ path_watchdog(_) ->
     [].
 
 %% Even an invalid secret is not logged, because it may be valid elsewhere.
+redact(optional_secret, nil) -> nil;
 redact(optional_secret, _) -> '<not shown>';
 redact(secrets, _) -> '<not shown>';
 redact(_, Value) -> Value.
 
 format_problem(#{problem := unknown, key := Key, nearest := Nearest}) ->
     io_lib:format("~tw: unknown key; the nearest known one is ~tw", [Key, Nearest]);
+format_problem(#{problem := invalid, key := cluster_secret, value := nil}) ->
+    "cluster_secret: it is nil, as from an environment variable that is not set; set it, or omit the key to use the cookie";
 format_problem(#{problem := invalid, key := Key, value := Value, allowed := Allowed}) ->
     io_lib:format("~tw: bad value ~tP; allowed is ~ts", [Key, Value, 12, Allowed]);
 format_problem(#{problem := refused, key := Key, reason := Reason}) ->

@@ -12,7 +12,7 @@
 -module(barrel_p2p_config_dirs).
 
 %% API
--export([absolute/2, user_dirs/0, uid/0]).
+-export([absolute/1, node_dir/3, user_dirs/0, uid/0]).
 %% Internal, exported for tests
 -export([base_dir/2, discovery_dir/3, user_dirs/4]).
 
@@ -27,7 +27,22 @@
 -spec user_dirs() -> [binary(), ...].
 user_dirs() ->
     Uid = uid(),
-    user_dirs(os:getenv("XDG_RUNTIME_DIR"), "/run/user/" ++ integer_to_list(Uid), os:getenv("TMPDIR"), Uid).
+    user_dirs(os:getenv("XDG_RUNTIME_DIR"), "/run/user/" ++ integer_to_list(Uid), temporary_dir(os:getenv("TMPDIR")), Uid).
+
+%% A container with a read-only root usually has a writable /dev/shm.
+temporary_dir(false) ->
+    case not is_writable("/tmp") andalso is_writable("/dev/shm") of
+        true -> "/dev/shm";
+        false -> false
+    end;
+temporary_dir(Dir) ->
+    Dir.
+
+is_writable(Dir) ->
+    case prim_file:read_file_info(Dir) of
+        {ok, #file_info{access = Access}} -> Access =:= read_write;
+        {error, _} -> false
+    end.
 
 %% @private `Login' is the value of `XDG_RUNTIME_DIR' in a login session.
 -spec user_dirs(string() | false, Login :: string(), string() | false, non_neg_integer()) -> [binary(), ...].
@@ -38,20 +53,20 @@ user_dirs(Runtime, Login, Tmp, Uid) ->
         Own -> [Own, Service]
     end.
 
-%% @doc The absolute name of a directory: a configured one, or the default for a node.
--spec absolute(file:name_all() | {node_dir, Leaf :: string()} | user_dir, node() | binary()) -> binary().
-absolute({node_dir, Leaf}, Node) ->
-    absolute(filename:join([<<"data">>, node_binary(Node), list_to_binary(Leaf)]));
-absolute(user_dir, _Node) ->
-    hd(user_dirs());
-absolute(Dir, _Node) ->
-    absolute(Dir).
+%% @doc Returns the absolute name of one of a node's directories below `DataDir'.
+-spec node_dir(DataDir :: binary(), node() | binary(), Leaf :: string()) -> binary().
+node_dir(DataDir, Node, Leaf) ->
+    absolute(filename:join([DataDir, node_binary(Node), list_to_binary(Leaf)])).
 
 node_binary(Node) when is_atom(Node) -> atom_to_binary(Node, utf8);
 node_binary(Node) when is_binary(Node) -> Node.
 
-%% `filename:absname/1' would call the file server, which does not run in early boot.
+%% @doc Returns the absolute name of a configured path, or of the default discovery directory.
+-spec absolute(file:name_all() | user_dir) -> binary().
+absolute(user_dir) ->
+    hd(user_dirs());
 absolute(Dir) ->
+    %% `filename:absname/1' would call the file server, which does not run in early boot.
     filename:absname(Dir, base_dir()).
 
 %% Cached at first use, so that directories do not move when the working directory changes.

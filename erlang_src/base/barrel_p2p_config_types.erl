@@ -23,6 +23,7 @@
     | listen_ip
     | optional_port
     | directory
+    | optional_file
     | optional_secret
     | secrets
     | contacts
@@ -78,6 +79,13 @@ check(directory, Value) ->
         {ok, <<_, _/binary>> = Text} -> {ok, Text};
         _ -> {error, "the name of a directory, a string or a binary"}
     end;
+check(optional_file, undefined) ->
+    {ok, undefined};
+check(optional_file, Value) ->
+    case check(directory, Value) of
+        {ok, _} = Ok -> Ok;
+        {error, _} -> {error, "undefined, or the name of a file, a string or a binary"}
+    end;
 check(optional_secret, undefined) ->
     {ok, undefined};
 check(optional_secret, Value) ->
@@ -91,13 +99,13 @@ check(secrets, Value) ->
         true when length(Secrets) =< ?MAX_SECRETS ->
             case [Secret || {ok, Secret} <- Secrets] of
                 Checked when length(Checked) =:= length(Secrets) -> {ok, Checked};
-                _ -> {error, allowed_secrets_text()}
+                _ -> {error, [allowed_secrets_text() | ["; one of them is nil" || lists:member(nil, one_or_many(Value))]]}
             end;
         _ ->
             {error, allowed_secrets_text()}
     end;
 check(contacts, Value) ->
-    Allowed = "node names, {Node, {Host, Port}}, {dns, Host} and {dns, {Host, Port}}, one or a list",
+    Allowed = "node names, \"name@host:port\", {Node, {Host, Port}}, {dns, Host} and {dns, {Host, Port}}, one or a list",
     check_list(fun(Contact) -> is_contact(Contact) orelse is_dns_contact(Contact) end, contacts(Value), Allowed);
 check(endpoints, {_, Port} = Endpoint) when is_integer(Port) ->
     check(endpoints, [Endpoint]);
@@ -142,7 +150,22 @@ is_proper(Value) ->
 
 %% A value from an environment variable is a text, which may contain several names.
 contacts(Value) ->
-    lists:append([contact(Contact) || Contact <- one_or_many(Value)]).
+    [split_port(Contact) || Given <- one_or_many(Value), Given =/= nil, Contact <- contact(Given)].
+
+%% A host with more colons is an IPv6 address.
+split_port(Node) when is_atom(Node) ->
+    case [string:split(Part, ":", all) || Part <- string:split(atom_to_list(Node), "@")] of
+        [[Name], [Host, Port]] -> {list_to_atom(Name ++ "@" ++ Host), {Host, to_port(Port)}};
+        _ -> Node
+    end;
+split_port(Contact) ->
+    Contact.
+
+to_port(Text) ->
+    case string:to_integer(Text) of
+        {Port, ""} -> Port;
+        _ -> Text
+    end.
 
 contact({Node, Address} = Contact) ->
     case contact(Node) of
@@ -157,7 +180,11 @@ contact(Value) when is_binary(Value); is_list(Value) ->
 contact(Value) ->
     [Value].
 
-parse_contact("dns:" ++ Host) -> {dns, Host};
+parse_contact("dns:" ++ Address) ->
+    case string:split(Address, ":", all) of
+        [Host, Port] -> {dns, {Host, to_port(Port)}};
+        _ -> {dns, Address}
+    end;
 %% Longer texts are neither valid node names nor atoms. They stay texts and fail the validation.
 parse_contact(Text) when length(Text) =< 255 -> list_to_atom(Text);
 parse_contact(Text) -> Text.

@@ -69,6 +69,7 @@
     load_keypair/1,
     save_keypair/3,
     ensure_keypair/1,
+    read_key_file/1,
     rotate_keypair/2,
     fingerprint/1,
     trust_open/3,
@@ -204,6 +205,10 @@
     client := boolean(),
     %% The interface to which the sockets are bound. Linux only.
     device => binary() | undefined,
+    %% Asks peers not to pin the key before this node has joined.
+    hidden => boolean(),
+    %% A key that is only read, in place of that in `key_dir'.
+    key_file => binary() | undefined,
     %% `undefined' keeps the identity in memory.
     key_dir := binary() | undefined,
     %% `undefined' keeps the certificate in memory.
@@ -414,6 +419,10 @@ save_keypair(_Dir, _Public, _Secret) -> not_loaded().
 %% @doc Loads the pair in `Dir', or generates and saves one. Returns the public key.
 -spec ensure_keypair(Dir :: binary()) -> {ok, public_key()} | {error, term()}.
 ensure_keypair(_Dir) -> not_loaded().
+
+%% @doc Returns the public key of the secret key in a file, as for `auth_key_file'.
+-spec read_key_file(File :: binary()) -> {ok, public_key()} | {error, term()}.
+read_key_file(_File) -> not_loaded().
 
 %% @doc Replaces the pair in `Dir'. The old key vouches for the new one for `OverlapMs'. Returns the new key and the
 %% directory of the old files. An open endpoint keeps the old pair until it is reopened.

@@ -39,17 +39,18 @@
 create_table() ->
     ok = set_marker(),
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    true = ets:insert(?TABLE, [{{App, Key}, application:get_env(App, Key), []} || {App, Key} <- settings()]),
+    true = ets:insert(?TABLE, [{{App, Key}, given(App, Key), []} || {App, Key} <- settings()]),
     ok.
 
 -spec start_link() -> {ok, pid()} | {error, term()}.
 start_link() ->
     gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
 
-%% @doc Like `application:get_env/2', but a security setting that was lost keeps its value.
+%% @doc Like `application:get_env/2', but a security setting that was lost keeps its value. `nil' counts as no value,
+%% except for the secret.
 -spec get_env(barrel_p2p | kernel, atom()) -> given().
 get_env(App, Key) ->
-    Given = application:get_env(App, Key),
+    Given = given(App, Key),
     case lookup({App, Key}) of
         [{_, Last, _} = Row] when Last =/= Given ->
             WasReset = was_reset(),
@@ -125,7 +126,7 @@ check() ->
     end.
 
 changed() ->
-    [{Given, Row} || {{App, Key}, Last, _} = Row <- ets:tab2list(?TABLE), Given <- [application:get_env(App, Key)], Given =/= Last].
+    [{Given, Row} || {{App, Key}, Last, _} = Row <- ets:tab2list(?TABLE), Given <- [given(App, Key)], Given =/= Last].
 
 settle(Given, {{App, Key}, Last, _} = Row, WasReset) ->
     case is_lost(Given, Row, WasReset) of
@@ -154,6 +155,12 @@ refuse_if_secret_unknown() ->
             });
         _ ->
             ok
+    end.
+
+given(App, Key) ->
+    case application:get_env(App, Key) of
+        {ok, nil} when App =:= barrel_p2p, Key =/= cluster_secret -> undefined;
+        Given -> Given
     end.
 
 put_env(App, Key, {ok, Value}) -> application:set_env(App, Key, Value, [{timeout, infinity}]);

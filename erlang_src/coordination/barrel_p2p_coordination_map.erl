@@ -27,7 +27,7 @@ open(Name) ->
 %% configured directory. The unit tests of applications run in such VMs.
 -spec to_result(ok | {error, Reason}) -> ok | {error, Reason}.
 to_result({error, {disk, _}} = Error) ->
-    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse barrel_p2p_config:configured(barrel_p2p_map_data_dir) of
+    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse barrel_p2p_config:has_map_dir() of
         true -> Error;
         false -> ok
     end;

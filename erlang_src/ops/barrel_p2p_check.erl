@@ -45,6 +45,7 @@
     key_files := [{file:name_all(), Mode :: non_neg_integer()}],
     auth_enabled := boolean(),
     socket_options => barrel_p2p_listen_options:facts(),
+    storage => barrel_p2p_check_storage:facts(),
     %% The command that would start this node with this carrier.
     start_command := unicode:chardata()
 }.
@@ -88,6 +89,7 @@ facts() ->
         key_files => key_files(),
         auth_enabled => barrel_p2p_config:get(auth_enabled),
         socket_options => barrel_p2p_listen_options:facts(),
+        storage => barrel_p2p_check_storage:facts(),
         start_command => barrel_p2p_start_command:text()
     }.
 
@@ -99,6 +101,7 @@ findings(Facts) ->
         fun key_modes/1,
         fun auth_enabled/1,
         fun cookie/1,
+        fun storage/1,
         fun socket_options/1,
         fun full_mesh/1,
         fun auto_connect/1,
@@ -191,6 +194,9 @@ socket_options(_) -> [].
 %%%===================================================================
 %%% Keys and secrets
 %%%===================================================================
+
+storage(Facts) ->
+    barrel_p2p_check_storage:findings(maps:get(storage, Facts, #{})).
 
 key_modes(#{key_files := Files}) ->
     [

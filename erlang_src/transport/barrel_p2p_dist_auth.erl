@@ -21,14 +21,20 @@ get_public_key() ->
         {ok, _} = Ok ->
             Ok;
         {error, closed} ->
-            case load_keypair(configured_dir()) of
-                {ok, Public, _Secret} -> {ok, Public};
-                {error, _} = Error -> Error
-            end
+            with_library(fun() -> read_public_key(configured(auth_key_file)) end)
     end.
 
+read_public_key(undefined) ->
+    case load_keypair(configured(auth_key_dir)) of
+        {ok, Public, _Secret} -> {ok, Public};
+        {error, _} = Error -> Error
+    end;
+read_public_key(File) ->
+    barrel_p2p_nif:read_key_file(File).
+
 %% @doc Ensures that `auth_key_dir' contains a key pair. A running node writes the pair that it uses. Otherwise a missing
-%% pair is generated. Returns an error if the files are invalid or cannot be written.
+%% pair is generated. Returns an error if the files are invalid or cannot be written. With `auth_key_file' it only
+%% checks that file.
 -spec ensure_keypair() -> ok | {error, term()}.
 ensure_keypair() ->
     case barrel_p2p_key_writer:write_key() of
@@ -38,11 +44,14 @@ ensure_keypair() ->
 
 ensure_saved() ->
     with_library(fun() ->
-        case barrel_p2p_nif:ensure_keypair(configured_dir()) of
+        case ensure_key(configured(auth_key_file)) of
             {ok, _Public} -> ok;
             {error, _} = Error -> Error
         end
     end).
+
+ensure_key(undefined) -> barrel_p2p_nif:ensure_keypair(configured(auth_key_dir));
+ensure_key(File) -> barrel_p2p_nif:read_key_file(File).
 
 %% @doc Generates a key pair without saving it. `Secret' is the Ed25519 seed.
 -spec generate_keypair() -> {Public :: binary(), Secret :: binary()}.
@@ -64,10 +73,10 @@ save_keypair(Dir, <<Public:32/binary>>, <<Secret:32/binary>>) ->
 save_keypair(_Dir, _Public, _Secret) ->
     {error, invalid_key_size}.
 
-configured_dir() ->
+configured(Key) ->
     %% In a script the application environment is not loaded yet.
     _ = application:load(barrel_p2p),
-    barrel_p2p_config:get(auth_key_dir).
+    barrel_p2p_config:get(Key).
 
 with_library(Fun) ->
     case barrel_p2p_native:ensure_loaded() of

@@ -69,6 +69,7 @@
     incarnation := non_neg_integer(),
     %% the last incarnation of the key directory before this VM used it
     found_incarnation := integer() | undefined,
+    key_file := binary() | undefined,
     key_dir := binary() | undefined,
     cert_dir := binary() | undefined,
     mode => member | client,

@@ -120,6 +120,7 @@ open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
     Opened = barrel_p2p_nif:node_open(maps:merge(barrel_p2p_settings:options(Settings), #{
         name => node_name(Spec),
         client => maps:get(mode, Spec) =:= client,
+        hidden => barrel_p2p_flags:is_hidden(),
         trust => Trust,
         owner => self(),
         secrets => secret_server()
@@ -130,6 +131,7 @@ open_native(Spec, #{auth_key_dir := KeyDir} = Settings) ->
                 handle => Handle,
                 trust => Trust,
                 found_incarnation => Found,
+                key_file => maps:get(auth_key_file, Settings),
                 key_dir => KeyDir,
                 cert_dir => maps:get(quic_cert_dir, Settings),
                 spec => Spec,

@@ -17,8 +17,8 @@ opened(Level) ->
     case barrel_p2p_endpoint_table:lookup(open) of
         undefined ->
             ok;
-        #{name := Name, port := Port, key := Key, key_dir := KeyDir, cert_dir := CertDir} ->
-            barrel_p2p_log:report(Level, "the endpoint is open", #{
+        #{name := Name, port := Port, key := Key, key_dir := KeyDir, cert_dir := CertDir, key_file := KeyFile} ->
+            barrel_p2p_log:report(Level, "the endpoint is open", (maps:from_list([{auth_key_file, KeyFile} || KeyFile =/= undefined]))#{
                 name => Name,
                 port => Port,
                 fingerprint => barrel_p2p_nif:fingerprint(Key),
@@ -84,6 +84,8 @@ explain(_Spec, {bind, Text}) when is_binary(Text) ->
     {Text, <<"configure listen_port and listen_ip for a port and an address that this user may have">>};
 explain(_Spec, {system, Text}) when is_binary(Text) ->
     {Text, <<"raise the limit of threads (pids.max, TasksMax, ulimit -u) or of open files (ulimit -n)">>};
+explain(_Spec, {Code, Text}) when Code =:= no_key_file; Code =:= bad_key_file ->
+    {Text, <<"correct the file, or the key auth_key_file">>};
 explain(#{mode := member} = Spec, Reason) ->
     #{auth_key_dir := KeyDir, quic_cert_dir := CertDir} = barrel_p2p_settings:read(Spec),
     {text_of(Reason),

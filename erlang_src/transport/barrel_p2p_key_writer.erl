@@ -12,7 +12,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, write_key/0]).
+-export([start_link/0, write_key/0, write_key_if_allowed/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -48,6 +48,15 @@ write_key() ->
             ok
     end.
 
+%% @doc Like {@link write_key/0}, but the key stays in memory without an error if the file system is read-only or denies
+%% access. The start-up check reports that.
+-spec write_key_if_allowed() -> ok | {error, term()}.
+write_key_if_allowed() ->
+    case write_key() of
+        {error, {Code, _}} when Code =:= read_only; Code =:= permission_denied -> ok;
+        Result -> Result
+    end.
+
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -70,7 +79,11 @@ handle_cast(_Message, State) ->
 -spec handle_info(term(), #state{}) -> {noreply, #state{}}.
 handle_info(key, State) ->
     schedule(key, ?KEY_MS),
-    {noreply, report(write_key(), State)};
+    %% Without the application there is no start-up check. A hidden node is not pinned.
+    case whereis(barrel_p2p_sup) =/= undefined orelse barrel_p2p_flags:is_hidden() of
+        true -> {noreply, report(write_key_if_allowed(), State)};
+        false -> {noreply, report(write_key(), State)}
+    end;
 handle_info(seen, State) ->
     schedule(seen, ?SEEN_MS),
     _ = write_seen(),

@@ -40,11 +40,12 @@ rotate_identity() ->
 %% directory of the open endpoint, else `auth_key_dir'. Returns the new public key and the paths of the new and old files.
 %%
 %% `{error, not_opened}' means that the new key is on disk but the endpoint did not reopen. The node keeps retrying.
-%% Raises `badarg' for an unknown option.
+%% `{error, {key_file, Text}}' means that the key is that of `auth_key_file', which is only read. Raises `badarg' for an
+%% unknown option.
 -spec rotate_identity(#{key_dir => file:name_all()}) -> {ok, identity()} | {error, term()}.
 rotate_identity(Opts) ->
     with_dir(key_dir, auth_key_dir, Opts, fun(Dir, Endpoint) ->
-        case barrel_p2p_nif:rotate_keypair(Dir, barrel_p2p_config:get(rotation_overlap_ms)) of
+        case rotate_keypair(Dir, barrel_p2p_settings:value(auth_key_dir), barrel_p2p_settings:value(auth_key_file)) of
             {ok, Key, Backup} ->
                 report(<<"this node has a new key">>, Backup, #{fingerprint => barrel_p2p_nif:fingerprint(Key)}),
                 Rotated = #{
@@ -93,6 +94,11 @@ rotate_cert(Opts) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+rotate_keypair(OwnDir, OwnDir, File) when File =/= undefined ->
+    {error, {key_file, <<"the key is only read from ", File/binary, "; replace that file, restart the node, and accept its new key">>}};
+rotate_keypair(Dir, _OwnDir, _File) ->
+    barrel_p2p_nif:rotate_keypair(Dir, barrel_p2p_config:get(rotation_overlap_ms)).
 
 %% Calls `Fun' with the directory and the handle of the endpoint that uses it, or `undefined'.
 with_dir(Option, ConfigKey, Opts, Fun) ->

@@ -151,8 +151,12 @@ gossip_options(Kind) ->
     with_rust_names(maps:map(fun(Key, Value) -> gossip_value(Key, Value, Kind) end, values(barrel_p2p_config:keys(gossip)))).
 
 gossip_value(active_size, Size, _Kind) -> if_configured(active_size, max(?MIN_ACTIVE_SIZE, Size));
-%% A standalone node has no name for a default directory.
-gossip_value(barrel_p2p_map_data_dir, Dir, standalone) -> if_configured(barrel_p2p_map_data_dir, Dir);
+%% A standalone node is usually a test or a tool, and stores nothing by default.
+gossip_value(barrel_p2p_map_data_dir, Dir, standalone) ->
+    case barrel_p2p_config:has_map_dir() of
+        true -> Dir;
+        false -> undefined
+    end;
 gossip_value(_Key, Value, _Kind) -> Value.
 
 if_configured(Key, Value) ->

@@ -51,6 +51,9 @@ good_values_test_() ->
             {listen_ip, "10.0.0.1", {10, 0, 0, 1}},
             {listen_ip, "::1", {0, 0, 0, 0, 0, 0, 0, 1}},
             {listen_ip, <<"127.0.0.1">>, {127, 0, 0, 1}},
+            {contact_nodes, <<"a@host:9100, b@::1 dns:app:9200">>, [{a@host, {"host", 9100}}, 'b@::1', {dns, {"app", 9200}}]},
+            {contact_nodes, [nil, 'a@10.0.0.1:1', "dns:::1"], [{'a@10.0.0.1', {"10.0.0.1", 1}}, {dns, "::1"}]},
+            {auth_key_file, "/some/file", <<"/some/file">>},
             {auth_key_dir, "/some/dir", <<"/some/dir">>},
             {auth_key_dir, <<"/some/dir">>, <<"/some/dir">>},
             {cluster_secret, undefined, undefined},
@@ -131,7 +134,7 @@ bad_values_name_key_value_and_what_is_allowed_test_() ->
             {contact_nodes, "a@b c"},
             {contact_nodes, 5},
             {contact_nodes, "dns:"},
-            {contact_nodes, "dns:app:9200"},
+            {contact_nodes, "dns:app:0"},
             {contact_nodes, {dns, "a..b"}},
             {contact_nodes, {dns, "a@b"}},
             {contact_nodes, {dns, lists:duplicate(64, $a)}},
@@ -150,6 +153,21 @@ bad_values_name_key_value_and_what_is_allowed_test_() ->
             {metrics_port, any},
             {log_level, loud}
         ]
+    ].
+
+a_contact_with_a_bad_port_is_refused_test() ->
+    Texts = ["a@host:", "a@host:0", "a@host:65536", "a@host:x", "a@:9100", "dns:app:x", "dns::9100"],
+    ?assertEqual([], [Text || Text <- Texts, {ok, _, _} <- [barrel_p2p_config:validate([{contact_nodes, Text}])]]).
+
+nil_means_not_set_except_for_the_secret_test() ->
+    Keys = maps:keys(barrel_p2p_config:defaults()) -- [cluster_secret],
+    ?assertEqual({ok, barrel_p2p_config:defaults(), []}, barrel_p2p_config:validate([{Key, nil} || Key <- Keys])),
+    [
+        begin
+            {error, Report} = barrel_p2p_config:validate([Secret]),
+            ?assertNotEqual(nomatch, string:find(barrel_p2p_config:format_error(Report), " is nil"))
+        end
+     || Secret <- [{cluster_secret, nil}, {accepted_secrets, [nil]}]
     ].
 
 a_secret_is_never_shown_test() ->

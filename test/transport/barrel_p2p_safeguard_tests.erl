@@ -19,6 +19,8 @@ settings() ->
         {auth_trust_mode, tofu, strict},
         {strict_follows_rotation, true, false},
         {auth_key_dir, "/old", "/new"},
+        {auth_key_file, undefined, "/key"},
+        {data_dir, "/old", "/new"},
         {rotation_overlap_ms, 2000, 1000},
         {max_pins, 20, 10},
         {listen_ip, any, {192, 0, 2, 1}},
@@ -53,6 +55,9 @@ a_removed_key_does_not_weaken_a_setting_test_() ->
         end)}
      || {Key, _, Strong} <- settings()
     ].
+
+nil_does_not_weaken_a_setting_test_() ->
+    with_safeguard([{auth_trust_mode, strict}], fun() -> ?assertEqual(strict, set(auth_trust_mode, nil)) end).
 
 a_removed_key_may_make_a_setting_stricter_test_() ->
     with_safeguard([{accepted_secrets, [?OLD]}, {live_page, true}], fun() ->

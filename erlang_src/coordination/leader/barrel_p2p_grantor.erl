@@ -115,6 +115,7 @@ fill_table(Record) ->
     {SilentUntil, Leases} = barrel_p2p_grants:to_parts(
         case Record of
             {ok, Open} -> barrel_p2p_grants:resume(barrel_p2p_time:now_ms(), Open);
+            {undeleted, Ms} -> barrel_p2p_grants:new(barrel_p2p_time:now_ms() + Ms);
             error -> barrel_p2p_grants:new(barrel_p2p_time:now_ms())
         end
     ),

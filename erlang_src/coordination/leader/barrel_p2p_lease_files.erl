@@ -50,7 +50,10 @@ stamp(File) ->
 
 %% @doc Deletes the record of {@link write_leases/1} durably, and returns its leases. Returns `error' unless the record
 %% is certain to be from the last run of this node.
--spec take_leases() -> {ok, open()} | error.
+%%
+%% `{undeleted, Ms}' means that the next start could still take the record for `Ms' milliseconds, as after a start on a
+%% read-only disk. The node must not grant meanwhile.
+-spec take_leases() -> {ok, open()} | {undeleted, Ms :: pos_integer()} | error.
 take_leases() ->
     case barrel_p2p_endpoint:opened_with() of
         {ok, #{mode := member} = Endpoint} ->
@@ -58,11 +61,15 @@ take_leases() ->
             {Stamp, Read} = {stamp(File), read(File)},
             case {Read, file:delete(File, [raw]) =:= ok andalso sync_dir(barrel_p2p_coordination_map:dir())} of
                 {{ok, #{stamp := Stamp} = Record}, ok} -> check_leases(Record, Endpoint, os:system_time(second));
+                {{ok, #{stamp := Stamp, time := Time}}, _} -> undeleted(os:system_time(second) - Time);
                 _ -> error
             end;
         _ ->
             error
     end.
+
+undeleted(Age) when Age > ?MAX_AGE_S -> error;
+undeleted(Age) -> {undeleted, (?MAX_AGE_S + 1 - max(0, Age)) * 1000}.
 
 %% A release without this file may have run in between. It has then raised the incarnation in the key directory.
 check_leases(#{node := Node, incarnation := Written, time := Time, leases := Open}, #{incarnation := Current} = Endpoint, Now) when

@@ -221,11 +221,12 @@ format_error(_Name, Reason) ->
 -spec identity_show([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 identity_show([], _) ->
     case barrel_p2p_endpoint:info() of
-        #{key := Key, key_dir := KeyDir, cert_dir := CertDir} ->
+        #{key := Key, key_file := KeyFile, key_dir := KeyDir, cert_dir := CertDir} ->
             {ok, #{
                 node => node(),
                 fingerprint => barrel_p2p_admin_text:fingerprint(Key),
                 key => string:lowercase(binary:encode_hex(Key)),
+                key_file => KeyFile,
                 key_dir => KeyDir,
                 cert_dir => CertDir
             }};
@@ -238,6 +239,8 @@ identity_rotate([], _) ->
     case barrel_p2p_rotate:rotate_identity() of
         {ok, #{public_key := Key, backup_dir := Backup}} ->
             {ok, #{node => node(), fingerprint => barrel_p2p_admin_text:fingerprint(Key), backup_dir => Backup}};
+        {error, {key_file, Text}} ->
+            {error, Text};
         {error, Reason} ->
             {error, io_lib:format("the key was not changed, or is not in use: ~0tp", [Reason])}
     end.

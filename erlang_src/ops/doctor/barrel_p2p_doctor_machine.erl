@@ -117,5 +117,7 @@ directories() ->
     [
         {Dir, Mode}
      || Dir <- Keys ++ [filename:join(Dir, "trusted") || Dir <- Keys] ++ Certificates,
-        {ok, #file_info{mode = Mode}} <- [file:read_file_info(Dir)]
+        {ok, #file_info{mode = Mode, access = Access}} <- [file:read_file_info(Dir)],
+        %% a mode that lets everyone write means nothing on a read-only mount
+        Mode band 8#002 =:= 0 orelse Access =:= read_write
     ].

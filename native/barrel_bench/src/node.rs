@@ -55,6 +55,7 @@ impl Node {
             name: PeerName::Member(node_name(name, at)?),
             identity: Arc::new(identity),
             new_key: None,
+            hidden: false,
             incarnation: 1,
             tls: certs::ephemeral(SystemTime::now()).map_err(|error| error.to_string())?,
             cert_dir: None,

@@ -12,6 +12,11 @@ pub(crate) fn field<'a, T: Decoder<'a>>(opts: Term<'a>, key: Atom) -> NifResult<
     opts.map_get(key)?.decode()
 }
 
+/// Returns `None` if the key is missing or its value is `undefined`.
+pub(crate) fn optional(opts: Term<'_>, key: Atom) -> Option<Term<'_>> {
+    opts.map_get(key).ok().and_then(defined)
+}
+
 pub(crate) fn millis(opts: Term<'_>, key: Atom) -> NifResult<Duration> {
     Ok(Duration::from_millis(field(opts, key)?))
 }

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use barrel_quic::endpoint::{Config, Congestion, Endpoint, StartError};
-use barrel_quic::identity::Identity;
 use barrel_quic::identity::certs::{self, TlsMaterial};
-use barrel_quic::identity::keydir::{self, IdentityLock};
+use barrel_quic::identity::keydir::KeyDirError;
 use barrel_quic::identity::name::{HostName, NodeName, PeerName};
-use barrel_quic::identity::newkey::NewKey;
+use barrel_quic::identity::ownkey::{KeySource, OwnKey};
 use barrel_quic::identity::trust::{Mode, TrustStore};
 use barrel_quic::seam::MigrateError;
 use barrel_quic::stream::channel::Limits;
 use rustler::{Atom, Binary, Encoder, Env, Error, LocalPid, NifResult, ResourceArc, Term};
 
-use crate::args::{Addresses, defined, directory, field, millis, path};
+use crate::args::{Addresses, defined, directory, field, millis, optional, path};
 use crate::node_handle::{LocalNode, NodeHandle};
 use crate::signal::{self, atoms, build, failure, text};
 use crate::trust::TrustHandle;
@@ -29,6 +28,7 @@ const STALLED_PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// The options of `node_open/1` that are not passed straight to [`Config`].
 struct Options {
     name: PeerName,
+    key_file: Option<PathBuf>,
     key_dir: Option<PathBuf>,
     cert_dir: Option<PathBuf>,
     owner: LocalPid,
@@ -51,6 +51,7 @@ impl Options {
         let trust: ResourceArc<TrustHandle> = field(opts, atoms::trust())?;
         Ok(Self {
             name,
+            key_file: optional(opts, atoms::key_file()).map(path).transpose()?,
             key_dir: directory(opts.map_get(atoms::key_dir())?)?,
             cert_dir: directory(opts.map_get(atoms::cert_dir())?)?,
             owner: field(opts, atoms::owner())?,
@@ -86,7 +87,13 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
     let listen = matches!(options.name, PeerName::Member(_));
     // In strict mode the key is written at once: other nodes must pin it before this one connects.
     let strict = matches!(options.trust.mode(), Mode::Strict | Mode::StrictVouched);
-    let own_key = match load_own_key(options.key_dir.as_deref(), listen, strict) {
+    let source = KeySource {
+        file: options.key_file.as_deref(),
+        dir: options.key_dir.as_deref(),
+        member: listen,
+        write_now: strict,
+    };
+    let own_key = match load_own_key(source) {
         Ok(found) => found,
         Err(error) => return Ok(failure(env, error.code(), &error.to_string())),
     };
@@ -119,6 +126,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
         name: options.name,
         identity,
         new_key,
+        hidden: optional(opts, atoms::hidden()).map_or(Ok(false), Term::decode)?,
         incarnation,
         tls: material,
         cert_dir: options
@@ -126,10 +134,7 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
             .map(|dir| (dir, CERTIFICATE_CHECK_INTERVAL)),
         trust: options.trust,
         ip: decode_bind_ip(opts.map_get(atoms::ip())?)?,
-        device: opts
-            .map_get(atoms::device())
-            .ok()
-            .and_then(defined)
+        device: optional(opts, atoms::device())
             .map(Term::decode)
             .transpose()?,
         ports: field(opts, atoms::ports())?,
@@ -190,59 +195,16 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
     Ok((atoms::ok(), handle, info).encode(env))
 }
 
-/// The key of this node and the state that comes with it.
-struct OwnKey {
-    identity: Arc<Identity>,
-    claim: Option<Arc<IdentityLock>>,
-    incarnation: u64,
-    /// Set while the key is only in memory.
-    new_key: Option<Arc<NewKey>>,
-}
-
 /// Returns true if `dir` is known not to exist. Other errors surface when it is read.
 fn is_missing(dir: &Path) -> bool {
     matches!(dir.try_exists(), Ok(false))
 }
 
-/// Loads or generates the key of this node.
-///
-/// Only a member locks the directory. Clients, such as an operator's remote shells, may share one.
-/// A member whose directory does not exist keeps its new key in memory until `node_write_key`,
-/// unless `write_now` is set.
-fn load_own_key(
-    dir: Option<&Path>,
-    member: bool,
-    write_now: bool,
-) -> Result<OwnKey, keydir::KeyDirError> {
+fn load_own_key(source: KeySource<'_>) -> Result<OwnKey, KeyDirError> {
     let wall_ms = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_millis() as u64);
-    if let Some(new) = dir
-        .filter(|_| member && !write_now)
-        .map(NewKey::of)
-        .transpose()?
-        .flatten()
-    {
-        return Ok(OwnKey {
-            identity: Arc::clone(new.identity()),
-            claim: None,
-            incarnation: new.next_incarnation(wall_ms),
-            new_key: Some(new),
-        });
-    }
-    let identity = match dir {
-        Some(dir) => keydir::load_or_generate(dir)?,
-        None => Identity::generate().map_err(|_| keydir::KeyDirError::Random)?,
-    };
-    Ok(OwnKey {
-        identity: Arc::new(identity),
-        claim: dir
-            .filter(|_| member)
-            .map(keydir::lock_identity)
-            .transpose()?,
-        incarnation: keydir::next_incarnation(dir, wall_ms)?,
-        new_key: None,
-    })
+    OwnKey::load(source, wall_ms)
 }
 
 fn load_tls_material(dir: Option<&Path>) -> Result<TlsMaterial, certs::CertError> {
@@ -260,7 +222,7 @@ fn node_alone<'a>(env: Env<'a>, name: Binary<'a>, owner: LocalPid) -> NifResult<
         identity,
         incarnation,
         ..
-    } = match load_own_key(None, true, true) {
+    } = match load_own_key(KeySource::default()) {
         Ok(found) => found,
         Err(error) => return Ok(failure(env, error.code(), &error.to_string())),
     };

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use barrel_quic::identity::Identity;
 use barrel_quic::identity::keydir::{self, KeyDirError};
+use barrel_quic::identity::{Identity, keyfile};
 use rustler::{Binary, Encoder, Env, Error, NifResult, Term};
 
 use crate::args::path;
@@ -63,6 +63,14 @@ fn save_keypair<'a>(
 #[rustler::nif(schedule = "DirtyIo")]
 fn ensure_keypair<'a>(env: Env<'a>, dir: Term<'a>) -> NifResult<Term<'a>> {
     Ok(match keydir::load_or_generate(&path(dir)?) {
+        Ok(identity) => (atoms::ok(), signal::binary(env, &identity.public().0)).encode(env),
+        Err(error) => key_dir_error(env, &error),
+    })
+}
+
+#[rustler::nif(schedule = "DirtyIo")]
+fn read_key_file<'a>(env: Env<'a>, file: Term<'a>) -> NifResult<Term<'a>> {
+    Ok(match keyfile::load(&path(file)?) {
         Ok(identity) => (atoms::ok(), signal::binary(env, &identity.public().0)).encode(env),
         Err(error) => key_dir_error(env, &error),
     })

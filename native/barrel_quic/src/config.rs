@@ -24,6 +24,8 @@ pub struct Config {
     pub identity: Arc<Identity>,
     /// Set if the key is new and not yet written to disk.
     pub new_key: Option<Arc<NewKey>>,
+    /// The node is hidden. Until it joins a cluster, it asks its peers not to pin its key.
+    pub hidden: bool,
     /// Grows with every start.
     pub incarnation: u64,
     /// Certificate and key for TLS.

@@ -1,12 +1,14 @@
-//! Authentication of nodes. This file has the Ed25519 key types; [`keydir`] and [`certs`] keep a
-//! node's own keys on disk. A handshake runs [`tls`], then the [`hello`] proves the peer's key,
+//! Authentication of nodes. This file has the Ed25519 key types; [`ownkey`] and [`certs`] provide a
+//! node's own keys. A handshake runs [`tls`], then the [`hello`] proves the peer's key,
 //! [`name`] and cluster secret, and the [`trust`] store decides whether the key may use that name.
 
 pub mod certs;
 pub mod hello;
 pub mod keydir;
+pub mod keyfile;
 pub mod name;
 pub mod newkey;
+pub mod ownkey;
 pub mod tls;
 pub mod trust;
 pub mod voucher;

@@ -159,6 +159,13 @@ pub fn next_incarnation(dir: Option<&Path>, wall_ms: u64) -> Result<u64, KeyDirE
     let Some(dir) = dir else { return Ok(wall_ms) };
     fsutil::ensure_key_dir(dir)?;
     let _lock = DirLock::take(dir)?;
+    let next = incarnation_after_stored(dir, wall_ms)?;
+    write_incarnation(dir, next)?;
+    Ok(next)
+}
+
+/// Like [`next_incarnation`], but writes nothing.
+pub(crate) fn incarnation_after_stored(dir: &Path, wall_ms: u64) -> Result<u64, KeyDirError> {
     let path = dir.join(INCARNATION_FILE);
     let next = match fsutil::read(&path, MAX_INCARNATION_FILE, Links::Refuse)? {
         None => wall_ms,
@@ -170,7 +177,6 @@ pub fn next_incarnation(dir: Option<&Path>, wall_ms: u64) -> Result<u64, KeyDirE
                 .max(wall_ms)
         }
     };
-    write_incarnation(dir, next)?;
     Ok(next)
 }
 
@@ -217,7 +223,10 @@ fn read_pair(dir: &Path) -> Result<Option<Identity>, KeyDirError> {
                 if public.is_some() && public != before {
                     return Err(KeyDirError::KeyMismatch { dir: dir.into() });
                 }
-                fsutil::write_atomic(dir, PUBLIC_FILE, &key.0, 0o644)?;
+                match fsutil::write_atomic(dir, PUBLIC_FILE, &key.0, 0o644) {
+                    Err(fault) if !fault.is_denied() => return Err(fault.into()),
+                    _ => {}
+                }
             }
             let vouchers = vouchers.valid_for(&key, SystemTime::now());
             Ok(Some(identity.with_vouchers(vouchers)))
@@ -254,8 +263,11 @@ fn read_vouchers(dir: &Path) -> Result<Vouchers, KeyDirError> {
 type KeyFile = (Zeroizing<[u8; KEY_SIZE]>, u32);
 
 fn read_key(path: &Path) -> Result<Option<KeyFile>, KeyDirError> {
-    let Some(content) = fsutil::read(path, KEY_SIZE, Links::Refuse)? else {
-        return Ok(None);
+    let content = match fsutil::read(path, KEY_SIZE, Links::Refuse) {
+        Ok(Some(content)) => content,
+        Ok(None) => return Ok(None),
+        Err(FileFault::Symlink { path }) => return Err(KeyDirError::LinkedKey { path }),
+        Err(fault) => return Err(fault.into()),
     };
     let bytes = Zeroizing::new(content.bytes);
     let mut key = Zeroizing::new([0; KEY_SIZE]);

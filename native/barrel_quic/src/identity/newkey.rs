@@ -3,7 +3,7 @@
 //! Short-lived tools that query a node should leave no files. A node without a key directory
 //! therefore generates its key in memory. The layer above writes it once the node has proven
 //! long-lived, and [`crate::endpoint`] writes it before showing it to a peer that would pin it
-//! immediately. A node that has a key directory does not use this module.
+//! immediately. A node that cannot write keeps it in memory for good.
 //!
 //! Two nodes with the same name and directory exclude each other by the directory's lock once
 //! the first one has written its key, and until then by the endpoint file ([`crate::endpoint_file`]).
@@ -41,9 +41,14 @@ impl NewKey {
         if fsutil::check_dir(dir)? {
             return Ok(None);
         }
+        Self::unwritten(dir).map(Some)
+    }
+
+    /// Like [`NewKey::of`], for a directory that may exist and has no key.
+    pub(crate) fn unwritten(dir: &Path) -> Result<Arc<Self>, KeyDirError> {
         let mut new = UNWRITTEN.lock();
         if let Some(key) = new.get(dir) {
-            return Ok(Some(Arc::clone(key)));
+            return Ok(Arc::clone(key));
         }
         let key = Arc::new(Self {
             dir: dir.into(),
@@ -53,7 +58,7 @@ impl NewKey {
             written: AtomicBool::new(false),
         });
         new.insert(dir.into(), Arc::clone(&key));
-        Ok(Some(key))
+        Ok(key)
     }
 
     /// The key pair.

@@ -33,7 +33,7 @@ mod storage;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
@@ -83,6 +83,9 @@ pub struct PeerContext {
     pub dialled: bool,
     /// The peer has stored its key on disk, so it keeps the key after a restart.
     pub key_on_disk: bool,
+    /// The peer is hidden and has joined no cluster. Unless its member record arrives, a new key
+    /// holds its name only while it has a link.
+    pub not_joined: bool,
 }
 
 /// The pinned keys of other nodes.
@@ -99,6 +102,7 @@ pub struct TrustStore {
     /// Guards the list of refused keys.
     refused: Mutex<RefusedKeys>,
     max_pins: AtomicUsize,
+    has_seen_member: AtomicBool,
 }
 
 /// Guards the open stores. There is one per directory, so that a mode change reaches all users.
@@ -120,6 +124,7 @@ impl TrustStore {
             pending: Arc::default(),
             refused: Mutex::default(),
             max_pins: AtomicUsize::new(max_pins),
+            has_seen_member: AtomicBool::new(false),
         })
     }
 
@@ -178,8 +183,9 @@ impl TrustStore {
         let Some(node) = name.member() else {
             return Ok(None);
         };
-        match basis {
-            TrustBasis::Unchecked => Ok(None),
+        let outlives_links = context.key_on_disk && !context.not_joined;
+        let hold = match basis {
+            TrustBasis::Unchecked => None,
             TrustBasis::Known => {
                 // Retry a write that failed or was deferred.
                 if self.pending.is_due(node)
@@ -188,25 +194,26 @@ impl TrustStore {
                 {
                     self.pending.remove(node);
                 }
-                let hold = self.pending.share(node, key, context.key_on_disk);
+                let hold = self.pending.share(node, key, outlives_links);
                 if hold.is_none() {
                     storage.mark_seen(node);
                 }
-                Ok(hold)
+                hold
             }
             TrustBasis::FirstSeen => {
                 storage.check_name(node)?;
-                let write_now = context.dialled && context.key_on_disk;
+                let write_now = context.dialled && outlives_links;
                 if write_now
                     && storage.has_key_dir()
                     && self.try_write_pin(&mut storage, node, key)?
                 {
                     return Ok(None);
                 }
-                let kind = (context.key_on_disk, write_now);
-                Ok(Some(self.pending.add(node, key, now_secs(), kind)))
+                let kind = (outlives_links, write_now);
+                Some(self.pending.add(node, key, now_secs(), kind))
             }
-        }
+        };
+        Ok(hold.map(|hold| hold.needing_record(context.not_joined)))
     }
 
     /// Writes the pin of a first contact. Returns `false` after a storage error; the peer is
@@ -258,10 +265,16 @@ impl TrustStore {
 
     /// Makes a pending pin due, because its node's member record has arrived and is trusted.
     pub fn confirm(&self, name: &PeerName, key: &PublicKey) {
+        self.has_seen_member.store(true, Ordering::Relaxed);
         if let Some(node) = name.member().filter(|node| self.pending.confirm(node, key)) {
             // On an error the pin stays pending, and the next record or link retries.
             let _ = self.write_pending(node, key);
         }
+    }
+
+    /// Whether the member record of a trusted peer has arrived, which shows that this node has joined.
+    pub fn has_seen_member(&self) -> bool {
+        self.has_seen_member.load(Ordering::Relaxed)
     }
 
     /// Remembers a refused key, so that an operator can accept it later.

@@ -50,10 +50,15 @@ const FEATURE_DEFERRED_PIN: u64 = 4;
 /// Feature bit: the sender's key exists only in memory, and is lost when its process ends.
 const FEATURE_EPHEMERAL_KEY: u64 = 8;
 
+/// Feature bit: the sender is hidden and has joined no cluster, like a debug shell. Its key is
+/// pinned only if its member record arrives.
+const FEATURE_NOT_JOINED: u64 = 32;
+
 pub(crate) struct Hub {
     pub(crate) identity: Arc<Identity>,
     /// Set if the key was not on disk at the start.
     new_key: Option<Arc<NewKey>>,
+    hidden: bool,
     pub(crate) name: PeerName,
     pub(crate) incarnation: u64,
     pub(crate) trust: Arc<TrustStore>,
@@ -99,6 +104,7 @@ impl Hub {
         Arc::new(Self {
             identity: Arc::clone(&config.identity),
             new_key: config.new_key.clone(),
+            hidden: config.hidden,
             name: config.name.clone(),
             incarnation: config.incarnation,
             trust: Arc::clone(&config.trust),
@@ -163,8 +169,10 @@ impl Hub {
         }
         let is_new = |key: &Arc<NewKey>| !key.is_written();
         let is_ephemeral = self.new_key.as_ref().is_some_and(is_new);
+        let is_outside = self.hidden && !self.trust.has_seen_member();
         FEATURES
             | if self.migration { FEATURE_MIGRATION } else { 0 }
+            | if is_outside { FEATURE_NOT_JOINED } else { 0 }
             | if is_ephemeral {
                 FEATURE_EPHEMERAL_KEY
             } else {

@@ -127,6 +127,13 @@ impl FileFault {
         }
     }
 
+    /// Whether the file system is read-only or denies access. Unlike a full disk, that is usually
+    /// intended.
+    pub fn is_denied(&self) -> bool {
+        use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+        matches!(self, Self::Io { source, .. } if matches!(source.kind(), PermissionDenied | ReadOnlyFilesystem))
+    }
+
     /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
@@ -259,18 +266,29 @@ pub(crate) fn ensure_key_dir(dir: &Path) -> Result<(), FileFault> {
     })
 }
 
-/// Returns whether `dir` exists. Fails if it is not a directory or is world-writable.
+/// Returns whether `dir` exists. Fails if it is not a directory or is world-writable. The mode
+/// does not count on a read-only mount: Kubernetes gives a Secret or ConfigMap mode 0777.
 pub(crate) fn check_dir(dir: &Path) -> Result<bool, FileFault> {
     match fs::metadata(dir) {
         Ok(meta) if !meta.is_dir() => Err(FileFault::NotADirectory { path: dir.into() }),
-        Ok(meta) if meta.mode() & 0o002 != 0 => Err(FileFault::WritableByOthers {
-            path: dir.into(),
-            mode: meta.mode() & 0o7777,
-        }),
+        Ok(meta) if meta.mode() & 0o002 != 0 && !is_mounted_read_only(dir) => {
+            Err(FileFault::WritableByOthers {
+                path: dir.into(),
+                mode: meta.mode() & 0o7777,
+            })
+        }
         Ok(_) => Ok(true),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(e) => Err(FileFault::io("look at", dir)(e)),
     }
+}
+
+/// Tries to create a file, because the standard library has no `statvfs`.
+fn is_mounted_read_only(dir: &Path) -> bool {
+    matches!(
+        Temporary::write(dir, &[], 0o600),
+        Err(FileFault::Io { source, .. }) if source.kind() == io::ErrorKind::ReadOnlyFilesystem
+    )
 }
 
 /// A file under a temporary name, removed again unless it is renamed.

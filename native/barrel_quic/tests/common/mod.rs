@@ -433,6 +433,7 @@ impl Plan {
             name: self.name.clone(),
             identity: Arc::clone(&self.identity),
             new_key: self.new_key.clone(),
+            hidden: false,
             incarnation: self.incarnation,
             tls: certs::ephemeral(SystemTime::now()).unwrap(),
             cert_dir: self.cert_dir.clone(),

@@ -64,6 +64,30 @@ pub enum KeyDirError {
         /// The directory.
         dir: PathBuf,
     },
+    /// The configured key file does not exist.
+    #[error(
+        "the auth_key_file {path} does not exist; mount it, or create it with openssl rand -hex 32"
+    )]
+    NoKeyFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The configured key file has another content.
+    #[error(
+        "the auth_key_file {path} is not a key; it must be a file of 64 hexadecimal digits, or a copy of a {SECRET_FILE}"
+    )]
+    BadKeyFile {
+        /// The file.
+        path: PathBuf,
+    },
+    /// A key in the directory is a symbolic link.
+    #[error(
+        "{path} is a symbolic link; replace it by what it points to, or set auth_key_file for a key from a mounted secret"
+    )]
+    LinkedKey {
+        /// The link.
+        path: PathBuf,
+    },
     /// The incarnation file does not hold a number below `u64::MAX`.
     #[error(
         "{path} does not hold a usable incarnation number; remove it once the clock of this machine is right"
@@ -87,6 +111,11 @@ pub enum KeyDirError {
 }
 
 impl KeyDirError {
+    /// See [`FileFault::is_denied`].
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::File(fault) if fault.is_denied())
+    }
+
     /// The error code for Erlang.
     pub fn code(&self) -> &'static str {
         match self {
@@ -96,6 +125,9 @@ impl KeyDirError {
             Self::OtherKey { .. } => "other_key",
             Self::HalfPresent { .. } => "key_pair_incomplete",
             Self::NotFound { .. } => "not_found",
+            Self::NoKeyFile { .. } => "no_key_file",
+            Self::BadKeyFile { .. } => "bad_key_file",
+            Self::LinkedKey { .. } => "symlink",
             Self::BadIncarnation { .. } => "bad_incarnation",
             Self::TooManyChanges => "too_many_changes",
             Self::File(fault) => fault.code(),

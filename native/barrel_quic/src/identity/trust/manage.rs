@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::storage::Pin;
-use super::{Origin, PinError, TrustStore};
+use super::storage::{Pin, now_secs};
+use super::{Mode, Origin, PinError, TrustStore};
 use crate::identity::PublicKey;
 use crate::identity::name::NodeName;
 use crate::util::fsutil::FileFault;
@@ -81,7 +81,21 @@ impl TrustStore {
         let known = before.as_ref().ok().copied().flatten().map(|pin| pin.key);
         self.check_no_fingerprint(key, known)?;
         key.check().map_err(PinError::BadKey)?;
-        let _lock = storage.lock_for_write()?;
+        let _lock = match storage.lock_for_write() {
+            // A node that may not write holds all its pins in memory.
+            Err(fault)
+                if fault.is_denied()
+                    && self.mode() == Mode::Tofu
+                    && matches!(storage.find(node), Ok(None)) =>
+            {
+                if known != Some(*key) {
+                    drop(self.pending.add(node, key, now_secs(), (true, true)));
+                }
+                tracing::warn!(peer = %node, cause = %fault, "the placed key is only in memory, and is not known after a restart");
+                return Ok(());
+            }
+            locked => locked?,
+        };
         let others = storage.pins()?.0.len() + self.pending.linked(node);
         if matches!(before, Ok(None)) && others >= self.max_pins() {
             return Err(PinError::TooManyPins {

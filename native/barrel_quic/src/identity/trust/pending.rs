@@ -5,8 +5,8 @@
 //! its node has proven long-lived: see [`PendingPinGuard::until_due`].
 //!
 //! A peer's hello says whether the peer has stored its own key on disk. If not, the key ends with
-//! the peer's process, so the name is released when its last link ends. Other pending pins outlive
-//! their links, up to a limit of [`MAX_UNLINKED`].
+//! the peer's process, so the name is released when its last link ends. So is the name of a hidden
+//! node that has not joined. Other pending pins outlive their links, up to [`MAX_UNLINKED`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) struct PendingPins {
 struct PendingPin {
     key: PublicKey,
     since_secs: u64,
-    /// The peer has stored its key on disk.
+    /// The pin outlives its links: the peer has stored its key on disk, or is a member.
     key_on_disk: bool,
     /// A write failed or was deferred until this node has a key directory.
     due: bool,
@@ -57,12 +57,22 @@ pub struct PendingPinGuard {
     pub(super) node: NodeName,
     pub(super) key: PublicKey,
     wake: Arc<Notify>,
+    /// Only the peer's member record makes the pin due.
+    needs_record: bool,
 }
 
 impl PendingPinGuard {
+    pub(super) fn needing_record(mut self, needs_record: bool) -> Self {
+        self.needs_record = needs_record;
+        self
+    }
+
     /// Waits until the pin should be written: after a minute, or when the peer's member record
     /// arrives.
     pub async fn until_due(&self) {
+        if self.needs_record {
+            return self.wake.notified().await;
+        }
         // The timeout and the notification both mean that the pin is due.
         let _ = tokio::time::timeout(WRITE_AFTER, self.wake.notified()).await;
     }
@@ -128,6 +138,7 @@ impl PendingPins {
             node: node.clone(),
             key: *key,
             wake,
+            needs_record: false,
         }
     }
 
@@ -141,7 +152,7 @@ impl PendingPins {
         let Some(pending) = keys.get_mut(node).filter(|pending| pending.key == *key) else {
             return; // already written, or removed by an operator
         };
-        pending.links -= 1;
+        pending.links = pending.links.saturating_sub(1);
         if pending.links > 0 {
             return;
         }
@@ -192,10 +203,12 @@ impl PendingPins {
         if self.is_empty() {
             return false;
         }
-        let keys = self.keys.lock();
-        let Some(pending) = keys.get(node).filter(|pending| pending.key == *key) else {
+        let mut keys = self.keys.lock();
+        let Some(pending) = keys.get_mut(node).filter(|pending| pending.key == *key) else {
             return false;
         };
+        // The cluster knows the member by this key, also if the pin cannot be written.
+        pending.key_on_disk = true;
         pending.wake.notify_one();
         pending.links == 0
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 const DIALLED: PeerContext = PeerContext {
     dialled: true,
     key_on_disk: true,
+    not_joined: false,
 };
 
 impl TrustStore {
@@ -557,6 +558,7 @@ fn incoming(key_on_disk: bool) -> PeerContext {
     PeerContext {
         dialled: false,
         key_on_disk,
+        not_joined: false,
     }
 }
 
@@ -823,4 +825,41 @@ fn a_record_is_checked_while_another_pin_is_being_written() {
             Ok(Some(key(1)))
         );
     });
+}
+
+const NOT_JOINED: PeerContext = PeerContext {
+    not_joined: true,
+    ..DIALLED
+};
+
+#[test]
+fn a_hidden_node_holds_its_name_only_while_it_has_a_link() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = TrustStore::open(Some(dir.path()), Mode::Tofu, 16).unwrap();
+    let admit = |n, context| store.admit_peer(&member("debug@h"), &key(n), context);
+    let guard = admit(1, NOT_JOINED).unwrap().unwrap();
+    assert!(matches!(
+        admit(2, NOT_JOINED),
+        Err(Distrust::Changed { .. })
+    ));
+    drop(guard);
+    assert!(!dir.path().join(TRUSTED).exists());
+    // A written pin holds against a peer that claims to be hidden.
+    assert!(admit(2, DIALLED).unwrap().is_none());
+    assert!(matches!(
+        admit(1, NOT_JOINED),
+        Err(Distrust::Changed { .. })
+    ));
+}
+
+#[tokio::test]
+async fn its_member_record_makes_the_pin_of_a_hidden_node_due() {
+    let store = TrustStore::open(None, Mode::Tofu, 16).unwrap();
+    let name = member("debug@h");
+    let guard = store.admit_peer(&name, &key(1), NOT_JOINED).unwrap();
+    assert!(!store.has_seen_member());
+    store.confirm(&name, &key(1));
+    let deadline = std::time::Duration::from_secs(30);
+    let due = tokio::time::timeout(deadline, guard.unwrap().until_due()).await;
+    assert!(due.is_ok() && store.has_seen_member());
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::pins::pin_when_due;
-use super::{FEATURE_EPHEMERAL_KEY, Hub};
+use super::{FEATURE_EPHEMERAL_KEY, FEATURE_NOT_JOINED, Hub};
 use crate::engine::{Connection, RecvStream, SendStream};
 use crate::identity::PublicKey;
 use crate::identity::hello::{Proven, Role, Secret};
@@ -167,6 +167,7 @@ impl Hub {
         let contact = PeerContext {
             dialled: peer.dialled,
             key_on_disk: hello.features() & FEATURE_EPHEMERAL_KEY == 0,
+            not_joined: hello.features() & FEATURE_NOT_JOINED != 0,
         };
         let check = move || {
             catch_panic("trust", || {

@@ -1,0 +1,133 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The part of the start-up check that reports what a node cannot keep or does not find on its disk. Runs in the caller.
+-module(barrel_p2p_check_storage).
+
+-include_lib("kernel/include/file.hrl").
+
+%% API
+-export([facts/0, findings/1]).
+
+-export_type([facts/0]).
+
+-type facts() :: #{
+    trust => barrel_p2p_nif:trust_mode(),
+    %% Whether a key is in `auth_key_file' or in the key directory.
+    has_key => boolean(),
+    %% The directories that this node may not write.
+    denied => #{keys => binary(), maps => binary()},
+    key_file => {binary(), Mode :: non_neg_integer()} | undefined,
+    %% Stored state in the default directories, where `data_dir' has taken their place.
+    unused => [{Old :: binary(), InUse :: binary()}]
+}.
+
+%% @doc Looks at the directories of this node. A client or a VM without a name has none.
+-spec facts() -> facts().
+facts() ->
+    HasOtherCarrier = is_alive() andalso not persistent_term:get({barrel_p2p_dist, active}, false),
+    case barrel_p2p_endpoint:name(undefined) =/= undefined orelse HasOtherCarrier of
+        true -> member_facts();
+        false -> #{}
+    end.
+
+member_facts() ->
+    [KeyDir, KeyFile] = [barrel_p2p_settings:value(Key) || Key <- [auth_key_dir, auth_key_file]],
+    MapDir = barrel_p2p_config:get(barrel_p2p_map_data_dir),
+    #{
+        trust => barrel_p2p_settings:trust_mode(),
+        has_key => KeyFile =/= undefined orelse identify(KeyDir, "node.key") =/= none,
+        denied => maps:filter(fun(_, Dir) -> is_denied(Dir) end, #{keys => KeyDir, maps => MapDir}),
+        key_file => with_mode(KeyFile),
+        unused =>
+            [Found || KeyFile =:= undefined, Found <- unused(auth_key_dir, KeyDir, "keys", "node.key")] ++
+                unused(barrel_p2p_map_data_dir, MapDir, "maps", "stores.redb")
+    }.
+
+%% A missing directory is created in its nearest ancestor.
+is_denied(Dir) ->
+    case {prim_file:read_file_info(Dir), filename:dirname(Dir)} of
+        {{ok, #file_info{type = directory, access = Access}}, _} -> Access =/= read_write andalso Access =/= write;
+        {{error, Reason}, Parent} when Reason =:= enoent orelse Reason =:= eacces, Parent =/= Dir -> is_denied(Parent);
+        _ -> false
+    end.
+
+with_mode(File) ->
+    case File =/= undefined andalso prim_file:read_file_info(File) of
+        {ok, #file_info{mode = Mode}} -> {File, Mode band 8#7777};
+        _ -> undefined
+    end.
+
+unused(Key, InUse, Leaf, Name) ->
+    Old = barrel_p2p_config_dirs:node_dir(maps:get(data_dir, barrel_p2p_config:defaults()), node(), Leaf),
+    [{Old, InUse} || not barrel_p2p_config:configured(Key), not lists:member(identify(Old, Name), [none, identify(InUse, Name)])].
+
+%% Links and mounts give one file several names.
+identify(Dir, Name) ->
+    case prim_file:read_file_info(filename:join(Dir, Name)) of
+        {ok, #file_info{major_device = Device, inode = Inode}} -> {Device, Inode};
+        {error, _} -> none
+    end.
+
+%% @doc Evaluates the facts.
+-spec findings(facts()) -> [barrel_p2p_finding:finding()].
+findings(Facts) ->
+    lists:append([Check(Facts) || Check <- [fun key_not_kept/1, fun not_writable/1, fun unused_data/1, fun key_file/1]]).
+
+key_not_kept(#{has_key := false, denied := #{keys := Dir}, trust := Trust}) when Trust =/= off ->
+    [
+        barrel_p2p_finding:new(
+            key_not_kept,
+            warning,
+            "the key of this node is only in memory: after a restart it has a new one, and peers that have pinned this one refuse it",
+            "set data_dir to a volume, or auth_key_file to a mounted secret, or auth_enabled to false on all nodes",
+            #{directory => Dir}
+        )
+    ];
+key_not_kept(_) ->
+    [].
+
+not_writable(#{denied := Denied, trust := Trust}) ->
+    Pins = [{Dir, "the keys of its peers, so after a restart each of them is a first contact"} || Trust =:= tofu, #{keys := Dir} <- [Denied]],
+    Stores = [
+        {Dir, "persistent maps, reminders and fences, so they return {error, {disk, Text}} and it grants no lease for a quorum"}
+     || #{maps := Dir} <- [Denied]
+    ],
+    {Dirs, Losses} = lists:unzip(Pins ++ Stores),
+    [
+        barrel_p2p_finding:new(
+            not_writable,
+            warning,
+            ["this node may not write its directories. It cannot keep ", lists:join("; nor ", Losses)],
+            "if you need any of that, set data_dir to a directory that the user of this node may write",
+            #{directories => iolist_to_binary(lists:join(" and ", Dirs))}
+        )
+     || Dirs =/= []
+    ];
+not_writable(_) ->
+    [].
+
+unused_data(Facts) ->
+    [
+        barrel_p2p_finding:new(
+            unused_data,
+            warning,
+            ["this node has stored data in ", Old, ", and does not use it because data_dir is set"],
+            ["stop the node, and put that directory in the place of ", InUse, "; or delete it"],
+            #{directory => Old}
+        )
+     || {Old, InUse} <- maps:get(unused, Facts, [])
+    ].
+
+key_file(#{key_file := {File, Mode}}) when Mode band 8#004 =/= 0 ->
+    [
+        barrel_p2p_finding:new(
+            key_file_readable,
+            warning,
+            "the mode of auth_key_file lets every user read the secret key",
+            "give it mode 0400 or 0440; for a Secret of Kubernetes set defaultMode: 0440 and an fsGroup",
+            #{file => File}
+        )
+    ];
+key_file(_) ->
+    [].
