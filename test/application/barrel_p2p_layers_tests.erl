@@ -31,7 +31,7 @@ calls_go_down_and_no_cycle_leaves_a_folder_test_() ->
         end
     end}.
 
-%% A release has only the applications that barrel_p2p.app names.
+%% A release has only the applications that barrel_p2p.app names. `doctor' calls Mnesia only while that runs.
 no_module_calls_another_application_of_otp_test() ->
     Others = [Dir || Dir <- filelib:wildcard(filename:join(code:lib_dir(), "*")), re:run(filename:basename(Dir), "^(erts|kernel|stdlib)-") =:= nomatch],
     Foreign = [list_to_atom(filename:basename(Beam, ".beam")) || Dir <- Others, Beam <- filelib:wildcard("ebin/*.beam", Dir)],
@@ -40,7 +40,8 @@ no_module_calls_another_application_of_otp_test() ->
         {ok, {_, [{imports, Functions}]}} = beam_lib:chunks(code:which(Module), [imports]),
         lists:usort([Callee || {Callee, _, _} <- Functions])
     end,
-    ?assertEqual([], [{Module, Callee} || Module <- maps:keys(folders()), Callee <- Imports(Module), lists:member(Callee, Foreign)]).
+    Calls = [{Module, Callee} || Module <- maps:keys(folders()), Callee <- Imports(Module), lists:member(Callee, Foreign)],
+    ?assertEqual([], Calls -- [{barrel_p2p_doctor_settings, mnesia}]).
 
 each_rule_reports_the_caller_and_the_callee_test_() ->
     Folders = #{

@@ -184,6 +184,7 @@ good() ->
         keep_alive_ms => 1000,
         congestion_control => patient,
         cookie => 'a cookie that the user chose',
+        storage => #{},
         start_command => "erl -args_file x",
         socket_options => #{wanted => [], ip => any, device => undefined},
         cluster_secret => false,
