@@ -27,6 +27,8 @@
 %%% <li>Clusters for your tests: {@link barrel_p2p_test_cluster}.</li>
 %%% </ul>
 %%%
+%%% Options, metadata and tags are maps or keyword lists.
+%%%
 %%% Reads use the copy on this node. A write is visible on this node when it returns, and on other nodes shortly after.
 %%%
 %%% In the shell, `h(barrel_p2p, join)' describes a function. The manual begins at `docs/README.md'.
@@ -106,7 +108,7 @@
 %% Operation
 -export([info/0, ready/0, drain/0, drain/1, undrain/0, set_log_level/1]).
 
--type contact() :: barrel_p2p_gossip:contact().
+-type contact() :: barrel_p2p_join:contact().
 -type member_info() :: #{
     node := node(),
     key := barrel_p2p_nif:public_key(),
@@ -132,7 +134,7 @@
 %%% Membership
 %%%===================================================================
 
-%% @doc Starts joining the cluster of a contact: a node name, or `{Node, {Host, Port}}'.
+%% @doc Starts joining the cluster of a contact: a node name, or `{Node, {Host, Port}}'. The name may be a string.
 %%
 %% Subscribers get `joined' when the first neighbour is up, and `{join_failed, Contact, Reason}' for each failed
 %% attempt. Attempts continue while this node is alone and, for a node in `contact_nodes', until that node is a
@@ -150,20 +152,23 @@ join(Contact) ->
 %% {@link members/0} includes the contact's members and {@link whereis_service/1} finds its services. If all
 %% contacts fail, the error is the reason of the last failure. Without `await' it returns at once, like
 %% {@link join/1}. An empty list gives `{error, no_contact}'.
--spec join(contact() | [contact()], #{await => Milliseconds :: timeout()}) ->
+-spec join(contact() | [contact()], barrel_p2p_options:or_list(#{await => Milliseconds :: timeout()})) ->
     ok | {error, timeout | cannot_join_self | not_distributed | not_listening | term()}.
-join(Contact, Options) when not is_list(Contact) ->
+join(Contact, Options) when not is_list(Contact); is_integer(hd(Contact)) ->
     join([Contact], Options);
-join(Contacts, #{await := Timeout}) ->
-    barrel_p2p_join:await(Contacts, Timeout);
-join([], #{}) ->
-    {error, no_contact};
-join(Contacts, #{} = Options) ->
-    _ = lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Contacts, Options]),
-    Results = [join(Contact) || Contact <- Contacts],
-    case lists:member(ok, Results) of
-        true -> ok;
-        false -> hd(Results)
+join(Given, Options) ->
+    case {[barrel_p2p_join:parse_contact(Contact) || Contact <- Given], barrel_p2p_options:to_map(Options)} of
+        {Contacts, #{await := Timeout}} ->
+            barrel_p2p_join:await(Contacts, Timeout);
+        {[], #{}} ->
+            {error, no_contact};
+        {Contacts, Map} ->
+            _ = is_map(Map) andalso lists:all(fun barrel_p2p_config:is_contact/1, Contacts) orelse error(badarg, [Given, Options]),
+            Results = [join(Contact) || Contact <- Contacts],
+            case lists:member(ok, Results) of
+                true -> ok;
+                false -> hd(Results)
+            end
     end.
 
 %% @doc Joins a node, for libcluster: `connect: {:barrel_p2p, :connect_node, []}'. Waits up to 15 seconds.
@@ -220,9 +225,10 @@ members() ->
 
 %% @doc Returns the live members that have all the given tags, sorted. This node is included if it has them. Raises
 %% `badarg' for any other option, and for a value of a tag that is not a binary or a string.
--spec members(#{tags => #{atom() | binary() => binary() | string()}}) -> [node()].
-members(Options) when is_map(Options) ->
-    case {barrel_p2p_tags:to_stored(maps:get(tags, Options, #{})), maps:keys(Options) -- [tags]} of
+-spec members(barrel_p2p_options:or_list(#{tags => barrel_p2p_options:or_list(#{atom() | binary() => binary() | string()})})) -> [node()].
+members(Options) ->
+    Map = barrel_p2p_options:to_map(Options),
+    case is_map(Map) andalso {barrel_p2p_tags:to_stored(maps:get(tags, Map, #{})), maps:keys(Map) -- [tags]} of
         {{ok, Wanted}, []} -> [Node || Node <- members(), barrel_p2p_member_tags:has(Node, Wanted)];
         _ -> error(badarg, [Options])
     end.
@@ -233,7 +239,8 @@ members(Options) when is_map(Options) ->
 %% Errors: `invalid_tags' unless the keys are atoms and the values UTF-8 binaries or strings, `reserved_key' for
 %% `version' and `otp', `too_large' if keys and values together exceed 512 bytes, `not_started' if the application is
 %% not running.
--spec set_member_tags(#{atom() => binary() | string()}) -> ok | {error, invalid_tags | reserved_key | too_large | not_started}.
+-spec set_member_tags(barrel_p2p_options:or_list(#{atom() => binary() | string()})) ->
+    ok | {error, invalid_tags | reserved_key | too_large | not_started}.
 set_member_tags(Tags) ->
     barrel_p2p_member_tags:set(Tags).
 
@@ -291,7 +298,7 @@ register_service(Name) ->
     register_service(Name, self(), #{}).
 
 %% @doc Registers the calling process, see {@link register_service/3}.
--spec register_service(Name :: term(), Meta :: map()) ->
+-spec register_service(Name :: term(), Meta :: barrel_p2p_options:or_list(map())) ->
     ok | {error, already_registered | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Meta) ->
     register_service(Name, self(), Meta).
@@ -304,16 +311,17 @@ register_service(Name, Meta) ->
 %% Errors: `already_registered' if this node has the name, `not_local' if `Pid' is remote, `too_large' if name and
 %% metadata exceed 60 KiB encoded, `reserved_key' if `Meta' has the key `<<"$barrel_p2p_via">>', `full' if the
 %% registry has no room (`max_names'), `not_listening' if the gossip node could not be started.
--spec register_service(Name :: term(), pid(), Meta :: map()) ->
+-spec register_service(Name :: term(), pid(), Meta :: barrel_p2p_options:or_list(map())) ->
     ok | {error, already_registered | not_local | too_large | too_deep | reserved_key | full | not_listening}.
 register_service(Name, Pid, Meta) ->
-    barrel_p2p_registry:register_service(Name, Pid, Meta).
+    barrel_p2p_registry:register_service(Name, Pid, barrel_p2p_options:to_map(Meta)).
 
 %% @doc Replaces the metadata of a local service. Returns `not_found' if this node has not registered `Name'. The
 %% other errors are those of {@link register_service/3}.
--spec update_service(Name :: term(), Meta :: map()) -> ok | {error, not_found | too_large | too_deep | reserved_key | full | not_listening}.
+-spec update_service(Name :: term(), Meta :: barrel_p2p_options:or_list(map())) ->
+    ok | {error, not_found | too_large | too_deep | reserved_key | full | not_listening}.
 update_service(Name, Meta) ->
-    barrel_p2p_registry:update_service(Name, Meta).
+    barrel_p2p_registry:update_service(Name, barrel_p2p_options:to_map(Meta)).
 
 %% @doc Removes this node's registration of `Name', if there is one.
 -spec unregister_service(Name :: term()) -> ok.
@@ -352,10 +360,10 @@ whereis_service(Name) ->
 %%   <dd>A list of keys of member tags. If some holders have the same values for them as this node, picks one of these,
 %%   at random unless `strategy' is given. Keys that this node has no tag for are ignored.</dd>
 %% </dl>
--spec whereis_service(Name :: term(), barrel_p2p_registry:options()) ->
+-spec whereis_service(Name :: term(), barrel_p2p_options:or_list(barrel_p2p_registry:options())) ->
     {ok, pid()} | {ok, node(), pid()} | {error, not_found}.
 whereis_service(Name, Options) ->
-    barrel_p2p_registry:whereis_service(Name, Options).
+    barrel_p2p_registry:whereis_service(Name, barrel_p2p_options:to_map(Options)).
 
 %% @doc Applies the key `name_conflict' again to the `via' names that this node has kept beside an older holder. Call
 %% it on every node after a change of that key. It returns at once, and each decision is a `service_conflict' event.
@@ -440,7 +448,8 @@ new_map(Name) -> barrel_p2p_map:new(Name).
 %% Options: `persist' stores the entries on this node's disk, `validator' rejects values, `prune_on_peer_down' hides
 %% values whose writer is not a live member, and `tombstone_ttl_ms' is how long a removal is remembered.
 %% See {@link barrel_p2p_map:new/2}.
--spec new_map(barrel_p2p_map:name(), barrel_p2p_map:options()) -> {ok, pid()} | {error, invalid_map_name | term()}.
+-spec new_map(barrel_p2p_map:name(), barrel_p2p_options:or_list(barrel_p2p_map:options())) ->
+    {ok, pid()} | {error, invalid_map_name | term()}.
 new_map(Name, Options) -> barrel_p2p_map:new(Name, Options).
 
 %% @doc Closes a map on this node and deletes it from the disk. Other nodes keep their copies.
@@ -531,7 +540,7 @@ lead(Name) -> barrel_p2p_leader:lead(Name, #{}).
 %% Options: `priority' (default 0; the highest wins), and `quorum', the number of nodes that must grant a lease.
 %% Without a quorum, each side of a network partition elects a leader. See {@link barrel_p2p_leader:lead/2} for the
 %% errors.
--spec lead(Name :: term(), barrel_p2p_leader:options()) ->
+-spec lead(Name :: term(), barrel_p2p_options:or_list(barrel_p2p_leader:options())) ->
     {ok, {leader, barrel_p2p_fences:fence()} | follower} | {error, barrel_p2p_leader:error()}.
 lead(Name, Options) -> barrel_p2p_leader:lead(Name, Options).
 
@@ -620,12 +629,12 @@ remind(Key, FireAtMs, Payload) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payl
 remind_after(Key, DelayMs, Payload) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload).
 
 %% @doc Like {@link remind/3}, in a queue, recurring or only if absent. See {@link barrel_p2p_reminder:remind/4}.
--spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p_reminder:options()) ->
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p_options:or_list(barrel_p2p_reminder:options())) ->
     ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 remind(Key, FireAtMs, Payload, Options) -> barrel_p2p_reminder:remind(Key, FireAtMs, Payload, Options).
 
 %% @doc Like {@link remind/4}, for `DelayMs' milliseconds after the current time of this node.
--spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p_reminder:options()) ->
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p_options:or_list(barrel_p2p_reminder:options())) ->
     ok | {error, exists | barrel_p2p_reminder:option_error() | barrel_p2p_reminder:error()}.
 remind_after(Key, DelayMs, Payload, Options) -> barrel_p2p_reminder:remind_after(Key, DelayMs, Payload, Options).
 
@@ -647,7 +656,8 @@ subscribe_reminders() -> barrel_p2p_reminder:subscribe(self()).
 subscribe_reminders(Pid) -> barrel_p2p_reminder:subscribe(Pid).
 
 %% @doc Makes a local process a worker of a queue. It calls {@link ack_reminder/2} for each reminder that it has handled.
--spec subscribe_reminders(pid(), barrel_p2p_reminder:worker_options()) -> ok | {error, not_local | barrel_p2p_reminder:option_error()}.
+-spec subscribe_reminders(pid(), barrel_p2p_options:or_list(barrel_p2p_reminder:worker_options())) ->
+    ok | {error, not_local | barrel_p2p_reminder:option_error()}.
 subscribe_reminders(Pid, Options) -> barrel_p2p_reminder:subscribe(Pid, Options).
 
 %% @doc Unsubscribes the calling process, see {@link unsubscribe_reminders/1}.
@@ -671,8 +681,8 @@ migrate_peer(Node) -> barrel_p2p_migration:migrate_peer(Node, #{}).
 %%
 %% Options: `local', the new `{Ip, Port}', and `timeout' in milliseconds (default 5000). See
 %% {@link barrel_p2p_migration:error()} for the errors.
--spec migrate_peer(node(), barrel_p2p_migration:options()) -> ok | {error, barrel_p2p_migration:error()}.
-migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, Options).
+-spec migrate_peer(node(), barrel_p2p_options:or_list(barrel_p2p_migration:options())) -> ok | {error, barrel_p2p_migration:error()}.
+migrate_peer(Node, Options) -> barrel_p2p_migration:migrate_peer(Node, barrel_p2p_options:to_map(Options)).
 
 %%%===================================================================
 %%% Operation
@@ -710,9 +720,10 @@ drain() ->
 %%
 %% Errors: `not_started' if the application is not running, `cancelled' if {@link undrain/0} was called meanwhile,
 %% `invalid_option' if `timeout' is neither `infinity' nor 0 to 4294967295. The node then does not begin to drain.
--spec drain(#{timeout => timeout()}) -> {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled | {invalid_option, term()}}.
+-spec drain(barrel_p2p_options:or_list(#{timeout => timeout()})) ->
+    {ok, barrel_p2p_drain:open()} | {error, not_started | cancelled | {invalid_option, term()}}.
 drain(Options) ->
-    barrel_p2p_drain:drain(Options).
+    barrel_p2p_drain:drain(barrel_p2p_options:to_map(Options)).
 
 %% @doc Ends draining. Other nodes find the services of this node again, and it can become ready.
 -spec undrain() -> ok.

@@ -14,12 +14,15 @@
 -spec check(term(), term()) -> ok | {error, invalid_map_name | {invalid_option, term()}}.
 check(Name, _Options) when not is_atom(Name); Name =:= '' ->
     {error, invalid_map_name};
-check(_Name, Options) when is_map(Options) ->
+check(_Name, Options) ->
+    check_options(barrel_p2p_options:to_map(Options)).
+
+check_options(Options) when is_map(Options) ->
     case [Option || {Key, Value} = Option <- maps:to_list(Options), not is_option(Key, Value)] of
         [] -> ok;
         [Invalid | _] -> {error, {invalid_option, Invalid}}
     end;
-check(_Name, Options) ->
+check_options(Options) ->
     {error, {invalid_option, Options}}.
 
 is_option(validator, {Module, Function}) -> is_atom(Module) andalso is_atom(Function);

@@ -25,7 +25,8 @@
 
 %% @doc Checks the tags that a user wants for this node.
 -spec check(term()) -> {ok, stored()} | {error, error()}.
-check(Tags) ->
+check(Given) ->
+    Tags = barrel_p2p_options:to_map(Given),
     case is_map(Tags) andalso lists:all(fun erlang:is_atom/1, maps:keys(Tags)) andalso to_stored(Tags) of
         {ok, _} when is_map_key(version, Tags); is_map_key(otp, Tags) ->
             {error, reserved_key};
@@ -42,7 +43,7 @@ check(Tags) ->
 -spec to_stored(term()) -> {ok, stored()} | error.
 to_stored(Tags) ->
     try
-        {ok, maps:from_list([{to_stored_key(Key), to_text(Value)} || {Key, Value} <- maps:to_list(Tags)])}
+        {ok, maps:from_list([{to_stored_key(Key), to_text(Value)} || {Key, Value} <- maps:to_list(barrel_p2p_options:to_map(Tags))])}
     catch
         error:_ -> error
     end.

@@ -95,9 +95,9 @@ register_acceptor(Tag, Pid) ->
 %% initial mode of these streams. The registration ends when the process exits.
 %%
 %% Returns `{error, conflict}' if another process accepts the tag, and `{error, bad_tag}' for an invalid or reserved tag.
--spec register_acceptor(tag(), pid(), #{active => active()}) -> ok | {error, conflict | bad_tag}.
+-spec register_acceptor(tag(), pid(), barrel_p2p_options:or_list(#{active => active()})) -> ok | {error, conflict | bad_tag}.
 register_acceptor(Tag, Pid, Options) when is_pid(Pid), node(Pid) =:= node() ->
-    Active = active(Options),
+    Active = active(barrel_p2p_options:to_map(Options)),
     case is_tag(Tag) of
         true -> gen_server:call(?MODULE, {register, Tag, Pid, Active}, infinity);
         false -> {error, bad_tag}
@@ -134,9 +134,11 @@ open(Tag, Node) ->
 %% <li>`draining': this node is draining ({@link barrel_p2p:drain/1}).</li>
 %% <li>`bad_tag', `timeout'.</li>
 %% </ul>
--spec open(tag(), node(), #{priority => 0..255, timeout => pos_integer(), active => active()}) ->
+-spec open(tag(), node(), barrel_p2p_options:or_list(#{priority => 0..255, timeout => pos_integer(), active => active()})) ->
     {ok, stream()} | {error, no_acceptor | timeout | bad_tag | draining | {connect, term()} | {auth, term()} | term()}.
-open(Tag, Node, Options) when is_atom(Node), is_map(Options) ->
+open(Tag, Node, Given) when is_atom(Node) ->
+    Options = barrel_p2p_options:to_map(Given),
+    _ = is_map(Options) orelse error(badarg, [Tag, Node, Given]),
     case {is_tag(Tag), barrel_p2p_endpoint:handle()} of
         {false, _} -> {error, bad_tag};
         {true, {error, closed}} -> {error, {connect, no_endpoint}};

@@ -8,12 +8,13 @@
 -module(barrel_p2p_join).
 
 %% API
--export([join/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
+-export([join/1, parse_contact/1, await/2, await_found/1, connect_node/1, disconnect_node/1, leave/0, forget/1]).
 -export([report/2, explain/2]).
 
--type contact() :: barrel_p2p_gossip:contact().
 -type refusal() :: cannot_join_self | not_distributed | not_listening | busy.
--export_type([refusal/0]).
+-type name() :: node() | binary() | string().
+-type contact() :: name() | {name(), {inet:hostname() | inet:ip_address(), inet:port_number()}}.
+-export_type([refusal/0, contact/0]).
 
 %% Timeout of automatic joins. Libcluster joins one node at a time, so a join must not block for long.
 -define(CONNECT_MS, 15000).
@@ -22,9 +23,18 @@
 
 %% @doc Starts a join. The outcome is reported by events. Raises `badarg' for an invalid contact.
 -spec join(contact()) -> ok | {error, refusal()}.
-join(Contact) ->
-    _ = barrel_p2p_config:is_contact(Contact) orelse error(badarg, [Contact]),
+join(Given) ->
+    Contact = parse_contact(Given),
+    _ = barrel_p2p_config:is_contact(Contact) orelse error(badarg, [Given]),
     join(Contact, fun barrel_p2p_gossip:join/1).
+
+%% @doc Reads a text as `contact_nodes' does. Returns the argument unchanged unless it stands for exactly one contact.
+-spec parse_contact(term()) -> term().
+parse_contact(Given) ->
+    case barrel_p2p_config_types:check(contacts, [Given]) of
+        {ok, [Contact]} -> Contact;
+        _ -> Given
+    end.
 
 join(Contact, Join) ->
     case {node(), barrel_p2p_contacts:name(Contact)} of
@@ -35,7 +45,7 @@ join(Contact, Join) ->
 
 %% @doc Joins and waits until this node has the contact's members and services. With several contacts, the
 %% first success is enough.
--spec await([contact()], timeout()) -> ok | {error, timeout | no_contact | refusal() | term()}.
+-spec await([barrel_p2p_gossip:contact()], timeout()) -> ok | {error, timeout | no_contact | refusal() | term()}.
 await([], _Timeout) ->
     {error, no_contact};
 await(_Contacts, Timeout) when Timeout =/= infinity, not (is_integer(Timeout) andalso Timeout < 1 bsl 32) ->

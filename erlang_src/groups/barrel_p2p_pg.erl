@@ -198,9 +198,9 @@ publish(Scope, Group, Message) ->
 %% `via => direct' (the default) sends over distribution to the nodes that have members, and keeps the order of the
 %% messages from one sender to one group. `via => tree' uses the broadcast tree: it opens no channel, does not keep the
 %% order, and takes at most 60 KiB. Raises `{bad_option, {Key, Value}}' for any other option.
--spec publish(scope(), group(), Message :: term(), publish_options()) -> ok | {error, publish_error()}.
-publish(Scope, Group, Message, Options) when is_map(Options) ->
-    case maps:fold(fun check_option/3, direct, Options) of
+-spec publish(scope(), group(), Message :: term(), barrel_p2p_options:or_list(publish_options())) -> ok | {error, publish_error()}.
+publish(Scope, Group, Message, Options) ->
+    case maps:fold(fun check_option/3, direct, barrel_p2p_options:to_map(Options)) of
         direct -> publish_direct(Scope, Group, Message);
         tree -> publish_tree(Scope, Group, Message)
     end.

@@ -79,7 +79,8 @@ new(Name) ->
 %% @doc Opens a map on this node and returns its process. If the map is already open, it keeps its
 %% options. With `persist', the entries of its file are visible on return, unless the file is unreadable.
 %% `Name' must be a non-empty atom. `{invalid_option, Option}' names the first invalid option.
--spec new(name(), options()) -> {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
+-spec new(name(), barrel_p2p_options:or_list(options())) ->
+    {ok, pid()} | {error, invalid_map_name | {invalid_option, term()} | error() | term()}.
 new(Name, Options) ->
     case barrel_p2p_map_options:check(Name, Options) of
         ok -> barrel_p2p_map_sup:start_map(Name, with_defaults(Options));
@@ -210,8 +211,9 @@ fold(Name, Fun, Initial) ->
     hd(read(Name, fun(Table) -> [ets:foldl(fun({Key, Value}, Acc) -> Fun(Key, Value, Acc) end, Initial, Table)] end) ++ [Initial]).
 
 %% @private Adds the defaults of missing options.
--spec with_defaults(options()) -> options().
-with_defaults(Options) ->
+-spec with_defaults(barrel_p2p_options:or_list(options())) -> options().
+with_defaults(Given) ->
+    Options = barrel_p2p_options:to_map(Given),
     Defaults = #{
         tombstone_ttl_ms => barrel_p2p_config:get(barrel_p2p_map_tombstone_ttl_ms),
         prune_on_peer_down => false,

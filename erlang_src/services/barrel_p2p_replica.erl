@@ -92,8 +92,9 @@
 
 %% @doc Starts a replica and registers it locally as `name'. One `callback' module can serve several
 %% replicas. Returns an error if the library's processes are not running within 5 seconds.
--spec start_link(config()) -> {ok, pid()} | {error, term()}.
-start_link(#{name := Name, callback := Module}) ->
+-spec start_link(barrel_p2p_options:or_list(config())) -> {ok, pid()} | {error, term()}.
+start_link(Config) ->
+    #{name := Name, callback := Module} = barrel_p2p_options:to_map(Config),
     gen_server:start_link({local, Name}, ?MODULE, {Name, Module}, []).
 
 %% @doc Sends a change with a new timestamp to all replicas of this name, including the local one. The errors

@@ -121,9 +121,9 @@ start(N) ->
 
 %% @doc Starts `N' nodes and, unless `join' is `false', waits until all are members. After an error no node is left
 %% running. `{not_booted, Failures}' and `{not_started, Failures}' list the nodes whose VM or applications did not start.
--spec start(N :: pos_integer(), options()) -> {ok, cluster()} | {error, term()}.
-start(N, Options) when is_integer(N), N > 0, is_map(Options) ->
-    case gen_server:start(?MODULE, {N, maps:merge(#{owner => self()}, Options)}, [{timeout, infinity}]) of
+-spec start(N :: pos_integer(), barrel_p2p_options:or_list(options())) -> {ok, cluster()} | {error, term()}.
+start(N, Options) when is_integer(N), N > 0 ->
+    case gen_server:start(?MODULE, {N, maps:merge(#{owner => self()}, barrel_p2p_options:to_map(Options))}, [{timeout, infinity}]) of
         {ok, Server} -> {ok, {Server, gen_server:call(Server, table, infinity)}};
         {error, _} = Error -> Error
     end.
@@ -231,9 +231,10 @@ restart_node(Cluster, Nodes) ->
     restart_node(Cluster, Nodes, #{}).
 
 %% @doc Like {@link restart_node/2}, but first merges `Options' into those of the cluster. They also apply to later starts.
--spec restart_node(cluster(), node() | [node()], options()) -> ok | {error, term()}.
+-spec restart_node(cluster(), node() | [node()], barrel_p2p_options:or_list(options())) -> ok | {error, term()}.
 restart_node({Server, _}, Nodes, Options) ->
-    gen_server:call(Server, {restart, to_list(Nodes), Options}, infinity).
+    #{} = More = barrel_p2p_options:to_map(Options),
+    gen_server:call(Server, {restart, to_list(Nodes), More}, infinity).
 
 %% @doc Cuts the network between groups of nodes, replacing an earlier partition. A node in no group reaches all nodes.
 -spec partition(cluster(), Groups :: [[node()]]) -> ok.

@@ -42,7 +42,7 @@ rotate_identity() ->
 %% `{error, not_opened}' means that the new key is on disk but the endpoint did not reopen. The node keeps retrying.
 %% `{error, {key_file, Text}}' means that the key is that of `auth_key_file', which is only read. Raises `badarg' for an
 %% unknown option.
--spec rotate_identity(#{key_dir => file:name_all()}) -> {ok, identity()} | {error, term()}.
+-spec rotate_identity(barrel_p2p_options:or_list(#{key_dir => file:name_all()})) -> {ok, identity()} | {error, term()}.
 rotate_identity(Opts) ->
     with_dir(key_dir, auth_key_dir, Opts, fun(Dir, Endpoint) ->
         case rotate_keypair(Dir, barrel_p2p_settings:value(auth_key_dir), barrel_p2p_settings:value(auth_key_file)) of
@@ -74,7 +74,7 @@ rotate_cert() ->
 %%
 %% Returns an error if the operator supplied the certificate or the files cannot be written. Raises `badarg' for an
 %% unknown option.
--spec rotate_cert(#{cert_dir => file:name_all()}) -> {ok, cert()} | {error, term()}.
+-spec rotate_cert(barrel_p2p_options:or_list(#{cert_dir => file:name_all()})) -> {ok, cert()} | {error, term()}.
 rotate_cert(Opts) ->
     with_dir(cert_dir, quic_cert_dir, Opts, fun(Dir, Endpoint) ->
         case barrel_p2p_nif:rotate_certificate(Dir, Endpoint) of
@@ -101,7 +101,8 @@ rotate_keypair(Dir, _OwnDir, _File) ->
     barrel_p2p_nif:rotate_keypair(Dir, barrel_p2p_config:get(rotation_overlap_ms)).
 
 %% Calls `Fun' with the directory and the handle of the endpoint that uses it, or `undefined'.
-with_dir(Option, ConfigKey, Opts, Fun) ->
+with_dir(Option, ConfigKey, MapOrList, Fun) ->
+    Opts = barrel_p2p_options:to_map(MapOrList),
     %% A misspelt option must not rotate the keys in the default directory.
     _ = maps:without([Option], Opts) =:= #{} orelse error(badarg, [Opts]),
     case barrel_p2p_native:ensure_loaded() of

@@ -5,11 +5,15 @@
 -module(barrel_p2p_arguments_tests).
 
 -include_lib("eunit/include/eunit.hrl").
+-include("barrel_p2p.hrl").
 
 arguments_test_() ->
     Tests = [
         fun an_invalid_timeout_does_not_begin_a_drain/0,
         fun an_invalid_argument_does_not_begin_a_join/0,
+        fun keyword_lists_stand_for_maps/0,
+        fun a_list_that_is_no_keyword_list_is_refused/0,
+        fun a_contact_may_be_a_text/0,
         fun keys_and_names_may_nest_128_maps/0,
         fun a_deeper_key_of_an_older_node_is_read_and_removed/0,
         fun similar_names_have_distinct_series/0
@@ -30,6 +34,42 @@ an_invalid_timeout_does_not_begin_a_drain() ->
 an_invalid_argument_does_not_begin_a_join() ->
     [?assertEqual({error, {invalid_option, {await, Ms}}}, barrel_p2p:join(a@host, #{await => Ms})) || Ms <- [1 bsl 63, 1.5, never]],
     {'EXIT', {badarg, [{barrel_p2p, join, [[a@host, 7], _], _} | _]}} = catch barrel_p2p:join([a@host, 7], #{}).
+
+keyword_lists_stand_for_maps() ->
+    {ok, _} = barrel_p2p:new_map(m, [{validator, fun is_atom/1}, {validator, fun is_integer/1}]),
+    ?assertEqual([ok, {error, invalid_value}], [barrel_p2p:map_put(m, key, Value) || Value <- [first, 2]]),
+    ok = barrel_p2p:register_service(s, [{zone, 1}]),
+    ?assertMatch({ok, [#service_entry{meta = #{zone := 1}}]}, barrel_p2p:lookup(s)),
+    ok = barrel_p2p:update_service(s, [{zone, 2}]),
+    ?assertMatch({ok, [#service_entry{meta = #{zone := 2}}]}, barrel_p2p:lookup(s)),
+    ?assertEqual({ok, self()}, barrel_p2p:whereis_service(s, [{retries, 1}])),
+    ok = barrel_p2p:set_member_tags([{zone, "a"}]),
+    ?assertEqual([[node()], []], [barrel_p2p:members([{tags, [{zone, Zone}]}]) || Zone <- ["a", "b"]]),
+    ?assertMatch({ok, _}, barrel_p2p:lead(name, [{priority, 1}])),
+    ok = barrel_p2p:remind_after(key, 600000, payload, [{queue, q}]),
+    ?assertMatch({ok, #{payload := payload}}, barrel_p2p_reminder:get(q, key)),
+    ?assertEqual(ok, barrel_p2p:subscribe_reminders(self(), [{queue, q}])),
+    ?assertEqual({error, not_started}, barrel_p2p_pg:publish(scope, group, news, [{via, tree}])),
+    ?assertEqual({error, not_connected}, barrel_p2p:migrate_peer(a@host, [{timeout, 1}])),
+    ?assertEqual(ok, barrel_p2p_streams:register_acceptor(<<"tag">>, self(), [{active, once}])),
+    ?assertEqual({error, bad_tag}, barrel_p2p_streams:open(<<>>, a@host, [{timeout, 1}])),
+    ?assertEqual({error, {invalid_option, {await, never}}}, barrel_p2p:join(a@host, [{await, never}])),
+    ?assertEqual({error, {invalid_option, {timeout, never}}}, barrel_p2p:drain([{timeout, never}])),
+    ?assertError(badarg, barrel_p2p_rotate:rotate_identity([{dir, "x"}])),
+    ?assertMatch({ok, _, []}, barrel_p2p_config:validate([{replicated_maps, [{m, [{persist, true}]}]}, {member_tags, [{zone, "a"}]}])).
+
+a_list_that_is_no_keyword_list_is_refused() ->
+    ?assertEqual({error, {invalid_option, [persist]}}, barrel_p2p:new_map(m, [persist])),
+    ?assertError(badarg, barrel_p2p:members([tags])),
+    ?assertError(badarg, barrel_p2p:join(a@host, [await])),
+    ?assertError(badarg, barrel_p2p_streams:open(<<"tag">>, a@host, [active])).
+
+%% A valid contact gets as far as `not_distributed'.
+a_contact_may_be_a_text() ->
+    Joins = [fun barrel_p2p:join/1 | [fun(Contact) -> barrel_p2p:join(Contact, Options) end || Options <- [[], [{await, 1000}]]]],
+    [?assertEqual({error, not_distributed}, Join(Contact)) || Join <- Joins, Contact <- ["a@host", <<"a@host">>, {<<"a@host">>, {"host", 9100}}]],
+    [?assertError(badarg, Join(Contact)) || Join <- Joins, Contact <- ["host", <<>>, <<255>>, <<"a@host,b@host">>, <<"dns:host">>]],
+    ?assertEqual({error, not_distributed}, barrel_p2p:join(["a@host", <<"b@host">>, c@host], [])).
 
 keys_and_names_may_nest_128_maps() ->
     {ok, _} = barrel_p2p:new_map(m),

@@ -42,7 +42,7 @@ set_replaces_the_configured_tags_and_keeps_those_of_the_library() ->
 
 invalid_tags_are_refused_and_change_nothing() ->
     Before = own(),
-    Invalid = [[{zone, <<"a">>}], #{<<"zone">> => <<"a">>}, #{zone => nil}, #{zone => 1}, #{zone => <<255>>}, #{zone => [a]}],
+    Invalid = [[zone], #{<<"zone">> => <<"a">>}, #{zone => nil}, #{zone => 1}, #{zone => <<255>>}, #{zone => [a]}],
     Cases =
         [{Tags, invalid_tags} || Tags <- Invalid] ++
             [{#{Key => <<"1">>}, reserved_key} || Key <- [version, otp]] ++ [{#{zone => binary:copy(<<"a">>, 509)}, too_large}],

@@ -203,7 +203,7 @@ wrong_options_are_refused_and_unknown_entries_stay() ->
     ?assertEqual({error, {invalid_option, {next, {m, f, []}}}}, barrel_p2p:remind(key, 0, x, ?Q#{every => 1, next => {m, f, []}})),
     ?assertEqual({error, {missing_option, queue}}, barrel_p2p:remind_after(key, 0, x, #{every => 1})),
     ?assertEqual({error, {missing_option, every}}, barrel_p2p:remind(key, 0, x, ?Q#{missed => skip})),
-    ?assertEqual({error, {invalid_option, [{queue, q}]}}, barrel_p2p:remind(key, 0, x, [{queue, q}])),
+    ?assertEqual({error, {invalid_option, [queue]}}, barrel_p2p:remind(key, 0, x, [queue])),
     ?assertEqual({error, too_large}, barrel_p2p:remind(<<0:62000/unit:8>>, 0, x, ?Q#{every => 1})),
     _ = [?assertEqual({error, {invalid_option, {Key, 0}}}, barrel_p2p:subscribe_reminders(self(), ?Q#{Key => 0})) || Key <- [window, retry_ms, every]],
     ?assertEqual({error, {missing_option, queue}}, barrel_p2p:subscribe_reminders(self(), #{window => 1})),

@@ -37,8 +37,9 @@
 %%
 %% Errors: `already_candidate' if a process of this node is one, `too_large' if the name exceeds 59 KiB encoded,
 %% `full' if the registry has no room, `not_started' if the application is not running.
--spec lead(Name :: term(), options()) -> {ok, {leader, fence()} | follower} | {error, error()}.
-lead(Name, Options) ->
+-spec lead(Name :: term(), barrel_p2p_options:or_list(options())) -> {ok, {leader, fence()} | follower} | {error, error()}.
+lead(Name, Given) ->
+    Options = barrel_p2p_options:to_map(Given),
     case check_options(Options) of
         ok ->
             case enter(Name, Options) of

@@ -26,7 +26,7 @@
 -spec parse(term()) -> {ok, spec(), Others :: map()} | {error, error()}.
 parse(Options) when length(Options) >= 0 ->
     case [Option || Option <- Options, not (is_tuple(Option) andalso tuple_size(Option) =:= 2)] of
-        [] -> parse(maps:from_list(Options));
+        [] -> parse(barrel_p2p_options:to_map(Options));
         [Invalid | _] -> {error, {invalid_option, Invalid}}
     end;
 parse(#{start := _} = Options) ->

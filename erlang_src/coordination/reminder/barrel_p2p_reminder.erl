@@ -82,8 +82,10 @@ remind(Key, FireAtMs, Payload) when ?IS_TIME(FireAtMs) ->
 
 %% @doc Like {@link remind/3}, with options. Each queue has its own keys. With `if_absent' the call waits for the first
 %% sync like {@link cancel/1}.
--spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), options()) -> ok | {error, exists | option_error() | error()}.
-remind(Key, FireAtMs, Payload, Options) when ?IS_TIME(FireAtMs) ->
+-spec remind(Key :: term(), FireAtMs :: integer(), Payload :: term(), barrel_p2p_options:or_list(options())) ->
+    ok | {error, exists | option_error() | error()}.
+remind(Key, FireAtMs, Payload, Given) when ?IS_TIME(FireAtMs) ->
+    Options = barrel_p2p_options:to_map(Given),
     case check_options([queue, if_absent, every, next, missed], Options) of
         ok -> put({maps:get(queue, Options, []), Key}, FireAtMs, Payload, to_repeat(Options), maps:get(if_absent, Options, false));
         {error, _} = Error -> Error
@@ -95,7 +97,8 @@ remind_after(Key, DelayMs, Payload) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, os:system_time(millisecond) + DelayMs, Payload).
 
 %% @doc Like {@link remind/4}, for `DelayMs' after the current time of this node.
--spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), options()) -> ok | {error, exists | option_error() | error()}.
+-spec remind_after(Key :: term(), DelayMs :: non_neg_integer(), Payload :: term(), barrel_p2p_options:or_list(options())) ->
+    ok | {error, exists | option_error() | error()}.
 remind_after(Key, DelayMs, Payload, Options) when is_integer(DelayMs), DelayMs >= 0 ->
     remind(Key, os:system_time(millisecond) + DelayMs, Payload, Options).
 
@@ -127,8 +130,9 @@ subscribe(Pid) when is_pid(Pid) ->
 
 %% @doc Makes a local process a worker of a queue, or changes its options. It calls {@link ack/2} for each
 %% {@type event()}. Without options this is {@link subscribe/1}.
--spec subscribe(pid(), worker_options()) -> ok | {error, not_local | option_error()}.
-subscribe(Pid, Options) when is_pid(Pid) ->
+-spec subscribe(pid(), barrel_p2p_options:or_list(worker_options())) -> ok | {error, not_local | option_error()}.
+subscribe(Pid, Given) when is_pid(Pid) ->
+    Options = barrel_p2p_options:to_map(Given),
     case {check_options([queue, window, retry_ms], Options), Options} of
         {{error, _} = Error, _} -> Error;
         {ok, #{queue := _}} when node(Pid) =/= node() -> {error, not_local};
