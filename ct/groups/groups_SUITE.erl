@@ -114,6 +114,11 @@ the_tree_reaches_each_member_once_without_a_channel(Config) ->
     Numbers = lists:seq(1, 100),
     _ = run(Config, A, fun() -> [ok = ?PG:publish(pg, Group, Number, #{via => tree}) || Number <- Numbers] end),
     _ = [await_equal(Config, node(Pid), fun() -> lists:sort(mailbox(Pid)) end, Numbers) || Pid <- Members],
+    %% fragments need the tags of the receivers
+    await_equal(Config, A, fun() -> [Node || Node <- Others, barrel_p2p_member_tags:lookup(Node) =:= #{}] end, []),
+    Large = binary:copy(<<"0123456789A">>, 30000),
+    ok = run(Config, A, fun() -> ?PG:publish(pg, Group, Large, #{via => prefer_tree}) end),
+    _ = [await_equal(Config, node(Pid), fun() -> lists:sort(mailbox(Pid)) =:= Numbers ++ [Large] end, true) || Pid <- Members],
     _ = [?assertEqual([], run(Config, Node, fun erlang:nodes/0)) || Node <- Nodes].
 
 direct_messages_keep_their_order(Config) ->
@@ -173,6 +178,7 @@ members_of_a_draining_node_are_hidden_from_others(Config) ->
     ok = run(Config, A, fun() -> ?PG:join(Group, Late) end),
     await_members(Config, tl(Nodes), Group, [Other]),
     await_members(Config, [A], Group, [Early, Late, Other]),
+    await_equal(Config, B, fun() -> ?PG:which_nodes(pg, Group) end, [A]),
     ok = run(Config, B, fun() -> ?PG:publish(pg, Group, news, #{via => tree}) end),
     await_equal(Config, A, fun() -> mailbox(Late) end, [news]),
     ok = run(Config, A, fun barrel_p2p_drain:cancel/0),

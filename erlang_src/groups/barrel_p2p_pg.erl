@@ -18,7 +18,7 @@
 -export([start/1, start_link/0, start_link/1]).
 -export([join/2, join/3, leave/2, leave/3]).
 -export([get_members/1, get_members/2, get_local_members/1, get_local_members/2]).
--export([which_groups/0, which_groups/1, which_local_groups/0, which_local_groups/1]).
+-export([which_groups/0, which_groups/1, which_local_groups/0, which_local_groups/1, which_nodes/2]).
 -export([monitor_scope/0, monitor_scope/1, monitor/1, monitor/2, demonitor/1, demonitor/2]).
 -export([publish/2, publish/3, publish/4]).
 
@@ -26,13 +26,16 @@
 
 -type scope() :: atom().
 -type group() :: term().
--type publish_options() :: #{via => direct | tree}.
+-type publish_options() :: #{via => direct | tree | prefer_tree}.
 %% `not_started': the scope does not run on this node. The others come only from `tree'.
 -type publish_error() :: not_started | too_large | busy | not_listening.
 
 -define(DEFAULT_SCOPE, pg).
 %% A larger message is not even encoded for the tree, whose limit is lower.
 -define(MAX_ENCODED_BYTES, 65536).
+%% How long `prefer_tree' waits for a busy tree. The caller may be a server whose clients wait five seconds.
+-define(BUSY_MS, 1000).
+-define(BUSY_RETRY_MS, 10).
 
 %%%===================================================================
 %%% Scopes
@@ -133,6 +136,11 @@ which_local_groups() ->
 which_local_groups(Scope) when is_atom(Scope) ->
     barrel_p2p_pg_table:local_groups(barrel_p2p_pg_scope:name(Scope)).
 
+%% @doc Returns the other nodes that {@link publish/3} sends to: those with members of the group, also if they drain.
+-spec which_nodes(scope(), group()) -> [node()].
+which_nodes(Scope, Group) ->
+    barrel_p2p_pg_table:remote_nodes(barrel_p2p_pg_scope:name(Scope), Group).
+
 %%%===================================================================
 %%% Monitoring
 %%%===================================================================
@@ -197,15 +205,22 @@ publish(Scope, Group, Message) ->
 %%
 %% `via => direct' (the default) sends over distribution to the nodes that have members, and keeps the order of the
 %% messages from one sender to one group. `via => tree' uses the broadcast tree: it opens no channel, does not keep the
-%% order, and takes at most 60 KiB. Raises `{bad_option, {Key, Value}}' for any other option.
+%% order, and takes at most 60 KiB. `via => prefer_tree' uses the tree for up to 8 MiB, in fragments. It sends like
+%% `direct' what the tree does not take within a second, and so fails only with `not_started'.
+%% Raises `{bad_option, {Key, Value}}' for any other option.
 -spec publish(scope(), group(), Message :: term(), barrel_p2p_options:or_list(publish_options())) -> ok | {error, publish_error()}.
 publish(Scope, Group, Message, Options) ->
     case maps:fold(fun check_option/3, direct, barrel_p2p_options:to_map(Options)) of
         direct -> publish_direct(Scope, Group, Message);
-        tree -> publish_tree(Scope, Group, Message)
+        tree -> publish_tree(Scope, Group, Message);
+        prefer_tree ->
+            case offer_to_tree(Scope, Group, Message, barrel_p2p_time:deadline(?BUSY_MS)) of
+                ok -> ok;
+                {error, _} -> publish_direct(Scope, Group, Message)
+            end
     end.
 
-check_option(via, Via, _Default) when Via =:= direct; Via =:= tree -> Via;
+check_option(via, Via, _Default) when Via =:= direct; Via =:= tree; Via =:= prefer_tree -> Via;
 check_option(Key, Value, _Via) -> error({bad_option, {Key, Value}}).
 
 publish_direct(Scope, Group, Message) ->
@@ -231,4 +246,46 @@ publish_tree(Scope, Group, Message) ->
                 ok -> barrel_p2p_pg_scope:deliver(Name, Group, Message);
                 {error, _} = Error -> Error
             end
+    end.
+
+%% After an error the last fragment has not been sent, so no member gets the message.
+offer_to_tree(Scope, Group, Message, Deadline) ->
+    case retry_while_busy(fun() -> publish_tree(Scope, Group, Message) end, Deadline) of
+        {error, too_large} ->
+            case send_fragments(barrel_p2p_pg_scope:space(Scope), to_fragments(Scope, Group, Message), Deadline) of
+                ok -> barrel_p2p_pg_scope:deliver(barrel_p2p_pg_scope:name(Scope), Group, Message);
+                {error, _} = Error -> Error
+            end;
+        Result ->
+            Result
+    end.
+
+%% A node of 0.1.0 ignores fragments, and has no tags.
+to_fragments(Scope, Group, Message) ->
+    Max = barrel_p2p_pg_fragments:max_bytes(),
+    AllRead = lists:all(fun(Node) -> is_map_key(<<"otp">>, barrel_p2p_member_tags:lookup(Node)) end, which_nodes(Scope, Group)),
+    MayFit = AllRead andalso not barrel_p2p_term:is_larger({Group, Message}, Max),
+    case MayFit andalso iolist_to_binary(barrel_p2p_pg_scope:encode_broadcast(Group, Message)) of
+        Body when byte_size(Body) =< Max -> barrel_p2p_pg_fragments:split(erlang:md5(term_to_binary(make_ref())), Body);
+        _ -> too_large
+    end.
+
+send_fragments(_Space, too_large, _Deadline) ->
+    {error, too_large};
+send_fragments(_Space, [], _Deadline) ->
+    ok;
+send_fragments(Space, [Fragment | Rest], Deadline) ->
+    case retry_while_busy(fun() -> barrel_p2p_entries:broadcast(Space, Fragment) end, Deadline) of
+        ok -> send_fragments(Space, Rest, Deadline);
+        {error, _} = Error -> Error
+    end.
+
+%% The gossip node has no signal for free room.
+retry_while_busy(Send, Deadline) ->
+    case {Send(), barrel_p2p_time:time_left(Deadline)} of
+        {{error, busy}, Left} when Left > 0 ->
+            ok = timer:sleep(?BUSY_RETRY_MS),
+            retry_while_busy(Send, Deadline);
+        {Result, _} ->
+            Result
     end.

@@ -42,6 +42,9 @@
     %% runs while changes of other nodes wait for earlier ones
     order_timer :: reference() | undefined,
     remote :: barrel_p2p_pg_remote:remote(),
+    fragments = barrel_p2p_pg_fragments:new() :: barrel_p2p_pg_fragments:buffer(),
+    %% runs while a message is incomplete
+    fragments_timer :: reference() | undefined,
     monitors = barrel_p2p_pg_monitors:new() :: barrel_p2p_pg_monitors:monitors(),
     hidden :: barrel_p2p_hidden:table(),
     hidden_timer :: barrel_p2p_hidden:timer()
@@ -54,6 +57,8 @@
 -define(LAST_CHANGE, 3).
 %% How long a leave note stays: longer than other nodes wait for a missing change.
 -define(NOTE_MS, 2000).
+%% An incomplete message waits at least this long for its next fragment, which the tree may have to request again.
+-define(FRAGMENT_MS, 30000).
 %% Exits are handled this many at a time, in about a millisecond. Calls are answered between two batches.
 -define(EXIT_BATCH, 256).
 %% How often the process tries to subscribe while the application is not running.
@@ -192,6 +197,8 @@ handle_info({timeout, Timer, remove_notes}, State) ->
     {noreply, remove_notes([Timer], State)};
 handle_info({timeout, Timer, order}, #state{order_timer = Timer, order = Order} = State) ->
     {noreply, apply_ordered(barrel_p2p_pg_order:handle_timeout(barrel_p2p_time:now_ms(), Order), State#state{order_timer = undefined})};
+handle_info({timeout, Timer, fragments}, #state{fragments_timer = Timer, fragments = Fragments} = State) ->
+    {noreply, keep_fragments(barrel_p2p_pg_fragments:rotate(Fragments), State#state{fragments_timer = undefined})};
 handle_info({timeout, Timer, Step}, #state{hidden = Hidden, hidden_timer = Timer, remote = Remote} = State) ->
     {Entries, Next} = barrel_p2p_hidden:next(Hidden, Step),
     {noreply, apply_remote(barrel_p2p_pg_remote:show(Entries, Remote), State#state{hidden_timer = Next})};
@@ -303,11 +310,11 @@ subscribe(#state{scope = Scope, local = Local} = State) ->
             end
     end.
 
-handle_update(Update, #state{subscription = {Subscription, _}, table = Table, order = Order} = State) ->
+handle_update(Update, #state{subscription = {Subscription, _}, order = Order} = State) ->
     Applied = apply_ordered(barrel_p2p_pg_order:apply_update(barrel_p2p_time:now_ms(), Update, Order), State),
-    _ = [deliver_broadcast(Table, Body) || {events, Events} <- [Update], {broadcast, Body} <- Events],
+    Delivered = lists:foldl(fun handle_broadcast/2, Applied, [Body || {events, Events} <- [Update], {broadcast, Body} <- Events]),
     ok = barrel_p2p_entries:ack(Subscription),
-    Applied.
+    Delivered.
 
 %% Deadlines only move later, so a running timer is never too late.
 apply_ordered({Update, Order}, #state{remote = Remote, order_timer = Running} = State) ->
@@ -323,6 +330,17 @@ apply_remote({Changes, Remote}, #state{counts = Counts, hidden = Hidden, hidden_
     ok = atomics:put(Counts, ?HIDDEN, barrel_p2p_hidden:count(Hidden)),
     ok = atomics:put(Counts, ?REFUSED, barrel_p2p_pg_remote:count_refused(Remote)),
     State#state{remote = Remote, hidden_timer = barrel_p2p_hidden:schedule(Hidden, Timer)}.
+
+handle_broadcast(Body, #state{table = Table, fragments = Fragments} = State) ->
+    {Result, Rest} = barrel_p2p_pg_fragments:add(Body, Fragments),
+    _ = [deliver_broadcast(Table, Whole) || {ok, Whole} <- [Result]],
+    keep_fragments(Rest, State).
+
+keep_fragments(Fragments, #state{fragments_timer = Timer} = State) ->
+    case Timer =/= undefined orelse barrel_p2p_pg_fragments:is_empty(Fragments) of
+        true -> State#state{fragments = Fragments};
+        false -> State#state{fragments = Fragments, fragments_timer = erlang:start_timer(?FRAGMENT_MS, self(), fragments)}
+    end.
 
 %% barrel_p2p_term counts and logs a term that it refuses.
 deliver_broadcast(Table, <<Size:32, EncodedGroup:Size/binary, EncodedMessage/binary>>) ->

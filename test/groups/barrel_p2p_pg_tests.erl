@@ -34,6 +34,7 @@ groups_test_() ->
         fun a_draining_node_accepts_channels_while_it_has_members/0,
         fun forged_and_unreadable_entries_are_refused/0,
         fun groups_beyond_the_atom_budget_stay_hidden/0,
+        fun prefer_tree_sends_directly_what_the_tree_does_not_take/0,
         fun tree_messages_are_decoded_only_for_local_members/0,
         fun a_scope_that_fell_behind_reports_the_difference/0,
         fun groups_survive_a_crash_of_the_processes_of_the_application/0,
@@ -327,6 +328,42 @@ groups_beyond_the_atom_budget_stay_hidden() ->
     {join, Group, Pids} = event(Ref),
     ?assertEqual({Name, [remote_pid(a@h, 1)], 0}, {atom_to_binary(Group), Pids, memberships(hidden)}),
     ?assertEqual([], findings()).
+
+prefer_tree_sends_directly_what_the_tree_does_not_take() ->
+    ok = ?PG:join(s, g, self()),
+    Large = <<0:100000/unit:8>>,
+    ?assertEqual([busy, ok], offer(small, [busy, ok])),
+    ?assertEqual([ok, busy, ok], offer(Large, [ok, busy, ok])),
+    ?assertMatch([ok, busy | _], offer(Large, [ok, busy])),
+    ?assertEqual([not_listening], offer(small, [not_listening])),
+    ?assertEqual([], offer(<<0:(8 bsl 20)/unit:8>>, [ok])),
+    %% a node without tags is one of 0.1.0
+    report([up(a@h, 1, g)]),
+    await(fun() -> ?PG:which_nodes(s, g) =:= [a@h] end),
+    ?assertEqual([], offer(Large, [ok])),
+    ?assertEqual({error, not_started}, ?PG:publish(other, g, news, #{via => prefer_tree})).
+
+%% Publishes while the caller stands in for the tree, whose last answer repeats. Returns the answers that were used.
+offer(Message, Answers) ->
+    Entries = whereis(barrel_p2p_entries),
+    true = unregister(barrel_p2p_entries),
+    true = register(barrel_p2p_entries, self()),
+    {_, Monitor} = spawn_monitor(fun() -> exit(?PG:publish(s, g, Message, #{via => prefer_tree})) end),
+    Used = answer_broadcasts(Monitor, Answers),
+    true = unregister(barrel_p2p_entries),
+    true = register(barrel_p2p_entries, Entries),
+    ?assertEqual([once, none], [receive Message -> once after 0 -> none end || _ <- [1, 2]]),
+    Used.
+
+answer_broadcasts(Monitor, [Answer | Rest]) ->
+    receive
+        {'$gen_call', From, {broadcast, _}} ->
+            gen_server:reply(From, maps:get(Answer, #{ok => ok}, {error, Answer})),
+            [Answer | answer_broadcasts(Monitor, Rest ++ [Answer || Rest =:= []])];
+        {'DOWN', Monitor, process, _, Result} ->
+            ?assertEqual(ok, Result),
+            []
+    end.
 
 tree_messages_are_decoded_only_for_local_members() ->
     ok = ?PG:join(s, g, self()),
