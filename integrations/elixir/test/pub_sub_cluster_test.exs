@@ -27,18 +27,42 @@ defmodule BarrelP2P.PubSubClusterTest do
     %{cluster: cluster, nodes: nodes} = context
     sender = List.last(nodes)
     start_pubsub(cluster, nodes, name: Tree, via: :tree)
+    close_channels(cluster, sender)
 
-    for peer <- Cluster.call(cluster, sender, Node, :list, []) do
-      Cluster.call(cluster, sender, Node, :disconnect, [peer])
-    end
-
-    large = :binary.copy("x", 70_000)
-    assert pubsub(cluster, sender, :broadcast, [Tree, "news", large]) == {:error, :too_large}
+    large = :binary.copy("x", 300_000)
+    :ok = pubsub(cluster, sender, :broadcast, [Tree, "news", large])
+    for node <- nodes, do: assert(take(cluster, node, Tree, 1) == [large])
     :ok = Cluster.call(cluster, sender, Subscriber, :broadcast_series, [Tree, 10, 5])
     expected = for process <- 1..10, n <- 1..5, do: {process, n}
     for node <- nodes, do: assert(Enum.sort(take(cluster, node, Tree, 50)) == expected)
     assert take(cluster, sender, Tree, 0) == []
     assert Cluster.call(cluster, sender, Node, :list, []) == []
+  end
+
+  test "by default the heartbeats of a tracker open no channel", context do
+    %{cluster: cluster, nodes: [sender | _] = nodes} = context
+    topic = "phx_presence:Elixir.Presence_shard0"
+    start_pubsub(cluster, nodes, name: Tracked, topic: topic)
+    close_channels(cluster, sender)
+
+    delta = :binary.copy("x", 300_000)
+    :ok = pubsub(cluster, sender, :broadcast, [Tracked, topic, delta])
+    for node <- nodes, do: assert(take(cluster, node, Tracked, 1) == [delta])
+    assert Cluster.call(cluster, sender, Node, :list, []) == []
+  end
+
+  test "a draining node gets broadcasts on both paths", context do
+    %{cluster: cluster, nodes: [sender, draining | _] = nodes} = context
+    names = [direct: DrainDirect, tree: DrainTree]
+    for {via, name} <- names, do: start_pubsub(cluster, nodes, name: name, via: via)
+    on_exit(fn -> Cluster.call(cluster, draining, :barrel_p2p, :undrain, []) end)
+    {:ok, _} = Cluster.call(cluster, draining, :barrel_p2p, :drain, [])
+
+    for {via, name} <- names do
+      await_receivers(cluster, nodes -- [draining], name)
+      :ok = pubsub(cluster, sender, :broadcast, [name, "news", via])
+      assert take(cluster, draining, name, 1) == [via]
+    end
   end
 
   test "a message reaches only its node, topic and PubSub, by its dispatcher", context do
@@ -72,6 +96,12 @@ defmodule BarrelP2P.PubSubClusterTest do
     await_receivers(cluster, nodes, Faults)
     :ok = pubsub(cluster, first, :broadcast, [Faults, "news", :with])
     for node <- nodes, do: assert(take(cluster, node, Faults, 1) == [:with])
+  end
+
+  defp close_channels(cluster, node) do
+    for peer <- Cluster.call(cluster, node, Node, :list, []) do
+      Cluster.call(cluster, node, Node, :disconnect, [peer])
+    end
   end
 
   defp start_pubsub(cluster, nodes, options) do

@@ -39,6 +39,19 @@ defmodule BarrelP2P.PubSubTest do
     assert Subscriber.reaches?(Local, [node()])
   end
 
+  test "a broadcast succeeds at any size, also without the scope" do
+    start_supervised!({Phoenix.PubSub, name: Tree, adapter: BarrelP2P.PubSub, via: :tree})
+    :ok = Phoenix.PubSub.subscribe(Tree, "news")
+
+    for size <- [1, 70_000, 9_000_000] do
+      assert Phoenix.PubSub.broadcast(Tree, "news", :binary.copy("x", size)) == :ok
+      assert_receive message when byte_size(message) == size
+    end
+
+    :ok = Supervisor.terminate_child(Tree.Adapter, :scope)
+    assert Phoenix.PubSub.broadcast(Tree, "news", :hello) == :ok
+  end
+
   test "a stopped adapter returns an error" do
     # A subscriber is linked to the registry.
     Process.flag(:trap_exit, true)
@@ -53,7 +66,7 @@ defmodule BarrelP2P.PubSubTest do
     assert Phoenix.PubSub.direct_broadcast("a@b", Local, "news", 1) ==
              {:error, {:invalid_node_name, "a@b"}}
 
-    assert_raise ArgumentError, ~r/:via must be :direct or :tree, got: :udp/, fn ->
+    assert_raise ArgumentError, ~r/:via must be :auto, :direct or :tree, got: :udp/, fn ->
       BarrelP2P.PubSub.start_link(name: Other, adapter_name: Other.Adapter, via: :udp)
     end
   end

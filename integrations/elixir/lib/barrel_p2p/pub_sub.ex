@@ -10,10 +10,12 @@ defmodule BarrelP2P.PubSub do
 
   The option `:via` selects the path of a broadcast:
 
-    * `:direct`, the default, uses a distribution channel to each node. The messages of one
-      sender keep their order.
-    * `:tree` uses the broadcast tree. It opens no channel, does not keep the order, and
-      takes at most 60 KiB.
+    * `:direct` uses a distribution channel to each node. The messages of one sender keep
+      their order.
+    * `:tree` uses the broadcast tree. It does not keep the order, and opens channels only for
+      a message that the tree does not take, see `:prefer_tree` of `:barrel_p2p_pg.publish/4`.
+    * `:auto`, the default, is `:tree` for the heartbeats of `Phoenix.Tracker`, which need no
+      order, and `:direct` for all other messages.
 
   Each node runs the same number of receivers, so nodes may differ in `:pool_size` and `:via`.
   """
@@ -25,7 +27,8 @@ defmodule BarrelP2P.PubSub do
 
   @typedoc "The name that Phoenix gives the adapter. Also the name of its scope and its table."
   @type adapter_name :: atom()
-  @type option :: {:name | :adapter_name, atom()} | {:via, :direct | :tree} | {atom(), term()}
+  @type option ::
+          {:name | :adapter_name, atom()} | {:via, :auto | :direct | :tree} | {atom(), term()}
 
   # A sender selects the receiver on other nodes, so this number is part of the protocol.
   @receivers 8
@@ -41,10 +44,10 @@ defmodule BarrelP2P.PubSub do
   def start_link(options) do
     pubsub = Keyword.fetch!(options, :name)
     adapter_name = Keyword.fetch!(options, :adapter_name)
-    via = Keyword.get(options, :via, :direct)
+    via = Keyword.get(options, :via, :auto)
 
-    if via not in [:direct, :tree] do
-      raise ArgumentError, "the option :via must be :direct or :tree, got: #{inspect(via)}"
+    if via not in [:auto, :direct, :tree] do
+      raise ArgumentError, "the option :via must be :auto, :direct or :tree, got: #{inspect(via)}"
     end
 
     Supervisor.start_link(__MODULE__, {pubsub, adapter_name, via}, name: adapter_name)
@@ -57,21 +60,21 @@ defmodule BarrelP2P.PubSub do
   @doc """
   Sends a message to the subscribers on all other nodes. Phoenix serves those of this node.
 
-  `:ok` does not confirm delivery. After an error no node gets the message. The errors
-  other than `:not_started` come only from `via: :tree`.
+  `:ok` does not confirm delivery. Neither size nor load causes an error, because
+  `Phoenix.Tracker` would crash on it, and with it all tracked processes.
   """
-  @spec broadcast(adapter_name(), binary(), term(), module()) ::
-          :ok | {:error, :barrel_p2p_pg.publish_error()}
+  @spec broadcast(adapter_name(), binary(), term(), module()) :: :ok | {:error, :not_started}
   def broadcast(adapter_name, topic, message, dispatcher) do
     with {:ok, receiver, via} <- select_receiver(adapter_name) do
-      publish(via, adapter_name, receiver, {:broadcast, node(), topic, message, dispatcher})
+      envelope = {:broadcast, node(), topic, message, dispatcher}
+      publish(select_path(via, topic), adapter_name, receiver, envelope)
     end
   end
 
   @doc """
   Sends a message to the subscribers on one node, which may be this one.
 
-  It uses a distribution channel with either `:via`. `:ok` does not confirm delivery.
+  It uses a distribution channel with any `:via`. `:ok` does not confirm delivery.
   """
   @spec direct_broadcast(adapter_name(), node(), binary(), term(), module()) ::
           :ok | {:error, :not_started | {:invalid_node_name, term()}}
@@ -112,17 +115,21 @@ defmodule BarrelP2P.PubSub do
     _ in [ArgumentError, MatchError] -> {:error, :not_started}
   end
 
+  defp select_path(:auto, "phx_presence:" <> _shard), do: :tree
+  defp select_path(:auto, _topic), do: :direct
+  defp select_path(via, _topic), do: via
+
   # A group has one member on each node. `:barrel_p2p_pg.publish/3` would save no copy, and
   # would pass the messages of all receivers through the process of the scope.
   defp publish(:direct, scope, group, envelope) do
-    for pid <- :barrel_p2p_pg.get_members(scope, group), node(pid) != node() do
-      send(pid, envelope)
-    end
-
+    for node <- :barrel_p2p_pg.which_nodes(scope, group), do: send({group, node}, envelope)
     :ok
   end
 
+  # While the scope restarts, no other node is known, and the message is lost as with `:direct`.
   defp publish(:tree, scope, group, envelope) do
-    :barrel_p2p_pg.publish(scope, group, envelope, %{via: :tree})
+    with {:error, :not_started} <-
+           :barrel_p2p_pg.publish(scope, group, envelope, via: :prefer_tree),
+         do: :ok
   end
 end

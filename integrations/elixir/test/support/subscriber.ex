@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 defmodule Subscriber do
-  @moduledoc "Runs on a test node: starts a PubSub, and records the messages of the topic `news`."
+  @moduledoc "Runs on a test node: starts a PubSub, and records the messages of one topic."
   use GenServer
 
   def start(options), do: GenServer.start(__MODULE__, options, name: name(options[:name]))
@@ -8,12 +8,13 @@ defmodule Subscriber do
   @doc "Returns the messages since the last call, once there are `count` of them."
   def take(pubsub, count), do: GenServer.call(name(pubsub), {:take, count}, 30_000)
 
-  @doc "Returns whether the receivers of exactly these nodes are known."
+  @doc "Returns whether the receivers of exactly these nodes are known, and their tags."
   def reaches?(pubsub, nodes) do
     scope = Module.concat(pubsub, Adapter)
     groups = :barrel_p2p_pg.which_groups(scope)
     found = for group <- groups, pid <- :barrel_p2p_pg.get_members(scope, group), do: node(pid)
-    Enum.frequencies(found) == Map.new(nodes, &{&1, 8})
+    tagged = :barrel_p2p.members(tags: [otp: System.otp_release()])
+    Enum.frequencies(found) == Map.new(nodes, &{&1, 8}) and nodes -- tagged == []
   end
 
   @doc "Broadcasts `{sender, 1}` to `{sender, count}` from each of `senders` processes."
@@ -38,7 +39,7 @@ defmodule Subscriber do
   def init(options) do
     child = {Phoenix.PubSub, [adapter: BarrelP2P.PubSub] ++ options}
     {:ok, _} = Supervisor.start_link([child], strategy: :one_for_one)
-    :ok = Phoenix.PubSub.subscribe(options[:name], "news")
+    :ok = Phoenix.PubSub.subscribe(options[:name], Keyword.get(options, :topic, "news"))
     {:ok, {[], nil}}
   end
 
