@@ -7,6 +7,9 @@
 %%% this server reads them. Both become `logger' reports, in the domains `[barrel_p2p]' and `[barrel_p2p, native]'.
 %%% If the server restarts, only entries that overflow Rust's queue are lost. The library installs no handler.
 %%%
+%%% Without a module level, an entry must pass both `notice' and the primary level of `logger'. The key `log_level' and
+%%% {@link set_level/1} set a module level, which replaces both.
+%%%
 %%% OTP's default handler drops all domains but its own. If it has OTP's filters, a filter `barrel_p2p' is added that
 %%% passes this domain. Filters that the user configured are left alone.
 %%%
@@ -15,8 +18,6 @@
 %%% the VM usually halts before the handler prints anything.
 -module(barrel_p2p_log).
 -behaviour(gen_server).
-
--include_lib("kernel/include/logger.hrl").
 
 %% API
 -export([start_link/0, set_level/1, report/2, report/3, format_report/1]).
@@ -80,11 +81,9 @@ handle_continue(attach, detached) ->
     case barrel_p2p_native:ensure_loaded() of
         ok ->
             ok = barrel_p2p_nif:log_attach(self()),
-            %% Set a module level, because the VM's primary level may be more verbose, as in Elixir. A module level that the
-            %% user has set is kept, unless log_level is configured.
             Level = barrel_p2p_config:get(log_level),
             _ =
-                case barrel_p2p_config:configured(log_level) orelse logger:get_module_level(?MODULE) =:= [] of
+                case barrel_p2p_config:configured(log_level) of
                     true -> set_level(Level);
                     false -> set_native_level(Level)
                 end,
@@ -127,9 +126,13 @@ forward_batch() ->
             ok
     end.
 
+%% The Rust module is named only for the entries of dependencies, whose texts do not explain themselves.
 log_native({Level, Target, Message, Fields}) ->
-    Report = #{what => Message, target => Target, fields => maps:from_list(Fields)},
-    log(Level, Report, [barrel_p2p, native]).
+    Report = #{what => Message, fields => maps:from_list(lists:delete({<<"suppressed">>, 0}, Fields))},
+    case Target of
+        <<"barrel_", _/binary>> -> log(Level, Report, [barrel_p2p, native]);
+        _ -> log(Level, Report#{target => Target}, [barrel_p2p, native])
+    end.
 
 log(Level, Report, Domain) ->
     case prepare_handler() of
@@ -137,14 +140,23 @@ log(Level, Report, Domain) ->
             {Format, Args} = format_report(Report),
             log_early(Level, unicode:characters_to_list(io_lib:format(Format, Args)));
         final ->
-            ?LOG(Level, Report, #{domain => Domain, report_cb => fun ?MODULE:format_report/1})
+            emit(Level, Report, #{domain => Domain, report_cb => fun ?MODULE:format_report/1})
     end.
 
 log_early(error, Text) ->
     true = erlang:display_string(Text ++ "\n"),
     ok;
 log_early(Level, Text) ->
-    ?LOG(Level, Text, #{}).
+    emit(Level, Text, #{}).
+
+%% As the macros of logger.hrl, but without a location, which would be this line for all entries. The primary level is read
+%% each time, because Elixir sets it after the boot.
+emit(Level, Entry, Metadata) ->
+    IsWanted = logger:compare_levels(Level, notice) =/= lt orelse logger:get_module_level(?MODULE) =/= [],
+    case IsWanted andalso logger:allow(Level, ?MODULE) of
+        true -> logger:macro_log(#{}, Level, Entry, Metadata#{application => barrel_p2p});
+        false -> ok
+    end.
 
 prepare_handler() ->
     case {logger:get_handler_config(default), logger:get_handler_config(simple)} of

@@ -23,7 +23,8 @@ a_report_is_a_map_in_our_domain_test() ->
         ok = barrel_p2p_log:report(error, "it broke", #{file => <<"f">>, remedy => <<"fix it">>}),
         #{level := error, msg := {report, Report}, meta := Meta} = event(),
         ?assertEqual(#{what => <<"it broke">>, file => <<"f">>, remedy => <<"fix it">>}, Report),
-        ?assertMatch(#{domain := [barrel_p2p], report_cb := _}, Meta)
+        ?assertMatch(#{domain := [barrel_p2p], application := barrel_p2p, report_cb := _}, Meta),
+        ?assertEqual(#{}, maps:with([mfa, file, line], Meta))
     end).
 
 a_report_is_one_line_with_the_remedy_last_test() ->
@@ -92,6 +93,26 @@ an_invalid_level_is_refused_test_() ->
      || Level <- [loud, emergency, "debug", 7]
     ].
 
+the_stricter_of_notice_and_the_primary_level_applies_until_a_level_is_set_test() ->
+    #{level := Before} = logger:get_primary_config(),
+    Logged = fun(Primary) ->
+        ok = logger:set_primary_config(level, Primary),
+        Levels = [info, notice, warning, error],
+        _ = [barrel_p2p_log:report(Level, "entry") || Level <- Levels],
+        [Level || Level <- Levels, receive {event, #{level := Level}} -> true after 0 -> false end]
+    end,
+    ok = logger:unset_module_level(barrel_p2p_log),
+    try
+        with_rust_warning(fun(_Warn) ->
+            ?assertEqual([error], Logged(error)),
+            ?assertEqual([notice, warning, error], Logged(debug)),
+            ok = barrel_p2p:set_log_level(info),
+            ?assertEqual([info, notice, warning, error], Logged(error))
+        end)
+    after
+        logger:set_primary_config(level, Before)
+    end.
+
 the_level_takes_effect_at_once_test() ->
     with_handler(fun() ->
         ok = barrel_p2p:set_log_level(debug),
@@ -117,7 +138,7 @@ events_of_rust_are_reports_in_our_domain_test() ->
     with_rust_warning(fun(Warn) ->
         Warn(),
         #{level := warning, msg := {report, Report}, meta := Meta} = event(),
-        ?assertMatch(#{what := <<_/binary>>, target := <<"barrel", _/binary>>, fields := #{<<"file">> := _}}, Report),
+        ?assertMatch([{fields, #{<<"file">> := _}}, {what, <<_/binary>>}], lists:sort(maps:to_list(Report))),
         ?assertEqual([barrel_p2p, native], maps:get(domain, Meta))
     end).
 
