@@ -23,6 +23,7 @@
     a_channel_that_ends_is_opened_again/1,
     a_hidden_member_is_not_connected/1,
     connected_nodes_become_members/1,
+    connected_nodes_that_stay_apart_are_reported/1,
     a_node_that_left_stays_out_until_it_joins/1,
     names_are_free_again_when_a_node_dies/1,
     nodes_that_disagree_on_connect_all_are_reported/1
@@ -53,6 +54,7 @@ groups() ->
             a_channel_that_ends_is_opened_again,
             a_hidden_member_is_not_connected,
             connected_nodes_become_members,
+            connected_nodes_that_stay_apart_are_reported,
             nodes_that_disagree_on_connect_all_are_reported,
             names_are_free_again_when_a_node_dies
         ],
@@ -244,6 +246,21 @@ connected_nodes_become_members(Config) ->
     ?assertEqual([false, true], [cluster:call(A, barrel_p2p, F, [Late]) || F <- [connect_node, disconnect_node]]),
     ?assertEqual({error, not_found}, cluster:call(A, barrel_p2p, forget, [Late])),
     cluster:stop(First, init_stop).
+
+connected_nodes_that_stay_apart_are_reported(Config) ->
+    [A, B] = [cluster:start(?config(cluster, Config), Name, #{start_app => Name =:= apart}) || Name <- [apart, shell]],
+    Findings = fun() -> [Nodes || #{id := connected_not_joined, details := #{nodes := Nodes}} <- mesh_findings(A)] end,
+    pong = cluster:ping(A, B),
+    ?assertEqual([], Findings()),
+    {ok, _} = cluster:call(B, application, ensure_all_started, [barrel_p2p]),
+    _ = [cluster:await_log(Node, cluster:has_text(["are not members", "join_connected"]), ?WAIT_MS) || Node <- [A, B]],
+    ?assertEqual([[B]], Findings()),
+    ok = cluster:call(A, application, set_env, [barrel_p2p, join_connected, false]),
+    ?assertEqual([], Findings()),
+    _ = [cluster:stop(Node, init_stop) || Node <- [A, B]].
+
+mesh_findings(Node) ->
+    cluster:run(Node, fun() -> barrel_p2p_doctor_mesh:findings(barrel_p2p_doctor_mesh:facts()) end).
 
 a_node_that_left_stays_out_until_it_joins(Config) ->
     [A, B, C] = Nodes = ?config(nodes, Config),

@@ -11,20 +11,21 @@
 %%%
 %%% With `join_connected', a node that was connected by other means, such as `net_adm:ping/1', is joined over
 %%% the existing link. If that fails because the peer has no gossip node, it is not retried: the peer joins
-%%% this node when its application starts.
+%%% this node when its application starts. If the key is `auto' and therefore off, a node that stays alone beside a
+%%% connected node logs one warning.
 %%%
 %%% The server never blocks, because each attempt runs in its own process.
 -module(barrel_p2p_mesh).
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, is_full/0, missing/0]).
+-export([start_link/0, is_full/0, missing/0, unjoined/0, unjoined_finding/1]).
 %% Internal, exported for tests
 -export([delay/2, backoff/1]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
--type task() :: {connect | join, node()}.
+-type task() :: {connect | join | warn, node()}.
 
 -record(state, {
     timers = #{} :: #{task() => Timer :: reference()},
@@ -34,13 +35,16 @@
     %% connection attempts per member since it came up or last had a stable channel
     attempts = #{} :: #{node() => pos_integer()},
     %% when each channel opened, in monotonic milliseconds
-    since = #{} :: #{node() => integer()}
+    since = #{} :: #{node() => integer()},
+    warned = false :: boolean()
 }).
 
 %% Delay of the node with the greater name, and the first backoff. Longer than a connect over a slow path.
 -define(BASE_DELAY_MS, 2000).
 %% The maximum backoff. A channel that stays open for longer resets the backoff.
 -define(MAX_BACKOFF_MS, 60000).
+%% Time for a program that connects first and then joins by itself.
+-define(WARN_MS, 5000).
 %% Keeps a node that joins a large mesh from dialling all members at once.
 -define(MAX_RUNNING, 16).
 
@@ -63,6 +67,23 @@ missing() ->
     Connected = nodes(connected),
     [Node || {Node, #{status := up, hidden := false}} <- barrel_p2p_directory:rows(), not lists:member(Node, Connected)].
 
+%% @doc Returns the connected nodes that `join_connected' would join, if that key is off only by default.
+-spec unjoined() -> [node()].
+unjoined() ->
+    IsOff = barrel_p2p_config:get(join_connected) =:= auto andalso not joins_connected(),
+    [Node || IsOff, barrel_p2p_join_status:status() =:= joined, Node <- nodes(), can_join(Node)].
+
+%% @doc Describes the result of {@link unjoined/0}, for the log and for `doctor'.
+-spec unjoined_finding([node(), ...]) -> barrel_p2p_finding:finding().
+unjoined_finding(Nodes) ->
+    barrel_p2p_finding:new(
+        connected_not_joined,
+        warning,
+        ["connected nodes are not members, so each runs its own singletons: ", lists:join(", ", [atom_to_list(Node) || Node <- Nodes])],
+        "if DNSCluster, libcluster or Node.connect forms the cluster, set join_connected to true; if the nodes are meant to stay apart, to false",
+        #{nodes => Nodes}
+    ).
+
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -71,7 +92,7 @@ missing() ->
 init([]) ->
     ok = barrel_p2p_events:subscribe(self()),
     ok = net_kernel:monitor_nodes(true, [{node_type, all}]),
-    Connected = lists:foldl(fun(Node, State) -> schedule({join, Node}, 0, State) end, #state{}, nodes()),
+    Connected = lists:foldl(fun(Node, State) -> channel_up(Node, 0, State) end, #state{}, nodes()),
     {ok, lists:foldl(fun member_up/2, Connected, barrel_p2p_directory:members())}.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
@@ -90,13 +111,15 @@ handle_info({barrel_p2p_event, {node_down, Node, _Reason}}, #state{attempts = At
 handle_info({nodeup, Node, Info}, #state{since = Since} = State) ->
     Connected = cancel({connect, Node}, State#state{since = Since#{Node => barrel_p2p_time:now_ms()}}),
     case lists:keyfind(node_type, 1, Info) of
-        {node_type, visible} -> {noreply, schedule({join, Node}, delay(node(), Node), Connected)};
+        {node_type, visible} -> {noreply, channel_up(Node, delay(node(), Node), Connected)};
         _ -> {noreply, Connected}
     end;
 handle_info({nodedown, Node, _Info}, State) ->
-    {noreply, channel_down(Node, cancel({join, Node}, State))};
+    {noreply, channel_down(Node, cancel({warn, Node}, cancel({join, Node}, State)))};
 handle_info({timeout, Timer, Task}, #state{timers = Timers, queue = Queue} = State) ->
     case Timers of
+        #{Task := Timer} when element(1, Task) =:= warn ->
+            {noreply, warn_if_alone(State#state{timers = maps:remove(Task, Timers)})};
         #{Task := Timer} ->
             {noreply, run(State#state{timers = maps:remove(Task, Timers), queue = queue:in(Task, Queue)})};
         _ ->
@@ -114,6 +137,20 @@ handle_info(_Message, State) ->
 
 member_up(Node, #state{attempts = Attempts} = State) ->
     schedule({connect, Node}, delay(node(), Node), State#state{attempts = maps:remove(Node, Attempts)}).
+
+channel_up(Node, JoinDelay, State) ->
+    schedule({warn, Node}, ?WARN_MS, schedule({join, Node}, JoinDelay, State)).
+
+%% In a cluster that has formed, a connected node that is no member is usually a shell or a tool.
+warn_if_alone(#state{warned = Warned} = State) ->
+    case not Warned andalso barrel_p2p_directory:members() =:= [] andalso unjoined() of
+        [_ | _] = Nodes ->
+            #{id := Id, what := What, remedy := Remedy} = unjoined_finding(Nodes),
+            ok = barrel_p2p_log:report(warning, What, #{finding => Id, remedy => Remedy}),
+            State#state{warned = true};
+        _ ->
+            State
+    end.
 
 channel_down(Node, #state{since = Since, attempts = Attempts} = State) ->
     {From, Rest} =
@@ -160,8 +197,12 @@ backoff(Attempts) ->
 is_needed({connect, Node}) ->
     is_full() andalso lists:member(Node, missing());
 is_needed({join, Node}) ->
-    is_visible_member() andalso joins_connected() andalso lists:member(Node, nodes()) andalso
-        not barrel_p2p_directory:is_member(Node) andalso has_link(Node).
+    joins_connected() andalso can_join(Node);
+is_needed({warn, Node}) ->
+    not joins_connected() andalso can_join(Node).
+
+can_join(Node) ->
+    is_visible_member() andalso lists:member(Node, nodes()) andalso not barrel_p2p_directory:is_member(Node) andalso has_link(Node).
 
 joins_connected() ->
     case barrel_p2p_config:get(join_connected) of

@@ -1,8 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about the mesh: neighbours that disagree on `connect_all', and members that are missing from a
-%%% full mesh. Neighbours are queried over distribution.
+%%% @doc Findings about the mesh: neighbours that disagree on `connect_all', members that are missing from a
+%%% full mesh, and connected nodes that are not members. Other nodes are queried over distribution.
 -module(barrel_p2p_doctor_mesh).
 
 -behaviour(barrel_p2p_finding).
@@ -19,7 +19,9 @@
     %% the setting of each neighbour that answered
     theirs := [{node(), boolean()}],
     %% members that a full mesh should connect, and that were not connected for some seconds
-    missing := [node()]
+    missing := [node()],
+    %% connected nodes that run the application in another cluster
+    unjoined => [node()]
 }.
 
 -define(CALL_TIMEOUT_MS, 5000).
@@ -33,8 +35,14 @@ facts() ->
     #{
         connect_all => barrel_p2p_flags:connect_all(),
         theirs => [{Node, Theirs} || {Node, Request} <- Requests, {ok, Theirs} <- [erpc:receive_response(Request)]],
-        missing => missing(barrel_p2p_mesh:is_full())
+        missing => missing(barrel_p2p_mesh:is_full()),
+        unjoined => unjoined(barrel_p2p_mesh:unjoined())
     }.
+
+%% A shell without the application, and a node that is joining or has left, are no finding.
+unjoined(Nodes) ->
+    Answers = erpc:multicall(Nodes, barrel_p2p_join_status, status, [], ?CALL_TIMEOUT_MS),
+    [Node || {Node, {ok, joined}} <- lists:zip(Nodes, Answers), not barrel_p2p_directory:is_member(Node)].
 
 missing(false) ->
     [];
@@ -60,7 +68,7 @@ query_neighbour(Node) ->
 %% @doc Evaluates the facts.
 -spec findings(facts()) -> [barrel_p2p_finding:finding()].
 findings(Facts) ->
-    differs(Facts) ++ incomplete(Facts).
+    differs(Facts) ++ incomplete(Facts) ++ [barrel_p2p_mesh:unjoined_finding(Nodes) || #{unjoined := [_ | _] = Nodes} <- [Facts]].
 
 differs(#{connect_all := Own, theirs := Theirs}) ->
     case [Node || {Node, Value} <- Theirs, Value =/= Own] of
