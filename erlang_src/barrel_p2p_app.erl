@@ -7,7 +7,7 @@
 %%% <li>With this library's carrier, the endpoint is open before the application starts. The application applies the
 %%% settings made since then, and leaves the endpoint open when it stops.</li>
 %%% <li>With another carrier, the application opens the endpoint under the node's name and closes it when it stops.</li>
-%%% <li>Without a node name, no endpoint is opened.</li>
+%%% <li>Without a node name, no endpoint is opened until the node gets one ({@link barrel_p2p_naming}).</li>
 %%% </ul>
 %%%
 %%% The start fails if the native library is missing or is the C stub, the configuration is invalid, a security setting
@@ -22,7 +22,7 @@
 %% seconds, and service managers allow 90 seconds for a start.
 -define(MAP_FILES_MS, 60000).
 
--type state() :: #{opened := boolean(), started := boolean()}.
+-type state() :: #{started := boolean()}.
 
 -spec start(application:start_type(), term()) -> {ok, pid(), state()} | {error, term()}.
 start(_Type, _Args) ->
@@ -58,7 +58,7 @@ prep_stop(State) ->
 
 -spec stop(state()) -> ok.
 stop(State) ->
-    close_endpoint(State),
+    ok = barrel_p2p_naming:close_endpoint(),
     stop_processes(State).
 
 -spec config_change(Changed :: list(), New :: list(), Removed :: [atom()]) -> ok.
@@ -91,10 +91,9 @@ flush_log() ->
     ok.
 
 start_processes() ->
-    Started = start_dist_sup(),
-    case open_endpoint() of
-        {ok, Opened} ->
-            State = #{opened => Opened, started => Started},
+    State = #{started => start_dist_sup()},
+    case barrel_p2p_naming:open_endpoint() of
+        ok ->
             ok = barrel_p2p_settings:record_start_values(),
             case start_supervisor() of
                 {ok, Pid} ->
@@ -104,7 +103,7 @@ start_processes() ->
                 Error -> undo(State, Error)
             end;
         {error, _} = Error ->
-            undo(#{opened => false, started => Started}, Error)
+            undo(State, Error)
     end.
 
 %% Other nodes may pin the key from now on, so it must be on disk first.
@@ -135,29 +134,9 @@ start_dist_sup() ->
         {error, {already_started, _}} -> false
     end.
 
-%% With this carrier, a listening node already has an endpoint and a client opens one with its first connection.
-open_endpoint() ->
-    case {node(), carrier_is_ours(), barrel_p2p_endpoint:handle()} of
-        {'nonode@nohost', _, _} ->
-            {ok, false};
-        {_, true, _} ->
-            {ok, false};
-        {_, false, {ok, _}} ->
-            {ok, false};
-        {Node, false, {error, closed}} ->
-            Spec = #{name => Node, host => barrel_p2p_host:host_of(Node), mode => member, dist => false},
-            case barrel_p2p_endpoint:open(Spec) of
-                {ok, _} -> {ok, true};
-                {error, _} = Error -> Error
-            end
-    end.
-
-close_endpoint(#{opened := true}) -> barrel_p2p_endpoint:close();
-close_endpoint(#{opened := false}) -> ok.
-
 %% The distribution may have been started since, and then depends on barrel_p2p_dist_sup.
 stop_processes(#{started := true}) ->
-    case carrier_is_ours() of
+    case barrel_p2p_naming:carrier_is_ours() of
         true ->
             ok;
         false ->
@@ -166,6 +145,3 @@ stop_processes(#{started := true}) ->
     end;
 stop_processes(#{started := false}) ->
     ok.
-
-carrier_is_ours() ->
-    persistent_term:get({barrel_p2p_dist, active}, false).

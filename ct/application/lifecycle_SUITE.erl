@@ -24,6 +24,7 @@
     the_end_of_distribution_is_announced/1,
     the_end_of_the_application_is_announced_on_another_carrier/1,
     a_node_with_another_carrier_keeps_its_name/1,
+    the_endpoint_follows_a_late_name_on_another_carrier/1,
     a_node_with_another_carrier_refuses_ours_at_once/1,
     messages_sent_before_a_stop_arrive/1,
     a_crash_of_the_owner_reopens_the_endpoint/1,
@@ -53,6 +54,7 @@ all() ->
         the_end_of_distribution_is_announced,
         the_end_of_the_application_is_announced_on_another_carrier,
         a_node_with_another_carrier_keeps_its_name,
+        the_endpoint_follows_a_late_name_on_another_carrier,
         a_node_with_another_carrier_refuses_ours_at_once,
         messages_sent_before_a_stop_arrive,
         a_crash_of_the_owner_reopens_the_endpoint,
@@ -263,6 +265,25 @@ the_end_of_the_application_is_announced_on_another_carrier(Config) ->
     ?assertEqual(undefined, cluster:call(A, erlang, whereis, [barrel_p2p_dist_sup])),
     %% the distribution runs over TCP and is unaffected
     ?assertEqual(pong, cluster:ping(A, B)).
+
+the_endpoint_follows_a_late_name_on_another_carrier(Config) ->
+    Cluster = ?config(cluster, Config),
+    Opts = #{carrier => inet_tcp, start_app => true},
+    A = cluster:start(Cluster, a, Opts#{kernel => cluster:tcp_ports()}),
+    Ref = cluster:start(Cluster, b, Opts#{kernel => cluster:tcp_ports(), nameless => true}),
+    Join = fun(Name) ->
+        {ok, _} = net_kernel:start([Name, shortnames]),
+        ok = barrel_p2p:join(A, #{await => ?WAIT_MS}),
+        node()
+    end,
+    B = cluster:run(Ref, Join, [b]),
+    cluster:await_equal(A, {barrel_p2p, members, []}, [A, B], ?WAIT_MS),
+    ok = cluster:call(Ref, net_kernel, stop, []),
+    cluster:await_equal(Ref, {barrel_p2p_dist, listen_port, []}, undefined, ?WAIT_MS),
+    C = cluster:run(Ref, Join, [c]),
+    cluster:await_equal(A, {barrel_p2p, members, []}, [A, C], ?WAIT_MS),
+    ok = cluster:call(Ref, application, stop, [barrel_p2p]),
+    ?assertEqual(undefined, port(Ref)).
 
 %% The node stays reachable over TCP while its endpoint starts, stops or has to use another port.
 a_node_with_another_carrier_keeps_its_name(Config) ->

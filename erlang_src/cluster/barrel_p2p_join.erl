@@ -40,7 +40,19 @@ join(Contact, Join) ->
     case {node(), barrel_p2p_contacts:name(Contact)} of
         {'nonode@nohost', _} -> {error, not_distributed};
         {Node, Node} -> {error, cannot_join_self};
-        _ -> Join(Contact)
+        _ ->
+            ok = await_endpoint(barrel_p2p_endpoint:handle()),
+            Join(Contact)
+    end.
+
+%% A node that has just got its name may still be opening its endpoint.
+await_endpoint({ok, _}) ->
+    ok;
+await_endpoint({error, closed}) ->
+    try
+        gen_server:call(barrel_p2p_naming, sync, ?CONNECT_MS)
+    catch
+        exit:{_, {gen_server, call, _}} -> ok
     end.
 
 %% @doc Joins and waits until this node has the contact's members and services. With several contacts, the

@@ -410,7 +410,17 @@ show(Changes, #state{args = #{key := Key}, own = Before, lease = Lease} = State)
             _ -> infinity
         end,
     ok = barrel_p2p_candidates:set_own(Key, Own, Expiry),
+    ok = emit_change(Before, Own, State),
     State#state{own = Own}.
+
+emit_change(#{status := Status}, #{status := Status}, _State) ->
+    ok;
+emit_change(_Before, #{status := leading, fence := Fence}, #state{args = #{name := Name}}) ->
+    barrel_p2p_telemetry:emit([leader, elected], #{}, #{name => Name, fence => Fence});
+emit_change(#{status := leading, fence := Fence}, _Own, #state{args = #{name := Name}}) ->
+    barrel_p2p_telemetry:emit([leader, revoked], #{}, #{name => Name, fence => Fence});
+emit_change(_Before, _Own, _State) ->
+    ok.
 
 notify(_Event, #state{entered = false}) ->
     ok;

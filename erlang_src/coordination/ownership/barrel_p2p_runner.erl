@@ -48,6 +48,8 @@
     failures :: non_neg_integer(),
     name_waits = 0 :: non_neg_integer(),
     timer :: reference() | undefined,
+    %% when the slot was assigned, in native monotonic time; `undefined' once a child has started
+    assigned_at :: integer() | undefined,
     %% by the monitor of the calling process
     waiting = #{} :: #{reference() => gen_server:from()},
     admitted = #{} :: #{reference() => []}
@@ -136,7 +138,8 @@ find_runner([Pid | Ancestors]) ->
 -spec init({Parent :: pid(), args()}) -> {ok, #state{}}.
 init({Parent, #{set := Set, index := Index} = Args}) ->
     _ = process_flag(trap_exit, true),
-    {ok, register_runner(#state{args = Args, parent = Parent, slot = barrel_p2p_slots:slot(Set, Index), failures = maps:get(failures, Args, 0)})}.
+    State = #state{args = Args, parent = Parent, slot = barrel_p2p_slots:slot(Set, Index), failures = maps:get(failures, Args, 0)},
+    {ok, register_runner(State#state{assigned_at = erlang:monotonic_time()})}.
 
 %% The runner of a parent that was killed may still be stopping its child.
 register_runner(#state{args = #{set := Set, spec := Spec}, slot = Slot} = State) ->
@@ -172,7 +175,7 @@ handle_info({barrel_p2p_ownership, {granted, _}}, #state{slot = Slot, child = Ch
     ok = barrel_p2p_ownership:confirm_start(Slot, false),
     {noreply, State};
 handle_info({barrel_p2p_ownership, lost}, #state{args = #{set := Set, index := Index}} = State) ->
-    Stopped = stop_child(State#state{admitted = #{}}),
+    Stopped = release_child(State#state{admitted = #{}}),
     ok = barrel_p2p_log:report(notice, "a child was stopped, because another node has run it meanwhile", #{child => barrel_p2p_slots:describe(Set, Index)}),
     {stop, {shutdown, lost}, Stopped};
 handle_info({barrel_p2p_ownership, {outbid, Theirs, _}}, #state{args = #{fence := _}} = State) ->
@@ -202,7 +205,7 @@ handle_info(_Message, State) ->
 %% The waiting calls are refused by the exit.
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, State) ->
-    _ = stop_child(State),
+    _ = release_child(State),
     ok.
 
 is_normal(Reason) ->
@@ -223,7 +226,9 @@ start_child(#state{slot = Slot, failures = Failures} = Before) ->
             %% the child may have exited and handed over a newer state already
             ok = barrel_p2p_slots:remove({state, Slot}, Handed),
             Timer = hd([erlang:start_timer(?STABLE_MS, self(), stable) || Failures > 0] ++ [undefined]),
-            {noreply, admit_waiting(notify({child, Child}, confirm_start(Handed, State#state{child = Child, name_waits = 0, timer = Timer})))};
+            _ = [emit_handover(acquired, Since, Handed, State) || Since <- [State#state.assigned_at], Since =/= undefined],
+            Started = State#state{child = Child, name_waits = 0, timer = Timer, assigned_at = undefined},
+            {noreply, admit_waiting(notify({child, Child}, confirm_start(Handed, Started)))};
         ignore ->
             {noreply, admit_waiting(notify({child, undefined}, confirm_start(Handed, State#state{child = ended})))};
         {error, {already_started, Pid}} when node(Pid) =/= node() ->
@@ -300,9 +305,27 @@ notify(Event, #state{parent = Parent, args = #{index := Index}} = State) ->
     Parent ! {?MODULE, Index, Event},
     State.
 
+emit_handover(Step, Since, Handed, #state{args = #{set := Set, index := Index}, fence = Fence}) ->
+    Slot =
+        case Set of
+            {singleton, Name} -> #{kind => singleton, name => Name, partition => 0};
+            {ring, Name, _} -> #{kind => ring, name => Name, partition => Index};
+            {default, _, _} -> #{kind => ring, name => default, partition => Index}
+        end,
+    Measurements = #{duration => erlang:monotonic_time() - Since, state_bytes => iolist_size([Bytes || {_, Bytes} <- [Handed]])},
+    barrel_p2p_telemetry:emit([handover, Step], Measurements, Slot#{fence => Fence}).
+
 %%%===================================================================
 %%% Stopping
 %%%===================================================================
+
+release_child(#state{child = Child, slot = Slot} = State) when is_pid(Child) ->
+    Since = erlang:monotonic_time(),
+    Stopped = stop_child(State),
+    ok = emit_handover(released, Since, barrel_p2p_slots:get({state, Slot}), State),
+    Stopped;
+release_child(State) ->
+    State.
 
 stop_child(#state{child = Child, admitted = Admitted, args = #{spec := #{shutdown := Shutdown} = Spec}} = State) when is_pid(Child) ->
     Ms = barrel_p2p_child_options:shutdown_ms(Spec),

@@ -258,7 +258,11 @@ deliver({Queue, Key, Fence} = Id, Receivers, Now, #firing{active = Active, write
     case {lists:last([none | barrel_p2p_reminder_index:find(Queue, Key)]), barrel_p2p_reminder_store:read(Id)} of
         {{Fence, Indexed, taken}, {ok, #{run := Run, payload := Payload} = Reminder}} ->
             case {index_run(Run), barrel_p2p_reminder_repeat:is_missed(Id, Reminder, map_get(slot(Id), Active))} of
-                {Indexed, false} when is_integer(Run) -> send(Id, Run, Payload, Receivers, Now, Firing);
+                {Indexed, false} when is_integer(Run) ->
+                    Delay = erlang:convert_time_unit(os:system_time(millisecond) - map_get(at, Reminder), millisecond, native),
+                    Metadata = #{queue => hd([Queue || Queue =/= []] ++ [undefined]), key => Key, fence => Run},
+                    ok = barrel_p2p_telemetry:emit([reminder, fired], #{delay => Delay}, Metadata),
+                    send(Id, Run, Payload, Receivers, Now, Firing);
                 {Indexed, _} -> finish(Id, undefined, Indexed, Firing);
                 _ -> reindex(Id, Firing)
             end;

@@ -1,0 +1,118 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc Emits events through the library `telemetry', if the node has it. docs/how-to/observe.md lists them.
+%%%
+%%% `telemetry' runs its handlers in the process that emits. So the events are queued here, and each is emitted by a
+%%% temporary process, one after the other. A handler that blocks or exits then affects no process of this library.
+%%% This server also turns the events of members and channels into such events.
+-module(barrel_p2p_telemetry).
+-behaviour(gen_server).
+
+%% API
+-export([start_link/0, emit/3]).
+%% gen_server
+-export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
+
+-type event() :: {Name :: [atom()], Measurements :: map(), Metadata :: map()}.
+
+-record(state, {
+    %% of this node, which `net_kernel' reports like a channel when it gets or loses it
+    name :: node(),
+    queue = queue:new() :: queue:queue(event()),
+    bytes = 0 :: non_neg_integer(),
+    %% monitors the process that runs the handlers
+    running :: reference() | undefined,
+    %% since the queue was last empty
+    dropped = 0 :: non_neg_integer()
+}).
+
+%% The limit of the queue in the external format. It holds about 30,000 events, more than the handover of the largest ring.
+-define(MAX_BYTES, (4 bsl 20)).
+
+%%%===================================================================
+%%% API
+%%%===================================================================
+
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    gen_server:start_link({local, ?MODULE}, ?MODULE, [], []).
+
+%% @doc Emits `[barrel_p2p | Name]', and adds the measurement `system_time'. Never blocks.
+-spec emit(Name :: [atom()], Measurements :: #{atom() => number()}, Metadata :: map()) -> ok.
+emit(Name, Measurements, Metadata) ->
+    case erlang:module_loaded(telemetry) of
+        true -> gen_server:cast(?MODULE, {emit, {[barrel_p2p | Name], Measurements#{system_time => erlang:system_time()}, Metadata}});
+        false -> ok
+    end.
+
+%%%===================================================================
+%%% gen_server
+%%%===================================================================
+
+-spec init([]) -> {ok, #state{}}.
+init([]) ->
+    _ = code:ensure_loaded(telemetry),
+    ok = barrel_p2p_events:subscribe(self()),
+    ok = net_kernel:monitor_nodes(true, [{node_type, all}, nodedown_reason]),
+    {ok, #state{name = node()}}.
+
+-spec handle_call(term(), gen_server:from(), #state{}) -> {reply, {error, unknown_call}, #state{}}.
+handle_call(_Request, _From, State) ->
+    {reply, {error, unknown_call}, State}.
+
+-spec handle_cast(term(), #state{}) -> {noreply, #state{}}.
+handle_cast({emit, Event}, #state{queue = Queue, bytes = Bytes} = State) when Bytes < ?MAX_BYTES ->
+    {noreply, run_next(State#state{queue = queue:in(Event, Queue), bytes = Bytes + erlang:external_size(Event)})};
+handle_cast({emit, _Event}, #state{dropped = Dropped} = State) ->
+    _ = Dropped =:= 0 andalso
+        barrel_p2p_log:report(warning, "telemetry events are dropped, because a handler is too slow", #{
+            remedy => <<"move slow work out of the handlers of [barrel_p2p | _]">>
+        }),
+    {noreply, State#state{dropped = Dropped + 1}};
+handle_cast(_Message, State) ->
+    {noreply, State}.
+
+-spec handle_info(term(), #state{}) -> {noreply, #state{}}.
+handle_info({'DOWN', Monitor, process, _Pid, _Reason}, #state{running = Monitor} = State) ->
+    {noreply, run_next(State#state{running = undefined})};
+handle_info({nodeup, Name, _Info}, State) when Name =:= node() ->
+    {noreply, State#state{name = Name}};
+handle_info({nodedown, Name, _Info}, #state{name = Name} = State) ->
+    {noreply, State#state{name = 'nonode@nohost'}};
+handle_info(Message, State) ->
+    ok = translate(Message),
+    {noreply, State}.
+
+%%%===================================================================
+%%% Internal
+%%%===================================================================
+
+translate({barrel_p2p_event, {node_up, Node}}) ->
+    emit([member, up], #{}, #{node => Node});
+translate({barrel_p2p_event, {node_down, Node, Reason}}) ->
+    emit([member, down], #{}, #{node => Node, reason => Reason});
+translate({nodeup, Node, _Info}) ->
+    emit([channel, up], #{}, #{node => Node});
+translate({nodedown, Node, Info}) ->
+    emit([channel, down], #{}, #{node => Node, reason => proplists:get_value(nodedown_reason, Info)});
+translate(_Message) ->
+    ok.
+
+run_next(#state{running = undefined, queue = Queue, bytes = Bytes, dropped = Dropped} = State) ->
+    case queue:out(Queue) of
+        {{value, Event}, Rest} ->
+            {_Pid, Monitor} = spawn_monitor(fun() -> execute(Event) end),
+            State#state{running = Monitor, queue = Rest, bytes = Bytes - erlang:external_size(Event)};
+        {empty, _} ->
+            _ = Dropped > 0 andalso emit([telemetry, dropped], #{count => Dropped}, #{}),
+            State#state{dropped = 0}
+    end;
+run_next(State) ->
+    State.
+
+%% A release loads all modules before it starts `telemetry', which until then logs a warning for each event.
+execute({Name, Measurements, Metadata}) ->
+    IsStopped = erlang:module_loaded(telemetry_handler_table) andalso whereis(telemetry_handler_table) =:= undefined,
+    %% a variable, because xref and dialyzer do not know the module
+    [Module:execute(Name, Measurements, Metadata) || not IsStopped, Module <- [telemetry]].

@@ -1,0 +1,97 @@
+%%% -*- erlang -*-
+%%% SPDX-License-Identifier: Apache-2.0
+%%%
+%%% @doc The events for `telemetry', with a stand-in for that module whose handler is a persistent term.
+-module(barrel_p2p_telemetry_tests).
+
+-include_lib("eunit/include/eunit.hrl").
+
+telemetry_test_() ->
+    Tests = [
+        fun members_and_channels_are_reported/0,
+        fun a_singleton_reports_its_term_and_its_handover/0,
+        fun a_reminder_is_reported_when_it_fires/0,
+        fun a_handler_that_is_killed_loses_no_other_event/0,
+        fun a_handler_that_blocks_delays_nothing_and_the_queue_is_limited/0
+    ],
+    {foreach, fun start/0, fun stop/1, [{timeout, 60, {spawn, Test}} || Test <- Tests]}.
+
+members_and_channels_are_reported() ->
+    attach(fun(_) -> ok end),
+    _ = [barrel_p2p_events:notify(Event) || Event <- [{peer_up, a@h}, {node_up, a@h}, {node_down, a@h, left}]],
+    ?assertMatch({#{system_time := _}, #{node := a@h}}, event([member, up])),
+    ?assertMatch({_, #{node := a@h, reason := left}}, event([member, down])),
+    Down = [{nodedown_reason, idle}],
+    _ = [barrel_p2p_telemetry ! Message || Node <- [node(), a@h], Message <- [{nodeup, Node, []}, {nodedown, Node, Down}]],
+    ?assertMatch({_, #{node := a@h}}, event([channel, up])),
+    ?assertMatch({_, #{node := a@h, reason := idle}}, event([channel, down])).
+
+a_singleton_reports_its_term_and_its_handover() ->
+    attach(fun(_) -> ok end),
+    {ok, Singleton} = barrel_p2p_singleton:start_link([{name, n}, {start, {test_counter, start_link, [fun(_, _) -> ok end, id]}}]),
+    {_, #{name := n, fence := Fence}} = event([leader, elected]),
+    Slot = #{kind => singleton, name => n, partition => 0, fence => Fence},
+    ?assertMatch({#{duration := Time, state_bytes := 0}, Slot} when Time > 0, event([handover, acquired])),
+    ok = gen_server:stop(Singleton),
+    Bytes = byte_size(term_to_binary(0)),
+    ?assertMatch({#{state_bytes := Bytes}, Slot}, event([handover, released])),
+    ?assertMatch({_, #{name := n, fence := Fence}}, event([leader, revoked])).
+
+a_reminder_is_reported_when_it_fires() ->
+    attach(fun(_) -> ok end),
+    [
+        begin
+            ok = barrel_p2p:subscribe_reminders(self(), Options),
+            ok = barrel_p2p:remind(key, os:system_time(millisecond) - 1000, payload, Options),
+            {#{delay := Delay}, Metadata} = event([reminder, fired]),
+            ?assert(erlang:convert_time_unit(Delay, native, millisecond) >= 1000),
+            receive
+                {barrel_p2p_reminder, key, payload, Fence} -> ?assertEqual(#{queue => Queue, key => key, fence => Fence}, Metadata)
+            end
+        end
+     || {Queue, Options} <- [{undefined, []}, {q, [{queue, q}]}]
+    ].
+
+a_handler_that_is_killed_loses_no_other_event() ->
+    Server = whereis(barrel_p2p_telemetry),
+    attach(fun(_) -> exit(self(), kill) end),
+    Numbers = lists:seq(1, 20),
+    _ = [barrel_p2p_telemetry:emit([test], #{}, #{number => Number}) || Number <- Numbers],
+    ?assertEqual(Numbers, [map_get(number, element(2, event([test]))) || _ <- Numbers]),
+    ?assertEqual(Server, whereis(barrel_p2p_telemetry)).
+
+a_handler_that_blocks_delays_nothing_and_the_queue_is_limited() ->
+    Test = self(),
+    attach(fun(Name) -> Name =:= [block] andalso begin Test ! {blocked, self()}, receive continue -> ok end end end),
+    ok = barrel_p2p_telemetry:emit([block], #{}, #{}),
+    Handler = receive {blocked, Pid} -> Pid end,
+    _ = [barrel_p2p_telemetry:emit([test], #{}, #{key => <<0:(1 bsl 20)/unit:8>>}) || _ <- lists:seq(1, 10)],
+    {ok, follower} =:= barrel_p2p:lead(n) andalso receive {barrel_p2p_leader, n, {elected, _}} -> true end,
+    _ = sys:get_state(barrel_p2p_telemetry),
+    Handler ! continue,
+    %% four fit, and the election is dropped too
+    ?assertMatch({#{count := 7}, _}, event([telemetry, dropped])),
+    ok = barrel_p2p:resign(n),
+    ?assertMatch({_, #{name := n}}, event([leader, revoked])).
+
+start() ->
+    Source = ["-module(telemetry).", "-export([execute/3]).", "execute(N, M, D) -> (persistent_term:get(telemetry))(N, M, D)."],
+    {ok, telemetry, Beam} = compile:forms([element(2, erl_parse:parse_form(element(2, erl_scan:string(Form)))) || Form <- Source]),
+    ok = persistent_term:put(telemetry, fun(_, _, _) -> ok end),
+    {module, telemetry} = code:load_binary(telemetry, "telemetry", Beam),
+    test_groups:start().
+
+stop(Sup) ->
+    ok = test_groups:stop(Sup),
+    true = code:delete(telemetry),
+    _ = code:purge(telemetry),
+    persistent_term:erase(telemetry).
+
+attach(Then) ->
+    Test = self(),
+    persistent_term:put(telemetry, fun([barrel_p2p | Name], Measurements, Metadata) -> Test ! {event, Name, Measurements, Metadata}, Then(Name) end).
+
+event(Name) ->
+    receive
+        {event, Name, Measurements, Metadata} -> {Measurements, Metadata}
+    end.
