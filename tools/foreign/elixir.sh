@@ -12,7 +12,7 @@ MIX_REBAR3=$(command -v rebar3)
 export MIX_REBAR3 PATH=$debian/usr/lib/elixir/bin:$PATH
 export RELEASE_NODE=$node CLUSTER_SECRET=$secret LISTEN_PORT=9200
 origin=https://github.com/barrel-p2p/barrel_p2p
-guide=docs/how-to/elixir.md
+guide=docs/how-to/phoenix.md
 tutorial=docs/tutorials/elixir-application.md
 
 # copy_project DIRECTORY NAME: leaves out what a build in the checkout has made.
@@ -41,10 +41,10 @@ passes_its_tests() {
     mix test --warnings-as-errors
 }
 
-# A new project with the two dependencies of the guide. It has neither Phoenix nor libcluster.
+# A new project with the two dependencies of the guide. It has no Phoenix, DNSCluster or libcluster.
 integration_is_a_dependency() {
     local dependencies
-    dependencies="$(sample $guide '{:barrel_p2p,'), $(sample $guide '{:barrel_p2p_elixir,')"
+    dependencies="$(sample README.md '{:barrel_p2p,'), $(sample $guide '{:barrel_p2p_elixir,')"
     mkdir dependent
     cd dependent
     # `sample' fills in the address of the repository, which must equal that in the integration's mix.exs.
@@ -198,7 +198,7 @@ follows_the_tutorial() {
 
 require "the projects are copied" prepare_projects
 check "the scripts are formatted" mix format --check-formatted "$root"/tools/foreign/*.exs
-require "the PubSub adapter and the libcluster topology pass their tests" passes_its_tests integration
+require "the modules of the integration pass their tests" passes_its_tests integration
 check "the integration compiles as a git dependency, without Phoenix" integration_is_a_dependency
 pages=$(cd "$root" && grep -rlE --include '*.md' '^ *```(elixir|eex)' docs | sort)
 for page in $pages; do check "the Elixir blocks of $page" page_is_right "$page"; done

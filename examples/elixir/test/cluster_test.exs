@@ -5,7 +5,7 @@ defmodule MyApp.ClusterTest do
   alias MyApp.{Cart, Conditions, Prices, Sales}
 
   setup do
-    {:ok, cluster} = Cluster.start(3, %{applications: [:my_app]})
+    {:ok, cluster} = Cluster.start(3, applications: [:my_app])
     on_exit(fn -> :ok = Cluster.stop(cluster) end)
     %{cluster: cluster, nodes: Cluster.nodes(cluster)}
   end
