@@ -7,6 +7,7 @@
 #
 # Debian's packages are unpacked into a temporary directory and not installed, so no service starts. Each part has a network
 # namespace with loopback only, and a process namespace that ends its daemons. The last line is `N passed, N failed'.
+# FOREIGN_ELIXIR names a directory with the programs of another Elixir, and perhaps of its Erlang, in place of Debian's.
 set -eu
 
 root=$(CDPATH='' cd -- "$(dirname -- "$0")/.." && pwd -P)
@@ -46,7 +47,8 @@ with_libraries=()
 for part; do
     case $part in
         rabbitmq) packages+=(rabbitmq-server erlang-os-mon erlang-eldap) ;;
-        elixir | download) packages+=(elixir) ;;
+        download) packages+=(elixir) ;;
+        elixir) [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir) ;;
         page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
         erlang | examples) ;;
         *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, examples, page and download" ;;
