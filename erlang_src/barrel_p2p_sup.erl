@@ -19,10 +19,10 @@
 %%%   barrel_p2p_mesh          connects all members of a full mesh
 %%%   barrel_p2p_dns_contacts  joins the nodes behind DNS contacts
 %%%   barrel_p2p_member_tags   publishes the tags of this node
-%%%   barrel_p2p_admin         serves the command-line tool
-%%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%%   barrel_p2p_naming        opens the endpoint of a node that gets its name late
 %%%   barrel_p2p_telemetry     passes events to the handlers of `telemetry'
+%%%   barrel_p2p_admin         serves the command-line tool
+%%%   barrel_p2p_metrics_http  serves metrics and readiness over HTTP
 %%% </pre>
 %%%
 %%% The candidacies come first, so that no other child's crash ends them. Their supervisor restarts nothing, so it never gives up.
@@ -93,10 +93,10 @@ init([]) ->
         worker(barrel_p2p_mesh),
         worker(barrel_p2p_dns_contacts),
         worker(barrel_p2p_member_tags),
-        worker(barrel_p2p_admin),
-        worker(barrel_p2p_metrics_http),
         worker(barrel_p2p_naming),
-        worker(barrel_p2p_telemetry)
+        worker(barrel_p2p_telemetry),
+        worker(barrel_p2p_admin),
+        worker(barrel_p2p_metrics_http)
     ],
     {ok, {#{strategy => rest_for_one, intensity => 5, period => 10}, Children}}.
 
