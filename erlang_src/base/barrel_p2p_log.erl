@@ -149,13 +149,13 @@ log_early(error, Text) ->
 log_early(Level, Text) ->
     emit(Level, Text, #{}).
 
-%% As the macros of logger.hrl, but without a location, which would be this line for all entries. The primary level is read
-%% each time, because Elixir sets it after the boot.
+%% A location would be this function for all entries, so it is given only when logger needs it to find the module level.
+%% The levels are read each time, because Elixir sets its own after the boot.
 emit(Level, Entry, Metadata) ->
-    IsWanted = logger:compare_levels(Level, notice) =/= lt orelse logger:get_module_level(?MODULE) =/= [],
-    case IsWanted andalso logger:allow(Level, ?MODULE) of
-        true -> logger:macro_log(#{}, Level, Entry, Metadata#{application => barrel_p2p});
-        false -> ok
+    case {logger:get_module_level(?MODULE), logger:compare_levels(Level, notice)} of
+        {[], lt} -> ok;
+        {[], _} -> logger:log(Level, Entry, Metadata#{application => barrel_p2p});
+        {[_], _} -> logger:log(Level, Entry, Metadata#{application => barrel_p2p, mfa => {?MODULE, report, 3}})
     end.
 
 prepare_handler() ->

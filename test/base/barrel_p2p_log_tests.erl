@@ -19,6 +19,7 @@ log(Event, #{config := #{test := Test}}) ->
 %%%===================================================================
 
 a_report_is_a_map_in_our_domain_test() ->
+    ok = logger:unset_module_level(barrel_p2p_log),
     with_handler(fun() ->
         ok = barrel_p2p_log:report(error, "it broke", #{file => <<"f">>, remedy => <<"fix it">>}),
         #{level := error, msg := {report, Report}, meta := Meta} = event(),
