@@ -47,8 +47,7 @@ with_libraries=()
 for part; do
     case $part in
         rabbitmq) packages+=(rabbitmq-server erlang-os-mon erlang-eldap) ;;
-        download) packages+=(elixir) ;;
-        elixir) [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir) ;;
+        elixir | download) [ -n "${FOREIGN_ELIXIR:-}" ] || packages+=(elixir) ;;
         page) packages+=(chromium-headless-shell chromium-common fonts-dejavu-core) with_libraries+=(chromium-headless-shell) ;;
         erlang | examples) ;;
         *) fail "there is no part $part; the parts are rabbitmq, erlang, elixir, examples, page and download" ;;
