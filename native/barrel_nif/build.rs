@@ -1,5 +1,5 @@
 //! The library owns threads, so it must never be unmapped: ERTS unloads a NIF
-//! library some time after its module was purged.
+//! library some time after its module was purged. On macOS only `raw::keep_mapped` prevents that.
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");

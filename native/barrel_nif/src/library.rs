@@ -7,6 +7,8 @@ use crate::{halt, log, raw};
 
 /// Called once when the emulator loads the library.
 pub(crate) fn on_load(env: Env<'_>, _info: Term<'_>) -> bool {
+    raw::keep_mapped();
+    #[cfg(target_os = "linux")]
     raw::allocator::start_purging();
     raw::at_halt(env, halt::shut_down_endpoints);
     raw::driver::install();

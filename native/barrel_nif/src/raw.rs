@@ -1,12 +1,16 @@
 //! All `unsafe` code of the project.
 
+#[cfg(target_os = "linux")]
 pub(crate) mod allocator;
 pub(crate) mod driver;
 
-use std::ffi::{c_char, c_int, c_void};
+use std::ffi::{c_int, c_void};
 use std::os::fd::{AsRawFd, RawFd};
 
 use bytes::Bytes;
+use nix::libc::{
+    Dl_info, RTLD_DEFAULT, RTLD_LAZY, RTLD_NODELETE, RTLD_NOLOAD, atexit, dladdr, dlopen, dlsym,
+};
 use rustler::sys::{
     ErlNifBinary, ErlNifEnv, enif_alloc_env, enif_free_env, enif_inspect_binary, enif_make_copy,
 };
@@ -63,16 +67,20 @@ pub(crate) fn pin(term: Term<'_>, binary: &Binary<'_>) -> Bytes {
     }
 }
 
-unsafe extern "C" {
-    fn atexit(handler: extern "C" fn()) -> c_int;
-    fn dlsym(handle: *mut c_void, symbol: *const c_char) -> *mut c_void;
+/// Keeps this library mapped after ERTS has closed it, because its threads go on.
+///
+/// build.rs asks the linker for the same, but that of macOS has no such option.
+pub(crate) fn keep_mapped() {
+    let mut found = std::mem::MaybeUninit::<Dl_info>::uninit();
+    // SAFETY: `dladdr` fills `found` when it succeeds. With `RTLD_NOLOAD`, `dlopen` runs no code of
+    // the library. Its handle is never closed.
+    unsafe {
+        if dladdr(keep_mapped as *const c_void, found.as_mut_ptr()) != 0 {
+            let file = found.assume_init().dli_fname;
+            dlopen(file, RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
+        }
+    }
 }
-
-/// The `dlsym` handle that searches the whole process. Its value differs on macOS.
-#[cfg(not(target_os = "macos"))]
-const RTLD_DEFAULT: *mut c_void = std::ptr::null_mut();
-#[cfg(target_os = "macos")]
-const RTLD_DEFAULT: *mut c_void = -2isize as *mut c_void;
 
 /// `ERL_NIF_OPT_ON_HALT` of erl_nif.h.
 const ON_HALT: c_int = 2;
@@ -87,7 +95,7 @@ pub(crate) fn at_halt(env: rustler::Env<'_>, handler: fn()) {
     // The C callbacks take no argument, so the handler is kept in a static.
     HALT_HANDLER.get_or_init(|| handler);
     // SAFETY: the handler does not unwind, and the library is never unmapped
-    // (build.rs links it with nodelete).
+    // (see `keep_mapped`).
     unsafe { atexit(run_halt_handler) };
     // SAFETY: the symbol, where it exists, is the variadic function of OTP 26
     // and later; on_halt may be set in a load callback, whose environment this is.

@@ -1,4 +1,4 @@
-//! The allocator of the library, and the thread that returns its free memory to the system.
+//! The allocator of the library on Linux, and the thread that returns its free memory to the system.
 //!
 //! mimalloc would return memory within some allocation, on whichever thread makes it. After a burst
 //! that takes milliseconds, which is too long for a scheduler.

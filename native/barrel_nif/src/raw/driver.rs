@@ -13,9 +13,9 @@ use std::time::Instant;
 use barrel_quic::stream::frame::{COPY_BELOW, Outbox};
 use barrel_quic::util::panics::catch_panic;
 use bytes::Bytes;
+use nix::libc::{RTLD_DEFAULT, dlsym};
 use parking_lot::Mutex;
 
-use super::{RTLD_DEFAULT, dlsym};
 use crate::port::{ATTACH, Controller};
 use crate::timing;
 
