@@ -34,6 +34,9 @@ const MAX_SEND: usize = 65_507;
 /// fifth of the bulk throughput on loopback.
 const BUFFER: usize = 4 << 20;
 
+/// The smallest request. A smaller buffer would be no larger than the default of FreeBSD.
+const MIN_BUFFER: usize = 64 << 10;
+
 /// A bound socket, not yet registered with a runtime.
 pub struct Bound {
     pub(crate) socket: std::net::UdpSocket,
@@ -185,14 +188,22 @@ fn open(device: Option<&str>, address: SocketAddr, dual: bool) -> io::Result<Bou
 
 /// Returns the granted size if it is smaller than requested.
 fn enlarge_buffers(socket: &SockRef<'_>) -> Option<usize> {
-    // A refusal leaves the old size, which the reading below shows.
-    let _ = socket.set_recv_buffer_size(BUFFER);
-    let _ = socket.set_send_buffer_size(BUFFER);
+    request_buffer(|size| socket.set_recv_buffer_size(size));
+    request_buffer(|size| socket.set_send_buffer_size(size));
     let got = socket
         .recv_buffer_size()
         .unwrap_or(0)
         .min(socket.send_buffer_size().unwrap_or(0));
     too_small(got)
+}
+
+/// Halves the request until the system accepts it. macOS and BSD refuse a size above
+/// `kern.ipc.maxsockbuf`, and keep the old one.
+fn request_buffer(mut set_size: impl FnMut(usize) -> io::Result<()>) {
+    let mut size = BUFFER;
+    while size >= MIN_BUFFER && set_size(size).is_err() {
+        size /= 2;
+    }
 }
 
 /// The granted size, if it is below [`BUFFER`]. Linux clamps a request to `net.core.rmem_max`
@@ -335,6 +346,26 @@ mod tests {
         for limit in [212_992, 2 << 20, 3 << 20, BUFFER - 1] {
             assert_eq!(too_small(2 * limit), Some(limit));
         }
+    }
+
+    #[test]
+    fn a_refused_buffer_is_halved_until_the_system_accepts_it() {
+        let granted = |limit| {
+            let mut granted = None;
+            request_buffer(|size| {
+                if size > limit {
+                    return Err(nix::errno::Errno::ENOBUFS.into());
+                }
+                assert_eq!(granted.replace(size), None);
+                Ok(())
+            });
+            granted
+        };
+        assert_eq!(granted(8 << 20), Some(BUFFER));
+        // FreeBSD keeps a ninth of its default limit for itself.
+        assert_eq!(granted((2 << 20) / 9 * 8), Some(1 << 20));
+        assert_eq!(granted(MIN_BUFFER), Some(MIN_BUFFER));
+        assert_eq!(granted(MIN_BUFFER - 1), None);
     }
 
     #[test]

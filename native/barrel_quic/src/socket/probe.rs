@@ -94,6 +94,10 @@ pub(crate) async fn refused(local: Local<'_>, address: SocketAddr) -> Refusal {
 /// # Errors
 /// The address is reported to refuse datagrams.
 pub(crate) async fn await_departure(local: Local<'_>, address: SocketAddr) -> Result<(), Refusal> {
+    // Only Linux charges a waiting datagram to its socket.
+    if !cfg!(target_os = "linux") {
+        return Ok(());
+    }
     let error = send_fillers(local, address).await.err();
     error.as_ref().and_then(Refusal::of).map_or(Ok(()), Err)
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -41,6 +41,9 @@ const GSO_RETRY: Duration = Duration::from_secs(60);
 
 /// See [`UdpIo::writable`].
 const FULL_PAUSE: Duration = Duration::from_millis(1);
+
+/// The largest UDP payload of an Ethernet frame with IPv4.
+const ETHERNET_PAYLOAD: usize = 1472;
 
 /// The closed-port reports of all sockets of an endpoint.
 pub(crate) struct Icmp {
@@ -209,6 +212,9 @@ impl UdpIo {
     }
 
     fn send_batch(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if !cfg!(target_os = "linux") && would_fragment(transmit) {
+            return Ok(());
+        }
         if let Some(icmp) = &self.icmp {
             // Record before sending: the report may arrive during the call.
             icmp.quotes.sent(transmit.contents, transmit.segment_size);
@@ -263,7 +269,27 @@ impl UdpIo {
         sleep(FULL_PAUSE).await;
     }
 
-    /// Returns how many buffers were filled; 0 if nothing has arrived.
+    /// Receives with system calls of at most `per_call` buffers, which is one on macOS.
+    fn fill_buffers(
+        &self,
+        per_call: usize,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> io::Result<usize> {
+        let mut filled = 0;
+        for (bufs, meta) in bufs.chunks_mut(per_call).zip(meta.chunks_mut(per_call)) {
+            match self.state().recv((&self.io).into(), bufs, meta) {
+                Ok(count) if count < bufs.len() => return Ok(filled + count),
+                Ok(count) => filled += count,
+                Err(error) if filled == 0 => return Err(error),
+                Err(_) => break,
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Returns how many buffers were filled; 0 if nothing has arrived. If one stays empty, so is the
+    /// socket, and the caller may wait for the next event.
     ///
     /// # Errors
     /// The socket has failed; without `take_reports` also if a report waits.
@@ -275,7 +301,7 @@ impl UdpIo {
     ) -> io::Result<usize> {
         let mut failures = 0;
         loop {
-            let error = match self.state().recv((&self.io).into(), bufs, meta) {
+            let error = match self.fill_buffers(BATCH_SIZE, bufs, meta) {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => error,
                 received => return Ok(received.unwrap_or(0)),
             };
@@ -290,6 +316,17 @@ impl UdpIo {
             }
         }
     }
+}
+
+/// Whether a datagram must be dropped on macOS and BSD, where a dual-stack socket cannot forbid
+/// fragments of IPv4. The search for the datagram size would succeed there with any size, and one lost
+/// fragment would cost a whole datagram.
+fn would_fragment(transmit: &Transmit<'_>) -> bool {
+    let SocketAddr::V6(to) = transmit.destination else {
+        return false;
+    };
+    transmit.segment_size.unwrap_or(transmit.contents.len()) > ETHERNET_PAYLOAD
+        && to.ip().to_ipv4_mapped().is_some_and(|ip| !ip.is_loopback())
 }
 
 #[allow(
@@ -310,6 +347,51 @@ mod tests {
     use crate::socket::bind;
     use std::net::Ipv4Addr;
 
+    #[test]
+    fn all_buffers_are_filled_however_few_one_system_call_takes() {
+        let bound = bind(Some(Ipv4Addr::LOCALHOST.into()), &[0]).unwrap();
+        let udp = UdpIo::new(bound, None).unwrap();
+        let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let witness = UdpSocket::bind("127.0.0.1:0").unwrap();
+        for per_call in [1, 3.min(BATCH_SIZE), BATCH_SIZE] {
+            for len in 1..=6 {
+                sender.send_to(&[0; 6][..len], udp.address()).unwrap();
+            }
+            // Loopback keeps the order, so the others have arrived before this one.
+            sender.send_to(&[0], witness.local_addr().unwrap()).unwrap();
+            witness.recv(&mut [0]).unwrap();
+            let receive = || {
+                let mut buffers = [[0; 8]; 4];
+                let mut slices = buffers.each_mut().map(|one| IoSliceMut::new(one));
+                let mut meta = [RecvMeta::default(); 4];
+                let count = udp.fill_buffers(per_call, &mut slices, &mut meta)?;
+                io::Result::Ok(meta[..count].iter().map(|one| one.len).collect::<Vec<_>>())
+            };
+            assert_eq!(receive().unwrap(), [1, 2, 3, 4]);
+            assert_eq!(receive().unwrap(), [5, 6]);
+            assert_eq!(receive().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        }
+    }
+
+    #[test]
+    fn only_large_datagrams_to_other_hosts_over_mapped_ipv4_would_fragment() {
+        let fragments = |to: &str, len| {
+            would_fragment(&Transmit {
+                destination: to.parse().unwrap(),
+                ecn: None,
+                contents: &vec![0; len],
+                segment_size: None,
+                src_ip: None,
+            })
+        };
+        assert!(fragments("[::ffff:192.0.2.1]:9", 1473));
+        assert!(!fragments("[::ffff:192.0.2.1]:9", 1472));
+        for to in ["[::ffff:127.0.0.1]:9", "[2001:db8::1]:9", "192.0.2.1:9"] {
+            assert!(!fragments(to, 8900), "{to}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn a_refused_send_disables_gso_for_only_a_minute() {
         let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
