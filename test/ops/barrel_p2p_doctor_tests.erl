@@ -53,6 +53,19 @@ faults_between_neighbours_are_found_test_() ->
         ]
     ].
 
+the_remedy_for_a_small_buffer_names_the_limit_of_the_system_test_() ->
+    [
+        ?_assertMatch(
+            [#{remedy := <<"sysctl -w ", Limit:(byte_size(Limit))/binary, _/binary>>}],
+            barrel_p2p_doctor_machine:findings(maps:merge(healthy_machine(), #{small_buffer => 1 bsl 20, architecture => Architecture}))
+        )
+     || {Architecture, Limit} <- [
+            {"x86_64-pc-linux-musl", <<"net.core.rmem_max=">>},
+            {"aarch64-apple-darwin24.1.0", <<"kern.ipc.maxsockbuf=">>},
+            {"amd64-portbld-freebsd14.1", <<"kern.ipc.maxsockbuf=">>}
+        ]
+    ].
+
 an_old_otp_is_not_reported_on_x86_test() ->
     ?assertEqual([], machine(#{erts => [13, 0], architecture => "x86_64-pc-linux-gnu"})).
 

@@ -67,13 +67,18 @@ directories(#{directories := Directories}) ->
 
 small_buffer(#{small_buffer := undefined}) ->
     [];
-small_buffer(#{small_buffer := Bytes}) ->
+small_buffer(#{small_buffer := Bytes, architecture := Architecture}) ->
+    Limits =
+        case string:find(Architecture, "linux") of
+            nomatch -> "kern.ipc.maxsockbuf=8388608";
+            _ -> "net.core.rmem_max=4194304 net.core.wmem_max=4194304"
+        end,
     [
         barrel_p2p_finding:new(
             small_buffer,
             warning,
             io_lib:format("the system gives sockets ~b bytes of buffer, so bulk transfers are slower", [Bytes]),
-            "sysctl -w net.core.rmem_max=4194304 net.core.wmem_max=4194304, and start the node again",
+            ["sysctl -w ", Limits, ", and start the node again"],
             #{bytes => Bytes}
         )
     ].

@@ -172,7 +172,11 @@ fn node_open<'a>(env: Env<'a>, opts: Term<'a>) -> NifResult<Term<'a>> {
     if let Some(bytes) = endpoint.small_buffer() {
         tracing::info!(
             bytes = bytes as u64,
-            remedy = "raise net.core.rmem_max and net.core.wmem_max to 4194304",
+            remedy = if cfg!(target_os = "linux") {
+                "raise net.core.rmem_max and net.core.wmem_max to 4194304"
+            } else {
+                "raise kern.ipc.maxsockbuf to 8388608"
+            },
             "the system gives small socket buffers; bulk transfers are slower"
         );
     }

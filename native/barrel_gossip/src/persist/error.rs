@@ -134,7 +134,7 @@ impl DiskError {
 
 const CHECK: &str = "check the disk and how it is mounted";
 const NO_LOCKS: &str = "set barrel_p2p_map_data_dir to a directory on a local disk, or mount the \
-                        file system with local locks (NFS: option nolock)";
+                        file system with local locks (NFS: option nolock on Linux)";
 
 fn remedy_of(error: &io::Error) -> &'static str {
     use io::ErrorKind as Kind;
@@ -144,7 +144,10 @@ fn remedy_of(error: &io::Error) -> &'static str {
     match error.kind() {
         Kind::StorageFull | Kind::QuotaExceeded => "make room on the disk",
         Kind::FileTooLarge => "raise the limit for the size of files (ulimit -f)",
-        Kind::ReadOnlyFilesystem => "mount the file system writable (mount -o remount,rw)",
+        Kind::ReadOnlyFilesystem if cfg!(target_os = "linux") => {
+            "mount the file system writable (mount -o remount,rw)"
+        }
+        Kind::ReadOnlyFilesystem => "mount the file system writable (mount -uw)",
         Kind::PermissionDenied => {
             "give the user of this node read and write access to the directory and its files \
              (chown, chmod)"

@@ -93,7 +93,7 @@ pub enum FileFault {
     /// The file system has no file locks.
     #[error(
         "cannot lock {path}: {source}; its file system has no file locks: use a directory on a local disk, or mount \
-         NFS with the option nolock"
+         NFS with local locks (option nolock on Linux)"
     )]
     NoLocks {
         /// The lock file.
@@ -600,7 +600,10 @@ mod tests {
     /// NFS returns this error when its lock service is not running.
     #[test]
     fn a_file_system_without_locks_is_named_with_its_remedy() {
-        let (path, source) = ("/x/.lock".into(), io::Error::from_raw_os_error(37));
+        let (path, source) = (
+            "/x/.lock".into(),
+            io::Error::from(nix::errno::Errno::ENOLCK),
+        );
         let fault = FileFault::NoLocks { path, source };
         assert_eq!(fault.code(), "no_locks");
         let text = fault.to_string();
