@@ -12,14 +12,17 @@
 -module(barrel_p2p_config_dirs).
 
 %% API
--export([absolute/1, node_dir/3, user_dirs/0, uid/0]).
+-export([absolute/1, node_dir/3, user_dirs/0, socket_dirs/0, uid/0]).
 %% Internal, exported for tests
--export([base_dir/2, discovery_dir/3, user_dirs/4]).
+-export([base_dir/2, discovery_dir/3, user_dirs/4, uid/1]).
 
 -include_lib("kernel/include/file.hrl").
 
 -define(APP, barrel_p2p).
+%% The bytes that the file of a socket adds to the name of its directory.
+-define(SOCKET_FILE, 23).
 -define(BASE_DIR, {?MODULE, base_dir}).
+-define(UID, {?MODULE, uid}).
 
 %% @doc Returns this user's default discovery directories, ignoring `discovery_dir'. The first is the one that this VM's
 %% environment selects. A second one is where the user's other nodes may publish: a service has no `XDG_RUNTIME_DIR',
@@ -43,6 +46,20 @@ is_writable(Dir) ->
         {ok, #file_info{access = Access}} -> Access =:= read_write;
         {error, _} -> false
     end.
+
+%% @doc Like {@link user_dirs/0}, for Unix domain sockets: the directory in `/tmp' replaces one whose name is too long.
+-spec socket_dirs() -> [binary(), ...].
+socket_dirs() ->
+    MaxPath =
+        case os:type() of
+            {unix, linux} -> 107;
+            _ -> 103
+        end,
+    Fit = fun
+        (Dir) when byte_size(Dir) + ?SOCKET_FILE =< MaxPath -> Dir;
+        (_) -> discovery_dir(false, temporary_dir(false), uid())
+    end,
+    lists:uniq(lists:map(Fit, user_dirs())).
 
 %% @private `Login' is the value of `XDG_RUNTIME_DIR' in a login session.
 -spec user_dirs(string() | false, Login :: string(), string() | false, non_neg_integer()) -> [binary(), ...].
@@ -146,22 +163,44 @@ discovery_dir(_, [$/ | _] = Tmp, Uid) ->
 discovery_dir(_, _, Uid) ->
     discovery_dir(false, "/tmp", Uid).
 
-%% @doc Returns the user id of this VM: the owner of `/proc/self', else of the home directory. Early boot cannot run `id'.
+%% @doc Returns the user id of this VM: the owner of `/proc/self', or without that directory the output of `id -u'.
 -spec uid() -> non_neg_integer().
 uid() ->
-    case [Uid || Path <- ["/proc/self", home()], {ok, Uid} <- [owner(Path)]] of
-        [Uid | _] -> Uid;
-        [] -> 0
+    uid("/proc/self").
+
+%% @private
+-spec uid(Self :: file:filename()) -> non_neg_integer().
+uid(Self) ->
+    case prim_file:read_file_info(Self) of
+        {ok, #file_info{uid = Uid}} -> Uid;
+        {error, _} -> uid_from_id()
     end.
 
-owner(Path) ->
-    case prim_file:read_file_info(Path) of
-        {ok, #file_info{uid = Uid}} -> {ok, Uid};
-        {error, _} = Error -> Error
+%% `os:cmd/1' does not work in early boot. A process of its own keeps the port's messages from the caller.
+uid_from_id() ->
+    case persistent_term:get(?UID, undefined) of
+        undefined ->
+            {_, Monitor} = spawn_monitor(fun exit_with_id/0),
+            receive
+                {'DOWN', Monitor, process, _, {uid, Uid}} ->
+                    persistent_term:put(?UID, Uid),
+                    Uid;
+                %% The directories of user 0 are then refused to any other user, with an error that names them.
+                {'DOWN', Monitor, process, _, _} ->
+                    0
+            end;
+        Uid ->
+            Uid
     end.
 
-home() ->
-    case os:getenv("HOME") of
-        false -> "/";
-        Home -> Home
+-spec exit_with_id() -> no_return().
+exit_with_id() ->
+    try
+        Port = open_port({spawn_executable, "/usr/bin/id"}, [{args, ["-u"]}, {line, 32}, exit_status, in]),
+        receive
+            {Port, {data, {eol, Digits}}} -> exit({uid, list_to_integer(Digits)});
+            {Port, _} -> exit(failed)
+        end
+    catch
+        error:_ -> exit(failed)
     end.

@@ -343,6 +343,14 @@ a_safe_runtime_directory_is_used_test() ->
         ?assertEqual(Other, barrel_p2p_config_dirs:discovery_dir("relative", "/var/tmp", Uid))
     end).
 
+without_proc_the_user_is_that_of_the_process_test() ->
+    with_dir(fun(Dir) ->
+        Uid = uid(Dir),
+        ?assertEqual(Uid, barrel_p2p_config_dirs:uid(filename:join(Dir, "none"))),
+        %% A failure gives 0 too, but is not kept.
+        ?assertEqual(Uid, persistent_term:get({barrel_p2p_config_dirs, uid}))
+    end).
+
 %% A service and a login session have different environments, but share at least one directory.
 a_service_and_a_login_session_share_a_directory_test() ->
     with_dir(fun(Dir) ->

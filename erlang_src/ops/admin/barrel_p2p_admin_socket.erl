@@ -3,7 +3,7 @@
 %%%
 %%% @doc The socket between a node and the command-line tool: its location, access control and protocol.
 %%%
-%%% It is a Unix domain socket with a random name in a directory of {@link barrel_p2p_config_dirs:user_dirs/0}.
+%%% It is a Unix domain socket with a random name in a directory of {@link barrel_p2p_config_dirs:socket_dirs/0}.
 %%% The permissions of that directory are the only access control: access gives full control of the node, like
 %%% its cookie. Both ends refuse a directory that belongs to another user or that other users can enter.
 %%%
@@ -40,6 +40,8 @@
 -define(VERSION, 1).
 %% Sized for the arguments of `rpc', the longest requests.
 -define(MAX_REQUEST, 16777216).
+%% macOS and BSD refuse a connection when the backlog is full, as if the node were dead. This is their limit.
+-define(BACKLOG, 128).
 -define(OPTIONS, [binary, {packet, 4}, {active, false}, {send_timeout, 5000}, {send_timeout_close, true}]).
 %% A node that takes longer to send its greeting is considered frozen.
 -define(GREETING_TIMEOUT_MS, 5000).
@@ -51,7 +53,7 @@
 %% @doc Removes the sockets of dead nodes and opens a new listening socket.
 -spec listen() -> {ok, gen_tcp:socket(), File :: file:filename_all()} | {error, Cause :: iodata(), Remedy :: iodata()}.
 listen() ->
-    [Dir | _] = barrel_p2p_config_dirs:user_dirs(),
+    [Dir | _] = barrel_p2p_config_dirs:socket_dirs(),
     case make_dir(Dir) of
         ok ->
             _ = [gen_tcp:close(Socket) || File <- files(Dir), {ok, Socket} <- [connect(File)]],
@@ -62,14 +64,14 @@ listen() ->
 
 listen(File) ->
     New = <<File/binary, ".new">>,
-    case gen_tcp:listen(0, [{ifaddr, {local, New}}, {packet_size, ?MAX_REQUEST} | ?OPTIONS]) of
+    case gen_tcp:listen(0, [{ifaddr, {local, New}}, {backlog, ?BACKLOG}, {packet_size, ?MAX_REQUEST} | ?OPTIONS]) of
         {ok, Listen} ->
             ok = file:change_mode(New, 8#600),
             ok = file:rename(New, File),
             {ok, Listen, File};
         {error, Reason} ->
             Cause = io_lib:format("cannot listen in ~ts: ~ts", [filename:dirname(New), inet:format_error(Reason)]),
-            {error, Cause, "set XDG_RUNTIME_DIR to a directory with room and a name of less than 70 bytes"}
+            {error, Cause, "set XDG_RUNTIME_DIR to a directory with room"}
     end.
 
 -spec close(gen_tcp:socket(), file:filename_all()) -> ok.
@@ -89,7 +91,7 @@ greeting() ->
 %% exactly one node must be running, or one of several must have the name in `RELEASE_NODE'.
 -spec find(Name :: string() | undefined) -> {ok, gen_tcp:socket(), node()} | {error, unicode:chardata()}.
 find(Name) ->
-    Dirs = barrel_p2p_config_dirs:user_dirs(),
+    Dirs = barrel_p2p_config_dirs:socket_dirs(),
     Found = [
         {File, Greeting}
      || Dir <- Dirs,
@@ -170,7 +172,7 @@ recv_greeting(Socket) ->
 %% @doc Creates a directory that only this user can enter.
 -spec private_dir() -> file:filename_all().
 private_dir() ->
-    [Dir | _] = barrel_p2p_config_dirs:user_dirs(),
+    [Dir | _] = barrel_p2p_config_dirs:socket_dirs(),
     ok = make_dir(Dir),
     New = filename:join(Dir, ["tool-", integer_to_list(rand:uniform(1 bsl 64), 36)]),
     ok = file:make_dir(New),
