@@ -2,7 +2,11 @@
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
 %%% Nodes whose container or service manager refuses threads or netlink sockets. `restrict.c' imposes the restrictions.
+%%% Also a node whose VM lacks the driver interface.
 -module(restricted_SUITE).
+
+%% The cases preload or edit a library.
+-linux_only(all).
 
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
@@ -13,7 +17,8 @@
 -export([
     links_open_and_carry_bulk_without_a_new_thread/1,
     the_gossip_and_the_endpoint_return_when_threads_are_available_again/1,
-    addresses_are_announced_without_netlink/1
+    addresses_are_announced_without_netlink/1,
+    without_the_driver_the_process_controller_serves/1
 ]).
 
 -define(WAIT_MS, 30000).
@@ -25,19 +30,15 @@ all() ->
     [
         links_open_and_carry_bulk_without_a_new_thread,
         the_gossip_and_the_endpoint_return_when_threads_are_available_again,
-        addresses_are_announced_without_netlink
+        addresses_are_announced_without_netlink,
+        without_the_driver_the_process_controller_serves
     ].
 
 init_per_suite(Config) ->
     Library = filename:join(?config(priv_dir, Config), "restrict.so"),
     Source = filename:join(?config(data_dir, Config), "restrict.c"),
-    case os:type() of
-        {unix, linux} ->
-            _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source, "-ldl"]),
-            [{preload, Library} | Config];
-        _ ->
-            {skip, "needs Linux"}
-    end.
+    _ = test_os:command(["cc", "-shared", "-fPIC", "-o", Library, Source, "-ldl"]),
+    [{preload, Library} | Config].
 
 end_per_suite(_Config) ->
     ok.
@@ -105,6 +106,21 @@ addresses_are_announced_without_netlink(Config) ->
     {ok, Interfaces} = cluster:call(B, inet, getifaddrs, []),
     Firsts = [Ip || {_, Options} <- Interfaces, Ip <- lists:sublist([Ip || {addr, {_, _, _, _} = Ip} <- Options], 1)],
     ?assertEqual([], [Ip || Ip <- Firsts, not cluster:call(A, barrel_p2p_host, is_local, [inet:ntoa(Ip)])]).
+
+%% This copy of the library looks for a function that no VM has.
+without_the_driver_the_process_controller_serves(Config) ->
+    Library = filename:join(?config(priv_dir, Config), "no_driver.so"),
+    {ok, Bytes} = file:read_file(test_os:library()),
+    ok = file:write_file(Library, binary:replace(Bytes, <<"add_driver_entry", 0>>, <<"add_driver_entrX", 0>>, [global])),
+    [A, B] = start(Config, [{a, #{os_env => [{"BARREL_P2P_NIF", Library}]}}, {b, #{}}]),
+    ?assertEqual(pong, cluster:ping(A, B)),
+    ?assertMatch([{B, Pid}] when is_pid(Pid), cluster:call(A, erlang, system_info, [dist_ctrl])),
+    ?assertMatch([{A, Port}] when is_port(Port), cluster:call(B, erlang, system_info, [dist_ctrl])),
+    IsWarning = cluster:has_text(["process controller", "driver interface"]),
+    Warning = cluster:await_log(A, IsWarning, ?WAIT_MS),
+    ?assertMatch(#{level := warning}, Warning),
+    ?assertEqual([Warning], lists:filter(IsWarning, cluster:logs(A))),
+    ?assertEqual([], [Event || #{level := error} = Event <- cluster:logs(A)]).
 
 %%%===================================================================
 %%% Internal

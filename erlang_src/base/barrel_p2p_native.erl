@@ -12,7 +12,7 @@
 
 %% API
 -export([ensure_loaded/0, ensure_loaded/1, file/0, priv_dir/0, version/0, has_other_sources/0, open_driver/1, format_error/1]).
--export([rebuild_remedy/0]).
+-export([rebuild_remedy/0, has_driver/0]).
 
 -export_type([options/0, reason/0]).
 
@@ -66,6 +66,12 @@
 -spec ensure_loaded() -> ok | {error, reason()}.
 ensure_loaded() ->
     ensure_loaded(#{}).
+
+%% @doc Returns whether the loaded library has added its driver. It does so only if it finds the driver interface in the VM.
+-spec has_driver() -> boolean().
+has_driver() ->
+    {ok, Drivers} = erl_ddll:loaded_drivers(),
+    lists:member("barrel_p2p", Drivers).
 
 %% @doc Opens a port of the library's driver. Raises like `open_port/2'.
 -spec open_driver([binary]) -> port().

@@ -31,9 +31,9 @@
 start(Stream) ->
     {Output, _} =
         Started =
-        case barrel_p2p_config:get(dist_controller) of
-            port -> barrel_p2p_dist_port:start(Stream);
-            process -> barrel_p2p_dist_proc:start(Stream)
+        case barrel_p2p_config:get(dist_controller) =:= port andalso barrel_p2p_native:has_driver() of
+            true -> barrel_p2p_dist_port:start(Stream);
+            false -> barrel_p2p_dist_proc:start(Stream)
         end,
     case barrel_p2p_nif:dist_owner(Stream, output, Output) of
         ok -> Started;

@@ -429,10 +429,16 @@ notify_listeners(Event) ->
 -spec open_crash_port() -> ok.
 open_crash_port() ->
     try
-        _ = get(crash_port) =:= undefined andalso put(crash_port, barrel_p2p_native:open_driver([])),
+        _ = get(crash_port) =:= undefined andalso put(crash_port, open_driver_or_warn()),
         ok
     catch
         error:Reason -> barrel_p2p_endpoint_report:no_port(Reason)
+    end.
+
+open_driver_or_warn() ->
+    case barrel_p2p_native:has_driver() of
+        true -> barrel_p2p_native:open_driver([]);
+        false -> barrel_p2p_endpoint_report:no_driver()
     end.
 
 %% @private Returns the name that peers see. For a client that is only its host.

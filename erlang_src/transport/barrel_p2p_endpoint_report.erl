@@ -5,7 +5,7 @@
 -module(barrel_p2p_endpoint_report).
 
 %% API
--export([opened/1, open_failed/2, no_port/1, forget_failure/0, format_error/1, explain/2]).
+-export([opened/1, open_failed/2, no_port/1, no_driver/0, forget_failure/0, format_error/1, explain/2]).
 
 %%%===================================================================
 %%% API
@@ -33,6 +33,14 @@ opened(Level) ->
 no_port(Reason) ->
     barrel_p2p_log:report(error, "a driver port cannot be opened", #{
         cause => Reason, remedy => "raise the limit of ports with +Q, or set dist_controller to process"
+    }).
+
+%% @doc Logs that the native library has not added its driver.
+-spec no_driver() -> ok.
+no_driver() ->
+    barrel_p2p_log:report(warning, "channels use the slower process controller, and links stay open during a crash dump", #{
+        cause => "the native library has not found the driver interface in this VM",
+        remedy => "use a build of Erlang/OTP that exports the functions of erl_driver.h"
     }).
 
 %% @doc Logs a failure to open, unless it repeats the previous failure in this process. A client retries with every
