@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 .DEFAULT_GOAL := help
-.PHONY: help setup toolchain build lint check test prove sim bench cluster fuzz soak demo conformance compat foreign otp otp27 otp29 docker-test package clean
+.PHONY: help setup toolchain build lint check test prove sim bench cluster fuzz soak demo conformance compat foreign ports otp otp27 otp29 docker-test package clean
 
 help: ## this list
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed 's/:.*## /|/' | awk -F'|' '{ printf "  make %-11s %s\n", $$1, $$2 }'
@@ -54,6 +54,9 @@ compat: setup toolchain build ## each released version beside this one: its data
 
 foreign: setup toolchain build ## RabbitMQ, Erlang and Elixir releases, the tutorials, and the live page in Chromium
 	@bash tools/foreign.sh
+
+ports: setup ## the other platforms: compiles or links for each, and runs ARM nodes under qemu; TARGETS="TRIPLE..." for some
+	@bash tools/ports.sh $(TARGETS)
 
 otp: ## OTP=28: eunit and ct on that release, from OTP_DIR or else from conda-forge
 	@bash tools/otp_root.sh '$(OTP)' --root >/dev/null

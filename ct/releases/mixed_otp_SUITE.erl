@@ -3,6 +3,9 @@
 %%%
 %%% A cluster of nodes on different OTP releases: the one that runs the test, and each other one that is in `OTP_DIR' or
 %%% that `make otp' has installed.
+%%%
+%%% `make ports' runs the group `emulated' instead, whose second node has another processor. BARREL_P2P_EMULATED is the
+%%% directory of its `erl' and its `barrel_p2p_nif.so'.
 -module(mixed_otp_SUITE).
 -behaviour(gen_server).
 
@@ -16,6 +19,7 @@
 %% Cases
 -export([
     the_releases_differ/1,
+    the_processors_differ_and_both_use_the_port/1,
     each_pings_the_other/1,
     messages_arrive_in_order/1,
     servers_answer_calls/1,
@@ -23,7 +27,10 @@
     big_binaries_come_back_whole/1,
     atoms_and_terms_of_every_kind_come_back_equal/1,
     keys_of_every_kind_are_the_same_on_both/1,
-    a_killed_node_is_noticed/1
+    both_agree_on_owners_and_leaders/1,
+    a_stream_and_a_link_that_moves_lose_nothing/1,
+    a_killed_node_is_noticed/1,
+    each_reads_the_map_file_of_the_other/1
 ]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2]).
@@ -37,6 +44,7 @@
     holds/1,
     in_order/2,
     register_all/1,
+    receive_stream/1,
     round_trips/2,
     echo_binary/2
 ]).
@@ -51,19 +59,34 @@ all() ->
 
 groups() ->
     Cases = [
-        the_releases_differ,
         each_pings_the_other,
         messages_arrive_in_order,
         servers_answer_calls,
         monitors_and_links_deliver_the_exit_reason,
         big_binaries_come_back_whole,
         atoms_and_terms_of_every_kind_come_back_equal,
-        keys_of_every_kind_are_the_same_on_both,
-        a_killed_node_is_noticed
+        keys_of_every_kind_are_the_same_on_both
     ],
-    Versions = lists:usort(["27", "29" | maps:keys(installed())]) -- [erlang:system_info(otp_release)],
-    [{list_to_atom("otp" ++ Version), [], Cases} || Version <- Versions].
+    case os:getenv("BARREL_P2P_EMULATED") of
+        false ->
+            Versions = lists:usort(["27", "29" | maps:keys(installed())]) -- [erlang:system_info(otp_release)],
+            [{list_to_atom("otp" ++ Version), [], [the_releases_differ | Cases] ++ [a_killed_node_is_noticed]} || Version <- Versions];
+        _ ->
+            Last = [
+                both_agree_on_owners_and_leaders,
+                a_stream_and_a_link_that_moves_lose_nothing,
+                each_reads_the_map_file_of_the_other,
+                a_killed_node_is_noticed
+            ],
+            [{emulated, [], [the_processors_differ_and_both_use_the_port | Cases] ++ Last}]
+    end.
 
+%% An emulated boot is slow, so these cases share their nodes.
+init_per_group(emulated, Config) ->
+    Dir = os:getenv("BARREL_P2P_EMULATED"),
+    Patient = #{env => [{idle_timeout_ms, 60000}]},
+    Emulated = Patient#{erl => filename:join(Dir, "erl"), os_env => [{"BARREL_P2P_NIF", filename:join(Dir, "barrel_p2p_nif.so")}]},
+    start_both(Patient, Emulated, [{cluster, cluster:new(Config)} | Config]);
 %% A skip here would hide the number of skipped cases, so each case checks the outcome itself.
 init_per_group(Group, Config) ->
     "otp" ++ Version = atom_to_list(Group),
@@ -79,13 +102,15 @@ end_per_group(_Group, _Config) ->
     ok.
 
 init_per_testcase(_Case, Config) ->
-    case lists:keyfind(skip, 1, Config) of
-        false ->
-            Start = fun(Name, Options) -> {Name, cluster:start(?config(cluster, Config), Name, Options#{longnames => true})} end,
-            [Start(here, #{}), Start(there, ?config(options, Config)) | Config];
-        Skip ->
-            Skip
+    case maps:from_list(Config) of
+        #{skip := Reason} -> {skip, Reason};
+        #{there := _} -> Config;
+        #{options := Options} -> start_both(#{}, Options, Config)
     end.
+
+start_both(Here, There, Config) ->
+    Start = fun(Name, Options) -> {Name, cluster:start(?config(cluster, Config), Name, Options#{longnames => true})} end,
+    [Start(here, Here), Start(there, There) | Config].
 
 %%%===================================================================
 %%% Cases
@@ -97,6 +122,13 @@ the_releases_differ(Config) ->
     ?assertEqual(Version, cluster:call(There, erlang, system_info, [otp_release])),
     ?assert(lists:prefix(?config(priv_dir, Config), cluster:call(There, code, which, [barrel_p2p_dist]))),
     ?assertNotEqual(Version, cluster:call(Here, erlang, system_info, [otp_release])).
+
+the_processors_differ_and_both_use_the_port(Config) ->
+    {Here, There} = both(Config),
+    Architecture = fun(Node) -> cluster:call(Node, erlang, system_info, [system_architecture]) end,
+    ?assertNotEqual(Architecture(Here), Architecture(There)),
+    ok = cluster:connect(Here, There),
+    [?assertMatch([{To, Port}] when is_port(Port), cluster:call(From, erlang, system_info, [dist_ctrl])) || {From, To} <- directions(Config)].
 
 each_pings_the_other(Config) ->
     [?assertEqual(pong, cluster:call(From, net_adm, ping, [To])) || {From, To} <- directions(Config)].
@@ -188,9 +220,51 @@ keys() ->
         maps:from_list([{N, N} || N <- Numbers] ++ [{float(N), N} || N <- Numbers] ++ [{{N}, <<N>>} || N <- Numbers])
     ].
 
+both_agree_on_owners_and_leaders(Config) ->
+    {Here, There} = both(Config),
+    Owners = fun(Node) -> cluster:call(Node, lists, map, [fun barrel_p2p:place/1, keys() ++ lists:seq(1, 100)]) end,
+    Agree = fun() -> Own = Owners(Here), lists:usort(Own) =:= [Here, There] andalso Own =:= Owners(There) end,
+    ?assert(cluster:poll(Agree, ?WAIT_MS, 100)),
+    _ = cluster:call(There, erlang, spawn, [fun() -> {ok, _} = barrel_p2p:lead(job), timer:sleep(infinity) end]),
+    [?assertMatch({ok, There, _}, cluster:await(Node, {barrel_p2p, leader, [job]}, ?WAIT_MS)) || Node <- [Here, There]].
+
+a_stream_and_a_link_that_moves_lose_nothing(Config) ->
+    Data = rand:bytes(1 bsl 20),
+    Send = fun(To) ->
+        Receiver = spawn_link(To, ?MODULE, receive_stream, [self()]),
+        receive {Receiver, accepting} -> ok end,
+        {ok, Stream} = barrel_p2p_streams:open(<<"bytes">>, To),
+        ok = barrel_p2p_streams:send(Stream, Data),
+        ok = barrel_p2p:migrate_peer(To),
+        ok = barrel_p2p_streams:send(Stream, Data, fin),
+        receive {Receiver, Bytes} -> Bytes =:= <<Data/binary, Data/binary>> end
+    end,
+    [?assert(cluster:run(From, Send, [To])) || {From, To} <- directions(Config)].
+
+%% Each node writes a map that the other does not open. They then exchange their files.
+each_reads_the_map_file_of_the_other(Config) ->
+    Nodes = tuple_to_list(both(Config)),
+    Pairs = lists:sort([{Key, N bsl 40} || {N, Key} <- lists:enumerate(keys())]),
+    Write = fun(Node) ->
+        {ok, _} = cluster:call(Node, barrel_p2p, new_map, [Node, #{persist => true}]),
+        [ok = cluster:call(Node, barrel_p2p, map_put, [Node, Key, Value]) || {Key, Value} <- Pairs],
+        Dir = cluster:call(Node, barrel_p2p_config, get, [barrel_p2p_map_data_dir]),
+        ok = cluster:call(Node, application, stop, [barrel_p2p]),
+        Dir
+    end,
+    Dirs = lists:map(Write, Nodes),
+    Read = fun({Node, {Writer, Dir}}) ->
+        ok = cluster:call(Node, application, set_env, [barrel_p2p, barrel_p2p_map_data_dir, Dir]),
+        {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
+        {ok, _} = cluster:call(Node, barrel_p2p, new_map, [Writer, #{persist => true}]),
+        ?assertEqual(maps:from_list(Pairs), maps:from_list(cluster:call(Node, barrel_p2p, map_to_list, [Writer])))
+    end,
+    lists:foreach(Read, lists:zip(Nodes, lists:reverse(lists:zip(Nodes, Dirs)))).
+
 a_killed_node_is_noticed(Config) ->
     {Here, There} = both(Config),
     pong = cluster:ping(Here, There),
+    ok = cluster:forget_events(Here),
     ok = cluster:kill(There),
     ?assertEqual(connection_closed, cluster:await_nodedown(Here, There, ?WAIT_MS)).
 
@@ -217,6 +291,15 @@ register_all(Keys) ->
     Pid = spawn(?MODULE, echo_loop, []),
     _ = [ok = barrel_p2p:register_service({node(), Key}, Pid, #{}) || Key <- Keys],
     ok.
+
+receive_stream(Sender) ->
+    ok = barrel_p2p_streams:register_acceptor(<<"bytes">>, self(), #{active => false}),
+    Sender ! {self(), accepting},
+    receive
+        {barrel_p2p_stream, Stream, {opened, _, _}} ->
+            {ok, Bytes} = barrel_p2p_streams:recv(Stream, 2 bsl 20, infinity),
+            Sender ! {self(), Bytes}
+    end.
 
 %% Returns the names that are not found.
 missing_services(Node, Keys) ->
