@@ -63,14 +63,16 @@ if command -v dpkg-query >/dev/null 2>&1 && command -v apt-get >/dev/null 2>&1; 
     fi
 else
     missing=""
-    for command in erl rebar3 cc make git curl; do
+    for command in erl rebar3 cc make bash git curl; do
         command -v "$command" >/dev/null 2>&1 || missing="$missing $command"
     done
     if [ -n "$missing" ]; then
         cat >&2 <<MESSAGE
 setup: this is no Debian; install by hand what is missing:$missing
   needed: Erlang/OTP $floor or newer with its headers, eunit, common_test, dialyzer,
-          tools, ssl, crypto and edoc; rebar3; a C compiler; make, git, curl
+          tools, ssl, crypto and edoc; rebar3; a C compiler; make, bash, git, curl
+  macOS:   xcode-select --install; brew install erlang rebar3
+  FreeBSD: pkg install erlang rebar3 gmake bash git curl
 MESSAGE
         exit 1
     fi

@@ -46,7 +46,7 @@ run() {
     echo "==> $*"
     nice -n $niceness "$@" 2>&1 | tee "$log.raw"
     code=${PIPESTATUS[0]}
-    sed 's/\x1b\[[0-9;]*m//g' "$log.raw" >"$log"
+    LC_ALL=C sed $'s/\033\\[[0-9;]*m//g' "$log.raw" >"$log"
     return "$code"
 }
 

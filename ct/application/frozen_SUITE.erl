@@ -8,6 +8,13 @@
 %%% check in /proc that the thread ran.
 -module(frozen_SUITE).
 
+%% They read /proc.
+-linux_only([
+    senders_to_a_frozen_peer_wait_and_its_channel_times_out,
+    a_peer_that_freezes_while_it_sends_times_out,
+    a_short_freeze_loses_nothing
+]).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

@@ -6,6 +6,9 @@
 %%% Cases that check whether a node announces its shutdown use an idle timeout beyond every deadline, and ignore ICMP.
 -module(lifecycle_SUITE).
 
+%% It reads /proc.
+-linux_only([restarts_of_distribution_leak_nothing]).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

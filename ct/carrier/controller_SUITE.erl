@@ -4,6 +4,16 @@
 %%% The two distribution controllers, and the hand-over of the socket between the I/O thread and the schedulers.
 -module(controller_SUITE).
 
+%% They read /proc.
+-linux_only([
+    a_crash_dump_that_never_ends_is_noticed,
+    a_stuck_vm_loses_the_socket_and_keeps_its_link,
+    bulk_on_several_links_uses_several_threads,
+    channels_that_end_while_they_poll_leave_no_descriptor,
+    the_memory_of_a_full_queue_returns_to_the_system,
+    the_schedulers_poll_the_socket_while_small_messages_flow
+]).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

@@ -6,6 +6,9 @@
 %%% `BARREL_P2P_SEED' repeats the choices of a run. Each sleep is the length of a fault.
 -module(weather_SUITE).
 
+%% It reads /proc.
+-linux_only([a_channel_survives_random_weather]).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

@@ -10,6 +10,8 @@
 %%% <li>`owner': a process that lives as long as the case, group or suite. The configuration functions do not.</li>
 %%% </ul>
 %%%
+%%% On other systems than Linux it skips the cases that a suite names with `-linux_only([Case])', or `-linux_only(all)'.
+%%%
 %%% `rebar.config' and {@link suite_runner} install the hook.
 -module(suite_hook).
 
@@ -40,7 +42,7 @@ terminate(Owners) ->
     lists:foreach(fun clean_up/1, maps:values(Owners)).
 
 pre_init_per_suite(Suite, Config, Owners) ->
-    open({suite, Suite}, Config, Owners).
+    open({suite, Suite}, skip_unless_supported(Suite, all, Config), Owners).
 
 post_init_per_suite(Suite, _Config, Result, Owners) ->
     close_unless_started({suite, Suite}, Result, Owners).
@@ -57,8 +59,8 @@ post_init_per_group(_Suite, Group, _Config, Result, Owners) ->
 post_end_per_group(_Suite, Group, Config, Result, Owners) ->
     close({group, Group}, Config, Result, Owners).
 
-pre_init_per_testcase(_Suite, Case, Before, Owners) ->
-    {Config, Opened} = open({testcase, Case}, Before, Owners),
+pre_init_per_testcase(Suite, Case, Before, Owners) ->
+    {Config, Opened} = open({testcase, Case}, skip_unless_supported(Suite, Case, Before), Owners),
     case is_list(Config) andalso not lists:keymember(cluster, 1, Config) of
         true -> {[{cluster, cluster:new(Config)} | Config], Opened};
         false -> {Config, Opened}
@@ -73,6 +75,12 @@ post_end_per_testcase(_Suite, Case, Config, Result, Owners) ->
 %%%===================================================================
 %%% Internal
 %%%===================================================================
+
+skip_unless_supported(Suite, Case, Config) ->
+    case os:type() =/= {unix, linux} andalso lists:member(Case, proplists:get_value(linux_only, Suite:module_info(attributes), [])) of
+        true -> {skip, "needs Linux"};
+        false -> Config
+    end.
 
 open(Scope, Config, Owners) when is_list(Config) ->
     Owner = spawn(timer, sleep, [infinity]),

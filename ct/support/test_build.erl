@@ -16,7 +16,14 @@
 %% @doc For init_per_suite: the library, built unless BARREL_P2P_NIF_FAULTS names one.
 -spec init(Config :: list()) -> list() | {skip, string()}.
 init(Config) ->
-    add_artefact(library, "BARREL_P2P_NIF_FAULTS", "libbarrel_p2p_nif.so", Config).
+    case add_artefact(library, "BARREL_P2P_NIF_FAULTS", "libbarrel_p2p_nif.so", Config) of
+        [{library, File} | _] = Added ->
+            %% ERTS loads only a file that ends in .so, which cargo does not write on macOS.
+            _ = os:type() =:= {unix, darwin} andalso file:make_symlink(filename:basename(File, ".so") ++ ".dylib", File),
+            Added;
+        Skip ->
+            Skip
+    end.
 
 %% @doc Like {@link init/1}, for the attacker and BARREL_P2P_ATTACKER.
 -spec attacker(Config :: list()) -> list() | {skip, string()}.

@@ -6,8 +6,9 @@
 
 -export([is_root/0, mount/2, mount_image/2, command/1, command/2, executable/1, library/0, source_root/0, memory/2]).
 
+%% What tests do as root needs Linux, so this is `false' on other systems.
 is_root() ->
-    string:trim(os:cmd("id -u")) =:= "0".
+    os:type() =:= {unix, linux} andalso string:trim(os:cmd("id -u")) =:= "0".
 
 %% Mounts a tmpfs on `Dir'. `Size' has the syntax of `mount'. The caller runs `umount'.
 mount(Dir, Size) ->
@@ -81,8 +82,13 @@ search_up(Dir) ->
         {false, Parent} -> search_up(Parent)
     end.
 
-%% The bytes in a field of the status of a process, such as "VmRSS".
+%% The bytes in a field of the status of a process. Other systems than Linux have only "VmRSS".
 memory(OsPid, Field) ->
+    memory(os:type(), OsPid, Field).
+
+memory({unix, Name}, OsPid, "VmRSS") when Name =/= linux ->
+    list_to_integer(string:trim(command(["ps", "-o", "rss=", "-p", OsPid]))) * 1024;
+memory({unix, linux}, OsPid, Field) ->
     {ok, Status} = file:read_file("/proc/" ++ OsPid ++ "/status"),
     {match, [KiB]} = re:run(Status, Field ++ ":\\s+(\\d+) kB", [{capture, all_but_first, list}]),
     list_to_integer(KiB) * 1024.

@@ -7,6 +7,9 @@
 %%% asserted.
 -module(attacks_SUITE).
 
+%% The cases read /proc, and use many loopback addresses.
+-linux_only(all).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

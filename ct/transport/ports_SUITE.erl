@@ -4,6 +4,9 @@
 %%% @doc Which UDP port and which address a node binds.
 -module(ports_SUITE).
 
+%% It binds 127.0.0.2.
+-linux_only([the_interface_of_the_kernel_parameter_is_used]).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

@@ -9,6 +9,12 @@
 %%% demands no more than OTP provides.
 -module(races_SUITE).
 
+%% They read /proc.
+-linux_only([
+    connects_and_disconnects_leak_nothing,
+    new_links_leak_nothing
+]).
+
 -include_lib("common_test/include/ct.hrl").
 -include_lib("stdlib/include/assert.hrl").
 

@@ -1,7 +1,9 @@
 //! Floods from many addresses and under many names. State stays bounded, an honest node is still
 //! admitted, and the log stays short.
 //!
-//! The time that the honest node needs is printed, but not asserted.
+//! The time that the honest node needs is printed, but not asserted. The addresses are those of
+//! 127.0.0.0/8, all of which only Linux has.
+#![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 mod common;

@@ -297,11 +297,9 @@ impl Tap {
 
     /// Replays datagrams from an address that the node has not seen.
     pub(crate) fn repeat_from_elsewhere(&self, datagrams: &[Vec<u8>]) {
-        repeat(
-            &UdpSocket::bind("127.0.0.9:0").unwrap(),
-            self.node,
-            datagrams,
-        );
+        // Only Linux has all of 127.0.0.0/8. Elsewhere the port alone is new.
+        let socket = UdpSocket::bind("127.0.0.9:0").or_else(|_| UdpSocket::bind("127.0.0.1:0"));
+        repeat(&socket.unwrap(), self.node, datagrams);
     }
 }
 
