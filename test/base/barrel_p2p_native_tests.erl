@@ -205,7 +205,8 @@ compile(Dir, Name, Body) ->
     File = filename:join(Dir, Name ++ ".so"),
     ok = file:write_file(Source, ["#include <erl_nif.h>\n", Body]),
     Headers = filename:join([code:root_dir(), "usr", "include"]),
-    command("cc -shared -fPIC -I" ++ Headers ++ " -o " ++ File ++ " " ++ Source),
+    Undefined = lists:append([" -undefined dynamic_lookup" || os:type() =:= {unix, darwin}]),
+    command("cc -shared -fPIC -I" ++ Headers ++ Undefined ++ " -o " ++ File ++ " " ++ Source),
     File.
 
 command(Command) ->
