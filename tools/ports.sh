@@ -89,7 +89,8 @@ cross() {
         cargo-zigbuild "$command" "${options[@]}" "$@" 2>&1)
     code=$?
     echo "$output"
-    [ $code -eq 0 ] && ! grep -q '^warning' <<<"$output"
+    # rustc warns that Apple's SDK is missing, which zig does not need.
+    [ $code -eq 0 ] && ! grep '^warning' <<<"$output" | grep -qvE '"xcrun"|generated [0-9]+ warning'
 }
 
 # step NAME COMMAND...: counts one. The output goes to a log, whose end is printed after a failure.

@@ -12,6 +12,7 @@ use crate::socket::quotes::QUOTE;
 
 /// One report.
 #[derive(Debug, PartialEq, Eq)]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code))]
 pub(crate) enum Report {
     /// The host at this address reports its port as closed, and quotes the start of a datagram. ICMP is
     /// not authenticated, so the report may be forged.
