@@ -50,6 +50,8 @@
 ]).
 
 -define(WAIT_MS, 15000).
+%% qemu stalls a node while it translates code.
+-define(PATIENT, #{env => [{idle_timeout_ms, 30000}]}).
 
 suite() ->
     [{timetrap, {minutes, 5}}].
@@ -84,9 +86,10 @@ groups() ->
 %% An emulated boot is slow, so these cases share their nodes.
 init_per_group(emulated, Config) ->
     Dir = os:getenv("BARREL_P2P_EMULATED"),
-    Patient = #{env => [{idle_timeout_ms, 60000}]},
-    Emulated = Patient#{erl => filename:join(Dir, "erl"), os_env => [{"BARREL_P2P_NIF", filename:join(Dir, "barrel_p2p_nif.so")}]},
-    start_both(Patient, Emulated, [{cluster, cluster:new(Config)} | Config]);
+    Emulated = maps:merge(?PATIENT, #{
+        erl => filename:join(Dir, "erl"), os_env => [{"BARREL_P2P_NIF", filename:join(Dir, "barrel_p2p_nif.so")}]
+    }),
+    start_both(?PATIENT, Emulated, [{cluster, cluster:new(Config)}, {options, Emulated} | Config]);
 %% A skip here would hide the number of skipped cases, so each case checks the outcome itself.
 init_per_group(Group, Config) ->
     "otp" ++ Version = atom_to_list(Group),
@@ -226,7 +229,8 @@ both_agree_on_owners_and_leaders(Config) ->
     Agree = fun() -> Own = Owners(Here), lists:usort(Own) =:= [Here, There] andalso Own =:= Owners(There) end,
     ?assert(cluster:poll(Agree, ?WAIT_MS, 100)),
     _ = cluster:call(There, erlang, spawn, [fun() -> {ok, _} = barrel_p2p:lead(job), timer:sleep(infinity) end]),
-    [?assertMatch({ok, There, _}, cluster:await(Node, {barrel_p2p, leader, [job]}, ?WAIT_MS)) || Node <- [Here, There]].
+    Leader = fun() -> element(2, barrel_p2p:leader(job)) end,
+    [true = cluster:await_equal(Node, Leader, There, ?WAIT_MS) || Node <- [Here, There]].
 
 a_stream_and_a_link_that_moves_lose_nothing(Config) ->
     Data = rand:bytes(1 bsl 20),
@@ -244,27 +248,27 @@ a_stream_and_a_link_that_moves_lose_nothing(Config) ->
 %% Each node writes a map that the other does not open. They then exchange their files.
 each_reads_the_map_file_of_the_other(Config) ->
     Nodes = tuple_to_list(both(Config)),
-    Pairs = lists:sort([{Key, N bsl 40} || {N, Key} <- lists:enumerate(keys())]),
+    Pairs = [{Key, N bsl 40} || {N, Key} <- lists:enumerate(keys())],
     Write = fun(Node) ->
         {ok, _} = cluster:call(Node, barrel_p2p, new_map, [Node, #{persist => true}]),
         [ok = cluster:call(Node, barrel_p2p, map_put, [Node, Key, Value]) || {Key, Value} <- Pairs],
-        Dir = cluster:call(Node, barrel_p2p_config, get, [barrel_p2p_map_data_dir]),
-        ok = cluster:call(Node, application, stop, [barrel_p2p]),
-        Dir
+        filename:join(cluster:call(Node, barrel_p2p_config, get, [barrel_p2p_map_data_dir]), "stores.redb")
     end,
-    Dirs = lists:map(Write, Nodes),
-    Read = fun({Node, {Writer, Dir}}) ->
-        ok = cluster:call(Node, application, set_env, [barrel_p2p, barrel_p2p_map_data_dir, Dir]),
+    [One, Other] = lists:map(Write, Nodes),
+    [ok = cluster:stop(Node, halt) || Node <- Nodes],
+    Aside = filename:join(?config(priv_dir, Config), "aside"),
+    [ok = file:rename(From, To) || {From, To} <- [{One, Aside}, {Other, One}, {Aside, Other}]],
+    _ = start_both(?PATIENT, ?config(options, Config), Config),
+    Read = fun({Node, Writer}) ->
         {ok, _} = cluster:call(Node, application, ensure_all_started, [barrel_p2p]),
         {ok, _} = cluster:call(Node, barrel_p2p, new_map, [Writer, #{persist => true}]),
         ?assertEqual(maps:from_list(Pairs), maps:from_list(cluster:call(Node, barrel_p2p, map_to_list, [Writer])))
     end,
-    lists:foreach(Read, lists:zip(Nodes, lists:reverse(lists:zip(Nodes, Dirs)))).
+    lists:foreach(Read, directions(Config)).
 
 a_killed_node_is_noticed(Config) ->
     {Here, There} = both(Config),
     pong = cluster:ping(Here, There),
-    ok = cluster:forget_events(Here),
     ok = cluster:kill(There),
     ?assertEqual(connection_closed, cluster:await_nodedown(Here, There, ?WAIT_MS)).
 
