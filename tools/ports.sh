@@ -69,7 +69,13 @@ install_otp() {
         printf '#!/usr/bin/env bash\nexec %q -L %q %q "$@"\n' "$2" "$PWD/root" "$program.foreign" >"$program"
         chmod +x "$program"
     done
-    printf '#!/usr/bin/env bash\nROOTDIR=%q BINDIR=%q EMU=beam PROGNAME=erl exec %q "$@"\n' "$otp" "${bin[0]}" "${bin[0]}/erlexec" >erl
+    # qemu misses code that the JIT of arm64 writes through a second mapping. With +JPperf it has only one, and leaves a
+    # file in /tmp, which run_nodes removes.
+    {
+        printf '#!/usr/bin/env bash\nexport ROOTDIR=%q BINDIR=%q EMU=beam PROGNAME=erl\n' "$otp" "${bin[0]}"
+        [ "$1" != arm64 ] || printf 'echo /tmp/perf-$$.map >>%q\nset -- +JPperf map "$@"\n' "$PWD/litter"
+        echo 'exec "$BINDIR/erlexec" "$@"'
+    } >erl
     chmod +x erl
 }
 
@@ -126,6 +132,10 @@ run_nodes() (
         echo "ports: the emulated nodes have Debian 12's OTP 25, and load only its code: put that erl first in PATH"
         exit 1
     fi
+    litter=$cache/$2/litter
+    : >"$litter"
+    trap 'xargs rm -f <"$litter"' EXIT
+    ulimit -c 0
     ln -sf "$(library_of "$1")" "$cache/$2/barrel_p2p_nif.so"
     export BARREL_P2P_EMULATED=$cache/$2 BARREL_P2P_NIF=$(library_of $host)
     build_beams && echo "ports_$2 mixed_otp_SUITE" | run_vms suite_runner

@@ -89,7 +89,8 @@ init_per_group(emulated, Config) ->
     Emulated = maps:merge(?PATIENT, #{
         erl => filename:join(Dir, "erl"), os_env => [{"BARREL_P2P_NIF", filename:join(Dir, "barrel_p2p_nif.so")}]
     }),
-    start_both(?PATIENT, Emulated, [{cluster, cluster:new(Config)}, {options, Emulated} | Config]);
+    %% Emulated and not optimized, the library is slow with bulk.
+    start_both(?PATIENT, Emulated, [{cluster, cluster:new(Config)}, {options, Emulated}, {largest, 2 bsl 20} | Config]);
 %% A skip here would hide the number of skipped cases, so each case checks the outcome itself.
 init_per_group(Group, Config) ->
     "otp" ++ Version = atom_to_list(Group),
@@ -154,7 +155,7 @@ monitors_and_links_deliver_the_exit_reason(Config) ->
 big_binaries_come_back_whole(Config) ->
     [
         ?assertEqual({Bytes, ok}, {Bytes, cluster:call(From, ?MODULE, echo_binary, [To, Bytes])})
-     || Bytes <- [1, 65536, 1 bsl 20, 32 bsl 20], {From, To} <- directions(Config)
+     || Bytes <- [1, 65536, 1 bsl 20, proplists:get_value(largest, Config, 32 bsl 20)], {From, To} <- directions(Config)
     ].
 
 atoms_and_terms_of_every_kind_come_back_equal(Config) ->
