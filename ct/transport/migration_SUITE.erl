@@ -101,7 +101,7 @@ a_failed_migration_reports_why_and_keeps_the_link(Config) ->
     ?assertMatch({error, _}, Migrate(A, B, #{local => {{0, 0, 0, 0, 0, 0, 0, 1}, 0}, timeout => 200})),
     [
         ?assertError(badarg, Migrate(A, B, Options))
-     || Options <- [#{timeout => 0}, #{local => 9100}, #{local => {{127, 0, 0, 1}, 70000}}, #{remote => 1}, []]
+     || Options <- [#{timeout => 0}, #{local => 9100}, #{local => {{127, 0, 0, 1}, 70000}}, #{remote => 1}, [timeout]]
     ],
     ?assertEqual(Before, link_addresses(A, B)),
     ?assertEqual(pong, cluster:ping(A, B)).

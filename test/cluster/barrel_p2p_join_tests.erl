@@ -15,7 +15,7 @@ awaiting_no_contacts_is_an_error_test() ->
     ?assertEqual({error, no_contact}, barrel_p2p_join:await([], infinity)).
 
 an_invalid_contact_raises_badarg_test_() ->
-    Wrong = [<<"a@b">>, "a@b", seed, '', {?PEER, {"h", 70000}}, {?PEER, {{1270, 0, 0, 1}, 9100}}, {?PEER, {"h", port}}, {?PEER, "h"}],
+    Wrong = [<<"seed">>, "a@b,c@d", seed, '', {?PEER, {"h", 70000}}, {?PEER, {{1270, 0, 0, 1}, 9100}}, {?PEER, {"h", port}}, {?PEER, "h"}],
     [
         {lists:flatten(io_lib:format("~0tp", [Contact])), fun() ->
             ?assertError(badarg, barrel_p2p:join(Contact)),
