@@ -12,8 +12,13 @@ use std::time::{Duration, Instant};
 /// A batch leaves after the first round that ends later than this.
 const MAX_WAIT: Duration = Duration::from_micros(400);
 
+/// The same for a batch that has grown in [`MANY_GAINS`] rounds. Its processes already wait longer for
+/// each other, and fewer turns leave them more of the processor.
+const LOADED_WAIT: Duration = Duration::from_micros(1500);
+const MANY_GAINS: u32 = 16;
+
 /// A batch leaves at this size, which stays below bulk.
-const MAX_BYTES: usize = 32 << 10;
+const MAX_BYTES: usize = 48 << 10;
 
 /// The same for the first batch after a pause, so that the peer works while the next one grows.
 const FIRST_BYTES: usize = 4 << 10;
@@ -108,8 +113,9 @@ impl Batching {
             (batch.gains, batch.quiet) = (batch.gains + 1, 0);
         }
         let limit = if self.was_cut { MAX_BYTES } else { FIRST_BYTES };
-        let is_cut =
-            batch.bytes >= Some(limit) || now >= *batch.since.get_or_insert(now) + MAX_WAIT;
+        let is_loaded = batch.gains >= MANY_GAINS;
+        let wait = if is_loaded { LOADED_WAIT } else { MAX_WAIT };
+        let is_cut = batch.bytes >= Some(limit) || now >= *batch.since.get_or_insert(now) + wait;
         let is_skipped = batch.gains == 1 && self.skip > 0;
         if !is_cut && !is_skipped && batch.quiet < QUIET_ROUNDS {
             // Once several processes send, it is soon enough to see their packets a round later.
@@ -180,7 +186,7 @@ mod tests {
     fn a_batch_ends_at_its_size_and_the_first_one_is_small() {
         let mut batching = Batching::default();
         let sizes = [(); 3].map(|()| rounds(&mut batching, 1, &[1024; 100]) + 1);
-        assert_eq!(sizes, [4, 32, 32]);
+        assert_eq!(sizes, [4, 48, 48]);
         assert_eq!(rounds(&mut batching, 1, &[MAX_BYTES]), 0);
     }
 
@@ -188,6 +194,11 @@ mod tests {
     fn a_batch_ends_in_time_while_processes_compute() {
         assert_eq!(rounds(&mut Batching::default(), 50, &[10; 100]), 8);
         assert_eq!(rounds(&mut Batching::default(), 1000, &[10; 100]), 1);
+    }
+
+    #[test]
+    fn a_batch_of_many_short_senders_waits_longer_and_ends_in_time() {
+        assert_eq!(rounds(&mut Batching::default(), 10, &[10; 400]), 150);
     }
 
     #[test]
