@@ -136,7 +136,7 @@ start_dist_sup() ->
 
 %% The distribution may have been started since, and then depends on barrel_p2p_dist_sup.
 stop_processes(#{started := true}) ->
-    case barrel_p2p_naming:carrier_is_ours() of
+    case barrel_p2p_dist:is_active() of
         true ->
             ok;
         false ->

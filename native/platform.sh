@@ -26,7 +26,7 @@ run_erlang() (
     ERL_CRASH_DUMP_SECONDS=0 "$@"
 )
 
-# Prints the Rust target that cargo is told to build for, or nothing. cargo reads the files in this order.
+# Prints CARGO_BUILD_TARGET, else `build.target' of the configuration files in cargo's order of precedence, or nothing.
 cargo_target() {
     if [ -n "${CARGO_BUILD_TARGET:-}" ]; then
         echo "$CARGO_BUILD_TARGET"

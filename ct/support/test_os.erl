@@ -4,7 +4,7 @@
 %%% Helpers that use the operating system: mounts, commands and the memory of processes.
 -module(test_os).
 
--export([is_root/0, mount/2, mount_image/2, command/1, command/2, executable/1, library/0, source_root/0, memory/2]).
+-export([is_root/0, mount/2, add_disk/2, mount_image/2, command/1, command/2, executable/1, library/0, source_root/0, memory/2]).
 
 %% What tests do as root needs Linux, so this is `false' on other systems.
 is_root() ->
@@ -20,6 +20,18 @@ mount(Dir, Size) ->
                 {0, _} -> ok;
                 {_, Output} -> {error, "no file system can be mounted here: " ++ Output}
             end
+    end.
+
+%% For `init_per_testcase': adds `disk', a tmpfs that lasts as long as the case, or skips the case.
+add_disk(Config, Size) ->
+    Disk = filename:join(cluster:dir(proplists:get_value(cluster, Config)), "disk"),
+    ok = file:make_dir(Disk),
+    case mount(Disk, Size) of
+        ok ->
+            ok = suite_hook:on_exit(Config, fun() -> command(["umount", "-l", Disk]) end),
+            [{disk, Disk} | Config];
+        {error, Why} ->
+            {skip, Why}
     end.
 
 %% Mounts the ext4 image `Image' on `Dir', and creates the image if it is missing. Unlike a tmpfs, this file system can

@@ -29,15 +29,7 @@ all() ->
     ].
 
 init_per_testcase(_Case, Config) ->
-    Disk = filename:join(cluster:dir(?config(cluster, Config)), "disk"),
-    ok = file:make_dir(Disk),
-    case test_os:mount(Disk, "16m") of
-        ok ->
-            ok = suite_hook:on_exit(Config, fun() -> test_os:command(["umount", "-l", Disk]) end),
-            [{disk, Disk} | Config];
-        {error, Why} ->
-            {skip, Why}
-    end.
+    test_os:add_disk(Config, "16m").
 
 %%%===================================================================
 %%% Cases

@@ -28,7 +28,7 @@
 -include_lib("kernel/include/net_address.hrl").
 
 %% API
--export([listen_port/0]).
+-export([listen_port/0, is_active/0]).
 %% Carrier callbacks
 -export([
     childspecs/0,
@@ -74,6 +74,11 @@ listen_port() ->
         #{mode := client} -> undefined;
         {error, closed} -> undefined
     end.
+
+%% @private Whether the distribution uses this carrier, or has used it.
+-spec is_active() -> boolean().
+is_active() ->
+    persistent_term:get({?MODULE, active}, false).
 
 %%%===================================================================
 %%% Carrier callbacks

@@ -215,7 +215,7 @@ has_link(Node) ->
     lists:any(fun(#{node := Other}) -> Other =:= Node end, barrel_p2p_dist_ctrl:channels()).
 
 is_visible_member() ->
-    persistent_term:get({barrel_p2p_dist, active}, false) andalso barrel_p2p_endpoint:name(undefined) =/= undefined andalso
+    barrel_p2p_dist:is_active() andalso barrel_p2p_endpoint:name(undefined) =/= undefined andalso
         not barrel_p2p_flags:is_hidden().
 
 %%%===================================================================

@@ -69,7 +69,7 @@ facts() ->
     #{
         otp_release => list_to_integer(erlang:system_info(otp_release)),
         proto_dist => init:get_argument(proto_dist),
-        carrier_active => persistent_term:get({barrel_p2p_dist, active}, false),
+        carrier_active => barrel_p2p_dist:is_active(),
         alive => node() =/= 'nonode@nohost',
         connect_all => barrel_p2p_flags:connect_all(),
         prevent_overlapping_partitions => application:get_env(kernel, prevent_overlapping_partitions, true),

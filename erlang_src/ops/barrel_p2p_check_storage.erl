@@ -25,7 +25,7 @@
 %% @doc Looks at the directories of this node. A client or a VM without a name has none.
 -spec facts() -> facts().
 facts() ->
-    HasOtherCarrier = is_alive() andalso not persistent_term:get({barrel_p2p_dist, active}, false),
+    HasOtherCarrier = is_alive() andalso not barrel_p2p_dist:is_active(),
     case barrel_p2p_endpoint:name(undefined) =/= undefined orelse HasOtherCarrier of
         true -> member_facts();
         false -> #{}

@@ -9,7 +9,7 @@
 -behaviour(gen_server).
 
 %% API
--export([start_link/0, open_endpoint/0, close_endpoint/0, carrier_is_ours/0]).
+-export([start_link/0, open_endpoint/0, close_endpoint/0]).
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2]).
 
@@ -25,7 +25,7 @@ start_link() ->
 %% endpoint and a client opens one with its first connection. Errors are logged.
 -spec open_endpoint() -> ok | {error, term()}.
 open_endpoint() ->
-    case {node(), carrier_is_ours(), barrel_p2p_endpoint:handle()} of
+    case {node(), barrel_p2p_dist:is_active(), barrel_p2p_endpoint:handle()} of
         {Node, false, {error, closed}} when Node =/= 'nonode@nohost' ->
             case barrel_p2p_endpoint:open(#{name => Node, host => barrel_p2p_host:host_of(Node), mode => member, dist => false}) of
                 {ok, _} -> ok;
@@ -43,11 +43,6 @@ close_endpoint() ->
         _ -> ok
     end.
 
-%% @doc Whether the distribution uses this library's carrier, or has used it.
--spec carrier_is_ours() -> boolean().
-carrier_is_ours() ->
-    persistent_term:get({barrel_p2p_dist, active}, false).
-
 %%%===================================================================
 %%% gen_server
 %%%===================================================================
@@ -58,7 +53,7 @@ init([]) ->
     ok = net_kernel:monitor_nodes(true, [{node_type, all}]),
     %% the name may have come since the application began to start
     _ = is_alive() andalso barrel_p2p_endpoint_table:exists() andalso barrel_p2p_endpoint_table:lookup(wanted) =:= undefined andalso
-        not carrier_is_ours() andalso (self() ! {nodeup, node(), []}),
+        not barrel_p2p_dist:is_active() andalso (self() ! {nodeup, node(), []}),
     {ok, node()}.
 
 %% A join calls `sync', because it may follow `net_kernel:start/2' at once.

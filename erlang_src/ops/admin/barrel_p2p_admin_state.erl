@@ -43,7 +43,7 @@ endpoint(#{address := Address, key := Key}) ->
 %% @private Returns which carrier the distribution uses.
 -spec carrier() -> none | barrel_p2p | other.
 carrier() ->
-    case {node(), persistent_term:get({barrel_p2p_dist, active}, false)} of
+    case {node(), barrel_p2p_dist:is_active()} of
         {'nonode@nohost', _} -> none;
         {_, true} -> barrel_p2p;
         {_, false} -> other
