@@ -198,8 +198,9 @@ is_needed({connect, Node}) ->
     is_full() andalso lists:member(Node, missing());
 is_needed({join, Node}) ->
     joins_connected() andalso can_join(Node);
-is_needed({warn, Node}) ->
-    not joins_connected() andalso can_join(Node).
+%% The node is checked when the timer expires. At `nodeup' its channel may not be listed yet.
+is_needed({warn, _Node}) ->
+    not joins_connected().
 
 can_join(Node) ->
     is_visible_member() andalso lists:member(Node, nodes()) andalso not barrel_p2p_directory:is_member(Node) andalso has_link(Node).
