@@ -339,7 +339,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
                     self.handle_expired(now, state);
                     next = next.min(at);
                 }
-                Some(state) if at <= second => self.drop_member(state),
+                // Under a deferred claim the member is still up, and may refute it.
+                Some(state) if at <= second && !self.is_up(member) => self.drop_member(state),
                 _ => next = next.min(at),
             }
         }

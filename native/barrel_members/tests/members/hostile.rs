@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::node::{TestNode, claim};
+use crate::node::{TestNode, claim, summary};
 use barrel_members::{Claim, Config, Event, Members, Message, Output, RecordSummary, Status};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -131,32 +131,58 @@ fn schedules() -> ProptestConfig {
     }
 }
 
+fn check(inputs: Vec<Input>) -> Result<(), TestCaseError> {
+    let mut node = Members::new(0, "n0", 1, Config::default(), 1);
+    let (mut now, mut up) = (Duration::ZERO, BTreeSet::new());
+    for input in inputs {
+        apply(&mut node, &mut now, input);
+        while let Some(output) = node.poll_output() {
+            match output {
+                Output::Event(Event::NodeUp { member, .. }) => {
+                    prop_assert!(up.insert(member), "{} is up twice", member);
+                }
+                Output::Event(Event::NodeDown { member, .. }) => {
+                    prop_assert!(up.remove(&member), "{} is down twice", member);
+                }
+                _ => {}
+            }
+        }
+        node.check();
+        let truth = node.iter().map(|(member, _)| member);
+        let truth: BTreeSet<u32> = truth.filter(|&m| m != 0 && node.is_up(m)).collect();
+        prop_assert_eq!(&up, &truth, "the events match the state");
+    }
+    Ok(())
+}
+
 proptest! {
     #![proptest_config(schedules())]
 
     #[test]
     fn no_input_breaks_the_invariants(inputs in prop::collection::vec(input(), 1..80)) {
-        let mut node = Members::new(0, "n0", 1, Config::default(), 1);
-        let (mut now, mut up) = (Duration::ZERO, BTreeSet::new());
-        for input in inputs {
-            apply(&mut node, &mut now, input);
-            while let Some(output) = node.poll_output() {
-                match output {
-                    Output::Event(Event::NodeUp { member, .. }) => {
-                        prop_assert!(up.insert(member), "{} is up twice", member);
-                    }
-                    Output::Event(Event::NodeDown { member, .. }) => {
-                        prop_assert!(up.remove(&member), "{} is down twice", member);
-                    }
-                    _ => {}
-                }
-            }
-            node.check();
-            let truth = node.iter().map(|(member, _)| member);
-            let truth: BTreeSet<u32> = truth.filter(|&m| m != 0 && node.is_up(m)).collect();
-            prop_assert_eq!(&up, &truth, "the events match the state");
-        }
+        check(inputs)?;
     }
+}
+
+/// The node sleeps for a day. The claim about member 3 is still deferred when its record is due.
+#[test]
+fn a_member_is_reported_down_before_it_is_dropped() -> Result<(), TestCaseError> {
+    let record = |member, name: &str| {
+        let summary = RecordSummary {
+            ttl: Duration::ZERO,
+            ..summary(name, 1, 0)
+        };
+        Input::Record(member, summary)
+    };
+    check(vec![
+        record(3, "n1"),
+        record(1, "n2"),
+        Input::Wait(3_001),
+        Input::Claim(0, claim(1, 0, Status::Suspect)),
+        Input::Wait(86_455_619),
+        Input::Claim(0, claim(3, 0, Status::Unreachable)),
+        Input::Wait(1_380),
+    ])
 }
 
 #[test]
