@@ -226,7 +226,7 @@ pub struct LwwMap {
     /// them yet, and since when.
     unsure: BTreeMap<NodeId, Duration>,
     /// A mark in `unsure` was dropped without a confirmation, and no peer has had the same root
-    /// since.
+    /// since, or confirmed all values.
     unsure_expired: bool,
     /// Peers with which a full comparison has begun, until this replica has caught up with them.
     comparing: BTreeSet<NodeId>,

@@ -426,3 +426,28 @@ fn a_write_just_after_a_map_was_opened_again_survives_a_reset() {
     ];
     assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
+
+/// Node 0 writes under a number that it has used before, and takes over a collected removal from
+/// peers that are unsure themselves. Only a repair can bring them its value.
+#[test]
+fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
+    use Step::{
+        Add, Flap, Heal, PassHorizon, PassMs, Put, ReadLate, Reopen, Restart, Split, Touch,
+    };
+    let setup = Setup {
+        nodes: 3,
+        horizon_s: 4,
+        delay_ms: 20,
+        window: usize::MAX,
+        is_tight: false,
+    };
+    let steps = [
+        [Restart(0), Split(0), Restart(0), Flap(0), Put(1, 0)].as_slice(),
+        &[PassHorizon, Touch(1), PassMs(2526), Add(0, false), Split(0)],
+        &[Restart(1), Split(1), Restart(0), Flap(3), PassMs(11_794)],
+        &[PassHorizon, Heal, Add(0, false), Add(0, false)],
+        &[ReadLate(1, 293), Split(1), Reopen(0), Put(0, 0)],
+        &[PassHorizon, Restart(0), Touch(0)],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}

@@ -60,8 +60,8 @@ struct Reset {
     /// Logs that the peer has not fully confirmed, each with the last confirmed operation.
     pending: BTreeMap<LogName, u64>,
     /// The reset started after this replica had caught up with the peer, so no dead value that the
-    /// peer has applied can arrive later.
-    is_final: bool,
+    /// peer has applied can arrive later. The number is the sum of the peer's buckets at that time.
+    final_for: Option<u64>,
 }
 
 /// The resets in progress, and finished resets that are still valid.
@@ -210,7 +210,7 @@ impl LwwMap {
             epoch,
             since,
             pending,
-            is_final: false,
+            final_for: None,
         });
     }
 
@@ -221,17 +221,29 @@ impl LwwMap {
 
     /// Makes a peer whose operations are all applied here confirm all logs once more. Returns true if
     /// that has started a reset.
-    pub(super) fn begin_final_reset(&mut self, peer: NodeId) -> bool {
-        let is_enough = |reset: &mut Reset| reset.is_final || !reset.pending.is_empty();
+    pub(super) fn begin_final_reset(&mut self, peer: NodeId, state: u64) -> bool {
+        let is_enough = |reset: &mut Reset| reset.final_for.is_some() || !reset.pending.is_empty();
         if self.resets.get_mut(peer).is_some_and(is_enough) {
             return false;
         }
         self.resets.discard(peer);
         self.begin_reset(peer, None);
         if let Some(reset) = self.resets.get_mut(peer) {
-            reset.is_final = true;
+            reset.final_for = Some(state);
         }
         true
+    }
+
+    /// Called when the peer has the same operations but other values. If it has confirmed all logs
+    /// in this very state, no value here is a removed one, and the peer may copy those that it lacks.
+    pub(super) fn handle_equal_operations(&mut self, peer: NodeId, state: u64) {
+        let confirms =
+            |reset: &mut Reset| reset.final_for == Some(state) && reset.pending.is_empty();
+        if self.resets.get_mut(peer).is_some_and(confirms)
+            && std::mem::take(&mut self.unsure_expired)
+        {
+            self.mark_unsaved(RecordId::Map);
+        }
     }
 
     /// Applies a peer's live set: drops the entries that the peer has applied and does not hold.
@@ -421,9 +433,11 @@ impl LwwMap {
         self.unsure_expired |= self.unsure.len() < marks;
     }
 
+    /// The incarnation goes into the bits above the wall clock, so that a replica that restarts from
+    /// older records does not repeat an epoch even if its clock was set back.
     pub(super) fn advertised_epoch(&self) -> u64 {
-        if self.unsure.is_empty() {
-            self.epoch
+        if self.unsure.is_empty() && self.epoch > 0 {
+            self.epoch | (self.me.inc % 128) << 42
         } else {
             0
         }

@@ -130,8 +130,11 @@ impl LwwMap {
         } else if is_peer && self.may_hold_removed_values() {
             // The peer may know the removals although the audit could not compare the values.
             let may_know = self.unsure_expired || self.unsure.contains_key(&from);
-            if (may_know || !repairs.is_empty()) && self.begin_final_reset(from) {
+            let state = buckets.iter().copied().fold(0, u64::wrapping_add);
+            if (may_know || !repairs.is_empty()) && self.begin_final_reset(from, state) {
                 repairs.extend(self.reset_requests(from));
+            } else if !repairs.is_empty() {
+                self.handle_equal_operations(from, state);
             }
         }
         self.comparing.remove(&from);

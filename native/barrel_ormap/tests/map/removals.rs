@@ -230,6 +230,25 @@ fn a_confirmation_under_epoch_zero_does_not_count_for_a_later_epoch() {
     ]);
 }
 
+/// Node 0 confirms the value to node 2, and restarts without it. In the same millisecond it then
+/// takes over the collected removal.
+#[test]
+fn a_confirmation_does_not_count_after_a_restart_of_the_peer() {
+    use Step::{Pass, Put, Remove, Restart, Sync};
+    assert_removals_hold(&[
+        Put(1, 1),
+        Sync(2, 1),
+        Remove(1, 1),
+        Put(0, 2),
+        Remove(0, 2),
+        Sync(0, 2),
+        Put(2, 3),
+        Pass(60_000),
+        Sync(2, 0),
+        Restart(0),
+    ]);
+}
+
 /// Node 3 takes the collected removal from node 2, which never learned what it removed.
 #[test]
 #[ignore = "fails: the third exception in the documentation of `map`"]
