@@ -9,7 +9,7 @@ floor=25
 packages="erlang-base erlang-dev erlang-eunit erlang-common-test erlang-dialyzer
 erlang-tools erlang-ssl erlang-crypto erlang-parsetools erlang-syntax-tools
 erlang-runtime-tools erlang-xmerl erlang-inets erlang-edoc erlang-os-mon rebar3 gcc libc6-dev
-make git curl ca-certificates iproute2 nftables procps openssl"
+make git curl ca-certificates iproute2 nftables procps openssl libfaketime"
 
 installed() {
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2>/dev/null)" = installed ]
