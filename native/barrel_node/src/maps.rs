@@ -18,6 +18,7 @@ use rand::seq::IteratorRandom;
 
 use crate::event::{Event, Output, Table, Write};
 use crate::node::Node;
+use crate::pump::MAX_JUMP;
 use crate::stores::WriteError;
 use crate::topic::Topic;
 use crate::wire;
@@ -84,14 +85,15 @@ impl Node {
             .into_iter()
             .map(|(key, value)| wire::decode_persisted(key, value));
         let records = records.collect::<Option<Vec<_>>>().ok_or(CorruptMap)?;
-        let written = self.stores.closed.remove(&map);
-        let written = written.filter(|(inc, _)| *inc == incarnation);
-        let store = if records.is_empty() {
-            let written = written.map_or(0, |(_, written)| written);
-            LwwMap::reopen(me, incarnation, written, config)
+        let closed = self.stores.closed.remove(&map);
+        let mut store = if records.is_empty() {
+            let (inc, written) = closed.unwrap_or((incarnation, 0));
+            LwwMap::reopen(me, inc, written, config)
         } else {
-            LwwMap::restore(me, incarnation, config, now, records).map_err(|_| CorruptMap)?
+            let inc = unused_incarnation(me, incarnation, &records);
+            LwwMap::restore(me, inc, config, now, records).map_err(|_| CorruptMap)?
         };
+        store.start_log(incarnation);
         self.stores.maps.insert(map, store);
         for claim in self
             .members
@@ -388,4 +390,15 @@ fn replica_key(map: Topic) -> [u8; REPLICA_KEY_LEN] {
     let mut key = [RESERVED; REPLICA_KEY_LEN];
     key[1..].copy_from_slice(&map.0.to_be_bytes());
     key
+}
+
+/// The incarnation under which to restore a map. Its records may have a log of the next one, if the
+/// node stopped before it took that, and its clock has not passed it since.
+fn unused_incarnation(me: NodeId, current: u64, records: &[(map::RecordId, map::Record)]) -> u64 {
+    let next = records.iter().filter_map(|(id, _)| match id {
+        map::RecordId::Log(log) if log.origin == me => log.inc.checked_add(1),
+        _ => None,
+    });
+    let reachable = next.filter(|inc| inc.saturating_sub(current) <= MAX_JUMP);
+    reachable.fold(current, u64::max)
 }

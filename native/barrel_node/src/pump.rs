@@ -34,7 +34,7 @@ use crate::{NodeId, Now};
 
 /// How far an incarnation without a signature may be above this node's, so that a peer
 /// cannot exhaust the number space. 70 years in milliseconds: the error of a clock set to 1970.
-const MAX_JUMP: u64 = 1 << 41;
+pub(crate) const MAX_JUMP: u64 = 1 << 41;
 
 impl Node {
     pub(crate) fn pump(&mut self, now: Now) {

@@ -190,8 +190,6 @@ pub struct LwwMap {
     /// A dropped replica of this incarnation wrote the operations up to this one. They are
     /// fetched back from peers.
     lost: u64,
-    /// After a write that reused the number of such an operation: the last one fetched before it.
-    fetched: Option<u64>,
     logs: BTreeMap<LogName, Log>,
     /// Logs up to this incarnation that are not in `logs` are closed.
     floors: BTreeMap<NodeId, u64>,
@@ -238,6 +236,8 @@ pub struct LwwMap {
     disowned: bool,
     /// The highest clashing incarnation of this node, until `poll_clash` returns it.
     clash: Option<u64>,
+    /// An incarnation that this replica has ended before its node, until `poll_clash` returns it.
+    ended: Option<u64>,
     /// The sizes at restore, which may exceed the current limits.
     restored: limits::Restored,
     /// Whether this node moves the values of departed writers.
@@ -261,7 +261,6 @@ impl LwwMap {
             seq: 0,
             published: 0,
             lost: 0,
-            fetched: None,
             logs: BTreeMap::new(),
             floors: BTreeMap::new(),
             seen_floors: BTreeMap::new(),
@@ -287,6 +286,7 @@ impl LwwMap {
             departed: BTreeMap::new(),
             disowned: false,
             clash: None,
+            ended: None,
             restored: limits::Restored::default(),
             lead: false,
             digest: Digest::default(),
@@ -302,7 +302,7 @@ impl LwwMap {
     /// is the result of [`LwwMap::written`] for the old replica.
     ///
     /// The new replica fetches its own operations from peers. A write before it has all of them
-    /// causes a [clash](LwwMap::poll_clash).
+    /// goes into the log of the next incarnation, and causes a [clash](LwwMap::poll_clash).
     pub fn reopen(me: NodeId, inc: u64, written: u64, config: Config) -> Self {
         Self {
             lost: written,
@@ -522,13 +522,11 @@ impl LwwMap {
     /// Appends a local operation and returns true if it won its key. The caller has checked the
     /// limits.
     fn append(&mut self, entry: impl FnOnce(&Arc<LogName>, u64, Duration) -> Entry) -> bool {
-        let now = self.now.mono;
-        let seq = self.seq + 1;
-        if seq <= self.lost {
-            // Peers have a different operation with this number.
-            self.clash = self.clash.max(Some(self.me.inc));
-            (self.fetched, self.lost) = (Some(self.seq), 0);
+        if self.seq < self.lost {
+            // Peers may have a different operation with the next number.
+            self.end_incarnation();
         }
+        let (now, seq) = (self.now.mono, self.seq + 1);
         let log = self.open(self.me);
         let entry = entry(&log.name, seq, now);
         log.cover(seq - 1, seq);

@@ -208,25 +208,63 @@ fn the_last_writes_of_a_dead_node_reach_a_replica_that_missed_its_last_start() {
     assert_converges(&mut replicas, &["a"]);
 }
 
-/// The writer stops before it has taken the new incarnation that its second write calls for.
+/// The writer stops before it has learned that it uses an incarnation twice.
 #[test]
 fn two_writes_with_the_same_number_are_both_kept() {
+    let mut replicas = cluster(3);
+    replicas.put(0, "a", "value");
+    assert_converges(&mut replicas, &["a"]);
+    replicas.partition([0]);
+    replicas.repeat_incarnation(0);
+    replicas.put(0, "b", "value");
+    restart(&mut replicas, 0);
+    assert_converges(&mut replicas, &["a", "b"]);
+}
+
+/// Node 0 deletes its map and writes "b" into a new one, `times` times. The peers know the number of
+/// its first write as that of a removed value. It has not taken a new incarnation yet.
+fn written_after_deleting(times: usize) -> (Replicas, u64) {
     let mut replicas = cluster(3);
     // After this new incarnation, the next must wait for the signature interval.
     replicas.act(0, |node, now| node.leave(now));
     replicas.join(0);
+    replicas.put(0, "removed", "value");
     replicas.put(0, "a", "value");
+    assert!(replicas.remove(0, "removed"));
     replicas.pass(replicas.config.members.signature_interval / 2);
     assert!(replicas.contents(1).contains_key("a"));
-    replicas.partition([0]);
-    replicas.act(0, |node, now| node.close_map(now, topic()));
-    replicas.net.disks.remove(&id(0));
-    replicas.open_map(0);
     let incarnation = replicas.map(0).me().inc;
-    replicas.put(0, "b", "value");
-    assert_eq!(replicas.map(0).me().inc, incarnation);
-    restart(&mut replicas, 0);
-    assert_converges(&mut replicas, &["a", "b"]);
+    for _ in 0..times {
+        replicas.act(0, |node, now| node.close_map(now, topic()));
+        replicas.net.disks.remove(&id(0));
+        replicas.open_map(0);
+        replicas.put(0, "b", "value");
+    }
+    assert_eq!(
+        replicas.net.nodes[&id(0)].members().incarnation(),
+        incarnation
+    );
+    (replicas, incarnation)
+}
+
+#[test]
+fn a_write_into_a_deleted_and_opened_map_reaches_all() {
+    for times in 1..=3 {
+        assert_converges(&mut written_after_deleting(times).0, &["a", "b"]);
+    }
+}
+
+#[test]
+fn a_write_into_a_deleted_and_opened_map_outlasts_a_kill_even_if_the_clock_goes_back() {
+    for times in 1..=3 {
+        for later_ms in [1, 6_000] {
+            let (mut replicas, incarnation) = written_after_deleting(times);
+            replicas.stop(0);
+            replicas.start_in(0, incarnation + later_ms);
+            replicas.open_map(0);
+            assert_converges(&mut replicas, &["a", "b"]);
+        }
+    }
 }
 
 /// Node 1 has room for two values, and node 0 has written three.

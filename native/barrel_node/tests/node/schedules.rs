@@ -409,7 +409,7 @@ fn a_removal_in_a_closed_log_holds_on_all_replicas_that_missed_it() {
     assert_eq!(check(&TIGHT, &steps.concat()), Ok(()));
 }
 
-/// The write reuses a number that the peers know as removed, and a reset precedes the new incarnation.
+/// The peers know the next number of the log as removed, and a reset precedes the new incarnation.
 #[test]
 fn a_write_just_after_a_map_was_opened_again_survives_a_reset() {
     use Step::{Add, Delete, Flap, PassHorizon, PassMs, Reopen, Split};
@@ -427,13 +427,31 @@ fn a_write_just_after_a_map_was_opened_again_survives_a_reset() {
     assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
 
+/// Node 3 stops before it has taken the incarnation that its write into the new map calls for.
+#[test]
+fn a_write_just_after_a_map_was_opened_again_survives_a_restart() {
+    use Step::{Add, PassHorizon, ReadLate, Reopen, Restart, Split, Touch};
+    let setup = Setup {
+        nodes: 4,
+        horizon_s: 4,
+        delay_ms: 20,
+        window: usize::MAX,
+        is_tight: false,
+    };
+    let steps = [
+        [Split(18), PassHorizon, Split(3), Touch(0)].as_slice(),
+        &[ReadLate(2, 1290), Split(10), Touch(3), PassHorizon],
+        &[Reopen(3), Add(3, false), Add(1, false), Reopen(0)],
+        &[Split(0), Restart(3), PassHorizon],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}
+
 /// Node 0 writes under a number that it has used before, and takes over a collected removal from
 /// peers that are unsure themselves. Only a repair can bring them its value.
 #[test]
 fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
-    use Step::{
-        Add, Flap, Heal, PassHorizon, PassMs, Put, ReadLate, Reopen, Restart, Split, Touch,
-    };
+    use Step::{Add, Flap, Heal, PassHorizon, PassMs, Put, ReadLate, Restart, Split, Touch};
     let setup = Setup {
         nodes: 3,
         horizon_s: 4,
@@ -446,8 +464,13 @@ fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
         &[PassHorizon, Touch(1), PassMs(2526), Add(0, false), Split(0)],
         &[Restart(1), Split(1), Restart(0), Flap(3), PassMs(11_794)],
         &[PassHorizon, Heal, Add(0, false), Add(0, false)],
-        &[ReadLate(1, 293), Split(1), Reopen(0), Put(0, 0)],
-        &[PassHorizon, Restart(0), Touch(0)],
+        &[ReadLate(1, 293), Split(1)],
     ];
-    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+    let mut run = Run::new(&setup);
+    steps.concat().iter().for_each(|step| run.step(step));
+    run.replicas.repeat_incarnation(0);
+    for step in [Put(0, 0), PassHorizon, Restart(0), Touch(0)] {
+        run.step(&step);
+    }
+    assert_eq!(run.heal_and_check(), Ok(()));
 }

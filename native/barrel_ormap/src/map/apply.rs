@@ -98,8 +98,7 @@ impl LwwMap {
             if from.is_some_and(|from| self.comparing.contains(&from)) && self.seq < self.lost {
                 // The dropped replica took the missing operations with it. Only a log that this
                 // replica no longer writes can have a hole.
-                self.clash = self.clash.max(Some(name.inc));
-                self.fetched = Some(self.seq);
+                self.end_incarnation();
             }
             return Err(ApplyError::TooManyHoles);
         }

@@ -22,7 +22,6 @@ use crate::node_id::NodeId;
 
 use super::LwwMap;
 use super::entry::{Entry, LogName};
-use super::record::RecordId;
 
 /// The interval between batches when a writer moves its own old values. An estimate.
 const MOVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -51,21 +50,30 @@ impl LwwMap {
         self.disowned
     }
 
-    /// Returns the latest incarnation of this node that peers have closed, or of which a peer has
-    /// operations that this replica did not write. Call [`LwwMap::reincarnate`] with a higher one.
+    /// Returns the latest incarnation of this node that peers have closed, of which a peer has
+    /// operations that this replica did not write, or that this replica has ended. Call
+    /// [`LwwMap::reincarnate`] with a higher one.
     #[must_use]
     pub fn poll_clash(&mut self) -> Option<u64> {
-        self.clash.take().filter(|inc| *inc >= self.me.inc)
+        let clash = self.clash.take().filter(|inc| *inc >= self.me.inc);
+        clash.max(self.ended.take())
+    }
+
+    /// Continues in the log of the next incarnation, which peers accept once the node has taken it.
+    pub(super) fn end_incarnation(&mut self) {
+        self.ended = Some(self.me.inc);
+        self.start_log(self.me.inc.saturating_add(1));
     }
 
     /// Continues with a new incarnation and keeps the old log, as a restart does. Only this replica
-    /// may have written that log.
+    /// may have written that log. A replica that is further already reports a clash instead.
     pub fn start_log(&mut self, inc: u64) {
-        debug_assert!(inc > self.me.inc, "incarnations must increase");
         if inc > self.me.inc {
             self.me.inc = inc;
-            (self.seq, self.published, self.lost, self.fetched) = (0, 0, 0, None);
+            (self.seq, self.published, self.lost) = (0, 0, 0);
             self.disowned = false;
+        } else if inc < self.me.inc {
+            self.ended = Some(self.me.inc - 1);
         }
     }
 
@@ -73,15 +81,13 @@ impl LwwMap {
     /// old incarnation are rewritten, because peers may have different operations under their dots.
     /// The old log is fetched again, so a value of it whose removal was collected can reappear.
     pub fn reincarnate(&mut self, inc: u64) {
-        let (old, fetched) = (self.me, self.fetched.unwrap_or(0));
+        let old = self.me;
         self.start_log(inc);
         if self.me == old {
             return;
         }
-        let live = self.logs.get(&old).map(|log| log.live.range(fetched + 1..));
-        let live: Vec<Arc<Entry>> = (live.into_iter().flatten())
-            .map(|(_, entry)| Arc::clone(entry))
-            .collect();
+        let live = self.logs.get(&old).map(|log| log.live.values());
+        let live: Vec<Arc<Entry>> = live.into_iter().flatten().cloned().collect();
         for entry in live {
             self.append(|log, seq, _| entry.rewritten(log, seq));
             let left = self
@@ -93,14 +99,7 @@ impl LwwMap {
             }
         }
         // Peers may have different entries under these dots, so fetch the old log like any other.
-        match self.logs.get_mut(&old) {
-            Some(log) if fetched > 0 => {
-                (log.applied.base, log.collected) = (fetched, log.collected.min(fetched));
-                self.touched.insert(old);
-                self.mark_unsaved(RecordId::Log(old));
-            }
-            _ => self.forget_log(old),
-        }
+        self.forget_log(old);
         self.finish_update();
     }
 

@@ -278,10 +278,7 @@ impl LwwMap {
     /// Returns the entries that the live set declares dead, including values that have moved from
     /// this log.
     fn dead_by(&self, name: LogName, delta: &MapDelta, set: &LiveSet) -> Vec<Arc<Entry>> {
-        // Under a number that this replica has reused, the peer means another operation.
-        let fetched = self.fetched.filter(|_| name == self.me);
-        let dead =
-            |seq: u64| fetched.is_none_or(|last| seq <= last) && delta.declares_dead(set, seq);
+        let dead = |seq: u64| delta.declares_dead(set, seq);
         let log = self.logs.get(&name).map(|log| &log.live);
         let span = set.above + 1..set.until.max(set.above) + 1;
         let live = log.into_iter().flat_map(|live| live.range(span.clone()));

@@ -95,11 +95,23 @@ impl Replicas {
     fn start_without_map(&mut self, node: usize) {
         // The incarnation is the wall clock, which must differ from that of the last start.
         self.pass(Duration::from_millis(2));
+        self.start_in(node, self.net.now.wall_ms);
+    }
+
+    /// Kills a node, and starts it without its disk and with a clock that repeats its incarnation.
+    pub fn repeat_incarnation(&mut self, node: usize) {
+        let incarnation = self.map(node).me().inc;
+        self.net.kill(id(node));
+        self.net.disks.remove(&id(node));
+        self.start_in(node, incarnation);
+        self.open_map(node);
+    }
+
+    pub fn start_in(&mut self, node: usize, incarnation: u64) {
         let config = Config {
             configured_contacts: self.contacts(node),
             ..self.config.clone()
         };
-        let incarnation = self.net.now.wall_ms;
         self.net
             .start_as(node as u8 + 1, &name(node), incarnation, config);
         self.join(node);
