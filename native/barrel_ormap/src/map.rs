@@ -56,6 +56,7 @@ mod check;
 mod compare;
 mod config;
 mod delta;
+mod doubts;
 mod entry;
 mod expiry;
 mod index;

@@ -474,3 +474,25 @@ fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
     }
     assert_eq!(run.heal_and_check(), Ok(()));
 }
+
+/// Node 1 moves a value that node 3 removes, and closes the log of its birth. It learns of the removal
+/// from node 2, which does not know that log.
+#[test]
+fn a_moved_value_does_not_return_through_a_replica_that_never_knew_its_birth() {
+    use Step::{Add, Delete, PassHorizon, PassMs, Put, ReadLate, Replace, Restart, Split};
+    let setup = Setup {
+        horizon_s: 4,
+        delay_ms: 0,
+        ..TIGHT
+    };
+    for ending in [[ReadLate(2, 2986), PassMs(0)], [Replace(2), PassMs(2986)]] {
+        let steps = [
+            [Split(2), Add(1, false), Add(1, false), ReadLate(1, 0)].as_slice(),
+            &[PassHorizon, Split(4), Delete(1, 0), Restart(1), Split(7)],
+            &[Delete(3, 0), PassHorizon, Split(5), Put(0, 0), Put(0, 0)],
+            &[Split(9), PassHorizon],
+            &ending,
+        ];
+        assert_eq!(check(&setup, &steps.concat()), Ok(()), "{ending:?}");
+    }
+}

@@ -38,6 +38,7 @@ use crate::ranges::RangeSet;
 
 use super::apply::{Applied, ApplyError};
 use super::delta::MapDelta;
+use super::doubts::Doubts;
 use super::entry::{Entry, FIRST, LogName};
 use super::log::MAX_RANGES;
 use super::record::RecordId;
@@ -62,6 +63,7 @@ struct Reset {
     /// The reset started after this replica had caught up with the peer, so no dead value that the
     /// peer has applied can arrive later. The number is the sum of the peer's buckets at that time.
     final_for: Option<u64>,
+    doubts: Doubts,
 }
 
 /// The resets in progress, and finished resets that are still valid.
@@ -115,6 +117,12 @@ impl Resets {
             // Without a live set the epoch stays unknown, so the reset counts for no later one.
             reset.epoch.get_or_insert(0);
         }
+    }
+
+    /// What the peer's live sets have said about moved values, and whether it has confirmed all logs.
+    pub(super) fn doubts(&mut self, peer: NodeId) -> Option<(&mut Doubts, bool)> {
+        let reset = self.get_mut(peer)?;
+        Some((&mut reset.doubts, reset.pending.is_empty()))
     }
 
     fn get_mut(&mut self, peer: NodeId) -> Option<&mut Reset> {
@@ -211,6 +219,7 @@ impl LwwMap {
             since,
             pending,
             final_for: None,
+            doubts: Doubts::default(),
         });
     }
 
@@ -268,6 +277,7 @@ impl LwwMap {
             self.raise_epoch();
         }
         self.mark_dead(name, delta, set);
+        self.record_doubts(from, name, delta, set);
         let confirmed = self.confirm(from, name, set);
         Applied {
             new: confirmed || !dead.is_empty(),
@@ -297,7 +307,7 @@ impl LwwMap {
     }
 
     /// Returns true if a parked entry will replace this one. At the peer it may already have.
-    fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
+    pub(super) fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
         let mut parked = self.parked.values();
         parked.any(|other| other.key() == entry.key() && other.beats(entry))
     }

@@ -122,9 +122,12 @@ impl LwwMap {
         {
             return Vec::new();
         }
-        let mut repairs = self.audit(buckets, summaries, open);
         // This node's own records, which `rejoin` merges, cannot confirm its values.
         let is_peer = from != self.me.origin;
+        if is_peer {
+            self.drop_doubted(from);
+        }
+        let mut repairs = self.audit(buckets, summaries, open);
         if is_peer && buckets == self.buckets() {
             self.handle_equal_root(from);
         } else if is_peer && self.may_hold_removed_values() {
