@@ -243,6 +243,8 @@ pub struct LwwMap {
     restored: limits::Restored,
     /// Whether this node moves the values of departed writers.
     lead: bool,
+    /// This node's records have yet to be merged.
+    is_unread: bool,
     digest: Digest,
     /// Logs that have changed since the digest was brought up to date.
     touched: BTreeSet<LogName>,
@@ -290,6 +292,7 @@ impl LwwMap {
             ended: None,
             restored: limits::Restored::default(),
             lead: false,
+            is_unread: false,
             digest: Digest::default(),
             touched: BTreeSet::new(),
             unsaved: BTreeSet::new(),

@@ -496,3 +496,18 @@ fn a_moved_value_does_not_return_through_a_replica_that_never_knew_its_birth() {
         assert_eq!(check(&setup, &steps.concat()), Ok(()), "{ending:?}");
     }
 }
+
+/// Only the disk of node 0 has its last write, while it fetches the rest of that log from its peers.
+#[test]
+fn a_log_is_not_closed_before_the_disk_was_read() {
+    use Step::{Add, PassHorizon, ReadLate, Restart, Touch};
+    let setup = Setup {
+        horizon_s: 4,
+        ..TIGHT
+    };
+    let steps = [
+        [Touch(0), Restart(0), Add(0, false), PassHorizon].as_slice(),
+        &[Add(0, false), ReadLate(0, 1190), ReadLate(0, 360)],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}

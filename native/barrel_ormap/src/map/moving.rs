@@ -158,7 +158,8 @@ impl LwwMap {
     fn own_to_move(&self) -> Option<LogName> {
         let many = self.logs_of(self.me.origin).count() > self.config.max_logs_per_origin / 2;
         let mut old = self.logs_of(self.me.origin).filter(|log| *log != self.me);
-        many.then(|| old.find(|log| self.has_movable(*log)))
+        (many && !self.is_unread)
+            .then(|| old.find(|log| self.has_movable(*log)))
             .flatten()
     }
 

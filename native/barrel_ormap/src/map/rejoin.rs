@@ -42,6 +42,12 @@ pub enum RejoinError {
 }
 
 impl LwwMap {
+    /// Sets whether this node has records that are not merged yet. They may have writes that no peer
+    /// has, so the replica neither empties nor closes its node's earlier logs meanwhile.
+    pub fn set_unread(&mut self, is_unread: bool) {
+        self.is_unread = is_unread;
+    }
+
     /// Merges the records into this replica. `removed` lists the keys that were removed here while
     /// the records were unreadable; their stored values are removed too.
     ///

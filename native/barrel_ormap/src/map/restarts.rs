@@ -69,6 +69,7 @@ impl LwwMap {
         let surplus: Vec<LogName> = (self.logs.keys().zip(newer))
             .filter(|(log, newer)| log.origin == newer.origin)
             .filter(|(log, _)| !different.contains(&log.origin.bucket()))
+            .filter(|(log, _)| !self.is_unread || log.origin != self.me.origin)
             .map(|(log, _)| *log)
             .collect();
         for log in surplus {
