@@ -196,6 +196,8 @@ pub struct LwwMap {
     floors: BTreeMap<NodeId, u64>,
     /// The floors of peers that this replica has handled, where they were above its own.
     seen_floors: BTreeMap<NodeId, u64>,
+    /// Higher floors, each with the peer that has it, until this replica has caught up with that peer.
+    offered_floors: BTreeMap<NodeId, (u64, NodeId)>,
     /// The winning entry of each key. Includes removals and excludes parked entries.
     current: BTreeSet<ByKey>,
     /// Live entries with a stamp too far in the future, earliest first.
@@ -267,6 +269,7 @@ impl LwwMap {
             logs: BTreeMap::new(),
             floors: BTreeMap::new(),
             seen_floors: BTreeMap::new(),
+            offered_floors: BTreeMap::new(),
             current: BTreeSet::new(),
             parked: BTreeMap::new(),
             removals: BTreeSet::new(),

@@ -511,3 +511,34 @@ fn a_log_is_not_closed_before_the_disk_was_read() {
     ];
     assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
+
+/// Node 0 moves a value again that node 1 removes. Nodes 2 and 3 came after the log of its birth was
+/// closed.
+#[test]
+fn a_replica_that_came_later_refuses_a_removed_value_of_a_closed_log() {
+    use Step::{Add, Delete, Flap, PassHorizon, PassMs, Put, Restart, Split, Touch};
+    const ADD: Step = Add(0, false);
+    const PUT: Step = Put(0, 0);
+    let setup = Setup {
+        horizon_s: 4,
+        delay_ms: 0,
+        ..TIGHT
+    };
+    let steps = [
+        [Split(12), Split(26), PassHorizon, Delete(0, 0), Flap(0)].as_slice(),
+        &[PUT, PUT, PUT, ADD, Touch(0), Touch(0), ADD, PUT, ADD],
+        &[Split(19), ADD, PassHorizon, PUT, Restart(0), ADD],
+        &[PassHorizon, PassMs(55)],
+        &[
+            ADD,
+            Restart(0),
+            ADD,
+            Restart(0),
+            ADD,
+            Split(14),
+            Delete(1, 6),
+        ],
+        &[PassMs(25_820), PUT, Touch(1), PassHorizon],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}

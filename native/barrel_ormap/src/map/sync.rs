@@ -74,6 +74,7 @@ impl LwwMap {
                     self.clash = self.clash.max(Some(name.inc));
                 }
                 self.handle_floor(from, name);
+                self.offer_floor(from, name);
                 let listed = |log: &LogName| {
                     let same = |s: &Summary| (s.origin, s.inc) == (log.origin, log.inc);
                     summaries.iter().any(|s| s.base != CLOSED && same(s))
@@ -122,6 +123,7 @@ impl LwwMap {
         {
             return Vec::new();
         }
+        self.adopt_floors(from);
         // This node's own records, which `rejoin` merges, cannot confirm its values.
         let is_peer = from != self.me.origin;
         if is_peer {
