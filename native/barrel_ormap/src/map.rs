@@ -68,6 +68,7 @@ mod record;
 mod rejoin;
 mod reset;
 mod restarts;
+mod stranded;
 mod sync;
 mod view;
 
@@ -223,6 +224,8 @@ pub struct LwwMap {
     /// See [`Collected`].
     epoch: u64,
     resets: Resets,
+    /// Logs with moved values that a peer has closed, each with that peer.
+    stranded: BTreeMap<LogName, NodeId>,
     /// Peers whose collected removals this replica has taken over without having caught up with
     /// them yet, and since when.
     unsure: BTreeMap<NodeId, Duration>,
@@ -284,6 +287,7 @@ impl LwwMap {
             removal_bytes: 0,
             epoch: 0,
             resets: Resets::default(),
+            stranded: BTreeMap::new(),
             unsure: BTreeMap::new(),
             unsure_expired: false,
             comparing: BTreeSet::new(),

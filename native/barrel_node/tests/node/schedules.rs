@@ -542,3 +542,49 @@ fn a_replica_that_came_later_refuses_a_removed_value_of_a_closed_log() {
     ];
     assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
+
+/// Node 1 is away while a value that has moved is removed, and the log that it moved to is closed.
+#[test]
+fn a_log_that_peers_have_closed_is_emptied_of_moved_values() {
+    use Step::{
+        Add, Delete, Flap, PassHorizon, PassMs, Put, ReadLate, Replace, Restart, Split, Touch,
+    };
+    const ADD: Step = Add(0, false);
+    const PUT: Step = Put(0, 0);
+    let setup = Setup {
+        horizon_s: 60,
+        delay_ms: 0,
+        ..TIGHT
+    };
+    let steps = [
+        [PUT, ADD, Flap(0), Split(0), ADD, Touch(0), PUT].as_slice(),
+        &[Touch(0), Touch(0), ADD, PUT, Add(2, false), ADD],
+        &[PassHorizon, Split(20), PassHorizon, Restart(0), Split(13)],
+        &[Delete(0, 5), PassHorizon, ReadLate(0, 0), Delete(0, 0)],
+        &[Replace(0), PassMs(5000), Split(15), PassHorizon],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}
+
+/// Node 1 drops a value in a reset with node 0, and gets it back from node 2 before the reset ends.
+#[test]
+fn a_value_that_was_dropped_and_repaired_is_not_passed_on() {
+    use Step::{Add, Delete, PassHorizon, PassMs, Put, Rejoin, Replace, Restart, Split, Touch};
+    let setup = Setup {
+        nodes: 3,
+        horizon_s: 60,
+        ..TIGHT
+    };
+    let steps = [
+        [Add(1, false), Rejoin(1), PassMs(117), Restart(0)].as_slice(),
+        &[Delete(0, 0), Split(14), Put(0, 0), Restart(0), Touch(1)],
+        &[
+            PassHorizon,
+            Replace(1),
+            PassMs(7),
+            Add(0, false),
+            Restart(0),
+        ],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}

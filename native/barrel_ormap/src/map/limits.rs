@@ -118,6 +118,7 @@ impl LwwMap {
             }
             self.touched.remove(&name);
             self.repaired.remove(&name);
+            self.stranded.remove(&name);
             self.mark_unsaved(RecordId::Log(name));
         }
     }

@@ -173,7 +173,7 @@ impl LwwMap {
     }
 
     /// Removals are not moved: they will be collected.
-    fn is_movable(&self, entry: &Entry) -> bool {
+    pub(super) fn is_movable(&self, entry: &Entry) -> bool {
         let at = (entry.hlc, *entry.log, entry.seq);
         !entry.is_removal() && !self.parked.contains_key(&at)
     }

@@ -263,7 +263,8 @@ impl LwwMap {
         delta: &MapDelta,
         set: &LiveSet,
     ) -> Applied {
-        let dead = self.dead_by(name, delta, set);
+        let mut dead = self.dead_by(name, delta, set);
+        let has_moved = self.settle_stranded(from, name, set, &mut dead);
         for entry in &dead {
             if entry.is_removal() {
                 self.forget(entry);
@@ -275,12 +276,16 @@ impl LwwMap {
         self.stats.dropped += dead.len() as u64;
         if !dead.is_empty() {
             self.raise_epoch();
+            // A repair can bring these values back before this replica has caught up with the peer.
+            if from != self.me.origin {
+                self.mark_unsure(from);
+            }
         }
         self.mark_dead(name, delta, set);
         self.record_doubts(from, name, delta, set);
         let confirmed = self.confirm(from, name, set);
         Applied {
-            new: confirmed || !dead.is_empty(),
+            new: confirmed || has_moved || !dead.is_empty(),
             latest: Hlc::ZERO,
         }
     }

@@ -88,11 +88,21 @@ impl LwwMap {
         // A missing operation may carry a value that has moved out of a finished log. Once that log
         // is closed, the value counts as dead.
         let is_behind = wants.iter().any(|want| want.base < MAX_SEQ);
+        let mut births = BTreeSet::new();
         for log in finished {
             if is_behind || !self.close_if_empty(log) {
                 wants.push(Self::live_set_request(log, 0));
             }
+            if !is_behind {
+                births.extend(self.mark_stranded(from, log));
+            }
         }
+        births.retain(|log| {
+            !wants
+                .iter()
+                .any(|want| (want.origin, want.inc) == (log.origin, log.inc))
+        });
+        wants.extend(births.into_iter().map(|log| Self::live_set_request(log, 0)));
         self.finish_update();
         wants
     }
