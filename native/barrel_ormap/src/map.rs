@@ -35,7 +35,7 @@
 //! the other values, and only then continues. Its own new writes stay, because the peer has not
 //! applied them.
 //!
-//! The horizon has a cost: a removed value can reappear in three cases.
+//! The horizon has a cost: a removed value can reappear in four cases.
 //!
 //! - The value was written concurrently with the removal, has a lower stamp, and arrives after
 //!   the removal was collected. A replica that still has the removal then writes it again.
@@ -44,6 +44,8 @@
 //! - A replica applied the collected removal, but not the value, in a sync that was interrupted.
 //!   It then reached no informed replica for another horizon, and syncs with one that still has
 //!   the value.
+//! - The log of the value or of its removal was closed, and a replica that was away gets the writer's
+//!   later logs only from replicas that do not know of that.
 //!
 //! # Clock errors
 //!

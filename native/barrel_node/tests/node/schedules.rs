@@ -142,10 +142,10 @@ struct Run {
 }
 
 impl Run {
-    fn new(setup: &Setup) -> Self {
+    fn new(setup: &Setup, close_after: Duration) -> Self {
         let horizon = Duration::from_secs(setup.horizon_s);
         let (mut config, mut map_config) = (Config::default(), MapConfig::default());
-        map_config.horizon = horizon;
+        (map_config.horizon, map_config.close_after) = (horizon, close_after);
         if setup.is_tight {
             config.registry.limits.max_log = 2;
             config.registry.give_up_after = horizon.max(Duration::from_secs(60));
@@ -336,7 +336,16 @@ impl Run {
 }
 
 fn check(setup: &Setup, steps: &[Step]) -> Result<(), String> {
-    let mut run = Run::new(setup);
+    check_closing_after(MapConfig::default().close_after, setup, steps)
+}
+
+/// Closes surplus logs without a wait, which keeps a schedule about closed logs short.
+fn check_eager(setup: &Setup, steps: &[Step]) -> Result<(), String> {
+    check_closing_after(Duration::ZERO, setup, steps)
+}
+
+fn check_closing_after(wait: Duration, setup: &Setup, steps: &[Step]) -> Result<(), String> {
+    let mut run = Run::new(setup, wait);
     steps.iter().for_each(|step| run.step(step));
     run.heal_and_check()
 }
@@ -365,7 +374,7 @@ proptest! {
     }
 }
 
-/// Small limits on four nodes, as the two schedules below need.
+/// Small limits on four nodes, as the schedules below need.
 const TIGHT: Setup = Setup {
     nodes: 4,
     horizon_s: 600,
@@ -393,7 +402,7 @@ fn a_value_that_has_moved_out_of_a_closed_log_is_not_lost() {
         &[PassHorizon, PassMs(8927), Restart(3), Flap(0), Flap(33)],
         &[Touch(0), PassHorizon],
     ];
-    assert_eq!(check(&TIGHT, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&TIGHT, &steps.concat()), Ok(()));
 }
 
 /// Nodes 1 and 2 miss a removal whose log is then closed, and one catches up through the other.
@@ -406,7 +415,7 @@ fn a_removal_in_a_closed_log_holds_on_all_replicas_that_missed_it() {
         &[Split(22), PassHorizon, Restart(3), Restart(0)],
         &[Add(0, false), Restart(0), PassHorizon],
     ];
-    assert_eq!(check(&TIGHT, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&TIGHT, &steps.concat()), Ok(()));
 }
 
 /// The peers know the next number of the log as removed, and a reset precedes the new incarnation.
@@ -424,7 +433,7 @@ fn a_write_just_after_a_map_was_opened_again_survives_a_reset() {
         [Split(1), Add(2, false), PassMs(3110), Delete(4, 0), Flap(2)].as_slice(),
         &[PassHorizon, PassHorizon, Reopen(2), Add(2, false)],
     ];
-    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 3 stops before it has taken the incarnation that its write into the new map calls for.
@@ -444,7 +453,7 @@ fn a_write_just_after_a_map_was_opened_again_survives_a_restart() {
         &[Reopen(3), Add(3, false), Add(1, false), Reopen(0)],
         &[Split(0), Restart(3), PassHorizon],
     ];
-    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 0 writes under a number that it has used before, and takes over a collected removal from
@@ -466,7 +475,7 @@ fn a_replica_that_was_unsure_for_a_horizon_sends_repairs_again() {
         &[PassHorizon, Heal, Add(0, false), Add(0, false)],
         &[ReadLate(1, 293), Split(1)],
     ];
-    let mut run = Run::new(&setup);
+    let mut run = Run::new(&setup, Duration::ZERO);
     steps.concat().iter().for_each(|step| run.step(step));
     run.replicas.repeat_incarnation(0);
     for step in [Put(0, 0), PassHorizon, Restart(0), Touch(0)] {
@@ -493,7 +502,7 @@ fn a_moved_value_does_not_return_through_a_replica_that_never_knew_its_birth() {
             &[Split(9), PassHorizon],
             &ending,
         ];
-        assert_eq!(check(&setup, &steps.concat()), Ok(()), "{ending:?}");
+        assert_eq!(check_eager(&setup, &steps.concat()), Ok(()), "{ending:?}");
     }
 }
 
@@ -509,7 +518,7 @@ fn a_log_is_not_closed_before_the_disk_was_read() {
         [Touch(0), Restart(0), Add(0, false), PassHorizon].as_slice(),
         &[Add(0, false), ReadLate(0, 1190), ReadLate(0, 360)],
     ];
-    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 0 moves a value again that node 1 removes. Nodes 2 and 3 came after the log of its birth was
@@ -540,7 +549,7 @@ fn a_replica_that_came_later_refuses_a_removed_value_of_a_closed_log() {
         ],
         &[PassMs(25_820), PUT, Touch(1), PassHorizon],
     ];
-    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 1 is away while a value that has moved is removed, and the log that it moved to is closed.
@@ -563,7 +572,7 @@ fn a_log_that_peers_have_closed_is_emptied_of_moved_values() {
         &[Delete(0, 5), PassHorizon, ReadLate(0, 0), Delete(0, 0)],
         &[Replace(0), PassMs(5000), Split(15), PassHorizon],
     ];
-    assert_eq!(check(&setup, &steps.concat()), Ok(()));
+    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
 }
 
 /// Node 1 drops a value in a reset with node 0, and gets it back from node 2 before the reset ends.
@@ -585,6 +594,25 @@ fn a_value_that_was_dropped_and_repaired_is_not_passed_on() {
             Add(0, false),
             Restart(0),
         ],
+    ];
+    assert_eq!(check_eager(&setup, &steps.concat()), Ok(()));
+}
+
+/// Node 2 gets the newer logs of node 1 from node 0, before either knows of the collected removal.
+#[test]
+fn a_log_with_a_collected_removal_stays_open_for_a_second_stale_replica() {
+    use Step::{Add, Delete, Flap, PassHorizon, Put, ReadLate, Rejoin, Restart, Split};
+    let setup = Setup {
+        nodes: 3,
+        horizon_s: 60,
+        delay_ms: 5,
+        window: 1,
+        is_tight: true,
+    };
+    let steps = [
+        [Add(2, false), Flap(1), Delete(1, 0), ReadLate(1, 0)].as_slice(),
+        &[Split(2), Put(0, 0), Restart(0), Put(0, 0), ReadLate(0, 0)],
+        &[Put(1, 0), PassHorizon, Rejoin(1)],
     ];
     assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }

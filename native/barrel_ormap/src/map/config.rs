@@ -52,6 +52,9 @@ pub struct Config {
     /// Logs of one writer above which its empty logs are closed. From half of this number on,
     /// the writer moves its old values to its current log. The hard limit is 16 times as high.
     pub max_logs_per_origin: usize,
+    /// How long a surplus log with collected removals stays open after a peer had it too. Replicas
+    /// that return from a partition learn of those removals from it. Four periodic syncs.
+    pub close_after: Duration,
     /// The key of the audit hash.
     pub audit_key: AuditKey,
 }
@@ -72,6 +75,7 @@ impl Default for Config {
             max_parked_per_log: 64,
             max_logs: 32_768,
             max_logs_per_origin: 16,
+            close_after: Duration::from_secs(60),
             audit_key: AuditKey::default(),
         }
     }

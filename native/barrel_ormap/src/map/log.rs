@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::audit::AuditKey;
 use crate::digest::Summary;
@@ -45,6 +46,8 @@ pub(super) struct Log {
     pub(super) parked: usize,
     /// The hash that this log currently contributes to the digest.
     pub(super) hash: Option<u128>,
+    /// When a sync first found it to be a surplus log.
+    pub(super) surplus_since: Option<Duration>,
 }
 
 impl Log {
@@ -58,6 +61,7 @@ impl Log {
             audit: 0,
             parked: 0,
             hash: None,
+            surplus_since: None,
         }
     }
 

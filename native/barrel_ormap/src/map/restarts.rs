@@ -74,9 +74,17 @@ impl LwwMap {
             .collect();
         for log in surplus {
             // Oldest first: a peer that follows also closes the older logs that it has not seen.
-            if self.logs_of(log.origin).next() == Some(log) {
+            if self.has_been_surplus(log) && self.logs_of(log.origin).next() == Some(log) {
                 self.close_if_empty(log);
             }
         }
+    }
+
+    /// Starts the wait of [`Config::close_after`](super::Config), and returns whether it is over.
+    fn has_been_surplus(&mut self, name: LogName) -> bool {
+        let (now, wait) = (self.now.mono, self.config.close_after);
+        self.logs.get_mut(&name).is_some_and(|log| {
+            log.collected == 0 || log.surplus_since.get_or_insert(now).saturating_add(wait) <= now
+        })
     }
 }

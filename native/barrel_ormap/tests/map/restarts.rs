@@ -75,6 +75,10 @@ fn surplus_logs_are_closed_after_their_removals_expire() {
     b.pass(61);
     c.pull(&b);
     b.pull(&c);
+    assert_eq!(b.map.stats().logs, 40, "other replicas may still need them");
+    b.pass(config().close_after.as_secs());
+    b.pull(&c);
+    c.pull(&b);
     assert_eq!(b.map.stats().logs, config().max_logs_per_origin);
     assert_eq!(shown(&c.map).len(), 40);
     assert_eq!((shown(&c.map), c.map.root()), (shown(&b.map), b.map.root()));
