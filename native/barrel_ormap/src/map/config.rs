@@ -49,7 +49,7 @@ pub struct Config {
     pub max_parked_per_log: usize,
     /// Maximum number of logs. The default suits 16,384 members, most of which have one log.
     pub max_logs: usize,
-    /// Logs of one writer above which its empty logs are closed. From half of this number on,
+    /// Logs of one writer above which it closes its empty logs. From half of this number on,
     /// the writer moves its old values to its current log. The hard limit is 16 times as high.
     pub max_logs_per_origin: usize,
     /// How long a surplus log with collected removals stays open after a peer had it too. Replicas

@@ -3,10 +3,9 @@
 //! Bounds the logs that one writer leaves by restarting, without refusing its new writes.
 //!
 //! A log with a removal stays until the horizon, so a writer in a crash loop needs many more
-//! logs than [`Config::max_logs_per_origin`](super::Config). Empty logs above that number
-//! are closed after a sync. At the hard limit a replica empties an old log itself.
-
-use std::collections::BTreeSet;
+//! logs than [`Config::max_logs_per_origin`](super::Config). The writer closes its empty logs above
+//! that number after a sync. At the hard limit it empties an old log at once. Other replicas do so
+//! only at twice that limit, for a writer that has no records and stops before each sync.
 
 use crate::delta::MAX_BATCH;
 
@@ -23,7 +22,15 @@ impl LwwMap {
         let limit = (self.config.max_logs_per_origin).saturating_mul(HARD_LIMIT_FACTOR);
         // The current log does not count for the writer, which must fit all logs of its peers.
         let logs: Vec<_> = (self.logs_of(name.origin).filter(|log| *log != self.me)).collect();
-        if logs.len() < limit {
+        // Evicting in the middle of a sync would close logs whose values have yet to arrive. So a
+        // replica has room for all logs of the writer beside as many that the writer has closed.
+        let is_complete = name == self.me && !self.is_unread;
+        let room = if is_complete {
+            limit
+        } else {
+            limit.saturating_add(1).saturating_mul(2)
+        };
+        if logs.len() < room {
             return true;
         }
         // Operations of recent incarnations may still be on their way.
@@ -59,19 +66,22 @@ impl LwwMap {
         self.close_if_empty(name)
     }
 
-    /// Closes the empty logs that are not among the newest of their writer.
+    /// Closes this node's empty logs that are not among its newest. Its peers follow.
     ///
-    /// Closing declares every missing operation of the log dead. So the caller has applied all
-    /// that a peer has, and only buckets that equal the peer's `buckets` are affected.
+    /// Closing declares every missing operation of the log dead. Other replicas cannot know where a
+    /// log ends, even if they agree. The writer may have no records, so the caller has applied all
+    /// that a peer has, and the logs must equal those in the peer's `buckets`.
     pub(super) fn close_surplus_logs(&mut self, buckets: &[u64; 256]) {
-        let different: BTreeSet<u8> = self.digest.different(buckets).collect();
-        let newer = self.logs.keys().skip(self.config.max_logs_per_origin);
-        let surplus: Vec<LogName> = (self.logs.keys().zip(newer))
-            .filter(|(log, newer)| log.origin == newer.origin)
-            .filter(|(log, _)| !different.contains(&log.origin.bucket()))
-            .filter(|(log, _)| !self.is_unread || log.origin != self.me.origin)
-            .map(|(log, _)| *log)
-            .collect();
+        let bucket = usize::from(self.me.origin.bucket());
+        if self.is_unread || buckets[bucket] != self.buckets()[bucket] {
+            return;
+        }
+        let mut surplus: Vec<_> = self.logs_of(self.me.origin).collect();
+        surplus.truncate(
+            surplus
+                .len()
+                .saturating_sub(self.config.max_logs_per_origin),
+        );
         for log in surplus {
             // Oldest first: a peer that follows also closes the older logs that it has not seen.
             if self.has_been_surplus(log) && self.logs_of(log.origin).next() == Some(log) {

@@ -47,6 +47,8 @@ fn a_writer_that_restarts_often_keeps_few_logs() {
         a.put(&format!("{inc}"), "value");
         a.pass(1);
         b.pull(&a);
+        a.pull(&b);
+        b.pull(&a);
         assert!(
             b.map.stats().logs <= config().max_logs_per_origin,
             "{:?}",
@@ -74,10 +76,18 @@ fn surplus_logs_are_closed_after_their_removals_expire() {
     restart_beside(&mut b);
     b.pass(61);
     c.pull(&b);
-    b.pull(&c);
+    let mut writer = node(1, 50, config());
+    writer.now = b.now;
+    writer.pull(&b);
+    b.pull(&writer);
     assert_eq!(b.map.stats().logs, 40, "other replicas may still need them");
-    b.pass(config().close_after.as_secs());
-    b.pull(&c);
+    // The writer moves values, and its own new log makes one more log a surplus one.
+    for _ in 0..2 {
+        writer.pass(config().close_after.as_secs());
+        b.pull(&writer);
+        writer.pull(&b);
+    }
+    b.pull(&writer);
     c.pull(&b);
     assert_eq!(b.map.stats().logs, config().max_logs_per_origin);
     assert_eq!(shown(&c.map).len(), 40);
@@ -111,7 +121,7 @@ fn a_writer_that_crashes_before_each_sync_loses_no_value() {
         for peer in &mut peers {
             assert_eq!(peer.apply_from(&writer, delta.clone()), Ok(true));
             // One more log holds the values that the peer has moved.
-            assert!(peer.map.stats().logs <= HARD_LIMIT + 1);
+            assert!(peer.map.stats().logs <= 2 * (HARD_LIMIT + 1) + 1);
         }
     }
     let [mut b, mut c] = peers;
@@ -138,4 +148,54 @@ fn a_writer_that_restarts_alone_delivers_every_value_later() {
     a.pull(&b);
     assert_eq!(shown(&b.map).len(), 100);
     assert_eq!((shown(&a.map), a.map.root()), (shown(&b.map), b.map.root()));
+}
+
+/// The peers lack the end of the writer's first log, and agree with each other. They receive the
+/// broadcasts of `received` later incarnations. The writer moves old values if it `lives` a second.
+fn check_unsent_write(config: &Config, restarts: usize, received: usize, lives: bool) {
+    let [mut a, mut b, mut c] = [1, 2, 3].map(|number| node(number, 1, config.clone()));
+    a.put("replaced", "old");
+    b.pull(&a);
+    b.put("replaced", "new");
+    a.put("unsent", "value");
+    for (restart, inc) in (0..restarts).zip(2..) {
+        a.map = LwwMap::restore(key_of(1), inc, config.clone(), a.now, a.map.snapshot()).unwrap();
+        a.put(&format!("{inc}"), "value");
+        if restart < received {
+            let delta = a.map.commit().expect("a write");
+            assert_eq!(b.apply_from(&a, delta), Ok(true));
+        }
+        if lives {
+            a.pass(1);
+            (b.now, c.now) = (a.now, a.now);
+        }
+    }
+    for _ in 0..3 {
+        c.pull(&b);
+        b.pull(&c);
+        b.pass(config.close_after.as_secs());
+        c.pass(config.close_after.as_secs());
+    }
+    a.now = b.now;
+    for _ in 0..3 {
+        for peer in [&mut b, &mut c] {
+            a.pull(peer);
+            peer.pull(&a);
+        }
+    }
+    let case = format!("{restarts} restarts, {received} received, lives: {lives}");
+    for replica in [&a, &b, &c] {
+        assert_eq!(shown(&replica.map).len(), restarts + 2, "{case}");
+        assert_eq!(replica.map.root(), a.map.root(), "{case}");
+    }
+}
+
+#[test]
+fn replicas_that_lack_the_end_of_an_old_log_do_not_discard_it() {
+    for lives in [false, true] {
+        check_unsent_write(&config(), 20, 20, lives);
+        for (restarts, received) in [(3, 3), (60, 60), (100, 0), (100, 3), (100, 30), (100, 32)] {
+            check_unsent_write(&few_logs(), restarts, received, lives);
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Step::{
     self, Add, Delete, Flap, Heal, PassHorizon, PassMs, Put, ReadLate, Rejoin, Reopen, Replace,
-    Restart, Split, Touch,
+    Restart, Split, Touch, Unregister,
 };
 use super::{Run, Setup, check, check_closing_after};
 
@@ -235,4 +235,24 @@ fn a_log_with_a_collected_removal_stays_open_for_a_second_stale_replica() {
         &[Put(1, 0), PassHorizon, Rejoin(1)],
     ];
     assert_eq!(check(&setup, &steps.concat()), Ok(()));
+}
+
+/// Nodes 0 and 2 get the newer logs of node 1, but not the end of its first one, and agree on that.
+#[test]
+fn stale_replicas_close_no_log_of_a_writer_that_is_cut_off() {
+    let setup = Setup {
+        nodes: 3,
+        horizon_s: 60,
+        ..TIGHT
+    };
+    const OWN: Step = Add(1, false);
+    for apart_ms in [0, 600_000] {
+        let steps = [
+            [Put(1, 0), Flap(1), Split(2), OWN, Unregister(0, 0), PUT].as_slice(),
+            &[Touch(1), PUT, PassHorizon, Restart(1), OWN, Split(3)],
+            &[Add(2, false), Restart(1), OWN, PassMs(40), Flap(7)],
+            &[PassHorizon, PassMs(apart_ms)],
+        ];
+        assert_eq!(check(&setup, &steps.concat()), Ok(()), "{apart_ms}");
+    }
 }
