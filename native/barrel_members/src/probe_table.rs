@@ -200,7 +200,7 @@ impl<P: Copy + Ord + Debug> Probes<P> {
         Some(true)
     }
 
-    /// Whether peers wait for a probe of this member, and this node has none of its own.
+    /// Whether another node has asked for a dial of this member, and this node has no probe of it.
     pub(crate) fn is_only_requested(&self, member: P) -> bool {
         self.requests.contains_key(&member) && !self.table.contains_key(&member)
     }

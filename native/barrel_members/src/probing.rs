@@ -106,6 +106,16 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
         self.debug_check();
     }
 
+    /// Reports that a member has asked this node to dial it. The member is alive, so a failure of
+    /// that dial starts no indirect probe, whose helpers would each ask for a dial in turn.
+    pub fn handle_dial_request(&mut self, now: Duration, member: P) {
+        self.start_timers(now);
+        if !self.own.left && !self.linked.contains(&member) {
+            self.probes.add_request(now, member, member);
+        }
+        self.debug_check();
+    }
+
     /// Handles a message from a peer.
     ///
     /// # Errors
@@ -180,7 +190,8 @@ impl<P: Copy + Ord + Debug + Hash> Members<P> {
 
     /// Sends the result to the peers that requested a probe of `peer`.
     fn answer_requesters(&mut self, peer: P, reachable: bool) {
-        for to in self.probes.take_requesters(peer) {
+        let requesters = self.probes.take_requesters(peer).into_iter();
+        for to in requesters.filter(|to| *to != peer) {
             self.send_answer(to, peer, reachable);
         }
     }

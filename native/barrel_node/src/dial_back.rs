@@ -136,6 +136,7 @@ impl Node {
                 .is_within(now.mono, id.origin, SPACING)
         {
             self.dial_backs.followed.record(now.mono, id.origin);
+            self.members.handle_dial_request(now.mono, id.origin);
             self.probe(now, id.origin);
         }
         DeliveryOutcome::New

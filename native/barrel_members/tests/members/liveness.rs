@@ -349,6 +349,18 @@ fn a_helper_whose_dial_fails_asks_no_further_helper_and_raises_no_suspicion() {
 }
 
 #[test]
+fn a_failed_dial_that_the_member_requested_asks_no_helper_but_the_next_one_does() {
+    let mut node = TestNode::with_members(5);
+    node.up(1);
+    node.members.handle_dial_request(node.now, 4);
+    node.members.handle_dial_failed(node.now, 4);
+    assert_eq!(node.outputs(), []);
+    node.members.handle_dial_failed(node.now, 4);
+    let msg = Message::ProbeRequest { member: 4 };
+    assert_eq!(node.outputs(), [Output::Send { to: 1, msg }]);
+}
+
+#[test]
 fn a_round_probes_each_unlinked_member_once() {
     let mut node = TestNode::with_members(12);
     node.up(4);
