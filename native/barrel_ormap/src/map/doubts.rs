@@ -33,7 +33,7 @@ impl LwwMap {
         delta: &MapDelta,
         set: &LiveSet,
     ) {
-        let Some((doubts, _)) = self.resets.doubts(from) else {
+        let Some((doubts, _)) = self.resets.doubts(from).filter(|_| !self.moved.is_empty()) else {
             return;
         };
         let (first, end) = (set.above + 1, set.until.max(set.above) + 1);

@@ -268,7 +268,6 @@ impl LwwMap {
         for entry in &dead {
             if entry.is_removal() {
                 self.forget(entry);
-                self.mark_unsure(from);
             } else {
                 self.drop_live(entry);
             }
@@ -277,7 +276,7 @@ impl LwwMap {
         if !dead.is_empty() {
             self.raise_epoch();
             // A repair can bring these values back before this replica has caught up with the peer.
-            if from != self.me.origin {
+            if from != self.me.origin || dead.iter().any(|entry| entry.is_removal()) {
                 self.mark_unsure(from);
             }
         }
