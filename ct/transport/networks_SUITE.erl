@@ -22,7 +22,8 @@
     a_link_becomes_direct_when_two_nats_keep_their_ports/1,
     a_shell_attaches_through_a_forwarded_port/1,
     links_become_direct_when_the_firewall_opens/1,
-    a_link_becomes_direct_when_the_gateway_routes/1
+    a_link_becomes_direct_when_the_gateway_routes/1,
+    gossip_finds_the_gateway_without_a_call/1
 ]).
 
 %% Deadline for an expected event.
@@ -37,7 +38,8 @@ suite() ->
     [prove:timetrap(4, 10)].
 
 all() ->
-    [{group, Name} || Name <- [two_nats, only_tcp, two_sites] ++ [Large || prove:is_full(), Large <- [twenty_members, two_public]]].
+    Long = [Name || prove:is_full(), Name <- [idle_sites, twenty_members, two_public]],
+    [{group, Name} || Name <- [two_nats, only_tcp, two_sites | Long]].
 
 groups() ->
     Checks = [every_pair_completes_a_first_call, all_features_work_between_all_members],
@@ -51,6 +53,7 @@ groups() ->
                 ]},
         {only_tcp, [sequence], Checks ++ [a_shell_attaches_through_a_forwarded_port, links_become_direct_when_the_firewall_opens]},
         {two_sites, [sequence], Checks ++ [a_link_becomes_direct_when_the_gateway_routes]},
+        {idle_sites, [sequence], [gossip_finds_the_gateway_without_a_call]},
         {twenty_members, [sequence], [nodes_without_a_common_neighbour_complete_a_first_call | Checks]},
         {two_public, [sequence], Checks}
     ].
@@ -116,7 +119,7 @@ start_network(only_tcp, Config) ->
         start(Config, Machines, [{other, "10.91.0.2", [Token, {contact_nodes, ['contact@10.91.0.1']}]}]),
     {Machines, Open, start(Config, Machines, [{walled, "10.91.0.3", [Token, Tcp]}, {office, "192.168.1.2", [Token, Tcp]}])};
 %% east - gateway - west
-start_network(two_sites, Config) ->
+start_network(Sites, Config) when Sites =:= two_sites; Sites =:= idle_sites ->
     {ok, Machines} = netns:create(Config, [east, gateway, west]),
     ok = netns:connect(Machines, {east, "10.91.1.2/24"}, {gateway, "10.91.1.1/24"}),
     ok = netns:connect(Machines, {west, "10.91.2.2/24"}, {gateway, "10.91.2.1/24"}),
@@ -233,6 +236,11 @@ a_link_becomes_direct_when_the_gateway_routes(Config) ->
     check_move(Config, [list_to_tuple(?config(hidden, Config))], fun() ->
         netns:sysctl(?config(machines, Config), gateway, "ip_forward", "1")
     end).
+
+gossip_finds_the_gateway_without_a_call(Config) ->
+    [[Gateway], [East, West]] = [?config(Key, Config) || Key <- [open, hidden]],
+    await_paths([{East, West}], fun(Path) -> Path =:= {relay, Gateway} end),
+    ?assertNot(lists:member(West, cluster:call(East, erlang, nodes, [connected]))).
 
 %% The laptop has no cable. The forwarded port belongs to the contact, which relays to a node that accepts no connection.
 a_shell_attaches_through_a_forwarded_port(Config) ->

@@ -29,7 +29,7 @@ pub trait Directory: Send + Sync {
     /// Returns up to `most` members that may relay to `target`, or to anyone, the most promising
     /// first. Repeated calls return different ones.
     fn relay_candidates(&self, target: Option<&NodeName>, most: usize) -> Vec<NodeName>;
-    /// Whether a stream with this tag is worth a search for a relay among all members.
+    /// Whether a stream with this tag waits for a search for a relay among all members.
     fn may_search(&self, tag: &[u8]) -> bool;
     /// Whether this node announces an outside address.
     fn is_behind_nat(&self) -> bool;

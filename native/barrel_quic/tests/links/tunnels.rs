@@ -285,6 +285,25 @@ fn no_relay_is_used_if_it_refuses_or_the_member_is_down_or_cut_off_or_only_gossi
 }
 
 #[test]
+fn a_failed_dial_of_gossip_finds_the_relay_for_later_dials_to_other_members() {
+    let short = Plan {
+        handshake_timeout: Duration::from_secs(3),
+        ..plan("a")
+    };
+    let (_cluster, [a, b, c, relay]) = start([short, plan("b"), plan("c"), plan("relay")]);
+    block(&a, &[&b, &c]);
+    let gossip_with = |peer: &Node| {
+        let (mut request, handle) = a.request(&peer.name(), &[peer.address()]);
+        request.tag = TRANSIENT.to_vec();
+        a.opening(request, handle).wait()
+    };
+    assert!(gossip_with(&b).is_err());
+    await_path(&a, &b, &through(&relay));
+    let _stream = gossip_with(&c).unwrap();
+    await_path(&a, &c, &through(&relay));
+}
+
+#[test]
 fn gossip_uses_the_relays_in_a_record_and_a_cut_ends_the_relayed_link() {
     let impatient = Plan {
         idle_timeout: Duration::from_secs(3),

@@ -34,8 +34,8 @@ pub(crate) struct Slot<M: Machine> {
     pub(crate) fired: (Time, u32),
     /// The link to each peer, opening or up.
     pub(crate) links: BTreeMap<NodeNo, ConnRef>,
-    /// The incarnation whose application has found the relays.
-    pub(crate) relay_finder: Option<Incarnation>,
+    /// The incarnation that searches for a relay, and when it will have found one.
+    pub(crate) relay_finder: Option<(Incarnation, Time)>,
     /// Events that were deferred while the node was frozen.
     pub(crate) deferred: Vec<Event<M>>,
     pub(crate) disk: Vec<M::Batch>,

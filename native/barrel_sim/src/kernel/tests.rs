@@ -568,25 +568,23 @@ fn a_relay_does_not_heal_a_partition() {
 }
 
 #[test]
-fn a_dial_between_sites_uses_only_a_relay_that_is_remembered() {
-    for (remembered, outcome) in [
-        (false, (5000, Seen::DialFailed(1))),
-        (true, (1080, Seen::Up(1, true))),
+fn a_dial_between_sites_uses_the_relay_that_was_found_after_an_earlier_one() {
+    let reach = Reach {
+        places: vec![Place::Site(0), Place::Site(1)],
+        relays: vec![2],
+    };
+    let config = Config {
+        reach,
+        ..Config::new(1)
+    };
+    let mut world = world(3, config);
+    for (until, outcome) in [
+        (10_000, (5000, Seen::DialFailed(1))),
+        (30_000, (15_000, Seen::DialFailed(1))),
+        (40_000, (31_080, Seen::Up(1, true))),
     ] {
-        let reach = Reach {
-            places: vec![Place::Site(0), Place::Site(1)],
-            relays: vec![2],
-        };
-        let config = Config {
-            reach,
-            ..Config::new(1)
-        };
-        let mut world = world(3, config);
-        if remembered {
-            world.remember_relays(0);
-        }
         world.act(0, |toy, _| toy.dial(1));
-        world.run_until(MS(10_000));
+        world.run_until(MS(until));
         assert_eq!(seen(&mut world, 0), [outcome]);
     }
 }

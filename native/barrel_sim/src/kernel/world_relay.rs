@@ -20,18 +20,26 @@ const RELAY_AFTER: Duration = Duration::from_secs(1);
 /// The time that a link takes to move from a failed relay to another one.
 const MOVE_AFTER: Duration = Duration::from_secs(2);
 
-impl<M: Machine> World<M> {
-    /// Lets a node remember the relays, as it does after its application has called through one.
-    pub fn remember_relays(&mut self, node: NodeNo) {
-        let slot = &mut self.nodes[node as usize];
-        slot.relay_finder = Some(slot.who);
-    }
+/// The time from a dial's request for a relay, over its failure, to the end of the later search.
+const SEARCH_AFTER: Duration = Duration::from_secs(20);
 
-    /// Gossip does not search. It asks remembered relays, and those that a node behind a NAT keeps.
-    fn knows_relays(&self, ends @ [initiator, _]: [NodeNo; 2]) -> bool {
-        let slot = &self.nodes[initiator as usize];
-        let is_behind_nat = |end: NodeNo| self.config.reach.place(end) == Place::Nat;
-        slot.relay_finder == Some(slot.who) || ends.into_iter().any(is_behind_nat)
+impl<M: Machine> World<M> {
+    /// Returns whether a dial may use a relay: one that a node behind a NAT keeps, or one that an
+    /// earlier search has found. Otherwise it starts a search.
+    fn knows_or_searches_relays(&mut self, ends @ [initiator, target]: [NodeNo; 2]) -> bool {
+        if ends
+            .map(|end| self.config.reach.place(end))
+            .contains(&Place::Nat)
+        {
+            return true;
+        }
+        let is_alive = self.is_running(self.nodes[target as usize].who);
+        let slot = &mut self.nodes[initiator as usize];
+        if let Some((_, found)) = slot.relay_finder.filter(|(who, _)| *who == slot.who) {
+            return found <= self.now;
+        }
+        slot.relay_finder = is_alive.then(|| (slot.who, self.now.after(SEARCH_AFTER)));
+        false
     }
 
     /// Schedules the next steps of a dial that cannot reach `target` directly.
@@ -59,8 +67,8 @@ impl<M: Machine> World<M> {
         let Some(ends @ [initiator, target]) = self.unanswered_ends(which) else {
             return;
         };
-        let is_known = self.knows_relays(ends);
-        let Some(relay) = self.find_relay(ends).filter(|_| is_known) else {
+        let relay = self.find_relay(ends);
+        let Some(relay) = relay.filter(|_| self.knows_or_searches_relays(ends)) else {
             return self.fail_at_timeout(which);
         };
         // A link moves to the direct path at once if the acceptor can open that path.

@@ -26,9 +26,9 @@ const DRAIN: Duration = Duration::from_secs(30);
 /// Dials of the average node in a minute. Fast probes alone are 24.
 const MAX_DIALS: f64 = 60.0;
 
-/// The same if no relay runs. A failed dial between NATs causes a dial back, which fails too, and
-/// only the rate limit of those requests ends that.
-const MAX_DIALS_WITHOUT_RELAY: f64 = 180.0;
+/// The same if no relay runs. A failed dial between NATs causes a dial back and the dials of
+/// two helpers, which need a dial back too.
+const MAX_DIALS_WITHOUT_RELAY: f64 = 150.0;
 
 /// Seconds until nodes that have lost all neighbours have new ones: the link timeout and a cycle.
 const REPAIR: u32 = 15;
@@ -54,11 +54,9 @@ enum Change {
     Death(NodeNo),
     /// All neighbours of the gateway in this site die.
     GatewayLoses(u8),
-    /// Each node's application calls the other site, and so finds the relay.
-    Calls,
 }
 
-const NETWORKS: [Network; 4] = [
+const NETWORKS: [Network; 5] = [
     Network {
         name: "half behind NATs, two relays",
         place: nats::<2>,
@@ -87,12 +85,21 @@ const NETWORKS: [Network; 4] = [
         changes: &[
             (
                 Change::GatewayLoses(1),
-                MERGE,
+                REPAIR,
                 "the gateway's neighbours in one die",
             ),
-            (Change::Calls, 0, "after calls"),
-            (Change::GatewayLoses(0), MERGE, "those in the other die"),
+            (Change::GatewayLoses(0), REPAIR, "those in the other die"),
         ],
+    },
+    Network {
+        name: "two sites, no relay",
+        place: sites,
+        relays: &[],
+        changes: &[(
+            Change::GatewayLoses(1),
+            MERGE,
+            "the gateway's neighbours in one die",
+        )],
     },
 ];
 
@@ -141,7 +148,6 @@ fn check_network(network: &Network, plan: Plan, findings: &mut Findings) {
                     world.crash(node);
                 }
             }
-            Change::Calls => (0..plan.nodes).for_each(|node| world.remember_relays(node)),
         }
         let name = format!("{}, {what}", network.name);
         observe(&mut world, network, &mut rng, STEPS + max_split).note(&name, *max_split, findings);

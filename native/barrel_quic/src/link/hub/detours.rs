@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use barrel_base::{Rate, RateLimiter};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -65,6 +66,8 @@ pub(super) struct KnownDetours {
     relays: VecDeque<NodeName>,
     /// Where members were identified over TCP. A forwarded port is not in their records.
     tcp_contacts: VecDeque<(NodeName, SocketAddr)>,
+    /// Limits [`Hub::search_later`].
+    searches: RateLimiter,
 }
 
 impl KnownDetours {
@@ -232,6 +235,31 @@ impl Hub {
         }
     }
 
+    /// Follows a failed dial that asked only the known relays. If the member is still up when a death
+    /// would be known, it is dialled with a search, and later dials ask the relay that was found.
+    ///
+    /// By default the search follows after 15 s, and at most once a minute.
+    pub(super) fn search_later(self: &Arc<Self>, name: NodeName) {
+        let delay = self.handshake_timeout * 3 / 2;
+        let rate = Rate::every(delay * 4, 1);
+        if !self.member(&name).is_some_and(|member| member.is_up)
+            || !self
+                .known_detours
+                .lock()
+                .searches
+                .try_take(self.now(), rate)
+        {
+            return;
+        }
+        let hub = Arc::downgrade(self);
+        tokio::spawn(catch_panic_async("search", async move {
+            sleep(delay).await;
+            let hub = hub.upgrade()?;
+            let member = hub.member(&name).filter(|member| member.is_up)?;
+            hub.dial_member(&name, member, Scope::Search).await
+        }));
+    }
+
     fn known_relays(&self, target: &NodeName) -> Vec<NodeName> {
         let mut relays = self
             .member(target)
@@ -300,15 +328,16 @@ impl Hub {
             }
             let is_wanted = |member: &Member| member.is_up || self.tcp_contact(name).is_some();
             let member = self.member(name).filter(is_wanted)?;
-            self.dial_hop(name, member).await
+            self.dial_member(name, member, Scope::OneHop).await
         })
     }
 
-    /// Like [`hop_link`](Self::hop_link), but also dials a member that is not up.
-    pub(super) async fn dial_hop(
+    /// Returns a link that the transport itself needs. The member need not be up.
+    pub(super) async fn dial_member(
         self: &Arc<Self>,
         name: &NodeName,
         member: Member,
+        scope: Scope,
     ) -> Option<Arc<Link>> {
         let peer = PeerName::Member(name.clone());
         let request = LinkRequest {
@@ -317,7 +346,7 @@ impl Hub {
             addresses: &member.addresses,
             secrets: self.request_secrets(&peer).await.ok()?,
             tag: RELAY_TAG,
-            scope: Scope::OneHop,
+            scope,
         };
         Some(self.link_to(&request).await.ok()??.0)
     }

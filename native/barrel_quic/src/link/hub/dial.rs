@@ -336,6 +336,11 @@ impl Hub {
         };
         // A link that the peer dialled meanwhile serves as well.
         let result = link.filter(is_expected).map_or(result, Ok);
+        if *target.scope.borrow() == Scope::Known
+            && result.as_ref().is_err_and(OpenError::is_address_error)
+        {
+            self.search_later(name);
+        }
         for waiter in dial.into_iter().flat_map(|dial| dial.waiting) {
             // The request may have timed out.
             let _ = waiter.send(result.clone());

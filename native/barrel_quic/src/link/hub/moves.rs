@@ -166,7 +166,7 @@ impl Hub {
         let renew = async || {
             let member = self.member(&relay).or(former.clone());
             let member = member.filter(|_| !self.is_cut_off(name))?;
-            self.dial_hop(&relay, member)
+            self.dial_member(&relay, member, Scope::OneHop)
                 .await
                 .filter(|_| link.peer.dialled)?;
             let circuit = self.request_circuit(&relay, name, false).await?;
