@@ -88,14 +88,19 @@ impl LwwMap {
             return;
         }
         let open = open_logs(summaries);
-        let floors = summaries.iter().filter(|theirs| theirs.base == CLOSED);
-        let floors: BTreeMap<_, _> = floors.map(|floor| (floor.origin, floor.inc)).collect();
+        let floors = closed_logs(summaries);
         self.resets.confirm_unknown(peer, |log| {
             buckets.contains(&log.origin.bucket())
                 && !open.contains_key(&log)
                 && floors.get(&log.origin).is_none_or(|floor| *floor < log.inc)
         });
     }
+}
+
+/// Returns the incarnation up to which each writer's logs are closed, unless they have a summary.
+pub(super) fn closed_logs(summaries: &[Summary]) -> BTreeMap<NodeId, u64> {
+    let floors = summaries.iter().filter(|theirs| theirs.base == CLOSED);
+    floors.map(|floor| (floor.origin, floor.inc)).collect()
 }
 
 pub(super) fn open_logs(summaries: &[Summary]) -> BTreeMap<LogName, &Summary> {

@@ -87,6 +87,10 @@ impl LwwMap {
         floor.is_some_and(|floor| name.inc <= *floor) && !self.logs.contains_key(&name)
     }
 
+    pub(super) fn is_empty_log(&self, name: LogName) -> bool {
+        self.logs.get(&name).is_some_and(|log| log.live.is_empty())
+    }
+
     /// Closes the empty logs of departed writers.
     fn close_departed(&mut self) {
         let departed: Vec<_> = self.departed.keys().copied().collect();
@@ -102,8 +106,7 @@ impl LwwMap {
     pub(super) fn close_if_empty(&mut self, name: LogName) -> bool {
         let newest = self.logs_of(name.origin).last() == Some(name);
         let sealed = !newest || self.departed.contains_key(&name.origin);
-        let empty = self.logs.get(&name).is_some_and(|log| log.live.is_empty());
-        let closes = sealed && empty && name != self.me;
+        let closes = sealed && self.is_empty_log(name) && name != self.me;
         if closes {
             self.close(name);
         }
@@ -123,38 +126,12 @@ impl LwwMap {
         }
     }
 
-    /// Notes that a peer has closed a writer's logs up to `floor`.
-    pub(super) fn offer_floor(&mut self, peer: NodeId, floor: LogName) {
-        if self.floors.get(&floor.origin) < Some(&floor.inc) {
-            if self.offered_floors.len() >= self.config.max_logs {
-                self.offered_floors.pop_first();
-            }
-            self.offered_floors.insert(floor.origin, (floor.inc, peer));
-        }
-    }
-
-    /// Takes over the floors of a peer whose operations are all applied here. Otherwise this replica
-    /// would accept the removed values of a log that it never saw. Writers without an open log are
-    /// left out, so that their floors end with the replicas that knew them.
-    pub(super) fn adopt_floors(&mut self, peer: NodeId) {
-        let offered = self.offered_floors.extract_if(.., |_, (_, of)| *of == peer);
-        let floors: Vec<_> = offered
-            .map(|(origin, (inc, _))| LogName { origin, inc })
-            .collect();
-        for floor in floors {
-            let is_written = floor.origin == self.me.origin && floor.inc >= self.me.inc;
-            if !is_written && self.logs_of(floor.origin).next().is_some() {
-                self.raise_floor(floor);
-            }
-        }
-    }
-
     fn close(&mut self, name: LogName) {
         self.forget_log(name);
         self.raise_floor(name);
     }
 
-    fn raise_floor(&mut self, name: LogName) {
+    pub(super) fn raise_floor(&mut self, name: LogName) {
         // The floors are bounded by the maximum number of logs. Evict an arbitrary one.
         let known = self.floors.contains_key(&name.origin);
         if !known

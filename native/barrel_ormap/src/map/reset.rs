@@ -38,7 +38,6 @@ use crate::ranges::RangeSet;
 
 use super::apply::{Applied, ApplyError};
 use super::delta::MapDelta;
-use super::doubts::Doubts;
 use super::entry::{Entry, FIRST, LogName};
 use super::log::MAX_RANGES;
 use super::record::RecordId;
@@ -63,7 +62,6 @@ struct Reset {
     /// The reset started after this replica had caught up with the peer, so no dead value that the
     /// peer has applied can arrive later. The number is the sum of the peer's buckets at that time.
     final_for: Option<u64>,
-    doubts: Doubts,
 }
 
 /// The resets in progress, and finished resets that are still valid.
@@ -117,12 +115,6 @@ impl Resets {
             // Without a live set the epoch stays unknown, so the reset counts for no later one.
             reset.epoch.get_or_insert(0);
         }
-    }
-
-    /// What the peer's live sets have said about moved values, and whether it has confirmed all logs.
-    pub(super) fn doubts(&mut self, peer: NodeId) -> Option<(&mut Doubts, bool)> {
-        let reset = self.get_mut(peer)?;
-        Some((&mut reset.doubts, reset.pending.is_empty()))
     }
 
     fn get_mut(&mut self, peer: NodeId) -> Option<&mut Reset> {
@@ -219,7 +211,6 @@ impl LwwMap {
             since,
             pending,
             final_for: None,
-            doubts: Doubts::default(),
         });
     }
 
@@ -281,7 +272,6 @@ impl LwwMap {
             }
         }
         self.mark_dead(name, delta, set);
-        self.record_doubts(from, name, delta, set);
         let confirmed = self.confirm(from, name, set);
         Applied {
             new: confirmed || has_moved || !dead.is_empty(),
@@ -296,7 +286,8 @@ impl LwwMap {
         let log = self.logs.get(&name).map(|log| &log.live);
         let span = set.above + 1..set.until.max(set.above) + 1;
         let live = log.into_iter().flat_map(|live| live.range(span.clone()));
-        // A value that has moved is judged by the log of its birth.
+        // A value that has moved is judged by the log of its birth. A peer that lacks only the
+        // copy may be waiting for a later one.
         let here = live.filter(|(seq, entry)| entry.moved_from().is_none() && dead(**seq));
         let here = here.map(|(_, entry)| entry);
         let moved = self.moved.range((name, 0, FIRST, 0)..);
@@ -311,7 +302,7 @@ impl LwwMap {
     }
 
     /// Returns true if a parked entry will replace this one. At the peer it may already have.
-    pub(super) fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
+    fn is_superseded_by_parked(&self, entry: &Entry) -> bool {
         let mut parked = self.parked.values();
         parked.any(|other| other.key() == entry.key() && other.beats(entry))
     }

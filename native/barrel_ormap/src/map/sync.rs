@@ -20,6 +20,7 @@ use crate::digest::{Summary, Sweep, Want};
 use crate::node_id::NodeId;
 
 use super::LwwMap;
+use super::compare::closed_logs;
 use super::entry::LogName;
 use super::log::{Log, has_more};
 
@@ -89,7 +90,12 @@ impl LwwMap {
         // is closed, the value counts as dead.
         let is_behind = wants.iter().any(|want| want.base < MAX_SEQ);
         let mut births = BTreeSet::new();
+        let gaps = self.find_gaps(summaries);
         for log in finished {
+            if !is_behind && gaps.concern(log.origin) && self.is_empty_log(log) {
+                // Without a want, the sync goes on to the repairs.
+                continue;
+            }
             if is_behind || !self.close_if_empty(log) {
                 wants.push(Self::live_set_request(log, 0));
             }
@@ -133,12 +139,9 @@ impl LwwMap {
         {
             return Vec::new();
         }
-        self.adopt_floors(from);
+        self.adopt_floors(from, &self.find_gaps(summaries));
         // This node's own records, which `rejoin` merges, cannot confirm its values.
         let is_peer = from != self.me.origin;
-        if is_peer {
-            self.drop_doubted(from);
-        }
         let mut repairs = self.audit(buckets, summaries, open);
         if is_peer && buckets == self.buckets() {
             self.handle_equal_root(from);
@@ -180,7 +183,11 @@ impl LwwMap {
         let buckets = self.digest.different(buckets);
         let ours = buckets.flat_map(|bucket| self.logs.range(log_range(bucket)));
         let mut unlisted = ours.filter(|(name, _)| !listed.contains(&(name.origin, name.inc)));
-        if unlisted.next().is_some() {
+        // An empty log that the peer has closed may be waiting for these repairs.
+        let floors = closed_logs(summaries);
+        if unlisted
+            .any(|(name, log)| !log.live.is_empty() || floors.get(&name.origin) < Some(&name.inc))
+        {
             return Vec::new();
         }
         self.stats.audit_mismatches += different.len() as u64;

@@ -8,6 +8,7 @@ mod cluster;
 mod examples;
 mod hostile;
 mod laws;
+mod moves;
 mod removals;
 mod replica;
 mod restarts;

@@ -83,6 +83,14 @@ impl Node {
         }
     }
 
+    /// Continues from the records, with the next incarnation.
+    pub(crate) fn restart(&mut self) {
+        let (me, config) = (self.map.me(), self.map.config().clone());
+        let restored =
+            LwwMap::restore(me.origin, me.inc + 1, config, self.now, self.map.snapshot());
+        self.map = restored.expect("consistent records");
+    }
+
     pub(crate) fn pass(&mut self, seconds: u64) {
         self.now.mono += Duration::from_secs(seconds);
         self.now.wall_ms += 1_000 * seconds;

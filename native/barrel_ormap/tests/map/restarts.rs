@@ -158,9 +158,9 @@ fn check_unsent_write(config: &Config, restarts: usize, received: usize, lives: 
     b.pull(&a);
     b.put("replaced", "new");
     a.put("unsent", "value");
-    for (restart, inc) in (0..restarts).zip(2..) {
-        a.map = LwwMap::restore(key_of(1), inc, config.clone(), a.now, a.map.snapshot()).unwrap();
-        a.put(&format!("{inc}"), "value");
+    for restart in 0..restarts {
+        a.restart();
+        a.put(&format!("{restart}"), "value");
         if restart < received {
             let delta = a.map.commit().expect("a write");
             assert_eq!(b.apply_from(&a, delta), Ok(true));

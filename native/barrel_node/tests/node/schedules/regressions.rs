@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Step::{
     self, Add, Delete, Flap, Heal, PassHorizon, PassMs, Put, ReadLate, Rejoin, Reopen, Replace,
-    Restart, Split, Touch, Unregister,
+    Restart, Split, Start, Stop, Touch, Unregister,
 };
 use super::{Run, Setup, check, check_closing_after};
 
@@ -255,4 +255,25 @@ fn stale_replicas_close_no_log_of_a_writer_that_is_cut_off() {
         ];
         assert_eq!(check(&setup, &steps.concat()), Ok(()), "{apart_ms}");
     }
+}
+
+/// Node 3 fetches a log from node 0 just after a value has moved on, and then agrees with node 1.
+#[test]
+fn a_value_that_moves_again_during_a_first_sync_is_not_lost() {
+    let setup = Setup {
+        horizon_s: 60,
+        delay_ms: 5,
+        window: 1,
+        ..TIGHT
+    };
+    let steps = [
+        [Restart(2), Stop(1), Add(2, false), Add(2, false), Split(5)].as_slice(),
+        &[ADD, PassMs(48), Flap(4), PassHorizon, Flap(11)],
+        &[ReadLate(0, 3014), PassMs(22_997), Touch(2), Touch(2)],
+        &[Touch(0), ADD, Restart(0), Split(28), Delete(0, 4)],
+        &[Restart(2), Stop(2), Flap(6), Restart(3), Restart(3)],
+        &[Start(1), Add(3, false), Restart(1), Touch(3)],
+        &[PassHorizon, Restart(0)],
+    ];
+    assert_eq!(check(&setup, &steps.concat()), Ok(()));
 }
