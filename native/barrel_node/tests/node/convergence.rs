@@ -327,3 +327,23 @@ fn a_map_that_is_written_all_the_time_is_not_taken_for_divergent() {
         assert!(lags.any(|(store, lag)| store == topic() && lag < seconds(40)));
     }
 }
+
+#[test]
+fn a_busy_map_closes_the_logs_of_a_writer_that_restarts_often() {
+    const STARTS: usize = 22;
+    let mut replicas = cluster(4);
+    for round in 0..15_000 {
+        if round % 300 == 0 && round / 300 < STARTS {
+            restart(&mut replicas, 0);
+            replicas.put(0, &format!("start {round}"), "value");
+        }
+        replicas.put(round % 3, &(round % 7).to_string(), "value");
+        replicas.pass(Duration::from_millis(7));
+    }
+    let logs = replicas.map_config.max_logs_per_origin + 2;
+    for node in 0..4 {
+        assert_eq!(replicas.map(node).stats().logs, logs, "node {node}");
+        assert_eq!(replicas.contents(node).len(), STARTS + 7, "node {node}");
+        assert_eq!(full_comparisons(&replicas, node), 0, "node {node}");
+    }
+}

@@ -13,6 +13,7 @@ use crate::node_id::NodeId;
 use super::LwwMap;
 use super::delta::MapDelta;
 use super::entry::{Entry, LogName};
+use super::floors::RECENT_MS;
 use super::log::MAX_RANGES;
 use super::record::RecordId;
 
@@ -282,7 +283,10 @@ impl LwwMap {
         until: u64,
     ) -> Hlc {
         let from = delta.delta.from;
+        let recent = self.now.wall_ms.saturating_sub(RECENT_MS);
+        let is_recent = |add: &Add| add.hlc.wall_time() >= recent;
         let log = self.open(name);
+        log.was_current = peer.is_none() && delta.delta.adds.last().is_some_and(is_recent);
         let log_name = log.name.clone();
         let before = log.applied.clone();
         let dead = log.dead.clone();

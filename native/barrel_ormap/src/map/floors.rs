@@ -6,8 +6,6 @@
 //! So it must first have the peer's copies. Having the peer's operations is not enough: an
 //! operation arrives without its copy if the sender has moved the value again.
 
-use std::collections::BTreeSet;
-
 use crate::digest::Summary;
 use crate::node_id::NodeId;
 
@@ -15,39 +13,21 @@ use super::LwwMap;
 use super::compare::open_logs;
 use super::entry::LogName;
 
-/// Where this replica may lack values of a peer, although it has applied their operations.
-#[derive(Default)]
-pub(super) struct Gaps {
-    /// A log has the same operations on both replicas, but other values.
-    has_other_values: bool,
-    /// Writers with a log whose values cannot be compared, because its operations differ.
-    uncompared: BTreeSet<NodeId>,
-}
-
-impl Gaps {
-    /// Whether a value from this writer's closed logs may be missing. New operations of other
-    /// writers do not count, because a busy map always has some in transit.
-    pub(super) fn concern(&self, writer: NodeId) -> bool {
-        self.has_other_values || self.uncompared.contains(&writer)
-    }
-}
+/// A broadcast write of at most this age shows that its log is still written. A writer needs about
+/// as long to restart and move its values.
+pub(super) const RECENT_MS: u64 = 1_000;
 
 impl LwwMap {
-    /// Compares the open logs with a peer's summaries of them.
-    pub(super) fn find_gaps(&self, summaries: &[Summary]) -> Gaps {
-        let mut gaps = Gaps::default();
-        for (name, theirs) in open_logs(summaries) {
-            let Some(log) = self.logs.get(&name) else {
-                continue;
-            };
-            let ours = log.summary(&self.config.audit_key);
-            if (ours.base, ours.cloud) == (theirs.base, theirs.cloud) {
-                gaps.has_other_values |= ours.audit != theirs.audit;
-            } else {
-                gaps.uncompared.insert(name.origin);
-            }
-        }
-        gaps
+    /// Returns false if this replica may lack a moved value that the peer holds.
+    ///
+    /// No value moves out of a log that is still written. Such logs are left out, because in a busy
+    /// map they always differ.
+    pub(super) fn has_values_of(&self, summaries: &[Summary]) -> bool {
+        open_logs(summaries).into_iter().all(|(name, theirs)| {
+            self.logs.get(&name).is_none_or(|log| {
+                name == self.me || log.was_current || log.summary(&self.config.audit_key) == *theirs
+            })
+        })
     }
 
     /// Notes that a peer has closed a writer's logs up to `floor`.
@@ -60,13 +40,11 @@ impl LwwMap {
         }
     }
 
-    /// Takes over the floors of a peer whose operations are all applied here. Otherwise this replica
+    /// Takes over the floors of a peer whose operations and values are here. Otherwise this replica
     /// would accept the removed values of a log that it never saw. Writers without an open log are
     /// left out, so that their floors end with the replicas that knew them.
-    pub(super) fn adopt_floors(&mut self, peer: NodeId, gaps: &Gaps) {
-        let offered = self
-            .offered_floors
-            .extract_if(.., |writer, (_, of)| *of == peer && !gaps.concern(*writer));
+    pub(super) fn adopt_floors(&mut self, peer: NodeId) {
+        let offered = self.offered_floors.extract_if(.., |_, (_, of)| *of == peer);
         let floors: Vec<_> = offered
             .map(|(origin, (inc, _))| LogName { origin, inc })
             .collect();

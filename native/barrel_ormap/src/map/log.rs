@@ -46,6 +46,8 @@ pub(super) struct Log {
     pub(super) parked: usize,
     /// The hash that this log currently contributes to the digest.
     pub(super) hash: Option<u128>,
+    /// The writer still wrote this log when the last of its operations arrived here.
+    pub(super) was_current: bool,
     /// When a sync first found it to be a surplus log.
     pub(super) surplus_since: Option<Duration>,
 }
@@ -61,6 +63,7 @@ impl Log {
             audit: 0,
             parked: 0,
             hash: None,
+            was_current: false,
             surplus_since: None,
         }
     }

@@ -90,9 +90,9 @@ impl LwwMap {
         // is closed, the value counts as dead.
         let is_behind = wants.iter().any(|want| want.base < MAX_SEQ);
         let mut births = BTreeSet::new();
-        let gaps = self.find_gaps(summaries);
+        let lacks_values = !is_behind && !finished.is_empty() && !self.has_values_of(summaries);
         for log in finished {
-            if !is_behind && gaps.concern(log.origin) && self.is_empty_log(log) {
+            if lacks_values && self.is_empty_log(log) {
                 // Without a want, the sync goes on to the repairs.
                 continue;
             }
@@ -139,7 +139,9 @@ impl LwwMap {
         {
             return Vec::new();
         }
-        self.adopt_floors(from, &self.find_gaps(summaries));
+        if self.has_values_of(summaries) {
+            self.adopt_floors(from);
+        }
         // This node's own records, which `rejoin` merges, cannot confirm its values.
         let is_peer = from != self.me.origin;
         let mut repairs = self.audit(buckets, summaries, open);
