@@ -422,7 +422,10 @@ attempts(Node) ->
                     {spawn_reply, Request, error, Reason} -> Reason
                 end
             end},
-            {spawn, fun() -> down(monitor(process, spawn(Node, ?MODULE, wait, [])), fun() -> ok end) end},
+            {spawn, fun() ->
+                {_, Monitor} = spawn_monitor(Node, ?MODULE, wait, []),
+                down(Monitor, fun() -> ok end)
+            end},
             {send_noconnect, fun() -> erlang:send({some_name, Node}, anything, [noconnect]) end},
             {disconnect, fun() -> erlang:disconnect_node(Node) end},
             {nodes, fun() -> lists:member(Node, nodes(connected)) end},
