@@ -23,10 +23,11 @@
     | retried_reminders | failed_children.
 -type wait() :: barrel_p2p_join_wait:reason() | {syncing, [barrel_p2p_map:name(), ...]}.
 
-%% {counter(), Count}, {leaving, Callers}, and {can_work | has_data | shut_out | {ready, data | leases}, boolean()}
+%% {counter(), Count}, {leaving, Callers}, and {Flag, boolean()}. All rows exist from the start, so the size is constant.
 -define(TABLE, ?MODULE).
 -define(REMINDERS, barrel_p2p_reminders).
 -define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders, failed_children]).
+-define(FLAGS, [can_work, has_data, shut_out, {ready, data}, {ready, leases}, {ready, cookie}]).
 
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.
 -spec status() -> status().
@@ -81,7 +82,7 @@ counts() ->
 -spec create_table() -> ok.
 create_table() ->
     ?TABLE = ets:new(?TABLE, [named_table, public, {read_concurrency, true}]),
-    true = ets:insert(?TABLE, [{Counter, 0} || Counter <- [leaving | ?COUNTERS]]),
+    true = ets:insert(?TABLE, [{Counter, 0} || Counter <- [leaving | ?COUNTERS]] ++ [{Flag, false} || Flag <- ?FLAGS]),
     ok.
 
 %% @private Makes the servers of coordination read the status and the name of this node again.
