@@ -11,7 +11,8 @@
 start(Ip, Zone) ->
     Caller = self(),
     Server = spawn(fun() ->
-        {ok, Socket} = gen_udp:open(0, [binary, {ip, Ip}, {active, true}]),
+        %% The default buffer holds about 20 queries, and a lookup sends up to 32 at once.
+        {ok, Socket} = gen_udp:open(0, [binary, {ip, Ip}, {active, true}, {recbuf, 1 bsl 20}]),
         Caller ! {self(), inet:sockname(Socket)},
         serve(Socket, Zone)
     end),
