@@ -579,7 +579,7 @@ owners(Key, N) -> barrel_p2p_shard:owners(Key, N).
 is_owner(Key) -> barrel_p2p_shard:is_owner(Key).
 
 %% @doc Returns the partition of a key, from 0 to `ring_size' - 1.
--spec partition(Key :: term()) -> barrel_p2p_ring:partition().
+-spec partition(Key :: term()) -> barrel_p2p_rendezvous:partition().
 partition(Key) -> barrel_p2p_shard:partition(Key).
 
 %% @doc Subscribes the calling process, see {@link subscribe_shard/1}.

@@ -178,7 +178,7 @@ is_granted(Now, Grants) ->
     barrel_p2p_grants:grant(Now, name, {b, 1}, Grants) =/= refused.
 
 %%%===================================================================
-%%% barrel_p2p_ring
+%%% barrel_p2p_rendezvous
 %%%===================================================================
 
 the_owners_do_not_depend_on_earlier_nodes_test() ->
@@ -189,23 +189,23 @@ the_owners_do_not_depend_on_earlier_nodes_test() ->
 the_rank_is_the_order_of_succession_test() ->
     _ = [
         begin
-            [First, Second, Third] = barrel_p2p_ring:rank(Partition, [a, b, c]),
+            [First, Second, Third] = barrel_p2p_rendezvous:rank(Partition, [a, b, c]),
             ?assertEqual({First, Second}, {map_get(Partition, owners([[a, b, c]])), map_get(Partition, owners([[Second, Third]]))})
         end
      || Partition <- lists:seq(0, 63)
     ].
 
 owners(Sets) ->
-    barrel_p2p_ring:owners(lists:foldl(fun barrel_p2p_ring:set_nodes/2, barrel_p2p_ring:new(64), Sets)).
+    barrel_p2p_rendezvous:owners(lists:foldl(fun barrel_p2p_rendezvous:set_nodes/2, barrel_p2p_rendezvous:new(64), Sets)).
 
 %%%===================================================================
-%%% barrel_p2p_handover
+%%% barrel_p2p_acquisition
 %%%===================================================================
 
 releases_precede_acquisitions_and_ignore_other_holders_test() ->
     {Changes, Handover} = update([{0, [2, 1, 1], []}, {1, [0, 1], [1, 2]}]),
     ?assertEqual([[{acquired, 1}, {acquired, 2}], [{released, 2}, {acquired, 0}]], Changes),
-    ?assertEqual({[0, 1], infinity}, {barrel_p2p_handover:held(Handover), barrel_p2p_handover:deadline(Handover)}).
+    ?assertEqual({[0, 1], infinity}, {barrel_p2p_acquisition:held(Handover), barrel_p2p_acquisition:deadline(Handover)}).
 
 a_taken_partition_is_acquired_after_its_release_or_5_s_test() ->
     ?assertMatch({[[], [{acquired, 1}]], _}, update([{0, [1], [1]}, {5000, [1], []}])),
@@ -213,8 +213,8 @@ a_taken_partition_is_acquired_after_its_release_or_5_s_test() ->
 
 the_wait_begins_again_when_a_partition_is_assigned_again_test() ->
     {Changes, Handover} = update([{0, [1], [1]}, {4000, [], [1]}, {6000, [1], [1]}, {7000, [1, 2], [1, 2]}]),
-    ?assertEqual({[], [], 11000}, {lists:append(Changes), barrel_p2p_handover:held(Handover), barrel_p2p_handover:deadline(Handover)}).
+    ?assertEqual({[], [], 11000}, {lists:append(Changes), barrel_p2p_acquisition:held(Handover), barrel_p2p_acquisition:deadline(Handover)}).
 
 update(Steps) ->
-    Update = fun({Now, Assigned, Taken}, Handover) -> barrel_p2p_handover:update(Now, Assigned, Taken, 0, Handover) end,
-    lists:mapfoldl(Update, barrel_p2p_handover:new([]), Steps).
+    Update = fun({Now, Assigned, Taken}, Handover) -> barrel_p2p_acquisition:update(Now, Assigned, Taken, 0, Handover) end,
+    lists:mapfoldl(Update, barrel_p2p_acquisition:new([]), Steps).

@@ -138,7 +138,7 @@ firing_pauses_at_32_unread_and_only_read_reminders_are_removed() ->
     await(fun() -> barrel_p2p_reminder:unread() =:= 0 end).
 
 a_partition_is_held_until_its_reminders_are_read() ->
-    Key = hd([N || N <- lists:seq(1, 100), hd(barrel_p2p_ring:rank(barrel_p2p:partition(N), [node(), b@h])) =:= b@h]),
+    Key = hd([N || N <- lists:seq(1, 100), hd(barrel_p2p_rendezvous:rank(barrel_p2p:partition(N), [node(), b@h])) =:= b@h]),
     ok = barrel_p2p:remind(Key, 0, x),
     ok = barrel_p2p:subscribe_reminders(),
     await(fun() -> barrel_p2p_reminder:unread() =:= 1 end),
@@ -147,7 +147,7 @@ a_partition_is_held_until_its_reminders_are_read() ->
     Space = barrel_p2p_entries:space(placement, <<>>),
     test_groups:report([test_groups:entry_up(Space, b@h, 0, term_to_binary(#{ring_size => 64, status => active, held => []}))]),
     Confirmed = fun() -> receive {trace, _, call, {_, confirm, [Partition]}} -> Partition end end,
-    Free = [P || P <- lists:seq(0, 63), hd(barrel_p2p_ring:rank(P, [node(), b@h])) =:= b@h] -- [barrel_p2p:partition(Key)],
+    Free = [P || P <- lists:seq(0, 63), hd(barrel_p2p_rendezvous:rank(P, [node(), b@h])) =:= b@h] -- [barrel_p2p:partition(Key)],
     ?assertEqual(Free, lists:sort([Confirmed() || _ <- Free])),
     ?assertEqual({Key, x}, fired()),
     ?assertEqual({barrel_p2p:partition(Key), []}, {Confirmed(), barrel_p2p:map_keys(?MAP)}),

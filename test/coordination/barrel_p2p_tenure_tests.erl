@@ -61,11 +61,11 @@ the_second_successor_of_a_copy_competes_by_its_side_test() ->
 a_declined_partition_goes_to_an_active_node_then_to_a_draining_one_then_home_test() ->
     Statuses = [{a, active}, {b, active}, {c, draining}, {d, stopping}],
     Owners = fun(Declining) ->
-        Member = fun(Node, Status) -> #{size => 3, status => Status, since => 0, declined => barrel_p2p_ring:to_bitmap(3, [1 || lists:member(Node, Declining)])} end,
-        barrel_p2p_ring:divert(3, [a, a, b], maps:from_list([{Node, Member(Node, Status)} || {Node, Status} <- Statuses]))
+        Member = fun(Node, Status) -> #{size => 3, status => Status, since => 0, declined => barrel_p2p_rendezvous:to_bitmap(3, [1 || lists:member(Node, Declining)])} end,
+        barrel_p2p_rendezvous:divert(3, [a, a, b], maps:from_list([{Node, Member(Node, Status)} || {Node, Status} <- Statuses]))
     end,
     ?assertEqual([[a, Owner, b] || Owner <- [a, a, b, c, a]], lists:map(Owners, [[], [b], [a], [a, b], [a, b, c]])),
-    _ = [?assertEqual([a], barrel_p2p_ring:divert(1, [a], #{a => #{size => 1, status => active, since => 0, declined => Malformed}})) || Malformed <- [<<>>, 1]].
+    _ = [?assertEqual([a], barrel_p2p_rendezvous:divert(1, [a], #{a => #{size => 1, status => active, since => 0, declined => Malformed}})) || Malformed <- [<<>>, 1]].
 
 a_tenure_needs_all_known_keys_test() ->
     Valid = tenure(held, 1, 1),
@@ -85,17 +85,17 @@ three_nodes_are_within_a_fifth_of_an_even_share_test() ->
     _ = [
         begin
             Nodes = [list_to_atom(lists:concat([Name, Number, "@h"])) || Name <- [a, b, c]],
-            Owners = barrel_p2p_ring:balance(256, Nodes),
-            ?assertEqual(Owners, barrel_p2p_ring:balance(256, lists:reverse(Nodes))),
+            Owners = barrel_p2p_rendezvous:balance(256, Nodes),
+            ?assertEqual(Owners, barrel_p2p_rendezvous:balance(256, lists:reverse(Nodes))),
             ?assertEqual([], [Share || Node <- Nodes, Share <- [length([1 || Owner <- Owners, Owner =:= Node])], abs(Share * 3 - 256) > 51])
         end
      || Number <- lists:seq(1, 200)
     ],
-    ?assertEqual({[], [a]}, {barrel_p2p_ring:balance(4, []), barrel_p2p_ring:balance(1, [a])}).
+    ?assertEqual({[], [a]}, {barrel_p2p_rendezvous:balance(4, []), barrel_p2p_rendezvous:balance(1, [a])}).
 
 the_oldest_member_sets_the_size_and_draining_nodes_come_last_test() ->
     Member = fun(Size, Status, Since) -> #{size => Size, status => Status, since => Since} end,
-    Settle = fun(Status) -> barrel_p2p_ring:settle(#{a => Member(8, active, 3), b => Member(4, Status, 1), c => Member(4, draining, 2)}) end,
+    Settle = fun(Status) -> barrel_p2p_rendezvous:settle(#{a => Member(8, active, 3), b => Member(4, Status, 1), c => Member(4, draining, 2)}) end,
     ?assertEqual([{4, Nodes, [{a, 8}]} || Nodes <- [[b], [b, c], [c]]], lists:map(Settle, [active, draining, stopping])).
 
 tenure(Phase, Origin, Fence) ->

@@ -3,7 +3,7 @@
 %%%
 %%% @doc The partitions of a named ring whose children do not start on this node. Runs in {@link barrel_p2p_shard_children}.
 %%%
-%%% The node <em>declines</em> them, so that the ring offers them to other nodes ({@link barrel_p2p_ring:divert/3}). To learn
+%%% The node <em>declines</em> them, so that the ring offers them to other nodes ({@link barrel_p2p_rendezvous:divert/3}). To learn
 %%% whether the cause is gone it must stop a working child, so it tries one partition at a time, with a backoff. After a
 %%% success it accepts all again. A partition whose child runs on no node stays declined, and therefore stops moving.
 -module(barrel_p2p_declined).
@@ -13,7 +13,7 @@
 
 -export_type([declined/0]).
 
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 
 -record(declined, {
     set :: barrel_p2p_slots:set(),

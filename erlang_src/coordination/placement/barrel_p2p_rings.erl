@@ -34,8 +34,8 @@
 
 -record(state, {
     subscription :: barrel_p2p_entries:subscription(),
-    own = #{} :: #{key() => {Member :: pid(), barrel_p2p_entries:id(), Published :: barrel_p2p_ring:member() | undefined}},
-    members = #{} :: #{key() => #{node() => barrel_p2p_ring:member()}},
+    own = #{} :: #{key() => {Member :: pid(), barrel_p2p_entries:id(), Published :: barrel_p2p_rendezvous:member() | undefined}},
+    members = #{} :: #{key() => #{node() => barrel_p2p_rendezvous:member()}},
     remote = #{} :: #{{node(), barrel_p2p_entries:id()} => key()}
 }).
 
@@ -70,12 +70,12 @@ find(Name) ->
     end.
 
 %% @doc Returns the node of a partition, or `undefined' if the ring has no node or another size.
--spec owner(Name :: term(), Size :: pos_integer(), barrel_p2p_ring:partition()) -> node() | undefined.
+-spec owner(Name :: term(), Size :: pos_integer(), barrel_p2p_rendezvous:partition()) -> node() | undefined.
 owner(Name, Size, Partition) ->
     read_node({owners, key(Name), Size}, Partition).
 
 %% @doc Like {@link owner/3}, as if no member declined the partition.
--spec home(Name :: term(), Size :: pos_integer(), barrel_p2p_ring:partition()) -> node() | undefined.
+-spec home(Name :: term(), Size :: pos_integer(), barrel_p2p_rendezvous:partition()) -> node() | undefined.
 home(Name, Size, Partition) ->
     read_node({homes, key(Name), Size}, Partition).
 
@@ -100,9 +100,9 @@ withdraw(Name) ->
     update_member(key(Name), fun(Row) -> Row#{stopping => true} end).
 
 %% @doc Sets the partitions that the caller gets only if all members decline them.
--spec decline(Name :: term(), [barrel_p2p_ring:partition()]) -> ok.
+-spec decline(Name :: term(), [barrel_p2p_rendezvous:partition()]) -> ok.
 decline(Name, Partitions) ->
-    update_member(key(Name), fun(#{size := Size} = Row) -> Row#{declined => barrel_p2p_ring:to_bitmap(Size, Partitions)} end).
+    update_member(key(Name), fun(#{size := Size} = Row) -> Row#{declined => barrel_p2p_rendezvous:to_bitmap(Size, Partitions)} end).
 
 %% The caller writes the row, so that a restart of the server loses no change.
 update_member(Key, Update) ->
@@ -229,10 +229,10 @@ publish(Key, #{pid := Pid}, Member, #state{subscription = Subscription, own = Ow
 %% Returns the owners.
 write_ring(Key, Members) ->
     Before = [Size || {_, Size, _, _} <- ets:lookup(?TABLE, {ring, Key})],
-    case barrel_p2p_ring:settle(Members) of
+    case barrel_p2p_rendezvous:settle(Members) of
         {Size, Nodes, OtherSizes} ->
             Homes = find_homes(Key, Size, Nodes),
-            Owners = barrel_p2p_ring:divert(Size, Homes, Members),
+            Owners = barrel_p2p_rendezvous:divert(Size, Homes, Members),
             Rows = [list_to_tuple([{Kind, Key, Size} | All]) || {Kind, All} <- [{homes, Homes}, {owners, Owners}]],
             true = ets:insert(?TABLE, [{{ring, Key}, Size, Nodes, OtherSizes} | Rows]),
             _ = [ets:delete(?TABLE, {Kind, Key, Old}) || Old <- Before, Old =/= Size, Kind <- [homes, owners]],
@@ -246,5 +246,5 @@ write_ring(Key, Members) ->
 find_homes(Key, Size, Nodes) ->
     case {ets:lookup(?TABLE, {ring, Key}), ets:lookup(?TABLE, {homes, Key, Size})} of
         {[{_, Size, Nodes, _}], [Homes]} -> tl(tuple_to_list(Homes));
-        _ -> barrel_p2p_ring:balance(Size, Nodes)
+        _ -> barrel_p2p_rendezvous:balance(Size, Nodes)
     end.

@@ -17,7 +17,7 @@
 
 -export_type([event/0, info/0]).
 
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 -type event() :: {barrel_p2p_shard, {acquired | released, partition()}}.
 -type info() :: #{
     %% the nodes among which the partitions are divided
@@ -47,7 +47,7 @@ place(Key) ->
 %% @doc Returns at most `N' nodes for a key: its owner, then the nodes that would succeed it.
 -spec owners(Key :: term(), N :: non_neg_integer()) -> [node()].
 owners(Key, N) when is_integer(N), N >= 0 ->
-    lists:sublist(barrel_p2p_ring:rank(erlang:phash2(Key, established_size()), read(nodes, [])), N).
+    lists:sublist(barrel_p2p_rendezvous:rank(erlang:phash2(Key, established_size()), read(nodes, [])), N).
 
 %% @doc Whether this node has acquired the partition of a key, and not released it since.
 -spec is_owner(Key :: term()) -> boolean().
@@ -75,7 +75,7 @@ owners(default, Key, N) ->
     owners(Key, N);
 owners(Ring, Key, N) when is_integer(N), N >= 0 ->
     case {place(Ring, Key), barrel_p2p_rings:find(Ring)} of
-        {Owner, {ok, Size, Nodes}} when Owner =/= undefined -> lists:sublist([Owner | barrel_p2p_ring:rank(erlang:phash2(Key, Size), Nodes -- [Owner])], N);
+        {Owner, {ok, Size, Nodes}} when Owner =/= undefined -> lists:sublist([Owner | barrel_p2p_rendezvous:rank(erlang:phash2(Key, Size), Nodes -- [Owner])], N);
         _ -> []
     end.
 

@@ -14,7 +14,7 @@
 
 -export_type([options/0]).
 
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 %% The partition is appended to `Arguments'. `restart', `shutdown' and `type' are those of the children, as in a child
 %% specification.
 -type options() ::

@@ -13,7 +13,7 @@
 
 -export_type([entries/0, entry/0]).
 
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 %% The entry of a node of 0.1.0 has only the first three keys.
 -type entry() :: #{
     ring_size := pos_integer(),

@@ -15,7 +15,7 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, handle_info/2, terminate/2]).
 
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 -type kind() :: plain | confirming | {children, StopMs :: timeout()}.
 
 -record(state, {
@@ -27,8 +27,8 @@
     own = #{} :: map(),
     %% the established size, and the nodes of the ring
     placed :: {pos_integer(), [node()] | undefined} | undefined,
-    ring :: barrel_p2p_ring:ring(),
-    handover :: barrel_p2p_handover:handover(),
+    ring :: barrel_p2p_rendezvous:ring(),
+    acquisition :: barrel_p2p_acquisition:acquisition(),
     timer :: reference() | undefined,
     %% the message `publish' is in the mailbox
     is_due = false :: boolean(),
@@ -73,8 +73,8 @@ init([]) ->
         entries = barrel_p2p_shard_entries:subscribe(),
         size = Size,
         is_placed = barrel_p2p_shard:read(is_placed, true),
-        ring = barrel_p2p_ring:new(Size),
-        handover = barrel_p2p_handover:new(barrel_p2p_shard:read(held, [])),
+        ring = barrel_p2p_rendezvous:new(Size),
+        acquisition = barrel_p2p_acquisition:new(barrel_p2p_shard:read(held, [])),
         subscribers = barrel_p2p_subscribers:restore(?MODULE)
     },
     %% the snapshot was sent before the reply
@@ -83,10 +83,10 @@ init([]) ->
     end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}}.
-handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, handover = Handover} = State) ->
+handle_call({subscribe, Pid, Kind}, _From, #state{subscribers = Subscribers, acquisition = Acquisition} = State) ->
     case barrel_p2p_subscribers:get(Pid, Subscribers, none) of
         none ->
-            _ = [Pid ! {barrel_p2p_shard, {acquired, Partition}} || Partition <- barrel_p2p_handover:held(Handover)],
+            _ = [Pid ! {barrel_p2p_shard, {acquired, Partition}} || Partition <- barrel_p2p_acquisition:held(Acquisition)],
             {reply, ok, rebalance(State#state{subscribers = barrel_p2p_subscribers:put(Pid, Kind, Subscribers)})};
         _ ->
             {reply, ok, State}
@@ -135,15 +135,15 @@ apply_update(Update, #state{entries = Entries} = State) ->
 %%% The partitions of this node
 %%%===================================================================
 
-rebalance(#state{size = Size, entries = Entries, handover = Before} = State) ->
+rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) ->
     Remote = barrel_p2p_shard_entries:list(Entries),
     {Own, {Established, Nodes}} = settle(own_entry(Remote, State), Remote),
     #state{ring = Ring} = Placed = set_nodes(Established, Nodes, State#state{own = Own}),
-    Assigned = [Partition || {Partition, Node} <- maps:to_list(barrel_p2p_ring:owners(Ring)), Node =:= node()],
+    Assigned = [Partition || {Partition, Node} <- maps:to_list(barrel_p2p_rendezvous:owners(Ring)), Node =:= node()],
     Holding = [Entry || {_, #{held := [_ | _]} = Entry} <- Remote],
     Taken = lists:append([taken(Entry, Assigned, Size) || Entry <- Holding]),
     StopMs = lists:max([0 | [Ms || #{stop_ms := Ms} <- Holding]]),
-    {Changes, Handover} = barrel_p2p_handover:update(erlang:monotonic_time(millisecond), Assigned, Taken, StopMs, Before),
+    {Changes, Acquisition} = barrel_p2p_acquisition:update(erlang:monotonic_time(millisecond), Assigned, Taken, StopMs, Before),
     All = [{node(), Own} | Remote],
     ok = barrel_p2p_shard:set_info(#{
         nodes => Nodes,
@@ -153,10 +153,10 @@ rebalance(#state{size = Size, entries = Entries, handover = Before} = State) ->
         departing => [Node || {Node, #{status := Status} = Entry} <- Remote, Status =:= draining orelse Status =:= left orelse maps:get(draining, Entry, false) =:= true],
         childless => [Node || lists:any(fun({_, Entry}) -> maps:get(children, Entry, false) end, All), {Node, #{children := false}} <- All, lists:member(Node, Nodes)],
         other_sizes => [{Node, Other} || {Node, #{ring_size := Other}} <- Remote, Other =/= Size],
-        held => barrel_p2p_handover:held(Handover)
+        held => barrel_p2p_acquisition:held(Acquisition)
     }),
     ok = log_forced([Partition || {forced, Partition} <- Changes], Remote),
-    publish(restart_timer(lists:foldl(fun apply_change/2, Placed#state{handover = Handover}, Changes))).
+    publish(restart_timer(lists:foldl(fun apply_change/2, Placed#state{acquisition = Acquisition}, Changes))).
 
 %% The keys of a partition of another size lie in all partitions of this one.
 taken(#{ring_size := Size, held := Held}, _Assigned, Size) -> Held;
@@ -181,7 +181,7 @@ settle(#{ring_size := Size, status := Status} = Own, Remote) ->
     Others = maps:from_list([{Node, Member} || {Node, Entry} <- Remote, Member <- to_member(Entry)]),
     Since = since(Status, Others),
     Aged = Own#{since => Since},
-    case barrel_p2p_ring:settle(maps:merge(Others, maps:from_list([{node(), Member} || Member <- to_member(Aged)]))) of
+    case barrel_p2p_rendezvous:settle(maps:merge(Others, maps:from_list([{node(), Member} || Member <- to_member(Aged)]))) of
         none -> {Aged, {Size, []}};
         {Size, Nodes, _} -> {Aged, {Size, Nodes}};
         {Established, Nodes, _} -> {Aged#{status := maps:get(Status, #{left => left}, joining)}, {Established, Nodes}}
@@ -205,11 +205,11 @@ since(Status, Others) ->
 set_nodes(Size, Nodes, #state{placed = {Size, Nodes}} = State) ->
     State;
 set_nodes(Size, Nodes, #state{placed = {Size, _}, ring = Before} = State) ->
-    Ring = barrel_p2p_ring:set_nodes(Nodes, Before),
-    ok = barrel_p2p_shard:set_owners(Size, barrel_p2p_ring:owners(Ring)),
+    Ring = barrel_p2p_rendezvous:set_nodes(Nodes, Before),
+    ok = barrel_p2p_shard:set_owners(Size, barrel_p2p_rendezvous:owners(Ring)),
     State#state{placed = {Size, Nodes}, ring = Ring};
 set_nodes(Size, Nodes, State) ->
-    set_nodes(Size, Nodes, State#state{placed = {Size, undefined}, ring = barrel_p2p_ring:new(Size)}).
+    set_nodes(Size, Nodes, State#state{placed = {Size, undefined}, ring = barrel_p2p_rendezvous:new(Size)}).
 
 apply_change({forced, Partition}, State) ->
     ok = barrel_p2p_coordination:count(forced_partitions),
@@ -227,15 +227,15 @@ notify(Change, #state{subscribers = Subscribers} = State) ->
     ok = barrel_p2p_subscribers:send({barrel_p2p_shard, Change}, Subscribers),
     State.
 
-restart_timer(#state{timer = Timer, handover = Handover} = State) ->
+restart_timer(#state{timer = Timer, acquisition = Acquisition} = State) ->
     _ = Timer =:= undefined orelse erlang:cancel_timer(Timer),
-    case barrel_p2p_handover:deadline(Handover) of
+    case barrel_p2p_acquisition:deadline(Acquisition) of
         infinity -> State#state{timer = undefined};
         Deadline -> State#state{timer = erlang:start_timer(Deadline, self(), rebalance, [{abs, true}])}
     end.
 
-publish(#state{entries = Entries, own = Own, handover = Handover, unconfirmed = Unconfirmed} = State) ->
-    Held = lists:usort(barrel_p2p_handover:held(Handover) ++ [Partition || {_, Partition} <- Unconfirmed]),
+publish(#state{entries = Entries, own = Own, acquisition = Acquisition, unconfirmed = Unconfirmed} = State) ->
+    Held = lists:usort(barrel_p2p_acquisition:held(Acquisition) ++ [Partition || {_, Partition} <- Unconfirmed]),
     State#state{entries = barrel_p2p_shard_entries:publish(Own#{held => Held}, Entries), is_due = false}.
 
 %% One write covers the confirmations that are in the mailbox.

@@ -14,7 +14,7 @@
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder_store:queue().
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 
 -record(firing, {
     %% the subscribers without a queue

@@ -17,7 +17,7 @@
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder_store:queue().
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 -type run() :: barrel_p2p_fences:fence() | failed.
 %% A time is the place in the order of firing. `idle': another node owns the partition. `taken': the run is delivered.
 %% `done': it waits for a write to the map.

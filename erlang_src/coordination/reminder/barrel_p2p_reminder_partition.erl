@@ -15,7 +15,7 @@
 %% gen_server
 -export([init/1, handle_call/3, handle_cast/2, terminate/2]).
 
--type state() :: {Server :: pid(), barrel_p2p_reminder_store:queue(), barrel_p2p_ring:partition()}.
+-type state() :: {Server :: pid(), barrel_p2p_reminder_store:queue(), barrel_p2p_rendezvous:partition()}.
 
 %% The longest wait for acknowledgements. It is the default of `retry_ms', after which a run is repeated anyway.
 -define(SHUTDOWN_MS, 30000).
@@ -49,7 +49,7 @@ confirm(Child) ->
     ok.
 
 %% @private
--spec start_link(Server :: pid(), barrel_p2p_reminder_store:queue(), barrel_p2p_ring:partition()) -> {ok, pid()} | {error, term()}.
+-spec start_link(Server :: pid(), barrel_p2p_reminder_store:queue(), barrel_p2p_rendezvous:partition()) -> {ok, pid()} | {error, term()}.
 start_link(Server, Queue, Partition) ->
     gen_server:start_link(?MODULE, {Server, Queue, Partition}, []).
 

@@ -22,7 +22,7 @@
 
 -export_type([counts/0]).
 
--type partition() :: barrel_p2p_ring:partition().
+-type partition() :: barrel_p2p_rendezvous:partition().
 -type queue() :: barrel_p2p_reminder_store:queue().
 -type fence() :: barrel_p2p_fences:fence().
 -type counts() :: #{

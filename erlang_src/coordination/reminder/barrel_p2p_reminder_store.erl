@@ -54,7 +54,7 @@ partitions() ->
     ?QUEUE_PARTITIONS.
 
 %% @doc Returns the partition of a reminder in the ring of its queue, or in the default ring.
--spec partition(id()) -> barrel_p2p_ring:partition().
+-spec partition(id()) -> barrel_p2p_rendezvous:partition().
 partition({[], Key, _}) -> barrel_p2p_shard:partition(Key);
 partition({_, Key, _}) -> erlang:phash2(Key, ?QUEUE_PARTITIONS).
 

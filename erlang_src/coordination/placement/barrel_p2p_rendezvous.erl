@@ -5,7 +5,7 @@
 %%%
 %%% The owner of partition `P' is the node with the greatest `{erlang:phash2({Node, P}), Node}'. So a node that comes
 %%% or goes moves only its own partitions. A named ring also limits the share of a node, see {@link balance/2}.
--module(barrel_p2p_ring).
+-module(barrel_p2p_rendezvous).
 
 %% API
 -export([new/1, set_nodes/2, owners/1, rank/2, balance/2, divert/3, to_bitmap/2, settle/1]).
