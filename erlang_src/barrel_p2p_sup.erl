@@ -74,6 +74,7 @@ init([]) ->
     ok = barrel_p2p_join_status:create_table(),
     ok = barrel_p2p_join_wait:create_table(),
     ok = barrel_p2p_coordination:create_table(),
+    ok = barrel_p2p_roster:create_table(),
     ok = barrel_p2p_shard:create_table(),
     ok = barrel_p2p_rings:create_table(),
     ok = barrel_p2p_slots:create_table(),

@@ -58,7 +58,7 @@ copy_maps(Deadline, IsCancelled) ->
     Until = max(Deadline, barrel_p2p_time:now_ms() + ?CONFIRM_MS),
     Ticket = barrel_p2p_map_goal:new_ticket(),
     Poll = fun(#{maps := Names, last_copies := Last}) ->
-        Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_shard:departing()]},
+        Goal = {copy, [atom_to_binary(Node, utf8) || Node <- barrel_p2p_roster:departing()]},
         States = [{Name, barrel_p2p_map_goal:pursue(barrel_p2p_map_sup:id(Name), Ticket, Goal, barrel_p2p_time:time_left(Until))} || Name <- Names],
         Open = [Name || {Name, State} <- States, State =:= waiting orelse State =:= fetching],
         {Open =:= [] orelse IsCancelled(), #{maps => Open, last_copies => Last ++ [Name || {Name, no_replica} <- States, has_entries(Name)]}}

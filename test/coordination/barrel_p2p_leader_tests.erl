@@ -396,14 +396,14 @@ members_that_are_no_voters_neither_count_nor_grant() ->
     _ = [put_member(Node, 1, Status) || {Node, Status} <- [{runner@a, up}, {runner@b, unreachable}, {runner@c, unreachable}]],
     ok = barrel_p2p_remembered:import([{runner@d, 1, -2, -1}]),
     add_participants([runner@a]),
-    ?assertEqual({1, [node()]}, {barrel_p2p_voters:count(), barrel_p2p_shard:grantors()}),
+    ?assertEqual({1, [node()]}, {barrel_p2p_voters:count(), barrel_p2p_roster:grantors()}),
     {ok, follower} = barrel_p2p:lead(name, #{quorum => majority}),
     ?assertMatch({elected, _}, event()),
     ?assertEqual([], barrel_p2p_doctor_leaders:findings(barrel_p2p_doctor_leaders:facts(0))),
     _ = [barrel_p2p_directory:delete(Node) || Node <- [runner@b, runner@c]],
     put_member(node@b, 1, up),
     add_participants([node@b]),
-    ?assertEqual({2, [node(), node@b]}, {barrel_p2p_voters:majority(), barrel_p2p_shard:grantors()}).
+    ?assertEqual({2, [node(), node@b]}, {barrel_p2p_voters:majority(), barrel_p2p_roster:grantors()}).
 
 a_node_that_is_no_voter_is_ready_and_needs_the_grants_of_others() ->
     Voters = ['a.b@h', 'a.b-1@h'],

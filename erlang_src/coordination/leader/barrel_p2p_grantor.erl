@@ -78,7 +78,7 @@ can_grant(Now) ->
 
 %% A full channel must not suspend the candidate, which has to end its term on time. Such a message is dropped.
 send_all(Message) ->
-    lists:foreach(fun(Node) -> erlang:send({?MODULE, Node}, Message, [nosuspend]) end, barrel_p2p_shard:grantors()).
+    lists:foreach(fun(Node) -> erlang:send({?MODULE, Node}, Message, [nosuspend]) end, barrel_p2p_roster:grantors()).
 
 %% @private The supervisor of the application calls this and owns the table.
 -spec create_table() -> ok.

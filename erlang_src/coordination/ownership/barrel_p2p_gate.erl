@@ -45,7 +45,7 @@ send(undefined, _Request, _Deadline) ->
     refused;
 send({Set, Index}, Request, Deadline) ->
     Node = barrel_p2p_assignment:owner(Set, Index),
-    case Node =/= undefined andalso not barrel_p2p_shard:is_released(Node) andalso connect(Node, Deadline) of
+    case Node =/= undefined andalso not barrel_p2p_roster:lacks_tenures(Node) andalso connect(Node, Deadline) of
         true -> await_reply(Node, start_call(Node, [Set, Index, Request], Deadline), Deadline);
         false -> refused
     end.

@@ -315,7 +315,7 @@ apply_phase(Slot, #{tenure := #{phase := Phase}} = Kept, _Others, _Runner, #stat
 %% A node of 0.1.0 runs the child without a tenure, so the state would be outdated when the slot returns.
 keep_parked({_, Index} = Slot, #{set := Set, holder := Since, successors := Successors} = Kept, State) ->
     IsUseless = find_state(Slot) =:= undefined andalso Successors =:= [] andalso barrel_p2p_time:now_ms() - Since > ?STATELESS_MS,
-    case IsUseless orelse barrel_p2p_shard:is_released(barrel_p2p_assignment:owner(Set, Index)) of
+    case IsUseless orelse barrel_p2p_roster:lacks_tenures(barrel_p2p_assignment:owner(Set, Index)) of
         true -> drop(Slot, State);
         false -> store(Slot, Kept, State)
     end.

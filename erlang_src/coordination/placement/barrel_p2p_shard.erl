@@ -11,7 +11,7 @@
 %% API: any ring
 -export([place/2, owners/3, is_owner/2, partition/2]).
 %% Internal
--export([grantors/0, is_released/1, departing/0, childless/0, size/0, established_size/0, owner/2]).
+-export([childless/0, size/0, established_size/0, owner/2]).
 %% Internal: writing
 -export([create_table/0, set_info/1, set_owners/2, set_held/2, read/2]).
 
@@ -113,22 +113,12 @@ unsubscribe(Pid) when is_pid(Pid) ->
 %% @doc Returns the state of placement on this node. The lists are empty if the application is not running.
 -spec info() -> info().
 info() ->
-    maps:from_list([{Key, read(Key, [])} || Key <- [nodes, participants, other_sizes, held]]).
-
-%% @private Returns the voters among `participants' of {@link info/0}.
--spec grantors() -> [node()].
-grantors() ->
-    read(grantors, []).
-
-%% @private Whether a node runs 0.1.0, and so knows neither tenures nor gates.
--spec is_released(node() | undefined) -> boolean().
-is_released(Node) ->
-    lists:member(Node, read(released, [])).
-
-%% @private Returns the other nodes that drain or leave, also those of 0.1.0.
--spec departing() -> [node()].
-departing() ->
-    read(departing, []).
+    #{
+        nodes => read(nodes, []),
+        participants => barrel_p2p_roster:participants(),
+        other_sizes => read(other_sizes, []),
+        held => read(held, [])
+    }.
 
 %% @private Returns the nodes of the default ring that run no shard children, if another node does.
 -spec childless() -> [node()].

@@ -25,7 +25,9 @@
     children => boolean(),
     stop_ms => non_neg_integer(),
     %% also if the status is `joining', so that no other node counts on its maps
-    draining => term()
+    draining => term(),
+    %% what the version supports, from 0.3.0 on: see barrel_p2p_roster
+    binary() => term()
 }.
 
 -record(entries, {

@@ -137,6 +137,8 @@ apply_update(Update, #state{entries = Entries} = State) ->
 
 rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) ->
     Remote = barrel_p2p_shard_entries:list(Entries),
+    %% first, so that a caller that finds an owner also finds its version
+    ok = barrel_p2p_roster:update(Remote),
     {Own, {Established, Nodes}} = settle(own_entry(Remote, State), Remote),
     #state{ring = Ring} = Placed = set_nodes(Established, Nodes, State#state{own = Own}),
     Assigned = [Partition || {Partition, Node} <- maps:to_list(barrel_p2p_rendezvous:owners(Ring)), Node =:= node()],
@@ -144,19 +146,21 @@ rebalance(#state{size = Size, entries = Entries, acquisition = Before} = State) 
     Taken = lists:append([taken(Entry, Assigned, Size) || Entry <- Holding]),
     StopMs = lists:max([0 | [Ms || #{stop_ms := Ms} <- Holding]]),
     {Changes, Acquisition} = barrel_p2p_acquisition:update(erlang:monotonic_time(millisecond), Assigned, Taken, StopMs, Before),
-    All = [{node(), Own} | Remote],
     ok = barrel_p2p_shard:set_info(#{
         nodes => Nodes,
-        participants => [Node || {Node, _} <- All],
-        grantors => [Node || {Node, _} <- All, barrel_p2p_remembered:is_voter(Node)],
-        released => [Node || {Node, Entry} <- Remote, not is_map_key(since, Entry)],
-        departing => [Node || {Node, #{status := Status} = Entry} <- Remote, Status =:= draining orelse Status =:= left orelse maps:get(draining, Entry, false) =:= true],
-        childless => [Node || lists:any(fun({_, Entry}) -> maps:get(children, Entry, false) end, All), {Node, #{children := false}} <- All, lists:member(Node, Nodes)],
+        childless => find_childless([{node(), Own} | Remote], Nodes),
         other_sizes => [{Node, Other} || {Node, #{ring_size := Other}} <- Remote, Other =/= Size],
         held => barrel_p2p_acquisition:held(Acquisition)
     }),
     ok = log_forced([Partition || {forced, Partition} <- Changes], Remote),
-    publish(restart_timer(lists:foldl(fun apply_change/2, Placed#state{acquisition = Acquisition}, Changes))).
+    Changed = lists:foldl(fun apply_change/2, Placed#state{acquisition = Acquisition}, Changes),
+    publish(restart_timer(Changed)).
+
+find_childless(Entries, Nodes) ->
+    case [Node || {Node, #{children := true}} <- Entries] of
+        [] -> [];
+        _ -> [Node || {Node, #{children := false}} <- Entries, lists:member(Node, Nodes)]
+    end.
 
 %% The keys of a partition of another size lie in all partitions of this one.
 taken(#{ring_size := Size, held := Held}, _Assigned, Size) -> Held;
@@ -174,7 +178,7 @@ own_entry(Remote, #state{size = Size, is_placed = IsPlaced, subscribers = Subscr
         end,
     Stops = [min(Ms, ?MAX_STOP_MS) || {_, {children, Ms}} <- barrel_p2p_subscribers:to_list(Subscribers)],
     Entry = #{ring_size => Size, status => Status, working => CanWork, children => Stops =/= [], stop_ms => lists:max([0 | Stops])},
-    Entry#{draining => barrel_p2p_drain_flag:is_set()}.
+    maps:merge(Entry, barrel_p2p_roster:own_facts()).
 
 %% Adds the age to the own entry. A node whose size is not the established one owns nothing.
 settle(#{ring_size := Size, status := Status} = Own, Remote) ->

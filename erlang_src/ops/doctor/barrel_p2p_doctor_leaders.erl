@@ -50,7 +50,7 @@ read_facts() ->
         node => node(),
         status => read_status(),
         members => barrel_p2p_voters:count(),
-        granting => length(barrel_p2p_shard:grantors()),
+        granting => length(barrel_p2p_roster:grantors()),
         majority => barrel_p2p_candidacy:quorum_size(majority),
         names => barrel_p2p_leader:list()
     }.
