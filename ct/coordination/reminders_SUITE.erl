@@ -30,6 +30,7 @@ groups() ->
             [
                 a_queue_runs_on_its_workers_and_a_drain_waits_for_acknowledgements,
                 a_drain_waits_until_the_mailbox_is_read,
+                attempts_follow_a_move_and_outlive_a_restart_of_all_nodes,
                 the_next_owner_continues_the_runs_of_a_killed_node,
                 a_paused_owner_fires_no_cancelled_reminder,
                 a_stale_node_that_starts_first_fires_no_cancelled_reminder,
@@ -82,6 +83,30 @@ a_drain_waits_until_the_mailbox_is_read(Config) ->
     finish_drain(Config, A),
     await_stored(Config, 0),
     ?assertEqual(Keys, lists:usort([Key || {Key, _, _} <- journal(Config)])).
+
+attempts_follow_a_move_and_outlive_a_restart_of_all_nodes(Config) ->
+    [A, B, C] = Nodes = ?config(nodes, Config),
+    Cluster = ?config(cluster, Config),
+    Attempts = fun() -> [maps:with([attempts, set_aside], Run) || Run <- barrel_p2p_reminder:list(1)] end,
+    CrashOnce = fun() ->
+        Worker = spawn(fun() -> receive {barrel_p2p_reminder, _, _, _} -> exit(bad) end end),
+        barrel_p2p:subscribe_reminders(Worker, ?Q#{max_attempts => 2})
+    end,
+    remind(Config, C, [bad], 0, ?Q),
+    ok = run(Config, A, CrashOnce),
+    await_equal(Config, C, Attempts, [#{attempts => 1}]),
+    ok = run(Config, B, CrashOnce),
+    await_equal(Config, C, Attempts, [#{attempts => 2, set_aside => true}]),
+    ok = ?CLUSTER:stop_node(Cluster, Nodes),
+    _ = [ok = ?CLUSTER:restart_node(Cluster, Node) || Node <- Nodes],
+    start_receiver(Config, C, ?Q, reading),
+    await_ring(Config, [C]),
+    remind(Config, C, [good], 1, ?Q),
+    await_stored(Config, 1),
+    ?assertMatch([{good, _, C}], journal(Config)),
+    ok = run(Config, A, fun() -> barrel_p2p_reminder:retry(jobs, bad) end),
+    await_stored(Config, 0),
+    ?assertMatch([{good, _, C}, {bad, _, C}], journal(Config)).
 
 the_next_owner_continues_the_runs_of_a_killed_node(Config) ->
     [A, B, _] = ?config(nodes, Config),

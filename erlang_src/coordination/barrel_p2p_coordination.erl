@@ -20,13 +20,14 @@
 %% A `draining' node acts only if no other node can. A node that is `joining' or has `left' does not act.
 -type status() :: joining | active | draining | left.
 -type counter() :: elections | expired_leases | forced_elections | acquired_partitions | forced_partitions | fired_reminders
-    | retried_reminders | failed_children.
+    | retried_reminders | reminder_crashes | failed_children.
 -type wait() :: barrel_p2p_join_wait:reason() | {syncing, [barrel_p2p_map:name(), ...]}.
 
 %% {counter(), Count}, {leaving, Callers}, and {Flag, boolean()}. All rows exist from the start, so the size is constant.
 -define(TABLE, ?MODULE).
 -define(REMINDERS, barrel_p2p_reminders).
--define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders, failed_children]).
+-define(COUNTERS, [elections, expired_leases, forced_elections, acquired_partitions, forced_partitions, fired_reminders, retried_reminders,
+    reminder_crashes, failed_children]).
 -define(FLAGS, [can_work, has_data, shut_out, {ready, data}, {ready, leases}, {ready, cookie}]).
 
 %% @doc Returns the status of this node. Raises `badarg' if the application is not running.

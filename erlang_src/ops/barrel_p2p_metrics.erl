@@ -87,7 +87,9 @@ catalogue() ->
         {barrel_p2p_reminder_overdue_seconds, gauge, [], "how long the earliest owned reminder has been due, or 0"},
         {barrel_p2p_reminders_fired_total, counter, [], "reminders that have fired on this node"},
         {barrel_p2p_reminders_retried_total, counter, [], "runs of queues that were not acknowledged in time, or whose worker exited"},
-        {barrel_p2p_queue_reminders, gauge, [queue, state], "reminders of a queue: stored and failed in the cluster, owned and unacknowledged on this node"},
+        {barrel_p2p_reminder_crashes_total, counter, [], "crashes of workers and subscribers that have paused deliveries on this node"},
+        {barrel_p2p_queue_attempts, gauge, [queue], "the sum of the attempts of the runs of a queue that are retrying or set aside"},
+        {barrel_p2p_queue_reminders, gauge, [queue, state], "reminders of a queue: stored, failed, retrying and set_aside in the cluster, owned and unacknowledged on this node"},
         {barrel_p2p_queue_nodes, gauge, [queue], "nodes that have a worker of a queue"},
         {barrel_p2p_queue_overdue_seconds, gauge, [queue], "how long the earliest owned reminder of a queue has waited for a worker, or 0"},
         {barrel_p2p_map_entries, gauge, [map], "entries of a replicated map"},
@@ -288,7 +290,8 @@ partitions() ->
 
 reminders() ->
     #{stored := Stored, owned := Owned, next_at := Next, subscribers := Subscribers} = barrel_p2p_reminder:stats(),
-    #{fired_reminders := Fired, retried_reminders := Retried} = barrel_p2p_coordination:counts(),
+    #{fired_reminders := Fired, retried_reminders := Retried, reminder_crashes := Crashes} =
+        barrel_p2p_coordination:counts(),
     Queues = [{queue_label(Name), Queue} || #{name := Name} = Queue <- barrel_p2p_reminder:queues(?MAX_QUEUES)],
     #{
         barrel_p2p_reminders => [{[stored], Stored}, {[owned], Owned}],
@@ -296,7 +299,12 @@ reminders() ->
         barrel_p2p_reminder_overdue_seconds => [{[], overdue_seconds(Next)}],
         barrel_p2p_reminders_fired_total => [{[], Fired}],
         barrel_p2p_reminders_retried_total => [{[], Retried}],
-        barrel_p2p_queue_reminders => [{[Name, State], map_get(State, Queue)} || {Name, Queue} <- Queues, State <- [stored, failed, owned, unacknowledged]],
+        barrel_p2p_reminder_crashes_total => [{[], Crashes}],
+        barrel_p2p_queue_attempts => [{[Name], Attempts} || {Name, #{attempts := Attempts}} <- Queues],
+        barrel_p2p_queue_reminders => [
+            {[Name, State], map_get(State, Queue)}
+         || {Name, Queue} <- Queues, State <- [stored, failed, owned, unacknowledged, retrying, set_aside]
+        ],
         barrel_p2p_queue_nodes => [{[Name], length(Nodes)} || {Name, #{nodes := Nodes}} <- Queues],
         barrel_p2p_queue_overdue_seconds => [{[Name], overdue_seconds(At)} || {Name, #{next_at := At}} <- Queues]
     }.

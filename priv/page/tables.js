@@ -72,6 +72,7 @@ export function drawTables(frame, rates, shorten) {
   drawTable('queues', queues, queues.rows, 'No queue has a reminder or a worker here.', [
     ['Name', '', queue => name(queue.name)],
     ['Reminders', 'number', queue => formatCount(queue.stored)],
+    ['Crashing', 'number optional', queue => formatCount(queue.retrying + queue.set_aside)],
     ['Nodes', 'number', queue => queue.nodes ? formatCount(queue.nodes) : badge('unreachable', 'none')],
     ['Workers here', 'number optional', queue => formatCount(queue.workers)],
     ['Running here', 'number', queue => formatCount(queue.unacknowledged)]

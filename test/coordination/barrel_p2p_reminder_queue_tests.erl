@@ -6,7 +6,7 @@
 
 -include_lib("eunit/include/eunit.hrl").
 
--import(test_groups, [await/1, kill/1]).
+-import(test_groups, [await/1]).
 
 %% `next' functions
 -export([next_until/2, misbehave/2]).
@@ -93,19 +93,10 @@ a_worker_that_hangs_gets_no_more_than_its_window() ->
 the_runs_of_a_worker_that_exits_are_repeated() ->
     First = start_worker(?Q#{retry_ms => ?HOUR_MS}),
     Runs = [begin ok = barrel_p2p:remind(N, 0, x, ?Q), {First, N, Fence} = forwarded(), {N, Fence} end || N <- [1, 2, 3]],
-    kill(First),
+    true = unlink(First),
+    true = exit(First, shutdown),
     Second = start_worker(?Q#{retry_ms => ?HOUR_MS}),
     ?assertEqual([{Second, N, Fence} || {N, Fence} <- Runs], lists:sort([forwarded() || _ <- Runs])).
-
-after_a_crash_the_runs_wait_and_the_oldest_goes_last_test() ->
-    Pid = spawn(fun() -> receive never -> ok end end),
-    Deliver = fun(N, Acc) -> barrel_p2p_reminder_workers:deliver(Pid, {q, N, 1}, 1, x, Acc) end,
-    Busy = lists:foldl(Deliver, barrel_p2p_reminder_workers:put(Pid, #{window => 3, retry_ms => ?HOUR_MS}, barrel_p2p_reminder_workers:new()), [c, b, a]),
-    kill(Pid),
-    Take = fun Take(Now, Workers) -> [Key || {{q, First, 1}, Rest} <- [barrel_p2p_reminder_workers:take_again(Now, Workers)], Key <- [First | Take(Now, Rest)]] end,
-    [Crashed, Stopped] = [barrel_p2p_reminder_workers:handle_exit(Pid, Reason, 0, Busy) || Reason <- [badarg, shutdown]],
-    ?assertEqual({[], [b, a, c], [c, b, a]}, {Take(5999, Crashed), Take(6000, Crashed), Take(0, Stopped)}),
-    ?assertEqual([true, false, false], [barrel_p2p_reminder_workers:is_wanted(Now, Workers) || {Now, Workers} <- [{5999, Crashed}, {6000, Crashed}, {0, Stopped}]]).
 
 a_ring_stops_when_its_runs_are_acknowledged() ->
     ok = barrel_p2p:subscribe_reminders(self(), ?Q),
@@ -212,7 +203,7 @@ wrong_options_are_refused_and_unknown_entries_stay() ->
     ?assertEqual({error, {missing_option, every}}, barrel_p2p:remind(key, 0, x, ?Q#{missed => skip})),
     ?assertEqual({error, {invalid_option, [queue]}}, barrel_p2p:remind(key, 0, x, [queue])),
     ?assertEqual({error, too_large}, barrel_p2p:remind(<<0:62000/unit:8>>, 0, x, ?Q#{every => 1})),
-    _ = [?assertEqual({error, {invalid_option, {Key, 0}}}, barrel_p2p:subscribe_reminders(self(), ?Q#{Key => 0})) || Key <- [window, retry_ms, every]],
+    _ = [?assertEqual({error, {invalid_option, {Key, 0}}}, barrel_p2p:subscribe_reminders(self(), ?Q#{Key => 0})) || Key <- [window, retry_ms, max_attempts, every]],
     ?assertEqual({error, {missing_option, queue}}, barrel_p2p:subscribe_reminders(self(), #{window => 1})),
     ?assertEqual({error, not_local}, barrel_p2p:subscribe_reminders(test_groups:remote_pid(b@h, 1), ?Q)),
     _ = [?assertEqual({error, {invalid_option, {queue, 1}}}, barrel_p2p_reminder:Function(1, key)) || Function <- [get, cancel]],
@@ -230,10 +221,11 @@ the_tool_the_metrics_and_the_page_show_queues() ->
     ?assertEqual([], barrel_p2p_doctor_reminders:findings(barrel_p2p_doctor_reminders:facts())),
     ?assertMatch({ok, #{next := [#{queue := <<"q">>, repeat := <<"every 3600000 ms">>, owner := undefined}, _]}}, barrel_p2p_admin_commands:run("reminders", [], 1000)),
     ok = barrel_p2p:subscribe_reminders(self(), ?Q#{window => 1}),
-    Row = #{name => <<"q">>, stored => 2, failed => 0, nodes => 1, workers => 1, unacknowledged => 1},
+    Row = #{name => <<"q">>, stored => 2, failed => 0, nodes => 1, workers => 1, unacknowledged => 1,
+        retrying => 0, set_aside => 0, attempts => 0},
     await(fun() -> barrel_p2p_admin_commands:run("queues", [], 1000) =:= {ok, [Row]} andalso findings() =:= [queue_behind] end),
     ?assertEqual(#{total => 1, rows => [Row]}, map_get(queues, barrel_p2p_page_state:read())),
-    ?assertEqual([{[<<"q">>, State], N} || {State, N} <- [{stored, 2}, {failed, 0}, {owned, 1}, {unacknowledged, 1}]], metric(barrel_p2p_queue_reminders)),
+    ?assertEqual([{[<<"q">>, State], N} || {State, N} <- [{stored, 2}, {failed, 0}, {owned, 1}, {unacknowledged, 1}, {retrying, 0}, {set_aside, 0}]], metric(barrel_p2p_queue_reminders)),
     ?assertEqual([{[<<"q">>], 1}], metric(barrel_p2p_queue_nodes)),
     _ = [ok = barrel_p2p:ack_reminder(Key, Fence) || _ <- [a, b], {Key, x, Fence} <- [run()]],
     await(fun() -> findings() =:= [] andalso metric(barrel_p2p_queue_overdue_seconds) =:= [{[<<"q">>], 0.0}] end).

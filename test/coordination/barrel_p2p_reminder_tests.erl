@@ -232,7 +232,11 @@ unread_reminders_fire_again_and_a_crashing_one_ends() ->
     ok = barrel_p2p:subscribe_reminders(Second),
     ?assertEqual([1, 2, 3], [receive {read, Key} -> Key end || _ <- [1, 2, 3]]),
     receive {'DOWN', Monitor, process, Second, bad} -> ok end,
-    await_empty().
+    %% the crash may have come from the reminder before, so the last one may fire once more
+    Third = spawn(fun() -> receive {barrel_p2p_reminder, 3, bad, _} -> exit(bad) end end),
+    ok = barrel_p2p:subscribe_reminders(Third),
+    await_empty(),
+    kill(Third).
 
 the_examples_of_the_manual_run() ->
     ?assertEqual(5, test_examples:run("docs/concepts/reminders.md")),

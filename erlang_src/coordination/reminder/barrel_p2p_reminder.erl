@@ -10,9 +10,9 @@
 
 %% API
 -export([remind/3, remind/4, remind_after/3, remind_after/4, get/1, get/2, cancel/1, cancel/2]).
--export([subscribe/1, subscribe/2, unsubscribe/1, ack/2, list/1, stats/0]).
+-export([subscribe/1, subscribe/2, unsubscribe/1, ack/2, list/1, list_set_aside/2, retry/2, stats/0]).
 %% Internal
--export([map/0, unread/0, list/2, queues/1, failed/1, owner/1]).
+-export([map/0, unread/0, list/3, queues/1, failed/1, owner/1]).
 
 -export_type([event/0, error/0, option_error/0, queue/0, options/0, worker_options/0, reminder/0, stats/0, queue_info/0]).
 
@@ -31,8 +31,13 @@
     next => {module(), Function :: atom(), Arguments :: [term()]},
     missed => once | skip
 }.
-%% The defaults are 32 and 30000.
--type worker_options() :: #{queue => queue(), window => 1..10000, retry_ms => pos_integer()}.
+%% The defaults are 32, 30000 and `infinity'.
+-type worker_options() :: #{
+    queue => queue(),
+    window => 1..10000,
+    retry_ms => pos_integer(),
+    max_attempts => pos_integer() | infinity
+}.
 -type option_error() :: {invalid_option, term()} | {missing_option, queue | every}.
 %% `at', in milliseconds since 1970, and `fence' are those of the next run. With `failed', the `next' function has
 %% failed for this reason, and is called again at that time.
@@ -45,7 +50,12 @@
     every => pos_integer(),
     next => {module(), atom(), [term()]},
     missed => once | skip,
-    failed => binary()
+    failed => binary(),
+    %% Only a run that has crashed its worker has these, with either `retry_at' or `set_aside'.
+    attempts => pos_integer(),
+    last_error => binary(),
+    retry_at => integer(),
+    set_aside => true
 }.
 -type stats() :: #{
     %% all reminders of the cluster, and those without a queue that this node has to fire
@@ -55,18 +65,20 @@
     next_at := integer() | undefined,
     subscribers := non_neg_integer()
 }.
-%% `nodes' are the members of its ring. `stored' and `failed' count the cluster, and the others this node.
+%% `nodes' are the members of its ring. `owned', `workers' and `unacknowledged' count this node, and the
+%% others the cluster.
 -type queue_info() :: #{
     name := queue(),
     nodes := [node()],
     next_at := integer() | undefined,
-    stored | failed | owned | workers | unacknowledged => non_neg_integer()
+    stored | failed | retrying | set_aside | attempts | owned | workers | unacknowledged => non_neg_integer()
 }.
 
 -define(IS_TIME(Ms), is_integer(Ms), abs(Ms) < 1 bsl 63).
 %% A key of this size cannot fit an entry of the map.
 -define(MAX_KEY_BYTES, 62464).
 -define(FIRST_SYNC_MS, 15000).
+-define(WORKER_DEFAULTS, #{window => 32, retry_ms => 30000, max_attempts => infinity}).
 
 %%%===================================================================
 %%% API
@@ -133,11 +145,16 @@ subscribe(Pid) when is_pid(Pid) ->
 -spec subscribe(pid(), barrel_p2p_options:or_list(worker_options())) -> ok | {error, not_local | option_error()}.
 subscribe(Pid, Given) when is_pid(Pid) ->
     Options = barrel_p2p_options:to_map(Given),
-    case {check_options([queue, window, retry_ms], Options), Options} of
-        {{error, _} = Error, _} -> Error;
-        {ok, #{queue := _}} when node(Pid) =/= node() -> {error, not_local};
-        {ok, #{queue := Queue}} -> barrel_p2p_reminder_server:subscribe(Pid, Queue, maps:merge(#{window => 32, retry_ms => 30000}, maps:remove(queue, Options)));
-        {ok, _} -> subscribe(Pid)
+    case {check_options([queue | maps:keys(?WORKER_DEFAULTS)], Options), Options} of
+        {{error, _} = Error, _} ->
+            Error;
+        {ok, #{queue := _}} when node(Pid) =/= node() ->
+            {error, not_local};
+        {ok, #{queue := Queue}} ->
+            Complete = maps:merge(?WORKER_DEFAULTS, maps:remove(queue, Options)),
+            barrel_p2p_reminder_server:subscribe(Pid, Queue, Complete);
+        {ok, _} ->
+            subscribe(Pid)
     end.
 
 %% @doc Ends all subscriptions of `Pid'. Reminders without a queue in its mailbox count as delivered, and those of a
@@ -157,7 +174,18 @@ ack(Key, Fence) when is_integer(Fence) ->
 %% @doc Returns the earliest `Max' reminders of the cluster, with and without a queue. Scans all of them.
 -spec list(Max :: non_neg_integer()) -> [reminder()].
 list(Max) ->
-    lists:flatmap(fun read/1, barrel_p2p_reminder_index:earliest(all, Max)).
+    list(all, any, Max).
+
+%% @doc Returns the earliest `Max' reminders of a queue that have reached `max_attempts'. Scans the queue.
+-spec list_set_aside(queue(), Max :: non_neg_integer()) -> [reminder()] | {error, option_error()}.
+list_set_aside(Queue, Max) when is_integer(Max), Max >= 0 ->
+    with_queue(Queue, fun() -> list({queue, Queue}, set_aside, Max) end).
+
+%% @doc Forgets the attempts of a run, so that it is due again if it was delayed or set aside. It keeps
+%% its fence and its recurrence. Waits for the first sync like {@link cancel/1}.
+-spec retry(queue(), Key :: term()) -> ok | not_found | {error, option_error() | error()}.
+retry(Queue, Key) ->
+    with_queue(Queue, fun() -> remove_attempts({Queue, Key}) end).
 
 %% @doc Returns the counts of this node. They are 0 until a node of the cluster uses reminders.
 -spec stats() -> stats().
@@ -183,10 +211,11 @@ map() ->
 unread() ->
     map_get(unread, barrel_p2p_reminder_server:counts()).
 
-%% @private Like {@link list/1} for one queue, or with `[]' for the reminders without one.
--spec list(queue() | [], Max :: non_neg_integer()) -> [reminder()].
-list(Queue, Max) ->
-    lists:flatmap(fun read/1, barrel_p2p_reminder_index:earliest({queue, Queue}, Max)).
+%% @private Like {@link list/1} with a filter. The queue `[]' has the reminders without one.
+-spec list({queue, queue() | []} | all, barrel_p2p_reminder_index:filter(), Max :: non_neg_integer()) ->
+    [reminder()].
+list(Queues, Filter, Max) ->
+    lists:flatmap(fun read/1, barrel_p2p_reminder_index:earliest(Queues, Filter, Max)).
 
 %% @private Returns the first `Max' of the queues that have reminders or a local worker. Scans no reminders.
 -spec queues(Max :: pos_integer()) -> [queue_info()].
@@ -238,6 +267,7 @@ is_option({next, {Module, Function, Arguments}}) when is_atom(Module), is_atom(F
 is_option({missed, Missed}) -> Missed =:= once orelse Missed =:= skip;
 is_option({window, Window}) when is_integer(Window) -> Window >= 1 andalso Window =< 10000;
 is_option({retry_ms, Ms}) when is_integer(Ms) -> Ms >= 1 andalso Ms < 1 bsl 32;
+is_option({max_attempts, Max}) -> Max =:= infinity orelse (is_integer(Max) andalso Max >= 1);
 is_option(_) -> false.
 
 with_queue(Queue, Fun) ->
@@ -303,6 +333,16 @@ remove({Queue, Key} = Name) ->
             Error
     end.
 
+remove_attempts({Queue, Key} = Name) ->
+    case find_synced(Name) of
+        {ok, Fences, true} ->
+            api_result(barrel_p2p_reminder_store:remove_attempts({Queue, Key, lists:last(Fences)}));
+        {error, Reason} = Error when Reason =/= too_large ->
+            Error;
+        _ ->
+            not_found
+    end.
+
 find({Queue, Key}) ->
     case barrel_p2p_term:is_larger(Key, ?MAX_KEY_BYTES) of
         true -> {error, too_large};
@@ -330,15 +370,19 @@ remove_all(MapKeys) ->
     [barrel_p2p_map:remove(map(), MapKey) || MapKey <- MapKeys].
 
 read({Queue, Key, Fence} = Id) ->
-    [
-        maps:from_list(
-            [{key, Key}, {at, At}, {payload, Payload}, {fence, hd([Run || is_integer(Run)] ++ [Fence])}] ++
-                [{queue, Queue} || Queue =/= []] ++
-                [Field || {Rule, Missed} <- [Repeat], Field <- [Rule, {missed, Missed}]] ++
-                [{failed, Reason} || {failed, _, _, Reason} <- [Run]]
-        )
-     || {ok, #{at := At, run := Run, payload := Payload, repeat := Repeat}} <- [barrel_p2p_reminder_store:read(Id)]
-    ].
+    case barrel_p2p_reminder_store:read(Id) of
+        {ok, Stored} -> [maps:fold(fun add_field/3, #{key => Key, fence => Fence}, Stored#{queue => Queue})];
+        error -> []
+    end.
+
+add_field(queue, [], Fields) -> Fields;
+add_field(run, {failed, _, _, Reason}, Fields) -> Fields#{failed => Reason};
+add_field(run, Fence, Fields) -> Fields#{fence := Fence};
+add_field(repeat, none, Fields) -> Fields;
+add_field(repeat, {{Kind, Rule}, Missed}, Fields) -> Fields#{Kind => Rule, missed => Missed};
+add_field(attempts, {Count, set_aside}, Fields) -> Fields#{attempts => Count, set_aside => true};
+add_field(attempts, {Count, RetryAt}, Fields) -> Fields#{attempts => Count, retry_at => RetryAt};
+add_field(Name, Value, Fields) -> Fields#{Name => Value}.
 
 api_result({error, no_such_map}) -> {error, not_started};
 api_result(Result) -> barrel_p2p_coordination_map:to_result(Result).

@@ -6,9 +6,9 @@
 -module(barrel_p2p_reminder_firing).
 
 %% API
--export([new/0, subscribe/4, unsubscribe/2, handle_exit/4, ack/3, find/4, refresh/2, handle_info/2]).
+-export([new/0, subscribe/5, unsubscribe/2, handle_exit/4, ack/3, find/4, refresh/2, handle_info/3]).
 -export([activate/3, deactivate/3, abandon/3, reset_ownership/1, is_active/2, step/3]).
--export([busy_partitions/1, wanted_queues/2, has_runs/2, counts/1]).
+-export([busy_partitions/1, wanted_queues/2, has_runs/2, has_spare/2, counts/1]).
 
 -export_type([firing/0]).
 
@@ -20,7 +20,8 @@
     %% the subscribers without a queue
     subscribers = [] :: [pid()],
     mailboxes = barrel_p2p_reminder_mailboxes:new() :: barrel_p2p_reminder_mailboxes:mailboxes(),
-    queues = #{} :: #{queue() => barrel_p2p_reminder_workers:workers()},
+    pause = none :: barrel_p2p_reminder_pause:pause(),
+    queues = barrel_p2p_reminder_queues:new() :: barrel_p2p_reminder_queues:queues(),
     %% in milliseconds since 1970
     active = #{} :: #{{queue(), partition()} => Since :: integer()},
     writes :: barrel_p2p_reminder_writes:writes()
@@ -30,7 +31,7 @@
 
 %% The caller of `remind' removes the reminder that it replaces. After concurrent calls it is done here, this much later.
 -define(REPLACED_MS, 2000).
-%% Progress can arrive before its reminder, so it is removed only if it is still alone after this time.
+%% Progress and attempts can arrive before their reminder, so they are removed only after this time.
 -define(ORPHAN_MS, 60000).
 
 %%%===================================================================
@@ -43,11 +44,15 @@ new() ->
     #firing{writes = barrel_p2p_reminder_writes:new()}.
 
 %% @doc Adds a subscriber or a worker.
--spec subscribe(pid(), queue(), barrel_p2p_reminder_workers:options() | [], firing()) -> firing().
-subscribe(Pid, [], [], #firing{subscribers = Subscribers} = Firing) ->
-    Firing#firing{subscribers = ordsets:add_element(Pid, Subscribers)};
-subscribe(Pid, Queue, Options, Firing) ->
-    set_workers(Queue, barrel_p2p_reminder_workers:put(Pid, Options, workers(Queue, Firing)), Firing).
+-spec subscribe(pid(), queue(), barrel_p2p_reminder_workers:options() | [], Now :: integer(), firing()) ->
+    firing().
+subscribe(Pid, [], [], Now, #firing{subscribers = Subscribers, pause = Pause} = Firing) ->
+    Firing#firing{
+        subscribers = ordsets:add_element(Pid, Subscribers),
+        pause = barrel_p2p_reminder_pause:handle_subscribe(Now, Pause)
+    };
+subscribe(Pid, Queue, Options, Now, #firing{queues = Queues} = Firing) ->
+    Firing#firing{queues = barrel_p2p_reminder_queues:subscribe(Pid, Queue, Options, Now, Queues)}.
 
 %% @doc Ends all subscriptions of a process.
 -spec unsubscribe(pid(), firing()) -> firing().
@@ -55,34 +60,70 @@ unsubscribe(Pid, #firing{subscribers = Subscribers, mailboxes = Mailboxes, queue
     remove_read(Firing#firing{
         subscribers = ordsets:del_element(Pid, Subscribers),
         mailboxes = barrel_p2p_reminder_mailboxes:unsubscribe(Pid, Mailboxes),
-        queues = maps:map(fun(_, Workers) -> barrel_p2p_reminder_workers:unsubscribe(Pid, Workers) end, Queues)
+        queues = barrel_p2p_reminder_queues:unsubscribe(Pid, Queues)
     }).
 
 %% @doc Handles the exit of a subscriber or a worker.
 -spec handle_exit(pid(), Reason :: term(), Now :: integer(), firing()) -> firing().
-handle_exit(Pid, Reason, Now, #firing{subscribers = Subscribers, mailboxes = Mailboxes, queues = Queues} = Firing) ->
-    remove_read(Firing#firing{
-        subscribers = ordsets:del_element(Pid, Subscribers),
-        mailboxes = barrel_p2p_reminder_mailboxes:handle_exit(Pid, Reason, Now, Mailboxes),
-        queues = maps:map(fun(_, Workers) -> barrel_p2p_reminder_workers:handle_exit(Pid, Reason, Now, Workers) end, Queues)
+handle_exit(Pid, Reason, Now, #firing{mailboxes = Mailboxes, queues = Queues} = Firing) ->
+    IsCrash =
+        barrel_p2p_reminder_mailboxes:is_crash(Pid, Reason, Mailboxes) orelse
+            barrel_p2p_reminder_queues:is_crash(Pid, Reason, Now, Queues),
+    Handled =
+        case IsCrash of
+            true ->
+                handle_crash(Pid, Reason, Now, pause_subscribers(Pid, Now, Firing));
+            false ->
+                {Returned, Rest} = barrel_p2p_reminder_queues:handle_stop(Pid, Now, Queues),
+                give_back(Returned, Firing#firing{queues = Rest})
+        end,
+    remove_read(Handled#firing{
+        subscribers = ordsets:del_element(Pid, Firing#firing.subscribers),
+        mailboxes = barrel_p2p_reminder_mailboxes:handle_exit(Pid, Reason, Now, Mailboxes)
     }).
+
+pause_subscribers(Pid, Now, #firing{subscribers = Subscribers} = Firing) ->
+    case ordsets:is_element(Pid, Subscribers) of
+        true -> Firing#firing{pause = barrel_p2p_reminder_pause:start(Now)};
+        false -> Firing
+    end.
+
+handle_crash(Pid, Reason, Now, #firing{queues = Queues, writes = Writes} = Firing) ->
+    ok = barrel_p2p_coordination:count(reminder_crashes),
+    case barrel_p2p_reminder_queues:handle_crash(Pid, Reason, Now, Queues) of
+        {{Id, #{max_attempts := Max}}, Paused} ->
+            Counted = barrel_p2p_reminder_attempts:add(Id, Reason, Max, Writes),
+            give_back([Id], Firing#firing{queues = Paused, writes = Counted});
+        {none, Paused} ->
+            What = "a receiver of reminders has crashed, so their delivery pauses for 6 s",
+            ok = barrel_p2p_log:report(warning, What, #{process => Pid, reason => Reason}),
+            Firing#firing{queues = Paused}
+    end.
 
 %% @doc Ends a run of any queue, also if another node has delivered it.
 -spec ack(Key :: term(), barrel_p2p_fences:fence(), firing()) -> firing().
 ack(Key, Run, #firing{queues = Queues} = Firing) ->
-    Find = fun(Names) -> [{Queue, Key, Fence} || Queue <- Names, {Fence, Of, State} <- barrel_p2p_reminder_index:find(Queue, Key), Of =:= Run, State =/= done] end,
     Found =
-        case Find(maps:keys(Queues)) of
-            [] -> Find(barrel_p2p_reminder_index:queues(infinity));
+        case find_run(Key, Run, barrel_p2p_reminder_queues:names(Queues)) of
+            [] -> find_run(Key, Run, barrel_p2p_reminder_index:queues(infinity));
             Local -> Local
         end,
     case Found of
-        [{Queue, _, _} = Id | _] ->
-            {SentAt, Taken} = take_run(Queue, {Key, Run}, Firing),
-            finish(Id, SentAt, Run, Taken);
+        [Id | _] ->
+            {SentAt, Rest} = barrel_p2p_reminder_queues:end_run(Id, acknowledged, Queues),
+            finish(Id, SentAt, Run, Firing#firing{queues = Rest});
         [] ->
             Firing
     end.
+
+find_run(Key, Run, Names) ->
+    [
+        {Queue, Key, Fence}
+     || Queue <- Names,
+        {Fence, Current, State} <- barrel_p2p_reminder_index:find(Queue, Key),
+        Current =:= Run,
+        State =/= done
+    ].
 
 %% @doc Returns the fences of a key, ascending, and whether the last one still has a run. A subscriber that has just
 %% read its reminder finds it over.
@@ -106,44 +147,80 @@ find(Queue, Key, Now, #firing{mailboxes = Mailboxes} = Firing) ->
 %%% The map
 %%%===================================================================
 
-%% @doc Updates the index after a change of a reminder or of its progress. Returns its time if this node has to fire it.
+%% @doc Updates the index after a change of an entry of a reminder. Returns its time if this node has to fire it.
 -spec refresh(id(), firing()) -> {At :: integer() | infinity, firing()}.
-refresh({Queue, Key, _} = Id, Firing) ->
+refresh(Id, Firing) ->
     case barrel_p2p_reminder_store:read(Id) of
-        {ok, #{at := At, run := Run}} ->
+        {ok, #{at := At, run := Run} = Reminder} ->
             IsActive = is_active(Id, Firing),
-            Ended = barrel_p2p_reminder_index:put(Id, At, index_run(Run), IsActive),
-            _ = IsActive andalso length(barrel_p2p_reminder_index:find(Queue, Key)) > 1 andalso erlang:send_after(?REPLACED_MS, self(), {replaced, Queue, Key}),
-            {lists:min([infinity | [At || IsActive]]), end_runs(Id, Ended, Firing)};
+            Entry = {At, index_run(Run), maps:get(attempts, Reminder, none)},
+            Updated =
+                case barrel_p2p_reminder_index:put(Id, Entry, IsActive) of
+                    ended -> end_run(Id, Firing);
+                    ok -> Firing
+                end,
+            case IsActive of
+                true ->
+                    ok = watch_replaced(Id),
+                    {At, Updated};
+                false ->
+                    {infinity, Updated}
+            end;
         error ->
-            _ = barrel_p2p_reminder_store:is_orphan(Id) andalso erlang:send_after(?ORPHAN_MS, self(), {orphan, Id}),
-            {infinity, end_runs(Id, barrel_p2p_reminder_index:remove(Id), Firing)}
+            ok = watch_orphan(Id),
+            ok = barrel_p2p_reminder_index:remove(Id),
+            {infinity, end_run(Id, Firing)}
     end.
+
+watch_replaced({Queue, Key, _}) ->
+    case barrel_p2p_reminder_index:find(Queue, Key) of
+        [_, _ | _] -> send_later(?REPLACED_MS, {replaced, Queue, Key});
+        _ -> ok
+    end.
+
+watch_orphan(Id) ->
+    case barrel_p2p_reminder_store:is_orphan(Id) of
+        true -> send_later(?ORPHAN_MS, {orphan, Id});
+        false -> ok
+    end.
+
+send_later(Ms, Message) ->
+    _ = erlang:send_after(Ms, self(), Message),
+    ok.
 
 index_run({failed, _, _, _}) -> failed;
 index_run(Fence) -> Fence.
 
-end_runs({Queue, Key, _}, [Run], Firing) when is_integer(Run) -> element(2, take_run(Queue, {Key, Run}, Firing));
-end_runs(_Id, _Runs, Firing) -> Firing.
+end_run(Id, #firing{queues = Queues} = Firing) ->
+    {_SentAt, Rest} = barrel_p2p_reminder_queues:end_run(Id, obsolete, Queues),
+    Firing#firing{queues = Rest}.
 
 %% @doc Handles timers and the results of writes, and ignores other messages.
--spec handle_info(term(), firing()) -> firing().
-handle_info({timeout, Timer, {retry, Queue, Run}}, Firing) ->
-    {Expired, Workers} = barrel_p2p_reminder_workers:expire(Run, Timer, workers(Queue, Firing)),
-    _ = [barrel_p2p_coordination:count(retried_reminders) || _ <- Expired],
-    give_back(Expired, set_workers(Queue, Workers, Firing));
-handle_info({replaced, Queue, Key}, #firing{writes = Writes} = Firing) ->
-    case barrel_p2p_reminder_index:find(Queue, Key) of
-        [_, _ | _] = Entries -> Firing#firing{writes = barrel_p2p_reminder_writes:remove_replaced({Queue, Key, element(1, lists:last(Entries))}, Writes)};
-        _ -> Firing
+-spec handle_info(term(), Now :: integer(), firing()) -> firing().
+handle_info({timeout, Timer, {retry, Id}}, Now, #firing{queues = Queues} = Firing) ->
+    case barrel_p2p_reminder_queues:expire(Id, Timer, Now, Queues) of
+        {ok, Rest} ->
+            ok = barrel_p2p_coordination:count(retried_reminders),
+            give_back([Id], Firing#firing{queues = Rest});
+        error ->
+            Firing
     end;
-handle_info({orphan, Id} = Message, #firing{writes = Writes} = Firing) ->
-    case barrel_p2p_reminder_store:is_orphan(Id) andalso {owner, is_active(Id, Firing)} of
-        {owner, true} -> Firing#firing{writes = barrel_p2p_reminder_writes:remove_progress(Id, Writes)};
-        {owner, false} -> _ = erlang:send_after(?ORPHAN_MS, self(), Message), Firing;
-        false -> Firing
+handle_info({replaced, Queue, Key}, _Now, #firing{writes = Writes} = Firing) ->
+    case lists:reverse(barrel_p2p_reminder_index:find(Queue, Key)) of
+        [{Fence, _, _}, _ | _] ->
+            Firing#firing{writes = barrel_p2p_reminder_writes:remove_replaced({Queue, Key, Fence}, Writes)};
+        _ ->
+            Firing
     end;
-handle_info(Message, #firing{writes = Writes} = Firing) ->
+handle_info({orphan, Id}, _Now, #firing{writes = Writes} = Firing) ->
+    case is_active(Id, Firing) andalso barrel_p2p_reminder_store:is_orphan(Id) of
+        true ->
+            Firing#firing{writes = barrel_p2p_reminder_writes:remove_extras(Id, Writes)};
+        false ->
+            ok = watch_orphan(Id),
+            Firing
+    end;
+handle_info(Message, _Now, #firing{writes = Writes} = Firing) ->
     Firing#firing{writes = barrel_p2p_reminder_writes:handle_info(Message, Writes)}.
 
 %%%===================================================================
@@ -164,10 +241,10 @@ deactivate(Queue, Partition, #firing{active = Active} = Firing) ->
 
 %% @doc Like {@link deactivate/3} for a queue, and no longer waits for acknowledgements.
 -spec abandon(queue(), partition(), firing()) -> firing().
-abandon(Queue, Partition, Firing) ->
-    Matches = fun(Id) -> barrel_p2p_reminder_store:partition(Id) =:= Partition end,
-    {Dropped, Workers} = barrel_p2p_reminder_workers:drop({all, Matches}, workers(Queue, Firing)),
-    give_back(Dropped, deactivate(Queue, Partition, set_workers(Queue, Workers, Firing))).
+abandon(Queue, Partition, #firing{queues = Queues} = Firing) ->
+    Open = [Id || Id <- barrel_p2p_reminder_queues:ids(Queues), slot(Id) =:= {Queue, Partition}],
+    Ended = lists:foldl(fun end_run/2, Firing, Open),
+    give_back(Open, deactivate(Queue, Partition, Ended)).
 
 %% @doc Counts the runs that were due before now as missed. For the end of a pause of the VM.
 -spec reset_ownership(firing()) -> firing().
@@ -182,20 +259,15 @@ is_active(Id, #firing{active = Active}) ->
 slot({Queue, _, _} = Id) ->
     {Queue, barrel_p2p_reminder_store:partition(Id)}.
 
-%% A run that is repeated goes behind those that are due, so that runs which always fail cannot fill the windows for good.
 give_back(Ids, Firing) ->
-    Now = os:system_time(millisecond),
-    _ = [
-        barrel_p2p_reminder_index:set_state(Id, maps:get(is_active(Id, Firing), #{true => Now, false => idle}))
-     || Id <- Ids, barrel_p2p_reminder_index:state(Id) =:= taken
-    ],
+    lists:foreach(fun(Id) -> barrel_p2p_reminder_index:give_back(Id, is_active(Id, Firing)) end, Ids),
     Firing.
 
-%% @doc Returns the partitions with a reminder that is unread, unacknowledged or not yet removed.
--spec busy_partitions(firing()) -> #{{queue(), partition()} => []}.
+%% @doc Returns the reminders that are unread, unacknowledged or not yet written, by partition.
+-spec busy_partitions(firing()) -> #{{queue(), partition()} => [id()]}.
 busy_partitions(#firing{mailboxes = Mailboxes, queues = Queues, writes = Writes}) ->
-    Open = lists:flatmap(fun barrel_p2p_reminder_workers:ids/1, maps:values(Queues)),
-    maps:from_keys(lists:map(fun slot/1, barrel_p2p_reminder_mailboxes:ids(Mailboxes) ++ barrel_p2p_reminder_writes:ids(Writes) ++ Open), []).
+    Delivered = barrel_p2p_reminder_mailboxes:ids(Mailboxes) ++ barrel_p2p_reminder_queues:ids(Queues),
+    maps:groups_from_list(fun slot/1, barrel_p2p_reminder_writes:ids(Writes) ++ Delivered).
 
 %%%===================================================================
 %%% Delivery
@@ -203,55 +275,98 @@ busy_partitions(#firing{mailboxes = Mailboxes, queues = Queues, writes = Writes}
 
 %% @doc Removes what was read, and with `MayFire' delivers what is due. Returns the milliseconds until the next step is needed.
 -spec step(Now :: integer(), MayFire :: boolean(), firing()) -> {timeout(), firing()}.
-step(Now, MayFire, #firing{mailboxes = Mailboxes, queues = Queues} = Firing) ->
+step(Now, MayFire, #firing{mailboxes = Mailboxes} = Firing) ->
     Looked = remove_read(Firing#firing{mailboxes = barrel_p2p_reminder_mailboxes:look(Now, Mailboxes)}),
-    Names = [[] | maps:keys(Queues)],
-    Cleaned = lists:foldl(fun drop_released/2, Looked, Names),
+    Cleaned = drop_released(Now, Looked),
+    Names = [[] | barrel_p2p_reminder_queues:names(Cleaned#firing.queues)],
     Clock = os:system_time(millisecond),
-    Fired = remove_read(lists:foldl(fun(Queue, Acc) -> fire(Queue, Now, Clock, Acc) end, Cleaned, [Queue || MayFire, Queue <- Names])),
-    %% What is due and was not delivered waits for an event.
-    Times = [At - Clock || Queue <- Names, At <- [barrel_p2p_reminder_index:next_at(Queue)], is_integer(At), At > Clock],
-    Looks = [max(0, At - Now) || At <- [barrel_p2p_reminder_mailboxes:deadline(Fired#firing.mailboxes)], is_integer(At)],
-    Used = maps:filter(fun(_, Workers) -> barrel_p2p_reminder_workers:is_used(Now, Workers) end, Fired#firing.queues),
-    {lists:min([infinity | Looks ++ Times]), Fired#firing{queues = Used}}.
+    Fire = fun(Queue, Acc) -> fire(Queue, Now, Clock, Acc) end,
+    Fired =
+        case MayFire of
+            true -> remove_read(lists:foldl(Fire, Cleaned, Names));
+            false -> Cleaned
+        end,
+    {next_step_ms(Names, Now, Clock, Fired), Fired}.
 
-%% The next owner repeats what a subscriber has left behind in a released partition.
-drop_released([], #firing{mailboxes = Mailboxes} = Firing) ->
-    {Dropped, Rest} = barrel_p2p_reminder_mailboxes:drop_again(fun(Id) -> not is_active(Id, Firing) end, Mailboxes),
-    give_back(Dropped, Firing#firing{mailboxes = Rest});
-drop_released(Queue, Firing) ->
-    {Dropped, Rest} = barrel_p2p_reminder_workers:drop({again, fun(Id) -> not is_active(Id, Firing) end}, workers(Queue, Firing)),
-    give_back(Dropped, set_workers(Queue, Rest, Firing)).
+%% What is due and was not delivered waits for an event. Retries wait for the server's periodic step.
+next_step_ms(Names, Now, Clock, #firing{mailboxes = Mailboxes, pause = Pause, queues = Queues}) ->
+    Times = [At - Clock || At <- lists:map(fun barrel_p2p_reminder_index:next_at/1, Names), is_integer(At)],
+    Pauses = [barrel_p2p_reminder_pause:time_left(Now, Pause) | barrel_p2p_reminder_queues:pauses(Now, Queues)],
+    Look =
+        case barrel_p2p_reminder_mailboxes:deadline(Mailboxes) of
+            infinity -> infinity;
+            Deadline -> max(0, Deadline - Now)
+        end,
+    lists:min([Look | [Ms || Ms <- Times ++ Pauses, Ms > 0]]).
+
+%% The next owner repeats what a receiver has left behind in a released partition.
+drop_released(Now, #firing{mailboxes = Mailboxes, queues = Queues} = Firing) ->
+    IsReleased = fun(Id) -> not is_active(Id, Firing) end,
+    {Unread, OtherMailboxes} = barrel_p2p_reminder_mailboxes:drop_again(IsReleased, Mailboxes),
+    {Runs, OtherQueues} = barrel_p2p_reminder_queues:prune(IsReleased, Now, Queues),
+    give_back(Unread ++ Runs, Firing#firing{mailboxes = OtherMailboxes, queues = OtherQueues}).
 
 remove_read(#firing{mailboxes = Mailboxes, writes = Writes} = Firing) ->
     {Read, Rest} = barrel_p2p_reminder_mailboxes:take_read(Mailboxes),
     Firing#firing{mailboxes = Rest, writes = lists:foldl(fun barrel_p2p_reminder_writes:remove/2, Writes, Read)}.
 
 fire(Queue, Now, Clock, #firing{writes = Writes} = Firing) ->
-    %% `undefined' compares greater than any number
-    IsDue = barrel_p2p_reminder_index:next_at(Queue) =< Clock,
-    case barrel_p2p_reminder_writes:has_room(Writes) andalso take_next(Queue, IsDue, Now, Firing) of
-        {Id, Receivers, Taken} -> fire(Queue, Now, Clock, deliver(Id, Receivers, Now, Taken));
-        _ -> Firing
+    case barrel_p2p_reminder_writes:has_room(Writes) of
+        true ->
+            case take_next(Queue, Now, Clock, Firing) of
+                {Id, Receivers, Taken} -> fire(Queue, Now, Clock, deliver(Id, Receivers, Now, Taken));
+                {none, Waiting} -> Waiting
+            end;
+        false ->
+            Firing
     end.
 
-take_next([], IsDue, Now, #firing{subscribers = Subscribers, mailboxes = Mailboxes} = Firing) ->
-    Again = barrel_p2p_reminder_mailboxes:take_again(Now, Mailboxes),
-    IsReady = is_tuple(Again) orelse (Again =:= none andalso IsDue andalso barrel_p2p_reminder_mailboxes:has_room(Mailboxes)),
-    %% The exit of a subscriber may still be in the mailbox.
-    case {[Pid || IsReady, Pid <- Subscribers, node(Pid) =/= node() orelse is_process_alive(Pid)], Again} of
-        {[], _} -> none;
-        {Live, {Id, Rest}} -> {Id, Live, Firing#firing{mailboxes = Rest}};
-        {Live, none} -> {barrel_p2p_reminder_index:take_next([]), Live, Firing}
+take_next([], Now, Clock, #firing{mailboxes = Mailboxes} = Firing) ->
+    case barrel_p2p_reminder_mailboxes:take_again(Now, Mailboxes) of
+        wait ->
+            {none, Firing};
+        none ->
+            case is_due([], regular, Clock) andalso barrel_p2p_reminder_mailboxes:has_room(Mailboxes) of
+                true -> take_for_subscribers(regular, Now, Firing);
+                false -> {none, Firing}
+            end;
+        Again ->
+            take_for_subscribers(Again, Now, Firing)
     end;
-take_next(Queue, IsDue, Now, Firing) ->
-    Workers = workers(Queue, Firing),
-    Again = barrel_p2p_reminder_workers:take_again(Now, Workers),
-    case {(IsDue orelse Again =/= none) andalso barrel_p2p_reminder_workers:choose(Workers), Again} of
-        {{ok, Pid}, {Id, Rest}} -> _ = barrel_p2p_coordination:count(retried_reminders), {Id, [Pid], set_workers(Queue, Rest, Firing)};
-        {{ok, Pid}, none} -> {barrel_p2p_reminder_index:take_next(Queue), [Pid], Firing};
-        _ -> none
+take_next(Queue, Now, Clock, #firing{queues = Queues} = Firing) ->
+    Due = [Lane || Lane <- [regular, retry], is_due(Queue, Lane, Clock)],
+    case barrel_p2p_reminder_queues:next(Queue, Due, Now, Queues) of
+        {Next, Receiver, Rest} ->
+            {Id, Lane} = take_run(Queue, Next),
+            {Id, {Receiver, Lane}, Firing#firing{queues = Rest}};
+        {none, Rest} ->
+            {none, Firing#firing{queues = Rest}}
     end.
+
+is_due(Queue, Lane, Clock) ->
+    At = barrel_p2p_reminder_index:next_at(Queue, Lane),
+    is_integer(At) andalso At =< Clock.
+
+%% A subscriber's exit may still be in the mailbox, and may start a pause. So it is awaited.
+take_for_subscribers(Next, Now, #firing{subscribers = Subscribers, pause = Pause} = Firing) ->
+    IsReady =
+        Subscribers =/= [] andalso
+            barrel_p2p_reminder_pause:time_left(Now, Pause) =:= 0 andalso
+            lists:all(fun(Pid) -> node(Pid) =/= node() orelse is_process_alive(Pid) end, Subscribers),
+    case {IsReady, Next} of
+        {false, _} -> {none, Firing};
+        {true, regular} -> {barrel_p2p_reminder_index:take_next([], regular), Subscribers, Firing};
+        {true, {Id, Rest}} -> {Id, Subscribers, Firing#firing{mailboxes = Rest}}
+    end.
+
+take_run(Queue, regular) ->
+    {barrel_p2p_reminder_index:take_next(Queue, regular), regular};
+take_run(Queue, retry) ->
+    ok = barrel_p2p_coordination:count(retried_reminders),
+    {barrel_p2p_reminder_index:take_next(Queue, retry), retry};
+take_run(_Queue, Id) ->
+    ok = barrel_p2p_coordination:count(retried_reminders),
+    {Id, regular}.
 
 %% The map is ahead of the index. So the reminder may just have been cancelled, or have a newer run.
 deliver({Queue, Key, Fence} = Id, Receivers, Now, #firing{active = Active, writes = Writes} = Firing) ->
@@ -273,7 +388,7 @@ deliver({Queue, Key, Fence} = Id, Receivers, Now, #firing{active = Active, write
     end.
 
 reindex(Id, Firing) ->
-    _ = barrel_p2p_reminder_index:remove(Id),
+    ok = barrel_p2p_reminder_index:remove(Id),
     element(2, refresh(Id, Firing)).
 
 send({[], _, _} = Id, _Run, Payload, Subscribers, Now, #firing{mailboxes = Mailboxes} = Firing) ->
@@ -284,9 +399,9 @@ send({[], _, _} = Id, _Run, Payload, Subscribers, Now, #firing{mailboxes = Mailb
         infinity -> remove_read(Firing#firing{mailboxes = Sent});
         _ -> Firing#firing{mailboxes = Sent}
     end;
-send({Queue, _, _} = Id, Run, Payload, [Pid], _Now, Firing) ->
+send(Id, Run, Payload, {Receiver, Lane}, Now, #firing{queues = Queues} = Firing) ->
     ok = barrel_p2p_coordination:count(fired_reminders),
-    set_workers(Queue, barrel_p2p_reminder_workers:deliver(Pid, Id, Run, Payload, workers(Queue, Firing)), Firing).
+    Firing#firing{queues = barrel_p2p_reminder_queues:deliver(Receiver, Id, {Run, Payload, Lane}, Now, Queues)}.
 
 %% Does nothing if the map has a later run already.
 finish(Id, SentAt, Run, #firing{writes = Writes} = Firing) ->
@@ -295,18 +410,6 @@ finish(Id, SentAt, Run, #firing{writes = Writes} = Firing) ->
         [] -> Firing
     end.
 
-take_run(Queue, Run, #firing{queues = Queues} = Firing) when is_map_key(Queue, Queues) ->
-    {SentAt, Workers} = barrel_p2p_reminder_workers:take(Run, map_get(Queue, Queues)),
-    {SentAt, set_workers(Queue, Workers, Firing)};
-take_run(_Queue, _Run, Firing) ->
-    {undefined, Firing}.
-
-workers(Queue, #firing{queues = Queues}) ->
-    maps:get(Queue, Queues, barrel_p2p_reminder_workers:new()).
-
-set_workers(Queue, Workers, #firing{queues = Queues} = Firing) ->
-    Firing#firing{queues = Queues#{Queue => Workers}}.
-
 %%%===================================================================
 %%% Counts
 %%%===================================================================
@@ -314,16 +417,21 @@ set_workers(Queue, Workers, #firing{queues = Queues} = Firing) ->
 %% @doc Returns the queues in whose rings this node belongs.
 -spec wanted_queues(Now :: integer(), firing()) -> [queue()].
 wanted_queues(Now, #firing{queues = Queues}) ->
-    [Queue || {Queue, Workers} <- maps:to_list(Queues), barrel_p2p_reminder_workers:is_wanted(Now, Workers)].
+    barrel_p2p_reminder_queues:wanted(Now, Queues).
 
 %% @doc Whether a process has unacknowledged runs.
 -spec has_runs(pid(), firing()) -> boolean().
 has_runs(Pid, #firing{queues = Queues}) ->
-    lists:any(fun(Workers) -> barrel_p2p_reminder_workers:has_runs(Pid, Workers) end, maps:values(Queues)).
+    barrel_p2p_reminder_queues:has_runs(Pid, Queues).
+
+%% @doc Whether a worker of a queue has room for a run, and nothing waits in its mailbox.
+-spec has_spare(queue(), firing()) -> boolean().
+has_spare(Queue, #firing{queues = Queues}) ->
+    barrel_p2p_reminder_queues:has_spare(Queue, Queues).
 
 %% @doc Counts the subscribers, the reminders that a drain waits for, and for each queue the workers and their runs.
 -spec counts(firing()) -> barrel_p2p_reminder_server:counts().
 counts(#firing{subscribers = Subscribers, mailboxes = Mailboxes, queues = Queues, writes = Writes}) ->
-    ByQueue = maps:map(fun(_, Workers) -> barrel_p2p_reminder_workers:count(Workers) end, Queues),
+    ByQueue = barrel_p2p_reminder_queues:counts(Queues),
     Open = length(barrel_p2p_reminder_mailboxes:ids(Mailboxes)) + lists:sum([Runs || {_, Runs} <- maps:values(ByQueue)]),
     #{subscribers => length(Subscribers), unread => Open + barrel_p2p_reminder_writes:count(Writes), queues => ByQueue}.

@@ -9,26 +9,33 @@
 -module(barrel_p2p_reminder_index).
 
 %% Reading
--export([find/2, state/1, next_at/1, earliest/2, failed/1, size/0, counts/1, queues/1, fold/2]).
+-export([find/2, find_taken/1, attempts/1, next_at/1, next_at/2, earliest/3, failed/1]).
+-export([size/0, counts/1, queues/1, fold/2]).
 %% Writing
--export([create/0, put/4, remove/1, activate/2, deactivate/2, take_next/1, set_state/2]).
+-export([create/0, put/3, remove/1, activate/2, deactivate/2]).
+-export([take_next/2, give_back/2, set_done/1, set_attempts/2]).
 
--export_type([state/0, run/0]).
+-export_type([state/0, run/0, lane/0, filter/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
 -type queue() :: barrel_p2p_reminder_store:queue().
 -type partition() :: barrel_p2p_rendezvous:partition().
 -type run() :: barrel_p2p_fences:fence() | failed.
-%% A time is the place in the order of firing. `idle': another node owns the partition. `taken': the run is delivered.
-%% `done': it waits for a write to the map.
+-type attempts() :: barrel_p2p_reminder_store:attempts() | none.
+%% A time is the place in the order of firing. `idle': another node owns the partition, or the run is
+%% set aside. `taken': the run is delivered. `done': it waits for a write to the map.
 -type state() :: integer() | idle | taken | done.
--type counts() :: #{stored | owned | failed => non_neg_integer()}.
+%% The runs with attempts have their own order, so that the others can pass them.
+-type lane() :: regular | retry.
+%% `pending' is all that is not set aside.
+-type filter() :: any | pending | retrying | set_aside.
+-type counts() :: #{stored | owned | failed | retrying | set_aside | attempts => non_neg_integer()}.
 
-%% {{EncodedQueue, partition(), EncodedKey, Fence}, FireAtMs, run(), state()}
+%% {{EncodedQueue, partition(), EncodedKey, Fence}, FireAtMs, run(), state(), attempts()}
 -define(ALL, barrel_p2p_reminders_by_key).
-%% {{EncodedQueue, Time, KeyOfAll}}, for the rows whose state is a time
+%% {{EncodedQueue, lane(), Time, KeyOfAll}}, for the rows whose state is a time
 -define(DUE, barrel_p2p_reminders_by_time).
-%% {queue(), Stored, Owned, Failed}, while the queue has reminders
+%% {queue(), Stored, Owned, Failed, Retrying, SetAside, Attempts}, while the queue has reminders
 -define(COUNTS, barrel_p2p_reminders_by_queue).
 
 %%%===================================================================
@@ -38,20 +45,33 @@
 %% @doc Returns the entries for a key, by ascending fence.
 -spec find(queue(), Key :: term()) -> [{barrel_p2p_fences:fence(), run(), state()}].
 find(Queue, Key) ->
-    ets:select(?ALL, [{{row_key({Queue, Key, '$1'}), '_', '$2', '$3'}, [], [{{'$1', '$2', '$3'}}]}]).
+    ets:select(?ALL, [{{row_key({Queue, Key, '$1'}), '_', '$2', '$3', '_'}, [], [{{'$1', '$2', '$3'}}]}]).
 
-%% @doc Returns the state of a reminder.
--spec state(id()) -> state() | absent.
-state(Id) ->
+%% @doc Returns the run of a reminder if it is delivered.
+-spec find_taken(id()) -> {ok, barrel_p2p_fences:fence(), attempts()} | error.
+find_taken(Id) ->
     case ets:lookup(?ALL, row_key(Id)) of
-        [{_, _, _, State}] -> State;
-        [] -> absent
+        [{_, _, Run, taken, Attempts}] when is_integer(Run) -> {ok, Run, Attempts};
+        _ -> error
     end.
 
-%% @doc Returns the earliest time in the active partitions of a queue.
+%% @doc Returns the attempts of the current run of a reminder.
+-spec attempts(id()) -> attempts().
+attempts(Id) ->
+    case ets:lookup(?ALL, row_key(Id)) of
+        [{_, _, _, _, Attempts}] -> Attempts;
+        [] -> none
+    end.
+
+%% @doc Like {@link next_at/2}, for the runs without attempts.
 -spec next_at(queue()) -> integer() | undefined.
 next_at(Queue) ->
-    try first_due(encode(Queue)) of
+    next_at(Queue, regular).
+
+%% @doc Returns the earliest time of a lane in the active partitions of a queue.
+-spec next_at(queue(), lane()) -> integer() | undefined.
+next_at(Queue, Lane) ->
+    try first_due(encode(Queue), Lane) of
         {At, _Row} -> At;
         none -> undefined
     catch
@@ -59,21 +79,22 @@ next_at(Queue) ->
         error:badarg -> undefined
     end.
 
-first_due(Queue) ->
-    case ets:next(?DUE, {Queue, -(1 bsl 63), 0}) of
-        {Queue, At, Row} -> {At, Row};
+first_due(Queue, Lane) ->
+    case ets:next(?DUE, {Queue, Lane, -(1 bsl 63), 0}) of
+        {Queue, Lane, At, Row} -> {At, Row};
         _ -> none
     end.
 
 %% @doc Returns the earliest `Max' entries in all partitions of a queue, or of all queues. Scans them.
--spec earliest({queue, queue()} | all, Max :: non_neg_integer()) -> [id()].
-earliest(Queues, Max) ->
+-spec earliest({queue, queue()} | all, filter(), Max :: non_neg_integer()) -> [id()].
+earliest(Queues, Filter, Max) ->
     Pattern =
         case Queues of
             {queue, Queue} -> {encode(Queue), '_', '_', '_'};
             all -> '_'
         end,
-    Spec = [{{Pattern, '$1', '_', '$2'}, [{'=/=', '$2', done}], [{{'$1', {element, 1, '$_'}}}]}],
+    Guards = [{'=/=', '$2', done}, to_guard(Filter, '$3')],
+    Spec = [{{Pattern, '$1', '_', '$2', '$3'}, Guards, [{{'$1', {element, 1, '$_'}}}]}],
     Keep = fun(Rows, Kept) -> lists:sublist(lists:merge(lists:sort(Rows), Kept), Max) end,
     try fold_chunks(Keep, [], ets:select(?ALL, Spec, 1000)) of
         Earliest -> [to_id(Row) || {_At, Row} <- Earliest]
@@ -81,33 +102,41 @@ earliest(Queues, Max) ->
         error:badarg -> []
     end.
 
+to_guard(any, _Attempts) -> true;
+to_guard(pending, Attempts) -> {'orelse', {'=:=', Attempts, none}, to_guard(retrying, Attempts)};
+to_guard(retrying, Attempts) -> {is_integer, {element, 2, Attempts}};
+to_guard(set_aside, Attempts) -> {'=:=', {element, 2, Attempts}, set_aside}.
+
 fold_chunks(_Fun, Acc, '$end_of_table') -> Acc;
 fold_chunks(Fun, Acc, {Rows, Continuation}) -> fold_chunks(Fun, Fun(Rows, Acc), ets:select(Continuation)).
 
 %% @doc Returns one reminder of a queue whose `next' function has failed, if there is any.
 -spec failed(queue()) -> [id()].
 failed(Queue) ->
-    lists:map(fun to_id/1, barrel_p2p_ets:select(?ALL, [{{{encode(Queue), '_', '_', '_'}, '_', failed, '_'}, [], [{element, 1, '$_'}]}], 1)).
+    Spec = [{{{encode(Queue), '_', '_', '_'}, '_', failed, '_', '_'}, [], [{element, 1, '$_'}]}],
+    lists:map(fun to_id/1, barrel_p2p_ets:select(?ALL, Spec, 1)).
 
 %% @doc Returns the number of all entries.
 -spec size() -> non_neg_integer().
 size() ->
     barrel_p2p_ets:size(?ALL).
 
-%% @doc Counts the entries of a queue: all, those that wait in the active partitions, and those whose `next' has failed.
+%% @doc Counts the entries of a queue. `owned' wait in the active partitions, `failed' have a failing
+%% `next' function, and `attempts' is the sum over those that are `retrying' or `set_aside'.
 -spec counts(queue()) -> counts().
 counts(Queue) ->
+    Names = [stored, owned, failed, retrying, set_aside, attempts],
     try ets:lookup(?COUNTS, Queue) of
-        [{_, Stored, Owned, Failed}] -> #{stored => Stored, owned => Owned, failed => Failed};
-        [] -> #{stored => 0, owned => 0, failed => 0}
+        [Row] -> maps:from_list(lists:zip(Names, tl(tuple_to_list(Row))));
+        [] -> maps:from_keys(Names, 0)
     catch
-        error:badarg -> #{stored => 0, owned => 0, failed => 0}
+        error:badarg -> maps:from_keys(Names, 0)
     end.
 
 %% @doc Returns the first names of the queues that have entries.
 -spec queues(Max :: pos_integer() | infinity) -> [queue()].
 queues(Max) ->
-    Spec = [{{'$1', '_', '_', '_'}, [{'=/=', '$1', []}], ['$1']}],
+    Spec = [{{'$1', '_', '_', '_', '_', '_', '_'}, [{'=/=', '$1', []}], ['$1']}],
     case Max of
         infinity -> barrel_p2p_ets:select(?COUNTS, Spec);
         _ -> barrel_p2p_ets:select(?COUNTS, Spec, Max)
@@ -116,7 +145,7 @@ queues(Max) ->
 %% @doc Folds over all entries. `Fun' may remove its entry.
 -spec fold(fun((id(), Acc) -> Acc), Acc) -> Acc.
 fold(Fun, Initial) ->
-    ets:foldl(fun({Row, _, _, _}, Acc) -> Fun(to_id(Row), Acc) end, Initial, ?ALL).
+    ets:foldl(fun({Row, _, _, _, _}, Acc) -> Fun(to_id(Row), Acc) end, Initial, ?ALL).
 
 %%%===================================================================
 %%% Writing
@@ -127,68 +156,120 @@ fold(Fun, Initial) ->
 create() ->
     lists:foreach(fun(Table) -> ets:new(Table, [ordered_set, named_table, protected]) end, [?ALL, ?DUE, ?COUNTS]).
 
-%% @doc Adds an entry or changes its run. Returns the former run if it has ended by that.
--spec put(id(), FireAtMs :: integer(), run(), IsActive :: boolean()) -> [run()].
-put({Queue, _, _} = Id, At, Run, IsActive) ->
+%% @doc Adds or changes an entry. Returns `ended' if its former run has ended by that.
+-spec put(id(), {FireAtMs :: integer(), run(), attempts()}, IsActive :: boolean()) -> ok | ended.
+put({Queue, _, _} = Id, {At, Run, Attempts}, IsActive) ->
     Row = row_key(Id),
+    Waiting = {Row, At, Run, waiting(IsActive, At, Attempts), Attempts},
     case ets:lookup(?ALL, Row) of
-        [{_, At, Run, _}] -> [];
-        Old -> replace(Queue, Old, [{Row, At, Run, waiting(IsActive, At)}])
+        [] ->
+            replace(Queue, none, Waiting);
+        [{_, At, Run, _, Attempts}] ->
+            ok;
+        [{_, At, Run, State, _} = Old] when State =:= taken; State =:= done ->
+            replace(Queue, Old, {Row, At, Run, State, Attempts});
+        [Old] ->
+            ok = replace(Queue, Old, Waiting),
+            ended
     end.
 
-waiting(true, At) -> At;
-waiting(false, _At) -> idle.
+waiting(false, _At, _Attempts) -> idle;
+waiting(true, At, none) -> At;
+waiting(true, _At, {_, set_aside}) -> idle;
+waiting(true, At, {_, RetryAt}) -> max(At, RetryAt).
 
-%% @doc Removes an entry, if it exists. Returns its run.
--spec remove(id()) -> [run()].
-remove({Queue, _, _} = Id) ->
-    replace(Queue, ets:take(?ALL, row_key(Id)), []).
+%% @doc Removes an entry, if it exists.
+-spec remove(id()) -> ok.
+remove(Id) ->
+    update(Id, fun(_Entry) -> none end).
 
 %% @doc Adds the idle entries of a partition to the order of times.
 -spec activate(queue(), partition()) -> ok.
 activate(Queue, Partition) ->
-    _ = [change(Queue, Entry, At) || {_, At, _, _} = Entry <- select(Queue, Partition, {'=:=', '$1', idle})],
-    ok.
+    Activate = fun({_, At, _, _, Attempts} = Entry) ->
+        replace(Queue, Entry, with_state(Entry, waiting(true, At, Attempts)))
+    end,
+    lists:foreach(Activate, select(Queue, Partition, {'=:=', '$1', idle})).
 
 %% @doc Undoes {@link activate/2}.
 -spec deactivate(queue(), partition()) -> ok.
 deactivate(Queue, Partition) ->
-    _ = [change(Queue, Entry, idle) || Entry <- select(Queue, Partition, {is_integer, '$1'})],
-    ok.
+    Deactivate = fun(Entry) -> replace(Queue, Entry, with_state(Entry, idle)) end,
+    lists:foreach(Deactivate, select(Queue, Partition, {is_integer, '$1'})).
 
 select(Queue, Partition, Guard) ->
-    ets:select(?ALL, [{{{encode(Queue), Partition, '_', '_'}, '_', '_', '$1'}, [Guard], ['$_']}]).
+    ets:select(?ALL, [{{{encode(Queue), Partition, '_', '_'}, '_', '_', '$1', '_'}, [Guard], ['$_']}]).
 
-%% @doc Takes the earliest entry of the active partitions of a queue, which must exist.
--spec take_next(queue()) -> id().
-take_next(Queue) ->
-    {_At, Row} = first_due(encode(Queue)),
-    _ = change(Queue, hd(ets:lookup(?ALL, Row)), taken),
+%% @doc Takes the earliest entry of a lane, which must exist.
+-spec take_next(queue(), lane()) -> id().
+take_next(Queue, Lane) ->
+    {_At, Row} = first_due(encode(Queue), Lane),
+    [Entry] = ets:lookup(?ALL, Row),
+    ok = replace(Queue, Entry, with_state(Entry, taken)),
     to_id(Row).
 
-%% @doc Sets the state of an entry, if it exists.
--spec set_state(id(), state()) -> ok.
-set_state({Queue, _, _} = Id, State) ->
-    _ = [change(Queue, Entry, State) || Entry <- ets:lookup(?ALL, row_key(Id))],
-    ok.
+%% @doc Undoes {@link take_next/2}. The run goes behind those that are due, so that runs which always
+%% fail cannot fill the windows for good.
+-spec give_back(id(), IsActive :: boolean()) -> ok.
+give_back(Id, IsActive) ->
+    Now = os:system_time(millisecond),
+    update(Id, fun
+        ({_, _, _, taken, Attempts} = Entry) -> with_state(Entry, waiting(IsActive, Now, Attempts));
+        (Entry) -> Entry
+    end).
 
-change(Queue, {Row, At, Run, _} = Entry, State) ->
-    replace(Queue, [Entry], [{Row, At, Run, State}]).
+%% @doc Marks the run of an entry as ended.
+-spec set_done(id()) -> ok.
+set_done(Id) ->
+    update(Id, fun(Entry) -> with_state(Entry, done) end).
 
+%% @doc Sets the attempts of a delivered run.
+-spec set_attempts(id(), attempts()) -> ok.
+set_attempts(Id, Attempts) ->
+    update(Id, fun({Row, At, Run, taken, _}) -> {Row, At, Run, taken, Attempts} end).
+
+with_state({Row, At, Run, _, Attempts}, State) ->
+    {Row, At, Run, State, Attempts}.
+
+update({Queue, _, _} = Id, Change) ->
+    case ets:lookup(?ALL, row_key(Id)) of
+        [Entry] -> replace(Queue, Entry, Change(Entry));
+        [] -> ok
+    end.
+
+%% One of the two entries may be `none'.
 replace(Queue, Old, New) ->
-    {Removed, Added} = {due_keys(Old), due_keys(New)},
-    _ = [ets:delete(?DUE, Key) || Key <- Removed],
-    _ = [ets:insert(?DUE, {Key}) || Key <- Added],
-    true = ets:insert(?ALL, New),
-    Changes = [{2, length(New) - length(Old)}, {3, length(Added) - length(Removed)}, {4, count_failed(New) - count_failed(Old)}],
-    _ = hd(ets:update_counter(?COUNTS, Queue, Changes, {Queue, 0, 0, 0})) =:= 0 andalso ets:delete(?COUNTS, Queue),
-    [Run || {_, _, Run, _} <- Old].
+    lists:foreach(fun(Key) -> ets:delete(?DUE, Key) end, due_keys(Old)),
+    lists:foreach(fun(Key) -> ets:insert(?DUE, {Key}) end, due_keys(New)),
+    case New of
+        none -> true = ets:delete(?ALL, element(1, Old));
+        _ -> true = ets:insert(?ALL, New)
+    end,
+    Changes = lists:zipwith(fun erlang:'-'/2, to_counts(New), to_counts(Old)),
+    case ets:update_counter(?COUNTS, Queue, lists:enumerate(2, Changes), {Queue, 0, 0, 0, 0, 0, 0}) of
+        [0 | _] ->
+            true = ets:delete(?COUNTS, Queue),
+            ok;
+        _ ->
+            ok
+    end.
 
-due_keys(Entries) ->
-    [{element(1, Row), Time, Row} || {Row, _, _, Time} <- Entries, is_integer(Time)].
+due_keys({Row, _, _, Time, none}) when is_integer(Time) -> [{element(1, Row), regular, Time, Row}];
+due_keys({Row, _, _, Time, _}) when is_integer(Time) -> [{element(1, Row), retry, Time, Row}];
+due_keys(_Entry) -> [].
 
-count_failed([{_, _, failed, _}]) -> 1;
-count_failed(_) -> 0.
+%% What an entry adds to the columns of ?COUNTS.
+to_counts(none) ->
+    [0, 0, 0, 0, 0, 0];
+to_counts({_, _, Run, State, Attempts}) ->
+    [1, count_if(is_integer(State)), count_if(Run =:= failed) | count_attempts(Attempts)].
+
+count_attempts(none) -> [0, 0, 0];
+count_attempts({Count, set_aside}) -> [0, 1, Count];
+count_attempts({Count, _RetryAt}) -> [1, 0, Count].
+
+count_if(true) -> 1;
+count_if(false) -> 0.
 
 row_key({Queue, Key, Fence}) ->
     {encode(Queue), barrel_p2p_reminder_store:partition({Queue, Key, 0}), barrel_p2p_canonical:encode(Key), Fence}.

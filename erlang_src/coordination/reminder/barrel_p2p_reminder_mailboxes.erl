@@ -13,7 +13,7 @@
 
 %% API
 -export([new/0, deliver/5, look/2, handle_exit/4, unsubscribe/2, take_read/1, take_again/2, drop_again/2]).
--export([has_room/1, is_read/2, ids/1, deadline/1, reminders_in/1, is_stopped/1, crash_delay_ms/0]).
+-export([has_room/1, is_read/2, ids/1, deadline/1, reminders_in/1, is_crash/3]).
 
 -export_type([mailboxes/0]).
 
@@ -23,7 +23,9 @@
     id :: id(),
     sent_at :: integer(),
     %% `waited': a look has found it in the mailbox while the subscriber did something else
-    found = no :: no | once | waited
+    found = no :: no | once | waited,
+    %% the subscriber got another reminder within ?DYING_MS before this one
+    follows_another :: boolean()
 }).
 
 -record(mailboxes, {
@@ -36,6 +38,10 @@
     %% those that a subscriber had not read at its exit, and the time from which they are repeated
     again = [] :: [id()],
     again_at = 0 :: integer(),
+    %% the reminder that was repeated last
+    repeated :: id() | undefined,
+    %% the time of the last delivery to each subscriber
+    sent_at = #{} :: #{pid() => integer()},
     look_at = 0 :: integer(),
     look_ms = 0 :: non_neg_integer()
 }).
@@ -48,8 +54,8 @@
 -define(MAX_LOOK_MS, 20).
 %% A runnable process that has not read a message after this time is busy, and not merely waiting for a scheduler.
 -define(BUSY_MS, 100).
-%% Longer than the default period of supervisors, so that a repeated crash does not exceed their restart intensity.
--define(CRASH_DELAY_MS, 6000).
+%% A process that has crashed on one reminder may log and clean up for this long, and get the next.
+-define(DYING_MS, 1000).
 
 %% @doc Returns the state without deliveries.
 -spec new() -> mailboxes().
@@ -60,8 +66,10 @@ new() ->
 -spec deliver(id(), Payload :: term(), [pid()], Now :: integer(), mailboxes()) -> mailboxes().
 deliver({_, Key, Fence} = Id, Payload, Subscribers, Now, #mailboxes{readers = Readers} = Mailboxes) ->
     Before = maps:get(Id, Readers, []),
-    Send = fun(Pid, Acc) ->
-        Added = add_unread(Pid, #unread{id = Id, sent_at = Now}, Acc),
+    Send = fun(Pid, #mailboxes{sent_at = SentAt} = Acc) ->
+        Follows = is_map_key(Pid, SentAt) andalso Now - map_get(Pid, SentAt) < ?DYING_MS,
+        Unread = #unread{id = Id, sent_at = Now, follows_another = Follows},
+        Added = add_unread(Pid, Unread, Acc#mailboxes{sent_at = SentAt#{Pid => Now}}),
         Pid ! {barrel_p2p_reminder, Key, Payload, Fence},
         Added
     end,
@@ -126,23 +134,37 @@ mark_read(Pid, Read, #mailboxes{readers = Readers} = Mailboxes) ->
 
 %% @doc Handles the exit of a subscriber. One that has ended by itself right after its only reminder has read that.
 -spec handle_exit(pid(), Reason :: term(), Now :: integer(), mailboxes()) -> mailboxes().
-handle_exit(Pid, Reason, Now, #mailboxes{boxes = Boxes, stalled = Stalled, readers = Readers, again = Again} = Mailboxes) ->
-    Removed = Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes), stalled = maps:remove(Pid, Stalled)},
-    case {Boxes, is_stopped(Reason)} of
-        {#{Pid := {_, [#unread{found = Found}] = Only}}, false} when Found =/= waited ->
-            mark_read(Pid, Only, Removed);
-        {#{Pid := {_, Unread}}, _} ->
+handle_exit(Pid, Reason, Now, #mailboxes{readers = Readers, again = Again} = Mailboxes) ->
+    {Unread, Removed} = remove_subscriber(Pid, Mailboxes),
+    case has_read(Unread, barrel_p2p_reminder_pause:classify_exit(Reason), Mailboxes#mailboxes.repeated) of
+        true ->
+            mark_read(Pid, Unread, Removed);
+        false ->
             Lost = [Id || #unread{id = Id} <- lists:reverse(Unread), is_map_key(Id, Readers)],
-            Removed#mailboxes{again = Again ++ (Lost -- Again), again_at = Now + ?CRASH_DELAY_MS};
-        _ ->
-            Removed
+            At = Now + barrel_p2p_reminder_pause:duration_ms(),
+            Removed#mailboxes{again = (Lost -- Again) ++ Again, again_at = At}
     end.
+
+has_read([], _Exit, _Repeated) -> true;
+has_read([#unread{found = waited}], _Exit, _Repeated) -> false;
+has_read([_Only], returned, _Repeated) -> true;
+has_read([#unread{follows_another = false}], crashed, _Repeated) -> true;
+has_read([#unread{follows_another = false, id = Repeated}], aborted, Repeated) -> true;
+has_read(_Unread, _Exit, _Repeated) -> false.
 
 %% @doc Counts the reminders in the mailbox of a subscriber as read.
 -spec unsubscribe(pid(), mailboxes()) -> mailboxes().
-unsubscribe(Pid, #mailboxes{boxes = Boxes, stalled = Stalled} = Mailboxes) ->
+unsubscribe(Pid, Mailboxes) ->
+    {Unread, Removed} = remove_subscriber(Pid, Mailboxes),
+    mark_read(Pid, Unread, Removed).
+
+remove_subscriber(Pid, #mailboxes{boxes = Boxes, stalled = Stalled, sent_at = SentAt} = Mailboxes) ->
     {_, Unread} = maps:get(Pid, Boxes, {0, []}),
-    mark_read(Pid, Unread, Mailboxes#mailboxes{boxes = maps:remove(Pid, Boxes), stalled = maps:remove(Pid, Stalled)}).
+    {Unread, Mailboxes#mailboxes{
+        boxes = maps:remove(Pid, Boxes),
+        stalled = maps:remove(Pid, Stalled),
+        sent_at = maps:remove(Pid, SentAt)
+    }}.
 
 %% @doc Takes the reminders that all their subscribers have read.
 -spec take_read(mailboxes()) -> {[id()], mailboxes()}.
@@ -152,9 +174,14 @@ take_read(#mailboxes{boxes = Boxes, readers = Readers, again = Again} = Mailboxe
 
 %% @doc Takes the next reminder to repeat. With `wait' no other may be delivered until the mailboxes are read.
 -spec take_again(Now :: integer(), mailboxes()) -> {id(), mailboxes()} | wait | none.
-take_again(Now, #mailboxes{again = Again, again_at = At}) when Again =:= []; Now < At -> none;
-take_again(_Now, #mailboxes{boxes = Boxes}) when map_size(Boxes) > 0 -> wait;
-take_again(_Now, #mailboxes{again = [Id | Again]} = Mailboxes) -> {Id, Mailboxes#mailboxes{again = Again}}.
+take_again(_Now, #mailboxes{again = [], repeated = Id, readers = Readers}) when is_map_key(Id, Readers) ->
+    wait;
+take_again(Now, #mailboxes{again = Again, again_at = At}) when Again =:= []; Now < At ->
+    none;
+take_again(_Now, #mailboxes{boxes = Boxes}) when map_size(Boxes) > 0 ->
+    wait;
+take_again(_Now, #mailboxes{again = [Id | Again]} = Mailboxes) ->
+    {Id, Mailboxes#mailboxes{again = Again, repeated = Id}}.
 
 %% @doc Takes the reminders that wait for their repetition and that match.
 -spec drop_again(fun((id()) -> boolean()), mailboxes()) -> {[id()], mailboxes()}.
@@ -190,12 +217,12 @@ reminders_in(Pid) ->
         undefined -> exited
     end.
 
-%% @doc Whether an exit reason shows that another process has stopped this one.
--spec is_stopped(Reason :: term()) -> boolean().
-is_stopped({shutdown, _}) -> true;
-is_stopped(Reason) -> lists:member(Reason, [shutdown, killed, noproc]).
-
-%% @doc Returns the delay before a reminder is repeated that may have crashed its receiver.
--spec crash_delay_ms() -> pos_integer().
-crash_delay_ms() ->
-    ?CRASH_DELAY_MS.
+%% @doc Whether a reminder may have caused the exit of a process.
+-spec is_crash(pid(), Reason :: term(), mailboxes()) -> boolean().
+is_crash(Pid, Reason, #mailboxes{boxes = Boxes, sent_at = SentAt}) ->
+    case barrel_p2p_reminder_pause:classify_exit(Reason) of
+        crashed -> is_map_key(Pid, SentAt);
+        aborted when Reason =:= killed -> is_map_key(Pid, SentAt);
+        aborted -> is_map_key(Pid, Boxes);
+        _ -> false
+    end.

@@ -26,6 +26,8 @@
 
 %% @doc Whether a run is skipped, because it was due well before this node owned it, or before it was set.
 -spec is_missed(id(), barrel_p2p_reminder_store:reminder(), OwnedSince :: integer()) -> boolean().
+is_missed(_Id, #{attempts := _}, _OwnedSince) ->
+    false;
 is_missed({_, _, Fence}, #{repeat := {Rule, skip}, at := At}, OwnedSince) ->
     %% a fence begins with the time at which it was issued
     SetAt = min(Fence bsr 16, os:system_time(millisecond)),

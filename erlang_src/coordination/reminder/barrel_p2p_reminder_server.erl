@@ -132,10 +132,23 @@ init([]) ->
     ok = barrel_p2p_reminder_index:create(),
     {ok, Subscription, _Monitor} = barrel_p2p_entries:subscribe(barrel_p2p_entries:space(reminders, <<>>), []),
     Subscribers = barrel_p2p_subscribers:restore(?MODULE),
-    Restored = [{Pid, Queue, Options} || {Pid, Queues} <- barrel_p2p_subscribers:to_list(Subscribers), {Queue, Options} <- maps:to_list(Queues)],
-    Subscribe = fun({Pid, Queue, Options}, Acc) -> barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Acc) end,
-    _ = [self() ! use_map || Restored =/= [] orelse barrel_p2p_coordination_map:was_used(barrel_p2p_reminder_store:map())],
-    {ok, publish(#state{subscription = Subscription, subscribers = Subscribers, firing = lists:foldl(Subscribe, barrel_p2p_reminder_firing:new(), Restored)})}.
+    Restored = [
+        {Pid, Queue, Options}
+     || {Pid, Queues} <- barrel_p2p_subscribers:to_list(Subscribers), {Queue, Options} <- maps:to_list(Queues)
+    ],
+    Now = erlang:monotonic_time(millisecond),
+    Subscribe = fun({Pid, Queue, Options}, Acc) ->
+        barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Now, Acc)
+    end,
+    Firing = lists:foldl(Subscribe, barrel_p2p_reminder_firing:new(), Restored),
+    State = publish(#state{subscription = Subscription, subscribers = Subscribers, firing = Firing}),
+    case Restored =/= [] orelse barrel_p2p_coordination_map:was_used(barrel_p2p_reminder_store:map()) of
+        true ->
+            self() ! use_map,
+            {ok, State};
+        false ->
+            {ok, State}
+    end.
 
 -spec handle_call(term(), gen_server:from(), #state{}) -> {reply, term(), #state{}} | {noreply, #state{}}.
 handle_call({find, Queue, Key}, _From, State) ->
@@ -150,10 +163,12 @@ handle_call({find, Queue, Key}, _From, State) ->
     end;
 handle_call({ack, Key, Fence}, _From, #state{firing = Firing} = State) ->
     {reply, ok, set_firing(barrel_p2p_reminder_firing:ack(Key, Fence, Firing), State)};
-handle_call({subscribe, Pid, Queue, Options}, From, #state{subscribers = Subscribers, firing = Firing} = State) ->
+handle_call({subscribe, Pid, Queue, Options}, From, Before) ->
+    #state{subscribers = Subscribers, firing = Firing} = State = notice_pause(Before),
     Queues = barrel_p2p_subscribers:get(Pid, Subscribers, #{}),
     Added = State#state{subscribers = barrel_p2p_subscribers:put(Pid, Queues#{Queue => Options}, Subscribers)},
-    Subscribed = publish(set_firing(barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, Firing), Added)),
+    Changed = barrel_p2p_reminder_firing:subscribe(Pid, Queue, Options, active_ms(State), Firing),
+    Subscribed = publish(set_firing(Changed, Added)),
     gen_server:reply(From, ok),
     {noreply, open_map(announce(Subscribed))};
 handle_call({unsubscribe, Pid}, _From, #state{subscribers = Subscribers, firing = Firing} = State) ->
@@ -225,8 +240,9 @@ handle_info({'EXIT', Pid, Reason}, #state{rings = Rings} = State) ->
         (_Queue, _Other) -> true
     end,
     {noreply, wake(State#state{rings = maps:filtermap(Exited, Rings)})};
-handle_info(Message, #state{firing = Firing} = State) ->
-    {noreply, set_firing(barrel_p2p_reminder_firing:handle_info(Message, Firing), State)}.
+handle_info(Message, Before) ->
+    #state{firing = Firing} = State = notice_pause(Before),
+    {noreply, set_firing(barrel_p2p_reminder_firing:handle_info(Message, active_ms(State), Firing), State)}.
 
 -spec terminate(term(), #state{}) -> ok.
 terminate(_Reason, #state{rings = Rings, releasing = Releasing}) ->

@@ -6,15 +6,17 @@
 %%% The fence is part of the key, so each reminder is an entry of its own. Removing a reminder that has fired therefore
 %%% never removes the one that has replaced it meanwhile. Of several entries for one key, the highest fence counts.
 %%%
-%%% The progress of a recurring reminder is a second entry, which counts only while the first exists. Nodes of 0.1.0
-%%% replicate the entries of queues, and do not read them.
+%%% The progress of a recurring reminder and the attempts of a run are further entries, which count only
+%%% while the first exists. Nodes of 0.1.0 replicate the entries of queues and do not read them, as nodes
+%%% of 0.2.0 do with attempts.
 -module(barrel_p2p_reminder_store).
 
 %% API
 -export([map/0, is_queue/1, ring/1, partitions/0, partition/1, place/2, new_fence/2]).
--export([to_id/1, read/1, is_orphan/1, map_keys/1, progress_key/1, put/4, put_progress/3]).
+-export([to_id/1, read/1, is_orphan/1, map_keys/1, extra_keys/1]).
+-export([put/4, put_progress/3, put_attempts/4, remove_attempts/1]).
 
--export_type([queue/0, id/0, repeat/0, run/0, reminder/0]).
+-export_type([queue/0, id/0, repeat/0, run/0, attempts/0, reminder/0]).
 
 -type fence() :: barrel_p2p_fences:fence().
 %% `[]' for the reminders without a queue.
@@ -23,7 +25,16 @@
 -type repeat() :: none | {{every, Ms :: pos_integer()} | {next, {module(), atom(), [term()]}}, Missed :: once | skip}.
 %% `failed': the run at `Due' is done, and the `next' function has not yet returned a time after `After'.
 -type run() :: fence() | {failed, Due :: integer(), After :: integer(), Reason :: binary()}.
--type reminder() :: #{at := integer(), run := run(), payload := term(), repeat := repeat()}.
+%% How often a run has crashed its worker, and the earliest time of its next delivery.
+-type attempts() :: {Count :: pos_integer(), RetryAt :: integer() | set_aside}.
+-type reminder() :: #{
+    at := integer(),
+    run := run(),
+    payload := term(),
+    repeat := repeat(),
+    attempts => attempts(),
+    last_error => binary()
+}.
 
 -define(MAP, barrel_p2p_reminders).
 -define(PLAIN_FORMAT, 1).
@@ -76,6 +87,7 @@ new_fence(_Queue, Highest) ->
 to_id({Key, Fence}) -> to_id(true, {[], Key, Fence});
 to_id({Queue, _, _} = Id) -> to_id(is_queue(Queue), Id);
 to_id({Queue, Key, Fence, progress}) -> to_id({Queue, Key, Fence});
+to_id({Queue, Key, Fence, attempts}) -> to_id({Queue, Key, Fence});
 to_id(_) -> error.
 
 to_id(IsQueue, {_, _, Fence} = Id) ->
@@ -92,8 +104,12 @@ read({Queue, _, Fence} = Id) ->
             {ok, #{at => At, run => Fence, payload => Payload, repeat => none}};
         {ok, {?QUEUE_FORMAT, At, Payload, Repeat}} when Queue =/= [], ?IS_TIME(At) ->
             case is_repeat(Repeat) of
-                true -> {ok, maps:merge(#{at => At, run => Fence, payload => Payload, repeat => Repeat}, read_progress(Repeat, Id))};
-                false -> error
+                true ->
+                    First = #{at => At, run => Fence, payload => Payload, repeat => Repeat},
+                    Current = maps:merge(First, read_progress(Repeat, Id)),
+                    {ok, add_attempts(Id, Current)};
+                false ->
+                    error
             end;
         _ ->
             error
@@ -115,19 +131,39 @@ read_progress(_Repeat, Id) ->
 is_run({failed, Due, After, Reason}) when ?IS_TIME(Due), ?IS_TIME(After) -> is_binary(Reason);
 is_run(Fence) -> barrel_p2p_fences:is_fence(Fence).
 
-%% @doc Whether the map has the progress of a reminder, but not its entry.
+%% The attempts of an earlier run do not count.
+add_attempts(Id, #{run := Run} = Reminder) ->
+    case barrel_p2p_map:get(?MAP, attempts_key(Id)) of
+        {ok, {?QUEUE_FORMAT, Run, Attempts, Reason}} when is_integer(Run), is_binary(Reason) ->
+            case is_attempts(Attempts) of
+                true -> Reminder#{attempts => Attempts, last_error => Reason};
+                false -> Reminder
+            end;
+        _ ->
+            Reminder
+    end.
+
+is_attempts({Count, _}) when not is_integer(Count); Count < 1; Count >= 1 bsl 32 -> false;
+is_attempts({_, set_aside}) -> true;
+is_attempts({_, RetryAt}) when ?IS_TIME(RetryAt) -> true;
+is_attempts(_) -> false.
+
+%% @doc Whether the map has the progress or the attempts of a reminder, but not its entry.
 -spec is_orphan(id()) -> boolean().
 is_orphan(Id) ->
-    case has_progress(Id) andalso barrel_p2p_map:get(?MAP, entry_key(Id)) of
+    case extra_keys(Id) =/= [] andalso barrel_p2p_map:get(?MAP, entry_key(Id)) of
         %% an unreadable file may have the entry
         {error, _} = Error -> barrel_p2p_coordination_map:to_result(Error) =:= ok;
         Found -> Found =:= not_found
     end.
 
-has_progress({[], _, _}) ->
-    false;
-has_progress(Id) ->
-    case barrel_p2p_map:get(?MAP, progress_key(Id)) of
+%% @doc Returns the keys of the progress and the attempts of a reminder, as far as the map has them.
+-spec extra_keys(id()) -> [barrel_p2p_map:key()].
+extra_keys({[], _, _}) -> [];
+extra_keys(Id) -> lists:filter(fun is_stored/1, [progress_key(Id), attempts_key(Id)]).
+
+is_stored(MapKey) ->
+    case barrel_p2p_map:get(?MAP, MapKey) of
         {ok, _} -> true;
         _ -> false
     end.
@@ -135,7 +171,7 @@ has_progress(Id) ->
 %% @doc Returns the keys of a reminder in the order of their removal. Without its progress it would fire again.
 -spec map_keys(id()) -> [barrel_p2p_map:key(), ...].
 map_keys(Id) ->
-    [entry_key(Id) | [progress_key(Id) || has_progress(Id)]].
+    [entry_key(Id) | extra_keys(Id)].
 
 %% @doc Writes a reminder.
 -spec put(id(), At :: integer(), Payload :: term(), repeat()) -> ok | {error, term()}.
@@ -152,10 +188,21 @@ put(Id, At, Payload, Repeat) ->
 put_progress(Id, At, Run) ->
     barrel_p2p_map:put(?MAP, progress_key(Id), {?QUEUE_FORMAT, At, Run}).
 
+%% @doc Writes the attempts of a run, with the reason of the last crash.
+-spec put_attempts(id(), Run :: fence(), attempts(), Reason :: binary()) -> ok | {error, term()}.
+put_attempts(Id, Run, Attempts, Reason) ->
+    barrel_p2p_map:put(?MAP, attempts_key(Id), {?QUEUE_FORMAT, Run, Attempts, Reason}).
+
+%% @doc Removes the attempts of a reminder.
+-spec remove_attempts(id()) -> ok | {error, term()}.
+remove_attempts(Id) ->
+    barrel_p2p_map:remove(?MAP, attempts_key(Id)).
+
 entry_key({[], Key, Fence}) -> {Key, Fence};
 entry_key(Id) -> Id.
 
-%% @doc Returns the key of the progress of a reminder.
--spec progress_key(id()) -> barrel_p2p_map:key().
 progress_key({Queue, Key, Fence}) ->
     {Queue, Key, Fence, progress}.
+
+attempts_key({Queue, Key, Fence}) ->
+    {Queue, Key, Fence, attempts}.

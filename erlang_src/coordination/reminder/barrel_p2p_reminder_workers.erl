@@ -1,184 +1,228 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The local workers of one queue, and their unacknowledged runs. Runs in {@link barrel_p2p_reminder_server}; times
-%%% are monotonic milliseconds.
+%%% @doc The local workers of one queue: decides which run is next, and which worker gets it. Runs in
+%%% {@link barrel_p2p_reminder_server}; times are monotonic milliseconds.
 %%%
-%%% The server receives `{timeout, Timer, {retry, Queue, run()}}' when the `retry_ms' of a run has passed.
+%%% Nothing is delivered in the pause after a crash. Otherwise the order is:
+%%%
+%%% ```
+%%% suspects   the runs of a worker that has crashed        each alone
+%%% retries    runs with attempts, whose delay has passed   alone, within a tenth of the time
+%%% again      the runs of a worker that was stopped
+%%% due        all others
+%%% '''
+%%%
+%%% To deliver a run alone, a busy worker is reserved: it gets nothing until its runs have ended. One
+%%% of them may take hours, so a reservation ends, and the next one lasts twice as long.
 -module(barrel_p2p_reminder_workers).
 
 %% API
--export([new/0, put/3, unsubscribe/2, handle_exit/4, choose/1, deliver/5, take/2, expire/3, take_again/2, drop/2]).
--export([count/1, ids/1, has_runs/2, is_wanted/2, is_used/2]).
+-export([new/1, put/4, remove/2, handle_stop/3, handle_crash/3, handle_expiry/3]).
+-export([next/3, start_retry/3, end_run/2, drop/2]).
+-export([pids/1, reserved/1, has_spare/2, was_left/3, pause_left/2, is_wanted/2, is_used/2]).
 
--export_type([workers/0, options/0, run/0]).
+-export_type([workers/0, options/0, context/0]).
 
 -type id() :: barrel_p2p_reminder_store:id().
--type options() :: #{window := pos_integer(), retry_ms := pos_integer()}.
--type run() :: {Key :: term(), barrel_p2p_fences:fence()}.
-
--record(worker, {
-    %% the window is 0 after `unsubscribe'
-    window :: non_neg_integer(),
-    retry_ms :: pos_integer(),
-    open = 0 :: non_neg_integer(),
-    %% the number of its last delivery
-    last = 0 :: non_neg_integer(),
-    %% a run has expired since its last acknowledgement
-    is_late = false :: boolean()
-}).
-
--record(delivery, {
-    id :: id(),
-    worker :: pid(),
-    number :: pos_integer(),
-    timer :: reference(),
-    %% in milliseconds since 1970
-    sent_at :: integer()
-}).
+-type runs() :: barrel_p2p_reminder_runs:runs().
+-type lane() :: barrel_p2p_reminder_index:lane().
+-type options() :: #{
+    window := pos_integer(),
+    retry_ms := pos_integer(),
+    max_attempts := pos_integer() | infinity
+}.
+%% `due' are the lanes that have a due run, and `reserved' the workers that other queues wait for.
+-type context() :: #{due := [lane()], reserved := [pid()], runs := runs()}.
 
 -record(workers, {
-    workers = #{} :: #{pid() => #worker{}},
-    runs = #{} :: #{run() => #delivery{}},
-    deliveries = 0 :: non_neg_integer(),
-    %% the runs of workers that have exited, and the end of the delay after a crash
-    again = [] :: [{run(), id()}],
-    again_at :: integer() | undefined
+    name :: barrel_p2p_reminder_store:queue(),
+    workers = #{} :: #{pid() => options()},
+    pause = none :: barrel_p2p_reminder_pause:pause(),
+    suspects = [] :: [id()],
+    again = [] :: [id()],
+    retry = allowed :: allowed | {running, id(), Since :: integer()} | {barred, Until :: integer()},
+    reservation = none ::
+        none
+        | {held, pid(), Until :: integer(), Ms :: pos_integer()}
+        | {barred, Until :: integer(), NextMs :: pos_integer()},
+    %% the oldest run of the worker that was stopped last
+    left = none :: none | {id(), Until :: integer()}
 }).
 
 -opaque workers() :: #workers{}.
 
+%% After time was lost to a bad run, the other runs get this many times as much.
+-define(SHARE, 9).
+-define(FIRST_RESERVATION_MS, 2000).
+
+%%%===================================================================
+%%% Workers
+%%%===================================================================
+
 %% @doc Returns a queue without workers.
--spec new() -> workers().
-new() ->
-    #workers{}.
+-spec new(barrel_p2p_reminder_store:queue()) -> workers().
+new(Name) ->
+    #workers{name = Name}.
 
 %% @doc Adds a worker, or changes its options.
--spec put(pid(), options(), workers()) -> workers().
-put(Pid, #{window := Window, retry_ms := Ms}, #workers{workers = Workers} = Queue) ->
-    Worker = maps:get(Pid, Workers, #worker{window = Window, retry_ms = Ms}),
-    Queue#workers{workers = Workers#{Pid => Worker#worker{window = Window, retry_ms = Ms}}}.
-
-%% @doc Ends the deliveries to a worker. It may still acknowledge its runs.
--spec unsubscribe(pid(), workers()) -> workers().
-unsubscribe(Pid, Queue) ->
-    update(Pid, fun(Worker) -> Worker#worker{window = 0} end, Queue).
-
-%% @doc Removes a worker, and keeps its runs for {@link take_again/2}.
-%%
-%% After a crash they wait, and the oldest goes last. It is the likeliest cause, and must not hold up the others for good.
--spec handle_exit(pid(), Reason :: term(), Now :: integer(), workers()) -> workers().
-handle_exit(Pid, Reason, Now, #workers{workers = Workers, runs = Runs} = Queue) ->
-    Sorted = lists:sort([{Number, Run, Id} || {Run, #delivery{worker = Of, number = Number, id = Id}} <- maps:to_list(Runs), Of =:= Pid]),
-    Lost = [{Run, Id} || {_, Run, Id} <- Sorted],
-    #workers{again = Again} = Rest = remove_runs([Run || {Run, _} <- Lost], Queue#workers{workers = maps:remove(Pid, Workers)}),
-    case {Lost, Reason =:= normal orelse barrel_p2p_reminder_mailboxes:is_stopped(Reason)} of
-        {[Oldest | Others], false} ->
-            #{Pid := #worker{retry_ms = Ms}} = Workers,
-            Rest#workers{again = Again ++ Others ++ [Oldest], again_at = Now + min(Ms, barrel_p2p_reminder_mailboxes:crash_delay_ms())};
-        _ ->
-            Rest#workers{again = Again ++ Lost}
-    end.
-
-%% @doc Returns the worker for the next run: of those with room, the one with the fewest runs.
--spec choose(workers()) -> {ok, pid()} | none.
-choose(#workers{workers = Workers}) ->
-    Ranked = lists:sort([{IsLate, Open, Last, Pid} || {Pid, #worker{is_late = IsLate, open = Open, last = Last, window = Window}} <- maps:to_list(Workers), Open < Window]),
-    case lists:search(fun({_, _, _, Pid}) -> can_receive(Pid, map_get(Pid, Workers)) end, Ranked) of
-        {value, {_, _, _, Pid}} -> {ok, Pid};
-        false -> none
-    end.
-
-%% The expired runs of a worker that hangs are still in its mailbox, which must not grow with each retry.
-can_receive(Pid, #worker{is_late = true, window = Window}) ->
-    Unread = barrel_p2p_reminder_mailboxes:reminders_in(Pid),
-    is_list(Unread) andalso length(Unread) < Window;
-can_receive(Pid, _Worker) ->
-    is_process_alive(Pid).
-
-%% @doc Sends a run to the worker that {@link choose/1} has returned.
--spec deliver(pid(), id(), barrel_p2p_fences:fence(), Payload :: term(), workers()) -> workers().
-deliver(Pid, {Name, Key, _} = Id, Fence, Payload, #workers{workers = Workers, runs = Runs, deliveries = Count} = Queue) ->
-    #{Pid := #worker{retry_ms = Ms, open = Open} = Worker} = Workers,
-    Pid ! {barrel_p2p_reminder, Key, Payload, Fence},
-    Timer = erlang:start_timer(Ms, self(), {retry, Name, {Key, Fence}}),
+-spec put(pid(), options(), Now :: integer(), workers()) -> workers().
+put(Pid, Options, Now, #workers{workers = Workers, pause = Pause} = Queue) ->
     Queue#workers{
-        workers = Workers#{Pid := Worker#worker{open = Open + 1, last = Count + 1}},
-        runs = Runs#{{Key, Fence} => #delivery{id = Id, worker = Pid, number = Count + 1, timer = Timer, sent_at = os:system_time(millisecond)}},
-        deliveries = Count + 1
+        workers = Workers#{Pid => Options},
+        pause = barrel_p2p_reminder_pause:handle_subscribe(Now, Pause)
     }.
 
-%% @doc Ends a run that is acknowledged or obsolete. Returns the time of its delivery if a worker has it.
--spec take(run(), workers()) -> {SentAt :: integer() | undefined, workers()}.
-take(Run, #workers{runs = Runs, again = Again} = Queue) ->
-    case Runs of
-        #{Run := #delivery{worker = Pid, sent_at = SentAt}} -> {SentAt, set_late(Pid, false, remove_runs([Run], Queue))};
-        _ -> {undefined, Queue#workers{again = [Entry || {Other, _} = Entry <- Again, Other =/= Run]}}
+%% @doc Ends the deliveries to a worker.
+-spec remove(pid(), workers()) -> workers().
+remove(Pid, #workers{reservation = {held, Pid, _, _}} = Queue) ->
+    remove(Pid, Queue#workers{reservation = none});
+remove(Pid, #workers{workers = Workers} = Queue) ->
+    Queue#workers{workers = maps:remove(Pid, Workers)}.
+
+%% @doc Keeps the runs of a worker that has ended without a crash. A retry is not kept, because it
+%% must be delivered alone again: it is returned.
+-spec handle_stop([id()], Now :: integer(), workers()) -> {[id()], workers()}.
+handle_stop([], _Now, Queue) ->
+    {[], Queue};
+handle_stop([Id], _Now, #workers{retry = {running, Id, _}} = Queue) ->
+    {[Id], Queue#workers{retry = allowed}};
+handle_stop([Oldest | _] = Lost, Now, #workers{again = Again} = Queue) ->
+    Until = Now + barrel_p2p_reminder_pause:duration_ms(),
+    {[], Queue#workers{again = Again ++ Lost, left = {Oldest, Until}}}.
+
+%% @doc Pauses the queue, and makes the runs of the worker suspects. The oldest is the likeliest
+%% cause, and goes last so that the others need not wait for a second pause.
+-spec handle_crash([id()], Now :: integer(), workers()) -> workers().
+handle_crash([], Now, Queue) ->
+    Queue#workers{pause = barrel_p2p_reminder_pause:start(Now), reservation = none};
+handle_crash([Oldest | Others], Now, #workers{suspects = Suspects} = Queue) ->
+    Charged = handle_expiry(Oldest, Now + barrel_p2p_reminder_pause:duration_ms(), Queue),
+    handle_crash([], Now, Charged#workers{suspects = Suspects ++ Others ++ [Oldest]}).
+
+%% @doc Handles a run that has taken the time until `End' without being acknowledged.
+-spec handle_expiry(id(), End :: integer(), workers()) -> workers().
+handle_expiry(Id, End, #workers{retry = {running, Id, Since}} = Queue) ->
+    Queue#workers{retry = {barred, End + ?SHARE * (End - Since)}};
+handle_expiry(_Id, _End, Queue) ->
+    Queue.
+
+%%%===================================================================
+%%% Runs
+%%%===================================================================
+
+%% @doc Returns the next run, or the lane from which the caller takes it, and its worker.
+-spec next(Now :: integer(), context(), workers()) ->
+    {id() | lane(), barrel_p2p_reminder_runs:receiver(), workers()} | {none, workers()}.
+next(Now, #{due := Due} = Context, #workers{suspects = Suspects, retry = Retry} = Queue) ->
+    HasRetry = lists:member(retry, Due) andalso may_retry(Now, Retry),
+    case pause_left(Now, Queue) of
+        0 when Suspects =/= []; HasRetry -> next_isolated(Now, Context, Queue);
+        0 -> next_shared(Context, Queue#workers{reservation = none});
+        _ -> {none, Queue}
     end.
 
-%% @doc Handles the timer of a run, and returns its reminder unless the run has ended.
--spec expire(run(), Timer :: reference(), workers()) -> {[id()], workers()}.
-expire(Run, Timer, #workers{runs = Runs} = Queue) ->
-    case Runs of
-        #{Run := #delivery{timer = Timer, worker = Pid, id = Id}} -> {[Id], set_late(Pid, true, remove_runs([Run], Queue))};
-        _ -> {[], Queue}
+may_retry(_Now, allowed) -> true;
+may_retry(_Now, {running, _, _}) -> false;
+may_retry(Now, {barred, Until}) -> Now >= Until.
+
+next_isolated(Now, #{runs := Runs} = Context, #workers{reservation = Reservation} = Queue) ->
+    Ranked = rank(Runs, Queue),
+    Idle = [Pid || Pid <- Ranked, barrel_p2p_reminder_runs:count(Pid, Runs) =:= 0],
+    case {choose(Idle, Runs, Queue), Queue#workers.suspects} of
+        {{Pid, Options}, [Id | Rest]} ->
+            {Id, {Pid, Options, isolated}, Queue#workers{suspects = Rest, reservation = none}};
+        {{Pid, Options}, []} ->
+            {retry, {Pid, Options, isolated}, Queue#workers{reservation = none}};
+        {none, _} ->
+            next_shared(Context, Queue#workers{reservation = reserve(Ranked, Now, Reservation)})
     end.
 
-%% @doc Takes the next reminder of a worker that has exited.
--spec take_again(Now :: integer(), workers()) -> {id(), workers()} | none.
-take_again(Now, #workers{again = [{_, Id} | Again], again_at = At} = Queue) when At =:= undefined; At =< Now ->
-    {Id, Queue#workers{again = Again}};
-take_again(_Now, _Queue) ->
-    none.
+reserve([], _Now, _Reservation) -> none;
+reserve([Pid | _], Now, none) -> {held, Pid, Now + ?FIRST_RESERVATION_MS, ?FIRST_RESERVATION_MS};
+reserve(_Ranked, Now, {held, _, Until, Ms}) when Now >= Until -> {barred, Now + ?SHARE * Ms, 2 * Ms};
+reserve([Pid | _], Now, {barred, Until, Ms}) when Now >= Until -> {held, Pid, Now + Ms, Ms};
+reserve(_Ranked, _Now, Reservation) -> Reservation.
 
-%% @doc Takes the reminders that match: those that wait for a repetition, and with `all' also those of the workers.
--spec drop({again | all, fun((id()) -> boolean())}, workers()) -> {[id()], workers()}.
-drop({Which, Matches}, #workers{runs = Runs, again = Again} = Queue) ->
-    {Dropped, Kept} = lists:partition(fun({_, Id}) -> Matches(Id) end, Again),
-    Open = [{Run, Id} || Which =:= all, {Run, #delivery{id = Id}} <- maps:to_list(Runs), Matches(Id)],
-    {[Id || {_, Id} <- Dropped ++ Open], remove_runs([Run || {Run, _} <- Open], Queue#workers{again = Kept})}.
+next_shared(#{due := Due}, #workers{again = []} = Queue) when Due =:= []; Due =:= [retry] ->
+    {none, Queue};
+next_shared(#{runs := Runs, reserved := Reserved}, #workers{again = Again} = Queue) ->
+    Free = rank(Runs, Queue) -- (reserved(Queue) ++ Reserved),
+    case {choose(Free, Runs, Queue), Again} of
+        {{Pid, Options}, [Id | Rest]} -> {Id, {Pid, Options, shared}, Queue#workers{again = Rest}};
+        {{Pid, Options}, []} -> {regular, {Pid, Options, shared}, Queue};
+        {none, _} -> {none, Queue}
+    end.
 
-%% @doc Returns the number of subscribed workers, and of their unacknowledged runs.
--spec count(workers()) -> {Workers :: non_neg_integer(), Runs :: non_neg_integer()}.
-count(#workers{workers = Workers, runs = Runs}) ->
-    {length([Window || #worker{window = Window} <- maps:values(Workers), Window > 0]), map_size(Runs)}.
+rank(Runs, Queue) ->
+    Loads = [{barrel_p2p_reminder_runs:load(Pid, Runs), Pid} || Pid <- pids(Queue)],
+    [Pid || {_, Pid} <- lists:sort(Loads)].
 
-%% @doc Returns the reminders that workers have.
--spec ids(workers()) -> [id()].
-ids(#workers{runs = Runs}) ->
-    [Id || #delivery{id = Id} <- maps:values(Runs)].
+choose([], _Runs, _Queue) ->
+    none;
+choose([Pid | Pids], Runs, #workers{name = Name, workers = Workers} = Queue) ->
+    #{window := Window} = Options = map_get(Pid, Workers),
+    case barrel_p2p_reminder_runs:has_room(Pid, Name, Window, Runs) of
+        true -> {Pid, Options};
+        false -> choose(Pids, Runs, Queue)
+    end.
 
-%% @doc Whether a process has unacknowledged runs.
--spec has_runs(pid(), workers()) -> boolean().
-has_runs(Pid, #workers{workers = Workers}) ->
-    is_map_key(Pid, Workers) andalso (map_get(Pid, Workers))#worker.open > 0.
+%% @doc Notes the delivery of a run that has attempts.
+-spec start_retry(id(), Now :: integer(), workers()) -> workers().
+start_retry(Id, Now, Queue) ->
+    Queue#workers{retry = {running, Id, Now}}.
 
-%% @doc Whether this node belongs in the ring of the queue. It stays during the delay after a crash, because the next owner
-%% would deliver the cause at once.
+%% @doc Forgets a run.
+-spec end_run(id(), workers()) -> workers().
+end_run(Id, #workers{retry = {running, Id, _}} = Queue) ->
+    end_run(Id, Queue#workers{retry = allowed});
+end_run(Id, #workers{suspects = Suspects, again = Again} = Queue) ->
+    Queue#workers{suspects = lists:delete(Id, Suspects), again = lists:delete(Id, Again)}.
+
+%% @doc Takes the runs that wait for their repetition and that match.
+-spec drop(fun((id()) -> boolean()), workers()) -> {[id()], workers()}.
+drop(Matches, #workers{suspects = Suspects, again = Again} = Queue) ->
+    Dropped = lists:filter(Matches, Suspects ++ Again),
+    {Dropped, Queue#workers{suspects = Suspects -- Dropped, again = Again -- Dropped}}.
+
+%%%===================================================================
+%%% Reading
+%%%===================================================================
+
+%% @doc Returns the subscribed workers.
+-spec pids(workers()) -> [pid()].
+pids(#workers{workers = Workers}) ->
+    maps:keys(Workers).
+
+%% @doc Returns the reserved worker, if there is one.
+-spec reserved(workers()) -> [pid()].
+reserved(#workers{reservation = {held, Pid, _, _}}) -> [Pid];
+reserved(_Queue) -> [].
+
+%% @doc Whether a worker has room for a run, and nothing waits in its mailbox.
+-spec has_spare(runs(), workers()) -> boolean().
+has_spare(Runs, Queue) ->
+    IsEmpty = fun(Pid) -> process_info(Pid, message_queue_len) =:= {message_queue_len, 0} end,
+    choose(lists:filter(IsEmpty, pids(Queue)), Runs, Queue) =/= none.
+
+%% @doc Whether another worker has just ended, without a crash, with this as its oldest run.
+-spec was_left(id(), Now :: integer(), workers()) -> boolean().
+was_left(Id, Now, #workers{left = {Id, Until}}) -> Now < Until;
+was_left(_Id, _Now, _Queue) -> false.
+
+%% @doc Returns the rest of the pause, or 0.
+-spec pause_left(Now :: integer(), workers()) -> non_neg_integer().
+pause_left(Now, #workers{pause = Pause}) ->
+    barrel_p2p_reminder_pause:time_left(Now, Pause).
+
+%% @doc Whether this node belongs in the ring of the queue. It stays during a pause, because the
+%% next owner would not know the suspects.
 -spec is_wanted(Now :: integer(), workers()) -> boolean().
-is_wanted(Now, #workers{again_at = At} = Queue) ->
-    element(1, count(Queue)) > 0 orelse (is_integer(At) andalso Now < At).
+is_wanted(Now, #workers{workers = Workers} = Queue) ->
+    map_size(Workers) > 0 orelse pause_left(Now, Queue) > 0.
 
 %% @doc Whether the state must be kept.
 -spec is_used(Now :: integer(), workers()) -> boolean().
-is_used(Now, #workers{workers = Workers, again = Again} = Queue) ->
-    map_size(Workers) > 0 orelse Again =/= [] orelse is_wanted(Now, Queue).
-
-remove_runs(Removed, Queue) ->
-    Remove = fun(Run, #workers{runs = Runs} = Acc) ->
-        {#delivery{worker = Pid, timer = Timer}, Rest} = maps:take(Run, Runs),
-        ok = erlang:cancel_timer(Timer, [{async, true}, {info, false}]),
-        update(Pid, fun(#worker{open = Open} = Worker) -> Worker#worker{open = Open - 1} end, Acc#workers{runs = Rest})
-    end,
-    lists:foldl(Remove, Queue, Removed).
-
-set_late(Pid, IsLate, Queue) ->
-    update(Pid, fun(Worker) -> Worker#worker{is_late = IsLate} end, Queue).
-
-%% A worker that has unsubscribed is kept only while it has runs.
-update(Pid, Change, #workers{workers = Workers} = Queue) ->
-    case [Change(Worker) || #{Pid := Worker} <- [Workers]] of
-        [#worker{window = 0, open = 0}] -> Queue#workers{workers = maps:remove(Pid, Workers)};
-        [Changed] -> Queue#workers{workers = Workers#{Pid := Changed}};
-        [] -> Queue
-    end.
+is_used(Now, #workers{left = {_, Until}}) when Now < Until -> true;
+is_used(Now, #workers{suspects = [], again = []} = Queue) -> is_wanted(Now, Queue);
+is_used(_Now, _Queue) -> true.

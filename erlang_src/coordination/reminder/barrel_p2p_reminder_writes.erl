@@ -1,14 +1,15 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc The writes that end runs: removals, and the progress of recurring reminders. Runs in
+%%% @doc The writes that end runs: removals, attempts, and the progress of recurring reminders. Runs in
 %%% {@link barrel_p2p_reminder_server}, which passes the messages that it does not know to {@link handle_info/2}.
 %%%
 %%% No function blocks. A write that fails is repeated.
 -module(barrel_p2p_reminder_writes).
 
 %% API
--export([new/0, finish/4, remove/2, remove_replaced/2, remove_progress/2, handle_info/2, has_room/1, count/1, ids/1]).
+-export([new/0, finish/4, remove/2, remove_replaced/2, remove_extras/2, put_attempts/5]).
+-export([handle_info/2, has_room/1, count/1, ids/1]).
 
 -export_type([writes/0]).
 
@@ -18,7 +19,9 @@
     %% each label is {id(), MapKey}
     removals :: gen_server:request_id_collection(),
     %% the processes that compute and write a next run
-    advancing = #{} :: #{Monitor :: reference() => {id(), barrel_p2p_reminder_store:run(), SentAt :: integer() | undefined}}
+    advancing = #{} :: #{Monitor :: reference() => {id(), barrel_p2p_reminder_store:run(), SentAt :: integer() | undefined}},
+    %% the processes that write attempts
+    counting = #{} :: #{Monitor :: reference() => id()}
 }).
 
 -opaque writes() :: #writes{}.
@@ -38,7 +41,7 @@ new() ->
 finish(Id, #{repeat := none}, _SentAt, Writes) ->
     remove(Id, Writes);
 finish(Id, #{run := Run} = Reminder, SentAt, #writes{advancing = Advancing} = Writes) ->
-    ok = barrel_p2p_reminder_index:set_state(Id, done),
+    ok = barrel_p2p_reminder_index:set_done(Id),
     {_, Monitor} = spawn_opt(advance_fun(self(), Id, Reminder, SentAt), [{monitor, [{tag, ?MODULE}]}]),
     Writes#writes{advancing = Advancing#{Monitor => {Id, Run, SentAt}}}.
 
@@ -61,14 +64,38 @@ remove(Id, Writes) ->
 remove_replaced({Queue, Key, Fence}, Writes) ->
     lists:foldl(fun remove_entry/2, Writes, [{Queue, Key, Lower} || {Lower, _, _} <- barrel_p2p_reminder_index:find(Queue, Key), Lower < Fence]).
 
-%% @doc Removes the progress of a reminder that no longer exists.
--spec remove_progress(id(), writes()) -> writes().
-remove_progress(Id, Writes) ->
-    request_removal({Id, barrel_p2p_reminder_store:progress_key(Id)}, Writes).
+%% @doc Removes the progress and the attempts of a reminder that no longer exists.
+-spec remove_extras(id(), writes()) -> writes().
+remove_extras(Id, Writes) ->
+    request_removals(Id, barrel_p2p_reminder_store:extra_keys(Id), Writes).
+
+%% @doc Writes the attempts of a run, unless the index has other ones by now.
+-spec put_attempts(id(), barrel_p2p_fences:fence(), barrel_p2p_reminder_store:attempts(), binary(), writes()) ->
+    writes().
+put_attempts(Id, Run, Attempts, Reason, #writes{counting = Counting} = Writes) ->
+    Server = self(),
+    Write = fun() ->
+        case barrel_p2p_reminder_store:put_attempts(Id, Run, Attempts, Reason) of
+            {error, Error} when is_atom(Error), Error =/= too_large, Error =/= too_deep ->
+                erlang:send_after(?RETRY_MS, Server, {?MODULE, attempts, {Id, Run, Attempts, Reason}});
+            _ ->
+                ok
+        end
+    end,
+    case barrel_p2p_reminder_index:attempts(Id) of
+        Attempts ->
+            {_, Monitor} = spawn_opt(Write, [{monitor, [{tag, {?MODULE, counted}}]}]),
+            Writes#writes{counting = Counting#{Monitor => Id}};
+        _ ->
+            Writes
+    end.
 
 remove_entry(Id, Writes) ->
-    ok = barrel_p2p_reminder_index:set_state(Id, done),
-    lists:foldl(fun(MapKey, Acc) -> request_removal({Id, MapKey}, Acc) end, Writes, barrel_p2p_reminder_store:map_keys(Id)).
+    ok = barrel_p2p_reminder_index:set_done(Id),
+    request_removals(Id, barrel_p2p_reminder_store:map_keys(Id), Writes).
+
+request_removals(Id, MapKeys, Writes) ->
+    lists:foldl(fun(MapKey, Acc) -> request_removal({Id, MapKey}, Acc) end, Writes, MapKeys).
 
 request_removal({_, MapKey} = Label, #writes{removals = Removals} = Writes) ->
     Writes#writes{removals = barrel_p2p_map:request_remove(barrel_p2p_reminder_store:map(), MapKey, Label, Removals)}.
@@ -84,6 +111,10 @@ handle_info({?MODULE, finish, Id, Run, SentAt}, Writes) ->
         {ok, #{run := Run} = Reminder} -> finish(Id, Reminder, SentAt, Writes);
         _ -> Writes
     end;
+handle_info({{?MODULE, counted}, Monitor, process, _Pid, _Reason}, #writes{counting = Counting} = Writes) ->
+    Writes#writes{counting = maps:remove(Monitor, Counting)};
+handle_info({?MODULE, attempts, {Id, Run, Attempts, Reason}}, Writes) ->
+    put_attempts(Id, Run, Attempts, Reason, Writes);
 handle_info({?MODULE, remove, Id}, Writes) ->
     remove(Id, Writes);
 handle_info({?MODULE, request, Label}, Writes) ->
@@ -109,10 +140,12 @@ has_room(Writes) ->
 
 %% @doc Returns the number of writes in flight.
 -spec count(writes()) -> non_neg_integer().
-count(#writes{removals = Removals, advancing = Advancing}) ->
-    gen_server:reqids_size(Removals) + map_size(Advancing).
+count(#writes{removals = Removals, advancing = Advancing, counting = Counting}) ->
+    gen_server:reqids_size(Removals) + map_size(Advancing) + map_size(Counting).
 
 %% @doc Returns the reminders with a write in flight. One whose `next' function is only retried has no run to repeat.
 -spec ids(writes()) -> [id()].
-ids(#writes{removals = Removals, advancing = Advancing}) ->
-    [Id || {_, {Id, _}} <- gen_server:reqids_to_list(Removals)] ++ [Id || {Id, Run, _} <- maps:values(Advancing), is_integer(Run)].
+ids(#writes{removals = Removals, advancing = Advancing, counting = Counting}) ->
+    Removed = [Id || {_, {Id, _}} <- gen_server:reqids_to_list(Removals)],
+    Advanced = [Id || {Id, Run, _} <- maps:values(Advancing), is_integer(Run)],
+    Removed ++ Advanced ++ maps:values(Counting).

@@ -18,18 +18,24 @@
 %% @doc Lists the earliest reminders of the cluster, with shortened keys and payloads, and their total.
 -spec reminders([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
 reminders([], Timeout) ->
-    reminders([#{limit => ?DEFAULT_LIMIT}], Timeout);
+    reminders([#{}], Timeout);
 reminders([#{limit := Limit}], _) when Limit > ?MAX_LIMIT ->
     {error, io_lib:format("--limit is at most ~b; barrel_p2p_reminder:list/1 returns more", [?MAX_LIMIT])};
-reminders([#{limit := Limit}], _) ->
+reminders([Options], _) ->
     case barrel_p2p_map_sup:find(barrel_p2p_reminder:map()) of
         {ok, _} ->
-            Rows = [row(Reminder) || Reminder <- barrel_p2p_reminder:list(Limit)],
-            {ok, #{next => Rows, total => maps:get(stored, barrel_p2p_reminder:stats())}};
+            {Filter, Total} = select(Options),
+            Reminders = barrel_p2p_reminder:list(all, Filter, maps:get(limit, Options, ?DEFAULT_LIMIT)),
+            {ok, #{next => lists:map(fun row/1, Reminders), total => Total}};
         error ->
             Note = <<"no reachable node has used reminders since it started; any on disk appear when a process subscribes or sets one">>,
             {ok, #{next => [], total => undefined, note => Note}}
     end.
+
+select(#{set_aside := true}) ->
+    {set_aside, lists:sum([Count || #{set_aside := Count} <- barrel_p2p_reminder:queues(?MAX_LIMIT)])};
+select(_Options) ->
+    {any, maps:get(stored, barrel_p2p_reminder:stats())}.
 
 %% @doc Lists the queues that have reminders or a worker on this node.
 -spec queues([term()], Timeout :: pos_integer()) -> barrel_p2p_admin_commands:answer().
@@ -39,8 +45,9 @@ queues([], _) ->
 %% @doc Returns the rows of {@link queues/2}.
 -spec list_queues(Max :: pos_integer()) -> [map()].
 list_queues(Max) ->
+    Counts = [stored, failed, workers, unacknowledged, retrying, set_aside, attempts],
     [
-        (maps:with([stored, failed, workers, unacknowledged], Queue))#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}
+        (maps:with(Counts, Queue))#{name => barrel_p2p_admin_text:short_term(Name), nodes => length(Nodes)}
      || #{name := Name, nodes := Nodes} = Queue <- barrel_p2p_reminder:queues(Max)
     ].
 
@@ -52,9 +59,14 @@ row(#{key := Key, at := At, payload := Payload, fence := Fence} = Reminder) ->
         owner => barrel_p2p_reminder:owner(Reminder),
         payload => barrel_p2p_admin_text:short_term(Payload),
         fence => Fence,
-        queue => hd([barrel_p2p_admin_text:short_term(Queue) || #{queue := Queue} <- [Reminder]] ++ [undefined]),
-        repeat => format_repeat(Reminder)
+        queue => format_queue(Reminder),
+        repeat => format_repeat(Reminder),
+        attempts => maps:get(attempts, Reminder, 0),
+        set_aside => maps:get(set_aside, Reminder, false)
     }.
+
+format_queue(#{queue := Queue}) -> barrel_p2p_admin_text:short_term(Queue);
+format_queue(_) -> undefined.
 
 format_repeat(#{failed := _}) -> <<"failed">>;
 format_repeat(#{every := Ms}) -> <<"every ", (integer_to_binary(Ms))/binary, " ms">>;

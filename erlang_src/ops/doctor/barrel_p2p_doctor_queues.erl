@@ -1,7 +1,8 @@
 %%% -*- erlang -*-
 %%% SPDX-License-Identifier: Apache-2.0
 %%%
-%%% @doc Findings about queues of reminders: one without a worker, workers that fall behind, and a failing `next' function.
+%%% @doc Findings about queues of reminders: one without a worker, workers that fall behind, runs that
+%%% crash their worker, and a failing `next' function.
 -module(barrel_p2p_doctor_queues).
 
 -behaviour(barrel_p2p_finding).
@@ -15,6 +16,7 @@
 -type facts() :: [
     {no_worker | behind, queue(), OverdueMs :: integer()}
     | {next_failed, queue(), Count :: pos_integer(), Key :: term(), Reason :: binary()}
+    | {retrying | set_aside, queue(), Count :: pos_integer(), Example :: barrel_p2p_reminder:reminder()}
 ].
 
 -define(MAX_QUEUES, 100).
@@ -27,12 +29,28 @@
 -spec facts() -> facts().
 facts() ->
     Now = os:system_time(millisecond),
-    lists:flatmap(fun(Queue) -> overdue(Queue, Now) ++ failed(Queue) end, barrel_p2p_reminder:queues(?MAX_QUEUES)).
+    Collect = fun(Queue) ->
+        overdue(Queue, Now) ++ failed(Queue) ++ crashing(retrying, Queue) ++ crashing(set_aside, Queue)
+    end,
+    lists:flatmap(Collect, barrel_p2p_reminder:queues(?MAX_QUEUES)).
 
 overdue(#{name := Name, nodes := [], workers := 0}, Now) ->
-    [{no_worker, Name, Now - At} || #{at := At} <- barrel_p2p_reminder:list(Name, 1), Now - At > ?NO_WORKER_MS];
-overdue(#{name := Name, next_at := At}, Now) ->
-    [{behind, Name, Now - At} || is_integer(At), Now - At > ?BEHIND_MS].
+    case barrel_p2p_reminder:list({queue, Name}, pending, 1) of
+        [#{at := At}] when Now - At > ?NO_WORKER_MS -> [{no_worker, Name, Now - At}];
+        _ -> []
+    end;
+overdue(#{name := Name, next_at := At}, Now) when is_integer(At), Now - At > ?BEHIND_MS ->
+    [{behind, Name, Now - At}];
+overdue(_Queue, _Now) ->
+    [].
+
+crashing(State, Queue) when map_get(State, Queue) =:= 0 ->
+    [];
+crashing(State, #{name := Name} = Queue) ->
+    case barrel_p2p_reminder:list({queue, Name}, State, 1) of
+        [#{attempts := _} = Example] -> [{State, Name, map_get(State, Queue), Example}];
+        _ -> []
+    end.
 
 failed(#{name := Name, failed := Count}) ->
     [{next_failed, Name, Count, Key, Reason} || Count > 0, #{key := Key, failed := Reason} <- barrel_p2p_reminder:failed(Name)].
@@ -55,7 +73,8 @@ finding({behind, _, Ms}, Queue) ->
         queue_behind,
         warning,
         io_lib:format("reminders of the queue ~ts have waited for a worker of this node for up to ~b s", [Queue, Ms div 1000]),
-        "check that the workers call barrel_p2p:ack_reminder/2 for each reminder; if they do, start more of them",
+        "check that the workers call barrel_p2p:ack_reminder/2 for each reminder, and do not crash; "
+        "otherwise start more of them",
         #{queue => Queue, overdue_s => Ms div 1000}
     );
 finding({next_failed, _, Count, Key, Reason}, Queue) ->
@@ -67,4 +86,31 @@ finding({next_failed, _, Count, Key, Reason}, Queue) ->
         ]),
         "correct the function on the nodes of the queue's workers, or set the reminders again",
         #{queue => Queue, reminders => Count}
+    );
+finding({retrying, _, Count, #{attempts := Attempts} = Example}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_runs_crash,
+        warning,
+        io_lib:format("~b runs of the queue ~ts have crashed their worker, and are repeated; ~ts", [
+            Count, Queue, format_example(Example)
+        ]),
+        "correct the worker, or call barrel_p2p_reminder:cancel/2; barrel_p2p reminders shows the "
+        "attempts, and the worker's option max_attempts limits them",
+        #{queue => Queue, reminders => Count, attempts => Attempts}
+    );
+finding({set_aside, _, Count, #{attempts := Attempts} = Example}, Queue) ->
+    barrel_p2p_finding:new(
+        queue_set_aside,
+        warning,
+        io_lib:format("~b runs of the queue ~ts have reached max_attempts, and are set aside; ~ts", [
+            Count, Queue, format_example(Example)
+        ]),
+        "list them with barrel_p2p reminders --set-aside, and call barrel_p2p_reminder:retry/2 or "
+        "cancel/2 for each",
+        #{queue => Queue, reminders => Count, attempts => Attempts}
     ).
+
+format_example(#{key := Key, attempts := Attempts, last_error := Reason}) ->
+    io_lib:format("attempt ~b of ~ts ended with ~ts", [
+        Attempts, barrel_p2p_admin_text:short_term(Key), barrel_p2p_text:line(Reason)
+    ]).

@@ -53,7 +53,7 @@ find_overdue(Now) ->
     #{fired_reminders := Fired} = barrel_p2p_coordination:counts(),
     Others = [
         {other, At, Owner, Key}
-     || #{key := Key, at := At} <- barrel_p2p_reminder:list([], 1),
+     || #{key := Key, at := At} <- barrel_p2p_reminder:list({queue, []}, any, 1),
         Owner <- [barrel_p2p_shard:place(Key)],
         Owner =/= node(), Owner =/= undefined
     ],
@@ -77,6 +77,7 @@ finding({own, _, _}, Seconds, _Subscribers) ->
         reminders_stalled,
         warning,
         io_lib:format("reminders that this node owns have been due for up to ~b s, and none fires although it has a subscriber", [Seconds]),
+        "look in the log for crashes of a subscriber, each of which pauses firing for 6 s; otherwise "
         "check whether this node is overloaded or the disk of barrel_p2p_map_data_dir hangs: firing waits for the removal of "
         "earlier reminders from the map file",
         #{overdue_s => Seconds}
