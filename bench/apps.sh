@@ -8,6 +8,7 @@
 #   bash bench/apps.sh growth [PART]  the targets of names and groups: rates, group, publish, kill, million; about 3 minutes
 #   bash bench/apps.sh leaders        the time to a successor, beside global and a via name; about 80 s
 #   bash bench/apps.sh moves          the wait of a call while its child moves, and the handover of a ring; about 100 s
+#   bash bench/apps.sh children       the processor time of a call to a ring, beside gen_server:call
 #   bash bench/apps.sh reminders [N]  10,000 reminders, ten times as many, up to N (100000); about half a minute
 #   bash bench/apps.sh streams        streams beside a channel and beside TLS; about half a minute
 #   bash bench/apps.sh cluster N      N small nodes: joining, registering, idle cost and memory
@@ -29,7 +30,7 @@ usage() {
 part=${1:-}
 arguments=()
 case "$part" in
-    services | groups | leaders | moves | streams) ;;
+    services | groups | leaders | moves | children | streams) ;;
     growth)
         case "${2:-}" in
             '') arguments=(-parts rates group publish kill million) ;;
@@ -59,6 +60,6 @@ case "$part" in
 esac
 
 begin_erlang bench "${ERL:-erl}"
-compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,growth,figures,leaders,moves,reminders,streams,cluster,table,usage}.erl
+compile_erl "$here"/barrel_p2p_bench_{services,names,maps,groups,growth,figures,leaders,moves,children,reminders,streams,cluster,table,usage}.erl
 # The nodes of the cluster inherit the code path of this node.
 run_erl -pa "$ebin" -s "barrel_p2p_bench_$part" main ${arguments[@]+"${arguments[@]}"}

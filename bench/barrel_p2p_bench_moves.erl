@@ -26,17 +26,29 @@ main() ->
 
 run() ->
     io:format("Erlang/OTP ~s, 3 nodes~n", [erlang:system_info(otp_release)]),
-    Singleton = fun(Quorum) -> {barrel_p2p_singleton, #{name => moving, quorum => Quorum, start => {?MODULE, start_link, [0, 0]}}} end,
-    Ring = fun(Ms) -> {barrel_p2p_shard_children, #{ring => moving, partitions => ?PARTITIONS, start => {?MODULE, start_link, [Ms]}}} end,
-    barrel_p2p_bench_table:print(["longest wait of a call in a move", "median, ms", "99th percentile, ms"], [
-        [Label | [percentile(Percent, Samples) / 1000 || Percent <- [50, 99]]]
-     || {Label, Children} <- [{"singleton", Singleton(none)}, {"singleton, quorum of 2", Singleton(2)}, {"partition, one of 256", Ring(0)}],
-        Samples <- [with_children(Children, fun measure_moves/3)]
+    Headings = ["longest wait of a call in a move", "median, ms", "99th percentile, ms", "target, median"],
+    barrel_p2p_bench_table:print(Headings, [
+        measure_waits("singleton", singleton(none)),
+        measure_waits("singleton, quorum of 2", singleton(2)),
+        measure_waits("partition, one of 256", ring(0))
     ]),
-    Drains = with_children(Ring(?STOP_MS), fun measure_drains/3),
-    barrel_p2p_bench_table:print(["handover", "median, ms", "longest, ms"], [
-        ["half of 256 children, which need 300 ms to stop" | [percentile(Percent, Drains) / 1000 || Percent <- [50, 100]]]
+    Drains = with_children(ring(?STOP_MS), fun measure_drains/3),
+    Label = "256 partitions, whose children need 300 ms to stop",
+    barrel_p2p_bench_table:print(["handover", "median, ms", "longest, ms", "target"], [
+        [Label, percentile(50, Drains) / 1000, percentile(100, Drains) / 1000, "<= 2,000"]
     ]).
+
+singleton(Quorum) ->
+    Start = {?MODULE, start_link, [0, 0]},
+    {barrel_p2p_singleton, #{name => moving, quorum => Quorum, start => Start}}.
+
+ring(StopMs) ->
+    Start = {?MODULE, start_link, [StopMs]},
+    {barrel_p2p_shard_children, #{ring => moving, partitions => ?PARTITIONS, start => Start}}.
+
+measure_waits(Label, Children) ->
+    Waits = with_children(Children, fun measure_moves/3),
+    [Label, percentile(50, Waits) / 1000, percentile(99, Waits) / 1000, "< 100"].
 
 with_children({Module, Options}, Measure) ->
     {ok, Cluster} = ?CLUSTER:start(3, #{name => moves}),
@@ -68,20 +80,22 @@ call_until_moved(Module, Old, Longest) ->
         {Us, _New} -> max(Us, Longest)
     end.
 
-%% Returns the microseconds from the begin of a drain until it has returned and all successors have answered.
-measure_drains(Cluster, {Client, Module}, [Old, New] = Owners) ->
-    [
-        begin
-            _ = await_rest(Cluster, {Client, Module}, Owners),
-            {Us, [New]} = timer:tc(fun() ->
-                drain(Cluster, Old),
-                on(Cluster, Client, fun() -> call_all(Module) end)
-            end),
-            ok = on(Cluster, Old, fun barrel_p2p:undrain/0),
-            Us
-        end
-     || _ <- lists:seq(1, ?DRAINS)
-    ].
+measure_drains(Cluster, Client, Owners) ->
+    [measure_drain(Cluster, Client, Owners) || _ <- lists:seq(1, ?DRAINS)].
+
+%% Returns the microseconds until all partitions have left `Old', and their successors have answered.
+measure_drain(Cluster, {Client, Module}, [Old, New] = Owners) ->
+    _ = await_rest(Cluster, {Client, Module}, Owners),
+    drain(Cluster, New),
+    [Old] = on(Cluster, Client, fun() -> call_all(Module) end),
+    {Us, [New]} = timer:tc(fun() ->
+        ok = on(Cluster, New, fun barrel_p2p:undrain/0),
+        await_ring(Cluster, Old, Owners),
+        drain(Cluster, Old),
+        on(Cluster, Client, fun() -> call_all(Module) end)
+    end),
+    ok = on(Cluster, Old, fun barrel_p2p:undrain/0),
+    Us.
 
 %% Waits until the children run where they stay. Returns the node of the one that is called.
 await_rest(Cluster, {Client, barrel_p2p_singleton = Module}, _Owners) ->
@@ -90,9 +104,14 @@ await_rest(Cluster, {Client, barrel_p2p_singleton = Module}, _Owners) ->
     timer:sleep(600),
     on(Cluster, Client, fun() -> call(Module, 0) end);
 await_rest(Cluster, {Client, Module}, Owners) ->
+    lists:foreach(fun(Node) -> await_ring(Cluster, Node, Owners) end, [Client | Owners]),
+    IsOnOwner = fun(Key) -> [call(Module, Key)] =:= barrel_p2p_shard:owners(moving, Key, 1) end,
+    ok = ?CLUSTER:await(Cluster, Client, fun() -> lists:all(IsOnOwner, keys()) end, ?WAIT_MS),
+    on(Cluster, Client, fun() -> call(Module, 0) end).
+
+await_ring(Cluster, Node, Owners) ->
     IsWhole = fun() -> lists:sort(barrel_p2p_shard:owners(moving, 0, 2)) =:= Owners end,
-    _ = [ok = ?CLUSTER:await(Cluster, Node, IsWhole, ?WAIT_MS) || Node <- [Client | Owners]],
-    on(Cluster, Client, fun() -> Owners = call_all(Module), call(Module, 0) end).
+    ok = ?CLUSTER:await(Cluster, Node, IsWhole, ?WAIT_MS).
 
 drain(Cluster, Node) ->
     {ok, _} = on(Cluster, Node, fun() -> barrel_p2p:drain(#{timeout => ?WAIT_MS}) end).
@@ -112,9 +131,13 @@ call(barrel_p2p_shard_children, Key) -> barrel_p2p_shard_children:call(moving, K
 
 %% Returns the nodes of the children of all partitions.
 call_all(Module) ->
+    lists:usort(?CLUSTER:in_parallel([fun() -> call(Module, Key) end || Key <- keys()])).
+
+%% Returns one key of each partition.
+keys() ->
     Keys = maps:from_list([{erlang:phash2(Key, ?PARTITIONS), Key} || Key <- lists:seq(1, 20 * ?PARTITIONS)]),
     ?PARTITIONS = map_size(Keys),
-    lists:usort(?CLUSTER:in_parallel([fun() -> call(Module, Key) end || Key <- maps:values(Keys)])).
+    maps:values(Keys).
 
 %% @doc Starts a child that needs this time to stop, and hands a state over.
 -spec start_link(StopMs :: non_neg_integer(), Partition :: non_neg_integer()) -> {ok, pid()}.
